@@ -1,20 +1,20 @@
-//! Availability: the facts about who can serve that [`Cluster`](crate::Cluster) lacks.
+//! Availability: which nodes can serve clients, beyond what [`Cluster`](crate::Cluster) shows.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raftkv_storage::types::NodeId;
 
-/// An outage is longer than this, and longer than this many election timeouts.
+/// The outage timeout is the longer of this duration and `OUTAGE_ELECTION_TIMEOUTS` timeouts.
 const OUTAGE_MIN: Duration = Duration::from_secs(10);
 const OUTAGE_ELECTION_TIMEOUTS: u32 = 10;
 
 /// Why a node refuses clients, whatever its Raft state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Hold {
-    /// It is checking that no other cluster serves the same data.
+    /// The node is checking that no other cluster serves the same data.
     Suspended,
-    /// Another cluster has replaced its own, which never serves again.
+    /// Another cluster has replaced the node's cluster, which will never serve again.
     Fenced,
 }
 

@@ -10,7 +10,7 @@ use crate::backend::Store;
 
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Passes a barrier, and tries again after the errors that `retries` accepts. Returns `None` once
+/// Runs a read barrier, and retries after errors for which `retries` is true. Returns `None` once
 /// `deadline` has elapsed.
 pub async fn pass(
     store: &dyn Store,
@@ -32,7 +32,7 @@ pub async fn pass(
     timeout(deadline, attempts).await.ok()
 }
 
-/// Makes one attempt, with the timeout and the errors of a read.
+/// Runs one read barrier without retrying. It has the timeout and the errors of a read.
 pub async fn attempt(store: &dyn Store) -> Result<(), Error> {
     store.execute(batch()).await.map(drop)
 }

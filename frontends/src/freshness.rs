@@ -130,8 +130,8 @@ pub(crate) async fn pass_routed_barrier(backend: &Backend) -> Result<(), Error> 
     backend.store.execute(batch).await.map(drop)
 }
 
-/// Waits until a follower has the leader's users. One that lags in other entries, because it is
-/// joining or has a slow disk, can then still admit clients.
+/// Waits until this follower has the same revision of the users as the leader. It can then admit
+/// clients even if its log lags, because it is joining or has a slow disk.
 async fn wait_for_same_users(access: &Access, backend: &Backend) {
     sleep(COMPARE_INTERVAL).await;
     while !matches_leader(access, backend).await {

@@ -45,7 +45,7 @@ pub struct Shards {
     pub own: Shard,
     /// For the own group, [`Store::cluster`](crate::backend::Store::cluster) is more recent.
     pub groups: watch::Sender<Groups>,
-    /// While this node has no leader: its own group, as each shard that it reaches knows it.
+    /// While this node has no leader: each reachable shard's report about this node's group.
     pub reports_of_own: watch::Sender<Groups>,
     first_slot: u16,
     /// The number of the shard's slots, or zero while there is a refusal.

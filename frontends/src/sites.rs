@@ -1,4 +1,4 @@
-//! The sites of a group's members, which decide the members that clients are offered.
+//! The sites (data centres) of a group's members, which decide the members advertised to clients.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,14 +21,14 @@ impl Sites {
         self.labels.get(&id).copied()
     }
 
-    /// Returns whether a node in the site `viewer` offers a member to its clients.
+    /// Returns whether a node in the site `viewer` advertises the member `id` to its clients.
     #[must_use]
     pub fn offers(&self, id: NodeId, viewer: Option<Site>) -> bool {
         !self.standby.contains(&id) || self.of(id) == viewer
     }
 
     /// Returns the cluster without the standby members outside the site `viewer`. The master stays,
-    /// because a switch demotes it just before its successor is known.
+    /// because a site switch makes it a standby just before its successor is known.
     pub(crate) fn offered_in(&self, viewer: Option<Site>, cluster: &Cluster) -> Cluster {
         let (mut offered, master) = (cluster.clone(), cluster.leader.or(cluster.last_leader));
         offered.members.retain(|it| Some(it.id) == master || self.offers(it.id, viewer));

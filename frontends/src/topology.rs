@@ -136,8 +136,8 @@ impl<'a> Topology<'a> {
         self.availability.is_in_outage && self.local.addressed_leader().is_none()
     }
 
-    /// Returns this node's group as another shard knows it, once this node has lost its leader.
-    fn reported(&self) -> Option<Arc<Group>> {
+    /// Returns another shard's report about this node's group, once this node has lost its leader.
+    fn report_of_own_group(&self) -> Option<Arc<Group>> {
         let shards = self.services.shards.as_ref().filter(|_| self.has_lost_leader())?;
         let reports = shards.reports_of_own.borrow();
         let rank = |it: &&Arc<Group>| {
@@ -150,7 +150,7 @@ impl<'a> Topology<'a> {
         match (self.availability.hold, self.refusal()) {
             (Some(hold @ Hold::Fenced), _) | (Some(hold), None) => Some(Obstacle::Held(hold)),
             (_, Some(refusal)) => Some(Obstacle::Shard(refusal)),
-            _ => (self.has_lost_leader() && self.reported().is_none()).then_some(Obstacle::CutOff),
+            _ => (self.has_lost_leader() && self.report_of_own_group().is_none()).then_some(Obstacle::CutOff),
         }
     }
 
@@ -158,7 +158,7 @@ impl<'a> Topology<'a> {
     pub(crate) fn own(&self) -> GroupView {
         let (node, has_obstacle) = (self.local.node, self.obstacle().is_some());
         let slots = self.services.shards.as_ref().map_or(0..=16_383, |it| it.own.slots());
-        let mut view = match self.reported().filter(|_| !has_obstacle) {
+        let mut view = match self.report_of_own_group().filter(|_| !has_obstacle) {
             Some(group) => {
                 let mut view = self.view(&group.cluster, &group.sites, &group.unfit, slots);
                 let other = view.latest_leader().into_iter().chain(view.members());
@@ -193,8 +193,8 @@ impl<'a> Topology<'a> {
         self.has_lost_leader().then(|| self.own()).filter(|own| own.leader().is_some())
     }
 
-    /// Returns the member that is most likely to serve, for a node that knows of none. After a
-    /// fence that is a standby, whose site may have been promoted. This node itself comes last.
+    /// Returns the member most likely to serve, when no leader is known. A fenced node prefers a
+    /// standby, whose site may have been promoted. This node itself comes last.
     pub(crate) fn likeliest_member(&self) -> Option<Member> {
         let (local, standby) = (self.local, self.services.sites.borrow().standby.clone());
         let is_fenced = self.availability.hold == Some(Hold::Fenced);

@@ -78,7 +78,7 @@ impl ReadIndexRequests {
         self.0.iter().any(|request| request.follower == follower)
     }
 
-    /// Returns whether a request is not pending already, and its follower is below the limit.
+    /// Returns whether to queue a request: it is no duplicate, and its follower is below the limit.
     fn admits(&self, follower: NodeId, nonce: u64) -> bool {
         let mut pending = self.0.iter().filter(|request| request.follower == follower).zip(1..);
         pending.all(|(request, count)| request.nonce != nonce && count < IN_FLIGHT_MAX)
@@ -152,7 +152,8 @@ impl Raft {
         self.send_response(leader, Message::RequestReadIndex { nonce });
     }
 
-    /// Queues a follower's ReadIndex request, and asks for a round unless it confirms itself.
+    /// Queues a follower's ReadIndex request. Asks for a ReadIndex round, unless the request is
+    /// consecutive and so already proves leadership (see the module documentation).
     pub(super) fn handle_request_read_index(&mut self, from: NodeId, nonce: u64) {
         let needs_others = !self.is_quorum(|id| id == self.id || id == from);
         let needs_round = needs_others || !self.knows_commit();

@@ -17,18 +17,18 @@ impl Raft {
             && leader.peers.values().all(keeps_up)
     }
 
-    /// Halves a leader's heartbeats, while its cluster is healthy and has no requests.
+    /// Slows a leader's heartbeats to four per election timeout, for a healthy and idle cluster.
     pub(crate) fn set_quiet(&mut self, is_quiet: bool) {
         if let RoleState::Leader(leader) = &mut self.role {
             leader.is_quiet = is_quiet;
         }
     }
 
-    /// Returns how many ticks a settled server may get together, when the last of them is due.
-    /// Elapsed ticks must still precede any message.
+    /// Returns how many ticks a settled server's caller may sleep, and then deliver at once. If a
+    /// message arrives sooner, the caller must deliver the elapsed ticks first.
     pub(crate) fn idle_ticks(&self) -> u32 {
         let RoleState::Leader(leader) = &self.role else {
-            // Only half, so that a process that was paused meanwhile hears its leader in time.
+            // Sleep half the time left, so that a paused process still hears its leader in time.
             let left = self.options.election_ticks.start.saturating_sub(self.election_elapsed);
             return (left / 2).max(1);
         };

@@ -132,8 +132,8 @@ impl Raft {
         Ok(self.append_configuration(new))
     }
 
-    /// Begins a change after which exactly these members vote, and all others are learners. That
-    /// may include the leader. The caller's duty is that of [`Raft::change_members`].
+    /// Begins a change that makes `voters` the only voters and all others learners, possibly the
+    /// leader too. As for [`Raft::change_members`], a majority of them must be up and caught up.
     ///
     /// # Errors
     /// Nothing was appended.
@@ -180,7 +180,7 @@ impl Raft {
         self.configurations.last_index() <= self.commit_index
     }
 
-    /// Returns whether a leader must commit more before it sends entries to a server.
+    /// Returns whether `id` is a learner that may get no entries yet (see *Demotion* above).
     pub(super) fn withholds_entries_from(&self, id: NodeId) -> bool {
         let configuration = self.configuration();
         configuration.learners.contains(&id)

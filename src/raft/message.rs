@@ -127,7 +127,7 @@ pub enum Message {
     },
     /// A follower asks for the read index of its pending reads (thesis §6.4).
     RequestReadIndex {
-        /// Identifies the request. One above the previous nonce also confirms the leader's term.
+        /// Identifies the request. A consecutive nonce also confirms the leader's term.
         nonce: u64,
     },
     /// The answer to `RequestReadIndex`.

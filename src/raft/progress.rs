@@ -30,8 +30,8 @@ pub(super) struct Progress {
     pub(super) match_index: Index,
     /// The next index to send (Figure 2).
     pub(super) next_index: Index,
-    /// The end of its log in its last heartbeat response. Those entries may be unsynced, or differ
-    /// from ours.
+    /// The follower's last index, from its last heartbeat response. Those entries may be unsynced,
+    /// or differ from the leader's.
     pub(super) received_index: Index,
     /// The newest read round it has answered.
     pub(super) round: Round,
@@ -209,8 +209,8 @@ impl Progress {
         self.silent_ticks < options.election_ticks.start
     }
 
-    /// Returns whether new entries reach the follower. One with a slow disk is probed, because its
-    /// acknowledgements are late, but the probes carry the entries.
+    /// Returns whether new entries reach the follower. That includes a follower in the Probe state
+    /// because of a slow disk, since the probes carry the entries.
     pub(super) fn is_receiving(&self) -> bool {
         match self.state() {
             ProgressState::Replicate => true,

@@ -49,7 +49,7 @@ pub(super) struct Reads {
     is_round_wanted: bool,
     /// The unanswered rounds that were begun for reads.
     in_flight: VecDeque<Round>,
-    /// The last round at the previous tick.
+    /// The newest round at the time of the previous tick.
     round_at_tick: Round,
 }
 
@@ -64,7 +64,7 @@ impl Reads {
         self.round + 1
     }
 
-    /// Returns whether a round that the previous tick saw is still unanswered.
+    /// Returns whether a round that began before the previous tick is still unanswered.
     pub(super) fn tick(&mut self) -> bool {
         let round_at_tick = std::mem::replace(&mut self.round_at_tick, self.round);
         self.in_flight.front().is_some_and(|oldest| *oldest <= round_at_tick)

@@ -69,7 +69,7 @@ pub use output::{JobId, Output};
 pub(crate) use receiver::reply_bytes_max;
 
 const DEFAULT_TIMEOUT_MS: u64 = 10_000;
-/// A working link without requests is pinged once in so many heartbeat intervals.
+/// An idle link is pinged once per this many heartbeat intervals.
 const IDLE_PING_HEARTBEATS: u32 = 5;
 
 /// Both sides of request forwarding on one node.
@@ -287,8 +287,8 @@ impl Router {
         frame: Frame<ToLeader>,
         replica: &mut Replica,
     ) {
-        // A follower's limits on reads and on writes fit, with one retry of each. All followers
-        // together get twice as much.
+        // One follower's share fits its read limit and its write limit, plus one retry of each. All
+        // followers together get two shares.
         let share = 4 * self.limits.waiting_bytes();
         let all: usize = self.receivers.values().map(|receiver| receiver.job_bytes).sum();
         let receiver = self.receivers.get_or_insert_with(from, || Receiver::new(from, self.limits));
@@ -296,7 +296,7 @@ impl Router {
         receiver.handle_frame(frame, replica, &mut self.output);
     }
 
-    /// Sets the size of the largest replies that a follower takes, if it has named one.
+    /// Sets a follower's size limit for replies; `None` if it has not announced one.
     pub(crate) fn limit_replies(&mut self, to: NodeId, bytes: Option<usize>) {
         let receiver = self.receivers.get_or_insert_with(to, || Receiver::new(to, self.limits));
         receiver.reply_bytes_max = reply_bytes_max(self.limits).min(bytes.unwrap_or(usize::MAX));

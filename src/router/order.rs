@@ -1,8 +1,8 @@
 //! The order of a client's requests that are in flight together.
 //!
-//! A request is sent only behind an attempt of its *predecessor*, to the same node, or else after
-//! that has ended. The leader refuses a write whose predecessor it has not logged. When a request
-//! is retried, so are its successors, and when it fails, they fail in the same way.
+//! A request's *predecessor* is the same client's previous request. A request is sent only after
+//! its predecessor, to the same node, or once the predecessor has ended. The leader refuses a write
+//! whose predecessor it has not logged. Retries and failures extend to a request's successors.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,7 +10,7 @@ use raftkv_storage::outcome::{Error, Unavailable};
 
 use crate::replica::RequestId;
 
-/// The failures that are kept for successors that have yet to arrive.
+/// The most failures remembered for successors that have not been submitted yet.
 const FAILURES_MAX: usize = 4096;
 
 #[derive(Debug, Default)]
@@ -18,7 +18,7 @@ pub(super) struct Order {
     /// Pairs of an unfinished request and a successor. A merged batch may have several.
     pairs: BTreeSet<(RequestId, RequestId)>,
     failures: BTreeMap<RequestId, Error>,
-    /// No later failure has been dropped.
+    /// The highest request whose failure was dropped from `failures`.
     forgotten: Option<RequestId>,
 }
 
@@ -45,7 +45,7 @@ impl Order {
         }
     }
 
-    /// Returns the error for the successor of a request that has ended, if that may have failed.
+    /// Returns the error that successors of the ended request `id` get, if it may have failed.
     pub(super) fn failure(&self, id: RequestId) -> Option<Error> {
         let forgotten =
             (Some(id) <= self.forgotten).then_some(Error::Unavailable(Unavailable::Busy));

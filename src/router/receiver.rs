@@ -98,7 +98,7 @@ impl Receiver {
             ToLeader::Ping { is_eager, wants_progress } => {
                 self.owes_status = true;
                 self.progress = wants_progress.then(Progress::default);
-                // An eager standby would add messages to each of the main site's writes.
+                // A standby is never eager: that would add messages to every write.
                 let configuration = replica.raft().configuration();
                 let is_eager = is_eager && !replica.roster().is_standby(self.peer, configuration);
                 replica.set_eager(self.peer, is_eager);
@@ -151,7 +151,7 @@ impl Receiver {
                 self.complete(job, 0, Err(Error::Unknown), output);
                 return false;
             }
-            // It may have been delayed while another leader executed its retry.
+            // The request may have been delayed while another leader executed its retry.
             if self.opened_in != replica.raft().term() {
                 self.close(replica, output);
                 return false;

@@ -14,8 +14,8 @@ use crate::replica::{Outcome, RequestId, SCRIPT_QUEUE_TIMEOUT_MS};
 
 /// A million members take seconds to apply.
 const TIMEOUT_MS_PER_MIB: u64 = 2_000;
-/// So many batches of reads may follow a write into the log. The next waits, and reads locally.
-const LOGGED_READS: u8 = 16;
+/// The most read batches logged behind a write. The next one waits for them, and reads locally.
+const LOGGED_READS_MAX: u8 = 16;
 
 #[derive(Debug)]
 pub(super) enum Command {
@@ -45,9 +45,9 @@ pub(super) struct Request {
     pub(super) command: Command,
     pub(super) origin: u64,
     pub(super) dedup_id: Option<DedupId>,
-    /// The request that it follows, until that ends.
+    /// The same client's previous request, until that one ends.
     pub(super) predecessor: Option<RequestId>,
-    /// The batches of reads that may still follow it into the log.
+    /// How many more read batches may be logged behind this request.
     pub(super) logged_reads: u8,
     /// The number of the attempt in flight, or else of the next one.
     pub(super) attempt: u32,
@@ -72,11 +72,11 @@ impl Request {
                     (Some(id), left.saturating_sub(1))
                 }
                 Some(Position::RoutedWrite(id, _) | Position::RoutedRead(id)) => {
-                    (Some(id), LOGGED_READS)
+                    (Some(id), LOGGED_READS_MAX)
                 }
-                // The leader may not log it, and would then refuse the reads.
+                // The leader may skip logging a no-op, and would then refuse the reads behind it.
                 _ if batch.may_be_no_op() => (None, 0),
-                _ => (None, LOGGED_READS),
+                _ => (None, LOGGED_READS_MAX),
             },
             Command::Blocking(_) => (None, 0),
         };
@@ -103,7 +103,7 @@ impl Request {
         matches!(&self.command, Command::Batch(batch) if batch.predecessor().is_some())
     }
 
-    /// Makes the next attempt follow a logged request, or none.
+    /// Sets or clears the logged request that the next attempt names as its predecessor.
     pub(super) fn follow(&mut self, logged: Option<DedupId>) {
         let position = logged.map(Position::Logged);
         if let Command::Batch(batch) = &mut self.command

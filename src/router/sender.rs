@@ -202,7 +202,7 @@ impl Sender {
     /// Ends a request without fetching its offered replies.
     pub(super) fn decline_offer(&mut self, id: RequestId) {
         let Some(request) = self.requests.get_mut(&id) else { return };
-        // One with a predecessor then ends at its deadline, at the latest.
+        // `fail` skips a request with a predecessor, which ends by its deadline at the latest.
         request.answer = None;
         self.fail(id, Error::Unavailable(Unavailable::Busy));
     }
@@ -231,7 +231,7 @@ impl Sender {
             return;
         }
         if request.predecessor.is_some() {
-            // It has overtaken its predecessor, or was refused for that reason.
+            // The request has overtaken its predecessor, or was refused because it would have.
             if outcome.is_ok() {
                 request.lose_attempt();
             } else {
@@ -275,7 +275,7 @@ impl Sender {
                     if predecessor.is_some_and(|it| self.requests[&it].in_flight != Some(target)) {
                         continue;
                     }
-                    // A leader of an older release would execute it again.
+                    // Its dedup record may be gone, and an older release would run it twice.
                     if is_in_doubt
                         && dedup_id
                             .is_some_and(|it| replica.keyspace().cluster().may_have_forgotten(it))
@@ -373,7 +373,7 @@ impl Sender {
         let (now_ms, is_last) = (self.now_ms, self.order.successors(id).is_empty());
         let request = self.request(id);
         request.start_deadline(now_ms);
-        // Its successors rely on it, even if its own client has left.
+        // A request with successors is retried even if its own client has left.
         if let Some(outcome) = request.outcome_without_retry().filter(|_| is_last) {
             self.finish(id, outcome);
         } else if backoff_ms == 0 {
@@ -383,7 +383,7 @@ impl Sender {
         }
     }
 
-    /// Gives up on the attempts behind a request. They are repeated after its next one.
+    /// Abandons the attempts of a request's successors. They are resent after its next attempt.
     fn recall_successors(&mut self, id: RequestId) {
         for successor in self.order.successors(id) {
             self.request(successor).lose_attempt();

@@ -41,7 +41,8 @@ impl Slots {
         let slot = pool.freed.pop().or_else(|| pool.unused.next())?;
         let sequences = DedupId::sequences_at(committed);
         self.sequence = (self.sequence + 1).max(sequences.start);
-        // A million requests have added nothing to the log, as read-only scripts do.
+        // Start a new session if a million requests, such as read-only scripts, have used up the
+        // sequence numbers of this commit index.
         if !sequences.contains(&self.sequence) {
             (self.session, self.sequence) = (self.session.wrapping_add(1), sequences.start);
         }

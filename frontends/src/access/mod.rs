@@ -4,8 +4,8 @@
 //! `--requirepass` and `--aclfile` that the cluster has not applied yet. A node that may have users
 //! starts *locked*, and refuses all clients until it has loaded them.
 //!
-//! With shards, only shard 0 commits seeds. On the others they are in force only while the copy of
-//! its users would admit clients without a password.
+//! With shards, only shard 0 commits seeds. Other shards copy its users, and use their own seeds
+//! only while that copy would admit clients without a password.
 
 mod dialects;
 mod file;
@@ -38,12 +38,12 @@ pub use token::{TOKEN_FILE, TOKEN_HEADER, token_port};
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Authority {
-    /// It decides on them.
+    /// The group manages its own users.
     #[default]
     Own,
-    /// It replaces shard 0, and decides once it has its predecessor's users.
+    /// The group replaces a lost shard 0, and manages users once it has inherited the old ones.
     Inherited,
-    /// It copies those of shard 0.
+    /// The group copies the users of shard 0.
     Copied,
 }
 
@@ -254,7 +254,7 @@ impl Access {
         Arc::clone(&self.state.borrow().applied)
     }
 
-    /// Returns whether the node admits clients, and only its flags make it ask for a password.
+    /// Returns whether the node is unlocked, and requires a password only because of its seeds.
     #[doc(hidden)]
     #[must_use]
     pub fn is_protected_by_flags(&self) -> bool {

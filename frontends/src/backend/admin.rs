@@ -62,7 +62,7 @@ pub trait Admin: Send + Sync + 'static {
         None
     }
 
-    /// Returns what a node that is still loading waits for, if that is not its own disk.
+    /// Returns the reason why start-up is waiting, unless the node is just reading its own disk.
     fn start_up_wait(&self) -> Option<NotReady> {
         None
     }
@@ -79,20 +79,20 @@ pub trait Admin: Send + Sync + 'static {
         Box::pin(async { Ok(Reply::error("ERR this store has fixed members")) })
     }
 
-    /// Returns this node's facts for the promotion of a site.
+    /// Returns this node's state, from which a caller decides whether to promote its site.
     #[doc(hidden)]
     fn site_state(&self) -> Pending<'_, SiteState> {
         Box::pin(async { Ok(SiteState::default()) })
     }
 
-    /// Agrees that the candidate's site replaces a cluster. The candidate itself replies 1, and
-    /// restarts to do so.
+    /// Agrees that the candidate's site replaces the given cluster. On the candidate itself, the
+    /// reply is 1, and the node restarts to create the new cluster.
     #[doc(hidden)]
     fn promote_site(&self, _cluster: String, _candidate: NodeId) -> Pending<'_, Reply> {
         Box::pin(async { Ok(Reply::error("ERR this store has no sites")) })
     }
 
-    /// Changes the users of all shards. The reply is an error unless each has the change.
+    /// Changes the users on all shards. The reply is an error unless every shard has the change.
     #[doc(hidden)]
     fn change_sharded_users(&self, _change: Change, _caller: Caller) -> Pending<'_, Reply> {
         Box::pin(async { Ok(Reply::error("ERR this store has no shards")) })

@@ -13,9 +13,9 @@ type Outcome = Result<Vec<Reply>, Error>;
 
 #[derive(Debug, Default)]
 struct State {
-    /// The outcome, and when the store had it.
+    /// The batch's outcome, and the time at which the store produced it.
     outcome: Option<(Outcome, Instant)>,
-    /// The position, and the earliest time at which another batch should follow it.
+    /// The batch's position in the store's order, and the earliest time to start the next batch.
     position: Option<(Position, Instant)>,
     wants_position: bool,
     /// Whether the client has sent all earlier replies, and waits for this outcome.
@@ -25,7 +25,7 @@ struct State {
     store: Option<Waker>,
 }
 
-/// The client's end. Dropping it tells the store that the outcome is not needed.
+/// The client's end of the channel. Dropping it tells the store that no outcome is needed.
 #[derive(Debug, Default)]
 pub struct Slot(Arc<Mutex<State>>);
 
@@ -37,7 +37,7 @@ impl Slot {
         SlotSender { state: Arc::clone(&self.0), has_writes, is_done: false }
     }
 
-    /// Takes the outcome, and the time at which the store had it.
+    /// Polls for the batch's outcome, and the time at which the store produced it.
     #[inline]
     pub fn poll(&self, context: &Context<'_>) -> Poll<(Outcome, Instant)> {
         let mut state = self.0.lock();
@@ -49,7 +49,7 @@ impl Slot {
         Poll::Ready(outcome)
     }
 
-    /// Returns the arguments of [`SlotSender::place`].
+    /// Polls for the batch's position, and the earliest time to start the next batch.
     pub(crate) fn poll_position(&self, context: &Context<'_>) -> Poll<(Position, Instant)> {
         let mut state = self.0.lock();
         (state.client, state.wants_position) = (Some(context.waker().clone()), true);
@@ -65,7 +65,7 @@ impl Drop for Slot {
     }
 }
 
-/// The store's end. If it is dropped unused, the outcome of a write is unknown.
+/// The store's end of the channel. If it is dropped unused, the outcome of a write is unknown.
 #[derive(Debug)]
 pub struct SlotSender {
     state: Arc<Mutex<State>>,
@@ -74,7 +74,7 @@ pub struct SlotSender {
 }
 
 impl SlotSender {
-    /// Lets the client's next batch follow this one, from a time on.
+    /// Reports this batch's position, so that the client can start its next batch at time `from`.
     #[inline]
     pub fn place(&self, position: Position, from: Instant) {
         let mut state = self.state.lock();
@@ -95,7 +95,7 @@ impl SlotSender {
         self.state.lock().is_awaited
     }
 
-    /// Returns whether the client has left. If not, its leaving wakes `waker`.
+    /// Returns whether the client has dropped its [`Slot`]. A later drop wakes `waker`.
     #[must_use]
     pub fn is_closed(&self, waker: &Waker) -> bool {
         let mut state = self.state.lock();

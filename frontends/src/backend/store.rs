@@ -42,9 +42,9 @@ pub trait Store: Send + Sync + 'static {
     /// the whole batch.
     fn execute(&self, batch: Batch) -> Pending<'_, Vec<Reply>>;
 
-    /// As [`Store::execute`], if the store can take the batch without a wait. It then leaves the
-    /// batch empty, returns true, and sends the outcome to the slot. It may drop the batch's
-    /// [origin](Batch::set_origin).
+    /// Starts a batch if that needs no wait: empties `batch`, returns true, and later sends the
+    /// outcome of [`Store::execute`] to the slot. The batch's [origin](Batch::set_origin) may be
+    /// dropped.
     fn try_start(&self, _batch: &mut Batch, _slot: &Slot, _now: Instant) -> bool {
         false
     }

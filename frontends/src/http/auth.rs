@@ -41,7 +41,7 @@ pub(super) enum Needs {
     Admin,
     /// Such an administrator who may read every key. The node token replaces the quorum.
     AllData,
-    /// An administrator according to this node, for the request that replaces a lost quorum.
+    /// An administrator in this node's copy of the users: promoting a site cannot ask a quorum.
     LocalAdmin,
 }
 

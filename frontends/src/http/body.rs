@@ -202,7 +202,7 @@ fn with_field<T: DeserializeOwned>(json: &[u8], error: &serde_json::Error) -> St
     }
 }
 
-/// Adds to an error of [`parse_object`] the first advice whose pattern is in its message.
+/// Extends an error of [`parse_object`] with the first `(pattern, advice)` that matches its text.
 pub(super) fn with_advice(failure: Failure, advice: &[(&str, &str)]) -> Failure {
     let Failure::Invalid(code, message) = &failure else { return failure };
     match advice.iter().find(|(pattern, _)| message.contains(pattern)) {
@@ -214,7 +214,7 @@ pub(super) fn with_advice(failure: Failure, advice: &[(&str, &str)]) -> Failure 
 const PUT_FORMS: &str =
     "give one of value (a string), value_base64 (bytes) and document (any JSON)";
 
-/// Serde's errors know only one form of the body, and nothing of the rest of the request.
+/// Advice for common mistakes in the body of a PUT, by a substring of serde's error message.
 const PUT_ADVICE: &[(&str, &str)] = &[
     ("unknown field `db`", "db is a query parameter"),
     ("unknown field `path`", "path is a query parameter"),

@@ -158,7 +158,7 @@ impl Failure {
         let code = match text.split(|byte| *byte == b' ').next() {
             Some(b"BUSY") => "busy",
             Some(b"LOADING") => "loading",
-            // The lack of a leader is a store error instead.
+            // Only a shard conflict gets here: a missing leader arrives as a store error.
             Some(b"CLUSTERDOWN") => "shard_conflict",
             _ => return Self::from_reply(text),
         };

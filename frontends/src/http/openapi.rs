@@ -97,7 +97,7 @@ impl Scope {
 }
 
 fn describe() -> Value {
-    // Through text, because utoipa has already compiled that serializer.
+    // Convert through a string, to reuse the serializer that utoipa has already compiled.
     let api = Api::openapi().to_json().and_then(|text| text.parse());
     let mut api: Value = api.expect("the description is valid JSON");
     api["components"]["securitySchemes"] = json!({

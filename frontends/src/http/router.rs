@@ -190,7 +190,7 @@ impl Service {
             Err(failure) if upstash::serves(head.uri.path()) => upstash::refuse(&self.app, failure),
             Err(failure) => failure.into_response(),
         };
-        // On a new connection, a load balancer can choose a node that serves.
+        // Also close if this node is out of service, so that a load balancer picks another.
         let closes =
             closes || response.status().is_server_error() && is_out_of_service(&self.app.backend);
         let headers = response.headers_mut();

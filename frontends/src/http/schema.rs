@@ -319,14 +319,14 @@ pub(super) struct Bytes {
 
 /// Commands that run in order. Only those from MULTI to EXEC are atomic.
 #[derive(ToSchema)]
-#[schema(min_items = 1)]
-pub(super) struct Pipeline(Vec<Command>);
+#[schema(as = Pipeline, min_items = 1)]
+pub(super) struct CommandPipeline(Vec<Command>);
 
 #[derive(ToSchema)]
 #[serde(untagged)]
 pub(super) enum Commands {
     One(Command),
-    Pipeline(Pipeline),
+    Pipeline(CommandPipeline),
 }
 
 #[derive(ToSchema)]

@@ -11,7 +11,7 @@ use crate::shards::{Refusal, Shards};
 use crate::topology;
 
 /// Checks the `shard` parameter of a route that covers only this node's shard. An unsharded cluster
-/// is shard 0, and does not need the parameter. It passes also while the shard is not served.
+/// is shard 0, and needs no parameter. This does not check that the shard is being served.
 pub(super) fn check_shard(
     services: &Services,
     shard: Option<&[u8]>,
@@ -92,9 +92,9 @@ pub(super) fn check_owner(shards: &Shards, shard: u16, uri: &Uri) -> Result<(), 
     Err(Failure::WrongShard { shard, leader: member.id, http: member.http_url, location })
 }
 
-/// Replaces the redirect for a key if the request has named this shard: the owner would send the
-/// client back.
-pub(super) fn unless_named(failure: Failure, has_shard_parameter: bool) -> Failure {
+/// Turns a redirect to the key's shard into an error if the request has a `shard` parameter. That
+/// parameter names this shard, so the other shard would redirect the client back.
+pub(super) fn avoid_redirect_loop(failure: Failure, has_shard_parameter: bool) -> Failure {
     match failure {
         Failure::WrongShard { shard, .. } if has_shard_parameter => {
             let message = format!("the parameter shard must be {shard}, which has the key");

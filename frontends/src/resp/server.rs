@@ -21,7 +21,7 @@ use super::connection::output::Writer;
 use super::dispatch::direct;
 use super::options::Options;
 use super::session::Session;
-use super::shared::Shared;
+use super::shared::ServerState;
 use super::shared::registry::Client;
 use crate::backend::{Backend, SessionCalls};
 use crate::command_request::{CommandOutcome, CommandRequest, Halt};
@@ -39,7 +39,7 @@ const TLS_REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A RESP server for streams that the caller accepts. [`serve`] adds the TCP accept loop.
 pub struct Server {
-    shared: Arc<Shared>,
+    shared: Arc<ServerState>,
     /// Started by the accept loop or the first connection, which are in a runtime. Aborted on drop.
     background: OnceLock<JoinSet<()>>,
 }
@@ -47,7 +47,7 @@ pub struct Server {
 impl Server {
     /// Creates a server without connections. INFO and CONFIG GET report `port`.
     pub fn new(backend: impl Into<Backend>, options: Options, port: u16) -> Arc<Self> {
-        let shared = Arc::new(Shared::new(backend.into(), options, port));
+        let shared = Arc::new(ServerState::new(backend.into(), options, port));
         let server = Arc::new(Self { shared, background: OnceLock::new() });
         let services = &server.shared.backend.services;
         services.dispatcher.register(Arc::new(DirectCalls(Arc::downgrade(&server))));
@@ -120,7 +120,7 @@ impl Server {
 
 /// Describes the clients of denied scripts for ACL LOG.
 #[derive(Debug)]
-struct ScriptClients(Weak<Shared>);
+struct ScriptClients(Weak<ServerState>);
 
 impl crate::access::Clients for ScriptClients {
     fn describe(&self, id: u64) -> Option<String> {
@@ -187,7 +187,7 @@ impl SessionCalls for DirectCalls {
 
 /// Unregisters a client on drop, even if its connection panics.
 struct Registration<'a> {
-    shared: &'a Shared,
+    shared: &'a ServerState,
     client: &'a Client,
 }
 

@@ -16,7 +16,7 @@ use transaction::Transaction;
 
 use super::codec::encode::Protocol;
 use super::errors;
-use super::shared::Shared;
+use super::shared::ServerState;
 use super::shared::cursors::Owner;
 use super::shared::registry::Client;
 use crate::login::{self, Login, LoginError};
@@ -89,7 +89,7 @@ impl Default for Session {
 impl Session {
     /// Applies changes to the users.
     #[inline]
-    pub(super) fn refresh_login(&mut self, shared: &Shared, client: &Client) {
+    pub(super) fn refresh_login(&mut self, shared: &ServerState, client: &Client) {
         if self.login.refresh(&shared.access) {
             self.publish_login(shared, client);
         }
@@ -98,7 +98,7 @@ impl Session {
     /// Waits briefly for a node that is loading its users, and fails if it still is.
     pub(super) async fn wait_for_users(
         &mut self,
-        shared: &Shared,
+        shared: &ServerState,
         client: &Client,
     ) -> Result<(), Reply> {
         login::wait_until_unlocked(&shared.access).await;
@@ -107,7 +107,7 @@ impl Session {
     }
 
     /// Copies the login to the client registry. Needed after every change, for revocation.
-    pub(super) fn publish_login(&self, shared: &Shared, client: &Client) {
+    pub(super) fn publish_login(&self, shared: &ServerState, client: &Client) {
         // The event loop checks only outdated logins, and may not have reached this one yet.
         shared.enforce_users(client);
         let mut info = client.info();

@@ -21,10 +21,10 @@ const STEPS_AT_ONCE: usize = 4;
 
 /// The TLS settings of one or more listeners. Clones share them.
 #[derive(Clone, Debug)]
-pub struct Acceptor(Arc<Shared>);
+pub struct Acceptor(Arc<AcceptorState>);
 
 #[derive(Debug)]
-struct Shared {
+struct AcceptorState {
     config: RwLock<Arc<ServerConfig>>,
     allows_plaintext: AtomicBool,
     steps: Semaphore,
@@ -35,7 +35,7 @@ impl Acceptor {
     #[must_use]
     pub fn new(config: Arc<ServerConfig>, allows_plaintext: bool) -> Self {
         let (config, steps) = (RwLock::new(config), Semaphore::new(STEPS_AT_ONCE));
-        Self(Arc::new(Shared { config, allows_plaintext: allows_plaintext.into(), steps }))
+        Self(Arc::new(AcceptorState { config, allows_plaintext: allows_plaintext.into(), steps }))
     }
 
     /// Replaces the configuration for new connections.

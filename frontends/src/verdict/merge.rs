@@ -4,7 +4,7 @@
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
 
 const CUT_OFF: &str = "it is cut off from the other voters, which have a quorum; check its network";
-/// From here on, an older release's message assumes that the unreachable nodes are down.
+/// The start of older releases' advice, which assumes that unreachable nodes are down. It is cut.
 const OLD_ADVICE: &str = "; start or repair those nodes";
 
 pub(super) fn is_unreachable(member: &MemberStatus) -> bool {
@@ -24,7 +24,7 @@ fn is_from_leader(view: &ClusterStatus) -> bool {
     view.leader.as_ref() == Some(&view.reported_by)
 }
 
-/// A node that was cut off as a candidate has the highest term, so the quorum counts first.
+/// Ranks views by reliability. A quorum outranks the term, which an isolated candidate may raise.
 fn rank(view: &ClusterStatus) -> impl Ord + use<> {
     let reached = view.members.iter().filter(|member| !is_unreachable(member)).count();
     let (has_quorum, has_leader) = (view.quorum != Some(false), view.leader.is_some());
@@ -55,7 +55,7 @@ pub(super) fn merge(views: &[ClusterStatus]) -> Option<ClusterStatus> {
     Some(merged)
 }
 
-/// A member that is cut off blames the others, which the merged view knows better.
+/// Corrects the advice of a member that is cut off: it wrongly reports the others as down.
 fn correct_advice(member: &mut MemberStatus, has_quorum: bool) {
     let is_cut_off = has_quorum && is_unreachable(member);
     for problem in member.not_ready.iter_mut().chain(&mut member.alarms) {

@@ -36,7 +36,7 @@ pub struct Verdict {
 type Finding = (&'static str, String, String);
 
 impl Verdict {
-    /// Judges the first cluster that the views name. Returns `None` without a view.
+    /// Returns the verdict on the first cluster that the views name, or `None` if there is no view.
     #[must_use]
     pub fn of(mut views: Vec<ClusterStatus>) -> Option<Self> {
         // A member's address may have passed to a node of another cluster.

@@ -37,7 +37,7 @@ const QUIT: &[u8] = b"*1\r\n$4\r\nQUIT\r\n";
 /// After this time the connection is closed, which cancels a blocking command.
 const COMMANDS_TIMEOUT: Duration = Duration::from_secs(30);
 const CHUNK_BYTES: usize = 64 << 10;
-/// Holds the views of the largest cluster.
+/// Body limit: fits one status report per member of the largest cluster.
 const VIEWS_BYTES_MAX: usize = 4 << 20;
 
 /// `GET /ui/api/session`: the node that answers, the user, and any shards.
@@ -85,19 +85,19 @@ struct Views {
     views: Vec<ClusterStatus>,
 }
 
-/// `POST /ui/api/verdict`: judges the views that the page has polled. In the playground, the page
-/// reaches members that this node does not.
+/// `POST /ui/api/verdict`: summarises the cluster's health from the members' status reports. The
+/// page collects them, because in the playground it reaches members that this node cannot.
 pub(crate) async fn verdict(
     State(app): State<Arc<App>>,
     request: Request,
 ) -> Result<Response, Failure> {
     let received = app.receive(request.into_body(), VIEWS_BYTES_MAX).await?;
     let bytes = received.bytes.clone();
-    let text = body::offload_if_large(bytes.len(), &app.budget, move || judge(&bytes)).await?;
+    let text = body::offload_if_large(bytes.len(), &app.budget, move || verdict_json(&bytes)).await?;
     Ok(response::json(StatusCode::OK, text))
 }
 
-fn judge(json: &[u8]) -> Result<Vec<u8>, Failure> {
+fn verdict_json(json: &[u8]) -> Result<Vec<u8>, Failure> {
     let Views { mut views } = body::parse_object(json, r#"{"views":[]}"#)?;
     let is_valid = |view: &ClusterStatus| {
         let mut ids = view.members.iter().map(|member| &member.id).chain([&view.reported_by]);

@@ -32,7 +32,7 @@ fn check_shard(app: &App, uri: &Uri) -> Result<(), Failure> {
     shards::check_serving(&app.backend.services)
 }
 
-/// `GET /import`: the limits, the feature level, the time and any cache, if the cluster can import.
+/// `GET /import`: the size limits, feature level, clock and cache settings that an importer needs.
 pub(crate) async fn limits(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,
@@ -55,7 +55,7 @@ pub(crate) async fn limits(
     });
     let health = app.backend.status().await.health.unwrap_or_default();
     if !(health.cache_prefixes.is_empty() && health.cache_databases.is_empty()) {
-        // A restart resets the counter, but leaves the cache nearly full.
+        // A restart resets the eviction counter, so a nearly full cache also counts as evicting.
         let is_full =
             health.maxmemory > 0 && health.used_memory_dataset > health.maxmemory / 10 * 9;
         limits["cache"] = json!({
@@ -88,7 +88,7 @@ pub(crate) async fn execute(
     .await?;
     requester.authorize(&app.access, |user| user.authorize_batch(&batch))?;
     requester.login.attach_caller(&mut batch);
-    // The body may have taken long to arrive.
+    // Check again: the node may have stopped serving its shard while the body arrived.
     shards::check_serving(&app.backend.services)?;
     let is_step = batch.is_atomic();
     let executed = app.backend.store.execute(batch).await;

@@ -129,9 +129,9 @@ pub(super) fn shard_map(app: &App, headers: &HeaderMap) -> ShardMap {
             };
         }
         let polled = groups.get(&shard.index()).map(|group| (&group.cluster, &group.sites));
-        // A group that has been replaced lists the shard's new owner instead of itself.
+        // If another group has taken over this node's shard, list that group instead of ours.
         let is_local = shard == own && polled.is_none_or(|it| it.0.cluster == local.cluster);
-        // A standby that has restarted without a leader has its members only in the map.
+        // A restarted standby without a leader knows its members only from the stored shard map.
         let is_stored = local.leader.is_none() && polled.is_some_and(|it| !it.1.standby.is_empty());
         ShardGroup::new(
             Some(shard),

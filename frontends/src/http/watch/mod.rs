@@ -98,7 +98,7 @@ fn parse(app: &App, uri: &Uri, headers: &HeaderMap) -> Result<(Filter, Option<Po
     }
     if !filter.is_prefix {
         let checked = shards::check_key(services, &filter.key, uri);
-        checked.map_err(|failure| shards::unless_named(failure, shard.is_some()))?;
+        checked.map_err(|failure| shards::avoid_redirect_loop(failure, shard.is_some()))?;
     }
     let position = |name: &str, text: &[u8]| {
         let message = format!("{name} must be a revision such as 42, or an event ID such as 42.1");

@@ -38,8 +38,8 @@ pub(super) async fn catch_up(app: &App) -> Result<(), Error> {
     }
 }
 
-/// Returns whether this is a restored or sharded node that does not serve. Its barriers pass, but
-/// the changes may be happening in another cluster.
+/// Returns whether this restored or sharded node is refusing clients. Its read barriers still
+/// succeed, but another cluster may be taking the writes, so a watch would miss them.
 async fn is_suspended(app: &App) -> bool {
     if app.backend.services.shards.as_ref().is_some_and(|shards| !shards.is_serving()) {
         return true;

@@ -22,7 +22,7 @@ use crate::login::Login;
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::shared::registry::Client;
-use crate::resp::shared::{Shared, barrier};
+use crate::resp::shared::{ServerState, barrier};
 use crate::task;
 
 /// The most bytes of arguments of one ACL SETUSER.
@@ -34,7 +34,7 @@ const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL f
 /// The context in which one connection runs ACL commands.
 #[derive(Clone, Copy)]
 pub(super) struct Acl<'a> {
-    pub(super) shared: &'a Shared,
+    pub(super) shared: &'a ServerState,
     pub(super) client: &'a Client,
     pub(super) login: &'a Login,
 }
@@ -110,7 +110,7 @@ impl Acl<'_> {
         Ok(())
     }
 
-    /// With shards, this node's users do not show whether a change is needed on the others.
+    /// Returns whether there are shards. If so, even a change without local effect is submitted.
     fn is_sharded(self) -> bool {
         self.shared.backend.services.shards.is_some()
     }
@@ -174,11 +174,11 @@ impl Acl<'_> {
 
     /// Waits for a leader, and commits this node's seeds, which would otherwise override a change.
     async fn prepare(self) -> Result<(), Reply> {
-        let Shared { backend, access, .. } = self.shared;
+        let ServerState { backend, access, .. } = self.shared;
         let passed = barrier::pass(backend, self.client, barrier::DEADLINE).await;
         passed.map_err(|error| self.failed(error))?;
         backend.store.feature_level().require(FeatureLevel::V3)?;
-        // Shard 0 may have to inherit users first, so there only the node commits seeds.
+        // With shards, leave the seeds to the node: shard 0 may have to inherit its users first.
         for seed in if self.is_sharded() { Vec::new() } else { access.pending_seeds() } {
             self.execute(Batch::changing_users(&seed)).await?;
         }

@@ -11,12 +11,12 @@ use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::session::transaction::Transaction;
 use crate::resp::session::{ReplyMode, Session};
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 
 /// RESET: restores the initial session state. It replies even after CLIENT REPLY OFF, but not after
 /// CLIENT REPLY SKIP.
-pub(super) async fn reset(session: &mut Session, shared: &Shared, client: &Client) -> Outcome {
+pub(super) async fn reset(session: &mut Session, shared: &ServerState, client: &Client) -> Outcome {
     while shared.broker.with_table(|table| table.remove_any(client.id)) {
         tokio::task::coop::consume_budget().await;
     }

@@ -8,7 +8,7 @@ use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::session::caching::Caching;
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::tracking::{Mode, Rule};
 
@@ -17,7 +17,7 @@ const PREFIX_BYTES_MAX: usize = 64 << 10;
 const PREFIX_COST_BYTES: usize = 64;
 
 /// CLIENT TRACKING OFF.
-pub(super) fn stop(session: &mut Session, shared: &Shared, client: &Client) {
+pub(super) fn stop(session: &mut Session, shared: &ServerState, client: &Client) {
     session.caching = Caching::default();
     shared.tracking.stop(client.id);
 }
@@ -25,7 +25,7 @@ pub(super) fn stop(session: &mut Session, shared: &Shared, client: &Client) {
 /// `CLIENT TRACKING ON|OFF [REDIRECT id] [BCAST] [PREFIX p ...] [OPTIN] [OPTOUT] [NOLOOP]`.
 pub(super) fn tracking(
     session: &mut Session,
-    shared: &Shared,
+    shared: &ServerState,
     client: &Client,
     args: &[&[u8]],
 ) -> Reply {
@@ -63,7 +63,7 @@ struct TrackingOptions<'a> {
 }
 
 impl<'a> TrackingOptions<'a> {
-    fn read(shared: &Shared, mut options: &[&'a [u8]]) -> Result<Self, Reply> {
+    fn read(shared: &ServerState, mut options: &[&'a [u8]]) -> Result<Self, Reply> {
         let mut requested = Self::default();
         while let [option, rest @ ..] = options {
             options = match (option.to_ascii_lowercase().as_slice(), rest) {
@@ -186,7 +186,7 @@ fn check_prefixes<'a>(
 /// CLIENT CACHING YES|NO.
 pub(super) fn caching(
     session: &mut Session,
-    shared: &Shared,
+    shared: &ServerState,
     client: &Client,
     answer: &[u8],
 ) -> Reply {
@@ -215,7 +215,7 @@ pub(super) fn caching(
 }
 
 /// CLIENT TRACKINGINFO.
-pub(super) fn info(session: &Session, shared: &Shared, client: &Client) -> Reply {
+pub(super) fn info(session: &Session, shared: &ServerState, client: &Client) -> Reply {
     let mode = shared.tracking.mode(client.id);
     let mut flags = vec![if mode.is_some() { "on" } else { "off" }];
     if let Some(mode) = &mode {

@@ -13,7 +13,7 @@ use crate::resp::codec::encode::Protocol;
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::session::{ReplyMode, Session};
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::{Client, ClientInfo, Unblock};
 use crate::resp::shared::tracking::Mode;
 
@@ -23,7 +23,7 @@ const NAME_BYTES_MAX: usize = 1024;
 /// `args` begin with the name of the subcommand as the client wrote it.
 pub(in crate::resp) fn run(
     session: &mut Session,
-    shared: &Shared,
+    shared: &ServerState,
     client: &Client,
     subcommand: &str,
     args: &[&[u8]],
@@ -140,7 +140,7 @@ fn reply(session: &mut Session, mode: &[u8]) -> Outcome {
 }
 
 /// CLIENT PAUSE. `typed` is the subcommand as the client spelled it.
-fn pause(shared: &Shared, typed: &[u8], args: &[&[u8]]) -> Reply {
+fn pause(shared: &ServerState, typed: &[u8], args: &[&[u8]]) -> Reply {
     if args.len() > 2 {
         return Reply::unknown_subcommand_or_arity("client", typed);
     }
@@ -160,7 +160,7 @@ fn pause(shared: &Shared, typed: &[u8], args: &[&[u8]]) -> Reply {
     Reply::Ok
 }
 
-fn list(shared: &Shared, me: &Client, args: &[&[u8]]) -> Reply {
+fn list(shared: &ServerState, me: &Client, args: &[&[u8]]) -> Reply {
     let mut clients = shared.clients.all();
     match args {
         [option, ids @ ..] if option.eq_ignore_ascii_case(b"id") && !ids.is_empty() => {
@@ -182,7 +182,7 @@ fn list(shared: &Shared, me: &Client, args: &[&[u8]]) -> Reply {
     Reply::Verbatim(text.into())
 }
 
-fn kill(shared: &Shared, me: &Client, args: &[&[u8]]) -> Outcome {
+fn kill(shared: &ServerState, me: &Client, args: &[&[u8]]) -> Outcome {
     if let [peer] = args {
         let is_wanted = |client: &&std::sync::Arc<Client>| client.peer.as_bytes() == *peer;
         let clients = shared.clients.all();
@@ -216,7 +216,7 @@ fn kill(shared: &Shared, me: &Client, args: &[&[u8]]) -> Outcome {
 }
 
 /// Returns a client's line in CLIENT LIST, without its end.
-pub(crate) fn describe(shared: &Shared, client: &Client) -> String {
+pub(crate) fn describe(shared: &ServerState, client: &Client) -> String {
     let tracking = shared.tracking.mode(client.id);
     let info = client.info().clone();
     let (flags, redirect) = (flags(&info, &tracking), caching::redirect(&tracking));

@@ -20,7 +20,7 @@ use crate::cluster::{Cluster, Member};
 use crate::login::Login;
 use crate::resp::codec::scanner;
 use crate::resp::errors;
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 use crate::status::Status;
 use crate::topology::{GroupView, Obstacle, Topology};
@@ -31,13 +31,13 @@ const SLOTS: u16 = 16_384;
 const BUS_OFFSET: u32 = 10_000;
 
 /// Returns the cluster with the addresses at which `client` can reach its members.
-pub(super) fn seen_by(shared: &Shared, client: &Client) -> Cluster {
+pub(super) fn seen_by(shared: &ServerState, client: &Client) -> Cluster {
     let (local, host) = (shared.backend.cluster(), client.local_host());
     Topology::new(&shared.backend.services, &local).seen_from(host.as_deref()).own().cluster
 }
 
 /// Returns all groups in slot order, with an error for each that is not known yet.
-fn groups(shared: &Shared, topology: &Topology<'_>) -> Vec<Result<GroupView, Reply>> {
+fn groups(shared: &ServerState, topology: &Topology<'_>) -> Vec<Result<GroupView, Reply>> {
     let Some(shards) = &shared.backend.services.shards else { return vec![Ok(topology.own())] };
     let view = |shard| match shard == shards.own {
         true => Ok(topology.own()),
@@ -48,7 +48,7 @@ fn groups(shared: &Shared, topology: &Topology<'_>) -> Vec<Result<GroupView, Rep
 
 /// Runs a CLUSTER subcommand.
 pub(super) async fn run(
-    shared: &Shared,
+    shared: &ServerState,
     client: &Client,
     login: &Login,
     subcommand: &str,
@@ -99,7 +99,7 @@ pub(super) async fn run(
 
 /// Runs a subcommand that describes the groups. It never gives a partial or disputed map.
 async fn describe(
-    shared: &Shared,
+    shared: &ServerState,
     topology: &Topology<'_>,
     subcommand: &str,
     args: &[&[u8]],
@@ -142,7 +142,7 @@ fn slot(text: &[u8]) -> Result<Option<u16>, Reply> {
 }
 
 /// Runs a query on the keys of a slot. The keyspace has no slot index, so this scans all keys.
-async fn query_slot(shared: &Shared, login: &Login, slot: u16, mut batch: Batch) -> Reply {
+async fn query_slot(shared: &ServerState, login: &Login, slot: u16, mut batch: Batch) -> Reply {
     if let Some(refusal) = shared.backend.services.shards.as_ref().and_then(|it| it.refusal()) {
         return errors::not_serving(&refusal);
     }
@@ -159,7 +159,7 @@ pub(crate) fn node_id(node: NodeId) -> String {
     digits("node", node.as_str().as_bytes())
 }
 
-/// Returns the digits that stand for a group's shard.
+/// Returns a group's shard ID, in the 40 hexadecimal digits that Redis Cluster uses.
 pub(super) fn shard_id(cluster: &Cluster) -> String {
     let identity = cluster.cluster.map_or(0, |identity| identity.0);
     digits("shard", &identity.to_be_bytes())
@@ -285,8 +285,8 @@ fn replicas(groups: &[GroupView], wanted: &[u8]) -> Reply {
     Reply::Array(group.replicas_of(master.id).map(line).collect())
 }
 
-/// The state concerns only this node's group, which serves its slots while others are down.
-fn info(shared: &Shared, topology: &Topology<'_>) -> String {
+/// Builds CLUSTER INFO. `cluster_state` covers only this group, which serves while others are down.
+fn info(shared: &ServerState, topology: &Topology<'_>) -> String {
     let own = topology.own().cluster;
     let is_serving = own.leader.is_some() && !own.loading;
     let (state, term) = (if is_serving { "ok" } else { "fail" }, own.term);

@@ -24,7 +24,7 @@ use crate::resp::shared::parameters::{
     self, CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD, Parameters, REDACTED, is_pattern,
 };
 use crate::resp::shared::registry::Client;
-use crate::resp::shared::{Shared, barrier};
+use crate::resp::shared::{ServerState, barrier};
 use crate::text::setting_warnings;
 
 pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply {
@@ -64,7 +64,7 @@ pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply
 
 /// Fetches the replicated settings, if the store has any. Without a leader they may be stale.
 async fn fetch_replicated(
-    shared: &Shared,
+    shared: &ServerState,
     client: &Client,
     waits_for_leader: bool,
 ) -> Option<Health> {
@@ -80,13 +80,13 @@ fn store_replicated(parameters: &Parameters, health: Option<Health>) {
     let Some(health) = health else { return };
     parameters.show_maxmemory(health.maxmemory);
     // A node that is still loading reports no policy and no language. Keep their defaults then.
-    let mut settings = logged_settings(health);
+    let mut settings = replicated_settings(health);
     let is_choice = |name| [ClusterSettings::POLICY, ClusterSettings::LANGUAGE].contains(&name);
     settings.retain(|(name, value)| !(value.is_empty() && is_choice(*name)));
     parameters.store(settings, |_, _| {});
 }
 
-fn logged_settings(health: Health) -> Vec<(&'static str, String)> {
+fn replicated_settings(health: Health) -> Vec<(&'static str, String)> {
     vec![
         (EVENTS, health.notify_keyspace_events),
         (CacheScope::PREFIXES, health.cache_prefixes),
@@ -114,13 +114,13 @@ async fn replicate(acl: Acl<'_>, mut batch: Batch) -> Result<Reply, Error> {
     Ok(shared.backend.store.execute(batch).await?.pop().unwrap_or(Reply::Ok))
 }
 
-fn error_reply(shared: &Shared, error: &Error) -> Reply {
+fn error_reply(shared: &ServerState, error: &Error) -> Reply {
     shared.error_reply(error, &shared.backend.cluster(), errors::NO_KEY_SLOT)
 }
 
-/// Replicates `changes` with the batch that `build` makes of them. The current values are accepted
-/// at any feature level.
-async fn set_logged(
+/// Replicates changed settings, in the batch that `build` creates. Setting a parameter to its
+/// current value succeeds at any feature level.
+async fn set_replicated(
     acl: Acl<'_>,
     mut changes: Vec<(&'static str, String)>,
     build: impl Fn(&[(&'static str, String)]) -> Batch,
@@ -129,7 +129,7 @@ async fn set_logged(
     let failed = |error| error_reply(shared, &error);
     barrier::pass(&shared.backend, client, barrier::DEADLINE).await.map_err(failed)?;
     let health = shared.backend.admin.health().await.map_err(failed)?;
-    let Some(now) = health.map(logged_settings) else { return Ok(()) };
+    let Some(now) = health.map(replicated_settings) else { return Ok(()) };
     if changes.iter().all(|change| now.contains(change)) {
         return Ok(());
     }
@@ -173,7 +173,7 @@ async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
     let mut settings = changes.clone();
     settings.retain(|(name, _)| ClusterSettings::NAMES.contains(name));
     if !settings.is_empty() {
-        set_logged(acl, settings, ClusterSettings::config_batch).await?;
+        set_replicated(acl, settings, ClusterSettings::config_batch).await?;
     }
     if let Some((_, value)) = changes.iter().find(|(name, _)| *name == CHANNELS_DEFAULT) {
         acl.set_all_channels_by_default(value == "allchannels").await?;
@@ -187,7 +187,7 @@ async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
     }
     if let Some((_, value)) = changes.iter().find(|(name, _)| *name == EVENTS) {
         let setting = EventSetting::parse(value.as_bytes()).ok_or_else(errors::syntax)?;
-        set_logged(acl, vec![(EVENTS, value.clone())], |_| AdminEntry::from(setting).batch())
+        set_replicated(acl, vec![(EVENTS, value.clone())], |_| AdminEntry::from(setting).batch())
             .await?;
     }
     if let Some(at) = changes.iter().position(|(name, _)| *name == MAXMEMORY) {
@@ -197,7 +197,7 @@ async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
     Ok(())
 }
 
-/// Logs the values that are almost surely mistakes. The reply has no place for a warning.
+/// Logs a warning for values that are almost surely mistakes; the reply cannot carry one.
 fn warn_of_mistakes(changes: &[(&'static str, String)]) {
     static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(|| {
         let process = platform::process();
@@ -212,7 +212,7 @@ fn warn_of_mistakes(changes: &[(&'static str, String)]) {
 }
 
 /// Puts a validated value into effect on this node.
-fn apply_locally(shared: &Shared, name: &str, value: &str) {
+fn apply_locally(shared: &ServerState, name: &str, value: &str) {
     let metrics = &shared.metrics;
     match (name, value.parse::<usize>()) {
         (parameters::SLOWLOG_THRESHOLD, _) => {

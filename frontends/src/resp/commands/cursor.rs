@@ -7,12 +7,12 @@ use super::outcome::{Outcome, integer};
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::session::Session;
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::resp::shared::cursors::PagingOptions;
 
 /// `args` follow the subcommand.
 pub(super) async fn run(
-    shared: &Shared,
+    shared: &ServerState,
     session: &Session,
     subcommand: &str,
     args: &[&[u8]],
@@ -21,12 +21,12 @@ pub(super) async fn run(
     let run = async {
         Ok::<_, Reply>(match (subcommand, args) {
             ("read", [index, id, rest @ ..]) => {
-                let (owner, id) = (session.cursor_owner(index)?, natural(id)?);
+                let (owner, id) = (session.cursor_owner(index)?, parse_unsigned(id)?);
                 let page = cursors.read(&owner, id, options(rest)?, session.protocol);
                 Outcome::Large(page.await?)
             }
             ("del", [index, id]) => {
-                cursors.close(&session.cursor_owner(index)?, natural(id)?)?;
+                cursors.close(&session.cursor_owner(index)?, parse_unsigned(id)?)?;
                 Reply::Ok.into()
             }
             ("gc", [_] | [_, _]) => integer(cursors.sweep()).into(),
@@ -44,11 +44,11 @@ fn options(mut args: &[&[u8]]) -> Result<PagingOptions, Reply> {
         let is = |option: &str| name.eq_ignore_ascii_case(option.as_bytes());
         args = rest;
         if is("count") {
-            rows = Some(natural(value)?);
+            rows = Some(parse_unsigned(value)?);
         } else if is("maxidle") {
             idle_ms = Some(milliseconds(value).ok_or_else(errors::not_an_integer)?);
         } else if is("params") {
-            args = rest.get(natural::<usize>(value)?..).ok_or_else(errors::syntax)?;
+            args = rest.get(parse_unsigned::<usize>(value)?..).ok_or_else(errors::syntax)?;
         } else {
             return Err(errors::syntax());
         }
@@ -62,7 +62,7 @@ fn milliseconds(text: &[u8]) -> Option<usize> {
     (ms >= 0.0).then(|| ms.ceil() as usize)
 }
 
-fn natural<T: TryFrom<i64>>(text: &[u8]) -> Result<T, Reply> {
+fn parse_unsigned<T: TryFrom<i64>>(text: &[u8]) -> Result<T, Reply> {
     scanner::integer(text).and_then(|it| it.try_into().ok()).ok_or_else(errors::not_an_integer)
 }
 

@@ -10,7 +10,7 @@ use raftkv_storage::types::NodeId;
 use crate::cluster::{Cluster, Role};
 use crate::resp::codec::scanner;
 use crate::resp::errors;
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 
 /// The options of FAILOVER.
 #[derive(Default)]
@@ -48,7 +48,7 @@ fn parse<'a>(mut args: &[&'a [u8]]) -> Result<Options<'a>, Reply> {
 }
 
 /// Returns the node that FAILOVER names, or `None` to let the leader choose.
-fn target(shared: &Shared, cluster: &Cluster, args: &[&[u8]]) -> Result<Option<NodeId>, Reply> {
+fn target(shared: &ServerState, cluster: &Cluster, args: &[&[u8]]) -> Result<Option<NodeId>, Reply> {
     if matches!(args, [only] if only.eq_ignore_ascii_case(b"abort")) {
         return Err(Reply::error("ERR No failover in progress."));
     }
@@ -71,7 +71,7 @@ fn target(shared: &Shared, cluster: &Cluster, args: &[&[u8]]) -> Result<Option<N
 }
 
 /// `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`, sent to a primary.
-pub(super) async fn to_replica(shared: &Shared, cluster: &Cluster, args: &[&[u8]]) -> Reply {
+pub(super) async fn to_replica(shared: &ServerState, cluster: &Cluster, args: &[&[u8]]) -> Reply {
     match target(shared, cluster, args) {
         Ok(to) => transfer(shared, to).await,
         Err(error) => error,
@@ -79,7 +79,7 @@ pub(super) async fn to_replica(shared: &Shared, cluster: &Cluster, args: &[&[u8]
 }
 
 /// `CLUSTER FAILOVER [FORCE | TAKEOVER]`, sent to the follower that is to lead.
-pub(super) async fn to_this_node(shared: &Shared, cluster: &Cluster, args: &[&[u8]]) -> Reply {
+pub(super) async fn to_this_node(shared: &ServerState, cluster: &Cluster, args: &[&[u8]]) -> Reply {
     match args {
         [] => {}
         [mode] if mode.eq_ignore_ascii_case(b"force") || mode.eq_ignore_ascii_case(b"takeover") => {
@@ -92,7 +92,7 @@ pub(super) async fn to_this_node(shared: &Shared, cluster: &Cluster, args: &[&[u
     transfer(shared, Some(cluster.node)).await
 }
 
-async fn transfer(shared: &Shared, to: Option<NodeId>) -> Reply {
+async fn transfer(shared: &ServerState, to: Option<NodeId>) -> Reply {
     match shared.backend.admin.change_members(MemberRequest::TransferLeader(to)).await {
         Ok(refusal @ Reply::Error(_)) => refusal,
         Ok(_) => Reply::Ok,

@@ -12,7 +12,7 @@ use crate::resp::codec::encode::Protocol;
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::session::Session;
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the \
@@ -24,7 +24,7 @@ const NO_AUTH: &str = "NOAUTH HELLO must be called with the client already authe
 /// Runs AUTH or HELLO on the RESP port.
 pub(super) async fn run(
     session: &mut Session,
-    shared: &Shared,
+    shared: &ServerState,
     client: &Client,
     command: &str,
     args: &[&[u8]],
@@ -145,7 +145,7 @@ impl Handshake<'_> {
     }
 }
 
-async fn greeting(shared: &Shared, client: &Client, protocol: Protocol) -> Reply {
+async fn greeting(shared: &ServerState, client: &Client, protocol: Protocol) -> Reply {
     let redis_version = super::version::current(&shared.backend).await;
     let role =
         if info::is_primary(shared, &shared.backend.cluster()) { "master" } else { "replica" };

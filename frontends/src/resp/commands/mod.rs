@@ -37,13 +37,13 @@ use help::{JSON_DEBUG_HELP, MEMORY_HELP, MODULE_HELP, OBJECT_HELP, XGROUP_HELP, 
 use outcome::Outcome;
 
 use super::session::Session;
-use super::shared::Shared;
+use super::shared::ServerState;
 use super::shared::registry::Client;
 
 /// Runs a session command whose arity has been checked.
 pub(super) async fn run(
     session: &mut Session,
-    shared: &Shared,
+    shared: &ServerState,
     client: &Client,
     spec: &'static Spec,
     args: &[&[u8]],
@@ -120,7 +120,7 @@ pub(super) async fn run(
 }
 
 /// Runs a session command that neither waits nor uses the connection's state.
-fn run_stateless(shared: &Shared, spec: &Spec, subcommand: &str, args: &[&[u8]]) -> Reply {
+fn run_stateless(shared: &ServerState, spec: &Spec, subcommand: &str, args: &[&[u8]]) -> Reply {
     match spec.name {
         "asking" => Reply::Ok,
         "time" => basic::time(),

@@ -5,10 +5,10 @@ use raftkv_storage::keyspace::Reply;
 use super::outcome::Outcome;
 use crate::resp::session::Session;
 use crate::resp::shared::registry::Client;
-use crate::resp::shared::{Shared, monitors};
+use crate::resp::shared::{ServerState, monitors};
 
 /// MONITOR. As in Redis, a second call has no reply.
-pub(super) fn start(session: &mut Session, shared: &Shared, client: &Client) -> Outcome {
+pub(super) fn start(session: &mut Session, shared: &ServerState, client: &Client) -> Outcome {
     if session.in_exec.is_some() {
         return Reply::error("ERR MONITOR isn't allowed for DENY BLOCKING client").into();
     }
@@ -25,7 +25,7 @@ pub(super) fn start(session: &mut Session, shared: &Shared, client: &Client) -> 
 }
 
 /// Ends MONITOR mode, and drops the unread lines.
-pub(super) fn stop(session: &mut Session, shared: &Shared, client: &Client) {
+pub(super) fn stop(session: &mut Session, shared: &ServerState, client: &Client) {
     session.is_monitor = false;
     shared.monitors.remove(client);
 }
@@ -33,7 +33,7 @@ pub(super) fn stop(session: &mut Session, shared: &Shared, client: &Client) {
 /// Returns the reply to AUTH or HELLO. It closes a monitor whose new user lacks the permission.
 pub(super) fn after_login(
     session: &mut Session,
-    shared: &Shared,
+    shared: &ServerState,
     client: &Client,
     reply: Reply,
 ) -> Outcome {
@@ -41,7 +41,7 @@ pub(super) fn after_login(
 }
 
 /// Ends MONITOR mode and returns false, if the session's user may not be in it.
-fn keeps_permission(session: &mut Session, shared: &Shared, client: &Client) -> bool {
+fn keeps_permission(session: &mut Session, shared: &ServerState, client: &Client) -> bool {
     let is_permitted = !session.is_monitor
         || session.login.caller().is_some_and(|caller| monitors::is_permitted(caller.user()));
     if !is_permitted {

@@ -7,35 +7,35 @@ use raftkv_storage::outcome::Error;
 
 use super::outcome::Outcome;
 use crate::resp::errors;
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 
-fn reply(shared: &Shared, result: Result<Reply, Error>) -> Reply {
+fn reply(shared: &ServerState, result: Result<Reply, Error>) -> Reply {
     result.unwrap_or_else(|error| {
         errors::reply(&error, &shared.backend.cluster(), shared.own_slot(errors::NO_KEY_SLOT))
     })
 }
 
-pub(super) async fn save(shared: &Shared) -> Reply {
+pub(super) async fn save(shared: &ServerState) -> Reply {
     reply(shared, shared.backend.admin.save().await)
 }
 
 /// `BGSAVE [SCHEDULE]`. A snapshot is always queued behind the one in progress.
-pub(super) async fn save_in_background(shared: &Shared, args: &[&[u8]]) -> Reply {
+pub(super) async fn save_in_background(shared: &ServerState, args: &[&[u8]]) -> Reply {
     if args.len() > 1 || !args.iter().all(|option| option.eq_ignore_ascii_case(b"schedule")) {
         return errors::syntax();
     }
     reply(shared, shared.backend.admin.save_in_background().await)
 }
 
-pub(super) fn last_save(shared: &Shared) -> Reply {
+pub(super) fn last_save(shared: &ServerState) -> Reply {
     Reply::Integer(
         i64::try_from(shared.backend.admin.save_status().last_save_s).unwrap_or(i64::MAX),
     )
 }
 
 /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`. As in Redis, success has no reply.
-pub(super) async fn shut_down(shared: &Shared, client: &Client, args: &[&[u8]]) -> Outcome {
+pub(super) async fn shut_down(shared: &ServerState, client: &Client, args: &[&[u8]]) -> Outcome {
     const OPTIONS: [&str; 5] = ["nosave", "save", "now", "force", "abort"];
     let is = |arg: &[u8], option: &str| arg.eq_ignore_ascii_case(option.as_bytes());
     let [skips_save, saves, is_now, is_forced, aborts] =

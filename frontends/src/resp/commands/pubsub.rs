@@ -6,12 +6,12 @@ use raftkv_storage::keyspace::{Reply, glob};
 
 use super::help::help;
 use crate::resp::session::Session;
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::subscriptions::{Scope, Topic};
 
 /// `args` begin with the name of the subcommand as the client wrote it.
 pub(super) async fn run(
-    shared: &Shared,
+    shared: &ServerState,
     session: &Session,
     subcommand: &str,
     args: &[&[u8]],

@@ -22,7 +22,7 @@ use super::outcome::Outcome;
 use crate::access::Event;
 use crate::resp::errors;
 use crate::resp::session::{Session, SyncRequest};
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 
 const MARK_BYTES: usize = 40;
@@ -69,7 +69,7 @@ pub(super) fn replconf(session: &mut Session, args: &[&[u8]]) -> Outcome {
 /// `SYNC`: starts an export from this node.
 pub(super) async fn sync(
     session: &mut Session,
-    shared: &Shared,
+    shared: &ServerState,
     client: &Client,
     spec: &Spec,
 ) -> Result<Outcome, Reply> {
@@ -98,7 +98,7 @@ pub(super) async fn sync(
 /// Requires permission for the command and for reading every key, and records a denial.
 fn authorize(
     session: &Session,
-    shared: &Shared,
+    shared: &ServerState,
     client: &Client,
     spec: &Spec,
 ) -> Result<(), Reply> {

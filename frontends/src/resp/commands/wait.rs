@@ -15,13 +15,13 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::resp::codec::scanner;
 use crate::resp::errors;
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 use crate::status::{Follower, Followers};
 
 /// Runs WAIT. Without `may_block`, as inside a transaction, it returns the current count.
 pub(super) async fn run(
-    shared: &Shared,
+    shared: &ServerState,
     client: &Client,
     args: &[&[u8]],
     may_block: bool,
@@ -35,7 +35,7 @@ pub(super) async fn run(
 
 /// Runs WAITAOF. The local count is always 1: every acknowledged write is synced on a majority.
 pub(super) async fn run_aof(
-    shared: &Shared,
+    shared: &ServerState,
     client: &Client,
     args: &[&[u8]],
     may_block: bool,
@@ -55,7 +55,7 @@ pub(super) async fn run_aof(
 }
 
 /// Parses a timeout in milliseconds. Returns `None` for a call that must not wait.
-fn timeout(shared: &Shared, text: &[u8], may_block: bool) -> Result<Option<Duration>, Reply> {
+fn timeout(shared: &ServerState, text: &[u8], may_block: bool) -> Result<Option<Duration>, Reply> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let timeout = match scanner::integer(text) {
         None => return Err(Reply::error("ERR timeout is not an integer or out of range")),
@@ -70,7 +70,7 @@ fn timeout(shared: &Shared, text: &[u8], may_block: bool) -> Result<Option<Durat
 }
 
 async fn count_followers(
-    shared: &Shared,
+    shared: &ServerState,
     client: &Client,
     wanted: i64,
     timeout: Option<Duration>,

@@ -1,8 +1,8 @@
 //! A connection's batches in flight.
 //!
-//! A batch starts once the store has given the previous one a [`Position`]. The store runs them in
-//! that order. The first error covers all batches behind it, so that none overtakes a command that
-//! the client will send again.
+//! A batch starts once the store has given the previous one a [`Position`], and the store runs them
+//! in that order. If a batch fails, all later ones in flight fail too, so that no command overtakes
+//! one that the client will resend.
 
 use std::future::poll_fn;
 use std::io;
@@ -16,23 +16,23 @@ use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::outcome::Error;
 use tokio::time::sleep_until;
 
-use super::{Connection, Part, Stop};
+use super::{Connection, InputBatch, Stop};
 use crate::resp::dispatch::sink::Sink;
 
-/// The most batches in flight. Together they have no more commands than one may have.
+/// The most batches in flight. `max_batch_commands` limits their commands in total.
 const BATCHES_MAX: usize = 32;
 
-/// The outcome of a batch, and when the store had it.
-type Ended = (Result<Vec<Reply>, Error>, Instant);
+/// The outcome of a batch, and the time at which the store produced it.
+type TimedOutcome = (Result<Vec<Reply>, Error>, Instant);
 
 impl Connection<'_> {
-    /// Starts the open part's batch, if that needs no wait.
+    /// Starts the batch being filled, if that needs no wait. Returns whether it has started.
     pub(super) fn start(&mut self, predecessor: Option<Position>) -> bool {
-        let Some(part) = self.open.as_mut().filter(|it| it.pipeline.single_batch().is_some())
+        let Some(part) = self.open.as_mut().filter(|it| it.pipeline.single_batch_len().is_some())
         else {
             return false;
         };
-        let (Part { pipeline, slot, uncounted, .. }, now) = (&mut **part, Instant::now());
+        let (InputBatch { pipeline, slot, uncounted, .. }, now) = (&mut **part, Instant::now());
         self.dispatcher.end_requests(std::mem::take(uncounted), now);
         let Some(started) = self.dispatcher.try_start(pipeline, slot, predecessor, now) else {
             return false;
@@ -42,10 +42,10 @@ impl Connection<'_> {
     }
 
     /// Waits for the outcome of the oldest batch, and starts further ones meanwhile.
-    pub(super) fn poll_in_flight(&mut self, context: &mut task::Context<'_>) -> Poll<Ended> {
+    pub(super) fn poll_in_flight(&mut self, context: &mut task::Context<'_>) -> Poll<TimedOutcome> {
         let ended = self.in_flight[0].0.slot.poll(context);
         if ended.is_pending() {
-            // Other tasks run before the next poll.
+            // Returning `Pending` yields to other tasks, so reset the work since the last yield.
             *self.socket.work_bytes() = 0;
             if self.socket.poll_more(context) {
                 self.note_input();
@@ -58,20 +58,20 @@ impl Connection<'_> {
         ended
     }
 
-    /// Dispatches new requests, and starts their batch when it is due. If that is not possible, it
-    /// runs after the batches in flight.
+    /// Dispatches new requests, and starts their batch at the time that the store has asked for. A
+    /// batch that cannot start now runs after those in flight have finished.
     fn poll_next_batch(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
         self.dispatch_ready();
         if matches!(self.stop, Stop::More) {
-            // The first poll of a yield schedules the next turn.
+            // Input remains: polling `yield_now` once makes the runtime poll this task again.
             return pin!(tokio::task::yield_now()).poll(context);
         }
         let earlier: usize = self.in_flight.iter().map(|(_, started)| started.commands).sum();
-        let commands = self.open.as_ref().and_then(|open| open.pipeline.single_batch());
+        let commands = self.open.as_ref().and_then(|open| open.pipeline.single_batch_len());
         let fits = !self.has_large_replies
             && commands
                 .is_some_and(|it| earlier + it <= self.context.shared.options.max_batch_commands);
-        // Commands before a request that has to wait would only prolong that wait.
+        // Start nothing if the next request has to wait: another batch would delay it further.
         if fits && matches!(self.stop, Stop::End) && self.in_flight.len() < BATCHES_MAX {
             let (last, _) = self.in_flight.back().expect("a batch is in flight");
             let (position, from) = ready!(last.slot.poll_position(context));
@@ -87,7 +87,7 @@ impl Connection<'_> {
     }
 
     /// Sends the replies of the oldest batch.
-    pub(super) async fn reply(&mut self, mut ended: Ended) -> io::Result<()> {
+    pub(super) async fn reply(&mut self, mut ended: TimedOutcome) -> io::Result<()> {
         if let Err(error) = ended.0 {
             ended.0 = Err(Box::pin(self.covering_error(error)).await);
         }
@@ -123,13 +123,13 @@ impl Connection<'_> {
         Ok(())
     }
 
-    /// Only the last batch can hold working memory. A client that reads nothing must not keep it.
+    /// Returns the working memory of the newest batch, the only one that can hold any.
     fn last_reservation(&self) -> Option<Reservation> {
         self.in_flight.back()?.1.reservation.clone()
     }
 
-    /// Returns the error for all batches in flight, given that of the oldest. It is unknown if any
-    /// of them may have written.
+    /// Returns the error to report for all batches in flight, given the oldest one's error. It
+    /// becomes `Error::Unknown` if a later batch may have written.
     async fn covering_error(&mut self, mut error: Error) -> Error {
         for (part, started) in self.in_flight.iter().skip(1) {
             let (outcome, _) = poll_fn(|context| part.slot.poll(context)).await;

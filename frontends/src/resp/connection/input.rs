@@ -94,7 +94,7 @@ impl Input {
         pin!(self.reader.read_buf(&mut (&mut self.buffer).limit(bytes_max))).poll(context)
     }
 
-    /// Reads behind the requests in flight, until they and the new ones fill the largest read.
+    /// Appends input after the requests in flight, until the buffer holds `READ_BYTES_MAX`.
     pub(super) fn poll_more(&mut self, context: &mut task::Context<'_>) -> Poll<io::Result<usize>> {
         let length = self.buffer.len();
         if length >= READ_BYTES_MAX || self.backlog.bytes() > 0 {

@@ -26,13 +26,13 @@ use socket::Socket;
 
 use super::codec::scanner::{ProtocolError, Request};
 use super::commands::classify::Command;
-use super::dispatch::context::Context;
+use super::dispatch::context::ClientContext;
 use super::dispatch::deferred::CLIENT_LEFT;
 use super::dispatch::dispatcher::{Dispatcher, Flow};
-use super::dispatch::pipeline::{Pipeline, Started};
+use super::dispatch::pipeline::{PipelineBatch, Started};
 use super::dispatch::sink::Sink;
 use super::session::Session;
-use super::shared::Shared;
+use super::shared::ServerState;
 use super::shared::registry::Client;
 use crate::backend::Slot;
 use crate::login;
@@ -41,17 +41,18 @@ use crate::login;
 /// waits this long for another piece.
 const PIECE_BYTES_MIN: usize = 4096;
 const PIECE_TIMEOUT: Duration = Duration::from_millis(20);
-/// A refusal covers new input for at most this long, because a shared connection may never pause.
+/// After a refusal, later input counts as the same pipeline for at most this long: a connection
+/// that many threads share may never pause.
 const REFUSAL_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// A part of the input, and its pipeline. It is reused once its replies are sent.
+/// Consecutive requests that run as one batch. Reused once their replies are sent.
 #[derive(Debug, Default)]
-struct Part {
-    pipeline: Pipeline,
+struct InputBatch {
+    pipeline: PipelineBatch,
     slot: Slot,
-    /// The length of the requests that have been dispatched.
+    /// The input bytes of the requests that have been dispatched.
     bytes: usize,
-    /// The requests that the statistics have not counted yet.
+    /// The number of requests not yet added to the statistics.
     uncounted: u64,
 }
 
@@ -69,18 +70,18 @@ enum Stop {
 
 /// One client connection.
 pub(super) struct Connection<'a> {
-    context: Context<'a>,
+    context: ClientContext<'a>,
     socket: Socket<'a>,
     dispatcher: Dispatcher<'a>,
-    /// The parts that the store has, oldest first. The input buffer begins with their requests.
-    in_flight: VecDeque<(Box<Part>, Started)>,
-    /// The part that takes new requests, or that is kept for them.
-    open: Option<Box<Part>>,
+    /// The batches that the store is running, oldest first. The input begins with their requests.
+    in_flight: VecDeque<(Box<InputBatch>, Started)>,
+    /// The batch being filled; reused when empty.
+    open: Option<Box<InputBatch>>,
     stop: Stop,
     /// Whether the last batch has filled the output buffer. The next then runs alone, to bound the
     /// memory of replies.
     has_large_replies: bool,
-    /// Delays the start of the open part.
+    /// Delays the start of the batch being filled, until the time that the store has asked for.
     timer: Option<Pin<Box<Sleep>>>,
     /// When the current pipeline was first refused, and the size of its largest read since then.
     refused: Option<(Instant, usize)>,
@@ -88,14 +89,14 @@ pub(super) struct Connection<'a> {
 
 impl<'a> Connection<'a> {
     pub(super) fn new(
-        shared: &'a Shared,
+        shared: &'a ServerState,
         client: &'a Arc<Client>,
         session: Session,
         reader: Reader,
         writer: Writer,
     ) -> Self {
         shared.runtimes.register();
-        let context = Context { shared, client };
+        let context = ClientContext { shared, client };
         let socket = Socket::new(context, reader, writer);
         Self {
             context,
@@ -194,8 +195,8 @@ impl<'a> Connection<'a> {
         matches!(self.stop, Stop::End) && self.start(None)
     }
 
-    /// Runs all complete requests and flushes the replies, unless it can start the last batch.
-    /// Nothing may be in flight.
+    /// Runs all complete requests and flushes the replies, or returns early once the last batch has
+    /// started in the background. No batch may be in flight.
     async fn drain(&mut self) -> io::Result<Flow> {
         if self.dispatcher.login_deadline().is_some() {
             // The limits for parsing depend on the users.
@@ -231,8 +232,8 @@ impl<'a> Connection<'a> {
         Ok(flow)
     }
 
-    /// Executes the pipeline with whose requests the input buffer begins.
-    async fn execute(&mut self, pipeline: &mut Pipeline) -> io::Result<()> {
+    /// Executes a pipeline. Its requests must be at the start of the input buffer.
+    async fn execute(&mut self, pipeline: &mut PipelineBatch) -> io::Result<()> {
         let input = self.socket.take_input();
         let result = self.dispatcher.execute(&mut self.socket, pipeline, &input).await;
         self.socket.return_input(input);

@@ -3,14 +3,14 @@
 use std::io;
 use std::ops::Range;
 
-use super::{Connection, Part, Stop};
+use super::{Connection, InputBatch, Stop};
 use crate::large;
 use crate::resp::codec::cross_protocol::is_foreign_line;
 use crate::resp::codec::inline;
 use crate::resp::codec::scanner::{LIST_CAPACITY_MAX, ProtocolError, Request};
 use crate::resp::commands::classify::Command;
 use crate::resp::dispatch::dispatcher::Flow;
-use crate::resp::dispatch::pipeline::Pipeline;
+use crate::resp::dispatch::pipeline::PipelineBatch;
 use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::sink::{REQUEST_COST_BYTES, Sink, YIELD_BYTES};
 
@@ -100,7 +100,7 @@ impl Connection<'_> {
     /// Dispatches the request that the scanner has just found.
     async fn dispatch(
         &mut self,
-        Part { pipeline, bytes, uncounted, .. }: &mut Part,
+        InputBatch { pipeline, bytes, uncounted, .. }: &mut InputBatch,
         input: &[u8],
         request: Request,
         command: Option<Command>,
@@ -148,7 +148,7 @@ impl Connection<'_> {
     }
 
     /// Reports a protocol error. The connection must close, because the framing is lost.
-    fn reject(&mut self, error: ProtocolError, pipeline: &mut Pipeline) -> Flow {
+    fn reject(&mut self, error: ProtocolError, pipeline: &mut PipelineBatch) -> Flow {
         let scanner = self.socket.scanner();
         self.dispatcher.reject(pipeline, scanner.explain(error));
         if scanner.is_oversized(error) { Flow::Oversized } else { Flow::Malformed }

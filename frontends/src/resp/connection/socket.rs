@@ -27,7 +27,7 @@ use super::input::{Input, READ_BYTES_MAX, Reader};
 use super::output::{Output, Writer};
 use crate::resp::codec::encode::{Protocol, Step};
 use crate::resp::codec::scanner::Scanner;
-use crate::resp::dispatch::context::Context;
+use crate::resp::dispatch::context::ClientContext;
 use crate::resp::dispatch::sink::Sink;
 use crate::resp::shared::buffer_usage::BufferShare;
 use crate::resp::shared::linger::Allowance;
@@ -47,7 +47,7 @@ const COALESCING_TIME: Duration = Duration::from_millis(3);
 
 /// Both directions of a client's stream, and the memory that they hold.
 pub(super) struct Socket<'a> {
-    context: Context<'a>,
+    context: ClientContext<'a>,
     input: Input,
     output: Output,
     /// This connection's part of the server-wide buffer usage.
@@ -66,7 +66,7 @@ pub(super) struct Socket<'a> {
 }
 
 impl<'a> Socket<'a> {
-    pub(super) fn new(context: Context<'a>, reader: Reader, writer: Writer) -> Self {
+    pub(super) fn new(context: ClientContext<'a>, reader: Reader, writer: Writer) -> Self {
         Self {
             context,
             input: Input::new(reader, &context.shared.options),
@@ -106,7 +106,7 @@ impl Socket<'_> {
     /// Waits for more input, and sends push messages meanwhile. Returns false at the end of the
     /// stream or when the server stops.
     pub(super) async fn fill(&mut self, protocol: Protocol) -> io::Result<bool> {
-        let Context { shared, client } = self.context;
+        let ClientContext { shared, client } = self.context;
         let read = loop {
             if self.input.backlog_bytes() > 0 || self.has_overflowed {
                 let moved = self.input.refill_from_backlog(&shared.options).await;
@@ -374,7 +374,7 @@ impl Sink for Socket<'_> {
     async fn send_messages(&mut self, end: u64, protocol: Protocol) -> io::Result<()> {
         // The invalidations of earlier writes were queued before these messages.
         self.send_invalidations(protocol);
-        let Context { shared, client } = self.context;
+        let ClientContext { shared, client } = self.context;
         let quantum_bytes = self.output.raise_quantum(shared.broker.write_quantum_bytes());
         let append = |output: &mut Output, frame: &Frame| {
             let fits = output.buffered_bytes() + frame.body.len() < quantum_bytes;
@@ -494,7 +494,7 @@ impl Socket<'_> {
 
 /// Completes once a client has been stalled for longer than the node can spare its memory.
 async fn memory_needed(
-    Context { shared, .. }: Context<'_>,
+    ClientContext { shared, .. }: ClientContext<'_>,
     reservation: Option<&Reservation>,
     stalled_since: &mut Option<Instant>,
 ) {
@@ -534,7 +534,7 @@ impl Socket<'_> {
 
     /// Drops the backlog and all later input. Commands that have run still get their replies.
     pub(super) fn overflow(&mut self) {
-        let Context { shared, client } = self.context;
+        let ClientContext { shared, client } = self.context;
         if !std::mem::replace(&mut self.has_overflowed, true) {
             tracing::warn!(
                 client = %client.peer,

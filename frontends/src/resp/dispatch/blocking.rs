@@ -14,7 +14,7 @@ use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-use super::context::Context;
+use super::context::ClientContext;
 use super::executor::Executor;
 use super::follower;
 use super::recorder::Recorder;
@@ -56,7 +56,7 @@ struct BlockedGuard<'a> {
 }
 
 impl<'a> BlockedGuard<'a> {
-    fn new(Context { shared, client }: Context<'a>, keys: BlockedKeys) -> Self {
+    fn new(ClientContext { shared, client }: ClientContext<'a>, keys: BlockedKeys) -> Self {
         client.set_blocked(Some(keys));
         Self { client, since: Instant::now(), _counted: shared.metrics.blocked_clients.enter() }
     }
@@ -71,7 +71,7 @@ impl Drop for BlockedGuard<'_> {
 /// Runs a blocking command and returns its reply, or `None` if the connection must close. All
 /// earlier replies must be in the sink.
 pub(super) async fn run(
-    context: Context<'_>,
+    context: ClientContext<'_>,
     session: &mut Session,
     executor: &mut Executor<'_>,
     sink: &mut impl Sink,
@@ -135,7 +135,7 @@ pub(super) async fn run(
     Ok(Some(reply))
 }
 
-async fn begin_tracking(Context { shared, client }: Context<'_>, call: &Call, is_tracked: bool) {
+async fn begin_tracking(ClientContext { shared, client }: ClientContext<'_>, call: &Call, is_tracked: bool) {
     let args = call.args();
     shared.tracking.begin(client.id, call.spec, &args, is_tracked).await;
     // Only a move names a key on which it does not wait.
@@ -150,7 +150,7 @@ async fn begin_tracking(Context { shared, client }: Context<'_>, call: &Call, is
 /// A timeout or interruption drops `cancel` and still awaits the result, because an element may
 /// have been popped already.
 async fn wait(
-    context @ Context { shared, client }: Context<'_>,
+    context @ ClientContext { shared, client }: ClientContext<'_>,
     session: &Session,
     sink: &mut impl Sink,
     call: Call,

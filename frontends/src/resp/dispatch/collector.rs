@@ -4,7 +4,7 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::Reservation;
 use tokio::sync::mpsc;
 
-use super::context::Context;
+use super::context::ClientContext;
 use super::sink::Sink;
 use crate::command_request::CommandOutcome;
 use crate::resp::codec::encode::Protocol;
@@ -12,7 +12,7 @@ use crate::resp::shared::buffer_usage::BufferShare;
 
 /// Complete replies, and an array whose elements are still arriving.
 pub(super) struct Collector<'a> {
-    context: Context<'a>,
+    context: ClientContext<'a>,
     replies: Vec<Reply>,
     /// The length and the elements of EXEC's array.
     array: Option<(usize, Vec<Reply>)>,
@@ -26,7 +26,7 @@ pub(super) struct Collector<'a> {
 }
 
 impl<'a> Collector<'a> {
-    pub(super) fn new(context: Context<'a>, outcomes: mpsc::Sender<Vec<CommandOutcome>>) -> Self {
+    pub(super) fn new(context: ClientContext<'a>, outcomes: mpsc::Sender<Vec<CommandOutcome>>) -> Self {
         Self {
             context,
             replies: Vec::new(),

@@ -6,18 +6,18 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::Reservation;
 
 use crate::resp::session::Session;
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::resp::shared::in_flight::Due;
 use crate::resp::shared::registry::Client;
 
 /// The server-wide state, and this connection's entry in the client registry.
 #[derive(Clone, Copy)]
-pub(crate) struct Context<'a> {
-    pub(in crate::resp) shared: &'a Shared,
+pub(crate) struct ClientContext<'a> {
+    pub(in crate::resp) shared: &'a ServerState,
     pub(crate) client: &'a Arc<Client>,
 }
 
-impl Context<'_> {
+impl ClientContext<'_> {
     /// Counts received bytes, for INFO and CLIENT LIST.
     pub(crate) fn count_input(self, bytes: usize) {
         self.shared.stats.reads.add(u64::from(bytes > 0));

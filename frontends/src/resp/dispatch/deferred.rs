@@ -12,7 +12,7 @@ use raftkv_storage::keyspace::waits::{self, is_nothing};
 use raftkv_storage::keyspace::{DbIndex, Reply, sizes};
 
 use super::blocking::{self, BlockingCall};
-use super::context::Context;
+use super::context::ClientContext;
 use super::executor::Executor;
 use super::gate::Gate;
 use super::recorder::Recorder;
@@ -63,7 +63,7 @@ pub(super) enum Kind {
 
 /// The parts of a connection that a deferred command uses.
 pub(super) struct Replier<'a, 'e, 'g, S> {
-    pub(super) context: Context<'a>,
+    pub(super) context: ClientContext<'a>,
     pub(super) session: &'a mut Session,
     /// Present if the pipeline may block, so that permissions must be checked again.
     pub(super) gate: Option<&'a mut Gate<'g>>,
@@ -228,7 +228,7 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
     }
 
     async fn run_locally(&mut self, deferred: &Deferred, words: Words<'_>) -> Reply {
-        let (context @ Context { shared, client }, spec) = (self.context, deferred.call.spec);
+        let (context @ ClientContext { shared, client }, spec) = (self.context, deferred.call.spec);
         // Without the counts of its step, INFO shows those of this node, as it does on its own.
         let counts = matches!(deferred.kind, Kind::Info).then(|| self.submitter.take().ok());
         let counts = counts.flatten().as_ref().and_then(sizes::counted);

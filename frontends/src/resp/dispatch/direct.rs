@@ -13,11 +13,11 @@ use raftkv_storage::keyspace::command::{Flags, Spec};
 use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use super::collector::Collector;
-use super::context::Context;
+use super::context::ClientContext;
 use super::deferred::CLIENT_LEFT;
 use super::dispatcher::{Dispatcher, Flow};
 use super::executor::{DirectRequest, HALTED};
-use super::pipeline::Pipeline;
+use super::pipeline::PipelineBatch;
 use super::relay;
 use super::request::Call;
 use super::sink::{REQUEST_COST_BYTES, Sink};
@@ -27,13 +27,13 @@ use crate::resp::codec::encode::Protocol;
 use crate::resp::commands::{self, classify};
 use crate::resp::errors;
 use crate::resp::session::Session;
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 
 /// Runs a request, and sends the outcome of each command. Dropping the future cancels it.
-pub(crate) async fn run(shared: &Shared, client: &Arc<Client>, request: CommandRequest) {
+pub(crate) async fn run(shared: &ServerState, client: &Arc<Client>, request: CommandRequest) {
     let CommandRequest { commands, purpose, db, key, outcomes, is_standalone, .. } = request;
-    let context = Context { shared, client };
+    let context = ClientContext { shared, client };
     let mut login = Login::resume(request.peer, request.caller);
     login.has_node_token = request.has_node_token;
     let protocol = if request.wants_resp2 { Protocol::Resp2 } else { Protocol::Resp3 };
@@ -45,7 +45,7 @@ pub(crate) async fn run(shared: &Shared, client: &Arc<Client>, request: CommandR
         sink: Collector::new(context, outcomes),
         dispatcher: Dispatcher::new(context, session)
             .for_direct(DirectRequest::new(key, request.capacity)),
-        pipeline: Pipeline::collecting(),
+        pipeline: PipelineBatch::collecting(),
     };
     if shared.backend.services.has_strict_slots && db != DbIndex::ZERO {
         let error = Reply::error("ERR only database 0 exists with --shards or --strict-slots");
@@ -66,7 +66,7 @@ pub(crate) async fn run(shared: &Shared, client: &Arc<Client>, request: CommandR
 
 /// Runs a session command that a script has called, in a session of its own. The script engine
 /// has already authorized and counted it.
-pub(crate) async fn run_for_script(shared: &Shared, spec: &'static Spec, args: &[&[u8]]) -> Reply {
+pub(crate) async fn run_for_script(shared: &ServerState, spec: &'static Spec, args: &[&[u8]]) -> Reply {
     if let Err(error) = classify::Command::new(spec, args).check_arity(args) {
         return error;
     }
@@ -80,12 +80,12 @@ pub(crate) async fn run_for_script(shared: &Shared, spec: &'static Spec, args: &
 }
 
 struct Runner<'a> {
-    context: Context<'a>,
+    context: ClientContext<'a>,
     has_key: bool,
     is_transaction: bool,
     sink: Collector<'a>,
     dispatcher: Dispatcher<'a>,
-    pipeline: Pipeline,
+    pipeline: PipelineBatch,
 }
 
 impl Runner<'_> {
@@ -142,7 +142,7 @@ impl Runner<'_> {
     fn halt_for(&self, reply: &Reply) -> Option<Halt> {
         let Reply::Error(text) = reply else { return None };
         let backend = &self.context.shared.backend;
-        // Unlike a redirect within the group, one to another shard concerns only its command.
+        // MOVED to another shard fails only this command, not the rest of the request.
         let is_foreign = backend.services.shards.is_some()
             && text.starts_with(b"MOVED ")
             && !self.dispatcher.is_refusing();

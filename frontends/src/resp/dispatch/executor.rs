@@ -22,7 +22,7 @@ use raftkv_storage::types::Term;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::context::Context;
+use super::context::ClientContext;
 use super::long_read::watch_client;
 use super::recorder::Submitted;
 use super::sink::Sink;
@@ -74,7 +74,7 @@ impl DirectRequest {
 
 /// One connection's access to the store.
 pub(super) struct Executor<'a> {
-    context: Context<'a>,
+    context: ClientContext<'a>,
     /// Whether the store routes this client's batches, as in forward mode.
     is_standalone: bool,
     submitted: Submitted,
@@ -93,7 +93,7 @@ pub(super) struct Executor<'a> {
 }
 
 impl<'a> Executor<'a> {
-    pub(super) fn new(context: Context<'a>, is_standalone: bool) -> Self {
+    pub(super) fn new(context: ClientContext<'a>, is_standalone: bool) -> Self {
         let cluster_updates = context.shared.backend.store.cluster();
         let cluster = Arc::clone(&cluster_updates.borrow());
         let submitted = Submitted::default();
@@ -115,7 +115,7 @@ impl<'a> Executor<'a> {
         self.direct = Some(Box::new(request));
     }
 
-    /// Lets the store shorten a routed pipeline, whose rest the caller submits again.
+    /// In forward mode, lets the store run only a batch's prefix; the caller resubmits the rest.
     #[inline]
     pub(super) fn allow_prefix(&self, batch: &mut Batch) {
         if self.is_standalone {
@@ -146,8 +146,8 @@ impl<'a> Executor<'a> {
         }
     }
 
-    /// Returns the cluster's error behind a reply of the gate or of a session command, which call
-    /// the store themselves.
+    /// Recovers the store error from an error reply. The gate and session commands call the store
+    /// themselves, and return only a reply.
     pub(super) fn error_behind(&self, reply: &Reply) -> Option<Error> {
         let Reply::Error(text) = reply else { return None };
         let loading = text.starts_with(b"LOADING ").then_some(Unavailable::Loading);
@@ -221,7 +221,7 @@ impl<'a> Executor<'a> {
         if let Some(result) = &self.barrier {
             return result.clone();
         }
-        let Context { shared, client } = self.context;
+        let ClientContext { shared, client } = self.context;
         let result = Box::pin(async {
             barrier::pass(&shared.backend, client, barrier::DEADLINE).await?;
             let delivered = timeout(barrier::DEADLINE, shared.broker.caught_up()).await;
@@ -304,7 +304,7 @@ impl<'a> Executor<'a> {
         sink: &mut impl Sink,
         mut batch: Batch,
     ) -> Result<Vec<Reply>, Error> {
-        let Context { shared, client } = self.context;
+        let ClientContext { shared, client } = self.context;
         // Waiting for working memory while holding some could deadlock.
         sink.release_replies().await;
         self.failure().map_or(Ok(()), Err)?;
@@ -418,7 +418,7 @@ impl<'a> Executor<'a> {
     /// Waits for a leader or the timeout. Keeps reading to notice a disconnect, because the
     /// commands of a client that has given up should not run later.
     async fn wait_for_leader(&mut self, sink: &mut impl Sink) {
-        let Context { shared, client } = self.context;
+        let ClientContext { shared, client } = self.context;
         // A write error recurs at the next write.
         let _ = sink.flush().await;
         let mut updates = self.cluster_updates.clone();

@@ -5,30 +5,30 @@
 
 use raftkv_storage::keyspace::command::{Flags, Spec};
 
-use super::context::Context;
+use super::context::ClientContext;
 use crate::resp::commands::classify;
 use crate::resp::session::Session;
 
 /// Returns whether a session may read keys on a follower. Sentinel clients send no READONLY.
-pub(super) fn reads_keys(context: Context<'_>, session: &Session) -> bool {
+pub(super) fn reads_keys(context: ClientContext<'_>, session: &Session) -> bool {
     session.is_readonly || context.shared.backend.services.has_sentinel
 }
 
-/// Returns whether a follower accepts WATCH. During a failover, a cluster client may send it to a
-/// replica and its transaction to the leader, where that would run unguarded.
-pub(super) fn serves_watch(context: Context<'_>, session: &Session) -> bool {
+/// Returns whether a follower accepts WATCH. Not from a cluster client, which in a failover may
+/// send WATCH to a replica and the transaction to the leader, where no key is watched.
+pub(super) fn serves_watch(context: ClientContext<'_>, session: &Session) -> bool {
     !session.is_readonly && context.shared.backend.services.has_sentinel
 }
 
 /// Returns whether a follower forwards the open transaction even if it writes, because it has
 /// accepted its WATCH. After a redirect, some clients would resend it without the WATCH.
-pub(super) fn keeps_transaction(context: Context<'_>, session: &Session) -> bool {
+pub(super) fn keeps_transaction(context: ClientContext<'_>, session: &Session) -> bool {
     session.transaction.watched() > 0 && serves_watch(context, session)
 }
 
 /// Returns whether a follower serves a data command, alone or in a transaction.
 pub(super) fn serves(
-    context: Context<'_>,
+    context: ClientContext<'_>,
     session: &Session,
     spec: &'static Spec,
     args: &[&[u8]],
@@ -46,7 +46,7 @@ pub(super) fn serves(
 
 /// Returns whether a command that a follower serves may go to the leader. A plain read needs the
 /// leader if the follower lags far behind, and Sentinel clients cannot follow a redirect.
-pub(super) fn forwards(context: Context<'_>, spec: &Spec) -> bool {
+pub(super) fn forwards(context: ClientContext<'_>, spec: &Spec) -> bool {
     spec.is_scripting()
         || classify::is_forwardable(spec)
         || context.shared.backend.services.has_sentinel

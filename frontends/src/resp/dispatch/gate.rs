@@ -10,7 +10,7 @@ use raftkv_storage::keyspace::command::{Flags, Spec};
 use raftkv_storage::outcome::Error;
 use tokio::time::timeout;
 
-use super::context::Context;
+use super::context::ClientContext;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use super::subscription::Verb;
 use crate::access::Event;
@@ -21,7 +21,7 @@ use crate::resp::session::Session;
 
 /// One connection's checks.
 pub(super) struct Gate<'a> {
-    context: Context<'a>,
+    context: ClientContext<'a>,
     /// Whether the users have been brought up to date since the current requests arrived.
     is_synced: bool,
     /// The outcome of asking a quorum for that, which the current requests share.
@@ -29,7 +29,7 @@ pub(super) struct Gate<'a> {
 }
 
 impl<'a> Gate<'a> {
-    pub(super) fn new(context: Context<'a>, session: &mut Session) -> Self {
+    pub(super) fn new(context: ClientContext<'a>, session: &mut Session) -> Self {
         let shared = context.shared;
         // Any other node may lack a password that has just been set. This check comes first, so
         // that the refresh sees all users that it vouches for.
@@ -80,7 +80,7 @@ impl<'a> Gate<'a> {
         spec: &'static Spec,
         args: &[&[u8]],
     ) -> Result<(), Reply> {
-        let Context { shared, client } = self.context;
+        let ClientContext { shared, client } = self.context;
         if spec.flags.contains(Flags::NO_AUTH) {
             return Ok(());
         }
@@ -99,7 +99,7 @@ impl<'a> Gate<'a> {
         }
         let context = if session.transaction.queued().is_some() { "multi" } else { "toplevel" };
         let Some(denial) = self.check(session, spec, args, context)? else {
-            // Only the store refuses this, because an earlier command may still change the index.
+            // Log the denial, but let the store decide: an earlier command may change the index.
             if let Some(Err(denial)) = self.check_index(session, spec, args) {
                 self.record(session, &denial, context);
             }
@@ -128,7 +128,7 @@ impl<'a> Gate<'a> {
     }
 
     async fn sync(&mut self, session: &mut Session, freshness: Freshness) -> Result<(), Error> {
-        let Context { shared, client } = self.context;
+        let ClientContext { shared, client } = self.context;
         let synced = session.login.sync(&shared.access, &shared.backend, freshness).await;
         session.publish_login(shared, client);
         self.is_synced |= synced.is_ok();
@@ -180,7 +180,7 @@ impl<'a> Gate<'a> {
     }
 
     fn record(&self, session: &Session, denial: &Denial, context: &'static str) {
-        let Context { shared, client } = self.context;
+        let ClientContext { shared, client } = self.context;
         if let Some(caller) = session.login.caller() {
             session.publish(client);
             let event = Event::denied(caller, denial, context);

@@ -5,11 +5,11 @@ use std::time::Duration;
 use raftkv_storage::keyspace::command::{Batch, Spec};
 use raftkv_storage::keyspace::sizes;
 
-use super::context::Context;
+use super::context::ClientContext;
 use super::deferred::{Deferred, Kind};
 use super::executor::Executor;
 use super::gate::Gate;
-use super::pipeline::Pipeline;
+use super::pipeline::PipelineBatch;
 use super::recorder::Recorder;
 use super::request::Call;
 use super::sink::Sink;
@@ -20,17 +20,17 @@ use crate::resp::session::Session;
 use crate::resp::session::command_queue::CommandQueue;
 
 /// Returns whether the pipeline may have several steps.
-pub(super) fn can_join(executor: &Executor<'_>, pipeline: &Pipeline) -> bool {
+pub(super) fn can_join(executor: &Executor<'_>, pipeline: &PipelineBatch) -> bool {
     executor.can_join() && !pipeline.is_forwarded()
 }
 
 /// One call, and the parts of a connection that deferring it changes.
 pub(super) struct Joiner<'a, 'c> {
-    pub(super) context: Context<'c>,
+    pub(super) context: ClientContext<'c>,
     pub(super) session: &'a mut Session,
     pub(super) gate: &'a mut Gate<'c>,
     pub(super) executor: &'a Executor<'c>,
-    pub(super) pipeline: &'a mut Pipeline,
+    pub(super) pipeline: &'a mut PipelineBatch,
     pub(super) spec: &'static Spec,
     pub(super) call: &'a Call<'a>,
 }
@@ -107,7 +107,7 @@ impl Joiner<'_, '_> {
                 Recorder(*context).record(call.words(spec), CallStatus::Failed, Duration::ZERO);
                 pipeline.show(*context, session.db, call);
             }),
-            // The gate repeats the cluster's refusal once the earlier commands have run.
+            // A store error: do not join. The gate reports it after the earlier commands have run.
             Err(error) if executor.error_behind(&error).is_some() => return false,
             Err(error) => {
                 session.transaction.discard();

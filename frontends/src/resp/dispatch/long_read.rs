@@ -7,11 +7,11 @@ use tokio::time::{Duration, sleep};
 
 use super::sink::Sink;
 
-/// A client that has closed only its own direction still waits for replies, and looks like one that
-/// has left. So a read may always take this long.
+/// A read is never cancelled sooner than this. A client that has half-closed its connection still
+/// waits for replies, but cannot be told from one that has disconnected.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 
-/// Abandons a reservation when it is dropped, as the task of a killed or HTTP client is.
+/// Abandons a reservation on drop, which also covers a killed client or a cancelled HTTP request.
 struct Guard<'a>(&'a Reservation);
 
 impl Drop for Guard<'_> {

@@ -6,7 +6,7 @@ use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::waits::Call;
 
-use super::context::Context;
+use super::context::ClientContext;
 use super::reparse::reparse;
 use crate::metrics::commands::{CallStatus, Timing};
 use crate::metrics::slowlog::{WORDS_MAX, Words};
@@ -62,13 +62,13 @@ impl HeldLine {
 
 /// One connection's access to the metrics.
 #[derive(Clone, Copy)]
-pub(super) struct Recorder<'a>(pub(super) Context<'a>);
+pub(super) struct Recorder<'a>(pub(super) ClientContext<'a>);
 
 impl Recorder<'_> {
     /// Shows a command to the MONITOR clients.
     #[inline]
     pub(super) fn show(self, db: DbIndex, words: Words<'_>) {
-        let Context { shared, client } = self.0;
+        let ClientContext { shared, client } = self.0;
         shared.metrics.monitors.show(db, &client.peer, words);
     }
 
@@ -132,7 +132,7 @@ impl Recorder<'_> {
 
     /// Adds an entry to the slow log. `count` is the number of words that the client has sent.
     pub(super) fn log_slow(self, words: Words<'_>, count: usize, duration: Duration) {
-        let Context { shared, client } = self.0;
+        let ClientContext { shared, client } = self.0;
         let name = client.info().name.clone();
         shared.metrics.slowlog.add(words, count, duration, &client.peer, &name);
     }

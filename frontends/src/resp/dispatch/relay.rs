@@ -4,7 +4,7 @@
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::context::Context;
+use super::context::ClientContext;
 use super::sink::REQUEST_COST_BYTES;
 use crate::command_request::Delivery;
 
@@ -12,7 +12,7 @@ use crate::command_request::Delivery;
 const DELIVERY_BYTES_MAX: usize = 32 << 10;
 
 /// Relays messages until the server stops or the receiver is dropped.
-pub(super) async fn run(Context { shared, client }: Context<'_>, receiver: mpsc::Sender<Delivery>) {
+pub(super) async fn run(ClientContext { shared, client }: ClientContext<'_>, receiver: mpsc::Sender<Delivery>) {
     shared.runtimes.register();
     while !client.is_stopping() {
         let Some(end) = client.mailbox.end() else {

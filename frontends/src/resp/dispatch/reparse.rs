@@ -3,7 +3,7 @@
 
 use crate::resp::codec::{inline, scanner};
 
-/// Passes up to `words_max` words of the request at the start of `input`, and the number of all.
+/// Passes on up to `words_max` words of the first request in `input`, and its total word count.
 #[cold]
 pub(super) fn reparse<T>(
     input: &[u8],

@@ -9,7 +9,7 @@ use crate::resp::commands::classify::Command;
 use crate::resp::errors;
 use crate::resp::options::Options;
 use crate::resp::session::Session;
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 
 /// The most arguments of a blocking or connection command, including its name. Unlike those of data
 /// commands, they are processed on the event loop in one step.
@@ -52,7 +52,7 @@ pub(super) fn first_slot(spec: &Spec, args: &[&[u8]]) -> Option<u16> {
 /// Rejects a call that is too large, or not allowed in a transaction, in subscribed or MONITOR
 /// mode, or beside a busy script.
 #[inline]
-pub(super) fn check(shared: &Shared, session: &Session, call: &Call<'_>) -> Result<(), Reply> {
+pub(super) fn check(shared: &ServerState, session: &Session, call: &Call<'_>) -> Result<(), Reply> {
     let Command { spec, resolved, is_local, .. } = call.command;
     check_limits(call.command, &call.args[1..], &shared.options)?;
     if spec.is_refused_in_multi() && session.transaction.queues(spec) {

@@ -39,7 +39,7 @@ pub(super) struct Submitter {
 }
 
 impl Submitter {
-    /// Takes the steps of a pipeline. Its earlier replies may remain.
+    /// Loads a pipeline's steps for submission. Replies that have not been taken yet are kept.
     pub(super) fn load(&mut self, steps: Vec<Step>, open_watch: Option<usize>) {
         (self.next, self.window) = (0, steps.len());
         (self.steps, self.open_watch) = (steps, open_watch);
@@ -174,7 +174,7 @@ impl Submitter {
         self.replies.next()
     }
 
-    /// Frees the buffer of many replies, which have been taken.
+    /// Frees the reply buffer after a batch of several commands. All replies must have been taken.
     #[inline]
     pub(super) fn shrink(&mut self) {
         if self.submitted.commands > 1 {

@@ -9,7 +9,7 @@ use raftkv_storage::keyspace::acl::Denial;
 use raftkv_storage::keyspace::command::{Flags, Spec};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
-use super::context::Context;
+use super::context::ClientContext;
 use super::executor::Executor;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use crate::resp::codec::encode;
@@ -46,7 +46,7 @@ impl Verb {
     /// Checks a call, and passes the read barrier if it subscribes. No batch may be pending.
     pub(super) async fn prepare(
         self,
-        context: Context<'_>,
+        context: ClientContext<'_>,
         executor: &mut Executor<'_>,
         args: &[&[u8]],
     ) -> Result<(), Reply> {
@@ -70,7 +70,7 @@ impl Verb {
     /// Returns the names to confirm. Without arguments these are all of the client's, or one null.
     pub(super) fn names(
         self,
-        Context { shared, client }: Context<'_>,
+        ClientContext { shared, client }: ClientContext<'_>,
         args: &[&[u8]],
     ) -> impl Iterator<Item = Option<Bytes>> + Send {
         let all = match args {
@@ -84,7 +84,7 @@ impl Verb {
     /// Starts or ends one subscription, and returns the encoded confirmation.
     pub(super) fn apply(
         self,
-        Context { shared, client }: Context<'_>,
+        ClientContext { shared, client }: ClientContext<'_>,
         session: &mut Session,
         name: Option<Bytes>,
     ) -> Result<BytesMut, Reply> {
@@ -140,12 +140,12 @@ pub(super) struct Tentative(Vec<(Topic, Bytes)>);
 impl Tentative {
     pub(super) async fn start(
         &mut self,
-        context: Context<'_>,
+        context: ClientContext<'_>,
         executor: &mut Executor<'_>,
         sink: &mut impl Sink,
         queue: &CommandQueue,
     ) -> Result<(), Reply> {
-        let Context { shared, client } = context;
+        let ClientContext { shared, client } = context;
         let subscribing = |spec| Verb::of(spec).filter(|verb| verb.subscribes);
         if queue.specs().all(|spec| subscribing(spec).is_none()) {
             return Ok(());
@@ -168,7 +168,7 @@ impl Tentative {
     }
 
     /// Ends the subscriptions again, after the transaction has failed.
-    pub(super) async fn cancel(self, Context { shared, client }: Context<'_>) {
+    pub(super) async fn cancel(self, ClientContext { shared, client }: ClientContext<'_>) {
         for (topic, name) in self.0 {
             shared.broker.with_table(|table| table.remove(client.id, topic, &name));
             tokio::task::coop::consume_budget().await;

@@ -8,7 +8,7 @@ use raftkv_storage::keyspace::command::{Batch, Pieces, WATCHED_KEY_CHANGED, is_d
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, watch};
 
-use super::context::Context;
+use super::context::ClientContext;
 use super::executor::Executor;
 use super::follower;
 use super::recorder::{Recorder, Submitted};
@@ -31,7 +31,7 @@ type Committed<Q> = Result<(Q, Replies), (Reply, CallStatus)>;
 
 /// WATCH: records the current version of each key, with a linearizable read.
 pub(super) async fn watch(
-    context: Context<'_>,
+    context: ClientContext<'_>,
     session: &mut Session,
     executor: &mut Executor<'_>,
     sink: &mut impl Sink,
@@ -50,7 +50,7 @@ pub(super) async fn watch(
 
 /// Checks a WATCH. Returns the batch that reads its versions, and the slot of its first key.
 pub(super) fn watch_batch(
-    context: Context<'_>,
+    context: ClientContext<'_>,
     Session { transaction, db, login, .. }: &mut Session,
     keys: &[&[u8]],
 ) -> Result<(Batch, u16), Reply> {
@@ -67,7 +67,7 @@ pub(super) fn watch_batch(
 
 /// Watches keys with the versions that the store has returned. Returns WATCH's reply.
 pub(super) async fn keep_versions(
-    context: Context<'_>,
+    context: ClientContext<'_>,
     Session { transaction, db, .. }: &mut Session,
     sink: &mut impl Sink,
     keys: &[&[u8]],
@@ -95,7 +95,7 @@ pub(super) async fn keep_versions(
 ///
 /// The pipeline must be empty. Returns whether the connection stays open.
 pub(super) async fn exec(
-    context: Context<'_>,
+    context: ClientContext<'_>,
     session: &mut Session,
     executor: &mut Executor<'_>,
     sink: &mut impl Sink,
@@ -126,14 +126,14 @@ pub(super) async fn exec(
 /// Replies to each queued command in order. Session commands run when their reply is due, so a
 /// HELLO affects only the later replies. Returns whether the connection stays open.
 pub(super) async fn reply(
-    context: Context<'_>,
+    context: ClientContext<'_>,
     session: &mut Session,
     sink: &mut impl Sink,
     exec: Words<'_>,
     (committed, submitted): (Committed<&CommandQueue>, Submitted),
     is_silent: bool,
 ) -> io::Result<bool> {
-    let (Context { shared, client }, recorder) = (context, Recorder(context));
+    let (ClientContext { shared, client }, recorder) = (context, Recorder(context));
     let (queue, mut replies) = match committed {
         Ok(committed) => committed,
         Err((reply, status)) => {
@@ -185,14 +185,14 @@ pub(super) async fn reply(
 
 /// Records the commands of a committed transaction, as their replies become due.
 struct BatchRecorder<'a> {
-    context: Context<'a>,
+    context: ClientContext<'a>,
     timing: Timing,
     slow: Option<Selection>,
 }
 
 impl<'a> BatchRecorder<'a> {
     /// `count` is the number of data commands, which share the duration of the batch.
-    fn new(context: Context<'a>, submitted: Submitted, queue: &CommandQueue, count: usize) -> Self {
+    fn new(context: ClientContext<'a>, submitted: Submitted, queue: &CommandQueue, count: usize) -> Self {
         let (metrics, Submitted { duration, is_read, .. }) = (&context.shared.metrics, submitted);
         metrics.record_commands(duration, count as u64, is_read);
         let slow = metrics.slowlog.select(duration, queue.specs().filter(|it| !it.is_session()));
@@ -235,7 +235,7 @@ impl<'a> BatchRecorder<'a> {
 /// Runs a queued subscription command and returns its error, if any. As in Redis, each name is
 /// confirmed, although EXEC's array counts one element for the command.
 async fn confirm(
-    context: Context<'_>,
+    context: ClientContext<'_>,
     session: &mut Session,
     sink: &mut impl Sink,
     verb: Verb,
@@ -256,7 +256,7 @@ async fn confirm(
 
 /// Ends a transaction and executes its data commands as one batch, and so as one log entry.
 async fn commit(
-    context: Context<'_>,
+    context: ClientContext<'_>,
     session: &mut Session,
     executor: &mut Executor<'_>,
     sink: &mut impl Sink,

@@ -13,7 +13,7 @@ use crate::availability::Availability;
 use crate::backend::{Backend, Routing, Services};
 use crate::cluster::Cluster;
 use crate::resp::options;
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::sites::Sites;
 use crate::topology::{self, GroupView};
 
@@ -56,7 +56,7 @@ impl PeerTable {
         self.0.send_if_modified(|Details { ports, .. }| ports.insert(peer, port) != Some(port));
     }
 
-    /// Records whether a peer is in forward mode, or that its release does not tell.
+    /// Records whether a peer is in forward mode; `None` if its version does not report that.
     pub fn set_forwards(&self, peer: NodeId, forwards: Option<bool>) {
         self.0.send_if_modified(|it| it.forwards.insert(peer, forwards) != Some(forwards));
     }
@@ -72,7 +72,7 @@ impl PeerTable {
 /// The state that all Sentinel connections share.
 pub(super) struct Monitor {
     /// This port's clients, which are separate from those of the Redis port.
-    pub(super) shared: Shared,
+    pub(super) shared: ServerState,
     pub(super) options: Options,
     cluster: watch::Receiver<Arc<Cluster>>,
     peer_table: PeerTable,
@@ -86,7 +86,7 @@ impl Monitor {
         Self {
             options,
             cluster: backend.store.cluster(),
-            shared: Shared::unobserving(backend, options::Options::default(), 0),
+            shared: ServerState::without_observer(backend, options::Options::default(), 0),
             peer_table,
             is_election_overdue: watch::Sender::new(false),
         }

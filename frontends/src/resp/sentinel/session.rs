@@ -20,7 +20,7 @@ use crate::resp::codec::encode::{self, Protocol};
 use crate::resp::commands::hello::Handshake;
 use crate::resp::commands::outcome::Outcome;
 use crate::resp::commands::{classify, client, command, version};
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 use crate::resp::{errors, session};
 use raftkv_storage::keyspace::FeatureLevel;
@@ -236,7 +236,7 @@ impl<'a> Session<'a> {
 
     /// AUTH or HELLO.
     async fn handshake(&mut self, name: &str, args: &[&[u8]]) -> Result<Reply, Reply> {
-        let (Shared { access, backend, .. }, client) = (&self.monitor.shared, &*self.client);
+        let (ServerState { access, backend, .. }, client) = (&self.monitor.shared, &*self.client);
         let (login, describe) = (&mut self.state.login, &|| describe(client));
         let handshake = Handshake { access, backend, client, login, describe };
         if name == "auth" {

@@ -19,8 +19,9 @@ pub(super) struct Details {
 }
 
 impl Details {
-    /// Returns whether a follower acts as a replica. A forwarding one calls itself a master, and
-    /// one without a Sentinel port redirects reads. By default it is set up like this node.
+    /// Returns whether to list a follower as a replica: not in forward mode, where it reports
+    /// itself as a master, nor without a Sentinel port, where it redirects reads. A follower whose
+    /// mode is unknown is assumed to have this node's.
     fn is_replica(&self, node: NodeId, own_routing: Routing) -> bool {
         let forwards = self.forwards.get(&node).copied().flatten();
         !forwards.unwrap_or(own_routing == Routing::Forward) && self.ports.get(&node) != Some(&None)

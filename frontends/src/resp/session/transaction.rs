@@ -23,7 +23,7 @@ pub(crate) type Watched = BTreeMap<DbIndex, Vec<(Bytes, Bytes)>>;
 pub(crate) struct Transaction {
     /// The commands since MULTI, if there was one.
     queue: Option<CommandQueue>,
-    /// Whether a command was refused since MULTI, or a WATCH by a limit. That makes EXEC abort.
+    /// Whether EXEC must abort: a command was refused since MULTI, or a WATCH exceeded a limit.
     has_failed: bool,
     watched: Watched,
     /// The keys of `watched`, to find duplicates.
@@ -33,7 +33,7 @@ pub(crate) struct Transaction {
     pub(crate) deferred_watch: Option<usize>,
     /// With strict slots, the slots of the queued commands.
     queued_slots: KeySlots,
-    /// The same for WATCH. It counts only while a WATCH is in effect.
+    /// With strict slots, the slots of the watched keys. Ignored unless a WATCH is in effect.
     watched_slots: KeySlots,
 }
 
@@ -70,7 +70,7 @@ impl Transaction {
         self.queue.is_some() && !is_at_once
     }
 
-    /// Returns the slots of the queued commands and the watched keys, if MULTI was said.
+    /// Returns the slots of the queued commands and the watched keys, inside MULTI.
     pub(crate) fn slots(&self) -> KeySlots {
         match self.queue {
             Some(_) => self.queued_slots.union(self.slots_in_watch()),

@@ -66,7 +66,7 @@ use crate::subscriptions::Directory;
 use crate::topology::Topology;
 
 /// The store and the state of one RESP server. Each part does its own synchronisation.
-pub(super) struct Shared {
+pub(super) struct ServerState {
     pub(super) backend: Backend,
     pub(super) access: Arc<Access>,
     routing: Routing,
@@ -94,16 +94,16 @@ pub(super) struct Shared {
     pub(super) started: Instant,
 }
 
-impl Shared {
+impl ServerState {
     /// Creates the state, and registers for the store's key changes and messages.
     pub(super) fn new(backend: Backend, options: Options, port: u16) -> Self {
-        let shared = Self::unobserving(backend, options, port);
+        let shared = Self::without_observer(backend, options, port);
         shared.backend.store.observe(Arc::new(shared.notifier()));
         shared
     }
 
-    /// Creates the state of a server without keys or channels.
-    pub(super) fn unobserving(backend: Backend, options: Options, port: u16) -> Self {
+    /// Creates the state without observing the store's changes, as the Sentinel port needs it.
+    pub(super) fn without_observer(backend: Backend, options: Options, port: u16) -> Self {
         let (clients, runtimes) = (Arc::<Registry>::default(), Arc::<Runtimes>::default());
         let tracking = Arc::new(Tracking::new(Arc::clone(&clients)));
         let Services { access, metrics, scripts, subscriptions: directory, .. } =
@@ -159,7 +159,7 @@ impl Shared {
         let is_down = match error {
             Error::NoLeader => true,
             Error::NotLeader { .. } => self.is_standalone(),
-            // An outage ends the waits of a connection in the same way as a shutdown does.
+            // An outage also interrupts waiting commands with `Stopping`, as a shutdown does.
             Error::Unavailable(Unavailable::Stopping) => topology().is_out_of_service(),
             _ => false,
         };

@@ -47,7 +47,7 @@ impl Notifier {
             if cluster.wait_for(is_lost).await.is_err() {
                 return;
             }
-            // A deposed leader reports this itself.
+            // Invalidate all tracked keys. A deposed leader's store does that by itself.
             if was_follower || routing == Routing::Forward {
                 self.tracking.changed(&[Change { key: None, origin: NOBODY }]);
             }
@@ -108,7 +108,7 @@ impl Observer for Notifier {
         self.broker.publish(messages);
     }
 
-    /// Blocked, subscribed and tracking clients would otherwise wait here for good.
+    /// Disconnects all clients: blocked, subscribed and tracking ones would wait forever.
     fn slots_lost(&self) {
         self.clients.all().iter().for_each(|client| client.kill());
     }

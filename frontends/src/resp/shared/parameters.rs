@@ -49,7 +49,7 @@ enum Kind {
     Percentiles,
     /// Any bytes, which are not stored here.
     Password,
-    /// The one of [`ClusterSettings`] with this name.
+    /// A setting of [`ClusterSettings`], by name.
     Cluster(&'static str),
 }
 
@@ -228,8 +228,8 @@ const REPLICATED: &[Row] = &[
     (PASSWORD, "", Kind::Password),
 ];
 
-/// The parameters that CONFIG SET changes on one node. [`Parameters::new`] adds the empty defaults,
-/// and the node's limits on requests.
+/// The parameters that CONFIG SET changes on one node. [`Parameters::new`] fills in the defaults
+/// that are empty here, and the node's request size limits.
 const LOCAL: &[Row] = &[
     (ACL_LOG_LENGTH, "128", Kind::Integer(0, 100_000)),
     (BULK_LIMIT, "", Kind::RequestSize(0)),
@@ -276,7 +276,7 @@ const SETTABLE: [(ConfigEffect, &[Row]); 3] = [
 pub enum ConfigEffect {
     /// It changes the setting of the whole cluster.
     Replicated,
-    /// It changes the setting of one node, until that restarts.
+    /// It changes the setting on one node, until that node restarts.
     Local,
     /// It only changes the reply of CONFIG GET.
     Recorded,

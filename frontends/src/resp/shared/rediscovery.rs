@@ -73,14 +73,14 @@ fn disconnect_all(registry: &Registry) -> usize {
     clients.len()
 }
 
-/// Sends away one client that keeps using a node that is out of service.
+/// Redirects or disconnects one client that keeps using a node that is out of service.
 ///
 /// The client first gets CLUSTERDOWN. If it comes back, it gets MOVED to the likeliest member,
 /// which makes it fetch the slot map again. It gets that at most once per interval, so two nodes
 /// that are out of service cannot redirect it in a loop.
 #[derive(Debug, Default)]
 pub(crate) struct Referral {
-    /// From when the client is sent away, if it has been refused.
+    /// Set after a refusal: the time from which the client is redirected or disconnected.
     due_at: Option<Instant>,
     /// The decision for the current pipeline. Its commands share it, so that they keep their order.
     is_referring: Option<bool>,
@@ -161,8 +161,8 @@ impl Demotion {
             // Libraries retry after a lost connection, but pass this error to the application.
             client.kill();
         } else if phase == Phase::RecentlyDemoted && !self.availability.borrow().is_in_outage {
-            // A cluster client that has reconnected needs its MOVED first. In an outage it has to
-            // stay until its referral is due.
+            // Close after replying: a cluster client that has reconnected needs its MOVED. In an
+            // outage, the connection stays open until its `Referral` is due.
             client.ask_to_stop();
         }
     }

@@ -98,7 +98,7 @@ impl<D: Dialect> Results<D> {
         })
     }
 
-    /// Returns the space for further replies, which follows the response as it grows.
+    /// Returns the bytes left for further replies. The value is updated as the response grows.
     pub(super) fn capacity(&self) -> Arc<AtomicUsize> {
         self.update_capacity();
         Arc::clone(&self.capacity)

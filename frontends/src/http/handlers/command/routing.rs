@@ -43,5 +43,5 @@ pub(super) async fn check(
         }
     }
     shards::check_slots(services, first, &head.uri)
-        .map_err(|failure| shards::unless_named(failure, has_shard_parameter))
+        .map_err(|failure| shards::avoid_redirect_loop(failure, has_shard_parameter))
 }

@@ -77,7 +77,7 @@ pub(super) enum OperationKind {
 const ONLY_STRINGS: &str = "a value must be a string; for JSON documents, send MULTI, JSON.SET and \
                             EXEC to POST /command";
 
-/// Advice for what is valid in another place, or on another route.
+/// Advice for common mistakes in the body, by a substring of serde's error message.
 const ADVICE: &[(&str, &str)] = &[
     ("unknown field `db`", "db is a query parameter"),
     ("unknown field `document`", ONLY_STRINGS),

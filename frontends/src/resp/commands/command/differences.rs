@@ -62,7 +62,7 @@ pub(crate) fn is_absent(name: &str) -> bool {
     ABSENT.iter().any(|remark| remark.names.contains(&name))
 }
 
-/// Returns whether a script on Redis could make a call whose command or subcommand raftkv lacks.
+/// Returns whether a command or subcommand is one that Redis allows in scripts, but raftkv lacks.
 #[doc(hidden)]
 #[must_use]
 pub fn is_absent_from_scripts(name: &[u8], first_argument: Option<&[u8]>) -> bool {

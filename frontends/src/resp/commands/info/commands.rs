@@ -2,10 +2,10 @@
 
 use std::fmt::{self, Write};
 
-use crate::resp::shared::Shared;
+use crate::resp::shared::ServerState;
 
 /// Writes the calls and the time of each command since CONFIG RESETSTAT.
-pub(super) fn write_calls(shared: &Shared, text: &mut String) -> fmt::Result {
+pub(super) fn write_calls(shared: &ServerState, text: &mut String) -> fmt::Result {
     for (name, calls) in shared.metrics.commands.called() {
         let (done, rejected) = (calls.done.value(), calls.rejected.value());
         if done == 0 && rejected == 0 {
@@ -24,7 +24,7 @@ pub(super) fn write_calls(shared: &Shared, text: &mut String) -> fmt::Result {
 }
 
 /// Writes the configured percentiles of each command's duration.
-pub(super) fn write_percentiles(shared: &Shared, text: &mut String) -> fmt::Result {
+pub(super) fn write_percentiles(shared: &ServerState, text: &mut String) -> fmt::Result {
     let (commands, percentiles) = (&shared.metrics.commands, shared.parameters.percentiles());
     if !commands.tracks_latency() || percentiles.is_empty() {
         return Ok(());

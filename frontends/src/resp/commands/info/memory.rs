@@ -11,10 +11,10 @@ use raftkv_storage::keyspace::{Keyspace, Reply};
 use raftkv_storage::platform::{self, ResidentMemory};
 
 use crate::resp::shared::registry::Client;
-use crate::resp::shared::{Shared, barrier};
+use crate::resp::shared::{ServerState, barrier};
 use crate::status::{NodeStatus, Status};
 
-/// The size of an empty keyspace. It keeps `used_memory`, a common divisor, above zero.
+/// The size of an empty keyspace. Keeps `used_memory` above zero: dashboards divide by it.
 const OVERHEAD_BYTES: u64 = size_of::<Keyspace>() as u64;
 
 /// The figures that both commands show, in bytes.
@@ -30,7 +30,7 @@ struct Usage {
 }
 
 impl Usage {
-    fn of(shared: &Shared, status: &Status, health: Option<&Health>) -> Self {
+    fn of(shared: &ServerState, status: &Status, health: Option<&Health>) -> Self {
         // Without process statistics, use the log's size as an estimate.
         let log_bytes = status.log_bytes as u64;
         let guess = ResidentMemory { current: log_bytes, peak: log_bytes };
@@ -137,7 +137,7 @@ fn human(bytes: u64) -> String {
 }
 
 /// MEMORY STATS.
-pub(crate) async fn stats(shared: &Shared, client: &Client) -> Reply {
+pub(crate) async fn stats(shared: &ServerState, client: &Client) -> Reply {
     if shared.is_standalone() {
         barrier::catch_up(&shared.backend, client).await;
     }

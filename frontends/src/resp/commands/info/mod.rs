@@ -17,28 +17,28 @@ use super::{cluster, version};
 use crate::cluster::{Cluster, Member, Role};
 use crate::resp::shared::blocked_keys::count_keys;
 use crate::resp::shared::registry::{Client, ClientInfo};
-use crate::resp::shared::{Shared, barrier};
+use crate::resp::shared::{ServerState, barrier};
 use crate::status::{NodeStatus, Status};
 use crate::subscriptions::Topic;
 use crate::topology::{GroupView, Topology};
 
 /// Returns whether the node presents itself as a Redis master.
-pub(super) fn is_primary(shared: &Shared, cluster: &Cluster) -> bool {
+pub(super) fn is_primary(shared: &ServerState, cluster: &Cluster) -> bool {
     (shared.is_standalone() || cluster.role == Role::Leader)
         && !Topology::new(&shared.backend.services, cluster).is_replaced()
 }
 
-fn role_name(shared: &Shared, cluster: &Cluster) -> &'static str {
+fn role_name(shared: &ServerState, cluster: &Cluster) -> &'static str {
     if is_primary(shared, cluster) { "master" } else { "slave" }
 }
 
-pub(super) fn mode_name(shared: &Shared) -> &'static str {
+pub(super) fn mode_name(shared: &ServerState) -> &'static str {
     if shared.is_standalone() { "standalone" } else { "cluster" }
 }
 
 /// The inputs of all sections.
 struct Sources<'a> {
-    shared: &'a Shared,
+    shared: &'a ServerState,
     node: NodeStatus,
     level: FeatureLevel,
     /// The key counts, if they are not to be those of `node`.
@@ -75,7 +75,7 @@ const SECTIONS: [Section; 14] = [
 
 /// INFO [section ...]. `all` and `everything` select every section; `default`, or no argument, all
 /// but the optional ones. Unknown sections are empty.
-pub(super) async fn run(shared: &Shared, client: &Client, args: &[&[u8]]) -> Reply {
+pub(super) async fn run(shared: &ServerState, client: &Client, args: &[&[u8]]) -> Reply {
     // A primary's key counts include every acknowledged write.
     if shared.is_standalone() && shows_keyspace(args) {
         barrier::catch_up(&shared.backend, client).await;
@@ -84,7 +84,7 @@ pub(super) async fn run(shared: &Shared, client: &Client, args: &[&[u8]]) -> Rep
 }
 
 /// As [`run`], with the key counts from the command's place in a pipeline.
-pub(crate) async fn with_counts(shared: &Shared, counts: KeyCounts, args: &[&[u8]]) -> Reply {
+pub(crate) async fn with_counts(shared: &ServerState, counts: KeyCounts, args: &[&[u8]]) -> Reply {
     describe(shared, Some(counts), args).await
 }
 
@@ -98,7 +98,7 @@ fn is_shown(section: &str, args: &[&[u8]]) -> bool {
     is_default || asks("all") || asks("everything") || asks(section)
 }
 
-async fn describe(shared: &Shared, counts: Option<KeyCounts>, args: &[&[u8]]) -> Reply {
+async fn describe(shared: &ServerState, counts: Option<KeyCounts>, args: &[&[u8]]) -> Reply {
     shared.scripts.collect_calls(&shared.metrics);
     let node = shared.backend.status().await;
     let level = version::level(&shared.backend).await;
@@ -255,7 +255,7 @@ fn persistence(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
 
 fn stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     let (stats, tracking) = (&sources.shared.stats, sources.shared.tracking.sizes());
-    let Shared { broker, metrics, monitors, .. } = sources.shared;
+    let ServerState { broker, metrics, monitors, .. } = sources.shared;
     let processed = stats.commands_processed.value() + metrics.script_calls.value();
     // As in Redis, only a primary counts expired and evicted keys.
     let [expired, expired_fields, evicted] = match sources.shared.is_standalone() {
@@ -318,7 +318,7 @@ fn stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
 }
 
 /// The constants count what raftkv never does: fork, evict clients, or serve writable replicas.
-fn write_io_stats(shared: &Shared, text: &mut String) -> fmt::Result {
+fn write_io_stats(shared: &ServerState, text: &mut String) -> fmt::Result {
     write!(
         text,
         "total_reads_processed:{}\r\n\
@@ -344,7 +344,7 @@ fn error_stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
 }
 
 /// ROLE: a primary lists its replicas, and a replica names its primary.
-pub(super) async fn role(shared: &Shared) -> Reply {
+pub(super) async fn role(shared: &ServerState) -> Reply {
     let NodeStatus { cluster, status, .. } = shared.backend.status().await;
     let group = Topology::new(&shared.backend.services, &cluster).own();
     let offset = |index: Index| Reply::Integer(i64::try_from(index).unwrap_or(i64::MAX));
@@ -360,7 +360,7 @@ pub(super) async fn role(shared: &Shared) -> Reply {
             Reply::Array(replicas.collect()),
         ]);
     }
-    let (host, port) = followed(&group);
+    let (host, port) = primary_address(&group);
     let link = if is_linked(&cluster, &group) { "connected" } else { "connect" };
     Reply::Array(vec![
         name,
@@ -372,7 +372,7 @@ pub(super) async fn role(shared: &Shared) -> Reply {
 }
 
 /// Returns the primary's address, which is empty if it is unknown or this node was the last leader.
-fn followed(group: &GroupView) -> (&str, u16) {
+fn primary_address(group: &GroupView) -> (&str, u16) {
     let master = group.master().filter(|member| member.id != group.cluster.node);
     master.map_or(("", 0), |member| (member.resp_host.as_str(), member.resp_port))
 }
@@ -382,8 +382,8 @@ fn is_linked(local: &Cluster, group: &GroupView) -> bool {
     local.leader.is_some() && group.cluster.leader.is_some()
 }
 
-/// Returns the other members that serve, with their match index. A follower, which does not know
-/// theirs, reports its own.
+/// Returns the other members that serve, with their match indexes. A follower does not know those,
+/// and reports its own applied index for each.
 fn live_replicas<'a>(
     group: &'a GroupView,
     status: &'a Status,
@@ -409,7 +409,7 @@ fn replication(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
             )?;
         }
     } else {
-        let (host, port) = followed(group);
+        let (host, port) = primary_address(group);
         let link = if is_linked(cluster, group) { "up" } else { "down" };
         write!(
             text,

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{Dispatcher, Flow};
 use crate::metrics::commands::CallStatus;
-use crate::resp::dispatch::pipeline::Pipeline;
+use crate::resp::dispatch::pipeline::PipelineBatch;
 use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::sink::Sink;
 use crate::resp::shared::cursors::Paging;
@@ -19,13 +19,13 @@ impl Dispatcher<'_> {
     pub(super) async fn open_cursor(
         &mut self,
         sink: &mut impl Sink,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         paging: Paging,
         is_silent: bool,
     ) -> io::Result<Flow> {
         let (spec, args) = (call.command.spec, &call.args[1..]);
-        // The permissions that were checked. The store checks again if they change meanwhile.
+        // Capture the caller as authorized now. The store checks again if the users change.
         let owner = self.session.cursor_owner(args[0]);
         self.execute(sink, pipeline, call.input).await?;
         let owner = match owner {

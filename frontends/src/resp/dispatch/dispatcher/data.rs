@@ -16,7 +16,7 @@ use crate::resp::commands::classify::Command;
 use crate::resp::commands::scripting;
 use crate::resp::dispatch::blocking::{self, BlockingCall};
 use crate::resp::dispatch::deferred::Kind;
-use crate::resp::dispatch::pipeline::{Batched, Pipeline, Started};
+use crate::resp::dispatch::pipeline::{Batched, PipelineBatch, Started};
 use crate::resp::dispatch::request::{self, Call};
 use crate::resp::dispatch::sink::Sink;
 use crate::resp::dispatch::{follower, joiner};
@@ -26,7 +26,7 @@ impl Dispatcher<'_> {
     /// Adds a data command to the batch, if it passes all checks without a wait. Otherwise returns
     /// false, and leaves the call to [`Dispatcher::dispatch`].
     #[inline]
-    pub(crate) fn try_add(&mut self, pipeline: &mut Pipeline, call: &Call<'_>) -> bool {
+    pub(crate) fn try_add(&mut self, pipeline: &mut PipelineBatch, call: &Call<'_>) -> bool {
         let (Command { spec, is_local, .. }, args) = (call.command, &call.args[1..]);
         let (shared, is_open) = (self.context.shared, self.executor.is_open());
         let is_valid = !is_local
@@ -64,7 +64,7 @@ impl Dispatcher<'_> {
     pub(super) async fn data_command(
         &mut self,
         sink: &mut impl Sink,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         flags: CallFlags,
     ) -> io::Result<Flow> {
@@ -119,16 +119,16 @@ impl Dispatcher<'_> {
     }
 
     #[inline]
-    fn fits(&self, pipeline: &Pipeline, bytes: usize, is_forwarded: bool) -> bool {
+    fn fits(&self, pipeline: &PipelineBatch, bytes: usize, is_forwarded: bool) -> bool {
         pipeline.is_forwarded() == is_forwarded
             && pipeline.has_capacity(1, bytes, &self.context.shared.options)
     }
 
-    /// Prepares the batch for a command, and shows that to monitors.
+    /// Prepares the batch for a command, and shows the command to MONITOR clients.
     #[inline]
     fn announce(
         &self,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         CallFlags { is_silent, is_tracked }: CallFlags,
         is_forwarded: bool,
@@ -137,7 +137,7 @@ impl Dispatcher<'_> {
         if call.command.spec.is_scripting()
             && session.login.caller().is_some_and(|it| !it.user().is_unrestricted())
         {
-            // ACL LOG shows the client if the script is denied a call.
+            // Update the client's details, which ACL LOG shows if the script is denied a call.
             session.publish(context.client);
         }
         pipeline.set_target(session, is_forwarded);
@@ -145,11 +145,11 @@ impl Dispatcher<'_> {
         Batched { spec: call.command.resolved, start: call.start, is_silent, is_tracked }
     }
 
-    /// Makes the pending batch a step if it may be joined with the next, and otherwise executes it.
+    /// Queues the pending batch to be joined with the next if allowed, or else executes it.
     async fn end_batch(
         &mut self,
         sink: &mut impl Sink,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         is_joinable: bool,
     ) -> io::Result<()> {
@@ -163,7 +163,7 @@ impl Dispatcher<'_> {
     async fn blocking_command(
         &mut self,
         sink: &mut impl Sink,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         timeout_ms: u64,
         CallFlags { is_silent, is_tracked }: CallFlags,
@@ -189,11 +189,12 @@ impl Dispatcher<'_> {
 
 /// Batches that run while the connection goes on reading.
 impl Dispatcher<'_> {
-    /// See [`Pipeline::try_start`]. Pushes are ordered around the replies of only one batch.
+    /// See [`PipelineBatch::try_start`]. Not for a tracking or subscribed client: its push messages
+    /// can be ordered relative to the replies of only one batch at a time.
     #[inline]
     pub(crate) fn try_start(
         &mut self,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         slot: &Slot,
         predecessor: Option<Position>,
         now: Instant,
@@ -204,11 +205,11 @@ impl Dispatcher<'_> {
         pipeline.try_start(&mut self.executor, slot, predecessor, now)
     }
 
-    /// See [`Pipeline::accept`].
+    /// See [`PipelineBatch::accept`].
     #[inline]
     pub(crate) fn accept(
         &self,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         input: &[u8],
         started: Started,
         outcome: (Result<Vec<Reply>, Error>, Instant),
@@ -216,9 +217,9 @@ impl Dispatcher<'_> {
         pipeline.accept((self.context, &self.session), input, started, outcome)
     }
 
-    /// See [`Pipeline::send_ready`].
+    /// See [`PipelineBatch::send_ready`].
     #[inline]
-    pub(crate) fn send_ready(&self, pipeline: &mut Pipeline, sink: &mut impl Sink) -> bool {
+    pub(crate) fn send_ready(&self, pipeline: &mut PipelineBatch, sink: &mut impl Sink) -> bool {
         pipeline.send_ready(self.context, &self.session, sink)
     }
 
@@ -232,7 +233,7 @@ impl Dispatcher<'_> {
     }
 }
 
-/// Below this level, a data command may get its reply from the frontend.
+/// Returns the feature level below which the frontend may answer a data command itself.
 #[inline]
 fn required_level(spec: &Spec, args: &[&[u8]]) -> FeatureLevel {
     let level = spec.required_level(args);

@@ -17,11 +17,11 @@ use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
 use tokio::time::Instant;
 
-use super::context::Context;
+use super::context::ClientContext;
 use super::executor::{DirectRequest, Executor};
 use super::gate::Gate;
 use super::joiner::Joiner;
-use super::pipeline::Pipeline;
+use super::pipeline::PipelineBatch;
 use super::recorder::Recorder;
 use super::request::{self, Call};
 use super::sink::{REQUEST_COST_BYTES, Sink};
@@ -62,7 +62,7 @@ struct CallFlags {
 
 /// Routes the commands of one connection.
 pub(crate) struct Dispatcher<'a> {
-    context: Context<'a>,
+    context: ClientContext<'a>,
     session: Session,
     gate: Gate<'a>,
     executor: Executor<'a>,
@@ -70,7 +70,7 @@ pub(crate) struct Dispatcher<'a> {
 }
 
 impl<'a> Dispatcher<'a> {
-    pub(crate) fn new(context: Context<'a>, mut session: Session) -> Self {
+    pub(crate) fn new(context: ClientContext<'a>, mut session: Session) -> Self {
         session.publish_login(context.shared, context.client);
         let gate = Gate::new(context, &mut session);
         let executor = Executor::new(context, session.is_standalone);
@@ -136,7 +136,7 @@ impl<'a> Dispatcher<'a> {
     pub(crate) fn execute(
         &mut self,
         sink: &mut impl Sink,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         input: &[u8],
     ) -> impl Future<Output = io::Result<()>> {
         pipeline.execute(
@@ -149,13 +149,13 @@ impl<'a> Dispatcher<'a> {
     }
 
     /// Replies to a request that could not be parsed.
-    pub(crate) fn reject(&mut self, pipeline: &mut Pipeline, error: Reply) {
+    pub(crate) fn reject(&mut self, pipeline: &mut PipelineBatch, error: Reply) {
         let is_silent = self.session.is_silent_next();
         self.queue_reply(pipeline, error, is_silent);
     }
 
     /// Replies to a request whose command does not exist.
-    pub(crate) fn reject_unknown(&mut self, pipeline: &mut Pipeline, words: &[&[u8]]) -> Flow {
+    pub(crate) fn reject_unknown(&mut self, pipeline: &mut PipelineBatch, words: &[&[u8]]) -> Flow {
         let Some((name, args)) = words.split_first() else { return Flow::Continue };
         if !self.gate.admit(&mut self.session) {
             return Flow::Malformed;
@@ -180,7 +180,7 @@ impl<'a> Dispatcher<'a> {
     pub(crate) async fn dispatch(
         &mut self,
         sink: &mut impl Sink,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         call: &Call<'_>,
     ) -> io::Result<Flow> {
         let (Command { spec, resolved, is_known, is_local }, args) =
@@ -248,7 +248,7 @@ impl<'a> Dispatcher<'a> {
     async fn check(
         &mut self,
         sink: &mut impl Sink,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         call: &Call<'_>,
     ) -> io::Result<Result<(), Reply>> {
         let (spec, args) = (call.command.spec, &call.args[1..]);
@@ -280,7 +280,7 @@ impl<'a> Dispatcher<'a> {
     async fn authorize(
         &mut self,
         sink: &mut impl Sink,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         call: &Call<'_>,
     ) -> io::Result<Result<(), Reply>> {
         let (spec, args) = (call.command.spec, &call.args[1..]);
@@ -296,11 +296,11 @@ impl<'a> Dispatcher<'a> {
         Ok(checked)
     }
 
-    /// Notes a refusal at dispatch. The commands before it still run, except in a direct request.
+    /// Refuses the rest of the pipeline. Earlier commands still run, except in a direct request.
     async fn stop_pipeline(
         &mut self,
         sink: &mut impl Sink,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         error: &Error,
     ) -> io::Result<()> {
@@ -315,7 +315,7 @@ impl<'a> Dispatcher<'a> {
     async fn refuse(
         &mut self,
         sink: &mut impl Sink,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         error: Error,
         is_silent: bool,
@@ -335,7 +335,7 @@ impl<'a> Dispatcher<'a> {
         if !matches!(&reply, Reply::Error(text) if text.starts_with(b"CLUSTERDOWN ")) {
             return reply;
         }
-        let Context { shared, client } = self.context;
+        let ClientContext { shared, client } = self.context;
         let target = self.referral.target(&shared.backend, client);
         target.map_or(reply, |member| errors::moved(shared.own_slot(call.slot()), &member))
     }
@@ -362,7 +362,7 @@ impl<'a> Dispatcher<'a> {
     async fn session_command(
         &mut self,
         sink: &mut impl Sink,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         is_silent: bool,
     ) -> io::Result<Flow> {
@@ -370,7 +370,7 @@ impl<'a> Dispatcher<'a> {
         if !classify::is_independent(spec, &call.args[1..]) {
             self.execute(sink, pipeline, call.input).await?;
         }
-        let Context { shared, client } = self.context;
+        let ClientContext { shared, client } = self.context;
         let (args, started) = (&call.args[1..], Instant::now());
         if let Some(error) = self.executor.failure().filter(|_| classify::uses_store(spec, args)) {
             return Box::pin(self.refuse(sink, pipeline, call, error, is_silent)).await;
@@ -404,7 +404,7 @@ impl<'a> Dispatcher<'a> {
         Ok(flow)
     }
 
-    fn joiner<'j>(&'j mut self, pipeline: &'j mut Pipeline, call: &'j Call<'j>) -> Joiner<'j, 'a> {
+    fn joiner<'j>(&'j mut self, pipeline: &'j mut PipelineBatch, call: &'j Call<'j>) -> Joiner<'j, 'a> {
         let Self { context, session, gate, executor, .. } = self;
         Joiner {
             context: *context,
@@ -448,11 +448,11 @@ impl<'a> Dispatcher<'a> {
     async fn subscription_command(
         &mut self,
         sink: &mut impl Sink,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         verb: Verb,
         call: &Call<'_>,
     ) -> io::Result<Option<Reply>> {
-        let (Context { shared, client }, args) = (self.context, &call.args[1..]);
+        let (ClientContext { shared, client }, args) = (self.context, &call.args[1..]);
         pipeline.begin_subscription_change(self.context);
         if let Err(error) = verb.prepare(self.context, &mut self.executor, args).await {
             return Ok(Some(error));
@@ -493,7 +493,7 @@ impl<'a> Dispatcher<'a> {
     /// Records a command that has run outside a batch, and shows it to monitors.
     fn finish_local(
         &self,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         status: CallStatus,
         duration: Duration,
@@ -502,7 +502,7 @@ impl<'a> Dispatcher<'a> {
         pipeline.show(self.context, self.session.db, call);
     }
 
-    fn queue_reply(&self, pipeline: &mut Pipeline, reply: Reply, is_silent: bool) {
+    fn queue_reply(&self, pipeline: &mut PipelineBatch, reply: Reply, is_silent: bool) {
         pipeline.add_reply(self.context, &self.session, reply, is_silent);
     }
 

@@ -14,7 +14,7 @@ use super::Dispatcher;
 use crate::backend::Services;
 use crate::resp::commands::classify::Command;
 use crate::resp::commands::command::differences;
-use crate::resp::dispatch::pipeline::Pipeline;
+use crate::resp::dispatch::pipeline::PipelineBatch;
 use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::sink::Sink;
 use crate::resp::dispatch::subscription::Verb;
@@ -45,7 +45,7 @@ fn passes_strictly(shards: Option<&Shards>, spec: &Spec, args: &[&[u8]]) -> bool
     is_served && spec.check_in_cluster(args).is_ok()
 }
 
-/// Returns the reason for a subcommand that Redis has and raftkv lacks, such as CLUSTER SETSLOT.
+/// Returns the error for a subcommand that Redis has and raftkv lacks, such as CLUSTER SETSLOT.
 pub(super) fn unsupported(call: &Call<'_>) -> Option<Reply> {
     let reason = differences::why_absent(call.command.spec.name, call.args.get(1)?)?;
     let name = call.args[..2].join(&b' ').to_ascii_uppercase();
@@ -82,11 +82,12 @@ impl Dispatcher<'_> {
         Ok(())
     }
 
-    /// Stops the pipeline after an error of [`Dispatcher::check_slots`] that may end at any moment.
+    /// Refuses the rest of the pipeline if `reply` says that this node does not serve its shard.
+    /// Serving may resume at any moment, and later commands must not overtake the refused one.
     pub(super) async fn stop_if_not_serving(
         &mut self,
         sink: &mut impl Sink,
-        pipeline: &mut Pipeline,
+        pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         reply: &Reply,
     ) -> io::Result<()> {

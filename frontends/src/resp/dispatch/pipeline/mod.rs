@@ -19,7 +19,7 @@ use bytes::BytesMut;
 use raftkv_storage::keyspace::command::{Batch, Pieces, Spec, Step, StepKind};
 use raftkv_storage::keyspace::{DbIndex, Reply};
 
-use super::context::Context;
+use super::context::ClientContext;
 use super::deferred::{Deferred, Kind};
 use super::recorder::{HeldLine, Recorder};
 use super::request::Call;
@@ -37,7 +37,7 @@ const PIPELINE_BYTES: usize = 2 << 10;
 
 /// Commands that have been dispatched and whose replies are not yet in the sink.
 #[derive(Debug, Default)]
-pub(crate) struct Pipeline {
+pub(crate) struct PipelineBatch {
     /// The batches before `batch`.
     steps: Vec<Step>,
     /// The number and the size of the commands in `steps`, and of the deferred ones.
@@ -60,10 +60,10 @@ pub(crate) struct Pipeline {
     /// Set if a reply confirms a change of subscriptions, which the peers must learn first.
     subscription_change: Option<PendingChange>,
     submitter: Submitter,
-    /// The sources and the bytes of `local` that are in the sink.
+    /// How many entries of `order`, and how many bytes of `local`, have been written to the sink.
     sent: usize,
     sent_bytes: usize,
-    /// Whether the last reply of the store was that to a write.
+    /// Whether the store's last reply answered a write.
     is_after_write: bool,
 }
 
@@ -76,9 +76,9 @@ struct Unencoded {
 
 #[derive(Debug)]
 enum ReplySource {
-    /// This many bytes of [`Pipeline::local`].
+    /// This many bytes of [`PipelineBatch::local`].
     Local(usize),
-    /// The next reply of [`Pipeline::unencoded`].
+    /// The next reply of [`PipelineBatch::unencoded`].
     Unencoded,
     /// The next reply of the batch.
     Store(Batched),
@@ -133,7 +133,7 @@ pub(super) struct Batched {
     pub(super) is_tracked: bool,
 }
 
-impl Pipeline {
+impl PipelineBatch {
     /// Returns a pipeline for a sink that takes no encoded replies.
     pub(super) fn collecting() -> Self {
         Self { unencoded: Some(Unencoded::default()), ..Self::default() }
@@ -145,7 +145,7 @@ impl Pipeline {
         self.unencoded.as_ref().filter(|_| is_local)?.replies.back()
     }
 
-    /// Removes the reply that [`Pipeline::last_reply`] has returned.
+    /// Removes the reply that [`PipelineBatch::last_reply`] has returned.
     pub(super) fn remove_last(&mut self) {
         self.order.pop();
         self.unencoded.as_mut().and_then(|local| local.replies.pop_back());
@@ -284,7 +284,7 @@ impl Pipeline {
 
     /// Shows a command to the MONITOR clients, after the earlier ones of this connection.
     #[inline]
-    pub(super) fn show(&mut self, context: Context<'_>, db: DbIndex, call: &Call<'_>) {
+    pub(super) fn show(&mut self, context: ClientContext<'_>, db: DbIndex, call: &Call<'_>) {
         if !context.shared.metrics.monitors.is_on() {
             return;
         }
@@ -299,7 +299,7 @@ impl Pipeline {
     /// Adds a reply that needs no store, behind those that the pipeline is still waiting for.
     pub(super) fn add_reply(
         &mut self,
-        context: Context<'_>,
+        context: ClientContext<'_>,
         session: &Session,
         reply: Reply,
         is_silent: bool,
@@ -318,8 +318,8 @@ impl Pipeline {
         self.note_local(self.local.len() - start);
     }
 
-    /// Marks a change of subscriptions as in progress, until [`Pipeline::execute`] completes it.
-    pub(super) fn begin_subscription_change(&mut self, Context { shared, .. }: Context<'_>) {
+    /// Marks a subscription change as in progress, until [`PipelineBatch::execute`] completes it.
+    pub(super) fn begin_subscription_change(&mut self, ClientContext { shared, .. }: ClientContext<'_>) {
         self.subscription_change.get_or_insert_with(|| shared.subscription_changes.begin());
     }
 

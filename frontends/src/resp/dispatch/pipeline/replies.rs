@@ -9,11 +9,11 @@ use raftkv_storage::keyspace::command::{Args, Batch, Flags, Position};
 use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::outcome::Error;
 
-use super::{Batched, Pipeline, ReplySource};
+use super::{Batched, PipelineBatch, ReplySource};
 use crate::backend::Slot;
 use crate::large;
 use crate::metrics::commands::CallStatus;
-use crate::resp::dispatch::context::Context;
+use crate::resp::dispatch::context::ClientContext;
 use crate::resp::dispatch::deferred::Replier;
 use crate::resp::dispatch::executor::Executor;
 use crate::resp::dispatch::gate::Gate;
@@ -26,10 +26,10 @@ use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::shared::in_flight::Due;
 
-/// An idle connection keeps the capacity for so many commands.
+/// An idle connection keeps buffer capacity for at most this many commands.
 const KEPT_COMMANDS_MAX: usize = 16;
 
-/// A pipeline's batch, while the store has it.
+/// The details of a batch that the store is running.
 #[derive(Debug)]
 pub(crate) struct Started {
     at: Instant,
@@ -40,15 +40,15 @@ pub(crate) struct Started {
     copy: Option<Box<Batch>>,
 }
 
-impl Pipeline {
+impl PipelineBatch {
     /// Returns the number of commands, if there is just one batch and no deferred command.
-    pub(crate) fn single_batch(&self) -> Option<usize> {
+    pub(crate) fn single_batch_len(&self) -> Option<usize> {
         let is_single = self.earlier_commands == 0 && self.subscription_change.is_none();
         Some(self.batch.len()).filter(|commands| is_single && *commands > 0)
     }
 
     /// Submits the single batch behind a predecessor, if that needs no wait. Its outcome must be
-    /// passed to [`Pipeline::accept`].
+    /// passed to [`PipelineBatch::accept`].
     #[inline]
     pub(in crate::resp::dispatch) fn try_start(
         &mut self,
@@ -57,8 +57,8 @@ impl Pipeline {
         predecessor: Option<Position>,
         at: Instant,
     ) -> Option<Started> {
-        let (commands, batch) = (self.single_batch()?, &mut self.batch);
-        // `Executor::submit` watches the client of such a batch.
+        let (commands, batch) = (self.single_batch_len()?, &mut self.batch);
+        // Leave it to `Executor::submit`, which cancels it if the client disconnects.
         if batch.is_interruptible() {
             return None;
         }
@@ -83,7 +83,7 @@ impl Pipeline {
     #[inline]
     pub(in crate::resp::dispatch) fn accept(
         &mut self,
-        (context, session): (Context<'_>, &Session),
+        (context, session): (ClientContext<'_>, &Session),
         input: &[u8],
         started: Started,
         (outcome, ended): (Result<Vec<Reply>, Error>, Instant),
@@ -108,7 +108,7 @@ impl Pipeline {
     /// Writes the replies that need no wait. Returns true if that has left the pipeline empty.
     pub(in crate::resp::dispatch) fn send_ready(
         &mut self,
-        context: Context<'_>,
+        context: ClientContext<'_>,
         session: &Session,
         sink: &mut impl Sink,
     ) -> bool {
@@ -148,7 +148,7 @@ impl Pipeline {
     /// For a direct request it also fails if the batch does.
     pub(in crate::resp::dispatch) async fn execute(
         &mut self,
-        (context, input): (Context<'_>, &[u8]),
+        (context, input): (ClientContext<'_>, &[u8]),
         session: &mut Session,
         gate: &mut Gate<'_>,
         executor: &mut Executor<'_>,
@@ -196,7 +196,7 @@ impl Pipeline {
     /// Writes the reply to a deferred or failed command, or the messages that are due.
     async fn complete_next(
         &mut self,
-        (context, input): (Context<'_>, &[u8]),
+        (context, input): (ClientContext<'_>, &[u8]),
         session: &mut Session,
         gate: Option<&mut Gate<'_>>,
         executor: &mut Executor<'_>,
@@ -230,7 +230,7 @@ impl Pipeline {
     #[inline]
     fn send_invalidations(
         &mut self,
-        context: Context<'_>,
+        context: ClientContext<'_>,
         session: &Session,
         sink: &mut impl Sink,
         is_write: bool,
@@ -257,7 +257,7 @@ impl Pipeline {
 
     /// Tracks the keys of the next request. This must not be done earlier: a previous request
     /// could invalidate the keys before they are read.
-    async fn track(&self, context: Context<'_>) {
+    async fn track(&self, context: ClientContext<'_>) {
         let (position, submitter) = (self.sent, &self.submitter);
         let (tracking, client) = (&context.shared.tracking, context.client.id);
         tracking.finish(client);
@@ -283,7 +283,7 @@ impl Pipeline {
     }
 
     /// Records the batched commands that the store has just answered or failed.
-    fn record(&self, context: Context<'_>, input: &[u8]) {
+    fn record(&self, context: ClientContext<'_>, input: &[u8]) {
         let (position, submitter) = (self.sent, &self.submitter);
         let result = submitter.result();
         let answered = result.map_or(usize::MAX, <[Reply]>::len);

@@ -29,7 +29,7 @@ const PAGE_ROWS_DEFAULT: usize = 1_000;
 const PAGE_ROWS_MAX: usize = 10_000;
 const IDLE_MAX: Duration = Duration::from_secs(300);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
-/// JavaScript rounds larger integers.
+/// The largest cursor ID. JavaScript clients would round larger integers.
 const ID_MAX: u64 = (1 << 53) - 1;
 
 /// The page size and the idle timeout of a cursor.
@@ -58,7 +58,7 @@ impl Paging {
     }
 }
 
-/// The user, the database and the index name of a call. A cursor's calls must agree in them.
+/// The user, database and index name of a call. All calls on a cursor must have the same ones.
 #[derive(Debug)]
 pub(crate) struct Owner {
     pub(crate) caller: Arc<Caller>,
@@ -71,7 +71,7 @@ struct Cursor {
     owner: Owner,
     /// The command that has opened it.
     spec: &'static Spec,
-    /// The indexes at that time. The name may later belong to an index of other keys.
+    /// The indexes when the cursor was opened. The name may later belong to an index of other keys.
     indexes: IndexPrefixes,
     paging: Paging,
     deadline: Instant,
@@ -86,7 +86,7 @@ impl Cursor {
             && Instant::now() < self.deadline
     }
 
-    /// Checks that a user who has changed could still run the query.
+    /// Checks that the user may still run the query, in case its permissions have changed.
     fn authorize(&self, caller: &Caller) -> Result<(), Reply> {
         let (user, args) = (caller.user(), [&self.owner.index[..]]);
         if user == self.owner.caller.user() {
