@@ -4,9 +4,9 @@
 pub const ISOLATE: &str = "isolate";
 /// Ends the isolation.
 pub const RECONNECT: &str = "reconnect";
-/// Precedes all peers whose links are cut, separated by spaces.
+/// Prefix of a line that lists, separated by spaces, all peers whose links are cut.
 pub const CUT: &str = "cut:";
 /// Starts recording Raft's messages and state to standard output.
 pub const RECORD: &str = "record";
-/// Precedes the URL of the console of `raftkv dev`.
+/// Prefix of a line that gives the URL of the console of `raftkv dev`.
 pub const CONSOLE: &str = "console ";

@@ -1,6 +1,7 @@
 //! The JSON form of the status that nodes ask of each other.
 //!
-//! serde's code is compiled in the crate that names the format. These functions keep it here.
+//! serde's generic code is compiled in the calling crate. These wrappers keep it in this crate,
+//! which can be built with less optimisation.
 
 use raftkv_frontends::console::NodeState;
 use raftkv_storage::members::ClusterStatus;

@@ -64,7 +64,7 @@ impl<R: BufRead> Reader<R> {
         Self { level, ..self }
     }
 
-    /// Given any shard of the cluster, splits or refuses the writes that no single shard can run.
+    /// Splits or refuses cross-shard writes. `shards` is any shard of the destination cluster.
     pub(crate) fn for_shards(self, shards: Option<Shard>) -> Self {
         Self { shards, ..self }
     }

@@ -6,7 +6,7 @@
 /// underscore are those that a primary sends to its replicas.
 const DEFINITIONS: &str = "create _createifnx alter _alterifnx aliasadd _aliasaddifnx aliasdel \
     _aliasdelifx aliasupdate synupdate dictadd dictdel config internal_update";
-/// A cluster has no index with a longer name.
+/// The longest index name that raftkv accepts. Longer names are truncated.
 const NAME_BYTES_MAX: usize = 1024;
 
 /// A command that creates, alters or drops an index.

@@ -8,8 +8,8 @@ use raftkv_storage::keyspace::{DbIndex, import};
 
 use super::operation::Operation;
 
-/// Adds an operation as it is, or as one write for each shard, or as unsupported. `shards` is any
-/// shard of the cluster.
+/// Appends an operation to `output`: unchanged, split into one write for each shard, or marked as
+/// unsupported. `shards` is any shard of the cluster, and supplies the slot map.
 pub(super) fn split(operation: Operation, shards: Shard, output: &mut Vec<Operation>) {
     let Operation::Write { db, spec, ref args } = operation else { return output.push(operation) };
     let words: Vec<_> = args.iter().map(Vec::as_slice).collect();
@@ -17,7 +17,8 @@ pub(super) fn split(operation: Operation, shards: Shard, output: &mut Vec<Operat
         return output.push(operation);
     };
     let (spec, words_per_key) = match (spec.name, db == DbIndex::ZERO) {
-        // The other databases are empty. A claim precedes a command that is refused by its name.
+        // Shards use only database 0. Elsewhere a flush has nothing to delete, and a claim is
+        // dropped so that the error names the command that follows it.
         (name, false) if name == import::flush().name || name == import::claim().name => return,
         ("del" | "unlink", true) => (spec, 1),
         // MSETNX is logged only if it has set all of its keys.

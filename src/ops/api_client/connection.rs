@@ -23,7 +23,7 @@ impl Connection {
         Self { endpoint, sender: None }
     }
 
-    /// Sends a body, and returns that of the response.
+    /// Sends a request, and returns the response body.
     pub(crate) async fn call(
         &mut self,
         method: Method,

@@ -1,4 +1,4 @@
-//! Repeats a call that a node has redirected, or has not begun.
+//! Retries HTTP calls that a node has redirected, or rejected as temporarily unavailable.
 
 use std::time::Duration;
 
@@ -11,11 +11,11 @@ use super::{Endpoint, Error, printable};
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The next step when there is no leader.
+/// Advice that is appended to a `no_leader` error.
 const NO_LEADER_ADVICE: &str = "a quorum (a majority of the voters) must be running \
     and connected to this node; see 'raftkv cluster status'";
 
-/// Makes a call. Follows redirects, and retries while the node answers that it has done nothing.
+/// Runs `call`. Follows leader redirects and retries on status 503, until `RETRY_TIMEOUT`.
 pub(crate) async fn retry<T, F: Future<Output = Result<T, Error>>>(
     endpoint: &Endpoint,
     call: impl Fn(Endpoint) -> F,
@@ -40,7 +40,7 @@ pub(crate) async fn retry<T, F: Future<Output = Result<T, Error>>>(
     }
 }
 
-/// Adds the id of an outdated node, or the next step, to a final error.
+/// Adds advice for the operator to the last error, or the node's id if its version is too old.
 async fn explain(mut error: Error, endpoint: &Endpoint) -> Error {
     match &mut error {
         Error::TooOld { node } => {

@@ -1,7 +1,7 @@
 //! Shard discovery: from any node, finds an [`Endpoint`] for each shard of the deployment.
 //!
-//! Such an endpoint has the first one's credentials and TLS settings. It adds `?shard=N` to the
-//! routes that take it, also after a redirect.
+//! Each discovered endpoint inherits the given node's credentials and TLS settings. It adds
+//! `?shard=N` to the routes that accept that parameter, also after a redirect.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use super::retry::retry;
 use super::{Endpoint, Error};
 
-/// The head start of each member of a shard over the next one.
+/// The delay between starting the probes of successive members of a shard.
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// The prefixes of the routes that take `?shard=`.
 const SHARD_ROUTES: [&str; 4] = ["/backup", "/export", "/import", "/cluster/"];
@@ -34,14 +34,14 @@ pub(crate) async fn discover(node: &Endpoint) -> Result<Vec<Endpoint>, Error> {
 #[derive(Clone, Debug)]
 pub(crate) struct Deployment {
     via: Endpoint,
-    /// The shard of that node.
+    /// The shard of the node `via`, which supplied the map.
     pub(crate) own: Shard,
-    /// It has one group for each shard. Its texts are not yet printable.
+    /// One group for each shard. Its strings are untrusted: escape them with `printable`.
     pub(crate) map: ShardMap,
 }
 
 impl Deployment {
-    /// Asks a node. Returns `None` if it has no shards, or is too old to have any.
+    /// Fetches a node's shard map. Returns `None` if it is unsharded, or predates sharding.
     pub(crate) async fn of(node: &Endpoint) -> Result<Option<Self>, Error> {
         let ask = |node: Endpoint| async move {
             match node.get("/shards").await {
@@ -77,7 +77,7 @@ impl Deployment {
         let via = Endpoint { shard: Some(shard), ..self.via.clone() };
         let group = self.group(shard);
         let mut members = Vec::from_iter(&group.members);
-        // The site of the given node is known to be reachable.
+        // Prefer the leader, then the members in the site of `via`, which is known to be reachable.
         members.sort_by_key(|it| {
             (group.leader.as_ref() != Some(&it.id), it.site != self.map.site, !it.live)
         });

@@ -75,7 +75,7 @@ impl Catalog {
             if verified.is_conclusive() {
                 break;
             }
-            // Even the newest base has expired.
+            // Retention has deleted even the newest listed base, so list the archive again.
             self.folder().catalog()?.verify_listed(u64::MAX, &mut verified, progress)?;
         }
         if !verified.is_conclusive() {
@@ -113,7 +113,7 @@ impl Catalog {
                 other => other,
             });
             for unneeded in verified.note(result)?.into_iter().flatten() {
-                // Idle markers expire on their own.
+                // Retention deletes old idle markers separately, so a missing one is no problem.
                 if !matches!(unneeded, Error::Missing { .. }) {
                     verified.add(unneeded.to_string());
                 }
@@ -142,7 +142,7 @@ impl Catalog {
         Ok(matches!(result, Err(Error::Missing { .. })) && self.folder().has_expired(base)?)
     }
 
-    /// As [`Verified::note`], unless retention has caused the error.
+    /// Records an error as [`Verified::note`] does, but ignores one that retention has caused.
     fn note<T>(
         &self,
         base: Base,

@@ -94,7 +94,7 @@ pub fn create_object(location: &Location, access: &Access) -> Result<Upload, Err
     create_sized(location, access, 0)
 }
 
-/// As [`create_object`], for a copy of about `data_bytes`.
+/// As [`create_object`], with S3 upload parts sized for an object of about `data_bytes`.
 pub(crate) fn create_sized(
     location: &Location,
     access: &Access,
@@ -104,6 +104,6 @@ pub(crate) fn create_sized(
         return Err(Error::Refused(format!("{location} is a bucket; add the object's name")));
     }
     let store = Store::open(location, access)?;
-    // A command shares its disk with no log, so it is not throttled.
+    // Only a node throttles local writes, to protect its WAL. The command line need not.
     if location.as_path().is_some() { store.create() } else { store.for_copy(data_bytes).create() }
 }

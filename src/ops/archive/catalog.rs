@@ -217,8 +217,8 @@ impl Catalog {
         Chunks::new(&self.folder, groups.map(|(group, _)| *group).collect())
     }
 
-    /// Fails if a replay to `through` could apply the log of another history to a base. Two
-    /// histories that part after the base have overlapping chunks, which the replay compares.
+    /// Fails if the archived log and the base disagree at the base's index, so that a replay to
+    /// `through` would mix two histories. The replay itself detects any later divergence.
     pub(super) fn check_log_continues(&self, base: Evidence, through: Index) -> Result<(), Error> {
         let (index, mut expected) = (base.index(), base);
         if through <= index {

@@ -1,7 +1,7 @@
 //! Tells whether stored objects and a log have the same history.
 //!
-//! Copies of a cluster's disks can reach the same term and index with other entries. A command has
-//! its leader's timestamp and a random seed, so the last command identifies a history.
+//! Clusters started from copies of the same disks can have different entries at the same term and
+//! index. A command has a timestamp and a random seed, so the last one identifies a history.
 
 use raftkv_storage::types::{Entry, EntryId, Index, Payload};
 
@@ -15,7 +15,7 @@ use crate::persist::backup::Backup;
 /// How many entries before a base are searched for its last command.
 const LOOKBACK_ENTRIES: Index = 16;
 
-/// A fact that an object states about its history.
+/// Data from an archived chunk or base that can be compared with a node's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Evidence {
     /// This index was committed.
@@ -28,11 +28,12 @@ pub(super) enum Evidence {
 
 /// The committed entries of a node.
 pub struct LocalLog<'a> {
-    /// The last entry that was dropped.
+    /// The last entry that log compaction has removed.
     pub base: EntryId,
     /// The last entry that `read` can return.
     pub through: Index,
-    /// An index that no entry had passed when the archive was listed, if a quorum confirms one.
+    /// An upper bound on the cluster's last index when the archive was listed, if a quorum has
+    /// confirmed one. An object with a higher index is from another history.
     pub limit: Option<Index>,
     /// Returns an entry, if it is readable.
     pub read: &'a dyn Fn(Index) -> Option<Entry>,
@@ -54,7 +55,7 @@ impl Evidence {
         }
     }
 
-    /// Returns whether it is from another history, or `None` until the log has caught up.
+    /// Returns whether the object is from another history, or `None` if `log` is too far behind.
     pub(super) fn is_foreign(self, log: &LocalLog<'_>) -> Option<bool> {
         let index = self.index();
         if index > log.through {
@@ -75,7 +76,8 @@ impl Evidence {
         })
     }
 
-    /// Compares it with the entry at its index, or a base also with the last command before that.
+    /// Returns whether `entry` disagrees with this evidence. `entry` is the one at the same index
+    /// or, for a base, one of the entries back to the preceding command.
     pub(super) fn contradicts(self, entry: &Entry) -> bool {
         match self {
             Self::Reached(_) => false,
@@ -94,8 +96,8 @@ fn is_command(entry: &Entry) -> bool {
 }
 
 impl Folder {
-    /// Returns the last command and the last entry of a chunk, up to an index. An unreadable chunk
-    /// proves nothing, and has none.
+    /// Returns the last command and the last entry of a chunk, up to index `through`. Returns no
+    /// entries if the chunk is unreadable, because that says nothing about its history.
     pub(super) fn last_entries(&self, chunk: Chunk, through: Index) -> Result<Vec<Entry>, Error> {
         let path = chunk.path();
         let read = || {
@@ -113,7 +115,7 @@ impl Folder {
         read().or_else(|it: Error| if it.is_about_content() { Ok(Vec::new()) } else { Err(it) })
     }
 
-    /// Reads the beginning of a base.
+    /// Reads the evidence in a base's header. An unreadable base gives only its index.
     pub(super) fn evidence_of(&self, base: Base) -> Result<Evidence, Error> {
         match self.allowing_unencrypted().read_base(base, |it| Ok(Evidence::of_base(&it))) {
             Err(error) if error.is_about_content() => Ok(Evidence::Reached(base.index)),

@@ -27,7 +27,8 @@ pub struct Folder {
     pub(super) id: ClusterId,
 }
 
-/// The bases, oldest first, and the names that have each tag.
+/// A listing of the bases: `own` are the usable ones, oldest first; `foreign` are quarantined; for
+/// those in `to_renew`, an operator has requested a newer base.
 pub(super) struct Bases {
     pub(super) own: Vec<Base>,
     pub(super) foreign: Vec<Point>,
@@ -64,8 +65,8 @@ impl Folder {
         Ok(Bases { own, foreign, to_renew })
     }
 
-    /// Asks for a successor to the newest base, and returns that base. Without one, the leader
-    /// needs no request.
+    /// Asks the leader for a new base by tagging the newest one, which it returns. If there is no
+    /// base, it writes no tag, because the leader then stores a base anyway.
     pub(crate) fn request_base(&self) -> Result<Option<Base>, Error> {
         let newest = self.bases()?.pop();
         newest.map(|base| self.put_tag(&base.path(), RENEW).map(|()| base)).transpose()
@@ -77,7 +78,7 @@ impl Folder {
         Ok(!bases.contains(&base) && bases.last() > Some(&base))
     }
 
-    /// Stores a tag: an empty container, of which only the name is read.
+    /// Tags the object at `path` by storing an empty object whose name has `suffix` appended.
     pub(super) fn put_tag(&self, path: &str, suffix: &str) -> Result<(), Error> {
         let path = format!("{path}{suffix}");
         let upload = self.create(&path)?.finish();
@@ -115,7 +116,7 @@ impl Folder {
         Ok(self.list_groups()?.0)
     }
 
-    /// Lists the groups, and apart from them those in quarantine.
+    /// Returns the log's usable groups of chunks, oldest first, and its quarantined groups.
     pub(super) fn list_groups(&self) -> Result<(Vec<Point>, Vec<Point>), Error> {
         let listing = self.store.join(LOG).list().wait()?;
         let foreign = tagged(&listing, FOREIGN);
@@ -156,7 +157,7 @@ impl Folder {
         input.named(&format!("{}/{path}", self.id))
     }
 
-    /// For checks that restore nothing, and also concern objects from before the key was added.
+    /// Returns this folder with unencrypted objects allowed, for checks that restore no data.
     pub(super) fn allowing_unencrypted(&self) -> Self {
         self.with_keys(self.keys.clone().allowing_unencrypted(true))
     }

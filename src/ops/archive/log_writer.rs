@@ -10,7 +10,7 @@ use super::entries;
 use super::error::Error;
 use super::folder::{Chunks, Folder};
 use super::names::{Base, CHUNK_ENTRIES_MAX, Chunk, Point};
-use super::survey::{Known, Survey};
+use super::survey::{KnownObjects, Survey};
 
 /// One page of an S3 listing.
 const GROUP_CHUNKS_MAX: usize = 1_000;
@@ -20,9 +20,9 @@ const GROUP_CHUNKS_MAX: usize = 1_000;
 pub struct LogWriter {
     folder: Folder,
     end: Option<Index>,
-    /// `None` until a survey has been accepted.
-    known: Option<Known>,
-    /// The least time in the name of its first group.
+    /// The objects seen or written so far; `None` until a survey has been accepted.
+    known: Option<KnownObjects>,
+    /// A lower bound on the timestamp in the name of this writer's first group.
     started_ms: u64,
     /// The group that is being filled, and the number of its chunks.
     group: Option<(Point, usize)>,
@@ -55,7 +55,7 @@ impl LogWriter {
         self.end
     }
 
-    /// Names its first group after this time, so that other writers do not share it.
+    /// Puts at least this time in the first group's name, to keep it apart from other writers'.
     #[must_use]
     pub fn started_at(self, started_ms: u64) -> Self {
         Self { started_ms, ..self }
@@ -70,7 +70,8 @@ impl LogWriter {
         Survey::take(&self.folder, self.known.as_ref())
     }
 
-    /// Makes a survey the start of the next one. Nothing may have been written since it was taken.
+    /// Makes `survey` the baseline of the next survey. The writer must not have stored anything
+    /// since `survey` was taken.
     pub fn accept(&mut self, survey: Survey) {
         self.known = Some(survey.into_known());
     }

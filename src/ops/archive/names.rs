@@ -14,9 +14,9 @@ use raftkv_storage::types::{ClusterId, INDEX_LIMIT, Index};
 
 pub(super) const BASES: &str = "base";
 pub(super) const LOG: &str = "log";
-/// The suffix of the tag that quarantines the group or the base of the same name.
+/// An empty object `NAME.foreign` quarantines the group or base `NAME`.
 pub(super) const FOREIGN: &str = ".foreign";
-/// The suffix of the tag that asks for a successor to the base of the same name.
+/// An empty object `NAME.renew` asks the leader for a base that is newer than `NAME`.
 pub(super) const RENEW: &str = ".renew";
 /// Bounds the memory that the comparison of overlapping chunks needs.
 pub(super) const CHUNK_ENTRIES_MAX: usize = 1 << 20;

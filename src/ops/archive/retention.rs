@@ -25,7 +25,7 @@ impl Folder {
         self.resume_pruning(cutoff_ms, &mut None)
     }
 
-    /// As [`Folder::prune`]. `intact` is the last base that it has verified, and is not read again.
+    /// As [`Folder::prune`]. `intact` remembers the last verified base, to avoid reading it again.
     pub fn resume_pruning(
         &self,
         cutoff_ms: u64,

@@ -1,4 +1,4 @@
-//! Scrubbing: checks that a restore can reach the end, without the memory that a replay needs.
+//! Scrubbing: checks that the newest base and the log after it are intact, without replaying them.
 
 use raftkv_storage::types::Index;
 
@@ -25,8 +25,8 @@ pub struct ScrubCost {
 }
 
 impl Folder {
-    /// Checks by their names that the newest base and the log lead to `end`. With `progress`, it
-    /// also reads them. After an error about the content, the archive needs a new base.
+    /// Checks from object names that the newest base and the log reach index `end`. With
+    /// `progress`, also reads the objects. A missing or damaged one calls for a new base.
     pub fn scrub(
         &self,
         end: Index,

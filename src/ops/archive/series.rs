@@ -66,7 +66,7 @@ impl Series {
         Ok(times)
     }
 
-    /// Begins a backup of about `data_bytes`. First frees the space of one that a crash has ended.
+    /// Begins a backup of about `data_bytes`, after deleting partial files that a crash has left.
     pub fn create(&self, time: SystemTime, data_bytes: u64) -> Result<Upload, Error> {
         let store = self.place.store.for_copy(data_bytes);
         let names = store.list().wait().unwrap_or_default().objects.into_iter().map(|it| it.0);

@@ -30,7 +30,7 @@ pub(crate) struct SetFile {
     pub(crate) backup: BackupId,
 }
 
-/// The fields that tell one backup from all others.
+/// The fields that uniquely identify a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BackupId {
     cluster: Option<String>,
@@ -50,7 +50,7 @@ impl Manifest {
         Self { format: FORMAT, shards }
     }
 
-    /// Returns the name of a shard's file. `name` is that of a single backup at the set's time.
+    /// Returns the name of a shard's file: a shard prefix and `name`, the usual name of a backup.
     pub(crate) fn file_name(shard: Shard, name: &str) -> String {
         format!("shard-{}-of-{}-{name}", shard.index(), shard.count())
     }
@@ -72,7 +72,7 @@ impl Archive {
         Ok(self.store.list().wait()?.objects.iter().any(|(name, _)| is_file_name(name)))
     }
 
-    /// Reads the manifest, if there is one. As for a backup, a local one need not be encrypted.
+    /// Reads the manifest, if any. A local one may be unencrypted even if keys are configured.
     pub(crate) fn manifest(&self, is_local: bool) -> Result<Option<Manifest>, Error> {
         let objects = self.store.list().wait()?.objects;
         let Some((_, size)) = objects.iter().find(|it| it.0 == MANIFEST) else { return Ok(None) };

@@ -1,7 +1,7 @@
 //! The folders of shards below `--archive` and `--backup-dir`: `N-shards/shard-I-of-N`.
 //!
-//! Each has the content that an unsharded cluster stores at the root. So one location can hold a
-//! *layout* for each number of shards, and resharding never mixes their histories.
+//! A shard's folder has the same structure as the root of an unsharded cluster. A *layout* is the
+//! set of folders for one shard count. Layouts are separate, so resharding never mixes histories.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,7 @@ pub(crate) struct Group {
     pub(crate) archive: Archive,
 }
 
-/// The folders of all shards of one count, which need not all exist, or the root alone.
+/// The folders for one shard count (some may not exist), or only the root if unsharded.
 #[derive(Debug)]
 pub(crate) struct Layout {
     pub(crate) location: Location,
@@ -62,13 +62,13 @@ impl Group {
         format!("{}/{}", layout_name(shard.count()), shard_name(shard))
     }
 
-    /// Returns the folder of a shard below this root, or the root without one.
+    /// Returns the folder of `shard` below this root, or the root itself for `None`.
     pub(crate) fn of_shard(&self, shard: Option<Shard>) -> Self {
         shard.map_or_else(|| self.clone(), |it| self.join(&Self::path_of(it), shard))
     }
 
-    /// Lists the layouts that hold data, with the root's first. This may itself be the folder of a
-    /// layout.
+    /// Lists the layouts that hold data, the unsharded one first. `self` may be the root or an
+    /// `N-shards` folder.
     pub(crate) fn layouts(&self) -> Result<Vec<Layout>, Error> {
         let names = self.archive.store.list().wait()?.folders;
         let own = BTreeSet::from_iter(names.iter().filter_map(|it| Some(parse_shard(it)?.count())));

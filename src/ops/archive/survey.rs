@@ -1,7 +1,7 @@
-//! A writer's periodic listing of the archive's end, which finds other writers and lost objects.
+//! Surveys: a writer's periodic listings of the newest objects, to detect other writers and losses.
 //!
-//! The store has no lock, and a copy of an idle cluster looks like its next leader. So a second
-//! history is found after it was written, and the writer that was there first keeps the folder.
+//! The store has no lock, and a clone of an idle cluster is indistinguishable from its next leader.
+//! So a second history is detected only after it is written. The earlier writer keeps the folder.
 //!
 //! | Objects of another history | Verdict |
 //! |---|---|
@@ -18,14 +18,14 @@ use super::evidence::{Evidence, LocalLog};
 use super::folder::{Chunks, Folder};
 use super::names::{BASES, Base, Chunk, FOREIGN, Point, group_path};
 
-/// The first survey lists so many groups at a time, from the newest, until it finds a command.
+/// The first survey lists groups in batches of this size, newest first, until it finds a command.
 const FIRST_GROUPS: usize = 8;
-/// A group is no longer listed after so many surveys without a new object.
+/// A group is no longer listed after this many consecutive surveys found no new object in it.
 const QUIET_SURVEYS_MAX: u32 = 6;
 
 /// The objects that a writer has listed or written.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Known {
+pub(super) struct KnownObjects {
     bases: BTreeSet<Base>,
     groups: BTreeSet<Point>,
     /// The groups that may still grow.
@@ -36,12 +36,12 @@ pub(super) struct Known {
 #[derive(Clone, Debug, Default)]
 struct Watched {
     chunks: BTreeSet<Chunk>,
-    /// Whether another writer began it after the first survey.
+    /// Whether another writer created this group after the first survey.
     is_newcomer: bool,
     quiet_surveys: u32,
 }
 
-impl Known {
+impl KnownObjects {
     pub(super) fn add_chunk(&mut self, chunk: Chunk) {
         self.groups.insert(chunk.group);
         let watched = self.watched.entry(chunk.group).or_default();
@@ -62,14 +62,14 @@ struct Finding {
     evidence: Evidence,
 }
 
-/// The history that a folder holds, as one node sees it.
+/// The result of comparing an archive folder with a node's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Only that of the node.
+    /// The folder holds only the node's history.
     Own,
-    /// That of the node, and another in these newer groups and bases.
+    /// The folder holds the node's history, but these newer groups and bases are from another.
     Intruded(Vec<String>),
-    /// Another, which the node must not continue.
+    /// The folder belongs to another history, which the node must not continue.
     Foreign,
     /// The archive is ahead of the node's log.
     Undecided,
@@ -80,18 +80,18 @@ pub enum Verdict {
 pub struct Survey {
     /// The newest base.
     pub base: Option<Base>,
-    /// Whether an operator has asked for a newer one.
+    /// Whether an operator has asked for a new base.
     pub is_base_requested: bool,
     /// Whether an object that a restore to the end may need has vanished or changed its size.
     pub has_loss: bool,
-    is_displaced: bool,
+    is_own_data_quarantined: bool,
     findings: Vec<Finding>,
-    known: Known,
+    known: KnownObjects,
 }
 
 impl Survey {
     /// Lists a folder, and reads the last objects that others have added.
-    pub(super) fn take(folder: &Folder, known: Option<&Known>) -> Result<Self, Error> {
+    pub(super) fn take(folder: &Folder, known: Option<&KnownObjects>) -> Result<Self, Error> {
         let (groups, foreign_groups) = folder.list_groups()?;
         let bases = folder.list_bases()?;
         let base = bases.own.last().copied();
@@ -103,7 +103,7 @@ impl Survey {
             return survey.find_end(folder, &groups).map(|()| survey);
         };
         let continues = |group| known.watched.get(group).is_some_and(|it| !it.is_newcomer);
-        survey.is_displaced = foreign_groups.iter().any(continues)
+        survey.is_own_data_quarantined = foreign_groups.iter().any(continues)
             || known.bases.iter().any(|base| bases.foreign.contains(&base.point()));
         let is_replaced =
             |old: &Base| base.is_some_and(|it| it == *old || it.point() > old.point());
@@ -136,7 +136,7 @@ impl Survey {
         self.read_chunks(folder, ends, false)
     }
 
-    fn follow_groups(&mut self, folder: &Folder, known: &Known) -> Result<(), Error> {
+    fn follow_groups(&mut self, folder: &Folder, known: &KnownObjects) -> Result<(), Error> {
         let base_index = self.base.map_or(0, |base| base.index);
         let is_watched = |it: &Point| known.watched.contains_key(it) || !known.groups.contains(it);
         let listed = list(folder, self.known.groups.iter().copied().filter(is_watched).collect())?;
@@ -185,14 +185,14 @@ impl Survey {
         Ok(())
     }
 
-    /// Ignores a base that the caller is storing, which is listed before the upload has returned.
+    /// Ignores the caller's own base at `index`, which can be listed before its upload returns.
     pub fn ignore_base(&mut self, index: Index) {
         let is_base = |it: &Finding| it.is_newcomer && it.path.starts_with(BASES);
         self.findings.retain(|it| !is_base(it) || it.evidence.index() != index);
     }
 
-    /// Returns whether another writer has just added the newest base. It may be from a copy of the
-    /// cluster even if it shows no difference.
+    /// Returns whether another writer has just added the newest base. Such a base may come from a
+    /// clone of the cluster even if it does not contradict the node's log.
     #[must_use]
     pub fn has_unproven_base(&self) -> bool {
         let path = self.base.map(|base| base.path());
@@ -208,7 +208,7 @@ impl Survey {
     /// Compares the added objects with a node's log.
     #[must_use]
     pub fn judge(&self, log: &LocalLog<'_>) -> Verdict {
-        if self.is_displaced {
+        if self.is_own_data_quarantined {
             return Verdict::Foreign;
         }
         let (mut intruders, mut is_undecided) = (Vec::new(), false);
@@ -221,7 +221,7 @@ impl Survey {
             }
         }
         if !intruders.is_empty() {
-            // A base of the same term may show no difference, so those that came along go too.
+            // A foreign base of the same term may be undetectable, so quarantine all new bases.
             let bases = self.findings.iter().filter(|it| it.path.starts_with(BASES));
             intruders.extend(bases.map(|it| it.path.clone()));
         }
@@ -234,7 +234,7 @@ impl Survey {
         }
     }
 
-    pub(super) fn into_known(self) -> Known {
+    pub(super) fn into_known(self) -> KnownObjects {
         self.known
     }
 }

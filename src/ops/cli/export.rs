@@ -1,7 +1,7 @@
 //! `raftkv export`: downloads an RDB file from a node, and verifies it on the way.
 //!
-//! With shards it joins their exports. It reads one at a time, so that no shard holds a snapshot
-//! while it waits for the others.
+//! With shards, it merges their exports into one file. It reads one shard at a time, so that no
+//! shard holds a snapshot while it waits for the others.
 
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read};
@@ -123,9 +123,9 @@ enum Export {
 /// The exports of all shards as one file.
 struct Joined {
     path: &'static str,
-    /// `None` once it has been returned.
+    /// The RDB header, until `next` has returned it.
     header: Option<[u8; 9]>,
-    /// The shards that have not ended, and the export of the last of them.
+    /// The remaining shards, in reverse order. `current` is the download from the last in the list.
     shards: Vec<Endpoint>,
     current: Option<Download>,
     joiner: Option<Joiner>,

@@ -24,7 +24,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("Archive", "archive*"),
 ];
 
-/// The flags that a shortened `-h` lists, beside those without a heading.
+/// The flags that the short help (`-h`) always lists. It also lists all flags without a heading.
 const COMMON: &str = "node-id nodes data-dir config check host resp-port http-port grpc-port \
                       console-port grpc-peers join routing requirepass-file tls to-time to-index";
 

@@ -100,7 +100,7 @@ fn with_lenient_values(command: Command) -> Command {
     })
 }
 
-/// Parses the arguments. Also stores the file's settings, and adds to the warnings.
+/// Parses the arguments. Stores the configuration file's settings in `settings`.
 fn parse<C: Parser>(
     mut args: Vec<OsString>,
     settings: &mut Vec<Setting>,
@@ -127,7 +127,7 @@ fn parse<C: Parser>(
     Ok(Parsed { cli: C::from_arg_matches(&matches).map_err(explain)?, starts_nodes })
 }
 
-/// Keeps the values of variables out of `--help`. A URL or a file's name may hold a secret.
+/// Keeps the values of environment variables out of `--help`, because they may hold secrets.
 fn hide_variable_values(command: Command) -> Command {
     command.mut_subcommands(hide_variable_values).mut_args(|arg| {
         let takes_values = arg.get_action().takes_values();

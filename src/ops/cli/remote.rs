@@ -67,7 +67,7 @@ impl FromStr for Endpoints {
 }
 
 impl Target {
-    /// Returns these flags with the address of the local node, if they have no `--endpoint`. It is
+    /// Without `--endpoint`, returns a copy of these flags that targets the local node: the address
     /// where `raftkv serve` would listen in this environment, with TLS if a CA is given.
     pub(super) fn local_default(&self) -> Option<Self> {
         let variable = |name| std::env::var(name).unwrap_or_default();

@@ -1,7 +1,7 @@
 //! Restores shards: verifies the source, and then writes the data directories one by one.
 //!
-//! With the source's number of shards, each is copied. With another, each is built in memory from
-//! the sources whose slots overlap its own.
+//! If the number of shards is unchanged, each shard is copied. Otherwise each new shard is built in
+//! memory from the old shards whose slots overlap its own.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -18,13 +18,13 @@ use raftkv_storage::types::{ClusterId, EntryId, NodeId};
 use ring::digest::{self, SHA256};
 use serde_json::Value;
 
-use super::backup::source::{Content, Source};
+use super::backup::source::{Content, SavedData};
 use super::backup::summary::{self, advise};
 use super::output::{CodedError, Progress, print_note};
 use crate::persist::new_cluster::{NewCluster, inherit, mark_users};
 
 /// The flags that say which shards to write, and where.
-pub(super) struct Request {
+pub(super) struct RestoreRequest {
     pub(super) count: Option<u16>,
     pub(super) shard: Option<u16>,
     pub(super) nodes: Vec<NodeId>,
@@ -38,7 +38,7 @@ pub(super) struct Created {
     pub(super) node: NodeId,
     pub(super) dir: PathBuf,
     pub(super) new: NewCluster,
-    /// The highest entry of its sources, and the entry that the new log follows.
+    /// `old` is the highest entry in the source shards. The new log begins after `first`.
     pub(super) old: EntryId,
     pub(super) first: EntryId,
     pub(super) keys: u64,
@@ -49,7 +49,7 @@ struct Part {
     shard: Option<Shard>,
     cluster: Option<ClusterId>,
     last: EntryId,
-    /// The nodes that must stop, if the restore fences.
+    /// With `--fence-old-cluster`, the old nodes to fence: cluster, node id and gRPC address.
     fenced: Vec<(ClusterId, NodeId, String)>,
     json: Value,
 }
@@ -65,8 +65,8 @@ pub(super) fn refuse_shard(state: &ClusterState) -> anyhow::Result<()> {
     )
 }
 
-impl Request {
-    /// Returns each node's directory.
+impl RestoreRequest {
+    /// Returns each node's data directory. Fails if one is in use.
     fn directories(&self) -> anyhow::Result<Vec<PathBuf>> {
         let mut dirs = vec![self.data_dir.clone()];
         if self.nodes.len() > 1 {
@@ -81,7 +81,6 @@ impl Request {
         Ok(dirs)
     }
 
-    /// Returns each node's shard.
     fn shards(&self, count: u16) -> Result<Vec<Option<Shard>>, CodedError> {
         let message = match (self.shard, self.nodes.len()) {
             (Some(index), 1) if count > index.max(1) => return Ok(vec![Shard::new(index, count)]),
@@ -101,18 +100,18 @@ impl Request {
     /// Returns the new directories, and a description of each part of the source.
     pub(super) fn run(
         &self,
-        mut source: Source,
+        mut source: SavedData,
         stop: &AtomicBool,
     ) -> anyhow::Result<(Vec<Created>, Vec<Value>)> {
         let dirs = self.directories()?;
         let old_count = match source.count() {
-            1 => self.count_of_single(&source.read(0, stop)?.0.preamble.cluster)?,
+            1 => self.source_shard_count(&source.read(0, stop)?.0.preamble.cluster)?,
             count => count as u16,
         };
         let count = self.count.unwrap_or(old_count);
         let shards = self.shards(count)?;
         if let [Some(only)] = shards[..] {
-            source.narrow(only);
+            source.retain_shard(only);
         }
         let mut restore = Restore::verify(source, count != old_count, self.fences, stop)?;
         let mut created = Vec::new();
@@ -127,8 +126,8 @@ impl Request {
         Ok((created, restore.parts.into_iter().map(|part| part.json).collect()))
     }
 
-    /// Returns the number of shards of a single source, which must be whole or the wanted shard.
-    fn count_of_single(&self, state: &ClusterState) -> anyhow::Result<u16> {
+    /// Returns the shard count of a one-part source. Fails if it is a shard other than `--shard`.
+    fn source_shard_count(&self, state: &ClusterState) -> anyhow::Result<u16> {
         let is_wanted = |it: &Shard| {
             self.shard == Some(it.index()) && self.count.is_none_or(|count| count == it.count())
         };
@@ -140,7 +139,7 @@ impl Request {
 }
 
 struct Restore<'a> {
-    source: Source,
+    source: SavedData,
     parts: Vec<Part>,
     /// Present if the number of shards changes.
     resharding: Option<Resharding>,
@@ -150,9 +149,9 @@ struct Restore<'a> {
 }
 
 impl<'a> Restore<'a> {
-    /// Reads all of the source.
+    /// Reads every part of the source and verifies its checksums, before anything is written.
     fn verify(
-        mut source: Source,
+        mut source: SavedData,
         reshards: bool,
         fences: bool,
         stop: &'a AtomicBool,
@@ -237,7 +236,8 @@ impl Part {
     }
 }
 
-/// Returns all old nodes that had a slot of the shard, and others up to the usual limit.
+/// Returns the old nodes that a new shard fences: all that served one of its slots, then others
+/// until there are `MEMBERS_MAX`.
 fn fenced_by(shard: Option<Shard>, parts: &[Part]) -> Vec<(ClusterId, NodeId, String)> {
     let (near, far): (Vec<_>, Vec<_>) = parts.iter().partition(|part| part.overlaps(shard));
     let mut fenced = BTreeSet::from_iter(near.iter().flat_map(|part| &part.fenced));
@@ -249,8 +249,8 @@ fn fenced_by(shard: Option<Shard>, parts: &[Part]) -> Vec<(ClusterId, NodeId, St
     fenced.into_iter().cloned().collect()
 }
 
-/// Machines that restore the same state derive the same id. Shards of different states refuse each
-/// other.
+/// Derives the deployment id from the source, so that shards restored on separate machines agree.
+/// Shards restored from different data get different ids, and refuse each other.
 fn deployment_id(parts: &[Part], count: u16) -> ClusterId {
     let mut hash = digest::Context::new(&SHA256);
     hash.update(&count.to_le_bytes());

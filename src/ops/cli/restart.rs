@@ -31,7 +31,7 @@ pub fn own_program() -> Command {
 #[must_use]
 pub fn exec() -> io::Error {
     crate::archive::abort_uploads();
-    own_program().args(std::env::args_os().skip(1)).envs(file::inheritance()).exec()
+    own_program().args(std::env::args_os().skip(1)).envs(file::restart_variable()).exec()
 }
 
 /// Calls `spawn`, whose new threads never receive a stop signal.
@@ -50,8 +50,8 @@ pub struct SignalThread {
 }
 
 impl SignalThread {
-    /// Takes over the signals of the calling thread, and of those that it starts later. Install
-    /// the handlers first, because a signal may be pending.
+    /// Starts the thread, and blocks the stop signals in the calling thread and those that it
+    /// starts later. Install the handlers first, because a signal may be pending.
     pub fn start() -> io::Result<Self> {
         platform::process().block_stop_signals(true);
         let (end, ended) = mpsc::channel();

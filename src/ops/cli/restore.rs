@@ -10,10 +10,10 @@ use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::types::{EntryId, NodeId};
 use serde_json::{Value, json};
 
-use super::backup::source::Source;
+use super::backup::source::SavedData;
 use super::backup::{summary, transfer};
 use super::output::{self, Report, quoted};
-use super::reshard::{Created, Request, refuse_shard};
+use super::reshard::{Created, RestoreRequest, refuse_shard};
 use super::target::TargetArgs;
 use crate::archive::{self, Access, Location, timestamp};
 use crate::config::environment::unless_empty;
@@ -21,7 +21,7 @@ use crate::config::{StoreArgs, store};
 use crate::persist::backup::Backup;
 use crate::persist::new_cluster::{NewCluster, mark_users};
 
-// The operator's intent for the cluster that the data comes from.
+// The flag that says whether the source's cluster is fenced.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct FenceArgs {
@@ -79,7 +79,7 @@ pub struct RestoreArgs {
 /// A data directory that has been created, and its source.
 struct Restored {
     new: NewCluster,
-    /// The last entry of the source, and the entry that the new log follows.
+    /// `old` is the last entry of the source. The new log begins after `first`.
     old: EntryId,
     first: EntryId,
     keys: u64,
@@ -97,11 +97,11 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
     let access = args.store.resolve(&args.file)?;
     let is_stdin = args.file.as_path().is_some_and(|path| path == "-");
     let is_archive = !is_stdin && archive::is_archive(&args.file, &access)?;
-    if is_archive && let Some(source) = Source::sharded(&args.file, &access, &args.target)? {
+    if is_archive && let Some(source) = SavedData::sharded(&args.file, &access, &args.target)? {
         return restore_shards(args, source).await;
     }
     if args.shards > Some(1) || args.shard.is_some() || args.node_id.len() != 1 {
-        let source = Source::single(&args.file, is_archive, &access, &args.target)?;
+        let source = SavedData::single(&args.file, is_archive, &access, &args.target)?;
         return restore_shards(args, source).await;
     }
     let restored = if is_archive {
@@ -131,8 +131,8 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
     Ok(Report { text, json })
 }
 
-async fn restore_shards(args: &RestoreArgs, source: Source) -> anyhow::Result<Report> {
-    let request = Request {
+async fn restore_shards(args: &RestoreArgs, source: SavedData) -> anyhow::Result<Report> {
+    let request = RestoreRequest {
         count: args.shards,
         shard: args.shard,
         nodes: args.node_id.clone(),
@@ -236,7 +236,8 @@ async fn from_archive(args: RestoreArgs, access: Access) -> anyhow::Result<Resto
     .await
 }
 
-/// Waits until any later restore would start above the new cluster, or warns if the clock is wrong.
+/// Waits until a later restore would get higher log indexes than `new`, as they derive from the
+/// wall clock. Warns if the clock is behind.
 #[doc(hidden)]
 pub async fn wait_for_clock(new: NewCluster, old: EntryId) {
     if new.is_clock_behind(old) {

@@ -14,7 +14,7 @@ use raftkv_storage::keyspace::rdb_file::ExportOptions;
 use raftkv_storage::keyspace::reshard::Resharding;
 
 use crate::archive::{self, Archive, Group, Keys, Location};
-use crate::cli::backup::source::{Content, Source};
+use crate::cli::backup::source::{Content, SavedData};
 use crate::cli::backup::summary;
 use crate::cli::backup::transfer::unpack_file;
 use crate::cli::target::TargetArgs;
@@ -126,7 +126,7 @@ impl Saved {
                 (name, backup.summary().origin.meta.last.index, Content::Stream(backup.into()))
             }
             Self::Archive(location, access) => {
-                if let Some(source) = Source::sharded(&location, &access, target)? {
+                if let Some(source) = SavedData::sharded(&location, &access, target)? {
                     return convert_shards(location.to_string(), source, patterns);
                 }
                 let replayed = target.replay(&location, &access, &AtomicBool::new(false))?;
@@ -148,7 +148,7 @@ impl Saved {
 /// Returns the chosen keys of all shards, and the highest of their log indexes.
 fn convert_shards(
     name: String,
-    mut source: Source,
+    mut source: SavedData,
     patterns: &Patterns,
 ) -> anyhow::Result<(Input, u64)> {
     let (mut inputs, mut index, mut merged) = (Vec::new(), 0, None);

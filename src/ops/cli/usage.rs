@@ -8,7 +8,7 @@ use clap::{ArgMatches, Command};
 
 use crate::config::redis_conf::key_for;
 
-/// The ends of the flags after which a stray word may be a password, or a part of one.
+/// Suffixes of credential flags. With such a flag, an unexpected argument may be a password.
 const CREDENTIAL_FLAGS: [&str; 5] =
     ["-requirepass", "-password", "-user", "-access-key", "-access-key-id"];
 
@@ -56,8 +56,8 @@ pub(super) fn describe(error: &clap::Error, program: &Command, args: &[OsString]
     format!("{}; {help}", text.split_whitespace().collect::<Vec<_>>().join(" "))
 }
 
-/// Shortens an unknown argument that has a name and a value, such as `--requirepass x` as one item
-/// in a container's arguments, or `requirepass=x`.
+/// Strips the value from an unknown argument such as `requirepass=x`, or `--requirepass x` passed
+/// as a single argument, because it may be a secret.
 fn without_value(word: &str) -> Option<String> {
     let end =
         word.find(|it: char| it.is_ascii() && !it.is_alphanumeric() && !"-_./~".contains(it))?;

@@ -10,7 +10,7 @@ use raftkv_storage::{Error, wal};
 
 use super::archive::calls;
 
-/// The committed entries that are held in memory at once.
+/// The most bytes of committed entries to hold in memory at once.
 const LOG_MEMORY_BYTES: usize = 16 << 20;
 
 #[derive(Debug, clap::Args)]
@@ -57,7 +57,7 @@ fn print_entry(args: &WritesArgs, entry: &Entry, out: &mut dyn Write) -> Result<
     }
     let mut result = Ok(());
     let is_decoded = calls::for_each(payload, &mut |call| {
-        // The cluster's own entries, such as rosters, are no writes of a client.
+        // Skip internal entries, such as roster updates: they are not client writes.
         if result.is_ok() && !call.spec.name.starts_with("cluster.") {
             result = writeln!(out, "{}\t{}\t{call:#}", id.index, call.db);
         }

@@ -148,7 +148,7 @@ impl ServeArgs {
             ));
         }
         let mut peers = grpc.clone();
-        // The own entry may name a port that NAT maps to the listener.
+        // This node's entry may name another port than --grpc-port, which NAT maps to it.
         if peers.remove(&self.node_id).is_some_and(|(_, port)| port != self.grpc_port) {
             check_distinct("--grpc-peers", grpc.iter())?;
         }

@@ -79,7 +79,7 @@ impl CommonArgs {
         self.sentinel_port
     }
 
-    /// Refuses the flags that present one group as the whole store.
+    /// Refuses forwarding and Sentinel with `--shards`: both assume that one group has all keys.
     pub(crate) fn check_sharded(&self) -> Result<(), ConfigError> {
         let reason = "is not available with --shards; use a Redis Cluster client";
         match self.routing {

@@ -56,7 +56,7 @@ pub(crate) fn misread(command: &Command) -> Vec<String> {
     command.get_arguments().filter_map(explain).collect()
 }
 
-/// Logs a warning if a node has no users, but a variable that seems to set a password.
+/// Warns if authentication is off although an environment variable seems meant to set a password.
 pub fn warn_of_ineffective_password(config: &Config) {
     if config.users().requirepass.is_none()
         && config.users().acl_file.is_none()
@@ -97,7 +97,7 @@ fn explain(name: &str, known: &[&str]) -> Option<String> {
     if known.contains(&name) || is_service || name.len() > 100 {
         return None;
     }
-    // Most variables belong to other programs. Two edits leave four letters of the prefix.
+    // Skip other programs' variables. A name within two edits of ours has four letters of RAFTKV.
     let start = &given[..given.floor_char_boundary(8)];
     let is_ours = "RAFTKV".chars().filter(|it| start.contains(*it)).count() >= 4;
     if !is_ours && !upper.starts_with("REQUIREPASS") {

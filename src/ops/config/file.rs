@@ -25,17 +25,17 @@ use super::secret::hide_credentials;
 
 const FLAG: &str = "config";
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Holds the file's text across a self-restart.
+/// The environment variable that passes the configuration file's text across a self-restart.
 const INHERITED_VARIABLE: &str = "INHERITED_RAFTKV_CONFIG";
 /// Linux allows 128 KiB for a variable. A longer file is read again.
 const INHERITED_BYTES_MAX: usize = 100 << 10;
 
-/// The text with which this process has started.
+/// The configuration file's text, as it was read at start-up.
 static LOADED: OnceLock<String> = OnceLock::new();
 
 /// Returns the variable that gives a node the same settings after a self-restart. The file may have
 /// been deleted meanwhile, or edited for the next version.
-pub(crate) fn inheritance() -> Option<(&'static str, &'static str)> {
+pub(crate) fn restart_variable() -> Option<(&'static str, &'static str)> {
     let text = LOADED.get().filter(|text| text.len() <= INHERITED_BYTES_MAX)?;
     Some((INHERITED_VARIABLE, text.as_str()))
 }
@@ -115,7 +115,7 @@ pub(crate) fn load(
     Ok(settings)
 }
 
-/// Describes a syntax error. Of its line, only a known key is shown.
+/// Describes a syntax error. The line may hold a secret, so only a known key is quoted.
 fn describe_syntax(command: &Command, line: &str, cause: &str) -> String {
     let word = line.trim_start().split(['=', ':', ' ', '\t']).next().unwrap_or_default();
     let is_known = |arg: &Arg| arg.get_long() == Some(word.replace('_', "-").as_str());
@@ -241,8 +241,8 @@ fn is_peer_list(arg: &Arg) -> bool {
     syntax(arg).starts_with("ID=")
 }
 
-/// Checks an entry in a table of peers. The error omits the value, because a setting that was
-/// appended to the file is such an entry, and may be a password.
+/// Checks an entry in a TOML table of peers. The error omits the value: a setting appended after
+/// the table is parsed as one of its entries, and may be a password.
 fn check_peer(list: &str, id: &str, address: &DeValue<'_>) -> Result<(), &'static str> {
     let entry = format!("{id}={}", scalar(address).unwrap_or_default());
     match list {

@@ -1,5 +1,5 @@
-//! Passwords: a type that never prints its value, reading one from a flag or a file, and removing
-//! those in URLs from messages.
+//! Passwords: a type that never prints its value, reading a password from a flag or a file, and
+//! redacting credentials in URLs from messages.
 
 use std::cmp::Reverse;
 use std::ffi::OsStr;
@@ -93,8 +93,8 @@ impl PasswordFlags<'_> {
     }
 }
 
-/// Removes from a message the credentials in `input`, which is a value or `--flag=VALUE`: all
-/// before the last `@` of an address, the query of a URL, and `password=` in a connection string.
+/// Redacts from `message` the credentials in `input`, which is a value or `--flag=VALUE`: the text
+/// before the last `@` of an address, a URL's query, and the value of `password=`.
 pub(crate) fn hide_credentials(mut message: String, input: &str) -> String {
     let value = input.split_once('=').filter(|_| input.starts_with("--")).map_or(input, |it| it.1);
     if value.starts_with(['/', '.']) {

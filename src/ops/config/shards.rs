@@ -37,19 +37,19 @@ pub(super) struct ShardArgs {
 #[derive(Clone, Debug)]
 pub struct ShardConfig {
     pub shard: Shard,
-    /// The gRPC addresses for each shard. Only those of the own shard may be missing.
+    /// The gRPC addresses of each shard's nodes. Only the map for this node's shard may be empty.
     pub peers: Vec<BTreeMap<NodeId, String>>,
     pub replaces: bool,
 }
 
 impl ShardConfig {
-    /// Returns the own shard's nodes, in the form of `--grpc-peers`.
+    /// Returns the nodes of this node's shard, in the format of `--grpc-peers`.
     pub(super) fn own_peers(&self) -> String {
         let own = self.peers[usize::from(self.shard.index())].iter();
         Vec::from_iter(own.map(|(id, address)| format!("{id}={address}"))).join(",")
     }
 
-    /// Refuses members of the own group that are listed for another shard.
+    /// Fails if `--shard-peers` lists `id`, a member of this node's group, in another shard.
     pub(super) fn check_member(&self, id: NodeId) -> Result<(), ConfigError> {
         let own = usize::from(self.shard.index());
         match self.peers.iter().position(|peers| peers.contains_key(&id)) {

@@ -74,7 +74,7 @@ pub struct MembershipConfig {
     pub stays_learner: bool,
     /// `--replace-dead-after`; zero if this learner is no spare.
     pub replace_after_ms: u64,
-    /// `--site`.
+    /// The name of this node's region or data centre, from `--site`.
     pub site: Option<Site>,
     /// Whether founding needs all founders, and a removed node waits to be added again.
     pub auto_join: bool,

@@ -61,7 +61,7 @@ fn times(config: &Config) -> impl Iterator<Item = String> {
     })
 }
 
-/// Writes a time in the largest unit that divides it.
+/// Formats a duration in the largest unit that divides it evenly.
 fn in_words(time: Duration) -> String {
     let units = [("day", 86_400_000), ("hour", 3_600_000), ("minute", 60_000), ("second", 1_000)];
     let ms = time.as_millis();
@@ -70,7 +70,7 @@ fn in_words(time: Duration) -> String {
     format!("{} {unit}{}", ms / unit_ms, if ms == unit_ms { "" } else { "s" })
 }
 
-/// These warnings do not show the value.
+/// Returns warnings about misplaced credentials. They never quote the secret.
 fn credentials(config: &Config) -> impl Iterator<Item = String> {
     let password = config.users().requirepass.as_ref().and_then(|it| match it.expose() {
         [b'-', b'-', b'a'..=b'z', ..] => Some("it looks like a flag; is the password missing?"),

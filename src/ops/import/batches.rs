@@ -8,7 +8,8 @@ use crate::aof::Operation;
 
 /// A batch ends at this size. It is one log entry, and clients wait while that is applied.
 const STEP_BYTES: usize = 1 << 20;
-/// A node applies more commands on a worker thread, and must then copy each trie node that changes.
+/// The most commands in a batch. A node would offload a larger batch to a worker thread, and then
+/// have to copy each trie node that changes.
 const STEP_COMMANDS: usize = 4000;
 
 /// Returns whether a batch with this number and size of commands has no space for `bytes` more.
@@ -26,7 +27,6 @@ impl Batches {
         Self { limits, groups: vec![Batch::new(); limits.groups()] }
     }
 
-    /// Removes the writes, and returns them.
     pub(super) fn take(&mut self) -> Self {
         std::mem::replace(self, Self::new(self.limits))
     }
@@ -35,7 +35,7 @@ impl Batches {
         self.groups.iter().all(Batch::is_empty)
     }
 
-    /// Returns whether the step must be sent before so many bytes are added to it.
+    /// Returns whether the step must be sent before `bytes` more are added to it.
     pub(super) fn is_full_for(&self, bytes: usize) -> bool {
         self.groups.iter().any(|batch| is_full(batch.len(), batch.size(), bytes))
     }
@@ -45,8 +45,8 @@ impl Batches {
         &mut self.groups[self.limits.group_of(key)]
     }
 
-    /// Adds the writes among these operations, for the groups that `lack` them. A write without
-    /// keys goes to every group.
+    /// Adds each write to its key's group, or to all groups if it has no key. Skips a group for
+    /// which `lack` returns false, because it has already applied the write.
     pub(super) fn add(&mut self, operations: &[Operation], lack: impl Fn(usize) -> bool) {
         for operation in operations {
             let Operation::Write { db, spec, args } = operation else { continue };
@@ -68,7 +68,7 @@ impl Batches {
         }
     }
 
-    /// Deletes all keys of the import.
+    /// Adds writes that delete all keys of this import.
     pub(super) fn flush(&mut self) {
         let dbs = DbIndex::all().filter(|db| self.limits.has_db(*db));
         let flush = |db| Operation::Write { db, spec: import::flush(), args: Vec::new() };

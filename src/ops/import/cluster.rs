@@ -16,14 +16,14 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use super::group::Group;
-use super::state::State;
+use super::state::CombinedState;
 use crate::api_client::{Endpoint, printable, shards};
 use crate::{aof, runtime};
 
-/// The space that a request keeps for a step's guard and for framing.
+/// The bytes of a request that are reserved for the step's token check and for framing.
 const OVERHEAD_BYTES: usize = 256 << 10;
 const PART_BYTES: usize = 512 << 10;
-/// The size of a key in a query, beside its bytes.
+/// The encoding overhead of each key in a query.
 pub(super) const KEY_OVERHEAD_BYTES: usize = 32;
 
 /// The cluster's size limits, and its feature level and time when the command began. With
@@ -34,7 +34,7 @@ pub(super) struct Limits {
     request_bytes_max: usize,
     pub(super) level: FeatureLevel,
     pub(super) time_ms: u64,
-    /// One of the shards, if the cluster has any.
+    /// Any one shard, which supplies the shard count and the slot map; `None` if unsharded.
     pub(super) shards: Option<Shard>,
 }
 
@@ -103,7 +103,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Runs `work` for all groups at once, with the number of each. An error cancels no other call.
+    /// Runs `work(index, group)` for all groups concurrently. An error cancels no other call.
     pub(super) fn each<T>(
         &mut self,
         work: impl AsyncFn(usize, &mut Group) -> anyhow::Result<T>,
@@ -126,7 +126,7 @@ impl Cluster {
         self.clock.0.saturating_add(self.clock.1.elapsed().as_millis() as u64)
     }
 
-    /// Learns the other nodes, in case the current ones fail.
+    /// Fetches each group's member list, to fail over to if the current node fails.
     pub(super) fn find_members(&mut self) {
         self.runtime.block_on(join_all(self.groups.iter_mut().map(Group::find_members)));
     }
@@ -135,8 +135,8 @@ impl Cluster {
         self.groups.iter().any(|group| group.cache.is_some())
     }
 
-    /// Asks for the caches again, and returns whether one of them evicts. If a group does not
-    /// answer, its last report stays.
+    /// Fetches each group's cache settings again, and returns whether any group evicts keys. A
+    /// group that does not answer keeps its previous settings.
     pub(super) fn refresh_caches(&mut self) -> bool {
         let _ = self.each(async |_, group| group.describe().await);
         self.groups.iter().filter_map(|group| group.cache.as_ref()).any(|cache| cache.evicts)
@@ -147,7 +147,7 @@ impl Cluster {
         cache.is_some_and(|cache| cache.may_have_evicted(db, key))
     }
 
-    /// Runs a command as a client of an unsharded cluster does. The inner error is a refusal.
+    /// Runs a command through `/command`, without shard routing. The inner error is the server's.
     pub(super) fn command(
         &mut self,
         db: u64,
@@ -168,7 +168,7 @@ impl Cluster {
         Ok(entries[0].get("result").cloned().ok_or_else(message))
     }
 
-    /// Returns the names of a database's search indexes, if the cluster tells them.
+    /// Returns the names of a database's search indexes, or `None` if FT._LIST fails.
     pub(super) fn index_names(&mut self, db: u64) -> Option<Vec<Vec<u8>>> {
         if !self.has_level_6 {
             return Some(Vec::new());
@@ -215,11 +215,11 @@ impl Cluster {
         Ok(owners.into_iter().map(|owner| answers[owner].next() != Some(0)).collect())
     }
 
-    pub(super) fn import_state(&mut self, id: u64) -> anyhow::Result<State> {
-        self.each(async |_, group| state_in(group, id).await).map(State::of)
+    pub(super) fn import_state(&mut self, id: u64) -> anyhow::Result<CombinedState> {
+        self.each(async |_, group| state_in(group, id).await).map(CombinedState::of)
     }
 
-    /// Makes all groups forget an import, if the last step in one of them has this token.
+    /// Deletes an import's record in all groups, if the last step in any of them has this token.
     pub(super) fn end_import(&mut self, id: u64, token: u64) -> anyhow::Result<()> {
         let tokens = self.import_state(id)?.tokens();
         if !tokens.contains(&token) {
@@ -242,7 +242,7 @@ impl Cluster {
         if self.has_level_6 {
             return Ok(self.query(&import::keys())?.iter().sum::<i64>().cast_unsigned());
         }
-        // Shards need a later level.
+        // A cluster below feature level 6 has no shards, so the first group has all keys.
         let status = self.runtime.block_on(self.groups[0].get("/status"))?;
         status["keys"].as_u64().context("the cluster reports no number of keys")
     }
@@ -294,7 +294,7 @@ async fn each<T>(
     work: impl AsyncFn(usize, &mut Group) -> anyhow::Result<T>,
 ) -> anyhow::Result<Vec<T>> {
     let results = join_all(groups.iter_mut().enumerate().map(|(at, group)| work(at, group))).await;
-    results.into_iter().zip(groups).map(|(it, group)| it.map_err(|it| group.name_in(it))).collect()
+    results.into_iter().zip(groups).map(|(it, group)| it.map_err(|it| group.add_shard_context(it))).collect()
 }
 
 /// Returns the state of an import in one group.

@@ -11,7 +11,7 @@ use raftkv_storage::keyspace::import::{Record, StepKind};
 
 use super::input::Input;
 use super::source::Layout;
-use super::state::{FINISHED, STALE, State, is_finished, recorded};
+use super::state::{FINISHED, STALE, CombinedState, is_finished, recorded};
 use super::steps::Steps;
 use super::survey::{Survey, name_of};
 use super::{identity, load};
@@ -153,7 +153,7 @@ fn prepare(
     input: &Input,
     survey: &Survey,
     origin: Origin<'_>,
-) -> anyhow::Result<(State, bool, bool)> {
+) -> anyhow::Result<(CombinedState, bool, bool)> {
     let (state, ids) = (steps.take_over()?, origin.replication_ids());
     let others = other_imports(steps, &state)?;
     let is_related = |it: &Record| steps.replaces_all || identity::continues(recorded(it).0, &ids);
@@ -195,7 +195,7 @@ fn prepare(
 }
 
 /// Returns the other imports. If the cluster is empty, it forgets those that have ended.
-fn other_imports(steps: &mut Steps, state: &State) -> anyhow::Result<Vec<(u64, Record)>> {
+fn other_imports(steps: &mut Steps, state: &CombinedState) -> anyhow::Result<Vec<(u64, Record)>> {
     let mut others = identity::all_imports(&mut steps.cluster)?;
     others.retain(|(id, _)| *id != steps.id);
     let is_void =

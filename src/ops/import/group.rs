@@ -24,7 +24,7 @@ pub(super) struct Group {
     pub(super) retries_forever: bool,
     /// The declared cache, as the group has last reported it.
     pub(super) cache: Option<Cache>,
-    /// The first endpoint, then the members.
+    /// The nodes to try in turn: the endpoint given at the start, then the group's members.
     endpoints: Vec<Endpoint>,
     connection: Connection,
 }
@@ -44,8 +44,8 @@ impl Group {
         self.endpoint().shard().map_or("the cluster".to_owned(), |shard| shard.to_string())
     }
 
-    /// Adds the shard, if there are any, to an error.
-    pub(super) fn name_in(&self, error: anyhow::Error) -> anyhow::Error {
+    /// Adds the shard's name to an error, if the cluster is sharded.
+    pub(super) fn add_shard_context(&self, error: anyhow::Error) -> anyhow::Error {
         if self.endpoint().shard().is_some() { error.context(self.name()) } else { error }
     }
 
@@ -53,14 +53,14 @@ impl Group {
         Ok(retry(self.endpoint(), |node| async move { node.get(path).await }).await?)
     }
 
-    /// Returns the group's limits, and notes its cache.
+    /// Fetches the group's limits from `GET /import`, and stores its cache settings.
     pub(super) async fn describe(&mut self) -> anyhow::Result<Value> {
         let answer = self.get("/import").await?;
         self.cache = Cache::of(&answer);
         Ok(answer)
     }
 
-    /// Learns the other nodes, in case the current one fails.
+    /// Fetches the group's member list, to fail over to if the current node fails.
     pub(super) async fn find_members(&mut self) {
         let node = &self.connection.endpoint;
         let Ok(status) = node.get("/cluster/status").await else { return };

@@ -51,7 +51,7 @@ pub(crate) struct Input {
     files: Vec<Opened>,
     /// The other keys are left out of every read.
     pub(super) patterns: Patterns,
-    /// The data of a running source that its files do not show.
+    /// The search indexes of a running source, and other data that is missing from `files`.
     pub(super) inventory: Inventory,
 }
 

@@ -1,4 +1,4 @@
-//! The source's data beside keys and function libraries, which an import either carries or names.
+//! Source data other than keys and function libraries, which is imported or reported as left out.
 //!
 //! raftkv's backups, archives and exports have the definitions of their search indexes, so those
 //! are created and compared. Redis stores its own in a private format: a running server and the
@@ -18,7 +18,7 @@ use crate::output::{CodedError, Report, print_note};
 const INDEX_FIELD: &[u8] = b"raftkv-search-index";
 /// The types of the indexes and dictionaries of RediSearch, and of the indexes of valkey-search.
 const SEARCH_TYPES: [&[u8]; 3] = [b"ft_index0", b"scdtype00", b"Vk-Search"];
-/// Further indexes count as unnamed. This is above what a cluster can hold.
+/// Memory limit for tracking indexes, above what a cluster holds. Further ones get one warning.
 const INDEX_BYTES_MAX: usize = 512 << 20;
 const INDEX_OVERHEAD_BYTES: usize = 4096;
 const OTHERS_MAX: usize = 100;
@@ -52,7 +52,6 @@ impl<'a> Definition<'a> {
     }
 }
 
-/// Names an index for people.
 pub(super) fn describe_index(db: u64, name: &[u8]) -> String {
     format!("search index {:?} in database {db}", String::from_utf8_lossy(name))
 }
@@ -106,7 +105,7 @@ impl Inventory {
         Self { has_unnamed_indexes: true, ..Self::default() }
     }
 
-    /// Notes what a record shows. Unless the import `carries` indexes, it takes only their names.
+    /// Records the index or left-out data in an RDB record. Keeps a definition only if `carries`.
     pub(super) fn add_record(&mut self, record: &Record, carries: bool) {
         match record {
             Record::Aux { name, value } if name == INDEX_FIELD => match Definition::decode(value) {
@@ -116,7 +115,7 @@ impl Inventory {
                 None => self.has_unnamed_indexes = true,
             },
             Record::Aux { name, value } if name == b"module-aux" => match &value[..] {
-                // Documents are complete without it.
+                // JSON documents do not need RedisJSON's auxiliary data.
                 b"ReJSON-RL" => {}
                 name if SEARCH_TYPES.contains(&name) => self.has_unnamed_indexes |= !self.is_listed,
                 name => self.leave_out(format!(
@@ -151,7 +150,7 @@ impl Inventory {
         }
     }
 
-    /// Adds what is left out of another shard.
+    /// Adds the descriptions of left-out data from another shard's inventory.
     pub(super) fn add_others(&mut self, other: Self) {
         other.others.into_iter().for_each(|description| self.leave_out(description));
     }
@@ -225,7 +224,7 @@ impl Inventory {
         findings
     }
 
-    /// Adds to the report of an import what the cluster lacks after it.
+    /// Adds to an import's report the indexes and other data that the cluster still lacks.
     pub(super) fn complete(&self, report: Report, cluster: &mut Cluster) -> Report {
         let Findings { differences, mut left_out, .. } = self.compare(cluster, &Self::default());
         if cluster.has_cache() && cluster.refresh_caches() {
@@ -235,8 +234,8 @@ impl Inventory {
             .add_to(report)
     }
 
-    /// Warns before an import of the indexes that it cannot even name. For shards it refuses the
-    /// others, unless it `may_skip` them.
+    /// Runs before an import. Warns if the source may have indexes whose names are unknown. Fails
+    /// if the source has named indexes and the cluster is sharded, unless `may_skip` is set.
     pub(super) fn check(&self, limits: Limits, may_skip: bool) -> Result<(), CodedError> {
         if self.has_unnamed_indexes {
             print_note(format_args!("warning: the import leaves out {}", unnamed_indexes(limits)));

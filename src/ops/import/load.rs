@@ -12,7 +12,7 @@ use raftkv_storage::keyspace::{DbIndex, script};
 use super::batches::Batches;
 use super::cluster::{Limits, checked};
 use super::input::{Input, Item};
-use super::state::{STALE, State};
+use super::state::{STALE, CombinedState};
 use super::steps::{Refusal, Steps};
 use super::survey::{Survey, describe, name_of};
 use crate::aof::Operation;
@@ -28,7 +28,7 @@ pub(super) fn run(
     steps: &mut Steps,
     input: &Input,
     survey: &Survey,
-    state: &State,
+    state: &CombinedState,
     has_stale_keys: bool,
 ) -> anyhow::Result<()> {
     let resumed = resumable(steps, state, survey);
@@ -75,8 +75,8 @@ fn label(steps: &Steps, survey: &Survey) -> String {
     format!("file{} {:x}", if steps.cluster.has_level_6 { "6" } else { "" }, survey.checksum)
 }
 
-/// Returns for each group up to which item an earlier run of the same files has written.
-pub(super) fn resumable(steps: &Steps, state: &State, survey: &Survey) -> Option<Vec<u64>> {
+/// Returns, for each group, how many items an earlier import of the same files has written.
+pub(super) fn resumable(steps: &Steps, state: &CombinedState, survey: &Survey) -> Option<Vec<u64>> {
     state.record.as_ref().filter(|record| !(steps.replaces && record.has_client_writes))?;
     state.positions(|_, position| {
         let (start, items) = position.trim_start_matches(STALE).rsplit_once(' ')?;

@@ -117,7 +117,7 @@ pub(crate) fn import_server(
     let layout = source.locate()?;
     layout.doubt.iter().for_each(|doubt| output::print_note(format_args!("warning: {doubt}")));
     let snapshot = source.snapshot(&layout)?;
-    // A copy of some keys must not replace an earlier copy of others, so it counts as a file.
+    // Treat a --match copy as a file import, so that it does not delete an earlier copy's keys.
     if options.verify || !options.patterns.is_empty() {
         if source.scans() && !options.verify {
             output::print_note(repair::GUARANTEE);

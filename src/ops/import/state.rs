@@ -5,9 +5,9 @@
 use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::import::{self, DbSet, Record};
 
-/// Starts the position of an unfinished copy if keys of an earlier copy may remain.
+/// Prefix of an unfinished copy's recorded position, if keys of an earlier copy may remain.
 pub(super) const STALE: &str = "stale ";
-/// Starts the position of a finished copy.
+/// Prefix of a finished copy's recorded position.
 pub(super) const FINISHED: &str = "done";
 
 /// Returns the history and the position that an import has recorded.
@@ -19,16 +19,16 @@ pub(super) fn is_finished(record: &Record) -> bool {
     recorded(record).1.starts_with(FINISHED)
 }
 
-pub(super) struct State {
+pub(super) struct CombinedState {
     /// The databases that have keys in any group.
     pub(super) occupied: DbSet,
-    /// A record with the failure and the foreign writes of any group. It is finished only if all
-    /// are. An import resumes from [`State::positions`], not from this position.
+    /// The groups' records merged: it has any group's failure and client writes, and is finished
+    /// only if all are. An import resumes from [`CombinedState::positions`], not from this record.
     pub(super) record: Option<Record>,
     groups: Vec<Option<Record>>,
 }
 
-impl State {
+impl CombinedState {
     pub(super) fn of(states: Vec<import::State>) -> Self {
         let occupied = states.iter().map(|it| it.occupied).fold(DbSet::default(), union);
         let groups: Vec<_> = states.into_iter().map(|it| it.record).collect();

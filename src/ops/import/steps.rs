@@ -5,7 +5,7 @@
 //!
 //! With shards, each step goes to all groups, and the next one waits for all of them. A step is
 //! atomic only within a group. After an interruption the importer therefore reads from the earliest
-//! position, and leaves out for each group the writes before its own.
+//! position of any group, and skips for each group the writes that it has already applied.
 
 use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
@@ -20,7 +20,7 @@ use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 use super::batches::Batches;
 use super::cluster::{Cluster, checked, state_in};
 use super::group::Group;
-use super::state::State;
+use super::state::CombinedState;
 use crate::api_client::printable;
 use crate::output::print_note;
 
@@ -52,7 +52,7 @@ pub(super) struct Steps {
     /// The source's replication IDs, if known. They are recorded with each position.
     pub(super) history: String,
     pub(super) id: u64,
-    /// The ID and token of each record that the cluster can forget once this import has its own.
+    /// The ID and token of each replaced import. Its record is deleted once this import has one.
     pub(super) replaced: Vec<(u64, u64)>,
     /// The token of each group's last step, or zero.
     tokens: Vec<u64>,
@@ -90,7 +90,7 @@ impl Steps {
         }
     }
 
-    pub(super) fn state(&mut self) -> anyhow::Result<State> {
+    pub(super) fn state(&mut self) -> anyhow::Result<CombinedState> {
         self.cluster.import_state(self.id)
     }
 
@@ -107,7 +107,7 @@ impl Steps {
     }
 
     /// Reads the state, and makes the next step follow the last recorded one.
-    pub(super) fn take_over(&mut self) -> anyhow::Result<State> {
+    pub(super) fn take_over(&mut self) -> anyhow::Result<CombinedState> {
         let state = self.state()?;
         self.tokens = state.tokens();
         Ok(state)
@@ -164,13 +164,13 @@ impl Steps {
         self.replaced.drain(..).try_for_each(|(id, token)| self.cluster.end_import(id, token))
     }
 
-    /// Makes the cluster forget the import.
+    /// Deletes this import's record from the cluster.
     pub(super) fn end(&mut self) -> anyhow::Result<()> {
         self.cluster.end_import(self.id, self.token())
     }
 }
 
-/// Applies a step in one group. Sets `is_recorded` if it fails after its guard has passed.
+/// Applies a step in one group. Sets `is_recorded` if the step was accepted but then failed.
 async fn apply(
     group: &mut Group,
     step: Step<'_>,
@@ -187,7 +187,7 @@ async fn apply(
             if step.holds_expiry { "" } else { ", or add to cache-prefixes or cache-databases" }
         ),
         [error @ Reply::Error(_), ..] => return checked(error.clone()).map(drop),
-        // A command has failed, or the guard has refused what may be a repetition.
+        // A command has failed, or the token check has refused the step, perhaps as a duplicate.
         _ => match state_in(group, id).await?.record.map(|record| (record.token, record.failure)) {
             Some((found, None)) if found == token => {}
             // A pause lets keys expire, which can fail the import at once.

@@ -67,8 +67,8 @@ impl Partitions {
         fields.iter().try_for_each(|field| file.write_all(field)).context(NoTemporarySpace)
     }
 
-    /// Adds the live keys of one side. Returns whether its deadlines are only approximate, and its
-    /// other data.
+    /// Adds the unexpired keys of the source or the cluster. Returns whether their expiry times are
+    /// only approximate, and the inventory of the data other than keys.
     fn add_all(
         &mut self,
         side: u8,

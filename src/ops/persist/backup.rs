@@ -139,7 +139,7 @@ impl Backup {
         self.create(dir, node, new, false)
     }
 
-    /// As [`Backup::restore`]. If it `fences`, the new cluster stops the old one.
+    /// As [`Backup::restore`]. With `fences`, the new cluster stops the old cluster's nodes.
     pub(crate) fn create(
         self,
         dir: &Place,

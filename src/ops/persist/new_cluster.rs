@@ -126,8 +126,9 @@ impl NewCluster {
     }
 }
 
-/// Drops the old members, and raises the feature level so that nodes can join. The new cluster
-/// stops the `fenced` one, and those that it had fenced. Without one, it stops none.
+/// Returns a new cluster's state: without the old members, and at the latest feature level so that
+/// nodes can join. With `fenced`, the old configuration, the new cluster fences those members and
+/// the nodes that the old cluster had fenced. With `None`, it fences no node.
 #[doc(hidden)]
 pub fn inherit(mut state: ClusterState, fenced: Option<&Configuration>) -> ClusterState {
     let (old, mut roster) = (&state.roster, Roster::without_founders());
@@ -142,7 +143,8 @@ pub fn inherit(mut state: ClusterState, fenced: Option<&Configuration>) -> Clust
     state
 }
 
-/// Marks a directory whose cluster has users. The snapshot and the log are authoritative.
+/// Writes the USERS marker if the cluster has ACL users. A failure is only logged, because the
+/// snapshot and the log are authoritative.
 #[doc(hidden)]
 pub fn mark_users(dir: &Place, state: &ClusterState) {
     if state.users.revision() > 0

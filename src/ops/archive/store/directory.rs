@@ -21,11 +21,11 @@ const PARTIAL_AGE_MAX: Duration = Duration::from_secs(3_600);
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     pub(super) path: PathBuf,
-    /// See [`Backend::for_copy`].
+    /// Whether writes are throttled and read back; see [`Backend::for_copy`].
     pub(super) is_copy: bool,
 }
 
-/// Returns the name that the partial file of a copy was to get.
+/// Returns the final name of a backup or base, given the name of its temporary file.
 pub(in crate::archive) fn target_of_partial(name: &str) -> Option<&str> {
     name.strip_prefix(PARTIAL_PREFIX)?.split_once('-')?.1.strip_suffix(".tmp")
 }
@@ -49,7 +49,7 @@ impl Directory {
         Ok(listing)
     }
 
-    /// Also removes abandoned partial files, and an empty directory that is not for copies.
+    /// Removes `names` and abandoned partial files, then the directory if empty, unless `is_copy`.
     fn remove(&self, names: &[String]) -> io::Result<()> {
         let is_abandoned = |name: &String| {
             let modified =
@@ -207,7 +207,7 @@ fn sync_dir(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Ignores EINVAL, by which a file system says that it has no sync.
+/// Ignores EINVAL, which means that the file system does not support fsync.
 fn if_supported(synced: io::Result<()>) -> io::Result<()> {
     synced.or_else(|it| if it.kind() == ErrorKind::InvalidInput { Ok(()) } else { Err(it) })
 }

@@ -40,7 +40,7 @@ pub struct Access {
 }
 
 impl Access {
-    /// For a node, which logs outages and repeats failed calls itself.
+    /// Adapts the settings to a server node, which logs outages and retries failed calls itself.
     pub(crate) fn on_node(self) -> Self {
         Self { s3: self.s3.map(|s3| S3Settings { is_on_node: true, ..s3 }), ..self }
     }
@@ -68,8 +68,8 @@ pub(super) struct Listing {
 pub(super) trait Backend: Debug + fmt::Display + Send + Sync {
     /// Returns the place at a relative path.
     fn join(&self, path: &str) -> Store;
-    /// Returns this place, set up for full copies of about `data_bytes`. A directory throttles them
-    /// and reads them back. An object store fits the size of their parts.
+    /// Returns this place, set up to write a backup or base of about `data_bytes`. A directory
+    /// throttles the writes and verifies them. An object store chooses the upload part size.
     fn for_copy(&self, data_bytes: u64) -> Store;
     /// Begins to list this folder. A missing folder is empty.
     fn list(&self) -> Pending<Listing>;
@@ -121,7 +121,7 @@ pub struct Upload {
     bytes: u64,
     /// An upload with a failed write must not be completed.
     failure: Option<Error>,
-    /// Last, so that an exiting process waits until the sink has been dropped.
+    /// Declared last, so dropped after `sink`: an exiting process waits until this is dropped.
     exiting: watch::Receiver<bool>,
 }
 

@@ -20,19 +20,19 @@ use crate::archive::error::Error;
 
 const PART_BYTES_MIN: usize = 8 << 20;
 const PART_BYTES_MAX: u64 = 1 << 30;
-/// R2 needs parts of equal size, so the size is chosen for twice the expected data in this many
-/// parts. S3 takes at most 10,000, so an object that outgrows them continues with larger ones.
+/// Cloudflare R2 needs equal-sized parts, so the part size lets this many parts hold twice the
+/// expected data. S3 allows 10,000 parts, so any further parts have at least `LARGE_PART_BYTES`.
 const EQUAL_PARTS: usize = 5_000;
 const LARGE_PART_BYTES: usize = 128 << 20;
 const RANGE_BYTES: u64 = 4 << 20;
 const RANGES_AHEAD: usize = 2;
-/// While a part is delayed, an upload takes this many more bytes, at a low rate. If it took none,
-/// the node that streams a backup would drop it as stalled.
+/// While a part's upload is stalled, up to this many more bytes are buffered, at a low rate.
+/// Otherwise the node that streams the backup would time out and close the connection.
 const BACKLOG_BYTES: usize = 24 << 20;
 const BACKLOG_BYTES_PER_SECOND: f64 = 65_536.0;
-/// The length of the start of an object, which has its time or its key, and so identifies it.
+/// How many leading bytes identify an object: they contain its creation time or its own key.
 const START_BYTES: usize = 4 << 10;
-/// Ends a listing whose pages never end.
+/// Bounds a listing, in case the store keeps returning further pages.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone)]
@@ -118,7 +118,7 @@ impl fmt::Display for Objects {
     }
 }
 
-/// The client's own form could show credentials.
+/// Prints only the URL, because the client's own `Debug` output could show credentials.
 impl fmt::Debug for Objects {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{self}")
@@ -186,7 +186,7 @@ impl Backend for Objects {
     }
 }
 
-/// A download in ranges.
+/// A download through range requests, with read-ahead.
 struct Download {
     object: Objects,
     unrequested: Range<u64>,
@@ -308,7 +308,7 @@ impl Sink for Parts {
     }
 }
 
-/// The store keeps the parts of an unfinished upload, and charges for them.
+/// Aborts an unfinished upload. The store would otherwise keep its parts, and charge for them.
 impl Drop for Parts {
     fn drop(&mut self) {
         self.in_flight = None;

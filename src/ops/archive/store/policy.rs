@@ -11,23 +11,23 @@ const DRAIN_TIME_MAX: Duration = Duration::from_secs(40);
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 const OUTAGE_TIMEOUT: Duration = Duration::from_secs(120);
-/// The address of a store that has never answered is probably wrong.
+/// The retry limit for a store that has never answered, whose address is probably wrong.
 const CONTACT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A longer outage is shown to the operator.
 pub(in crate::archive) const BRIEF_OUTAGE: Duration = Duration::from_secs(3);
-/// S3 also sends these with status 400 or 409, and with 200 when it completes an upload.
+/// Transient S3 error codes. They can come with status 400 or 409, or 200 on completing an upload.
 const TRANSIENT_CODES: &str = "RequestTimeout IncompleteBody BadDigest OperationAborted SlowDown \
                                InternalError ServiceUnavailable";
 
-/// Returns whether a response, with this S3 error code, is a failure that usually passes.
+/// Returns whether an HTTP status and S3 error code indicate a transient failure.
 pub(super) fn is_transient(status: u16, code: Option<&str>) -> bool {
     // 501 and 505 mean unsupported, and 507 means full.
     matches!(status, 408 | 429 | 500..) && !matches!(status, 501 | 505 | 507)
         || TRANSIENT_CODES.split(' ').any(|it| Some(it) == code)
 }
 
-/// Returns how long an attempt may be silent, once it has taken `sending` to send `sent_bytes`.
-/// Earlier stalls double the time, so that a very slow link succeeds in the end.
+/// Returns how long an attempt may make no progress, after it took `sending` to send `sent_bytes`.
+/// Each earlier stall doubles the timeout, at most twice, so that a very slow link succeeds.
 pub(super) fn stall_timeout(sent_bytes: u64, sending: Duration, stalls: u32) -> Duration {
     let drain = Duration::from_secs(sent_bytes / DRAIN_BYTES_PER_SECOND).min(DRAIN_TIME_MAX);
     (STALL_TIMEOUT + drain + sending) * (1 << stalls.min(2))

@@ -17,8 +17,8 @@ pub(super) const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Set when the process exits. Each unfinished upload has a receiver.
 pub(super) static EXITING: LazyLock<watch::Sender<bool>> = LazyLock::new(Default::default);
 
-/// Fails all uploads, and waits briefly for their threads to discard them. The process must be
-/// about to exit, which would leave their parts or temporary files behind.
+/// Fails all uploads, and waits briefly for their threads to delete uploaded parts and temporary
+/// files. Call it only just before the process exits: all later uploads fail too.
 pub(crate) fn abort_uploads() {
     if !EXITING.is_closed() {
         EXITING.send_replace(true);

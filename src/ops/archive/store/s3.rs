@@ -1,4 +1,4 @@
-//! The S3 client. It reads no credentials on its own, and asks a metadata service only if told to.
+//! The S3 client. It uses only the configured credential source, with no fallback to metadata.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,13 +13,13 @@ use reqwest::Url;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, RootCertStore};
 
-use super::transport::{Contact, Transport};
+use super::transport::{Reachability, Transport};
 use crate::trust::external::ExternalVerifier;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(30);
 const USER_AGENT: &str = concat!("raftkv/", env!("CARGO_PKG_VERSION"));
-/// The variables that the `object_store` crate interprets.
+/// The environment variables that are passed on to the `object_store` crate.
 const VARIABLES: [&str; 3] =
     ["AWS_DISABLE_BULK_DELETE", "AWS_SERVER_SIDE_ENCRYPTION", "AWS_SSE_KMS_KEY_ID"];
 
@@ -35,7 +35,7 @@ pub(crate) struct S3Settings {
     /// Whether the bucket is named in the host, rather than in the path.
     pub(crate) is_virtual_hosted: bool,
     pub(crate) is_on_node: bool,
-    pub(crate) contact: Arc<Contact>,
+    pub(crate) contact: Arc<Reachability>,
 }
 
 /// The source of the credentials that sign requests.

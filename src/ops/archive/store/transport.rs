@@ -26,24 +26,24 @@ use tokio::time::{Instant, sleep, timeout};
 use super::policy::{BRIEF_OUTAGE, Outage, is_transient, stall_timeout};
 
 const LOG_TARGET: &str = "raftkv::archive";
-/// The unit in which the progress of an upload is seen.
+/// Request bodies are sent in frames of this size, so that upload progress can be measured.
 const FRAME_BYTES: usize = 16 << 10;
-/// Several times the largest range, or page of a listing.
+/// Response size limit: several times the largest range request or listing page.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
 const REASON_CHARS_MAX: usize = 500;
 
 type Cause = dyn std::error::Error + 'static;
 
-/// The state that all requests with the same settings share.
+/// The store's reachability, shared by all requests that use the same S3 settings.
 #[derive(Debug, Default)]
-pub(crate) struct Contact {
+pub(crate) struct Reachability {
     first_failure: OnceLock<Instant>,
     has_answered: AtomicBool,
-    /// The failure of a request that is still being repeated. That request owns the text.
+    /// The error text of a request that is being retried. It is dropped when that request ends.
     outage: Mutex<Weak<String>>,
 }
 
-impl Contact {
+impl Reachability {
     pub(super) fn outage(&self) -> Option<Arc<String>> {
         self.outage.lock().unwrap_or_else(PoisonError::into_inner).upgrade()
     }
@@ -54,7 +54,7 @@ pub(super) struct Transport {
     pub(super) client: reqwest::Client,
     pub(super) credentials: AwsCredentialProvider,
     pub(super) region: String,
-    pub(super) contact: Arc<Contact>,
+    pub(super) contact: Arc<Reachability>,
     pub(super) is_on_node: bool,
 }
 
@@ -111,7 +111,7 @@ impl Transport {
         }
     }
 
-    /// Reports an outage, which lasts until the result is dropped.
+    /// Logs an outage. `Reachability::outage` reports it until the returned text is dropped.
     fn announce(&self, cause: String) -> Arc<String> {
         let text = Arc::new(format!("an S3 request has failed, and is being retried: {cause}"));
         match self.is_on_node {
@@ -176,7 +176,7 @@ async fn with_checksum(request: HttpRequest) -> anyhow::Result<HttpRequest> {
     Ok(Request::from_parts(head, body.into()))
 }
 
-/// Returns the request's `Range` header without its first bytes.
+/// Returns the request's `Range` header, with the start advanced by `skipped` bytes.
 fn range_after(request: &HttpRequest, skipped: usize) -> Option<String> {
     let range = request.headers().get(RANGE)?.to_str().ok()?;
     let (first, last) = range.strip_prefix("bytes=")?.split_once('-')?;

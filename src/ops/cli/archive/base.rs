@@ -13,7 +13,7 @@ use crate::cli::output::{Report, print_note};
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) fn run(catalogs: &[Catalog], timeout: Duration) -> anyhow::Result<Findings> {
-    // A running cluster stores at least its idle markers.
+    // The running cluster is the last to have written: even when idle, it stores markers.
     let running = catalogs.iter().max_by_key(|catalog| catalog.lifetime_ms().1);
     let folder = running.context("the archive holds no cluster")?.folder();
     let (cluster, old, started) = (folder.id(), folder.request_base()?, Instant::now());

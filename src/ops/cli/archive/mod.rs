@@ -118,7 +118,7 @@ impl Tool {
             }
             anyhow::bail!("no shard of the archive has the cluster {id}");
         }
-        // The layouts from before a resharding have ended.
+        // Skip the layouts that ended before `since_ms`, as after a resharding. Keep the newest.
         let since_ms = match self {
             Self::Base { .. } => Some(u64::MAX),
             Self::Verify { since, .. } => *since,
@@ -146,7 +146,7 @@ impl Tool {
 /// A report that is printed even if the command fails.
 struct Findings {
     report: Report,
-    /// The reasons to fail.
+    /// The command exits with an error unless this is empty.
     problems: Vec<String>,
 }
 

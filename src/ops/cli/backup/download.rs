@@ -17,7 +17,7 @@ use crate::archive::{self, Access, Location, Upload};
 use crate::cli::output::{self, CodedError, Report};
 use crate::persist::backup::Tee;
 
-/// An upload that is lent to a verifier, which owns its input.
+/// A shared handle on an upload, so that it can be finished after the verifier drops its input.
 pub(crate) struct Output(Arc<Mutex<Upload>>);
 
 impl Write for Output {
@@ -112,8 +112,8 @@ pub(crate) fn name(location: &Location) -> String {
     }
 }
 
-/// Runs a command with the destination that `argument` names, and prints its result. That goes to
-/// standard error if the file has gone to standard output.
+/// Runs a command with the destination that `argument` names, and prints its report. The report
+/// goes to standard error if the destination is standard output.
 pub(crate) fn run(
     argument: &Path,
     is_json: bool,

@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 use anyhow::bail;
 use serde_json::json;
 
-use super::source::{Content, Source};
+use super::source::{Content, SavedData};
 use super::{summary, transfer};
 use crate::archive::{self, Location};
 use crate::cli::output::{self, Report};
@@ -21,7 +21,7 @@ pub fn run(file: &Location, store: &StoreArgs, is_json: bool) -> anyhow::Result<
 async fn inspect(file: &Location, store: &StoreArgs) -> anyhow::Result<Report> {
     let (access, is_stdin) = (store.resolve(file)?, file.as_path().is_some_and(|it| it == "-"));
     if !is_stdin && archive::is_archive(file, &access)? {
-        let source = Source::sharded(file, &access, &TargetArgs::default())?;
+        let source = SavedData::sharded(file, &access, &TargetArgs::default())?;
         let Some(source) = source.filter(|source| !source.is_archive()) else {
             bail!(
                 "there is no backup with the name {file}; for an archive, use 'raftkv archive \
@@ -48,7 +48,7 @@ async fn inspect(file: &Location, store: &StoreArgs) -> anyhow::Result<Report> {
     Ok(Report { text, json })
 }
 
-fn inspect_set(mut source: Source, stop: &AtomicBool) -> anyhow::Result<Report> {
+fn inspect_set(mut source: SavedData, stop: &AtomicBool) -> anyhow::Result<Report> {
     let (mut text, mut shards, mut keys) = (String::new(), Vec::new(), 0);
     for at in 0..source.count() {
         let (found, content) = source.read(at, stop)?;

@@ -14,7 +14,7 @@ use crate::cli::output::{Report, print_note};
 
 const ADVICE: &str = "no set was written (--shard N backs up one shard)";
 
-/// Returns whether a set is known to be at a location. The user may not be allowed to read it.
+/// Returns whether a location holds a backup set. Returns false if it cannot be read.
 pub(super) fn exists(location: &Location, access: &Access) -> bool {
     Archive::open(location, access).and_then(|folder| folder.has_manifest()).unwrap_or(false)
 }
@@ -86,7 +86,7 @@ async fn write_files(
     files: &mut Vec<SetFile>,
 ) -> anyhow::Result<Vec<Value>> {
     let (name, mut shards, mut first) = (backup_name(SystemTime::now(), ""), Vec::new(), None);
-    // Shard 0 decides the users. It comes last, so that no other file has newer ones.
+    // Shard 0 is authoritative for ACL users. Back it up last, so that no file has newer users.
     for shard in Vec::from_iter(deployment.own.all()).into_iter().rev() {
         let (node, file) = (deployment.endpoint(shard).await?, Manifest::file_name(shard, &name));
         let place = location.join(&file);

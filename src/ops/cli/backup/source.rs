@@ -29,22 +29,23 @@ pub(crate) enum Content {
 
 enum Place {
     File(Location),
-    /// A folder of scheduled backups, or an archive, from which one has yet to be chosen.
+    /// A folder of scheduled backups. It becomes `File` once a backup is chosen, as `Archive`
+    /// becomes `Catalog` once a cluster is chosen.
     Series(Group),
     Archive(Group),
     Catalog(Box<Catalog>),
 }
 
 struct Part {
-    /// The shard that its place implies.
+    /// The shard that the manifest or the folder's name says this part holds.
     shard: Option<Shard>,
     place: Place,
-    /// From the manifest, or else from the first read.
+    /// The expected backup, from the manifest or the first read. Later reads must match it.
     id: Option<BackupId>,
 }
 
 /// The parts of the saved data, in the order of their shards.
-pub(crate) struct Source {
+pub(crate) struct SavedData {
     parts: Vec<Part>,
     access: Access,
     target: TargetArgs,
@@ -52,7 +53,7 @@ pub(crate) struct Source {
     loaded: Option<(usize, Summary, View)>,
 }
 
-impl Source {
+impl SavedData {
     /// Opens a directory or a prefix. Returns `None` unless it holds the data of several shards.
     pub(in crate::cli) fn sharded(
         location: &Location,
@@ -111,7 +112,6 @@ impl Source {
         Self { parts, access, target, deployment: None, loaded: None }
     }
 
-    /// Returns the number of parts.
     pub(crate) fn count(&self) -> usize {
         self.parts.len()
     }
@@ -121,7 +121,7 @@ impl Source {
     }
 
     /// Drops the folders of all other shards. A set stays whole, so that all of it is verified.
-    pub(crate) fn narrow(&mut self, shard: Shard) {
+    pub(crate) fn retain_shard(&mut self, shard: Shard) {
         if self.parts.iter().any(|part| part.shard == Some(shard) && part.id.is_none()) {
             self.parts.retain(|part| part.shard == Some(shard));
         }
@@ -136,7 +136,7 @@ impl Source {
         }
     }
 
-    /// Opens a part, and checks that it belongs to those that were read before.
+    /// Opens part number `at`, and checks its shard, its deployment and that it was not replaced.
     pub(crate) fn read(
         &mut self,
         at: usize,
@@ -244,8 +244,8 @@ fn cluster_ids(group: &Group) -> anyhow::Result<Vec<ClusterId>> {
     Ok(group.archive.clusters()?.iter().map(|folder| folder.id()).collect())
 }
 
-/// Returns a shard's cluster among `named`. Its newest one may be from another generation than the
-/// clusters that are named for other shards, so it is no default.
+/// Returns the shard's cluster among the `--cluster` ids, or `None` if there is no choice to make.
+/// The newest is no default: it may be from another restore than those named for other shards.
 fn named_cluster(group: &Group, named: &[ClusterId]) -> anyhow::Result<Option<ClusterId>> {
     let mut ids = cluster_ids(group)?;
     if named.is_empty() || ids.len() <= 1 {

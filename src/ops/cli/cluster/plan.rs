@@ -1,8 +1,8 @@
 //! The planner of `set-members`: chooses the next step from the members and the wanted list.
 //!
-//! Invariant: no step leaves the cluster tolerating fewer failures than both its healthy voters did
-//! before, and the list would. So nodes are added first, and voters leave only once the new nodes
-//! vote. A list that only adds nodes waits for nothing, because they may not exist yet.
+//! Invariant: fault tolerance never falls below the lower of its current value and that of the
+//! wanted list. So nodes are added first, and voters leave only once the new nodes vote. A list
+//! that only adds nodes waits for nothing, because they may not exist yet.
 //!
 //! A list whose members are in one site changes only that site, whether it votes or is a standby.
 
@@ -15,12 +15,12 @@ pub(super) enum Step {
     Done,
     /// Add this node as a learner, or correct its address.
     Add(String),
-    /// The same, for a node that stays a learner.
+    /// As `Add`, for a node in a standby site, which stays a learner.
     AddStandby(String),
     Remove(String),
     /// Plan again later, for this reason.
     Wait(String),
-    /// Waiting would not help, for this reason.
+    /// Fail with this reason, because waiting would not help.
     Refuse(String),
 }
 
@@ -101,25 +101,26 @@ fn voters_step(
             addresses.grpc
         ));
     }
-    // These add nothing to a quorum.
+    // Unlisted learners, and dead voters whose address is reused, can be removed at once.
     if let Some(member) = surplus.clone().find(|it| !it.voter || is_in_the_way(it)) {
         return Step::Remove(member.id.clone());
     }
     if let Some((id, _)) = missing.first() {
         return Step::Add((*id).clone());
     }
-    // Dead voters go first, as they count against every quorum. The node that answers exits.
+    // Remove dead voters first, as they only enlarge the quorum. Among equally healthy voters,
+    // remove the node that takes our requests last, because a removed node exits.
     let order = |it: &&MemberStatus| {
         (!is_unreachable(it), is_healthy(it), it.id == answering, it.role == "leader")
     };
     match surplus.min_by_key(order) {
-        Some(voter) => obstacle(members, wanted).unwrap_or_else(|| Step::Remove(voter.id.clone())),
+        Some(voter) => removal_blocker(members, wanted).unwrap_or_else(|| Step::Remove(voter.id.clone())),
         None => Step::Done,
     }
 }
 
-/// Returns the reason why the voters that are not wanted must stay.
-fn obstacle(members: &[MemberStatus], wanted: &BTreeMap<String, String>) -> Option<Step> {
+/// Returns a `Wait` or `Refuse` step if the unlisted voters cannot be removed yet.
+fn removal_blocker(members: &[MemberStatus], wanted: &BTreeMap<String, String>) -> Option<Step> {
     let kept: Vec<_> = members.iter().filter(|it| wanted.contains_key(&it.id)).cloned().collect();
     let learners = names(&kept, |it| it.awaits_promotion);
     if !learners.is_empty() {
@@ -128,7 +129,7 @@ fn obstacle(members: &[MemberStatus], wanted: &BTreeMap<String, String>) -> Opti
              catch up, or correct the list"
         )));
     }
-    let (left, floor) = (tolerated(&kept), tolerated(members).min((wanted.len() - 1) / 2));
+    let (left, floor) = (failures_tolerated(&kept), failures_tolerated(members).min((wanted.len() - 1) / 2));
     let loss = format!("the remaining voters would tolerate {left} failures instead of {floor}");
     let unhealthy = names(&kept, |it| it.voter && !is_healthy(it));
     (left < floor).then(|| match unhealthy.is_empty() {
@@ -142,8 +143,8 @@ fn obstacle(members: &[MemberStatus], wanted: &BTreeMap<String, String>) -> Opti
     })
 }
 
-/// Returns how many healthy voters may fail. The leader itself refuses to lose its quorum.
-fn tolerated(members: &[MemberStatus]) -> usize {
+/// Returns how many more voters can fail without a loss of quorum; zero if it is already lost.
+fn failures_tolerated(members: &[MemberStatus]) -> usize {
     let voters = members.iter().filter(|it| it.voter);
     voters.clone().filter(|it| is_healthy(it)).count().saturating_sub(voters.count() / 2 + 1)
 }
@@ -190,7 +191,7 @@ mod tests {
         count(b"V").saturating_sub(count(b"Vv") / 2 + 1)
     }
 
-    /// Runs the plan for a list of the first nodes. A learner is promoted only while it waits.
+    /// Runs the plan for a list of the first `listed` nodes. Promotes a learner at each `Wait`.
     fn check(start: [u8; 5], listed: usize) {
         let wanted = IDS[..listed].iter().map(|&id| (id.to_owned(), id.to_owned())).collect();
         let (mut states, floor) = (start, spare(&start).min((listed - 1) / 2));

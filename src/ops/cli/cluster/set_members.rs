@@ -25,7 +25,7 @@ pub(super) struct Wanted(BTreeMap<String, String>);
 impl Wanted {
     pub(super) fn parse(list: &str) -> Result<Self, String> {
         let nodes = parse_peers("the list", list, parse_host_port).map_err(|it| it.to_string())?;
-        // The cluster would refuse this only after other changes.
+        // Check for duplicate addresses now: the cluster would notice only after other changes.
         let mut addresses = BTreeSet::new();
         if let Some((id, _)) = nodes.iter().find(|(_, address)| !addresses.insert(*address)) {
             return Err(format!("node {id} has the address of another node in the list"));
@@ -88,7 +88,7 @@ impl Changes {
         Self { endpoint, removed, added, is_removing: false, adds_standby: false }
     }
 
-    /// Follows the plan until it has to wait, or until it ends. It then returns the members.
+    /// Takes the planned steps, and returns the final members. Fails if the plan has to wait.
     async fn attempt(
         &mut self,
         wanted: &Wanted,
@@ -206,7 +206,8 @@ impl Changes {
         parts.reduce(|first, second| format!("{first}; {second}"))
     }
 
-    /// A removal is refused for the state of the other members, but an addition for its address.
+    /// Returns whether to retry. A refused removal depends on the other members' health, which may
+    /// change. A refused addition has a bad address, and would fail again.
     fn may_retry(&self, error: &anyhow::Error) -> bool {
         match error.downcast_ref::<Error>() {
             Some(error @ Error::Response { .. }) if !error.is_about_access() => {
@@ -218,7 +219,7 @@ impl Changes {
     }
 }
 
-/// Assumes another member's client ports. The node reports its own once it runs.
+/// Guesses a new node's client addresses from the ports of `like`. It reports its own once it runs.
 fn guess_addresses(grpc: &str, like: &Addresses) -> Addresses {
     let host = grpc.rsplit_once(':').map_or(grpc, |(host, _)| host);
     let at = |other: &str, default: u16| {

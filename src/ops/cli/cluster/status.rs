@@ -93,7 +93,7 @@ async fn report_shard(deployment: &Deployment, shard: Shard, is_check: bool) -> 
 }
 
 async fn report_group(endpoint: &Endpoint, is_check: bool) -> anyhow::Result<Report> {
-    let Verdict { cluster: status, tone, title, advice, .. } = Box::pin(judge(endpoint)).await?;
+    let Verdict { cluster: status, tone, title, advice, .. } = Box::pin(fetch_verdict(endpoint)).await?;
     let text = format!("{}\n\n{}", render(&status), printable(&format!("{title} {advice}")));
     let mut report = Report { text, json: json!(status) };
     report.json["verdict"] = json!({"tone": tone, "title": title, "advice": advice});
@@ -135,8 +135,9 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
     problems
 }
 
-/// Asks one node, and then the members that its answer does not cover.
-async fn judge(endpoint: &Endpoint) -> anyhow::Result<Verdict> {
+/// Judges the cluster's health from one node's status. Also asks the other members if that node is
+/// not the leader, or cannot reach them.
+async fn fetch_verdict(endpoint: &Endpoint) -> anyhow::Result<Verdict> {
     let first = fetch_settled(endpoint).await?;
     let is_from_leader = first.leader.as_ref() == Some(&first.reported_by);
     // The address of a node that has yet to join may be mistyped, so it gets no password.
@@ -199,7 +200,7 @@ fn render(status: &ClusterStatus) -> String {
     }
     let cluster = printable(status.cluster.as_deref().unwrap_or(UNKNOWN));
     let mut text = format!("{}\n\ncluster {cluster}, term {}", table.trim_fmt(), status.term);
-    // A restarted node learns these from a leader.
+    // A restarted node knows the commit index and feature level only once it has a leader.
     if status.leader.is_some() {
         let (index, level) = (status.commit_index, status.feature_level);
         text += &format!(", commit index {index}, feature level {level}");
@@ -224,7 +225,7 @@ fn render_tolerance(status: &ClusterStatus) -> String {
     }
 }
 
-/// Returns a line for a member's reason against readiness, and for each alarm that adds to it.
+/// Returns a line that says why a member is not ready, and one for each of its other alarms.
 fn render_problems(member: &MemberStatus) -> String {
     let reason = member.not_ready.iter().map(|reason| ("is not ready", reason));
     let alarms = member.alarms.iter().filter(|alarm| member.not_ready.as_ref() != Some(alarm));

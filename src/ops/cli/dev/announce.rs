@@ -1,4 +1,4 @@
-//! The end of the start of `raftkv dev`: the wait for readiness, the upgrade and the `ready` line.
+//! The last start-up steps of `raftkv dev`: wait for readiness, upgrade, print the `ready` line.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,7 +24,7 @@ const UPGRADE_RETRY: Duration = Duration::from_secs(1);
 #[derive(Clone)]
 pub(super) struct Elected {
     pub(super) leader: String,
-    /// RESP, HTTP and gRPC of a running node, if possible the leader.
+    /// The RESP, HTTP and gRPC addresses of a running node, if possible the leader.
     pub(super) addresses: [String; 3],
     pub(super) console_url: String,
     pub(super) nodes: BTreeMap<NodeId, Endpoint>,

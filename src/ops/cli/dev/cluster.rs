@@ -68,15 +68,16 @@ pub(super) struct Cluster {
     pub(super) elected: Option<Elected>,
     /// Whether a member has exited with an error or was killed.
     pub(super) has_failures: bool,
-    /// New nodes wait until a node has accepted its data, which may be of another number of nodes.
-    pub(super) has_waiting: bool,
+    /// Whether nodes without data have yet to be started. They wait until a node with data serves,
+    /// because that data may have been created with another `--nodes`.
+    pub(super) defers_new_nodes: bool,
     shard: Option<Shard>,
     launcher: Launcher,
     view: watch::Sender<View>,
 }
 
 impl Cluster {
-    /// Describes group number `index`.
+    /// Prepares the nodes of Raft group number `index`, without starting them.
     pub(super) fn new(args: &DevArgs, layout: Layout, index: u16, launcher: Launcher) -> Self {
         let (shard, positions) = (Shard::new(index, layout.shards), layout.positions(index));
         let security = &launcher.security;
@@ -128,7 +129,7 @@ impl Cluster {
         });
         let nodes = BTreeMap::from_iter(nodes);
         Self {
-            has_waiting: nodes.values().any(|node| node.data == Data::Stored),
+            defers_new_nodes: nodes.values().any(|node| node.data == Data::Stored),
             nodes,
             leader: None,
             term: 0,
@@ -156,7 +157,7 @@ impl Cluster {
             node.is_removed = false;
             node.send_settings(&self.launcher).await;
         }
-        if std::mem::take(&mut self.has_waiting) {
+        if std::mem::take(&mut self.defers_new_nodes) {
             self.start(|data| data == Data::Absent).await?;
         }
         Ok(())
@@ -172,7 +173,7 @@ impl Cluster {
         Playground::new(self.endpoints(), self.view.subscribe(), &self.launcher, &tag)
     }
 
-    /// Shows the current state to the playground.
+    /// Publishes the nodes' states and faults to the playground.
     pub(super) fn publish(&self) {
         self.launcher.recording.set_faults(self.faults());
         self.view.send_replace(View {

@@ -11,9 +11,9 @@ use raftkv_storage::types::NodeId;
 use super::preflight::Data;
 use crate::cli::output::CodedError;
 
-/// One for each letter.
+/// Node ids are the letters A to Z.
 const NODES_MAX: u16 = 26;
-/// Holds the flags with which sharded data was created.
+/// The file in `--data-dir` that records the `--shards` and `--nodes` of sharded data.
 const FILE: &str = "SHARDS";
 
 /// Equal groups of consecutive nodes. A node's position gives its id and its ports.
@@ -23,7 +23,6 @@ pub(super) struct Layout {
     group_size: u16,
 }
 
-/// Returns the id of the node at a position.
 pub(super) fn node_id(at: u16) -> NodeId {
     char::from(b'A' + at as u8).to_string().parse().expect("a letter is a valid id")
 }
@@ -48,7 +47,7 @@ impl Layout {
         shard * self.group_size..(shard + 1) * self.group_size
     }
 
-    /// Returns the flags of a shard's nodes. `grpc_port` is that of the first node of all.
+    /// Returns the shard flags for a shard's nodes. `grpc_port` is the port of node A.
     pub(super) fn flags_for(self, shard: Shard, grpc_port: u16) -> [(&'static str, String); 3] {
         let peer = |at: u16| {
             format!("{}:{}=127.0.0.1:{}", at / self.group_size, node_id(at), grpc_port + at)
@@ -64,12 +63,12 @@ impl Layout {
         format!("--shards {} --nodes {}", self.shards, self.group_size)
     }
 
-    /// Fails if `dir` has data of another layout. If it has none, records this one.
+    /// Fails if `dir` has data of another layout. If `dir` has no data, records this layout.
     pub(super) fn check(self, dir: &Path) -> anyhow::Result<()> {
         let has_data = |at: &u16| Data::of(&dir.join(node_id(*at).as_str())) != Data::Absent;
         let stored = Vec::from_iter((0..NODES_MAX).filter(has_data));
         let Some(last) = stored.last() else { return self.record(dir) };
-        // `raftkv restore` writes the first node of each shard, and no record.
+        // `raftkv restore` creates only the first node of each shard, and no `SHARDS` file.
         let firsts = Vec::from_iter((0..self.shards).map(|shard| self.positions(shard).start));
         let may_be_restored = *last < self.total() && firsts.iter().all(|at| stored.contains(at));
         let names = |all: &[u16]| Vec::from_iter(all.iter().map(|at| node_id(*at).to_string()));

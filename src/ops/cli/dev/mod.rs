@@ -126,8 +126,8 @@ async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
             recording: Recording::default(),
         };
         let mut group = Cluster::new(args, layout, index, launcher);
-        let has_waiting = group.has_waiting;
-        group.start(|data| !has_waiting || data != Data::Absent).await?;
+        let defers_new_nodes = group.defers_new_nodes;
+        group.start(|data| !defers_new_nodes || data != Data::Absent).await?;
         group.publish();
         serve_console(listener, group.playground(), args);
         print_line(&group);

@@ -36,7 +36,7 @@ impl Supervisor<'_> {
             match event {
                 Event::Line(id, line) => {
                     let group = self.group_of(id);
-                    let members = preflight::stored_members(&line).filter(|_| group.has_waiting);
+                    let members = preflight::stored_members(&line).filter(|_| group.defers_new_nodes);
                     if let Some(members) = members {
                         self.stop(&mut events).await;
                         return Err(preflight::other_size(&args.data_dir, members, args.nodes));
@@ -89,7 +89,7 @@ impl Supervisor<'_> {
         group.expect("events name only this process' nodes")
     }
 
-    /// Begins the announcement, unless some group has yet to elect a leader.
+    /// If every group has a leader, spawns the task that prints `ready`, and returns true.
     fn announce_if_elected(&self) -> bool {
         let groups: Option<Vec<_>> = self.groups.iter().map(|it| it.elected.clone()).collect();
         let Some(groups) = groups else { return false };
@@ -116,8 +116,8 @@ impl Supervisor<'_> {
         !others.is_empty()
     }
 
-    /// Stops the nodes cleanly, and by force those that do not within the deadline, or before the
-    /// next Ctrl-C. Returns whether no force was needed.
+    /// Stops the nodes gracefully. Kills any that still run after `STOP_DEADLINE` or a second
+    /// Ctrl-C. Returns true if none had to be killed.
     async fn stop(&mut self, events: &mut mpsc::Receiver<Event>) -> bool {
         print_line(format_args!("\nstopping"));
         self.groups.iter_mut().flat_map(|it| it.nodes.values_mut()).for_each(Node::stop);

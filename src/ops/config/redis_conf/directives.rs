@@ -22,8 +22,8 @@ const KEYS: [(&str, &str); 16] = [
     ("tls-port", "resp-port"),
 ];
 
-/// The directives that neither a key nor CONFIG SET puts into effect, by the reason. A name may
-/// have a wildcard. The first match counts.
+/// Directives with no equivalent in raftkv.toml or CONFIG SET, each with the reason to print. A
+/// name may have a wildcard. The first match counts.
 const REASONS: [(&str, &str); 10] = [
     ("rename-command", "the commands STAY AVAILABLE; deny them with ACL rules such as -flushall"),
     ("loadmodule", "modules are not supported"),

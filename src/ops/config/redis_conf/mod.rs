@@ -175,7 +175,8 @@ impl Output<'_> {
         }
     }
 
-    /// Every `volatile-` policy keeps the keys without a TTL, on which applications rely.
+    /// Translates `maxmemory-policy`. Any `volatile-*` policy becomes `volatile-lru`, because
+    /// applications rely on keys without a TTL never being evicted.
     fn add_policy(&mut self, policy: &str) {
         const NAME: &str = "maxmemory-policy";
         const ADVICE: &str = "raftkv NEVER EVICTS a key outside cache-prefixes and \

@@ -30,10 +30,11 @@ pub(super) struct Link {
     pub(super) commands: AtomicU64,
     /// Grows with each write that is not known to be an expiry, before that is committed.
     pub(super) client_writes: AtomicU64,
-    shared: Mutex<Shared>,
+    shared: Mutex<FollowStatus>,
 }
 
-pub(super) struct Shared {
+/// The state of `--follow` that the applying thread and the monitor share.
+pub(super) struct FollowStatus {
     pub(super) endpoint: Endpoint,
     /// The connection of each shard, while it has one.
     pub(super) feeds: Vec<Option<Arc<Feed>>>,
@@ -71,7 +72,7 @@ impl Link {
             is_stopping: false.into(),
             commands: 0.into(),
             client_writes: 0.into(),
-            shared: Mutex::new(Shared {
+            shared: Mutex::new(FollowStatus {
                 endpoint,
                 feeds: Vec::new(),
                 slot_map: None,
@@ -85,7 +86,7 @@ impl Link {
         Ok(link)
     }
 
-    pub(super) fn shared(&self) -> MutexGuard<'_, Shared> {
+    pub(super) fn shared(&self) -> MutexGuard<'_, FollowStatus> {
         self.shared.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

@@ -47,7 +47,7 @@ impl Position {
         Self { places, slot_map, extras, resumed: Vec::new() }
     }
 
-    /// Combines the positions of all groups, if they are in the same streams.
+    /// Returns the earliest place of any group in each stream, or `None` if their streams differ.
     pub(super) fn earliest(groups: Vec<Self>) -> Option<Self> {
         let mut earliest = groups.first()?.clone();
         let streams = |it: &Self| (it.history(), it.slot_map, it.extras);

@@ -19,8 +19,9 @@ use crate::output::Progress;
 /// As Redis' `repl-timeout`. A source sends a newline or a PING at least every 10 s.
 pub(super) const SILENCE_TIMEOUT: Duration = Duration::from_secs(60);
 const MARK_BYTES: usize = 40;
-/// A Sentinel ignores a replica with this port. It lists one with port 0, and a failover then waits
-/// until that counts as down. Clients that read INFO may reject it, so other sources get port 0.
+/// Sentinel ignores a replica that announces this port. It would list one with port 0, and delay a
+/// failover until that is marked down. Clients that parse INFO may reject 65536, so a source
+/// without Sentinels is told port 0.
 const INVALID_PORT: &[u8] = b"65536";
 
 /// The context of a permanent refusal of PSYNC.

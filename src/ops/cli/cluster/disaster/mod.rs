@@ -48,7 +48,7 @@ struct Outcome {
 }
 
 impl Outcome {
-    /// Adds the end of the old cluster's log, as the promoted site has it.
+    /// Adds the last entry of the old cluster's log that reached the promoted site.
     fn with_log(mut self, log: Option<LogEnd>) -> Self {
         if let Some(log) = log {
             self.lines.push(format!("last write: {}", describe(log)));
@@ -70,7 +70,7 @@ impl SiteArgs {
         self.finish(target, Box::pin(work), "a standby", "Repeat this command with --yes").await
     }
 
-    /// Does the work and prints its result. Then fails if a change lacks `--yes`.
+    /// Awaits `work` and prints its result. Fails if a change is needed and `--yes` is missing.
     async fn finish(
         self,
         target: &Target,
@@ -136,7 +136,7 @@ fn is_restarting(error: &Error) -> bool {
     matches!(error.code(), "loading" | "stopping")
 }
 
-fn in_shard<T>(group: &Endpoint, result: anyhow::Result<T>) -> anyhow::Result<T> {
+fn with_shard_context<T>(group: &Endpoint, result: anyhow::Result<T>) -> anyhow::Result<T> {
     match group.shard() {
         Some(shard) => result.context(shard),
         None => result,

@@ -12,14 +12,14 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Outcome, POLL_INTERVAL, SiteArgs, add_log, describe, in_shard, is_in, is_restarting, list,
+    Outcome, POLL_INTERVAL, SiteArgs, add_log, describe, with_shard_context, is_in, is_restarting, list,
     state_of, unfinished,
 };
 use crate::api_client::{Endpoint, Error, printable};
 use crate::cli::cluster::scope::Scope;
 use crate::cli::output::CodedError;
 
-/// How long an obstacle must last. Nodes take a moment to notice a loss, or to restart.
+/// How long a failing check is retried. Nodes need time to notice a lost site, or to restart.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the command waits while no node loads or copies data.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -30,28 +30,28 @@ pub(super) async fn run(
     shard: Option<u16>,
 ) -> anyhow::Result<Vec<Outcome>> {
     let site = args.site;
-    insist(async || loaded_state(endpoint).await).await.context("cannot ask --endpoint")?;
-    let groups = insist(async || Scope::find(endpoint, shard, &[]).await?.groups().await).await?;
-    let plan = async |group| in_shard(group, insist(async || Plan::make(group, site).await).await);
+    retry_check(async || loaded_state(endpoint).await).await.context("cannot ask --endpoint")?;
+    let groups = retry_check(async || Scope::find(endpoint, shard, &[]).await?.groups().await).await?;
+    let plan = async |group| with_shard_context(group, retry_check(async || Plan::make(group, site).await).await);
     let plans = try_join_all(groups.iter().map(plan)).await;
     let mut plans = plans.with_context(|| format!("cannot promote site {site}"))?;
     if args.yes {
         for (plan, group) in plans.iter_mut().zip(&groups) {
             if let Err(error) = plan.start().await {
                 // The answer was lost, or a concurrent command came first.
-                let again = insist(async || Plan::make(group, site).await).await;
-                *plan = in_shard(group, again.ok().filter(Plan::has_begun).ok_or(error))?;
+                let again = retry_check(async || Plan::make(group, site).await).await;
+                *plan = with_shard_context(group, again.ok().filter(Plan::has_begun).ok_or(error))?;
             }
         }
         for (plan, group) in plans.iter().zip(&groups) {
-            in_shard(group, plan.wait().await)?;
+            with_shard_context(group, plan.wait().await)?;
         }
     }
     Ok(plans.iter().zip(groups).map(|(plan, group)| plan.outcome(group)).collect())
 }
 
-/// Repeats a check until it passes, or its failure has lasted.
-async fn insist<T>(check: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
+/// Repeats a check until it passes, a node refuses the request, or `REFUSAL_TIMEOUT` elapses.
+async fn retry_check<T>(check: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let deadline = Instant::now() + REFUSAL_TIMEOUT;
     loop {
         match check().await {
@@ -82,7 +82,7 @@ impl Node {
     }
 }
 
-/// Waits for a node that is loading: it may have the longest log, or be promoting it.
+/// Returns a node's state, waiting while it loads: it may have the longest log, or be promoted.
 async fn loaded_state(endpoint: &Endpoint) -> anyhow::Result<SiteState> {
     loop {
         match state_of(endpoint).await {
@@ -108,21 +108,21 @@ fn has_voters(site: Site, state: &SiteState) -> bool {
         && voters.all(|voter| is_in(site, voter))
 }
 
-/// Returns whether a node has done its part.
+/// Returns whether a node serves in the promoted cluster, with no membership change pending.
 fn is_settled(site: Site, state: &SiteState) -> bool {
     let ClusterStatus { members, reported_by, change_in_progress, .. } = &state.view;
     let is_waiting = members.iter().any(|it| it.id == *reported_by && it.awaits_promotion);
     has_voters(site, state) && state.serving && !is_waiting && !change_in_progress
 }
 
-/// The state of one group.
+/// The promotion of one Raft group: the states of the nodes that take part.
 struct Plan {
     site: Site,
     /// The site's nodes that have answered, the best first. Never empty after [`Plan::make`].
     nodes: Vec<Node>,
     /// The nodes of other standby sites.
     witnesses: Vec<Node>,
-    /// The site's other nodes, with the causes.
+    /// A message for each of the site's nodes that has not answered, with the cause.
     missing: Vec<String>,
 }
 
@@ -135,7 +135,7 @@ impl Plan {
             serde_json::from_str::<ClusterStatus>(&group.get("/cluster/status").await?.to_string());
         let view = view.map_err(|_| group.no_answer(anyhow!("the JSON lists no members")))?;
         let mut plan = Self::survey(group, site, &view).await;
-        // The longest log may list other members.
+        // The node with the longest log may know other members; if so, ask those instead.
         let ids = |view: &ClusterStatus| {
             list(view.members.iter().filter(|it| is_in(site, it)).map(|it| &it.id))
         };
@@ -209,7 +209,8 @@ impl Plan {
         })
     }
 
-    /// Gets the consent of the other nodes, in the same order as any concurrent command.
+    /// Sends the promotion request to the other nodes, and last to the chosen node. The order is by
+    /// node id, so that concurrent commands conflict at the first node.
     async fn start(&self) -> anyhow::Result<()> {
         if self.has_begun() {
             return Ok(());

@@ -1,5 +1,5 @@
-//! `raftkv cluster rejoin-site`: adds a fenced site's nodes as learners. The polls of their new
-//! peers make them move their data aside.
+//! `raftkv cluster rejoin-site`: adds a fenced site's nodes as learners. When their new peers poll
+//! them, those nodes move their old data to `DATA_DIR/superseded-*`.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Outcome, POLL_INTERVAL, SiteArgs, in_shard, is_in, is_restarting, list, state_of, unfinished,
+    Outcome, POLL_INTERVAL, SiteArgs, with_shard_context, is_in, is_restarting, list, state_of, unfinished,
 };
 use crate::api_client::Endpoint;
 use crate::cli::cluster::scope::Scope;
@@ -27,10 +27,10 @@ pub(super) async fn run(
 ) -> anyhow::Result<Vec<Outcome>> {
     let (site, groups) = (args.site, Scope::find(endpoint, shard, &[]).await?.groups().await?);
     let states =
-        try_join_all(groups.iter().map(async |it| in_shard(it, check(it, site).await))).await;
+        try_join_all(groups.iter().map(async |it| with_shard_context(it, check(it, site).await))).await;
     let states = states.with_context(|| format!("site {site} cannot rejoin"))?;
     let work = groups.iter().zip(&states);
-    try_join_all(work.map(async |(group, state)| in_shard(group, rejoin(args, group, state).await)))
+    try_join_all(work.map(async |(group, state)| with_shard_context(group, rejoin(args, group, state).await)))
         .await
 }
 
