@@ -177,7 +177,7 @@ inputs! {
 }
 
 impl Replica {
-    /// Handles [`Input::Message`]. Returns the entry for which it was dropped, if any.
+    /// Handles [`Input::Message`]. Returns the unsupported entry that made it drop the message.
     pub fn step(&mut self, envelope: Envelope) -> Option<EntryId> {
         self.handle(Input::Message(envelope));
         self.rejected_entry.take()

@@ -1,7 +1,7 @@
 //! An ordered map for few entries, such as one per member: a sorted vector.
 //!
-//! The methods follow those of `BTreeMap`, whose tree code is compiled for each type of value.
-//! Look-ups and changes take linear time, so do not use it for anything that clients can grow.
+//! The methods mirror `BTreeMap`'s, but compile to much less code for each type of value. Look-ups
+//! and changes take linear time, so do not use it for anything that clients can grow.
 
 use std::fmt;
 

@@ -11,7 +11,7 @@ use raftkv_ops::cli::log;
 use raftkv_ops::config::{ServeArgs, checks, environment};
 use raftkv_ops::tls::reload;
 
-/// Logs the warnings that a start would log, and fails where a start would.
+/// Logs the same warnings and returns the same errors as starting the node would.
 pub(super) fn run(args: ServeArgs) -> anyhow::Result<()> {
     log::parse_filter(&args.log)?;
     let flush = log::init("warn", args.log_format)?;
@@ -30,7 +30,7 @@ pub(super) fn run(args: ServeArgs) -> anyhow::Result<()> {
     if let Some(dir) = config.backups().and_then(|backups| backups.location.as_path()) {
         checks::check_writable("--backup-dir", dir)?;
     }
-    // A node starts without its archive, and raises an alarm.
+    // Only a warning: a node with an unwritable archive still starts, and raises an alarm.
     let archive = config.archive().and_then(|archive| archive.location.as_path());
     if let Some(Err(error)) = archive.map(|dir| checks::check_writable("--archive", dir)) {
         tracing::warn!("{error}");

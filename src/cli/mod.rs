@@ -17,7 +17,7 @@ use raftkv_ops::cli::{archive, invocation};
 #[doc(inline)]
 pub use raftkv_ops::cli::{backup, certs, cluster, completions, dev, export, import, man, restore};
 
-/// The commit has its own line, because scripts parse the first.
+/// The `--version` text. The commit is on a second line, because scripts parse the first.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
     let commit = raftkv_frontends::commit::get().map(|commit| format!("\ncommit {commit}"));
     format!("{}{}", env!("CARGO_PKG_VERSION"), commit.unwrap_or_default())

@@ -87,7 +87,7 @@ fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
     })
 }
 
-/// Keeps `systemctl reload` from ending the node. With TLS, a second listener reloads the files.
+/// Handles SIGHUP so that it does not kill the node. The TLS reloader has its own listener.
 fn survive_hangups(has_tls: bool) -> anyhow::Result<()> {
     let mut hangups = signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")?;
     task::spawn(async move {

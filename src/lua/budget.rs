@@ -77,7 +77,7 @@ impl Budget {
         self.0.is_memory_exceeded.set(true);
     }
 
-    /// Records the message of a fixed limit that Redis lacks, which discards the script's writes.
+    /// Records that the script has hit a limit that Redis lacks. Its writes are then discarded.
     pub(super) fn note_limit(&self, message: &str) {
         self.0.reached_limit.set(Some(message.to_owned()));
     }

@@ -1,8 +1,8 @@
 //! The commands that a script calls: permission checks, then the keyspace or the frontend.
 //!
-//! A call may fail here although Redis would run it, above all if raftkv lacks the command. A
-//! script that stops at such a call loses all its writes. One that catches the error and then
-//! writes or returns a value keeps them, because scripts support older Redis versions that way.
+//! A call may fail here although Redis would run it, usually because raftkv lacks the command. If
+//! that error aborts the script, all its writes are discarded. If the script catches the error and
+//! then writes or returns a value, they are kept: scripts detect older Redis versions that way.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -26,8 +26,8 @@ const CLOCK_RESET_MIN: Duration = Duration::from_secs(1);
 
 /// The error of a [`SessionCall`] that has timed out.
 pub(crate) const SESSION_CALL_TIMED_OUT: &str = "ERR the node did not answer this command in time";
-/// The starts of the errors that only raftkv gives to a call that has passed [`Calls::check`].
-const OWN_REFUSALS: [&str; 3] = [
+/// Prefixes of the errors that raftkv, but not Redis, may return after [`Calls::check`] passes.
+const RAFTKV_ERRORS: [&str; 3] = [
     SESSION_CALL_TIMED_OUT,
     "ERR this request needs cluster feature level",
     // RESTORE of a valid payload that cannot be stored here.
@@ -166,7 +166,7 @@ impl<'a, 'h> Calls<'a, 'h> {
         self.services.monitor.count_call(leaf.name, Some(&reply));
         match &reply {
             Reply::Error(text) => {
-                let is_own = OWN_REFUSALS.iter().any(|start| text.starts_with(start.as_bytes()));
+                let is_own = RAFTKV_ERRORS.iter().any(|start| text.starts_with(start.as_bytes()));
                 self.has_unhandled_refusal |= is_own;
             }
             _ => self.has_unhandled_refusal &= !leaf.flags.contains(Flags::WRITE),
@@ -174,15 +174,14 @@ impl<'a, 'h> Calls<'a, 'h> {
         Ok(reply)
     }
 
-    /// Takes the script's reply, and discards its writes if a call that Redis would run has stopped
-    /// it.
+    /// Discards the script's writes if it has failed after a call that only raftkv refuses.
     pub(super) fn end(&mut self, reply: &Reply) {
         if self.has_unhandled_refusal && matches!(reply, Reply::Error(_)) {
             self.host.note_limit(reply.clone());
         }
     }
 
-    /// Returns the spec of a command, and that of its subcommand or else the same again.
+    /// Returns the specs of a command and of its subcommand; without one, the command's twice.
     pub(super) fn resolve(
         &mut self,
         name: &[u8],

@@ -13,7 +13,7 @@ use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
 
 use super::calls::{Services, SessionCall};
 use super::functions::{self, Functions};
-use super::runtime::{Context, Failure};
+use super::runtime::{ScriptContext, Failure};
 use super::scripts::{self, Scripts};
 use super::vm::meter::{Deadline, Scope};
 
@@ -63,7 +63,7 @@ impl Engine {
         host: &mut Host<'_>,
     ) -> Result<Reply, Failure> {
         let Self { services, scripts, functions, request_deadline, .. } = self;
-        let context = &mut Context { host, services, request_deadline: *request_deadline };
+        let context = &mut ScriptContext { host, services, request_deadline: *request_deadline };
         let (first, rest) = args.split_first().ok_or_else(|| command.wrong_arity())?;
         let unknown = || Reply::unknown_subcommand(command.name, first);
         let spec = match command.subcommands {

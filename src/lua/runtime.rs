@@ -48,8 +48,8 @@ impl From<Aborted> for Failure {
     }
 }
 
-/// The surroundings of one scripting command.
-pub(super) struct Context<'a, 'h> {
+/// The keyspace access, services and deadline of one scripting command.
+pub(super) struct ScriptContext<'a, 'h> {
     pub(super) host: &'a mut Host<'h>,
     pub(super) services: &'a mut Services,
     pub(super) request_deadline: Deadline,

@@ -16,7 +16,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use super::api::errors::compile_error;
 use super::api::sha1;
 use super::calls::Calls;
-use super::runtime::{Context, Failure, Invocation, Runtime};
+use super::runtime::{ScriptContext, Failure, Invocation, Runtime};
 use super::vm::stack::Handle;
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
@@ -64,7 +64,7 @@ impl Scripts {
     /// EVAL also stores the script: clients send the text once and then rely on EVALSHA.
     pub(super) fn eval(
         &mut self,
-        context: &mut Context<'_, '_>,
+        context: &mut ScriptContext<'_, '_>,
         spec: &Spec,
         args: &[&[u8]],
     ) -> Result<Reply, Failure> {
@@ -77,7 +77,7 @@ impl Scripts {
 
     pub(super) fn eval_sha(
         &mut self,
-        context: &mut Context<'_, '_>,
+        context: &mut ScriptContext<'_, '_>,
         spec: &Spec,
         args: &[&[u8]],
     ) -> Result<Reply, Failure> {
@@ -89,7 +89,7 @@ impl Scripts {
 
     fn run(
         &mut self,
-        context: &mut Context<'_, '_>,
+        context: &mut ScriptContext<'_, '_>,
         spec: &Spec,
         sha: &Sha,
         source: &[u8],
@@ -113,7 +113,7 @@ impl Scripts {
 
     pub(super) fn load(
         &mut self,
-        context: &mut Context<'_, '_>,
+        context: &mut ScriptContext<'_, '_>,
         source: &[u8],
     ) -> Result<Reply, Failure> {
         let sha = sha1(source);
@@ -174,7 +174,7 @@ impl Scripts {
 
     fn compile(
         &mut self,
-        context: &Context<'_, '_>,
+        context: &ScriptContext<'_, '_>,
         sha: &Sha,
         source: &[u8],
     ) -> Result<(), Failure> {

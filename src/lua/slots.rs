@@ -1,7 +1,7 @@
-//! Strict slots for scripts: the keys of a script's calls must be in its slot.
+//! Hash slot checks for scripts: all keys that a script uses must be in one slot.
 //!
-//! Redis lets a script without a shebang line use any key of the node. That would make its success
-//! depend on the number of shards, so only such a script without declared keys may, on a shard.
+//! Redis lets a script without a shebang line use any key of the node, so its success would depend
+//! on the number of shards. raftkv allows that only on a shard, for a script with no declared keys.
 
 use raftkv_frontends::script_syntax::ScriptFlags;
 use raftkv_storage::keyspace::Reply;

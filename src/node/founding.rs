@@ -8,13 +8,13 @@ use crate::replica::Outlook;
 
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
-    /// The reason why this node, and those that name it, must found no cluster.
+    /// Why neither this node nor the nodes that list it as a peer may found a cluster.
     pub(super) hold: watch::Sender<Option<&'static str>>,
     /// The reason why the node does not run Raft yet.
     pub(super) wait: watch::Sender<Option<NotReady>>,
     /// See [`Admin::may_found`](raftkv_frontends::backend::Admin::may_found).
     pub(super) offer: watch::Sender<Option<bool>>,
-    /// `None` once the node has a log.
+    /// This node's knowledge of the other founders; `None` once it has a log.
     pub(super) outlook: watch::Sender<Option<Outlook>>,
 }
 

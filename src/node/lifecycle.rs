@@ -22,7 +22,7 @@ use super::host::Host;
 use super::peers::{advertise, recency, reports, subscriptions};
 use super::request::Control;
 use super::servers::{Servers, listen};
-use super::shared::{Shared, StopRequest};
+use super::shared::{NodeShared, StopRequest};
 use super::startup::{
     self, Joiner, Links, Loaded, Survey, directory, empty, promotion, restoration,
 };
@@ -102,7 +102,7 @@ pub(super) async fn serve(
     config.set_bound_ports(grpc.address.port(), http.port(), resp.port());
 
     let (cluster, known) = watch::channel(Arc::new(loading(&config)));
-    let shared = Arc::new(Shared::new(&config, tls, host)?);
+    let shared = Arc::new(NodeShared::new(&config, tls, host)?);
     let _io_threads = StopIoThreads(Arc::clone(&shared));
     let _sampling = sampler::start(&shared);
     let (handle, requests) = Handle::new(known, Arc::clone(&shared));
@@ -145,7 +145,7 @@ pub(super) async fn serve(
 }
 
 /// Ends a node that is still loading, or that waits to join a cluster.
-async fn stop_early(request: Option<StopRequest>, shared: &Shared) -> Option<StopRequest> {
+async fn stop_early(request: Option<StopRequest>, shared: &NodeShared) -> Option<StopRequest> {
     shared.host.supervisor.stopping().await;
     tracing::info!("stopped");
     request
@@ -194,7 +194,7 @@ async fn finish(
 }
 
 /// Stops a node's I/O threads when dropped.
-struct StopIoThreads(Arc<Shared>);
+struct StopIoThreads(Arc<NodeShared>);
 
 impl Drop for StopIoThreads {
     fn drop(&mut self) {
@@ -246,7 +246,7 @@ async fn drive<T: Send + 'static>(
 fn start_peer_tasks(
     config: &Config,
     handle: &Handle,
-    shared: &Shared,
+    shared: &NodeShared,
     report_events: mpsc::Sender<reports::ReportEvent>,
     services: Routes,
 ) -> Routes {
@@ -284,14 +284,14 @@ fn start_peer_tasks(
 }
 
 /// Waits for a reason to stop, then moves leadership and clients away from this node. Returns the
-/// request, or `None` if the reason is `stop`; or else a state from the archive to restart with.
+/// stop request (`None` if `stop` fired), and any state restored from the archive to restart with.
 async fn wait_and_drain(
     stop: impl Future<Output = Stop>,
     joiner: Option<Joiner>,
     survey: Survey,
     config: &Config,
     handle: &Handle,
-    shared: &Shared,
+    shared: &NodeShared,
 ) -> anyhow::Result<(Option<StopRequest>, Option<Box<Replayed>>)> {
     let is_reconfigured = shared.contacts.borrow().caller.iter().any(|own| own.is_reconfigured);
     let starting = async {

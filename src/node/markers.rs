@@ -17,23 +17,23 @@ use crate::replica::{Origin, Restoration};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-fn line(cluster: Option<ClusterId>, rest: &str) -> String {
+fn marker_text(cluster: Option<ClusterId>, rest: &str) -> String {
     cluster.map_or_else(|| format!("-{rest}\n"), |cluster| format!("{cluster}{rest}\n"))
 }
 
 pub(super) fn is_removed(dir: &Path, id: Option<ClusterId>) -> Result<bool, Error> {
-    Ok(Marker::Removed.read(dir)? == Some(line(id, "")))
+    Ok(Marker::Removed.read(dir)? == Some(marker_text(id, "")))
 }
 
-/// A node that fails to write the file learns of its removal from its peers again.
+/// Writes `REMOVED`. A failure is only logged: the peers will report the removal again.
 pub(super) fn set_removed(dir: &Path, cluster: Option<ClusterId>) {
-    if let Err(error) = Marker::Removed.write(dir, Some(&line(cluster, ""))) {
+    if let Err(error) = Marker::Removed.write(dir, Some(&marker_text(cluster, ""))) {
         tracing::warn!(%error, "cannot write the REMOVED file");
     }
 }
 
-/// Returns the incarnation in `cluster`, or in any. A missing or damaged file means zero, so that a
-/// node which has lost it counts as removed, and never as another member.
+/// Returns the stored incarnation, checking its cluster if one is given. A missing or damaged file
+/// means zero, so that a node that lost it counts as removed, and never as another member.
 pub(super) fn incarnation(dir: &Path, cluster: Option<ClusterId>) -> Result<Incarnation, Error> {
     let text = Marker::Incarnation.read(dir)?.unwrap_or_default();
     let stored = text.trim_end().split_once(' ');
@@ -41,21 +41,21 @@ pub(super) fn incarnation(dir: &Path, cluster: Option<ClusterId>) -> Result<Inca
     Ok(stored.and_then(|(_, number)| number.parse().ok()).unwrap_or(0))
 }
 
-/// Call it before the node has a log.
+/// Stores the node's incarnation. Must be called before the node has a log.
 pub(super) fn set_incarnation(dir: &Path, id: ClusterId, number: Incarnation) -> Result<(), Error> {
     Marker::Incarnation.write(dir, Some(&format!("{id} {number}\n")))
 }
 
-/// The markers that follow the replica's state.
+/// The part of the replica's state that is stored in marker files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Marks {
+pub(crate) struct MarkerState {
     pub(super) cluster: Option<ClusterId>,
     pub(super) diverged_at: Option<Index>,
     pub(super) guard: Restoration,
 }
 
-impl Marks {
-    /// A damaged file counts as diverged, or as unconfirmed.
+impl MarkerState {
+    /// Reads the files. A damaged `DIVERGED` means diverged, and a damaged `RESTORED` unconfirmed.
     pub(super) fn load(dir: &Path, cluster: Option<ClusterId>) -> Result<Self, Error> {
         let diverged_at = Marker::Diverged.read(dir)?.map(|it| it.trim().parse().unwrap_or(0));
         let (is_unconfirmed, origin) = match Marker::Restored.read(dir)?.as_deref().map(parse) {
@@ -84,10 +84,10 @@ impl Marks {
             true => Some(format!(" unconfirmed{}", origin.unwrap_or_default())),
             false => origin.map(|origin| format!(" confirmed{origin}")),
         };
-        Marker::Restored.write(dir, state.map(|state| line(cluster, &state)).as_deref())
+        Marker::Restored.write(dir, state.map(|state| marker_text(cluster, &state)).as_deref())
     }
 
-    /// Starts a task that keeps the files equal to the returned value.
+    /// Starts a task that rewrites the files whenever the returned sender's value changes.
     pub(super) fn follow(self, dir: PathBuf) -> watch::Sender<Self> {
         let (sender, mut receiver) = watch::channel(self);
         task::spawn(async move {

@@ -1,7 +1,7 @@
 //! The queue of pub/sub messages for other shards, with one cursor for each recipient.
 //!
-//! It is bounded by bytes and by age, and never waits for a recipient. Sent messages stay until
-//! then, for a node that has joined another shard but is not in the shard map yet.
+//! It is bounded by bytes and by age, and never waits for a recipient. Sent messages are kept until
+//! a bound evicts them, for a node that has joined another shard but is not in the shard map yet.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};

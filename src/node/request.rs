@@ -64,7 +64,7 @@ pub(super) enum Request {
 }
 
 impl Request {
-    /// Takes the requests of the clients out of a merged one, if they must run separately now. See
+    /// Splits a merged request into one per client, if they must now run separately. See
     /// [`Keyspace::unmerge`].
     pub(super) fn unmerge(&mut self, keyspace: &Keyspace) -> Option<Vec<Self>> {
         let Self::Execute { batch, reply: Responder::Slots(recipients), .. } = self else {

@@ -45,7 +45,7 @@ impl Responder {
         let (now, is_merged) = (Instant::now(), recipients.len() > 1);
         match outcome.as_mut().ok().filter(|_| is_merged) {
             Some(replies) if replies.len() == recipients.len() => replies.reverse(),
-            // The replies may come from a faulty peer.
+            // The number of replies is wrong. They may come from a faulty peer, so do not panic.
             Some(_) => outcome = Err(Error::Unknown),
             None => {}
         }

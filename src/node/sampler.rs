@@ -8,12 +8,12 @@ use std::time::Duration;
 use raftkv_frontends::task;
 use tokio::task::JoinSet;
 
-use super::shared::Shared;
+use super::shared::NodeShared;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Takes a sample now, and further ones until the result is dropped.
-pub(super) fn start(shared: &Arc<Shared>) -> JoinSet<()> {
+pub(super) fn start(shared: &Arc<NodeShared>) -> JoinSet<()> {
     sample(shared);
     let shared = Arc::clone(shared);
     JoinSet::from_iter([async move {
@@ -25,7 +25,7 @@ pub(super) fn start(shared: &Arc<Shared>) -> JoinSet<()> {
     }])
 }
 
-fn sample(Shared { metrics, tls, data_dir, .. }: &Shared) {
+fn sample(NodeShared { metrics, tls, data_dir, .. }: &NodeShared) {
     if let Some(tls) = tls {
         metrics.certificate_expiry_s.set_time(tls.current().not_after());
     }

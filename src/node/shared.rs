@@ -56,11 +56,11 @@ pub(super) enum StopRequest {
     Adopt(Origin),
     /// The node restarts to promote its site.
     Promote,
-    /// The node restarts in the cluster that has fenced its own, and whose member `via` has called.
+    /// The node restarts to join `successor`, which has fenced its cluster, through member `via`.
     Rejoin { successor: ClusterId, via: NodeId },
 }
 
-pub(super) struct Shared {
+pub(super) struct NodeShared {
     pub(super) host: Arc<Host>,
     pub(super) routing: Routing,
     pub(super) has_sentinel: bool,
@@ -101,7 +101,7 @@ pub(super) struct Shared {
     stop: watch::Sender<Option<StopRequest>>,
 }
 
-impl Shared {
+impl NodeShared {
     pub(super) fn new(
         config: &Config,
         tls: Option<Arc<NodeTls>>,
@@ -224,7 +224,7 @@ fn access_settings(config: &Config) -> access::Settings {
     settings
 }
 
-impl fmt::Debug for Shared {
+impl fmt::Debug for NodeShared {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.debug_struct("Shared").field("routing", &self.routing).finish_non_exhaustive()
     }

@@ -33,7 +33,7 @@ pub struct ForcedRecovery {
     pub configuration: Configuration,
     /// The resulting keyspace.
     pub view: View,
-    /// Whether the new cluster stops the old one.
+    /// Whether the new cluster fences the old one, that is, tells its nodes to stop serving.
     pub(crate) fences: bool,
     /// Whether the other nodes of the survivor's site stay members, and are to vote.
     pub(crate) promotes_site: bool,

@@ -1,8 +1,8 @@
 //! Flow control for the log entries that build search indexes.
 //!
-//! The leader keeps a window of steps in flight, just large enough to have the next one committed
-//! when it has applied the last. A build is then limited by the CPU and not by the commit latency,
-//! and a client's write finds no standing queue of steps ahead of it. As in TCP Vegas:
+//! Each such entry is a *step*. The leader keeps just enough steps in flight that the next one is
+//! committed when it has applied the last. A build is then limited by the CPU, not by the commit
+//! latency, and no standing queue of steps delays a client's write. As in TCP Vegas:
 //!
 //! | Observation | Window |
 //! |---|---|
@@ -19,7 +19,7 @@ use raftkv_storage::types::Index;
 const WINDOW_MAX: usize = 256;
 /// A follower is behind if the entries that wait for its apply span more log time than this.
 const APPLY_LAG_MS_MAX: u64 = 200;
-/// The interval of single steps meanwhile, so that a stuck follower cannot stop a build.
+/// While a follower is behind, one step is still proposed at this interval, so the build continues.
 const THROTTLED_INTERVAL_MS: u64 = 100;
 
 /// Returns the size of a step. An iteration applies only one, so a request waits for about one step
@@ -44,7 +44,7 @@ pub(super) struct BuildWindow {
 }
 
 impl BuildWindow {
-    /// Starts the next build with one step, because its steps may take longer.
+    /// Shrinks the window to one step for the next build, whose steps may take longer.
     pub(super) fn reset(&mut self) {
         self.extra = 0;
     }

@@ -4,7 +4,7 @@ use raftkv_storage::keyspace::command::{Batch, EntryHeader, Position};
 use raftkv_storage::keyspace::{DryRun, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 
-use super::context::Context;
+use super::context::ReplicaContext;
 use super::outbox::not_done;
 
 /// Whether this node serves clients.
@@ -34,9 +34,9 @@ pub(super) fn classify(
     batch: &Batch,
     header: EntryHeader,
     service: Service,
-    cx: &Context<'_>,
+    cx: &ReplicaContext<'_>,
 ) -> Class {
-    // The predecessor's entry may have been replaced.
+    // After a change of term, the entry of the client's previous batch may have been replaced.
     let is_outdated = match batch.predecessor() {
         Some(Position::Write(term, _) | Position::Read(term, _)) => term != cx.raft.term(),
         _ => false,

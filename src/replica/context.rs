@@ -1,4 +1,4 @@
-//! The state that the replica keeps itself, and the [`Context`] in which its parts borrow it.
+//! The state that all parts of the replica share, and the [`ReplicaContext`] that borrows it.
 
 use raftkv_ops::limits::Limits;
 use raftkv_storage::keyspace::command::{EntryHeader, Reads};
@@ -32,14 +32,14 @@ impl Common {
         &'a mut self,
         applier: &'a mut Applier,
         peers: &'a Peers,
-    ) -> Context<'a> {
+    ) -> ReplicaContext<'a> {
         let Self { raft, clock, limits, outbox, leadership } = self;
-        Context { raft, clock, limits, outbox, leadership, applier, peers }
+        ReplicaContext { raft, clock, limits, outbox, leadership, applier, peers }
     }
 }
 
 /// [`Common`], the keyspace and the peers' reports, borrowed for one call to a part.
-pub(crate) struct Context<'a> {
+pub(crate) struct ReplicaContext<'a> {
     pub(crate) raft: &'a mut Raft,
     pub(super) clock: &'a mut Clock,
     pub(super) limits: &'a mut Limits,
@@ -49,7 +49,7 @@ pub(crate) struct Context<'a> {
     pub(super) peers: &'a Peers,
 }
 
-impl Context<'_> {
+impl ReplicaContext<'_> {
     /// Returns the last index that the keyspace reflects.
     pub(super) fn applied(&self) -> Index {
         self.applier.applied(self.raft)

@@ -33,7 +33,7 @@ pub struct Effects {
     pub published: Messages,
     /// Blocking commands that found nothing and are now blocked.
     pub blocked: Vec<RequestId>,
-    /// Requests that the next batch of their client may now follow.
+    /// Requests whose execution order is now fixed, so that their clients may send the next batch.
     pub positions: Vec<(RequestId, Position)>,
     /// Requests that ended.
     pub outcomes: Vec<(RequestId, Outcome)>,

@@ -21,16 +21,16 @@ pub enum Input {
     /// The wall clock, in milliseconds since 1970, and the clock of [`Input::Now`]. It precedes the
     /// other inputs of an iteration.
     Clocks(u64, u64),
-    /// The wall clock alone. Every forward step then counts as elapsed time, also one that corrects
-    /// a step back, so prefer [`Input::Clocks`].
+    /// The wall clock alone. Every forward jump then counts as elapsed time, even one that corrects
+    /// a backward jump, so prefer [`Input::Clocks`].
     WallClock(u64),
-    /// The monotonic clock for leases alone, in microseconds.
+    /// The monotonic clock in microseconds, without the wall clock. Leases use it.
     Now(u64),
-    /// A tick of Raft's timers, with the periodic checks of the cluster. `true` overrides
-    /// [`Input::Disk`] with [`DiskState::Hung`] until the next one. It may begin a leadership
-    /// transfer, during which writes are refused.
+    /// A tick of Raft's timers, with the periodic checks of the cluster. `true` means that the disk
+    /// is hung: it overrides [`Input::Disk`] with [`DiskState::Hung`] until the next `Tick`. A tick
+    /// may begin a leadership transfer, during which writes are refused.
     Tick(bool),
-    /// A tick without the checks, which a healthy cluster needs only a few times a second.
+    /// A tick without the periodic checks, which a healthy cluster needs only a few times a second.
     SteadyTick,
     /// The facts about the process that affect its health. They precede [`Input::Tick`].
     LocalFacts(LocalFacts),
@@ -59,8 +59,8 @@ pub enum Input {
 
     /// The log is durable up to this entry.
     Persisted(EntryId),
-    /// The state of the disk. A leader whose disk is not healthy gives way to a voter with a
-    /// working majority, if there is one. A node with a full or hung disk does not campaign.
+    /// The state of the disk. A leader with an unhealthy disk transfers leadership to a voter that
+    /// can commit without it, if any. A node with a full or hung disk does not campaign.
     Disk(DiskState),
     /// The bytes of log to keep for active followers, and for silent ones.
     LogRetention(usize, usize),
@@ -78,14 +78,14 @@ pub enum Input {
     Applied(Box<Done>),
     /// The result of a script job, whose effects are appended. An iteration must follow.
     ScriptsDone(ScriptsDone),
-    /// The requests of the running script job end as not done, and the held writes proceed.
+    /// The running script job is abandoned: its requests fail unexecuted, and held writes proceed.
     ScriptsAbandoned,
     /// The entries that were read from the disk; none if that has failed.
     LogRead(LogRead, Vec<Entry>),
     /// The result of a digest job, which is compared with the peers' digests.
     Digest(Checkpoint),
 
-    /// A client stops waiting. It gets the result of its attempt if one is in flight, or else nil.
+    /// A blocked client stops waiting. It gets the result of a retry in flight, or else nil.
     Unblock(RequestId),
     /// An operator's request. Its outcome is one reply: an integer as [`AdminAction`] describes it,
     /// or an error with the reason for the refusal.

@@ -29,7 +29,7 @@ pub(super) struct Leadership {
     pub(super) build_window: BuildWindow,
     pub(super) reservations: Reservations,
     pub(super) evictor: Evictor,
-    /// Whether this node's cache flags have an entry of this term.
+    /// Whether this leader has logged its cache flags in this term.
     pub(super) has_logged_cache_flags: bool,
     /// The highest sequence number that was proposed, by session and slot.
     forwarded: BTreeMap<(u64, u16), u64>,
@@ -53,7 +53,7 @@ impl Leadership {
     }
 
     pub(super) fn note_logged(&mut self, id: DedupId) {
-        /// Forgetting a request only makes its successor's first attempt fail.
+        /// The map is cleared at this size, which only makes some pipelined requests retry.
         const SLOTS_MAX: usize = 1 << 16;
         if self.forwarded.len() == SLOTS_MAX {
             self.forwarded.clear();
@@ -79,7 +79,7 @@ impl Leadership {
     }
 }
 
-/// The estimated memory growth of unapplied entries, at feature level 1 or beside a cache.
+/// The estimated memory growth of unapplied entries. Used at feature level 1, and with a cache.
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
     entries: VecDeque<(Index, u64)>,

@@ -22,7 +22,7 @@
 //! | `control` | peer reports, digests, operator requests, membership, the split guard |
 //!
 //! They borrow Raft, the log clock, the limits, the outbox and the leader's per-term state from the
-//! replica, as a `Context`.
+//! replica, as a `ReplicaContext`.
 
 mod applier;
 mod build_window;
@@ -60,7 +60,7 @@ use crate::raft::{Envelope, Message, Options, Raft, Ready, Recovered, Role};
 use applier::{Applied, Applier};
 use classify::{Class, classify};
 use clock::Clock;
-use context::{Common, Context};
+use context::{Common, ReplicaContext};
 use control::Control;
 use leadership::Leadership;
 use outbox::Outbox;
@@ -130,7 +130,7 @@ impl Replica {
     }
 
     /// Borrows the parts that serve requests, and their context.
-    pub(crate) fn parts(&mut self) -> (Context<'_>, &mut Writes, &mut Reads) {
+    pub(crate) fn parts(&mut self) -> (ReplicaContext<'_>, &mut Writes, &mut Reads) {
         let cx = self.common.context(&mut self.applier, self.control.monitor.peers());
         (cx, &mut self.writes, &mut self.reads)
     }
@@ -138,7 +138,7 @@ impl Replica {
 
 /// Inputs.
 impl Replica {
-    /// Takes an event.
+    /// Handles one input event. The next iteration returns its effects.
     pub fn handle(&mut self, input: Input) {
         let Self { common, applier, writes, control, .. } = self;
         let Common { raft, clock, limits, outbox, .. } = common;
@@ -494,7 +494,7 @@ impl Replica {
         cursor: &mut defragment::Cursor,
         bytes: usize,
     ) -> defragment::Progress {
-        // Shared keys cannot move.
+        // Drop the script fork: keys that it shares with the keyspace cannot be moved.
         self.applier.fork = None;
         self.applier.keyspace_mut().defragment(cursor, bytes)
     }
@@ -512,7 +512,7 @@ impl Replica {
         self.control.monitor.transfer_leadership(&mut self.common.raft)
     }
 
-    /// Names the leader while this node's forwarding stream to it fails.
+    /// Records the leader that this node's forwarding stream cannot reach, if any.
     pub(crate) fn set_undialable_leader(&mut self, leader: Option<NodeId>) {
         self.control.monitor.set_undialable_leader(leader);
     }
@@ -548,7 +548,7 @@ impl Replica {
     }
 }
 
-/// Assigns a list. Most are empty in most iterations.
+/// Does `*target = list`, with a fast path for the usual case that neither has an allocation.
 #[inline]
 fn overwrite<T>(target: &mut Vec<T>, list: Vec<T>) {
     if list.capacity() == 0 && target.capacity() == 0 {

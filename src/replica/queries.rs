@@ -152,7 +152,7 @@ impl Replica {
         self.control.monitor.diverged_at()
     }
 
-    /// Returns whether this node is a leader that is about to give way, because it is unfit.
+    /// Returns whether this node is an unfit leader that is about to transfer leadership.
     pub(crate) fn should_yield(&self) -> bool {
         self.control.monitor.should_yield(&self.common.raft)
     }
@@ -190,7 +190,7 @@ impl Replica {
         self.control.incarnation.number
     }
 
-    /// Returns the incarnation to give in a poll; `None` while this node may still become any.
+    /// Returns the incarnation to send in polls; `None` while this node may still adopt any.
     #[must_use]
     pub fn claimed_incarnation(&self) -> Option<Incarnation> {
         self.control.incarnation.claimed(&self.common.raft)
@@ -202,8 +202,8 @@ impl Replica {
         admits(&envelope.message, sender, self.roster().incarnation(envelope.from))
     }
 
-    /// Returns whether no election, fault or operator's request needs checks at every tick, and no
-    /// index build needs frequent reports of the followers.
+    /// Returns whether the periodic checks may run less often: no election, fault, operator request
+    /// or index build is in progress.
     pub(crate) fn is_calm(&self) -> bool {
         self.control.is_calm(&self.common)
             && !(self.common.leadership.is_some() && self.keyspace().is_building_index())

@@ -33,7 +33,7 @@ impl Replica {
         self
     }
 
-    /// Sets the cache that this node's flags declare. It is replicated once the voters agree on it.
+    /// Sets the keys that this node's flags declare as a cache; replicated once the voters agree.
     #[must_use]
     pub fn with_cache_flags(self, flags: CacheScope) -> Self {
         self.with_flags(flags.into())
@@ -107,7 +107,7 @@ impl Replica {
         self.applier.keyspace_mut().messages().record_relayed();
     }
 
-    /// Takes those messages, in log order and with the term of their entry.
+    /// Takes the messages to relay to other shards, in log order and with their entry's term.
     pub(crate) fn take_relayed(&mut self) -> Vec<(Term, Message)> {
         self.applier.take_relayed()
     }

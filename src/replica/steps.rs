@@ -6,10 +6,10 @@
 
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, StepKind};
 
-use super::context::Context;
+use super::context::ReplicaContext;
 
 /// Shortens a joined batch to the steps that run now. Any other batch is left as it is.
-pub(super) fn limit(batch: &mut Batch, header: EntryHeader, cx: &Context<'_>) {
+pub(super) fn limit(batch: &mut Batch, header: EntryHeader, cx: &ReplicaContext<'_>) {
     let (steps, keyspace) = (batch.steps(), cx.applier.keyspace());
     let Some(first) = steps.first().filter(|_| cx.leadership.is_some()) else { return };
     let cost_max = cx.limits.entries_on_loop();

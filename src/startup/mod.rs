@@ -31,11 +31,11 @@ pub(crate) struct Facts {
     pub(crate) callers: Vec<(ClusterId, Incarnation)>,
     /// Whether a fenced cluster lists this node. It is never joined.
     pub(crate) has_fenced_caller: bool,
-    /// A caller that has fenced another cluster.
+    /// A cluster that has polled this node, and that has fenced another cluster.
     pub(crate) successor: Option<ClusterId>,
     /// The `--join` nodes, if all have answered that they are empty. A silent one may hold data.
     pub(crate) seeds: Option<Seeds>,
-    /// The `--grpc-peers`, once Raft runs.
+    /// The results of probing the `--grpc-peers`; `None` until Raft runs.
     pub(crate) founders: Option<Outlook>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct Flags {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Directory {
     pub(crate) cluster: Option<ClusterId>,
-    /// It is intact, and has neither a cluster nor a term.
+    /// Whether the directory is intact, and has neither a cluster id nor a term.
     pub(crate) is_new: bool,
     pub(crate) has_lost_log: bool,
     pub(crate) data: shards::Data,
@@ -67,7 +67,7 @@ pub(crate) struct Directory {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Archive {
-    /// Also if there is none.
+    /// The archive is empty, or none is configured.
     #[default]
     Empty,
     Unchecked,
@@ -108,7 +108,7 @@ pub(crate) enum Via {
     Peers,
 }
 
-/// `/readyz` shows the texts to anyone, so they name no address or path.
+/// Why start-up waits. `/readyz` shows the texts to anyone, so they name no address or path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Wait {
     #[error("listening for the members of an existing cluster")]
@@ -131,7 +131,7 @@ pub(crate) fn decide(node: NodeId, facts: &Facts) -> Decision {
     let found = || facts.hold().map_or(Found, |it| Decision::Wait(Wait::Held(it)));
 
     // Rows 1 to 3. A removed node never asks to join: a supervisor restarts it until it is deleted,
-    // which would leave a dead voter. A lagging member still polls the removed incarnation.
+    // which would leave a dead voter. Polls for the old incarnation come from lagging members.
     if let Some(own) = directory.removed {
         return match facts.callers.iter().find(|(id, theirs)| *theirs > own || !is_ours(id)) {
             _ if !flags.auto_join => {
@@ -153,7 +153,7 @@ pub(crate) fn decide(node: NodeId, facts: &Facts) -> Decision {
         let mismatch = directory.data.check(flags.shard).err();
         return mismatch.or_else(|| facts.check_founders(node)).map_or(Serve, Refuse);
     }
-    // Rows 7 and 8. With Raft running, the rows that follow them have been passed.
+    // Rows 7 and 8. Once Raft runs, rows 9 and later have already been checked.
     if let Some(founders) = &facts.founders {
         let restores = flags.archive_restore && facts.archive == Archive::HasData;
         return match founders.is_blank && founders.hosts.is_empty() {
@@ -171,7 +171,7 @@ pub(crate) fn decide(node: NodeId, facts: &Facts) -> Decision {
     let listening_ms = match flags.peers.len() {
         _ if flags.site => SITE_LISTENING_MS,
         0 | 1 => LISTENING_MS,
-        // The replica listens while it probes the peers.
+        // No separate wait: the replica listens for a cluster while it probes the peers.
         _ => 0,
     };
     match (caller, seeds) {
@@ -231,7 +231,7 @@ impl Facts {
         })
     }
 
-    /// With `--auto-join` the flags may name more nodes, which are about to join.
+    /// Returns an error unless the flags name the founders, or with `--auto-join` a superset.
     fn check_founders(&self, node: NodeId) -> Option<String> {
         let known = self.directory.founders.as_ref().filter(|_| !self.flags.join)?;
         let named = &self.flags.peers | &[node].into();

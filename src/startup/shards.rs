@@ -47,8 +47,8 @@ impl Data {
 
 /// A group, as one of its nodes describes it.
 #[derive(Clone, Debug)]
-pub(crate) struct Party {
-    /// From the flags.
+pub(crate) struct GroupInfo {
+    /// The shard that the node's flags name.
     pub(crate) shard: Shard,
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) record: Option<ShardRecord>,
@@ -58,23 +58,23 @@ pub(crate) struct Party {
 /// Another shard's answer to a poll.
 #[derive(Clone, Debug)]
 pub(crate) struct Answer {
-    pub(crate) party: Party,
+    pub(crate) party: GroupInfo,
     /// The nodes that its flags list for our shard.
     pub(crate) listed: BTreeSet<NodeId>,
     /// The owner that it knows for our shard, if that is another group.
     pub(crate) owner: Option<ShardRecord>,
-    /// Whether a node of that group answers it.
+    /// Whether the answering shard can reach a node of `owner`.
     pub(crate) reaches_owner: bool,
-    /// Whether a node of ours has the id and the address of one in that group.
+    /// Whether one of our nodes has the same id and address as a node of `owner`.
     pub(crate) is_owner_reinstalled: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct Facts {
-    pub(crate) own: Party,
+    pub(crate) own: GroupInfo,
     /// The owner of our shard in this node's map.
     pub(crate) owner: Option<ShardRecord>,
-    /// By the polled shard. `None` if all its nodes were tried, and none answered.
+    /// The answer of each polled shard; `None` if all its nodes were tried, and none answered.
     pub(crate) answers: BTreeMap<u16, Option<Answer>>,
     /// The clusters that `--fence-old-cluster` has named.
     pub(crate) fenced: BTreeSet<ClusterId>,
@@ -87,7 +87,7 @@ pub(crate) struct Facts {
 /// Returns the record that the leader must log, or `None` if the group serves. `/readyz` shows a
 /// refusal to anyone, so it names no address.
 pub(crate) fn decide(facts: &Facts) -> Result<Option<ShardRecord>, Refusal> {
-    let Party { shard, cluster, record, .. } = facts.own;
+    let GroupInfo { shard, cluster, record, .. } = facts.own;
     let cluster = cluster.ok_or_else(|| Waiting("this group has not been founded yet".into()))?;
     let rival = facts.owner.filter(|owner| owner.owner != Some(cluster));
     if let Some(own) = record.filter(|record| record.owner == Some(cluster)) {
@@ -108,7 +108,7 @@ pub(crate) fn decide(facts: &Facts) -> Result<Option<ShardRecord>, Refusal> {
     let rivals = facts.answered().filter_map(|answer| answer.owner).chain(rival);
     let rival = rivals.filter(|it| it.owner != Some(cluster)).max_by_key(ShardRecord::rank);
     rival.iter().try_for_each(|rival| facts.check_replacement(rival))?;
-    // Row 6. Data that was a shard before can return while other shards are down.
+    // Row 6. A restored or replaced shard need not wait for shards that are down.
     let may_skip = (record.is_some() || rival.is_some()) && facts.answered().next().is_some();
     let is_missing = |other: &Shard| match facts.answers.get(&other.index()) {
         Some(answer) => answer.is_none() && !may_skip,
@@ -185,7 +185,7 @@ impl Facts {
 
     /// Row 5.
     fn check_replacement(&self, rival: &ShardRecord) -> Result<(), Refusal> {
-        // `--archive-restore` is a standing flag, which a trial at other addresses has too.
+        // A test restore has `--archive-restore` too, so also require the old owner's address.
         let is_in_place =
             self.own.record.is_some() && self.answered().any(|it| it.is_owner_reinstalled);
         let is_intended = self.replace_shard || self.archive_restore && is_in_place;

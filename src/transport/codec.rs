@@ -1,7 +1,7 @@
 //! The leader's protobuf codec for the AppendEntries stream.
 //!
-//! The header is most of a small message, and rarely changes within a stream. An encoded message is
-//! the concatenation of its fields, so each direction keeps its last header in both forms.
+//! The header is most of a small message, and rarely changes within a stream. A protobuf message is
+//! the concatenation of its fields, so each direction caches its last header, decoded and encoded.
 
 use bytes::{Buf, BufMut};
 use prost::Message as _;
@@ -19,7 +19,7 @@ pub(super) type Request = Stamped<proto::append_entries_request::Message>;
 #[derive(Debug, Default)]
 pub(super) struct AppendCodec {
     header: Option<(Header, Incarnation)>,
-    /// A message with only that header, which is the same field in both directions.
+    /// The encoding of the cached header. Requests and responses use the same field number for it.
     encoded: Vec<u8>,
 }
 

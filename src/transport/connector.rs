@@ -154,7 +154,7 @@ impl Connector {
     }
 }
 
-/// The socket of every channel. The HTTP/2 client would be compiled again for another type.
+/// The socket type of all channels. It is boxed so that the HTTP/2 client is compiled only once.
 type Io = TokioIo<Box<dyn Duplex>>;
 
 trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}

@@ -48,14 +48,14 @@ pub use events::Inbound;
 use network::Network;
 use peer::Peer;
 use responses::Responses;
-use shared::Shared;
+use shared::TransportState;
 pub use timeouts::Timeouts;
 use wire::{Header, Outgoing};
 
 /// A handle on the connections to all peers.
 #[derive(Clone, Debug)]
 pub struct Transport {
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     peers: Arc<SmallMap<NodeId, Peer>>,
 }
 
@@ -94,7 +94,7 @@ impl Transport {
         inbound: mpsc::Sender<Inbound>,
         timeouts: Timeouts,
     ) -> Self {
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(TransportState {
             node,
             cluster: RwLock::new(cluster),
             incarnation: AtomicU32::new(0),

@@ -28,12 +28,12 @@ use super::connector::Connector;
 use super::events::Inbound;
 use super::responses::lock;
 use super::sent::Sent;
-use super::shared::{CLUSTER_METADATA, Shared};
+use super::shared::{CLUSTER_METADATA, TransportState};
 use super::wire::{self, Header, proto};
 use crate::raft::{Envelope, Message};
 use proto::raft_client::RaftClient;
 
-/// The method of `proto/raft.proto`. The generated client cannot take another codec.
+/// The gRPC path of AppendEntries, called directly: the generated client takes no custom codec.
 const APPEND_ENTRIES: &str = "/raftkv.raft.v1.Raft/AppendEntries";
 /// The capacity of the stream's queue. Raft's flow control keeps the queue far shorter.
 const STREAM_MESSAGES_MAX: usize = 1024;
@@ -96,7 +96,7 @@ enum Stream {
 
 impl Peer {
     /// Starts the task that keeps the stream open, until the transport ends or retires the peer.
-    pub(super) fn start(id: NodeId, endpoint: Endpoint, shared: &Arc<Shared>) -> Self {
+    pub(super) fn start(id: NodeId, endpoint: Endpoint, shared: &Arc<TransportState>) -> Self {
         let _context = shared.runtime.enter();
         let link = Arc::new(Link {
             id,
@@ -153,7 +153,7 @@ impl Peer {
 
     /// Asks for a vote in a call of its own. A request for a real vote cancels the previous one, so
     /// that a candidate never counts a vote from before its last timeout (`raft/slow_disk.rs`).
-    pub(super) fn send_vote(&self, shared: &Arc<Shared>, request: proto::RequestVoteRequest) {
+    pub(super) fn send_vote(&self, shared: &Arc<TransportState>, request: proto::RequestVoteRequest) {
         let is_pre_vote = request.pre;
         let permit = is_pre_vote.then(|| Arc::clone(&self.0.votes).try_acquire_owned());
         let Ok(permit) = permit.transpose() else { return };
@@ -195,7 +195,7 @@ impl Peer {
     }
 
     /// Streams the newest snapshot on a connection of its own, unless that is under way already.
-    pub(super) fn send_snapshot(&self, shared: &Arc<Shared>, envelope: Envelope) {
+    pub(super) fn send_snapshot(&self, shared: &Arc<TransportState>, envelope: Envelope) {
         if self.0.sends_snapshot.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -235,7 +235,7 @@ impl Peer {
 }
 
 /// Reports a failed transfer to a peer without a route. Raft waits for a report of each one.
-pub(super) fn fail_snapshot(shared: &Shared, to: NodeId) {
+pub(super) fn fail_snapshot(shared: &TransportState, to: NodeId) {
     tracing::debug!(peer = %to, "snapshot not sent: the address is unknown or the link is cut");
     let inbound = shared.inbound.clone();
     task::spawn_on(&shared.runtime, async move {
@@ -246,13 +246,13 @@ pub(super) fn fail_snapshot(shared: &Shared, to: NodeId) {
 
 impl Link {
     /// Opens the stream whenever a message waits, until the transport is dropped.
-    async fn keep_stream(self: &Arc<Self>, shared: Weak<Shared>) {
+    async fn keep_stream(self: &Arc<Self>, shared: Weak<TransportState>) {
         let mut backoff = *BACKOFF.start();
         loop {
             self.wanted.notified().await;
             let Some(messages) = self.open() else { continue };
             let Some(shared) = shared.upgrade() else { return };
-            // In its own task, a response does not poll the rare events that end the stream.
+            // In a separate task, a response does not also poll the stream's stop conditions.
             let (link, state, mut task) = (Arc::clone(self), Arc::clone(&shared), JoinSet::new());
             task.spawn(async move {
                 let mut has_answered = false;
@@ -297,7 +297,7 @@ impl Link {
     }
 
     /// Returns [`LINGER`] after the peer was retired. The messages in flight count as lost.
-    async fn linger(&self, shared: Weak<Shared>) {
+    async fn linger(&self, shared: Weak<TransportState>) {
         self.retired().await;
         if let Some(shared) = shared.upgrade() {
             let _ = shared.inbound.send(Inbound::Unreachable(self.id)).await;
@@ -351,7 +351,7 @@ impl Link {
     /// Opens the stream and delivers the responses until it breaks.
     async fn run_stream(
         &self,
-        shared: &Shared,
+        shared: &TransportState,
         messages: mpsc::Receiver<Request>,
         has_answered: &mut bool,
     ) -> Result<Never, Status> {
@@ -381,7 +381,7 @@ impl Link {
     /// Streams the newest snapshot and waits until it is installed.
     async fn stream_snapshot(
         &self,
-        shared: &Arc<Shared>,
+        shared: &Arc<TransportState>,
         envelope: &Envelope,
     ) -> Result<proto::InstallSnapshotResponse, Status> {
         let (path, meta) =
@@ -406,7 +406,7 @@ impl Link {
     }
 
     /// Notifies the event loop if the peer has rejected this node's cluster id.
-    async fn report(&self, shared: &Shared, status: &Status) {
+    async fn report(&self, shared: &TransportState, status: &Status) {
         let cluster = status.metadata().get(CLUSTER_METADATA).and_then(|value| value.to_str().ok());
         let Some(cluster) = cluster.and_then(|hex| u128::from_str_radix(hex, 16).ok()) else {
             return;
@@ -419,12 +419,12 @@ impl Link {
 /// Decides when a snapshot transfer must not be throttled: commits depend on the follower, or the
 /// log is growing faster than the transfer progresses.
 struct Urgency {
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     log_bytes_at_start: usize,
 }
 
 impl Urgency {
-    fn new(shared: &Arc<Shared>) -> Self {
+    fn new(shared: &Arc<TransportState>) -> Self {
         Self { log_bytes_at_start: shared.log_bytes(), shared: Arc::clone(shared) }
     }
 

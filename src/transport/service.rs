@@ -17,7 +17,7 @@ use super::identity::Identity;
 use super::incoming::{Event, Incoming};
 use super::parts::Assembly;
 use super::responses::{AppendResponse, lock};
-use super::shared::{Shared, stopping};
+use super::shared::{TransportState, stopping};
 use super::wire::{self, Header, Malformed, proto};
 use crate::persist::ReceivedSnapshot;
 use crate::raft::{Envelope, Message};
@@ -37,14 +37,14 @@ pub type Server = RaftServer<Service>;
 /// Implements the calls of `proto/raft.proto`.
 #[derive(Debug)]
 pub struct Service {
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     /// One snapshot is received at a time: each costs a file and a keyspace.
     receiving: Arc<Semaphore>,
     /// The term of the latest transfer. Dropping the sender cancels that transfer.
     transfer: Mutex<Option<(Term, oneshot::Sender<()>)>>,
 }
 
-pub(super) fn server(shared: Arc<Shared>) -> Server {
+pub(super) fn server(shared: Arc<TransportState>) -> Server {
     let receiving = Arc::new(Semaphore::new(1));
     let bytes_max = shared.message_bytes_max;
     RaftServer::new(Service { shared, receiving, transfer: Mutex::default() })
@@ -55,7 +55,7 @@ pub(super) fn server(shared: Arc<Shared>) -> Server {
 /// Checks the sender of a stream message, and registers the stream for responses. Later messages
 /// register it again if needed: a delayed older stream may have replaced it and then ended.
 fn admit(
-    shared: &Shared,
+    shared: &TransportState,
     identity: &Identity,
     header: Header,
     sender: Incarnation,
@@ -74,7 +74,7 @@ fn admit(
 
 /// Delivers a leader's stream to the event loop until it ends or a message is invalid.
 async fn receive_appends(
-    shared: &Shared,
+    shared: &TransportState,
     identity: &Identity,
     mut inbound: Incoming<proto::AppendEntriesRequest>,
     responses: &mpsc::Sender<AppendResponse>,
@@ -123,7 +123,7 @@ async fn receive_appends(
 
 /// Tells Raft that data from a leader is arriving. Once its AppendEntries stream has ended, the
 /// data may be draining from a buffer and must not delay an election.
-async fn report_progress(shared: &Shared, sender: Option<Header>) -> Result<(), Status> {
+async fn report_progress(shared: &TransportState, sender: Option<Header>) -> Result<(), Status> {
     let sender = sender.filter(|header| shared.responses.has_stream(header.from));
     let Some(Header { from, term, .. }) = sender else { return Ok(()) };
     shared.deliver(Inbound::Receiving { from, term }).await
@@ -131,7 +131,7 @@ async fn report_progress(shared: &Shared, sender: Option<Header>) -> Result<(), 
 
 /// Waits for the next chunk of a snapshot for as long as its bytes keep arriving.
 async fn next_chunk(
-    shared: &Shared,
+    shared: &TransportState,
     inbound: &mut Incoming<proto::InstallSnapshotRequest>,
     sender: Option<Header>,
 ) -> Result<Option<proto::InstallSnapshotRequest>, Status> {

@@ -26,9 +26,9 @@ use crate::replica::admits;
 /// The gRPC metadata key under which a node gives its cluster id when it rejects another cluster.
 pub(super) const CLUSTER_METADATA: &str = "raftkv-cluster";
 
-/// The event loop updates this through the transport handle; the network tasks read it.
+/// State that the event loop updates through the transport handle, and the network tasks read.
 #[derive(Debug)]
-pub(super) struct Shared {
+pub(super) struct TransportState {
     pub(super) node: NodeId,
     /// Known once an entry that carries it is committed. From then on every header includes it, and
     /// other cluster ids are rejected.
@@ -60,7 +60,7 @@ pub(super) struct Shared {
     pub(super) snapshot: Mutex<Option<(Place, SnapshotMeta)>>,
 }
 
-impl Shared {
+impl TransportState {
     pub(super) fn cluster(&self) -> Option<ClusterId> {
         *self.cluster.read().unwrap_or_else(PoisonError::into_inner)
     }
@@ -171,7 +171,7 @@ impl Shared {
         {
             return Ok(());
         }
-        // Preparing to wait costs more than sending.
+        // Try without waiting first: setting up the wait costs more than the send.
         let slot = match self.inbound.try_reserve() {
             Ok(slot) => slot,
             Err(_) => self.inbound.reserve().await.map_err(|_| stopping())?,

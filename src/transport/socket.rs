@@ -13,7 +13,7 @@ use raftkv_frontends::tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep};
 
-/// Timers first fire on a common grid, so that one wake-up checks all live connections.
+/// Timers are aligned to multiples of `GRID` from this instant, so one wake-up checks all sockets.
 static GRID_START: LazyLock<Instant> = LazyLock::new(Instant::now);
 const GRID: Duration = Duration::from_millis(500);
 

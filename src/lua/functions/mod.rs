@@ -21,7 +21,7 @@ use raftkv_storage::keyspace::script::{
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use super::calls::Calls;
-use super::runtime::{Context, Failure, Invocation, Runtime};
+use super::runtime::{ScriptContext, Failure, Invocation, Runtime};
 use super::vm::meter::{Deadline, Scope};
 use catalog::Catalog;
 use loader::Loader;
@@ -71,7 +71,7 @@ impl Functions {
 
     pub(super) fn call(
         &mut self,
-        context: &mut Context<'_, '_>,
+        context: &mut ScriptContext<'_, '_>,
         spec: &Spec,
         args: &[&[u8]],
     ) -> Result<Reply, Failure> {
@@ -95,7 +95,7 @@ impl Functions {
 
     pub(super) fn load(
         &mut self,
-        context: &mut Context<'_, '_>,
+        context: &mut ScriptContext<'_, '_>,
         options: &[&[u8]],
         source: &[u8],
     ) -> Result<Reply, Failure> {
@@ -112,7 +112,7 @@ impl Functions {
 
     pub(super) fn restore(
         &mut self,
-        context: &mut Context<'_, '_>,
+        context: &mut ScriptContext<'_, '_>,
         payload: &[u8],
         policy: &[u8],
     ) -> Result<Reply, Failure> {
@@ -136,7 +136,7 @@ impl Functions {
     /// Adds all of the libraries, or none.
     fn add(
         &mut self,
-        context: &mut Context<'_, '_>,
+        context: &mut ScriptContext<'_, '_>,
         sources: Vec<Vec<u8>>,
         policy: Policy,
     ) -> Result<(), Failure> {
@@ -200,14 +200,14 @@ impl Functions {
 
     pub(super) fn list(
         &mut self,
-        context: &Context<'_, '_>,
+        context: &ScriptContext<'_, '_>,
         options: &[&[u8]],
     ) -> Result<Reply, Failure> {
         self.sync(context)?;
         Ok(report::list(&self.catalog, options)?)
     }
 
-    pub(super) fn stats(&mut self, context: &Context<'_, '_>) -> Result<Reply, Failure> {
+    pub(super) fn stats(&mut self, context: &ScriptContext<'_, '_>) -> Result<Reply, Failure> {
         self.sync(context)?;
         let counts = [context.host.scripts().libraries().len(), self.count()];
         Ok(stats(None, (context.host.level() >= FeatureLevel::V3).then_some(counts)))
@@ -219,7 +219,7 @@ impl Functions {
     }
 
     /// Makes the catalog match the store. If it runs out of time, the next call continues.
-    fn sync(&mut self, context: &Context<'_, '_>) -> Result<(), Failure> {
+    fn sync(&mut self, context: &ScriptContext<'_, '_>) -> Result<(), Failure> {
         let stored = context.host.scripts().libraries();
         if self.synced.as_ref().is_some_and(|synced| Arc::ptr_eq(synced, stored)) {
             return Ok(());

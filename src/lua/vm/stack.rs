@@ -19,7 +19,7 @@ use mlua::ffi::{self, lua_State};
 use raftkv_storage::keyspace::reply::until_nul;
 
 use super::meter::Meter;
-use super::state::{Shared, Vm, raise_abort};
+use super::state::{VmState, Vm, raise_abort};
 use crate::lua::calls::Calls;
 
 /// A stack position: counted from 1 at the bottom, or from -1 at the top.
@@ -89,7 +89,7 @@ impl Drop for Handle {
 /// The frame of a native function, or the base frame of a state. Misuse panics.
 pub(crate) struct Stack<'a> {
     thread: *mut lua_State,
-    shared: &'a Shared,
+    shared: &'a VmState,
     capacity: c_int,
 }
 
@@ -357,7 +357,7 @@ impl Stack<'_> {
         calls: &mut Calls<'_, '_>,
         body: impl FnOnce(&mut Self) -> T,
     ) -> T {
-        struct Withdraw<'a>(&'a Shared);
+        struct Withdraw<'a>(&'a VmState);
         impl Drop for Withdraw<'_> {
             fn drop(&mut self) {
                 self.0.calls.set(ptr::null_mut());
@@ -457,7 +457,7 @@ unsafe extern "C-unwind" fn read_source(
 unsafe extern "C-unwind" fn trampoline(thread: *mut lua_State) -> c_int {
     // SAFETY: `define` set the upvalues. No local here has a destructor.
     unsafe {
-        let shared = Shared::of(thread);
+        let shared = VmState::of(thread);
         let native = &*ffi::lua_touserdata(thread, ffi::lua_upvalueindex(3)).cast::<Native>();
         let capacity = ffi::lua_gettop(thread) + ffi::LUA_MINSTACK;
         shared.may_raise.set(false);

@@ -20,7 +20,7 @@ use super::meter::Meter;
 const REFUSED_BYTES_MIN: usize = 1024;
 
 /// The data that callbacks reach through the allocator's user pointer.
-pub(super) struct Shared {
+pub(super) struct VmState {
     pub(super) meter: Rc<Meter>,
     pub(super) main: *mut lua_State,
     /// Whether the running code can take a Lua error. Rust code cannot, since the `longjmp` would
@@ -35,13 +35,13 @@ pub(super) struct Shared {
     allocator: (ffi::lua_Alloc, *mut c_void),
 }
 
-impl Shared {
+impl VmState {
     /// # Safety
     ///
     /// `thread` must belong to a [`Vm`] that outlives `'a`.
     pub(super) unsafe fn of<'a>(thread: *mut lua_State) -> &'a Self {
         let mut shared = ptr::null_mut();
-        // SAFETY: `Vm::new` set the user pointer to its `Shared`.
+        // SAFETY: `Vm::new` set the user pointer to its `VmState`.
         unsafe {
             ffi::lua_getallocf(thread, &raw mut shared);
             &*shared.cast()
@@ -58,7 +58,7 @@ impl Shared {
 /// A Lua state under a meter.
 pub(crate) struct Vm {
     lua: Lua,
-    pub(super) shared: Rc<Shared>,
+    pub(super) shared: Rc<VmState>,
 }
 
 impl Vm {
@@ -69,7 +69,7 @@ impl Vm {
         let mut allocator_data = ptr::null_mut();
         // SAFETY: `lua` keeps the state alive.
         let allocator = unsafe { ffi::lua_getallocf(main, &raw mut allocator_data) };
-        let shared = Rc::new(Shared {
+        let shared = Rc::new(VmState {
             meter,
             main,
             may_raise: Cell::new(false),
@@ -132,7 +132,7 @@ unsafe extern "C" fn allocate(
     new: usize,
 ) -> *mut c_void {
     // SAFETY: Lua passes the pointer that `Vm::new` gave it.
-    let shared = unsafe { &*shared.cast::<Shared>() };
+    let shared = unsafe { &*shared.cast::<VmState>() };
     if new > old && shared.meter.before_growth(new - old) {
         shared.interrupt();
         if shared.meter.is_aborted() && shared.may_raise.get() && new >= REFUSED_BYTES_MIN {
@@ -157,7 +157,7 @@ unsafe extern "C-unwind" fn hook(thread: *mut lua_State, record: *mut ffi::lua_D
     // SAFETY: Lua passes valid pointers. Hooks may collect and raise errors, and this frame has
     // nothing to drop.
     unsafe {
-        let shared = Shared::of(thread);
+        let shared = VmState::of(thread);
         let meter = &*shared.meter;
         shared.may_raise.set(true);
         let mut steps = 1;
@@ -183,7 +183,7 @@ unsafe extern "C-unwind" fn hook(thread: *mut lua_State, record: *mut ffi::lua_D
 /// # Safety
 ///
 /// The run must be aborted, and the Rust frames up to the caller in Lua must have nothing to drop.
-pub(super) unsafe fn raise_abort(thread: *mut lua_State, shared: &Shared) -> ! {
+pub(super) unsafe fn raise_abort(thread: *mut lua_State, shared: &VmState) -> ! {
     shared.may_raise.set(true);
     // SAFETY: See above. The error comes before anything is pushed.
     unsafe { ffi::lua_newuserdata(thread, REFUSED_BYTES_MIN) };

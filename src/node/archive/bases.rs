@@ -1,9 +1,9 @@
-//! Bases of the archive: takes one periodically, and applies the retention.
+//! Bases (full snapshots in the archive): takes one periodically, and applies the retention.
 //!
 //! A base is due after `--archive-base-interval`, or when the log since the last one has outgrown
-//! it. That bounds the time of a restore, and bases then cost no more than the log does. It is also
-//! due after a change of the key, so that the current key alone restores the end; when a scrub has
-//! found damage; and on request.
+//! it. That bounds the time of a restore, and bases then cost no more than the log does. A base is
+//! also due on request, when a scrub has found damage, and after a change of the encryption key, so
+//! that the current key alone can restore the latest state.
 //!
 //! Bases and retention fail independently: a full store needs retention before it takes a base, and
 //! a store that refuses deletes still needs bases.
@@ -15,12 +15,12 @@ use anyhow::{Context as _, anyhow, ensure};
 use raftkv_ops::archive::{Base, Error};
 use tokio::time::{Instant, sleep};
 
-use super::link::{Activity, Backoff, Context, POLL_INTERVAL, Source, offload};
+use super::link::{Activity, Backoff, ArchiveContext, POLL_INTERVAL, Source, offload};
 use crate::node::clock;
 
 /// Less log than this never makes a base due.
 const LOG_BYTES_MIN: u64 = 64 << 20;
-/// How long a base waits for the log before it, without which it would seem to follow a gap.
+/// How long a base waits for the log up to its index to be archived, so that no gap appears.
 const LOG_WAIT: Duration = Duration::from_secs(2);
 /// The longest time between two listings of the bases.
 const LISTING_INTERVAL: Duration = Duration::from_secs(60);
@@ -49,7 +49,7 @@ struct Maintenance {
     damaged_at: Option<Instant>,
 }
 
-pub(super) async fn run(cx: &Context<impl Source>) -> ! {
+pub(super) async fn run(cx: &ArchiveContext<impl Source>) -> ! {
     let mut maintenance = Maintenance::default();
     loop {
         if cx.maintained_end().is_some() {
@@ -64,7 +64,7 @@ pub(super) async fn run(cx: &Context<impl Source>) -> ! {
 }
 
 impl Maintenance {
-    async fn poll(&mut self, cx: &Context<impl Source>) {
+    async fn poll(&mut self, cx: &ArchiveContext<impl Source>) {
         let interval = cx.config.base_interval.min(cx.config.retain);
         if self.base_failures.is_over() {
             let result = self.renew(cx, interval.min(LISTING_INTERVAL)).await;
@@ -82,7 +82,7 @@ impl Maintenance {
     }
 
     /// Takes a base if one is due. Lists the bases before that, and at least once per `interval`.
-    async fn renew(&mut self, cx: &Context<impl Source>, interval: Duration) -> anyhow::Result<()> {
+    async fn renew(&mut self, cx: &ArchiveContext<impl Source>, interval: Duration) -> anyhow::Result<()> {
         if self.listed.is_some_and(|it| it.at.elapsed() < interval && !is_due(cx, it)) {
             return Ok(());
         }
@@ -95,9 +95,9 @@ impl Maintenance {
         Ok(())
     }
 
-    async fn prune(&mut self, cx: &Context<impl Source>) -> anyhow::Result<()> {
+    async fn prune(&mut self, cx: &ArchiveContext<impl Source>) -> anyhow::Result<()> {
         let retain_ms = u64::try_from(cx.config.retain.as_millis()).unwrap_or(u64::MAX);
-        // One wrong clock must not empty the archive.
+        // Use the earlier of two clocks, so that one fast clock cannot prune the whole archive.
         let cutoff_ms = clock::wall_ms().min(cx.input().task.now_ms).saturating_sub(retain_ms);
         let (folder, mut intact) = (cx.folder.clone(), self.intact);
         let prune = move || (folder.resume_pruning(cutoff_ms, &mut intact), intact);
@@ -107,14 +107,14 @@ impl Maintenance {
         let pruned = result.context("retention fails")?;
         if pruned.bases > 0 {
             tracing::info!(bases = pruned.bases, chunks = pruned.chunks, "pruned the archive");
-            // A full store has space again.
+            // Pruning has freed space, so retry a failed base at once.
             self.base_failures = Backoff::default();
         }
         Ok(())
     }
 }
 
-async fn list(cx: &Context<impl Source>, last: Option<Listed>) -> anyhow::Result<Listed> {
+async fn list(cx: &ArchiveContext<impl Source>, last: Option<Listed>) -> anyhow::Result<Listed> {
     // A base that `log` is taking must be in the listing.
     drop(cx.base_lock.lock().await);
     let folder = cx.folder.clone();
@@ -132,7 +132,7 @@ async fn list(cx: &Context<impl Source>, last: Option<Listed>) -> anyhow::Result
     Ok(Listed { newest, is_outdated, at: Instant::now() })
 }
 
-fn is_due(cx: &Context<impl Source>, listed: Listed) -> bool {
+fn is_due(cx: &ArchiveContext<impl Source>, listed: Listed) -> bool {
     let Some(base) = listed.newest else { return true };
     let task = cx.input().task;
     let is_old =
@@ -141,15 +141,15 @@ fn is_due(cx: &Context<impl Source>, listed: Listed) -> bool {
     let (has_writes, status) = (task.through.index > base.index, cx.status());
     let is_wanted =
         status.to_renew >= Some(base) || status.repair_due.is_some_and(|due| due <= Instant::now());
-    // At the same index, only a later time makes a base the newest.
+    // Without new writes, a new base sorts after the old one only if its time is later.
     let is_later =
         task.through.index == base.index && task.now_ms.max(clock::wall_ms()) > base.time_ms;
     has_writes && (is_old || is_outgrown || listed.is_outdated)
         || is_wanted && (has_writes || is_later)
 }
 
-/// Uploads the applied state as a base, for one of the activities.
-pub(super) async fn take(cx: &Context<impl Source>, activity: Activity) -> anyhow::Result<Base> {
+/// Uploads the applied state as a base. `activity` identifies the caller.
+pub(super) async fn take(cx: &ArchiveContext<impl Source>, activity: Activity) -> anyhow::Result<Base> {
     let _lock = cx.base_lock.lock().await;
     let frozen = cx.node.freeze().await?;
     let (origin, view) = *frozen.map_err(|reason| anyhow!("cannot take a base: {reason}"))?;

@@ -21,7 +21,7 @@ use crate::replica::{ArchiveDuty, ArchiveTask};
 const ALARM_DELAY: Duration = Duration::from_secs(3);
 const BACKOFF_MIN: Duration = Duration::from_secs(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// How often an activity checks whether it has work. That needs no request.
+/// How often an activity checks for work. The check sends no request to the store.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The node, as the uploader needs it.
@@ -48,7 +48,7 @@ pub(super) enum Activity {
     Scrub,
 }
 
-/// Exponential backoff: the last failure in a row, and the pause after it.
+/// Exponential backoff: the time of the latest consecutive failure, and the pause after it.
 #[derive(Debug, Default)]
 pub(super) struct Backoff(Option<(Instant, Duration)>);
 
@@ -82,11 +82,11 @@ pub(super) struct Status {
     pub(super) new_bases: Vec<Base>,
     /// The index of the base that this node is storing, until a survey knows it.
     pub(super) storing_base: Option<Index>,
-    /// The base that needs a successor: on request, or because another writer has stored it.
+    /// A base to replace with a newer one: on request, or because another writer has stored it.
     pub(super) to_renew: Option<Base>,
-    /// Set when a survey misses an object, until a scrub begins.
+    /// Set when a survey finds that an object is missing; cleared when a scrub begins.
     pub(super) suspects_loss: bool,
-    /// Why a restore cannot reach the end, according to the last scrub.
+    /// Why the latest archived state cannot be restored, according to the last scrub.
     pub(super) damage: Option<String>,
     /// When to take the base that repairs the damage.
     pub(super) repair_due: Option<Instant>,
@@ -161,7 +161,7 @@ impl Link {
 }
 
 /// Everything that the uploader's activities use.
-pub(super) struct Context<S> {
+pub(super) struct ArchiveContext<S> {
     pub(super) config: Arc<ArchiveConfig>,
     pub(super) folder: Folder,
     pub(super) node: S,
@@ -173,7 +173,7 @@ pub(super) struct Context<S> {
     metrics: Arc<Metrics>,
 }
 
-impl<S> Context<S> {
+impl<S> ArchiveContext<S> {
     /// Waits until the cluster has an id, which names its folder.
     pub(super) async fn wait_for_cluster(
         config: Arc<ArchiveConfig>,
@@ -205,7 +205,7 @@ impl<S> Context<S> {
         self.link.status()
     }
 
-    /// Returns the end of the archive, if this node maintains it. `log` takes the first base.
+    /// Returns the last archived index, if this node is the uploader and the first base exists.
     pub(super) fn maintained_end(&self) -> Option<Index> {
         let uploads = self.input().task.duty == ArchiveDuty::Upload;
         self.status().end.filter(|_| uploads)

@@ -2,7 +2,8 @@
 //!
 //! Chunks are stored one at a time, and none is stored after a gap before a base closes that gap.
 //! So the end of the archive can always be restored, and a successor needs to know only that end.
-//! Between chunks, surveys check that no other history has appeared there and that nothing is lost.
+//! Between chunks, a *survey* lists the archive, to detect lost objects and objects that a copy of
+//! this cluster has written (another *history*).
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -16,14 +17,14 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::bases;
-use super::link::{Activity, Backoff, Context, Source, offload};
-use super::ownership::{Observation, SILENCE, Standing};
+use super::link::{Activity, Backoff, ArchiveContext, Source, offload};
+use super::ownership::{Observation, SILENCE, Ownership};
 use crate::node::clock;
 use crate::persist::read_committed;
 use crate::replica::{ArchiveDuty, ArchiveEnd};
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The time between surveys. An idle cluster takes one per marker.
+/// The time between surveys. An idle cluster surveys only once per idle marker.
 const SURVEY_INTERVAL: Duration = Duration::from_secs(5);
 /// A chunk ends with the read that passes this size.
 const CHUNK_BYTES: usize = 16 << 20;
@@ -39,11 +40,11 @@ struct Position {
     writer: LogWriter,
     base: Option<Index>,
     listed: Instant,
-    /// The time of the last accepted survey, by the wall clock, which also counts a suspension.
+    /// When the last survey was accepted. It is wall time, so that a suspended VM notices the gap.
     surveyed_ms: u64,
-    /// Whether no chunk has followed that survey.
+    /// Whether no chunk has been uploaded since the last survey.
     is_idle: bool,
-    /// The time spent on a base since then, which is no absence.
+    /// The time spent storing a base since the last survey. It does not count as absence.
     busy: Duration,
     marker_due: Instant,
 }
@@ -59,10 +60,10 @@ impl Position {
 }
 
 struct Uploader<'a, S> {
-    cx: &'a Context<S>,
+    cx: &'a ArchiveContext<S>,
     reader: Reader,
     position: Option<Position>,
-    standing: Standing,
+    ownership: Ownership,
     read_failures: u32,
     /// The entries up to this index cannot be read.
     unreadable: Index,
@@ -72,7 +73,7 @@ struct Uploader<'a, S> {
 
 /// Uploads until `stop` is set, and then once more.
 pub(super) async fn run(
-    cx: &Context<impl Source>,
+    cx: &ArchiveContext<impl Source>,
     reader: Reader,
     mut stop: watch::Receiver<bool>,
 ) {
@@ -80,7 +81,7 @@ pub(super) async fn run(
         cx,
         reader,
         position: None,
-        standing: Standing::NEW,
+        ownership: Ownership::NEW,
         read_failures: 0,
         unreadable: 0,
         lacks_base: false,
@@ -94,8 +95,8 @@ pub(super) async fn run(
         let result = if duty == ArchiveDuty::Upload || duty == ArchiveDuty::Flush && has_more {
             uploader.upload(duty).await
         } else {
-            if uploader.standing != Standing::Excluded {
-                (uploader.position, uploader.standing) = (None, Standing::NEW);
+            if uploader.ownership != Ownership::Excluded {
+                (uploader.position, uploader.ownership) = (None, Ownership::NEW);
             }
             uploader.publish();
             Ok(())
@@ -129,44 +130,44 @@ impl<S: Source> Uploader<'_, S> {
             after = self.upload_chunk(after, task.through).await?;
             let is_deposed =
                 duty == ArchiveDuty::Upload && self.cx.input().task.duty == ArchiveDuty::Standby;
-            if is_deposed || !self.confirm(SILENCE).await? {
+            if is_deposed || !self.may_write(SILENCE).await? {
                 return Ok(());
             }
         }
-        // Here the survey delays no chunk.
+        // Survey after the uploads, so that no chunk waits for it.
         if duty == ArchiveDuty::Upload {
             let is_idle = self.position.as_ref().is_some_and(|position| position.is_idle);
-            self.confirm(if is_idle { MARKER_INTERVAL } else { SURVEY_INTERVAL }).await?;
+            self.may_write(if is_idle { MARKER_INTERVAL } else { SURVEY_INTERVAL }).await?;
         }
         Ok(())
     }
 
     /// Returns the index after which the log continues the archive. Takes a base if there is none.
     async fn find_end(&mut self, duty: ArchiveDuty) -> anyhow::Result<Option<Index>> {
-        let is_waiting = self.standing == Standing::Waiting;
-        let is_owner = self.confirm(if is_waiting { SURVEY_INTERVAL } else { SILENCE }).await?;
+        let is_waiting = self.ownership == Ownership::Waiting;
+        let is_owner = self.may_write(if is_waiting { SURVEY_INTERVAL } else { SILENCE }).await?;
         if self.position.is_none() || is_owner && self.continuation().is_none() {
             // Another node may have extended the archive since the last listing.
             self.list().await?;
         }
-        // The survey of an owner may be undecided.
+        // Even an owner's last survey may have been inconclusive, so require a recent accepted one.
         let is_decided = self.position.as_ref().is_some_and(|it| it.survey_age() < SILENCE);
         if is_decided && self.continuation().is_none() && duty == ArchiveDuty::Upload {
-            match self.standing {
-                Standing::Owner => _ = self.take_base().await?,
-                Standing::Waiting => self.take_over().await?,
-                Standing::Unknown { .. } | Standing::Excluded => {}
+            match self.ownership {
+                Ownership::Owner => _ = self.take_base().await?,
+                Ownership::Waiting => self.take_over().await?,
+                Ownership::Unknown { .. } | Ownership::Excluded => {}
             }
         }
-        Ok(if self.confirm(SILENCE).await? { self.continuation() } else { None })
+        Ok(if self.may_write(SILENCE).await? { self.continuation() } else { None })
     }
 
     async fn list(&mut self) -> anyhow::Result<()> {
         self.position = None;
-        match self.standing {
-            Standing::Excluded => return Ok(()),
-            Standing::Owner | Standing::Waiting => self.standing = Standing::NEW,
-            Standing::Unknown { .. } => {}
+        match self.ownership {
+            Ownership::Excluded => return Ok(()),
+            Ownership::Owner | Ownership::Waiting => self.ownership = Ownership::NEW,
+            Ownership::Unknown { .. } => {}
         }
         let (folder, now_ms) = (self.cx.folder.clone(), self.cx.input().task.now_ms);
         let writer = self.call(move || folder.log_writer()).await??.started_at(now_ms);
@@ -184,12 +185,12 @@ impl<S: Source> Uploader<'_, S> {
     }
 
     /// Takes a survey if the last is older than `age_max`. Returns whether this node may write.
-    async fn confirm(&mut self, age_max: Duration) -> anyhow::Result<bool> {
+    async fn may_write(&mut self, age_max: Duration) -> anyhow::Result<bool> {
         if self.position.as_ref().is_some_and(|it| it.survey_age() >= age_max) {
             self.survey().await?;
         }
         let is_fresh = self.position.as_ref().is_some_and(|it| it.survey_age() < age_max);
-        Ok(is_fresh && self.standing == Standing::Owner)
+        Ok(is_fresh && self.ownership == Ownership::Owner)
     }
 
     async fn survey(&mut self) -> anyhow::Result<()> {
@@ -197,25 +198,25 @@ impl<S: Source> Uploader<'_, S> {
         self.cx.status().storing_base.take_if(|index| own.iter().any(|base| base.index == *index));
         let mut survey = self.write(move |writer| writer.survey(&own)).await??;
         self.cx.status().storing_base.inspect(|index| survey.ignore_base(*index));
-        let (verdict, survey) = self.judge(survey).await?;
+        let (verdict, survey) = self.compare_with_log(survey).await?;
         let position = self.position.as_mut().expect("the archive was listed");
-        if matches!(self.standing, Standing::Unknown { .. }) {
+        if matches!(self.ownership, Ownership::Unknown { .. }) {
             position.base = survey.base.map(|base| base.index);
         }
         let (has_grown, has_loss) = (survey.reach().is_some(), survey.has_loss);
         let absence = position.survey_age().saturating_sub(position.busy);
         let seen = Observation { verdict: &verdict, has_grown, has_loss, absence };
-        self.standing = self.standing.after(&seen);
-        match (self.standing, verdict) {
-            (Standing::NEW, Verdict::Undecided) => {
-                // A node without a leader hears from no other that its entries are archived.
+        self.ownership = self.ownership.after(&seen);
+        match (self.ownership, verdict) {
+            (Ownership::NEW, Verdict::Undecided) => {
+                // Without a leader, no peer reports the archived index, so set it here.
                 let task = self.cx.input().task;
                 if task.duty == ArchiveDuty::Flush && position.base.is_some() {
                     self.cx.status().archived = task.through.index;
                 }
                 self.position = None;
             }
-            (Standing::Unknown { .. } | Standing::Excluded, _) => self.position = None,
+            (Ownership::Unknown { .. } | Ownership::Excluded, _) => self.position = None,
             (_, Verdict::Undecided) => {}
             (_, Verdict::Intruded(paths)) => {
                 tracing::warn!(
@@ -240,7 +241,7 @@ impl<S: Source> Uploader<'_, S> {
     }
 
     /// Compares a survey with the log on disk.
-    async fn judge(&self, survey: Survey) -> anyhow::Result<(Verdict, Survey)> {
+    async fn compare_with_log(&self, survey: Survey) -> anyhow::Result<(Verdict, Survey)> {
         let is_ahead = survey.reach() > Some(self.cx.input().task.through.index);
         let is_current = is_ahead && self.synchronize().await;
         let (task, reader) = (self.cx.input().task, self.reader.clone());
@@ -253,9 +254,9 @@ impl<S: Source> Uploader<'_, S> {
         offload(judge).await
     }
 
-    /// Follows another history with a base, if that history has ended.
+    /// Takes over the archive by storing a base, once the other history has stopped growing.
     async fn take_over(&mut self) -> anyhow::Result<()> {
-        // The base must lie beyond the other history, or a restore would replay that on it.
+        // The base must be past the other history, or a restore would replay that log on top.
         let through = Some(self.cx.input().task.through.index);
         let is_passed = |it: &Position| it.writer.end().max(it.base) < through;
         if !self.position.as_ref().is_some_and(|it| it.listed.elapsed() >= SILENCE && is_passed(it))
@@ -266,9 +267,9 @@ impl<S: Source> Uploader<'_, S> {
             bail!("cannot take a base without a quorum");
         }
         self.survey().await?;
-        if self.standing == Standing::Waiting {
+        if self.ownership == Ownership::Waiting {
             self.unreadable = self.take_base().await?;
-            self.standing = Standing::Owner;
+            self.ownership = Ownership::Owner;
             self.publish();
         }
         Ok(())
@@ -299,14 +300,14 @@ impl<S: Source> Uploader<'_, S> {
     }
 
     fn continuation(&self) -> Option<Index> {
-        let position = self.position.as_ref().filter(|_| self.standing == Standing::Owner)?;
+        let position = self.position.as_ref().filter(|_| self.ownership == Ownership::Owner)?;
         position.end().continuation(self.reader.base().index.max(self.unreadable))
     }
 
     fn publish(&self) {
-        let position = self.position.as_ref().filter(|_| self.standing == Standing::Owner);
+        let position = self.position.as_ref().filter(|_| self.ownership == Ownership::Owner);
         let mut status = self.cx.status();
-        status.obstacle = self.standing.obstacle();
+        status.obstacle = self.ownership.obstacle();
         status.end = position.and_then(|position| position.end().last());
         status.archived = status.archived.max(status.end.unwrap_or_default());
     }

@@ -33,7 +33,7 @@ use tokio::time::timeout;
 
 use crate::replica::Replica;
 pub(super) use link::Source;
-use link::{Context, Input, Link};
+use link::{ArchiveContext, Input, Link};
 
 /// The default of `--archive-log-bytes` is twice the data, and at least this.
 const LOG_BYTES_MIN: u64 = 4 << 30;
@@ -59,7 +59,7 @@ impl Archiver {
         replica.handle(crate::replica::Input::Archived(self.link.status().archived));
         let Some(mut task) = replica.archive_task() else { return };
         if !owns_slots {
-            // A restore would take a refused group for the owner's successor.
+            // Upload nothing: a restore would mistake this group for the shard's new owner.
             task.duty = crate::replica::ArchiveDuty::Standby;
         }
         self.metrics.archive_lag_ms.set(task.lag_ms);
@@ -81,7 +81,7 @@ impl Archiver {
 
     pub(crate) fn alarms(&self) -> Vec<Alarm> {
         let mut alarms = self.link.status().alarms(&self.config.location, self.reader.base().index);
-        // A transfer outlasts an outage, so the uploader sees no failure meanwhile.
+        // Transfers keep retrying during an outage of the store, so the uploader sees no failure.
         let outage = self.config.access.outage().filter(|_| alarms.is_empty());
         alarms.extend(outage.map(|cause| Alarm::new("archive_failed", None, cause.to_string())));
         alarms
@@ -95,7 +95,7 @@ impl Archiver {
             &mut task,
             vital("archive-uploader", async move {
                 let Self { config, link, reader, metrics } = self;
-                let cx = Context::wait_for_cluster(config, link, metrics, source).await;
+                let cx = ArchiveContext::wait_for_cluster(config, link, metrics, source).await;
                 tokio::select! {
                     () = log::run(&cx, reader, stopped) => {}
                     never = bases::run(&cx) => never,

@@ -1,25 +1,26 @@
-//! Decides whether this node may write to its cluster's folder, which a copy of the disks shares.
+//! Decides whether this node may write to its cluster's archive folder. A cluster that was started
+//! from copies of the disks has the same cluster id, and so the same folder.
 //!
-//! A clone and a rolled-back cluster both find another history there. They differ in whether that
-//! history still grows: its leader stores at least an idle marker every 10 s.
+//! A clone and a rolled-back cluster both find a log there that is not theirs (another *history*).
+//! Only the clone sees that log grow: a live leader stores at least an idle marker every 10 s.
 
 use std::time::Duration;
 
 use raftkv_ops::archive::Verdict;
 
-/// How long another history must not have grown, before a base may follow it.
+/// How long another history must stay unchanged before this node may take over the archive.
 pub(super) const SILENCE: Duration = Duration::from_secs(15);
 /// A node that has not seen the archive for this long may itself be the outdated copy.
 const ABSENCE_MAX: Duration = Duration::from_secs(300);
 
 /// The relation of this node to the history at the end of the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Standing {
-    /// They have not been compared. The flag is set if another history was just seen to grow.
+pub(super) enum Ownership {
+    /// Not yet compared with our log. `has_rival` is set if another history was just seen to grow.
     Unknown { has_rival: bool },
-    /// This node continues it.
+    /// The archived history is ours, and this node may extend it.
     Owner,
-    /// It is another, which has not grown since it was found.
+    /// The archived history is another cluster's, and has not grown since it was found.
     Waiting,
     /// Another cluster writes. This lasts until a restart: a clone must not take the archive over
     /// when the original fails.
@@ -35,7 +36,7 @@ pub(super) struct Observation<'a> {
     pub(super) absence: Duration,
 }
 
-impl Standing {
+impl Ownership {
     pub(super) const NEW: Self = Self::Unknown { has_rival: false };
 
     pub(super) fn after(self, seen: &Observation<'_>) -> Self {
@@ -72,16 +73,16 @@ impl Standing {
 
 #[cfg(test)]
 mod tests {
-    use super::Standing::{Excluded, Owner, Unknown, Waiting};
+    use super::Ownership::{Excluded, Owner, Unknown, Waiting};
     use super::*;
 
     #[test]
     fn first_writer_keeps_the_archive_unless_it_was_absent() {
         let (intruded, rival) = (Verdict::Intruded(Vec::new()), Unknown { has_rival: true });
         for (before, verdict, has_grown, seconds, after) in [
-            (Standing::NEW, &Verdict::Own, true, 0, Owner),
-            (Standing::NEW, &Verdict::Undecided, true, 0, Standing::NEW),
-            (Standing::NEW, &Verdict::Foreign, true, 0, Waiting),
+            (Ownership::NEW, &Verdict::Own, true, 0, Owner),
+            (Ownership::NEW, &Verdict::Undecided, true, 0, Ownership::NEW),
+            (Ownership::NEW, &Verdict::Foreign, true, 0, Waiting),
             (Waiting, &Verdict::Own, false, 5, Waiting),
             (Waiting, &Verdict::Own, true, 5, rival),
             (rival, &Verdict::Own, true, 0, Owner),

@@ -9,7 +9,7 @@ use raftkv_ops::archive::{ScrubCost, ScrubProgress};
 use raftkv_storage::types::Index;
 use tokio::time::{Instant, sleep};
 
-use super::link::{Activity, Backoff, Context, POLL_INTERVAL, Source, offload};
+use super::link::{Activity, Backoff, ArchiveContext, POLL_INTERVAL, Source, offload};
 
 const PAUSE_PER_LISTING: Duration = Duration::from_secs(5);
 const CHUNKS_PER_SECOND: u64 = 2;
@@ -20,7 +20,7 @@ const FIRST_PAUSE_DIVISOR: u32 = 100;
 
 #[derive(Default)]
 struct Scrubber {
-    /// When the names are checked next, and when the objects are read; `None` at first.
+    /// When the objects are next listed, and next downloaded; `None` until first scheduled.
     listing_due: Option<Instant>,
     reading_due: Option<Instant>,
     progress: ScrubProgress,
@@ -28,7 +28,7 @@ struct Scrubber {
     repairs: Backoff,
 }
 
-pub(super) async fn run(cx: &Context<impl Source>) -> ! {
+pub(super) async fn run(cx: &ArchiveContext<impl Source>) -> ! {
     let mut scrubber = Scrubber::default();
     loop {
         if let Some(end) = cx.maintained_end() {
@@ -44,7 +44,7 @@ pub(super) async fn run(cx: &Context<impl Source>) -> ! {
 }
 
 impl Scrubber {
-    async fn poll(&mut self, cx: &Context<impl Source>, end: Index) {
+    async fn poll(&mut self, cx: &ArchiveContext<impl Source>, end: Index) {
         if cx.status().repair_due.is_some() || !self.failures.is_over() {
             return;
         }
@@ -54,15 +54,15 @@ impl Scrubber {
         }
         let reads = self.reading_due.is_some_and(|due| due <= now);
         if reads || self.listing_due.is_none_or(|due| due <= now) {
-            let result = self.pass(cx, end, reads).await;
+            let result = self.run_pass(cx, end, reads).await;
             self.failures.record(result.is_ok());
             cx.report(Activity::Scrub, result);
         }
     }
 
-    async fn pass(
+    async fn run_pass(
         &mut self,
-        cx: &Context<impl Source>,
+        cx: &ArchiveContext<impl Source>,
         end: Index,
         reads: bool,
     ) -> anyhow::Result<()> {

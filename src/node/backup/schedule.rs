@@ -41,7 +41,7 @@ impl Schedule {
                 location.as_path().map(|dir| create_object(&dir.join("probe").into(), access));
             let place = probe.transpose().and_then(|_| Archive::open(location, access));
             if let (Err(_), Some(dir)) = (&place, location.as_path()) {
-                // A mistake in the configuration has its own exit status.
+                // An unwritable directory is a configuration error, with its own exit status.
                 checks::check_writable("--backup-dir", dir)?;
             }
             let place =

@@ -6,7 +6,7 @@ use raftkv_frontends::availability::Hold;
 use raftkv_storage::types::NodeId;
 use tokio::time::Instant;
 
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::raft::Role;
 use crate::replica::Replica;
 use crate::small_map::SmallMap;
@@ -20,12 +20,12 @@ const UNFIT_DELAY: Duration = Duration::from_secs(2);
 pub(super) struct UnfitMembers(SmallMap<NodeId, Instant>);
 
 impl UnfitMembers {
-    /// `own` is the code of the reason why this node is not ready.
+    /// Publishes the unfit members. `own` is this node's not-ready code, if it is not ready.
     pub(super) fn publish(
         &mut self,
         replica: &Replica,
         own: Option<&str>,
-        shared: &Shared,
+        shared: &NodeShared,
         now: Instant,
     ) {
         let codes = replica.unready_peers().chain(own.map(|code| (replica.raft().id(), code)));
@@ -44,15 +44,15 @@ impl UnfitMembers {
     }
 }
 
-/// Publishes the decision of the split guard.
-pub(super) fn publish_hold(replica: &Replica, shared: &Shared) {
+/// Publishes whether the split guard refuses clients, temporarily or permanently.
+pub(super) fn publish_hold(replica: &Replica, shared: &NodeShared) {
     let guard = replica.split_guard();
     let hold = if guard.state().is_superseded { Hold::Fenced } else { Hold::Suspended };
     let hold = guard.is_suspended().then_some(hold);
     shared.availability.send_if_modified(|known| std::mem::replace(&mut known.hold, hold) != hold);
 }
 
-/// Returns `None` if a member with this readiness code serves reads as well as the others do.
+/// Returns how long a member may have this not-ready code before it is unfit; `None` for no limit.
 fn delay_until_unfit(code: &str) -> Option<Duration> {
     match code {
         "removed" | "stopping" | "superseded" | "diverged" | "learner_too_small" => {

@@ -85,8 +85,8 @@ impl ClusterView {
         if self.is_suspended { Role::Follower } else { role(raft.role()) }
     }
 
-    /// A change is published before this iteration's replies. Otherwise a leader would redirect the
-    /// clients that it refuses to itself.
+    /// Forces a change to be published before this iteration's replies. Otherwise a suspended
+    /// leader would redirect clients to itself.
     pub(super) fn set_suspended(&mut self, is_suspended: bool) {
         self.seen.take_if(|_| self.is_suspended != is_suspended);
         self.is_suspended = is_suspended;

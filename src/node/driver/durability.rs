@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::fatal::Fatal;
 use crate::node::archive::Archiver;
 use crate::node::disk::{Disk, Done};
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::node::snapshots::{Snapshots, Space, Taken};
 use crate::raft::Envelope;
 use crate::replica::{Input, Replica};
@@ -18,7 +18,7 @@ pub(crate) struct Durability {
     pub(super) disk: Disk,
     pub(super) snapshots: Snapshots,
     pub(super) archiver: Option<Archiver>,
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     snapshot_since: Option<Instant>,
 }
 
@@ -27,12 +27,12 @@ impl Durability {
         disk: Disk,
         snapshots: Snapshots,
         archiver: Option<Archiver>,
-        shared: Arc<Shared>,
+        shared: Arc<NodeShared>,
     ) -> Self {
         Self { disk, snapshots, archiver, shared, snapshot_since: None }
     }
 
-    /// Takes a result of the disk thread. Returns the messages that have waited for it.
+    /// Handles a result of the disk thread. Returns the messages that were waiting for that sync.
     pub(super) fn handle_done(
         &mut self,
         done: Done,
@@ -68,7 +68,6 @@ impl Durability {
         self.compact_log(replica);
     }
 
-    /// Takes a snapshot if one is due.
     fn schedule_snapshot(&mut self, replica: &Replica) {
         let (raft, data_bytes) = (replica.raft(), replica.keyspace().used_memory());
         self.snapshots.observe_data(data_bytes);

@@ -14,12 +14,12 @@ use tokio::time::{Instant, Sleep, sleep_until};
 /// The maximum of events taken from one source at once. It keeps an iteration short enough for
 /// heartbeats under any load.
 pub(super) const EVENTS_MAX: usize = 1024;
-const SOURCES: usize = Source::Timer as usize + 1;
-/// Set beside the ready bits while the loop waits for one.
+const SOURCES: usize = EventSource::Timer as usize + 1;
+/// A flag in the same word as the ready bits: set while the event loop is waiting.
 const SUSPENDED: u32 = 1 << SOURCES;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Source {
+pub(super) enum EventSource {
     Stop,
     Disk,
     Snapshots,
@@ -33,7 +33,7 @@ pub(super) enum Source {
     Timer,
 }
 
-impl Source {
+impl EventSource {
     fn bit(self) -> u32 {
         1 << self as u32
     }
@@ -57,7 +57,7 @@ impl Wake for SourceWaker {
 pub(super) struct Inbox {
     signal: Arc<Signal>,
     wakers: [Waker; SOURCES],
-    /// The sources that are to be polled.
+    /// One bit for each source that must be polled.
     ready: u32,
     timer: Pin<Box<Sleep>>,
 }
@@ -70,11 +70,11 @@ impl Inbox {
         Self { signal, wakers, ready: SUSPENDED - 1, timer: Box::pin(sleep_until(now)) }
     }
 
-    pub(super) fn mark(&mut self, source: Source) {
+    pub(super) fn mark(&mut self, source: EventSource) {
         self.ready |= source.bit();
     }
 
-    pub(super) fn is_ready(&self, source: Source) -> bool {
+    pub(super) fn is_ready(&self, source: EventSource) -> bool {
         self.ready & source.bit() != 0
     }
 
@@ -84,7 +84,7 @@ impl Inbox {
     }
 
     /// Clears a ready source, and returns the context in which to poll it until it is pending.
-    pub(super) fn take(&mut self, source: Source) -> Option<Context<'_>> {
+    pub(super) fn take(&mut self, source: EventSource) -> Option<Context<'_>> {
         self.is_ready(source).then(|| {
             self.ready &= !source.bit();
             Context::from_waker(&self.wakers[source as usize])
@@ -96,7 +96,7 @@ impl Inbox {
     #[inline]
     pub(super) fn drain<T>(
         &mut self,
-        source: Source,
+        source: EventSource,
         mut poll: impl FnMut(&mut Context<'_>) -> Poll<Option<T>>,
         mut sink: impl FnMut(T),
     ) {
@@ -115,13 +115,13 @@ impl Inbox {
             self.refresh();
             return false;
         }
-        // A reset costs a system call, so a timer that fires too early is left as it is.
-        let (has_fired, armed) = (self.take(Source::Timer).is_some(), self.timer.deadline());
+        // Resetting the timer costs a system call, so keep one that would only fire early.
+        let (has_fired, armed) = (self.take(EventSource::Timer).is_some(), self.timer.deadline());
         if has_fired || armed <= now || deadline < armed {
             self.timer.as_mut().reset(deadline);
-            let cx = &mut Context::from_waker(&self.wakers[Source::Timer as usize]);
+            let cx = &mut Context::from_waker(&self.wakers[EventSource::Timer as usize]);
             if self.timer.as_mut().poll(cx).is_ready() {
-                self.mark(Source::Timer);
+                self.mark(EventSource::Timer);
             }
         }
         let mut was_suspended = false;
@@ -155,15 +155,15 @@ mod tests {
     #[tokio::test]
     async fn polls_only_woken_sources_and_returns_to_a_backlog() {
         let (now, (sender, mut queue)) = (Instant::now(), tokio::sync::mpsc::unbounded_channel());
-        let mut inbox = Inbox { ready: Source::Disk.bit(), ..Inbox::new(now) };
-        inbox.drain(Source::Disk, |cx| queue.poll_recv(cx), drop);
+        let mut inbox = Inbox { ready: EventSource::Disk.bit(), ..Inbox::new(now) };
+        inbox.drain(EventSource::Disk, |cx| queue.poll_recv(cx), drop);
         tokio::spawn(async move { (0..=EVENTS_MAX).try_for_each(|event| sender.send(event)) });
         let mut events = Vec::new();
         tokio::task::unconstrained(async {
             for (suspends, total) in [(true, EVENTS_MAX), (false, EVENTS_MAX + 1)] {
                 assert_eq!(inbox.wait(now + Duration::from_hours(1), now).await, suspends);
-                assert_eq!(inbox.ready, Source::Disk.bit());
-                inbox.drain(Source::Disk, |cx| queue.poll_recv(cx), |it| events.push(it));
+                assert_eq!(inbox.ready, EventSource::Disk.bit());
+                inbox.drain(EventSource::Disk, |cx| queue.poll_recv(cx), |it| events.push(it));
                 assert_eq!(events.len(), total);
             }
         })

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::fatal::Fatal;
 use super::scripts::ScriptThread;
 use super::workers::Workers;
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::raft::LogRead;
 use crate::replica::{Checkpoint, Effects, Input, Replica};
 
@@ -22,18 +22,18 @@ pub(super) struct Jobs {
     log: Reader,
     /// Expensive entries, a digest, and one read of evicted entries per follower.
     running: JoinSet<Input>,
-    /// Whether a job has started since the last poll, so that its end would wake nobody.
+    /// Whether a job was spawned since the last poll, and so has no waker registered yet.
     pub(super) needs_poll: bool,
 }
 
 impl Jobs {
-    pub(super) fn new(log: Reader, shared: &Arc<Shared>, replica: &mut Replica) -> Self {
+    pub(super) fn new(log: Reader, shared: &Arc<NodeShared>, replica: &mut Replica) -> Self {
         let workers = Workers::new(shared);
         let scripts = ScriptThread::new(Arc::clone(shared), replica);
         Self { workers, scripts, log, running: JoinSet::new(), needs_poll: false }
     }
 
-    /// Starts the jobs of an iteration.
+    /// Starts the background jobs that `effects` asks for.
     pub(super) fn start(&mut self, effects: &mut Effects, now: Instant) -> Result<(), Fatal> {
         if let Some(work) = effects.offloaded_entry.take() {
             self.spawn(Box::new(move || Input::Applied(Box::new(work.run()))));
@@ -60,7 +60,7 @@ impl Jobs {
         self.running.spawn_blocking(job);
     }
 
-    /// Polls for the next result. A panic is as fatal on a worker as it is here.
+    /// Polls for the next result. A worker's panic is propagated to the event loop.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Option<Input>> {
         self.needs_poll = false;
         match self.running.poll_join_next(cx) {

@@ -14,7 +14,7 @@ use crate::node::peers::address_book::{AddressBook, Answer};
 use crate::node::peers::advertise::{from_member, to_member};
 use crate::node::peers::contacts::{Caller, Contacts};
 use crate::node::peers::reports::{NodeReport, PollResult};
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::replica::{Input, Polled, Replica};
 use crate::transport::Transport;
 
@@ -27,7 +27,7 @@ pub(crate) struct Members {
     configuration: Configuration,
     roster: Arc<Roster>,
     leader: Option<NodeId>,
-    /// The stamp of the configuration at the last comparison.
+    /// The entry ID of the Raft configuration at the last call to `sync`.
     last: EntryId,
     /// The first member that has called an empty node whose flags name no other.
     finder: Option<NodeId>,
@@ -59,13 +59,13 @@ impl Members {
         }
     }
 
-    /// Publishes any change of members or addresses. Returns whether the replica has made one.
+    /// Publishes any change of members or addresses. Returns whether the replica's have changed.
     pub(super) fn sync(
         &mut self,
         replica: &mut Replica,
         view: &mut ClusterView,
         transport: &mut Transport,
-        shared: &Shared,
+        shared: &NodeShared,
     ) -> bool {
         let last = replica.raft().configuration_stamp();
         let is_same_log = std::mem::replace(&mut self.last, last) == last;

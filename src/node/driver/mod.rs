@@ -4,7 +4,7 @@
 //!
 //! 1. Wait for an event in the [`Inbox`]. Other tasks run at least once between iterations.
 //! 2. Handle finished background work and disk writes, the elapsed ticks, and messages from peers.
-//! 3. Pass client requests through the [`Pipeline`] to the replica, or to the leader.
+//! 3. Pass client requests through the [`RequestPipeline`] to the replica, or to the leader.
 //! 4. Advance the replica: send messages, queue the log write, apply committed entries and reply.
 //!
 //! Everything in an iteration shares one log write, one fsync, one message per peer and one
@@ -53,7 +53,7 @@ use super::archive::Archiver;
 use super::disk::Done;
 use super::peers::reports::ReportEvent;
 use super::request::{Control, Request};
-use super::shared::Shared;
+use super::shared::NodeShared;
 use super::snapshots::Taken;
 use super::{backup, clock, console};
 use crate::raft;
@@ -63,14 +63,14 @@ pub(super) use cluster::ClusterView;
 pub(super) use durability::Durability;
 use fatal::Fatal;
 use heap::Heap;
-use inbox::{EVENTS_MAX, Inbox, Source};
+use inbox::{EVENTS_MAX, Inbox, EventSource};
 use jobs::Jobs;
 pub(super) use members::Members;
 pub(super) use monitor::Monitor;
 pub(super) use named_peers::NamedPeers;
 pub(super) use peers::Peers;
 pub(super) use pipeline::Forwarding;
-use pipeline::{Context, Pipeline};
+use pipeline::{PipelineContext, RequestPipeline};
 use publisher::Publisher;
 use recorder::Recorder;
 use telemetry::Telemetry;
@@ -78,7 +78,7 @@ pub(super) use ticker::TICK;
 use ticker::Ticker;
 use transfer::LeadershipTransfer;
 
-/// A loop that wakes this late was probably paused.
+/// If the loop wakes this long after its deadline, the process was probably paused.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 
 /// Where the loop's events come from.
@@ -92,8 +92,8 @@ pub(super) struct Sources {
     pub(super) taken: mpsc::UnboundedReceiver<Taken>,
 }
 
-/// The events of one iteration. They are taken before the clocks are read, so that no tick from
-/// before a heartbeat counts against its lease grant.
+/// The events of one iteration. They are collected before the clocks are read, so that ticks which
+/// elapsed before a heartbeat arrived do not shorten the lease that it grants.
 #[derive(Default)]
 struct Events {
     local: Vec<Event>,
@@ -115,7 +115,7 @@ enum Event {
 #[derive(Debug)]
 pub(super) struct Driver {
     replica: Replica,
-    pipeline: Pipeline,
+    pipeline: RequestPipeline,
     durability: Durability,
     peers: Peers,
     jobs: Jobs,
@@ -125,9 +125,9 @@ pub(super) struct Driver {
     monitor: Monitor,
     telemetry: Telemetry,
     ticker: Ticker,
-    /// The effects of the last iteration, for reuse.
+    /// The last iteration's effects, kept to reuse their allocations.
     effects: Option<Box<Effects>>,
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     /// The start of the current iteration, and the wall clock at that time.
     now: Instant,
     wall_ms: u64,
@@ -141,7 +141,7 @@ impl Driver {
         peers: Peers,
         forwarding: Forwarding,
         monitor: Monitor,
-        shared: Arc<Shared>,
+        shared: Arc<NodeShared>,
     ) -> Self {
         let now = Instant::now();
         Self {
@@ -149,7 +149,7 @@ impl Driver {
             jobs: Jobs::new(log, &shared, &mut replica),
             heap: Heap::new(&shared, now),
             telemetry: Telemetry::new(Arc::clone(&shared.metrics)),
-            pipeline: Pipeline::new(forwarding, Arc::clone(&shared), now),
+            pipeline: RequestPipeline::new(forwarding, Arc::clone(&shared), now),
             transfer: LeadershipTransfer::default(),
             ticker: Ticker::new(now),
             effects: None,
@@ -184,8 +184,8 @@ impl Driver {
         self.replica
     }
 
-    /// Runs until `stop` is signalled or a fatal error occurs. It yields between iterations, and
-    /// needs no limit from the runtime.
+    /// Runs until `stop` is signalled or a fatal error occurs. It yields between iterations, so it
+    /// does not need Tokio's cooperative budget.
     pub(super) async fn run(
         &mut self,
         mut sources: Sources,
@@ -194,10 +194,10 @@ impl Driver {
         let (mut inbox, mut events) = (Inbox::new(self.now), Events::default());
         let mut has_yielded = false;
         loop {
-            let (deadline, now) = self.arm(&mut inbox);
+            let (deadline, now) = self.prepare_wait(&mut inbox);
             has_yielded |= inbox.wait(deadline, now).await;
             if inbox
-                .take(Source::Stop)
+                .take(EventSource::Stop)
                 .is_some_and(|mut cx| Pin::new(&mut stop).poll(&mut cx).is_ready())
             {
                 self.pipeline.stop(Instant::now());
@@ -211,7 +211,8 @@ impl Driver {
             {
                 continue;
             }
-            // A yield costs an `epoll_wait`. A paused process reads its sockets before any timeout.
+            // Yield, at the cost of an `epoll_wait`, only if the wait did not, or after a pause of
+            // the process: the sockets must then be read before any timeout fires.
             if !std::mem::take(&mut has_yielded) || now > deadline && now - deadline > PAUSE_MIN {
                 tokio::task::yield_now().await;
                 inbox.refresh();
@@ -222,28 +223,28 @@ impl Driver {
             self.replica.handle(Input::Clocks(self.wall_ms, clock::now_us()));
             self.iterate(&mut events, &mut sources.requests)?;
             if is_holding && !self.transfer.is_active() {
-                inbox.mark(Source::Requests);
+                inbox.mark(EventSource::Requests);
             }
         }
     }
 
-    /// Prepares to wait. Returns when the next iteration is due without an event, and the time.
-    fn arm(&mut self, inbox: &mut Inbox) -> (Instant, Instant) {
+    /// Registers wakers for the next wait. Returns its deadline and the current time.
+    fn prepare_wait(&mut self, inbox: &mut Inbox) -> (Instant, Instant) {
         let mut deadline = self.ticker.wake_at();
         if let Some(at_ms) = self.replica.wake_at_ms() {
             let wait = Duration::from_millis(at_ms.saturating_sub(self.wall_ms));
             deadline = self.now.checked_add(wait).map_or(deadline, |at| at.min(deadline));
         }
         let held = self.pipeline.wake_at(self.now).filter(|_| !self.transfer.is_active());
-        if let Some(cx) = &mut inbox.take(Source::GroupCommit)
+        if let Some(cx) = &mut inbox.take(EventSource::GroupCommit)
             && pin!(self.shared.group_commit.changed()).poll(cx).is_ready()
         {
-            inbox.mark(Source::GroupCommit);
+            inbox.mark(EventSource::GroupCommit);
         }
         if self.jobs.needs_poll {
-            inbox.mark(Source::Jobs);
+            inbox.mark(EventSource::Jobs);
         }
-        // A batch may have become due meanwhile, and a timer would take until the next millisecond.
+        // Reread the clock: a batch may be due already, and a timer would add up to 1 ms.
         held.map_or((deadline, self.now), |at| (at.min(deadline), Instant::now()))
     }
 
@@ -251,37 +252,37 @@ impl Driver {
     fn collect(&mut self, inbox: &mut Inbox, sources: &mut Sources, events: &mut Events) -> bool {
         let Events { local, inbound, forwarded } = events;
         let Sources { done, taken, reports, requests, .. } = sources;
-        inbox.drain(Source::Snapshots, |cx| taken.poll_recv(cx), |it| local.push(Event::Taken(it)));
-        inbox.drain(Source::Jobs, |cx| self.jobs.poll(cx), |it| local.push(Event::Job(it)));
+        inbox.drain(EventSource::Snapshots, |cx| taken.poll_recv(cx), |it| local.push(Event::Taken(it)));
+        inbox.drain(EventSource::Jobs, |cx| self.jobs.poll(cx), |it| local.push(Event::Job(it)));
         inbox.drain(
-            Source::Disk,
+            EventSource::Disk,
             |cx| done.poll_recv(cx).map(Some),
             |it| local.push(Event::Done(it)),
         );
         inbox.drain(
-            Source::Router,
+            EventSource::Router,
             |cx| pin!(self.pipeline.job_finished(&self.replica)).poll(cx).map(Some),
             |()| local.push(Event::Routed),
         );
-        if !local.is_empty() || inbox.is_ready(Source::GroupCommit) {
+        if !local.is_empty() || inbox.is_ready(EventSource::GroupCommit) {
             self.ticker.note_work();
         }
         inbox.drain(
-            Source::Reports,
+            EventSource::Reports,
             |cx| reports.poll_recv(cx),
             |it| local.push(Event::Report(it)),
         );
-        inbox.drain(Source::Inbound, |cx| sources.inbound.poll_recv(cx), |it| inbound.push(it));
+        inbox.drain(EventSource::Inbound, |cx| sources.inbound.poll_recv(cx), |it| inbound.push(it));
         inbox.drain(
-            Source::Forwarded,
+            EventSource::Forwarded,
             |cx| sources.forwarded.poll_recv(cx),
             |it| forwarded.push(it),
         );
         if self.transfer.is_active() {
-            inbox.take(Source::Requests);
+            inbox.take(EventSource::Requests);
         }
         let enqueue = |request| self.shared.group_commit.push(request, Instant::now());
-        inbox.drain(Source::Requests, |cx| requests.poll_recv(cx), enqueue);
+        inbox.drain(EventSource::Requests, |cx| requests.poll_recv(cx), enqueue);
         !(local.is_empty() && inbound.is_empty() && forwarded.is_empty())
     }
 
@@ -294,8 +295,8 @@ impl Driver {
         if !events.local.is_empty() {
             events.local.drain(..).try_for_each(|event| self.handle_event(event))?;
         }
-        // After the disk's reports, or a paused process would see a hung disk.
-        let has_kept_house = self.handle_ticks();
+        // Ticks follow the disk's results, or a process that was paused would think its disk hung.
+        let did_housekeeping = self.handle_ticks();
         if !events.inbound.is_empty() {
             events.inbound.drain(..).try_for_each(|inbound| self.handle_inbound(inbound))?;
         }
@@ -315,7 +316,7 @@ impl Driver {
         }
         self.transfer.start_if_requested(&mut self.replica);
         self.advance(None)?;
-        if has_kept_house {
+        if did_housekeeping {
             // Updates the members' liveness. It follows `advance`, which logs why a role changed.
             self.peers.cluster.publish(self.replica.raft());
         }
@@ -337,10 +338,10 @@ impl Driver {
         Ok(())
     }
 
-    fn pipeline(&mut self) -> (&mut Pipeline, Context<'_>) {
+    fn pipeline(&mut self) -> (&mut RequestPipeline, PipelineContext<'_>) {
         let Self { pipeline, replica, durability, jobs, now, .. } = self;
         let Durability { disk, snapshots, .. } = durability;
-        (pipeline, Context { replica, disk, snapshots, workers: &jobs.workers, now: *now })
+        (pipeline, PipelineContext { replica, disk, snapshots, workers: &jobs.workers, now: *now })
     }
 
     fn handle_event(&mut self, event: Event) -> Result<(), Fatal> {
@@ -368,14 +369,14 @@ impl Driver {
     fn handle_ticks(&mut self) -> bool {
         let ticks @ 1.. = self.ticker.take_ticks(self.now) else { return false };
         let is_hung = self.durability.disk.is_hung();
-        let keeps_house = self.ticker.take_housekeeping(self.now) || is_hung;
+        let needs_housekeeping = self.ticker.take_housekeeping(self.now) || is_hung;
         let request_timeout = self.shared.request_timeout();
         for tick in 1..=ticks {
             self.peers.record(Recorder::tick);
             let (pipeline, mut context) = self.pipeline();
             pipeline.tick(request_timeout, &mut context);
-            if keeps_house && tick == ticks {
-                self.keep_house(is_hung);
+            if needs_housekeeping && tick == ticks {
+                self.run_housekeeping(is_hung);
             } else {
                 self.replica.handle(Input::SteadyTick);
             }
@@ -386,16 +387,16 @@ impl Driver {
         if self.heap.is_defragmenting() {
             self.ticker.note_work();
         }
-        keeps_house
+        needs_housekeeping
     }
 
     /// Runs a tick with all periodic checks.
-    fn keep_house(&mut self, is_hung: bool) {
+    fn run_housekeeping(&mut self, is_hung: bool) {
         self.replica.handle(Input::LocalFacts(self.local_facts()));
         self.replica.handle(Input::Tick(is_hung));
         self.monitor.tick(&self.replica, self.now);
         self.transfer.start_if_outranked(&mut self.replica, self.now);
-        self.peers.keep_house(&mut self.replica, self.monitor.not_ready(), self.now);
+        self.peers.run_housekeeping(&mut self.replica, self.monitor.not_ready(), self.now);
         self.monitor.log_lost_peers(self.replica.raft(), &self.peers.cluster.current().members);
         self.jobs.workers.purge_if_due(self.now);
         if !self.monitor.is_healthy() || !self.replica.has_healthy_peers() {
@@ -451,7 +452,7 @@ impl Driver {
     }
 
     fn handle_control(&mut self, control: Control) {
-        // A status shows the current alarms, not those of the last housekeeping.
+        // Refresh the facts, so that a status request sees the current alarms.
         self.replica.handle(Input::LocalFacts(self.local_facts()));
         match control {
             Control::TransferLeadership { done } => self.transfer.request_for_shutdown(done),
@@ -548,7 +549,7 @@ impl Driver {
             // Dropping a snapshot that Raft declined deletes its file.
             let received = received.filter(|_| ready.write.snapshot.is_some());
             let write = std::mem::take(&mut ready.write);
-            // The messages that remain can be sent at once.
+            // `write` keeps the messages that must wait for the sync, and returns the others.
             ready.promises = disk.write(write, received, std::mem::take(&mut ready.promises));
         }
         let mut effects = self.effects.take().unwrap_or_default();

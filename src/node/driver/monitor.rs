@@ -77,7 +77,7 @@ impl Monitor {
         self.not_ready.is_none() && self.alarms.is_empty()
     }
 
-    /// Returns the code of the reason why the last check found the node not ready.
+    /// Returns the not-ready code from the last check; `None` if the node was ready.
     pub(super) fn not_ready(&self) -> Option<&'static str> {
         self.not_ready.map(|(code, _)| code)
     }

@@ -1,43 +1,43 @@
-//! The I/O of the split guard: polls of the named peers that are not members, the marker files,
-//! and the restart after an adoption.
+//! The I/O of the split guard: polling the `--grpc-peers` that are not members, writing the marker
+//! files, and restarting after this node has adopted another cluster.
 
 use std::collections::BTreeMap;
 
 use raftkv_storage::types::{ClusterId, NodeId};
 use tokio::sync::watch;
 
-use crate::node::markers::Marks;
+use crate::node::markers::MarkerState;
 use crate::node::peers::address_book::Route;
 use crate::node::peers::contacts::{Caller, Contacts};
 use crate::node::peers::reports::PollResult;
-use crate::node::shared::{Shared, StopRequest};
+use crate::node::shared::{NodeShared, StopRequest};
 use crate::replica::{Replica, Sighting};
 
 #[derive(Debug)]
 pub(crate) struct NamedPeers {
     /// The addresses in `--grpc-peers`.
     addresses: BTreeMap<NodeId, String>,
-    marks: watch::Sender<Marks>,
+    marks: watch::Sender<MarkerState>,
 }
 
 impl NamedPeers {
-    pub(crate) fn new(addresses: BTreeMap<NodeId, String>, marks: watch::Sender<Marks>) -> Self {
+    pub(crate) fn new(addresses: BTreeMap<NodeId, String>, marks: watch::Sender<MarkerState>) -> Self {
         Self { addresses, marks }
     }
 
-    pub(super) fn tick(&self, replica: &Replica, cluster: Option<ClusterId>, shared: &Shared) {
+    pub(super) fn tick(&self, replica: &Replica, cluster: Option<ClusterId>, shared: &NodeShared) {
         let guard = replica.split_guard();
         if !shared.awaited.borrow().routes.keys().eq(guard.awaited()) {
             shared.awaited.send_replace(self.contacts(replica, shared));
         }
-        let marks = Marks { cluster, diverged_at: replica.diverged_at(), guard: guard.state() };
+        let marks = MarkerState { cluster, diverged_at: replica.diverged_at(), guard: guard.state() };
         self.marks.send_if_modified(|stored| std::mem::replace(stored, marks) != marks);
         if let Some(origin) = guard.adopted() {
             shared.request_stop(StopRequest::Adopt(origin));
         }
     }
 
-    fn contacts(&self, replica: &Replica, shared: &Shared) -> Contacts {
+    fn contacts(&self, replica: &Replica, shared: &NodeShared) -> Contacts {
         let route = |at: &String| Route { current: at.clone(), probe: at.clone() };
         let former = |id: &NodeId| Some(&replica.roster().former(*id)?.addresses.grpc);
         let address = |id| Some((id, former(id).or(self.addresses.get(id))?));

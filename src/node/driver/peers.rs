@@ -15,7 +15,7 @@ use super::removal::Removal;
 use crate::node::markers;
 use crate::node::peers::contacts::Caller;
 use crate::node::peers::reports::ReportEvent;
-use crate::node::shared::{Shared, StopRequest};
+use crate::node::shared::{NodeShared, StopRequest};
 use crate::raft::Envelope;
 use crate::replica::{Input, Replica};
 use crate::transport::Transport;
@@ -29,7 +29,7 @@ pub(crate) struct Peers {
     removal: Removal,
     unfit: UnfitMembers,
     recorder: Option<Box<Recorder>>,
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
 }
 
 impl Peers {
@@ -38,7 +38,7 @@ impl Peers {
         cluster: ClusterView,
         members: Members,
         named: NamedPeers,
-        shared: Arc<Shared>,
+        shared: Arc<NodeShared>,
     ) -> Self {
         let (removal, unfit) = (Removal::default(), UnfitMembers::default());
         Self { transport, cluster, members, named, removal, unfit, recorder: None, shared }
@@ -55,8 +55,8 @@ impl Peers {
         availability::publish_hold(replica, &self.shared);
     }
 
-    /// `not_ready` is the code of the reason why this node is not ready.
-    pub(super) fn keep_house(
+    /// Runs the periodic checks. `not_ready` is this node's not-ready code, if any.
+    pub(super) fn run_housekeeping(
         &mut self,
         replica: &mut Replica,
         not_ready: Option<&str>,
@@ -82,7 +82,7 @@ impl Peers {
     ) -> Result<(), Fatal> {
         match event {
             ReportEvent::Requested { caller, is_steady, reply } => {
-                // The caller's own report may be changing, so the pollers are woken.
+                // If the caller is not steady, its report may be changing, so poll the peers now.
                 self.shared.is_steady.send_if_modified(|_| !is_steady);
                 if let Some(caller) = &caller {
                     self.note_caller(caller, replica)?;
@@ -92,7 +92,7 @@ impl Peers {
                 let _ = reply.send(answer);
             }
             ReportEvent::Polled { peer, address, sent_us, result } => {
-                // A fence holds even if another node has taken over the address.
+                // Obey the list of fenced clusters even if an unexpected node has answered.
                 if let Some(standing) = result.as_ref().ok().and_then(|it| it.standing.as_ref()) {
                     replica.observe_caller(peer, None, &standing.fenced);
                 }
@@ -106,7 +106,8 @@ impl Peers {
         Ok(())
     }
 
-    /// Only a node with an empty log changes its incarnation, so the sync delays no request.
+    /// Handles a peer's poll. A new incarnation is synced on the event loop, but that happens only
+    /// with an empty log, so it delays no request.
     fn note_caller(&mut self, caller: &Caller, replica: &mut Replica) -> Result<(), Fatal> {
         replica.observe_caller(caller.id, caller.cluster, &caller.fenced);
         if let Some(successor) = promotion::successor(caller, self.cluster.identity(), replica) {
@@ -139,7 +140,7 @@ impl Peers {
         self.transport.send(envelope);
     }
 
-    /// Does nothing outside `raftkv dev`.
+    /// Passes an event to the console's recorder, which exists only under `raftkv dev`.
     pub(super) fn record(&mut self, record: impl FnOnce(&mut Recorder)) {
         if let Some(recorder) = self.recorder.as_deref_mut() {
             record(recorder);

@@ -10,8 +10,8 @@ use super::members::Members;
 use crate::node::peers::contacts::Caller;
 use crate::replica::Replica;
 
-/// Returns the caller's cluster, if it lists this node and replaces `ours`, or if `ours` is a
-/// promotion that has given up. A node without a site waits for the operator to move its data.
+/// Returns the caller's cluster if this node must move to it: it lists this node, and it replaces
+/// `ours` or `ours` is an abandoned promotion. A node without a site waits for the operator.
 pub(super) fn successor(
     caller: &Caller,
     ours: Option<ClusterId>,

@@ -11,25 +11,25 @@ use raftkv_storage::keyspace::slots::ShardRecord;
 use raftkv_storage::types::Index;
 
 use super::fatal::Fatal;
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::replica::{Effects, Replica};
 use crate::startup::shards::Data;
 
-/// The state that the frontends have.
+/// Tracks the state that was last published to the frontends.
 #[derive(Debug)]
 pub(super) struct Publisher {
     applied: Index,
     /// The revision of the users.
     revision: u64,
-    /// The table of shard 0 that they are a copy of.
+    /// The version of shard 0's user table that the published users were copied from.
     source: Option<Version>,
     indexes: IndexPrefixes,
     shard: Option<ShardRecord>,
 }
 
 impl Publisher {
-    /// Locks the node if its snapshot or its log has users.
-    pub(super) fn new(replica: &mut Replica, shared: &Shared) -> Self {
+    /// If the snapshot or the log has users, locks access until they are applied.
+    pub(super) fn new(replica: &mut Replica, shared: &NodeShared) -> Self {
         replica.set_audience(shared.subscriptions.clone());
         if shared.shards.is_some() {
             replica.record_relayed();
@@ -51,13 +51,13 @@ impl Publisher {
         publisher
     }
 
-    /// Connections on I/O threads act at once, so this must precede the replies of an iteration.
+    /// Must run before an iteration's replies are sent, because I/O threads act on those at once.
     pub(super) fn publish(
         &mut self,
         effects: &mut Effects,
         is_watching: bool,
         replica: &mut Replica,
-        shared: &Shared,
+        shared: &NodeShared,
     ) {
         if self.applied != replica.applied() {
             self.publish_applied(replica, shared);
@@ -75,7 +75,7 @@ impl Publisher {
     }
 
     /// Publishes a new shard record. Fails if the applied data contradicts the flags.
-    pub(super) fn follow_shard(&mut self, replica: &Replica, shared: &Shared) -> Result<(), Fatal> {
+    pub(super) fn follow_shard(&mut self, replica: &Replica, shared: &NodeShared) -> Result<(), Fatal> {
         let record = &replica.keyspace().cluster().shard;
         if *record != self.shard || record.is_none() && shared.shards.is_some() {
             let flags = shared.shards.as_ref().map(|shards| shards.own);
@@ -87,7 +87,7 @@ impl Publisher {
         Ok(())
     }
 
-    fn publish_applied(&mut self, replica: &mut Replica, shared: &Shared) {
+    fn publish_applied(&mut self, replica: &mut Replica, shared: &NodeShared) {
         self.publish_users(replica, shared);
         if shared.shards.is_some()
             && let messages = replica.take_relayed()
@@ -107,7 +107,7 @@ impl Publisher {
         self.applied = applied;
     }
 
-    fn publish_users(&mut self, replica: &Replica, shared: &Shared) {
+    fn publish_users(&mut self, replica: &Replica, shared: &NodeShared) {
         let users = &replica.keyspace().cluster().users;
         if users.revision() == self.revision && users.source() == self.source {
             return;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raftkv_frontends::Routing;
 use tokio::time::Instant;
 
-use crate::node::shared::{Shared, StopRequest};
+use crate::node::shared::{NodeShared, StopRequest};
 use crate::raft::Role;
 use crate::replica::{Input, Replica};
 
@@ -18,7 +18,7 @@ pub(super) struct Removal {
 }
 
 impl Removal {
-    pub(super) fn tick(&mut self, replica: &mut Replica, shared: &Shared, now: Instant) {
+    pub(super) fn tick(&mut self, replica: &mut Replica, shared: &NodeShared, now: Instant) {
         let raft = replica.raft();
         let (leader, term) = (raft.leader().filter(|_| raft.role() != Role::Leader), raft.term());
         if raft.role() == Role::Leader {

@@ -17,13 +17,13 @@ use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::lua;
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::replica::{Replica, ScriptWork, ScriptsDone};
 
 /// A job starts no further script after its time slice, because other writes wait for it.
 const TIME_SLICE_MIN: Duration = Duration::from_millis(5);
 const TIME_SLICE_MAX: Duration = Duration::from_millis(25);
-/// Each job costs a round of Raft, so a slice lasts this many times the pause between two jobs.
+/// Each job costs a Raft round trip, so a time slice lasts this many times the gap between jobs.
 const PAUSES_PER_SLICE: u32 = 8;
 /// How long a script waits for a session command, such as INFO.
 const SESSION_CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -34,7 +34,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The event loop's end of the script thread.
 #[derive(Debug)]
 pub(super) struct ScriptThread {
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     channels: Option<Channels>,
     /// Whether the thread has a job. The replica may have abandoned it.
     is_busy: bool,
@@ -50,7 +50,7 @@ struct Channels {
 }
 
 impl ScriptThread {
-    pub(super) fn new(shared: Arc<Shared>, replica: &mut Replica) -> Self {
+    pub(super) fn new(shared: Arc<NodeShared>, replica: &mut Replica) -> Self {
         replica.set_script_control(Arc::new(lua::Control::new(Arc::clone(&shared.script_monitor))));
         Self { shared, channels: None, is_busy: false, stopping_since: None }
     }
@@ -103,7 +103,7 @@ impl Drop for ScriptThread {
     }
 }
 
-fn spawn(shared: Arc<Shared>) -> io::Result<Channels> {
+fn spawn(shared: Arc<NodeShared>) -> io::Result<Channels> {
     let (jobs, mut queued) = mpsc::unbounded_channel::<Box<ScriptWork>>();
     let (finished, results) = mpsc::unbounded_channel();
     let runtime = runtime::Handle::current();
@@ -133,12 +133,12 @@ fn spawn(shared: Arc<Shared>) -> io::Result<Channels> {
 struct GuardedEngine {
     engine: lua::Engine,
     stopwatch: Arc<Stopwatch>,
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     runtime: runtime::Handle,
 }
 
 impl GuardedEngine {
-    fn new(shared: Arc<Shared>, runtime: runtime::Handle) -> Self {
+    fn new(shared: Arc<NodeShared>, runtime: runtime::Handle) -> Self {
         let session_call: lua::SessionCall = {
             let (shared, runtime) = (Arc::clone(&shared), runtime.clone());
             Box::new(move |spec, args| {
@@ -198,7 +198,7 @@ impl Supervisor for Stopwatch {
 
 /// Runs a session command on the runtime and blocks until it ends, times out or the node stops.
 fn call_session(
-    shared: &Shared,
+    shared: &NodeShared,
     runtime: &runtime::Handle,
     spec: &'static Spec,
     args: &[&[u8]],

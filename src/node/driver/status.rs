@@ -6,7 +6,7 @@ use raftkv_frontends::backend::NodeStatus;
 use raftkv_frontends::{Lease, PeerStatus, Status};
 
 use super::cluster::ClusterView;
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::node::snapshots::Snapshots;
 use crate::replica::{LeaseReads, Replica};
 
@@ -15,7 +15,7 @@ pub(super) fn collect(
     replica: &Replica,
     cluster_view: &ClusterView,
     snapshots: &Snapshots,
-    shared: &Shared,
+    shared: &NodeShared,
 ) -> NodeStatus {
     let raft = replica.status();
     let view = replica.view();

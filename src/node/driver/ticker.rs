@@ -1,8 +1,8 @@
 //! The schedule of ticks and housekeeping.
 //!
-//! A node is *steady* once it and its peers have been healthy for a while. It then does its
-//! housekeeping a few times a second instead of at every tick, and polls its peers less often.
-//! Without requests, it also sleeps over the ticks in which nothing is due, and counts them later.
+//! A node is *steady* once it and its peers have been healthy for a while. It then runs its
+//! periodic checks (*housekeeping*) a few times a second instead of at every tick, and polls its
+//! peers less often. Without requests, it also sleeps through idle ticks, and counts them later.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use tokio::time::Instant;
 
 /// The unit of Raft's timeouts.
 pub(crate) const TICK: Duration = Duration::from_millis(10);
-/// Long enough for the peers to poll the state in which this node has settled.
+/// How long a node must be healthy to become steady: long enough for its peers to poll it.
 const SETTLING_TIME: Duration = Duration::from_millis(500);
 /// The interval of a steady node's housekeeping, and its longest sleep.
 const HOUSEKEEPING_TICKS: u32 = 20;
-/// A node does not sleep for this long after work, whose follow-up may wait for a tick.
+/// After work, the loop wakes for each of this many ticks, because follow-up work may need one.
 const BUSY_TICKS: u32 = 3;
 /// A steady node is quiet after this long without work.
 const QUIET_TICKS: u32 = 30;
@@ -23,7 +23,7 @@ const QUIET_TICKS: u32 = 30;
 pub(super) struct Ticker {
     /// The time of the next tick.
     next: Instant,
-    /// The number of ticks up to the one that must wake the loop.
+    /// The length of the planned sleep, in ticks.
     planned: u32,
     /// The ticks since the last work.
     idle_ticks: u32,
@@ -85,7 +85,7 @@ impl Ticker {
             let phase_ns = (now - self.next).subsec_nanos() % TICK.subsec_nanos();
             self.next = now + (TICK - Duration::new(0, phase_ns));
         }
-        // Work that has ended a sleep comes after its ticks.
+        // If work has ended the sleep, the slept ticks preceded that work and are not idle time.
         self.idle_ticks =
             self.idle_ticks.saturating_add(if self.idle_ticks == 0 { ticks.min(1) } else { ticks });
         ticks

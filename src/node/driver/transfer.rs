@@ -3,8 +3,8 @@
 //! Client requests stay queued during a transfer. They are redirected to the new leader if it
 //! succeeds, and executed here if it fails.
 //!
-//! In a switch of sites, Raft begins the transfer at any moment, even during a script job. The
-//! refusals of requests that were already submitted are then held too.
+//! When the voters move to another site, Raft may begin a transfer at any moment, even during a
+//! script job. The `NoLeader` errors of requests that were already submitted are then held too.
 
 use std::time::Duration;
 
@@ -83,7 +83,8 @@ impl LeadershipTransfer {
         }
     }
 
-    /// Holds back refusals during the transfer of a membership change, and adds them at its end.
+    /// While a membership change transfers leadership, removes `NoLeader` errors from `outcomes`.
+    /// Adds them back when the transfer ends, as redirects if there is a new leader.
     pub(super) fn hold_refusals(
         &mut self,
         outcomes: &mut Vec<(RequestId, Outcome)>,
@@ -95,7 +96,7 @@ impl LeadershipTransfer {
             && raft.is_changing_members()
             && !self.is_stopping
         {
-            // Each step takes a round trip between sites, so the election gets the whole timeout.
+            // Start the timeout only with the election: each step takes a cross-site round trip.
             if raft.is_transferring() {
                 attempt.since = now;
             }

@@ -83,8 +83,7 @@ impl<T> Gate<T> {
         self.add_client(now);
     }
 
-    /// Makes the held requests due.
-    pub(super) fn hurry(&mut self) {
+    pub(super) fn mark_urgent(&mut self) {
         self.is_urgent = true;
     }
 

@@ -15,8 +15,8 @@
 //! allows the batch in flight at least [`WAIT_MAX`].
 //!
 //! Single commands that wait together are [merged](Merger), and pass all later stages as one
-//! request. Blocking commands and control requests are never held. Nor is a batch that follows
-//! another of its connection, because the connection has kept the spacing itself.
+//! request. Blocking commands and control requests are never held. Nor is a batch whose connection
+//! has an earlier one in flight, because the connection has already waited between the two.
 
 mod gate;
 
@@ -38,9 +38,9 @@ use super::responder::Responder;
 use gate::{Gate, WAIT_MAX, smooth};
 
 const STOPPING: Error = Error::Unavailable(Unavailable::Stopping);
-/// About the most batches of one connection, or rounds of reads, per round trip.
+/// The approximate limit on one connection's batches, or on ReadIndex rounds, per round trip.
 const OVERLAP: u32 = 16;
-/// The least time between those.
+/// The minimum time between two such batches or rounds.
 const SPACING_MIN: Duration = Duration::from_micros(250);
 /// The network counts as slow if a write takes this much longer than three syncs.
 const SLOW_NETWORK: Duration = Duration::from_millis(2);
@@ -59,7 +59,7 @@ pub(crate) enum BatchId {
 }
 
 impl BatchId {
-    /// Lets the clients of a request follow it, once the next batch may begin.
+    /// Tells a request's clients its position, and the earliest time for their next batch.
     pub(super) fn place(self, reply: &Responder, position: Position) {
         if let Self::Held { next_at, .. } = self {
             reply.place(position, next_at.into_std());
@@ -101,7 +101,7 @@ impl State {
                 let gate = if is_write { &mut self.writes } else { &mut self.reads };
                 gate.push(request, now);
                 if follows {
-                    gate.hurry();
+                    gate.mark_urgent();
                 }
                 self.is_open[usize::from(is_write)] = false;
             }
@@ -158,7 +158,7 @@ impl GroupCommit {
         Self::signal(state, now);
     }
 
-    /// Takes the commands of a client on the calling thread, and leaves its batch empty.
+    /// Queues a client's commands from the calling thread, and leaves `batch` empty.
     pub(super) fn push_batch(
         &self,
         batch: &mut Batch,
@@ -187,7 +187,7 @@ impl GroupCommit {
         Self::signal(guard, now);
     }
 
-    /// Wakes the event loop only if a batch is due, or will be before its timer.
+    /// Wakes the event loop only if a batch is due now, or before the loop's timer fires.
     fn signal(mut state: MutexGuard<'_, State>, now: Instant) {
         let is_urgent = |at: Instant| at <= now || state.armed.is_none_or(|armed| at < armed);
         if !state.is_signalled && state.due_at(now).is_some_and(is_urgent) {

@@ -16,7 +16,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
 use crate::node::peers::reports::checked_addresses;
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use proto::admin_client::AdminClient;
 use proto::admin_server::{Admin, AdminServer};
 use proto::change_request::Change;
@@ -49,7 +49,7 @@ impl Leader {
         store: &dyn Store,
         id: NodeId,
         at: Endpoint,
-        shared: &Shared,
+        shared: &NodeShared,
     ) -> Result<Self, Error> {
         let connector = shared.connector(id, at, SILENCE_TIMEOUT);
         let channel = connector.connect(PING_INTERVAL).await.map_err(|_| Error::NoLeader)?;

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use super::admin;
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::small_map::SmallMap;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ impl Inspector {
     pub(super) async fn call(
         &self,
         store: &dyn Store,
-        shared: &Shared,
+        shared: &NodeShared,
         id: NodeId,
     ) -> Option<NodeState> {
         let mut endpoints = shared.contacts.borrow().endpoints();

@@ -35,7 +35,7 @@ use super::archive::Source;
 use super::backup::{Content, Frozen};
 use super::request::{BlockedClient, BlockingRequest, Control, Request, Ticket, timeout_error};
 use super::responder::Responder;
-use super::shared::{Shared, StopRequest};
+use super::shared::{NodeShared, StopRequest};
 use super::spanning;
 use blocking::QueuedCommand;
 use inspect::Inspector;
@@ -57,7 +57,7 @@ pub(super) struct Handle {
     writes: Arc<Semaphore>,
     /// The same limit for reads, separate so that a slow disk does not block them.
     reads: Arc<Semaphore>,
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     inspector: Arc<Inspector>,
     consent: Arc<promotion::Consent>,
     /// Whether operator requests are passed to the leader.
@@ -68,7 +68,7 @@ impl Handle {
     /// Creates a handle, and the end of its queue that the loop reads.
     pub(super) fn new(
         cluster: watch::Receiver<Arc<Cluster>>,
-        shared: Arc<Shared>,
+        shared: Arc<NodeShared>,
     ) -> (Self, mpsc::Receiver<Request>) {
         let (requests, receiver) = mpsc::channel(REQUESTS_MAX);
         let handle = Self {
@@ -90,7 +90,7 @@ impl Handle {
         admin::Server::new(admin::Service(Self { forwards: false, ..self.clone() }.into()))
     }
 
-    /// Returns the means to call other shards, if there are any.
+    /// Returns the links for calling other shards; `None` on an unsharded node.
     pub(super) fn shard_links(&self) -> Option<spanning::Links> {
         spanning::Links::new(Arc::new(self.clone()), Arc::clone(&self.shared))
     }
@@ -294,7 +294,7 @@ impl Store for Handle {
         }
         let permit = self.byte_limit(batch).map(|(limit, size)| limit.try_acquire_many_owned(size));
         let Ok(permit) = permit.transpose() else { return false };
-        // Reads that fall back on the leader would share a limit on their replies.
+        // Do not merge reads that may be forwarded: they would share one limit on reply size.
         let is_routed_read = self.shared.routing == Routing::Forward && !batch.has_writes();
         let may_merge =
             permit.is_none() && !is_routed_read && self.feature_level() >= FeatureLevel::V7;

@@ -11,7 +11,7 @@ use raftkv_frontends::backend::SiteState;
 use raftkv_storage::types::NodeId;
 use tokio::time::Instant;
 
-/// How long an interrupted command keeps others from choosing another candidate.
+/// How long a consent lasts, and so how long an interrupted `promote-site` blocks another one.
 const CONSENT_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]

@@ -31,7 +31,7 @@ pub(crate) fn from_flags(config: &Config) -> BTreeMap<NodeId, Addresses> {
 /// Returns this node's addresses. The gRPC address is empty if the flags name only a wildcard.
 pub(crate) fn own(config: &Config) -> Addresses {
     let membership = config.membership();
-    // The own entry may name a port that NAT maps to the listener.
+    // This node's entry in the peer list may name a port that NAT maps to the listener.
     let entry = membership.own_grpc.as_deref().and_then(|entry| parse_host_port(entry).ok());
     let (listed, port) = entry.unzip();
     let hosts = [membership.advertise_host.as_ref(), listed.as_ref(), Some(&config.host)];

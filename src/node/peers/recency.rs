@@ -1,7 +1,7 @@
 //! gRPC transport for reads of cache keys: one sending task for each peer, and the service.
 //!
-//! Every node tells all others, so that the order of eviction survives a failover. Delivery is best
-//! effort. Without such reads, no connection is opened.
+//! Every node reports the cache keys that it has read to all others, so that the eviction order
+//! survives a failover. Delivery is best effort. Without such reads, no connection is opened.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use super::reports::proto::{CacheReads, Noted};
 use crate::transport::connector::Connector;
 use crate::transport::identity::Identity;
 
-/// A peer that falls further behind misses the older reads.
+/// The number of recently read keys that are kept. A peer that lags further misses the oldest.
 const KEYS_MAX: usize = 32 << 10;
 /// The wait after a call, and after a failed one.
 const INTERVAL: Duration = Duration::from_millis(5);
@@ -43,7 +43,7 @@ impl RecentReads {
         self.keys.drain(..self.keys.len().saturating_sub(KEYS_MAX));
     }
 
-    /// Returns the reads after the first `seen`, and advances that.
+    /// Returns the keys that were read since the count was `seen`, and updates `seen`.
     fn take_after(&self, seen: &mut u64) -> Vec<u64> {
         let new = self.count - std::mem::replace(seen, self.count);
         self.keys.range(self.keys.len().saturating_sub(new as usize)..).map(|id| id.0).collect()

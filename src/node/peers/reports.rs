@@ -38,10 +38,10 @@ pub(super) mod proto {
 
 /// The wait between two polls of one peer.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The same while all nodes are steady. It is below half the life of a clock sample, and below the
-/// idle time after which the peer pings the connection.
+/// The poll interval while all nodes are steady. It is below half the lifetime of a clock sample,
+/// and below the idle time after which the peer pings the connection.
 const STEADY_POLL_INTERVAL: Duration = Duration::from_millis(900);
-/// The same for a member of a fenced cluster, and the timeout of its polls.
+/// The interval and the timeout for polling a member of a fenced cluster.
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// A poll may take this many election timeouts, with the time to connect.
@@ -111,7 +111,7 @@ pub(crate) async fn fence(
     for (cluster, peer, address) in fenced.unwrap_or_default() {
         let (tls, network) = (tls.clone(), Arc::default());
         let mut poller = Poller { peer, tls, network, timeout: FENCE_TIMEOUT, connector: None };
-        // Without a cluster id, the poll tells an empty node nothing.
+        // Omit our cluster id, so that an empty node at this address ignores the poll.
         let request = proto::ReportRequest {
             node: node.to_string(),
             recipient: peer.to_string(),
@@ -230,8 +230,8 @@ impl Poller {
     }
 }
 
-/// Tells the first release from other gRPC servers, which have no reports either. Only raftkv
-/// rejects an empty vote request as malformed.
+/// Distinguishes raftkv's first release, which has no report service, from other gRPC servers. Only
+/// raftkv rejects an empty vote request as malformed.
 async fn serves_raft(connector: &Connector) -> bool {
     let mut client = RaftClient::new(connector.channel());
     let answer = client.request_vote(RequestVoteRequest::default()).await;
@@ -268,7 +268,7 @@ impl Reports for Service {
                 return Err(Status::unavailable("the playground has cut this link"));
             }
         }
-        // A fence is for any node of a cluster.
+        // A fencing poll applies to every node of the fenced cluster, whichever recipient it names.
         let is_fence = request.cluster.is_empty() && !request.fenced.is_empty();
         let caller =
             decode_caller(&request).filter(|_| is_fence || request.recipient == self.node.as_str());

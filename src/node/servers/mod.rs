@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::handle::Handle;
-use super::shared::Shared;
+use super::shared::NodeShared;
 use listen::Listeners;
 
 /// How long the requests in flight may take when the node stops.
@@ -34,7 +34,7 @@ impl Servers {
         listeners: Listeners,
         handle: &Handle,
         config: &Config,
-        shared: &Shared,
+        shared: &NodeShared,
     ) -> anyhow::Result<Self> {
         let (watchers, io_threads) = (config.limits.watchers(), shared.io_threads.len());
         let (has_sentinel, may_raise) = (listeners.sentinel.is_some(), shared.host.owns_process);

@@ -23,12 +23,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::handle::Handle;
-use super::shared::Shared;
+use super::shared::NodeShared;
 use crate::startup::shards::{Facts, decide};
 use report::Report;
 use report::proto::Map;
 use report::proto::shard_map_server::ShardMapServer;
-use state::{Source, State, as_down};
+use state::{ReportSource, ShardState, as_down};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// After this long, a group counts as down. A failover or a restart is shorter.
@@ -43,7 +43,7 @@ pub(super) fn stored_shard(dir: &Path) -> Result<Option<Shard>, Error> {
 pub(super) fn start(
     config: &Config,
     handle: &Handle,
-    shared: &Arc<Shared>,
+    shared: &Arc<NodeShared>,
 ) -> Result<ShardMapServer<poll::Service>, Error> {
     let Some((flags, shards)) = config.shards().zip(shared.shards.clone()) else {
         return Ok(ShardMapServer::new(poll::Service(None)));
@@ -52,7 +52,7 @@ pub(super) fn start(
     shared.tls.iter().for_each(|tls| tls.members.add(listed.clone()));
     let (map, cluster) = (Map::load(&config.data_dir)?, handle.cluster());
     let stored = map.own_report().and_then(|own| own.record);
-    let state = Arc::new(State {
+    let state = Arc::new(ShardState {
         config: flags.clone(),
         site: config.membership().site,
         shards,
@@ -62,7 +62,7 @@ pub(super) fn start(
         answers: watch::Sender::default(),
     });
     for group in map.groups() {
-        state.learn(as_down(group), Source::Map);
+        state.learn(as_down(group), ReportSource::Map);
     }
     let (mut tasks, restores) = (JoinSet::new(), config.archive().is_some_and(|it| it.restores));
     let supervisor = supervise(Arc::clone(&state), handle.clone(), restores);
@@ -79,22 +79,22 @@ pub(super) fn start(
     Ok(ShardMapServer::new(poll::Service(Some(state))))
 }
 
-/// Repeats the decision whenever one of its facts changes.
-async fn supervise(state: Arc<State>, handle: Handle, archive_restore: bool) {
+/// Re-evaluates the shard's start-up decision whenever one of its inputs changes.
+async fn supervise(state: Arc<ShardState>, handle: Handle, archive_restore: bool) {
     let (mut cluster, mut records) = (handle.cluster(), state.shared.shard_record.subscribe());
     let (mut answers, mut groups) = (state.answers.subscribe(), state.shards.groups.subscribe());
     let (mut leaderless, mut rival_seen) = (BTreeMap::new(), None);
     loop {
         let report = state.report();
         if let Some(group) = report.clone().into_group() {
-            state.learn(group, Source::Polled);
+            state.learn(group, ReportSource::Polled);
         }
         let answered = answers.borrow_and_update().clone();
         if answered.values().flatten().any(|answer| answer.reaches_owner) {
             rival_seen = Some(Instant::now());
         }
         let facts = Facts {
-            own: report.party(),
+            own: report.group_info(),
             owner: state.shards.group(report.shard.index()).map(|group| group.record),
             answers: answered,
             is_rival_live: rival_seen.is_some_and(|seen| seen.elapsed() < OUTAGE),
@@ -103,7 +103,7 @@ async fn supervise(state: Arc<State>, handle: Handle, archive_restore: bool) {
             archive_restore,
         };
         let (claim, refusal) = match decide(&facts) {
-            Ok(claim) => (claim, claim.map(|claim| claiming(&claim, handle.feature_level()))),
+            Ok(claim) => (claim, claim.map(|claim| claim_pending(&claim, handle.feature_level()))),
             Err(refusal) => (None, Some(refusal)),
         };
         let (was_serving, shard) = (state.shards.is_serving(), report.shard);
@@ -115,7 +115,7 @@ async fn supervise(state: Arc<State>, handle: Handle, archive_restore: bool) {
         }
         state.shared.shard_alarms.send_replace(alarms(&state, &mut leaderless));
         if let Some(claim) = claim.filter(|_| report.cluster.role == Role::Leader) {
-            // The applied record shows the outcome.
+            // Ignore the result: a successful claim appears in the applied shard record.
             let _ = handle.execute(slots::claim(&claim)).await;
         }
         tokio::select! {
@@ -128,13 +128,13 @@ async fn supervise(state: Arc<State>, handle: Handle, archive_restore: bool) {
     }
 }
 
-fn claiming(claim: &ShardRecord, level: FeatureLevel) -> Refusal {
+fn claim_pending(claim: &ShardRecord, level: FeatureLevel) -> Refusal {
     let advice = if level < FeatureLevel::V7 { "; run 'raftkv cluster upgrade'" } else { "" };
     Refusal::Waiting(format!("the leader has yet to claim {}{advice}", claim.shard))
 }
 
 /// Returns the alarms, and updates the times since which shards have lacked a leader.
-fn alarms(state: &State, since: &mut BTreeMap<u16, Instant>) -> Vec<Alarm> {
+fn alarms(state: &ShardState, since: &mut BTreeMap<u16, Instant>) -> Vec<Alarm> {
     let now = Instant::now();
     let leaderless = state.leaderless().into_iter().filter(|_| state.shards.is_serving());
     *since = leaderless.map(|index| (index, *since.get(&index).unwrap_or(&now))).collect();
@@ -149,9 +149,9 @@ fn alarms(state: &State, since: &mut BTreeMap<u16, Instant>) -> Vec<Alarm> {
 }
 
 /// Keeps the `SHARDS` file current.
-async fn store(state: Arc<State>) {
+async fn store(state: Arc<ShardState>) {
     let (mut groups, mut stored) = (state.shards.groups.subscribe(), Map::default());
-    // Without these fields, the file changes only with an owner, its members or its leader.
+    // Clear the volatile fields, so that only a new owner, member or leader rewrites the file.
     let node = state.cluster.borrow().node;
     let lasting = |group| {
         let mut group = as_down(group);

@@ -19,14 +19,14 @@ use super::report::Report;
 use super::report::proto::shard_map_client::ShardMapClient;
 use super::report::proto::shard_map_server::ShardMap;
 use super::report::proto::{Map, Poll};
-use super::state::{Source, State};
+use super::state::{ReportSource, ShardState};
 use crate::node::peers::contacts::endpoint;
 use crate::startup::shards::Answer;
 use crate::transport::identity::Identity;
 
-/// The longest that a node with a leader holds a poll.
+/// How long a node that has a leader delays its answer to a long poll when nothing changes.
 const HOLD: Duration = Duration::from_secs(2);
-/// The same without a leader, and the pause after all nodes of a shard were tried.
+/// That delay on a node without a leader, and the pause after all nodes of a shard were tried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a node may take to name the leader before the next node is polled as well.
@@ -43,7 +43,7 @@ enum Reached {
     Owner,
 }
 
-/// A shard's nodes are polled in two separate rounds, so that a silent site delays no other.
+/// Near and far nodes of a shard are polled separately, so that a silent site delays no other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Distance {
     Near,
@@ -51,8 +51,8 @@ enum Distance {
 }
 
 impl Distance {
-    /// A standby's site is near to itself, and the voters' sites are near to all others. Without
-    /// sites, every node is near.
+    /// Classifies node `id` as seen from site `own`. From a standby site, only that site's nodes
+    /// are near; from any other, all nodes but the standby are. Without sites, every node is near.
     fn of(id: NodeId, group: Option<&Group>, own: Option<Site>) -> Self {
         let Some(Group { cluster, sites, .. }) = group else { return Self::Near };
         let is_near = match cluster.member(id) {
@@ -74,9 +74,9 @@ struct Progress {
     reached: Option<Reached>,
 }
 
-/// Follows a shard through one near node at a time, and through a far one while that shows no
-/// leader. The own group is asked only about the shards that this node cannot reach.
-pub(super) async fn run(state: Arc<State>, index: u16) {
+/// Tracks a shard by polling one near node at a time, and also a far one while no leader is known.
+/// This node's own group is asked only about the shards that this node cannot reach.
+pub(super) async fn run(state: Arc<ShardState>, index: u16) {
     let (near, far) = (watch::Sender::new(Progress::default()), watch::Sender::default());
     let poller = |distance| {
         let (state, near, far) = (Arc::clone(&state), near.clone(), far.clone());
@@ -138,12 +138,12 @@ impl Round {
 
 /// Polls a shard's nodes at one distance.
 struct Poller {
-    state: Arc<State>,
+    state: Arc<ShardState>,
     index: u16,
     distance: Distance,
     near: watch::Sender<Progress>,
     far: watch::Sender<Progress>,
-    /// Held by the one poll whose node names the leader. No other poll starts or counts meanwhile.
+    /// Held by the poll whose node knows the leader. Meanwhile other polls are skipped or ignored.
     following: Semaphore,
 }
 
@@ -159,7 +159,7 @@ impl Poller {
             while is_own && state.leaderless().is_empty() {
                 let _ = groups.changed().await;
             }
-            let mut nodes = nodes(state, index);
+            let mut nodes = poll_targets(state, index);
             nodes.retain(|(id, _)| self.covers(*id));
             for node in &nodes {
                 round.collect();
@@ -216,7 +216,7 @@ impl Poller {
         Distance::of(id, group.as_deref(), self.state.site) == self.distance
     }
 
-    /// Records it if a round of the near nodes has failed, and the far ones do no better.
+    /// Marks the shard as leaderless or down if neither near nor far polls have reached its owner.
     fn note_outage(&self, near: Reached) {
         let (state, index, far) = (&*self.state, self.index, *self.far.borrow());
         if near == Reached::Owner || far.has_leader || far.reached == Some(Reached::Owner) {
@@ -232,8 +232,8 @@ impl Poller {
         }
     }
 
-    /// Polls one node until it fails, or has no news and does not follow the leader in the map. A
-    /// follower is preferred: it has time to spare, and reports a hung leader's successor at once.
+    /// Polls one node repeatedly, until a poll fails or the node stops confirming the known leader.
+    /// A follower is preferred: it is less busy, and reports a hung leader's successor at once.
     async fn follow(&self, id: NodeId, address: &str) -> Reached {
         let (state, index) = (&*self.state, self.index);
         let Some(at) = endpoint(address) else { return Reached::Nobody };
@@ -247,7 +247,7 @@ impl Poller {
             let poll = Poll { caller: Some(state.report().encode()), seen, wanted: state.wanted() };
             let result = tokio::select! {
                 result = timeout(TIMEOUT, client.poll_map(poll)) => result,
-                // Reports count only once this node knows its deployment.
+                // Reports are ignored until this node knows its deployment, so poll again then.
                 _ = records.changed() => {
                     seen = None;
                     continue;
@@ -273,7 +273,7 @@ impl Poller {
                         || self.distance == Distance::Far
                         || !self.far.borrow().has_leader
                     {
-                        reached = receive(state, index, &report, &map);
+                        reached = handle_map(state, index, &report, &map);
                     }
                     let has_leader = !is_own && leader.is_some() && reached == Reached::Owner;
                     self.progress().send_modify(|it| it.has_leader = has_leader);
@@ -293,18 +293,18 @@ impl Poller {
     }
 }
 
-/// Returns whether a shard's last answer knew a later owner than this group. Its silence must not
-/// make this group serve again.
-fn has_named_successor(state: &State, index: u16) -> bool {
+/// Returns whether shard `index` last reported a newer owner of our shard than this group. If so,
+/// that answer is kept when the shard goes silent, or this group would serve again.
+fn has_named_successor(state: &ShardState, index: u16) -> bool {
     let named = state.answers.borrow().get(&index).and_then(|answer| answer.as_ref()?.owner);
     let own = state.report().into_group();
     named.zip(own).is_some_and(|(named, own)| named.claimed_ms > own.record.claimed_ms)
 }
 
-/// Returns a shard's addresses: those in the flags, then its other members. The first one depends
-/// on this node's id, which spreads the polls. With sites, the own one comes first, and nodes that
-/// are not members come last.
-fn nodes(state: &State, index: u16) -> Vec<Target> {
+/// Returns a shard's nodes in polling order: those in the flags, rotated by this node's id to
+/// spread the load, then its other members. With sites, this node's site comes first, and
+/// non-members last.
+fn poll_targets(state: &ShardState, index: u16) -> Vec<Target> {
     let own = state.cluster.borrow().node;
     let listed = &state.config.peers[usize::from(index)];
     let mut nodes = Vec::from_iter(listed.clone());
@@ -320,27 +320,27 @@ fn nodes(state: &State, index: u16) -> Vec<Target> {
     nodes
 }
 
-fn receive(state: &State, index: u16, report: &Report, map: &Map) -> Reached {
+fn handle_map(state: &ShardState, index: u16, report: &Report, map: &Map) -> Reached {
     let own = state.config.shard;
-    let source = if index == own.index() { Source::Caller } else { Source::Polled };
+    let source = if index == own.index() { ReportSource::Caller } else { ReportSource::Polled };
     let group = report.clone().into_group().filter(|_| report.shard.index() == index);
     let is_owner = group.is_some_and(|group| state.learn(group, source));
     let cluster = state.cluster.borrow().cluster;
     let (mut ours, others): (Vec<_>, Vec<_>) =
         map.groups().partition(|it| it.record.shard == own && it.record.owner == cluster);
-    if is_owner && source == Source::Polled {
+    if is_owner && source == ReportSource::Polled {
         state.set_report_of_own(index, ours.pop());
     }
     for group in others.iter().filter(|_| is_owner) {
-        state.learn(group.clone(), Source::Map);
+        state.learn(group.clone(), ReportSource::Map);
     }
-    // A retired address may lead to a trial restore, which must not speak for a running shard.
+    // An old address may now belong to a test restore; ignore it while the real owner is live.
     let runs = |owner: Arc<Group>| owner.cluster.members.iter().any(|member| member.live);
-    if source == Source::Polled && (is_owner || !state.shards.group(index).is_some_and(runs)) {
+    if source == ReportSource::Polled && (is_owner || !state.shards.group(index).is_some_and(runs)) {
         let owner = others.into_iter().find(|group| group.record.shard == own);
         let is_ours = |(id, address)| state.report().grpc.get(id) == Some(address);
         let answer = Answer {
-            party: report.party(),
+            party: report.group_info(),
             listed: map.listed.iter().filter_map(|id| id.parse().ok()).collect(),
             reaches_owner: owner.iter().flat_map(|it| &it.cluster.members).any(|it| it.live),
             is_owner_reinstalled: owner.iter().flat_map(|it| &it.grpc).any(is_ours),
@@ -357,7 +357,7 @@ fn receive(state: &State, index: u16, report: &Report, map: &Map) -> Reached {
 
 /// Answers polls. An unsharded node has no state.
 #[derive(Debug)]
-pub(crate) struct Service(pub(super) Option<Arc<State>>);
+pub(crate) struct Service(pub(super) Option<Arc<ShardState>>);
 
 #[tonic::async_trait]
 impl ShardMap for Service {
@@ -373,7 +373,7 @@ impl ShardMap for Service {
             return Err(Status::unavailable("the playground has cut this link"));
         }
         if let Some(group) = caller.clone().into_group() {
-            state.learn(group, Source::Caller);
+            state.learn(group, ReportSource::Caller);
         }
         poll.wanted.truncate(state.config.peers.len());
         let (mut cluster, mut groups) = (state.cluster.clone(), state.shards.groups.subscribe());
@@ -399,7 +399,7 @@ impl ShardMap for Service {
     }
 }
 
-fn answer(state: &State, caller: &Report, wanted: &[u32]) -> Map {
+fn answer(state: &ShardState, caller: &Report, wanted: &[u32]) -> Map {
     let index = caller.shard.index();
     let rival = state.shards.group(index).filter(|it| it.record.owner != caller.cluster.cluster);
     let wanted = wanted.iter().filter_map(|index| state.shards.group((*index).try_into().ok()?));

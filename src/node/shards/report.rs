@@ -15,7 +15,7 @@ use raftkv_storage::types::{ClusterId, NodeId};
 
 use crate::node::peers::advertise::{from_member, to_member};
 use crate::node::peers::reports::checked_addresses;
-use crate::startup::shards::Party;
+use crate::startup::shards::GroupInfo;
 
 #[allow(unreachable_pub, reason = "generated")]
 pub(super) mod proto {
@@ -46,9 +46,9 @@ impl Report {
         is_owner.then_some(Group { record, cluster, grpc, sites, unfit })
     }
 
-    pub(super) fn party(&self) -> Party {
+    pub(super) fn group_info(&self) -> GroupInfo {
         let members = self.cluster.members.iter().map(|member| member.id).collect();
-        Party { shard: self.shard, cluster: self.cluster.cluster, record: self.record, members }
+        GroupInfo { shard: self.shard, cluster: self.cluster.cluster, record: self.record, members }
     }
 
     pub(super) fn encode(&self) -> proto::Report {
@@ -115,7 +115,7 @@ impl proto::Map {
         crc32fast::hash(&self.encode_to_vec())
     }
 
-    /// Reads the `SHARDS` file. The log and the other nodes replace a missing or damaged one.
+    /// Reads the `SHARDS` file. A missing or damaged one is rebuilt from the log and from polls.
     pub(super) fn load(dir: &Path) -> Result<Self, Error> {
         let parse = |text: String| {
             let (checksum, hex) = text.trim_end().split_once(' ')?;

@@ -12,33 +12,32 @@ use raftkv_storage::members::Site;
 use tokio::sync::watch;
 
 use super::report::Report;
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::startup::shards::Answer;
 
-/// The origin of a report.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Source {
+pub(super) enum ReportSource {
     /// A node of the group, which this node has polled.
     Polled,
-    /// A node of the group that polls this node. It may be a copy.
+    /// A node of the group, which has polled this node. It may run on a copy of the disks.
     Caller,
     /// The map of an owner, or the `SHARDS` file.
     Map,
 }
 
 #[derive(Debug)]
-pub(super) struct State {
+pub(super) struct ShardState {
     pub(super) config: ShardConfig,
     pub(super) site: Option<Site>,
     pub(super) shards: Arc<Shards>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<NodeShared>,
     pub(super) cluster: watch::Receiver<Arc<Cluster>>,
-    /// This group's claim in the `SHARDS` file. The log is applied only after an election.
+    /// This group's claim from the `SHARDS` file, used until an election lets the log be applied.
     pub(super) stored: Option<ShardRecord>,
     pub(super) answers: watch::Sender<BTreeMap<u16, Option<Answer>>>,
 }
 
-impl State {
+impl ShardState {
     pub(super) fn record(&self) -> Option<ShardRecord> {
         let applied = *self.shared.shard_record.borrow();
         let Some(stored) = self.stored else { return applied };
@@ -76,8 +75,8 @@ impl State {
         });
     }
 
-    /// Updates the map. Returns whether the group is its shard's owner there.
-    pub(super) fn learn(&self, mut group: Group, source: Source) -> bool {
+    /// Merges a report into the shard map. Returns whether the map names `group` as the owner.
+    pub(super) fn learn(&self, mut group: Group, source: ReportSource) -> bool {
         let (record, index) = (group.record, group.record.shard.index());
         let deployment = |it: ShardRecord| (it.deployment, it.shard.count());
         if self.record().map(deployment) != Some(deployment(record)) {
@@ -89,8 +88,8 @@ impl State {
                 return false;
             }
             if let Some(known) = known.filter(|known| known.record == record) {
-                complete_sites(&mut group, known);
-                complete(&mut group.cluster, &known.cluster);
+                keep_known_sites(&mut group, known);
+                keep_known_fields(&mut group.cluster, &known.cluster);
             }
             self.shared.tls.iter().for_each(|tls| tls.members.add(group.grpc.keys().copied()));
             let is_changed = known != Some(&group);
@@ -128,15 +127,15 @@ pub(super) fn as_down(mut group: Group) -> Group {
 
 /// Returns whether a report takes the place of the known one. A leftover node of a lost group has
 /// no leader, and so displaces no owner.
-fn replaces(new: &Group, known: Option<&Group>, source: Source, is_own: bool) -> bool {
-    let is_credible = source == Source::Map || new.cluster.leader.is_some();
-    let Some(known) = known else { return is_credible && source != Source::Caller };
+fn replaces(new: &Group, known: Option<&Group>, source: ReportSource, is_own: bool) -> bool {
+    let is_credible = source == ReportSource::Map || new.cluster.leader.is_some();
+    let Some(known) = known else { return is_credible && source != ReportSource::Caller };
     let (is_lost, term) = (known.cluster.leader.is_none(), new.cluster.term);
     match new.record.rank().cmp(&known.record.rank()) {
         Ordering::Greater if new.record.epoch > known.record.epoch => is_credible,
-        // Within an epoch, the groups from before and after a restore keep their own owners.
-        Ordering::Greater => is_own && source != Source::Caller,
-        Ordering::Equal if source == Source::Polled => {
+        // A later claim in the same epoch comes from a restore. Accept it only for our own shard.
+        Ordering::Greater => is_own && source != ReportSource::Caller,
+        Ordering::Equal if source == ReportSource::Polled => {
             term >= known.cluster.term || is_lost && is_credible
         }
         Ordering::Equal => is_lost && new.cluster.leader.is_some() && term > known.cluster.term,
@@ -145,7 +144,7 @@ fn replaces(new: &Group, known: Option<&Group>, source: Source, is_own: bool) ->
 }
 
 /// Keeps the last leader and the client addresses, which a node lacks just after its start.
-fn complete(new: &mut Cluster, known: &Cluster) {
+fn keep_known_fields(new: &mut Cluster, known: &Cluster) {
     new.last_leader = new.last_leader.or(known.last_leader);
     for member in new.members.iter_mut().filter(|member| member.resp_port == 0) {
         if let Some(known) = known.member(member.id) {
@@ -156,7 +155,7 @@ fn complete(new: &mut Cluster, known: &Cluster) {
 
 /// Keeps the sites and their members. A standby that restarts during a disaster applies no log, and
 /// so cannot report them, but the promotion needs them.
-fn complete_sites(new: &mut Group, known: &Group) {
+fn keep_known_sites(new: &mut Group, known: &Group) {
     for member in &known.cluster.members {
         let id = member.id;
         let Some(site) = known.sites.of(id) else { continue };

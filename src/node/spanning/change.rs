@@ -19,7 +19,7 @@ use super::links::{Links, RETRY_INTERVAL, call, refused};
 /// How long shard 0 may be unavailable, and how long the others may then take to copy a change.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the change's own reply only if all shards have it.
+/// Changes the users on all shards. Returns an error unless every shard has applied the change.
 pub(in crate::node) async fn change_users(
     links: &Links,
     change: &Change,

@@ -79,7 +79,7 @@ impl Copier {
         }
     }
 
-    /// Succeeds once this shard has every change that shard 0 committed before the call.
+    /// Succeeds once this shard has every user change that shard 0 committed before the call.
     pub(super) async fn refresh(&self, links: &Links) -> Result<(), Status> {
         let asked = Instant::now();
         let mut poll = self.0.lock().await;
@@ -114,7 +114,7 @@ async fn copy(links: &Links, connection: &mut (Recipient, Client)) -> Result<(),
     replace(links, &own, table).await
 }
 
-/// Gives an empty replacement of shard 0 the newest copy among the other shards.
+/// On an empty replacement of shard 0, adopts the newest user table among the other shards.
 async fn inherit(links: &Links, attempt: usize) -> Result<(), Status> {
     let ask = |shard| {
         let links = links.clone();
@@ -168,13 +168,13 @@ pub(super) async fn serve(links: &Links, sender: Sender) -> Result<Vec<u8>, Stat
     task::spawn_blocking(move || users.to_wire(version)).await.map_err(refused)
 }
 
-/// Only the group from which a shard has its password may remove it.
+/// Returns whether copying `theirs` would remove a password that came from another group.
 fn removes_protection(own: &Users, theirs: &Users) -> bool {
     let group = |users: &Users| users.source().map(|source| source.group);
     !own.is_open() && theirs.is_open() && group(own) != group(theirs)
 }
 
-/// Orders copies: one with a password wins, and then the latest.
+/// Returns the sort key of a user table: one with a password ranks highest, then the newest.
 fn rank(users: &Users) -> (bool, u64) {
     (!users.is_open(), users.source().map_or(users.revision(), |source| source.revision))
 }

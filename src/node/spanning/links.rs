@@ -15,7 +15,7 @@ use tonic::Status;
 use tonic::transport::Channel;
 
 use crate::node::peers::contacts::endpoint;
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use proto::Header;
 
 #[allow(unreachable_pub, clippy::too_many_lines, reason = "generated")]
@@ -40,7 +40,7 @@ pub(super) struct Recipient {
     pub(super) address: String,
 }
 
-/// The checked sender of a call.
+/// The sender of a call, verified to be the owner of its shard.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sender {
     pub(super) shard: u16,
@@ -52,13 +52,13 @@ pub(super) struct Sender {
 #[derive(Clone)]
 pub(in crate::node) struct Links {
     pub(super) store: Arc<dyn Store>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<NodeShared>,
     pub(super) shards: Arc<Shards>,
 }
 
 impl Links {
     /// Returns `None` without shards.
-    pub(in crate::node) fn new(store: Arc<dyn Store>, shared: Arc<Shared>) -> Option<Self> {
+    pub(in crate::node) fn new(store: Arc<dyn Store>, shared: Arc<NodeShared>) -> Option<Self> {
         Some(Self { store, shards: shared.shards.clone()?, shared })
     }
 
@@ -66,8 +66,8 @@ impl Links {
         self.shards.own.index() == 0
     }
 
-    /// Returns whether this may be an empty replacement of shard 0. Its seeds must then wait, or
-    /// they would become the only users of all shards.
+    /// Returns whether this group may be an empty replacement of shard 0. The users from its flags
+    /// must then wait, or they would become the only users of all shards.
     pub(in crate::node) fn must_inherit_users(&self) -> bool {
         let access = &self.shared.access;
         let is_first_owner = self.shards.is_serving()
@@ -80,7 +80,7 @@ impl Links {
             }
     }
 
-    /// Waits for a condition on this node's users, shard record and refusal.
+    /// Waits for `condition`, rechecking it when the users, the shard record or the refusal change.
     pub(in crate::node) async fn wait_until(&self, condition: impl Fn() -> bool) {
         let mut refusal = self.shards.watch_refusal();
         let mut record = self.shared.shard_record.subscribe();
@@ -126,7 +126,7 @@ impl Links {
         members
     }
 
-    /// As [`Links::members`], without a standby, which no request may wait for.
+    /// As [`Links::members`], without the nodes of a standby site: no request may wait for those.
     pub(super) fn active_members(&self, shard: u16) -> Vec<Recipient> {
         let (mut members, known) = (self.members(shard), self.shards.group(shard));
         members.retain(|it| known.iter().all(|known| !known.sites.standby.contains(&it.node)));
@@ -201,14 +201,14 @@ impl Links {
         barrier::attempt(&*self.store).await.map_err(refused)
     }
 
-    /// Commits one command in the own group, from any member.
+    /// Commits one command in this node's group, forwarding it to the leader if necessary.
     pub(super) async fn commit(&self, mut batch: Batch) -> Result<Reply, Error> {
         batch.set_forwardable();
         self.store.execute(batch).await?.pop().ok_or(Error::Unknown)
     }
 }
 
-/// Returns the status of a call that may be repeated.
+/// Returns the gRPC status for a refused call, which has had no effect and may be retried.
 pub(super) fn refused(reason: impl ToString) -> Status {
     Status::failed_precondition(reason.to_string())
 }

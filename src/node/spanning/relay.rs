@@ -31,11 +31,11 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
-/// The limit on the copies of messages that exceed the size of a batch.
+/// Limits the memory for encoded copies of messages that are larger than [`BATCH_BYTES`].
 struct Copies {
     bytes: Semaphore,
     bytes_max: usize,
-    /// One copy for all recipients whose last call has failed, so that they delay no other.
+    /// One permit, shared by the recipients whose last call failed, so that they delay no others.
     for_failed: Semaphore,
 }
 
@@ -44,7 +44,7 @@ impl Copies {
         Self { bytes: Semaphore::new(bytes_max), bytes_max, for_failed: Semaphore::new(1) }
     }
 
-    /// Waits until a batch of this size may be copied.
+    /// Waits until a batch of this size may be encoded.
     async fn admit(&self, bytes: usize, has_failed: bool) -> Option<SemaphorePermit<'_>> {
         match bytes {
             ..=BATCH_BYTES => None,

@@ -23,7 +23,7 @@ use crate::startup::{Decision, Directory, Wait};
 use crate::transport::network::Network;
 
 /// Locks the data directory, and starts the gRPC server, which sends its polls to `events`. A node
-/// that must listen first does so here, before clients can connect.
+/// that must first listen for an existing cluster does so here, before clients can connect.
 pub(crate) async fn open(
     config: &Config,
     tls: Option<&Arc<NodeTls>>,
@@ -51,7 +51,7 @@ fn lock(config: &Config, survey: &mut Survey) -> anyhow::Result<DataDir> {
     }
     let open = if config.repair { DataDir::open_for_repair } else { DataDir::open };
     let mut dir = open(path, config.node).or_else(|error| {
-        // A mistake in the configuration has its own exit status.
+        // Prefer a configuration error, if there is one: it has its own exit status.
         checks::check_data_dir(config)?;
         Err(advise(error, config))
     })?;
@@ -60,7 +60,7 @@ fn lock(config: &Config, survey: &mut Survey) -> anyhow::Result<DataDir> {
     let is_new = is_intact && cluster.is_none() && dir.hard_state().term == 0;
     let is_removed = markers::is_removed(path, cluster)?;
     if is_new && !is_removed {
-        // The data that these were about has been deleted.
+        // These marker files describe data that has been deleted.
         Marker::Removed.write(path, None)?;
         Marker::Superseded.write(path, None)?;
         Marker::Shards.write(path, None)?;

@@ -13,7 +13,7 @@ use super::join::Joiner;
 use super::survey::Survey;
 use crate::node::handle::Handle;
 use crate::node::offload::offload;
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::replica::Outlook;
 use crate::startup::{Archive, Decision};
 
@@ -26,7 +26,7 @@ pub(crate) async fn run(
     mut survey: Survey,
     config: &Config,
     handle: &Handle,
-    shared: &Shared,
+    shared: &NodeShared,
 ) -> anyhow::Result<Option<Replayed>> {
     let mut joiner = Joiner::without_endpoints(config, shared.tls.clone());
     let (gate, mut replayed) = (&shared.founding, None);
@@ -37,7 +37,7 @@ pub(crate) async fn run(
         let decision = survey.decide(config)?;
         gate.hold.send_replace(survey.facts.hold());
         if let (Decision::Restore, Some(archive)) = (decision, config.archive()) {
-            // The decision must still hold after the replay.
+            // Restore only on the second pass, when the decision was confirmed after the replay.
             if replayed.is_some() {
                 return Ok(replayed);
             }
@@ -56,7 +56,7 @@ pub(crate) async fn run(
         replayed.take_if(|_| !outlook.is_blank);
         let local = handle.cluster().borrow().clone();
         if local.leader.is_none()
-            && joiner.set_endpoints(&urls(config, &outlook, &local, shared)).is_ok()
+            && joiner.set_endpoints(&join_urls(config, &outlook, &local, shared)).is_ok()
             && joiner.join_if_absent(local.cluster).await?
         {
             return Ok(None);
@@ -78,17 +78,17 @@ async fn replay(config: &ArchiveConfig) -> anyhow::Result<Replayed> {
 }
 
 /// Returns the HTTP addresses of the peers that may have a cluster without this node.
-fn urls(
+fn join_urls(
     config: &Config,
     outlook: &Outlook,
     local: &raftkv_frontends::Cluster,
-    shared: &Shared,
+    shared: &NodeShared,
 ) -> Vec<String> {
     let known = |id| Some(local.member(id)?.http_url.clone()).filter(|url| !url.is_empty());
     let mut urls: Vec<_> = outlook.hosts.iter().filter_map(|id| known(*id)).collect();
     let requires_tls = config.tls().is_some_and(|tls| !tls.allows_plaintext);
-    // Peers answer no poll of a stranger whose certificate does not declare a node, and so give no
-    // address. The certificate of a guessed one is verified before the password is sent.
+    // Peers refuse polls from a non-member whose certificate does not declare a node, so their HTTP
+    // addresses must be guessed. The server's certificate is verified before the password is sent.
     if requires_tls
         && shared.tls.as_ref().is_some_and(|tls| !tls.current().certificate.declares_node)
     {

@@ -25,12 +25,12 @@ use super::disk::Disk;
 use super::driver::{
     ClusterView, Driver, Durability, Forwarding, Members, Monitor, NamedPeers, Peers, Sources, TICK,
 };
-use super::markers::{self, Marks};
+use super::markers::{self, MarkerState};
 use super::peers::address_book::AddressBook;
 use super::peers::advertise;
 use super::peers::reports::ReportEvent;
 use super::request::Request;
-use super::shared::Shared;
+use super::shared::NodeShared;
 use super::snapshots::Snapshots;
 use crate::persist::{self, Writer};
 use crate::raft::{Options, Replayed};
@@ -49,7 +49,7 @@ const INBOUND_MAX: usize = 4096;
 /// The event loop's links to the servers, which are already running.
 pub(super) struct Links {
     pub(super) cluster: watch::Sender<Arc<Cluster>>,
-    pub(super) shared: Arc<Shared>,
+    pub(super) shared: Arc<NodeShared>,
     pub(super) requests: mpsc::Receiver<Request>,
     pub(super) reports: mpsc::Receiver<ReportEvent>,
 }
@@ -127,7 +127,7 @@ pub(super) async fn load(
         addresses: joiner.as_ref().map_or_else(|| advertise::own(config), Joiner::addresses),
         incarnation: if has_joined { markers::incarnation(&config.data_dir, cluster)? } else { 0 },
         is_joining: joiner.is_some(),
-        marks: restoration::marks(config, &opened).await?,
+        marks: restoration::load_markers(config, &opened).await?,
     };
     let (driver, sources, services) = assemble(config, opened, replayed, own, survey, links)?;
     Ok(Loaded { driver, sources, services, joiner })
@@ -138,7 +138,7 @@ struct Own {
     addresses: Addresses,
     incarnation: Incarnation,
     is_joining: bool,
-    marks: Marks,
+    marks: MarkerState,
 }
 
 fn assemble(
@@ -217,7 +217,7 @@ fn assemble(
     Ok((driver, sources, services))
 }
 
-fn configure_transport(transport: &Transport, replica: &Replica, shared: &Shared) {
+fn configure_transport(transport: &Transport, replica: &Replica, shared: &NodeShared) {
     transport.set_network(Arc::clone(&shared.host.network));
     if let Some(tls) = &shared.tls {
         tls.members.add(replica.raft().configuration().members());
@@ -244,7 +244,7 @@ fn bootstrap(config: &Config, is_joining: bool) -> Configuration {
 fn check_members(
     config: &Config,
     replica: &Replica,
-    shared: &Shared,
+    shared: &NodeShared,
     survey: &mut Survey,
 ) -> anyhow::Result<()> {
     let (known, facts) = (replica.raft().configuration(), &mut survey.facts);

@@ -21,7 +21,7 @@ use crate::node::offload::offload;
 use crate::node::peers::reports::parse_cluster_id;
 use crate::persist::forced_recovery::ForcedRecovery;
 
-/// An older request is dropped: the node was down meanwhile, and the main site may be back.
+/// An older promotion request is dropped: the node was down, and the main site may be back.
 const REQUEST_AGE_MS_MAX: u64 = 60_000;
 
 /// Makes the next start promote this node's site.
@@ -37,7 +37,7 @@ pub(super) fn take_request(dir: &Path) -> Result<bool, Error> {
     Ok(text.trim().parse().is_ok_and(|at_ms| clock::wall_ms().abs_diff(at_ms) < REQUEST_AGE_MS_MAX))
 }
 
-/// Makes the closed directory the first of a new cluster. After a failure the node runs as before.
+/// Runs forced recovery on the closed directory. After a failure the node restarts unchanged.
 pub(super) async fn promote(dir: PathBuf) -> Restart {
     let recover = move || {
         let mut recovery = ForcedRecovery::prepare(Survivor::open(dir.into(), true)?)?;
@@ -67,8 +67,8 @@ pub(crate) fn request_rejoin(
     Ok(Marker::Successor.write(dir, Some(&format!("{fenced} {successor} {via} {peers}\n")))?)
 }
 
-/// Moves the data aside if that is due. The marker stays, because the node may restart before it
-/// has a log that names its peers.
+/// Moves the data aside if [`request_rejoin`] has asked for it. The marker file stays, because the
+/// node may restart before it has a log that names its peers.
 pub(super) fn rejoin(path: &Path, dir: &mut DataDir, survey: &mut Survey) -> anyhow::Result<()> {
     let text = Marker::Successor.read(path)?.unwrap_or_default();
     let mut words = text.split_whitespace();

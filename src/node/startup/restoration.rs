@@ -11,7 +11,7 @@ use raftkv_ops::persist::new_cluster::NewCluster;
 use raftkv_storage::data_dir::{DataDir, Marker};
 use raftkv_storage::types::NodeId;
 
-use crate::node::markers::Marks;
+use crate::node::markers::MarkerState;
 use crate::persist::{Opened, adoption};
 use crate::replica::Origin;
 
@@ -22,7 +22,7 @@ use crate::replica::Origin;
 pub(crate) struct Restart;
 
 /// Returns the markers that the node starts with, once they are durable.
-pub(super) async fn marks(config: &Config, opened: &Opened) -> anyhow::Result<Marks> {
+pub(super) async fn load_markers(config: &Config, opened: &Opened) -> anyhow::Result<MarkerState> {
     let (cluster, roster) = (opened.data_dir.cluster(), &opened.keyspace.cluster().roster);
     // A leader's first command is a roster with its members.
     let is_unused = opened.recovered.entries.is_empty()
@@ -33,7 +33,7 @@ pub(super) async fn marks(config: &Config, opened: &Opened) -> anyhow::Result<Ma
     let first = first.filter(|_| is_unused).zip(cluster);
     let (dir, has_peers) = (config.data_dir.clone(), !config.peers.is_empty());
     let prepare = move || {
-        let mut marks = Marks::load(&dir, cluster)?;
+        let mut marks = MarkerState::load(&dir, cluster)?;
         marks.guard.is_unconfirmed |= first.is_some();
         if !has_peers {
             // The node may serve writes now, which an adoption would drop.

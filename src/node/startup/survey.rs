@@ -32,7 +32,7 @@ pub(super) type Polls = mpsc::Receiver<ReportEvent>;
 pub(crate) struct Survey {
     pub(super) facts: Facts,
     pub(super) archive: watch::Sender<Archive>,
-    /// Whether the node has moved into its cluster from a fenced one, which its flags describe.
+    /// Whether the node has left a fenced cluster, which its flags still describe, for a new one.
     pub(super) has_rejoined: bool,
     pub(super) tls: Option<Arc<NodeTls>>,
     /// The HTTP address of the last member that has called.
@@ -69,7 +69,7 @@ impl Survey {
         }
     }
 
-    /// Gathers facts until there is more to do than to listen, or to ask the `seeds`.
+    /// Listens for polls and asks the `--join` nodes (`seeds`) for as long as the decision says so.
     pub(super) async fn wait(
         &mut self,
         config: &Config,
@@ -121,8 +121,8 @@ impl Survey {
         gate.wait.send_replace(Some(NotReady::new("loading", text)));
     }
 
-    /// Listens for the polls of clusters that list this node. A founder's flags do not name the
-    /// nodes that joined later, so if it `discovers`, any certificate of the CA may call.
+    /// Listens for polls from clusters that list this node. With `discovers`, any certificate of
+    /// the CA is accepted, because a founder's flags do not name the nodes that joined later.
     pub(super) async fn listen(&mut self, polls: &mut Polls, discovers: bool) {
         let end = Instant::now() + Duration::from_millis(LISTENING_MS);
         self.tls.iter().for_each(|tls| tls.members.set_discovering(discovers));
@@ -172,7 +172,7 @@ impl Survey {
     }
 }
 
-/// An empty node says so in `/livez`, which needs no login.
+/// Returns the `--join` nodes if all report in `/livez`, which needs no login, that they are empty.
 async fn ask_seeds(config: &Config, endpoints: &[Endpoint]) -> Option<Seeds> {
     let ask = |endpoint: Endpoint| async move {
         let offer = &timeout(ANSWER_TIMEOUT, endpoint.get("/livez")).await.ok()?.ok()?["empty"];
@@ -181,13 +181,13 @@ async fn ask_seeds(config: &Config, endpoints: &[Endpoint]) -> Option<Seeds> {
     let calls: JoinSet<_> = endpoints.iter().cloned().map(ask).collect();
     let offers: Vec<_> = calls.join_all().await.into_iter().collect::<Option<_>>()?;
     let ids: BTreeSet<_> = offers.iter().map(|(id, _)| *id).collect();
-    let may_hide_others = ids.len() == 1 && !are_own(config, endpoints).await;
+    let may_hide_others = ids.len() == 1 && !reach_only_self(config, endpoints).await;
     Some(Seeds { ids, agree: offers.iter().all(|(_, agrees)| *agrees), may_hide_others })
 }
 
 /// Returns whether the addresses can only mean this node. A load balancer, or a name with several
 /// addresses, may lead here just because the nodes with data are down.
-async fn are_own(config: &Config, endpoints: &[Endpoint]) -> bool {
+async fn reach_only_self(config: &Config, endpoints: &[Endpoint]) -> bool {
     let own = advertise::own(config).http;
     for endpoint in endpoints.iter().filter(|endpoint| endpoint.to_string() != own) {
         let Ok(socket) = endpoint.connect().await else { return false };

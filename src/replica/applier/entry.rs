@@ -33,7 +33,7 @@ pub(crate) struct Applied {
     pub(crate) read_replies: Vec<Reply>,
     pub(crate) replies: Vec<Reply>,
     pub(super) lookups: Lookups,
-    /// The estimated number of elements that it has visited on the event loop.
+    /// The estimated number of elements that applying the entry has visited on the event loop.
     pub(super) cost: usize,
     /// The number of expired keys that the entry has removed.
     pub(super) expired: u64,

@@ -226,7 +226,7 @@ impl Applier {
     pub(super) fn record(&mut self, applied: &mut Applied, leader_term: Option<Term>) {
         self.audit.note_applied(applied.entry, std::mem::take(&mut applied.audited));
         self.key_counter.add_entry(applied, leader_term);
-        // A term has one leader, which a restart deposes. So no entry is relayed twice.
+        // Only the leader of the entry's term relays, and a restart ends its term: no duplicates.
         if let Some(messages) = self.keyspace.messages().take_relayed()
             && leader_term == Some(applied.entry.term)
         {
@@ -372,7 +372,7 @@ impl Applier {
         self.key_counter.take()
     }
 
-    /// While a worker has the keyspace, the reads wait for its return.
+    /// Takes the cache keys that clients have read; `None` while a worker has the keyspace.
     pub(super) fn take_cache_reads(&mut self) -> Option<Vec<KeyId>> {
         if self.is_offloaded() { None } else { self.keyspace.take_cache_reads() }
     }

@@ -100,8 +100,8 @@ pub(crate) struct Clock {
     voters: Vec<NodeId>,
     samples: SmallMap<NodeId, Sample>,
     quorum: Quorum,
-    /// If the samples confirm our wall clock: its lead over the monotonic clock, and the monotonic
-    /// time at which the first of them expires. They need no comparison while both hold.
+    /// Set while the peers confirm our wall clock: its offset from the monotonic clock, and the
+    /// monotonic time when the first sample expires. Until then, that offset needs no recheck.
     confirmed: Option<(i64, u64)>,
     was_compared: bool,
     /// Draws the seed that accompanies each timestamp.
@@ -293,7 +293,7 @@ impl Clock {
     }
 
     fn update(&mut self, elapsed_ms: u64) {
-        self.vote();
+        self.update_quorum();
         let time_ms = self.without_offset(self.reached_ms());
         let target = match self.quorum {
             _ if !self.is_leader || !self.is_running => Target::Unknown,
@@ -329,10 +329,10 @@ impl Clock {
         }
     }
 
-    fn vote(&mut self) {
+    fn update_quorum(&mut self) {
         let now_ms = self.monotonic_ms();
         let lead_ms = difference_ms(self.wall_ms, now_ms);
-        // The two clocks are rounded separately.
+        // Allow 1 ms of difference, because the two clocks are rounded separately.
         if self.confirmed.is_some_and(|(was, until)| was.abs_diff(lead_ms) <= 1 && now_ms <= until)
         {
             self.quorum = Quorum::Agreed(self.wall_ms);

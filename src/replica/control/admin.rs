@@ -11,7 +11,7 @@ use raftkv_storage::types::{Entry, Index, NodeId, Payload};
 
 use crate::raft::Raft;
 use crate::replica::clock::Clock;
-use crate::replica::context::Context;
+use crate::replica::context::ReplicaContext;
 use crate::replica::outbox::{Outbox, RequestId};
 use crate::replica::peers::Peers;
 use crate::replica::writes::Writes;
@@ -72,7 +72,7 @@ impl Admin {
     }
 
     /// Decides the requests whose reports have arrived or timed out.
-    pub(super) fn decide_requests(&mut self, writes: &mut Writes, cx: &mut Context<'_>) {
+    pub(super) fn decide_requests(&mut self, writes: &mut Writes, cx: &mut ReplicaContext<'_>) {
         for pending in std::mem::take(&mut self.pending) {
             let request = pending.request;
             if cx.leadership.is_none() {
@@ -93,7 +93,7 @@ impl Admin {
 
 /// Returns the entry to propose for a request, or the reply if there is none. Returns `None` while
 /// reports are outstanding.
-fn decide(pending: &Pending, cx: &Context<'_>) -> Option<Result<AdminEntry, Reply>> {
+fn decide(pending: &Pending, cx: &ReplicaContext<'_>) -> Option<Result<AdminEntry, Reply>> {
     let is_silent = |id: &NodeId| !cx.peers.has_answered_since(*id, pending.since_ms);
     let silent: Vec<NodeId> = cx.raft.status().peers.into_keys().filter(is_silent).collect();
     if !silent.is_empty() && cx.clock.monotonic_ms() < pending.since_ms + REPORTS_TIMEOUT_MS {
@@ -108,7 +108,7 @@ fn decide(pending: &Pending, cx: &Context<'_>) -> Option<Result<AdminEntry, Repl
 
 /// Accounts for the entries that a new leader has yet to apply. A founder also sets
 /// the feature level.
-pub(super) fn become_leader(is_founder: bool, writes: &Writes, cx: &mut Context<'_>) {
+pub(super) fn become_leader(is_founder: bool, writes: &Writes, cx: &mut ReplicaContext<'_>) {
     let inherited: Vec<_> = cx.applier.unapplied(cx.raft).filter_map(decode).collect();
     for (index, entry) in inherited {
         note_entry(index, entry, cx);
@@ -122,9 +122,9 @@ pub(super) fn become_leader(is_founder: bool, writes: &Writes, cx: &mut Context<
     replicate_cache_flags(writes, cx);
 }
 
-/// On the leader, logs the changed flags of the replicated settings once the voters agree on them.
-/// All wait for the level that any of them needs, so a cache is never evicted without its policy.
-pub(super) fn replicate_cache_flags(writes: &Writes, cx: &mut Context<'_>) {
+/// On the leader, logs changed flags of the replicated settings once the voters agree on them. All
+/// wait for the highest feature level that any needs, so eviction never starts without its policy.
+pub(super) fn replicate_cache_flags(writes: &Writes, cx: &mut ReplicaContext<'_>) {
     let Some(leadership) = cx.leadership.as_mut() else { return };
     let flags = &cx.peers.cache_flags;
     if flags.fingerprint() != cx.applier.keyspace().cluster().cache_flags()
@@ -138,7 +138,7 @@ pub(super) fn replicate_cache_flags(writes: &Writes, cx: &mut Context<'_>) {
 }
 
 /// On the leader, keeps the cluster's default equal to the voters' smallest `--maxmemory`.
-pub(super) fn replicate_maxmemory(writes: &Writes, cx: &mut Context<'_>) {
+pub(super) fn replicate_maxmemory(writes: &Writes, cx: &mut ReplicaContext<'_>) {
     let is_replicated = cx.applier.proposal_level() >= FeatureLevel::V2;
     let Some(leadership) = cx.leadership.as_ref().filter(|_| is_replicated) else { return };
     let applied = cx.applier.keyspace().cluster().default_maxmemory;
@@ -155,7 +155,7 @@ pub(super) fn replicate_maxmemory(writes: &Writes, cx: &mut Context<'_>) {
 }
 
 /// On the leader, makes log time follow a step of the wall clocks without changing any TTL.
-pub(super) fn follow_wall_clocks(writes: &Writes, cx: &mut Context<'_>) {
+pub(super) fn follow_wall_clocks(writes: &Writes, cx: &mut ReplicaContext<'_>) {
     let Some(leadership) = cx.leadership.as_ref() else { return };
     cx.clock.start_if_agreed();
     // Inherited entries may still move the clock.
@@ -170,7 +170,7 @@ pub(super) fn follow_wall_clocks(writes: &Writes, cx: &mut Context<'_>) {
 }
 
 /// Proposes an entry for which no client waits.
-fn propose(entry: AdminEntry, writes: &Writes, cx: &mut Context<'_>) {
+fn propose(entry: AdminEntry, writes: &Writes, cx: &mut ReplicaContext<'_>) {
     if let (_, Some(payload)) = entry.batch().into_parts(cx.stamp())
         && let Ok(id) = writes.propose(payload, cx.raft)
     {
@@ -179,7 +179,7 @@ fn propose(entry: AdminEntry, writes: &Writes, cx: &mut Context<'_>) {
 }
 
 /// Accounts for an entry that a worker thread is applying, if it is administrative.
-pub(crate) fn note_offloaded(entry: &Entry, cx: &mut Context<'_>) {
+pub(crate) fn note_offloaded(entry: &Entry, cx: &mut ReplicaContext<'_>) {
     if let Some((index, entry)) = decode(entry) {
         note_entry(index, entry, cx);
     }
@@ -191,7 +191,7 @@ fn decode(entry: &Entry) -> Option<(Index, AdminEntry)> {
 }
 
 /// Accounts for an entry that will be applied before any that this node proposes from now on.
-fn note_entry(index: Index, entry: AdminEntry, cx: &mut Context<'_>) {
+fn note_entry(index: Index, entry: AdminEntry, cx: &mut ReplicaContext<'_>) {
     match (entry, cx.leadership.as_mut()) {
         (AdminEntry::Upgrade(level), _) => cx.applier.note_upgrade(level),
         (AdminEntry::ResetClock(time_ms), _) => cx.clock.reset(index, time_ms),

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use raftkv_storage::types::Index;
 
-/// The resolution of the lag: this many milliseconds, or this fraction of it.
+/// The lag is accurate to `RESOLUTION_MS`, or for a long lag to 1/`RESOLUTION_DIVISOR` of it.
 const RESOLUTION_MS: u64 = 100;
 const RESOLUTION_DIVISOR: u64 = 32;
 

@@ -25,7 +25,7 @@ pub(super) struct StandbyLag {
 #[derive(Debug, Default)]
 struct Tracked {
     since_ms: u64,
-    /// When the member was last current. That may precede the start of this node's clock.
+    /// When the member last had all committed entries; negative if before this node's clock began.
     current_ms: Option<i64>,
     /// Whether it has lost its disk or is joining, so that no earlier evidence holds.
     is_recovering: bool,
@@ -51,7 +51,7 @@ impl Tracked {
         Some(now_ms.saturating_add_signed(self.current_ms?.saturating_neg()))
     }
 
-    /// Without evidence there is only a lower bound, which is withheld while it would look healthy.
+    /// Returns the lag. If it is unknown, returns a lower bound once that reaches the alarm level.
     fn lag_ms(&self, now_ms: u64) -> Option<u64> {
         let least_ms = now_ms.saturating_sub(self.since_ms);
         self.known_lag_ms(now_ms).or((least_ms >= LAG_ALARM_MS).then_some(least_ms))
@@ -108,8 +108,8 @@ impl StandbyLag {
         self.members.iter().filter_map(|(id, it)| Some((*id, it.known_lag_ms(now_ms)?))).collect()
     }
 
-    /// Takes a peer's figures. They are dated at the start of the poll and rounded up, so that
-    /// passing them back and forth does not lower them.
+    /// Merges the lags that a peer reports. They are dated at the start of the poll and rounded up,
+    /// so that passing them back and forth does not lower them.
     pub(super) fn handle_report(&mut self, lags_ms: &[(NodeId, u64)], polled_ms: u64) {
         for (id, lag_ms) in lags_ms {
             if let Some(member) = self.members.get_mut(id) {

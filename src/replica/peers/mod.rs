@@ -142,7 +142,7 @@ impl Peers {
         self.get(id).is_some_and(|peer| peer.polled_ms > since_ms)
     }
 
-    /// Returns the monotonic time at which the last poll that a peer has answered began.
+    /// Returns the monotonic start time of the last poll that the peer answered.
     pub(super) fn answered_ms(&self, id: NodeId) -> Option<u64> {
         self.get(id).map(|peer| peer.polled_ms)
     }

@@ -8,7 +8,7 @@ use std::collections::{BTreeSet, VecDeque};
 use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::command::Reads;
 
-use crate::replica::context::Context;
+use crate::replica::context::ReplicaContext;
 use crate::replica::outbox::RequestId;
 
 /// A listing that has waited this long for the index scans all keys instead.
@@ -47,7 +47,7 @@ impl Listings {
     }
 
     /// Runs one build step, and returns the reads that are to run now.
-    pub(super) fn advance(&mut self, cx: &mut Context<'_>) -> Vec<(RequestId, Reads)> {
+    pub(super) fn advance(&mut self, cx: &mut ReplicaContext<'_>) -> Vec<(RequestId, Reads)> {
         let Some(used_ms) = self.used_ms else { return Vec::new() };
         let now_ms = cx.clock.monotonic_ms();
         // A worker's copy is about to replace the keyspace, which would undo any change to it.

@@ -8,9 +8,9 @@
 //! confirmation if entries were applied in between: only that state is known to be no older than
 //! the request. If the write has an effect after all, it is proposed like any other.
 //!
-//! Reads run in order of arrival: whatever confirms one also confirms those before it. A client may
-//! have several batches in flight. Its read then waits for its earlier write, and runs before its
-//! later write is applied. The commit of that write proves as much as a ReadIndex round.
+//! Reads run in order of arrival: confirming one also confirms all earlier ones. If a client has
+//! several batches in flight, its read runs after its earlier write and before its later write is
+//! applied. The commit of the later write confirms the read, as a ReadIndex round would.
 
 mod lease;
 mod listings;
@@ -21,7 +21,7 @@ use raftkv_storage::keyspace::command::{self, Batch, EntryHeader, Position};
 use raftkv_storage::keyspace::{DryRun, Lookups, Reply};
 use raftkv_storage::types::{EntryId, Index, NodeId, Term};
 
-use super::context::Context;
+use super::context::ReplicaContext;
 use super::outbox::{Outbox, RequestId};
 use super::writes::Writes;
 use crate::raft::{Raft, ReadId};
@@ -83,7 +83,7 @@ impl Reads {
         read: PendingRead,
         after: Index,
         allows_follower: bool,
-        cx: &mut Context<'_>,
+        cx: &mut ReplicaContext<'_>,
     ) -> bool {
         self.last_id += 1;
         let id = ReadId(self.last_id);
@@ -96,14 +96,14 @@ impl Reads {
         true
     }
 
-    /// Submits a batch without writes. It gets a position if it is sure to run in order and whole,
-    /// and its replies are small.
+    /// Submits a read-only batch. Reports its position, which lets the client send the next batch,
+    /// only if it is certain to run in order and undivided, and its replies are small.
     pub(super) fn submit_batch(
         &mut self,
         request: RequestId,
         batch: Batch,
         header: EntryHeader,
-        cx: &mut Context<'_>,
+        cx: &mut ReplicaContext<'_>,
     ) {
         let after = match batch.predecessor() {
             Some(Position::Write(_, index) | Position::Read(_, index)) if index > cx.applied() => {
@@ -122,7 +122,7 @@ impl Reads {
         }
     }
 
-    /// Makes the reads so far run before the next entry that this leader proposes.
+    /// Makes all pending reads run before the next entry that this leader proposes is applied.
     pub(super) fn fence(&mut self, raft: &Raft) {
         let next = EntryId { term: raft.term(), index: raft.last().index + 1 };
         self.fences.pop_back_if(|(entry, _)| *entry == next);
@@ -135,7 +135,7 @@ impl Reads {
 
     /// Serves the reads that must not see the next committed entry. Returns false if that exceeds
     /// the budget, so that the entry must wait.
-    pub(super) fn pass_fence(&mut self, writes: &mut Writes, cx: &mut Context<'_>) -> bool {
+    pub(super) fn pass_fence(&mut self, writes: &mut Writes, cx: &mut ReplicaContext<'_>) -> bool {
         let next = cx.applier.unapplied(cx.raft).next().filter(|_| cx.applier.can_apply());
         if let Some(&(entry, last)) = self.fences.front()
             && next.is_some_and(|next| next.id == entry)
@@ -149,7 +149,7 @@ impl Reads {
     }
 
     /// Confirms leadership for the scripts without effects whose input is now committed.
-    pub(super) fn submit_script_replies(&mut self, writes: &mut Writes, cx: &mut Context<'_>) {
+    pub(super) fn submit_script_replies(&mut self, writes: &mut Writes, cx: &mut ReplicaContext<'_>) {
         while let Some((request, replies)) = writes.next_script_read(cx.applied()) {
             self.submit(request, PendingRead::Evaluated(replies), 0, false, cx);
             cx.outbox.request_iteration();
@@ -157,7 +157,7 @@ impl Reads {
     }
 
     /// Redirects follower reads that Raft has refused.
-    pub(super) fn redirect(&mut self, refused: &[ReadId], cx: &mut Context<'_>) {
+    pub(super) fn redirect(&mut self, refused: &[ReadId], cx: &mut ReplicaContext<'_>) {
         for id in refused {
             let place = self.pending.binary_search_by_key(id, |queued| queued.id).ok();
             if let Some(queued) = place.and_then(|place| self.pending.remove(place)) {
@@ -184,7 +184,7 @@ impl Reads {
         &mut self,
         confirmed: &[ReadId],
         writes: &mut Writes,
-        cx: &mut Context<'_>,
+        cx: &mut ReplicaContext<'_>,
     ) {
         self.confirmed.extend(confirmed.iter().map(|id| (cx.raft.applied(), *id)));
         let applied = cx.applied();
@@ -210,7 +210,7 @@ impl Reads {
         last: ReadId,
         is_at_fence: bool,
         writes: &mut Writes,
-        cx: &mut Context<'_>,
+        cx: &mut ReplicaContext<'_>,
     ) -> bool {
         let applied = cx.applied();
         loop {
@@ -224,7 +224,8 @@ impl Reads {
                 cx.outbox.request_iteration();
                 return false;
             };
-            // A client blocks at the end of an iteration, so it would miss the entries in between.
+            // Defer a blocking read: its client blocks only when the iteration ends, and would miss
+            // the entries that are applied until then.
             if is_at_fence && writes.blocked.call(queued.request).is_some() {
                 queued.after = applied + 1;
             }
@@ -244,7 +245,7 @@ impl Reads {
         leased: &[ReadId],
         now_us: impl FnOnce() -> u64,
         writes: &mut Writes,
-        cx: &mut Context<'_>,
+        cx: &mut ReplicaContext<'_>,
     ) {
         if !leased.is_empty() && self.lease.confirm(leased, cx.raft, now_us()) {
             self.serve_confirmed(leased, writes, cx);
@@ -252,7 +253,7 @@ impl Reads {
     }
 
     /// Offloads the listings whose ordered index is complete.
-    pub(super) fn serve_listings(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn serve_listings(&mut self, cx: &mut ReplicaContext<'_>) {
         if !self.listings.is_used() {
             return;
         }
@@ -270,7 +271,7 @@ impl Reads {
         read: PendingRead,
         replies: Option<Executed>,
         writes: &mut Writes,
-        cx: &mut Context<'_>,
+        cx: &mut ReplicaContext<'_>,
     ) {
         match (replies, read) {
             (Some((replies, lookups)), _) => {
@@ -299,7 +300,7 @@ fn execute(
     request: RequestId,
     read: &mut PendingRead,
     writes: &Writes,
-    cx: &mut Context<'_>,
+    cx: &mut ReplicaContext<'_>,
 ) -> Option<Executed> {
     match read {
         PendingRead::ReadOnly(reads) => {

@@ -85,7 +85,7 @@ impl Learners {
         if raft.role() != Role::Leader {
             return;
         }
-        // The floor of the last learner is lifted after its promotion.
+        // Run once more after the last learner is promoted, to clear its replication floor.
         let has_learners = !raft.configuration().learners.is_empty();
         if !std::mem::replace(&mut self.had_learners, has_learners) && !has_learners {
             return;

@@ -14,7 +14,7 @@ use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 
 use crate::raft::Raft;
-use crate::replica::context::Context;
+use crate::replica::context::ReplicaContext;
 use crate::replica::peers::Peers;
 
 /// Returns the sizes and the remedy for a node that cannot hold the data.
@@ -36,14 +36,14 @@ pub(super) struct Backpressure {
 }
 
 impl Backpressure {
-    /// Follows the entries that were applied. The caller must then release the held writes.
-    pub(super) fn update(&mut self, cx: &mut Context<'_>) {
+    /// Rechecks whether evictions are behind. The caller must then release the held writes.
+    pub(super) fn update(&mut self, cx: &mut ReplicaContext<'_>) {
         self.holds_writes = is_eviction_behind(cx);
         self.holds_scripts = self.holds_writes;
     }
 
     /// Counts the last entry of the log, which is expected to add `growth` bytes.
-    pub(super) fn note_entry(&mut self, growth: u32, cx: &mut Context<'_>) {
+    pub(super) fn note_entry(&mut self, growth: u32, cx: &mut ReplicaContext<'_>) {
         if let Some(leadership) = cx.leadership {
             leadership.reservations.add(cx.raft.last().index, growth.into());
             self.holds_writes |= is_eviction_behind(cx);
@@ -51,7 +51,7 @@ impl Backpressure {
     }
 }
 
-fn is_eviction_behind(cx: &mut Context<'_>) -> bool {
+fn is_eviction_behind(cx: &mut ReplicaContext<'_>) -> bool {
     let keyspace = cx.applier.keyspace();
     let Some(leadership) = cx.leadership.as_mut().filter(|_| keyspace.defers_eviction()) else {
         return false;
@@ -89,7 +89,7 @@ impl MemoryLimit {
 
     /// On a leader at level 1, reserves memory for the next entry, or returns the replies that
     /// refuse it.
-    pub(super) fn reserve(&self, batch: &Batch, cx: &mut Context<'_>) -> Result<(), Vec<Reply>> {
+    pub(super) fn reserve(&self, batch: &Batch, cx: &mut ReplicaContext<'_>) -> Result<(), Vec<Reply>> {
         let is_level_1 = cx.applier.proposal_level() < FeatureLevel::V2;
         let Some(leadership) = cx.leadership.as_mut().filter(|_| is_level_1) else { return Ok(()) };
         let keyspace = cx.applier.keyspace();

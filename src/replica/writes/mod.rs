@@ -24,7 +24,7 @@ use raftkv_storage::types::{EntryId, Index};
 
 use super::applier::{Applied, Applier, PendingWrite, audited_user};
 use super::build_window::step_elements;
-use super::context::{Common, Context};
+use super::context::{Common, ReplicaContext};
 use super::outbox::{Outbox, RequestId, not_done};
 use super::peers::Peers;
 use crate::raft::{NotLeader, Raft, Role, Write};
@@ -39,7 +39,7 @@ pub(crate) use memory::explain_shortage;
 pub(crate) use scripts::QUEUE_TIMEOUT_MS as SCRIPT_QUEUE_TIMEOUT_MS;
 pub use scripts::{ScriptControl, ScriptWork, ScriptsDone};
 
-/// No batch follows scripts with larger replies, which bounds the memory of a connection.
+/// After scripts with larger replies, the client's next batch waits. This bounds its memory.
 const PLACED_REPLY_BYTES_MAX: usize = 16 << 10;
 /// Evictions are proposed before each write of this size, and otherwise once per iteration.
 const LARGE_WRITE_BYTES: usize = 64 << 10;
@@ -92,7 +92,7 @@ impl Writes {
         &mut self,
         request: RequestId,
         mut batch: Batch,
-        cx: &mut Context<'_>,
+        cx: &mut ReplicaContext<'_>,
     ) -> bool {
         if self.scripts.has_thread()
             && cx.leadership.is_some()
@@ -124,7 +124,7 @@ impl Writes {
         let is_appended = self.append(request, batch, served, cx);
         match (cx.leadership.as_mut().filter(|_| is_appended), dedup_id) {
             (Some(leadership), Some(id)) => leadership.note_logged(id),
-            (Some(_), None) if is_small => place_last(request, cx),
+            (Some(_), None) if is_small => report_write_position(request, cx),
             _ => {}
         }
         is_appended
@@ -137,7 +137,7 @@ impl Writes {
         request: RequestId,
         batch: Batch,
         served: Vec<RequestId>,
-        cx: &mut Context<'_>,
+        cx: &mut ReplicaContext<'_>,
     ) -> bool {
         self.append_stamped(request, batch, served, cx.stamp(), cx)
     }
@@ -148,7 +148,7 @@ impl Writes {
         batch: Batch,
         served: Vec<RequestId>,
         header: EntryHeader,
-        cx: &mut Context<'_>,
+        cx: &mut ReplicaContext<'_>,
     ) -> bool {
         let (user, bytes, origin) = (audited_user(&batch), batch.size(), batch.origin());
         let keyspace = cx.applier.keyspace();
@@ -188,7 +188,7 @@ impl Writes {
         request: RequestId,
         batch: &Batch,
         reply: Reply,
-        cx: &mut Context<'_>,
+        cx: &mut ReplicaContext<'_>,
     ) {
         let outcome = if self.memory.try_lift(batch, cx.applier.proposal_level()) {
             Ok(vec![Reply::Ok])
@@ -202,7 +202,7 @@ impl Writes {
     }
 
     /// Proposes the entries that are due without a request, and decides what learners are sent.
-    pub(super) fn advance(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn advance(&mut self, cx: &mut ReplicaContext<'_>) {
         self.build_indexes(cx);
         self.expire_keys(cx);
         self.retry_blocked(cx);
@@ -215,7 +215,7 @@ impl Writes {
 
     /// Proposes the evictions that the unapplied entries and the write `next` need.
     #[inline(never)]
-    fn evict(&self, next: Option<&Batch>, cx: &mut Context<'_>) {
+    fn evict(&self, next: Option<&Batch>, cx: &mut ReplicaContext<'_>) {
         let may_propose = self.can_propose() && !cx.raft.is_transferring();
         let Some(leadership) = cx.leadership.as_mut().filter(|_| may_propose) else { return };
         let (evictor, keyspace) = (&mut leadership.evictor, cx.applier.keyspace());
@@ -232,7 +232,7 @@ impl Writes {
     }
 
     /// Proposes the next steps in the build of a search index.
-    fn build_indexes(&self, cx: &mut Context<'_>) {
+    fn build_indexes(&self, cx: &mut ReplicaContext<'_>) {
         let Some(leadership) = cx.leadership.as_mut().filter(|_| self.can_propose()) else {
             return;
         };
@@ -251,7 +251,7 @@ impl Writes {
     }
 
     /// Proposes an entry that advances log time, if a key is due to expire.
-    fn expire_keys(&self, cx: &mut Context<'_>) {
+    fn expire_keys(&self, cx: &mut ReplicaContext<'_>) {
         let Some(leadership) = cx.leadership.as_mut().filter(|_| self.can_propose()) else {
             return;
         };
@@ -328,7 +328,7 @@ impl Writes {
     }
 
     /// Ends the requests that relied on this node's leadership.
-    pub(super) fn step_down(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn step_down(&mut self, cx: &mut ReplicaContext<'_>) {
         self.pending.abandon_uncommitted(cx.raft, cx.outbox);
         self.blocked.redirect_queued(cx.raft.leader(), cx.outbox);
         self.scripts.redirect_all(cx.raft.leader(), cx.outbox);
@@ -339,13 +339,13 @@ impl Writes {
 impl Writes {
     /// Returns whether blocked clients can be retried now. A deposed leader redirects them at the
     /// end of this iteration.
-    fn can_retry(&self, cx: &Context<'_>) -> bool {
+    fn can_retry(&self, cx: &ReplicaContext<'_>) -> bool {
         let leads = cx.leadership.is_some() && cx.raft.role() == Role::Leader;
         leads && !cx.applier.is_offloaded() && self.can_propose()
     }
 
     /// Retries the blocked clients that may claim an idle stream entry.
-    fn retry_claims(&mut self, cx: &mut Context<'_>) {
+    fn retry_claims(&mut self, cx: &mut ReplicaContext<'_>) {
         if self.blocked.has_claims() && self.can_retry(cx) {
             let now_ms = cx.clock.now_ms();
             for (request, batch) in self.blocked.begin_claims(cx.applier.keyspace(), now_ms) {
@@ -356,7 +356,7 @@ impl Writes {
 
     /// Retries the blocked clients whose keys have changed. Call it before any new write, so that
     /// they get the available elements first.
-    pub(super) fn retry_blocked(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn retry_blocked(&mut self, cx: &mut ReplicaContext<'_>) {
         if !self.blocked.has_ready() || !self.can_retry(cx) {
             return;
         }
@@ -379,7 +379,7 @@ impl Writes {
 
     /// Serves blocked `XREAD` clients from a stream that has changed. This needs no ReadIndex
     /// round: the change was committed in this leader's term, after the requests arrived.
-    fn retry_stream_readers(&mut self, queue: &WaitQueue, cx: &mut Context<'_>) {
+    fn retry_stream_readers(&mut self, queue: &WaitQueue, cx: &mut ReplicaContext<'_>) {
         for request in self.blocked.queued_in(queue) {
             let Some(blocked) = self.blocked.call(request) else { continue };
             let narrowed = blocked.with_call(blocked.call.on(|key| key == queue.lane.key));
@@ -399,7 +399,7 @@ impl Writes {
     }
 
     /// Updates the blocked clients after an iteration's entries and reads.
-    pub(super) fn update_blocked(&mut self, changes: &[Change], cx: &mut Context<'_>) {
+    pub(super) fn update_blocked(&mut self, changes: &[Change], cx: &mut ReplicaContext<'_>) {
         self.end_loan(cx);
         self.blocked.mark_ready(changes);
         self.blocked.finish_attempts(cx.applier.keyspace(), cx.outbox);
@@ -417,7 +417,7 @@ impl Writes {
         self.scripts.set_control(control);
     }
 
-    pub(super) fn submit_script(&mut self, request: RequestId, batch: Batch, cx: &mut Context<'_>) {
+    pub(super) fn submit_script(&mut self, request: RequestId, batch: Batch, cx: &mut ReplicaContext<'_>) {
         self.scripts.submit(request, batch, cx.clock, cx.outbox);
     }
 
@@ -427,20 +427,20 @@ impl Writes {
     }
 
     /// Starts a job with the queued scripts, if that is possible now.
-    pub(crate) fn start_scripts(&mut self, cx: &mut Context<'_>) -> Option<ScriptWork> {
+    pub(crate) fn start_scripts(&mut self, cx: &mut ReplicaContext<'_>) -> Option<ScriptWork> {
         self.end_loan(cx);
         self.scripts.start(self.backpressure.holds_scripts, &mut self.blocked, cx)
     }
 
     /// Takes back the blocked clients that were lent to a job, if it has ended in any way.
-    fn end_loan(&mut self, cx: &mut Context<'_>) {
+    fn end_loan(&mut self, cx: &mut ReplicaContext<'_>) {
         if !self.scripts.is_running() {
             self.blocked.end_loan(cx.applier.users(), cx.outbox);
         }
     }
 
     /// Appends the effects of a job.
-    pub(super) fn finish_scripts(&mut self, done: ScriptsDone, cx: &mut Context<'_>) {
+    pub(super) fn finish_scripts(&mut self, done: ScriptsDone, cx: &mut ReplicaContext<'_>) {
         let mut results = self.scripts.finish(done, cx).into_iter().peekable();
         while let Some(result) = results.next_if(|result| result.after == cx.raft.last()) {
             self.propose_effects(result, results.peek().is_none(), cx);
@@ -451,12 +451,12 @@ impl Writes {
         self.end_loan(cx);
     }
 
-    pub(super) fn abandon_scripts(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn abandon_scripts(&mut self, cx: &mut ReplicaContext<'_>) {
         self.scripts.abandon(cx.outbox);
         self.end_loan(cx);
     }
 
-    fn propose_effects(&mut self, result: ScriptResult, is_last: bool, cx: &mut Context<'_>) {
+    fn propose_effects(&mut self, result: ScriptResult, is_last: bool, cx: &mut ReplicaContext<'_>) {
         let ScriptResult { queued, after, stamp, evaluated, lookups, served } = result;
         cx.applier.add_lookups(lookups);
         let (request, replies) = (queued.request, evaluated.replies);
@@ -479,7 +479,7 @@ impl Writes {
             let is_small =
                 replies.iter().map(Reply::bytes).sum::<usize>() <= PLACED_REPLY_BYTES_MAX;
             if is_small && !queued.batch.holds_memory() && replies.len() == queued.batch.len() {
-                place_last(request, cx);
+                report_write_position(request, cx);
             }
             self.pending.set_replies_of_last(replies, served_replies);
         }
@@ -491,7 +491,7 @@ impl Writes {
     }
 
     /// Submits the writes that were held for a script job or for evictions, if they may proceed.
-    pub(super) fn release_held(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn release_held(&mut self, cx: &mut ReplicaContext<'_>) {
         self.backpressure.update(cx);
         while !self.backpressure.holds_writes
             && let Some((request, batch)) = self.scripts.release_write()
@@ -502,8 +502,8 @@ impl Writes {
     }
 }
 
-/// Reports that a request is the last entry of the log.
-fn place_last(request: RequestId, cx: &mut Context<'_>) {
+/// Reports the last entry of the log as the position of `request`.
+fn report_write_position(request: RequestId, cx: &mut ReplicaContext<'_>) {
     let EntryId { term, index } = cx.raft.last();
     cx.outbox.place(request, Position::Write(term, index));
 }

@@ -10,7 +10,7 @@
 //! until it ends. Heartbeats, replication and reads continue. Nothing of a job is in the log before
 //! it ends, so a loss of leadership ends its requests as not done.
 //!
-//! If the log gets exactly the effects of a job, the next job continues on its [`Fork`].
+//! If a job's effects are appended unchanged, the next job reuses its [`Fork`] of the keyspace.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -29,7 +29,7 @@ use super::loan::{Awaited, Loan};
 use crate::raft::Raft;
 use crate::replica::applier::{Applier, Fork};
 use crate::replica::clock::Clock;
-use crate::replica::context::Context;
+use crate::replica::context::ReplicaContext;
 use crate::replica::outbox::{Outbox, RequestId};
 
 /// The most requests in one job.
@@ -164,7 +164,7 @@ pub(super) struct Scripts {
     running: Option<(u64, Vec<RequestId>)>,
     last_job: u64,
     last_job_ended_ms: u64,
-    /// Whether the caller has ever offered to run a job. One that sends no scripts need not.
+    /// Whether the caller has a script thread, that is, has ever reported it idle.
     has_thread: bool,
     /// Whether the next job waits for entries to be applied. Writes are then held too, or they
     /// could starve it.
@@ -239,7 +239,7 @@ impl Scripts {
         &mut self,
         awaits_eviction: bool,
         blocked: &mut BlockedClients,
-        cx: &mut Context<'_>,
+        cx: &mut ReplicaContext<'_>,
     ) -> Option<ScriptWork> {
         self.has_thread = true;
         let must_wait = awaits_eviction || self.is_running() || cx.raft.is_transferring();
@@ -272,9 +272,9 @@ impl Scripts {
     }
 
     /// Ends the running job and returns its results. An abandoned job has none.
-    pub(super) fn finish(&mut self, done: ScriptsDone, cx: &mut Context<'_>) -> Vec<ScriptResult> {
+    pub(super) fn finish(&mut self, done: ScriptsDone, cx: &mut ReplicaContext<'_>) -> Vec<ScriptResult> {
         if self.running.take_if(|(job, _)| *job == done.job).is_none() {
-            // It may hold the last reference to keys that were deleted since.
+            // Drop the result on a worker: it may hold the last reference to keys deleted since.
             cx.outbox.discard(Box::new(done));
             return Vec::new();
         }

@@ -5,7 +5,7 @@ use raftkv_storage::types::ClusterId;
 use raftkv_test_support::random::{Random, seed};
 
 use super::ids;
-use crate::startup::shards::{Answer, Facts, Party, decide};
+use crate::startup::shards::{Answer, Facts, GroupInfo, decide};
 
 const NODES: [&str; 4] = ["ABC", "DEF", "GHI", "JKL"];
 
@@ -23,7 +23,7 @@ fn record(index: u16, owner: u128, epoch: u64, claimed_ms: u64) -> ShardRecord {
 fn founded(at: usize, shard: Shard) -> Facts {
     let cluster = Some(ClusterId(100 + at as u128));
     Facts {
-        own: Party { shard, cluster, record: None, members: ids(NODES[at]) },
+        own: GroupInfo { shard, cluster, record: None, members: ids(NODES[at]) },
         owner: None,
         answers: [].into(),
         fenced: [].into(),

@@ -113,15 +113,15 @@ impl Node {
         self.replica = Some(Box::new(replica));
     }
 
-    /// Returns what `/livez` says.
+    /// Returns `may_found` as an empty node reports it in `/livez`.
     fn offer(&self) -> Option<bool> {
         let facts = self.facts.as_ref().filter(|it| it.listened_ms >= LISTENING_MS)?;
         self.disk.cluster.is_none().then(|| facts.may_found())
     }
 }
 
-/// The first three nodes have the addresses in the flags. Later ones are copies on other machines:
-/// they can call those, and get only responses.
+/// The simulated nodes. The first three have the addresses in the flags. Later ones are copies on
+/// other machines: they can call the first three, but receive only responses.
 #[derive(Default)]
 pub(super) struct World {
     pub(super) nodes: Vec<Node>,

@@ -18,7 +18,7 @@ use super::fetch::{self, Decision};
 use super::packets::{self, PACKET_BYTES_MAX, PACKETS_QUEUED, Reader};
 use crate::router::{Frame, ToLeader, reply_bytes_max};
 use crate::transport::connector::Connector;
-use crate::transport::shared::{Shared, stopping};
+use crate::transport::shared::{TransportState, stopping};
 use crate::transport::wire::{self, Header};
 
 /// The size limit of a response. A leader of an older release sends large replies without an offer.
@@ -35,7 +35,7 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn open(peer: NodeId, shared: &Shared, limits: Limits, events: Events) -> Self {
+    pub(super) fn open(peer: NodeId, shared: &TransportState, limits: Limits, events: Events) -> Self {
         let (queue, queued) = mpsc::unbounded_channel();
         let (decisions, decided) = mpsc::unbounded_channel();
         let endpoint = shared.peers().get(&peer).cloned();
@@ -55,7 +55,7 @@ impl Client {
             };
             let _ = events.send((peer, event)).await;
         }));
-        // The blocked clients and the reads and writes in progress fit, so the queue fills only
+        // The queue has room for all blocked clients and all requests in progress, so it fills only
         // with requests that have timed out.
         let bytes = limits.held_bytes() as usize + 2 * limits.waiting_bytes();
         Self { queue, free_bytes: Arc::new(Semaphore::new(bytes)), decisions }

@@ -1,7 +1,7 @@
 //! Both ends of the stream that carries offered replies.
 //!
 //! The follower asks only for replies that it has reserved memory for, so it never stops reading.
-//! The leader sends a piece of each in turn, so that a moderate one does not wait for a huge one.
+//! The leader interleaves the pieces of all replies, so that none waits for a much larger one.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -23,7 +23,7 @@ use crate::router::Frame;
 use crate::transport::connector::Connector;
 use crate::transport::shared::stopping;
 
-/// An offer, and the memory for its replies. Without that, they are discarded.
+/// An offer, and the memory reserved for its replies. `None` tells the leader to discard them.
 pub(super) type Decision = (Frame<Offer>, Option<Reservation>);
 
 /// Runs the follower's end. It connects only when the first offer is decided.

@@ -25,7 +25,7 @@ use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
 use raftkv_storage::types::NodeId;
 use tokio::sync::mpsc;
 
-use super::shared::Shared;
+use super::shared::TransportState;
 use crate::router::{Frame, ToFollower, ToLeader, reply_bytes_max};
 use crate::small_map::SmallMap;
 use client::Client;
@@ -40,7 +40,7 @@ const EVENTS_MAX: usize = 16;
 #[derive(Debug)]
 pub(crate) struct Streams {
     peers: SmallMap<NodeId, Peer>,
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     events: Events,
     offered: Arc<Offered>,
 }
@@ -57,7 +57,7 @@ struct Peer {
 }
 
 impl Streams {
-    pub(super) fn new(shared: Arc<Shared>) -> (Self, mpsc::Receiver<(NodeId, Event)>) {
+    pub(super) fn new(shared: Arc<TransportState>) -> (Self, mpsc::Receiver<(NodeId, Event)>) {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
         (Self { peers: SmallMap::new(), shared, events, offered: Offered::new().into() }, receiver)
     }
@@ -98,7 +98,7 @@ impl Streams {
         }
     }
 
-    /// Fetches offered replies into reserved memory. Without any, tells the leader to drop them.
+    /// Fetches offered replies into `memory`. If that is `None`, tells the leader to drop them.
     pub(crate) fn decide(&self, from: NodeId, offer: Frame<Offer>, memory: Option<Reservation>) {
         if let Some(client) = self.peers.get(&from).and_then(|peer| peer.client.as_ref()) {
             client.decide((offer, memory));
@@ -115,7 +115,7 @@ impl Streams {
             }
             let mut responses = std::mem::take(&mut peer.responses);
             if let Some(queue) = peer.response_queue.as_ref().filter(|_| !responses.is_empty()) {
-                // The largest replies fit beside some others.
+                // Leave room for one reply of the maximum size, plus some smaller ones.
                 let bytes_max = reply_bytes_max(limits) + limits.waiting_bytes();
                 for frame in responses.iter_mut().filter(|_| peer.takes_offers) {
                     self.offered.replace_if_large(*id, frame, bytes_max, working_memory);

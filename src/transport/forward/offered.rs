@@ -1,7 +1,7 @@
 //! The large replies that a leader has offered, until their followers fetch or discard them.
 //!
-//! Most share their strings with the keyspace. The others have a budget of their own: if they took
-//! working memory, a request could wait for it while it holds the follower's, which they need.
+//! Most share their strings with the keyspace. The rest have a separate budget, to avoid deadlock:
+//! a forwarded request could wait for the leader's working memory while it holds the follower's.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -26,7 +26,7 @@ pub(super) type Key = (NodeId, u64, u64);
 struct Kept {
     replies: Vec<Reply>,
     bytes: usize,
-    /// Its part of [`Offered::budget`].
+    /// The replies' share of [`Offered::budget`].
     share: Reservation,
     /// An empty reservation of the node's working memory, for the transfer.
     transfer: Reservation,

@@ -13,7 +13,7 @@ use super::codec::proto::piece::Content;
 
 /// A piece ends once it has this size.
 const PIECE_BYTES: usize = 128 << 10;
-/// A reply with more parts is split. A part is an element or a KiB.
+/// A reply with more parts is split. Each element, and each KiB of a string, counts as one part.
 const WHOLE_PARTS_MAX: usize = 64;
 
 type Elements = Box<dyn Iterator<Item = Reply> + Send>;
@@ -81,7 +81,7 @@ pub(super) struct Joiner {
     open: Vec<(Reply, usize)>,
     /// The bytes so far, if the innermost is a string.
     text: Vec<u8>,
-    /// The memory that announced lengths may still allocate.
+    /// How many more bytes may be allocated for the lengths that the pieces announce.
     bytes_left: usize,
     pub(super) complete: Option<Reply>,
 }

@@ -17,19 +17,19 @@ use super::fetch;
 use super::offered::Offered;
 use super::packets::{self, PACKET_BYTES_MAX, PACKETS_QUEUED, Reader};
 use crate::transport::identity::Identity;
-use crate::transport::shared::{Shared, stopping};
+use crate::transport::shared::{TransportState, stopping};
 use crate::transport::wire::{self, Header};
 
 pub(crate) type Server = ForwardingServer<Service>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Service {
-    shared: Arc<Shared>,
+    shared: Arc<TransportState>,
     events: Events,
     offered: Arc<Offered>,
 }
 
-pub(super) fn server(shared: Arc<Shared>, events: Events, offered: Arc<Offered>) -> Server {
+pub(super) fn server(shared: Arc<TransportState>, events: Events, offered: Arc<Offered>) -> Server {
     ForwardingServer::new(Service { shared, events, offered })
         .max_decoding_message_size(PACKET_BYTES_MAX)
 }

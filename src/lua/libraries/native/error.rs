@@ -11,7 +11,7 @@ pub(crate) type Result<T> = std::result::Result<T, Error>;
 pub(crate) enum Error {
     /// A message, which Lua prefixes with the caller's line.
     Message(String),
-    /// As `Message`, about a limit that Redis lacks.
+    /// Like `Message`, but reports that the script has hit a limit that Redis lacks.
     Limit(String),
     /// A message about the argument at this position. Lua adds the line and the function's name.
     Argument(usize, Vec<u8>),

@@ -15,12 +15,12 @@ use raftkv_storage::platform;
 use tokio::time::Instant;
 
 use crate::allocator;
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::replica::Replica;
 use schedule::{Action, Sample, Schedule};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
-/// The same on an idle node whose heap has stopped changing.
+/// The sampling interval on an idle node whose heap has stopped changing.
 const IDLE_SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 /// The time that a pass may take from each tick, normally and when memory is short.
 const SLICE: Duration = Duration::from_millis(1);
@@ -44,11 +44,11 @@ pub(super) struct Heap {
     pass: Option<Cursor>,
     is_high: bool,
     /// Whether the last two samples were equal, and the node has been idle since.
-    is_still: bool,
+    is_unchanged: bool,
 }
 
 impl Heap {
-    pub(super) fn new(shared: &Shared, now: Instant) -> Self {
+    pub(super) fn new(shared: &NodeShared, now: Instant) -> Self {
         let node_bytes = shared.limits.node_memory_bytes();
         Self {
             is_enabled: shared.host.owns_process,
@@ -60,13 +60,13 @@ impl Heap {
             sampled_at: now,
             pass: None,
             is_high: false,
-            is_still: false,
+            is_unchanged: false,
         }
     }
 
     pub(super) fn tick(&mut self, replica: &mut Replica, is_busy: bool, now: Instant) {
-        self.is_still &= !is_busy;
-        let interval = if self.is_still { IDLE_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL };
+        self.is_unchanged &= !is_busy;
+        let interval = if self.is_unchanged { IDLE_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL };
         if self.is_enabled && now - self.sampled_at >= interval {
             self.sampled_at = now;
             self.take_sample(replica, now);
@@ -106,7 +106,7 @@ impl Heap {
         let Some(heap) = platform::process().heap_memory() else { return };
         let buffers = replica.raft().log_bytes_in_memory() + self.working_memory.used();
         let (data, applied) = (replica.keyspace().used_memory(), replica.keyspace().applied());
-        self.is_still = (heap, applied) == (self.sample.heap, self.sample.applied);
+        self.is_unchanged = (heap, applied) == (self.sample.heap, self.sample.applied);
         self.sample = Sample { heap, data, buffers: buffers as u64, applied };
         let percent = if self.is_high { CLEAR_PERCENT } else { RAISE_PERCENT };
         self.is_high = heap >= self.node_bytes / 100 * percent;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use raftkv_frontends::Unavailable;
 use tokio::time::Instant;
 
-use super::Context;
+use super::PipelineContext;
 use super::pending::Submission;
 use crate::node::disk::Disk;
 use crate::node::snapshots::Snapshots;
@@ -101,8 +101,8 @@ impl Admission {
     }
 
     /// Tells the replica whether the disk takes writes. Its tick is told of a hang.
-    pub(super) fn report_disk(&mut self, context: &mut Context<'_>) {
-        let Context { replica, disk, snapshots, now, .. } = context;
+    pub(super) fn report_disk(&mut self, context: &mut PipelineContext<'_>) {
+        let PipelineContext { replica, disk, snapshots, now, .. } = context;
         let capacity = Capacity::of_disk(replica.raft().bytes_above_snapshot(), disk, snapshots);
         self.is_overloaded = !matches!(capacity, Capacity::Available)
             && (self.is_overloaded || *now - self.available_at >= OVERLOAD_TIMEOUT);

@@ -32,7 +32,7 @@ struct RoutedBatch {
     reply: Responder,
     batch_id: BatchId,
     _permit: Option<OwnedSemaphorePermit>,
-    /// The client holds it too, until it has sent the replies.
+    /// The request's working memory. The connection shares it until the replies are sent.
     reservation: Option<Reservation>,
 }
 
@@ -204,7 +204,7 @@ impl Forwarding {
         self.router.handle_offer(leader, &Frame { link, sequence, message: tag });
         let own = self.batches.get(&tag.request).and_then(|batch| batch.reservation.clone());
         let reservation = own.unwrap_or_else(|| Reservation::new(budget));
-        // Waiting for working memory while holding the estimate could deadlock.
+        // Release the reserved estimate: waiting for memory while holding it could deadlock.
         if self.router.awaits(leader, tag) {
             reservation.hold(&[]);
         }
@@ -290,7 +290,7 @@ impl Forwarding {
 
 /// The router's output.
 impl Forwarding {
-    /// Returns whether a retry or an offer waits.
+    /// Returns whether a retry is backing off, or offered replies are waiting to be fetched.
     pub(super) fn needs_ticks(&self) -> bool {
         self.router.is_backing_off() || !self.offers.is_empty()
     }

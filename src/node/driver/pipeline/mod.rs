@@ -32,7 +32,7 @@ use super::workers::Workers;
 use crate::node::disk::Disk;
 use crate::node::group_commit::BatchId;
 use crate::node::request::{BlockingRequest, Control, Request};
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::node::snapshots::Snapshots;
 use crate::replica::{Effects, Replica};
 use crate::transport::forward;
@@ -48,7 +48,7 @@ use replies::Replies;
 const RETRIES_MAX: usize = 4096;
 
 /// The parts of the node that the pipeline uses during one iteration.
-pub(super) struct Context<'a> {
+pub(super) struct PipelineContext<'a> {
     pub(super) replica: &'a mut Replica,
     pub(super) disk: &'a Disk,
     pub(super) snapshots: &'a Snapshots,
@@ -56,7 +56,7 @@ pub(super) struct Context<'a> {
     pub(super) now: Instant,
 }
 
-impl Context<'_> {
+impl PipelineContext<'_> {
     fn capacity(&self) -> Capacity {
         Capacity::of(self.replica, self.disk, self.snapshots)
     }
@@ -64,8 +64,8 @@ impl Context<'_> {
 
 /// All requests that have been received and not yet answered.
 #[derive(Debug)]
-pub(super) struct Pipeline {
-    shared: Arc<Shared>,
+pub(super) struct RequestPipeline {
+    shared: Arc<NodeShared>,
     replies: Replies,
     forwarding: Forwarding,
     memory: MemoryQueue,
@@ -80,8 +80,8 @@ pub(super) struct Pipeline {
     needs_iteration: bool,
 }
 
-impl Pipeline {
-    pub(super) fn new(forwarding: Forwarding, shared: Arc<Shared>, now: Instant) -> Self {
+impl RequestPipeline {
+    pub(super) fn new(forwarding: Forwarding, shared: Arc<NodeShared>, now: Instant) -> Self {
         Self {
             replies: Replies::new(Arc::clone(&shared)),
             memory: MemoryQueue::new(Arc::clone(&shared.working_memory), now),
@@ -102,7 +102,7 @@ impl Pipeline {
         if self.needs_iteration { Some(now) } else { due_at }
     }
 
-    /// Returns whether requests wait for memory, the disk or a backoff, which wake nobody.
+    /// Returns whether requests wait for memory, the disk or a backoff. Only ticks retry those.
     pub(super) fn needs_ticks(&self) -> bool {
         self.memory.has_waiters() || self.admission.has_postponed() || self.forwarding.needs_ticks()
     }
@@ -126,7 +126,7 @@ impl Pipeline {
         self.forwarding.leader_silence_ms()
     }
 
-    pub(super) fn tick(&mut self, request_timeout: Duration, context: &mut Context<'_>) {
+    pub(super) fn tick(&mut self, request_timeout: Duration, context: &mut PipelineContext<'_>) {
         self.admission.observe(context.capacity(), context.now);
         self.admission.report_disk(context);
         let data_bytes = context.replica.keyspace().used_memory();
@@ -141,7 +141,7 @@ impl Pipeline {
     pub(super) fn submit(
         &mut self,
         arrivals: impl Iterator<Item = Request>,
-        context: &mut Context<'_>,
+        context: &mut PipelineContext<'_>,
     ) {
         if self.admission.has_postponed() || context.disk.is_full() {
             self.retry_postponed(context);
@@ -167,7 +167,7 @@ impl Pipeline {
         self.drain_router(context);
     }
 
-    fn retry_postponed(&mut self, context: &mut Context<'_>) {
+    fn retry_postponed(&mut self, context: &mut PipelineContext<'_>) {
         self.admission.observe(context.capacity(), context.now);
         self.admission.report_disk(context);
         for _ in 0..RETRIES_MAX {
@@ -187,7 +187,7 @@ impl Pipeline {
         &mut self,
         effects: &mut Effects,
         is_listening: bool,
-        context: &mut Context<'_>,
+        context: &mut PipelineContext<'_>,
     ) {
         for &request in &effects.blocked {
             if let Some(job) = self.pending.notify_blocked(request) {
@@ -227,7 +227,7 @@ impl Pipeline {
         self.shared.group_commit.close();
     }
 
-    fn drain_router(&mut self, context: &mut Context<'_>) {
+    fn drain_router(&mut self, context: &mut PipelineContext<'_>) {
         while self.forwarding.has_output()
             && let Some(job) = self.forwarding.next_local_job(
                 &self.shared.group_commit,
@@ -241,7 +241,7 @@ impl Pipeline {
     }
 
     /// Passes a request to the stage after group commit. A job is never routed again.
-    fn dispatch(&mut self, request: Request, batch_id: BatchId, context: &mut Context<'_>) {
+    fn dispatch(&mut self, request: Request, batch_id: BatchId, context: &mut PipelineContext<'_>) {
         let (replica, routes_all) = (&mut *context.replica, self.forwarding.routes_all());
         match request {
             Request::Execute { batch, reply, permit } => {
@@ -278,7 +278,7 @@ impl Pipeline {
         }
     }
 
-    fn admit(&mut self, submission: Submission, context: &mut Context<'_>) {
+    fn admit(&mut self, submission: Submission, context: &mut PipelineContext<'_>) {
         let now = context.now;
         if !submission.batch.has_writes() {
             self.pending.submit(context.replica, submission, now);
@@ -287,9 +287,9 @@ impl Pipeline {
         }
     }
 
-    fn admit_blocking(&mut self, request: BlockingRequest, context: &mut Context<'_>) {
+    fn admit_blocking(&mut self, request: BlockingRequest, context: &mut PipelineContext<'_>) {
         let BlockingRequest { call, origin, client, .. } = request;
-        let Context { replica, disk, snapshots, .. } = context;
+        let PipelineContext { replica, disk, snapshots, .. } = context;
         if call.call.spec.is_write()
             && let Err(reason) = check_blocking_write(replica, disk, snapshots)
         {
@@ -299,7 +299,7 @@ impl Pipeline {
     }
 }
 
-impl Drop for Pipeline {
+impl Drop for RequestPipeline {
     /// Ends the requests that arrive after a fatal error.
     fn drop(&mut self) {
         self.shared.group_commit.close();

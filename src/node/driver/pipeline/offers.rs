@@ -1,4 +1,4 @@
-//! The replies that the leader has offered to this node, while they wait for working memory.
+//! Offers: large replies that the leader keeps until this follower has memory to fetch them.
 //!
 //! Their requests have run, so they get memory before requests that have not. A reply is fetched
 //! only when its client has taken all earlier ones. The connection then holds the memory, and is
@@ -19,11 +19,11 @@ pub(super) struct Waiting {
     pub(super) leader: NodeId,
     pub(super) offer: Frame<Offer>,
     pub(super) reservation: Reservation,
-    /// When it first found no memory.
+    /// When the first attempt to reserve memory for this offer failed.
     pub(super) since: Option<Instant>,
 }
 
-/// The result of asking for memory.
+/// Whether an offer's memory was reserved, must be waited for, or will not be granted.
 pub(super) enum Grant {
     Now,
     Later,
@@ -33,9 +33,9 @@ pub(super) enum Grant {
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     queue: VecDeque<Waiting>,
-    /// Whether one of them waits for memory, and not only for its client.
+    /// Whether an offer waits for memory, and not only for its client.
     pub(super) lacks_memory: bool,
-    /// When one of them last got memory after a wait.
+    /// When an offer last got memory after a wait.
     advanced_at: Option<Instant>,
 }
 
@@ -54,7 +54,7 @@ impl Offers {
         std::mem::take(&mut self.queue)
     }
 
-    /// Reserves memory for an offer. It gives up once no offer has got any for `timeout`.
+    /// Reserves memory for an offer. Gives up if no offer has been granted memory for `timeout`.
     pub(super) fn reserve(
         &mut self,
         waiting: &mut Waiting,

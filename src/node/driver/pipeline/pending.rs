@@ -111,7 +111,7 @@ impl PendingRequests {
         }
     }
 
-    /// Lets the clients of a batch send their next one.
+    /// Reports a batch's position in the execution order, so that its clients can send the next.
     pub(super) fn place(&self, id: RequestId, position: Position) {
         if let Some(InFlight { reply, batch_id, .. }) = self.batches.get(&id) {
             batch_id.place(reply, position);

@@ -8,18 +8,18 @@ use tokio::time::Instant;
 use crate::node::group_commit::BatchId;
 use crate::node::io_threads::ThreadIndex;
 use crate::node::responder::Responder;
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::replica::Outcome;
 
 #[derive(Debug)]
 pub(super) struct Replies {
-    shared: Arc<Shared>,
+    shared: Arc<NodeShared>,
     batches: Vec<BatchId>,
     by_thread: Vec<Vec<Waker>>,
 }
 
 impl Replies {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(shared: Arc<NodeShared>) -> Self {
         let by_thread = (0..shared.io_threads.len()).map(|_| Vec::new()).collect();
         Self { shared, batches: Vec::new(), by_thread }
     }

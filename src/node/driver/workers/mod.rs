@@ -15,20 +15,19 @@ use tokio::time::Instant;
 
 use crate::allocator;
 use crate::node::responder::Responder;
-use crate::node::shared::Shared;
+use crate::node::shared::NodeShared;
 use crate::replica::OffloadedReads;
 use time_sharing::{ReadPool, TimeShare};
 
 /// The most offloaded reads that run at the same moment. Each uses a thread.
 const READS_MAX: usize = 4;
-/// Paused reads may keep one in so many worker threads. Snapshots and long entries need the others.
+/// Paused reads may occupy 1/3 of the worker threads. Snapshots and long entries need the rest.
 const THREADS_PER_PAUSED_READ: usize = 3;
 /// How many times, and at what interval, memory is returned to the OS after a large value is
 /// dropped. Dropping takes time, and the allocator retains freed memory for a second.
 const PURGES: u32 = 3;
 const PURGE_INTERVAL: Duration = Duration::from_millis(1_100);
 
-/// The work that the event loop has offloaded.
 #[derive(Debug)]
 pub(super) struct Workers {
     reads: ReadPool,
@@ -38,7 +37,7 @@ pub(super) struct Workers {
 }
 
 impl Workers {
-    pub(super) fn new(shared: &Shared) -> Self {
+    pub(super) fn new(shared: &NodeShared) -> Self {
         let threads = Semaphore::new(shared.limits.worker_threads() / THREADS_PER_PAUSED_READ);
         let reads = ReadPool { slots: Semaphore::new(READS_MAX).into(), threads: threads.into() };
         Self { reads, purge: None, metrics: Arc::clone(&shared.metrics) }

@@ -17,7 +17,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::node::responder::Responder;
 
 const TIME_SLICE: Duration = Duration::from_millis(20);
-/// A shorter read keeps its working memory, because it would soon have to wait for it again.
+/// A read lends its unused memory only after running this long; a short one soon needs it back.
 const LENDING_AGE_MIN: Duration = Duration::from_millis(100);
 /// How often a paused read checks its deadline, its client and the free memory.
 const WAKE_INTERVAL: Duration = Duration::from_millis(5);
@@ -25,7 +25,7 @@ const WAKE_INTERVAL: Duration = Duration::from_millis(5);
 /// The limits that all offloaded reads of a node share.
 #[derive(Clone, Debug)]
 pub(super) struct ReadPool {
-    /// A read runs only while it has one of these.
+    /// A read runs only while it holds a permit of this semaphore.
     pub(super) slots: Arc<Semaphore>,
     /// A paused read keeps its thread. A read that gets none of these permits is not paused.
     pub(super) threads: Arc<Semaphore>,
@@ -48,7 +48,7 @@ struct State {
     slice_started: Instant,
     thread: Option<OwnedSemaphorePermit>,
     loan: Option<Loan>,
-    /// Whether the read has announced all its memory. The replies of a pipeline are not announced.
+    /// Whether the read has reported all its memory use. A pipeline does not report its replies.
     is_memory_known: bool,
 }
 
@@ -102,7 +102,7 @@ impl Supervisor for TimeShare {
             } else if must_stop(state) {
                 return false;
             } else {
-                // The borrowers need the slot to finish.
+                // Free the slot, so that the reads that borrowed the memory can finish.
                 state.slot = None;
                 thread::park_timeout(WAKE_INTERVAL);
             }

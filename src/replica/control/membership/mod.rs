@@ -25,7 +25,7 @@ use raftkv_storage::types::{Configuration, NodeId, Term};
 
 use crate::raft::{Change, Raft, Role, Write};
 use crate::replica::clock::Clock;
-use crate::replica::context::Context;
+use crate::replica::context::ReplicaContext;
 use crate::replica::outbox::{Outbox, RequestId, not_done};
 use crate::replica::peers::Peers;
 use crate::replica::writes::Writes;
@@ -77,7 +77,7 @@ pub(super) struct Membership {
     allows_returns: bool,
     /// The other nodes in `--grpc-peers`.
     pub(super) named: BTreeSet<NodeId>,
-    /// Whether a leader ends the tentative phase of a promoted site.
+    /// Whether this node, as leader, may log the confirmation of its site's promotion.
     pub(super) confirms_promotion: bool,
 }
 
@@ -153,7 +153,7 @@ impl Membership {
     }
 
     /// Updates the roster, advances the requests and promotes learners. May append entries.
-    pub(super) fn advance(&mut self, writes: &Writes, cx: &mut Context<'_>) {
+    pub(super) fn advance(&mut self, writes: &Writes, cx: &mut ReplicaContext<'_>) {
         if !std::mem::take(&mut self.is_due) {
             return;
         }
@@ -195,14 +195,14 @@ impl Membership {
     }
 
     /// Logs the founders' addresses along with the first entries of a new cluster.
-    pub(super) fn found_cluster(&mut self, writes: &Writes, cx: &mut Context<'_>) {
+    pub(super) fn found_cluster(&mut self, writes: &Writes, cx: &mut ReplicaContext<'_>) {
         if cx.peers.advertises() {
             self.update_roster(writes, cx);
         }
     }
 
     /// Logs a roster if the configuration, the addresses or the sites differ from the last one.
-    fn update_roster(&mut self, writes: &Writes, cx: &mut Context<'_>) {
+    fn update_roster(&mut self, writes: &Writes, cx: &mut ReplicaContext<'_>) {
         let configuration = cx.raft.configuration();
         let Configuration { voters, outgoing, learners, .. } = configuration;
         if outgoing.is_empty()
@@ -232,8 +232,8 @@ impl Membership {
         self.append_roster(roster, writes, cx);
     }
 
-    /// Returns true only if the roster needs no update for this member. It spares each tick a copy.
-    fn is_recorded(&self, id: NodeId, cx: &Context<'_>) -> bool {
+    /// Returns true only if a member's record is current. This saves a roster clone per tick.
+    fn is_recorded(&self, id: NodeId, cx: &ReplicaContext<'_>) -> bool {
         let roster = self.roster();
         let Some(record) = roster.members.get(&id) else { return false };
         !record.awaits_promotion
@@ -243,7 +243,7 @@ impl Membership {
             && (roster.is_reconfigured || record.founding == record.addresses)
     }
 
-    fn append_roster(&mut self, roster: Roster, writes: &Writes, cx: &mut Context<'_>) {
+    fn append_roster(&mut self, roster: Roster, writes: &Writes, cx: &mut ReplicaContext<'_>) {
         if cx.applier.proposal_level() >= FeatureLevel::V3
             && roster != **self.roster()
             && let Ok(entry) = writes.propose(roster_entry(&roster, cx.stamp()), cx.raft)
@@ -252,19 +252,19 @@ impl Membership {
         }
     }
 
-    /// A log that holds a change must also hold this flag, for peers that lose their disk.
-    fn mark_reconfigured(&mut self, writes: &Writes, cx: &mut Context<'_>) {
+    /// Logs that the members have changed since founding, which peers that lose their disk need.
+    fn mark_reconfigured(&mut self, writes: &Writes, cx: &mut ReplicaContext<'_>) {
         let mut roster = Roster::clone(self.roster());
         roster.is_reconfigured = true;
         self.append_roster(roster, writes, cx);
     }
 
-    fn change_members(&mut self, changes: &[Change], writes: &Writes, cx: &mut Context<'_>) {
+    fn change_members(&mut self, changes: &[Change], writes: &Writes, cx: &mut ReplicaContext<'_>) {
         self.mark_reconfigured(writes, cx);
         cx.raft.change_members(changes).expect("an idle leader accepts a planned change");
     }
 
-    fn planner<'a>(&'a self, since_ms: u64, cx: &'a Context<'_>) -> Planner<'a> {
+    fn planner<'a>(&'a self, since_ms: u64, cx: &'a ReplicaContext<'_>) -> Planner<'a> {
         let (roster, catch_up) = (self.roster(), &self.catch_up);
         Planner {
             raft: cx.raft,
@@ -280,7 +280,7 @@ impl Membership {
 
     /// Promotes, in one change, all learners that await promotion and are ready for it. If there
     /// is none, lets a spare replace a dead voter.
-    fn promote_learners(&mut self, writes: &Writes, cx: &mut Context<'_>) {
+    fn promote_learners(&mut self, writes: &Writes, cx: &mut ReplicaContext<'_>) {
         let planner = self.planner(cx.clock.monotonic_ms().saturating_sub(REPORT_AGE_MS_MAX), cx);
         let waiting = self.roster().members.iter().filter(|(_, member)| member.awaits_promotion);
         let is_ready = |id: &NodeId| {
@@ -300,7 +300,7 @@ impl Membership {
         &mut self,
         pending: &mut Pending,
         writes: &Writes,
-        cx: &mut Context<'_>,
+        cx: &mut ReplicaContext<'_>,
     ) -> Option<Result<Reply, Error>> {
         let waited_ms = cx.clock.monotonic_ms().saturating_sub(pending.since_ms);
         let leads = cx.raft.role() == Role::Leader;
@@ -320,7 +320,7 @@ impl Membership {
         pending: &mut Pending,
         waited_ms: u64,
         writes: &Writes,
-        cx: &mut Context<'_>,
+        cx: &mut ReplicaContext<'_>,
     ) -> Option<Reply> {
         let level = match pending.request {
             MemberRequest::TransferLeader(_) => FeatureLevel::V1,
@@ -369,7 +369,7 @@ impl Membership {
 
 /// Returns a member's site, and whether it has voted there. A member that restarts without `--site`
 /// keeps its site, so that a standby stays one.
-fn current_site(id: NodeId, record: &MemberRecord, cx: &Context<'_>) -> (Option<Site>, bool) {
+fn current_site(id: NodeId, record: &MemberRecord, cx: &ReplicaContext<'_>) -> (Option<Site>, bool) {
     let is_logged = cx.applier.proposal_level() >= FeatureLevel::V7;
     let site = cx.peers.site_of(id, cx.raft).filter(|_| is_logged).or(record.site);
     let votes = site.is_some() && cx.raft.configuration().is_voter(id);

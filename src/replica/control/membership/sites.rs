@@ -16,7 +16,7 @@ use crate::replica::peers::Peer;
 const SITE_SIZE_SUFFICIENT: usize = 3;
 
 impl Planner<'_> {
-    /// Prefers the report, because the roster has no sites below feature level 7.
+    /// Returns a member's site: from its report if possible, as rosters have none below level 7.
     fn site(&self, id: NodeId) -> Option<Site> {
         self.peers.site_of(id, self.raft).or(self.roster.site(id))
     }
@@ -37,8 +37,8 @@ impl Planner<'_> {
             && (!self.named.contains(&id) || self.has_voted(id))
     }
 
-    /// Returns whether such a node's request for a vote is dropped. While no voter has a site, the
-    /// voters may yet turn out to be in the node's.
+    /// Returns whether a standby's request to become a voter is dropped. It stays pending while no
+    /// voter has a site, because the voters may yet turn out to be in the same site.
     pub(super) fn denies_vote(&self, id: NodeId) -> bool {
         self.stays_standby(id) && self.voter_sites() != [None].into()
     }

@@ -50,7 +50,7 @@ impl HealthCheck<'_> {
             health.peers.insert(id, shown);
             self.check_peer(id, peer, &mut health.alarms);
         }
-        // A node without a cluster is at level 1 too.
+        // Level 1 raises no alarm, because a node that has no cluster yet is at that level too.
         let required = self.peers.cache_flags.required_level();
         let is_too_old = (FeatureLevel::V2..required).contains(&self.level);
         if is_too_old && self.peers.cache_flags.fingerprint() != 0 {

@@ -112,7 +112,7 @@ impl Monitor {
         Topology { raft, peers: &self.peers, disk: self.disk() }.should_yield()
     }
 
-    /// Returns whether this node is fit, and counts no ticks toward a change of leader.
+    /// Returns whether this node is healthy, and no timer toward a change of leader is running.
     pub(super) fn is_calm(&self) -> bool {
         self.disk() == DiskState::Healthy
             && !self.is_removed

@@ -15,8 +15,8 @@
 //! A cluster can also be split already, for example by an older release. A node stops serving while
 //! a named peer serves another cluster, and for good if its own lacks the majority.
 //!
-//! A restored cluster may *fence* the old one, if the operator has said so. Polls carry the fenced
-//! ids in both directions. A node that finds its own there stops for good, and passes it on.
+//! A restored cluster may *fence* the old one, if the operator has said so. Polls and answers carry
+//! the fenced cluster ids. A node whose cluster is among them stops for good, and tells its peers.
 
 mod promotion;
 pub(super) mod sites;
@@ -56,8 +56,8 @@ pub(crate) struct SplitGuard {
     pub(super) named: BTreeSet<NodeId>,
     has_join_flag: bool,
     state: Restoration,
-    /// The named peers that a restored cluster neither has nor has removed, or the nodes that a
-    /// tentative promotion would fence.
+    /// The named peers that are neither members of a restored cluster nor removed from it; or,
+    /// during a tentative promotion, the nodes that it would fence.
     awaited: BTreeSet<NodeId>,
     /// The named peers that answered their last poll.
     sightings: SmallMap<NodeId, Sighting>,
@@ -76,7 +76,7 @@ pub(crate) struct SplitGuard {
     now_ms: u64,
     /// See [`Standing::fenced`].
     fenced: BTreeSet<ClusterId>,
-    /// The last unnamed node that has called from another cluster that may serve, and when.
+    /// The sender and time of the last poll from an unnamed node of another cluster that may serve.
     foreign_call: Option<(NodeId, u64)>,
     /// Whether the first tick is still to come.
     is_starting: bool,
@@ -172,14 +172,14 @@ impl SplitGuard {
         &self.fenced
     }
 
-    /// Takes a poll from a node that expects this node's id at this address.
+    /// Handles a poll that is addressed to this node's id.
     pub(crate) fn observe_caller(
         &mut self,
         id: NodeId,
         cluster: Option<ClusterId>,
         fenced: &BTreeSet<ClusterId>,
     ) {
-        self.obey(fenced);
+        self.check_fence(fenced);
         let may_serve = |theirs| Some(theirs) != self.cluster && !fenced.contains(&theirs);
         if self.cluster.is_some() && cluster.is_some_and(may_serve) && !self.named.contains(&id) {
             self.foreign_call = Some((id, self.now_ms));
@@ -188,8 +188,8 @@ impl SplitGuard {
         }
     }
 
-    /// Drops the messages of a superseded node, so that its cluster commits nothing more, and takes
-    /// in no node that was wiped to join the new one. Refusals keep such nodes from founding.
+    /// Drops a superseded node's messages, so that its cluster neither commits nor recruits wiped
+    /// nodes. Vote rejections are still sent: they keep empty nodes from founding a cluster.
     pub(crate) fn filter(&self, ready: &mut Ready) {
         if self.state.is_superseded {
             let is_kept = |it: &Envelope| {
@@ -201,7 +201,7 @@ impl SplitGuard {
         }
     }
 
-    fn obey(&mut self, fenced: &BTreeSet<ClusterId>) {
+    fn check_fence(&mut self, fenced: &BTreeSet<ClusterId>) {
         if let Some(ours) = self.cluster.filter(|ours| fenced.contains(ours)) {
             self.state.is_superseded = true;
             self.fenced.insert(ours);
@@ -216,7 +216,7 @@ impl SplitGuard {
         if let Some(promotion) = &mut self.promotion {
             promotion.observe(peer, sighting.as_ref(), self.cluster);
         }
-        sighting.iter().flat_map(|it| &it.standing).for_each(|it| self.obey(&it.fenced));
+        sighting.iter().flat_map(|it| &it.standing).for_each(|it| self.check_fence(&it.fenced));
         match sighting.filter(|_| self.named.contains(&peer)) {
             Some(sighting) => self.sightings.insert(peer, sighting),
             None => self.sightings.remove(&peer),
@@ -387,7 +387,7 @@ impl SplitGuard {
         health.suspended = self.is_suspended();
         if self.state.is_superseded {
             let message = if self.has_site { SITE_SUPERSEDED } else { SUPERSEDED };
-            // The advice of the other alarms is to bring this cluster back.
+            // Replace the other alarms, whose advice would bring this superseded cluster back.
             health.alarms = vec![Alarm::new("superseded", None, message.to_owned())];
             let reason = NotReady::new("superseded", message.to_owned());
             health.readiness = Some(Readiness::new(Some(reason), false, 0));

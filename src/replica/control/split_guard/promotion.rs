@@ -19,7 +19,7 @@ use crate::raft::{Raft, Role};
 pub(super) struct Promotion {
     /// The cluster to replace, and the end of its log.
     pub(super) old: (ClusterId, EntryId),
-    /// Its members in the promoted site, and in other sites.
+    /// The old cluster's members in the promoted site, and in other sites.
     site: BTreeSet<NodeId>,
     pub(super) others: BTreeSet<NodeId>,
     unpolled: BTreeSet<NodeId>,
@@ -68,7 +68,8 @@ impl Promotion {
         self.missing(raft).is_none() && self.unpolled.is_empty() && self.rivals.is_empty()
     }
 
-    /// Only a leader that is in every quorum knows that no other node has logged a confirmation.
+    /// Returns whether to abandon the promotion because a rival serves. Only a leader that is in
+    /// every quorum can do so, because it knows that no other node has logged a confirmation.
     pub(super) fn must_give_up(&self, raft: &Raft) -> bool {
         !self.rivals.is_empty()
             && raft.role() == Role::Leader
