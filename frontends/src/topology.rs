@@ -150,7 +150,8 @@ impl<'a> Topology<'a> {
         match (self.availability.hold, self.refusal()) {
             (Some(hold @ Hold::Fenced), _) | (Some(hold), None) => Some(Obstacle::Held(hold)),
             (_, Some(refusal)) => Some(Obstacle::Shard(refusal)),
-            _ => (self.has_lost_leader() && self.report_of_own_group().is_none()).then_some(Obstacle::CutOff),
+            _ => (self.has_lost_leader() && self.report_of_own_group().is_none())
+                .then_some(Obstacle::CutOff),
         }
     }
 

@@ -13,7 +13,7 @@ use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
 
 use super::calls::{Services, SessionCall};
 use super::functions::{self, Functions};
-use super::runtime::{ScriptContext, Failure};
+use super::runtime::{Failure, ScriptContext};
 use super::scripts::{self, Scripts};
 use super::vm::meter::{Deadline, Scope};
 

@@ -16,7 +16,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use super::api::errors::compile_error;
 use super::api::sha1;
 use super::calls::Calls;
-use super::runtime::{ScriptContext, Failure, Invocation, Runtime};
+use super::runtime::{Failure, Invocation, Runtime, ScriptContext};
 use super::vm::stack::Handle;
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";

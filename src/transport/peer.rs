@@ -153,7 +153,11 @@ impl Peer {
 
     /// Asks for a vote in a call of its own. A request for a real vote cancels the previous one, so
     /// that a candidate never counts a vote from before its last timeout (`raft/slow_disk.rs`).
-    pub(super) fn send_vote(&self, shared: &Arc<TransportState>, request: proto::RequestVoteRequest) {
+    pub(super) fn send_vote(
+        &self,
+        shared: &Arc<TransportState>,
+        request: proto::RequestVoteRequest,
+    ) {
         let is_pre_vote = request.pre;
         let permit = is_pre_vote.then(|| Arc::clone(&self.0.votes).try_acquire_owned());
         let Ok(permit) = permit.transpose() else { return };

@@ -21,7 +21,7 @@ use raftkv_storage::keyspace::script::{
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use super::calls::Calls;
-use super::runtime::{ScriptContext, Failure, Invocation, Runtime};
+use super::runtime::{Failure, Invocation, Runtime, ScriptContext};
 use super::vm::meter::{Deadline, Scope};
 use catalog::Catalog;
 use loader::Loader;

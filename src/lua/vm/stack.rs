@@ -19,7 +19,7 @@ use mlua::ffi::{self, lua_State};
 use raftkv_storage::keyspace::reply::until_nul;
 
 use super::meter::Meter;
-use super::state::{VmState, Vm, raise_abort};
+use super::state::{Vm, VmState, raise_abort};
 use crate::lua::calls::Calls;
 
 /// A stack position: counted from 1 at the bottom, or from -1 at the top.

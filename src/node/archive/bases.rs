@@ -15,7 +15,7 @@ use anyhow::{Context as _, anyhow, ensure};
 use raftkv_ops::archive::{Base, Error};
 use tokio::time::{Instant, sleep};
 
-use super::link::{Activity, Backoff, ArchiveContext, POLL_INTERVAL, Source, offload};
+use super::link::{Activity, ArchiveContext, Backoff, POLL_INTERVAL, Source, offload};
 use crate::node::clock;
 
 /// Less log than this never makes a base due.
@@ -82,7 +82,11 @@ impl Maintenance {
     }
 
     /// Takes a base if one is due. Lists the bases before that, and at least once per `interval`.
-    async fn renew(&mut self, cx: &ArchiveContext<impl Source>, interval: Duration) -> anyhow::Result<()> {
+    async fn renew(
+        &mut self,
+        cx: &ArchiveContext<impl Source>,
+        interval: Duration,
+    ) -> anyhow::Result<()> {
         if self.listed.is_some_and(|it| it.at.elapsed() < interval && !is_due(cx, it)) {
             return Ok(());
         }
@@ -149,7 +153,10 @@ fn is_due(cx: &ArchiveContext<impl Source>, listed: Listed) -> bool {
 }
 
 /// Uploads the applied state as a base. `activity` identifies the caller.
-pub(super) async fn take(cx: &ArchiveContext<impl Source>, activity: Activity) -> anyhow::Result<Base> {
+pub(super) async fn take(
+    cx: &ArchiveContext<impl Source>,
+    activity: Activity,
+) -> anyhow::Result<Base> {
     let _lock = cx.base_lock.lock().await;
     let frozen = cx.node.freeze().await?;
     let (origin, view) = *frozen.map_err(|reason| anyhow!("cannot take a base: {reason}"))?;

@@ -17,8 +17,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::bases;
-use super::link::{Activity, Backoff, ArchiveContext, Source, offload};
-use super::ownership::{Observation, SILENCE, Ownership};
+use super::link::{Activity, ArchiveContext, Backoff, Source, offload};
+use super::ownership::{Observation, Ownership, SILENCE};
 use crate::node::clock;
 use crate::persist::read_committed;
 use crate::replica::{ArchiveDuty, ArchiveEnd};

@@ -9,7 +9,7 @@ use raftkv_ops::archive::{ScrubCost, ScrubProgress};
 use raftkv_storage::types::Index;
 use tokio::time::{Instant, sleep};
 
-use super::link::{Activity, Backoff, ArchiveContext, POLL_INTERVAL, Source, offload};
+use super::link::{Activity, ArchiveContext, Backoff, POLL_INTERVAL, Source, offload};
 
 const PAUSE_PER_LISTING: Duration = Duration::from_secs(5);
 const CHUNKS_PER_SECOND: u64 = 2;

@@ -63,7 +63,7 @@ pub(super) use cluster::ClusterView;
 pub(super) use durability::Durability;
 use fatal::Fatal;
 use heap::Heap;
-use inbox::{EVENTS_MAX, Inbox, EventSource};
+use inbox::{EVENTS_MAX, EventSource, Inbox};
 use jobs::Jobs;
 pub(super) use members::Members;
 pub(super) use monitor::Monitor;
@@ -252,7 +252,11 @@ impl Driver {
     fn collect(&mut self, inbox: &mut Inbox, sources: &mut Sources, events: &mut Events) -> bool {
         let Events { local, inbound, forwarded } = events;
         let Sources { done, taken, reports, requests, .. } = sources;
-        inbox.drain(EventSource::Snapshots, |cx| taken.poll_recv(cx), |it| local.push(Event::Taken(it)));
+        inbox.drain(
+            EventSource::Snapshots,
+            |cx| taken.poll_recv(cx),
+            |it| local.push(Event::Taken(it)),
+        );
         inbox.drain(EventSource::Jobs, |cx| self.jobs.poll(cx), |it| local.push(Event::Job(it)));
         inbox.drain(
             EventSource::Disk,
@@ -272,7 +276,11 @@ impl Driver {
             |cx| reports.poll_recv(cx),
             |it| local.push(Event::Report(it)),
         );
-        inbox.drain(EventSource::Inbound, |cx| sources.inbound.poll_recv(cx), |it| inbound.push(it));
+        inbox.drain(
+            EventSource::Inbound,
+            |cx| sources.inbound.poll_recv(cx),
+            |it| inbound.push(it),
+        );
         inbox.drain(
             EventSource::Forwarded,
             |cx| sources.forwarded.poll_recv(cx),

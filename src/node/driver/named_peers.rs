@@ -21,7 +21,10 @@ pub(crate) struct NamedPeers {
 }
 
 impl NamedPeers {
-    pub(crate) fn new(addresses: BTreeMap<NodeId, String>, marks: watch::Sender<MarkerState>) -> Self {
+    pub(crate) fn new(
+        addresses: BTreeMap<NodeId, String>,
+        marks: watch::Sender<MarkerState>,
+    ) -> Self {
         Self { addresses, marks }
     }
 
@@ -30,7 +33,8 @@ impl NamedPeers {
         if !shared.awaited.borrow().routes.keys().eq(guard.awaited()) {
             shared.awaited.send_replace(self.contacts(replica, shared));
         }
-        let marks = MarkerState { cluster, diverged_at: replica.diverged_at(), guard: guard.state() };
+        let marks =
+            MarkerState { cluster, diverged_at: replica.diverged_at(), guard: guard.state() };
         self.marks.send_if_modified(|stored| std::mem::replace(stored, marks) != marks);
         if let Some(origin) = guard.adopted() {
             shared.request_stop(StopRequest::Adopt(origin));

@@ -75,7 +75,11 @@ impl Publisher {
     }
 
     /// Publishes a new shard record. Fails if the applied data contradicts the flags.
-    pub(super) fn follow_shard(&mut self, replica: &Replica, shared: &NodeShared) -> Result<(), Fatal> {
+    pub(super) fn follow_shard(
+        &mut self,
+        replica: &Replica,
+        shared: &NodeShared,
+    ) -> Result<(), Fatal> {
         let record = &replica.keyspace().cluster().shard;
         if *record != self.shard || record.is_none() && shared.shards.is_some() {
             let flags = shared.shards.as_ref().map(|shards| shards.own);

@@ -336,7 +336,8 @@ fn handle_map(state: &ShardState, index: u16, report: &Report, map: &Map) -> Rea
     }
     // An old address may now belong to a test restore; ignore it while the real owner is live.
     let runs = |owner: Arc<Group>| owner.cluster.members.iter().any(|member| member.live);
-    if source == ReportSource::Polled && (is_owner || !state.shards.group(index).is_some_and(runs)) {
+    if source == ReportSource::Polled && (is_owner || !state.shards.group(index).is_some_and(runs))
+    {
         let owner = others.into_iter().find(|group| group.record.shard == own);
         let is_ours = |(id, address)| state.report().grpc.get(id) == Some(address);
         let answer = Answer {

@@ -294,7 +294,11 @@ async fn each<T>(
     work: impl AsyncFn(usize, &mut Group) -> anyhow::Result<T>,
 ) -> anyhow::Result<Vec<T>> {
     let results = join_all(groups.iter_mut().enumerate().map(|(at, group)| work(at, group))).await;
-    results.into_iter().zip(groups).map(|(it, group)| it.map_err(|it| group.add_shard_context(it))).collect()
+    results
+        .into_iter()
+        .zip(groups)
+        .map(|(it, group)| it.map_err(|it| group.add_shard_context(it)))
+        .collect()
 }
 
 /// Returns the state of an import in one group.

@@ -11,7 +11,7 @@ use raftkv_storage::keyspace::import::{Record, StepKind};
 
 use super::input::Input;
 use super::source::Layout;
-use super::state::{FINISHED, STALE, CombinedState, is_finished, recorded};
+use super::state::{CombinedState, FINISHED, STALE, is_finished, recorded};
 use super::steps::Steps;
 use super::survey::{Survey, name_of};
 use super::{identity, load};

@@ -12,7 +12,7 @@ use raftkv_storage::keyspace::{DbIndex, script};
 use super::batches::Batches;
 use super::cluster::{Limits, checked};
 use super::input::{Input, Item};
-use super::state::{STALE, CombinedState};
+use super::state::{CombinedState, STALE};
 use super::steps::{Refusal, Steps};
 use super::survey::{Survey, describe, name_of};
 use crate::aof::Operation;

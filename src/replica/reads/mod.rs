@@ -149,7 +149,11 @@ impl Reads {
     }
 
     /// Confirms leadership for the scripts without effects whose input is now committed.
-    pub(super) fn submit_script_replies(&mut self, writes: &mut Writes, cx: &mut ReplicaContext<'_>) {
+    pub(super) fn submit_script_replies(
+        &mut self,
+        writes: &mut Writes,
+        cx: &mut ReplicaContext<'_>,
+    ) {
         while let Some((request, replies)) = writes.next_script_read(cx.applied()) {
             self.submit(request, PendingRead::Evaluated(replies), 0, false, cx);
             cx.outbox.request_iteration();

@@ -89,7 +89,11 @@ impl MemoryLimit {
 
     /// On a leader at level 1, reserves memory for the next entry, or returns the replies that
     /// refuse it.
-    pub(super) fn reserve(&self, batch: &Batch, cx: &mut ReplicaContext<'_>) -> Result<(), Vec<Reply>> {
+    pub(super) fn reserve(
+        &self,
+        batch: &Batch,
+        cx: &mut ReplicaContext<'_>,
+    ) -> Result<(), Vec<Reply>> {
         let is_level_1 = cx.applier.proposal_level() < FeatureLevel::V2;
         let Some(leadership) = cx.leadership.as_mut().filter(|_| is_level_1) else { return Ok(()) };
         let keyspace = cx.applier.keyspace();

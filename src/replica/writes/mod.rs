@@ -417,7 +417,12 @@ impl Writes {
         self.scripts.set_control(control);
     }
 
-    pub(super) fn submit_script(&mut self, request: RequestId, batch: Batch, cx: &mut ReplicaContext<'_>) {
+    pub(super) fn submit_script(
+        &mut self,
+        request: RequestId,
+        batch: Batch,
+        cx: &mut ReplicaContext<'_>,
+    ) {
         self.scripts.submit(request, batch, cx.clock, cx.outbox);
     }
 
@@ -456,7 +461,12 @@ impl Writes {
         self.end_loan(cx);
     }
 
-    fn propose_effects(&mut self, result: ScriptResult, is_last: bool, cx: &mut ReplicaContext<'_>) {
+    fn propose_effects(
+        &mut self,
+        result: ScriptResult,
+        is_last: bool,
+        cx: &mut ReplicaContext<'_>,
+    ) {
         let ScriptResult { queued, after, stamp, evaluated, lookups, served } = result;
         cx.applier.add_lookups(lookups);
         let (request, replies) = (queued.request, evaluated.replies);

@@ -272,7 +272,11 @@ impl Scripts {
     }
 
     /// Ends the running job and returns its results. An abandoned job has none.
-    pub(super) fn finish(&mut self, done: ScriptsDone, cx: &mut ReplicaContext<'_>) -> Vec<ScriptResult> {
+    pub(super) fn finish(
+        &mut self,
+        done: ScriptsDone,
+        cx: &mut ReplicaContext<'_>,
+    ) -> Vec<ScriptResult> {
         if self.running.take_if(|(job, _)| *job == done.job).is_none() {
             // Drop the result on a worker: it may hold the last reference to keys deleted since.
             cx.outbox.discard(Box::new(done));

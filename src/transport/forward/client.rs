@@ -35,7 +35,12 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn open(peer: NodeId, shared: &TransportState, limits: Limits, events: Events) -> Self {
+    pub(super) fn open(
+        peer: NodeId,
+        shared: &TransportState,
+        limits: Limits,
+        events: Events,
+    ) -> Self {
         let (queue, queued) = mpsc::unbounded_channel();
         let (decisions, decided) = mpsc::unbounded_channel();
         let endpoint = shared.peers().get(&peer).cloned();

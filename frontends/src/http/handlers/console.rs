@@ -93,7 +93,8 @@ pub(crate) async fn verdict(
 ) -> Result<Response, Failure> {
     let received = app.receive(request.into_body(), VIEWS_BYTES_MAX).await?;
     let bytes = received.bytes.clone();
-    let text = body::offload_if_large(bytes.len(), &app.budget, move || verdict_json(&bytes)).await?;
+    let text =
+        body::offload_if_large(bytes.len(), &app.budget, move || verdict_json(&bytes)).await?;
     Ok(response::json(StatusCode::OK, text))
 }
 

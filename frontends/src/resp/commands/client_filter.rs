@@ -21,7 +21,11 @@ pub(super) struct Filter<'a> {
 
 impl<'a> Filter<'a> {
     /// Parses pairs of a name and a value. `with_me` applies unless SKIPME is given.
-    pub(super) fn parse(shared: &ServerState, args: &[&'a [u8]], with_me: bool) -> Result<Self, Reply> {
+    pub(super) fn parse(
+        shared: &ServerState,
+        args: &[&'a [u8]],
+        with_me: bool,
+    ) -> Result<Self, Reply> {
         let mut filter = Self { with_me, ..Self::default() };
         let (pairs, []) = args.as_chunks::<2>() else { return Err(errors::syntax()) };
         let is_user =

@@ -48,7 +48,11 @@ fn parse<'a>(mut args: &[&'a [u8]]) -> Result<Options<'a>, Reply> {
 }
 
 /// Returns the node that FAILOVER names, or `None` to let the leader choose.
-fn target(shared: &ServerState, cluster: &Cluster, args: &[&[u8]]) -> Result<Option<NodeId>, Reply> {
+fn target(
+    shared: &ServerState,
+    cluster: &Cluster,
+    args: &[&[u8]],
+) -> Result<Option<NodeId>, Reply> {
     if matches!(args, [only] if only.eq_ignore_ascii_case(b"abort")) {
         return Err(Reply::error("ERR No failover in progress."));
     }

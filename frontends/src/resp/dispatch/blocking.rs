@@ -135,7 +135,11 @@ pub(super) async fn run(
     Ok(Some(reply))
 }
 
-async fn begin_tracking(ClientContext { shared, client }: ClientContext<'_>, call: &Call, is_tracked: bool) {
+async fn begin_tracking(
+    ClientContext { shared, client }: ClientContext<'_>,
+    call: &Call,
+    is_tracked: bool,
+) {
     let args = call.args();
     shared.tracking.begin(client.id, call.spec, &args, is_tracked).await;
     // Only a move names a key on which it does not wait.

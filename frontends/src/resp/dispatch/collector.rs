@@ -26,7 +26,10 @@ pub(super) struct Collector<'a> {
 }
 
 impl<'a> Collector<'a> {
-    pub(super) fn new(context: ClientContext<'a>, outcomes: mpsc::Sender<Vec<CommandOutcome>>) -> Self {
+    pub(super) fn new(
+        context: ClientContext<'a>,
+        outcomes: mpsc::Sender<Vec<CommandOutcome>>,
+    ) -> Self {
         Self {
             context,
             replies: Vec::new(),

@@ -66,7 +66,11 @@ pub(crate) async fn run(shared: &ServerState, client: &Arc<Client>, request: Com
 
 /// Runs a session command that a script has called, in a session of its own. The script engine
 /// has already authorized and counted it.
-pub(crate) async fn run_for_script(shared: &ServerState, spec: &'static Spec, args: &[&[u8]]) -> Reply {
+pub(crate) async fn run_for_script(
+    shared: &ServerState,
+    spec: &'static Spec,
+    args: &[&[u8]],
+) -> Reply {
     if let Err(error) = classify::Command::new(spec, args).check_arity(args) {
         return error;
     }

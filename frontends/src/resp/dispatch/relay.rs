@@ -12,7 +12,10 @@ use crate::command_request::Delivery;
 const DELIVERY_BYTES_MAX: usize = 32 << 10;
 
 /// Relays messages until the server stops or the receiver is dropped.
-pub(super) async fn run(ClientContext { shared, client }: ClientContext<'_>, receiver: mpsc::Sender<Delivery>) {
+pub(super) async fn run(
+    ClientContext { shared, client }: ClientContext<'_>,
+    receiver: mpsc::Sender<Delivery>,
+) {
     shared.runtimes.register();
     while !client.is_stopping() {
         let Some(end) = client.mailbox.end() else {

@@ -192,7 +192,12 @@ struct BatchRecorder<'a> {
 
 impl<'a> BatchRecorder<'a> {
     /// `count` is the number of data commands, which share the duration of the batch.
-    fn new(context: ClientContext<'a>, submitted: Submitted, queue: &CommandQueue, count: usize) -> Self {
+    fn new(
+        context: ClientContext<'a>,
+        submitted: Submitted,
+        queue: &CommandQueue,
+        count: usize,
+    ) -> Self {
         let (metrics, Submitted { duration, is_read, .. }) = (&context.shared.metrics, submitted);
         metrics.record_commands(duration, count as u64, is_read);
         let slow = metrics.slowlog.select(duration, queue.specs().filter(|it| !it.is_session()));

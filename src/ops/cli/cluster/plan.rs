@@ -114,7 +114,9 @@ fn voters_step(
         (!is_unreachable(it), is_healthy(it), it.id == answering, it.role == "leader")
     };
     match surplus.min_by_key(order) {
-        Some(voter) => removal_blocker(members, wanted).unwrap_or_else(|| Step::Remove(voter.id.clone())),
+        Some(voter) => {
+            removal_blocker(members, wanted).unwrap_or_else(|| Step::Remove(voter.id.clone()))
+        }
         None => Step::Done,
     }
 }
@@ -129,7 +131,8 @@ fn removal_blocker(members: &[MemberStatus], wanted: &BTreeMap<String, String>) 
              catch up, or correct the list"
         )));
     }
-    let (left, floor) = (failures_tolerated(&kept), failures_tolerated(members).min((wanted.len() - 1) / 2));
+    let (left, floor) =
+        (failures_tolerated(&kept), failures_tolerated(members).min((wanted.len() - 1) / 2));
     let loss = format!("the remaining voters would tolerate {left} failures instead of {floor}");
     let unhealthy = names(&kept, |it| it.voter && !is_healthy(it));
     (left < floor).then(|| match unhealthy.is_empty() {

@@ -93,7 +93,8 @@ async fn report_shard(deployment: &Deployment, shard: Shard, is_check: bool) -> 
 }
 
 async fn report_group(endpoint: &Endpoint, is_check: bool) -> anyhow::Result<Report> {
-    let Verdict { cluster: status, tone, title, advice, .. } = Box::pin(fetch_verdict(endpoint)).await?;
+    let Verdict { cluster: status, tone, title, advice, .. } =
+        Box::pin(fetch_verdict(endpoint)).await?;
     let text = format!("{}\n\n{}", render(&status), printable(&format!("{title} {advice}")));
     let mut report = Report { text, json: json!(status) };
     report.json["verdict"] = json!({"tone": tone, "title": title, "advice": advice});

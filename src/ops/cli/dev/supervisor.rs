@@ -36,7 +36,8 @@ impl Supervisor<'_> {
             match event {
                 Event::Line(id, line) => {
                     let group = self.group_of(id);
-                    let members = preflight::stored_members(&line).filter(|_| group.defers_new_nodes);
+                    let members =
+                        preflight::stored_members(&line).filter(|_| group.defers_new_nodes);
                     if let Some(members) = members {
                         self.stop(&mut events).await;
                         return Err(preflight::other_size(&args.data_dir, members, args.nodes));

@@ -369,7 +369,11 @@ impl Membership {
 
 /// Returns a member's site, and whether it has voted there. A member that restarts without `--site`
 /// keeps its site, so that a standby stays one.
-fn current_site(id: NodeId, record: &MemberRecord, cx: &ReplicaContext<'_>) -> (Option<Site>, bool) {
+fn current_site(
+    id: NodeId,
+    record: &MemberRecord,
+    cx: &ReplicaContext<'_>,
+) -> (Option<Site>, bool) {
     let is_logged = cx.applier.proposal_level() >= FeatureLevel::V7;
     let site = cx.peers.site_of(id, cx.raft).filter(|_| is_logged).or(record.site);
     let votes = site.is_some() && cx.raft.configuration().is_voter(id);

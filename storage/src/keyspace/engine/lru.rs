@@ -52,7 +52,8 @@ impl Window {
     /// Returns the eviction candidates, oldest first. If the window is the whole cache, they are
     /// the oldest `keys_max` keys.
     pub(super) fn oldest(mut self, keys_max: usize) -> impl Iterator<Item = KeyId> {
-        let offered = if self.count > 1 { self.keys.len().div_ceil(SAMPLES_PER_CANDIDATE) } else { keys_max };
+        let offered =
+            if self.count > 1 { self.keys.len().div_ceil(SAMPLES_PER_CANDIDATE) } else { keys_max };
         if offered < self.keys.len() {
             self.keys.select_nth_unstable(offered);
             self.keys.truncate(offered);

@@ -404,7 +404,11 @@ impl<'a> Dispatcher<'a> {
         Ok(flow)
     }
 
-    fn joiner<'j>(&'j mut self, pipeline: &'j mut PipelineBatch, call: &'j Call<'j>) -> Joiner<'j, 'a> {
+    fn joiner<'j>(
+        &'j mut self,
+        pipeline: &'j mut PipelineBatch,
+        call: &'j Call<'j>,
+    ) -> Joiner<'j, 'a> {
         let Self { context, session, gate, executor, .. } = self;
         Joiner {
             context: *context,

@@ -319,7 +319,10 @@ impl PipelineBatch {
     }
 
     /// Marks a subscription change as in progress, until [`PipelineBatch::execute`] completes it.
-    pub(super) fn begin_subscription_change(&mut self, ClientContext { shared, .. }: ClientContext<'_>) {
+    pub(super) fn begin_subscription_change(
+        &mut self,
+        ClientContext { shared, .. }: ClientContext<'_>,
+    ) {
         self.subscription_change.get_or_insert_with(|| shared.subscription_changes.begin());
     }
 

@@ -12,8 +12,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Outcome, POLL_INTERVAL, SiteArgs, add_log, describe, with_shard_context, is_in, is_restarting, list,
-    state_of, unfinished,
+    Outcome, POLL_INTERVAL, SiteArgs, add_log, describe, is_in, is_restarting, list, state_of,
+    unfinished, with_shard_context,
 };
 use crate::api_client::{Endpoint, Error, printable};
 use crate::cli::cluster::scope::Scope;
@@ -31,8 +31,11 @@ pub(super) async fn run(
 ) -> anyhow::Result<Vec<Outcome>> {
     let site = args.site;
     retry_check(async || loaded_state(endpoint).await).await.context("cannot ask --endpoint")?;
-    let groups = retry_check(async || Scope::find(endpoint, shard, &[]).await?.groups().await).await?;
-    let plan = async |group| with_shard_context(group, retry_check(async || Plan::make(group, site).await).await);
+    let groups =
+        retry_check(async || Scope::find(endpoint, shard, &[]).await?.groups().await).await?;
+    let plan = async |group| {
+        with_shard_context(group, retry_check(async || Plan::make(group, site).await).await)
+    };
     let plans = try_join_all(groups.iter().map(plan)).await;
     let mut plans = plans.with_context(|| format!("cannot promote site {site}"))?;
     if args.yes {

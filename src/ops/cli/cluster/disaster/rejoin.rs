@@ -11,7 +11,8 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Outcome, POLL_INTERVAL, SiteArgs, with_shard_context, is_in, is_restarting, list, state_of, unfinished,
+    Outcome, POLL_INTERVAL, SiteArgs, is_in, is_restarting, list, state_of, unfinished,
+    with_shard_context,
 };
 use crate::api_client::Endpoint;
 use crate::cli::cluster::scope::Scope;
@@ -27,11 +28,16 @@ pub(super) async fn run(
 ) -> anyhow::Result<Vec<Outcome>> {
     let (site, groups) = (args.site, Scope::find(endpoint, shard, &[]).await?.groups().await?);
     let states =
-        try_join_all(groups.iter().map(async |it| with_shard_context(it, check(it, site).await))).await;
+        try_join_all(groups.iter().map(async |it| with_shard_context(it, check(it, site).await)))
+            .await;
     let states = states.with_context(|| format!("site {site} cannot rejoin"))?;
     let work = groups.iter().zip(&states);
-    try_join_all(work.map(async |(group, state)| with_shard_context(group, rejoin(args, group, state).await)))
-        .await
+    try_join_all(
+        work.map(async |(group, state)| {
+            with_shard_context(group, rejoin(args, group, state).await)
+        }),
+    )
+    .await
 }
 
 async fn check(group: &Endpoint, site: Site) -> anyhow::Result<SiteState> {

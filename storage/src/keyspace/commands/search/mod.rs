@@ -26,7 +26,7 @@ use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::permission::Prefixes;
 use crate::keyspace::spec::work::WHOLE;
 use documents::Finder;
-use estimate::{Estimator, SearchCost, PARSED_BYTES_MAX};
+use estimate::{Estimator, PARSED_BYTES_MAX, SearchCost};
 use find::Search;
 use request::Request;
 

@@ -148,7 +148,8 @@ impl CacheIndex {
 
     /// Marks a key as just used. Returns false if it is missing, or was used recently enough.
     pub(crate) fn touch(&mut self, position: u64) -> bool {
-        let fresh = self.recency.clock.load(Relaxed).saturating_sub(self.keys as u64 / RECENT_KEYS_DIVISOR);
+        let fresh =
+            self.recency.clock.load(Relaxed).saturating_sub(self.keys as u64 / RECENT_KEYS_DIVISOR);
         let is_stale = self.last_uses.get(position).is_some_and(|last_use| last_use < fresh);
         if is_stale {
             self.last_uses.set(position, Some(self.recency.clock.fetch_add(1, Relaxed)));

@@ -44,7 +44,8 @@ impl Selector<'_, '_> {
             Node::Not(part) => keep(candidates(), &self.select(part, among), false),
             Node::Term(field, pattern) => {
                 let postings = &index.columns[*field].terms;
-                let is_few = |ids: &&[Id]| is_testing_cheaper(ids.len(), postings.span(pattern).len());
+                let is_few =
+                    |ids: &&[Id]| is_testing_cheaper(ids.len(), postings.span(pattern).len());
                 match (among.filter(is_few), pattern) {
                     (None, _) => restrict(postings.find(pattern, self.steps), among),
                     (Some(ids), Pattern::Exact(term)) => {

@@ -10,7 +10,7 @@ mod row;
 mod syntax;
 
 use super::documents::Finder;
-use super::estimate::{BYTES_PER_ELEMENT, Estimator, HIT_BYTES, SearchCost, PARSED_BYTES_MAX};
+use super::estimate::{BYTES_PER_ELEMENT, Estimator, HIT_BYTES, PARSED_BYTES_MAX, SearchCost};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::reply::Reply;
@@ -60,8 +60,10 @@ pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<SearchCost
                     keys.len() + reducers.iter().map(|it| 1 + it.order.len()).sum::<usize>();
                 (operations, held) = (operations + 2 * values, held + returned * (1 + values));
                 let groups = if keys.is_empty() { 1 } else { returned };
-                set_bytes +=
-                    reducers.iter().map(|it| groups * it.function.first_value_overhead()).sum::<usize>();
+                set_bytes += reducers
+                    .iter()
+                    .map(|it| groups * it.function.first_value_overhead())
+                    .sum::<usize>();
             }
             Stage::Sort(keys, count) => {
                 (operations, returned) = (operations + 2 * keys.len(), returned.min(*count));

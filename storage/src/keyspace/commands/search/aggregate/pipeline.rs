@@ -5,8 +5,8 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use super::plan::{Plan, Stage};
-use super::reducer::{Reducer, STATE_BYTES, ReducerState};
-use super::row::{Aggregation, Form, Origin, RowRank, Property, Row, SortKey};
+use super::reducer::{Reducer, ReducerState, STATE_BYTES};
+use super::row::{Aggregation, Form, Origin, Property, Row, RowRank, SortKey};
 use crate::keyspace::commands::search::documents::Finder;
 use crate::keyspace::commands::search::estimate::{Estimator, HIT_BYTES};
 use crate::keyspace::commands::search::reply::Results;

@@ -248,7 +248,10 @@ impl Plan {
         for reduce in reduces {
             let reducer = self.reducer(definition, reduce)?;
             let name = reduce.name.map_or_else(|| default_name(reduce), <[u8]>::to_vec);
-            columns.push((name, reducer.input.clone().filter(|_| reducer.function.returns_input_values())));
+            columns.push((
+                name,
+                reducer.input.clone().filter(|_| reducer.function.returns_input_values()),
+            ));
             reducers.push(reducer);
         }
         (self.columns, self.slots, self.loads_all, self.is_grouped) = (Vec::new(), 0, false, true);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::row::{Aggregation, RowRank, Property, Row, SortKey};
+use super::row::{Aggregation, Property, Row, RowRank, SortKey};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::expression::value::Value;
 use crate::keyspace::search::words::{Words, bad_arguments, unsupported};
