@@ -28,43 +28,85 @@
 //! | Replicate another state machine | [`raft::Raft`], [`raft::Ready`], the rest of [`raft`] |
 //! | Store Raft's state | [`raftkv_storage::wal`] |
 //!
-//! The other modules are public for the simulator, the tests and the benchmarks. Their items stay
-//! compatible, but are not designed for other programs.
-//!
 //! # Layers
 //!
-//! Each layer can be read and tested without those above it. Start reading at [`raft`].
+//! Each folder of `src` is a crate, and uses only those below it. Start reading at [`raft`].
 //!
-//! 1. [`raft::Raft`] is the consensus algorithm. It has no clock, disk, network or threads, takes
-//!    its randomness from a seed, and knows nothing about keys.
-//! 2. [`replica::Replica`] is a deterministic replica: Raft, the keyspace and the pending requests.
-//! 3. [`node`] has the sockets, the clocks, a disk thread, and the event loop that feeds the
-//!    replica and performs its I/O. It uses [`persist`] for durability and recovery, and
-//!    [`transport`] to reach its peers.
+//! | Folder | Job |
+//! |---|---|
+//! | `cli` | The subcommands and the importer |
+//! | `node` | The process: the event loop that feeds the replica, its threads and its servers |
+//! | `transport`, `api_client` | Connections to other nodes, by gRPC and by the HTTP API |
+//! | `lua` | The script engine |
+//! | `config`, `archive`, `tls` | Flags and files; backups and the log archive; certificates |
+//! | `replica` | Raft, the keyspace and the pending requests. Deterministic, and simulated |
+//! | `raft` | The consensus algorithm. It has no clock, disk, network or keys |
 //!
-//! Three crates lie below this one: [`raftkv_storage`] (state machine and disk),
-//! [`raftkv_frontends`] (RESP and HTTP) and the internal `raftkv-ops` (configuration and tools).
-
-pub mod allocator;
-pub mod cli;
-mod deprecated;
-pub mod lua;
-pub mod node;
-pub mod persist;
-pub mod raft;
-pub mod replica;
-pub mod router;
-mod small_map;
-mod startup;
-pub mod transport;
+//! These crates are internal: use them through this one. Beside them are [`raftkv_storage`] (state
+//! machine and disk) and [`raftkv_frontends`] (RESP and HTTP).
 
 pub use raftkv_frontends::local::CommandError;
-// Public only for the tests and the fuzzer, and without a promise of compatibility.
-#[doc(hidden)]
-pub use raftkv_ops::archive;
 #[doc(inline)]
-pub use raftkv_ops::{aof, config, limits};
+pub use raftkv_raft as raft;
 pub use raftkv_storage::keyspace::Reply;
 
 pub use config::Config;
 pub use node::{Node, NodeError, StoreHandle};
+
+/// The global allocator of the `raftkv` program, and the release of its free memory.
+pub mod allocator {
+    pub use raftkv_storage::platform::allocator::*;
+
+    /// Calls [`release_free_memory`].
+    #[deprecated = "use `release_free_memory`"]
+    pub fn give_back() {
+        release_free_memory();
+    }
+}
+
+/// The command line. [`cli::main`] runs it.
+pub mod cli {
+    #[doc(hidden)]
+    pub use raftkv_cli::commands::{
+        backup, certs, cluster, completions, dev, export, import, inspect, man, recover, restore,
+        serve,
+    };
+    pub use raftkv_cli::{Cli, Command, main};
+}
+
+/// Node configuration. [`Config::builder`] and [`config::ServeArgs`] both produce a [`Config`].
+pub mod config {
+    #[doc(hidden)]
+    pub use raftkv_config::{
+        ArchiveConfig, ShardConfig, StoreArgs, addresses, checks,
+        flags::{credentials, store},
+        sources::environment,
+    };
+    pub use raftkv_config::{
+        BackupSchedule, ClientConfig, CommonArgs, Config, ConfigBuilder, ConfigError, LogFormat,
+        MembershipConfig, OperationsArgs, ReadMode, Secret, ServeArgs, UsersConfig,
+    };
+}
+
+/// The node. [`Node`] embeds one in a program, and [`node::run`] gives it the whole process.
+pub mod node {
+    pub use raftkv_node::{Node, NodeError, Stop, StoreHandle, run};
+}
+
+// The paths below were released for the simulator, the tests and the benchmarks. The released items
+// stay compatible, but are not designed for other programs.
+
+#[doc(hidden)]
+pub use {
+    raftkv_archive as archive,
+    raftkv_cli::aof,
+    raftkv_lua as lua, raftkv_replica as replica,
+    raftkv_replica::{persist, router},
+    raftkv_transport as transport,
+};
+
+#[doc(hidden)]
+pub mod limits {
+    pub use raftkv_config::flags::memory::MemoryArgs;
+    pub use raftkv_replica::limits::Limits;
+}

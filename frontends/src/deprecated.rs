@@ -16,20 +16,20 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
 use tokio::sync::{oneshot, watch};
 
-use crate::access::{Access, AclLog};
 use crate::backend::{
     Admin, Backend, DispatcherSlot, Download, Observer, Pending, Routing, Services, SessionCalls,
     Store,
 };
 use crate::cluster::Cluster;
-use crate::console::NodeState;
-use crate::metrics::Metrics;
+use crate::cluster::status::{Followers, NodeStatus, Status};
 use crate::resp::{Server, sentinel};
-use crate::script_monitor::{ScriptMonitor, ScriptStats};
-use crate::status::{Followers, NodeStatus, Status};
-use crate::subscriptions::Directory;
+use crate::services::access::{Access, AclLog};
+use crate::services::console::NodeState;
+use crate::services::metrics::Metrics;
+use crate::services::script_monitor::{ScriptMonitor, ScriptStats};
+use crate::services::subscriptions::Directory;
+use crate::services::watchers::Watchers;
 use crate::tls::Acceptor;
-use crate::watchers::Watchers;
 
 /// [`Store`], [`Admin`] and [`Services`] in one trait. An implementation converts into a
 /// [`Backend`]. Each method is described at its namesake there.
@@ -303,13 +303,13 @@ impl ScriptMonitor {
     }
 }
 
-/// The former name of [`rate_limit`](crate::rate_limit).
+/// The former name of [`rate_limit`](crate::support::rate_limit).
 pub mod pace {
     use std::time::Duration;
 
     use tokio::time::Instant;
 
-    use crate::rate_limit::RateLimiter;
+    use crate::support::rate_limit::RateLimiter;
 
     /// A rate limiter.
     #[deprecated(note = "renamed to `rate_limit::RateLimiter`")]

@@ -25,64 +25,36 @@
 //! | Errors | [`Error`], [`Unavailable`], [`local::CommandError`] |
 //! | The RESP codec | [`resp::encode`], [`resp::scanner`] |
 //!
-//! The other items are public for the `raftkv` crate and the tests. They stay compatible, but are
+//! Hidden items are public for the node and the tests. The released ones stay compatible, but are
 //! not designed for other programs.
 
-pub mod access;
-pub mod address;
-// Public only for the node.
-#[doc(hidden)]
-pub mod availability;
 pub mod backend;
-#[doc(hidden)]
-pub mod barrier;
 mod cluster;
-mod command_request;
-// Public only for the binary.
-#[doc(hidden)]
-pub mod commit;
-pub mod console;
 mod deprecated;
-mod freshness;
 pub mod http;
-mod large;
 pub mod local;
 mod login;
-pub mod metrics;
-mod placement;
-pub mod rate_limit;
-mod readiness;
 pub mod resp;
-pub mod script_monitor;
-// Public only for the script engine and the importer.
-#[doc(hidden)]
-pub mod script_syntax;
-// Public only for the node.
-#[doc(hidden)]
-pub mod shards;
-// Public only for the node.
-#[doc(hidden)]
-pub mod sites;
-mod status;
-pub mod subscriptions;
-// Public only for the node.
-#[doc(hidden)]
-pub mod task;
-pub mod text;
+mod services;
+mod support;
 pub mod tls;
-mod topology;
-// Public only for the command line.
-#[doc(hidden)]
-pub mod verdict;
-pub mod watchers;
 
 pub use raftkv_storage::health::{AdminAction, Alarm, Health, PeerHealth};
 pub use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest, MemberStatus};
 pub use raftkv_storage::outcome::{Error, Unavailable};
 
+pub use backend::command_request::CommandRequest;
 pub use backend::{Observer, Pending, Routing, SessionCalls};
+pub use cluster::status::{Follower, Followers, Lease, PeerStatus, Status};
 pub use cluster::{Cluster, Member, Role};
-pub use command_request::CommandRequest;
 #[allow(deprecated, reason = "re-export")]
 pub use deprecated::{Kv, pace};
-pub use status::{Follower, Followers, Lease, PeerStatus, Status};
+pub use services::{access, console, metrics, script_monitor, subscriptions, watchers};
+#[doc(hidden)]
+pub use {
+    backend::barrier,
+    cluster::{availability, shards, sites},
+    raftkv_storage::verdict,
+    resp::script_syntax,
+    support::{address, commit, rate_limit, task, text, vital},
+};

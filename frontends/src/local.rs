@@ -8,10 +8,10 @@ use raftkv_storage::keyspace::{DbIndex, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::mpsc;
 
-use crate::access::Access;
 use crate::backend::SessionCalls;
-use crate::command_request::{CommandOutcome, CommandRequest, Commands, Halt, Purpose};
+use crate::backend::command_request::{CommandOutcome, CommandRequest, Commands, Halt, Purpose};
 use crate::login::wait_until_unlocked;
+use crate::services::access::Access;
 
 /// Why a command has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

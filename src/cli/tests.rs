@@ -1,9 +1,10 @@
 //! Tests of the help layout of all subcommands.
 
 use clap::{Arg, Command};
-use raftkv_ops::cli::invocation;
 
-use super::Program;
+use crate::invocation;
+
+use crate::Program;
 
 fn all_commands() -> Vec<Command> {
     let mut program = invocation::definition::<Program>().disable_help_subcommand(true);

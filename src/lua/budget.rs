@@ -69,25 +69,25 @@ impl Budget {
     }
 
     /// Counts the calls of [`Self::reset`], and so identifies the running script.
-    pub(super) fn generation(&self) -> u64 {
+    pub(crate) fn generation(&self) -> u64 {
         self.0.generation.get()
     }
 
-    pub(super) fn set_memory_exceeded(&self) {
+    pub(crate) fn set_memory_exceeded(&self) {
         self.0.is_memory_exceeded.set(true);
     }
 
     /// Records that the script has hit a limit that Redis lacks. Its writes are then discarded.
-    pub(super) fn note_limit(&self, message: &str) {
+    pub(crate) fn note_limit(&self, message: &str) {
         self.0.reached_limit.set(Some(message.to_owned()));
     }
 
-    pub(super) fn take_reached_limit(&self) -> Option<String> {
+    pub(crate) fn take_reached_limit(&self) -> Option<String> {
         self.0.reached_limit.take()
     }
 
     /// Starts an empty reservation.
-    pub(super) fn reservation(&self) -> Reservation<'_> {
+    pub(crate) fn reservation(&self) -> Reservation<'_> {
         Reservation { budget: self, bytes: 0 }
     }
 
@@ -122,7 +122,7 @@ impl fmt::Debug for Budget {
 
 /// Bytes that count against the cap until this is dropped. Calls nest through the callback of
 /// `string.gsub`, so a cap on each buffer alone would not bound their sum.
-pub(super) struct Reservation<'a> {
+pub(crate) struct Reservation<'a> {
     budget: &'a Budget,
     bytes: usize,
 }
@@ -130,7 +130,7 @@ pub(super) struct Reservation<'a> {
 impl Reservation<'_> {
     /// Reserves more bytes, and accounts for the time that it takes to fill them.
     #[inline]
-    pub(super) fn grow(&mut self, bytes: usize) -> Result<(), Exhausted> {
+    pub(crate) fn grow(&mut self, bytes: usize) -> Result<(), Exhausted> {
         self.budget.check_output(bytes)?;
         self.bytes += bytes;
         self.budget.0.reserved_bytes.update(|reserved| reserved + bytes);

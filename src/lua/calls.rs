@@ -19,13 +19,13 @@ use raftkv_storage::keyspace::script::{Aborted, Host};
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::keyspace::{DbIndex, Reply};
 
-use super::slots::ScriptSlots;
+use crate::slots::ScriptSlots;
 
 /// If log time moves back by more than this, the operator has reset it, and TIME follows.
 const CLOCK_RESET_MIN: Duration = Duration::from_secs(1);
 
 /// The error of a [`SessionCall`] that has timed out.
-pub(crate) const SESSION_CALL_TIMED_OUT: &str = "ERR the node did not answer this command in time";
+pub const SESSION_CALL_TIMED_OUT: &str = "ERR the node did not answer this command in time";
 /// Prefixes of the errors that raftkv, but not Redis, may return after [`Calls::check`] passes.
 const RAFTKV_ERRORS: [&str; 3] = [
     SESSION_CALL_TIMED_OUT,
@@ -38,18 +38,18 @@ const RAFTKV_ERRORS: [&str; 3] = [
 pub type SessionCall = Box<dyn Fn(&'static Spec, &[&[u8]]) -> Reply>;
 
 /// The parts of the node that scripts use, apart from the keyspace.
-pub(super) struct Services {
-    pub(super) monitor: Arc<ScriptMonitor>,
+pub(crate) struct Services {
+    pub(crate) monitor: Arc<ScriptMonitor>,
     acl_log: Arc<AclLog>,
     metrics: Arc<Metrics>,
     session_call: SessionCall,
     clock: Clock,
-    pub(super) has_strict_slots: bool,
-    pub(super) shard: Option<Shard>,
+    pub(crate) has_strict_slots: bool,
+    pub(crate) shard: Option<Shard>,
 }
 
 impl Services {
-    pub(super) fn new(
+    pub(crate) fn new(
         monitor: Arc<ScriptMonitor>,
         acl_log: Arc<AclLog>,
         metrics: Arc<Metrics>,
@@ -93,11 +93,11 @@ impl Clock {
 }
 
 /// The client state of one running script.
-pub(super) struct Calls<'a, 'h> {
+pub(crate) struct Calls<'a, 'h> {
     host: &'a mut Host<'h>,
     services: &'a mut Services,
     /// The choice of `redis.setresp`.
-    pub(super) protocol: Protocol,
+    pub(crate) protocol: Protocol,
     is_read_only: bool,
     /// Over `maxmemory`, a script without a shebang cannot add data with its first write.
     denies_growth: bool,
@@ -108,7 +108,7 @@ pub(super) struct Calls<'a, 'h> {
 
 impl<'a, 'h> Calls<'a, 'h> {
     /// Admits a script that `command` runs, given its declared flags and keys.
-    pub(super) fn admit(
+    pub(crate) fn admit(
         host: &'a mut Host<'h>,
         services: &'a mut Services,
         command: &Spec,
@@ -143,7 +143,7 @@ impl<'a, 'h> Calls<'a, 'h> {
     }
 
     /// Runs a command, and returns its reply or error reply.
-    pub(super) fn call(&mut self, name: &[u8], args: &[&[u8]]) -> Result<Reply, Aborted> {
+    pub(crate) fn call(&mut self, name: &[u8], args: &[&[u8]]) -> Result<Reply, Aborted> {
         let Some((command, leaf)) = self.resolve(name, args) else {
             return Ok(Reply::error("ERR Unknown Redis command called from script"));
         };
@@ -175,14 +175,14 @@ impl<'a, 'h> Calls<'a, 'h> {
     }
 
     /// Discards the script's writes if it has failed after a call that only raftkv refuses.
-    pub(super) fn end(&mut self, reply: &Reply) {
+    pub(crate) fn end(&mut self, reply: &Reply) {
         if self.has_unhandled_refusal && matches!(reply, Reply::Error(_)) {
             self.host.note_limit(reply.clone());
         }
     }
 
     /// Returns the specs of a command and of its subcommand; without one, the command's twice.
-    pub(super) fn resolve(
+    pub(crate) fn resolve(
         &mut self,
         name: &[u8],
         args: &[&[u8]],
@@ -206,14 +206,14 @@ impl<'a, 'h> Calls<'a, 'h> {
     }
 
     /// Reports a limit that Redis lacks, and returns its error; see [`Host::note_limit`].
-    pub(super) fn note_limit(&mut self, message: &str) -> Reply {
+    pub(crate) fn note_limit(&mut self, message: &str) -> Reply {
         let error = Reply::error(format!("ERR {message}"));
         self.host.note_limit(error.clone());
         error
     }
 
     /// Returns whether the script's user may make a call.
-    pub(super) fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
+    pub(crate) fn permits(&self, command: &Spec, args: &[&[u8]]) -> bool {
         self.host.caller().is_none_or(|caller| caller.user().authorize(command, args).is_ok())
             && self.host.index_denial(command, args).is_none()
     }

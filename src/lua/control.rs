@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use raftkv_frontends::script_monitor::{RunningScript, ScriptKind, ScriptMonitor};
+use raftkv_replica::ScriptControl;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 
-use super::functions::stats;
-use crate::replica::ScriptControl;
+use crate::functions::stats;
 
 /// The event loop's access to the running script.
 #[derive(Debug)]

@@ -11,11 +11,11 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
 
-use super::calls::{Services, SessionCall};
-use super::functions::{self, Functions};
-use super::runtime::{Failure, ScriptContext};
-use super::scripts::{self, Scripts};
-use super::vm::meter::{Deadline, Scope};
+use crate::calls::{Services, SessionCall};
+use crate::functions::{self, Functions};
+use crate::runtime::{Failure, ScriptContext};
+use crate::scripts::{self, Scripts};
+use crate::vm::meter::{Deadline, Scope};
 
 /// A pipeline starts no further command after this long, which bounds how early a TTL can start.
 const PIPELINE_TIME_SLICE: Duration = Duration::from_millis(10);

@@ -6,22 +6,21 @@ use std::sync::Arc;
 use mlua::{Lua, LuaOptions, StdLib};
 use raftkv_frontends::script_monitor::{RunningScript, ScriptKind, ScriptMonitor};
 use raftkv_frontends::script_syntax::Inputs;
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::script::{Aborted, Host};
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::platform::allocator;
 
-use super::api::{self, errors, from_lua, to_lua};
-use super::calls::{Calls, Services};
-use super::libraries;
-use super::sandbox::random::Random;
-use super::sandbox::{self, read_only};
-use super::vm::meter::{Deadline, Meter, Scope, killed};
-use super::vm::stack::{GLOBALS, Handle, REGISTRY, Stack};
-use super::vm::state::Vm;
-use crate::allocator;
-use raftkv_storage::keyspace::FeatureLevel;
+use crate::api::{self, errors, from_lua, to_lua};
+use crate::calls::{Calls, Services};
+use crate::libraries;
+use crate::sandbox::random::Random;
+use crate::sandbox::{self, read_only};
+use crate::vm::meter::{Deadline, Meter, Scope, killed};
+use crate::vm::stack::{GLOBALS, Handle, REGISTRY, Stack};
+use crate::vm::state::Vm;
 
 /// The registry key of the writable table behind `_G`.
-pub(super) const GLOBALS_CONTENTS: &str = "globals";
+pub(crate) const GLOBALS_CONTENTS: &str = "globals";
 const ERROR_HANDLER: &str = "error handler";
 /// Compiled code and the variables of libraries may keep this fraction of the memory limit.
 const RETAINED_SHARE: usize = 4;
@@ -30,7 +29,7 @@ const COLLECTED_GROWTH_BYTES: usize = 8 << 20;
 
 /// The reason that a scripting command did not complete.
 #[derive(Debug)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// An error reply. Earlier changes are kept.
     Error(Reply),
     Aborted(Aborted),
@@ -49,20 +48,20 @@ impl From<Aborted> for Failure {
 }
 
 /// The keyspace access, services and deadline of one scripting command.
-pub(super) struct ScriptContext<'a, 'h> {
-    pub(super) host: &'a mut Host<'h>,
-    pub(super) services: &'a mut Services,
-    pub(super) request_deadline: Deadline,
+pub(crate) struct ScriptContext<'a, 'h> {
+    pub(crate) host: &'a mut Host<'h>,
+    pub(crate) services: &'a mut Services,
+    pub(crate) request_deadline: Deadline,
 }
 
 /// One call of a script or function.
-pub(super) struct Invocation<'a> {
-    pub(super) code: &'a Handle,
+pub(crate) struct Invocation<'a> {
+    pub(crate) code: &'a Handle,
     /// The SHA-1 digest or the function name, for error messages.
-    pub(super) name: &'a [u8],
-    pub(super) inputs: Inputs<'a>,
+    pub(crate) name: &'a [u8],
+    pub(crate) inputs: Inputs<'a>,
     /// The command that FUNCTION STATS shows.
-    pub(super) command: Vec<Reply>,
+    pub(crate) command: Vec<Reply>,
 }
 
 struct State {
@@ -100,29 +99,29 @@ impl State {
 }
 
 /// The Lua state of all scripts, or of all functions. Dropping the state invalidates its handles.
-pub(super) struct Runtime {
+pub(crate) struct Runtime {
     monitor: Arc<ScriptMonitor>,
     kind: ScriptKind,
     state: Option<State>,
     /// The version that scripts see. [`Runtime::trim`] drops a state that has another.
-    pub(super) redis_version: [u8; 3],
+    pub(crate) redis_version: [u8; 3],
 }
 
 impl Runtime {
-    pub(super) fn new(monitor: Arc<ScriptMonitor>, kind: ScriptKind) -> Self {
+    pub(crate) fn new(monitor: Arc<ScriptMonitor>, kind: ScriptKind) -> Self {
         Self { monitor, kind, state: None, redis_version: FeatureLevel::LATEST.redis_version() }
     }
 
-    pub(super) fn heap_bytes(&self) -> usize {
+    pub(crate) fn heap_bytes(&self) -> usize {
         self.state.as_ref().map_or(0, |state| state.meter.heap_bytes())
     }
 
-    pub(super) fn reset(&mut self) {
+    pub(crate) fn reset(&mut self) {
         self.state = None;
     }
 
     /// Drops the state if it is outdated or retains too much memory. Returns whether it did.
-    pub(super) fn trim(&mut self) -> bool {
+    pub(crate) fn trim(&mut self) -> bool {
         let limit = self.monitor.memory_limit_bytes() / RETAINED_SHARE;
         let is_too_large = |state: &mut State| {
             // The margin keeps a heap near the limit from being collected after every script.
@@ -143,7 +142,7 @@ impl Runtime {
     }
 
     /// Runs `body` as the running script, until its own time limit or an earlier `deadline`.
-    pub(super) fn run<T>(
+    pub(crate) fn run<T>(
         &mut self,
         deadline: Deadline,
         command: Vec<Reply>,
@@ -181,7 +180,7 @@ impl Runtime {
     }
 
     /// Calls a script or function, and converts its result.
-    pub(super) fn invoke(
+    pub(crate) fn invoke(
         &mut self,
         Invocation { code, name, inputs, command }: Invocation<'_>,
         mut calls: Calls<'_, '_>,

@@ -13,11 +13,11 @@ use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::script::{Host, ScriptChange, ScriptStore, Sha};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
-use super::api::errors::compile_error;
-use super::api::sha1;
-use super::calls::Calls;
-use super::runtime::{Failure, Invocation, Runtime, ScriptContext};
-use super::vm::stack::Handle;
+use crate::api::errors::compile_error;
+use crate::api::sha1;
+use crate::calls::Calls;
+use crate::runtime::{Failure, Invocation, Runtime, ScriptContext};
+use crate::vm::stack::Handle;
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
@@ -27,7 +27,7 @@ struct Compiled {
     flags: Option<ScriptFlags>,
 }
 
-pub(super) struct Scripts {
+pub(crate) struct Scripts {
     runtime: Runtime,
     /// An entry does not mean that the script exists: only the stores decide that.
     compiled: BTreeMap<Sha, Compiled>,
@@ -37,32 +37,32 @@ pub(super) struct Scripts {
 }
 
 impl Scripts {
-    pub(super) fn new(monitor: Arc<ScriptMonitor>) -> Self {
+    pub(crate) fn new(monitor: Arc<ScriptMonitor>) -> Self {
         let runtime = Runtime::new(monitor, ScriptKind::Eval);
         let (compiled, digests, unreplicated) = Default::default();
         Self { runtime, compiled, digests, unreplicated }
     }
 
-    pub(super) fn set_redis_version(&mut self, version: [u8; 3]) {
+    pub(crate) fn set_redis_version(&mut self, version: [u8; 3]) {
         if std::mem::replace(&mut self.runtime.redis_version, version) != version {
             self.trim();
         }
     }
 
     /// Bounds the cache, and returns the size of the Lua heap.
-    pub(super) fn trim(&mut self) -> usize {
+    pub(crate) fn trim(&mut self) -> usize {
         if self.runtime.trim() {
             (self.compiled, self.digests) = Default::default();
         }
         self.runtime.heap_bytes()
     }
 
-    pub(super) fn count(&self, host: &Host<'_>) -> usize {
+    pub(crate) fn count(&self, host: &Host<'_>) -> usize {
         if replicates(host) { host.scripts() } else { &self.unreplicated }.script_count()
     }
 
     /// EVAL also stores the script: clients send the text once and then rely on EVALSHA.
-    pub(super) fn eval(
+    pub(crate) fn eval(
         &mut self,
         context: &mut ScriptContext<'_, '_>,
         spec: &Spec,
@@ -75,7 +75,7 @@ impl Scripts {
         self.run(context, spec, &known.unwrap_or_else(|| sha1(source)), source, inputs)
     }
 
-    pub(super) fn eval_sha(
+    pub(crate) fn eval_sha(
         &mut self,
         context: &mut ScriptContext<'_, '_>,
         spec: &Spec,
@@ -111,7 +111,7 @@ impl Scripts {
         self.runtime.invoke(invocation, calls, context.request_deadline)
     }
 
-    pub(super) fn load(
+    pub(crate) fn load(
         &mut self,
         context: &mut ScriptContext<'_, '_>,
         source: &[u8],
@@ -136,17 +136,17 @@ impl Scripts {
         self.change(host, change(sha, source))
     }
 
-    pub(super) fn exists(&self, host: &Host<'_>, digests: &[&[u8]]) -> Reply {
+    pub(crate) fn exists(&self, host: &Host<'_>, digests: &[&[u8]]) -> Reply {
         let exists = |digest| parse_sha(digest).and_then(|sha| self.source(host, &sha)).is_some();
         Reply::Array(digests.iter().map(|digest| Reply::Integer(exists(digest).into())).collect())
     }
 
-    pub(super) fn show(&self, host: &Host<'_>, digest: &[u8]) -> Reply {
+    pub(crate) fn show(&self, host: &Host<'_>, digest: &[u8]) -> Reply {
         let source = parse_sha(digest).and_then(|sha| self.source(host, &sha));
         source.map_or(Reply::error(NO_SCRIPT), Reply::Bulk)
     }
 
-    pub(super) fn flush(
+    pub(crate) fn flush(
         &mut self,
         host: &mut Host<'_>,
         options: &[&[u8]],
@@ -195,7 +195,7 @@ impl Scripts {
 }
 
 /// SCRIPT DEBUG. A paused script would hold up every write of the cluster.
-pub(super) fn debug(mode: &[u8]) -> Reply {
+pub(crate) fn debug(mode: &[u8]) -> Reply {
     match &mode.to_ascii_lowercase()[..] {
         b"no" => Reply::Ok,
         b"yes" | b"sync" => Reply::error("ERR the Lua debugger is not supported; use redis.log"),
@@ -203,7 +203,7 @@ pub(super) fn debug(mode: &[u8]) -> Reply {
     }
 }
 
-pub(super) fn replicates(host: &Host<'_>) -> bool {
+pub(crate) fn replicates(host: &Host<'_>) -> bool {
     host.level() >= FeatureLevel::V3
 }
 

@@ -11,7 +11,7 @@ use raftkv_storage::keyspace::slots::{KeySlots, Shard};
 const OTHER_SLOT: &str = "ERR Script attempted to access keys that do not hash to the same slot";
 
 /// The slots that one running script may use.
-pub(super) struct ScriptSlots {
+pub(crate) struct ScriptSlots {
     shard: Option<Shard>,
     /// The slot of the declared keys, or else of the first key used.
     used: KeySlots,
@@ -21,7 +21,7 @@ pub(super) struct ScriptSlots {
 
 impl ScriptSlots {
     /// Admits a script. The frontend has checked that its declared keys share a slot.
-    pub(super) fn admit(
+    pub(crate) fn admit(
         shard: Option<Shard>,
         flags: Option<ScriptFlags>,
         keys: &[&[u8]],
@@ -43,11 +43,11 @@ impl ScriptSlots {
     }
 
     /// Returns whether an error of [`ScriptSlots::check`] is one that Redis Cluster would not give.
-    pub(super) fn is_stricter_than_redis(&self, command: &Spec, error: &Reply) -> bool {
+    pub(crate) fn is_stricter_than_redis(&self, command: &Spec, error: &Reply) -> bool {
         !self.has_shebang && *error == Reply::error(OTHER_SLOT) || command.group == "search"
     }
 
-    pub(super) fn check(&mut self, command: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
+    pub(crate) fn check(&mut self, command: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
         let slots = command.slots(args);
         let used = self.used.union(slots);
         Err(match slots {

@@ -2,34 +2,35 @@
 
 use std::collections::BTreeSet;
 
-use super::eager::EagerFollowers;
-use super::follower_read::ReadIndexRequests;
-use super::lease::Lease;
-use super::preferred_quorum::PreferredQuorum;
-use super::read::Reads;
-use super::transfer::Transfer;
-use super::{Index, NodeId, Options, Progress};
-use crate::small_map::SmallMap;
+use raftkv_types::small_map::SmallMap;
+
+use crate::election::transfer::Transfer;
+use crate::read::Reads;
+use crate::read::follower_read::ReadIndexRequests;
+use crate::read::lease::Lease;
+use crate::replication::eager::EagerFollowers;
+use crate::replication::preferred_quorum::PreferredQuorum;
+use crate::{Index, NodeId, Options, Progress};
 
 /// Volatile state on a leader. Reinitialized after each election.
 #[derive(Debug)]
-pub(super) struct Leader {
-    pub(super) peers: SmallMap<NodeId, Progress>,
-    /// See [`Raft::take_lost_peer`](super::Raft::take_lost_peer).
-    pub(super) lost_peers: BTreeSet<NodeId>,
-    pub(super) preferred: PreferredQuorum,
-    pub(super) eager: EagerFollowers,
-    pub(super) heartbeat_elapsed: u32,
-    pub(super) heartbeat_due: bool,
-    pub(super) is_quiet: bool,
-    pub(super) reads: Reads,
-    pub(super) read_requests: ReadIndexRequests,
-    pub(super) lease: Lease,
-    pub(super) transfer: Option<Transfer>,
+pub(crate) struct Leader {
+    pub(crate) peers: SmallMap<NodeId, Progress>,
+    /// See [`Raft::take_lost_peer`](crate::Raft::take_lost_peer).
+    pub(crate) lost_peers: BTreeSet<NodeId>,
+    pub(crate) preferred: PreferredQuorum,
+    pub(crate) eager: EagerFollowers,
+    pub(crate) heartbeat_elapsed: u32,
+    pub(crate) heartbeat_due: bool,
+    pub(crate) is_quiet: bool,
+    pub(crate) reads: Reads,
+    pub(crate) read_requests: ReadIndexRequests,
+    pub(crate) lease: Lease,
+    pub(crate) transfer: Option<Transfer>,
 }
 
 impl Leader {
-    pub(super) fn new(peers: BTreeSet<NodeId>, last: Index) -> Self {
+    pub(crate) fn new(peers: BTreeSet<NodeId>, last: Index) -> Self {
         let peers = peers.into_iter().map(|id| (id, Progress::new(last))).collect();
         Self {
             peers,
@@ -47,13 +48,13 @@ impl Leader {
     }
 
     /// Returns the interval between heartbeats.
-    pub(super) fn heartbeat_ticks(&self, options: &Options) -> u32 {
+    pub(crate) fn heartbeat_ticks(&self, options: &Options) -> u32 {
         let quiet = if self.is_quiet { options.election_ticks.start / 4 } else { 0 };
         options.heartbeat_ticks.max(quiet)
     }
 
     /// Starts tracking new members and forgets removed ones. The log ends at `last`.
-    pub(super) fn set_peers(&mut self, peers: &BTreeSet<NodeId>, last: Index) {
+    pub(crate) fn set_peers(&mut self, peers: &BTreeSet<NodeId>, last: Index) {
         self.peers.retain(|id, _| peers.contains(id));
         for id in peers {
             self.peers.get_or_insert_with(*id, || Progress::new(last));

@@ -1,6 +1,6 @@
 //! Raft options: timeouts in ticks, flow control and memory limits.
 
-/// The settings of a [`Raft`](super::Raft). Servers of a cluster normally use the same values, but
+/// The settings of a [`Raft`](crate::Raft). Servers of a cluster normally use the same values, but
 /// need not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Options {

@@ -10,9 +10,9 @@
 //! | `refused` | redirect these follower reads to the leader |
 //! | `leased` | serve like `reads`, but only if the lease still holds |
 
-use raftkv_storage::types::{Entry, HardState, SnapshotMeta};
+use raftkv_types::{Entry, HardState, SnapshotMeta};
 
-use super::message::Envelope;
+use crate::message::Envelope;
 
 /// Identifies a pending read. The caller chooses it, and the core returns it unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -56,7 +56,7 @@ pub struct Write {
     /// tail from there.
     pub entries: Vec<Entry>,
     /// Whether this write completes recovery from log loss. Once it is durable, a restart need not
-    /// set [`Recovered::is_recovering`](super::Recovered::is_recovering).
+    /// set [`Recovered::is_recovering`](crate::Recovered::is_recovering).
     pub recovered: bool,
 }
 

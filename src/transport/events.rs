@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use raftkv_raft::Envelope;
+use raftkv_replica::persist::ReceivedSnapshot;
 use raftkv_storage::types::{ClusterId, NodeId, Term};
-
-use crate::persist::ReceivedSnapshot;
-use crate::raft::Envelope;
 
 /// An event from the transport.
 #[derive(Debug)]

@@ -3,8 +3,12 @@
 
 use std::sync::{Arc, Mutex};
 
+use proto::raft_server::{Raft, RaftServer};
 use raftkv_frontends::task;
+use raftkv_raft::{Envelope, Message};
+use raftkv_replica::persist::ReceivedSnapshot;
 use raftkv_storage::background::{Schedule, Throttle};
+use raftkv_storage::log::{debug, error, info};
 use raftkv_storage::members::Incarnation;
 use raftkv_storage::snapshot::SnapshotReceiver;
 use raftkv_storage::types::{NodeId, SnapshotMeta, Term};
@@ -12,16 +16,13 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::events::Inbound;
-use super::identity::Identity;
-use super::incoming::{Event, Incoming};
-use super::parts::Assembly;
-use super::responses::{AppendResponse, lock};
-use super::shared::{TransportState, stopping};
-use super::wire::{self, Header, Malformed, proto};
-use crate::persist::ReceivedSnapshot;
-use crate::raft::{Envelope, Message};
-use proto::raft_server::{Raft, RaftServer};
+use crate::connection::identity::Identity;
+use crate::connection::incoming::{Event, Incoming};
+use crate::connection::responses::{AppendResponse, lock};
+use crate::events::Inbound;
+use crate::shared::{TransportState, stopping};
+use crate::wire::parts::Assembly;
+use crate::wire::{self, Header, Malformed, proto};
 
 /// The response queue of a stream. On overflow, responses are dropped and the leader retransmits.
 const RESPONSES_MAX: usize = 4096;
@@ -44,7 +45,7 @@ pub struct Service {
     transfer: Mutex<Option<(Term, oneshot::Sender<()>)>>,
 }
 
-pub(super) fn server(shared: Arc<TransportState>) -> Server {
+pub(crate) fn server(shared: Arc<TransportState>) -> Server {
     let receiving = Arc::new(Semaphore::new(1));
     let bytes_max = shared.message_bytes_max;
     RaftServer::new(Service { shared, receiving, transfer: Mutex::default() })
@@ -189,7 +190,7 @@ impl Raft for Service {
                 () = shared.inbound.closed() => Err(stopping()),
             };
             if let Err(status) = received {
-                tracing::debug!(reason = status.message(), "stream from a peer ended");
+                debug!(reason = status.message(), "stream from a peer ended");
                 let _ = sender.try_send(Err(status));
             }
             // Do not report the end if the leader has opened a newer stream.
@@ -215,14 +216,14 @@ impl Raft for Service {
         self.shared.check(header, wire::incarnation(first.header.as_ref()))?;
         let meta = wire::decode_snapshot_meta(first.meta.clone()).map_err(malformed)?;
         let (permit, superseded) = self.begin_transfer(header.term).await?;
-        tracing::info!(from = %header.from, snapshot = %meta.last, "receiving snapshot");
+        info!(from = %header.from, snapshot = %meta.last, "receiving snapshot");
         let received = tokio::select! {
             received = self.receive_snapshot(header, meta, first, inbound, permit) => received,
             _ = superseded => Err(Status::aborted("superseded by a newer snapshot transfer")),
         };
         let snapshot = received.inspect_err(|status| {
             // The leader logs this too, but the cause, such as a full disk, is often local.
-            tracing::error!(
+            error!(
                 from = %header.from, reason = status.message(),
                 "transfer failed; no snapshot received"
             );

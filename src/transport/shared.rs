@@ -5,67 +5,68 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 
-use raftkv_ops::tls::node::NodeTls;
+use raftkv_raft::Envelope;
+use raftkv_replica::admits;
 use raftkv_storage::fs::Place;
+use raftkv_storage::log::warn;
 use raftkv_storage::members::Incarnation;
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
+use raftkv_tls::node::NodeTls;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
-use super::connector::{Connector, Traffic};
-use super::events::Inbound;
-use super::network::Network;
-use super::responses::Responses;
-use super::timeouts::Timeouts;
-use super::wire::Header;
-use crate::raft::Envelope;
-use crate::replica::admits;
+use crate::connection::connector::{Connector, Traffic};
+use crate::connection::network::Network;
+use crate::connection::responses::Responses;
+use crate::connection::timeouts::Timeouts;
+use crate::events::Inbound;
+use crate::wire::Header;
 
 /// The gRPC metadata key under which a node gives its cluster id when it rejects another cluster.
-pub(super) const CLUSTER_METADATA: &str = "raftkv-cluster";
+pub(crate) const CLUSTER_METADATA: &str = "raftkv-cluster";
 
 /// State that the event loop updates through the transport handle, and the network tasks read.
 #[derive(Debug)]
-pub(super) struct TransportState {
-    pub(super) node: NodeId,
+pub(crate) struct TransportState {
+    pub(crate) node: NodeId,
     /// Known once an entry that carries it is committed. From then on every header includes it, and
     /// other cluster ids are rejected.
-    pub(super) cluster: RwLock<Option<ClusterId>>,
-    pub(super) incarnation: AtomicU32,
+    pub(crate) cluster: RwLock<Option<ClusterId>>,
+    pub(crate) incarnation: AtomicU32,
     /// The roster's incarnations, unless zero. The event loop's queue is FIFO, so a message that
     /// passes an outdated check is still stepped before any from the id's next incarnation.
-    pub(super) incarnations: RwLock<BTreeMap<NodeId, Incarnation>>,
+    pub(crate) incarnations: RwLock<BTreeMap<NodeId, Incarnation>>,
     /// The members that this node, as leader, has not heard from recently.
-    pub(super) silent: RwLock<BTreeSet<NodeId>>,
-    pub(super) peers: RwLock<BTreeMap<NodeId, Endpoint>>,
+    pub(crate) silent: RwLock<BTreeSet<NodeId>>,
+    pub(crate) peers: RwLock<BTreeMap<NodeId, Endpoint>>,
     /// Whether the cluster may have members that are not in `peers` yet.
-    pub(super) has_changing_peers: AtomicBool,
+    pub(crate) has_changing_peers: AtomicBool,
     /// Cancels all outgoing snapshot transfers.
-    pub(super) stop_snapshots: Notify,
-    pub(super) inbound: mpsc::Sender<Inbound>,
-    pub(super) responses: Responses,
-    pub(super) snapshot_dir: Place,
-    pub(super) message_bytes_max: usize,
-    pub(super) runtime: Handle,
-    pub(super) timeouts: Timeouts,
-    pub(super) tls: OnceLock<Arc<NodeTls>>,
-    pub(super) network: OnceLock<Arc<Network>>,
+    pub(crate) stop_snapshots: Notify,
+    pub(crate) inbound: mpsc::Sender<Inbound>,
+    pub(crate) responses: Responses,
+    pub(crate) snapshot_dir: Place,
+    pub(crate) message_bytes_max: usize,
+    pub(crate) runtime: Handle,
+    pub(crate) timeouts: Timeouts,
+    pub(crate) tls: OnceLock<Arc<NodeTls>>,
+    pub(crate) network: OnceLock<Arc<Network>>,
     /// Total bytes appended to the log, including compacted entries.
-    pub(super) log_bytes: AtomicUsize,
+    pub(crate) log_bytes: AtomicUsize,
     /// Whether writes can commit without the followers that are receiving a snapshot.
-    pub(super) has_quorum: AtomicBool,
+    pub(crate) has_quorum: AtomicBool,
     /// The newest snapshot on disk, which lagging followers are sent.
-    pub(super) snapshot: Mutex<Option<(Place, SnapshotMeta)>>,
+    pub(crate) snapshot: Mutex<Option<(Place, SnapshotMeta)>>,
 }
 
 impl TransportState {
-    pub(super) fn cluster(&self) -> Option<ClusterId> {
+    pub(crate) fn cluster(&self) -> Option<ClusterId> {
         *self.cluster.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn incarnation(&self) -> Incarnation {
+    pub(crate) fn incarnation(&self) -> Incarnation {
         self.incarnation.load(Ordering::Relaxed)
     }
 
@@ -74,28 +75,28 @@ impl TransportState {
         known.get(&id).copied().unwrap_or(0)
     }
 
-    pub(super) fn peers(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, Endpoint>> {
+    pub(crate) fn peers(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, Endpoint>> {
         self.peers.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn connector(&self, peer: NodeId, endpoint: Endpoint) -> Connector {
+    pub(crate) fn connector(&self, peer: NodeId, endpoint: Endpoint) -> Connector {
         let (tls, network) = (self.tls.get().cloned(), Arc::clone(self.network()));
         Connector::new(peer, endpoint, tls, network, Traffic::Streams(self.timeouts))
     }
 
-    pub(super) fn network(&self) -> &Arc<Network> {
+    pub(crate) fn network(&self) -> &Arc<Network> {
         self.network.get_or_init(Arc::default)
     }
 
-    pub(super) fn has_quorum(&self) -> bool {
+    pub(crate) fn has_quorum(&self) -> bool {
         self.has_quorum.load(Ordering::Relaxed)
     }
 
-    pub(super) fn log_bytes(&self) -> usize {
+    pub(crate) fn log_bytes(&self) -> usize {
         self.log_bytes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn snapshot(&self) -> Option<(Place, SnapshotMeta)> {
+    pub(crate) fn snapshot(&self) -> Option<(Place, SnapshotMeta)> {
         self.snapshot.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -105,7 +106,7 @@ impl TransportState {
     /// An unknown sender with this cluster's id is accepted, because this node may have missed a
     /// membership change (thesis §4.1). An empty node has no id to compare. It accepts any, unless
     /// it is founding a cluster alone.
-    pub(super) fn check(&self, header: Header, sender: Incarnation) -> Result<(), Status> {
+    pub(crate) fn check(&self, header: Header, sender: Incarnation) -> Result<(), Status> {
         if header.to != self.node {
             let reason = format!("this is node {}, not {}", self.node, header.to);
             return Err(Status::failed_precondition(reason));
@@ -122,7 +123,7 @@ impl TransportState {
         if may_be_member { Ok(()) } else { self.check_peer(header.from) }
     }
 
-    pub(super) fn check_peer(&self, id: NodeId) -> Result<(), Status> {
+    pub(crate) fn check_peer(&self, id: NodeId) -> Result<(), Status> {
         if !self.peers().contains_key(&id) {
             let reason = format!("{id} is not a peer of node {}", self.node);
             return Err(Status::permission_denied(reason));
@@ -144,7 +145,7 @@ impl TransportState {
     }
 
     /// Delivers a response from `peer` to the event loop, if its header is valid.
-    pub(super) async fn deliver_from(
+    pub(crate) async fn deliver_from(
         &self,
         peer: NodeId,
         sender: Incarnation,
@@ -154,7 +155,7 @@ impl TransportState {
             return;
         }
         if header.from != peer || self.check(header, sender).is_err() {
-            tracing::warn!(
+            warn!(
                 %peer, from = %header.from, to = %header.to,
                 "dropped a response with the wrong node or cluster id; check --grpc-peers"
             );
@@ -163,7 +164,7 @@ impl TransportState {
         let _ = self.deliver(Inbound::Message(envelope)).await;
     }
 
-    pub(super) async fn deliver(&self, inbound: Inbound) -> Result<(), Status> {
+    pub(crate) async fn deliver(&self, inbound: Inbound) -> Result<(), Status> {
         if let Inbound::Message(Envelope { from, .. })
         | Inbound::Silent { from, .. }
         | Inbound::Receiving { from, .. } = &inbound
@@ -181,6 +182,6 @@ impl TransportState {
     }
 }
 
-pub(super) fn stopping() -> Status {
+pub(crate) fn stopping() -> Status {
     Status::unavailable("the node is stopping")
 }

@@ -4,17 +4,17 @@
 
 use bytes::Bytes;
 
-use crate::background::{Schedule, Throttle};
-use crate::data_dir::DataDir;
-use crate::error::Error;
-use crate::fs::Place;
+use crate::disk::background::{Schedule, Throttle};
+use crate::disk::data_dir::DataDir;
+use crate::disk::error::Error;
+use crate::disk::fs::Place;
+use crate::disk::snapshot::SnapshotWriter;
+use crate::disk::wal::Wal;
 use crate::keyspace::changes::Changes;
 use crate::keyspace::command::{Batch, EntryHeader, Reads, Spec};
 use crate::keyspace::waits::{Lane, WaitQueue};
 use crate::keyspace::{DbIndex, DryRun, Keyspace, Lookups, Reply, watch};
-use crate::snapshot::SnapshotWriter;
 use crate::types::Index;
-use crate::wal::Wal;
 
 #[deprecated = "use `Schedule`"]
 pub type Due = Schedule;

@@ -32,26 +32,27 @@
 //! | Replies and errors | [`keyspace::Reply`], [`outcome::Error`] (requests), [`Error`] (disk) |
 //! | A node's reports | [`health`], [`members`] |
 //!
-//! The other items are public for the two crates above this one, and for the tests. They stay
-//! compatible, but are not designed for other programs. Among them, [`fs`] abstracts the file
-//! system, [`background`] throttles long-running work, and [`platform`] holds the calls that differ
-//! between Linux and macOS.
+//! [`fs`] abstracts the file system beneath them. Hidden items are public for the crates above this
+//! one, and for the tests. The released ones stay compatible, but are not designed for other
+//! programs.
 
-pub mod background;
-pub mod data_dir;
+mod cluster;
 mod deprecated;
+mod disk;
 mod encoding;
-pub mod error;
-pub mod fs;
-pub mod health;
 pub mod keyspace;
-pub mod members;
-pub mod outcome;
+#[doc(hidden)]
+pub mod log;
+#[doc(hidden)]
 pub mod platform;
-pub mod random;
-pub mod snapshot;
 pub mod types;
-mod vote;
-pub mod wal;
 
-pub use error::Error;
+#[doc(hidden)]
+pub use cluster::verdict;
+pub use cluster::{health, members, outcome};
+#[doc(hidden)]
+pub use disk::background;
+pub use disk::error::Error;
+pub use disk::{data_dir, error, fs, snapshot, wal};
+#[doc(hidden)]
+pub use raftkv_types::random;

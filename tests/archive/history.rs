@@ -11,7 +11,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Keyspace, View};
 use raftkv_storage::types::{
     ClusterId, Configuration, Entry, EntryId, Index, Payload, SnapshotMeta,
 };
-use raftkv_test_replicas::replicas::{batch, node};
+use raftkv_test_replicas::{batch, node};
 use raftkv_test_support::process::assert_says;
 use raftkv_test_support::random::Random;
 

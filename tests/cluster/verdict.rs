@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use raftkv_frontends::ClusterStatus;
-use raftkv_frontends::verdict::Verdict;
+use raftkv_storage::verdict::Verdict;
 use raftkv_test_support::process::{Cluster, End, Node, Port, assert_says, wait_for};
 use serde_json::json;
 

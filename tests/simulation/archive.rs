@@ -5,8 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use raftkv::persist::read_committed;
-use raftkv::replica::{ArchiveDuty, ArchiveEnd, Input, Replica};
+use raftkv_replica::persist::read_committed;
+use raftkv_replica::{ArchiveDuty, ArchiveEnd, Input, Replica};
 use raftkv_storage::types::{EntryId, Index};
 use raftkv_storage::wal::Reader;
 use raftkv_test_support::random::Random;

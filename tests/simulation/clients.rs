@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use raftkv_frontends::Error;
 use raftkv_storage::keyspace;
+use raftkv_storage::outcome::Error;
 use raftkv_test_support::linearizability::{Condition, Op, OpId, Reply};
 use raftkv_test_support::random::Random;
 

@@ -7,10 +7,10 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-use raftkv::replica::Outcome;
-use raftkv_frontends::Error;
+use raftkv_replica::Outcome;
 use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::{FeatureLevel, Reply, View};
+use raftkv_storage::outcome::Error;
 use raftkv_test_support::random::Random;
 
 use crate::applications::Encoder;

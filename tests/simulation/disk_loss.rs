@@ -2,7 +2,7 @@
 //!
 //! Each fault is injected only where the protocol guarantees to survive it.
 
-use raftkv::raft::{Envelope, Message, Role};
+use raftkv_raft::{Envelope, Message, Role};
 use raftkv_storage::types::{Index, Term};
 use raftkv_test_support::disk::{DiskState, Survival};
 

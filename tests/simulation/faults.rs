@@ -429,7 +429,7 @@ impl World {
     /// Spoils a sector at rest, and lets the server find out.
     ///
     /// Damage to the last batch of a log cannot be told from a sync that never returned, as
-    /// `storage/src/wal/recovery.rs` says, so the segment that is written is left alone.
+    /// `storage/src/disk/wal/recovery.rs` says, so the segment that is written is left alone.
     fn corrupt(&mut self, at: usize, corruption: Corruption) -> bool {
         let aims_at_snapshot = self.plan.focus == Some(Focus::SnapshotFallback);
         // A server with slow syncs takes snapshots of entries that its log does not hold yet.

@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use raftkv::raft::Options;
+use raftkv_raft::Options;
 use raftkv_test_support::random::Random;
 
 use crate::applications::Applications;

@@ -2,8 +2,8 @@
 
 use std::fmt;
 
-use raftkv::raft::Options;
-use raftkv::replica::LeaseReads;
+use raftkv_raft::Options;
+use raftkv_replica::LeaseReads;
 use raftkv_storage::types::Term;
 use raftkv_test_support::disk::Survival;
 use raftkv_test_support::random::Random;

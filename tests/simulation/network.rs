@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::Range;
 
-use raftkv::raft::{Envelope, Message};
+use raftkv_raft::{Envelope, Message};
 use raftkv_storage::members::Incarnation;
 use raftkv_test_support::random::Random;
 

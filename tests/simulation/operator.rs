@@ -1,8 +1,8 @@
 //! Operator actions (priorities, rolling upgrade, clock reset, memory limit), and the checks on the
 //! feature level and on log time.
 
-use raftkv::replica::{Replica, RequestId, Settings};
-use raftkv_frontends::AdminAction;
+use raftkv_replica::{Replica, RequestId, Settings};
+use raftkv_storage::health::AdminAction;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::{FeatureLevel, command};
 use raftkv_storage::types::{Entry, NodeId, Payload};

@@ -4,7 +4,7 @@
 //! A majority of voters can still sync and reach each other, so a leader must commit again within
 //! a few election timeouts and sync times, and every client must then get its writes done.
 
-use raftkv::replica::DiskState;
+use raftkv_replica::DiskState;
 use raftkv_storage::types::{Index, Term};
 use raftkv_test_support::disk::Survival;
 use raftkv_test_support::random::Random;

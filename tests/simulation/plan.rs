@@ -5,7 +5,7 @@
 
 use std::ops::Range;
 
-use raftkv::raft::Options;
+use raftkv_raft::Options;
 use raftkv_test_support::random::Random;
 
 use crate::applications::Applications;

@@ -1,9 +1,9 @@
 //! Simulated machine: its disk, its clock, and the starts and crashes of its process.
 
-use raftkv::limits::Limits;
-use raftkv::persist::{self, Opened, Writer};
-use raftkv::raft::{Envelope, Options, Replayed, Role};
-use raftkv::replica::{DiskState, Input, Replica, Settings};
+use raftkv_raft::{Envelope, Options, Replayed, Role};
+use raftkv_replica::limits::Limits;
+use raftkv_replica::persist::{self, Opened, Writer};
+use raftkv_replica::{DiskState, Input, Replica, Settings};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::{Index, NodeId};
 use raftkv_storage::wal::{Wal, WalOptions};

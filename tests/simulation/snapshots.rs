@@ -3,9 +3,9 @@
 use std::io::Read;
 use std::sync::Arc;
 
-use raftkv::persist::{self, Job};
-use raftkv::raft::{Envelope, Message};
-use raftkv::replica::Input;
+use raftkv_raft::{Envelope, Message};
+use raftkv_replica::Input;
+use raftkv_replica::persist::{self, Job};
 use raftkv_storage::fs::FileReader;
 use raftkv_storage::keyspace::{Keyspace, View};
 use raftkv_storage::snapshot::{Received, SnapshotReceiver};

@@ -1,8 +1,8 @@
 //! Stored log: servers evict applied entries, read them back for followers, and replay them from
 //! the disk at start-up.
 
-use raftkv::raft::{LogRead, Replayed};
-use raftkv::replica::Input;
+use raftkv_raft::{LogRead, Replayed};
+use raftkv_replica::Input;
 use raftkv_test_support::random::Random;
 
 use crate::check::violation;

@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use raftkv::raft::{Envelope, LogRead, Message};
-use raftkv::replica::{Report, RequestId, Work};
-use raftkv::router::{Frame, ToFollower, ToLeader};
-use raftkv_frontends::Error;
+use raftkv_raft::{Envelope, LogRead, Message};
+use raftkv_replica::router::{Frame, ToFollower, ToLeader};
+use raftkv_replica::{Report, RequestId, Work};
 use raftkv_storage::keyspace::{self, View};
 use raftkv_storage::members::Incarnation;
+use raftkv_storage::outcome::Error;
 use raftkv_storage::types::{NodeId, SnapshotMeta, Term};
 use raftkv_test_support::linearizability::{Clock, History};
 use raftkv_test_support::random::Random;
@@ -447,7 +447,7 @@ impl World {
             .map(|server| server.process.as_ref().map(|process| process.replica.status()))
             .collect();
         let Some(Some(first)) = statuses.first() else { return false };
-        let same = |status: &Option<raftkv::raft::Status>| {
+        let same = |status: &Option<raftkv_raft::Status>| {
             status
                 .as_ref()
                 .filter(|status| !status.recovering)

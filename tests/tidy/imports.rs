@@ -60,9 +60,9 @@ fn collect(stream: TokenStream, prefix: &[String], found: &mut Vec<Vec<String>>)
 
 /// Returns the module path of a file or folder within its crate.
 fn module_of(path: &str) -> Vec<String> {
-    let path = path.replacen("src/ops", "src", 1);
-    let names = path.trim_end_matches(".rs").split('/');
-    let names = names.skip_while(|name| !["src", "benches"].contains(name)).skip(1);
+    // A crate's root is `benches`, or two folders deep, as `src/raft` and `storage/src` are.
+    let root_depth = if path.starts_with("benches") { 1 } else { 2 };
+    let names = path.trim_end_matches(".rs").split('/').skip(root_depth);
     names.filter(|name| !["mod", "lib"].contains(name)).map(String::from).collect()
 }
 
@@ -111,8 +111,8 @@ pub(crate) fn graph(dir: &str, files: &[(String, String)]) -> Graph {
 #[test]
 fn graph_finds_every_form_of_import() {
     let imported = |source: &str| {
-        let files = [("src/x/a/b.rs", source), ("src/x/c.rs", "")];
-        let graph = graph("src/x", &files.map(|(file, text)| (file.into(), text.into())));
+        let files = [("src/k/x/a/b.rs", source), ("src/k/x/c.rs", "")];
+        let graph = graph("src/k/x", &files.map(|(file, text)| (file.into(), text.into())));
         graph.into_keys().map(|(_, to)| to).collect::<Vec<_>>()
     };
     assert_eq!(imported("use crate::x::c::C;"), ["c"]);

@@ -1,4 +1,6 @@
 //! Layering rules: imports point down, and the deterministic layers do no I/O.
+//!
+//! Cargo enforces the order of the crates. These tests cover the modules within each.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +10,9 @@ use crate::sources::{assert_none, production};
 /// The layers of a folder, from top to bottom. A module imports only modules that are listed
 /// after it. The folder's `mod.rs` is above all of them.
 const LAYERS: &[(&str, &str)] = &[
-    ("src", "cli node startup transport persist lua router replica raft small_map allocator"),
-    (
-        "src/ops",
-        "cli import output runtime aof api_client tls config archive persist trust limits \
-         dev_control recent_log resolver vital",
-    ),
+    ("src/cli", "commands invocation help usage log import output restart runtime"),
+    ("src/replica", "startup persist router state_machine limits"),
+    ("frontends/src", "local http resp login backend services tls cluster support"),
     ("storage/src/keyspace", "engine commands spec rdb db search users values primitives"),
     (
         "storage/src/keyspace/rdb",
@@ -27,29 +26,33 @@ const LAYERS: &[(&str, &str)] = &[
     ("storage/src/keyspace/rdb/part", "merge validate fingerprint fragment element"),
     (
         "frontends/src/resp",
-        "sentinel server connection dispatch commands session shared errors options codec",
+        "script_syntax sentinel server connection dispatch commands session shared errors options codec",
     ),
 ];
 
 /// Folders whose modules have no fixed order, but must not import each other in a cycle.
 const ACYCLIC: &[&str] = &[
     "benches/common",
-    "src/cli",
+    "src/cli/commands",
+    "src/cli/import",
     "src/lua",
     "src/node",
     "src/node/driver",
-    "src/node/group_commit",
-    "src/ops/cli",
-    "src/ops/import",
-    "src/replica",
-    "src/router",
+    "src/node/lifecycle",
+    "src/node/requests",
+    "src/node/requests/group_commit",
+    "src/replica/router",
+    "src/replica/state_machine",
     "src/transport",
+    "src/transport/connection",
     "storage/src",
+    "storage/src/cluster",
+    "storage/src/disk",
     "storage/src/keyspace/commands",
     "storage/src/keyspace/db",
     "storage/src/keyspace/engine",
     "storage/src/keyspace/search",
-    "frontends/src",
+    "frontends/src/services",
     "frontends/src/http",
     "frontends/src/resp/commands",
     "frontends/src/resp/connection",
@@ -57,7 +60,14 @@ const ACYCLIC: &[&str] = &[
 ];
 
 /// The code that the simulator relies on to be a pure function of its inputs.
-const DETERMINISTIC: &[&str] = &["src/raft", "src/replica", "src/router", "storage/src/keyspace"];
+const DETERMINISTIC: &[&str] = &[
+    "src/raft",
+    "src/replica/router",
+    "src/replica/startup",
+    "src/replica/state_machine",
+    "storage/src/keyspace",
+    "storage/types",
+];
 
 #[test]
 fn imports_point_down() {
@@ -66,10 +76,7 @@ fn imports_point_down() {
         let depth = |name: &str| {
             [PARENT].into_iter().chain(layers.split(' ')).position(|layer| layer == name)
         };
-        let mut files = production(&[dir]);
-        // `src/ops` is a separate crate, below all of `src`.
-        files.retain(|(file, _)| *dir != "src" || !file.starts_with("src/ops/"));
-        for ((from, to), import) in graph(dir, &files) {
+        for ((from, to), import) in graph(dir, &production(&[dir])) {
             findings.insert(match (depth(&from), depth(&to)) {
                 (Some(upper), Some(lower)) if upper < lower => continue,
                 (Some(_), Some(_)) => format!("{import}, but {to} is above {from}"),
@@ -115,29 +122,14 @@ fn uses(files: &[(String, String)], banned: &str) -> BTreeSet<String> {
 fn deterministic_layers_use_no_io_clock_or_randomness() {
     assert_none(uses(
         &production(DETERMINISTIC),
-        "std::fs std::net std::thread std::time std::env tokio tonic tracing rustix \
+        "std::fs std::net std::thread std::time std::env tokio tonic tracing raftkv_storage::log rustix \
          Instant SystemTime rand HashMap HashSet RandomState rustc_hash \
          raftkv_storage::fs raftkv_storage::wal raftkv_storage::snapshot raftkv_storage::data_dir",
     ));
 }
 
 #[test]
-fn replica_and_raft_do_not_use_the_frontends() {
-    assert_none(uses(
-        &production(&["src/raft", "src/replica", "src/router", "src/persist", "src/ops/persist"]),
-        "raftkv_frontends",
-    ));
-}
-
-#[test]
-fn deterministic_layers_use_only_the_limits_of_ops() {
-    let imports = uses(&production(DETERMINISTIC), "raftkv_ops").into_iter();
-    assert_none(imports.filter(|import| !import.contains("raftkv_ops::limits")));
-}
-
-#[test]
-fn raft_and_transport_do_not_use_the_keyspace() {
-    assert_none(uses(&production(&["src/raft"]), "raftkv_storage::keyspace"));
+fn transport_does_not_use_the_keyspace() {
     assert_none(uses(&production(&["src/transport"]), "Keyspace View"));
 }
 
@@ -145,8 +137,18 @@ fn raft_and_transport_do_not_use_the_keyspace() {
 fn keyspace_and_disk_code_do_not_use_each_other() {
     let imports = graph("storage/src", &production(&["storage/src"]));
     let forbidden = imports.into_iter().filter(|((from, to), _)| match &**from {
-        "keyspace" => !["types", "members", "random"].contains(&&**to),
+        "keyspace" => !["types", "cluster"].contains(&&**to),
         _ => to == "keyspace",
     });
     assert_none(forbidden.map(|(_, import)| import));
+}
+
+#[test]
+fn log_lines_use_the_macros_with_stable_targets() {
+    let mut files = production(&["src", "storage/src", "frontends/src"]);
+    files.retain(|(file, _)| file != "storage/src/log.rs");
+    let macros = "error warn info debug trace event enabled span info_span debug_span instrument";
+    let banned = Vec::from_iter(macros.split(' ').map(|name| format!("tracing::{name}")));
+    let findings = uses(&files, &banned.join(" ")).into_iter();
+    assert_none(findings.map(|import| format!("{import}; use raftkv_storage::log")));
 }

@@ -30,7 +30,7 @@ pub(crate) fn files(dirs: &[&str], suffix: &str) -> Vec<(String, String)> {
 /// Returns the Rust files below `dirs` without their unit tests.
 pub(crate) fn production(dirs: &[&str]) -> Vec<(String, String)> {
     let mut files = files(dirs, ".rs");
-    files.retain(|(path, _)| !path.ends_with("/tests.rs") && !path.contains("startup/tests/"));
+    files.retain(|(path, _)| !path.ends_with("/tests.rs") && !path.contains("/tests/"));
     for (_, text) in &mut files {
         if let Some(start) = text.find("#[cfg(test)]\nmod tests {") {
             let end = start + text[start..].find("\n}").unwrap() + 2;

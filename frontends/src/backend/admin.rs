@@ -11,8 +11,8 @@ use tokio::sync::mpsc;
 
 use super::site_state::SiteState;
 use super::store::Pending;
-use crate::console::NodeState;
-use crate::status::NodeStatus;
+use crate::cluster::status::NodeStatus;
+use crate::services::console::NodeState;
 
 /// A file that is being written, or the reason for a refusal.
 ///

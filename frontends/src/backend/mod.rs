@@ -10,10 +10,16 @@
 //! are compiled once rather than per store.
 
 mod admin;
+#[doc(hidden)]
+pub mod barrier;
+pub(crate) mod command_request;
+pub(crate) mod placement;
+pub(crate) mod readiness;
 mod services;
 mod site_state;
 mod slot;
 mod store;
+pub(crate) mod topology;
 
 use std::sync::Arc;
 
@@ -25,7 +31,7 @@ pub use slot::{Slot, SlotSender};
 pub use store::{Observer, Pending, Routing, Store};
 
 use crate::cluster::Cluster;
-pub use crate::status::NodeStatus;
+pub use crate::cluster::status::NodeStatus;
 
 /// A node, as the frontends see it.
 #[derive(Clone)]

@@ -8,16 +8,16 @@ use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::memory::WorkingMemory;
 use tokio::sync::watch;
 
-use crate::access::{Access, AclLog};
-use crate::availability::Availability;
-use crate::command_request::CommandRequest;
-use crate::console::Tunnel;
-use crate::metrics::Metrics;
-use crate::script_monitor::ScriptMonitor;
-use crate::shards::Shards;
-use crate::sites::Sites;
-use crate::subscriptions::Directory;
-use crate::watchers::Watchers;
+use super::command_request::CommandRequest;
+use crate::cluster::availability::Availability;
+use crate::cluster::shards::Shards;
+use crate::cluster::sites::Sites;
+use crate::services::access::{Access, AclLog};
+use crate::services::console::Tunnel;
+use crate::services::metrics::Metrics;
+use crate::services::script_monitor::ScriptMonitor;
+use crate::services::subscriptions::Directory;
+use crate::services::watchers::Watchers;
 
 /// The shared state of one node. Give each frontend a clone.
 #[derive(Clone)]

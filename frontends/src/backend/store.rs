@@ -15,7 +15,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::slot::Slot;
 use crate::cluster::Cluster;
-use crate::status::Followers;
+use crate::cluster::status::Followers;
 
 /// The future of a call to the store.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;

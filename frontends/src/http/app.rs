@@ -12,17 +12,17 @@ use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
-use super::auth::{Requester, authorize_command};
-use super::body::{self, Budget, Received};
-use super::error::Failure;
+use super::access::auth::{Requester, authorize_command};
+use super::message::body::{self, Budget, Received};
+use super::message::error::Failure;
 use super::options::Options;
 use super::shards;
-use crate::access::Access;
+use crate::backend::topology::Topology;
 use crate::backend::{Backend, Services, SessionCalls, Slot};
-use crate::metrics::Metrics;
-use crate::metrics::commands::CallStatus;
-use crate::metrics::slowlog::Words;
-use crate::topology::Topology;
+use crate::services::access::Access;
+use crate::services::metrics::Metrics;
+use crate::services::metrics::commands::CallStatus;
+use crate::services::metrics::slowlog::Words;
 
 const TUNNELS_MAX: usize = 64;
 

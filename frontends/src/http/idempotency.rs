@@ -13,10 +13,10 @@ use raftkv_storage::keyspace::dedup::{
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use ring::digest::{Context, SHA256};
 
+use super::access::auth::Requester;
 use super::app::App;
-use super::auth::Requester;
-use super::error::Failure;
-use super::params::Form;
+use super::message::error::Failure;
+use super::message::params::Form;
 
 const HEADER: &str = "idempotency-key";
 const KEY_BYTES_MAX: usize = 255;

@@ -31,21 +31,14 @@
 //! `upstash`, `handlers` and `console`, `idempotency`, `app`, `shards`, then `auth`, `body`, `host`
 //! and `params`, then `error`, then `origin`, `response`, `schema`, `guard` and `options`.
 
+mod access;
 mod app;
-mod auth;
-mod body;
 mod console;
-mod error;
-mod guard;
 mod handlers;
-mod host;
 mod idempotency;
+mod message;
 mod openapi;
 mod options;
-mod origin;
-mod params;
-mod playground;
-mod response;
 mod router;
 mod schema;
 mod server;
@@ -53,9 +46,9 @@ mod shards;
 mod upstash;
 mod watch;
 
+pub use console::playground::{Playground, PlaygroundResponse};
 #[doc(hidden)]
 pub use handlers::shard_map::{ShardGroup, ShardMap, ShardMember, hash_tag};
 pub use options::Options;
-pub use playground::{Playground, PlaygroundResponse};
 pub use router::paths;
 pub use server::{REFUSALS, serve, serve_connection, serve_playground, serve_with_tls};

@@ -11,9 +11,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use utoipa::{OpenApi, ToSchema};
 
-use super::error::Failure;
 use super::handlers::{admin, backup, command, kv, members, metrics, shard_map, status, txn};
-use super::{body, response, schema, upstash, watch};
+use super::message::error::Failure;
+use super::message::{body, response};
+use super::{schema, upstash, watch};
 
 #[derive(OpenApi)]
 #[openapi(

@@ -18,18 +18,20 @@ use hyper::body::{Frame, SizeHint};
 use tokio::sync::{SemaphorePermit, watch};
 use tower::ServiceExt;
 
+use super::access::auth::{self, Needs, Requester};
+use super::access::host;
+use super::access::origin::Initiator;
 use super::app::App;
-use super::auth::{self, Needs, Requester};
 use super::console::{self, Mode};
-use super::error::Failure;
 use super::handlers::{self, admin, backup, kv, members, metrics, status};
+use super::message::error::Failure;
+use super::message::params::Form;
+use super::message::response;
 use super::options::Options;
-use super::origin::Initiator;
-use super::params::Form;
-use super::{host, openapi, response, upstash};
+use super::{openapi, upstash};
 use crate::backend::Backend;
-use crate::metrics::Occupant;
-use crate::topology::is_out_of_service;
+use crate::backend::topology::is_out_of_service;
+use crate::services::metrics::Occupant;
 
 /// A path, the permission that it needs, and its handler.
 type Route = (&'static str, Needs, fn() -> MethodRouter<Arc<App>>);

@@ -4,11 +4,10 @@
 use axum::http::{StatusCode, Uri};
 use raftkv_storage::keyspace::slots::{KeySlots, slot_of};
 
-use super::error::Failure;
-use super::params;
-use crate::backend::Services;
-use crate::shards::{Refusal, Shards};
-use crate::topology;
+use super::message::error::Failure;
+use super::message::params;
+use crate::backend::{Services, topology};
+use crate::cluster::shards::{Refusal, Shards};
 
 /// Checks the `shard` parameter of a route that covers only this node's shard. An unsharded cluster
 /// is shard 0, and needs no parameter. This does not check that the shard is being served.

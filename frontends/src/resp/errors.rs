@@ -10,9 +10,9 @@ use raftkv_storage::keyspace::reply::{SHOWN_BYTES, until_nul};
 use raftkv_storage::outcome::{Error, Unavailable};
 use redis_protocol::redis_keyslot;
 
+use crate::cluster::shards::Refusal;
 use crate::cluster::{Cluster, Member, Role};
 use crate::login::LoginError;
-use crate::shards::Refusal;
 
 /// The slot of commands that name no key.
 pub const NO_KEY_SLOT: u16 = 0;

@@ -24,6 +24,8 @@ mod connection;
 mod dispatch;
 pub mod errors;
 mod options;
+#[doc(hidden)]
+pub mod script_syntax;
 pub mod sentinel;
 mod server;
 mod session;

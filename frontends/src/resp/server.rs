@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::log::{debug, error, warn};
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -23,12 +24,11 @@ use super::options::Options;
 use super::session::Session;
 use super::shared::ServerState;
 use super::shared::registry::Client;
-use crate::backend::{Backend, SessionCalls};
-use crate::command_request::{CommandOutcome, CommandRequest, Halt};
-use crate::console::Tunnel;
+use crate::backend::command_request::{CommandOutcome, CommandRequest, Halt};
+use crate::backend::{Backend, SessionCalls, placement};
 use crate::login::Login;
-use crate::placement;
-use crate::task;
+use crate::services::console::Tunnel;
+use crate::support::task;
 use crate::tls::{Acceptor, Port};
 
 const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -122,7 +122,7 @@ impl Server {
 #[derive(Debug)]
 struct ScriptClients(Weak<ServerState>);
 
-impl crate::access::Clients for ScriptClients {
+impl crate::services::access::Clients for ScriptClients {
     fn describe(&self, id: u64) -> Option<String> {
         let shared = self.0.upgrade()?;
         Some(commands::client::describe(&shared, &*shared.clients.find(id)?))
@@ -268,7 +268,7 @@ pub async fn serve_with_tls(
         }
     };
     if tokio::time::timeout(server.shared.options.stop_timeout, finish).await.is_err() {
-        tracing::warn!(connections = connections.len(), "shutdown timed out; closing RESP clients");
+        warn!(connections = connections.len(), "shutdown timed out; closing RESP clients");
         connections.shutdown().await;
     }
     Ok(())
@@ -335,7 +335,7 @@ pub(super) async fn back_off(error: &io::Error) {
             | io::ErrorKind::Interrupted
     );
     if !is_gone {
-        tracing::warn!(%error, "cannot accept RESP connections");
+        warn!(%error, "cannot accept RESP connections");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }
@@ -343,7 +343,7 @@ pub(super) async fn back_off(error: &io::Error) {
 pub(super) fn report(ended: Result<io::Result<()>, tokio::task::JoinError>) {
     match ended {
         Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(%error, "RESP connection closed after an I/O error"),
-        Err(error) => tracing::error!(%error, "RESP connection task panicked"),
+        Ok(Err(error)) => debug!(%error, "RESP connection closed after an I/O error"),
+        Err(error) => error!(%error, "RESP connection task panicked"),
     }
 }

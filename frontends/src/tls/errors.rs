@@ -6,6 +6,7 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use raftkv_storage::log::warn;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 
 /// Each cause is logged once in this time, and so many causes at most.
@@ -19,7 +20,7 @@ pub fn log_failure(what: &str, address: impl Display, cause: &str) {
     logged.retain(|_, at| at.elapsed() < LOG_INTERVAL);
     let message = format!("{what}: {cause}");
     if logged.len() < LOGGED_CAUSES_MAX && !logged.contains_key(&message) {
-        tracing::warn!(%address, "{message}");
+        warn!(%address, "{message}");
         logged.insert(message, Instant::now());
     }
 }

@@ -3,7 +3,7 @@
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::until_nul;
 
-use crate::lua::vm::stack::{Exit, NativeResult, Raised, Stack, Value};
+use crate::vm::stack::{Exit, NativeResult, Raised, Stack, Value};
 
 /// Pushes an error table. A text of a single word gets the code ERR.
 pub(super) fn push_error(stack: &mut Stack<'_>, text: &[u8]) {

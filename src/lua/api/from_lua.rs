@@ -7,7 +7,7 @@ use raftkv_frontends::resp::encode::Protocol;
 use raftkv_storage::keyspace::{Reply, Scalar, reply_codec};
 
 use super::errors::{error_reply, one_line};
-use crate::lua::vm::stack::{Slot, Stack, Value};
+use crate::vm::stack::{Slot, Stack, Value};
 
 /// Leaves one level for the array of EXEC, and one for the encoding of a [`Scalar`].
 const DEPTH_MAX: usize = reply_codec::DEPTH_MAX - 2;

@@ -3,10 +3,11 @@
 use std::cell::{Cell, RefCell};
 
 use raftkv_frontends::rate_limit::RateLimiter;
+use raftkv_storage::log::{debug, enabled, info, warn};
 use tokio::time::Instant;
 
 use super::errors::raise;
-use crate::lua::vm::stack::{Exit, NativeResult, Stack};
+use crate::vm::stack::{Exit, NativeResult, Stack};
 
 const LEVELS: [&str; 4] = ["LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING"];
 const NOTICE: i32 = 2;
@@ -42,16 +43,16 @@ impl Log {
             _ => Err("Invalid debug level."),
         };
         let level = level.map_err(|problem| raise(stack, problem))?;
-        if (level >= NOTICE || tracing::enabled!(tracing::Level::DEBUG)) && self.admit() {
+        if (level >= NOTICE || enabled!(tracing::Level::DEBUG)) && self.admit() {
             let words = (2..=stack.top()).filter_map(|slot| stack.text(slot));
             let bytes = words.flat_map(|word| b" ".iter().chain(word)).skip(1);
             let bytes: Vec<u8> = bytes.take(LINE_BYTES_MAX).copied().collect();
             let text = String::from_utf8_lossy(&bytes);
             let dropped = Some(self.dropped.take()).filter(|lines| *lines > 0);
             match level {
-                WARNING => tracing::warn!(?text, dropped, "script log"),
-                NOTICE => tracing::info!(?text, dropped, "script log"),
-                _ => tracing::debug!(?text, dropped, "script log"),
+                WARNING => warn!(?text, dropped, "script log"),
+                NOTICE => info!(?text, dropped, "script log"),
+                _ => debug!(?text, dropped, "script log"),
             }
         }
         Ok(Exit::Return(0))

@@ -1,9 +1,9 @@
 //! The `redis` table of scripts and functions.
 
-pub(super) mod errors;
-pub(super) mod from_lua;
+pub(crate) mod errors;
+pub(crate) mod from_lua;
 mod log;
-pub(super) mod to_lua;
+pub(crate) mod to_lua;
 
 use std::borrow::Cow;
 
@@ -13,15 +13,15 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::shortest_text;
 use raftkv_storage::keyspace::script::Sha;
 
-use super::sandbox::read_only;
-use super::vm::stack::{Exit, NativeResult, REGISTRY, Slot, Stack, Value};
+use crate::sandbox::read_only;
+use crate::vm::stack::{Exit, NativeResult, REGISTRY, Slot, Stack, Value};
 use errors::{push_error, raise};
 
 const REPLICATION_MODES: [(&str, u8); 5] =
     [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)];
 
 /// Returns the SHA-1 digest of a text.
-pub(super) fn sha1(text: &[u8]) -> Sha {
+pub(crate) fn sha1(text: &[u8]) -> Sha {
     let digest = sha1_smol::Sha1::from(text).digest().bytes();
     let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
     let hex = digest.map(|byte| [digit(byte >> 4), digit(byte & 15)]);
@@ -29,7 +29,7 @@ pub(super) fn sha1(text: &[u8]) -> Sha {
 }
 
 /// Adds the API of running code to a table of globals.
-pub(super) fn install(stack: &mut Stack<'_>, globals: Slot, kind: ScriptKind, version: [u8; 3]) {
+pub(crate) fn install(stack: &mut Stack<'_>, globals: Slot, kind: ScriptKind, version: [u8; 3]) {
     let [major, minor, patch] = version;
     stack.push_string(format!("{major}.{minor}.{patch}"));
     stack.set_field(REGISTRY, "REDIS_VERSION");
@@ -59,7 +59,7 @@ pub(super) fn install(stack: &mut Stack<'_>, globals: Slot, kind: ScriptKind, ve
 }
 
 /// Adds logging and the version to the table on top, and pops it into `redis` and `server`.
-pub(super) fn publish(stack: &mut Stack<'_>, globals: Slot) {
+pub(crate) fn publish(stack: &mut Stack<'_>, globals: Slot) {
     for name in ["REDIS_VERSION", "REDIS_VERSION_NUM"] {
         stack.push_field(REGISTRY, name);
         stack.set_field(-2, name);

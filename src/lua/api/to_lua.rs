@@ -5,7 +5,7 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::shortest_text;
 
 use super::errors::push_error;
-use crate::lua::vm::stack::Stack;
+use crate::vm::stack::Stack;
 
 /// Pushes a reply as a client of that protocol would receive it.
 pub(super) fn push_reply(stack: &mut Stack<'_>, reply: &Reply, protocol: Protocol) {

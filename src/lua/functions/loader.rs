@@ -10,11 +10,11 @@ use bytes::Bytes;
 use raftkv_frontends::script_syntax::{self, ScriptFlags};
 use raftkv_storage::keyspace::Reply;
 
-use crate::lua::api::{self, errors};
-use crate::lua::runtime::{Failure, GLOBALS_CONTENTS, Runtime};
-use crate::lua::sandbox::read_only;
-use crate::lua::vm::meter::Deadline;
-use crate::lua::vm::stack::{Exit, GLOBALS, Handle, REGISTRY, Slot, Stack, Value};
+use crate::api::{self, errors};
+use crate::runtime::{Failure, GLOBALS_CONTENTS, Runtime};
+use crate::sandbox::read_only;
+use crate::vm::meter::Deadline;
+use crate::vm::stack::{Exit, GLOBALS, Handle, REGISTRY, Slot, Stack, Value};
 
 /// The registry keys of the two metatables of `_G`.
 const LOADING_METATABLE: &str = "globals while loading";

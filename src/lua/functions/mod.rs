@@ -20,12 +20,12 @@ use raftkv_storage::keyspace::script::{
 };
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
-use super::calls::Calls;
-use super::runtime::{Failure, Invocation, Runtime, ScriptContext};
-use super::vm::meter::{Deadline, Scope};
+use crate::calls::Calls;
+use crate::runtime::{Failure, Invocation, Runtime, ScriptContext};
+use crate::vm::meter::{Deadline, Scope};
 use catalog::Catalog;
 use loader::Loader;
-pub(super) use report::stats;
+pub(crate) use report::stats;
 
 /// The time for loading a new library, as in Redis. Reloading has the time limit of a script, so
 /// that a slower leader still succeeds.
@@ -39,7 +39,7 @@ enum Policy {
     Flush,
 }
 
-pub(super) struct Functions {
+pub(crate) struct Functions {
     runtime: Runtime,
     loader: Loader,
     catalog: Catalog,
@@ -48,28 +48,28 @@ pub(super) struct Functions {
 }
 
 impl Functions {
-    pub(super) fn new(monitor: Arc<ScriptMonitor>) -> Self {
+    pub(crate) fn new(monitor: Arc<ScriptMonitor>) -> Self {
         let runtime = Runtime::new(monitor, ScriptKind::Function);
         Self { runtime, loader: Loader::default(), catalog: Catalog::default(), synced: None }
     }
 
-    pub(super) fn set_redis_version(&mut self, version: [u8; 3]) {
+    pub(crate) fn set_redis_version(&mut self, version: [u8; 3]) {
         if std::mem::replace(&mut self.runtime.redis_version, version) != version {
             self.trim();
         }
     }
 
     /// Bounds the memory that libraries retain, and returns the size of the Lua heap.
-    pub(super) fn trim(&mut self) -> usize {
+    pub(crate) fn trim(&mut self) -> usize {
         self.runtime.trim();
         self.runtime.heap_bytes()
     }
 
-    pub(super) fn count(&self) -> usize {
+    pub(crate) fn count(&self) -> usize {
         self.catalog.function_count()
     }
 
-    pub(super) fn call(
+    pub(crate) fn call(
         &mut self,
         context: &mut ScriptContext<'_, '_>,
         spec: &Spec,
@@ -93,7 +93,7 @@ impl Functions {
         self.runtime.invoke(invocation, calls, context.request_deadline)
     }
 
-    pub(super) fn load(
+    pub(crate) fn load(
         &mut self,
         context: &mut ScriptContext<'_, '_>,
         options: &[&[u8]],
@@ -110,7 +110,7 @@ impl Functions {
         Ok(Reply::Bulk(name.into()))
     }
 
-    pub(super) fn restore(
+    pub(crate) fn restore(
         &mut self,
         context: &mut ScriptContext<'_, '_>,
         payload: &[u8],
@@ -172,7 +172,7 @@ impl Functions {
         Ok(())
     }
 
-    pub(super) fn delete(&mut self, host: &mut Host<'_>, name: &[u8]) -> Result<Reply, Failure> {
+    pub(crate) fn delete(&mut self, host: &mut Host<'_>, name: &[u8]) -> Result<Reply, Failure> {
         if !host.scripts().libraries().contains_key(name) {
             return Ok(Reply::error("ERR Library not found"));
         }
@@ -181,7 +181,7 @@ impl Functions {
         Ok(Reply::Ok)
     }
 
-    pub(super) fn flush(
+    pub(crate) fn flush(
         &mut self,
         host: &mut Host<'_>,
         options: &[&[u8]],
@@ -190,7 +190,7 @@ impl Functions {
             return Ok(Reply::error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
         }
         // Also without libraries, so that the audit log shows every call.
-        if super::scripts::replicates(host) {
+        if crate::scripts::replicates(host) {
             host.change_scripts(ScriptChange::FlushLibraries)?;
         }
         *self.catalog_mut() = Catalog::default();
@@ -198,7 +198,7 @@ impl Functions {
         Ok(Reply::Ok)
     }
 
-    pub(super) fn list(
+    pub(crate) fn list(
         &mut self,
         context: &ScriptContext<'_, '_>,
         options: &[&[u8]],
@@ -207,7 +207,7 @@ impl Functions {
         Ok(report::list(&self.catalog, options)?)
     }
 
-    pub(super) fn stats(&mut self, context: &ScriptContext<'_, '_>) -> Result<Reply, Failure> {
+    pub(crate) fn stats(&mut self, context: &ScriptContext<'_, '_>) -> Result<Reply, Failure> {
         self.sync(context)?;
         let counts = [context.host.scripts().libraries().len(), self.count()];
         Ok(stats(None, (context.host.level() >= FeatureLevel::V3).then_some(counts)))
@@ -236,7 +236,7 @@ impl Functions {
     }
 }
 
-pub(super) fn dump(host: &Host<'_>) -> Reply {
+pub(crate) fn dump(host: &Host<'_>) -> Reply {
     if host.level() < FeatureLevel::V3 {
         return Reply::error("ERR functions are not supported");
     }

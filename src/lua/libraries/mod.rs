@@ -13,7 +13,7 @@ mod structs;
 use mlua::Lua;
 
 use self::native::Library;
-use super::budget::Budget;
+use crate::budget::Budget;
 
 /// Defines the globals `cjson`, `cmsgpack`, `struct` and `bit`, and replaces the pattern matching
 /// functions in the global `string`. Call it before the sandbox changes any global.

@@ -5,7 +5,7 @@
 use raftkv_storage::keyspace::reply::until_nul;
 
 use super::read_only::require_writable;
-use crate::lua::vm::stack::{Exit, GLOBALS, NativeResult, Stack, Value};
+use crate::vm::stack::{Exit, GLOBALS, NativeResult, Stack, Value};
 
 /// Lua's own limit on the results of a native function.
 const RESULTS_MAX: i64 = 8000;

@@ -1,6 +1,6 @@
 //! `load` and `loadstring`, for source text only and under the script's limits.
 
-use crate::lua::vm::stack::{Exit, GLOBALS, NativeResult, Raised, SOURCE_BYTES_MAX, Stack, Value};
+use crate::vm::stack::{Exit, GLOBALS, NativeResult, Raised, SOURCE_BYTES_MAX, Stack, Value};
 
 /// Error messages show fewer bytes of a chunk name than this.
 const NAME_BYTES_MAX: usize = 256;

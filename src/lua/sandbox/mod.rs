@@ -5,13 +5,13 @@
 
 mod guards;
 mod loaders;
-pub(super) mod random;
-pub(super) mod read_only;
+pub(crate) mod random;
+pub(crate) mod read_only;
 
 use std::rc::Rc;
 use std::time::Instant;
 
-use super::vm::stack::{Exit, GLOBALS, REGISTRY, Slot, Stack, Value};
+use crate::vm::stack::{Exit, GLOBALS, REGISTRY, Slot, Stack, Value};
 use random::Random;
 
 /// `getfenv`, `setfenv` and `newproxy` are left out: they reach other scripts (CVE-2025-46818), and
@@ -22,7 +22,7 @@ const VISIBLE: &str = "_VERSION assert collectgarbage error gcinfo getmetatable 
 
 /// Pushes a table with the visible globals, and returns its slot. Scripts must only see it through
 /// a read-only proxy.
-pub(super) fn push_globals(stack: &mut Stack<'_>, random: &Rc<Random>) -> Slot {
+pub(crate) fn push_globals(stack: &mut Stack<'_>, random: &Rc<Random>) -> Slot {
     guards::install(stack);
     loaders::install(stack);
     read_only::install(stack);

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
 use std::rc::Rc;
 
-use crate::lua::vm::stack::{Exit, GLOBALS, NativeResult, Stack};
+use crate::vm::stack::{Exit, GLOBALS, NativeResult, Stack};
 
 const MULTIPLIER: u64 = 0x5_deec_e66d;
 const INCREMENT: u64 = 0xb;

@@ -3,7 +3,7 @@
 //! Scripts get an empty proxy whose metatable forwards reads and rejects writes. The registry maps
 //! each proxy to its contents, so that the functions which bypass metatables can do the same.
 
-use crate::lua::vm::stack::{Exit, GLOBALS, NativeResult, REGISTRY, Raised, Slot, Stack, Value};
+use crate::vm::stack::{Exit, GLOBALS, NativeResult, REGISTRY, Raised, Slot, Stack, Value};
 
 const READ_ONLY: &str = "Attempt to modify a readonly table";
 /// The registry key of the empty read-only table that `getmetatable` returns for a proxy.

@@ -13,7 +13,7 @@ use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::script::Aborted;
 
-use crate::lua::budget::Budget;
+use crate::budget::Budget;
 
 /// The most instructions, or calls, between two polls.
 const POLL_STEPS_MAX: usize = 1000;

@@ -4,9 +4,9 @@
 //! values, commands with 8,000 arguments, and limits that they cannot catch, which the high-level
 //! API does not offer.
 
-pub(super) mod meter;
-pub(super) mod stack;
-pub(super) mod state;
+pub(crate) mod meter;
+pub(crate) mod stack;
+pub(crate) mod state;
 // Unit tests link a second copy of this crate, through the test support, which has these symbols.
 #[cfg(not(test))]
 mod strings;

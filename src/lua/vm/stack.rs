@@ -20,7 +20,7 @@ use raftkv_storage::keyspace::reply::until_nul;
 
 use super::meter::Meter;
 use super::state::{Vm, VmState, raise_abort};
-use crate::lua::calls::Calls;
+use crate::calls::Calls;
 
 /// A stack position: counted from 1 at the bottom, or from -1 at the top.
 pub(crate) type Slot = c_int;

@@ -1,7 +1,9 @@
 //! Backups and exports of a running node: streamed to a client, or written on a schedule.
 
+pub(crate) mod archive;
+pub(crate) mod offload;
 mod schedule;
 mod stream;
 
-pub(super) use schedule::Schedule;
-pub(super) use stream::{Content, Frozen, Streams, freeze};
+pub(crate) use schedule::Schedule;
+pub(crate) use stream::{Content, Frozen, Streams, freeze};

@@ -6,16 +6,16 @@ use std::io::Write;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
-use raftkv_frontends::Alarm;
+use raftkv_archive::{Archive, Series, create_object};
+use raftkv_config::{BackupSchedule, checks};
 use raftkv_frontends::backend::Backend;
-use raftkv_frontends::task;
-use raftkv_ops::archive::{Archive, Series, create_object};
-use raftkv_ops::config::{BackupSchedule, checks};
+use raftkv_frontends::{Alarm, task};
+use raftkv_storage::log::{error, info};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::node::offload::offload;
+use super::offload::offload;
 
 const ALARM: &str = "backup_failed";
 /// The longest wait after a failure.
@@ -68,10 +68,10 @@ impl Schedule {
             match take(&backend, series.clone(), config.retain).await {
                 Ok(name) => {
                     let (path, elapsed) = (config.dir.join(name), started.elapsed());
-                    tracing::info!(path = %path.display(), ?elapsed, "wrote scheduled backup");
+                    info!(path = %path.display(), ?elapsed, "wrote scheduled backup");
                     metrics.last_backup_s.set_time(SystemTime::now());
                     if self.0.send_replace(None).is_some() {
-                        tracing::info!(alarm = ALARM, "alarm cleared");
+                        info!(alarm = ALARM, "alarm cleared");
                     }
                     sleep(config.interval.saturating_sub(elapsed)).await;
                 }
@@ -83,7 +83,7 @@ impl Schedule {
                          that location and the quorum",
                         config.dir.display()
                     );
-                    tracing::error!(alarm = ALARM, "{message}");
+                    error!(alarm = ALARM, "{message}");
                     self.0.send_replace(Some(Alarm::new(ALARM, None, message)));
                     sleep(wait).await;
                 }

@@ -8,19 +8,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftkv_frontends::Error;
 use raftkv_frontends::backend::{Admin, Download, Store};
-use raftkv_frontends::barrier;
-use raftkv_frontends::task;
-use raftkv_ops::persist::backup::{self, Origin};
-use raftkv_ops::vital::in_scope;
+use raftkv_frontends::vital::in_scope;
+use raftkv_frontends::{Error, barrier, task};
+use raftkv_replica::Replica;
+use raftkv_replica::persist::backup::{self, Origin};
 use raftkv_storage::keyspace::View;
 use raftkv_storage::keyspace::rdb_file::ExportOptions;
+use raftkv_storage::log::{info, warn};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 
-use crate::node::clock;
-use crate::replica::Replica;
+use crate::process::clock;
 
 const STREAMS_MAX: usize = 8;
 /// The capacity of each of a stream's two queues.
@@ -139,8 +138,8 @@ fn encode(
         };
         drop(slot);
         match written.and_then(|()| send(Vec::new())) {
-            Ok(()) => tracing::info!(%last, keys, stale = origin.is_stale, "streamed {noun}"),
-            Err(_) => tracing::warn!(%last, "{noun} aborted: its reader has stalled or gone"),
+            Ok(()) => info!(%last, keys, stale = origin.is_stale, "streamed {noun}"),
+            Err(_) => warn!(%last, "{noun} aborted: its reader has stalled or gone"),
         }
     }))?;
     Ok(with_stall_timeout(chunks))

@@ -4,15 +4,17 @@
 use std::io::Write;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
-use raftkv_ops::dev_control::{CONSOLE, CUT, ISOLATE, RECONNECT, RECORD};
+use raftkv_storage::log::{info, warn};
 
-use crate::node::host::Host;
+use super::dev_control::{CONSOLE, CUT, ISOLATE, RECONNECT, RECORD};
+
+use crate::process::host::Host;
 
 /// The records of this many ticks may wait for standard output.
 const QUEUED_TICKS_MAX: usize = 100;
 
 /// Carries out one line of standard input. Other lines are ignored.
-pub(crate) fn handle_line(host: &Host, line: &str) {
+pub fn handle_line(host: &Host, line: &str) {
     if let Some(url) = line.strip_prefix(CONSOLE) {
         host.playground_url.get_or_init(|| url.to_owned());
     } else if let Some(peers) = line.strip_prefix(CUT) {
@@ -23,7 +25,7 @@ pub(crate) fn handle_line(host: &Host, line: &str) {
         let isolated = line == ISOLATE;
         host.network.set_isolated(isolated);
         // `raftkv dev` takes this line as the confirmation.
-        tracing::info!(isolated, "the playground changed the link to the peers");
+        info!(isolated, "the playground changed the link to the peers");
     }
 }
 
@@ -32,7 +34,7 @@ fn start_writer() -> SyncSender<String> {
     let (sender, queue) = sync_channel::<String>(QUEUED_TICKS_MAX);
     let write = move || queue.iter().try_for_each(|it| std::io::stdout().write_all(it.as_bytes()));
     if let Err(error) = std::thread::Builder::new().name("recording".into()).spawn(write) {
-        tracing::warn!(%error, "cannot record messages for the playground");
+        warn!(%error, "cannot record messages for the playground");
     }
     sender
 }

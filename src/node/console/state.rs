@@ -4,11 +4,11 @@ use raftkv_frontends::ClusterStatus;
 use raftkv_frontends::backend::NodeStatus;
 use raftkv_frontends::console::{LogEntry, NodeState};
 use raftkv_frontends::metrics::Totals;
-use raftkv_ops::recent_log;
+use raftkv_replica::Replica;
 use raftkv_storage::keyspace::command::{self, Args, Flags};
 use raftkv_storage::types::{Entry, Payload};
 
-use crate::replica::Replica;
+use super::recent_log;
 
 const TAIL_ENTRIES: u64 = 40;
 const KEY_BYTES_MAX: usize = 48;

@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use raftkv_replica::AuditEvent;
+use raftkv_storage::log::info;
 use tokio::time::Instant;
-
-use crate::replica::AuditEvent;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// The most lines in a period before calls are merged.
@@ -55,7 +55,7 @@ impl Drop for AuditLog {
 }
 
 fn write(AuditEvent { record, index, user }: &AuditEvent) {
-    tracing::info!(
+    info!(
         command = record.command,
         arguments = Some(record.arguments.as_str()).filter(|text| !text.is_empty()),
         db = record.db,

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use raftkv_frontends::availability::Hold;
+use raftkv_raft::Role;
+use raftkv_replica::Replica;
 use raftkv_storage::types::NodeId;
+use raftkv_types::small_map::SmallMap;
 use tokio::time::Instant;
 
-use crate::node::shared::NodeShared;
-use crate::raft::Role;
-use crate::replica::Replica;
-use crate::small_map::SmallMap;
+use crate::shared::NodeShared;
 
 /// How long a member must be unable to serve reads before it counts as unfit. Followers are behind
 /// for a moment after an election, which is just when clients fetch the list of replicas.

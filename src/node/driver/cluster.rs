@@ -9,14 +9,16 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftkv_frontends::{Cluster, Member, Role};
+use raftkv_raft as raft;
+use raftkv_raft::Raft;
+use raftkv_storage::log::{error, info};
 use raftkv_storage::types::{ClusterId, NodeId, Term};
+use raftkv_transport::Transport;
+use raftkv_types::small_map::SmallMap;
 use tokio::sync::watch;
 
 use super::fatal::Fatal;
-use crate::node::disk::Disk;
-use crate::raft::{self, Raft};
-use crate::small_map::SmallMap;
-use crate::transport::Transport;
+use crate::disk::Disk;
 
 /// This node's view of the cluster.
 #[derive(Debug)]
@@ -177,7 +179,7 @@ impl ClusterView {
             self.members.clone_from(&new.members);
             if (known.role, known.term, known.leader) != (role, term, leader) {
                 let leader = leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string());
-                tracing::info!(role = role.as_str(), term, leader, "role");
+                info!(role = role.as_str(), term, leader, "role");
             }
             *known = Arc::new(new);
             true
@@ -204,7 +206,7 @@ impl ClusterView {
         is_reconfigured: bool,
     ) -> Result<(), Fatal> {
         if self.foreign.insert(peer, theirs) != Some(theirs) {
-            tracing::error!(
+            error!(
                 %peer, cluster = %theirs,
                 "rejected by a peer that belongs to another cluster; check --grpc-peers and \
                  --data-dir on both nodes, and the peer's DNS record"

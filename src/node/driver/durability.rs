@@ -2,16 +2,17 @@
 
 use std::sync::Arc;
 
+use raftkv_raft::Envelope;
+use raftkv_replica::{Input, Replica};
+use raftkv_storage::log::info;
+use raftkv_transport::Transport;
 use tokio::time::Instant;
 
 use super::fatal::Fatal;
-use crate::node::archive::Archiver;
-use crate::node::disk::{Disk, Done};
-use crate::node::shared::NodeShared;
-use crate::node::snapshots::{Snapshots, Space, Taken};
-use crate::raft::Envelope;
-use crate::replica::{Input, Replica};
-use crate::transport::Transport;
+use crate::backup::archive::Archiver;
+use crate::disk::snapshots::{Snapshots, Space, Taken};
+use crate::disk::{Disk, Done};
+use crate::shared::NodeShared;
 
 #[derive(Debug)]
 pub(crate) struct Durability {
@@ -51,7 +52,7 @@ impl Durability {
             replica.handle(Input::Persisted(last));
         }
         if let Some((path, meta)) = written.installed {
-            tracing::info!(snapshot = %meta.last, "installed snapshot");
+            info!(snapshot = %meta.last, "installed snapshot");
             self.snapshots.note_installed(&path);
             self.shared.metrics.snapshots_installed.add(1);
             self.disk.set_snapshot(meta.last.index);

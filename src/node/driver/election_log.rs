@@ -7,10 +7,10 @@
 use std::mem::{Discriminant, discriminant};
 use std::time::Duration;
 
+use raftkv_raft::{ElectionEvent, Refusal};
+use raftkv_storage::log::{info, warn};
 use raftkv_storage::types::{NodeId, Term};
 use tokio::time::Instant;
-
-use crate::raft::{Cause, ElectionEvent, Refusal, Unfitness};
 
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// The most different lines per term. Any server can ask for a vote, so they need a limit.
@@ -47,29 +47,29 @@ impl ElectionLog {
             ElectionEvent::PreVote(cause) => {
                 let Some(repeats) = self.admit(Subject::PreVote, now) else { return };
                 let repeats = Some(repeats).filter(|repeats| *repeats > 0);
-                tracing::info!(repeats, "starting a pre-vote: {}", explain_cause(cause));
+                info!(repeats, "starting a pre-vote: {cause}");
             }
             ElectionEvent::Campaign(term, cause) => {
-                tracing::info!(term, "starting an election: {}", explain_cause(cause));
+                info!(term, "starting an election: {cause}");
             }
             ElectionEvent::Refused { candidate, is_pre_vote, reason } => {
                 let subject = Subject::Refusal(candidate, is_pre_vote, discriminant(&reason));
                 let Some(repeats) = self.admit(subject, now) else { return };
                 let repeats = Some(repeats).filter(|repeats| *repeats > 0);
                 let kind = if is_pre_vote { "pre-vote" } else { "vote" };
-                let reason = explain_refusal(reason);
-                tracing::info!(%candidate, term, repeats, "refused a {kind}: {reason}");
+                info!(%candidate, term, repeats, "refused a {kind}: {reason}");
             }
-            ElectionEvent::QuorumLost => tracing::warn!(
+            ElectionEvent::QuorumLost => warn!(
                 term,
                 "stepping down: no majority has answered for an election timeout (check-quorum)"
             ),
             ElectionEvent::Unfit { reason, successor: Some(to) } => {
-                tracing::warn!(%to, "transferring leadership: {}", explain_unfitness(reason));
+                warn!(%to, "transferring leadership: {reason}");
             }
             ElectionEvent::Unfit { reason, successor: None } => {
-                tracing::warn!(term, "stepping down: {}", explain_unfitness(reason));
+                warn!(term, "stepping down: {reason}");
             }
+            event => info!(term, ?event, "election event"),
         }
     }
 
@@ -95,54 +95,6 @@ impl ElectionLog {
                 self.logged.push(Logged { subject, at: now, repeats: 0 });
                 Some(0)
             }
-        }
-    }
-}
-
-fn explain_cause(cause: Cause) -> String {
-    match cause {
-        Cause::NoLeader => "no leader has been heard from since this node started".to_owned(),
-        Cause::Timeout(leader, ms) => {
-            format!("election timeout: no message from leader {leader} for {ms} ms")
-        }
-        Cause::Disconnected(leader) => format!("the connection from leader {leader} has closed"),
-        Cause::Transfer(leader) => format!("leader {leader} has requested a leadership transfer"),
-        Cause::SteppedDown => {
-            "this node has stepped down, and has heard from no successor".to_owned()
-        }
-        Cause::NoWinner(term) => format!("the election for term {term} has timed out"),
-    }
-}
-
-fn explain_refusal(reason: Refusal) -> String {
-    match reason {
-        Refusal::StaleTerm(term) => format!("the request is for term {term}, which is stale"),
-        Refusal::LiveLeader(leader) => format!("leader {leader} is still alive"),
-        Refusal::LogBehind { theirs, ours } => format!(
-            "the candidate's log is behind: it ends at index {} of term {}, and this node's at \
-             index {} of term {}",
-            theirs.index, theirs.term, ours.index, ours.term
-        ),
-        Refusal::AlreadyVoted(other) => format!("already voted for {other} in this term"),
-        Refusal::LeaseGranted => "the lease granted to the last leader has not expired".to_owned(),
-        Refusal::Recovering => "this node is recovering lost entries".to_owned(),
-        Refusal::Bootstrapping => "this node is empty, and has not heard from all peers".to_owned(),
-        Refusal::Removed => "the candidate was removed from the cluster".to_owned(),
-        Refusal::BetterCandidate => {
-            "waiting for a peer with a more recent log to campaign".to_owned()
-        }
-        Refusal::Syncing => "this node is still syncing its term or vote".to_owned(),
-    }
-}
-
-fn explain_unfitness(reason: Unfitness) -> String {
-    match reason {
-        Unfitness::DiskFull => "the disk is full".to_owned(),
-        Unfitness::DiskHung => "the disk hangs".to_owned(),
-        Unfitness::DiskOverloaded => "snapshots fail, or the disk does not keep up".to_owned(),
-        Unfitness::NoDurableQuorum => "too few of the reachable followers can sync".to_owned(),
-        Unfitness::UnreachableFrom(peer) => {
-            format!("node {peer} cannot connect to this node's gRPC port")
         }
     }
 }

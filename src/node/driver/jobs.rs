@@ -4,6 +4,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use raftkv_raft::LogRead;
+use raftkv_replica::{Checkpoint, Effects, Input, Replica};
+use raftkv_storage::log::warn;
 use raftkv_storage::wal::Reader;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -11,9 +14,7 @@ use tokio::time::Instant;
 use super::fatal::Fatal;
 use super::scripts::ScriptThread;
 use super::workers::Workers;
-use crate::node::shared::NodeShared;
-use crate::raft::LogRead;
-use crate::replica::{Checkpoint, Effects, Input, Replica};
+use crate::shared::NodeShared;
 
 #[derive(Debug)]
 pub(super) struct Jobs {
@@ -74,7 +75,7 @@ impl Jobs {
 fn read_log(log: &Reader, read: LogRead) -> Input {
     let entries = log.read(read.from, read.through).unwrap_or_else(|error| {
         let peer = read.follower;
-        tracing::warn!(%error, %peer, "cannot read old log entries; using a snapshot");
+        warn!(%error, %peer, "cannot read old log entries; using a snapshot");
         Vec::new()
     });
     Input::LogRead(read, entries)

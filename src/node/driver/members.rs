@@ -6,17 +6,18 @@ use std::sync::Arc;
 
 use raftkv_frontends::Member;
 use raftkv_frontends::sites::Sites;
+use raftkv_replica::{Input, Polled, Replica};
+use raftkv_storage::log::{error, info, warn};
 use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, Roster};
 use raftkv_storage::types::{ClusterId, Configuration, EntryId, NodeId};
+use raftkv_transport::Transport;
 
 use super::cluster::ClusterView;
-use crate::node::peers::address_book::{AddressBook, Answer};
-use crate::node::peers::advertise::{from_member, to_member};
-use crate::node::peers::contacts::{Caller, Contacts};
-use crate::node::peers::reports::{NodeReport, PollResult};
-use crate::node::shared::NodeShared;
-use crate::replica::{Input, Polled, Replica};
-use crate::transport::Transport;
+use crate::peers::address_book::{AddressBook, Answer};
+use crate::peers::advertise::{from_member, to_member};
+use crate::peers::contacts::{Caller, Contacts};
+use crate::peers::reports::{NodeReport, PollResult};
+use crate::shared::NodeShared;
 
 /// The current members and their addresses.
 #[derive(Debug)]
@@ -141,7 +142,7 @@ impl Members {
     }
 
     pub(super) fn set_own_grpc(&mut self, address: String) {
-        tracing::info!(address, "advertising this gRPC address; --advertise-host overrides it");
+        info!(address, "advertising this gRPC address; --advertise-host overrides it");
         (self.own.addresses.grpc, self.is_outdated) = (address, true);
     }
 
@@ -167,7 +168,7 @@ impl Members {
             return;
         }
         if replica.raft().is_blank() {
-            tracing::warn!(
+            warn!(
                 peer = %caller.id,
                 "the data directory is empty, but this node is a member; rejoining"
             );
@@ -251,7 +252,7 @@ impl Members {
             && self.configuration.cluster.is_some()
             && !std::mem::replace(&mut self.has_logged_second_cluster, true)
         {
-            tracing::error!(
+            error!(
                 peer = %caller.id,
                 "another cluster lists this node as a member; if this node lost its data, it has \
                  founded a second cluster: stop it, move its data directory away and start it \
@@ -271,5 +272,5 @@ fn log_members(Configuration { voters, outgoing, learners, .. }: &Configuration)
         (!ids.is_empty()).then(|| ids.iter().map(NodeId::as_str).collect::<Vec<_>>().join(","))
     };
     let (voters, old_voters, learners) = (names(voters), names(outgoing), names(learners));
-    tracing::info!(voters, old_voters, learners, "cluster membership");
+    info!(voters, old_voters, learners, "cluster membership");
 }

@@ -42,39 +42,40 @@ use std::time::Duration;
 use raftkv_frontends::Routing;
 use raftkv_frontends::backend::NodeStatus;
 use raftkv_frontends::console::{NodeState, Resources};
+use raftkv_raft as raft;
+use raftkv_replica::{Effects, Input, LocalFacts, Replica};
 use raftkv_storage::keyspace::pubsub::Audience;
 use raftkv_storage::snapshot::Received;
 use raftkv_storage::types::NodeId;
 use raftkv_storage::wal::Reader;
+use raftkv_transport::{Inbound, forward};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::archive::Archiver;
-use super::disk::Done;
-use super::peers::reports::ReportEvent;
-use super::request::{Control, Request};
-use super::shared::NodeShared;
-use super::snapshots::Taken;
-use super::{backup, clock, console};
-use crate::raft;
-use crate::replica::{Effects, Input, LocalFacts, Replica};
-use crate::transport::{Inbound, forward};
-pub(super) use cluster::ClusterView;
-pub(super) use durability::Durability;
+use crate::backup::archive::Archiver;
+use crate::disk::Done;
+use crate::disk::snapshots::Taken;
+use crate::peers::reports::ReportEvent;
+use crate::process::clock;
+use crate::requests::request::{Control, Request};
+use crate::shared::NodeShared;
+use crate::{backup, console};
+pub(crate) use cluster::ClusterView;
+pub(crate) use durability::Durability;
 use fatal::Fatal;
 use heap::Heap;
 use inbox::{EVENTS_MAX, EventSource, Inbox};
 use jobs::Jobs;
-pub(super) use members::Members;
-pub(super) use monitor::Monitor;
-pub(super) use named_peers::NamedPeers;
-pub(super) use peers::Peers;
-pub(super) use pipeline::Forwarding;
+pub(crate) use members::Members;
+pub(crate) use monitor::Monitor;
+pub(crate) use named_peers::NamedPeers;
+pub(crate) use peers::Peers;
+pub(crate) use pipeline::Forwarding;
 use pipeline::{PipelineContext, RequestPipeline};
 use publisher::Publisher;
 use recorder::Recorder;
 use telemetry::Telemetry;
-pub(super) use ticker::TICK;
+pub(crate) use ticker::TICK;
 use ticker::Ticker;
 use transfer::LeadershipTransfer;
 
@@ -83,13 +84,13 @@ const PAUSE_MIN: Duration = Duration::from_millis(50);
 
 /// Where the loop's events come from.
 #[derive(Debug)]
-pub(super) struct Sources {
-    pub(super) requests: mpsc::Receiver<Request>,
-    pub(super) inbound: mpsc::Receiver<Inbound>,
-    pub(super) forwarded: mpsc::Receiver<(NodeId, forward::Event)>,
-    pub(super) reports: mpsc::Receiver<ReportEvent>,
-    pub(super) done: mpsc::UnboundedReceiver<Done>,
-    pub(super) taken: mpsc::UnboundedReceiver<Taken>,
+pub(crate) struct Sources {
+    pub(crate) requests: mpsc::Receiver<Request>,
+    pub(crate) inbound: mpsc::Receiver<Inbound>,
+    pub(crate) forwarded: mpsc::Receiver<(NodeId, forward::Event)>,
+    pub(crate) reports: mpsc::Receiver<ReportEvent>,
+    pub(crate) done: mpsc::UnboundedReceiver<Done>,
+    pub(crate) taken: mpsc::UnboundedReceiver<Taken>,
 }
 
 /// The events of one iteration. They are collected before the clocks are read, so that ticks which
@@ -113,7 +114,7 @@ enum Event {
 
 /// The event loop and the parts that it coordinates.
 #[derive(Debug)]
-pub(super) struct Driver {
+pub(crate) struct Driver {
     replica: Replica,
     pipeline: RequestPipeline,
     durability: Durability,
@@ -134,7 +135,7 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    pub(super) fn new(
+    pub(crate) fn new(
         mut replica: Replica,
         durability: Durability,
         log: Reader,
@@ -164,29 +165,29 @@ impl Driver {
     }
 
     /// Tells the frontends that recovery has finished and requests are accepted.
-    pub(super) fn set_loaded(&mut self) {
+    pub(crate) fn set_loaded(&mut self) {
         self.peers.follow_split_guard(&self.replica);
         self.peers.sync(&mut self.replica);
         self.peers.cluster.set_loaded();
     }
 
-    pub(super) fn archiver(&self) -> Option<Archiver> {
+    pub(crate) fn archiver(&self) -> Option<Archiver> {
         self.durability.archiver.clone()
     }
 
     /// Blocks until the disk thread exits. Returns whether all queued writes are durable.
-    pub(super) fn close_disk(&mut self) -> bool {
+    pub(crate) fn close_disk(&mut self) -> bool {
         self.durability.disk.close()
     }
 
     /// Drops all components but the replica, which takes long to free.
-    pub(super) fn into_replica(self) -> Replica {
+    pub(crate) fn into_replica(self) -> Replica {
         self.replica
     }
 
     /// Runs until `stop` is signalled or a fatal error occurs. It yields between iterations, so it
     /// does not need Tokio's cooperative budget.
-    pub(super) async fn run(
+    pub(crate) async fn run(
         &mut self,
         mut sources: Sources,
         mut stop: oneshot::Receiver<()>,
@@ -497,16 +498,16 @@ impl Driver {
         let alarms = [self.shared.backup_schedule.alarm(), self.heap.alarm(), certificate];
         let archive = self.durability.archiver.iter().flat_map(Archiver::alarms);
         let shards = self.shared.shard_alarms.borrow().clone();
-        LocalFacts {
-            is_stopping: self.transfer.is_stopping(),
-            is_locked: self.shared.access.is_locked(),
-            lacks_leader_address: self.shared.routing == Routing::Redirect
-                && raft.leader().is_some_and(lacks_address),
-            forwarding_silence_ms: self.pipeline.leader_silence_ms(),
-            alarms: alarms.into_iter().flatten().chain(archive).chain(shards).collect(),
-            shard_hold: self.shared.shards.as_ref().and_then(|shards| shards.not_ready()),
-            founding_hold: self.shared.founding.hold.borrow().map(str::to_owned),
-        }
+        let mut facts = LocalFacts::default();
+        facts.is_stopping = self.transfer.is_stopping();
+        facts.is_locked = self.shared.access.is_locked();
+        facts.lacks_leader_address =
+            self.shared.routing == Routing::Redirect && raft.leader().is_some_and(lacks_address);
+        facts.forwarding_silence_ms = self.pipeline.leader_silence_ms();
+        facts.alarms = alarms.into_iter().flatten().chain(archive).chain(shards).collect();
+        facts.shard_hold = self.shared.shards.as_ref().and_then(|shards| shards.not_ready());
+        facts.founding_hold = self.shared.founding.hold.borrow().map(str::to_owned);
+        facts
     }
 
     fn status(&self) -> NodeStatus {

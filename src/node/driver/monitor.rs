@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raftkv_frontends::{Alarm, Member};
+use raftkv_raft::{ProgressState, Raft, Write};
+use raftkv_replica::{Effects, Replica};
 use raftkv_storage::health::NotReady;
+use raftkv_storage::log::{error, info, warn};
 use raftkv_storage::types::{EntryId, Index, NodeId};
 use tokio::time::Instant;
-
-use crate::raft::{ProgressState, Raft, Write};
-use crate::replica::{Effects, Replica};
 
 /// How often alarms are compared with those already logged.
 const ALARM_INTERVAL: Duration = Duration::from_millis(100);
@@ -57,7 +57,7 @@ impl Monitor {
             && first <= last
             && write.snapshot.is_none()
         {
-            tracing::info!(first, last, "replaced uncommitted entries with the leader's");
+            info!(first, last, "replaced uncommitted entries with the leader's");
         }
     }
 
@@ -65,7 +65,7 @@ impl Monitor {
     pub(super) fn handle(&mut self, effects: &Effects) {
         self.log_rejected_entry(effects.rejected_entry);
         for peer in &effects.lost_peers {
-            tracing::warn!(
+            warn!(
                 %peer,
                 "the peer has lost entries that it acknowledged; sending them again"
             );
@@ -96,7 +96,7 @@ impl Monitor {
     fn log_rejected_entry(&mut self, rejected: Option<EntryId>) {
         let Some(entry) = rejected else { return };
         if self.rejected.replace(entry) != Some(entry) {
-            tracing::error!(
+            error!(
                 %entry,
                 "the leader has an entry that this node cannot apply: start all nodes with the \
                  same version and the same --max-value-bytes"
@@ -110,7 +110,7 @@ impl Monitor {
             let state = raft.peer(member.id).map(|peer| peer.state);
             let lost = state == Some(ProgressState::Lost);
             if lost && self.lost.insert(member.id) {
-                tracing::error!(
+                error!(
                     peer = %member.id,
                     "the peer has lost entries that it acknowledged; if it runs an older release \
                      it cannot catch up by itself: update its binary"
@@ -124,14 +124,14 @@ impl Monitor {
     fn log_recovery(&mut self, replica: &Replica) {
         let is_recovering = replica.raft().is_recovering();
         match (std::mem::replace(&mut self.was_recovering, is_recovering), is_recovering) {
-            (false, true) => tracing::info!(
+            (false, true) => info!(
                 "the data directory is empty, rolled back or repaired; not voting until caught up \
                  with a leader"
             ),
             (true, false) if replica.raft().configuration().is_voter(replica.raft().id()) => {
-                tracing::info!("caught up with the leader; voting again");
+                info!("caught up with the leader; voting again");
             }
-            (true, false) => tracing::info!("caught up with the leader, as a learner"),
+            (true, false) => info!("caught up with the leader, as a learner"),
             _ => {}
         }
     }
@@ -140,14 +140,14 @@ impl Monitor {
         let Some(NotReady { code, message, .. }) = not_ready else {
             self.not_ready = None;
             if self.logged_not_ready.take().is_some() {
-                tracing::info!("the node is ready");
+                info!("the node is ready");
             }
             return;
         };
         let since = self.not_ready.filter(|(known, _)| *known == code).map_or(now, |it| it.1);
         self.not_ready = Some((code, since));
         if now - since >= NOT_READY_DELAY && self.logged_not_ready.replace(code) != Some(code) {
-            tracing::info!(reason = code, "the node is not ready: {message}");
+            info!(reason = code, "the node is not ready: {message}");
         }
     }
 
@@ -156,10 +156,10 @@ impl Monitor {
             others.iter().any(|other| (other.code, &other.peer) == (alarm.code, &alarm.peer))
         };
         for alarm in alarms.iter().filter(|alarm| !is_among(alarm, &self.alarms)) {
-            tracing::error!(alarm = alarm.code, "{}", alarm.message);
+            error!(alarm = alarm.code, "{}", alarm.message);
         }
         for alarm in self.alarms.iter().filter(|alarm| !is_among(alarm, &alarms)) {
-            tracing::info!(alarm = alarm.code, peer = alarm.peer, "alarm cleared");
+            info!(alarm = alarm.code, peer = alarm.peer, "alarm cleared");
         }
         self.alarms = alarms;
     }

@@ -3,15 +3,15 @@
 
 use std::collections::BTreeMap;
 
+use raftkv_replica::{Replica, Sighting};
 use raftkv_storage::types::{ClusterId, NodeId};
 use tokio::sync::watch;
 
-use crate::node::markers::MarkerState;
-use crate::node::peers::address_book::Route;
-use crate::node::peers::contacts::{Caller, Contacts};
-use crate::node::peers::reports::PollResult;
-use crate::node::shared::{NodeShared, StopRequest};
-use crate::replica::{Replica, Sighting};
+use crate::disk::markers::MarkerState;
+use crate::peers::address_book::Route;
+use crate::peers::contacts::{Caller, Contacts};
+use crate::peers::reports::PollResult;
+use crate::shared::{NodeShared, StopRequest};
 
 #[derive(Debug)]
 pub(crate) struct NamedPeers {

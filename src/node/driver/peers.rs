@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+use raftkv_raft::Envelope;
+use raftkv_replica::{Input, Replica};
+use raftkv_transport::Transport;
 use tokio::time::Instant;
 
 use super::availability::{self, UnfitMembers};
@@ -12,13 +15,10 @@ use super::named_peers::{self, NamedPeers};
 use super::promotion;
 use super::recorder::Recorder;
 use super::removal::Removal;
-use crate::node::markers;
-use crate::node::peers::contacts::Caller;
-use crate::node::peers::reports::ReportEvent;
-use crate::node::shared::{NodeShared, StopRequest};
-use crate::raft::Envelope;
-use crate::replica::{Input, Replica};
-use crate::transport::Transport;
+use crate::disk::markers;
+use crate::peers::contacts::Caller;
+use crate::peers::reports::ReportEvent;
+use crate::shared::{NodeShared, StopRequest};
 
 #[derive(Debug)]
 pub(crate) struct Peers {

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use raftkv_frontends::backend::{LogEnd, SiteState};
+use raftkv_replica::Replica;
 use raftkv_storage::members::MemberStatus;
 use raftkv_storage::types::{ClusterId, EntryId, NodeId};
 
 use super::members::Members;
-use crate::node::peers::contacts::Caller;
-use crate::replica::Replica;
+use crate::peers::contacts::Caller;
 
 /// Returns the caller's cluster if this node must move to it: it lists this node, and it replaces
 /// `ours` or `ours` is an abandoned promotion. A node without a site waits for the operator.

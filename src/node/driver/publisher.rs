@@ -5,15 +5,15 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use raftkv_frontends::task;
-use raftkv_ops::persist::new_cluster::mark_users;
+use raftkv_replica::persist::new_cluster::mark_users;
+use raftkv_replica::startup::shards::Data;
+use raftkv_replica::{Effects, Replica};
 use raftkv_storage::keyspace::acl::{IndexPrefixes, Version};
 use raftkv_storage::keyspace::slots::ShardRecord;
 use raftkv_storage::types::Index;
 
 use super::fatal::Fatal;
-use crate::node::shared::NodeShared;
-use crate::replica::{Effects, Replica};
-use crate::startup::shards::Data;
+use crate::shared::NodeShared;
 
 /// Tracks the state that was last published to the frontends.
 #[derive(Debug)]

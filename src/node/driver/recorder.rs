@@ -7,11 +7,11 @@ use std::collections::HashMap;
 use std::mem::{Discriminant, discriminant};
 use std::sync::mpsc::SyncSender;
 
+use raftkv_raft::{Envelope, Message, Raft, Role};
 use raftkv_storage::types::{Index, NodeId, Term};
 use serde_json::{Value, json};
 
-use crate::node::clock;
-use crate::raft::{Envelope, Message, Raft, Role};
+use crate::process::clock;
 
 /// The length of a sampling window. Each begins with the state, changed or not.
 const WINDOW_TICKS: u32 = 10;

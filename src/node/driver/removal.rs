@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use raftkv_frontends::Routing;
+use raftkv_raft::Role;
+use raftkv_replica::{Input, Replica};
 use tokio::time::Instant;
 
-use crate::node::shared::{NodeShared, StopRequest};
-use crate::raft::Role;
-use crate::replica::{Input, Replica};
+use crate::shared::{NodeShared, StopRequest};
 
 /// For this long after a node has led, it may have clients that have not been redirected yet.
 const RECENT_LEADERSHIP: Duration = Duration::from_secs(3);

@@ -9,16 +9,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raftkv_frontends::task;
-use raftkv_ops::vital::{Vital, in_scope};
+use raftkv_frontends::vital::{Vital, in_scope};
+use raftkv_lua as lua;
+use raftkv_replica::{Replica, ScriptWork, ScriptsDone};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Spec, Supervisor};
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
+use raftkv_storage::log::{error, warn};
 use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::lua;
-use crate::node::shared::NodeShared;
-use crate::replica::{Replica, ScriptWork, ScriptsDone};
+use crate::shared::NodeShared;
 
 /// A job starts no further script after its time slice, because other writes wait for it.
 const TIME_SLICE_MIN: Duration = Duration::from_millis(5);
@@ -89,7 +90,7 @@ impl ScriptThread {
         } else if !is_overdue && !monitor.is_killed() {
             self.stopping_since = None;
         } else if self.stopping_since.get_or_insert_with(Instant::now).elapsed() > STOP_TIMEOUT {
-            tracing::warn!("a script is stuck in a slow command; discarding its writes");
+            warn!("a script is stuck in a slow command; discarding its writes");
             replica.abandon_scripts();
         }
     }
@@ -173,7 +174,7 @@ impl Interpreter for GuardedEngine {
         // After a panic, the engine is replaced and the host's fork is discarded.
         catch_unwind(AssertUnwindSafe(|| self.engine.execute(spec, args, host))).unwrap_or_else(
             |_| {
-                tracing::error!("the script engine panicked; aborting the script");
+                error!("the script engine panicked; aborting the script");
                 self.shared.script_monitor.end();
                 *self = Self::new(Arc::clone(&self.shared), self.runtime.clone());
                 self.engine.begin_request();

@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use raftkv_frontends::backend::NodeStatus;
 use raftkv_frontends::{Lease, PeerStatus, Status};
+use raftkv_replica::{LeaseReads, Replica};
 
 use super::cluster::ClusterView;
-use crate::node::shared::NodeShared;
-use crate::node::snapshots::Snapshots;
-use crate::replica::{LeaseReads, Replica};
+use crate::disk::snapshots::Snapshots;
+use crate::shared::NodeShared;
 
 /// Returns the current status, without the keyspace digest.
 pub(super) fn collect(

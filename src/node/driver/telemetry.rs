@@ -6,13 +6,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use raftkv_frontends::metrics::Metrics;
+use raftkv_raft::{ElectionEvent, Raft, Role, Write};
+use raftkv_replica::{Effects, KeyCounts};
 use raftkv_storage::types::{Index, Term};
 use tokio::time::Instant;
 
 use super::audit_log::AuditLog;
 use super::election_log::ElectionLog;
-use crate::raft::{ElectionEvent, Raft, Role, Write};
-use crate::replica::{Effects, KeyCounts};
 
 /// The entries that a leader has appended in one iteration.
 #[derive(Debug)]

@@ -9,11 +9,11 @@
 use std::time::Duration;
 
 use raftkv_frontends::Error;
+use raftkv_raft::{Raft, Role};
+use raftkv_replica::{Outcome, Replica, RequestId};
+use raftkv_storage::log::info;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-
-use crate::raft::{Raft, Role};
-use crate::replica::{Outcome, Replica, RequestId};
 
 /// Independent of the election timeout, so that shutdown is never delayed for long.
 const TIMEOUT: Duration = Duration::from_secs(1);
@@ -58,7 +58,7 @@ impl LeadershipTransfer {
         {
             match replica.transfer_leadership() {
                 Some(to) => {
-                    tracing::info!(%to, "transferring leadership before shutdown")
+                    info!(%to, "transferring leadership before shutdown")
                 }
                 None => self.attempt = None,
             }
@@ -70,7 +70,7 @@ impl LeadershipTransfer {
         if self.attempt.is_none()
             && let Some(to) = replica.transfer_to_preferred()
         {
-            tracing::info!(%to, "transferring leadership to a node of higher priority");
+            info!(%to, "transferring leadership to a node of higher priority");
             self.attempt = Some(Attempt { _done: None, since: now, has_started: true });
         }
     }
@@ -78,7 +78,7 @@ impl LeadershipTransfer {
     /// Holds client requests during a transfer that the replica has begun by itself.
     pub(super) fn follow(&mut self, raft: &Raft, now: Instant) {
         if raft.is_transferring() && self.attempt.is_none() && !self.is_stopping {
-            tracing::info!("transferring leadership");
+            info!("transferring leadership");
             self.attempt = Some(Attempt { _done: None, since: now, has_started: true });
         }
     }

@@ -4,28 +4,23 @@
 
 use std::time::Duration;
 
+use proto::admin_client::AdminClient;
+use proto::admin_server::{Admin, AdminServer};
+use proto::change_request::Change;
+use proto::{Action, AdminRequest, AdminResponse, ChangeRequest, StatusRequest, StatusResponse};
+use raftkv_api_client::status_json;
 use raftkv_frontends::backend::{Backend, Store};
-use raftkv_frontends::barrier;
 use raftkv_frontends::console::NodeState;
-use raftkv_frontends::{AdminAction, Error};
-use raftkv_ops::status_json;
+use raftkv_frontends::{AdminAction, Error, barrier};
+use raftkv_proto::admin::v1 as proto;
 use raftkv_storage::keyspace::{Reply, reply_codec};
 use raftkv_storage::members::{ClusterStatus, MemberRequest};
 use raftkv_storage::types::NodeId;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
-use crate::node::peers::reports::checked_addresses;
-use crate::node::shared::NodeShared;
-use proto::admin_client::AdminClient;
-use proto::admin_server::{Admin, AdminServer};
-use proto::change_request::Change;
-use proto::{Action, AdminRequest, AdminResponse, ChangeRequest, StatusRequest, StatusResponse};
-
-#[allow(unreachable_pub, clippy::too_many_lines, reason = "generated")]
-mod proto {
-    tonic::include_proto!("raftkv.admin.v1");
-}
+use crate::peers::reports::checked_addresses;
+use crate::shared::NodeShared;
 
 /// The deadline for connecting, and for the reply to a ping during a call.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);

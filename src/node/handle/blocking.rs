@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use raftkv_frontends::task;
+use raftkv_replica::Outcome;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 
-use crate::node::request::{Request, Ticket};
-use crate::replica::Outcome;
+use crate::requests::request::{Request, Ticket};
 
 /// A blocking command that was sent to the event loop. Dropping it cancels the command.
 pub(super) struct QueuedCommand<'a> {

@@ -6,12 +6,12 @@ use std::time::Duration;
 use raftkv_frontends::backend::Store;
 use raftkv_frontends::console::NodeState;
 use raftkv_storage::types::NodeId;
+use raftkv_types::small_map::SmallMap;
 use tokio::time::timeout;
 use tonic::transport::Channel;
 
 use super::admin;
-use crate::node::shared::NodeShared;
-use crate::small_map::SmallMap;
+use crate::shared::NodeShared;
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 

@@ -16,9 +16,8 @@ use raftkv_frontends::backend::{
     Admin, Backend, Download, NodeStatus, SessionCalls, SiteState, Slot, Store,
 };
 use raftkv_frontends::console::NodeState;
-use raftkv_frontends::task;
 use raftkv_frontends::{
-    AdminAction, Cluster, Error, Followers, Observer, Pending, Role, Routing, Unavailable,
+    AdminAction, Cluster, Error, Followers, Observer, Pending, Role, Routing, Unavailable, task,
 };
 use raftkv_storage::health::{NotReady, SaveStatus};
 use raftkv_storage::keyspace::acl::{Caller, Change, Users};
@@ -31,12 +30,14 @@ use raftkv_storage::types::NodeId;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
-use super::archive::Source;
-use super::backup::{Content, Frozen};
-use super::request::{BlockedClient, BlockingRequest, Control, Request, Ticket, timeout_error};
-use super::responder::Responder;
-use super::shared::{NodeShared, StopRequest};
-use super::spanning;
+use crate::backup::archive::Source;
+use crate::backup::{Content, Frozen};
+use crate::requests::request::{
+    BlockedClient, BlockingRequest, Control, Request, Ticket, timeout_error,
+};
+use crate::requests::responder::Responder;
+use crate::shared::{NodeShared, StopRequest};
+use crate::spanning;
 use blocking::QueuedCommand;
 use inspect::Inspector;
 
@@ -48,7 +49,7 @@ const LEADER_STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A node, as the frontends see it.
 #[derive(Clone, Debug)]
-pub(super) struct Handle {
+pub(crate) struct Handle {
     requests: mpsc::Sender<Request>,
     last_ticket: Arc<AtomicU64>,
     cluster: watch::Receiver<Arc<Cluster>>,
@@ -66,7 +67,7 @@ pub(super) struct Handle {
 
 impl Handle {
     /// Creates a handle, and the end of its queue that the loop reads.
-    pub(super) fn new(
+    pub(crate) fn new(
         cluster: watch::Receiver<Arc<Cluster>>,
         shared: Arc<NodeShared>,
     ) -> (Self, mpsc::Receiver<Request>) {
@@ -86,22 +87,22 @@ impl Handle {
     }
 
     /// Returns the gRPC service that executes the operator requests of followers.
-    pub(super) fn admin_service(&self) -> admin::Server {
+    pub(crate) fn admin_service(&self) -> admin::Server {
         admin::Server::new(admin::Service(Self { forwards: false, ..self.clone() }.into()))
     }
 
     /// Returns the links for calling other shards; `None` on an unsharded node.
-    pub(super) fn shard_links(&self) -> Option<spanning::Links> {
+    pub(crate) fn shard_links(&self) -> Option<spanning::Links> {
         spanning::Links::new(Arc::new(self.clone()), Arc::clone(&self.shared))
     }
 
     /// Returns the node's users.
-    pub(super) fn access(&self) -> Arc<Access> {
+    pub(crate) fn access(&self) -> Arc<Access> {
         Arc::clone(&self.shared.access)
     }
 
     /// Returns the command dispatcher, once the RESP server has started.
-    pub(super) fn session_calls(&self) -> Option<Arc<dyn SessionCalls>> {
+    pub(crate) fn session_calls(&self) -> Option<Arc<dyn SessionCalls>> {
         self.shared.session_calls.get().cloned()
     }
 
@@ -117,7 +118,7 @@ impl Handle {
     }
 
     /// Tries to transfer leadership. Returns whether this node was the leader and another is now.
-    pub(super) async fn transfer_leadership(&self) -> bool {
+    pub(crate) async fn transfer_leadership(&self) -> bool {
         let was_leader = self.cluster.borrow().role == Role::Leader;
         // The end of the attempt is signalled by dropping the sender, so an error is expected.
         let _ = self.query(|done| Request::Control(Control::TransferLeadership { done })).await;
@@ -125,18 +126,18 @@ impl Handle {
         was_leader && cluster.leader.is_some_and(|leader| leader != cluster.node)
     }
 
-    /// See [`Replica::logged_users`](crate::replica::Replica::logged_users).
-    pub(super) async fn logged_users(&self) -> Result<Option<Users>, Error> {
+    /// See [`Replica::logged_users`](raftkv_replica::Replica::logged_users).
+    pub(crate) async fn logged_users(&self) -> Result<Option<Users>, Error> {
         self.query(|reply| Request::Control(Control::LoggedUsers { reply })).await
     }
 
     /// Waits until the event loop has ended.
-    pub(super) async fn closed(&self) {
+    pub(crate) async fn closed(&self) {
         self.requests.closed().await;
     }
 
     /// Sends a control request that has no reply.
-    pub(super) async fn notify(&self, control: Control) {
+    pub(crate) async fn notify(&self, control: Control) {
         let _ = self.requests.send(Request::Control(control)).await;
     }
 

@@ -15,8 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_storage::members::{Addresses, MEMBERS_MAX, MemberRecord, Roster};
 use raftkv_storage::types::NodeId;
-
-use crate::small_map::SmallMap;
+use raftkv_types::small_map::SmallMap;
 
 /// Hints are also kept for nodes that a lagging log does not list yet.
 pub(super) const HINTS_MAX: usize = 2 * MEMBERS_MAX;

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use raftkv_config::Config;
+use raftkv_config::addresses::{parse_host_port, url_host};
 use raftkv_frontends::Member;
 use raftkv_frontends::address::is_wildcard;
-use raftkv_ops::config::Config;
-use raftkv_ops::config::addresses::{parse_host_port, url_host};
-use raftkv_ops::tls::certificate::Certificate;
 use raftkv_storage::members::Addresses;
 use raftkv_storage::types::NodeId;
+use raftkv_tls::certificate::Certificate;
 use tokio::net::{UdpSocket, lookup_host};
 use tokio::sync::watch;
 
@@ -126,8 +126,8 @@ mod tests {
     use rustls::pki_types::pem::PemObject;
 
     use super::*;
-    use raftkv_ops::config::ServeArgs;
-    use raftkv_ops::tls::issue::Authority;
+    use raftkv_config::ServeArgs;
+    use raftkv_tls::issue::Authority;
 
     #[derive(Parser)]
     struct Command {

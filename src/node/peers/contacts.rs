@@ -3,15 +3,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_frontends::task;
-use raftkv_ops::vital::vital;
+use raftkv_frontends::vital::vital;
 use raftkv_storage::members::{Addresses, Incarnation};
 use raftkv_storage::types::{ClusterId, EntryId, NodeId};
+use raftkv_types::small_map::SmallMap;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 use tonic::transport::Endpoint;
 
 use super::address_book::Route;
-use crate::small_map::SmallMap;
 
 /// A node's description of itself in its polls.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,7 +26,7 @@ pub(crate) struct Caller {
     pub(crate) recipient_incarnation: Incarnation,
     /// The clusters that must not serve.
     pub(crate) fenced: BTreeSet<ClusterId>,
-    /// See [`SplitGuard::invitation`](crate::replica::SplitGuard::invitation).
+    /// See [`SplitGuard::invitation`](raftkv_replica::SplitGuard::invitation).
     pub(crate) invitation: Option<(ClusterId, EntryId)>,
 }
 

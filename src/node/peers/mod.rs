@@ -3,11 +3,11 @@
 //! The event loop keeps the [`address_book`] and publishes its routes as [`contacts`]. Every
 //! per-peer task follows those.
 
-pub(super) mod address_book;
-pub(super) mod advertise;
-pub(super) mod contacts;
-pub(super) mod recency;
-pub(super) mod reports;
-pub(super) mod subscriptions;
+pub(crate) mod address_book;
+pub(crate) mod advertise;
+pub(crate) mod contacts;
+pub(crate) mod recency;
+pub(crate) mod reports;
+pub(crate) mod subscriptions;
 #[cfg(test)]
 mod tests;

@@ -8,6 +8,8 @@ use std::time::Duration;
 
 use raftkv_storage::keyspace::cache::KeyId;
 use raftkv_storage::types::NodeId;
+use raftkv_transport::connection::connector::Connector;
+use raftkv_transport::connection::identity::Identity;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Endpoint;
@@ -18,8 +20,6 @@ use super::reports::ReportEvent;
 use super::reports::proto::recency_client::RecencyClient;
 use super::reports::proto::recency_server::{Recency, RecencyServer};
 use super::reports::proto::{CacheReads, Noted};
-use crate::transport::connector::Connector;
-use crate::transport::identity::Identity;
 
 /// The number of recently read keys that are kept. A peer that lags further misses the oldest.
 const KEYS_MAX: usize = 32 << 10;

@@ -6,35 +6,30 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::reports_client::ReportsClient;
+use proto::reports_server::{Reports, ReportsServer};
+use raftkv_config::addresses::{parse_host_port, parse_url};
 use raftkv_frontends::task;
-use raftkv_ops::config::addresses::{parse_host_port, parse_url};
-use raftkv_ops::tls::node::NodeTls;
+use raftkv_replica::{Checkpoint, DiskState, HealthReport, Origin, Polled, Report, Standing};
 use raftkv_storage::health::Problem;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::cache::KeyId;
+use raftkv_storage::log::info;
 use raftkv_storage::members::{Addresses, Incarnation};
 use raftkv_storage::types::{ClusterId, EntryId, INDEX_LIMIT, NodeId};
+use raftkv_tls::node::NodeTls;
+use raftkv_transport::connection::connector::{Connector, Traffic};
+use raftkv_transport::connection::identity::Identity;
+use raftkv_transport::connection::network::Network;
+use raftkv_transport::wire::proto::RequestVoteRequest;
+use raftkv_transport::wire::proto::raft_client::RaftClient;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tonic::{Code, Request, Response, Status};
 
 use super::contacts::{Caller, Contacts, endpoint, spawn_per_peer};
-use crate::node::clock;
-use crate::replica::{
-    Checkpoint, DiskState, HealthReport, Origin, Polled, Report, Settings, Standing,
-};
-use crate::transport::connector::{Connector, Traffic};
-use crate::transport::identity::Identity;
-use crate::transport::network::Network;
-use crate::transport::wire::proto::RequestVoteRequest;
-use crate::transport::wire::proto::raft_client::RaftClient;
-use proto::reports_client::ReportsClient;
-use proto::reports_server::{Reports, ReportsServer};
-
-#[allow(unreachable_pub, reason = "generated")]
-pub(super) mod proto {
-    tonic::include_proto!("raftkv.report.v1");
-}
+use crate::process::clock;
+pub(super) use raftkv_proto::report::v1 as proto;
 
 /// The wait between two polls of one peer.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -131,7 +126,7 @@ pub(crate) async fn fence(
                     Ok(_) => "ignores the fence, because it runs an older release; stop it",
                 };
                 if logged.replace(state) != Some(state) {
-                    tracing::info!(%cluster, %peer, address, "a node of the old cluster {state}");
+                    info!(%cluster, %peer, address, "a node of the old cluster {state}");
                 }
                 tokio::time::sleep(FENCE_INTERVAL).await;
             }
@@ -342,7 +337,7 @@ fn encode_disk(disk: DiskState) -> proto::Disk {
         DiskState::Healthy => proto::Disk::Healthy,
         DiskState::Full => proto::Disk::Full,
         DiskState::Hung => proto::Disk::Hung,
-        DiskState::Overloaded => proto::Disk::Overloaded,
+        _ => proto::Disk::Overloaded,
     }
 }
 
@@ -436,37 +431,35 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
         index: wire.index,
         digest: u128::from(wire.digest_high) << 64 | u128::from(wire.digest_low),
     };
-    let report = Report {
-        settings: Settings {
-            supported_level: FeatureLevel(wire.supported_level),
-            priority: wire.priority,
-            maxmemory: wire.maxmemory,
-            replace_after_ms: wire.replace_after_ms,
-            site: wire.site.parse().ok(),
-        },
-        members: wire.members.iter().map(|id| id.parse().ok()).collect::<Option<_>>()?,
-        required_maxmemory: wire.required_maxmemory,
-        value_bytes_max: wire.value_bytes_max,
-        entry_bytes_max: wire.entry_bytes_max.try_into().ok()?,
-        wall_ms: wire.wall_ms,
-        last: EntryId { term: wire.last_term, index: wire.last_index },
-        verified_ms: wire.verified_ms,
-        can_lead: wire.can_lead,
-        checkpoints: wire.checkpoints.iter().map(checkpoint).collect(),
-        version: wire.version.chars().filter(char::is_ascii_graphic).take(64).collect(),
-        addresses: checked_addresses(&wire.grpc_address, &wire.http_url, &wire.resp_address),
-        is_recovering: wire.recovering,
-        is_reconfigured: wire.reconfigured,
-        is_recipient_removed: wire.recipient_removed,
-        disk: decode_disk(wire.disk),
-        reachable: (wire.reachable.as_ref())
-            .map(|nodes| nodes.ids.iter().filter_map(|id| id.parse().ok()).collect()),
-        health: wire.health.as_ref().map(|health| Box::new(decode_health(health))),
-        archived: wire.archived_index,
-        lags_ms: wire.lags.iter().filter_map(|it| Some((it.node.parse().ok()?, it.ms))).collect(),
-        cache_flags: wire.cache_flags,
-        apply_lag_ms: wire.apply_lag_ms,
-    };
+    let mut report = Report::default();
+    report.settings.supported_level = FeatureLevel(wire.supported_level);
+    report.settings.priority = wire.priority;
+    report.settings.maxmemory = wire.maxmemory;
+    report.settings.replace_after_ms = wire.replace_after_ms;
+    report.settings.site = wire.site.parse().ok();
+    report.members = wire.members.iter().map(|id| id.parse().ok()).collect::<Option<_>>()?;
+    report.required_maxmemory = wire.required_maxmemory;
+    report.value_bytes_max = wire.value_bytes_max;
+    report.entry_bytes_max = wire.entry_bytes_max.try_into().ok()?;
+    report.wall_ms = wire.wall_ms;
+    report.last = EntryId { term: wire.last_term, index: wire.last_index };
+    report.verified_ms = wire.verified_ms;
+    report.can_lead = wire.can_lead;
+    report.checkpoints = wire.checkpoints.iter().map(checkpoint).collect();
+    report.version = wire.version.chars().filter(char::is_ascii_graphic).take(64).collect();
+    report.addresses = checked_addresses(&wire.grpc_address, &wire.http_url, &wire.resp_address);
+    report.is_recovering = wire.recovering;
+    report.is_reconfigured = wire.reconfigured;
+    report.is_recipient_removed = wire.recipient_removed;
+    report.disk = decode_disk(wire.disk);
+    report.reachable = (wire.reachable.as_ref())
+        .map(|nodes| nodes.ids.iter().filter_map(|id| id.parse().ok()).collect());
+    report.health = wire.health.as_ref().map(|health| Box::new(decode_health(health)));
+    report.archived = wire.archived_index;
+    report.lags_ms =
+        wire.lags.iter().filter_map(|it| Some((it.node.parse().ok()?, it.ms))).collect();
+    report.cache_flags = wire.cache_flags;
+    report.apply_lag_ms = wire.apply_lag_ms;
     let (node, cluster) = decode_identity(&wire.node, &wire.cluster)?;
     let hint = |wire: &proto::Hint| {
         let addresses = checked_addresses(&wire.grpc_address, &wire.http_url, &wire.resp_address);

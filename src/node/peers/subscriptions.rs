@@ -10,30 +10,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raftkv_frontends::Cluster;
+use proto::Acknowledgement;
+use proto::subscriptions_client::SubscriptionsClient;
+use proto::subscriptions_server::{Subscriptions, SubscriptionsServer};
 use raftkv_frontends::backend::{Backend, Routing};
 use raftkv_frontends::resp::sentinel::PeerTable;
 use raftkv_frontends::subscriptions::{
     Count, Directory, MirrorError, SHARED_NAME_BYTES_MAX, Topic, Update,
 };
-use raftkv_frontends::task;
+use raftkv_frontends::{Cluster, task};
+use raftkv_proto::subscriptions::v1 as proto;
+use raftkv_storage::log::{trace, warn};
 use raftkv_storage::types::NodeId;
+use raftkv_transport::connection::connector::Connector;
+use raftkv_transport::connection::identity::Identity;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::contacts::{Contacts, endpoint, spawn_per_peer};
-use crate::transport::connector::Connector;
-use crate::transport::identity::Identity;
-use proto::Acknowledgement;
-use proto::subscriptions_client::SubscriptionsClient;
-use proto::subscriptions_server::{Subscriptions, SubscriptionsServer};
-
-#[allow(unreachable_pub, reason = "generated")]
-mod proto {
-    tonic::include_proto!("raftkv.subscriptions.v1");
-}
 
 /// The wait before reopening a broken stream, and one that the peer has refused.
 const RECONNECT_INTERVAL: Duration = Duration::from_millis(50);
@@ -79,7 +75,7 @@ impl Sender {
         let Some(connector) = connector else { return };
         while self.cluster.has_changed().is_ok() {
             let Err(status) = self.stream(peer, &connector).await;
-            tracing::trace!(%peer, %status, "subscription stream ended");
+            trace!(%peer, %status, "subscription stream ended");
             let interval = match status.code() {
                 Code::Unimplemented | Code::FailedPrecondition => REFUSED_INTERVAL,
                 _ => RECONNECT_INTERVAL,
@@ -206,7 +202,7 @@ impl Service {
                     return Err(Status::aborted(error.to_string()));
                 }
                 Err(error) if !std::mem::replace(&mut has_warned, true) => {
-                    tracing::warn!(%peer, %error, "PUBLISH and PUBSUB count too few subscribers");
+                    warn!(%peer, %error, "PUBLISH and PUBSUB count too few subscribers");
                 }
                 _ => {}
             }

@@ -5,9 +5,8 @@
 use anyhow::bail;
 use raftkv_frontends::http;
 use raftkv_storage::platform;
+use raftkv_transport::connection::listener;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-
-use crate::transport::listener;
 
 /// The log, snapshots, listeners, connections to peers, and TLS clients that are being refused.
 const OWN: usize = 64;

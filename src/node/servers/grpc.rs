@@ -5,8 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::anyhow;
-use raftkv_ops::config::Config;
-use raftkv_ops::tls::node::NodeTls;
+use raftkv_config::Config;
+use raftkv_storage::log::info;
+use raftkv_tls::node::NodeTls;
+use raftkv_transport::Timeouts;
+use raftkv_transport::connection::listener;
+use raftkv_transport::connection::network::Network;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tonic::Status;
@@ -14,9 +18,7 @@ use tonic::service::Routes;
 use tower::{ServiceExt, service_fn};
 
 use super::listen;
-use crate::node::peers::reports::{self, ReportEvent};
-use crate::transport::network::Network;
-use crate::transport::{Timeouts, listener};
+use crate::peers::reports::{self, ReportEvent};
 
 /// The running server. Dropping it closes the listener.
 pub(crate) struct GrpcServer {
@@ -37,7 +39,7 @@ impl GrpcServer {
         if let Some(listed) = &config.membership().own_grpc
             && !listed.ends_with(&format!(":{}", address.port()))
         {
-            tracing::info!(
+            info!(
                 "--grpc-peers names this node at {listed}, and it listens on {address}; unless \
                  that port is mapped to this one, correct --grpc-port"
             );

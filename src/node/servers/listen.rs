@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use raftkv_ops::config::Config;
+use raftkv_config::Config;
+use raftkv_storage::log::warn;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 /// Connections that wait to be accepted: a burst of clients, such as all of them after a failover.
@@ -47,7 +48,7 @@ async fn listen_for_resp(config: &Config) -> anyhow::Result<TcpListener> {
     let ports = (first..=first.saturating_add(RESP_FALLBACK_PORTS)).skip(1);
     for port in ports.filter(|port| ![config.http_port, config.grpc_port].contains(port)) {
         if let Ok(listener) = listen(config, port, "--resp-port").await {
-            tracing::warn!("port {first} is in use: Redis clients connect to {port} (--resp-port)");
+            warn!("port {first} is in use: Redis clients connect to {port} (--resp-port)");
             return Ok(listener);
         }
     }
@@ -88,7 +89,7 @@ async fn listen_at(address: SocketAddr) -> std::io::Result<TcpListener> {
             return Err(error);
         }
         if !std::mem::replace(&mut is_logged, true) {
-            tracing::warn!(
+            warn!(
                 "waiting for the port of {address}: in use without a listener, probably by an \
                  outgoing connection or TIME_WAIT"
             );

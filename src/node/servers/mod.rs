@@ -1,21 +1,21 @@
 //! The node's servers. This file starts and stops those for clients: RESP, HTTP and Sentinel.
 
 mod connections;
-pub(super) mod grpc;
-pub(super) mod listen;
+pub(crate) mod grpc;
+pub(crate) mod listen;
 
 use std::time::Duration;
 
+use raftkv_config::Config;
 use raftkv_frontends::resp::sentinel;
-use raftkv_frontends::task;
-use raftkv_frontends::{http, resp};
-use raftkv_ops::config::Config;
-use raftkv_ops::vital::vital;
+use raftkv_frontends::vital::vital;
+use raftkv_frontends::{http, resp, task};
+use raftkv_storage::log::warn;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::handle::Handle;
-use super::shared::NodeShared;
+use crate::handle::Handle;
+use crate::shared::NodeShared;
 use listen::Listeners;
 
 /// How long the requests in flight may take when the node stops.
@@ -24,13 +24,13 @@ const STOP_DEADLINE: Duration = Duration::from_secs(5);
 const LEADER_TIMEOUT_MAX: Duration = Duration::from_millis(1_500);
 
 /// The running servers.
-pub(super) struct Servers {
+pub(crate) struct Servers {
     tasks: JoinSet<std::io::Result<()>>,
     stop: watch::Sender<bool>,
 }
 
 impl Servers {
-    pub(super) fn start(
+    pub(crate) fn start(
         listeners: Listeners,
         handle: &Handle,
         config: &Config,
@@ -68,11 +68,11 @@ impl Servers {
     }
 
     /// Accepts no more requests, and waits for those in flight. The event loop must still run.
-    pub(super) async fn stop(mut self) {
+    pub(crate) async fn stop(mut self) {
         self.stop.send_replace(true);
         let joined = async { while self.tasks.join_next().await.is_some() {} };
         if tokio::time::timeout(STOP_DEADLINE, joined).await.is_err() {
-            tracing::warn!(
+            warn!(
                 "shutdown timed out after {STOP_DEADLINE:?}; remaining client requests were cut off"
             );
         }

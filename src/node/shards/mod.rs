@@ -1,5 +1,5 @@
 //! A node's part in a sharded deployment: it polls the other shards, keeps the shard map in memory
-//! and on disk, and carries out the [shard's start-up decision](crate::startup::shards).
+//! and on disk, and carries out the [shard's start-up decision](raftkv_replica::startup::shards).
 
 mod poll;
 mod report;
@@ -10,22 +10,24 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftkv_config::Config;
 use raftkv_frontends::backend::Store;
 use raftkv_frontends::shards::Refusal;
+use raftkv_frontends::vital::vital;
 use raftkv_frontends::{Alarm, Role, task};
-use raftkv_ops::config::Config;
-use raftkv_ops::vital::vital;
+use raftkv_replica::startup::shards::{Facts, decide};
 use raftkv_storage::Error;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::slots::{self, Shard, ShardRecord};
+use raftkv_storage::log::{error, info};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::handle::Handle;
-use super::shared::NodeShared;
-use crate::startup::shards::{Facts, decide};
+use crate::handle::Handle;
+use crate::shared::NodeShared;
 use report::Report;
+use report::StoredMap;
 use report::proto::Map;
 use report::proto::shard_map_server::ShardMapServer;
 use state::{ReportSource, ShardState, as_down};
@@ -35,12 +37,12 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const OUTAGE: Duration = Duration::from_secs(5);
 
 /// Returns the shard that a data directory has served.
-pub(super) fn stored_shard(dir: &Path) -> Result<Option<Shard>, Error> {
+pub(crate) fn stored_shard(dir: &Path) -> Result<Option<Shard>, Error> {
     Ok(Map::load(dir)?.own_report().map(|own| own.shard))
 }
 
 /// Returns the gRPC service. On a sharded node, it starts tasks that end with the event loop.
-pub(super) fn start(
+pub(crate) fn start(
     config: &Config,
     handle: &Handle,
     shared: &Arc<NodeShared>,
@@ -109,7 +111,7 @@ async fn supervise(state: Arc<ShardState>, handle: Handle, archive_restore: bool
         let (was_serving, shard) = (state.shards.is_serving(), report.shard);
         state.shards.set_refusal(refusal);
         match (was_serving, state.shards.is_serving(), state.shared.observer.get()) {
-            (false, true, _) => tracing::info!(slots = ?shard.slots(), "this group owns {shard}"),
+            (false, true, _) => info!(slots = ?shard.slots(), "this group owns {shard}"),
             (true, false, Some(observer)) => observer.slots_lost(),
             _ => {}
         }
@@ -167,7 +169,7 @@ async fn store(state: Arc<ShardState>) {
             match task::spawn_blocking(move || map.store(&dir).map(|()| map)).await {
                 Ok(Ok(map)) => stored = map,
                 Ok(Err(error)) => {
-                    tracing::error!(%error, "cannot write the SHARDS file; retrying");
+                    error!(%error, "cannot write the SHARDS file; retrying");
                     sleep(OUTAGE).await;
                     continue;
                 }

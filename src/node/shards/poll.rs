@@ -5,24 +5,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::shards::Group;
+use raftkv_frontends::vital::vital;
 use raftkv_frontends::{Cluster, task};
-use raftkv_ops::vital::vital;
+use raftkv_replica::startup::shards::Answer;
+use raftkv_storage::log::debug;
 use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
+use raftkv_transport::connection::identity::Identity;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Request, Response, Status};
 
+use super::report::StoredMap;
+
 use super::report::Report;
 use super::report::proto::shard_map_client::ShardMapClient;
 use super::report::proto::shard_map_server::ShardMap;
 use super::report::proto::{Map, Poll};
 use super::state::{ReportSource, ShardState};
-use crate::node::peers::contacts::endpoint;
-use crate::startup::shards::Answer;
-use crate::transport::identity::Identity;
+use crate::peers::contacts::endpoint;
 
 /// How long a node that has a leader delays its answer to a long poll when nothing changes.
 const HOLD: Duration = Duration::from_secs(2);
@@ -260,7 +263,7 @@ impl Poller {
             let map = match result {
                 Ok(Ok(response)) => response.into_inner(),
                 failure => {
-                    tracing::debug!(shard = index, peer = %id, ?failure, "a poll has failed");
+                    debug!(shard = index, peer = %id, ?failure, "a poll has failed");
                     self.progress().send_modify(|it| it.has_leader = false);
                     break;
                 }

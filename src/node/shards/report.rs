@@ -7,20 +7,16 @@ use prost::Message;
 use raftkv_frontends::shards::Group;
 use raftkv_frontends::sites::Sites;
 use raftkv_frontends::{Cluster, Member, Role};
+use raftkv_replica::startup::shards::GroupInfo;
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::Marker;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::members::{Addresses, MEMBERS_MAX, Site};
 use raftkv_storage::types::{ClusterId, NodeId};
 
-use crate::node::peers::advertise::{from_member, to_member};
-use crate::node::peers::reports::checked_addresses;
-use crate::startup::shards::GroupInfo;
-
-#[allow(unreachable_pub, reason = "generated")]
-pub(super) mod proto {
-    tonic::include_proto!("raftkv.shards.v1");
-}
+use crate::peers::advertise::{from_member, to_member};
+use crate::peers::reports::checked_addresses;
+pub(super) use raftkv_proto::shards::v1 as proto;
 
 #[derive(Clone, Debug)]
 pub(super) struct Report {
@@ -102,21 +98,30 @@ impl Report {
     }
 }
 
-impl proto::Map {
-    pub(super) fn own_report(&self) -> Option<Report> {
+/// The shard map as nodes exchange it, and as the `SHARDS` file holds it.
+pub(super) trait StoredMap: Sized {
+    fn own_report(&self) -> Option<Report>;
+    fn groups(&self) -> impl Iterator<Item = Group>;
+    fn checksum(&self) -> u32;
+    /// Reads the `SHARDS` file. A missing or damaged one is rebuilt from the log and from polls.
+    fn load(dir: &Path) -> Result<Self, Error>;
+    fn store(&self, dir: &Path) -> Result<(), Error>;
+}
+
+impl StoredMap for proto::Map {
+    fn own_report(&self) -> Option<Report> {
         Report::decode(self.own.as_ref()?)
     }
 
-    pub(super) fn groups(&self) -> impl Iterator<Item = Group> {
+    fn groups(&self) -> impl Iterator<Item = Group> {
         self.owners.iter().filter_map(|owner| Report::decode(owner)?.into_group())
     }
 
-    pub(super) fn checksum(&self) -> u32 {
+    fn checksum(&self) -> u32 {
         crc32fast::hash(&self.encode_to_vec())
     }
 
-    /// Reads the `SHARDS` file. A missing or damaged one is rebuilt from the log and from polls.
-    pub(super) fn load(dir: &Path) -> Result<Self, Error> {
+    fn load(dir: &Path) -> Result<Self, Error> {
         let parse = |text: String| {
             let (checksum, hex) = text.trim_end().split_once(' ')?;
             let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
@@ -128,7 +133,7 @@ impl proto::Map {
         Ok(Marker::Shards.read(dir)?.and_then(parse).unwrap_or_default())
     }
 
-    pub(super) fn store(&self, dir: &Path) -> Result<(), Error> {
+    fn store(&self, dir: &Path) -> Result<(), Error> {
         let hex = Vec::from_iter(self.encode_to_vec().iter().map(|byte| format!("{byte:02x}")));
         Marker::Shards.write(dir, Some(&format!("{} {}\n", self.checksum(), hex.concat())))
     }

@@ -4,16 +4,16 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use raftkv_config::ShardConfig;
 use raftkv_frontends::Cluster;
 use raftkv_frontends::shards::{Group, Shards};
-use raftkv_ops::config::ShardConfig;
+use raftkv_replica::startup::shards::Answer;
 use raftkv_storage::keyspace::slots::ShardRecord;
 use raftkv_storage::members::Site;
 use tokio::sync::watch;
 
 use super::report::Report;
-use crate::node::shared::NodeShared;
-use crate::startup::shards::Answer;
+use crate::shared::NodeShared;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ReportSource {

@@ -20,7 +20,7 @@ use super::links::{Links, RETRY_INTERVAL, call, refused};
 const SHARD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Changes the users on all shards. Returns an error unless every shard has applied the change.
-pub(in crate::node) async fn change_users(
+pub(crate) async fn change_users(
     links: &Links,
     change: &Change,
     caller: Caller,

@@ -10,6 +10,7 @@ use raftkv_frontends::{Role, task};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::log::{info, warn};
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
@@ -64,13 +65,13 @@ impl Copier {
                     log_at = Instant::now() + LOG_INTERVAL;
                     let effect =
                         if has_table { "keeping the last copy" } else { "this shard has none yet" };
-                    tracing::warn!(error = status.message(), "cannot copy the users; {effect}");
+                    warn!(error = status.message(), "cannot copy the users; {effect}");
                 }
                 Err(_) => {}
             }
             let is_protected = !links.decides_users() && access.is_protected_by_flags();
             if !std::mem::replace(&mut was_protected, is_protected) && is_protected {
-                tracing::warn!(
+                warn!(
                     "shard 0 requires no password, so this node enforces its own --requirepass or \
                      --aclfile; give the nodes of all shards the same flags"
                 );
@@ -130,7 +131,7 @@ async fn inherit(links: &Links, attempt: usize) -> Result<(), Status> {
     let newest = copies.into_iter().flatten().map(|(users, _)| users).max_by_key(rank);
     let table = newest.unwrap_or_default().to_wire(links.users_version());
     replace(links, &Users::default(), table).await?;
-    tracing::info!("took over the users from the other shards");
+    info!("took over the users from the other shards");
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use proto::Header;
 use raftkv_frontends::access::Authority;
 use raftkv_frontends::backend::Store;
 use raftkv_frontends::shards::{Refusal, Shards};
@@ -14,14 +15,9 @@ use raftkv_storage::types::{ClusterId, NodeId};
 use tonic::Status;
 use tonic::transport::Channel;
 
-use crate::node::peers::contacts::endpoint;
-use crate::node::shared::NodeShared;
-use proto::Header;
-
-#[allow(unreachable_pub, clippy::too_many_lines, reason = "generated")]
-pub(super) mod proto {
-    tonic::include_proto!("raftkv.spanning.v1");
-}
+use crate::peers::contacts::endpoint;
+use crate::shared::NodeShared;
+pub(super) use raftkv_proto::spanning::v1 as proto;
 
 pub(super) type Client = proto::spanning_client::SpanningClient<Channel>;
 
@@ -50,7 +46,7 @@ pub(super) struct Sender {
 
 /// A node's access to its own group and to those of the other shards.
 #[derive(Clone)]
-pub(in crate::node) struct Links {
+pub(crate) struct Links {
     pub(super) store: Arc<dyn Store>,
     pub(super) shared: Arc<NodeShared>,
     pub(super) shards: Arc<Shards>,
@@ -58,7 +54,7 @@ pub(in crate::node) struct Links {
 
 impl Links {
     /// Returns `None` without shards.
-    pub(in crate::node) fn new(store: Arc<dyn Store>, shared: Arc<NodeShared>) -> Option<Self> {
+    pub(crate) fn new(store: Arc<dyn Store>, shared: Arc<NodeShared>) -> Option<Self> {
         Some(Self { store, shards: shared.shards.clone()?, shared })
     }
 
@@ -68,7 +64,7 @@ impl Links {
 
     /// Returns whether this group may be an empty replacement of shard 0. The users from its flags
     /// must then wait, or they would become the only users of all shards.
-    pub(in crate::node) fn must_inherit_users(&self) -> bool {
+    pub(crate) fn must_inherit_users(&self) -> bool {
         let access = &self.shared.access;
         let is_first_owner = self.shards.is_serving()
             && self.shared.shard_record.borrow().is_some_and(|record| record.epoch == 0);
@@ -81,7 +77,7 @@ impl Links {
     }
 
     /// Waits for `condition`, rechecking it when the users, the shard record or the refusal change.
-    pub(in crate::node) async fn wait_until(&self, condition: impl Fn() -> bool) {
+    pub(crate) async fn wait_until(&self, condition: impl Fn() -> bool) {
         let mut refusal = self.shards.watch_refusal();
         let mut record = self.shared.shard_record.subscribe();
         loop {

@@ -7,25 +7,24 @@ mod relay;
 
 use std::sync::Arc;
 
-use raftkv_frontends::task;
-use raftkv_ops::vital::vital;
-use tonic::{Request, Response, Status};
-
-use crate::transport::connector::Traffic;
-use crate::transport::identity::Identity;
-pub(super) use change::change_users;
+pub(crate) use change::change_users;
 use copy::Copier;
-pub(super) use links::Links;
+pub(crate) use links::Links;
 use links::proto::spanning_server::{Spanning, SpanningServer};
 use links::proto::{
     ChangeUsersRequest, ChangeUsersResponse, Done, GetUsersRequest, GetUsersResponse, Header,
     RefreshUsersRequest, RelayRequest,
 };
 use links::{Sender, refused};
+use raftkv_frontends::task;
+use raftkv_frontends::vital::vital;
+use raftkv_transport::connection::connector::Traffic;
+use raftkv_transport::connection::identity::Identity;
 use relay::Inbox;
+use tonic::{Request, Response, Status};
 
 /// Starts the background task, and returns the service. Without shards, it refuses every call.
-pub(super) fn start(links: Option<Links>, traffic: Traffic) -> SpanningServer<Service> {
+pub(crate) fn start(links: Option<Links>, traffic: Traffic) -> SpanningServer<Service> {
     let Some(links) = links else { return SpanningServer::new(Service(None)) };
     let (mut cluster, bytes_max) = (links.store.cluster(), links.shared.limits.message_bytes());
     let state = Arc::new(State { links, copier: Copier::default(), inbox: Inbox::default() });
@@ -49,7 +48,7 @@ struct State {
 }
 
 /// Answers the other shards.
-pub(super) struct Service(Option<Arc<State>>);
+pub(crate) struct Service(Option<Arc<State>>);
 
 type CallResult<T = Done> = Result<Response<T>, Status>;
 

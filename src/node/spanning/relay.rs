@@ -11,9 +11,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use raftkv_frontends::task;
-use raftkv_ops::vital::vital;
+use raftkv_frontends::vital::vital;
 use raftkv_storage::keyspace::pubsub::{ChannelKind, Message, Messages};
+use raftkv_storage::log::warn;
 use raftkv_storage::types::{ClusterId, Term};
+use raftkv_transport::connection::connector::{Connector, Traffic};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
@@ -21,9 +23,8 @@ use tonic::{Code, Status};
 
 use super::links::proto::{self, RelayRequest};
 use super::links::{Client, Links, RETRY_INTERVAL, Recipient, Sender, call};
-use crate::node::peers::contacts::endpoint;
-use crate::node::relay_queue::{self, BATCH_BYTES, RelayBatch, RelayQueue};
-use crate::transport::connector::{Connector, Traffic};
+use crate::peers::contacts::endpoint;
+use crate::shared::relay_queue::{self, BATCH_BYTES, RelayBatch, RelayQueue};
 
 /// The pause after a batch, during which the next one accumulates.
 const BATCH_INTERVAL: Duration = Duration::from_millis(1);
@@ -121,7 +122,7 @@ async fn send(links: Links, to: Recipient, traffic: Traffic, copies: Arc<Copies>
         if is_lossy && Instant::now() >= log_at {
             log_at = Instant::now() + LOG_INTERVAL;
             let error = result.as_ref().map_or_else(Status::message, |_| "it is too far behind");
-            tracing::warn!(peer = %to.node, error, "a node of another shard misses pub/sub messages");
+            warn!(peer = %to.node, error, "a node of another shard misses pub/sub messages");
         }
         sleep(if result.is_ok() { BATCH_INTERVAL } else { RETRY_INTERVAL }).await;
     }

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use raftkv_frontends::task;
-use raftkv_ops::limits::Limits;
-use raftkv_ops::vital::vital;
+use raftkv_frontends::vital::vital;
+use raftkv_replica::limits::Limits;
+use raftkv_replica::router::{Frame, ToLeader, reply_bytes_max};
+use raftkv_storage::log::debug;
 use raftkv_storage::types::NodeId;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
@@ -16,10 +18,9 @@ use super::codec::request_bytes;
 use super::events::{Event, Events};
 use super::fetch::{self, Decision};
 use super::packets::{self, PACKET_BYTES_MAX, PACKETS_QUEUED, Reader};
-use crate::router::{Frame, ToLeader, reply_bytes_max};
-use crate::transport::connector::Connector;
-use crate::transport::shared::{TransportState, stopping};
-use crate::transport::wire::{self, Header};
+use crate::connection::connector::Connector;
+use crate::shared::{TransportState, stopping};
+use crate::wire::{self, Header};
 
 /// The size limit of a response. A leader of an older release sends large replies without an offer.
 const RESPONSE_BYTES_MAX: usize = u32::MAX as usize;
@@ -54,7 +55,7 @@ impl Client {
                 Ok(()) => Event::Unreachable,
                 Err(status) if status.code() == Code::Unimplemented => Event::Unsupported,
                 Err(status) => {
-                    tracing::debug!(%peer, reason = status.message(), "forwarding stream ended");
+                    debug!(%peer, reason = status.message(), "forwarding stream ended");
                     Event::Unreachable
                 }
             };

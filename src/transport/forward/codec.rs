@@ -3,6 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use proto::frame::Message as Wire;
+use proto::{Failure, response};
+use raftkv_replica::router::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
+use raftkv_replica::{Outcome, RequestId};
 use raftkv_storage::keyspace::acl::Caller;
 use raftkv_storage::keyspace::command::{self, Batch};
 use raftkv_storage::keyspace::dedup::DedupId;
@@ -11,26 +15,7 @@ use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, reply_codec};
 use raftkv_storage::outcome::{Error, Unavailable};
 
 use super::events::{Downstream, Offer};
-use crate::replica::{Outcome, RequestId};
-use crate::router::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
-pub(super) use generated::forward::v1 as proto;
-use proto::frame::Message as Wire;
-use proto::{Failure, response};
-
-/// Generated code finds imported messages by their package path.
-#[allow(unreachable_pub, reason = "generated")]
-mod generated {
-    pub mod raft {
-        pub use crate::transport::wire::proto as v1;
-    }
-
-    pub mod forward {
-        #[allow(clippy::too_many_lines, reason = "generated")]
-        pub mod v1 {
-            tonic::include_proto!("raftkv.forward.v1");
-        }
-    }
-}
+pub(super) use raftkv_proto::forward::v1 as proto;
 
 /// Larger messages take about a millisecond or more to encode. A part is an element or a KiB.
 const CHEAP_REQUEST_BYTES: usize = 1 << 20;

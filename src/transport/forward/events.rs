@@ -1,25 +1,24 @@
 //! Events that the forwarding streams deliver to the event loop.
 
+use raftkv_replica::Outcome;
+use raftkv_replica::router::{Frame, Tag, ToFollower, ToLeader};
 use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::types::{Index, NodeId};
 use tokio::sync::mpsc;
 
-use crate::replica::Outcome;
-use crate::router::{Frame, Tag, ToFollower, ToLeader};
-
 /// A message on the stream to a follower.
 #[derive(Debug)]
-pub(crate) enum Downstream {
+pub enum Downstream {
     Message(ToFollower),
     Offer(Offer),
 }
 
 /// A response whose replies the leader keeps until the follower has memory for them.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Offer {
-    pub(crate) tag: Tag,
-    pub(crate) applied: Index,
-    pub(crate) bytes: usize,
+pub struct Offer {
+    pub tag: Tag,
+    pub applied: Index,
+    pub bytes: usize,
 }
 
 /// The responses for one follower. Its requests in flight bound the queue, because no more are read
@@ -28,7 +27,7 @@ pub(super) type ResponseQueue = mpsc::UnboundedSender<Vec<Frame<Downstream>>>;
 
 /// An event on the stream to or from a peer.
 #[derive(Debug)]
-pub(crate) enum Event {
+pub enum Event {
     /// The peer has opened a stream, which replaces any earlier one. A peer that takes offers has
     /// named its size limit for replies.
     Opened(ResponseQueue, Option<usize>),

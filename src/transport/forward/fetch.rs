@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use raftkv_replica::router::Frame;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::outcome::Error;
@@ -19,9 +20,8 @@ use super::codec::proto::{Empty, FetchRequest, Piece};
 use super::events::{Event, Events, Offer};
 use super::offered::{Offered, free};
 use super::pieces::{Joiner, Splitter};
-use crate::router::Frame;
-use crate::transport::connector::Connector;
-use crate::transport::shared::stopping;
+use crate::connection::connector::Connector;
+use crate::shared::stopping;
 
 /// An offer, and the memory reserved for its replies. `None` tells the leader to discard them.
 pub(super) type Decision = (Frame<Offer>, Option<Reservation>);

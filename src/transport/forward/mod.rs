@@ -20,16 +20,16 @@ mod tests;
 
 use std::sync::Arc;
 
-use raftkv_ops::limits::Limits;
+use raftkv_replica::limits::Limits;
+use raftkv_replica::router::{Frame, ToFollower, ToLeader, reply_bytes_max};
 use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
 use raftkv_storage::types::NodeId;
+use raftkv_types::small_map::SmallMap;
 use tokio::sync::mpsc;
 
-use super::shared::TransportState;
-use crate::router::{Frame, ToFollower, ToLeader, reply_bytes_max};
-use crate::small_map::SmallMap;
+use crate::shared::TransportState;
 use client::Client;
-pub(crate) use events::{Downstream, Event, Offer};
+pub use events::{Downstream, Event, Offer};
 use events::{Events, ResponseQueue};
 use offered::Offered;
 
@@ -38,7 +38,7 @@ const EVENTS_MAX: usize = 16;
 
 /// The event loop's end of all forwarding streams.
 #[derive(Debug)]
-pub(crate) struct Streams {
+pub struct Streams {
     peers: SmallMap<NodeId, Peer>,
     shared: Arc<TransportState>,
     events: Events,
@@ -57,19 +57,19 @@ struct Peer {
 }
 
 impl Streams {
-    pub(super) fn new(shared: Arc<TransportState>) -> (Self, mpsc::Receiver<(NodeId, Event)>) {
+    pub(crate) fn new(shared: Arc<TransportState>) -> (Self, mpsc::Receiver<(NodeId, Event)>) {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
         (Self { peers: SmallMap::new(), shared, events, offered: Offered::new().into() }, receiver)
     }
 
     /// Returns the gRPC service through which followers reach this node.
-    pub(crate) fn service(&self) -> server::Server {
+    pub fn service(&self) -> server::Server {
         server::server(Arc::clone(&self.shared), self.events.clone(), Arc::clone(&self.offered))
     }
 
     /// Tracks the opening and closing of streams. Returns false for the end of a replaced stream,
     /// which the router must not see.
-    pub(crate) fn observe(&mut self, id: NodeId, event: &Event) -> bool {
+    pub fn observe(&mut self, id: NodeId, event: &Event) -> bool {
         let peer = self.peers.get_or_insert_with(id, Peer::default);
         match event {
             Event::Opened(queue, reply_bytes_max) => {
@@ -87,11 +87,11 @@ impl Streams {
         true
     }
 
-    pub(crate) fn queue_request(&mut self, to: NodeId, frame: Frame<ToLeader>) {
+    pub fn queue_request(&mut self, to: NodeId, frame: Frame<ToLeader>) {
         self.peers.get_or_insert_with(to, Peer::default).requests.push(frame);
     }
 
-    pub(crate) fn queue_response(&mut self, to: NodeId, frame: Frame<ToFollower>) {
+    pub fn queue_response(&mut self, to: NodeId, frame: Frame<ToFollower>) {
         if let Some(peer) = self.peers.get_mut(&to) {
             let Frame { link, sequence, message } = frame;
             peer.responses.push(Frame { link, sequence, message: Downstream::Message(message) });
@@ -99,14 +99,14 @@ impl Streams {
     }
 
     /// Fetches offered replies into `memory`. If that is `None`, tells the leader to drop them.
-    pub(crate) fn decide(&self, from: NodeId, offer: Frame<Offer>, memory: Option<Reservation>) {
+    pub fn decide(&self, from: NodeId, offer: Frame<Offer>, memory: Option<Reservation>) {
         if let Some(client) = self.peers.get(&from).and_then(|peer| peer.client.as_ref()) {
             client.decide((offer, memory));
         }
     }
 
     /// Passes the queued frames to the streams' tasks, without waiting.
-    pub(crate) fn flush(&mut self, limits: Limits, working_memory: &Arc<WorkingMemory>) {
+    pub fn flush(&mut self, limits: Limits, working_memory: &Arc<WorkingMemory>) {
         self.peers.retain(|id, peer| {
             let requests = std::mem::take(&mut peer.requests);
             if !requests.is_empty() {

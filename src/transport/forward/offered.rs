@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use raftkv_frontends::task;
+use raftkv_replica::router::{Frame, ToFollower};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
 use raftkv_storage::types::NodeId;
 
 use super::events::{Downstream, Offer};
-use crate::router::{Frame, ToFollower};
 
 /// Replies are sent at once up to this size, which needs no reservation on any node, plus an
 /// allowance for each command.

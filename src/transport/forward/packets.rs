@@ -6,12 +6,12 @@
 use bytes::Bytes;
 use prost::Message as _;
 use raftkv_frontends::task;
+use raftkv_replica::router::Frame;
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::codec::proto::{self, Packet};
 use super::codec::{self, Message};
-use crate::router::Frame;
 
 /// The most bytes of frames in a packet.
 const PAYLOAD_BYTES: usize = 256 << 10;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use raftkv_frontends::task;
+use raftkv_storage::log::warn;
 use raftkv_storage::types::NodeId;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
@@ -16,14 +17,14 @@ use super::events::{Event, Events};
 use super::fetch;
 use super::offered::Offered;
 use super::packets::{self, PACKET_BYTES_MAX, PACKETS_QUEUED, Reader};
-use crate::transport::identity::Identity;
-use crate::transport::shared::{TransportState, stopping};
-use crate::transport::wire::{self, Header};
+use crate::connection::identity::Identity;
+use crate::shared::{TransportState, stopping};
+use crate::wire::{self, Header};
 
 pub(crate) type Server = ForwardingServer<Service>;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Service {
+pub struct Service {
     shared: Arc<TransportState>,
     events: Events,
     offered: Arc<Offered>,
@@ -55,7 +56,7 @@ impl Forwarding for Service {
             if let Err(status) = service.serve(peer, reply_bytes_max, incoming, outgoing).await
                 && status.code() == Code::InvalidArgument
             {
-                tracing::warn!(%peer, reason = status.message(), "closed a forwarding stream");
+                warn!(%peer, reason = status.message(), "closed a forwarding stream");
             }
             let _ = service.deliver(peer, Event::Ended).await;
         });

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use raftkv_replica::router::{Frame, Tag, ToFollower, ToLeader};
+use raftkv_replica::{Outcome, RequestId};
 use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::keyspace::memory::WorkingMemory;
 use raftkv_storage::keyspace::waits::Call;
@@ -18,8 +20,6 @@ use super::events::Downstream;
 use super::offered::Offered;
 use super::packets::{self, PACKET_BYTES_MAX, Reader};
 use super::pieces::{Joiner, Splitter};
-use crate::replica::{Outcome, RequestId};
-use crate::router::{Frame, Tag, ToFollower, ToLeader};
 
 const TAG: Tag = Tag { request: RequestId(7), attempt: 1 };
 

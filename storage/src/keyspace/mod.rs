@@ -185,6 +185,11 @@ pub mod script {
     pub use super::engine::script::waiters::Waiters;
     pub use super::rdb::functions::{dump_libraries, parse_libraries};
     pub use super::rdb::payload::payload_level;
+
+    /// The default run time after which a script is aborted.
+    pub const DEFAULT_TIME_LIMIT_MS: u64 = 5_000;
+    /// The default size limit of a Lua heap.
+    pub const DEFAULT_MEMORY_LIMIT_BYTES: usize = 256 << 20;
 }
 
 /// The key counts of all databases.

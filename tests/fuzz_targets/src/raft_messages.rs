@@ -14,7 +14,7 @@ use raftkv::transport::wire::{self, Header, Outgoing, proto};
 use raftkv_storage::types::{
     ClusterId, Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta, Term,
 };
-use raftkv_test_replicas::raft::disk::{Image, Pending};
+use raftkv_test_raft::disk::{Image, Pending};
 
 use super::input::Input;
 

@@ -4,7 +4,7 @@
 //! A node grants every vote request in a term (§5.2: one vote per term).
 //! seed: 2
 //!
-//! @ src/raft/election.rs handle_request_vote
+//! @ src/raft/election/mod.rs handle_request_vote
 //! - self.hard_state.vote.is_none_or(|vote| vote == from)
 //! + true
 //! ```

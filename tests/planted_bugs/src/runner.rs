@@ -12,6 +12,10 @@ use crate::mutate::SWITCH;
 /// The name of the mutated server, which must never replace the real one in the target directory.
 const SERVER: &str = "raftkv-with-planted-bugs";
 
+/// The crates that take long to optimise, without the prefix `raftkv-`.
+const OPTIMISED: &str =
+    "frontends lua node raft replica storage test-replicas test-support transport";
+
 /// The tests that are to catch a bug.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Suite {
@@ -81,14 +85,8 @@ impl Runner {
             }
         }
         if !optimise {
-            for package in [
-                "raftkv",
-                "raftkv-frontends",
-                "raftkv-storage",
-                "raftkv-test-replicas",
-                "raftkv-test-support",
-            ] {
-                cargo.arg(format!("--config=profile.dev.package.{package}.opt-level=0"));
+            for package in OPTIMISED.split(' ') {
+                cargo.arg(format!("--config=profile.dev.package.raftkv-{package}.opt-level=0"));
             }
         }
         let output = cargo.current_dir(&copy).env("CARGO_TARGET_DIR", &target).output()?;

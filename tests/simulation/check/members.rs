@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use raftkv::replica::Replica;
+use raftkv_replica::Replica;
 use raftkv_storage::keyspace::admin::decode_roster;
 use raftkv_storage::members::{Incarnation, Roster};
 use raftkv_storage::types::{Configuration, Entry, EntryId, Index, NodeId, Payload};

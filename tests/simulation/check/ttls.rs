@@ -10,12 +10,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
-use raftkv::replica::Replica;
+use raftkv_replica::Replica;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{self, EntryHeader};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::types::{Entry, EntryId, NodeId, Payload};
-use raftkv_test_replicas::replicas::batch;
+use raftkv_test_replicas::batch;
 
 use super::logs::Logs;
 use super::violation;

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftkv::raft::{Envelope, Message};
+use raftkv_raft::{Envelope, Message};
 use raftkv_storage::types::{HardState, NodeId, Term};
 
 use super::violation;

@@ -11,7 +11,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use raftkv::replica::Replica;
+use raftkv_replica::Replica;
 use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::feed::{Event, EventValue, Feed, Filter, Position, WatcherId};
 use raftkv_test_support::keyspace::mirror::Mirror;

@@ -11,7 +11,7 @@ mod sites;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 
-use raftkv::raft::Envelope;
+use raftkv_raft::Envelope;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::{Incarnation, MemberRequest};
 use raftkv_storage::types::Configuration;

@@ -1,6 +1,6 @@
 //! Node lifecycle: joining, moving, exit after removal, and the state in which a run must end.
 
-use raftkv::replica::Replica;
+use raftkv_replica::Replica;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::{Addresses, Incarnation, MemberRequest};
 use raftkv_storage::types::{Configuration, Index};

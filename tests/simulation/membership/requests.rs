@@ -1,11 +1,11 @@
 //! Membership requests, and the checks that tie them to the log: every change was requested, a
 //! refused request has changed nothing, and a successful one is committed.
 
-use raftkv::raft::Write;
-use raftkv::replica::Outcome;
-use raftkv_frontends::Error;
+use raftkv_raft::Write;
+use raftkv_replica::Outcome;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::members::MemberRequest;
+use raftkv_storage::outcome::Error;
 use raftkv_storage::types::{Configuration, NodeId, Payload};
 
 use crate::check::members::{is_member, is_quorum};

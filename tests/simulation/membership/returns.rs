@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use raftkv::raft::{Envelope, Role};
-use raftkv::replica::Replica;
+use raftkv_raft::{Envelope, Role};
+use raftkv_replica::Replica;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::Incarnation;
 use raftkv_test_support::disk::Survival;

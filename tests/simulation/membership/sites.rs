@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use raftkv::raft::Message;
+use raftkv_raft::Message;
 use raftkv_storage::members::{MemberRequest, Site};
 use raftkv_storage::types::{Configuration, NodeId};
 use raftkv_test_support::disk::Survival;

@@ -1,7 +1,7 @@
 //! The disk thread of a simulated process: runs the queued jobs, and reports or fails.
 
-use raftkv::persist::{Job, Progress};
-use raftkv::replica::{DiskState, Input};
+use raftkv_replica::persist::{Job, Progress};
+use raftkv_replica::{DiskState, Input};
 use raftkv_storage::types::ClusterId;
 use raftkv_test_support::disk::Survival;
 

@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raftkv::limits::Limits;
-use raftkv::replica::{Outcome, Replica, RequestId};
-use raftkv::router::{Output, Router, ToFollower, ToLeader};
-use raftkv_frontends::Error;
+use raftkv_replica::limits::Limits;
+use raftkv_replica::router::{Output, Router, ToFollower, ToLeader};
+use raftkv_replica::{Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{FeatureLevel, reply_codec};
+use raftkv_storage::outcome::Error;
 
 use super::serving::Caller;
 use crate::check::violation;

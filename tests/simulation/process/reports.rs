@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raftkv::replica::{Checkpoint, Input, Polled, Report};
+use raftkv_replica::{Checkpoint, Input, Polled, Report};
 use raftkv_storage::keyspace::View;
 use raftkv_storage::members::Incarnation;
 

@@ -1,7 +1,7 @@
 //! The simulated script thread, and the check that the log reproduces its speculative states.
 
-use raftkv::raft::Role;
-use raftkv::replica::{Input, ScriptWork, ScriptsDone};
+use raftkv_raft::Role;
+use raftkv_replica::{Input, ScriptWork, ScriptsDone};
 use raftkv_storage::keyspace::command::{Args, decode};
 use raftkv_storage::types::{Entry, EntryId, Payload, Term};
 

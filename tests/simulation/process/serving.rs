@@ -1,11 +1,11 @@
 //! Client request handling in a simulated process: pending requests, blocked clients and replies.
 
-use raftkv::raft::Role;
-use raftkv::replica::{Outcome, RequestId};
-use raftkv::router::JobId;
-use raftkv_frontends::{Error, Unavailable};
+use raftkv_raft::Role;
+use raftkv_replica::router::JobId;
+use raftkv_replica::{Outcome, RequestId};
 use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::waits::BlockedCall;
+use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::Index;
 
 use super::Process;

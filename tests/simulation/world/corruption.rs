@@ -8,7 +8,7 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use raftkv::raft::Options;
+use raftkv_raft::Options;
 use raftkv_test_support::disk::{Corruption, SECTOR, Survival};
 
 use crate::leases::Leases;

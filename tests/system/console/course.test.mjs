@@ -38,7 +38,7 @@ test("the arrow keys show each scene alike in both directions, on a phone", asyn
 
 test("the first step defines a term before it uses the word, and names its code", async (t) => {
   const page = await open(t, "1");
-  await see(page, "quorum_reached in src/raft/quorum.rs.");
+  await see(page, "quorum_reached in src/raft/membership/quorum.rs.");
   const text = await page.locator(".course").innerText();
   assert.match(text.slice(text.search(/\bterm\b/i)), /^term is a numbered period/);
 });

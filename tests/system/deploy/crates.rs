@@ -1,18 +1,11 @@
 //! `cargo package --workspace`, without the verification build, which takes minutes. In its place,
 //! this checks that each crate has all its sources and the files that they include.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use super::documents::{checkout, output, read};
 
-/// The name and directory of each crate of the product.
-const PRODUCT: [(&str, &str); 4] = [
-    ("raftkv", "."),
-    ("raftkv-ops", "src/ops"),
-    ("raftkv-storage", "storage"),
-    ("raftkv-frontends", "frontends"),
-];
 /// The limit of crates.io.
 const CRATE_BYTES_MAX: u64 = 10_000_000;
 
@@ -23,20 +16,29 @@ pub(super) fn check() {
     // Needed where a mirror replaces crates.io.
     cargo.args(["--registry", "crates-io"]);
     output(cargo.arg("--target-dir").arg(target.path()).current_dir(checkout(".")));
-    for (name, directory) in PRODUCT {
+    for (name, source) in product_crates() {
         let name = format!("{name}-{}", env!("CARGO_PKG_VERSION"));
         let archive = target.path().join(format!("package/{name}.crate"));
         assert!(archive.metadata().unwrap().len() < CRATE_BYTES_MAX, "{name} is too large");
         output(Command::new("tar").arg("-xzf").arg(archive).current_dir(&target));
-        let (source, packaged) = (checkout(directory), target.path().join(&name));
+        let packaged = target.path().join(&name);
         assert_eq!(read(packaged.join("LICENSE")), read(checkout("LICENSE")));
         if source.join("lib.rs").exists() {
             check_folder(&source, &packaged);
-        }
-        for folder in ["src", "proto"].into_iter().filter(|folder| source.join(folder).exists()) {
-            check_folder(&source.join(folder), &packaged.join(folder));
+        } else {
+            check_folder(&source.join("src"), &packaged.join("src"));
         }
     }
+}
+
+/// Returns the name and directory of each crate of the product.
+fn product_crates() -> Vec<(String, PathBuf)> {
+    let mut folders = ["frontends", "proto", "storage", "storage/types"].map(checkout).to_vec();
+    folders.extend(checkout("src").read_dir().unwrap().map(|entry| entry.unwrap().path()));
+    folders.retain(|folder| folder.is_dir());
+    let name = |folder: &Path| format!("raftkv-{}", folder.file_name().unwrap().display());
+    let crates = folders.into_iter().map(|folder| (name(&folder).replace('_', "-"), folder));
+    crates.chain([("raftkv".to_owned(), checkout("."))]).collect()
 }
 
 fn check_folder(source: &Path, packaged: &Path) {

@@ -4,6 +4,7 @@
 //! credentials, and are refused if another site has caused them.
 
 mod page;
+pub(crate) mod playground;
 mod site;
 
 pub(super) use page::{Mode, is_page, respond};

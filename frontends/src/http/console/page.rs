@@ -7,8 +7,8 @@ use axum::response::{IntoResponse, Response};
 use serde::Serialize;
 
 use super::site::API;
-use crate::http::error::Failure;
-use crate::http::{body, response};
+use crate::http::message::error::Failure;
+use crate::http::message::{body, response};
 
 const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";

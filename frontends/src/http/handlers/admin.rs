@@ -10,10 +10,11 @@ use raftkv_storage::keyspace::Reply;
 use serde::Serialize;
 use utoipa::ToSchema;
 
+use crate::http::access::auth::Requester;
 use crate::http::app::App;
-use crate::http::auth::Requester;
-use crate::http::error::Failure;
-use crate::http::{body, params, response, shards};
+use crate::http::message::error::Failure;
+use crate::http::message::{body, params, response};
+use crate::http::shards;
 
 #[derive(Serialize, ToSchema)]
 struct Upgraded {

@@ -16,11 +16,12 @@ use raftkv_storage::keyspace::rdb_file::{ExportOptions, Format};
 use tokio::sync::mpsc;
 
 use super::admin::refuse_browsers;
+use crate::http::access::auth::{Needs, Requester};
 use crate::http::app::App;
-use crate::http::auth::{Needs, Requester};
-use crate::http::error::Failure;
-use crate::http::{params, response, schema, shards};
-use crate::metrics::Metrics;
+use crate::http::message::error::Failure;
+use crate::http::message::{params, response};
+use crate::http::{schema, shards};
+use crate::services::metrics::Metrics;
 
 /// Download a backup
 #[utoipa::path(

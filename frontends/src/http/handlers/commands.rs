@@ -6,8 +6,8 @@ use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
 use raftkv_storage::keyspace::{Reply, http};
 use raftkv_storage::types::Index;
 
-use crate::http::error::Failure;
 use crate::http::idempotency;
+use crate::http::message::error::Failure;
 pub(super) use http::{Condition, Found, Versions, delete_if, get, put_if};
 
 /// The result of a conditional write.

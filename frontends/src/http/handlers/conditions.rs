@@ -10,8 +10,8 @@ use axum::http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
 use raftkv_storage::types::Index;
 
 use super::commands::{Condition, Outcome, Versions};
-use crate::http::error::Failure;
-use crate::http::params::number;
+use crate::http::message::error::Failure;
+use crate::http::message::params::number;
 
 /// The most attempts at one write. More than two are needed only if the key changes in between.
 const ATTEMPTS_MAX: usize = 64;

@@ -14,21 +14,21 @@ use bytes::{Bytes, BytesMut};
 use hyper::body::Frame;
 use raftkv_storage::members::{ClusterStatus, MEMBERS_MAX};
 use raftkv_storage::types::NodeId;
+use raftkv_storage::verdict::Verdict;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 
 use super::shard_map::{hash_tag, shard_map};
-use crate::console::Tunnel;
+use crate::http::access::auth::{Needs, Requester};
 use crate::http::app::App;
-use crate::http::auth::{Needs, Requester};
-use crate::http::body::Received;
-use crate::http::error::Failure;
-use crate::http::{body, params, response};
+use crate::http::message::body::Received;
+use crate::http::message::error::Failure;
+use crate::http::message::{body, params, response};
 use crate::resp::scanner::{Limits, Request as Scanned, Scanner};
-use crate::task;
-use crate::verdict::Verdict;
+use crate::services::console::Tunnel;
+use crate::support::task;
 
 /// A form cannot send this type, and a script of another origin needs a preflight for it.
 pub(super) const RESP: &str = "application/x-resp";

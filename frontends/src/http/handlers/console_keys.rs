@@ -20,12 +20,13 @@ use serde::de::DeserializeOwned;
 
 use super::commands::UNEXPECTED_REPLY;
 use super::console::RESP;
+use crate::http::access::auth::{Requester, authorize_command};
 use crate::http::app::App;
-use crate::http::auth::{Requester, authorize_command};
-use crate::http::body::{self, Received};
-use crate::http::error::Failure;
-use crate::http::params::{self, Form};
-use crate::http::{response, shards};
+use crate::http::message::body::{self, Received};
+use crate::http::message::error::Failure;
+use crate::http::message::params::{self, Form};
+use crate::http::message::response;
+use crate::http::shards;
 use crate::resp::encode::{Protocol, encode};
 
 const BODY_BYTES_MAX: usize = 2 << 20;

@@ -7,10 +7,10 @@ use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, http};
 use raftkv_storage::types::Index;
 
 use super::commands::{self, Outcome};
+use crate::http::access::auth::Requester;
 use crate::http::app::App;
-use crate::http::auth::Requester;
-use crate::http::body::{self, Item, Put};
-use crate::http::error::Failure;
+use crate::http::message::body::{self, Item, Put};
+use crate::http::message::error::Failure;
 
 /// Fails if the cluster's feature level has no documents.
 async fn require_level(app: &App, uri: &Uri) -> Result<(), Failure> {

@@ -12,10 +12,11 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply, import, reply_codec};
 use serde_json::json;
 
 use super::admin::refuse_browsers;
+use crate::http::access::auth::Requester;
 use crate::http::app::App;
-use crate::http::auth::Requester;
-use crate::http::error::Failure;
-use crate::http::{body, params, response, shards};
+use crate::http::message::error::Failure;
+use crate::http::message::{body, params, response};
+use crate::http::shards;
 
 /// Returns the largest body. Every node accepts a log entry of this size, and the budget for HTTP
 /// bodies has space for it.

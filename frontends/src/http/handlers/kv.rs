@@ -18,13 +18,14 @@ use raftkv_storage::types::Index;
 use super::commands::{self, Listed};
 use super::conditions::Preconditions;
 use super::documents;
+use crate::http::access::auth::Requester;
 use crate::http::app::App;
-use crate::http::auth::Requester;
-use crate::http::body::{self, Budget, Deleted, Item, MAX_TTL_MS, Put, WholeNumber};
-use crate::http::error::Failure;
 use crate::http::idempotency::Idempotency;
-use crate::http::params::{self, Form};
-use crate::http::{response, schema, shards};
+use crate::http::message::body::{self, Budget, Deleted, Item, MAX_TTL_MS, Put, WholeNumber};
+use crate::http::message::error::Failure;
+use crate::http::message::params::{self, Form};
+use crate::http::message::response;
+use crate::http::{schema, shards};
 
 /// The default page size, in keys.
 const PAGE_KEYS: u64 = 100;

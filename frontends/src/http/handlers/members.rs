@@ -14,12 +14,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::admin::{check_query, integer_result, ok, refuse_browsers};
-use crate::address::{is_wildcard, parse_host_port, parse_strict_url};
 use crate::backend::SiteState;
+use crate::http::access::auth::Requester;
 use crate::http::app::App;
-use crate::http::auth::Requester;
-use crate::http::error::Failure;
-use crate::http::{body, schema};
+use crate::http::message::body;
+use crate::http::message::error::Failure;
+use crate::http::schema;
+use crate::support::address::{is_wildcard, parse_host_port, parse_strict_url};
 
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// How long a node waits to hear from the new leader after a transfer.

@@ -10,11 +10,11 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use tokio::time::timeout;
 
+use crate::backend::readiness;
+use crate::http::access::auth::Requester;
 use crate::http::app::App;
-use crate::http::auth::Requester;
-use crate::http::response;
-use crate::metrics::exposition::{CONTENT_TYPE, Readiness, Scrape};
-use crate::readiness;
+use crate::http::message::response;
+use crate::services::metrics::exposition::{CONTENT_TYPE, Readiness, Scrape};
 
 /// How long the event loop may take to answer. It holds requests for up to a second during a
 /// leadership transfer.

@@ -12,12 +12,12 @@ use utoipa::ToSchema;
 
 use super::admin::ok;
 use super::status::resp_address;
+use crate::backend::topology::Topology;
+use crate::cluster::sites::Sites;
 use crate::cluster::{Cluster, Member};
 use crate::http::app::App;
-use crate::http::error::Failure;
-use crate::http::params;
-use crate::sites::Sites;
-use crate::topology::Topology;
+use crate::http::message::error::Failure;
+use crate::http::message::params;
 
 /// The shards of a deployment. An unsharded cluster has one.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]

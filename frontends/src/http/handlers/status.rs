@@ -14,13 +14,12 @@ use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use utoipa::ToSchema;
 
-use crate::backend::Routing;
+use crate::backend::{Routing, readiness};
+use crate::cluster::status::{NodeStatus, PeerStatus};
 use crate::cluster::{Cluster, Member};
 use crate::http::app::App;
-use crate::http::error::Failure;
-use crate::http::{body, params, response};
-use crate::readiness;
-use crate::status::{NodeStatus, PeerStatus};
+use crate::http::message::error::Failure;
+use crate::http::message::{body, params, response};
 
 /// How long `/readyz` waits for a leader in forward mode, and for a node that has just found one.
 const ELECTION_WAIT: Duration = Duration::from_millis(1_500);
@@ -158,7 +157,7 @@ pub(crate) async fn status(
         id: cluster.node.as_str(),
         cluster_id: cluster.cluster.map(|id| id.to_string()),
         version: env!("CARGO_PKG_VERSION"),
-        git_commit: crate::commit::get(),
+        git_commit: crate::support::commit::get(),
         role: cluster.role.as_str(),
         term: cluster.term,
         leader: leader(&cluster).map(Leader::new),

@@ -7,8 +7,8 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Flags, lookup};
 
 use super::entries::Entries;
-use crate::http::error::Failure;
 use crate::http::handlers::command::parse::{self, Parsed, Parser};
+use crate::http::message::error::Failure;
 
 const NOT_ONE: &str = "the body must be one command; send a list of commands to /upstash/pipeline";
 const NOT_A_LIST: &str = r#"the body must be a list of commands such as [["SET","k","v"]]"#;

@@ -11,10 +11,10 @@ use serde::Serialize;
 
 use super::entries::Entries;
 use super::json::{Encoding, Json};
-use crate::command_request::CommandOutcome;
+use crate::backend::command_request::CommandOutcome;
 use crate::http::app::App;
-use crate::http::error::Failure;
 use crate::http::handlers::command::results::Dialect;
+use crate::http::message::error::Failure;
 use crate::resp::errors;
 
 const BAD_TOKEN: &str = "WRONGPASS the token is missing or wrong; send the header 'Authorization: \

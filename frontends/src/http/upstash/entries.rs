@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use raftkv_storage::keyspace::Reply;
 
-use crate::command_request::{CommandOutcome, Halt};
+use crate::backend::command_request::{CommandOutcome, Halt};
 
 /// The difference between the commands that were sent and those that run.
 pub(super) enum Entries {

@@ -8,8 +8,8 @@ use raftkv_storage::keyspace::reply::shortest_text;
 use raftkv_storage::keyspace::{Reply, Scalar};
 use serde::{Serialize, Serializer};
 
-use crate::http::error::Failure;
-use crate::http::response::BASE64;
+use crate::http::message::error::Failure;
+use crate::http::message::response::BASE64;
 
 /// How the strings of a result are written.
 #[derive(Clone, Copy, Debug)]

@@ -29,12 +29,12 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use axum::response::Response;
 use raftkv_storage::keyspace::DbIndex;
 
+use super::access::auth::Requester;
 use super::app::App;
-use super::auth::Requester;
-use super::body;
-use super::error::Failure;
 use super::handlers::command;
-use super::params::{self, Form};
+use super::message::body;
+use super::message::error::Failure;
+use super::message::params::{self, Form};
 use dialect::Upstash;
 use json::Encoding;
 use target::Target;

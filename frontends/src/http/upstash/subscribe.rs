@@ -16,13 +16,15 @@ use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use super::events::Events;
-use crate::command_request::{CommandOutcome, CommandRequest, Commands, Delivery, Purpose};
+use crate::backend::command_request::{
+    CommandOutcome, CommandRequest, Commands, Delivery, Purpose,
+};
+use crate::http::access::auth::Requester;
 use crate::http::app::App;
-use crate::http::auth::Requester;
-use crate::http::error::Failure;
 use crate::http::handlers::command::results::explain;
+use crate::http::message::error::Failure;
 use crate::http::watch::{WatcherSlot, event_stream};
-use crate::task;
+use crate::support::task;
 
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The last event. Clients do not notice the end of a stream, but pass this to their listeners.

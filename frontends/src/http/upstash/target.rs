@@ -4,8 +4,8 @@ use axum::http::{StatusCode, Uri};
 use bytes::Bytes;
 
 use super::commands::Source;
-use crate::http::error::Failure;
-use crate::http::params;
+use crate::http::message::error::Failure;
+use crate::http::message::params;
 
 const PREFIX: &str = "/upstash";
 /// The routes, as OpenAPI names them.

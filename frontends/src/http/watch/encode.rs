@@ -8,8 +8,8 @@ use base64::Engine;
 use bytes::{Buf, Bytes};
 use raftkv_storage::keyspace::feed::{Event, EventKind, EventValue, Position};
 
-use crate::http::error::Failure;
-use crate::http::response::BASE64;
+use crate::http::message::error::Failure;
+use crate::http::message::response::BASE64;
 
 /// A longer value is encoded in pieces of this size. It is a multiple of 3, for base64.
 pub(super) const PIECE_BYTES: usize = 24 << 10;

@@ -19,10 +19,11 @@ use raftkv_storage::keyspace::feed::{Filter, Position};
 use raftkv_storage::types::RESTORE_TERM_GAP;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::access::auth::Requester;
 use super::app::App;
-use super::auth::Requester;
-use super::error::Failure;
-use super::{params, response, schema, shards};
+use super::message::error::Failure;
+use super::message::{params, response};
+use super::{schema, shards};
 use permission::Permission;
 use stream::EventStream;
 

@@ -11,10 +11,10 @@ use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::RESTORE_TERM_GAP;
 use tokio::time::sleep;
 
-use crate::barrier;
+use crate::backend::barrier;
 use crate::http::app::App;
-use crate::task;
-use crate::watchers::Watchers;
+use crate::services::watchers::Watchers;
+use crate::support::task;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Long enough for an election, so that a watcher on a surviving node stays connected.

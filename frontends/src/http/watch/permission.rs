@@ -7,9 +7,9 @@ use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::acl::{Denial, User, literal_prefix, matches};
 use raftkv_storage::keyspace::feed::Filter;
 
-use crate::access::Access;
-use crate::http::auth::{Requester, authorize_command};
-use crate::http::error::Failure;
+use crate::http::access::auth::{Requester, authorize_command};
+use crate::http::message::error::Failure;
+use crate::services::access::Access;
 
 /// A user's permission for a filter.
 #[derive(Debug)]

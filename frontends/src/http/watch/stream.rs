@@ -15,8 +15,8 @@ use super::encode::{self, LargeValue, PIECE_BYTES};
 use super::permission::Permission;
 use super::window::Window;
 use crate::http::app::App;
-use crate::http::error::Failure;
-use crate::watchers::Watchers;
+use crate::http::message::error::Failure;
+use crate::services::watchers::Watchers;
 
 /// A silent stream gets a comment after this many monitor ticks.
 const KEEP_ALIVE_TICKS: u64 = 10;

@@ -17,13 +17,13 @@ use ring::rand::{SecureRandom, SystemRandom};
 use super::classify;
 use super::command::differences;
 use super::help::help;
-use crate::access::{self, Access, FileError};
 use crate::login::Login;
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{ServerState, barrier};
-use crate::task;
+use crate::services::access::{self, Access, FileError};
+use crate::support::task;
 
 /// The most bytes of arguments of one ACL SETUSER.
 const RULES_BYTES_MAX: usize = 1 << 20;

@@ -15,15 +15,15 @@ use raftkv_storage::types::NodeId;
 use super::failover;
 use super::help::help;
 use super::slot_stats::Selection;
-use crate::availability::Hold;
+use crate::backend::topology::{GroupView, Obstacle, Topology};
+use crate::cluster::availability::Hold;
+use crate::cluster::status::Status;
 use crate::cluster::{Cluster, Member};
 use crate::login::Login;
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
-use crate::status::Status;
-use crate::topology::{GroupView, Obstacle, Topology};
 
 /// The number of hash slots.
 const SLOTS: u16 = 16_384;

@@ -14,6 +14,7 @@ use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::pubsub::EventSetting;
 use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Reply};
+use raftkv_storage::log::warn;
 use raftkv_storage::outcome::Error;
 use raftkv_storage::platform;
 
@@ -25,7 +26,7 @@ use crate::resp::shared::parameters::{
 };
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{ServerState, barrier};
-use crate::text::setting_warnings;
+use crate::support::text::setting_warnings;
 
 pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply {
     let Acl { shared, client, .. } = acl;
@@ -206,7 +207,7 @@ fn warn_of_mistakes(changes: &[(&'static str, String)]) {
     });
     for (name, value) in changes {
         if let Some(warning) = setting_warnings::warning(name, value, *MEMORY_BYTES) {
-            tracing::warn!("CONFIG SET {warning}");
+            warn!("CONFIG SET {warning}");
         }
     }
 }

@@ -4,9 +4,8 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::{DEFAULT_USER, User};
 
 use super::{client, info};
-use crate::access::Access;
 use crate::backend::Backend;
-use crate::freshness::Freshness;
+use crate::login::freshness::Freshness;
 use crate::login::{self, Credentials, Login, LoginError};
 use crate::resp::codec::encode::Protocol;
 use crate::resp::codec::scanner;
@@ -14,6 +13,7 @@ use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
+use crate::services::access::Access;
 
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the \
                            default user. Are you sure your configuration is correct?";

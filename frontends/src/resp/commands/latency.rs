@@ -7,8 +7,8 @@ use raftkv_storage::keyspace::Reply;
 
 use super::help::help;
 use super::outcome::integer;
-use crate::metrics::latency::{Event, LatencyMonitor, Series};
-use crate::metrics::{Buckets, Metrics};
+use crate::services::metrics::latency::{Event, LatencyMonitor, Series};
+use crate::services::metrics::{Buckets, Metrics};
 
 /// The size of the plot of LATENCY GRAPH, in characters.
 const GRAPH_COLUMNS: usize = 80;

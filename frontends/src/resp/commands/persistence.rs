@@ -3,6 +3,7 @@
 //! Acknowledged writes are already durable in the log, so a snapshot only shortens the next start.
 
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::log::info;
 use raftkv_storage::outcome::Error;
 
 use super::outcome::Outcome;
@@ -58,7 +59,7 @@ pub(super) async fn shut_down(shared: &ServerState, client: &Client, args: &[&[u
     if !shared.backend.admin.shut_down() {
         return Reply::error("ERR this store cannot be shut down").into();
     }
-    tracing::info!(client = %client.peer, "received SHUTDOWN");
+    info!(client = %client.peer, "received SHUTDOWN");
     // Clients take the disconnect for the end of the process, so it follows the drain period.
     client.asked_to_stop().await;
     Outcome::Disconnect

@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::{Reply, glob};
 use super::help::help;
 use crate::resp::session::Session;
 use crate::resp::shared::ServerState;
-use crate::subscriptions::{Scope, Topic};
+use crate::services::subscriptions::{Scope, Topic};
 
 /// `args` begin with the name of the subcommand as the client wrote it.
 pub(super) async fn run(

@@ -4,8 +4,8 @@ use raftkv_storage::keyspace::Reply;
 
 use super::help::help;
 use super::outcome::integer;
-use crate::metrics::slowlog::{Entry, SlowLog};
 use crate::resp::codec::scanner;
+use crate::services::metrics::slowlog::{Entry, SlowLog};
 
 /// `args` begin with the subcommand.
 pub(super) fn run(log: &SlowLog, subcommand: &str, args: &[&[u8]]) -> Reply {

@@ -19,11 +19,11 @@ use ring::rand::{SecureRandom, SystemRandom};
 
 use super::client::describe;
 use super::outcome::Outcome;
-use crate::access::Event;
 use crate::resp::errors;
 use crate::resp::session::{Session, SyncRequest};
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
+use crate::services::access::Event;
 
 const MARK_BYTES: usize = 40;
 

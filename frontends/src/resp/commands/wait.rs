@@ -13,11 +13,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use raftkv_storage::keyspace::Reply;
 use tokio::time::{Instant, timeout_at};
 
+use crate::cluster::status::{Follower, Followers};
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
-use crate::status::{Follower, Followers};
 
 /// Runs WAIT. Without `may_block`, as inside a transaction, it returns the current count.
 pub(super) async fn run(

@@ -3,8 +3,9 @@
 use std::io;
 use std::ops::Range;
 
+use raftkv_storage::log::warn;
+
 use super::{Connection, InputBatch, Stop};
-use crate::large;
 use crate::resp::codec::cross_protocol::is_foreign_line;
 use crate::resp::codec::inline;
 use crate::resp::codec::scanner::{LIST_CAPACITY_MAX, ProtocolError, Request};
@@ -13,6 +14,7 @@ use crate::resp::dispatch::dispatcher::Flow;
 use crate::resp::dispatch::pipeline::PipelineBatch;
 use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::sink::{REQUEST_COST_BYTES, Sink, YIELD_BYTES};
+use crate::support::large;
 
 /// Requests with up to this many arguments are batched without an allocation.
 const STACK_ARGS_MAX: usize = 12;
@@ -125,7 +127,7 @@ impl Connection<'_> {
             args = words.iter().map(Vec::as_slice).collect();
             if is_foreign_line(&args) {
                 let client = &self.context.client.peer;
-                tracing::warn!(%client, "closing a client that sent HTTP or binary data to the Redis port");
+                warn!(%client, "closing a client that sent HTTP or binary data to the Redis port");
                 return Ok(Flow::Close);
             }
         }

@@ -20,6 +20,7 @@ use std::task::{self, Poll};
 use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::{Pressure, Reservation};
+use raftkv_storage::log::warn;
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep, sleep_until, timeout};
 
@@ -476,14 +477,14 @@ impl Socket<'_> {
                     if holds_memory =>
                 {
                     let client = &self.context.client.peer;
-                    tracing::warn!(%client, "closing a client: it reads no replies, and their memory is needed");
+                    warn!(%client, "closing a client: it reads no replies, and their memory is needed");
                     return Err(io::ErrorKind::TimedOut.into());
                 }
                 () = async {
                     sleep_until(*deadline.get_or_insert_with(|| Instant::now() + timeout)).await;
                 } => {
                     let client = &self.context.client.peer;
-                    tracing::warn!(%client, ?timeout, "closing a client that reads no replies");
+                    warn!(%client, ?timeout, "closing a client that reads no replies");
                     return Err(io::ErrorKind::TimedOut.into());
                 }
             }
@@ -536,7 +537,7 @@ impl Socket<'_> {
     pub(super) fn overflow(&mut self) {
         let ClientContext { shared, client } = self.context;
         if !std::mem::replace(&mut self.has_overflowed, true) {
-            tracing::warn!(
+            warn!(
                 client = %client.peer,
                 limit_bytes = shared.options.max_held_bytes,
                 held_by_all_bytes = shared.buffer_usage.bytes(),

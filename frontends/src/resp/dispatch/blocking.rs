@@ -19,13 +19,13 @@ use super::executor::Executor;
 use super::follower;
 use super::recorder::Recorder;
 use super::sink::Sink;
-use crate::metrics::Occupant;
-use crate::metrics::commands::CallStatus;
-use crate::metrics::slowlog::Words;
 use crate::resp::session::Session;
 use crate::resp::shared::blocked_keys::BlockedKeys;
 use crate::resp::shared::in_flight::Due;
 use crate::resp::shared::registry::{Client, Unblock};
+use crate::services::metrics::Occupant;
+use crate::services::metrics::commands::CallStatus;
+use crate::services::metrics::slowlog::Words;
 
 /// A validated blocking command.
 pub(super) struct BlockingCall<'a> {

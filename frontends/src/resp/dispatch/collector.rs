@@ -6,7 +6,7 @@ use tokio::sync::mpsc;
 
 use super::context::ClientContext;
 use super::sink::Sink;
-use crate::command_request::CommandOutcome;
+use crate::backend::command_request::CommandOutcome;
 use crate::resp::codec::encode::Protocol;
 use crate::resp::shared::buffer_usage::BufferShare;
 

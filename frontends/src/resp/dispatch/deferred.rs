@@ -19,12 +19,12 @@ use super::recorder::Recorder;
 use super::sink::Sink;
 use super::submitter::Submitter;
 use super::transaction;
-use crate::metrics::commands::CallStatus;
-use crate::metrics::slowlog::Words;
 use crate::resp::commands::{self, classify, info};
 use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::session::command_queue::CommandQueue;
+use crate::services::metrics::commands::CallStatus;
+use crate::services::metrics::slowlog::Words;
 
 /// The error that ends a pipeline whose client has left during a blocking command.
 pub(crate) const CLIENT_LEFT: io::ErrorKind = io::ErrorKind::ConnectionAborted;

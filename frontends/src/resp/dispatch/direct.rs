@@ -21,7 +21,7 @@ use super::pipeline::PipelineBatch;
 use super::relay;
 use super::request::Call;
 use super::sink::{REQUEST_COST_BYTES, Sink};
-use crate::command_request::{CommandOutcome, CommandRequest, Commands, Halt, Purpose};
+use crate::backend::command_request::{CommandOutcome, CommandRequest, Commands, Halt, Purpose};
 use crate::login::Login;
 use crate::resp::codec::encode::Protocol;
 use crate::resp::commands::{self, classify};

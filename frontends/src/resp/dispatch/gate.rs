@@ -13,11 +13,11 @@ use tokio::time::timeout;
 use super::context::ClientContext;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use super::subscription::Verb;
-use crate::access::Event;
-use crate::freshness::{Freshness, LONG_TIMEOUT};
+use crate::login::freshness::{Freshness, LONG_TIMEOUT};
 use crate::resp::commands::{classify, client};
 use crate::resp::errors;
 use crate::resp::session::Session;
+use crate::services::access::Event;
 
 /// One connection's checks.
 pub(super) struct Gate<'a> {

@@ -14,10 +14,10 @@ use super::recorder::Recorder;
 use super::request::Call;
 use super::sink::Sink;
 use super::transaction;
-use crate::metrics::commands::CallStatus;
 use crate::resp::commands::classify;
 use crate::resp::session::Session;
 use crate::resp::session::command_queue::CommandQueue;
+use crate::services::metrics::commands::CallStatus;
 
 /// Returns whether the pipeline may have several steps.
 pub(super) fn can_join(executor: &Executor<'_>, pipeline: &PipelineBatch) -> bool {

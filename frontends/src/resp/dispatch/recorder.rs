@@ -8,8 +8,8 @@ use raftkv_storage::keyspace::waits::Call;
 
 use super::context::ClientContext;
 use super::reparse::reparse;
-use crate::metrics::commands::{CallStatus, Timing};
-use crate::metrics::slowlog::{WORDS_MAX, Words};
+use crate::services::metrics::commands::{CallStatus, Timing};
+use crate::services::metrics::slowlog::{WORDS_MAX, Words};
 
 /// One call of the store.
 #[derive(Clone, Copy, Debug, Default)]

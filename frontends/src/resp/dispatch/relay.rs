@@ -6,7 +6,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::context::ClientContext;
 use super::sink::REQUEST_COST_BYTES;
-use crate::command_request::Delivery;
+use crate::backend::command_request::Delivery;
 
 /// The most memory of the messages that leave the mailbox together.
 const DELIVERY_BYTES_MAX: usize = 32 << 10;

@@ -4,12 +4,12 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Flags, Spec};
 
 use super::subscription::Verb;
-use crate::metrics::slowlog::Words;
 use crate::resp::commands::classify::Command;
 use crate::resp::errors;
 use crate::resp::options::Options;
 use crate::resp::session::Session;
 use crate::resp::shared::ServerState;
+use crate::services::metrics::slowlog::Words;
 
 /// The most arguments of a blocking or connection command, including its name. Unlike those of data
 /// commands, they are processed on the event loop in one step.

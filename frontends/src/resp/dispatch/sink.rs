@@ -9,8 +9,8 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::Reservation;
 use tokio::sync::mpsc;
 
-use crate::large;
 use crate::resp::codec::encode::Protocol;
+use crate::support::large;
 
 /// The fixed work of one request, expressed in bytes for [`Sink::maybe_yield`].
 pub(crate) const REQUEST_COST_BYTES: usize = 256;

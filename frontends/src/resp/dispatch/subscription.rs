@@ -16,7 +16,7 @@ use crate::resp::codec::encode;
 use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::session::command_queue::CommandQueue;
-use crate::subscriptions::{SHARED_NAME_BYTES_MAX, Topic};
+use crate::services::subscriptions::{SHARED_NAME_BYTES_MAX, Topic};
 
 /// One of the six commands.
 #[derive(Clone, Copy, Debug)]

@@ -15,15 +15,15 @@ use super::recorder::{Recorder, Submitted};
 use super::request::first_slot;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use super::subscription::{Tentative, Verb};
-use crate::large::{self, Replies};
-use crate::metrics::commands::{CallStatus, Timing};
-use crate::metrics::slowlog::{Selection, Words};
 use crate::resp::commands::outcome::Outcome;
 use crate::resp::commands::{self, classify};
 use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::session::command_queue::{CommandQueue, Queued};
 use crate::resp::session::transaction::Watched;
+use crate::services::metrics::commands::{CallStatus, Timing};
+use crate::services::metrics::slowlog::{Selection, Words};
+use crate::support::large::{self, Replies};
 
 /// The queued commands of a transaction with the replies of the data commands among them. If it has
 /// aborted or failed, EXEC's whole reply.

@@ -13,6 +13,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use raftkv_storage::log::{info, warn};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::time::{sleep, timeout};
 
@@ -33,7 +34,7 @@ pub(super) async fn wait_for_master(
     match timeout(monitor.options.leader_timeout, elected()).await {
         Ok(is_running) => is_running.then_some(listener),
         Err(_) => {
-            tracing::info!("the Sentinel port refuses connections until this node knows a leader");
+            info!("the Sentinel port refuses connections until this node knows a leader");
             refuse_until(listener, elected()).await
         }
     }
@@ -55,7 +56,7 @@ async fn refuse_until(
         match socket.or_else(|_| bind(address)).and_then(|socket| socket.listen(BACKLOG)) {
             Ok(listener) => return Some(listener),
             Err(error) => {
-                tracing::warn!(%address, %error, "cannot listen on the Sentinel port; retrying");
+                warn!(%address, %error, "cannot listen on the Sentinel port; retrying");
                 socket = Err(error);
             }
         }

@@ -9,13 +9,13 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::topology::{Details, Topology, has_master};
-use crate::availability::Availability;
+use crate::backend::topology::{self, GroupView};
 use crate::backend::{Backend, Routing, Services};
 use crate::cluster::Cluster;
+use crate::cluster::availability::Availability;
+use crate::cluster::sites::Sites;
 use crate::resp::options;
 use crate::resp::shared::ServerState;
-use crate::sites::Sites;
-use crate::topology::{self, GroupView};
 
 /// Settings of the Sentinel server.
 #[derive(Clone, Debug)]

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::log::warn;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinSet, yield_now};
@@ -120,7 +121,7 @@ async fn serve_session(
                 if is_inline && is_foreign_line(&words)
                     || words.first().is_some_and(|name| is_http_word(name))
                 {
-                    tracing::warn!(
+                    warn!(
                         client = %session.client.peer,
                         "closing a client that sent HTTP or binary data to the Sentinel port"
                     );

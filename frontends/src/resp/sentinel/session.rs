@@ -4,17 +4,16 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::BytesMut;
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::NO_AUTH;
 use raftkv_storage::keyspace::command::{Spec, lookup};
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use tokio::time::{Instant, sleep_until};
 
 use super::monitor::{Monitor, View};
 use super::subscriber::{Kind, Push, Subscriber};
 use super::topology::Topology;
 use super::{discovery, events};
-use crate::access::Event;
-use crate::freshness::Freshness;
+use crate::login::freshness::Freshness;
 use crate::login::{self, Login, LoginError};
 use crate::resp::codec::encode::{self, Protocol};
 use crate::resp::commands::hello::Handshake;
@@ -23,7 +22,7 @@ use crate::resp::commands::{classify, client, command, version};
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 use crate::resp::{errors, session};
-use raftkv_storage::keyspace::FeatureLevel;
+use crate::services::access::Event;
 
 /// The commands that this port has in common with the Redis port.
 const COMMANDS: &str = "acl auth client command hello info ping psubscribe punsubscribe quit role subscribe \

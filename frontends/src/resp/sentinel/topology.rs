@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftkv_storage::types::{NodeId, Term};
 
 use crate::backend::Routing;
+use crate::backend::topology::GroupView;
 use crate::cluster::{Cluster, Member};
-use crate::topology::GroupView;
 
 /// The facts about members that only Sentinel shows.
 #[derive(Debug, Default)]

@@ -3,7 +3,7 @@
 
 use raftkv_storage::keyspace::command::{Pieces, Spec};
 
-use crate::large;
+use crate::support::large;
 
 /// Queued commands in order.
 #[derive(Debug, Default)]

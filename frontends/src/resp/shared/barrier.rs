@@ -5,8 +5,7 @@ use std::time::Duration;
 use raftkv_storage::outcome::{Error, Unavailable};
 
 use super::registry::Client;
-use crate::backend::Backend;
-use crate::barrier;
+use crate::backend::{Backend, barrier};
 use crate::cluster::Role;
 
 /// The request deadline: how long a node may lack a leader before its clients are told.

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tokio::time::{Duration, Instant};
 
-use crate::rate_limit::RateLimiter;
+use crate::support::rate_limit::RateLimiter;
 
 /// How much input is discarded, over all clients.
 #[derive(Debug)]

@@ -57,13 +57,13 @@ use tracking::Tracking;
 
 use super::errors;
 use super::options::Options;
-use crate::access::Access;
+use crate::backend::topology::Topology;
 use crate::backend::{Backend, Routing, Services};
 use crate::cluster::Cluster;
-use crate::metrics::Metrics;
-use crate::script_monitor::ScriptMonitor;
-use crate::subscriptions::Directory;
-use crate::topology::Topology;
+use crate::services::access::Access;
+use crate::services::metrics::Metrics;
+use crate::services::script_monitor::ScriptMonitor;
+use crate::services::subscriptions::Directory;
 
 /// The store and the state of one RESP server. Each part does its own synchronisation.
 pub(super) struct ServerState {

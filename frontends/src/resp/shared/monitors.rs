@@ -9,15 +9,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use raftkv_storage::keyspace::acl::User;
 use raftkv_storage::keyspace::command::lookup;
+use raftkv_storage::log::warn;
 use tokio::sync::Notify;
 
 use super::mailbox::{Frame, OutputLimit};
 use super::registry::Client;
-use crate::access::Access;
 use crate::backend::Backend;
-use crate::freshness::{LONG_TIMEOUT, confirm};
-use crate::metrics::monitor::Sink;
-use crate::metrics::{Counter, Metrics};
+use crate::login::freshness::{LONG_TIMEOUT, confirm};
+use crate::services::access::Access;
+use crate::services::metrics::monitor::Sink;
+use crate::services::metrics::{Counter, Metrics};
 
 /// The most unread bytes of one monitor.
 const LIMIT: OutputLimit = OutputLimit { hard_bytes: 32 << 20, soft_bytes: 0, soft_seconds: 0 };
@@ -121,7 +122,7 @@ impl Monitors {
         for (client, _) in state.clients.values() {
             if client.drop_subscriber() {
                 self.disconnections.add(1);
-                tracing::warn!(client = %client.peer, reason, "closing a MONITOR client");
+                warn!(client = %client.peer, reason, "closing a MONITOR client");
             }
         }
     }
@@ -136,7 +137,7 @@ impl Monitors {
         let (_, unread_bytes) = client.mailbox.size();
         if client.drop_subscriber() {
             self.disconnections.add(1);
-            tracing::warn!(
+            warn!(
                 client = %client.peer, unread_bytes,
                 "closing a MONITOR client that reads too slowly"
             );

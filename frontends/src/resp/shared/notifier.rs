@@ -14,10 +14,10 @@ use super::monitors;
 use super::pubsub::Broker;
 use super::registry::{Client, Registry};
 use super::tracking::Tracking;
-use crate::access::{Access, InForce};
 use crate::backend::{Observer, Routing};
 use crate::cluster::{Cluster, Role};
-use crate::subscriptions::Topic;
+use crate::services::access::{Access, InForce};
+use crate::services::subscriptions::Topic;
 
 /// The RESP server's observer of the store.
 #[derive(Clone, Debug)]

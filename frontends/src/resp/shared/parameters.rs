@@ -5,11 +5,10 @@ use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use raftkv_storage::keyspace::cache::CacheScope;
-use raftkv_storage::keyspace::glob;
 use raftkv_storage::keyspace::memory::parse_size;
 use raftkv_storage::keyspace::pubsub::EventSetting;
 use raftkv_storage::keyspace::reply::TOO_MANY_STEPS;
-use raftkv_storage::keyspace::{ClusterSettings, Reply};
+use raftkv_storage::keyspace::{ClusterSettings, Reply, glob};
 
 use super::mailbox::OutputLimit;
 use super::tracking::KEYS_MAX;
@@ -17,7 +16,7 @@ use crate::backend::Routing;
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::options::Options;
-use crate::script_monitor::ScriptMonitor;
+use crate::services::script_monitor::ScriptMonitor;
 
 /// The most bytes of the `save` parameter, which is stored only for CONFIG GET.
 const SAVE_BYTES_MAX: usize = 1024;

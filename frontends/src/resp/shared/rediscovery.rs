@@ -11,15 +11,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftkv_storage::log::info;
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::registry::{Client, Registry};
-use crate::availability::{Availability, Hold};
+use crate::backend::topology::{Topology, is_out_of_service};
 use crate::backend::{Backend, Routing};
+use crate::cluster::availability::{Availability, Hold};
 use crate::cluster::{Cluster, Member, Role};
-use crate::topology::{Topology, is_out_of_service};
 
 /// For how long after a leader change clients may still arrive with the old address.
 const STALE_ADDRESS_PERIOD: Duration = Duration::from_secs(5);
@@ -54,7 +55,7 @@ pub(super) async fn watch_outages(
         has_served |= serves;
         if (is_in_outage || facts.hold == Some(Hold::Fenced)) && std::mem::take(&mut has_served) {
             let (clients, reason) = (disconnect_all(&clients), "this node cannot serve");
-            tracing::info!(clients, reason, "disconnecting clients; see /readyz");
+            info!(clients, reason, "disconnecting clients; see /readyz");
         }
         let timer = deadline.filter(|_| !is_in_outage);
         tokio::select! {
@@ -175,7 +176,7 @@ impl Demotion {
             updates.wait_for(|cluster| !leads(cluster)).await.ok()?;
             let clients = disconnect_all(&self.clients);
             let reason = "this node is no longer the leader";
-            tracing::info!(clients, reason, "disconnecting clients for Sentinel");
+            info!(clients, reason, "disconnecting clients for Sentinel");
             self.phase.send_replace(Phase::RecentlyDemoted);
             updates.wait_for(|cluster| cluster.leader.is_some()).await.ok()?;
             let _ = timeout(STALE_ADDRESS_PERIOD, updates.wait_for(leads)).await;

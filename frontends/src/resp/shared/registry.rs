@@ -18,9 +18,9 @@ use super::blocked_keys::BlockedKeys;
 use super::client_limits::IdleTime;
 use super::mailbox::{Frame, Mailbox, OutputLimit};
 use super::push::Pushes;
-use crate::metrics::Counter;
 use crate::resp::codec::encode::Protocol;
-use crate::subscriptions::Topic;
+use crate::services::metrics::Counter;
+use crate::services::subscriptions::Topic;
 
 /// All clients, by their id.
 #[derive(Debug, Default)]

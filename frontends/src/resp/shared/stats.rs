@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use raftkv_storage::keyspace::Reply;
 
-use crate::metrics::Counter;
+use crate::services::metrics::Counter;
 
 /// The most error prefixes counted separately. Further ones count only in the total.
 const PREFIXES_MAX: usize = 128;

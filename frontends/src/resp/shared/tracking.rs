@@ -27,7 +27,7 @@ use super::in_flight::{Due, InFlight, Timing};
 use super::push;
 use super::registry::Registry;
 use crate::backend::Observer;
-use crate::large;
+use crate::support::large;
 
 /// The default of `tracking-table-max-keys`, as in Redis.
 pub(crate) const KEYS_MAX: usize = 1_000_000;

@@ -5,7 +5,7 @@ use mlua::{Table, Value};
 use super::ARRAY_MARK;
 use super::lexer::{Lexer, Token};
 use super::settings::{Settings, Switch};
-use crate::lua::libraries::native::{Call, Error, MAX_DEPTH, Result, STEPS_PER_VALUE, until_nul};
+use crate::libraries::native::{Call, Error, MAX_DEPTH, Result, STEPS_PER_VALUE, until_nul};
 
 pub(super) fn decode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
     let text = call.bytes(1)?;

@@ -4,11 +4,10 @@ use std::io::Write;
 
 use mlua::{Table, Value};
 
-use super::ARRAY_MARK;
-use super::number;
 use super::settings::{Settings, Switch};
-use crate::lua::budget::Budget;
-use crate::lua::libraries::native::{
+use super::{ARRAY_MARK, number};
+use crate::budget::Budget;
+use crate::libraries::native::{
     Call, Error, MAX_DEPTH, Output, Result, STEPS_PER_VALUE, as_number, type_name,
 };
 

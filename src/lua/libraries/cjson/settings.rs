@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use mlua::{Table, Value};
 
-use crate::lua::libraries::native::{Call, Error, Result, until_nul};
+use crate::libraries::native::{Call, Error, Result, until_nul};
 
 /// The value of a setting that is not a number.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -3,8 +3,8 @@
 use mlua::{Table, Value};
 use rmp::encode;
 
-use crate::lua::budget::{Budget, Exhausted};
-use crate::lua::libraries::native::{Call, Error, Output, Result, STEPS_PER_VALUE, truncate};
+use crate::budget::{Budget, Exhausted};
+use crate::libraries::native::{Call, Error, Output, Result, STEPS_PER_VALUE, truncate};
 
 /// Deeper tables are packed as nil, as in Redis. This also ends cycles.
 const MAX_NESTING: usize = 16;

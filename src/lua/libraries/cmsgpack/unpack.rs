@@ -3,7 +3,7 @@
 use mlua::{MultiValue, Table, Value};
 use rmp::Marker;
 
-use crate::lua::libraries::native::{Call, Error, MAX_DEPTH, MAX_VALUES, Result, STEPS_PER_VALUE};
+use crate::libraries::native::{Call, Error, MAX_DEPTH, MAX_VALUES, Result, STEPS_PER_VALUE};
 
 const TOO_MANY_VALUES: &str =
     "stack overflow (too many return values at once; use unpack_one or unpack_limit instead.)";

@@ -3,7 +3,7 @@
 use mlua::{BorrowedBytes, Lua, LuaString, MultiValue, Table, Value};
 
 use super::error::{Error, Result};
-use crate::lua::budget::Budget;
+use crate::budget::Budget;
 
 /// The deepest nesting of tables that is converted. Each level takes native stack, and two slots
 /// in mlua's reference stack.

@@ -2,7 +2,7 @@
 
 use mlua::Value;
 
-use crate::lua::budget::Exhausted;
+use crate::budget::Exhausted;
 
 pub(crate) type Result<T> = std::result::Result<T, Error>;
 

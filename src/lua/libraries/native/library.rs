@@ -5,7 +5,7 @@ use mlua::{Function, IntoLuaMulti, Lua, MultiValue, Table};
 use super::call::{Call, STEPS_PER_VALUE};
 use super::error::{Error, Result};
 use super::trampoline::{self, MAX_VALUES};
-use crate::lua::budget::Budget;
+use crate::budget::Budget;
 
 /// A table of functions under construction. Only for use before scripts run: each callback has a
 /// finalizer, and memory outside the Lua heap.

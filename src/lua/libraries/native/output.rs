@@ -4,7 +4,7 @@ use mlua::{Lua, Value};
 
 use super::call::Call;
 use super::error::Result;
-use crate::lua::budget::Reservation;
+use crate::budget::Reservation;
 
 const INITIAL_CAPACITY: usize = 128;
 

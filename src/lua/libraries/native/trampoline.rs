@@ -12,7 +12,7 @@ use std::ffi::{c_int, c_void};
 use mlua::{Function, LightUserData, Lua, MultiValue, Table, Value, ffi};
 
 use super::error::Error;
-use crate::lua::budget::{Budget, Exhausted};
+use crate::budget::{Budget, Exhausted};
 
 /// The most arguments or results of one call. Each string or table among them takes one of the
 /// 8,000 slots in mlua's reference stack, which the engine needs too.

@@ -3,8 +3,8 @@
 use mlua::{BorrowedBytes, Function, IntoLuaMulti, Lua, Table, Value};
 
 use super::matcher::{Matcher, Syntax};
-use crate::lua::budget::Exhausted;
-use crate::lua::libraries::native::{Call, Error, Output, Result, type_name};
+use crate::budget::Exhausted;
+use crate::libraries::native::{Call, Error, Output, Result, type_name};
 
 enum Replacement<'a> {
     Template(BorrowedBytes),

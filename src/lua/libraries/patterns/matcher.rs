@@ -8,8 +8,8 @@ use std::ops::Range;
 use mlua::{MultiValue, Value};
 
 use super::parser::{Capture, CaptureKind, Item, Parser};
-use crate::lua::budget::Reservation;
-use crate::lua::libraries::native::{Call, Error, Result, until_nul};
+use crate::budget::Reservation;
+use crate::libraries::native::{Call, Error, Result, until_nul};
 
 /// The meaning of a pattern's text.
 #[derive(Clone, Copy, PartialEq, Eq)]

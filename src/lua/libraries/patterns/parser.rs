@@ -1,8 +1,8 @@
 //! Parser of Lua patterns (Lua 5.1 reference manual, section 5.4.1).
 
 use super::byte_set::ByteSet;
-use crate::lua::budget::Budget;
-use crate::lua::libraries::native::{Error, Result, STEPS_PER_VALUE};
+use crate::budget::Budget;
+use crate::libraries::native::{Error, Result, STEPS_PER_VALUE};
 
 const MAX_CAPTURES: usize = 32;
 

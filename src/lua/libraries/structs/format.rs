@@ -1,8 +1,8 @@
 //! Parser of the format strings of `struct`. Native sizes and byte order are those of x86-64.
 
 use super::numeric::{MAX_INTEGER_BYTES, Numeric};
-use crate::lua::budget::Budget;
-use crate::lua::libraries::native::{Error, Result, until_nul};
+use crate::budget::Budget;
+use crate::libraries::native::{Error, Result, until_nul};
 
 const NATIVE_ALIGNMENT: usize = 8;
 

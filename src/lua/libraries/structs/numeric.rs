@@ -1,6 +1,6 @@
 //! Conversion between Lua numbers and the bits of the numeric fields of `struct`.
 
-use crate::lua::libraries::native::truncate;
+use crate::libraries::native::truncate;
 
 /// The widest integer field. Only its low 8 bytes carry the value.
 pub(super) const MAX_INTEGER_BYTES: usize = 32;

@@ -8,15 +8,16 @@ use std::time::Duration;
 
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::task;
+use raftkv_replica::Replica;
 use raftkv_storage::health::Alarm;
 use raftkv_storage::keyspace::defragment::{Cursor, Progress};
 use raftkv_storage::keyspace::memory::WorkingMemory;
+use raftkv_storage::log::debug;
 use raftkv_storage::platform;
+use raftkv_storage::platform::allocator;
 use tokio::time::Instant;
 
-use crate::allocator;
-use crate::node::shared::NodeShared;
-use crate::replica::Replica;
+use crate::shared::NodeShared;
 use schedule::{Action, Sample, Schedule};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
@@ -114,7 +115,7 @@ impl Heap {
         match self.schedule.observe(self.sample, now) {
             Some(Action::Purge) => purge(),
             Some(Action::BeginPass) => {
-                tracing::debug!(heap_bytes = heap, data_bytes = data, "defragmenting");
+                debug!(heap_bytes = heap, data_bytes = data, "defragmenting");
                 self.pass = Some(Cursor::default());
             }
             None => {}

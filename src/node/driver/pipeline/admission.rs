@@ -11,14 +11,14 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use raftkv_frontends::Unavailable;
+use raftkv_raft::Role;
+use raftkv_replica::{DiskState, Replica};
 use tokio::time::Instant;
 
 use super::PipelineContext;
 use super::pending::Submission;
-use crate::node::disk::Disk;
-use crate::node::snapshots::Snapshots;
-use crate::raft::Role;
-use crate::replica::{DiskState, Replica};
+use crate::disk::Disk;
+use crate::disk::snapshots::Snapshots;
 
 /// Writes are rejected once there has been no capacity for this long.
 const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(5);

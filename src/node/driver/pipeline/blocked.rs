@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use raftkv_replica::RequestId;
+use raftkv_replica::router::JobId;
 use raftkv_storage::keyspace::memory::Reservation;
 
-use crate::node::request::{BlockedClient, Ticket};
-use crate::node::responder::Responder;
-use crate::replica::RequestId;
-use crate::router::JobId;
+use crate::requests::request::{BlockedClient, Ticket};
+use crate::requests::responder::Responder;
 
 #[derive(Debug, Default)]
 pub(super) struct BlockedClients {

@@ -2,10 +2,9 @@
 //! subscribed.
 
 use raftkv_frontends::{Follower, Followers};
+use raftkv_raft::Raft;
+use raftkv_replica::router::Progress;
 use tokio::sync::{oneshot, watch};
-
-use crate::raft::Raft;
-use crate::router::Progress;
 
 /// Publishes each follower's match index and liveness.
 #[derive(Debug)]
@@ -29,7 +28,7 @@ impl FollowerProgress {
             return;
         }
         let peers = raft.status().peers;
-        let follower = |peer: &crate::raft::PeerStatus| Follower {
+        let follower = |peer: &raftkv_raft::PeerStatus| Follower {
             live: peer.active,
             match_index: peer.match_index,
         };

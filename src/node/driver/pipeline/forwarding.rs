@@ -4,12 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::{Followers, Routing};
-use raftkv_ops::limits::Limits;
+use raftkv_replica::limits::Limits;
+use raftkv_replica::router::{Frame, JobId, Output, Router};
+use raftkv_replica::{Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
 use raftkv_storage::types::NodeId;
+use raftkv_transport::forward::{Downstream, Event, Offer, Streams};
 use rustc_hash::FxHashMap;
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
 use tokio::time::Instant;
@@ -19,12 +22,9 @@ use super::followers::RelayedProgress;
 use super::offers::{Grant, Offers, Waiting};
 use super::pending::Submission;
 use super::replies::Replies;
-use crate::node::group_commit::{BatchId, GroupCommit};
-use crate::node::request::{BlockedClient, BlockingRequest, Request, Ticket};
-use crate::node::responder::Responder;
-use crate::replica::{Outcome, Replica, RequestId};
-use crate::router::{Frame, JobId, Output, Router};
-use crate::transport::forward::{Downstream, Event, Offer, Streams};
+use crate::requests::group_commit::{BatchId, GroupCommit};
+use crate::requests::request::{BlockedClient, BlockingRequest, Request, Ticket};
+use crate::requests::responder::Responder;
 
 /// A batch of a local client, while the router has it.
 #[derive(Debug)]

@@ -14,8 +14,8 @@ use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
 use tokio::time::Instant;
 
-use crate::node::request::{Request, Ticket};
-use crate::node::responder::Responder;
+use crate::requests::request::{Request, Ticket};
+use crate::requests::responder::Responder;
 
 const MODERATE: usize = 0;
 const LARGE: usize = 1;

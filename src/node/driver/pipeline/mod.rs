@@ -25,17 +25,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::Error;
+use raftkv_replica::{Effects, Replica};
 use raftkv_storage::types::NodeId;
+use raftkv_transport::forward;
 use tokio::time::Instant;
 
 use super::workers::Workers;
-use crate::node::disk::Disk;
-use crate::node::group_commit::BatchId;
-use crate::node::request::{BlockingRequest, Control, Request};
-use crate::node::shared::NodeShared;
-use crate::node::snapshots::Snapshots;
-use crate::replica::{Effects, Replica};
-use crate::transport::forward;
+use crate::disk::Disk;
+use crate::disk::snapshots::Snapshots;
+use crate::requests::group_commit::BatchId;
+use crate::requests::request::{BlockingRequest, Control, Request};
+use crate::shared::NodeShared;
 use admission::{Admission, Capacity, check_blocking_write};
 use followers::FollowerProgress;
 pub(crate) use forwarding::Forwarding;

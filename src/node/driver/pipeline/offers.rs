@@ -7,12 +7,11 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use raftkv_replica::router::Frame;
 use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
 use raftkv_storage::types::NodeId;
+use raftkv_transport::forward::Offer;
 use tokio::time::Instant;
-
-use crate::router::Frame;
-use crate::transport::forward::Offer;
 
 #[derive(Debug)]
 pub(super) struct Waiting {

@@ -3,6 +3,9 @@
 //! Clients cannot choose request ids, so the maps need no collision-resistant hash.
 
 use raftkv_frontends::{Error, Unavailable};
+use raftkv_raft::Role;
+use raftkv_replica::router::JobId;
+use raftkv_replica::{OffloadedReads, Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::keyspace::waits::BlockedCall;
@@ -12,13 +15,10 @@ use tokio::time::{Duration, Instant};
 
 use super::blocked::BlockedClients;
 use super::replies::Replies;
-use crate::node::driver::workers::Workers;
-use crate::node::group_commit::BatchId;
-use crate::node::request::{BlockedClient, Ticket, timeout_error};
-use crate::node::responder::Responder;
-use crate::raft::Role;
-use crate::replica::{OffloadedReads, Outcome, Replica, RequestId};
-use crate::router::JobId;
+use crate::driver::workers::Workers;
+use crate::requests::group_commit::BatchId;
+use crate::requests::request::{BlockedClient, Ticket, timeout_error};
+use crate::requests::responder::Responder;
 
 /// A batch that has not reached the replica yet.
 #[derive(Debug)]

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::task::Waker;
 
+use raftkv_replica::Outcome;
 use tokio::time::Instant;
 
-use crate::node::group_commit::BatchId;
-use crate::node::io_threads::ThreadIndex;
-use crate::node::responder::Responder;
-use crate::node::shared::NodeShared;
-use crate::replica::Outcome;
+use crate::process::io_threads::ThreadIndex;
+use crate::requests::group_commit::BatchId;
+use crate::requests::responder::Responder;
+use crate::shared::NodeShared;
 
 #[derive(Debug)]
 pub(super) struct Replies {

@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::task;
+use raftkv_replica::OffloadedReads;
 use raftkv_storage::keyspace::memory::Reservation;
+use raftkv_storage::platform::allocator;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
-use crate::allocator;
-use crate::node::responder::Responder;
-use crate::node::shared::NodeShared;
-use crate::replica::OffloadedReads;
+use crate::requests::responder::Responder;
+use crate::shared::NodeShared;
 use time_sharing::{ReadPool, TimeShare};
 
 /// The most offloaded reads that run at the same moment. Each uses a thread.

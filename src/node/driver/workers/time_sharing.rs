@@ -14,7 +14,7 @@ use raftkv_storage::keyspace::command::Supervisor;
 use raftkv_storage::keyspace::memory::{Loan, Reservation};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::node::responder::Responder;
+use crate::requests::responder::Responder;
 
 const TIME_SLICE: Duration = Duration::from_millis(20);
 /// A read lends its unused memory only after running this long; a short one soon needs it back.

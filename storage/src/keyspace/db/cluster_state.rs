@@ -36,6 +36,7 @@ use super::scripts::ScriptStore;
 use super::settings::{ClusterSettings, StoredSettings};
 use super::shard::ShardRecord;
 use super::touches::{Touch, Touches};
+use crate::cluster::members::Roster;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::encoding::{
     corrupt, invalid, read_array, read_bytes, read_u64, write_bytes,
@@ -43,7 +44,6 @@ use crate::keyspace::primitives::encoding::{
 use crate::keyspace::primitives::event_classes::{EventClasses, EventSetting, SubkeyChannels};
 use crate::keyspace::search::catalog::Catalog;
 use crate::keyspace::users::table::Users;
-use crate::members::Roster;
 use crate::types::Index;
 
 const END: u8 = 0;

@@ -5,6 +5,8 @@
 //! resubmit. A transaction cannot be split, so its remaining large reads get an error. If it also
 //! writes, the leader finds that out first; see `own_limits`.
 
+use raftkv_types::random::SplitMix64;
+
 use super::blocking::serve::BlockedCalls;
 use super::blocking::waits::is_nothing;
 use super::cost::Meter;
@@ -29,7 +31,6 @@ use crate::keyspace::primitives::supervisor::{Supervisor, Watchdog};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::{Handler, Spec, checked};
 use crate::keyspace::spec::memory::Growth;
-use crate::random::SplitMix64;
 
 /// The reply budget for one part of a pipeline, in bytes. The last reply may exceed it.
 pub(super) const PART_BYTES: usize = 16 << 20;

@@ -2,12 +2,13 @@
 //!
 //! A window is the same range of hashes in every database, so each is sampled by its size.
 
+use raftkv_types::random::SplitMix64;
+
 use crate::keyspace::db::item::Item;
 use crate::keyspace::db::key_id::KeyId;
 use crate::keyspace::db::tables::Tables;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::hash;
-use crate::random::SplitMix64;
 
 /// The oldest 1/8 of a window's keys are candidates for eviction.
 pub(super) const SAMPLES_PER_CANDIDATE: usize = 8;

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use raftkv_types::random::SplitMix64;
+
 use super::number::integer;
 use super::reply::{OUT_OF_RANGE, Reply, SYNTAX};
-use crate::random::SplitMix64;
 
 /// The most draws with repetition. A short request could otherwise ask for any number of replies.
 const REPEATED_MAX: u64 = 1 << 20;

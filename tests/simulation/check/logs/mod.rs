@@ -12,7 +12,7 @@ mod safety;
 
 use std::collections::BTreeMap;
 
-use raftkv::raft::Write;
+use raftkv_raft::Write;
 use raftkv_storage::types::{EntryId, Index, NodeId, Term};
 
 use super::violation;

@@ -1,7 +1,7 @@
 //! Recovery check: a recovered log contains every durable entry, and only entries that were
 //! written.
 
-use raftkv::raft::Recovered;
+use raftkv_raft::Recovered;
 use raftkv_storage::types::{Index, NodeId};
 
 use super::{Log, Logs, matching, violation};

@@ -5,7 +5,7 @@ import { describe } from "./dom.js";
 import { ApiError } from "./errors.js";
 
 /**
- * These mirror `NodeState` in frontends/src/console.rs.
+ * These mirror `NodeState` in frontends/src/services/console.rs.
  * @typedef {{code: string, message: string}} Problem
  * @typedef {{id: string, role: string, voter: boolean, health: string, lag: number | null,
  *   ready: boolean | null, not_ready: Problem | null, alarms: Problem[], version: string | null,
@@ -35,7 +35,7 @@ import { ApiError } from "./errors.js";
  */
 
 /**
- * This mirrors `Verdict` in frontends/src/verdict/mod.rs.
+ * This mirrors `Verdict` in storage/src/cluster/verdict/mod.rs.
  * @typedef {{cluster: State["cluster"], tone: "good" | "warn" | "error", title: string,
  *   advice: string, troubles: string[]}} Judgement
  */

@@ -4,8 +4,8 @@ use raftkv_storage::keyspace::{Reply, Scalar};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
-use crate::http::error::Failure;
-use crate::http::response::bytes_entry;
+use crate::http::message::error::Failure;
+use crate::http::message::response::bytes_entry;
 
 /// The only field of an object that stands for bytes.
 const BINARY_FIELD: &str = "base64";

@@ -24,14 +24,15 @@ use json::Json;
 use parse::Parsed;
 use results::{Dialect, Results};
 
-use crate::command_request::{CommandRequest, Commands, Purpose, RetryKey};
+use crate::backend::command_request::{CommandRequest, Commands, Purpose, RetryKey};
+use crate::http::access::auth::Requester;
 use crate::http::app::App;
-use crate::http::auth::Requester;
-use crate::http::body::Received;
-use crate::http::error::Failure;
 use crate::http::idempotency::{self, Idempotency};
-use crate::http::params::Form;
-use crate::http::{body, params, schema, shards};
+use crate::http::message::body::Received;
+use crate::http::message::error::Failure;
+use crate::http::message::params::Form;
+use crate::http::message::{body, params};
+use crate::http::{schema, shards};
 
 /// Run a Redis command or a pipeline
 ///

@@ -11,10 +11,10 @@ use serde::Deserialize;
 use serde::de::{Deserializer, IgnoredAny, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-use crate::command_request::Commands;
-use crate::http::body;
-use crate::http::error::Failure;
-use crate::http::response::BASE64;
+use crate::backend::command_request::Commands;
+use crate::http::message::body;
+use crate::http::message::error::Failure;
+use crate::http::message::response::BASE64;
 
 /// The most commands in a pipeline.
 const COMMANDS_MAX: usize = 100_000;

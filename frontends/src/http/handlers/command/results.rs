@@ -13,10 +13,11 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::outcome::Error;
 use tokio::sync::OwnedSemaphorePermit;
 
-use crate::command_request::{CommandOutcome, Halt};
+use crate::backend::command_request::{CommandOutcome, Halt};
 use crate::http::app::App;
-use crate::http::error::Failure;
-use crate::http::{body, idempotency};
+use crate::http::idempotency;
+use crate::http::message::body;
+use crate::http::message::error::Failure;
 
 /// The space that is reserved for each command.
 const ENTRY_BYTES: usize = 192;

@@ -6,8 +6,8 @@ use raftkv_storage::keyspace::command::{Flags, lookup};
 use raftkv_storage::keyspace::slots::KeySlots;
 
 use crate::backend::Services;
-use crate::command_request::Commands;
-use crate::http::error::Failure;
+use crate::backend::command_request::Commands;
+use crate::http::message::error::Failure;
 use crate::http::{idempotency, shards};
 
 /// Fails unless this shard has all keys. With an idempotency key, they must share a slot.

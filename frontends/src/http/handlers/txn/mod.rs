@@ -16,12 +16,13 @@ use raftkv_storage::keyspace::txn::{self, READ_BYTES_MAX, READS_TOO_LARGE, Step}
 
 use super::commands::{self, UNEXPECTED_REPLY};
 use super::kv::keyed;
+use crate::http::access::auth::Requester;
 use crate::http::app::App;
-use crate::http::auth::Requester;
-use crate::http::error::Failure;
 use crate::http::idempotency::Idempotency;
-use crate::http::params::{self, Form};
-use crate::http::{body, response, schema, shards};
+use crate::http::message::error::Failure;
+use crate::http::message::params::{self, Form};
+use crate::http::message::{body, response};
+use crate::http::{schema, shards};
 use results::{Results, Values};
 
 /// Run a transaction

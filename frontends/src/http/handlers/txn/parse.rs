@@ -11,10 +11,10 @@ use serde::de::{self, Deserializer, MapAccess, SeqAccess, Visitor};
 use utoipa::ToSchema;
 
 use super::forms::{self, STEPS_MAX};
-use crate::http::body::{self, MAX_TTL_MS, WholeNumber};
-use crate::http::error::Failure;
-use crate::http::params::MAX_KEY_BYTES;
-use crate::http::response::BASE64;
+use crate::http::message::body::{self, MAX_TTL_MS, WholeNumber};
+use crate::http::message::error::Failure;
+use crate::http::message::params::MAX_KEY_BYTES;
+use crate::http::message::response::BASE64;
 
 /// If every comparison holds, `success` runs; otherwise `failure` does.
 #[derive(Deserialize, ToSchema)]

@@ -7,9 +7,9 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use super::parse::OperationKind;
-use crate::http::body;
-use crate::http::error::Failure;
-use crate::http::response::BASE64;
+use crate::http::message::body;
+use crate::http::message::error::Failure;
+use crate::http::message::response::BASE64;
 
 /// The approximate size of a result in JSON, without its key and value.
 const RESULT_BYTES: usize = 64;

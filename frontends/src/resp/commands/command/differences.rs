@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
-use crate::access::is_foreign_command;
+use crate::services::access::is_foreign_command;
 
 const TEXT: &str = include_str!("differences.txt");
 

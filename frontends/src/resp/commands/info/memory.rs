@@ -10,9 +10,9 @@ use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::{Keyspace, Reply};
 use raftkv_storage::platform::{self, ResidentMemory};
 
+use crate::cluster::status::{NodeStatus, Status};
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{ServerState, barrier};
-use crate::status::{NodeStatus, Status};
 
 /// The size of an empty keyspace. Keeps `used_memory` above zero: dashboards divide by it.
 const OVERHEAD_BYTES: u64 = size_of::<Keyspace>() as u64;

@@ -8,19 +8,18 @@ use std::fmt::{self, Write};
 use std::time::Instant;
 
 use raftkv_storage::health::Health;
-use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::platform;
 use raftkv_storage::types::{DatabaseSize, Index};
 
 use super::{cluster, version};
+use crate::backend::topology::{GroupView, Topology};
+use crate::cluster::status::{NodeStatus, Status};
 use crate::cluster::{Cluster, Member, Role};
 use crate::resp::shared::blocked_keys::count_keys;
 use crate::resp::shared::registry::{Client, ClientInfo};
 use crate::resp::shared::{ServerState, barrier};
-use crate::status::{NodeStatus, Status};
-use crate::subscriptions::Topic;
-use crate::topology::{GroupView, Topology};
+use crate::services::subscriptions::Topic;
 
 /// Returns whether the node presents itself as a Redis master.
 pub(super) fn is_primary(shared: &ServerState, cluster: &Cluster) -> bool {
@@ -154,7 +153,7 @@ fn server(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
          config_file:\r\n\
          io_threads_active:{}\r\n",
         version::text(sources.level),
-        crate::commit::get().unwrap_or("00000000"),
+        crate::support::commit::get().unwrap_or("00000000"),
         mode_name(shared),
         std::env::consts::OS,
         std::env::consts::ARCH,

@@ -8,11 +8,11 @@ use raftkv_storage::keyspace::command::Batch;
 use tokio::time::Instant;
 
 use super::{Dispatcher, Flow};
-use crate::metrics::commands::CallStatus;
 use crate::resp::dispatch::pipeline::PipelineBatch;
 use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::sink::Sink;
 use crate::resp::shared::cursors::Paging;
+use crate::services::metrics::commands::CallStatus;
 
 impl Dispatcher<'_> {
     /// Runs a call after all earlier ones, in a batch that only reads, and so is not logged.

@@ -10,8 +10,6 @@ use raftkv_storage::outcome::Error;
 
 use super::{CallFlags, Dispatcher, Flow, slots};
 use crate::backend::Slot;
-use crate::large;
-use crate::metrics::commands::CallStatus;
 use crate::resp::commands::classify::Command;
 use crate::resp::commands::scripting;
 use crate::resp::dispatch::blocking::{self, BlockingCall};
@@ -21,6 +19,8 @@ use crate::resp::dispatch::request::{self, Call};
 use crate::resp::dispatch::sink::Sink;
 use crate::resp::dispatch::{follower, joiner};
 use crate::resp::shared::cursors::Paging;
+use crate::services::metrics::commands::CallStatus;
+use crate::support::large;
 
 impl Dispatcher<'_> {
     /// Adds a data command to the batch, if it passes all checks without a wait. Otherwise returns

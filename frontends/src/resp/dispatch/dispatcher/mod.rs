@@ -27,17 +27,16 @@ use super::request::{self, Call};
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use super::subscription::Verb;
 use super::{follower, transaction};
-use crate::command_request::Halt;
-use crate::metrics::commands::CallStatus;
-use crate::metrics::slowlog::Words;
+use crate::backend::command_request::Halt;
 use crate::resp::codec::cross_protocol::is_http_word;
 use crate::resp::codec::encode::Protocol;
-use crate::resp::commands;
 use crate::resp::commands::classify::{self, Command};
 use crate::resp::commands::outcome::Outcome;
-use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::shared::rediscovery::Referral;
+use crate::resp::{commands, errors};
+use crate::services::metrics::commands::CallStatus;
+use crate::services::metrics::slowlog::Words;
 
 /// Whether the connection stays open after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

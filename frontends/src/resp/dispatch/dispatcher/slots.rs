@@ -11,7 +11,8 @@ use raftkv_storage::keyspace::slots::{CROSS_SLOT, KeySlots, slot_of};
 use raftkv_storage::outcome::Error;
 
 use super::Dispatcher;
-use crate::backend::Services;
+use crate::backend::{Services, topology};
+use crate::cluster::shards::{Refusal, Shards};
 use crate::resp::commands::classify::Command;
 use crate::resp::commands::command::differences;
 use crate::resp::dispatch::pipeline::PipelineBatch;
@@ -20,8 +21,6 @@ use crate::resp::dispatch::sink::Sink;
 use crate::resp::dispatch::subscription::Verb;
 use crate::resp::dispatch::transaction;
 use crate::resp::errors;
-use crate::shards::{Refusal, Shards};
-use crate::topology;
 
 /// Returns whether a data command outside a transaction passes [`Dispatcher::check_slots`].
 #[inline(always)]

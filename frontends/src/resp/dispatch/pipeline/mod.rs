@@ -24,11 +24,11 @@ use super::deferred::{Deferred, Kind};
 use super::recorder::{HeldLine, Recorder};
 use super::request::Call;
 use super::submitter::Submitter;
-use crate::metrics::slowlog::Words;
 use crate::resp::codec::encode;
 use crate::resp::options::Options;
 use crate::resp::session::Session;
 use crate::resp::shared::pubsub::PendingChange;
+use crate::services::metrics::slowlog::Words;
 
 pub(crate) use replies::Started;
 

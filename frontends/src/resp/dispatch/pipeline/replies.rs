@@ -11,8 +11,6 @@ use raftkv_storage::outcome::Error;
 
 use super::{Batched, PipelineBatch, ReplySource};
 use crate::backend::Slot;
-use crate::large;
-use crate::metrics::commands::CallStatus;
 use crate::resp::dispatch::context::ClientContext;
 use crate::resp::dispatch::deferred::Replier;
 use crate::resp::dispatch::executor::Executor;
@@ -25,6 +23,8 @@ use crate::resp::dispatch::submitter::remainder;
 use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::shared::in_flight::Due;
+use crate::services::metrics::commands::CallStatus;
+use crate::support::large;
 
 /// An idle connection keeps buffer capacity for at most this many commands.
 const KEPT_COMMANDS_MAX: usize = 16;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use raftkv_storage::keyspace::pubsub::Messages;
+use raftkv_storage::log::warn;
 use tokio::sync::Notify;
 
 use super::fanout::{Fanout, RECEIVERS_MIN, SLICE_BYTES};
@@ -18,7 +19,7 @@ use crate::resp::options::Options;
 use crate::resp::shared::mailbox::OutputLimit;
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::runtimes::Runtimes;
-use crate::subscriptions::Directory;
+use crate::services::subscriptions::Directory;
 
 /// Writers on this node are throttled while the backlog is larger than this.
 const CONGESTED_BYTES: usize = 4 << 20;
@@ -112,7 +113,7 @@ impl Broker {
         let mut state = self.lock();
         let subscribers = state.table.clients().filter(|client| client.drop_subscriber()).count();
         if subscribers > 0 {
-            tracing::warn!(subscribers, "closing all subscribers: {reason}");
+            warn!(subscribers, "closing all subscribers: {reason}");
         }
         state.fanout.clear();
         self.run_slice(&mut state);
@@ -214,7 +215,7 @@ mod tests {
     use raftkv_storage::keyspace::pubsub::{ChannelKind, Message};
 
     use super::*;
-    use crate::subscriptions::Topic;
+    use crate::services::subscriptions::Topic;
 
     #[tokio::test(start_paused = true)]
     async fn fan_out_waits_for_the_thread_of_a_subscriber() {

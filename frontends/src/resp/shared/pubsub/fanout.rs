@@ -12,11 +12,12 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use bytes::Bytes;
 use raftkv_storage::keyspace::glob;
 use raftkv_storage::keyspace::pubsub::{ChannelKind, Message};
+use raftkv_storage::log::warn;
 
 use super::table::{Receivers, Table};
 use crate::resp::shared::mailbox::{Frame, OutputLimit};
 use crate::resp::shared::registry::Client;
-use crate::subscriptions::Topic;
+use crate::services::subscriptions::Topic;
 
 /// The work of one slice.
 pub(super) const SLICE_BYTES: usize = 4 << 20;
@@ -125,7 +126,7 @@ impl Fanout {
             } else if steps == 0 {
                 for client in receivers.values().filter(|client| client.drop_subscriber()) {
                     let client = &client.peer;
-                    tracing::warn!(%client, "closing a subscriber: its pattern is too complex");
+                    warn!(%client, "closing a subscriber: its pattern is too complex");
                 }
             }
             *work += STEP_BYTES * (pattern.len() + (steps_max - steps) as usize);
@@ -163,7 +164,7 @@ impl Fanout {
         let (_, unread_bytes) = client.mailbox.size();
         if client.drop_subscriber() {
             self.disconnections.fetch_add(1, Ordering::Relaxed);
-            tracing::warn!(client = %client.peer, unread_bytes, limit, "closing a slow subscriber");
+            warn!(client = %client.peer, unread_bytes, limit, "closing a slow subscriber");
         }
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
 
 use crate::resp::shared::registry::Client;
-use crate::subscriptions::{Directory, Topic};
+use crate::services::subscriptions::{Directory, Topic};
 
 /// The memory of one subscription here and in the directory, without the two copies of its name.
 const SUBSCRIPTION_COST_BYTES: usize = 512;

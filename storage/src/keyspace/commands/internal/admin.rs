@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::cluster::members::Roster;
 use crate::keyspace::db::audit::Audited;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::writer::Writer;
@@ -12,7 +13,6 @@ use crate::keyspace::spec::args::{Args, at};
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::permission::Needs;
-use crate::members::Roster;
 
 pub(crate) const UPGRADE: u16 = 400;
 pub(crate) const RESET_CLOCK: u16 = 401;

@@ -125,7 +125,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::random::SplitMix64;
+    use raftkv_types::random::SplitMix64;
 
     #[test]
     fn map_and_its_clones_match_a_btree_map() {

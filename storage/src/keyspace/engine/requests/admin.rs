@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::cluster::members::Roster;
 use crate::keyspace::commands::internal::admin::{
     DEFAULT_MAXMEMORY, RESET_CLOCK, SET_CLOCK_OFFSET, SET_MAXMEMORY, SET_NOTIFIED_EVENTS,
     SET_ROSTER, UPGRADE, argument,
@@ -12,7 +13,6 @@ use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::engine::entry::{Commands, EntryHeader, decode};
 use crate::keyspace::primitives::event_classes::{EventClasses, EventSetting};
 use crate::keyspace::spec::args::Args;
-use crate::members::Roster;
 
 /// A log entry that administers the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

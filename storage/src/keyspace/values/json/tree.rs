@@ -420,7 +420,7 @@ impl<'a, T: Entry> Iterator for Iter<'a, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::random::SplitMix64;
+    use raftkv_types::random::SplitMix64;
 
     impl Entry for u64 {
         fn footprint(&self) -> usize {

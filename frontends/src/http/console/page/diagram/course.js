@@ -1,4 +1,4 @@
-// The Course view: plays the traces that tests/raft/course records from the real Raft core.
+// The Course view: plays the traces that src/raft/tests/course records from the real Raft core.
 // The address `#course/5/3` is scene 3 of step 5.
 
 import { callJson } from "../api.js";

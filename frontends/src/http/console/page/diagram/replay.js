@@ -8,7 +8,7 @@ import { family, hasLink, isResponse } from "./diagram.js";
 
 /** @import { Flight, Message } from "./diagram.js" */
 /**
- * These mirror src/node/driver/recorder.rs and src/ops/cli/dev/recording.rs.
+ * These mirror src/node/driver/recorder.rs and src/cli/commands/dev/recording.rs.
  * @typedef {{stopped: string[], paused: string[], isolated: string[], cut: string[][]}} Faults
  * @typedef {{id: string, role: string, term: number, last: number, commit: number,
  *   timer: number[] | null, omitted: number}} State

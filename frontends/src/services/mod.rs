@@ -1,0 +1,8 @@
+//! State that all frontends of a node share: users, metrics, subscribers, watchers and scripts.
+
+pub mod access;
+pub mod console;
+pub mod metrics;
+pub mod script_monitor;
+pub mod subscriptions;
+pub mod watchers;

@@ -1,0 +1,12 @@
+//! Small utilities that the frontends and the node share. None knows about the store.
+
+pub mod address;
+#[doc(hidden)]
+pub mod commit;
+pub(crate) mod large;
+pub mod rate_limit;
+#[doc(hidden)]
+pub mod task;
+pub mod text;
+#[doc(hidden)]
+pub mod vital;

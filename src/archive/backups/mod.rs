@@ -1,0 +1,5 @@
+//! Backups in a store: single objects, scheduled series, and sets that cover all shards.
+
+pub(crate) mod object;
+pub(crate) mod series;
+pub(crate) mod set;

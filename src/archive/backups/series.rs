@@ -1,0 +1,85 @@
+//! The names and the retention of scheduled backups: `raftkv-TIME-NODE-CLUSTER.backup`.
+//!
+//! A series touches only the names with its own node and cluster id, so a location can be shared.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use raftkv_storage::types::{ClusterId, NodeId};
+
+use crate::Archive;
+use crate::error::Error;
+use crate::store::{Upload, target_of_partial};
+
+/// Returns a name that sorts by time. It has no colon, which some file systems and tools reject.
+pub fn backup_name(time: SystemTime, owner: &str) -> String {
+    let time = humantime::format_rfc3339_millis(time.max(UNIX_EPOCH)).to_string();
+    format!("raftkv-{}{owner}.backup", time.replace(':', "-"))
+}
+
+fn time_in_name(name: &str) -> Option<SystemTime> {
+    let (date, time) = name.strip_prefix("raftkv-")?.split_once('Z')?.0.split_once('T')?;
+    humantime::parse_rfc3339(&format!("{date}T{}Z", time.replace('-', ":"))).ok()
+}
+
+impl Archive {
+    /// Returns the newest backup set here that has a generated name.
+    pub fn newest_set(&self) -> Result<Option<String>, Error> {
+        let folders = self.store.list().wait()?.folders.into_iter();
+        Ok(folders.filter(|name| time_in_name(name).is_some()).max())
+    }
+
+    /// Returns the name of the newest backup of any node here, up to a time in Unix milliseconds.
+    pub fn newest_backup(&self, until_ms: u64) -> Result<Option<String>, Error> {
+        let is_wanted = |name: &String| {
+            let time = time_in_name(name).and_then(|it| it.duration_since(UNIX_EPOCH).ok());
+            name.ends_with(".backup") && time.is_some_and(|it| it.as_millis() <= until_ms.into())
+        };
+        Ok(self.store.list().wait()?.objects.into_iter().map(|it| it.0).filter(is_wanted).max())
+    }
+}
+
+/// The backups of one node of one cluster.
+#[derive(Clone, Debug)]
+pub struct Series {
+    place: Archive,
+    owner: String,
+}
+
+impl Series {
+    pub fn new(place: Archive, node: NodeId, cluster: ClusterId) -> Self {
+        Self { place, owner: format!("-{node}-{cluster}") }
+    }
+
+    pub fn name(&self, time: SystemTime) -> String {
+        backup_name(time, &self.owner)
+    }
+
+    fn time_of(&self, name: &str) -> Option<SystemTime> {
+        time_in_name(name).filter(|time| self.name(*time) == name)
+    }
+
+    /// Returns the times of the backups, oldest first.
+    pub fn list(&self) -> Result<Vec<SystemTime>, Error> {
+        let objects = self.place.store.list().wait()?.objects;
+        let mut times = Vec::from_iter(objects.iter().filter_map(|it| self.time_of(&it.0)));
+        times.sort_unstable();
+        Ok(times)
+    }
+
+    /// Begins a backup of about `data_bytes`, after deleting partial files that a crash has left.
+    pub fn create(&self, time: SystemTime, data_bytes: u64) -> Result<Upload, Error> {
+        let store = self.place.store.for_copy(data_bytes);
+        let names = store.list().wait().unwrap_or_default().objects.into_iter().map(|it| it.0);
+        let own =
+            names.filter(|it| target_of_partial(it).and_then(|it| self.time_of(it)).is_some());
+        drop(store.delete(own.collect()));
+        store.join(&self.name(time)).create()?.encrypted(&self.place.keys)
+    }
+
+    /// Deletes all but `count` backups. `latest` stays even if the clock was set back.
+    pub fn retain(&self, count: usize, latest: SystemTime) -> Result<(), Error> {
+        let names = self.list()?.into_iter().rev().map(|time| self.name(time));
+        let others = names.filter(|name| *name != self.name(latest));
+        self.place.store.delete(others.skip(count.saturating_sub(1)).collect())
+    }
+}

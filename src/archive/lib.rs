@@ -1,0 +1,158 @@
+//! The log archive: periodic bases and all committed entries, for point-in-time recovery.
+//!
+//! An [`Archive`] has a [`Folder`] for each cluster. A leader adds bases, and chunks through a
+//! [`LogWriter`]. The tools list a folder into a [`Catalog`], which replays it to a [`Target`].
+//! Every call blocks. docs/storage-formats.md describes the objects.
+
+#![allow(missing_docs, reason = "most items are public only for the crates above this one")]
+
+mod backups;
+mod catalog;
+mod error;
+mod folder;
+mod location;
+mod log;
+mod maintenance;
+mod objects;
+mod replay;
+mod shards;
+mod store;
+
+use std::sync::Arc;
+
+use object_store::ObjectStore;
+use raftkv_storage::types::ClusterId;
+
+pub use backups::object::create_sized;
+pub use backups::object::{Unpacked, create_object, unpack};
+pub use backups::object::{is_archive, open_backup};
+pub use backups::series::Series;
+pub use backups::series::backup_name;
+pub use backups::set::{BackupId, Manifest, SetFile};
+pub use catalog::{Catalog, Gap, Period, Target};
+pub use error::Error;
+pub use folder::{BaseWriter, Folder};
+pub use location::Location;
+pub use log::evidence::LocalLog;
+pub use log::survey::{Survey, Verdict};
+pub use log::writer::LogWriter;
+pub use maintenance::audit::Verified;
+pub use maintenance::retention::Pruned;
+pub use maintenance::scrub::{ScrubCost, ScrubProgress};
+pub use objects::container::{MAGIC, Packer};
+pub use objects::keys::Keys;
+pub use objects::names::{Base, Point};
+pub use objects::names::{parse_cluster, timestamp};
+pub use replay::{Progress, Replayed};
+pub use shards::{Group, Layout};
+use store::Store;
+pub use store::{Access, Upload};
+pub use store::{Credentials, S3Settings, abort_uploads, create_dirs};
+
+/// A directory or a prefix that holds the folders of clusters.
+#[derive(Clone, Debug)]
+pub struct Archive {
+    store: Store,
+    keys: Keys,
+}
+
+impl Archive {
+    /// Prepares the access to an archive, without a request. The archive need not exist.
+    pub fn open(location: &Location, access: &Access) -> Result<Self, Error> {
+        Ok(Self { store: Store::open(location, access)?, keys: access.keys.clone() })
+    }
+
+    /// Returns the archive at the root of any object store.
+    #[must_use]
+    pub fn in_store(store: Arc<dyn ObjectStore>, keys: Keys) -> Self {
+        Self { store: Store::in_objects(store, "store:"), keys }
+    }
+
+    /// Returns the folder of a cluster, which need not exist.
+    #[must_use]
+    pub fn cluster(&self, id: ClusterId) -> Folder {
+        Folder { store: self.store.join(&id.to_string()), keys: self.keys.clone(), id }
+    }
+
+    /// Lists the folders that hold a base or a chunk. The location may itself be such a folder.
+    pub fn clusters(&self) -> Result<Vec<Folder>, Error> {
+        let mut names = self.store.list().wait()?.folders;
+        names.sort_unstable();
+        let url = self.store.to_string();
+        let own = url.trim_end_matches('/').rsplit('/').next().and_then(parse_cluster);
+        let own = own.map(|id| Folder { store: self.store.clone(), keys: self.keys.clone(), id });
+        let children = names.iter().filter_map(|name| parse_cluster(name));
+        let mut folders = Vec::new();
+        for folder in children.map(|id| self.cluster(id)).chain(own) {
+            if !folder.is_empty()? {
+                folders.push(folder);
+            }
+        }
+        Ok(folders)
+    }
+
+    /// Lists one cluster, or all, in the order in which they began. Fails if there is none.
+    pub fn catalogs(&self, cluster: Option<ClusterId>) -> Result<Vec<Catalog>, Error> {
+        let (url, folders) = (&*self.store, self.clusters()?);
+        let chosen = folders.iter().filter(|folder| cluster.is_none_or(|id| id == folder.id));
+        let mut catalogs = chosen.map(Folder::catalog).collect::<Result<Vec<_>, _>>()?;
+        catalogs.sort_by_key(Catalog::lifetime_ms);
+        let ids = Vec::from_iter(folders.iter().map(|folder| folder.id.to_string())).join(", ");
+        match cluster {
+            _ if !catalogs.is_empty() => Ok(catalogs),
+            Some(id) if !folders.is_empty() => {
+                Err(Error::Refused(format!("{url} has no cluster {id}, only {ids}")))
+            }
+            _ => Err(Error::Refused(format!(
+                "found no archive or backup at {url}; give the location that 'raftkv serve \
+                 --archive' was given, or the full name of one backup"
+            ))),
+        }
+    }
+
+    /// Returns the catalog from which to restore a target. Among several clusters, that is the only
+    /// one that has the target, or else the one that began after all others had ended, or has
+    /// fenced them.
+    pub fn choose(&self, cluster: Option<ClusterId>, target: Target) -> Result<Catalog, Error> {
+        let mut catalogs = self.catalogs(cluster)?;
+        let (newest, older) = catalogs.split_last().expect("there is at least one catalog");
+        let is_fenced = |id| {
+            let read = |base| {
+                newest
+                    .folder()
+                    .read_base(base, |it| Ok(Arc::clone(&it.summary().preamble.cluster.roster)))
+                    .ok()
+            };
+            let roster = newest.bases().last().copied().and_then(read);
+            roster.is_some_and(|it| it.fenced.iter().any(|(cluster, ..)| *cluster == id))
+        };
+        let has_ended = |it: &Catalog| it.lifetime_ms().1 < newest.lifetime_ms().0;
+        let is_successor = older.iter().all(|it| has_ended(it) || is_fenced(it.folder().id));
+        let having: Vec<_> =
+            (0..catalogs.len()).filter(|at| catalogs[*at].plan(target).is_ok()).collect();
+        let chosen = match (target, &having[..]) {
+            _ if older.is_empty() => Some(0),
+            (Target::End, _) => is_successor.then_some(older.len()),
+            (_, [only]) => Some(*only),
+            _ => None,
+        };
+        if let Some(at) = chosen {
+            return Ok(catalogs.swap_remove(at));
+        }
+        let describe = |catalog: &Catalog| {
+            let id = catalog.folder().id;
+            match (catalog.plan(target), catalog.periods().first().zip(catalog.end())) {
+                (Ok(_), Some((period, end))) => format!("{id} is from {} to {end}", period.first),
+                (result, _) => {
+                    format!("{id}: {}", result.err().map(|it| it.to_string()).unwrap_or_default())
+                }
+            }
+        };
+        let (url, clusters) = (&*self.store, Vec::from_iter(catalogs.iter().map(describe)));
+        Err(Error::Refused(format!(
+            "{url} holds {} clusters; choose one with --cluster ID. {}",
+            clusters.len(),
+            clusters.join(". ")
+        )))
+    }
+}

@@ -1,0 +1,159 @@
+//! Point-in-time recovery: loads a base, and applies the log to it as a starting node does.
+
+use std::path::Path;
+
+use raftkv_replica::persist::backup::Backup;
+use raftkv_replica::persist::new_cluster::NewCluster;
+use raftkv_replica::persist::state::State;
+use raftkv_storage::fs::Place;
+use raftkv_storage::keyspace::Keyspace;
+use raftkv_storage::types::{ClusterId, Entry, EntryId, Index, NodeId, SnapshotMeta};
+
+use crate::catalog::{Catalog, Plan, Target, unreachable};
+use crate::error::Error;
+use crate::log::evidence::Evidence;
+use crate::log::reader::LogReader;
+use crate::objects::clock::LogClock;
+use crate::objects::names::{Base, Point};
+
+/// How often a replay starts, if retention keeps removing its base.
+pub(crate) const ATTEMPTS_MAX: usize = 3;
+
+/// Is told the index that has been reached. It returns false to stop the work.
+pub type Progress<'a> = dyn FnMut(Index) -> bool + 'a;
+
+/// The state of a cluster at a target.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Replayed {
+    /// The data.
+    pub keyspace: Keyspace,
+    /// The last applied entry, and the members at that time.
+    pub meta: SnapshotMeta,
+    /// The archived cluster.
+    pub cluster: ClusterId,
+    /// The base from which the log was replayed.
+    pub base: Base,
+    /// Damage that other objects made up for.
+    pub warnings: Vec<String>,
+}
+
+impl Replayed {
+    /// Atomically creates the data directory of a one-node cluster. Returns the entry that its log
+    /// follows.
+    pub fn create_directory(
+        self,
+        dir: &Place,
+        node: NodeId,
+        new: NewCluster,
+    ) -> Result<EntryId, raftkv_storage::Error> {
+        new.create(dir, node, &self.meta, self.keyspace.view(), false)
+    }
+}
+
+impl Catalog {
+    /// Returns the state at a target. An error about the archive's content names the nearest point
+    /// that can be restored.
+    pub fn replay(&self, target: Target, progress: &mut Progress<'_>) -> Result<Replayed, Error> {
+        let mut catalog = self.clone();
+        for _ in 1..ATTEMPTS_MAX {
+            let plan = catalog.plan(target)?;
+            let result = catalog.follow(plan, target, progress);
+            let has_failed = result.as_ref().is_err_and(Error::is_about_content);
+            if !has_failed || catalog.folder().bases()?.contains(&plan.base) {
+                return result;
+            }
+            catalog = catalog.folder().catalog()?;
+        }
+        catalog.follow(catalog.plan(target)?, target, progress)
+    }
+
+    fn follow(
+        &self,
+        plan: Plan,
+        target: Target,
+        progress: &mut Progress<'_>,
+    ) -> Result<Replayed, Error> {
+        let (base, mut state, mut damage) = self.load_for(plan)?;
+        let (place, start) = (self.place(), Evidence::State(state.last, clock_of(&state.keyspace)));
+        let mut visit = |entry: &Entry| {
+            if let Target::Time(limit_ms) = target
+                && entry.id.index > plan.at_least
+                && clock_of(&state.keyspace).time_of(entry).is_some_and(|it| it > limit_ms)
+            {
+                return Ok(false);
+            }
+            apply(&mut state, entry, &place, progress).map(|()| true)
+        };
+        let checked = self.check_log_continues(start, plan.at_most);
+        match checked.and_then(|()| LogReader::new(self, base.index, plan.at_most).read(&mut visit))
+        {
+            Ok(unneeded) => damage.extend(unneeded),
+            Err(Error::Conflict { object, index }) => {
+                let (cause, before) = (Error::Conflict { object, index }, index - 1);
+                return Err(Error::Refused(format!(
+                    "{cause}; the nearest valid point is index {before}: use --to-index {before}"
+                )));
+            }
+            Err(error) if error.is_about_content() => {
+                let time_ms = state.keyspace.time_ms().max(base.time_ms);
+                let reached = Point { index: state.last.index, time_ms };
+                // If the log ends before the unreadable base, that base is the cause.
+                let cause = damage.first().filter(|_| reached.index < plan.base.index);
+                return Err(unreachable(cause.unwrap_or(&error), reached));
+            }
+            Err(error) => return Err(error),
+        }
+        let meta = state.meta().expect("a base has a configuration");
+        let warnings = damage.iter().map(|it| format!("{it}; other objects were used")).collect();
+        Ok(Replayed { keyspace: state.keyspace, meta, cluster: self.folder().id(), base, warnings })
+    }
+
+    /// Loads the newest readable base from which the target can be reached. Also returns the errors
+    /// of the newer ones.
+    fn load_for(&self, plan: Plan) -> Result<(Base, State, Vec<Error>), Error> {
+        let is_usable = |base: &Base| *base <= plan.base && base.index >= plan.period.first.index;
+        let (usable, mut others): (Vec<Base>, _) =
+            self.bases().iter().copied().partition(is_usable);
+        let mut damage = Vec::new();
+        for base in usable.into_iter().rev() {
+            match self.folder().read_base(base, Backup::load) {
+                Ok(state) => return Ok((base, state, damage)),
+                Err(error) if error.is_about_content() => damage.push(error),
+                Err(error) => return Err(error),
+            }
+        }
+        let cause = &damage[0];
+        others.sort_by_key(|base| base.index.abs_diff(plan.at_most));
+        for base in others {
+            match self.folder().read_base(base, Backup::verify_checksums) {
+                Ok(()) if base > plan.base => return Err(unreachable(cause, base.point())),
+                Ok(()) => return Err(unreachable(cause, self.period_of(base).last)),
+                Err(error) if error.is_about_content() => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Err(Error::Refused(format!("{cause}; no base can be read, so there is no valid point")))
+    }
+
+    /// Returns the folder as errors of the storage crate name it.
+    pub(crate) fn place(&self) -> Place {
+        Path::new(&self.folder().to_string()).into()
+    }
+}
+
+fn clock_of(keyspace: &Keyspace) -> LogClock {
+    LogClock { time_ms: keyspace.time_ms(), offset_ms: keyspace.cluster().clock_offset_ms }
+}
+
+pub(crate) fn apply(
+    state: &mut State,
+    entry: &Entry,
+    place: &Place,
+    progress: &mut Progress<'_>,
+) -> Result<(), Error> {
+    if !progress(entry.id.index) {
+        return Err(Error::Interrupted);
+    }
+    state.apply(entry, place).map_err(|error| Error::Refused(error.to_string()))
+}

@@ -1,0 +1,69 @@
+//! Downloads the backup of one Raft group, and verifies its checksums on the way.
+
+use std::path::{Path, PathBuf};
+
+use raftkv_api_client::{Download, Endpoint, Error};
+use raftkv_archive::{Access, Location};
+use raftkv_replica::persist::backup::{Backup, Summary};
+
+use super::{download, summary, token};
+use crate::commands::remote;
+use crate::output::Progress;
+
+/// The parameters of `GET /backup`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Query {
+    pub(super) allows_stale: bool,
+    pub(super) shard: Option<u16>,
+}
+
+/// Returns the backup's summary and its stored size.
+pub(super) async fn save(
+    endpoint: &Endpoint,
+    query: Query,
+    location: &Location,
+    access: &Access,
+) -> anyhow::Result<(Summary, u64)> {
+    let name = PathBuf::from(format!("{endpoint}/backup"));
+    let verify = move |input| {
+        let backup = Backup::open(&name, input)?;
+        let summary = backup.summary().clone();
+        backup.verify_checksums()?;
+        Ok(summary)
+    };
+    let request = Box::pin(request(endpoint, query));
+    let save = download::save("backup", (location, access.clone()), endpoint, request, verify);
+    Box::pin(save).await.inspect(|(found, _)| summary::warn_if_stale(found))
+}
+
+async fn request(endpoint: &Endpoint, query: Query) -> Result<Download, Error> {
+    let Query { allows_stale, shard } = query;
+    let path = &match shard {
+        Some(shard) => format!("/backup?stale={allows_stale}&shard={shard}"),
+        None if allows_stale => "/backup?stale=true".to_owned(),
+        None => "/backup".to_owned(),
+    };
+    let call = remote::retry(endpoint, |node| async move {
+        if allows_stale { request_stale(node, path).await } else { node.download(path).await }
+    });
+    let state = format!("waiting for {endpoint} to start the backup");
+    let mut result = Progress::start().during(&state, call).await;
+    if let Err(Error::Response { code, message, .. }) = &mut result
+        && code == "no_leader"
+        && !allows_stale
+    {
+        *message += "; --stale backs up this node without a quorum";
+    }
+    result
+}
+
+/// Repeats the request with the node token, if the node asks for it and it can be read here.
+async fn request_stale(node: Endpoint, route: &str) -> Result<Download, Error> {
+    let result = node.download(route).await;
+    if let Err(Error::Response { token_file: Some(path), .. }) = &result
+        && let Some(token) = token::find(&node, Path::new(path)).await
+    {
+        return node.with_node_token(&token).download(route).await;
+    }
+    result
+}

@@ -1,0 +1,44 @@
+//! `raftkv serve --check`: checks a configuration and the files that it names, and starts nothing.
+//!
+//! It opens no socket and writes no file, so it can run beside the node.
+
+use std::io::Write;
+use std::sync::Arc;
+
+use raftkv_config::sources::environment;
+use raftkv_config::{ServeArgs, checks};
+use raftkv_frontends::access::{Access, Settings};
+use raftkv_frontends::resp::check_command_name;
+use raftkv_storage::log::warn;
+use raftkv_tls::reload;
+
+use crate::log;
+
+/// Logs the same warnings and returns the same errors as starting the node would.
+pub(crate) fn run(args: ServeArgs) -> anyhow::Result<()> {
+    log::parse_filter(&args.log)?;
+    let flush = log::init("warn", args.log_format)?;
+    let config = args.check()?;
+    environment::warn_of_ineffective_password(&config);
+    checks::check_values(&config)?;
+    if let Some(files) = config.tls() {
+        reload::check(config.node, files)?;
+    }
+    // Without a data directory in its settings, `Access` only reads the ACL file.
+    let (users, mut settings) = (config.users(), Settings::default());
+    settings.password = users.requirepass.as_ref().map(|password| password.expose().to_vec());
+    settings.file = users.acl_file.clone().map(|path| (path, check_command_name as _));
+    Access::new(settings, Arc::default())?;
+    checks::check_data_dir(&config)?;
+    if let Some(dir) = config.backups().and_then(|backups| backups.location.as_path()) {
+        checks::check_writable("--backup-dir", dir)?;
+    }
+    // Only a warning: a node with an unwritable archive still starts, and raises an alarm.
+    let archive = config.archive().and_then(|archive| archive.location.as_path());
+    if let Some(Err(error)) = archive.map(|dir| checks::check_writable("--archive", dir)) {
+        warn!("{error}");
+    }
+    drop(flush);
+    let _ = writeln!(std::io::stdout(), "the configuration of node {} is valid", config.node);
+    Ok(())
+}

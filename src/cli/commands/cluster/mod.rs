@@ -1,0 +1,192 @@
+//! `raftkv cluster`: administrative commands, sent to any node over HTTP.
+
+mod disaster;
+mod plan;
+mod scope;
+mod set_members;
+mod status;
+mod switch_site;
+
+use std::time::Duration;
+
+use anyhow::Context;
+use raftkv_api_client::shards::Deployment;
+use raftkv_api_client::{Endpoint, printable};
+use raftkv_config::flags::units::time_in;
+use raftkv_storage::types::NodeId;
+use serde_json::{Value, json};
+
+use super::remote::{self, Target};
+use crate::output::{self, Progress, Report};
+use scope::Scope;
+
+/// The arguments of `raftkv cluster`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ClusterArgs {
+    #[command(flatten)]
+    target: Target,
+    /// The shard to act on, counted from 0 [default: that of the named nodes; all shards for
+    /// status, upgrade and sites]
+    #[arg(long, global = true, value_name = "N")]
+    shard: Option<u16>,
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Clone, Debug, clap::Subcommand)]
+enum Action {
+    /// Show each member's role, readiness, alarms, lag, version and addresses, and how many more
+    /// failures the cluster tolerates. Fails if there is no leader. Without --endpoint, it asks the
+    /// local node, by default at 127.0.0.1:8001
+    Status {
+        /// Also fail if a member is unreachable or not ready, an alarm is raised, or the cluster
+        /// tolerates fewer failures than its voters should
+        #[arg(long)]
+        check: bool,
+    },
+    /// Add a list's missing nodes as learners and, once they vote, remove the members that it does
+    /// not name, except read replicas. A list of one site's nodes changes only that site, and the
+    /// other members are named. Repeating it is harmless
+    SetMembers {
+        /// All wanted members, as in --grpc-peers
+        #[arg(value_name = "ID=HOST:PORT,…", value_parser = set_members::Wanted::parse)]
+        members: set_members::Wanted,
+        /// How long to wait for a leader, for busy members, and for nodes that replace voters
+        #[arg(long, value_name = "TIME", default_value = "20s")]
+        #[arg(value_parser = time_in(0..=86_400_000, 1_000))]
+        timeout: u64,
+    },
+    /// Move the voters to a standby site, without losing a write. The old site becomes the standby.
+    /// Repeating it is harmless
+    SwitchSite(switch_site::SwitchSite),
+    /// After the loss of the voters, make a standby site a new cluster, from its longest log.
+    /// Writes that had not reached it are lost, and the old site is fenced
+    PromoteSite(disaster::SiteArgs),
+    /// After promote-site, make a fenced site the standby. Its nodes move their data aside
+    RejoinSite(disaster::SiteArgs),
+    #[command(flatten)]
+    Change(Change),
+}
+
+#[derive(Clone, Copy, Debug, clap::Subcommand)]
+pub(crate) enum Change {
+    /// Remove a member, unless no live quorum would be left. The node exits. Its id can join again
+    /// with an empty data directory
+    Remove {
+        /// The node to remove
+        id: NodeId,
+    },
+    /// Make a learner a voter. It must have caught up
+    Promote {
+        /// The learner
+        id: NodeId,
+    },
+    /// Make another voter the leader
+    TransferLeader {
+        /// The new leader [default: the most up-to-date voter]
+        id: Option<NodeId>,
+    },
+    /// Raise the cluster feature level. Every node must run the new version, and none can be
+    /// downgraded afterwards
+    Upgrade,
+    /// Move log time (the replicated clock that expires keys) back to the nodes' wall clocks. Keys
+    /// keep their remaining TTL
+    ResetClock,
+}
+
+/// Runs the command and prints its result.
+pub fn run(args: &ClusterArgs) -> anyhow::Result<()> {
+    crate::runtime::start()?.block_on(async {
+        match args.action {
+            Action::Status { check } => status::run(&args.target, args.shard, check).await,
+            Action::SetMembers { ref members, timeout } => {
+                let timeout = Duration::from_millis(timeout);
+                let changing = Box::pin(async {
+                    set_members::run(members, args.target.endpoint()?, args.shard, timeout).await
+                });
+                let mut progress = Progress::start();
+                output::finish(
+                    args.target.json,
+                    progress.during("changing the members", changing).await,
+                )
+            }
+            Action::SwitchSite(switch) => {
+                output::finish(args.target.json, switch.run(&args.target, args.shard).await)
+            }
+            Action::PromoteSite(site) => Box::pin(site.promote(&args.target, args.shard)).await,
+            Action::RejoinSite(site) => Box::pin(site.rejoin(&args.target, args.shard)).await,
+            Action::Change(change) => {
+                output::finish(args.target.json, change.run(&args.target, args.shard).await)
+            }
+        }
+    })
+}
+
+impl Change {
+    async fn run(self, target: &Target, shard: Option<u16>) -> anyhow::Result<Report> {
+        let endpoint = &target.endpoint()?;
+        let state = format!("waiting for {endpoint} to confirm the change");
+        let json = Progress::start().during(&state, Box::pin(self.route(endpoint, shard))).await?;
+        Ok(Report { text: printable(&self.describe(&json)), json })
+    }
+
+    fn node(self) -> Option<NodeId> {
+        match self {
+            Self::Remove { id } | Self::Promote { id } => Some(id),
+            Self::TransferLeader { id } => id,
+            Self::Upgrade | Self::ResetClock => None,
+        }
+    }
+
+    /// Sends the change to the shards that it is for.
+    async fn route(self, endpoint: &Endpoint, shard: Option<u16>) -> anyhow::Result<Value> {
+        let node = self.node();
+        let id = node.as_ref().map(NodeId::as_str);
+        match (self, Scope::find(endpoint, shard, id.as_slice()).await?) {
+            (Self::Upgrade, Scope::All(deployment)) => upgrade_all(&deployment).await,
+            (_, scope) => self.send(&scope.single()?).await,
+        }
+    }
+
+    pub(crate) async fn send(self, endpoint: &Endpoint) -> anyhow::Result<Value> {
+        let (path, expected) = match self {
+            Self::Remove { .. } => ("/cluster/remove", "changed"),
+            Self::Promote { .. } => ("/cluster/promote", "changed"),
+            Self::TransferLeader { .. } => ("/cluster/transfer-leader", "changed"),
+            Self::Upgrade => ("/cluster/upgrade", "feature_level"),
+            Self::ResetClock => ("/cluster/reset-clock", "moved_back_ms"),
+        };
+        let body = self.node().map_or(Value::Null, |id| json!({ "id": id.as_str() }));
+        remote::change(endpoint, path, &body, expected).await
+    }
+
+    fn describe(self, answer: &Value) -> String {
+        let is_changed = answer["changed"] == true;
+        let now = if is_changed { "now" } else { "already" };
+        match self {
+            Self::Remove { id } if is_changed => format!("removed node {id}"),
+            Self::Remove { id } => format!("node {id} is already removed"),
+            Self::Promote { id } => format!("node {id} is {now} a voter"),
+            Self::TransferLeader { .. } => match answer["leader"].as_str() {
+                Some(leader) => format!("node {leader} is {now} the leader"),
+                None => "leadership was transferred".to_owned(),
+            },
+            Self::Upgrade => format!("the cluster is at feature level {}", answer["feature_level"]),
+            Self::ResetClock => format!("log time moved back by {} ms", answer["moved_back_ms"]),
+        }
+    }
+}
+
+/// Upgrades the shards in order, if all are reachable. The result has the lowest of their levels.
+async fn upgrade_all(deployment: &Deployment) -> anyhow::Result<Value> {
+    let mut shards = Vec::new();
+    for (shard, node) in deployment.own.all().zip(deployment.endpoints().await?) {
+        let stopped =
+            || format!("the upgrade stopped at {shard}, and repeating it continues there");
+        let mut answer = Change::Upgrade.send(&node).await.with_context(stopped)?;
+        answer["shard"] = shard.index().into();
+        shards.push(answer);
+    }
+    let lowest = shards.iter().filter_map(|answer| answer["feature_level"].as_u64()).min();
+    Ok(json!({ "feature_level": lowest, "shards": shards }))
+}

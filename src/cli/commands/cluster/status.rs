@@ -1,0 +1,258 @@
+//! `raftkv cluster status`: prints the members and their problems, and checks the cluster's health.
+
+use std::time::Duration;
+
+use anyhow::{Context, anyhow};
+use comfy_table::{Table, presets};
+use futures_util::future::join_all;
+use raftkv_api_client::shards::Deployment;
+use raftkv_api_client::{Endpoint, printable};
+use raftkv_frontends::http::ShardMember;
+use raftkv_storage::keyspace::slots::Shard;
+use raftkv_storage::members::{ClusterStatus, MemberStatus};
+use raftkv_storage::verdict::Verdict;
+use serde_json::json;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::plan::is_unreachable;
+use super::scope::Scope;
+use crate::commands::remote::{self, Target};
+use crate::output::{self, Progress, Report};
+
+/// Members learn of each other's state from polls, so a status with problems may just be outdated.
+/// It is fetched again for this long.
+const SETTLING_TIME: Duration = Duration::from_millis(600);
+const SETTLING_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the other members may take to give their views.
+const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
+const UNKNOWN: &str = "unknown";
+
+/// Prints the status. It then fails if a group has no leader, or if `is_check` and there is a
+/// problem.
+pub(super) async fn run(target: &Target, shard: Option<u16>, is_check: bool) -> anyhow::Result<()> {
+    let local = target.local_default();
+    let mut result = Box::pin(report(local.as_ref().unwrap_or(target), shard, is_check)).await;
+    if local.is_some() {
+        result = result.context("no --endpoint is given, and asking the local node failed");
+    }
+    let failure = result.as_ref().ok().and_then(failure).map(str::to_owned);
+    output::finish(target.json, result)?;
+    failure.map_or(Ok(()), |message| Err(anyhow!(message)))
+}
+
+/// Returns the reason for which the command fails after it has printed a report.
+fn failure(report: &Report) -> Option<&str> {
+    report.json["message"].as_str()
+}
+
+async fn report(target: &Target, shard: Option<u16>, is_check: bool) -> anyhow::Result<Report> {
+    let endpoint = &target.endpoint()?;
+    let finding = Box::pin(Scope::find(endpoint, shard, &[]));
+    let scope = Progress::start().during(&format!("waiting for {endpoint}"), finding).await?;
+    match scope {
+        Scope::Group(node) => report_group(&node, is_check).await,
+        Scope::All(deployment) => Ok(report_shards(&deployment, is_check).await),
+    }
+}
+
+async fn report_shards(deployment: &Deployment, is_check: bool) -> Report {
+    let (own, map) = (deployment.own, &deployment.map);
+    let reports = join_all(own.all().map(|it| report_shard(deployment, it, is_check))).await;
+    let shards = Vec::from_iter(reports.iter().map(|report| &report.json));
+    let mut json = json!({"count": map.count, "deployment": map.deployment, "shards": shards});
+    // A shard that is down raises alarms in the others, so the outages come first.
+    let mut failed = Vec::from_iter(reports.iter().filter_map(|it| Some((&it.json, failure(it)?))));
+    failed.sort_by_key(|(shard, _)| shard["error"] == "unhealthy");
+    if let Some((first, _)) = failed.first() {
+        let reasons = failed.iter().map(|(it, reason)| format!("shard {}: {reason}", it["shard"]));
+        json["error"] = first["error"].clone();
+        json["message"] = Vec::from_iter(reasons).join("; ").into();
+    }
+    let tones = shards.iter().filter_map(|shard| shard["verdict"]["tone"].as_str());
+    let serving = tones.filter(|tone| *tone != "error").count();
+    let id = printable(map.deployment.as_deref().unwrap_or(UNKNOWN));
+    let mut text = Vec::from_iter(reports.iter().map(|report| &*report.text)).join("\n\n");
+    text += &format!("\n\ndeployment {id}: {serving} of {} shards are serving", map.count);
+    Report { text, json }
+}
+
+async fn report_shard(deployment: &Deployment, shard: Shard, is_check: bool) -> Report {
+    let group = deployment.group(shard);
+    let ask = async { report_group(&deployment.endpoint(shard).await?, is_check).await };
+    let Report { text, mut json } = Box::pin(ask).await.unwrap_or_else(|error| {
+        let mut text = output::with_causes(&error);
+        for ShardMember { id, http, .. } in &group.members {
+            text += &format!("\nnode {} was last at {}", printable(id), printable(http));
+        }
+        Report { text, json: output::error_json(&error) }
+    });
+    json["shard"] = group.shard.into();
+    json["slots"] = json!(group.slots);
+    let [first, last] = group.slots;
+    Report { text: format!("== {shard}, slots {first}-{last} ==\n{text}"), json }
+}
+
+async fn report_group(endpoint: &Endpoint, is_check: bool) -> anyhow::Result<Report> {
+    let Verdict { cluster: status, tone, title, advice, .. } =
+        Box::pin(fetch_verdict(endpoint)).await?;
+    let text = format!("{}\n\n{}", render(&status), printable(&format!("{title} {advice}")));
+    let mut report = Report { text, json: json!(status) };
+    report.json["verdict"] = json!({"tone": tone, "title": title, "advice": advice});
+    let problems = problems(&status);
+    let (code, message) = if !has_reachable_leader(&status) {
+        ("no_leader", printable(&format!("no leader is reachable. {advice}")))
+    } else if is_check && !problems.is_empty() {
+        ("unhealthy", printable(&format!("the cluster is unhealthy: {}", problems.join("; "))))
+    } else {
+        return Ok(report);
+    };
+    report.json["error"] = json!(code);
+    report.json["message"] = json!(message);
+    Ok(report)
+}
+
+fn has_reachable_leader(status: &ClusterStatus) -> bool {
+    let is_leader =
+        |member: &MemberStatus| member.role == "leader" && member.health != "unreachable";
+    status.leader.as_ref() == Some(&status.reported_by) || status.members.iter().any(is_leader)
+}
+
+/// Returns the reasons for which `--check` fails, apart from a missing leader.
+fn problems(status: &ClusterStatus) -> Vec<String> {
+    let mut problems = Vec::new();
+    for MemberStatus { id, health, not_ready, alarms, .. } in &status.members {
+        match not_ready {
+            Some(reason) => problems.push(format!("node {id} is not ready ({})", reason.code)),
+            None if health != "healthy" => problems.push(format!("node {id} is {health}")),
+            None => {}
+        }
+        problems.extend(alarms.iter().map(|alarm| format!("node {id} has alarm {}", alarm.code)));
+    }
+    let voters = status.members.iter().filter(|member| member.voter).count();
+    let expected = voters.saturating_sub(1) / 2;
+    if let Some(tolerated) = status.failures_tolerated.filter(|it| (*it as usize) < expected) {
+        problems.push(format!("it tolerates {tolerated} more failures instead of {expected}"));
+    }
+    problems
+}
+
+/// Judges the cluster's health from one node's status. Also asks the other members if that node is
+/// not the leader, or cannot reach them.
+async fn fetch_verdict(endpoint: &Endpoint) -> anyhow::Result<Verdict> {
+    let first = fetch_settled(endpoint).await?;
+    let is_from_leader = first.leader.as_ref() == Some(&first.reported_by);
+    // The address of a node that has yet to join may be mistyped, so it gets no password.
+    let is_uncovered = |it: &&MemberStatus| {
+        it.id != first.reported_by
+            && !it.awaits_promotion
+            && (!is_from_leader || is_unreachable(it))
+    };
+    let others = first.members.iter().filter(is_uncovered).map(|it| fetch_from(it, endpoint));
+    let others = join_all(others).await.into_iter().flatten();
+    Ok(Verdict::of([first].into_iter().chain(others).collect()).expect("there is a view"))
+}
+
+async fn fetch_from(member: &MemberStatus, via: &Endpoint) -> Option<ClusterStatus> {
+    let endpoint = via.redirect(&member.addresses.http)?;
+    let answer = timeout(MEMBER_TIMEOUT, endpoint.get("/cluster/status")).await;
+    serde_json::from_value(answer.ok()?.ok()?).ok()
+}
+
+async fn fetch_settled(endpoint: &Endpoint) -> anyhow::Result<ClusterStatus> {
+    let mut status = fetch(endpoint).await?;
+    let deadline = Instant::now() + SETTLING_TIME;
+    while !problems(&status).is_empty() && Instant::now() < deadline {
+        sleep(SETTLING_INTERVAL).await;
+        status = fetch(endpoint).await?;
+    }
+    Ok(status)
+}
+
+pub(super) async fn fetch(endpoint: &Endpoint) -> anyhow::Result<ClusterStatus> {
+    let call = remote::retry(endpoint, |node| async move { node.get("/cluster/status").await });
+    let answer = Progress::start().during(&format!("waiting for {endpoint}"), call).await?;
+    let status = serde_json::from_value(answer);
+    Ok(status.map_err(|_| endpoint.no_answer(anyhow!("the JSON is not a cluster status")))?)
+}
+
+fn render(status: &ClusterStatus) -> String {
+    let mut table = Table::new();
+    table.load_style(presets::NOTHING);
+    let has_sites = status.members.iter().any(|member| member.site.is_some());
+    let columns = if has_sites { 12 } else { 10 };
+    let header = [
+        "ID",
+        "ROLE",
+        "HEALTH",
+        "LAG",
+        "VERSION",
+        "GRPC",
+        "HTTP",
+        "RESP",
+        "READY",
+        "ALARMS",
+        "SITE",
+        "LAG_SECONDS",
+    ];
+    table.set_header(header.into_iter().take(columns));
+    table.add_rows(status.members.iter().map(|member| row(member).into_iter().take(columns)));
+    for column in table.column_iter_mut() {
+        column.set_padding((0, 2));
+    }
+    let cluster = printable(status.cluster.as_deref().unwrap_or(UNKNOWN));
+    let mut text = format!("{}\n\ncluster {cluster}, term {}", table.trim_fmt(), status.term);
+    // A restarted node knows the commit index and feature level only once it has a leader.
+    if status.leader.is_some() {
+        let (index, level) = (status.commit_index, status.feature_level);
+        text += &format!(", commit index {index}, feature level {level}");
+    }
+    text += &render_tolerance(status);
+    if status.change_in_progress {
+        text += "\na membership change is in progress";
+    }
+    for member in status.members.iter().filter(|member| member.awaits_promotion) {
+        text += &format!("\nnode {} will be promoted when it has caught up", printable(&member.id));
+    }
+    text.extend(status.members.iter().map(render_problems));
+    text
+}
+
+fn render_tolerance(status: &ClusterStatus) -> String {
+    match (status.quorum, status.failures_tolerated) {
+        (_, None) => "\nfailures tolerated: unknown".to_owned(),
+        (Some(false), _) => "\nno quorum: the cluster tolerates 0 more failures".to_owned(),
+        (_, Some(1)) => "\nthe cluster tolerates 1 more failure".to_owned(),
+        (_, Some(count)) => format!("\nthe cluster tolerates {count} more failures"),
+    }
+}
+
+/// Returns a line that says why a member is not ready, and one for each of its other alarms.
+fn render_problems(member: &MemberStatus) -> String {
+    let reason = member.not_ready.iter().map(|reason| ("is not ready", reason));
+    let alarms = member.alarms.iter().filter(|alarm| member.not_ready.as_ref() != Some(alarm));
+    let lines =
+        reason.chain(alarms.map(|alarm| ("has an alarm", alarm))).map(|(state, problem)| {
+            let line =
+                format!("node {} {state} ({}): {}", member.id, problem.code, problem.message);
+            format!("\n{}", printable(&line))
+        });
+    lines.collect()
+}
+
+fn row(member: &MemberStatus) -> [String; 12] {
+    let lag = member.lag.map_or_else(|| UNKNOWN.to_owned(), |entries| entries.to_string());
+    let version = member.version.as_deref().unwrap_or(UNKNOWN);
+    let ready = member.ready.map_or(UNKNOWN, |ready| if ready { "yes" } else { "no" });
+    let mut alarms: Vec<&str> = member.alarms.iter().map(|alarm| alarm.code.as_str()).collect();
+    alarms.extend(member.ready.is_none().then_some(UNKNOWN));
+    alarms.sort_unstable();
+    alarms.dedup();
+    let MemberStatus { id, role, health, addresses: at, .. } = member;
+    let role = if member.standby && role == "learner" { "standby" } else { role };
+    let site = member.site.as_deref().unwrap_or_default();
+    let absent = if member.standby { UNKNOWN } else { "" };
+    let seconds = member.lag_seconds.map_or_else(|| absent.to_owned(), |lag| lag.to_string());
+    let alarms = alarms.join(",");
+    [id, role, health, &lag, version, &at.grpc, &at.http, &at.resp, ready, &alarms, site, &seconds]
+        .map(|cell: &str| if cell.is_empty() { "-".to_owned() } else { printable(cell) })
+}

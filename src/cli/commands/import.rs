@@ -1,0 +1,126 @@
+//! `raftkv import`: copies Redis' files, a running Redis deployment, or a raftkv backup or archive
+//! into a cluster.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
+
+use anyhow::{bail, ensure};
+use raftkv_config::StoreArgs;
+use raftkv_config::sources::source::SourceArgs;
+
+use super::remote::Target;
+use super::stored::{self, Stored};
+use super::target::TargetArgs;
+use crate::import::cluster::Cluster;
+use crate::import::patterns::Patterns;
+use crate::import::source::Source;
+use crate::import::{Options, follow_server, import_file, import_saved, import_server};
+use crate::output::{self, CodedError, Report};
+
+/// The arguments of `raftkv import`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ImportArgs {
+    /// A raftkv backup or archive (a path or `s3://BUCKET/PREFIX`), an RDB or AOF file (also
+    /// with gzip or zstd), an AOF directory, - for standard input, or a running server, Sentinel or
+    /// Redis Cluster node as `redis://HOST:PORT` or `rediss://HOST:PORT`
+    source: PathBuf,
+    /// Import only the keys that match this glob, as in KEYS, and no function libraries. It may be
+    /// repeated, and does not apply to an AOF
+    #[arg(long = "match", value_name = "PATTERN")]
+    #[arg(conflicts_with_all = ["follow", "replace_all_imports"])]
+    patterns: Vec<OsString>,
+    /// Overwrite keys and function libraries that exist in the cluster. Otherwise the import of a
+    /// backup or an archive keeps them, and any other import refuses to start. From a running
+    /// source, also delete the keys of an earlier import that the source no longer has
+    #[arg(long)]
+    replace: bool,
+    /// As --replace, but first delete the keys of every earlier import, whatever its source. Use it
+    /// if the importer does not recognise a server. Keys that clients have written stay
+    #[arg(long)]
+    replace_all_imports: bool,
+    /// After the copy, keep applying the server's writes until SIGINT or SIGTERM
+    #[arg(long)]
+    follow: bool,
+    /// Compare the source with the cluster, and write nothing. With --follow: compare
+    /// once the source's writes have stopped
+    #[arg(long)]
+    verify: bool,
+    /// Import RDB data without the keys that the cluster cannot hold. They are still listed
+    #[arg(long, conflicts_with_all = ["follow", "verify"])]
+    skip_unsupported: bool,
+    /// Read the source with SCAN and DUMP, as the importer does by itself if PSYNC is forbidden
+    #[arg(long)]
+    scan: bool,
+    #[command(flatten)]
+    point: TargetArgs,
+    #[command(flatten)]
+    target: Target,
+    #[command(flatten)]
+    access: SourceArgs,
+    #[command(flatten)]
+    store: StoreArgs,
+}
+
+/// Runs the command and prints its result.
+pub fn run(args: &ImportArgs) -> anyhow::Result<()> {
+    output::finish(args.target.json, import(args))
+}
+
+fn import(args: &ImportArgs) -> anyhow::Result<Report> {
+    let url = args.source.to_str().filter(|text| is_server(text));
+    let source = url.map(|url| Source::new(url, &args.access, args.scan)).transpose()?;
+    let flags = [
+        (args.follow, "--follow"),
+        (args.scan, "--scan"),
+        (args.replace_all_imports, "--replace-all-imports"),
+    ];
+    if let Some((_, flag)) = flags.iter().find(|(is_set, _)| *is_set && source.is_none()) {
+        bail!(CodedError::usage(format!(
+            "{flag} needs a running server, such as redis://HOST:6379"
+        )));
+    }
+    if source.is_some() {
+        stored::refuse_target(&args.point)?;
+    }
+    let cluster = Cluster::connect(&args.target.endpoint()?)?;
+    ensure!(
+        cluster.has_level_6 || !args.replace_all_imports,
+        "--replace-all-imports needs feature level 6; below it, run FLUSHALL before the import"
+    );
+    let options = &Options {
+        patterns: Patterns::new(&args.patterns),
+        replace: args.replace,
+        replace_all_imports: args.replace_all_imports,
+        verify: args.verify,
+        skip_unsupported: args.skip_unsupported,
+    };
+    match source {
+        Some(source) if args.follow => follow_server(options, source, cluster, args.target.json),
+        Some(source) => import_server(options, &source, cluster),
+        None => import_stored(args, options, cluster),
+    }
+}
+
+fn import_stored(args: &ImportArgs, options: &Options, cluster: Cluster) -> anyhow::Result<Report> {
+    let saved = match Stored::open(&args.source, &args.store)? {
+        Stored::Redis(input) => {
+            stored::refuse_target(&args.point)?;
+            return import_file(options, input, cluster);
+        }
+        Stored::Raftkv(saved) => saved,
+    };
+    ensure!(
+        cluster.has_level_6 || args.verify,
+        "importing a backup or an archive needs feature level 6: update every node, then run \
+         'raftkv cluster upgrade --endpoint URL'"
+    );
+    let (input, index) = saved.convert(&args.point, &options.patterns)?;
+    // A replay can take long, and the cluster's time decides which keys have expired.
+    import_saved(options, input, index, Cluster::connect(&args.target.endpoint()?)?)
+}
+
+/// Returns whether the source is a URL, other than that of a backup or an archive.
+fn is_server(source: &str) -> bool {
+    let is_store = |scheme: &str| ["s3", "file"].iter().any(|it| it.eq_ignore_ascii_case(scheme));
+    source.split_once("://").is_some_and(|(scheme, _)| !is_store(scheme))
+}

@@ -1,0 +1,125 @@
+//! `raftkv recover`: after quorum loss, turns a stopped node into a new one-node cluster.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, anyhow, ensure};
+use raftkv_config::sources::environment::unless_empty;
+use raftkv_frontends::task;
+use raftkv_replica::persist::forced_recovery::ForcedRecovery;
+use raftkv_replica::persist::new_cluster::NewCluster;
+use raftkv_storage::Error;
+use raftkv_storage::data_dir::Survivor;
+use serde_json::json;
+
+use super::backup::{summary, transfer};
+use super::restore::{FenceArgs, wait_for_clock};
+use crate::output::{self, Progress, Report};
+
+const UNCONFIRMED: &str = "nothing was changed. Choose the survivor with the highest last term, \
+    then the highest last index; stop all other nodes; then repeat this command there with --yes, \
+    and with --fence-old-cluster unless this is a trial";
+
+/// The arguments of `raftkv recover`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct RecoverArgs {
+    /// Data directory of the stopped survivor
+    #[arg(long, env = unless_empty("RAFTKV_DATA_DIR"), value_name = "DIR")]
+    data_dir: PathBuf,
+    /// Rewrite the directory; this cannot be undone. Without it, only show what may be lost
+    #[arg(long)]
+    yes: bool,
+    /// Print the result, or the error, as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    fence: FenceArgs,
+}
+
+/// Runs the command and prints its result. Without `--yes` it then fails.
+pub fn run(args: &RecoverArgs) -> anyhow::Result<()> {
+    output::finish(args.json, transfer::block_on(recover(args)))?;
+    ensure!(args.yes, UNCONFIRMED);
+    Ok(())
+}
+
+async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
+    let (dir, is_confirmed, mut progress) = (args.data_dir.clone(), args.yes, Progress::start());
+    let read = move || ForcedRecovery::prepare(Survivor::open(dir.into(), is_confirmed)?);
+    let read = progress.during("reading the snapshot and the log", task::spawn_blocking(read));
+    let mut recovery = read.await?.map_err(advise)?;
+    recovery.fences = args.fence.fence_old_cluster;
+    let mut report = describe(&recovery);
+    if !is_confirmed {
+        return Ok(report);
+    }
+    let (node, old, new) = (recovery.survivor.node, recovery.last, NewCluster::draw());
+    let commit = task::spawn_blocking(move || recovery.commit(new));
+    let first = progress.during("writing the new snapshot", commit).await?;
+    let first = first.context("recovery is incomplete, and safe to repeat")?;
+    wait_for_clock(new, old).await;
+    report.text += &format!(
+        "\nrecovered: node {node} is the only member of the new cluster {}\n\
+         key versions continue above {}\n\
+         next: start it with 'raftkv serve', then add nodes with --join and empty data \
+         directories\n{}",
+        new.id,
+        first.index,
+        args.fence.notes()
+    );
+    report.json["recovered"] = true.into();
+    report.json["cluster"] = new.id.to_string().into();
+    report.json["index"] = first.index.into();
+    report.json["term"] = first.term.into();
+    Ok(report)
+}
+
+fn advise(error: Error) -> anyhow::Error {
+    if !error.is_damage() {
+        return error.into();
+    }
+    anyhow!("{error}; recover another survivor, or use 'raftkv restore' with a backup")
+}
+
+fn describe(recovery: &ForcedRecovery) -> Report {
+    let ForcedRecovery { survivor, last, current_term, configuration, view, .. } = recovery;
+    let warnings = warnings(recovery);
+    let json = json!({
+        "recovered": false,
+        "node": survivor.node.as_str(),
+        "old_cluster": configuration.cluster.map(|id| id.to_string()),
+        "last_term": last.term,
+        "last_index": last.index,
+        "current_term": current_term,
+        "voters": summary::names(&(&configuration.voters | &configuration.outgoing)),
+        "learners": summary::names(&configuration.learners),
+        "keys": view.len(),
+        "warnings": warnings,
+    });
+    let fields = "node old_cluster last_term last_index current_term voters learners keys";
+    let text =
+        format!("{}\nwarning: {}", summary::table(&json, fields), warnings.join("\nwarning: "));
+    Report { text, json }
+}
+
+fn warnings(recovery: &ForcedRecovery) -> Vec<&'static str> {
+    let ForcedRecovery { survivor, configuration, .. } = recovery;
+    let warnings = [
+        (true, "acknowledged writes may be lost: all that had not reached this node"),
+        (true, "every entry in this log takes effect, even if it was never acknowledged"),
+        (
+            configuration.learners.contains(&survivor.node),
+            "this node is a learner, and may be far behind the voters",
+        ),
+        (
+            !configuration.members().contains(&survivor.node),
+            "this node was removed or had not finished joining, and lacks all later writes",
+        ),
+        (
+            survivor.is_recovering,
+            "this node was recovering from disk loss or still joining, and may lack much of the log",
+        ),
+        (survivor.is_diverged, "this node has diverged: its data differs from the majority's"),
+        (!configuration.outgoing.is_empty(), "a membership change in progress is discarded"),
+    ];
+    warnings.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
+}

@@ -1,0 +1,267 @@
+//! Restores shards: verifies the source, and then writes the data directories one by one.
+//!
+//! If the number of shards is unchanged, each shard is copied. Otherwise each new shard is built in
+//! memory from the old shards whose slots overlap its own.
+
+use std::collections::BTreeSet;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+
+use anyhow::{Context, anyhow, bail, ensure};
+use raftkv_replica::persist::new_cluster::{NewCluster, inherit, mark_users};
+use raftkv_storage::data_dir;
+use raftkv_storage::keyspace::reshard::Resharding;
+use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
+use raftkv_storage::keyspace::{ClusterState, View};
+use raftkv_storage::members::MEMBERS_MAX;
+use raftkv_storage::types::{ClusterId, EntryId, NodeId};
+use ring::digest::{self, SHA256};
+use serde_json::Value;
+
+use super::backup::source::{Content, SavedData};
+use super::backup::summary::{self, advise};
+use crate::output::{CodedError, Progress, print_note};
+
+/// The flags that say which shards to write, and where.
+pub(crate) struct RestoreRequest {
+    pub(crate) count: Option<u16>,
+    pub(crate) shard: Option<u16>,
+    pub(crate) nodes: Vec<NodeId>,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) fences: bool,
+}
+
+/// A data directory that has been created.
+pub(crate) struct Created {
+    pub(crate) shard: Option<Shard>,
+    pub(crate) node: NodeId,
+    pub(crate) dir: PathBuf,
+    pub(crate) new: NewCluster,
+    /// `old` is the highest entry in the source shards. The new log begins after `first`.
+    pub(crate) old: EntryId,
+    pub(crate) first: EntryId,
+    pub(crate) keys: u64,
+}
+
+/// A verified part of the source.
+struct Part {
+    shard: Option<Shard>,
+    cluster: Option<ClusterId>,
+    last: EntryId,
+    /// With `--fence-old-cluster`, the old nodes to fence: cluster, node id and gRPC address.
+    fenced: Vec<(ClusterId, NodeId, String)>,
+    json: Value,
+}
+
+/// Refuses the data of one shard where that of a whole cluster is expected.
+pub(crate) fn refuse_shard(state: &ClusterState) -> anyhow::Result<()> {
+    let Some(ShardRecord { shard, .. }) = state.shard else { return Ok(()) };
+    bail!(
+        "the source holds only {shard}; give the location of all shards, or restore this one with \
+         --shards {} --shard {}",
+        shard.count(),
+        shard.index()
+    )
+}
+
+impl RestoreRequest {
+    /// Returns each node's data directory. Fails if one is in use.
+    fn directories(&self) -> anyhow::Result<Vec<PathBuf>> {
+        let mut dirs = vec![self.data_dir.clone()];
+        if self.nodes.len() > 1 {
+            let names = self.nodes.iter().filter(|id| !matches!(id.as_str(), "." | ".."));
+            ensure!(
+                BTreeSet::from_iter(names).len() == self.nodes.len(),
+                CodedError::usage("--node-id: the ids must differ, and be names of directories")
+            );
+            dirs = self.nodes.iter().map(|id| self.data_dir.join(id.as_str())).collect();
+        }
+        dirs.iter().try_for_each(|dir| data_dir::check_unused(&dir.into()))?;
+        Ok(dirs)
+    }
+
+    fn shards(&self, count: u16) -> Result<Vec<Option<Shard>>, CodedError> {
+        let message = match (self.shard, self.nodes.len()) {
+            (Some(index), 1) if count > index.max(1) => return Ok(vec![Shard::new(index, count)]),
+            (None, nodes) if nodes == usize::from(count) => {
+                return Ok((0..count).map(|index| Shard::new(index, count)).collect());
+            }
+            _ if count == 1 => "--shard and several node ids need --shards 2 or more".to_owned(),
+            _ => format!(
+                "for {count} shards, give {count} comma-separated ids in --node-id, or one id and \
+                 --shard from 0 to {}; --shards changes the number",
+                count - 1
+            ),
+        };
+        Err(CodedError::usage(message))
+    }
+
+    /// Returns the new directories, and a description of each part of the source.
+    pub(crate) fn run(
+        &self,
+        mut source: SavedData,
+        stop: &AtomicBool,
+    ) -> anyhow::Result<(Vec<Created>, Vec<Value>)> {
+        let dirs = self.directories()?;
+        let old_count = match source.count() {
+            1 => self.source_shard_count(&source.read(0, stop)?.0.preamble.cluster)?,
+            count => count as u16,
+        };
+        let count = self.count.unwrap_or(old_count);
+        let shards = self.shards(count)?;
+        if let [Some(only)] = shards[..] {
+            source.retain_shard(only);
+        }
+        let mut restore = Restore::verify(source, count != old_count, self.fences, stop)?;
+        let mut created = Vec::new();
+        for ((shard, node), dir) in shards.into_iter().zip(&self.nodes).zip(dirs) {
+            created.push(match (restore.create(shard, *node, dir), created.len()) {
+                (result, 0) => result?,
+                (result, next) => result.with_context(|| {
+                    format!("the shards below {next} are restored; use --shard for each other one")
+                })?,
+            });
+        }
+        Ok((created, restore.parts.into_iter().map(|part| part.json).collect()))
+    }
+
+    /// Returns the shard count of a one-part source. Fails if it is a shard other than `--shard`.
+    fn source_shard_count(&self, state: &ClusterState) -> anyhow::Result<u16> {
+        let is_wanted = |it: &Shard| {
+            self.shard == Some(it.index()) && self.count.is_none_or(|count| count == it.count())
+        };
+        match state.shard.map(|record| record.shard).filter(is_wanted) {
+            Some(shard) => Ok(shard.count()),
+            None => refuse_shard(state).map(|()| 1),
+        }
+    }
+}
+
+struct Restore<'a> {
+    source: SavedData,
+    parts: Vec<Part>,
+    /// Present if the number of shards changes.
+    resharding: Option<Resharding>,
+    fences: bool,
+    stop: &'a AtomicBool,
+    progress: Progress,
+}
+
+impl<'a> Restore<'a> {
+    /// Reads every part of the source and verifies its checksums, before anything is written.
+    fn verify(
+        mut source: SavedData,
+        reshards: bool,
+        fences: bool,
+        stop: &'a AtomicBool,
+    ) -> anyhow::Result<Self> {
+        let (mut parts, mut resharding, mut progress) = (Vec::new(), None, Progress::start());
+        for at in 0..source.count() {
+            progress.update(format_args!("verifying {}", source.name(at)));
+            let (found, content) = source.read(at, stop)?;
+            if let Content::Stream(backup) = content {
+                backup.verify_checksums().map_err(advise)?;
+            }
+            summary::warn_if_stale(&found);
+            if reshards {
+                let all = resharding.get_or_insert_with(|| Resharding::new(found.preamble.clone()));
+                all.include(&found.preamble).map_err(|reason| cannot_reshard(&reason))?;
+            }
+            let (json, meta) = (summary::json_of_part(&source.name(at), &found), found.origin.meta);
+            let state = inherit(found.preamble.cluster, fences.then_some(&meta.configuration));
+            let (shard, fenced) = (state.shard.map(|it| it.shard), state.roster.fenced.clone());
+            let (cluster, last) = (meta.configuration.cluster, meta.last);
+            parts.push(Part { shard, cluster, last, fenced, json });
+        }
+        Ok(Self { source, parts, resharding, fences, stop, progress })
+    }
+
+    fn create(
+        &mut self,
+        shard: Option<Shard>,
+        node: NodeId,
+        dir: PathBuf,
+    ) -> anyhow::Result<Created> {
+        self.progress.update(format_args!("writing {}", dir.display()));
+        let place = &(&dir).into();
+        if let Some(view) = self.build(shard)? {
+            let old = self.parts.iter().fold(EntryId::default(), |max, Part { last, .. }| {
+                EntryId { index: max.index.max(last.index), term: max.term.max(last.term) }
+            });
+            let (new, keys) = (NewCluster::draw(), view.len() as u64);
+            let first = new.create_with(place, node, old, view)?;
+            return Ok(Created { shard, node, dir, new, old, first, keys });
+        }
+        let at = self.parts.iter().position(|part| part.shard == shard);
+        let (found, content) = self.source.read(at.context("a shard is missing")?, self.stop)?;
+        let (new, meta) = (NewCluster::draw(), found.origin.meta);
+        let first = match content {
+            Content::Stream(backup) => {
+                backup.create(place, node, new, self.fences).map_err(advise)?
+            }
+            Content::Loaded(view) => new.create(place, node, &meta, *view, self.fences)?,
+        };
+        mark_users(place, &found.preamble.cluster);
+        Ok(Created { shard, node, dir, new, old: meta.last, first, keys: found.keys })
+    }
+
+    /// Returns the state of a new shard, if the number of shards changes.
+    fn build(&mut self, shard: Option<Shard>) -> anyhow::Result<Option<View>> {
+        let Some(resharding) = &self.resharding else { return Ok(None) };
+        let record = shard.map(|it| ShardRecord::new(it, deployment_id(&self.parts, it.count())));
+        let mut builder = resharding.begin(record);
+        for (at, _) in self.parts.iter().enumerate().filter(|(_, part)| part.overlaps(shard)) {
+            match self.source.read(at, self.stop)?.1 {
+                Content::Stream(backup) => backup.add_to(&mut builder).map_err(advise)?,
+                Content::Loaded(view) => builder.add_view(&view),
+            }
+        }
+        let view = builder.finish().map_err(|reason| cannot_reshard(&reason))?;
+        let (mut state, used) = (inherit(view.cluster().clone(), None), view.used_memory());
+        Arc::make_mut(&mut state.roster).fenced = fenced_by(shard, &self.parts);
+        if let Some(limit) = state.configured_maxmemory.filter(|it| (1..used).contains(it)) {
+            print_note(format_args!(
+                "warning: {used} bytes of data exceed the limit of {limit}; run CONFIG SET maxmemory"
+            ));
+        }
+        Ok(Some(view.with_cluster(state)))
+    }
+}
+
+impl Part {
+    fn overlaps(&self, shard: Option<Shard>) -> bool {
+        let slots = self.shard.map(Shard::slots).zip(shard.map(Shard::slots));
+        slots.is_none_or(|(own, other)| own.start() <= other.end() && other.start() <= own.end())
+    }
+}
+
+/// Returns the old nodes that a new shard fences: all that served one of its slots, then others
+/// until there are `MEMBERS_MAX`.
+fn fenced_by(shard: Option<Shard>, parts: &[Part]) -> Vec<(ClusterId, NodeId, String)> {
+    let (near, far): (Vec<_>, Vec<_>) = parts.iter().partition(|part| part.overlaps(shard));
+    let mut fenced = BTreeSet::from_iter(near.iter().flat_map(|part| &part.fenced));
+    for member in far.iter().flat_map(|part| &part.fenced) {
+        if fenced.len() < MEMBERS_MAX {
+            fenced.insert(member);
+        }
+    }
+    fenced.into_iter().cloned().collect()
+}
+
+/// Derives the deployment id from the source, so that shards restored on separate machines agree.
+/// Shards restored from different data get different ids, and refuse each other.
+fn deployment_id(parts: &[Part], count: u16) -> ClusterId {
+    let mut hash = digest::Context::new(&SHA256);
+    hash.update(&count.to_le_bytes());
+    for part in parts {
+        hash.update(&part.cluster.map_or(0, |id| id.0).to_le_bytes());
+        hash.update(&part.last.index.to_le_bytes());
+    }
+    let bytes = *hash.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes");
+    ClusterId(u128::from_be_bytes(bytes))
+}
+
+fn cannot_reshard(reason: &str) -> anyhow::Error {
+    anyhow!("cannot change the number of shards: {reason}. Correct that, and take a new backup")
+}

@@ -1,0 +1,81 @@
+//! Help layout: groups a node's flags by task, and keeps rare flags out of `-h`.
+//!
+//! Clap orders headings by declaration, but the argument structs are public and are not divided by
+//! task, so a table gives the layout.
+
+use clap::{Arg, Command};
+
+/// The headings of `serve` and `dev` and their flags, in display order. `*` matches any suffix.
+const GROUPS: &[(&str, &str)] = &[
+    ("Node", "node-id nodes data-dir config check host resp-port http-port grpc-port console-port"),
+    ("Membership", "grpc-peers join auto-join learner replace-dead-after site advertise-host"),
+    ("Shards", "shard* replace-shard strict-slots"),
+    ("Client routing", "routing resp-peers http-peers sentinel-*"),
+    ("Access control", "requirepass* aclfile insecure-listen"),
+    ("TLS", "tls*"),
+    ("Credentials for joining", "user password*"),
+    ("Resource limits", "maxmemory node-memory max-value-bytes watch-history script-* io-threads"),
+    ("Cache", "cache-* maxmemory-policy"),
+    ("Search", "search-*"),
+    ("Logging", "log log-format"),
+    ("Raft", "read-mode election-timeout-ms priority"),
+    ("Storage", "repair snapshot-log-bytes wal-segment-bytes"),
+    ("Backups", "backup-*"),
+    ("Archive", "archive*"),
+];
+
+/// The flags that the short help (`-h`) always lists. It also lists all flags without a heading.
+const COMMON: &str = "node-id nodes data-dir config check host resp-port http-port grpc-port \
+                      console-port grpc-peers join routing requirepass-file tls to-time to-index";
+
+/// The `-h` of a command with more arguments than this is shortened.
+const UNABRIDGED_ARGS_MAX: usize = 10;
+
+/// Puts the flags of `serve` or `dev` under their headings.
+pub(crate) fn group_by_task(mut command: Command) -> Command {
+    // A flattened struct would otherwise pass its heading on to the flags that follow it.
+    command = command.mut_args(|arg| arg.help_heading(None));
+    let mut layout = Vec::new();
+    for &(heading, patterns) in GROUPS {
+        for pattern in patterns.split(' ') {
+            let flags = command.get_arguments().filter(|arg| is_named(arg, pattern));
+            layout.extend(flags.map(|arg| (arg.get_id().clone(), heading)));
+        }
+    }
+    for (position, (id, heading)) in layout.into_iter().enumerate() {
+        // `mut_arg` moves the flag to the end, which orders the headings.
+        command = command.mut_arg(id, |arg| arg.help_heading(heading).display_order(position));
+    }
+    command
+}
+
+/// Replaces the rare flags in each subcommand's `-h` with a pointer to `--help`.
+pub(crate) fn shorten(command: Command) -> Command {
+    let command = command.mut_subcommands(shorten);
+    let rare = command.get_arguments().filter(|arg| is_rare(arg));
+    let mut headings: Vec<_> = rare.filter_map(Arg::get_help_heading).collect();
+    headings.dedup();
+    if headings.is_empty() || command.get_arguments().count() <= UNABRIDGED_ARGS_MAX {
+        return command;
+    }
+    let pointer = format!("See --help for more flags: {}.", headings.join(", "));
+    command.after_help(pointer).after_long_help("").mut_args(|arg| {
+        if !is_rare(&arg) {
+            return arg;
+        }
+        // The manual page describes such a flag only if it has a long help.
+        let text = arg.get_long_help().or(arg.get_help()).cloned().unwrap_or_default();
+        arg.long_help(text).hide_short_help(true)
+    })
+}
+
+fn is_rare(arg: &Arg) -> bool {
+    arg.get_help_heading().is_some() && !COMMON.split(' ').any(|name| is_named(arg, name))
+}
+
+fn is_named(arg: &Arg, pattern: &str) -> bool {
+    arg.get_long().is_some_and(|name| match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == pattern,
+    })
+}

@@ -1,0 +1,151 @@
+//! The importer: copies Redis' files, a running Redis deployment, or a raftkv backup or archive
+//! into a cluster.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `input`, `survey`, `load` | Read files, check them completely, then write them |
+//! | `restore` | Write a backup or an archive beside the keys of clients |
+//! | `patterns` | Choose keys with `--match` |
+//! | `inventory` | Create or name search indexes, and name whatever else is left out |
+//! | `source` | Find and read the servers of a running source |
+//! | `identity`, `copy` | Recognise an earlier import from the same source, and replace its keys |
+//! | `follow` | Apply the source's later writes, and say when it is safe to switch |
+//! | `verify`, `repair` | Compare both sides; copy single keys again |
+//! | `cache` | Tell which keys the cluster may have evicted |
+//! | `cluster`, `group`, `state` | Call the Raft group of each shard, and combine their answers |
+//! | `batches`, `steps` | Route writes by slot; apply each batch exactly once |
+//!
+//! Each group stores its position with each batch, so the process may be killed at any time.
+
+pub mod aof;
+mod batches;
+mod cache;
+pub(crate) mod cluster;
+mod copy;
+mod follow;
+mod group;
+mod identity;
+pub(crate) mod input;
+mod inventory;
+mod load;
+pub(crate) mod patterns;
+mod repair;
+mod restore;
+pub(crate) mod source;
+mod state;
+mod steps;
+mod survey;
+mod verify;
+
+use crate::output::{self, Report};
+use cluster::Cluster;
+use copy::Origin;
+use input::Input;
+use patterns::Patterns;
+use repair::Repairer;
+use source::Source;
+use steps::Steps;
+use survey::Survey;
+use verify::Tolerance;
+
+/// The flags of `raftkv import` that decide what is written.
+pub(crate) struct Options {
+    pub(crate) patterns: Patterns,
+    pub(crate) replace: bool,
+    pub(crate) replace_all_imports: bool,
+    pub(crate) verify: bool,
+    pub(crate) skip_unsupported: bool,
+}
+
+impl Options {
+    fn steps(&self, cluster: Cluster, id: u64, replays: bool) -> Steps {
+        let mut steps = Steps::new(cluster, id, replays, self.replace || self.replace_all_imports);
+        steps.replaces_all = self.replace_all_imports;
+        steps
+    }
+}
+
+/// Imports or verifies an RDB file or an AOF.
+pub(crate) fn import_file(
+    options: &Options,
+    input: Input,
+    mut cluster: Cluster,
+) -> anyhow::Result<Report> {
+    let input = input.matching(&options.patterns);
+    if options.verify {
+        return verify::compare(&input, &mut cluster, Tolerance::default())?.report();
+    }
+    let survey = Survey::take(&input, cluster.limits, options.skip_unsupported)?;
+    let mut steps = options.steps(cluster, survey.checksum, survey.commands > 0);
+    copy::import_file(&mut steps, &input, &survey)?;
+    Ok(survey.inventory.complete(survey.report(&input), &mut steps.cluster))
+}
+
+/// Imports or verifies the state of a backup or an archive at a log index.
+pub(crate) fn import_saved(
+    options: &Options,
+    input: Input,
+    index: u64,
+    cluster: Cluster,
+) -> anyhow::Result<Report> {
+    if options.verify {
+        return import_file(options, input, cluster);
+    }
+    let input = input.matching(&options.patterns);
+    let survey = Survey::take(&input, cluster.limits, options.skip_unsupported)?;
+    let mut steps = options.steps(cluster, survey.checksum, false);
+    let mut report = restore::run(&mut steps, &input, survey)?;
+    report.json["index"] = index.into();
+    Ok(report)
+}
+
+/// Copies a running source, and applies its writes until a signal arrives.
+pub(crate) fn follow_server(
+    options: &Options,
+    source: Source,
+    cluster: Cluster,
+    is_json: bool,
+) -> anyhow::Result<Report> {
+    follow::run(source, options.steps(cluster, 0, true), options.verify, is_json)
+}
+
+/// Imports or verifies a running source once.
+pub(crate) fn import_server(
+    options: &Options,
+    source: &Source,
+    mut cluster: Cluster,
+) -> anyhow::Result<Report> {
+    let layout = source.locate()?;
+    layout.doubt.iter().for_each(|doubt| output::print_note(format_args!("warning: {doubt}")));
+    let snapshot = source.snapshot(&layout)?;
+    // Treat a --match copy as a file import, so that it does not delete an earlier copy's keys.
+    if options.verify || !options.patterns.is_empty() {
+        if source.scans() && !options.verify {
+            output::print_note(repair::GUARANTEE);
+        }
+        return import_file(options, snapshot.input, cluster);
+    }
+    let input = &snapshot.input;
+    let survey = Survey::take(input, cluster.limits, options.skip_unsupported)?;
+    let id = identity::find_import(&mut cluster, &layout)?;
+    let mut steps = options.steps(cluster, id, false);
+    let origin = Origin { layout: &layout, ids: &snapshot.ids, is_resync: false };
+    let mut extras = copy::load_snapshot(&mut steps, input, &survey, origin)?;
+    let mut report = survey.report(input);
+    if source.scans() {
+        let skips_unsupported = options.skip_unsupported;
+        let mut repairer = Repairer { source, steps: &mut steps, extras, skips_unsupported };
+        let compared = repairer.settle()?;
+        report.text = format!("{}\n{}", report.text, compared.text);
+        for field in ["left_out", "evicted"] {
+            if let Some(value) = compared.json.get(field) {
+                report.json[field] = value.clone();
+            }
+        }
+        extras = repairer.extras;
+    } else {
+        report = survey.inventory.complete(report, &mut steps.cluster);
+    }
+    copy::finish(&mut steps, extras)?;
+    Ok(report)
+}

@@ -1,0 +1,215 @@
+//! Blocking client of a running source: a Redis or Valkey server, the master of some Sentinels, or
+//! a Redis Cluster.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `connection`, `server` | RESP; addresses, TLS, authentication and INFO |
+//! | `topology` | Find the servers that hold the data now |
+//! | `replication`, `spool` | Read a server as a replica does |
+//! | `dump`, `notifications` | Read a server that forbids PSYNC |
+//! | `indexes` | List the search indexes |
+
+mod connection;
+mod dump;
+mod indexes;
+mod notifications;
+mod replication;
+mod server;
+mod spool;
+mod topology;
+
+use std::fmt;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::{Mutex, PoisonError};
+
+use anyhow::{Context, ensure};
+use raftkv_config::sources::source::SourceArgs;
+use raftkv_tls::client;
+
+use super::input::Input;
+use super::inventory::Inventory;
+use crate::output::print_note;
+pub(super) use connection::{Refused, is_permanent};
+use dump::Dump;
+pub(super) use notifications::{Keys, Notifications};
+use replication::Forbidden;
+pub(super) use replication::Replication;
+use server::Access;
+pub(super) use server::Address;
+pub(super) use spool::{Feed, Spool};
+use topology::Topology;
+pub(super) use topology::{Layout, Shard};
+
+pub(crate) struct Source {
+    name: String,
+    access: Access,
+    topology: Mutex<Topology>,
+    psync_command: Option<String>,
+    /// Whether the source is read with SCAN and DUMP.
+    scans: AtomicBool,
+    has_warned_of_eviction: AtomicBool,
+}
+
+/// The data of all shards, and the replication ID of each.
+pub(super) struct Snapshot {
+    pub(super) input: Input,
+    pub(super) ids: Vec<String>,
+}
+
+impl fmt::Display for Source {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str(&self.name)
+    }
+}
+
+/// Runs `work` for each item on a thread of its own, and returns the results in order.
+pub(super) fn in_parallel<I: Send, T: Send>(
+    items: impl IntoIterator<Item = I>,
+    work: impl Fn(I) -> anyhow::Result<T> + Sync,
+) -> anyhow::Result<Vec<T>> {
+    std::thread::scope(|scope| {
+        let work = &work;
+        let start = |item| std::thread::Builder::new().spawn_scoped(scope, move || work(item));
+        let threads = items.into_iter().map(start).collect::<Result<Vec<_>, _>>()?;
+        let results = threads.into_iter().map(|thread| thread.join());
+        results.map(|it| it.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect()
+    })
+}
+
+impl Source {
+    pub(crate) fn new(url: &str, args: &SourceArgs, scans: bool) -> anyhow::Result<Self> {
+        let given = args.address(url)?;
+        let identity = args.source_cert.as_deref().zip(args.source_key.as_deref());
+        let checks_name = !args.source_skip_hostname_check;
+        let load = || client::for_source(args.source_cacert.as_deref(), identity, checks_name);
+        let tls = given.uses_tls.then(load).transpose()?;
+        let access = Access { tls, login: given.login, sentinel_login: given.sentinel_login };
+        let seeds: Vec<_> =
+            given.servers.into_iter().map(|(host, port)| Address { host, port }).collect();
+        let first = seeds.first().context("the source URL has no host")?.clone();
+        let name = access.url(&first);
+        let topology = match given.is_sentinel {
+            true => Topology::of_sentinels(&access, seeds, given.sentinel_master),
+            false => Topology::at(&access, first),
+        };
+        let psync_command = args.source_psync_command.clone();
+        Ok(Self {
+            name,
+            access,
+            topology: topology.into(),
+            psync_command,
+            scans: scans.into(),
+            has_warned_of_eviction: false.into(),
+        })
+    }
+
+    /// Returns the servers that hold the data now. It fails unless all of them answer.
+    pub(super) fn locate(&self) -> anyhow::Result<Layout> {
+        let layout = self.topology.lock().unwrap_or_else(PoisonError::into_inner).locate()?;
+        layout.shards.iter().for_each(|shard| self.warn_of_eviction(shard));
+        Ok(layout)
+    }
+
+    /// Warns once, because an application that relies on eviction would fill the cluster.
+    fn warn_of_eviction(&self, shard: &Shard) {
+        if let Some(evidence) = shard.info.eviction().or_else(|| shard.master()?.eviction())
+            && !self.has_warned_of_eviction.swap(true, SeqCst)
+        {
+            print_note(format_args!(
+                "warning: the source at {} uses eviction ({evidence}). raftkv evicts only the keys \
+                 in cache-prefixes and cache-databases; make sure that these cover your cache, or \
+                 writes will be refused at maxmemory",
+                shard.address
+            ));
+        }
+    }
+
+    pub(super) fn scans(&self) -> bool {
+        self.scans.load(SeqCst)
+    }
+
+    /// Changes to SCAN and DUMP if the error says that PSYNC is forbidden, and the user has not
+    /// named a command for it. Returns whether it has.
+    pub(super) fn falls_back(&self, error: &anyhow::Error) -> bool {
+        let falls_back = error.is::<Forbidden>() && self.psync_command.is_none();
+        if falls_back {
+            self.scans.store(true, SeqCst);
+            print_note(format_args!(
+                "{self} refuses PSYNC ({}), so it is read with SCAN and DUMP. If PSYNC has another \
+                 name there, give it in --source-psync-command",
+                error.root_cause()
+            ));
+        }
+        falls_back
+    }
+
+    /// Asks a server to replicate to us. `from` is a replication ID and the last applied offset.
+    pub(super) fn replicate(
+        &self,
+        address: &Address,
+        from: Option<(&str, u64)>,
+    ) -> anyhow::Result<Replication> {
+        let command = self.psync_command.as_deref().unwrap_or("PSYNC");
+        let has_sentinels = self.topology.lock().is_ok_and(|it| it.has_sentinels());
+        Replication::start(&self.access, address, command, from, has_sentinels)
+    }
+
+    pub(super) fn dump(&self, address: &Address) -> anyhow::Result<Dump> {
+        Dump::start(&self.access, address)
+    }
+
+    pub(super) fn subscribe(&self, address: &Address) -> anyhow::Result<Notifications> {
+        Notifications::start(&self.access, address)
+    }
+
+    /// Downloads the data of all shards.
+    pub(super) fn snapshot(&self, layout: &Layout) -> anyhow::Result<Snapshot> {
+        self.check_slots(layout, layout)?;
+        let read = |shard| if self.scans() { self.scan(shard) } else { self.download(shard) };
+        let parts = match in_parallel(&layout.shards, read) {
+            Err(error) if self.falls_back(&error) => in_parallel(&layout.shards, read)?,
+            parts => parts?,
+        };
+        let (inputs, ids) = parts.into_iter().unzip();
+        Ok(Snapshot { input: self.join(layout, inputs)?, ids })
+    }
+
+    fn download(&self, shard: &Shard) -> anyhow::Result<(Input, String)> {
+        let mut replication = self.replicate(&shard.address, None)?;
+        Ok((replication.receive_snapshot()?, replication.id))
+    }
+
+    fn scan(&self, Shard { address, info, .. }: &Shard) -> anyhow::Result<(Input, String)> {
+        let mut dump = self.dump(address)?;
+        dump.add_all().with_context(|| format!("cannot read {address} with SCAN and DUMP"))?;
+        Ok((dump.finish()?, info.replication_ids().next().unwrap_or_default().to_owned()))
+    }
+
+    /// Combines the snapshots of the shards, unless keys may have moved between them meanwhile.
+    pub(super) fn join(&self, layout: &Layout, inputs: Vec<Input>) -> anyhow::Result<Input> {
+        let mut name = self.name.clone();
+        if layout.slot_map().is_some() {
+            self.check_slots(layout, &self.locate()?)?;
+            name += &format!(" (a Redis Cluster of {} shards)", inputs.len());
+        }
+        Ok(Input::join(name, inputs, self.inventory(layout)))
+    }
+
+    /// Returns the search indexes of all shards.
+    pub(super) fn inventory(&self, layout: &Layout) -> Inventory {
+        let mut inventory = Inventory::default();
+        for shard in &layout.shards {
+            indexes::list(&self.access, &shard.address, &mut inventory);
+        }
+        inventory
+    }
+
+    fn check_slots(&self, before: &Layout, now: &Layout) -> anyhow::Result<()> {
+        ensure!(
+            !now.is_resharding && now.slot_map() == before.slot_map(),
+            "{self} is moving slots between its shards; it can be copied once that has ended"
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,189 @@
+//! Non-blocking logging to standard error.
+//!
+//! The reader of standard error may stall or exit, and a leader that waited for it would lose its
+//! leadership. So a background thread writes the lines, and they are dropped when its bounded queue
+//! is full. The queue is flushed before a panic message and before the process exits. Only a fatal
+//! signal or an abort skips that.
+
+use std::io::{self, IsTerminal, Write};
+use std::sync::{Mutex, OnceLock, PoisonError, mpsc};
+use std::time::Duration;
+
+use raftkv_config::{ConfigError, LogFormat, invalid};
+use raftkv_frontends::vital;
+use raftkv_node::console::recent_log;
+use raftkv_storage::log::warn;
+use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
+use tracing_subscriber::EnvFilter;
+use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::prelude::*;
+
+const QUEUED_LINES_MAX: usize = 4096;
+/// How long a flush waits for a stalled reader.
+const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
+
+static QUEUE: Mutex<Option<Queue>> = Mutex::new(None);
+static EARLY_WARNINGS: OnceLock<Vec<String>> = OnceLock::new();
+
+/// Keeps warnings until [`init`] has installed the logger, so that they have its format.
+pub(crate) fn warn_at_start(warnings: Vec<String>) {
+    let _ = EARLY_WARNINGS.set(warnings);
+}
+
+/// Flushes the log when dropped.
+#[must_use]
+pub(crate) struct FlushGuard;
+
+impl Drop for FlushGuard {
+    fn drop(&mut self) {
+        flush();
+    }
+}
+
+/// Parses the value of `--log`.
+pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, ConfigError> {
+    // A bare word would be parsed as a target, which silences all other targets.
+    let word = filter.split(',').map(str::trim).find(|directive| {
+        !directive.contains(['=', '[']) && directive.parse::<LevelFilter>().is_err()
+    });
+    if let Some(word) = word {
+        let rule = "is neither a level (error, warn, info, debug, off) nor TARGET=LEVEL";
+        return Err(invalid("--log", format!("{word:?} {rule}")));
+    }
+    EnvFilter::try_new(filter).map_err(|error| invalid("--log", format!("{filter:?}: {error}")))
+}
+
+/// Installs the global logger. Fails if `filter` is invalid.
+pub(crate) fn init(filter: &str, format: LogFormat) -> anyhow::Result<FlushGuard> {
+    let filter = parse_filter(filter)?;
+    let lines = tracing_subscriber::fmt::layer().with_writer(start_writer());
+    let lines = match format {
+        LogFormat::Text => lines.with_ansi(io::stderr().is_terminal()).with_target(false).boxed(),
+        LogFormat::Json => lines.json().flatten_event(true).boxed(),
+    };
+    tracing_subscriber::registry().with(lines.with_filter(filter)).with(recent_log::layer()).init();
+    for warning in EARLY_WARNINGS.get().into_iter().flatten() {
+        warn!("{warning}");
+    }
+    Ok(FlushGuard)
+}
+
+fn start_writer() -> NonBlocking {
+    let queue = Queue::new(io::stderr());
+    let writer = queue.writer.clone();
+    *QUEUE.lock().unwrap_or_else(PoisonError::into_inner) = Some(queue);
+    vital::before_exit(flush);
+    let print_panic = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        flush();
+        print_panic(panic);
+    }));
+    writer
+}
+
+fn flush() {
+    if let Some(queue) = QUEUE.lock().unwrap_or_else(PoisonError::into_inner).as_mut() {
+        queue.flush(FLUSH_TIMEOUT);
+    }
+}
+
+/// The queue to the log thread.
+///
+/// `tracing-appender` flushes only when its guard is dropped, which stops logging for good and can
+/// block on standard output. Instead, an empty line is queued as a marker for [`Sink`] to confirm.
+struct Queue {
+    writer: NonBlocking,
+    flushed: mpsc::Receiver<()>,
+    _thread: WorkerGuard,
+}
+
+impl Queue {
+    fn new(output: impl Write + Send + 'static) -> Self {
+        let (confirm, flushed) = mpsc::channel();
+        let (writer, thread) = NonBlockingBuilder::default()
+            .buffered_lines_limit(QUEUED_LINES_MAX)
+            .lossy(true)
+            .thread_name("log")
+            .finish(Sink { output, confirm });
+        Self { writer, flushed, _thread: thread }
+    }
+
+    /// Waits until the lines queued so far are written, or for `timeout`.
+    fn flush(&mut self, timeout: Duration) {
+        // Discard the confirmations of flushes that timed out.
+        while self.flushed.try_recv().is_ok() {}
+        let _ = self.writer.write(&[]);
+        let _ = self.flushed.recv_timeout(timeout);
+    }
+}
+
+/// The log thread's output.
+struct Sink<W> {
+    output: W,
+    confirm: mpsc::Sender<()>,
+}
+
+impl<W: Write> Write for Sink<W> {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        self.write_all(line).map(|()| line.len())
+    }
+
+    fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
+        if line.is_empty() {
+            let _ = self.confirm.send(());
+        }
+        self.output.write_all(line)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+    use std::time::Instant;
+
+    use super::*;
+
+    #[test]
+    fn flush_returns_once_queued_lines_are_written() {
+        let file = tempfile::tempfile().unwrap();
+        let mut queue = Queue::new(file.try_clone().unwrap());
+        let (start, timeout) = (Instant::now(), Duration::from_secs(30));
+        for bytes in [5_000, 10_000] {
+            (0..1_000).for_each(|_| queue.writer.write_all(b"line\n").unwrap());
+            queue.flush(timeout);
+            assert_eq!(file.metadata().unwrap().len(), bytes);
+        }
+        assert!(start.elapsed() < timeout, "the flush marker was not confirmed");
+    }
+
+    #[test]
+    fn stalled_reader_causes_dropped_lines_instead_of_blocking() {
+        let (reader, writer) = io::pipe().unwrap();
+        let mut queue = Queue::new(writer);
+        (0..2 * QUEUED_LINES_MAX).for_each(|_| queue.writer.write_all(&[0; 1024]).unwrap());
+        queue.flush(Duration::from_millis(1));
+        assert!(queue.writer.error_counter().dropped_lines() > 0);
+        drop(reader);
+    }
+
+    #[test]
+    fn last_lines_surround_a_fatal_panic_in_order() {
+        const CHILD: &str = "RAFTKV_TEST_PANICS";
+        if std::env::var_os(CHILD).is_some() {
+            let _flush = init("info", LogFormat::Text).unwrap();
+            let _vital = vital::Vital("example");
+            raftkv_storage::log::info!("earlier line");
+            panic!("on purpose");
+        }
+        let name = "cli::log::tests::last_lines_surround_a_fatal_panic_in_order";
+        let mut child = Command::new(std::env::current_exe().unwrap());
+        let output = child.args(["--exact", name, "--nocapture"]).env(CHILD, "1").output().unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        let lines = ["earlier line", "on purpose", "critical task example panicked"];
+        assert!(lines.map(|line| log.find(line).expect(line)).is_sorted(), "{log}");
+    }
+}

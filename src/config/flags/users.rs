@@ -1,0 +1,53 @@
+//! The flags that define users: `--requirepass` and `--aclfile`.
+
+use std::path::{Path, PathBuf};
+
+use crate::error::ConfigError;
+use crate::sources::environment::unless_empty;
+use crate::sources::secret::{PasswordFlags, Secret};
+
+/// The users that a node is started with.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct UsersConfig {
+    /// The password of the user `default`.
+    pub requirepass: Option<Secret>,
+    /// A Redis ACL file. It has not been read yet.
+    pub acl_file: Option<PathBuf>,
+    /// Whether passwords are the only access control: the node listens beyond loopback, without
+    /// `--insecure-listen` and without requiring client certificates.
+    pub is_protected: bool,
+}
+
+#[derive(Clone, Debug, clap::Args)]
+pub struct UsersArgs {
+    /// Password of the user "default". Other users of this machine can see a command line, so
+    /// prefer the variable or --requirepass-file
+    #[arg(long, env = unless_empty("RAFTKV_REQUIREPASS"), hide_env_values = true)]
+    #[arg(value_name = "PASSWORD", value_parser = Secret::parser(), allow_hyphen_values = true)]
+    requirepass: Option<Secret>,
+    /// File that contains the password of the user "default"
+    #[arg(long, env = unless_empty("RAFTKV_REQUIREPASS_FILE"), value_name = "FILE")]
+    requirepass_file: Option<PathBuf>,
+    /// Redis ACL file with the users to create
+    #[arg(long, env = unless_empty("RAFTKV_ACLFILE"), value_name = "FILE")]
+    aclfile: Option<PathBuf>,
+}
+
+impl UsersArgs {
+    /// Reads the password file. The result is not yet protected.
+    pub fn check(&self) -> Result<UsersConfig, ConfigError> {
+        let password = PasswordFlags {
+            literal: ("--requirepass", self.requirepass.as_ref()),
+            file: ("--requirepass-file", self.requirepass_file.as_deref()),
+        };
+        let (requirepass, acl_file) = (password.resolve()?, self.aclfile.clone());
+        Ok(UsersConfig { requirepass, acl_file, is_protected: false })
+    }
+
+    /// Returns the password file, if it is the only source and another process can read it again.
+    pub fn reusable_password_file(&self) -> Option<&Path> {
+        let file = self.requirepass_file.as_deref().filter(|_| self.requirepass.is_none());
+        file.filter(|path| path.is_file() && !path.starts_with("/dev"))
+    }
+}

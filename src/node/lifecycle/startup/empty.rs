@@ -1,0 +1,103 @@
+//! Carries out the start-up decision while Raft runs without a log.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use raftkv_archive::{Replayed, Target};
+use raftkv_config::addresses::{parse_host_port, url_host, with_https};
+use raftkv_config::{ArchiveConfig, Config};
+use raftkv_frontends::backend::Store;
+use raftkv_replica::Outlook;
+use raftkv_replica::startup::{Archive, Decision};
+use raftkv_storage::log::{error, warn};
+use tokio::time::{sleep, timeout};
+
+use super::join::Joiner;
+use super::survey::Survey;
+use crate::backup::offload::offload;
+use crate::handle::Handle;
+use crate::shared::NodeShared;
+
+const INTERVAL: Duration = Duration::from_millis(250);
+const RESTORE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs until the node has a log or has been accepted, or returns the state that it must restore.
+/// Fails if the cluster refuses it.
+pub(crate) async fn run(
+    mut survey: Survey,
+    config: &Config,
+    handle: &Handle,
+    shared: &NodeShared,
+) -> anyhow::Result<Option<Replayed>> {
+    let mut joiner = Joiner::without_endpoints(config, shared.tls.clone());
+    let (gate, mut replayed) = (&shared.founding, None);
+    let (mut outlooks, mut listings) = (gate.outlook.subscribe(), survey.archive.subscribe());
+    loop {
+        let Some(outlook) = outlooks.borrow().clone() else { return Ok(None) };
+        survey.facts.founders = Some(outlook.clone());
+        let decision = survey.decide(config)?;
+        gate.hold.send_replace(survey.facts.hold());
+        if let (Decision::Restore, Some(archive)) = (decision, config.archive()) {
+            // Restore only on the second pass, when the decision was confirmed after the replay.
+            if replayed.is_some() {
+                return Ok(replayed);
+            }
+            let result = tokio::select! {
+                result = replay(archive) => result,
+                _ = outlooks.wait_for(|it| !it.as_ref().is_some_and(|it| it.is_blank)) => continue,
+            };
+            if let Err(cause) = result.map(|state| replayed = Some(state)) {
+                error!(location = %archive.location, "founding no cluster: {cause:#}");
+                survey.facts.archive = Archive::RestoreFailed;
+                gate.hold.send_replace(survey.facts.hold());
+                sleep(RESTORE_RETRY_INTERVAL).await;
+            }
+            continue;
+        }
+        replayed.take_if(|_| !outlook.is_blank);
+        let local = handle.cluster().borrow().clone();
+        if local.leader.is_none()
+            && joiner.set_endpoints(&join_urls(config, &outlook, &local, shared)).is_ok()
+            && joiner.join_if_absent(local.cluster).await?
+        {
+            return Ok(None);
+        }
+        let _ = timeout(INTERVAL, listings.changed()).await;
+    }
+}
+
+/// Replays the archive in memory, until the future is dropped.
+async fn replay(config: &ArchiveConfig) -> anyhow::Result<Replayed> {
+    warn!(location = %config.location, "all nodes are empty; restoring the archive");
+    let (archive, waiter) = (config.clone(), Arc::new(()));
+    let waiting = Arc::downgrade(&waiter);
+    let replay =
+        move || archive.newest_catalog()?.replay(Target::End, &mut |_| waiting.strong_count() > 0);
+    let replayed = offload(replay).await??;
+    replayed.warnings.iter().for_each(|warning| warn!("{warning}"));
+    Ok(replayed)
+}
+
+/// Returns the HTTP addresses of the peers that may have a cluster without this node.
+fn join_urls(
+    config: &Config,
+    outlook: &Outlook,
+    local: &raftkv_frontends::Cluster,
+    shared: &NodeShared,
+) -> Vec<String> {
+    let known = |id| Some(local.member(id)?.http_url.clone()).filter(|url| !url.is_empty());
+    let mut urls: Vec<_> = outlook.hosts.iter().filter_map(|id| known(*id)).collect();
+    let requires_tls = config.tls().is_some_and(|tls| !tls.allows_plaintext);
+    // Peers refuse polls from a non-member whose certificate does not declare a node, so their HTTP
+    // addresses must be guessed. The server's certificate is verified before the password is sent.
+    if requires_tls
+        && shared.tls.as_ref().is_some_and(|tls| !tls.current().certificate.declares_node)
+    {
+        let guessed = |id| {
+            let (host, _) = parse_host_port(config.peers.get(&id)?).ok()?;
+            Some(format!("https://{}:{}", url_host(&host), config.http_port))
+        };
+        urls.extend(outlook.silent.iter().filter_map(|id| known(*id).or_else(|| guessed(*id))));
+    }
+    urls.iter().map(|url| with_https(url, requires_tls)).collect()
+}

@@ -1,0 +1,204 @@
+//! Gathers the facts for the start-up decision: polls, the `--join` nodes and the archive.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::bail;
+use raftkv_api_client::Endpoint;
+use raftkv_config::{ArchiveConfig, Config};
+use raftkv_frontends::vital::vital;
+use raftkv_replica::LISTENING_MS;
+use raftkv_replica::startup::{
+    Archive, Decision, Directory, Facts, Flags, Seeds, Via, Wait, decide,
+};
+use raftkv_storage::health::NotReady;
+use raftkv_storage::log::{error, warn};
+use raftkv_tls::node::NodeTls;
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::backup::offload::offload;
+use crate::peers::advertise::{self, to_member};
+use crate::peers::reports::ReportEvent;
+use crate::shared::founding::Gate;
+
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const ARCHIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// The time spent listening between two log lines about a wait.
+const LOG_INTERVAL_MS: u64 = 10 * LISTENING_MS;
+const CALLERS_MAX: usize = 64;
+
+pub(super) type Polls = mpsc::Receiver<ReportEvent>;
+
+pub(crate) struct Survey {
+    pub(super) facts: Facts,
+    pub(super) archive: watch::Sender<Archive>,
+    /// Whether the node has left a fenced cluster, which its flags still describe, for a new one.
+    pub(super) has_rejoined: bool,
+    pub(super) tls: Option<Arc<NodeTls>>,
+    /// The HTTP address of the last member that has called.
+    caller_url: Option<String>,
+    tasks: JoinSet<()>,
+}
+
+impl Survey {
+    pub(crate) fn new(config: &Config, tls: Option<Arc<NodeTls>>) -> Self {
+        let flags = Flags {
+            peers: config.peers.keys().copied().collect(),
+            is_listed: config.membership().own_grpc.is_some(),
+            join: !config.membership().join.is_empty(),
+            auto_join: config.membership().auto_join,
+            site: config.membership().site.is_some(),
+            repair: config.repair,
+            archive_restore: config.archive().is_some_and(|archive| archive.restores),
+            shard: config.shards().map(|shards| shards.shard),
+        };
+        let (facts, archive) = (Facts { flags, ..Facts::default() }, watch::Sender::default());
+        Self { facts, archive, has_rejoined: false, tls, caller_url: None, tasks: JoinSet::new() }
+    }
+
+    /// Returns the decision for the present facts. A refusal is an error.
+    pub(super) fn decide(&mut self, config: &Config) -> anyhow::Result<Decision> {
+        self.facts.archive = *self.archive.borrow();
+        let Directory { removed, founders, .. } = &self.facts.directory;
+        match decide(config.node, &self.facts) {
+            Decision::Refuse(reason) if removed.is_some() || founders.is_some() => {
+                bail!("{}: {reason}", config.data_dir.display())
+            }
+            Decision::Refuse(reason) => bail!(reason),
+            decision => Ok(decision),
+        }
+    }
+
+    /// Listens for polls and asks the `--join` nodes (`seeds`) for as long as the decision says so.
+    pub(super) async fn wait(
+        &mut self,
+        config: &Config,
+        seeds: &[Endpoint],
+        gate: &Gate,
+        polls: &mut Polls,
+    ) -> anyhow::Result<Decision> {
+        loop {
+            match self.decide(config)? {
+                Decision::Wait(wait @ (Wait::Removed | Wait::Listening)) => {
+                    let code = if wait == Wait::Removed { "removed" } else { "loading" };
+                    if gate.wait.send_replace(Some(NotReady::new(code, wait.to_string()))).is_none()
+                    {
+                        warn!("{wait}");
+                    }
+                    self.listen(polls, config.peers.is_empty()).await;
+                }
+                Decision::Join(Via::Seeds) => {
+                    self.explain_join(gate);
+                    // The polls that arrive while the seeds answer count too.
+                    let answers = ask_seeds(config, seeds).await;
+                    self.listen(polls, false).await;
+                    if !config.membership().stays_learner {
+                        gate.offer.send_replace(Some(self.facts.may_found()));
+                        self.facts.seeds = answers;
+                    }
+                }
+                decision => return Ok(decision),
+            }
+        }
+    }
+
+    fn explain_join(&self, gate: &Gate) {
+        let hold = self.facts.hold();
+        let text = format!(
+            "this node is empty, and no --join node has accepted it; {}",
+            hold.unwrap_or("check that they run")
+        );
+        if (self.facts.listened_ms + LISTENING_MS).is_multiple_of(LOG_INTERVAL_MS) {
+            match &self.caller_url {
+                Some(url) => warn!(
+                    "a running cluster lists this node as a member; if the --join nodes are gone, \
+                     restart it with --join {url}"
+                ),
+                None if hold.is_some() => warn!("{text}"),
+                None => {}
+            }
+        }
+        gate.wait.send_replace(Some(NotReady::new("loading", text)));
+    }
+
+    /// Listens for polls from clusters that list this node. With `discovers`, any certificate of
+    /// the CA is accepted, because a founder's flags do not name the nodes that joined later.
+    pub(super) async fn listen(&mut self, polls: &mut Polls, discovers: bool) {
+        let end = Instant::now() + Duration::from_millis(LISTENING_MS);
+        self.tls.iter().for_each(|tls| tls.members.set_discovering(discovers));
+        while let Ok(Some(event)) = timeout_at(end, polls.recv()).await {
+            if let ReportEvent::Requested { caller: Some(caller), .. } = event
+                && let Some(cluster) = caller.cluster.filter(|_| caller.is_reconfigured)
+                && let call = (cluster, caller.recipient_incarnation)
+                && !self.facts.callers.contains(&call)
+                && self.facts.callers.len() < CALLERS_MAX
+            {
+                // An empty node cannot tell whether a promotion was abandoned.
+                if caller.is_superseded() || caller.invitation.is_some() {
+                    self.facts.has_fenced_caller = true;
+                    continue;
+                }
+                self.tls.iter().for_each(|tls| tls.members.add([caller.id]));
+                self.caller_url = Some(to_member(caller.id, &caller.addresses).http_url);
+                self.facts.callers.push(call);
+                if !caller.fenced.is_empty() {
+                    self.facts.successor = Some(cluster);
+                }
+            }
+        }
+        self.tls.iter().for_each(|tls| tls.members.set_discovering(false));
+        self.facts.listened_ms += LISTENING_MS;
+    }
+
+    /// Lists the archive in the background, until it is found empty.
+    pub(super) fn check_archive(&mut self, config: &ArchiveConfig) {
+        let (config, state) = (config.clone(), self.archive.clone());
+        state.send_replace(Archive::Unchecked);
+        self.tasks.spawn(vital("archive-check", async move {
+            while *state.borrow() != Archive::Empty {
+                let (archive, location) = (config.clone(), &config.location);
+                let listed = offload(move || archive.has_data()).await.and_then(|it| Ok(it?));
+                let before = state.send_replace(match &listed {
+                    Ok(false) => Archive::Empty,
+                    Ok(true) => Archive::HasData,
+                    Err(_) => Archive::Unreadable,
+                });
+                if let Some(cause) = listed.err().filter(|_| before != Archive::Unreadable) {
+                    error!(%location, "founding no cluster: {cause:#}");
+                }
+                sleep(ARCHIVE_INTERVAL).await;
+            }
+        }));
+    }
+}
+
+/// Returns the `--join` nodes if all report in `/livez`, which needs no login, that they are empty.
+async fn ask_seeds(config: &Config, endpoints: &[Endpoint]) -> Option<Seeds> {
+    let ask = |endpoint: Endpoint| async move {
+        let offer = &timeout(ANSWER_TIMEOUT, endpoint.get("/livez")).await.ok()?.ok()?["empty"];
+        Some((offer["id"].as_str()?.parse().ok()?, offer["may_found"].as_bool()?))
+    };
+    let calls: JoinSet<_> = endpoints.iter().cloned().map(ask).collect();
+    let offers: Vec<_> = calls.join_all().await.into_iter().collect::<Option<_>>()?;
+    let ids: BTreeSet<_> = offers.iter().map(|(id, _)| *id).collect();
+    let may_hide_others = ids.len() == 1 && !reach_only_self(config, endpoints).await;
+    Some(Seeds { ids, agree: offers.iter().all(|(_, agrees)| *agrees), may_hide_others })
+}
+
+/// Returns whether the addresses can only mean this node. A load balancer, or a name with several
+/// addresses, may lead here just because the nodes with data are down.
+async fn reach_only_self(config: &Config, endpoints: &[Endpoint]) -> bool {
+    let own = advertise::own(config).http;
+    for endpoint in endpoints.iter().filter(|endpoint| endpoint.to_string() != own) {
+        let Ok(socket) = endpoint.connect().await else { return false };
+        let (Ok(from), Ok(to)) = (socket.local_addr(), socket.peer_addr()) else { return false };
+        let is_fixed = to.ip().is_loopback() || endpoint.to_string().ends_with(&format!("//{to}"));
+        if !is_fixed || from.ip() != to.ip() || to.port() != config.http_port {
+            return false;
+        }
+    }
+    true
+}

@@ -1,0 +1,105 @@
+//! Start-up of access control: unlocks the node once it knows the users, and replicates the users
+//! from its flags.
+
+use std::time::Duration;
+
+use raftkv_config::Config;
+use raftkv_frontends::access::Authority;
+use raftkv_frontends::backend::{Admin, Store};
+use raftkv_frontends::{barrier, task};
+use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::log::{error, info, warn};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::handle::Handle;
+
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+const SEED_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The least time without a leader after which a node trusts its own log.
+const LEADER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
+
+/// Starts the background task, which ends with the event loop at the latest.
+pub(crate) fn start(config: &Config, handle: &Handle) {
+    let election_timeout = Duration::from_millis(config.election_timeout_ms.into());
+    let leader_timeout = LEADER_TIMEOUT_MIN.max(3 * election_timeout);
+    let has_flags = config.users().requirepass.is_some() || config.users().acl_file.is_some();
+    let handle = handle.clone();
+    task::spawn(async move {
+        let work = async {
+            if handle.access().is_locked() {
+                unlock(&handle, leader_timeout).await;
+                if handle.access().authority() != Authority::Copied {
+                    replicate_seeds(&handle, has_flags).await;
+                }
+            }
+        };
+        tokio::select! {
+            () = work => {}
+            () = handle.closed() => {}
+        }
+    });
+}
+
+/// Unlocks the node after a read barrier. Without a leader that would never happen, so clients then
+/// authenticate against the users in the node's own log. Requests for keys still need a quorum.
+async fn unlock(handle: &Handle, leader_timeout: Duration) {
+    let (access, mut cluster) = (handle.access(), handle.cluster());
+    let mut leader_seen = Instant::now();
+    loop {
+        if cluster.borrow().leader.is_some() {
+            if barrier::pass(handle, leader_timeout, |_| false).await == Some(Ok(())) {
+                return access.unlock(None);
+            }
+            // A diverged node never passes a barrier, and an operator must be able to inspect it.
+            if !handle.health().await.is_ok_and(|health| health.is_some_and(|it| it.diverged)) {
+                leader_seen = Instant::now();
+            }
+        }
+        if access.is_locked()
+            && leader_seen.elapsed() > leader_timeout
+            && let Ok(logged) = handle.logged_users().await
+            && (access.authority() == Authority::Own
+                || logged.as_ref().unwrap_or(&access.applied()).is_initialized())
+        {
+            warn!("cannot catch up; clients authenticate against the users in the local log");
+            access.unlock(logged);
+        }
+        let _ = timeout(RETRY_INTERVAL, cluster.changed()).await;
+    }
+}
+
+/// Commits the seeds that are due. The node must have caught up.
+async fn replicate_seeds(handle: &Handle, has_flags: bool) {
+    let access = handle.access();
+    if let Some(links) = handle.shard_links() {
+        links.wait_until(|| !links.must_inherit_users()).await;
+    }
+    if has_flags && access.pending_seeds().is_empty() {
+        info!(
+            "the cluster has applied this --requirepass or --aclfile before; later changes to the \
+             users stay in force"
+        );
+    }
+    while let Some(seed) = access.pending_seeds().first() {
+        if handle.feature_level() >= FeatureLevel::V3 {
+            let mut batch = Batch::changing_users(seed);
+            batch.set_forwardable();
+            match handle.execute(batch).await.as_deref() {
+                Ok([Reply::Error(text)]) => {
+                    let error = String::from_utf8_lossy(text);
+                    return error!(%error, "cannot apply --requirepass or --aclfile");
+                }
+                Ok(_) => {
+                    info!("replicated the users from --requirepass or --aclfile");
+                    if barrier::attempt(handle).await.is_ok() && access.pending_seeds().is_empty() {
+                        break;
+                    }
+                }
+                Err(_) => {}
+            }
+        }
+        sleep(SEED_RETRY_INTERVAL).await;
+    }
+    let _ = task::spawn_blocking(move || access.settle_seeds()).await;
+}

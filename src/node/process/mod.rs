@@ -1,0 +1,6 @@
+//! The resources of the process: its clocks, its I/O threads and its service manager.
+
+pub(crate) mod clock;
+pub(crate) mod host;
+pub(crate) mod io_threads;
+mod supervisor;

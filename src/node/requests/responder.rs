@@ -1,0 +1,102 @@
+//! The destinations of a request's outcome.
+
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
+
+use raftkv_frontends::Error;
+use raftkv_frontends::backend::SlotSender;
+use raftkv_replica::Outcome;
+use raftkv_replica::router::JobId;
+use raftkv_storage::keyspace::command::Position;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::process::io_threads::ThreadIndex;
+
+/// A client's slot, and its I/O thread.
+pub(crate) type Recipient = (SlotSender, Option<ThreadIndex>);
+
+#[derive(Debug)]
+pub(crate) enum Responder {
+    /// The client of a batch, or one client for each command of a merged batch.
+    Slots(Vec<Recipient>),
+    /// A blocked client or an operator.
+    Client(oneshot::Sender<Outcome>),
+    /// The router. The ID is boxed to keep all other requests small.
+    Job(Box<JobId>, mpsc::UnboundedSender<(JobId, Outcome)>),
+}
+
+impl Responder {
+    /// Sends the outcome. It is discarded if the client has disconnected or the node is stopping.
+    pub(crate) fn send(self, outcome: Outcome) {
+        self.send_with(outcome, |_, waker| waker.wake());
+    }
+
+    /// As [`Responder::send`], but leaves it to `wake` to wake the owners of slots.
+    pub(crate) fn send_with(
+        self,
+        mut outcome: Outcome,
+        mut wake: impl FnMut(Option<ThreadIndex>, Waker),
+    ) {
+        let recipients = match self {
+            Self::Slots(recipients) => recipients,
+            Self::Client(client) => return drop(client.send(outcome)),
+            Self::Job(job, router) => return drop(router.send((*job, outcome))),
+        };
+        let (now, is_merged) = (Instant::now(), recipients.len() > 1);
+        match outcome.as_mut().ok().filter(|_| is_merged) {
+            Some(replies) if replies.len() == recipients.len() => replies.reverse(),
+            // The number of replies is wrong. They may come from a faulty peer, so do not panic.
+            Some(_) => outcome = Err(Error::Unknown),
+            None => {}
+        }
+        for (slot, thread) in recipients {
+            let own = match &mut outcome {
+                Ok(replies) if is_merged => Ok(vec![replies.pop().expect("they were counted")]),
+                Ok(replies) => Ok(std::mem::take(replies)),
+                Err(error) => Err(error.clone()),
+            };
+            if let Some(waker) = slot.send(own, now) {
+                wake(thread, waker);
+            }
+        }
+    }
+
+    /// See [`SlotSender::place`].
+    pub(crate) fn place(&self, position: Position, from: Instant) {
+        if let Self::Slots(recipients) = self {
+            recipients.iter().for_each(|(slot, _)| slot.place(position, from));
+        }
+    }
+
+    pub(crate) fn is_job(&self) -> bool {
+        matches!(self, Self::Job(..))
+    }
+
+    /// Returns whether a client has sent all its earlier replies, and waits for this outcome.
+    pub(crate) fn is_awaited(&self) -> bool {
+        let Self::Slots(recipients) = self else { return true };
+        recipients.iter().any(|(slot, _)| slot.is_awaited())
+    }
+
+    /// Returns whether the clients have disconnected. A job always needs its outcome.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.has_left(Waker::noop())
+    }
+
+    /// As [`Responder::is_closed`], and wakes the task when that changes.
+    pub(crate) fn poll_closed(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        match self {
+            Self::Client(client) => client.poll_closed(context),
+            _ if self.has_left(context.waker()) => Poll::Ready(()),
+            _ => Poll::Pending,
+        }
+    }
+
+    fn has_left(&self, waker: &Waker) -> bool {
+        match self {
+            Self::Slots(recipients) => recipients.iter().all(|(slot, _)| slot.is_closed(waker)),
+            Self::Client(client) => client.is_closed(),
+            Self::Job(..) => false,
+        }
+    }
+}

@@ -1,5 +1,0 @@
-//! TLS algorithms and certificate verifiers, shared by nodes, the importer and the S3 client.
-
-pub(crate) mod external;
-pub(crate) mod provider;
-pub(crate) mod verifier;

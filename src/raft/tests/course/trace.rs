@@ -1,0 +1,220 @@
+//! Traces a scenario of the course on the real core.
+//!
+//! Each block is a scene, and its comment is the scene's one sentence. Each command is a frame: the
+//! messages that arrive or are lost, and the state afterwards. A command in parentheses shows no
+//! messages. A command tagged `[detail]` is left out of the sequence diagram.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+
+use goldenscript::{Block, Context, Runner};
+use raftkv_raft::Raft;
+use raftkv_test_raft::{Node, notation};
+use raftkv_types::{Entry, Index, NodeId, Term};
+use serde::Serialize;
+
+use super::vocabulary::Vocabulary;
+use crate::scenarios::{Command, Script};
+
+#[derive(Default)]
+pub(super) struct Scene {
+    pub(super) sentence: String,
+    pub(super) frames: Vec<Frame>,
+}
+
+pub(super) struct Frame {
+    pub(super) messages: Vec<Delivery>,
+    pub(super) nodes: BTreeMap<NodeId, State>,
+    pub(super) cut: Vec<[String; 2]>,
+    /// What the nodes did, in a few words each.
+    pub(super) notes: Vec<(NodeId, String)>,
+    pub(super) is_detail: bool,
+}
+
+pub(super) struct Delivery {
+    pub(super) from: NodeId,
+    pub(super) to: NodeId,
+    pub(super) term: Term,
+    pub(super) text: String,
+    pub(super) is_lost: bool,
+}
+
+#[derive(Clone, Serialize)]
+pub(super) struct State {
+    pub(super) role: String,
+    pub(super) term: Term,
+    vote: Option<String>,
+    commit: Index,
+    snapshot: Index,
+    /// The entries after the snapshot.
+    log: Vec<String>,
+    /// The rest and the length of the election timeout, in milliseconds.
+    timer: Option<[u64; 2]>,
+    unsynced: bool,
+    #[serde(skip)]
+    is_isolated: bool,
+}
+
+/// Returns the script with its current output, and its scenes.
+pub(super) fn run(script: &str, vocabulary: &Vocabulary) -> Result<(String, Vec<Scene>), String> {
+    let mut tracer = Tracer { script: Script::new(), vocabulary, scenes: Vec::new() };
+    let output = goldenscript::generate(&mut tracer, script).map_err(|it| it.to_string())?;
+    for (scene, block) in tracer.scenes.iter_mut().zip(output.split("\n\n")) {
+        let comment = Vec::from_iter(block.lines().filter_map(|line| line.strip_prefix("# ")));
+        scene.sentence = comment.join(" ");
+        if !scene.sentence.ends_with('.') || scene.sentence.contains(". ") {
+            return Err(format!("this block needs a comment of one sentence:\n{block}"));
+        }
+    }
+    Ok((output, tracer.scenes))
+}
+
+struct Tracer<'a> {
+    script: Script,
+    vocabulary: &'a Vocabulary,
+    scenes: Vec<Scene>,
+}
+
+impl Runner for Tracer<'_> {
+    type Command = Command;
+
+    fn start_block(&mut self, _: &Block) -> Result<String, Box<dyn Error>> {
+        self.scenes.push(Scene::default());
+        Ok(String::new())
+    }
+
+    fn run(&mut self, command: &Command, context: &Context) -> Result<String, Box<dyn Error>> {
+        let carried = match command {
+            Command::Forge { .. } => return Err("the course shows only real messages".into()),
+            Command::Deliver { from, to, only } | Command::Drop { from, to, only }
+                if !context.silent =>
+            {
+                let fits = self.script.matching(from, to, only);
+                self.script.cluster.network.iter().filter(|it| fits(it)).cloned().collect()
+            }
+            _ => Vec::new(),
+        };
+        self.script.run(command, context)?;
+        let cluster = &self.script.cluster;
+        let mut messages = Vec::new();
+        for envelope in carried {
+            let is_lost =
+                cluster.trace.contains(&format!("lost: {}", notation::envelope(&envelope)));
+            let (from, to, term) = (envelope.from, envelope.to, envelope.term);
+            let text = self.vocabulary.describe(&envelope.message)?;
+            messages.push(Delivery { from, to, term, text, is_lost });
+        }
+        let is_isolated = |id: NodeId| {
+            cluster.nodes.keys().all(|to| *to == id || cluster.cut.contains(&(id, *to)))
+        };
+        let nodes = cluster.nodes.iter().map(|(id, node)| (*id, State::of(node, is_isolated(*id))));
+        let nodes: BTreeMap<_, _> = nodes.collect();
+        let cut = cluster.cut.iter().filter(|(from, to)| from < to);
+        let cut = cut.map(|(from, to)| [from.to_string(), to.to_string()]).collect();
+        let notes = self.notes(command, &nodes);
+        let frame =
+            Frame { messages, nodes, cut, notes, is_detail: context.tags.contains("detail") };
+        self.scenes.last_mut().unwrap().frames.push(frame);
+        Ok(String::new())
+    }
+
+    fn end_block(&mut self, _: &Block) -> Result<String, Box<dyn Error>> {
+        let mut lines = Vec::new();
+        for frame in &self.scenes.last().unwrap().frames {
+            for Delivery { from, to, term, text, is_lost } in &frame.messages {
+                let lost = if *is_lost { "lost: " } else { "" };
+                lines.push(format!("{lost}{from}@{term} → {to} {text}"));
+            }
+            lines.extend(frame.notes.iter().map(|(id, note)| format!("{id} {note}")));
+        }
+        Ok(lines.join("\n"))
+    }
+}
+
+impl Tracer<'_> {
+    /// Describes the effects of a command. The first scene only sets up the cluster.
+    fn notes(&self, command: &Command, nodes: &BTreeMap<NodeId, State>) -> Vec<(NodeId, String)> {
+        let previous = self.scenes.iter().rev().find_map(|scene| scene.frames.last());
+        let Some(previous) = previous.filter(|_| self.scenes.len() > 1) else { return Vec::new() };
+        let mut notes = Vec::new();
+        for (id, state) in nodes {
+            let mut own = previous.nodes.get(id).map(|old| state.changes(old)).unwrap_or_default();
+            if matches!(command, Command::Read { node, .. } if node == id.as_str()) {
+                own.push("receives a read".to_owned());
+            }
+            for line in &self.script.cluster.trace {
+                if line.starts_with(&format!("{id}@{} reads ", state.term)) {
+                    own.push("answers the read".to_owned());
+                } else if let Some(leader) =
+                    line.strip_prefix(&format!("{id} refuses: the leader is "))
+                {
+                    own.push(format!("redirects to {leader}"));
+                }
+            }
+            if !own.is_empty() {
+                notes.push((*id, own.join(", ")));
+            }
+        }
+        notes
+    }
+}
+
+impl State {
+    fn of(node: &Node, is_isolated: bool) -> Self {
+        let (disk, raft) = (&node.image.recovered, node.raft.as_ref());
+        let snapshot = disk.snapshot.as_ref().map_or(0, |meta| meta.last.index);
+        let role = match raft {
+            None => "stopped".to_owned(),
+            Some(raft) if raft.configuration().is_voter(raft.id()) => raft.role().to_string(),
+            Some(_) => "learner".to_owned(),
+        };
+        let timer = raft.and_then(|raft| {
+            let ticks: [u32; 2] = raft.election_timer()?.into();
+            Some(ticks.map(|ticks| u64::from(ticks) * raft.options().tick_us / 1_000))
+        });
+        // The entries of `recover` have their id as their command.
+        let describe =
+            |entry: &Entry| notation::entry(entry).replace(&format!(" {}", entry.id), "");
+        Self {
+            role,
+            term: disk.hard_state.term,
+            vote: disk.hard_state.vote.map(|id| id.to_string()),
+            commit: raft.map_or(snapshot, Raft::committed),
+            snapshot,
+            log: disk.entries.iter().filter(|it| it.id.index > snapshot).map(describe).collect(),
+            timer,
+            unsynced: !node.disk.pending.is_empty(),
+            is_isolated,
+        }
+    }
+
+    fn changes(&self, old: &Self) -> Vec<String> {
+        if self.role == "stopped" {
+            return Vec::from_iter((old.role != self.role).then(|| "crashes".to_owned()));
+        }
+        if old.role == "stopped" {
+            return vec![format!("restarts in term {}", self.term)];
+        }
+        let (leads, compacts) = (self.role == "leader", self.snapshot != old.snapshot);
+        let (added, removed) = (self.entries_not_in(old), old.entries_not_in(self));
+        let changes = [
+            (self.is_isolated && !old.is_isolated, "is cut off".to_owned()),
+            (old.is_isolated && !self.is_isolated, "is reconnected".to_owned()),
+            (self.role != old.role, format!("is {} in term {}", self.role, self.term)),
+            (old.unsynced && !self.unsynced, "syncs".to_owned()),
+            (compacts, format!("has a snapshot up to {}", self.snapshot)),
+            (!compacts && !removed.is_empty(), format!("discards {removed}")),
+            (leads && !added.is_empty(), format!("appends {added}")),
+            (leads && self.commit > old.commit, format!("commits up to {}", self.commit)),
+        ];
+        changes.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
+    }
+
+    fn entries_not_in(&self, other: &Self) -> String {
+        let entries = self.log.iter().filter(|entry| !other.log.contains(entry));
+        match Vec::from_iter(entries.filter_map(|entry| entry.split(' ').next())).as_slice() {
+            [first, _, .., last] => format!("{first} to {last}"),
+            ids => ids.join(" and "),
+        }
+    }
+}

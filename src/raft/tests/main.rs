@@ -1,0 +1,9 @@
+//! Tests of the Raft core: scripted scenarios, the rules of the paper, and random schedules.
+
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
+
+mod bootstrap;
+mod course;
+mod paper;
+mod random;
+mod scenarios;

@@ -1,0 +1,25 @@
+//! The deterministic layers of raftkv above Raft. The simulator runs this crate as a node does.
+//!
+//! Nothing here uses a socket, a clock or a thread. Only [`persist`] touches a disk, through a file
+//! system that the caller provides.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | [`startup`] | Decides whether a starting node serves, founds a cluster, joins one or waits |
+//! | [`persist`] | Makes Raft's state durable, and recovers it |
+//! | [`router`] | Forwards the requests of a follower's clients to the leader |
+//! | `state_machine` | [`Replica`]: Raft, the keyspace and the pending requests |
+//! | [`limits`] | The size limits of requests, entries and buffers |
+
+#![allow(missing_docs, reason = "most items are public only for the crates above this one")]
+
+mod deprecated;
+pub mod limits;
+pub mod persist;
+pub mod router;
+pub mod startup;
+mod state_machine;
+
+#[allow(deprecated, reason = "re-export")]
+pub use deprecated::{HeavyReads, Turn};
+pub use state_machine::*;

@@ -1,0 +1,118 @@
+//! Forced recovery after quorum loss: turns one stopped node into a new one-node cluster.
+//!
+//! The node cannot know how much of its log was committed. Dropping an entry could lose an
+//! acknowledged write, while keeping one only decides an unknown outcome. So all are applied.
+
+use std::sync::Arc;
+
+use raftkv_storage::data_dir::Survivor;
+use raftkv_storage::keyspace::View;
+use raftkv_storage::members::{MEMBERS_MAX, Predecessor, Roster};
+use raftkv_storage::types::{Configuration, EntryId, Term};
+use raftkv_storage::{Error, wal};
+
+use super::new_cluster::{self, NewCluster};
+use super::state::State;
+
+use super::recovery::{check_no_gap, check_segments, holds, read_snapshot};
+use super::replay::replay;
+
+/// The committed entries that are held in memory at once.
+const LOG_MEMORY_BYTES: usize = 16 << 20;
+
+/// A survivor's state, with its whole log applied in memory.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct ForcedRecovery {
+    /// Its directory.
+    pub survivor: Survivor,
+    /// Its last entry. The best survivor has the highest term here, then the highest index.
+    pub last: EntryId,
+    /// The latest term that it has seen.
+    pub current_term: Term,
+    /// Its latest configuration, committed or not.
+    pub configuration: Configuration,
+    /// The resulting keyspace.
+    pub view: View,
+    /// Whether the new cluster fences the old one, that is, tells its nodes to stop serving.
+    pub fences: bool,
+    /// Whether the other nodes of the survivor's site stay members, and are to vote.
+    pub promotes_site: bool,
+    /// The log time at the last entry.
+    time_ms: u64,
+}
+
+impl ForcedRecovery {
+    /// Reads the snapshot and applies the log. Changes no file.
+    pub fn prepare(survivor: Survivor) -> Result<Self, Error> {
+        let (wal_dir, snapshot_dir) = (survivor.wal_dir(), survivor.snapshot_dir());
+        let (newest, keyspace) = read_snapshot(&snapshot_dir)?;
+        let (log, segment, reader) = wal::read_within(&wal_dir, survivor.node, LOG_MEMORY_BYTES)?;
+        check_segments(&wal_dir, segment, survivor.segment)?;
+        let mut state = State::new(keyspace, newest.as_ref().map(|newest| newest.meta.clone()));
+        replay(&mut state, &reader, log.base, &wal_dir)?;
+        check_no_gap(&snapshot_dir, newest.as_ref(), state.last, &wal_dir, &log)?;
+        // After an interrupted snapshot install, the whole log is obsolete.
+        let (is_current, applied) = (holds(log.base, &log.entries, state.last), state.last.index);
+        for entry in log.entries.iter().filter(|entry| is_current && entry.id.index > applied) {
+            state.apply(entry, &wal_dir)?;
+        }
+        let State { keyspace, last, configuration } = state;
+        let Some(configuration) = configuration else {
+            return Err(Error::missing(&wal_dir, "the log is empty: there is nothing to recover"));
+        };
+        if survivor.cluster.is_some() && survivor.cluster != configuration.cluster {
+            let reason = "cluster id mismatch between the log and IDENTITY; check for files \
+                          copied from another cluster";
+            return Err(Error::refused(&wal_dir, reason));
+        }
+        let current_term = log.hard_state.term.max(last.term);
+        Ok(Self {
+            survivor,
+            last,
+            current_term,
+            configuration,
+            view: keyspace.view(),
+            fences: false,
+            promotes_site: false,
+            time_ms: keyspace.time_ms(),
+        })
+    }
+
+    /// Atomically rewrites the directory. Returns the entry that the new log follows.
+    pub fn commit(self, new: NewCluster) -> Result<EntryId, Error> {
+        let dir = self.survivor.snapshot_dir();
+        let old = EntryId { term: self.current_term, ..self.last };
+        let mut meta = new.first_snapshot(self.survivor.node, old, &dir)?;
+        let mut state = new_cluster::inherit(
+            self.view.cluster().clone(),
+            self.fences.then_some(&self.configuration),
+        );
+        if self.promotes_site {
+            self.keep_site(&mut meta.configuration, Arc::make_mut(&mut state.roster));
+        }
+        let view = self.view.with_cluster(state);
+        self.survivor
+            .reseed(&meta, |mut output| view.write_to(&mut output).map_err(Error::reading(&dir)))?;
+        Ok(meta.last)
+    }
+
+    /// Adds the survivor's site to the new cluster, and records the old one.
+    fn keep_site(&self, configuration: &mut Configuration, roster: &mut Roster) {
+        let (old, node) = (&self.view.cluster().roster, self.survivor.node);
+        let (ids, mut former) = (self.configuration.members(), old.members.clone());
+        former.retain(|id, _| ids.contains(id));
+        roster.members.clone_from(&former);
+        roster.members.retain(|_, record| record.site == old.site(node));
+        for (id, record) in roster.members.iter_mut().filter(|(id, _)| **id != node) {
+            record.awaits_promotion = true;
+            configuration.learners.insert(*id);
+        }
+        for (id, record) in old.predecessor.iter().flat_map(|it| &it.members) {
+            if former.len() < MEMBERS_MAX && !old.is_removed(*id) {
+                former.entry(*id).or_insert_with(|| record.clone());
+            }
+        }
+        roster.predecessor = Some(Predecessor::new(self.last, self.time_ms, former));
+    }
+}

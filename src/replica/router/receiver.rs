@@ -1,0 +1,247 @@
+//! The leader's side: turns the frames of one follower into jobs, and returns their outcomes.
+//!
+//! A forwarded request is never forwarded again: a node that does not lead refuses it. The
+//! follower's blocked clients are cancelled when its link ends or it falls silent for an election
+//! timeout, so that they take no elements that nobody would receive.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::changes::NOBODY;
+use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::types::{Index, NodeId, Term};
+
+use crate::limits::Limits;
+
+use super::link::Link;
+use super::message::{Frame, Progress, ToFollower, ToLeader};
+use super::output::{JobId, Output};
+use super::upstream::leader_level;
+use crate::state_machine::{Outcome, Replica};
+
+/// Added to the size of each job, so that the limit on bytes also bounds their number.
+const JOB_OVERHEAD_BYTES: usize = 512;
+
+/// Returns the size limit of the replies to one forwarded batch.
+pub fn reply_bytes_max(limits: Limits) -> usize {
+    4 * limits.waiting_bytes()
+}
+
+/// The state for one follower.
+#[derive(Debug)]
+pub(super) struct Receiver {
+    peer: NodeId,
+    link: Option<Link>,
+    /// The term in which the link was opened.
+    opened_in: Term,
+    silent_ticks: u32,
+    owes_status: bool,
+    /// The progress that was last sent, while the follower wants it.
+    progress: Option<Progress>,
+    /// The sizes of the unfinished jobs, those of earlier links included.
+    jobs: BTreeMap<JobId, usize>,
+    /// The sum of those sizes, and its limit.
+    pub(super) job_bytes: usize,
+    pub(super) job_bytes_max: usize,
+    pub(super) reply_bytes_max: usize,
+    /// The blocking jobs that are not cancelled.
+    waiters: BTreeSet<JobId>,
+}
+
+impl Receiver {
+    pub(super) fn new(peer: NodeId, limits: Limits) -> Self {
+        Self {
+            peer,
+            link: None,
+            opened_in: 0,
+            silent_ticks: 0,
+            owes_status: false,
+            progress: None,
+            jobs: BTreeMap::new(),
+            job_bytes: 0,
+            job_bytes_max: 0,
+            reply_bytes_max: reply_bytes_max(limits),
+            waiters: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn handle_frame(
+        &mut self,
+        Frame { link: id, sequence, message }: Frame<ToLeader>,
+        replica: &mut Replica,
+        output: &mut VecDeque<Output>,
+    ) {
+        if sequence == 0 {
+            self.close(replica, output);
+            (self.link, self.opened_in) = (Some(Link::new(id)), replica.raft().term());
+        }
+        if let Some(link) = self.link.as_mut().filter(|link| link.id() == id) {
+            if link.receive(sequence) {
+                self.silent_ticks = 0;
+                return self.handle_message(id, message, replica, output);
+            }
+            self.close(replica, output);
+        }
+        output.push_back(Output::ToFollower(self.peer, Link::new(id).frame(ToFollower::Reset)));
+    }
+
+    fn handle_message(
+        &mut self,
+        link: u64,
+        message: ToLeader,
+        replica: &mut Replica,
+        output: &mut VecDeque<Output>,
+    ) {
+        let source = Some((self.peer, link));
+        match message {
+            ToLeader::Ping { is_eager, wants_progress } => {
+                self.owes_status = true;
+                self.progress = wants_progress.then(Progress::default);
+                // A standby is never eager: that would add messages to every write.
+                let configuration = replica.raft().configuration();
+                let is_eager = is_eager && !replica.roster().is_standby(self.peer, configuration);
+                replica.set_eager(self.peer, is_eager);
+                if wants_progress {
+                    replica.replicate_to_all();
+                }
+            }
+            ToLeader::Execute { tag, dedup_id, batch } => {
+                let job = JobId { source, tag };
+                if self.admit(job, batch.size(), dedup_id, replica, output) {
+                    let mut batch = Arc::unwrap_or_clone(batch);
+                    batch.set_origin(NOBODY);
+                    batch.limit_reply_bytes(self.reply_bytes_max);
+                    if let Some(dedup_id) = dedup_id {
+                        batch.set_dedup_id(dedup_id);
+                    }
+                    output.push_back(Output::Execute { job, batch });
+                }
+            }
+            ToLeader::Block { tag, call } => {
+                let job = JobId { source, tag };
+                if self.admit(job, call.size(), call.dedup_id, replica, output) {
+                    self.waiters.insert(job);
+                    output.push_back(Output::Block { job, call, origin: NOBODY });
+                }
+            }
+            ToLeader::Cancel(tag) => {
+                output.extend(self.waiters.take(&JobId { source, tag }).map(Output::Unblock));
+            }
+        }
+    }
+
+    /// Registers a job. Returns false if it is running already, may be a duplicate that the
+    /// deduplication table would not recognise, or was refused for lack of memory.
+    fn admit(
+        &mut self,
+        job: JobId,
+        bytes: usize,
+        dedup_id: Option<DedupId>,
+        replica: &mut Replica,
+        output: &mut VecDeque<Output>,
+    ) -> bool {
+        let bytes = bytes + JOB_OVERHEAD_BYTES;
+        if self.jobs.contains_key(&job) {
+            return false;
+        }
+        if let Some(id) = dedup_id.filter(|id| replica.keyspace().cluster().may_have_forgotten(*id))
+        {
+            if id.attempt > 0 {
+                self.complete(job, 0, Err(Error::Unknown), output);
+                return false;
+            }
+            // The request may have been delayed while another leader executed its retry.
+            if self.opened_in != replica.raft().term() {
+                self.close(replica, output);
+                return false;
+            }
+        }
+        if self.job_bytes + bytes > self.job_bytes_max {
+            self.complete(job, 0, Err(Error::Unavailable(Unavailable::Overloaded)), output);
+            return false;
+        }
+        self.job_bytes += bytes;
+        self.jobs.insert(job, bytes);
+        true
+    }
+
+    pub(super) fn complete(
+        &mut self,
+        job: JobId,
+        applied: Index,
+        mut outcome: Outcome,
+        output: &mut VecDeque<Output>,
+    ) {
+        if let Ok(replies) = &mut outcome {
+            limit_size(replies, self.reply_bytes_max);
+        }
+        self.job_bytes -= self.jobs.remove(&job).unwrap_or(0);
+        self.waiters.remove(&job);
+        self.respond(job, ToFollower::Response { tag: job.tag, applied, outcome }, output);
+    }
+
+    /// Sends a message about a job, unless the job's link has ended.
+    pub(super) fn respond(
+        &mut self,
+        job: JobId,
+        message: ToFollower,
+        output: &mut VecDeque<Output>,
+    ) {
+        if let Some(link) = &mut self.link
+            && job.source == Some((self.peer, link.id()))
+        {
+            output.push_back(Output::ToFollower(self.peer, link.frame(message)));
+        }
+    }
+
+    /// Answers the last ping, and reports changes of progress.
+    pub(super) fn advance(&mut self, replica: &Replica, output: &mut VecDeque<Output>) {
+        let (Some(link), Some(level)) = (&mut self.link, leader_level(replica)) else { return };
+        let progress = self.progress.as_ref().map(|_| Progress::of(replica.raft()));
+        if std::mem::take(&mut self.owes_status) || progress != self.progress {
+            self.progress.clone_from(&progress);
+            let status = link.frame(ToFollower::Status { level, progress });
+            output.push_back(Output::ToFollower(self.peer, status));
+        }
+    }
+
+    pub(super) fn tick(&mut self, replica: &mut Replica, output: &mut VecDeque<Output>) {
+        self.silent_ticks = self.silent_ticks.saturating_add(1);
+        // The link stays open: the follower may be idle, or sending a large request.
+        if self.silent_ticks == replica.raft().options().election_ticks.start {
+            self.release(replica, output);
+        }
+    }
+
+    pub(super) fn close(&mut self, replica: &mut Replica, output: &mut VecDeque<Output>) {
+        self.link = None;
+        self.release(replica, output);
+    }
+
+    /// Drops the state that lasts only while the follower is responsive.
+    fn release(&mut self, replica: &mut Replica, output: &mut VecDeque<Output>) {
+        output.extend(std::mem::take(&mut self.waiters).into_iter().map(Output::Unblock));
+        self.progress = None;
+        replica.set_eager(self.peer, false);
+    }
+}
+
+/// Replaces the large replies that exceed a budget. Replies share stored values, but sending copies
+/// them, so a short request could otherwise exhaust the leader's memory.
+fn limit_size(replies: &mut [Reply], bytes_max: usize) {
+    const SMALL_BYTES: usize = 256;
+    let mut total = 0;
+    for reply in replies {
+        let bytes = reply.bytes();
+        if bytes <= SMALL_BYTES || total + bytes <= bytes_max {
+            total += bytes;
+        } else {
+            *reply = Reply::error(format!(
+                "TIMEOUT The command ran, but its reply exceeds the limit of {bytes_max} bytes per \
+                 forwarded batch; read less at once"
+            ));
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! The start-up decision: whether a node serves, founds a cluster, joins one, restores, waits or
+//! refuses to start. `docs/disk-loss.md` has the table, whose row numbers appear below.
+//!
+//! [`decide`] is pure. The node gathers [`Facts`] and calls it again until it has a log.
+
+pub mod shards;
+
+use std::collections::BTreeSet;
+
+use raftkv_storage::keyspace::slots::Shard;
+use raftkv_storage::members::Incarnation;
+use raftkv_storage::types::{ClusterId, NodeId};
+
+use crate::state_machine::{LISTENING_MS, Outlook};
+
+/// How long `--repair` waits for a member, if the flags name none.
+const REPAIR_TIMEOUT_MS: u64 = 3_000;
+/// How long an empty founder with `--site` listens. Its site may have become the standby, and a
+/// poll from another region takes several round trips.
+const SITE_LISTENING_MS: u64 = 6 * LISTENING_MS;
+/// The operator's next step for a removed node.
+pub const REMOVED_ADVICE: &str = "to add it again, start it with an empty --data-dir";
+
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    pub flags: Flags,
+    pub directory: Directory,
+    pub archive: Archive,
+    pub listened_ms: u64,
+    /// The clusters whose polls list this node, with its incarnation there.
+    pub callers: Vec<(ClusterId, Incarnation)>,
+    /// Whether a fenced cluster lists this node. It is never joined.
+    pub has_fenced_caller: bool,
+    /// A cluster that has polled this node, and that has fenced another cluster.
+    pub successor: Option<ClusterId>,
+    /// The `--join` nodes, if all have answered that they are empty. A silent one may hold data.
+    pub seeds: Option<Seeds>,
+    /// The results of probing the `--grpc-peers`; `None` until Raft runs.
+    pub founders: Option<Outlook>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Flags {
+    /// The other nodes in `--grpc-peers`, and whether it names this one too.
+    pub peers: BTreeSet<NodeId>,
+    pub is_listed: bool,
+    pub join: bool,
+    pub auto_join: bool,
+    pub site: bool,
+    pub repair: bool,
+    pub archive_restore: bool,
+    pub shard: Option<Shard>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Directory {
+    pub cluster: Option<ClusterId>,
+    /// Whether the directory is intact, and has neither a cluster id nor a term.
+    pub is_new: bool,
+    pub has_lost_log: bool,
+    pub data: shards::Data,
+    /// The incarnation that was removed.
+    pub removed: Option<Incarnation>,
+    /// The members, if this node is a founder and they have never changed.
+    pub founders: Option<BTreeSet<NodeId>>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Archive {
+    /// The archive is empty, or none is configured.
+    #[default]
+    Empty,
+    Unchecked,
+    Unreadable,
+    HasData,
+    RestoreFailed,
+}
+
+#[derive(Clone, Debug)]
+pub struct Seeds {
+    pub ids: BTreeSet<NodeId>,
+    /// Whether all of them [may found](Facts::may_found) a cluster.
+    pub agree: bool,
+    /// Whether only one node has answered, at addresses that could also lead to others.
+    pub may_hide_others: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// Run Raft in the directory's cluster. The split guard may still refuse clients.
+    Serve,
+    /// Hold a first election, once Raft's probes have found the other founders empty.
+    Found,
+    Join(Via),
+    /// Create a cluster from the end of the archive.
+    Restore,
+    Wait(Wait),
+    Refuse(String),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Via {
+    /// This cluster lists the node already. A removed node discards its data.
+    Caller(ClusterId),
+    /// Ask the `--join` nodes.
+    Seeds,
+    /// Recover from the cluster of the `--grpc-peers`, and ask to join if it lacks this node.
+    Peers,
+}
+
+/// Why start-up waits. `/readyz` shows the texts to anyone, so they name no address or path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Wait {
+    #[error("listening for the members of an existing cluster")]
+    Listening,
+    #[error(
+        "this node was removed from the cluster, and waits; to add it again, run 'raftkv cluster \
+         set-members', or start it with an empty --data-dir"
+    )]
+    Removed,
+    #[error("{0}")]
+    Held(&'static str),
+}
+
+pub fn decide(node: NodeId, facts: &Facts) -> Decision {
+    use Decision::{Found, Join, Refuse, Restore, Serve};
+    let Facts { flags, directory, .. } = facts;
+    let is_ours = |cluster: &ClusterId| directory.cluster.is_none_or(|ours| ours == *cluster);
+    let caller = facts.callers.iter().map(|(cluster, _)| *cluster).find(is_ours);
+    let is_alone = flags.peers.is_empty() && !flags.join;
+    let found = || facts.hold().map_or(Found, |it| Decision::Wait(Wait::Held(it)));
+
+    // Rows 1 to 3. A removed node never asks to join: a supervisor restarts it until it is deleted,
+    // which would leave a dead voter. Polls for the old incarnation come from lagging members.
+    if let Some(own) = directory.removed {
+        return match facts.callers.iter().find(|(id, theirs)| *theirs > own || !is_ours(id)) {
+            _ if !flags.auto_join => {
+                Refuse(format!("node {node} was removed from its cluster; {REMOVED_ADVICE}"))
+            }
+            Some((cluster, _)) => Join(Via::Caller(*cluster)),
+            None => Decision::Wait(Wait::Removed),
+        };
+    }
+    // Row 4.
+    if flags.repair && is_alone && caller.is_none() {
+        let reason = "--repair: needs another node to recover from, but --grpc-peers names none \
+                      and no member has called; start the other members, or add --join";
+        let is_over = facts.listened_ms >= REPAIR_TIMEOUT_MS;
+        return if is_over { Refuse(reason.into()) } else { Decision::Wait(Wait::Listening) };
+    }
+    // Rows 5 and 6.
+    if directory.cluster.is_some() {
+        let mismatch = directory.data.check(flags.shard).err();
+        return mismatch.or_else(|| facts.check_founders(node)).map_or(Serve, Refuse);
+    }
+    // Rows 7 and 8. Once Raft runs, rows 9 and later have already been checked.
+    if let Some(founders) = &facts.founders {
+        let restores = flags.archive_restore && facts.archive == Archive::HasData;
+        return match founders.is_blank && founders.hosts.is_empty() {
+            false => Join(Via::Peers),
+            true if restores && founders.is_first_founder => Restore,
+            true => found(),
+        };
+    }
+    // Row 9. After a restore, a caller may be a remnant of the old cluster, so seeds come first.
+    let seeds = facts.seeds.as_ref().filter(|seeds| match flags.peers.is_empty() {
+        true => seeds.ids.contains(&node) && !seeds.may_hide_others,
+        false => seeds.ids.contains(&node) || flags.is_listed,
+    });
+    let is_founder = |it: &Seeds| !flags.peers.is_empty() || it.ids.first() == Some(&node);
+    let listening_ms = match flags.peers.len() {
+        _ if flags.site => SITE_LISTENING_MS,
+        0 | 1 => LISTENING_MS,
+        // No separate wait: the replica listens for a cluster while it probes the peers.
+        _ => 0,
+    };
+    match (caller, seeds) {
+        // The seeds of a promoted site may be lost for good.
+        _ if let Some(cluster) = facts.successor.filter(|_| flags.site) => {
+            Join(Via::Caller(cluster))
+        }
+        (_, None) if flags.join => Join(Via::Seeds),
+        // Row 10.
+        (Some(cluster), _) => Join(Via::Caller(cluster)),
+        // Row 11.
+        (_, Some(it)) if !(it.agree && facts.may_found() && is_founder(it)) => Join(Via::Seeds),
+        // Row 12.
+        _ if directory.is_new && facts.listened_ms < listening_ms => {
+            Decision::Wait(Wait::Listening)
+        }
+        // Row 13.
+        _ if directory.has_lost_log && is_alone => {
+            Refuse("this node has no log and knows no other member: start it with --join".into())
+        }
+        // Rows 14 and 15.
+        _ => found(),
+    }
+}
+
+impl Facts {
+    /// Returns whether this node knows of no cluster that it has belonged to.
+    pub fn may_found(&self) -> bool {
+        !self.directory.has_lost_log && self.callers.is_empty() && !self.has_fenced_caller
+    }
+
+    /// Returns why this node must found no cluster.
+    pub fn hold(&self) -> Option<&'static str> {
+        Some(match self.archive {
+            _ if self.has_fenced_caller => {
+                "a cluster that has been replaced lists this node; start the node with the flags \
+                 of the new cluster"
+            }
+            Archive::Empty => return None,
+            Archive::Unchecked => {
+                "checking whether the archive holds the data of an earlier cluster"
+            }
+            Archive::Unreadable => {
+                "the archive cannot be read, and may hold the data of an earlier cluster; see this \
+                 node's log"
+            }
+            Archive::HasData if self.flags.archive_restore => {
+                "the archive holds the data of an earlier cluster; once all nodes run and are \
+                 empty, the one with the lowest id restores it"
+            }
+            Archive::HasData => {
+                "the archive holds the data of an earlier cluster; start a node that has that \
+                 data, restart all nodes with --archive-restore, run 'raftkv restore' for one \
+                 node, or give --archive a new location to start empty"
+            }
+            Archive::RestoreFailed => "restoring the archive has failed; see this node's log",
+        })
+    }
+
+    /// Returns an error unless the flags name the founders, or with `--auto-join` a superset.
+    fn check_founders(&self, node: NodeId) -> Option<String> {
+        let known = self.directory.founders.as_ref().filter(|_| !self.flags.join)?;
+        let named = &self.flags.peers | &[node].into();
+        let agree = *known == named || self.flags.auto_join && known.is_subset(&named);
+        let [known, named] =
+            [known, &named].map(|ids| Vec::from_iter(ids.iter().map(NodeId::as_str)).join(", "));
+        (!agree).then(|| {
+            format!(
+                "this data directory belongs to a cluster of {known}, but the flags name {named}; \
+                 check --grpc-peers and --data-dir"
+            )
+        })
+    }
+}
+
+impl Flags {
+    /// Returns whether founding needs all founders. A majority may miss the only node with data.
+    pub fn needs_all_founders(&self) -> bool {
+        self.auto_join || self.join
+    }
+}
+
+#[cfg(test)]
+mod tests;

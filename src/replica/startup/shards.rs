@@ -1,0 +1,230 @@
+//! The start-up decision of a shard: whether a Raft group serves its slots, claims them, or
+//! refuses. `docs/scaling.md` has the table, whose row numbers appear below.
+//!
+//! A group that has claimed its slots needs no other shard, and stops only if the others know
+//! another owner. They accept a new owner only if the operator has asked for that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftkv_storage::keyspace::Keyspace;
+use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
+use raftkv_storage::outcome::ShardRefusal::{self, Conflict, Waiting};
+use raftkv_storage::types::{ClusterId, NodeId};
+
+/// The slots whose keys a data directory holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Data {
+    #[default]
+    Empty,
+    Unsharded,
+    Of(Shard),
+}
+
+impl Data {
+    pub fn of(keyspace: &Keyspace) -> Self {
+        match keyspace.cluster().shard {
+            Some(record) => Self::Of(record.shard),
+            None if keyspace.view().is_empty() => Self::Empty,
+            None => Self::Unsharded,
+        }
+    }
+
+    /// Row 1: fails unless the flags describe this data.
+    pub fn check(self, flags: Option<Shard>) -> Result<(), String> {
+        let stored = match self {
+            Self::Of(shard) if flags != Some(shard) => shard.to_string(),
+            Self::Unsharded if flags.is_some() => "an unsharded cluster".to_owned(),
+            _ => return Ok(()),
+        };
+        let named = flags.map_or_else(|| "no shard".to_owned(), |shard| shard.to_string());
+        Err(format!(
+            "this node's data belongs to {stored}, but the flags name {named}; check --shard, \
+             --shards and --data-dir. To change the number of shards, take a backup and run \
+             'raftkv restore --shards'"
+        ))
+    }
+}
+
+/// A group, as one of its nodes describes it.
+#[derive(Clone, Debug)]
+pub struct GroupInfo {
+    /// The shard that the node's flags name.
+    pub shard: Shard,
+    pub cluster: Option<ClusterId>,
+    pub record: Option<ShardRecord>,
+    pub members: BTreeSet<NodeId>,
+}
+
+/// Another shard's answer to a poll.
+#[derive(Clone, Debug)]
+pub struct Answer {
+    pub party: GroupInfo,
+    /// The nodes that its flags list for our shard.
+    pub listed: BTreeSet<NodeId>,
+    /// The owner that it knows for our shard, if that is another group.
+    pub owner: Option<ShardRecord>,
+    /// Whether the answering shard can reach a node of `owner`.
+    pub reaches_owner: bool,
+    /// Whether one of our nodes has the same id and address as a node of `owner`.
+    pub is_owner_reinstalled: bool,
+}
+
+#[derive(Clone, Debug)]
+pub struct Facts {
+    pub own: GroupInfo,
+    /// The owner of our shard in this node's map.
+    pub owner: Option<ShardRecord>,
+    /// The answer of each polled shard; `None` if all its nodes were tried, and none answered.
+    pub answers: BTreeMap<u16, Option<Answer>>,
+    /// The clusters that `--fence-old-cluster` has named.
+    pub fenced: BTreeSet<ClusterId>,
+    /// Whether another owner of our shard has run within the last seconds.
+    pub is_rival_live: bool,
+    pub replace_shard: bool,
+    pub archive_restore: bool,
+}
+
+/// Returns the record that the leader must log, or `None` if the group serves. `/readyz` shows a
+/// refusal to anyone, so it names no address.
+pub fn decide(facts: &Facts) -> Result<Option<ShardRecord>, ShardRefusal> {
+    let GroupInfo { shard, cluster, record, .. } = facts.own;
+    let cluster = cluster.ok_or_else(|| Waiting("this group has not been founded yet".into()))?;
+    let rival = facts.owner.filter(|owner| owner.owner != Some(cluster));
+    if let Some(own) = record.filter(|record| record.owner == Some(cluster)) {
+        match rival.filter(|rival| rival.rank() > own.rank()).or(facts.successor(&own)) {
+            // Row 2.
+            None => return Ok(None),
+            // Row 3.
+            Some(rival) if rival.claimed_ms >= own.claimed_ms => {
+                return Err(Conflict(format!(
+                    "another group has replaced this one as {shard}; stop these nodes, or after a \
+                     promotion run 'raftkv cluster rejoin-site'"
+                )));
+            }
+            Some(_) => {}
+        }
+    }
+    let deployment = facts.check_answers()?;
+    let rivals = facts.answered().filter_map(|answer| answer.owner).chain(rival);
+    let rival = rivals.filter(|it| it.owner != Some(cluster)).max_by_key(ShardRecord::rank);
+    rival.iter().try_for_each(|rival| facts.check_replacement(rival))?;
+    // Row 6. A restored or replaced shard need not wait for shards that are down.
+    let may_skip = (record.is_some() || rival.is_some()) && facts.answered().next().is_some();
+    let is_missing = |other: &Shard| match facts.answers.get(&other.index()) {
+        Some(answer) => answer.is_none() && !may_skip,
+        None => *other != shard,
+    };
+    if let Some(other) = shard.all().find(is_missing) {
+        return Err(Waiting(format!(
+            "no node of {other} answers; start it, or check --shard-peers"
+        )));
+    }
+    if record.is_none() && !(facts.replace_shard && deployment.is_some()) {
+        facts.check_founding(deployment)?;
+    }
+    // Row 9.
+    let mut claim = ShardRecord::new(shard, deployment.unwrap_or(cluster));
+    let epoch = record.iter().chain(&rival).map(|it| it.epoch).max().unwrap_or(0);
+    claim.epoch = epoch.saturating_add((rival.is_some() || !facts.fenced.is_empty()).into());
+    claim.owner = Some(cluster);
+    Ok(Some(claim))
+}
+
+impl Facts {
+    fn answered(&self) -> impl Iterator<Item = &Answer> {
+        self.answers.values().flatten()
+    }
+
+    /// Returns a later owner, if all shards that answer know one: they were restored together.
+    fn successor(&self, own: &ShardRecord) -> Option<ShardRecord> {
+        let is_later = |it: &ShardRecord| {
+            it.deployment == own.deployment
+                && it.owner != own.owner
+                && it.epoch >= own.epoch
+                && it.claimed_ms > own.claimed_ms
+        };
+        self.answered().map(|answer| answer.owner.filter(is_later)).reduce(Option::and)?
+    }
+
+    /// Row 4. Returns the deployment's ID, if any group has one.
+    fn check_answers(&self) -> Result<Option<ClusterId>, ShardRefusal> {
+        let own = &self.own;
+        let mut deployment = own.record.map(|record| record.deployment);
+        for expected in own.shard.all() {
+            let Some(Some(Answer { party, .. })) = self.answers.get(&expected.index()) else {
+                continue;
+            };
+            if party.shard != expected {
+                let fault = match party.shard.count() == expected.count() {
+                    true => "the slots of two groups overlap",
+                    false => "the shard counts differ",
+                };
+                return Err(Conflict(format!(
+                    "{fault}: a node listed for {expected} runs as {}; check --shard, --shards \
+                     and --shard-peers",
+                    party.shard
+                )));
+            }
+            if let Some(id) = party.members.intersection(&own.members).next() {
+                return Err(Conflict(format!(
+                    "{expected} has a node {id} too; node ids must differ across all shards"
+                )));
+            }
+            if party
+                .record
+                .is_some_and(|it| *deployment.get_or_insert(it.deployment) != it.deployment)
+            {
+                return Err(Conflict(format!(
+                    "{expected} belongs to another deployment; check --shard-peers, and restore \
+                     all shards from one backup"
+                )));
+            }
+        }
+        Ok(deployment)
+    }
+
+    /// Row 5.
+    fn check_replacement(&self, rival: &ShardRecord) -> Result<(), ShardRefusal> {
+        // A test restore has `--archive-restore` too, so also require the old owner's address.
+        let is_in_place =
+            self.own.record.is_some() && self.answered().any(|it| it.is_owner_reinstalled);
+        let is_intended = self.replace_shard || self.archive_restore && is_in_place;
+        let is_live = self.is_rival_live;
+        if rival.owner.is_some_and(|id| self.fenced.contains(&id)) || is_intended && !is_live {
+            return Ok(());
+        }
+        let advice = match is_live {
+            true => "that group still runs: check --shard, or join it with empty data directories",
+            false => "start that group; if it is lost, restore its data, and add --replace-shard",
+        };
+        let shard = self.own.shard;
+        Err(Conflict(format!("the slots overlap with another group that owns {shard}; {advice}")))
+    }
+
+    /// Rows 7 and 8. Shard 0 claims first, and its cluster id becomes the deployment's.
+    fn check_founding(&self, deployment: Option<ClusterId>) -> Result<(), ShardRefusal> {
+        let shard = self.own.shard;
+        let first = self.answered().map(|it| &it.party).find(|it| it.shard.index() == 0);
+        let founder = first.unwrap_or(&self.own).cluster;
+        if deployment.zip(founder).is_some_and(|(deployment, founder)| deployment != founder) {
+            return Err(Conflict(format!(
+                "{shard} is empty, but the other shards have earlier data; restore it too, or add \
+                 --replace-shard to start it empty"
+            )));
+        }
+        let lacks_majority =
+            |it: &&Answer| 2 * it.listed.intersection(&self.own.members).count() <= it.listed.len();
+        if let Some(Answer { party, listed, .. }) = self.answered().find(lacks_majority) {
+            let listed = Vec::from_iter(listed.iter().map(NodeId::as_str)).join(", ");
+            return Err(Waiting(format!(
+                "{} expects {shard} on the nodes {listed}; without most of them, this group's \
+                 slots could overlap with theirs",
+                party.shard
+            )));
+        }
+        match first.is_some() && deployment.and(founder).is_none() {
+            true => Err(Waiting("shard 0 has not claimed its slots yet; see its /readyz".into())),
+            false => Ok(()),
+        }
+    }
+}

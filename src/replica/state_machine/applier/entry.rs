@@ -1,0 +1,114 @@
+//! Applying one entry, on the event loop or on a worker thread.
+
+use raftkv_storage::keyspace::command::Reads;
+use raftkv_storage::keyspace::{Audited, Keyspace, Lookups, Reply};
+use raftkv_storage::types::{Entry, EntryId, Payload};
+
+use crate::state_machine::outbox::RequestId;
+
+/// A request of this node whose entry is in the log and not yet applied.
+#[derive(Debug)]
+pub(crate) struct PendingWrite {
+    pub(crate) entry: EntryId,
+    pub(crate) request: RequestId,
+    /// The client that sent the batch.
+    pub(crate) origin: u64,
+    /// The reads before the batch's first write. They run just before the entry is applied: its
+    /// commit in this leader's term proves as much as a ReadIndex round.
+    pub(crate) leading_reads: Reads,
+    /// The blocked clients that the entry serves.
+    pub(crate) served: Vec<RequestId>,
+    /// Their replies, if they were served on a fork. Otherwise the entry's last replies are theirs.
+    pub(crate) served_replies: Vec<Reply>,
+    /// The replies of a request with scripts, whose entry holds only its effects.
+    pub(crate) script_replies: Option<Vec<Reply>>,
+}
+
+/// The result of applying an entry.
+#[derive(Debug)]
+pub(crate) struct Applied {
+    pub(crate) entry: EntryId,
+    pub(crate) write: Option<PendingWrite>,
+    /// The replies to [`PendingWrite::leading_reads`].
+    pub(crate) read_replies: Vec<Reply>,
+    pub(crate) replies: Vec<Reply>,
+    pub(super) lookups: Lookups,
+    /// The estimated number of elements that applying the entry has visited on the event loop.
+    pub(super) cost: usize,
+    /// The number of expired keys that the entry has removed.
+    pub(super) expired: u64,
+    /// The same for hash fields.
+    pub(super) expired_fields: u64,
+    pub(super) evicted: u64,
+    pub(super) audited: Vec<Audited>,
+}
+
+/// An expensive entry and the keyspace to apply it to, for a worker thread.
+#[derive(Debug)]
+pub struct Work {
+    pub(super) entry: Entry,
+    pub(super) write: Option<PendingWrite>,
+    pub(super) clock_ms: u64,
+    pub(super) keyspace: Keyspace,
+}
+
+/// The result of [`Work::run`].
+#[derive(Debug)]
+pub struct Done {
+    pub(super) applied: Applied,
+    pub(super) keyspace: Keyspace,
+}
+
+impl Work {
+    /// Applies the entry. This may take long.
+    #[must_use]
+    pub fn run(self) -> Done {
+        let Self { entry, mut write, clock_ms, mut keyspace } = self;
+        let applied = apply(&mut keyspace, &entry, &mut write, clock_ms, None);
+        Done { applied: applied.expect("a worker thread has no cost limit"), keyspace }
+    }
+}
+
+/// Applies an entry, and takes its `write`. Replies are built only if there is one. If the entry
+/// exceeds `cost_max`, this changes nothing and returns `None`.
+#[inline(always)]
+pub(super) fn apply(
+    keyspace: &mut Keyspace,
+    entry: &Entry,
+    write: &mut Option<PendingWrite>,
+    clock_ms: u64,
+    cost_max: Option<usize>,
+) -> Option<Applied> {
+    let reads = write.as_ref().map(|write| &write.leading_reads).filter(|reads| !reads.is_empty());
+    let read_cost = match reads.zip(cost_max) {
+        Some((reads, cost_max)) => keyspace.estimate_cost(reads, cost_max).elements()?,
+        None => 0,
+    };
+    let (read_replies, mut lookups) =
+        reads.map(|reads| keyspace.read_counted(reads, clock_ms)).unwrap_or_default();
+    let index = entry.id.index;
+    let (replies, cost) = match (&entry.payload, cost_max) {
+        (Payload::Command(payload), Some(cost_max)) => {
+            keyspace.apply_if_light(index, payload, write.is_some(), cost_max)?
+        }
+        (Payload::Command(payload), None) if write.is_some() => (keyspace.apply(index, payload), 0),
+        (Payload::Command(payload), None) => {
+            keyspace.apply_without_replies(index, payload);
+            (Vec::new(), 0)
+        }
+        (Payload::Noop | Payload::Configuration(_), _) => (Vec::new(), 0),
+    };
+    lookups += keyspace.take_lookups();
+    Some(Applied {
+        entry: entry.id,
+        write: write.take(),
+        read_replies,
+        replies,
+        lookups,
+        cost: read_cost + cost,
+        expired: keyspace.take_expired(),
+        expired_fields: keyspace.take_expired_fields(),
+        evicted: keyspace.take_evicted(),
+        audited: keyspace.take_audited(),
+    })
+}

@@ -1,0 +1,391 @@
+//! Applier: applies committed entries to the keyspace, in log order.
+//!
+//! Cheap entries are applied on the event loop, within a budget per iteration. An expensive entry
+//! is offloaded to a worker thread together with the keyspace. Raft keeps running meanwhile, and
+//! later entries queue up:
+//!
+//! ```text
+//!  iteration   committed 5 6 7    5 is applied; 6 is expensive and leaves as Work; 7 is queued
+//!  iterations  committed 8 …      heartbeats, elections and replication continue; 8 is queued
+//!  finish                         the keyspace returns with 6 applied
+//!  iteration   committed …        7, 8 and later entries are applied
+//! ```
+//!
+//! Until `finish`, reads and snapshots see the state before entry 6. A snapshot from the leader is
+//! installed at once, and the keyspace that the worker returns is then discarded.
+
+mod audit;
+mod budget;
+mod entry;
+mod fork;
+mod key_counts;
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+
+use raftkv_raft::{Raft, Write};
+use raftkv_storage::keyspace::acl::{Users, users_after};
+use raftkv_storage::keyspace::cache::KeyId;
+use raftkv_storage::keyspace::changes::{Change, NOBODY};
+use raftkv_storage::keyspace::command::{Reads, decode};
+use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::pubsub::{Audience, Message, Messages};
+use raftkv_storage::keyspace::waits::BlockedCall;
+use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Lookups};
+use raftkv_storage::types::{Entry, EntryId, Index, Payload, SnapshotMeta, Term};
+
+use crate::limits::Limits;
+
+use super::build_window::step_elements;
+use super::outbox::Outbox;
+
+use audit::Audit;
+use budget::Budget;
+use key_counts::KeyCounter;
+
+pub use audit::AuditEvent;
+pub(super) use audit::audited_user;
+pub(super) use entry::{Applied, PendingWrite};
+pub use entry::{Done, Work};
+pub(super) use fork::Fork;
+pub use key_counts::KeyCounts;
+
+/// The keyspace, its apply queue, and the records of what was applied.
+#[derive(Debug)]
+pub(crate) struct Applier {
+    keyspace: Keyspace,
+    pub(super) fork: Option<Fork>,
+    /// The entry that a worker thread is applying.
+    offloaded: Option<EntryId>,
+    /// Committed entries that wait for the worker or for the next iteration.
+    backlog: VecDeque<Entry>,
+    /// A received snapshot, until Raft decides in this iteration whether to install it.
+    staged: Option<Box<(SnapshotMeta, Keyspace)>>,
+    /// Whether the replica's caller wants the changed keys.
+    is_observed: bool,
+    /// Changes and messages collected when the worker finished, for the next iteration.
+    changes: Vec<Change>,
+    messages: Messages,
+    /// The messages for other shards, with the term of their entry.
+    relayed: Vec<(Term, Message)>,
+    /// The ID and the client of this node's last forwarded request, by slot.
+    forwarded_origins: BTreeMap<u16, (DedupId, u64)>,
+    /// The highest feature level in the entries that are known to precede the next proposal.
+    logged_level: FeatureLevel,
+    budget: Budget,
+    key_counter: KeyCounter,
+    audit: Audit,
+}
+
+impl Applier {
+    pub(super) fn new(keyspace: Keyspace, raft: &Raft) -> Self {
+        Self {
+            keyspace,
+            fork: None,
+            offloaded: None,
+            backlog: VecDeque::new(),
+            staged: None,
+            is_observed: false,
+            changes: Vec::new(),
+            messages: Messages::default(),
+            relayed: Vec::new(),
+            forwarded_origins: BTreeMap::new(),
+            logged_level: FeatureLevel::V1,
+            budget: Budget::default(),
+            key_counter: KeyCounter::new(raft.last().index),
+            audit: Audit::new(raft),
+        }
+    }
+
+    pub(super) fn keyspace(&self) -> &Keyspace {
+        &self.keyspace
+    }
+
+    /// Returns the keyspace, for changes to its local state.
+    pub(super) fn keyspace_mut(&mut self) -> &mut Keyspace {
+        &mut self.keyspace
+    }
+
+    /// Returns the last index that the keyspace reflects.
+    pub(super) fn applied(&self, raft: &Raft) -> Index {
+        let next = self.offloaded.or_else(|| self.backlog.front().map(|entry| entry.id));
+        next.map_or(raft.applied(), |entry| entry.index - 1)
+    }
+
+    pub(super) fn backlog_len(&self) -> usize {
+        self.backlog.len()
+    }
+
+    /// Returns the time between the timestamps of the first and the last queued entry.
+    pub(super) fn backlog_ms(&self) -> u64 {
+        let mut times = self.backlog.iter().filter_map(|entry| match &entry.payload {
+            Payload::Command(payload) => Some(decode(payload).ok()?.0.time_ms),
+            Payload::Noop | Payload::Configuration(_) => None,
+        });
+        times.next().zip(times.next_back()).map_or(0, |(first, last)| last.saturating_sub(first))
+    }
+
+    /// Returns the entries of the log that are neither applied nor offloaded.
+    pub(super) fn unapplied<'a>(&'a self, raft: &'a Raft) -> impl Iterator<Item = &'a Entry> {
+        self.backlog.iter().chain(raft.unapplied())
+    }
+
+    /// Returns the users as applied.
+    pub(super) fn users(&self) -> &Users {
+        &self.keyspace.cluster().users
+    }
+
+    /// Returns the users after all entries of the log, if the unapplied ones change them.
+    pub(super) fn logged_users(&self, raft: &Raft) -> Option<Users> {
+        let payloads = self.unapplied(raft).filter_map(|entry| match &entry.payload {
+            Payload::Command(payload) => Some(&payload[..]),
+            Payload::Noop | Payload::Configuration(_) => None,
+        });
+        users_after(self.users(), payloads)
+    }
+
+    /// Returns the feature level at which an entry that is proposed now will be applied.
+    pub(super) fn proposal_level(&self) -> FeatureLevel {
+        self.keyspace.cluster().level.max(self.logged_level)
+    }
+
+    /// Records an unapplied upgrade. A follower does so too, while the entry is offloaded.
+    pub(super) fn note_upgrade(&mut self, level: FeatureLevel) {
+        self.logged_level = self.logged_level.max(level);
+    }
+
+    /// Forgets the unapplied upgrades, which may be overwritten after a change of leadership.
+    pub(super) fn forget_upgrades(&mut self) {
+        self.logged_level = FeatureLevel::V1;
+    }
+
+    pub(super) fn is_offloaded(&self) -> bool {
+        self.offloaded.is_some()
+    }
+
+    /// Returns whether an entry is queued and no worker has the keyspace.
+    pub(super) fn can_apply(&self) -> bool {
+        !self.is_offloaded() && !self.backlog.is_empty()
+    }
+
+    pub(super) fn enqueue(&mut self, committed: Vec<Entry>) {
+        if self.backlog.is_empty() {
+            self.backlog = committed.into();
+        } else {
+            self.backlog.extend(committed);
+        }
+    }
+
+    pub(super) fn reset_budget(&mut self) {
+        self.budget = Budget::default();
+    }
+
+    /// Takes the next entry for this iteration. The caller must apply or offload it.
+    pub(super) fn next_entry(&mut self, limits: &Limits) -> Option<Entry> {
+        let may_apply = self.budget.allows_entry(limits) && !self.is_offloaded();
+        if may_apply { self.backlog.pop_front() } else { None }
+    }
+
+    /// Returns whether this iteration may run more reads.
+    pub(super) fn has_read_budget(&self, limits: &Limits) -> bool {
+        self.budget.allows_read(limits)
+    }
+
+    /// Charges reads to the budget. Returns false if they are too expensive for the event loop.
+    /// `call` is their blocking command, if any.
+    pub(super) fn admit_reads(
+        &mut self,
+        reads: &Reads,
+        call: Option<&BlockedCall>,
+        limits: &Limits,
+    ) -> bool {
+        self.budget.charge_reads(reads, call, &self.keyspace, limits)
+    }
+
+    /// Applies an entry and takes its `write`, unless it is too expensive for the event loop.
+    #[inline(always)]
+    pub(super) fn apply(
+        &mut self,
+        entry: &Entry,
+        write: &mut Option<PendingWrite>,
+        clock_ms: u64,
+        limits: &Limits,
+    ) -> Option<Applied> {
+        self.fork.take_if(|fork| !fork.reflects(entry.id));
+        let origin = self.origin(entry, write.as_ref()).unwrap_or(NOBODY);
+        self.keyspace.changes().attribute(origin);
+        let cost_max = Some(limits.entries_on_loop());
+        let applied = entry::apply(&mut self.keyspace, entry, write, clock_ms, cost_max)?;
+        self.budget.charge_entry(entry, applied.cost);
+        if applied.cost >= step_elements(limits) && self.keyspace.is_building_index() {
+            self.budget.exhaust_entries(limits);
+        }
+        Some(applied)
+    }
+
+    /// Adds an applied entry to the audit events, the key statistics and the relayed messages.
+    pub(super) fn record(&mut self, applied: &mut Applied, leader_term: Option<Term>) {
+        self.audit.note_applied(applied.entry, std::mem::take(&mut applied.audited));
+        self.key_counter.add_entry(applied, leader_term);
+        // Only the leader of the entry's term relays, and a restart ends its term: no duplicates.
+        if let Some(messages) = self.keyspace.messages().take_relayed()
+            && leader_term == Some(applied.entry.term)
+        {
+            self.relayed.extend(messages.into_iter().map(|it| (applied.entry.term, it)));
+        }
+    }
+
+    /// Records the [`audited_user`] of an entry that this node has proposed.
+    pub(super) fn note_proposal(&mut self, entry: EntryId, user: Option<String>) {
+        self.audit.note_proposal(entry, user);
+    }
+
+    pub(super) fn add_lookups(&mut self, lookups: Lookups) {
+        self.key_counter.add_lookups(lookups);
+    }
+
+    pub(super) fn set_forwarded_origin(&mut self, id: DedupId, origin: u64) {
+        self.forwarded_origins.insert(id.slot, (id, origin));
+    }
+
+    /// Returns the client of this node that sent an entry's request.
+    fn origin(&self, entry: &Entry, write: Option<&PendingWrite>) -> Option<u64> {
+        match (write, &entry.payload) {
+            (Some(write), _) => Some(write.origin),
+            (None, Payload::Command(payload)) if self.is_observed => {
+                let id = decode(payload).ok()?.1.dedup_id()?;
+                let (own, origin) = *self.forwarded_origins.get(&id.slot)?;
+                ((own.session, own.sequence) == (id.session, id.sequence)).then_some(origin)
+            }
+            _ => None,
+        }
+    }
+
+    /// Packs an entry and the keyspace for a worker thread. A read-only copy stays here.
+    pub(super) fn offload(
+        &mut self,
+        entry: Entry,
+        write: Option<PendingWrite>,
+        clock_ms: u64,
+    ) -> Work {
+        self.offloaded = Some(entry.id);
+        let mut keyspace = self.keyspace.offload();
+        keyspace.changes().attribute(self.origin(&entry, write.as_ref()).unwrap_or(NOBODY));
+        Work { entry, write, clock_ms, keyspace }
+    }
+
+    /// Takes the keyspace back from the worker, unless a snapshot has replaced it.
+    pub(super) fn finish_offloaded(&mut self, done: Done, outbox: &mut Outbox) -> Applied {
+        let Done { applied, mut keyspace } = done;
+        if self.offloaded == Some(applied.entry) {
+            self.offloaded = None;
+            std::mem::swap(&mut self.keyspace, &mut keyspace);
+            self.keyspace.feed().prepend(keyspace.feed());
+            keyspace.messages().drain_into(&mut self.messages);
+            self.changes.append(&mut keyspace.changes().take());
+            self.changes.append(&mut self.keyspace.changes().take());
+        } else {
+            // The entry's clients saw the old keyspace, and may have missed the snapshot's changes.
+            self.mark_all_changed();
+        }
+        outbox.discard(Box::new(keyspace));
+        applied
+    }
+
+    /// Holds a received snapshot until it is installed or discarded.
+    pub(super) fn stage_snapshot(
+        &mut self,
+        meta: SnapshotMeta,
+        keyspace: Keyspace,
+        outbox: &mut Outbox,
+    ) {
+        self.discard_staged(outbox);
+        self.staged = Some(Box::new((meta, keyspace)));
+    }
+
+    /// Installs the staged snapshot if Raft has accepted it, and otherwise discards it.
+    pub(super) fn observe(&mut self, write: &Write, raft: &Raft, outbox: &mut Outbox) {
+        match &write.snapshot {
+            Some(meta) => self.install_staged(meta, outbox),
+            None => self.discard_staged(outbox),
+        }
+        self.audit.follow_recovery(raft);
+    }
+
+    /// Replaces the keyspace and all queued entries by the staged snapshot.
+    fn install_staged(&mut self, meta: &SnapshotMeta, outbox: &mut Outbox) {
+        let (staged, keyspace) = *self.staged.take().expect("an installed snapshot must be staged");
+        assert!(staged == *meta, "the installed snapshot must be the staged one");
+        (self.offloaded, self.fork) = (None, None);
+        self.backlog.clear();
+        let mut old = std::mem::replace(&mut self.keyspace, keyspace);
+        self.keyspace.record_feed(old.feed().capacity());
+        std::mem::swap(self.keyspace.changes(), old.changes());
+        self.keyspace.changes().reset();
+        std::mem::swap(self.keyspace.messages(), old.messages());
+        self.keyspace.messages().note_gap();
+        outbox.discard(Box::new(old));
+    }
+
+    fn discard_staged(&mut self, outbox: &mut Outbox) {
+        if let Some(staged) = self.staged.take() {
+            outbox.discard(staged);
+        }
+    }
+
+    pub(super) fn set_observed(&mut self, is_observed: bool) {
+        self.is_observed = is_observed;
+    }
+
+    /// Records this iteration's changed keys only if an observer or a blocked client needs them.
+    pub(super) fn record_changes(&mut self, has_blocked_clients: bool) {
+        self.keyspace.changes().set_enabled(self.is_observed || has_blocked_clients);
+    }
+
+    pub(super) fn mark_all_changed(&mut self) {
+        self.keyspace.changes().note_all();
+    }
+
+    #[inline]
+    pub(super) fn take_changes(&mut self) -> Vec<Change> {
+        let mut latest = self.keyspace.changes().take();
+        if self.changes.is_empty() {
+            return latest;
+        }
+        self.changes.append(&mut latest);
+        std::mem::take(&mut self.changes)
+    }
+
+    pub(super) fn set_audience(&mut self, audience: Arc<dyn Audience>) {
+        self.keyspace.messages().set_audience(audience);
+    }
+
+    pub(crate) fn take_messages(&mut self) -> Messages {
+        self.keyspace.messages().drain_into(&mut self.messages);
+        std::mem::take(&mut self.messages)
+    }
+
+    pub(super) fn take_relayed(&mut self) -> Vec<(Term, Message)> {
+        std::mem::take(&mut self.relayed)
+    }
+
+    pub(crate) fn take_key_counts(&mut self) -> KeyCounts {
+        self.key_counter.take()
+    }
+
+    /// Takes the cache keys that clients have read; `None` while a worker has the keyspace.
+    pub(super) fn take_cache_reads(&mut self) -> Option<Vec<KeyId>> {
+        if self.is_offloaded() { None } else { self.keyspace.take_cache_reads() }
+    }
+
+    pub(super) fn take_audit_events(&mut self) -> Vec<AuditEvent> {
+        self.audit.take()
+    }
+
+    /// Moves large deleted values to the outbox.
+    pub(super) fn collect_garbage(&mut self, outbox: &mut Outbox) {
+        while let Some(unlinked) = self.keyspace.take_garbage() {
+            outbox.discard(unlinked);
+        }
+    }
+}

@@ -1,0 +1,237 @@
+//! Cluster administration on the leader: feature level, clock offset and replicated flags.
+//!
+//! An operator's request is decided on reports that were requested after it arrived: a member may
+//! have been rolled back, or its clock set, a moment ago.
+
+use raftkv_raft::Raft;
+use raftkv_storage::health::AdminAction;
+use raftkv_storage::keyspace::admin::AdminEntry;
+use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
+use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::types::{Entry, Index, NodeId, Payload};
+
+use crate::state_machine::clock::Clock;
+use crate::state_machine::context::ReplicaContext;
+use crate::state_machine::outbox::{Outbox, RequestId};
+use crate::state_machine::peers::Peers;
+use crate::state_machine::writes::Writes;
+
+/// How long a request waits for the reports of all members.
+const REPORTS_TIMEOUT_MS: u64 = 2_000;
+/// The most requests that wait at once.
+const PENDING_MAX: usize = 64;
+
+/// The operators' requests that wait for reports.
+#[derive(Debug)]
+pub(super) struct Admin {
+    pending: Vec<Pending>,
+    /// Whether this node started without a log.
+    began_empty: bool,
+}
+
+#[derive(Debug)]
+struct Pending {
+    request: RequestId,
+    action: AdminAction,
+    /// The monotonic time of its arrival.
+    since_ms: u64,
+}
+
+impl Admin {
+    pub(super) fn new(raft: &Raft) -> Self {
+        Self { pending: Vec::new(), began_empty: raft.last().index == 0 }
+    }
+
+    /// Returns whether a new leader has to set its cluster's first feature level: it is the first
+    /// leader, or an earlier one failed before it had replicated that entry.
+    pub(super) fn is_founding(&self, raft: &Raft) -> bool {
+        let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
+        // A stored log with the first leader's no-op may be an unused cluster of the first release,
+        // which only an operator upgrades.
+        let is_unfinished =
+            |term| term == raft.term() || self.began_empty || raft.term_at(2) != Some(term);
+        raft.unapplied().next().is_some_and(|it| it.id.index == 1 && is_unfinished(it.id.term))
+            && !raft.unapplied().any(is_command)
+    }
+
+    pub(super) fn has_requests(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
+    pub(super) fn submit(
+        &mut self,
+        request: RequestId,
+        action: AdminAction,
+        clock: &Clock,
+        outbox: &mut Outbox,
+    ) {
+        if self.pending.len() == PENDING_MAX {
+            return outbox.respond(request, Err(Error::Unavailable(Unavailable::Overloaded)));
+        }
+        self.pending.push(Pending { request, action, since_ms: clock.monotonic_ms() });
+    }
+
+    /// Decides the requests whose reports have arrived or timed out.
+    pub(super) fn decide_requests(&mut self, writes: &mut Writes, cx: &mut ReplicaContext<'_>) {
+        for pending in std::mem::take(&mut self.pending) {
+            let request = pending.request;
+            if cx.leadership.is_none() {
+                cx.outbox.redirect(request, cx.raft.leader());
+                continue;
+            }
+            match decide(&pending, cx) {
+                Some(Ok(entry)) if writes.append(request, entry.batch(), Vec::new(), cx) => {
+                    note_entry(cx.raft.last().index, entry, cx);
+                }
+                Some(Ok(_)) => {}
+                Some(Err(reply)) => cx.outbox.respond(request, Ok(vec![reply])),
+                None => self.pending.push(pending),
+            }
+        }
+    }
+}
+
+/// Returns the entry to propose for a request, or the reply if there is none. Returns `None` while
+/// reports are outstanding.
+fn decide(pending: &Pending, cx: &ReplicaContext<'_>) -> Option<Result<AdminEntry, Reply>> {
+    let is_silent = |id: &NodeId| !cx.peers.has_answered_since(*id, pending.since_ms);
+    let silent: Vec<NodeId> = cx.raft.status().peers.into_keys().filter(is_silent).collect();
+    if !silent.is_empty() && cx.clock.monotonic_ms() < pending.since_ms + REPORTS_TIMEOUT_MS {
+        return None;
+    }
+    Some(match pending.action {
+        AdminAction::Upgrade => plan_upgrade(cx.applier.keyspace(), cx.peers, &silent),
+        AdminAction::ResetClock => plan_clock_reset(cx.applier.proposal_level(), cx.clock),
+        _ => Err(Reply::error("ERR unsupported administrative action")),
+    })
+}
+
+/// Accounts for the entries that a new leader has yet to apply. A founder also sets
+/// the feature level.
+pub(super) fn become_leader(is_founder: bool, writes: &Writes, cx: &mut ReplicaContext<'_>) {
+    let inherited: Vec<_> = cx.applier.unapplied(cx.raft).filter_map(decode).collect();
+    for (index, entry) in inherited {
+        note_entry(index, entry, cx);
+    }
+    // This entry shares a write and a message with the one that names the cluster.
+    let level = cx.peers.common_level();
+    if is_founder && level > FeatureLevel::V1 {
+        propose(AdminEntry::Upgrade(level), writes, cx);
+    }
+    replicate_maxmemory(writes, cx);
+    replicate_cache_flags(writes, cx);
+}
+
+/// On the leader, logs changed flags of the replicated settings once the voters agree on them. All
+/// wait for the highest feature level that any needs, so eviction never starts without its policy.
+pub(super) fn replicate_cache_flags(writes: &Writes, cx: &mut ReplicaContext<'_>) {
+    let Some(leadership) = cx.leadership.as_mut() else { return };
+    let flags = &cx.peers.cache_flags;
+    if flags.fingerprint() != cx.applier.keyspace().cluster().cache_flags()
+        && !leadership.has_logged_cache_flags
+        && cx.applier.proposal_level() >= flags.required_level()
+        && cx.peers.agree_on_cache_flags(cx.raft)
+        && let (_, Some(payload)) = flags.flags_batch().into_parts(cx.clock.stamp(*cx.limits))
+    {
+        leadership.has_logged_cache_flags = writes.propose(payload, cx.raft).is_ok();
+    }
+}
+
+/// On the leader, keeps the cluster's default equal to the voters' smallest `--maxmemory`.
+pub(super) fn replicate_maxmemory(writes: &Writes, cx: &mut ReplicaContext<'_>) {
+    let is_replicated = cx.applier.proposal_level() >= FeatureLevel::V2;
+    let Some(leadership) = cx.leadership.as_ref().filter(|_| is_replicated) else { return };
+    let applied = cx.applier.keyspace().cluster().default_maxmemory;
+    let current = leadership.logged_maxmemory.unwrap_or(applied);
+    let wanted = cx.peers.smallest_maxmemory(cx.raft).unwrap_or(0);
+    if wanted == current {
+        return;
+    }
+    // A voter that this node has never heard from may be the smallest one.
+    let is_lower = current == 0 || (1..current).contains(&wanted);
+    if is_lower || cx.peers.knows_all_voters(cx.raft) {
+        propose(AdminEntry::DefaultMaxmemory(wanted), writes, cx);
+    }
+}
+
+/// On the leader, makes log time follow a step of the wall clocks without changing any TTL.
+pub(super) fn follow_wall_clocks(writes: &Writes, cx: &mut ReplicaContext<'_>) {
+    let Some(leadership) = cx.leadership.as_ref() else { return };
+    cx.clock.start_if_agreed();
+    // Inherited entries may still move the clock.
+    let applied = cx.applied();
+    let due = cx.clock.due_offset().filter(|_| applied >= leadership.inherited_index);
+    let Some(offset_ms) = due else { return };
+    if cx.applier.proposal_level() >= FeatureLevel::V6 {
+        propose(AdminEntry::SetClockOffset(offset_ms), writes, cx);
+    } else if applied == cx.raft.last().index && !cx.applier.keyspace().depends_on_time() {
+        cx.clock.jump_forward();
+    }
+}
+
+/// Proposes an entry for which no client waits.
+fn propose(entry: AdminEntry, writes: &Writes, cx: &mut ReplicaContext<'_>) {
+    if let (_, Some(payload)) = entry.batch().into_parts(cx.stamp())
+        && let Ok(id) = writes.propose(payload, cx.raft)
+    {
+        note_entry(id.index, entry, cx);
+    }
+}
+
+/// Accounts for an entry that a worker thread is applying, if it is administrative.
+pub(crate) fn note_offloaded(entry: &Entry, cx: &mut ReplicaContext<'_>) {
+    if let Some((index, entry)) = decode(entry) {
+        note_entry(index, entry, cx);
+    }
+}
+
+fn decode(entry: &Entry) -> Option<(Index, AdminEntry)> {
+    let Payload::Command(payload) = &entry.payload else { return None };
+    Some((entry.id.index, AdminEntry::decode(payload)?))
+}
+
+/// Accounts for an entry that will be applied before any that this node proposes from now on.
+fn note_entry(index: Index, entry: AdminEntry, cx: &mut ReplicaContext<'_>) {
+    match (entry, cx.leadership.as_mut()) {
+        (AdminEntry::Upgrade(level), _) => cx.applier.note_upgrade(level),
+        (AdminEntry::ResetClock(time_ms), _) => cx.clock.reset(index, time_ms),
+        (AdminEntry::SetClockOffset(offset_ms), _) => cx.clock.note_offset(index, offset_ms),
+        (AdminEntry::DefaultMaxmemory(bytes), Some(leadership)) => {
+            leadership.logged_maxmemory = Some(bytes);
+        }
+        _ => {}
+    }
+}
+
+fn plan_upgrade(
+    keyspace: &Keyspace,
+    peers: &Peers,
+    silent: &[NodeId],
+) -> Result<AdminEntry, Reply> {
+    let target = peers.own().unwrap_or_default().supported_level;
+    let current = keyspace.cluster().level;
+    if current >= target {
+        return Err(Reply::Integer(current.0.into()));
+    }
+    let old = peers.iter().filter(|(_, peer)| peer.supported_level() < target);
+    let old = old.filter(|(id, _)| !silent.contains(id)).map(|(id, peer)| {
+        let level = peer.supported_level();
+        format!("node {id} is too old (it supports level {level}): update its binary")
+    });
+    let silent = silent.iter().map(|id| format!("node {id} is unreachable: start it"));
+    let obstacles = old.chain(silent).collect::<Vec<_>>().join("; ");
+    if obstacles.is_empty() {
+        return Ok(AdminEntry::Upgrade(target));
+    }
+    Err(Reply::error(format!("ERR cannot upgrade to feature level {target}: {obstacles}")))
+}
+
+fn plan_clock_reset(level: FeatureLevel, clock: &Clock) -> Result<AdminEntry, Reply> {
+    level.require(FeatureLevel::V2)?;
+    let reason = "ERR no majority of the nodes' clocks agrees: correct the clocks first";
+    let agreed_ms = clock.agreed_ms().ok_or(Reply::error(reason))?;
+    if level >= FeatureLevel::V6 {
+        return Ok(AdminEntry::SetClockOffset(clock.offset_back_to(agreed_ms)));
+    }
+    Ok(AdminEntry::ResetClock(agreed_ms))
+}

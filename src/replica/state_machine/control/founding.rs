@@ -1,0 +1,89 @@
+//! Founding guard: when a node without data may found a cluster, and when it should join one.
+//!
+//! `raft/bootstrap.rs` asks the nodes in the flags. This adds what Raft cannot see:
+//!
+//! - A cluster that has grown has members that the flags do not name. They poll this node, so it
+//!   listens before it founds anything, and recovers if one calls.
+//! - A named node may belong to a cluster that does not list this node, which should then join it.
+//! - The process may have a reason of its own to wait, such as an archive that holds data.
+
+use std::collections::BTreeSet;
+
+use raftkv_raft::{Founding, Raft};
+use raftkv_storage::types::NodeId;
+
+use crate::state_machine::peers::Peers;
+use crate::state_machine::peers::report::Report;
+
+/// How long an empty founder listens for an existing cluster: three poll intervals.
+pub const LISTENING_MS: u64 = 300;
+
+/// The state of the nodes in its flags, as seen by a node without a log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outlook {
+    /// It has neither taken part in founding a cluster nor found one.
+    pub is_blank: bool,
+    /// Only a hold can keep these nodes from founding a cluster, and this one has the least id.
+    pub(crate) is_first_founder: bool,
+    /// The nodes whose cluster does not list this node.
+    pub hosts: BTreeSet<NodeId>,
+    /// The nodes that do not answer polls.
+    pub silent: BTreeSet<NodeId>,
+}
+
+#[derive(Debug)]
+pub(crate) struct FoundingGuard {
+    needs_all: bool,
+    listening_ticks: u64,
+    is_held: bool,
+}
+
+impl FoundingGuard {
+    pub(super) fn new(needs_all: bool, raft: &mut Raft) -> Self {
+        // A sole founder has listened before it opened its log.
+        let listening_ms = if raft.configuration().voters.len() > 1 { LISTENING_MS } else { 0 };
+        raft.set_founding(Founding { needs_all, is_held: true });
+        let listening_ticks = listening_ms * 1_000 / raft.options().tick_us;
+        Self { needs_all, listening_ticks, is_held: false }
+    }
+
+    /// A majority must not found a cluster without a node that holds, so a hold implies unanimity.
+    pub(super) fn set_held(&mut self, is_held: bool) {
+        self.is_held = is_held;
+        self.needs_all |= is_held;
+    }
+
+    pub(super) fn tick(&mut self, raft: &mut Raft, peers: &Peers) {
+        self.listening_ticks = self.listening_ticks.saturating_sub(1);
+        let has_host = raft.is_blank() && peers.reports().any(|report| is_host(report, raft));
+        let is_held = self.is_held || self.listening_ticks > 0 || has_host;
+        raft.set_founding(Founding { needs_all: self.needs_all, is_held });
+    }
+
+    /// Returns `None` once the node has a log.
+    pub(super) fn outlook(&self, raft: &Raft, peers: &Peers) -> Option<Outlook> {
+        if raft.last().index > 0 {
+            return None;
+        }
+        let members = raft.configuration().members();
+        let others = || members.iter().copied().filter(|id| *id != raft.id());
+        let reports =
+            |id, holds: &dyn Fn(&Report) -> bool| peers.current_report(id).is_some_and(holds);
+        let is_empty =
+            |it: &Report| it.last.index == 0 && !it.is_recovering && it.members == members;
+        Some(Outlook {
+            is_blank: raft.is_blank(),
+            is_first_founder: raft.is_blank()
+                && self.listening_ticks == 0
+                && others().all(|id| id > raft.id() && reports(id, &is_empty)),
+            hosts: others().filter(|id| reports(*id, &|it| is_host(it, raft))).collect(),
+            silent: others()
+                .filter(|id| !peers.get(*id).is_some_and(|it| it.is_reachable()))
+                .collect(),
+        })
+    }
+}
+
+fn is_host(report: &Report, raft: &Raft) -> bool {
+    report.last.index > 0 && !report.members.contains(&raft.id())
+}

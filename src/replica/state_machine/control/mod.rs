@@ -1,0 +1,356 @@
+//! Control: the cluster's management, beside the clients' requests.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `monitor` | peer reports, divergence detection, leader priority and fitness, readiness |
+//! | `admin` | operator requests, and the replicated feature level, clock offset and memory limit |
+//! | `membership` | the roster, membership requests and learners that are catching up |
+//! | `incarnation` | removed nodes whose id has joined again |
+//! | `founding` | whether a node without data founds a cluster, or joins one |
+//! | `split_guard` | the peers that a restored cluster needs before it serves |
+//! | `archive` | the uploader's duty, the archive's lag, and the log that is kept for it |
+//! | `standby` | the lag of a standby site |
+//! | `backlog` | the age of the entries that the archive or a standby lacks |
+
+mod admin;
+mod archive;
+mod backlog;
+mod founding;
+mod incarnation;
+mod membership;
+mod monitor;
+mod split_guard;
+mod standby;
+
+use std::sync::Arc;
+
+use raftkv_raft::{Envelope, Message, Raft, Refusal, Write};
+use raftkv_storage::health::{AdminAction, Health};
+use raftkv_storage::keyspace::cache::CacheScope;
+use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Keyspace, View};
+use raftkv_storage::members::{ClusterStatus, Incarnation, MemberRequest, Roster, Seconds};
+use raftkv_storage::types::{Entry, NodeId, Payload};
+
+use super::applier::Applier;
+use super::classify::Service;
+use super::context::Common;
+use super::outbox::RequestId;
+use super::peers::report::{HealthReport, Polled, Report};
+use super::writes::Writes;
+
+use admin::Admin;
+use archive::Archiving;
+use founding::FoundingGuard;
+use incarnation::OwnIncarnation;
+use membership::Membership;
+use monitor::Monitor;
+use standby::StandbyLag;
+
+pub(super) use admin::note_offloaded;
+pub use archive::{ArchiveDuty, ArchiveEnd, ArchiveTask};
+pub use founding::{LISTENING_MS, Outlook};
+pub use incarnation::admits;
+pub use monitor::readiness::LocalFacts;
+pub use split_guard::SplitGuard;
+pub use split_guard::standing::{Origin, Restoration, Sighting, Standing};
+
+/// This node's knowledge of the cluster, and the pending requests to change it.
+#[derive(Debug)]
+pub(crate) struct Control {
+    pub(crate) monitor: Monitor,
+    pub(super) split_guard: SplitGuard,
+    /// `None` if this node has no archive configured.
+    pub(super) archiving: Option<Archiving>,
+    founding: Option<FoundingGuard>,
+    pub(super) incarnation: OwnIncarnation,
+    admin: Admin,
+    membership: Membership,
+    standby: StandbyLag,
+    /// The view that the last tick found due for hashing.
+    digest_job: Option<View>,
+    /// The level for which the voters' limits were last compared; `None` if they may have changed.
+    limits_level: Option<FeatureLevel>,
+}
+
+impl Control {
+    pub(super) fn new(common: &mut Common, keyspace: &Keyspace) -> Self {
+        let mut monitor = Monitor::default();
+        monitor.follow_members(&mut common.raft, &mut common.clock);
+        let membership = Membership::new(&common.raft, keyspace);
+        let (split_guard, admin) = (SplitGuard::default(), Admin::new(&common.raft));
+        let (founding, incarnation) = (None, OwnIncarnation::new(0));
+        Self {
+            monitor,
+            split_guard,
+            archiving: None,
+            founding,
+            incarnation,
+            admin,
+            membership,
+            standby: StandbyLag::default(),
+            digest_job: None,
+            limits_level: None,
+        }
+    }
+
+    pub(super) fn guard_founding(&mut self, needs_all: bool, raft: &mut Raft) {
+        self.founding = Some(FoundingGuard::new(needs_all, raft));
+    }
+
+    pub(super) fn outlook(&self, raft: &Raft) -> Option<Outlook> {
+        self.founding.as_ref()?.outlook(raft, self.monitor.peers())
+    }
+
+    pub(super) fn set_local_facts(&mut self, facts: LocalFacts) {
+        if let Some(founding) = &mut self.founding {
+            founding.set_held(facts.founding_hold.is_some());
+        }
+        self.monitor.set_local_facts(facts);
+    }
+
+    pub(super) fn set_incarnation(&mut self, incarnation: Incarnation, raft: &mut Raft) {
+        self.incarnation = OwnIncarnation::new(incarnation);
+        self.membership.allow_returns();
+        self.check_incarnation(raft);
+    }
+
+    pub(super) fn learn_incarnation(&mut self, from: NodeId, given: Incarnation, raft: &mut Raft) {
+        if self.incarnation.learn(from, given, raft) {
+            self.monitor.set_removed(raft);
+        }
+    }
+
+    fn check_incarnation(&mut self, raft: &mut Raft) {
+        if self.membership.allows_returns() && self.incarnation.is_superseded(raft, self.roster()) {
+            self.monitor.set_removed(raft);
+        }
+    }
+
+    pub(super) fn set_split_guard(&mut self, mut split_guard: SplitGuard, raft: &Raft) {
+        // A peer's poll can arrive before the first tick.
+        split_guard.tick(raft, self.roster(), 0);
+        self.membership.named.clone_from(&split_guard.named);
+        self.split_guard = split_guard;
+    }
+
+    pub(super) fn roster(&self) -> &Arc<Roster> {
+        self.membership.roster()
+    }
+
+    pub(super) fn service(&self, raft: &Raft) -> Service {
+        if self.monitor.diverged_at().is_some() || self.monitor.peers().own_shortage(raft).is_some()
+        {
+            Service::Unfit
+        } else if self.split_guard.is_suspended() {
+            Service::Suspended
+        } else {
+            Service::Available
+        }
+    }
+
+    /// Runs the periodic checks. They may begin a leadership transfer.
+    pub(super) fn tick(&mut self, disk_hangs: bool, common: &mut Common, applier: &Applier) {
+        let Common { raft, clock, .. } = common;
+        self.monitor.follow_members(raft, clock);
+        self.check_incarnation(raft);
+        if let Some(founding) = &mut self.founding {
+            founding.tick(raft, self.monitor.peers());
+        }
+        self.membership.tick(raft, self.monitor.peers());
+        let roster = self.membership.roster();
+        self.standby.tick(raft, roster, self.monitor.peers(), clock.monotonic_ms());
+        let admissible = self.split_guard.tick(raft, roster, clock.monotonic_ms());
+        self.membership.admit(admissible);
+        self.membership.confirms_promotion = self.split_guard.may_confirm_promotion(raft);
+        self.monitor.set_suspended(self.split_guard.is_suspended());
+        self.monitor.set_disk_hangs(disk_hangs);
+        self.monitor.tick(raft, applier, clock);
+        if let Some(archiving) = &mut self.archiving {
+            archiving.tick(raft, self.monitor.peers(), clock.monotonic_ms());
+        }
+        self.limits_level = None;
+    }
+
+    pub(super) fn is_calm(&self, Common { raft, clock, .. }: &Common) -> bool {
+        raft.is_settled()
+            && clock.agreed_ms() == Some(clock.wall_ms())
+            && self.monitor.is_calm()
+            && !self.admin.has_requests()
+            && !self.membership.has_requests()
+            && self.split_guard.awaited().is_empty()
+    }
+
+    pub(super) fn handle_polled(
+        &mut self,
+        from: NodeId,
+        sent_us: u64,
+        polled: Polled,
+        common: &mut Common,
+    ) {
+        let Common { raft, clock, .. } = common;
+        if let Polled::Report(report) = &polled {
+            self.standby.handle_report(&report.lags_ms, sent_us / 1_000);
+        }
+        self.monitor.handle_polled(from, sent_us / 1_000, polled, raft, clock);
+        self.limits_level = None;
+    }
+
+    pub(super) fn start_digest(&mut self) {
+        if let Some(view) = self.monitor.take_digest_work() {
+            self.digest_job = Some(view);
+        }
+    }
+
+    pub(super) fn archive_task(&self, Common { raft, clock, .. }: &Common) -> Option<ArchiveTask> {
+        let clocks_ms = (clock.monotonic_ms(), clock.now_ms());
+        let mut task = self.archiving.as_ref()?.task(raft, self.monitor.peers(), clocks_ms);
+        if self.split_guard.state().is_superseded || self.split_guard.invitation().is_some() {
+            task.duty = ArchiveDuty::Standby;
+        }
+        Some(task)
+    }
+
+    pub(crate) fn take_digest_job(&mut self) -> Option<View> {
+        self.digest_job.take()
+    }
+
+    /// Passes a message to Raft, except for the votes and vote requests that must not count yet.
+    pub(super) fn step(&mut self, envelope: Envelope, common: &mut Common) {
+        // A candidate with a later log may have joined again, in entries that this log lacks.
+        let campaigns = matches!(
+            envelope.message,
+            Message::RequestVote { pre: false, last, .. } if last <= common.raft.last()
+        );
+        if campaigns && self.roster().is_removed(envelope.from) {
+            common.raft.note_refusal(envelope.from, false, Refusal::Removed);
+        } else {
+            self.monitor.step_or_hold(envelope, &mut common.raft, &common.clock);
+        }
+    }
+
+    pub(super) fn administer(&mut self, id: RequestId, action: AdminAction, common: &mut Common) {
+        self.admin.submit(id, action, &common.clock, &mut common.outbox);
+    }
+
+    pub(super) fn change_members(
+        &mut self,
+        id: RequestId,
+        change: MemberRequest,
+        common: &mut Common,
+    ) {
+        self.limits_level = None;
+        let change = split_guard::sites::correct_join(change, &common.raft, self.roster());
+        match self.split_guard.refusal(&change) {
+            Some(refusal) => common.outbox.respond(id, Ok(vec![refusal])),
+            None => self.membership.submit(id, change, &common.clock, &mut common.outbox),
+        }
+    }
+
+    /// Proposes the first entries of a term.
+    pub(super) fn become_leader(
+        &mut self,
+        writes: &Writes,
+        common: &mut Common,
+        applier: &mut Applier,
+    ) {
+        let cx = &mut common.context(applier, self.monitor.peers());
+        let is_founder = self.admin.is_founding(cx.raft);
+        admin::become_leader(is_founder, writes, cx);
+        if is_founder {
+            self.membership.found_cluster(writes, cx);
+        }
+    }
+
+    /// Advances the pending requests, and proposes the settings that have changed.
+    pub(super) fn advance(
+        &mut self,
+        writes: &mut Writes,
+        common: &mut Common,
+        applier: &mut Applier,
+    ) {
+        if writes.can_propose() {
+            let cx = &mut common.context(applier, self.monitor.peers());
+            if self.admin.has_requests() {
+                self.admin.decide_requests(writes, cx);
+            }
+            self.membership.advance(writes, cx);
+            let level = cx.applier.proposal_level();
+            if self.limits_level.replace(level) != Some(level) {
+                admin::replicate_maxmemory(writes, cx);
+                admin::replicate_cache_flags(writes, cx);
+                if cx.limits.is_automatic() {
+                    cx.limits.agree_on(cx.entry_bytes_max());
+                }
+            }
+            admin::follow_wall_clocks(writes, cx);
+        }
+    }
+
+    /// Follows an iteration's changes to the log. Its snapshot, if any, must be in `keyspace`.
+    pub(super) fn observe(&mut self, write: &Write, raft: &Raft, keyspace: &Keyspace) {
+        let changes_members = |entry: &Entry| matches!(entry.payload, Payload::Configuration(_));
+        self.limits_level.take_if(|_| write.entries.iter().any(changes_members));
+        self.membership.observe(write, raft, keyspace);
+    }
+
+    /// Returns this node's report.
+    pub(super) fn report(&self, writes: &Writes, common: &Common, applier: &Applier) -> Report {
+        let Common { raft, clock, limits, .. } = common;
+        let health = self.diagnose(writes, common, applier.keyspace());
+        let health = HealthReport::new(health, raft).map(Box::new);
+        let archived = self.archiving.as_ref().map(Archiving::archived);
+        let report = self.monitor.report(raft, applier, self.roster(), clock, *limits);
+        let can_lead = report.can_lead && !self.split_guard.is_polling_standby();
+        Report {
+            can_lead,
+            health,
+            archived,
+            lags_ms: self.standby.report(clock.monotonic_ms()),
+            ..report
+        }
+    }
+
+    /// Returns the health of this replica, and its view of the others.
+    pub(super) fn health(&self, writes: &Writes, common: &Common, keyspace: &Keyspace) -> Health {
+        let (view, mut health) = (keyspace.view(), self.diagnose(writes, common, keyspace));
+        health.databases = view.databases().collect();
+        health.expiring_hashes = view.expiring_hashes().collect();
+        health.notify_keyspace_events = keyspace.cluster().event_setting().to_string();
+        let settings = keyspace.cluster().settings();
+        health.cache_prefixes = settings.get(CacheScope::PREFIXES);
+        health.cache_databases = settings.get(CacheScope::DATABASES);
+        health.maxmemory_policy = settings.get(ClusterSettings::POLICY);
+        health.search_default_language = settings.get(ClusterSettings::LANGUAGE);
+        [health.script_bytes, health.library_bytes] = keyspace.cluster().scripts.source_bytes();
+        health
+    }
+
+    /// Returns the health without the statistics of the keyspace.
+    fn diagnose(&self, writes: &Writes, common: &Common, keyspace: &Keyspace) -> Health {
+        let Common { raft, clock, limits, .. } = common;
+        let mut health = self.monitor.health(raft, keyspace, self.roster(), clock, *limits);
+        writes.check(raft, keyspace, self.monitor.peers(), &mut health);
+        self.standby.check(raft, self.roster(), clock.monotonic_ms(), &mut health);
+        self.split_guard.check(raft, &mut health);
+        if let Some(archiving) = &self.archiving {
+            archiving.check(clock.monotonic_ms(), &mut health);
+        }
+        health
+    }
+
+    /// Returns the members as this node sees them. `own` is its report.
+    pub(super) fn status(&self, own: &Report, common: &Common, applier: &Applier) -> ClusterStatus {
+        let (raft, level) = (&common.raft, applier.keyspace().cluster().level);
+        let mut status =
+            membership::cluster_status(raft, self.roster(), self.monitor.peers(), own, level);
+        let lag_ms = |id| self.standby.lag_ms(id, common.clock.monotonic_ms());
+        for member in status.members.iter_mut().filter(|member| member.standby) {
+            member.lag_seconds = member.id.parse().ok().and_then(lag_ms).map(|ms| Seconds { ms });
+        }
+        let users = common.leadership.as_ref().map(|leadership| leadership.users(raft, applier));
+        let removals = self.roster().incarnations().into_iter();
+        status.removals = removals.map(|(id, count)| (id.to_string(), count)).collect();
+        status.users_revision = users.map(|users| users.revision());
+        status
+    }
+}

@@ -1,0 +1,571 @@
+//! Replicated state machine: a [`Raft`] core, the [`Keyspace`] it feeds, and the pending requests.
+//!
+//! Like the core, a [`Replica`] is deterministic. It does no I/O and reads no clock: the caller
+//! passes in each [`Input`], then collects the [`Effects`] once per iteration of its event
+//! loop. A write becomes a log entry; a read or no-op write waits for ReadIndex or a lease. Every
+//! request gets exactly one of three outcomes:
+//!
+//! - *done*: its replies;
+//! - *not done*: it was never appended, or its entry was overwritten before it committed;
+//! - *unknown*: it was appended, and leadership was lost before it was known to be committed.
+//!
+//! An iteration first applies committed entries, then serves the confirmed reads whose read index
+//! is applied, and serves lease reads last.
+//!
+//! This file orders the calls of four parts. Each part may use those listed before it:
+//!
+//! | Part | State |
+//! |---|---|
+//! | `applier` | the keyspace, unapplied entries, a received snapshot, statistics, audit events |
+//! | `writes` | requests that wait for their log entry, blocked clients, the script queue |
+//! | `reads` | requests that wait for ReadIndex, the lease check or the ordered index of keys |
+//! | `control` | peer reports, digests, operator requests, membership, the split guard |
+//!
+//! They borrow Raft, the log clock, the limits, the outbox and the leader's per-term state from the
+//! replica, as a `ReplicaContext`.
+
+mod applier;
+mod build_window;
+mod classify;
+mod clock;
+mod context;
+mod control;
+mod effects;
+mod input;
+mod leadership;
+mod outbox;
+mod peers;
+mod queries;
+mod reads;
+mod setup;
+mod steps;
+mod writes;
+
+use std::collections::BTreeSet;
+
+use raftkv_raft::{Envelope, Message, Options, Raft, Ready, Recovered, Role};
+use raftkv_storage::keyspace::command::{self, Batch, Position};
+use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::feed::Recorder;
+use raftkv_storage::keyspace::pubsub::Messages;
+use raftkv_storage::keyspace::waits::{BlockedCall, Call};
+use raftkv_storage::keyspace::{Keyspace, View, defragment};
+use raftkv_storage::types::{
+    ClusterId, Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta,
+};
+
+use crate::limits::Limits;
+
+use applier::{Applied, Applier};
+use classify::{Class, classify};
+use clock::Clock;
+use context::{Common, ReplicaContext};
+use control::Control;
+use leadership::Leadership;
+use outbox::Outbox;
+use reads::{PendingRead, Reads};
+use writes::Writes;
+
+pub use applier::AuditEvent;
+pub use applier::{Done, KeyCounts, Work};
+pub use control::{ArchiveDuty, ArchiveEnd, ArchiveTask, LocalFacts};
+pub use control::{
+    LISTENING_MS, Origin, Outlook, Restoration, Sighting, SplitGuard, Standing, admits,
+};
+pub use effects::Effects;
+pub use input::Input;
+pub use outbox::{OffloadedReads, Outcome, RequestId};
+pub use peers::holds;
+pub use peers::report::HealthReport;
+pub use peers::report::{Checkpoint, DiskState, Polled, Report, Settings};
+pub use reads::LeaseReads;
+pub use writes::{SCRIPT_QUEUE_TIMEOUT_MS, explain_shortage};
+pub use writes::{ScriptControl, ScriptWork, ScriptsDone};
+
+/// A replica of the keyspace.
+#[derive(Debug)]
+pub struct Replica {
+    common: Common,
+    applier: Applier,
+    writes: Writes,
+    reads: Reads,
+    pub(crate) control: Control,
+    is_script_thread_idle: bool,
+    pub(crate) rejected_entry: Option<EntryId>,
+}
+
+impl Replica {
+    /// Creates a replica from the state recovered from disk. `keyspace` holds the contents of the
+    /// newest snapshot.
+    #[must_use]
+    pub fn new(
+        id: NodeId,
+        options: Options,
+        bootstrap: Configuration,
+        recovered: Recovered,
+        keyspace: Keyspace,
+        seed: u64,
+    ) -> Self {
+        let mut common = Common {
+            raft: Raft::new(id, options, bootstrap, recovered, seed),
+            clock: Clock::new(seed),
+            limits: Limits::default(),
+            outbox: Outbox::default(),
+            leadership: None,
+        };
+        let control = Control::new(&mut common, &keyspace);
+        common.clock.catch_up(&keyspace, common.raft.applied());
+        Self {
+            applier: Applier::new(keyspace, &common.raft),
+            writes: Writes::new(&common.raft),
+            reads: Reads::default(),
+            control,
+            common,
+            is_script_thread_idle: false,
+            rejected_entry: None,
+        }
+    }
+
+    /// Borrows the parts that serve requests, and their context.
+    pub(crate) fn parts(&mut self) -> (ReplicaContext<'_>, &mut Writes, &mut Reads) {
+        let cx = self.common.context(&mut self.applier, self.control.monitor.peers());
+        (cx, &mut self.writes, &mut self.reads)
+    }
+}
+
+/// Inputs.
+impl Replica {
+    /// Handles one input event. The next iteration returns its effects.
+    pub fn handle(&mut self, input: Input) {
+        let Self { common, applier, writes, control, .. } = self;
+        let Common { raft, clock, limits, outbox, .. } = common;
+        match input {
+            Input::Clocks(wall_ms, now_us) => {
+                clock.advance(wall_ms, now_us / 1_000);
+                raft.set_now(now_us);
+            }
+            Input::WallClock(wall_ms) => clock.advance_wall(wall_ms),
+            Input::Now(now_us) => raft.set_now(now_us),
+            Input::Tick(disk_hangs) => {
+                control.tick(disk_hangs, common, applier);
+                self.tick_timers();
+            }
+            Input::SteadyTick => self.tick_timers(),
+            Input::LocalFacts(facts) => control.set_local_facts(facts),
+            Input::Message(envelope) => match inapplicable_entry(&envelope, limits) {
+                None => control.step(envelope, common),
+                rejected => self.rejected_entry = rejected,
+            },
+            Input::Receiving(from, term) => raft.report_receiving(from, term),
+            Input::Unreachable(to) => raft.report_unreachable(to),
+            Input::StreamEnded(from) => raft.report_stream_ended(from),
+            Input::ReplicateToAll => raft.replicate_to_all(),
+            Input::Eager(follower, is_eager) => raft.set_eager(follower, is_eager),
+            Input::Polled(from, sent_us, polled) => {
+                control.handle_polled(from, sent_us, *polled, common)
+            }
+            Input::Incarnation(from, given) => control.learn_incarnation(from, given, raft),
+            Input::Advertise(addresses) => control.monitor.advertise(addresses),
+            Input::CacheReads(ids) => applier.keyspace_mut().add_cache_reads(ids),
+            Input::Persisted(last) => raft.persisted(last),
+            Input::Disk(disk) => control.monitor.set_disk(disk),
+            Input::LogRetention(active, silent) => raft.set_log_retention(active, silent),
+            Input::Archived(index) => control.archiving.iter_mut().for_each(|it| it.advance(index)),
+            Input::SnapshotTaken(last) => outbox.discard(Box::new(raft.compact(last))),
+            Input::SnapshotReceived(envelope, keyspace) => {
+                let Message::InstallSnapshot { meta } = &envelope.message else { return };
+                applier.stage_snapshot(meta.clone(), *keyspace, outbox);
+                raft.step(envelope);
+            }
+            Input::SnapshotSent(to, delivered) => raft.report_snapshot(to, delivered),
+            Input::Applied(done) => self.finish_offloaded(*done),
+            Input::ScriptsDone(done) => self.finish_script_job(done),
+            Input::ScriptsAbandoned => {
+                writes.abandon_scripts(&mut common.context(applier, control.monitor.peers()))
+            }
+            Input::LogRead(read, entries) => raft.finish_log_read(read, entries),
+            Input::Digest(checkpoint) => control.monitor.finish_digest(checkpoint, raft),
+            Input::Unblock(request) => writes.blocked.cancel(request, outbox),
+            Input::Administer(request, action) => control.administer(request, action, common),
+            Input::ChangeMembers(request, change) => {
+                control.change_members(request, change, common)
+            }
+        }
+    }
+
+    fn tick_timers(&mut self) {
+        self.control.start_digest();
+        self.common.raft.tick();
+        self.writes.tick(&mut self.common);
+        let cut = self.common.raft.trim(self.applied());
+        if !cut.is_empty() {
+            self.common.outbox.discard(Box::new(cut));
+        }
+    }
+
+    fn finish_script_job(&mut self, done: ScriptsDone) {
+        self.sync_leadership();
+        let (cx, writes, reads) = &mut self.parts();
+        writes.finish_scripts(done, cx);
+        reads.submit_script_replies(writes, cx);
+        writes.release_held(cx);
+    }
+
+    fn finish_offloaded(&mut self, done: Done) {
+        let applied = self.applier.finish_offloaded(done, &mut self.common.outbox);
+        // The entry may have changed the clock offset.
+        self.common.clock.catch_up(self.applier.keyspace(), self.applied());
+        self.finish_entry(applied);
+    }
+}
+
+/// Client requests.
+impl Replica {
+    /// Submits a batch, whose outcome is returned by a later iteration. Returns whether the batch
+    /// was appended to the log or queued for it. Scripts need [`Replica::set_script_thread_idle`].
+    pub fn submit(&mut self, request: RequestId, mut batch: Batch) -> bool {
+        // Leadership may be won and lost within one iteration. A request in between must still end.
+        self.sync_leadership();
+        let service = self.control.service(&self.common.raft);
+        let (cx, writes, reads) = &mut self.parts();
+        writes.retry_blocked(cx);
+        let header = cx.stamp();
+        steps::limit(&mut batch, header, cx);
+        cx.applier.keyspace().log_key_misses(&mut batch);
+        // Reads are authorized when they run.
+        if batch.has_writes() {
+            cx.clock.start();
+            let users = cx.leadership.as_ref().map(|it| it.users(cx.raft, cx.applier));
+            batch.reauthorize(users.unwrap_or(cx.applier.users()));
+        }
+        match classify(&batch, header, service, cx) {
+            Class::Refused(error) => cx.outbox.respond(request, Err(error)),
+            Class::AboveLevel(reply) => writes.refuse_above_level(request, &batch, reply, cx),
+            Class::Read => reads.submit_batch(request, batch, header, cx),
+            Class::NoopWrite(dry_run) => {
+                reads.submit(
+                    request,
+                    PendingRead::NoopWrite(Box::new(batch), dry_run),
+                    0,
+                    false,
+                    cx,
+                );
+            }
+            Class::Script => {
+                writes.submit_script(request, batch, cx);
+                return true;
+            }
+            Class::Write => {
+                if cx.leadership.is_some()
+                    && matches!(batch.predecessor(), Some(Position::Read(..)))
+                {
+                    reads.fence(cx.raft);
+                }
+                return writes.submit(request, batch, cx);
+            }
+        }
+        false
+    }
+
+    /// Submits a blocking command. If it finds nothing, the client stays blocked until data
+    /// arrives or until [`Input::Unblock`].
+    pub fn wait(&mut self, request: RequestId, call: Call, origin: u64) {
+        self.block(request, call.into(), origin);
+    }
+
+    /// As [`Replica::wait`], with a database and a deduplication ID.
+    pub fn block(&mut self, request: RequestId, call: BlockedCall, origin: u64) {
+        let mut batch = Batch::attempt(&call);
+        batch.set_origin(origin);
+        self.writes.blocked.insert(request, call);
+        self.submit(request, batch);
+    }
+
+    /// Names the local client of a forwarded request, as [`Batch::set_origin`] does on the leader.
+    pub fn set_forwarded_origin(&mut self, id: DedupId, origin: u64) {
+        self.applier.set_forwarded_origin(id, origin);
+    }
+}
+
+/// Iterations: applying entries and serving reads.
+impl Replica {
+    /// Sets whether an iteration may return an [`Effects::script_job`]. The default is false.
+    pub fn set_script_thread_idle(&mut self, is_idle: bool) {
+        self.is_script_thread_idle = is_idle;
+    }
+
+    /// Sets whether this iteration records [`Effects::changes`].
+    pub fn want_changes(&mut self, is_wanted: bool) {
+        self.applier.set_observed(is_wanted);
+    }
+
+    /// Returns the recorded events, and the index up to which they are complete. Pass them to
+    /// [`Feed::publish`](raftkv_storage::keyspace::feed::Feed::publish) after every iteration.
+    /// They are not moved into [`Effects`], so that their buffer is reused.
+    pub fn feed(&mut self) -> (&mut Recorder, Index) {
+        let applied = self.applied();
+        (self.applier.keyspace_mut().feed(), applied)
+    }
+
+    /// Returns the wall-clock time at which an iteration is due even without an event: zero if work
+    /// is left over, or on the leader the next key expiry. `None` if nothing is due, or the entry
+    /// that expires the key is in flight.
+    #[must_use]
+    pub fn wake_at_ms(&self) -> Option<u64> {
+        if self.common.outbox.is_iteration_requested() {
+            return Some(0);
+        }
+        self.writes.wake_at_ms(&self.common, &self.applier)
+    }
+
+    /// Runs an iteration, and returns the effects of all events since the last one. `now_us` reads
+    /// the clock of [`Input::Now`].
+    pub fn iterate(&mut self, now_us: impl FnOnce() -> u64) -> Effects {
+        let ready = self.begin_iteration();
+        self.end_iteration(ready, now_us)
+    }
+
+    /// Runs the first half of an iteration: proposes the entries that are due. The caller may take
+    /// the messages and the write out of the result, so that their I/O overlaps
+    /// [`Replica::end_iteration`].
+    pub fn begin_iteration(&mut self) -> Ready {
+        self.applier.record_changes(!self.writes.blocked.is_empty());
+        if self.common.raft.role() == Role::Leader {
+            self.sync_leadership();
+        }
+        let (cx, writes, _) = &mut self.parts();
+        writes.release_held(cx);
+        self.control.advance(&mut self.writes, &mut self.common, &mut self.applier);
+        let (cx, writes, _) = &mut self.parts();
+        writes.advance(cx);
+        cx.outbox.clear_iteration_request();
+        cx.applier.reset_budget();
+        let mut ready = cx.raft.ready();
+        writes.observe(&ready.write, cx.outbox);
+        cx.applier.observe(&ready.write, cx.raft, cx.outbox);
+        self.control.observe(&ready.write, &self.common.raft, self.applier.keyspace());
+        self.control.split_guard.filter(&mut ready);
+        ready
+    }
+
+    /// Runs the second half of an iteration: applies committed entries, serves reads and starts
+    /// background jobs.
+    pub fn end_iteration(&mut self, mut ready: Ready, now_us: impl FnOnce() -> u64) -> Effects {
+        let mut effects = Effects::default();
+        self.end_iteration_into(&mut ready, now_us, &mut effects);
+        Effects {
+            messages: ready.messages,
+            write: ready.write,
+            messages_after_sync: ready.promises,
+            ..effects
+        }
+    }
+
+    /// As [`Replica::end_iteration`], but overwrites the last iteration's effects, which are large
+    /// to move. Raft's messages and write stay in `ready`.
+    pub fn end_iteration_into(
+        &mut self,
+        ready: &mut Ready,
+        now_us: impl FnOnce() -> u64,
+        effects: &mut Effects,
+    ) {
+        self.apply_and_serve(ready, now_us, effects);
+        effects.digest_job = self.control.take_digest_job();
+        effects.rejected_entry = self.rejected_entry.take();
+        let may_start_scripts = self.is_script_thread_idle;
+        let (cx, writes, _) = &mut self.parts();
+        if may_start_scripts {
+            effects.script_job = writes.start_scripts(cx).map(Box::new);
+        }
+        let Messages { list, has_gap } = cx.applier.take_messages();
+        overwrite(&mut effects.published.list, list);
+        effects.published.has_gap = has_gap;
+        effects.cache_reads = cx.applier.take_cache_reads();
+        effects.key_counts = cx.applier.take_key_counts();
+        overwrite(&mut effects.audit_events, cx.applier.take_audit_events());
+        overwrite(&mut effects.log_reads, cx.raft.take_log_reads());
+        overwrite(&mut effects.election_events, cx.raft.take_election_events());
+        effects.lost_peers.clear();
+        effects.lost_peers.extend(std::iter::from_fn(|| cx.raft.take_lost_peer()));
+    }
+
+    /// Applies committed entries and serves reads. Sets only the effects that concern Raft and
+    /// the requests.
+    #[inline]
+    pub(crate) fn apply_and_serve(
+        &mut self,
+        ready: &mut Ready,
+        now_us: impl FnOnce() -> u64,
+        effects: &mut Effects,
+    ) {
+        effects.offloaded_entry = self.apply_committed(&mut ready.committed);
+        let (cx, writes, reads) = &mut self.parts();
+        // A new leader may just have applied entries of a predecessor whose clock was ahead.
+        cx.clock.catch_up(cx.applier.keyspace(), cx.applier.applied(cx.raft));
+        reads.serve_confirmed(&ready.reads, writes, cx);
+        reads.redirect(&ready.refused, cx);
+        reads.serve_leased(&ready.leased, now_us, writes, cx);
+        reads.serve_listings(cx);
+        self.sync_leadership();
+        let (cx, writes, reads) = &mut self.parts();
+        reads.submit_script_replies(writes, cx);
+        let changes = cx.applier.take_changes();
+        writes.update_blocked(&changes, cx);
+        cx.applier.collect_garbage(cx.outbox);
+        overwrite(&mut effects.changes, changes);
+        overwrite(&mut effects.blocked, writes.blocked.take_newly_blocked());
+        overwrite(&mut effects.offloaded_reads, cx.outbox.take_offloaded_reads());
+        overwrite(&mut effects.garbage, cx.outbox.take_garbage());
+        cx.outbox.swap_results(&mut effects.positions, &mut effects.outcomes);
+    }
+
+    /// Updates the parts after a change of leader, and ends requests that relied on the old one.
+    fn sync_leadership(&mut self) {
+        let Common { raft, outbox, .. } = &mut self.common;
+        self.reads.sync_leader(raft, outbox);
+        let leads = raft.role() == Role::Leader;
+        if leads.then(|| raft.term()) == self.common.leader_term() {
+            return;
+        }
+        let (cx, writes, _) = &mut self.parts();
+        if cx.leadership.take().is_some() {
+            // All pending writes are of the old term, because `submit` calls this function first.
+            writes.step_down(cx);
+            // A follower learns of changes too late to keep client caches current.
+            cx.applier.mark_all_changed();
+        }
+        cx.clock.set_leader(leads, cx.raft.applied());
+        cx.applier.forget_upgrades();
+        if leads {
+            *cx.leadership = Some(Leadership::new(cx.raft, cx.applier));
+            self.control.become_leader(&self.writes, &mut self.common, &mut self.applier);
+        }
+    }
+
+    /// Applies committed entries until the budget is spent, or one has to be offloaded.
+    fn apply_committed(&mut self, committed: &mut Vec<Entry>) -> Option<Box<Work>> {
+        if !committed.is_empty() {
+            self.applier.enqueue(std::mem::take(committed));
+        }
+        while self.applier.can_apply() {
+            if self.reads.has_fences()
+                && let (cx, writes, reads) = &mut self.parts()
+                && !reads.pass_fence(writes, cx)
+            {
+                break;
+            }
+            let Some(entry) = self.applier.next_entry(&self.common.limits) else { break };
+            let mut write = self.writes.take(entry.id, &mut self.common);
+            let clock_ms = self.common.clock.now_ms();
+            let applied = self.applier.apply(&entry, &mut write, clock_ms, &self.common.limits);
+            let Some(applied) = applied else {
+                control::note_offloaded(&entry, &mut self.parts().0);
+                return Some(Box::new(self.applier.offload(entry, write, clock_ms)));
+            };
+            self.finish_entry(applied);
+        }
+        if self.applier.can_apply() {
+            self.common.outbox.request_iteration();
+        }
+        None
+    }
+
+    fn finish_entry(&mut self, mut applied: Applied) {
+        self.applier.record(&mut applied, self.common.leader_term());
+        self.control.monitor.note_applied(self.applier.keyspace(), &self.common.clock);
+        self.writes.complete(applied, &mut self.common);
+    }
+}
+
+/// Maintenance.
+impl Replica {
+    /// Returns the metadata and contents of a snapshot at the applied index.
+    #[must_use]
+    pub fn snapshot(&self) -> (SnapshotMeta, View) {
+        (self.common.raft.snapshot_meta(self.applied()), self.view())
+    }
+
+    /// See [`Keyspace::defragment`].
+    pub fn defragment(
+        &mut self,
+        cursor: &mut defragment::Cursor,
+        bytes: usize,
+    ) -> defragment::Progress {
+        // Drop the script fork: keys that it shares with the keyspace cannot be moved.
+        self.applier.fork = None;
+        self.applier.keyspace_mut().defragment(cursor, bytes)
+    }
+
+    /// Begins a leadership transfer if a node of higher priority is ready for it, and returns that
+    /// node. To be called after a tick. Writes are refused until the transfer ends, so the caller
+    /// should hold them back.
+    pub fn transfer_to_preferred(&mut self) -> Option<NodeId> {
+        self.control.monitor.transfer_to_preferred(&mut self.common.raft)
+    }
+
+    /// Begins a leadership transfer because this node is about to stop. Returns the successor, if
+    /// there is one.
+    pub fn transfer_leadership(&mut self) -> Option<NodeId> {
+        self.control.monitor.transfer_leadership(&mut self.common.raft)
+    }
+
+    /// Records the leader that this node's forwarding stream cannot reach, if any.
+    pub(crate) fn set_undialable_leader(&mut self, leader: Option<NodeId>) {
+        self.control.monitor.set_undialable_leader(leader);
+    }
+
+    /// Returns whether a blocked client waits for time to pass.
+    pub fn needs_ticks(&self) -> bool {
+        self.writes.blocked.has_claims()
+    }
+
+    /// See [`Raft::set_quiet`].
+    pub fn set_quiet(&mut self, is_quiet: bool) {
+        self.common.raft.set_quiet(is_quiet);
+    }
+
+    /// Takes a poll from a cluster that has changed its members, and lists this node.
+    pub fn note_established(&mut self) {
+        self.common.raft.note_established();
+    }
+
+    /// Passes a received poll to the split guard.
+    pub fn observe_caller(
+        &mut self,
+        id: NodeId,
+        cluster: Option<ClusterId>,
+        fenced: &BTreeSet<ClusterId>,
+    ) {
+        self.control.split_guard.observe_caller(id, cluster, fenced);
+    }
+
+    /// Passes the result of any poll to the split guard.
+    pub fn observe_peer(&mut self, peer: NodeId, sighting: Option<Sighting>) {
+        self.control.split_guard.observe(peer, sighting);
+    }
+}
+
+/// Does `*target = list`, with a fast path for the usual case that neither has an allocation.
+#[inline]
+fn overwrite<T>(target: &mut Vec<T>, list: Vec<T>) {
+    if list.capacity() == 0 && target.capacity() == 0 {
+        std::mem::forget(list);
+    } else {
+        *target = list;
+    }
+}
+
+/// Returns an entry that this version cannot apply. Once committed, it would stop the node.
+fn inapplicable_entry(envelope: &Envelope, limits: &Limits) -> Option<EntryId> {
+    let Message::AppendEntries { entries, .. } = &envelope.message else { return None };
+    entries.iter().find(|entry| !is_applicable(entry, limits)).map(|entry| entry.id)
+}
+
+fn is_applicable(entry: &Entry, limits: &Limits) -> bool {
+    match &entry.payload {
+        Payload::Command(payload) => {
+            payload.len() <= limits.accepted_entry_bytes() && command::is_valid(payload)
+        }
+        Payload::Noop | Payload::Configuration(_) => true,
+    }
+}

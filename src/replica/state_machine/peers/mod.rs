@@ -1,0 +1,265 @@
+//! Peer table: the latest report of each member, and the cluster-wide limits derived from them.
+
+pub(super) mod report;
+
+use raftkv_raft::Raft;
+use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel};
+use raftkv_storage::members::{Addresses, Site};
+use raftkv_storage::types::{Index, NodeId};
+use raftkv_types::small_map::SmallMap;
+
+use crate::limits::Limits;
+
+use report::{HealthReport, Report, Settings};
+
+/// At feature level 1 an entry is at most this much larger than the longest value.
+const V1_ENTRY_OVERHEAD_BYTES: usize = 12 << 20;
+
+/// Returns whether a node's `--maxmemory`, which is zero for no limit, reaches `required`.
+pub fn holds(maxmemory: u64, required: u64) -> bool {
+    maxmemory == 0 || maxmemory >= required
+}
+
+/// The last answer of a peer.
+#[derive(Debug)]
+pub(crate) struct Peer {
+    report: Option<Report>,
+    /// Our monotonic time when the answer was requested.
+    polled_ms: u64,
+    is_reachable: bool,
+    /// Our commit index when the answer arrived.
+    pub(crate) committed: Index,
+}
+
+impl Peer {
+    /// Returns its report; `None` if it runs the first release.
+    pub(crate) fn report(&self) -> Option<&Report> {
+        self.report.as_ref()
+    }
+
+    /// Returns whether no poll has failed since the answer.
+    pub(crate) fn is_reachable(&self) -> bool {
+        self.is_reachable
+    }
+
+    pub(crate) fn supported_level(&self) -> FeatureLevel {
+        self.report.as_ref().map_or(FeatureLevel::V1, |report| report.settings.supported_level)
+    }
+}
+
+/// The peers that have answered since this node started.
+#[derive(Debug, Default)]
+pub(crate) struct Peers {
+    own: Option<Settings>,
+    own_addresses: Option<Addresses>,
+    /// This node's flags for the replicated settings, such as `--cache-prefixes`.
+    pub(super) cache_flags: ClusterSettings,
+    known: SmallMap<NodeId, Peer>,
+    /// The last [`Report::required_maxmemory`] of a leader, which an empty log does not list.
+    required_by_leader: u64,
+}
+
+impl Peers {
+    /// Returns this node's settings; `None` if it exchanges no reports.
+    pub(crate) fn own(&self) -> Option<Settings> {
+        self.own
+    }
+
+    pub(super) fn set_own(&mut self, settings: Settings) {
+        self.own = Some(settings);
+    }
+
+    pub(super) fn advertise(&mut self, addresses: Addresses) {
+        self.own_addresses = Some(addresses);
+    }
+
+    /// Returns whether this node has addresses to put in the roster.
+    pub(crate) fn advertises(&self) -> bool {
+        self.own_addresses.is_some()
+    }
+
+    /// Returns the addresses that this node or a reachable peer advertises.
+    pub(crate) fn addresses_of(&self, id: NodeId, raft: &Raft) -> Option<&Addresses> {
+        if id == raft.id() {
+            return self.own_addresses.as_ref();
+        }
+        Some(&self.get(id).filter(|peer| peer.is_reachable)?.report()?.addresses)
+    }
+
+    /// Returns the site that this node or a reachable peer reports.
+    pub(crate) fn site_of(&self, id: NodeId, raft: &Raft) -> Option<Site> {
+        if id == raft.id() { self.own?.site } else { self.current_report(id)?.settings.site }
+    }
+
+    /// Forgets the nodes that are not members.
+    pub(super) fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {
+        self.known.retain(|id, _| is_member(id));
+    }
+
+    /// Returns the known peers that vote.
+    pub(super) fn voters(&self, raft: &Raft) -> impl Iterator<Item = (NodeId, &Peer)> + Clone {
+        let peers = self.known.iter().map(|(id, peer)| (*id, peer));
+        peers.filter(|(id, _)| raft.configuration().is_voter(*id))
+    }
+
+    /// Returns whether every other voter has reported an intact log without a membership change.
+    pub(super) fn confirm_founders(&self, raft: &Raft) -> bool {
+        let confirms = |report: &Report| {
+            !report.is_reconfigured && !report.is_recovering && report.last.index > 0
+        };
+        let mut others = raft.configuration().voters.iter().filter(|id| **id != raft.id());
+        others.all(|id| self.get(*id).is_some_and(|peer| peer.report().is_none_or(confirms)))
+    }
+
+    pub(super) fn are_healthy(&self, raft: &Raft) -> bool {
+        let voters = &raft.configuration().voters;
+        let is_reachable =
+            |id: &NodeId| *id == raft.id() || self.get(*id).is_some_and(Peer::is_reachable);
+        raft.configuration().learners.iter().all(is_reachable)
+            && voters.iter().filter(|id| **id != raft.id()).all(|&id| {
+                self.health_of(id).is_some_and(|health| health.not_ready.is_none())
+                    && voters.iter().all(|&to| to == id || self.reaches(id, to) == Some(true))
+            })
+    }
+
+    pub(super) fn record(
+        &mut self,
+        id: NodeId,
+        report: Option<Report>,
+        polled_ms: u64,
+        committed: Index,
+    ) {
+        self.known.insert(id, Peer { report, polled_ms, committed, is_reachable: true });
+    }
+
+    pub(super) fn mark_unreachable(&mut self, id: NodeId) {
+        if let Some(peer) = self.known.get_mut(&id) {
+            peer.is_reachable = false;
+        }
+    }
+
+    /// Returns whether a peer has answered a poll that began after this monotonic time.
+    pub(crate) fn has_answered_since(&self, id: NodeId, since_ms: u64) -> bool {
+        self.get(id).is_some_and(|peer| peer.polled_ms > since_ms)
+    }
+
+    /// Returns the monotonic start time of the last poll that the peer answered.
+    pub(super) fn answered_ms(&self, id: NodeId) -> Option<u64> {
+        self.get(id).map(|peer| peer.polled_ms)
+    }
+
+    pub(super) fn has_reports(&self) -> bool {
+        self.reports().next().is_some()
+    }
+
+    pub(crate) fn get(&self, id: NodeId) -> Option<&Peer> {
+        self.known.get(&id)
+    }
+
+    /// Returns a peer's report, unless the peer is unreachable now.
+    pub(super) fn current_report(&self, id: NodeId) -> Option<&Report> {
+        self.get(id).filter(|peer| peer.is_reachable)?.report()
+    }
+
+    /// Returns the health in a peer's current report.
+    pub(super) fn health_of(&self, id: NodeId) -> Option<&HealthReport> {
+        self.current_report(id)?.health.as_deref()
+    }
+
+    /// Returns whether a peer can connect to a member, if its current report says so.
+    pub(super) fn reaches(&self, from: NodeId, to: NodeId) -> Option<bool> {
+        Some(self.current_report(from)?.reachable.as_ref()?.contains(&to))
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, &Peer)> {
+        self.known.iter().map(|(id, peer)| (*id, peer))
+    }
+
+    /// Returns the last report of each peer, also of those that are down now.
+    pub(crate) fn reports(&self) -> impl Iterator<Item = &Report> + Clone {
+        self.known.values().filter_map(|peer| peer.report.as_ref())
+    }
+
+    /// Returns the longest [`Report::apply_lag_ms`] of a reachable peer.
+    pub(super) fn longest_apply_lag_ms(&self) -> u64 {
+        let reports = self.iter().filter_map(|(id, _)| self.current_report(id));
+        reports.map(|report| report.apply_lag_ms).max().unwrap_or(0)
+    }
+
+    /// Returns the highest feature level that this node and all known peers support.
+    pub(crate) fn common_level(&self) -> FeatureLevel {
+        let own = self.own.map_or(FeatureLevel::V1, |own| own.supported_level);
+        self.known.values().map(Peer::supported_level).fold(own, FeatureLevel::min)
+    }
+
+    /// Returns the smallest of `own` and the other voters' limits. Learners do not count.
+    fn smallest<T: Ord + Copy>(&self, raft: &Raft, own: T, limit: impl Fn(&Report) -> T) -> T {
+        self.iter().fold(own, |smallest, (id, peer)| match peer.report().map(&limit) {
+            Some(limit) if limit < smallest && raft.configuration().is_voter(id) => limit,
+            _ => smallest,
+        })
+    }
+
+    /// Returns whether the reachable voters are a majority, and all have this node's cache flags.
+    /// So a mistake on one node neither declares a cache nor stops eviction.
+    pub(super) fn agree_on_cache_flags(&self, raft: &Raft) -> bool {
+        let (voters, own) = (&raft.configuration().voters, self.cache_flags.fingerprint());
+        let mut flags = voters.iter().filter_map(|&id| match id == raft.id() {
+            true => Some(own),
+            false => self.current_report(id).map(|report| report.cache_flags),
+        });
+        flags.clone().count() > voters.len() / 2 && flags.all(|theirs| theirs == own)
+    }
+
+    /// Returns whether every other voter has sent a report.
+    pub(crate) fn knows_all_voters(&self, raft: &Raft) -> bool {
+        let mut others = raft.configuration().voters.iter().filter(|id| **id != raft.id());
+        others.all(|id| self.get(*id).is_some_and(|peer| peer.report.is_some()))
+    }
+
+    /// Returns the least `--maxmemory` with which a node can hold `data_bytes`. The data may exceed
+    /// the voters' own limit, and a node that is as large as they are always qualifies.
+    pub(crate) fn required_maxmemory(&self, raft: &Raft, data_bytes: u64) -> u64 {
+        self.smallest_maxmemory(raft).map_or(data_bytes, |smallest| smallest.min(data_bytes))
+    }
+
+    pub(super) fn set_required_by_leader(&mut self, maxmemory: u64) {
+        self.required_by_leader = maxmemory;
+    }
+
+    /// Returns the `--maxmemory` that this node would need, if it is a learner that is too small.
+    pub(crate) fn own_shortage(&self, raft: &Raft) -> Option<u64> {
+        // A node without a log counts itself as a voter.
+        let is_too_small = !holds(self.own?.maxmemory, self.required_by_leader)
+            && (raft.last().index == 0 || !raft.configuration().is_voter(raft.id()));
+        is_too_small.then_some(self.required_by_leader)
+    }
+
+    /// Returns the smallest memory limit of the known voters.
+    pub(crate) fn smallest_maxmemory(&self, raft: &Raft) -> Option<u64> {
+        let own = self.own.filter(|_| raft.configuration().is_voter(raft.id()));
+        // Zero means no limit, so it sorts last.
+        let order = |settings: Settings| (settings.maxmemory == 0, settings.maxmemory);
+        let (is_unlimited, bytes) =
+            self.smallest(raft, own.map_or((true, 0), order), |peer| order(peer.settings));
+        (!is_unlimited).then_some(bytes)
+    }
+
+    /// Returns the largest entry that every voter accepts at a feature level.
+    pub(crate) fn entry_bytes_max(
+        &self,
+        raft: &Raft,
+        level: FeatureLevel,
+        limits: Limits,
+    ) -> usize {
+        let is_v1 = level == FeatureLevel::V1;
+        let limit = |entry_bytes: usize, value_bytes: u32| match is_v1 {
+            true => entry_bytes.min(value_bytes as usize + V1_ENTRY_OVERHEAD_BYTES),
+            false => entry_bytes,
+        };
+        // Below level 6, a voter that has not reported may run a release with the base limits.
+        let limits = if level < FeatureLevel::V6 { limits.base() } else { limits };
+        let own = limit(limits.entry_bytes(), limits.value_bytes());
+        self.smallest(raft, own, |peer| limit(peer.entry_bytes_max, peer.value_bytes_max))
+    }
+}

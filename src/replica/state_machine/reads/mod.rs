@@ -1,0 +1,324 @@
+//! Reads: linearizable reads that wait for Raft's confirmation (thesis §6.4).
+//!
+//! A confirmed read runs once its read index is applied. It does not wait for later entries, or a
+//! series of expensive ones could starve it. Cheap reads run on the event loop, within a budget per
+//! iteration. Expensive reads are offloaded to a worker thread with a view of the keyspace.
+//!
+//! A no-op write is handled as a read. A dry run detects it on arrival, and is repeated after the
+//! confirmation if entries were applied in between: only that state is known to be no older than
+//! the request. If the write has an effect after all, it is proposed like any other.
+//!
+//! Reads run in order of arrival: confirming one also confirms all earlier ones. If a client has
+//! several batches in flight, its read runs after its earlier write and before its later write is
+//! applied. The commit of the later write confirms the read, as a ReadIndex round would.
+
+mod lease;
+mod listings;
+
+use std::collections::VecDeque;
+
+use raftkv_raft::{Raft, ReadId};
+use raftkv_storage::keyspace::command::{self, Batch, EntryHeader, Position};
+use raftkv_storage::keyspace::{DryRun, Lookups, Reply};
+use raftkv_storage::types::{EntryId, Index, NodeId, Term};
+
+use super::context::ReplicaContext;
+use super::outbox::{Outbox, RequestId};
+use super::writes::Writes;
+
+use lease::LeaseCheck;
+pub use lease::LeaseReads;
+use listings::Listings;
+
+/// A request that needs no log entry.
+#[derive(Debug)]
+pub(super) enum PendingRead {
+    ReadOnly(command::Reads),
+    /// A batch whose writes had no effect in a dry run, with the result of that run.
+    NoopWrite(Box<Batch>, DryRun),
+    /// The replies of scripts without effects.
+    Evaluated(Vec<Reply>),
+}
+
+/// The replies to a read, and its hits and misses.
+type Executed = (Vec<Reply>, Lookups);
+
+#[derive(Debug)]
+struct Queued {
+    id: ReadId,
+    request: RequestId,
+    /// The entry of its client's last write, which it must see.
+    after: Index,
+    read: PendingRead,
+}
+
+/// The reads that have no outcome yet.
+#[derive(Debug, Default)]
+pub(crate) struct Reads {
+    /// In order of arrival, and so of their IDs.
+    pending: VecDeque<Queued>,
+    last_id: u64,
+    /// Confirmed reads that wait for a write, in order of its index.
+    behind_writes: VecDeque<Queued>,
+    /// Entries in log order, each with the last read that must not see it.
+    fences: VecDeque<(EntryId, ReadId)>,
+    /// Confirmed reads with their read index, in order.
+    confirmed: VecDeque<(Index, ReadId)>,
+    /// The term and leader on which the pending reads rely.
+    leader: Option<(Term, NodeId)>,
+    lease: LeaseCheck,
+    listings: Listings,
+}
+
+impl Reads {
+    pub(super) fn lease_reads(&self) -> LeaseReads {
+        self.lease.counters()
+    }
+
+    /// Asks Raft to confirm a read that must see the entry at `after`. Returns false if it was
+    /// redirected instead.
+    pub(super) fn submit(
+        &mut self,
+        request: RequestId,
+        read: PendingRead,
+        after: Index,
+        allows_follower: bool,
+        cx: &mut ReplicaContext<'_>,
+    ) -> bool {
+        self.last_id += 1;
+        let id = ReadId(self.last_id);
+        let confirm = if allows_follower { Raft::read_anywhere } else { Raft::read };
+        if let Err(error) = confirm(cx.raft, id) {
+            cx.outbox.redirect(request, error.leader);
+            return false;
+        }
+        self.pending.push_back(Queued { id, request, after, read });
+        true
+    }
+
+    /// Submits a read-only batch. Reports its position, which lets the client send the next batch,
+    /// only if it is certain to run in order and undivided, and its replies are small.
+    pub(super) fn submit_batch(
+        &mut self,
+        request: RequestId,
+        batch: Batch,
+        header: EntryHeader,
+        cx: &mut ReplicaContext<'_>,
+    ) {
+        let after = match batch.predecessor() {
+            Some(Position::Write(_, index) | Position::Read(_, index)) if index > cx.applied() => {
+                index
+            }
+            _ => 0,
+        };
+        let allows_follower = batch.allows_follower_read();
+        let is_small = !batch.is_divisible() && !batch.holds_memory();
+        let reads = batch.into_parts(header).0;
+        let is_placed = is_small && !reads.is_heavy();
+        if self.submit(request, PendingRead::ReadOnly(reads), after, allows_follower, cx)
+            && is_placed
+        {
+            cx.outbox.place(request, Position::Read(cx.raft.term(), after));
+        }
+    }
+
+    /// Makes all pending reads run before the next entry that this leader proposes is applied.
+    pub(super) fn fence(&mut self, raft: &Raft) {
+        let next = EntryId { term: raft.term(), index: raft.last().index + 1 };
+        self.fences.pop_back_if(|(entry, _)| *entry == next);
+        self.fences.push_back((next, ReadId(self.last_id)));
+    }
+
+    pub(super) fn has_fences(&self) -> bool {
+        !self.fences.is_empty()
+    }
+
+    /// Serves the reads that must not see the next committed entry. Returns false if that exceeds
+    /// the budget, so that the entry must wait.
+    pub(super) fn pass_fence(&mut self, writes: &mut Writes, cx: &mut ReplicaContext<'_>) -> bool {
+        let next = cx.applier.unapplied(cx.raft).next().filter(|_| cx.applier.can_apply());
+        if let Some(&(entry, last)) = self.fences.front()
+            && next.is_some_and(|next| next.id == entry)
+        {
+            if !self.serve_through(last, true, writes, cx) {
+                return false;
+            }
+            self.fences.pop_front();
+        }
+        true
+    }
+
+    /// Confirms leadership for the scripts without effects whose input is now committed.
+    pub(super) fn submit_script_replies(
+        &mut self,
+        writes: &mut Writes,
+        cx: &mut ReplicaContext<'_>,
+    ) {
+        while let Some((request, replies)) = writes.next_script_read(cx.applied()) {
+            self.submit(request, PendingRead::Evaluated(replies), 0, false, cx);
+            cx.outbox.request_iteration();
+        }
+    }
+
+    /// Redirects follower reads that Raft has refused.
+    pub(super) fn redirect(&mut self, refused: &[ReadId], cx: &mut ReplicaContext<'_>) {
+        for id in refused {
+            let place = self.pending.binary_search_by_key(id, |queued| queued.id).ok();
+            if let Some(queued) = place.and_then(|place| self.pending.remove(place)) {
+                cx.outbox.redirect(queued.request, cx.raft.leader());
+            }
+        }
+    }
+
+    /// Redirects all reads if the leader has changed, because Raft may never confirm them.
+    pub(super) fn sync_leader(&mut self, raft: &Raft, outbox: &mut Outbox) {
+        let leader = raft.leader().map(|leader| (raft.term(), leader));
+        if leader != self.leader {
+            self.leader = leader;
+            self.fences.clear();
+            for Queued { request, .. } in self.behind_writes.drain(..).chain(self.pending.drain(..))
+            {
+                outbox.redirect(request, raft.leader());
+            }
+        }
+    }
+
+    /// Queues newly confirmed reads, and serves all whose read index is applied, within the budget.
+    pub(super) fn serve_confirmed(
+        &mut self,
+        confirmed: &[ReadId],
+        writes: &mut Writes,
+        cx: &mut ReplicaContext<'_>,
+    ) {
+        self.confirmed.extend(confirmed.iter().map(|id| (cx.raft.applied(), *id)));
+        let applied = cx.applied();
+        // A new leader's snapshot or entry has skipped a fence. The reads will be redirected.
+        if self.fences.front().is_some_and(|(entry, _)| entry.index <= applied) {
+            return;
+        }
+        while let Some(&(_, id)) = self.confirmed.front().filter(|(index, _)| *index <= applied) {
+            if !self.serve_through(id, false, writes, cx) {
+                return;
+            }
+            self.confirmed.pop_front();
+        }
+        if !self.behind_writes.is_empty() {
+            self.serve_through(ReadId(0), false, writes, cx);
+        }
+    }
+
+    /// Serves the reads up to `last`, unless they wait for a write. Returns false if the budget
+    /// ends first.
+    fn serve_through(
+        &mut self,
+        last: ReadId,
+        is_at_fence: bool,
+        writes: &mut Writes,
+        cx: &mut ReplicaContext<'_>,
+    ) -> bool {
+        let applied = cx.applied();
+        loop {
+            let queue = match (self.behind_writes.front(), self.pending.front()) {
+                (Some(first), _) if first.after <= applied => &mut self.behind_writes,
+                (_, Some(first)) if first.id <= last => &mut self.pending,
+                _ => return true,
+            };
+            let Some(mut queued) = queue.pop_front_if(|_| cx.applier.has_read_budget(cx.limits))
+            else {
+                cx.outbox.request_iteration();
+                return false;
+            };
+            // Defer a blocking read: its client blocks only when the iteration ends, and would miss
+            // the entries that are applied until then.
+            if is_at_fence && writes.blocked.call(queued.request).is_some() {
+                queued.after = applied + 1;
+            }
+            if queued.after > applied {
+                let place = self.behind_writes.partition_point(|it| it.after <= queued.after);
+                self.behind_writes.insert(place, queued);
+            } else {
+                let replies = execute(queued.request, &mut queued.read, writes, cx);
+                self.finish(queued.request, queued.read, replies, writes, cx);
+            }
+        }
+    }
+
+    /// Serves reads if the lease still holds. Otherwise they go back to Raft.
+    pub(super) fn serve_leased(
+        &mut self,
+        leased: &[ReadId],
+        now_us: impl FnOnce() -> u64,
+        writes: &mut Writes,
+        cx: &mut ReplicaContext<'_>,
+    ) {
+        if !leased.is_empty() && self.lease.confirm(leased, cx.raft, now_us()) {
+            self.serve_confirmed(leased, writes, cx);
+        }
+    }
+
+    /// Offloads the listings whose ordered index is complete.
+    pub(super) fn serve_listings(&mut self, cx: &mut ReplicaContext<'_>) {
+        if !self.listings.is_used() {
+            return;
+        }
+        for (request, mut reads) in self.listings.advance(cx) {
+            reads.reauthorize(cx.applier.users());
+            cx.offload_reads(request, reads);
+        }
+    }
+
+    /// Sends the replies. Without any, offloads the read, or proposes the write that is no longer a
+    /// no-op.
+    fn finish(
+        &mut self,
+        request: RequestId,
+        read: PendingRead,
+        replies: Option<Executed>,
+        writes: &mut Writes,
+        cx: &mut ReplicaContext<'_>,
+    ) {
+        match (replies, read) {
+            (Some((replies, lookups)), _) => {
+                cx.applier.add_lookups(lookups);
+                cx.outbox.respond(request, Ok(replies));
+            }
+            (None, PendingRead::Evaluated(replies)) => cx.outbox.respond(request, Ok(replies)),
+            (None, PendingRead::ReadOnly(reads)) => {
+                writes.blocked.remove(request);
+                match reads.ordered_database() {
+                    Some(db) => self.listings.hold(request, reads, db, cx.clock.monotonic_ms()),
+                    None => cx.offload_reads(request, reads),
+                }
+            }
+            (None, PendingRead::NoopWrite(batch, _)) => {
+                writes.submit(request, *batch, cx);
+                cx.outbox.request_iteration();
+            }
+        }
+    }
+}
+
+/// Runs a read. Returns `None` if it must be offloaded, is no longer a no-op write, or already has
+/// its replies.
+fn execute(
+    request: RequestId,
+    read: &mut PendingRead,
+    writes: &Writes,
+    cx: &mut ReplicaContext<'_>,
+) -> Option<Executed> {
+    match read {
+        PendingRead::ReadOnly(reads) => {
+            reads.reauthorize(cx.applier.users());
+            let is_cheap = cx.applier.admit_reads(reads, writes.blocked.call(request), cx.limits);
+            is_cheap.then(|| cx.applier.keyspace().read_counted(reads, cx.clock.now_ms()))
+        }
+        PendingRead::NoopWrite(batch, dry_run) => match dry_run.take(cx.applier.keyspace()) {
+            Some(replies) => Some((replies, dry_run.lookups())),
+            None => {
+                let (header, cost_max) = (cx.stamp(), cx.limits.entries_on_loop());
+                cx.applier.keyspace().dry_run_replies_counted(batch, header, cost_max)
+            }
+        },
+        PendingRead::Evaluated(_) => None,
+    }
+}

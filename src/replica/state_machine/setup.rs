@@ -1,0 +1,120 @@
+//! The options of a replica, which its caller sets before the first input.
+
+use std::sync::Arc;
+
+use raftkv_raft::Replayed;
+use raftkv_storage::keyspace::ClusterSettings;
+use raftkv_storage::keyspace::cache::CacheScope;
+use raftkv_storage::keyspace::pubsub::{Audience, Message};
+use raftkv_storage::members::Incarnation;
+use raftkv_storage::types::{Index, Term};
+
+use crate::limits::Limits;
+
+use super::Replica;
+use super::control::SplitGuard;
+use super::peers::report::Settings;
+use super::writes::ScriptControl;
+
+impl Replica {
+    /// Replaces the default limits.
+    #[must_use]
+    pub fn with_limits(mut self, limits: Limits) -> Self {
+        self.common.limits = limits;
+        self
+    }
+
+    /// Turns on node reports. The caller must then poll every peer for its [`Replica::report`],
+    /// several times a second, and pass each result to [`Replica::handle_polled`]. Also turns on
+    /// [disk loss detection](raftkv_raft::Raft::with_disk_loss_detection).
+    #[must_use]
+    pub fn with_settings(mut self, settings: Settings) -> Self {
+        self.control.monitor.enable_reports(settings);
+        self.common.raft = self.common.raft.with_disk_loss_detection();
+        self
+    }
+
+    /// Sets the keys that this node's flags declare as a cache; replicated once the voters agree.
+    #[must_use]
+    pub fn with_cache_flags(self, flags: CacheScope) -> Self {
+        self.with_flags(flags.into())
+    }
+
+    /// As [`Replica::with_cache_flags`], for the flags of all replicated settings.
+    #[must_use]
+    pub fn with_flags(mut self, flags: ClusterSettings) -> Self {
+        self.control.monitor.set_cache_flags(flags);
+        self
+    }
+
+    /// Restores [`Replica::diverged_at`] from before a restart.
+    #[must_use]
+    pub fn with_diverged_at(mut self, index: Option<Index>) -> Self {
+        self.control.monitor.set_diverged_at(index, &mut self.common.raft);
+        self
+    }
+
+    /// See [`Raft::with_stored_log`](raftkv_raft::Raft::with_stored_log). The caller must then
+    /// perform [`Effects::log_reads`](super::Effects::log_reads).
+    #[must_use]
+    pub fn with_stored_log(mut self, replayed: Replayed) -> Self {
+        self.writes.note_replayed(&replayed);
+        self.common.raft = self.common.raft.with_stored_log(replayed);
+        self
+    }
+
+    /// Makes an empty node listen for an existing cluster before it founds one. With `needs_all`,
+    /// it also waits until all other founders are known to be empty, and not only a majority.
+    #[must_use]
+    pub fn with_founding_guard(mut self, needs_all: bool) -> Self {
+        self.control.guard_founding(needs_all, &mut self.common.raft);
+        self
+    }
+
+    /// Turns on the split guard. The caller must then also poll the peers that it awaits.
+    pub fn with_split_guard(mut self, split_guard: SplitGuard) -> Self {
+        self.control.set_split_guard(split_guard, &self.common.raft);
+        self
+    }
+
+    /// Sets the stored incarnation of this node, and lets removed ids join from feature level 6.
+    ///
+    /// The caller must then send [`Replica::incarnation`] with every message and report, step only
+    /// what [`Replica::admits`], and ignore the reports of lower incarnations than the roster's.
+    #[must_use]
+    pub fn with_incarnation(mut self, incarnation: Incarnation) -> Self {
+        self.control.set_incarnation(incarnation, &mut self.common.raft);
+        self
+    }
+
+    /// Turns on the bookkeeping for a log archive. After each tick, the caller must then perform
+    /// [`Replica::archive_task`], and keep the log above its `log_floor`.
+    pub fn enable_archive(&mut self) {
+        self.control.archiving = Some(Default::default());
+    }
+
+    /// Lets commands such as SCRIPT KILL reach the running script.
+    pub fn set_script_control(&mut self, control: Arc<dyn ScriptControl>) {
+        self.writes.set_script_control(control);
+    }
+
+    /// Sets the subscribers for which pub/sub messages are recorded.
+    pub fn set_audience(&mut self, audience: Arc<dyn Audience>) {
+        self.applier.set_audience(audience);
+    }
+
+    /// Starts recording the messages that this node must relay to other shards.
+    pub fn record_relayed(&mut self) {
+        self.applier.keyspace_mut().messages().record_relayed();
+    }
+
+    /// Takes the messages to relay to other shards, in log order and with their entry's term.
+    pub fn take_relayed(&mut self) -> Vec<(Term, Message)> {
+        self.applier.take_relayed()
+    }
+
+    /// Starts recording the change feed; see `Keyspace::record_feed`.
+    pub fn record_feed(&mut self, capacity: usize) {
+        self.applier.keyspace_mut().record_feed(capacity);
+    }
+}

@@ -1,0 +1,341 @@
+//! Script scheduling on the leader: batches with scripts run on a worker thread, in jobs.
+//!
+//! ```text
+//! log   … 7 8 │ 9 10 │          8 is applied; 9 and 10 are not
+//! job           fork at 8, apply 9 and 10, run scripts A, B and C
+//! log   … 7 8   9 10 │ A C │    B only read: it replies after A commits and a ReadIndex round
+//! ```
+//!
+//! A job's effects are valid only directly after the log that it saw, so other writes are held
+//! until it ends. Heartbeats, replication and reads continue. Nothing of a job is in the log before
+//! it ends, so a loss of leadership ends its requests as not done.
+//!
+//! If a job's effects are appended unchanged, the next job reuses its [`Fork`] of the keyspace.
+
+use std::collections::VecDeque;
+use std::fmt;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raftkv_raft::Raft;
+use raftkv_storage::keyspace::command::{Args, Batch, EntryHeader, Spec};
+use raftkv_storage::keyspace::memory::{OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
+use raftkv_storage::keyspace::script::{Evaluated, Interpreter, Speculation};
+use raftkv_storage::keyspace::{Keyspace, Lookups, Reply};
+use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::types::{EntryId, Index, NodeId, Payload};
+
+use super::blocked::BlockedClients;
+use super::loan::{Awaited, Loan};
+use crate::state_machine::applier::{Applier, Fork};
+use crate::state_machine::clock::Clock;
+use crate::state_machine::context::ReplicaContext;
+use crate::state_machine::outbox::{Outbox, RequestId};
+
+/// The most requests in one job.
+const JOB_REQUESTS_MAX: usize = 1024;
+/// A job ends early once its effects and replies reach this size. No job starts while the
+/// unapplied entries exceed it, which bounds both the log and the work of forking.
+const JOB_BYTES_MAX: usize = 4 << 20;
+/// The fork is dropped once no job has ended for this long.
+const FORK_IDLE_MS: u64 = 500;
+/// A request that has not started by then is refused, before its client's own timeout.
+pub const QUEUE_TIMEOUT_MS: u64 = 8_000;
+
+/// Access to the running script from the event loop.
+pub trait ScriptControl: fmt::Debug + Send + Sync {
+    /// Answers a command that must not wait for the running script, such as SCRIPT KILL. Returns
+    /// `None` for any other command.
+    fn intercept(&self, spec: &'static Spec, args: &[&[u8]]) -> Option<Reply>;
+}
+
+#[derive(Debug)]
+pub(super) struct Queued {
+    pub(super) request: RequestId,
+    pub(super) batch: Box<Batch>,
+    pub(super) awaited: Awaited,
+    since_ms: u64,
+}
+
+impl Queued {
+    /// Returns the replies that refuse the whole request for lack of memory.
+    pub(super) fn out_of_memory(&self) -> Vec<Reply> {
+        let reply = if self.batch.is_atomic() { TRANSACTION_OUT_OF_MEMORY } else { OUT_OF_MEMORY };
+        vec![reply; self.batch.len()]
+    }
+}
+
+/// A job for the script thread.
+#[derive(Debug)]
+pub struct ScriptWork {
+    job: u64,
+    speculation: Box<Speculation>,
+    unapplied: Vec<(Index, Bytes)>,
+    /// The last entry of the leader's log.
+    last: EntryId,
+    requests: Vec<(Queued, EntryHeader)>,
+    loan: Loan,
+    entry_bytes_max: usize,
+}
+
+/// The result of [`ScriptWork::run`].
+#[derive(Debug)]
+pub struct ScriptsDone {
+    job: u64,
+    results: Vec<ScriptResult>,
+    not_run: Vec<Queued>,
+    fork: Option<Fork>,
+}
+
+impl ScriptsDone {
+    /// Returns whether the job has left requests for the next one.
+    pub fn has_yielded(&self) -> bool {
+        !self.not_run.is_empty()
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct ScriptResult {
+    pub(super) queued: Queued,
+    /// The last entry that the request saw. The log must still end there.
+    pub(super) after: EntryId,
+    pub(super) stamp: EntryHeader,
+    pub(super) evaluated: Evaluated,
+    pub(super) lookups: Lookups,
+    /// The blocked clients that its effects serve.
+    pub(super) served: Vec<(RequestId, Reply)>,
+}
+
+impl ScriptWork {
+    /// Evaluates requests until `should_yield`, which is asked after each one. The rest return to
+    /// the queue, so that a long job delays neither its first replies nor the held writes.
+    #[must_use]
+    pub fn run(
+        self,
+        interpreter: &mut dyn Interpreter,
+        mut should_yield: impl FnMut() -> bool,
+    ) -> ScriptsDone {
+        self.run_inspecting(interpreter, |_, _| should_yield())
+    }
+
+    /// As [`ScriptWork::run`], but `should_yield` also gets the last speculative entry and the
+    /// state after it, which applying the log must reproduce.
+    #[must_use]
+    pub fn run_inspecting(
+        self,
+        interpreter: &mut dyn Interpreter,
+        mut should_yield: impl FnMut(EntryId, &Keyspace) -> bool,
+    ) -> ScriptsDone {
+        let Self { job, mut speculation, unapplied, last, requests, mut loan, entry_bytes_max } =
+            self;
+        for (index, payload) in unapplied {
+            speculation.apply(index, payload);
+        }
+        let (mut results, mut tip, mut bytes) = (Vec::with_capacity(requests.len()), last, 0);
+        let mut requests = requests.into_iter();
+        for (queued, stamp) in requests.by_ref() {
+            let (after, batch) = (tip, &queued.batch);
+            let (evaluated, served) =
+                loan.offer(&queued.awaited, &mut speculation, |speculation| {
+                    speculation.evaluate(batch, tip.index + 1, stamp, entry_bytes_max, interpreter)
+                });
+            if let Some(effects) = &evaluated.effects {
+                tip.index += 1;
+                bytes += effects.size();
+            }
+            let replies = evaluated.replies.iter().chain(served.iter().map(|(_, reply)| reply));
+            bytes += replies.map(Reply::bytes).sum::<usize>();
+            let lookups = speculation.take_lookups();
+            results.push(ScriptResult { queued, after, stamp, evaluated, lookups, served });
+            if bytes > JOB_BYTES_MAX || should_yield(tip, speculation.tip()) {
+                break;
+            }
+        }
+        let fork = speculation.suspend().then_some(Fork { speculation, last: tip });
+        ScriptsDone { job, results, not_run: requests.map(|(queued, _)| queued).collect(), fork }
+    }
+}
+
+/// The requests that wait for the script thread, or because of it.
+#[derive(Debug, Default)]
+pub(super) struct Scripts {
+    queue: VecDeque<Queued>,
+    /// The number of the running job, and its requests.
+    running: Option<(u64, Vec<RequestId>)>,
+    last_job: u64,
+    last_job_ended_ms: u64,
+    /// Whether the caller has a script thread, that is, has ever reported it idle.
+    has_thread: bool,
+    /// Whether the next job waits for entries to be applied. Writes are then held too, or they
+    /// could starve it.
+    is_stalled: bool,
+    /// The writes that wait for a job, or for evictions.
+    held_writes: VecDeque<(RequestId, Batch)>,
+    /// The replies of scripts without effects, each with the last index that it saw.
+    uncommitted_reads: VecDeque<(Index, RequestId, Vec<Reply>)>,
+    control: Option<Arc<dyn ScriptControl>>,
+}
+
+impl Scripts {
+    pub(super) fn set_control(&mut self, control: Arc<dyn ScriptControl>) {
+        self.control = Some(control);
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        self.running.is_some()
+    }
+
+    pub(super) fn has_thread(&self) -> bool {
+        self.has_thread
+    }
+
+    pub(super) fn holds_writes(&self) -> bool {
+        self.is_running() || self.is_stalled
+    }
+
+    pub(super) fn hold(&mut self, request: RequestId, batch: Batch) {
+        self.held_writes.push_back((request, batch));
+    }
+
+    /// Takes the oldest held write, if it may be proposed now.
+    pub(super) fn release_write(&mut self) -> Option<(RequestId, Batch)> {
+        if self.holds_writes() { None } else { self.held_writes.pop_front() }
+    }
+
+    pub(super) fn submit(
+        &mut self,
+        request: RequestId,
+        batch: Batch,
+        clock: &Clock,
+        outbox: &mut Outbox,
+    ) {
+        let (awaited, since_ms) = (Awaited::default(), clock.monotonic_ms());
+        let batch = Box::new(batch);
+        match self.intercept(&batch) {
+            Some(reply) => outbox.respond(request, Ok(vec![reply])),
+            None => self.queue.push_back(Queued { request, batch, awaited, since_ms }),
+        }
+    }
+
+    fn intercept(&self, batch: &Batch) -> Option<Reply> {
+        let control = self.control.as_ref().filter(|_| batch.len() == 1)?;
+        let mut args = Args::default();
+        let spec = batch.written().next(&mut args).ok()??;
+        control.intercept(spec, args.from(0))
+    }
+
+    /// Refuses the requests that have waited too long.
+    pub(super) fn expire(&mut self, clock: &Clock, outbox: &mut Outbox) {
+        let is_late =
+            |queued: &mut Queued| queued.since_ms + QUEUE_TIMEOUT_MS < clock.monotonic_ms();
+        while let Some(late) = self.queue.pop_front_if(is_late) {
+            outbox.respond(late.request, Err(Error::Unavailable(Unavailable::Busy)));
+        }
+        self.is_stalled &= !self.queue.is_empty();
+    }
+
+    /// Starts a job with the queued requests, unless too much of the log is unapplied.
+    pub(super) fn start(
+        &mut self,
+        awaits_eviction: bool,
+        blocked: &mut BlockedClients,
+        cx: &mut ReplicaContext<'_>,
+    ) -> Option<ScriptWork> {
+        self.has_thread = true;
+        let must_wait = awaits_eviction || self.is_running() || cx.raft.is_transferring();
+        if self.queue.is_empty() || must_wait {
+            let idle_from_ms = self.last_job_ended_ms + FORK_IDLE_MS;
+            cx.applier.fork.take_if(|_| cx.clock.monotonic_ms() >= idle_from_ms);
+            return None;
+        }
+        let unapplied = unapplied_commands(cx.raft, cx.applier);
+        self.is_stalled = unapplied.is_none();
+        let (unapplied, last, entry_bytes_max) = (unapplied?, cx.raft.last(), cx.entry_bytes_max());
+        let requests = self.queue.drain(..self.queue.len().min(JOB_REQUESTS_MAX));
+        let mut requests: Vec<_> = requests.map(|queued| (queued, cx.stamp())).collect();
+        for (queued, _) in &mut requests {
+            queued.awaited.find(&queued.batch, blocked, cx.applier.proposal_level());
+        }
+        self.last_job += 1;
+        let job = self.last_job;
+        self.running = Some((job, requests.iter().map(|(queued, _)| queued.request).collect()));
+        // Only another leader can have replaced entries that the fork reflects.
+        let speculation = match cx.applier.fork.take().filter(|fork| fork.last.term == last.term) {
+            Some(Fork { mut speculation, .. }) => {
+                speculation.resume(cx.applier.keyspace());
+                speculation
+            }
+            None => Box::new(Speculation::new(cx.applier.keyspace())),
+        };
+        let loan = Loan::new(requests.iter().map(|(queued, _)| &queued.awaited), blocked);
+        Some(ScriptWork { job, speculation, unapplied, last, requests, loan, entry_bytes_max })
+    }
+
+    /// Ends the running job and returns its results. An abandoned job has none.
+    pub(super) fn finish(
+        &mut self,
+        done: ScriptsDone,
+        cx: &mut ReplicaContext<'_>,
+    ) -> Vec<ScriptResult> {
+        if self.running.take_if(|(job, _)| *job == done.job).is_none() {
+            // Drop the result on a worker: it may hold the last reference to keys deleted since.
+            cx.outbox.discard(Box::new(done));
+            return Vec::new();
+        }
+        (cx.applier.fork, self.last_job_ended_ms) = (done.fork, cx.clock.monotonic_ms());
+        self.requeue(done.not_run.into_iter());
+        done.results
+    }
+
+    pub(super) fn abandon(&mut self, outbox: &mut Outbox) {
+        for request in self.running.take().into_iter().flat_map(|(_, requests)| requests) {
+            outbox.respond(request, Err(Error::Unavailable(Unavailable::Busy)));
+        }
+    }
+
+    pub(super) fn requeue(&mut self, requests: impl DoubleEndedIterator<Item = Queued>) {
+        requests.rev().for_each(|queued| self.queue.push_front(queued));
+    }
+
+    /// Holds the replies of a script without effects until the entries that it saw are applied.
+    pub(super) fn await_commit(&mut self, index: Index, request: RequestId, replies: Vec<Reply>) {
+        self.uncommitted_reads.push_back((index, request, replies));
+    }
+
+    pub(super) fn next_committed(&mut self, applied: Index) -> Option<(RequestId, Vec<Reply>)> {
+        let read = self.uncommitted_reads.pop_front_if(|(index, ..)| *index <= applied);
+        read.map(|(_, request, replies)| (request, replies))
+    }
+
+    /// Ends all requests as not done, after a loss of leadership.
+    pub(super) fn redirect_all(&mut self, leader: Option<NodeId>, outbox: &mut Outbox) {
+        let running = self.running.take().into_iter().flat_map(|(_, requests)| requests);
+        let queued = self.queue.drain(..).map(|queued| queued.request);
+        let held = self.held_writes.drain(..).map(|(request, _)| request);
+        let reads = self.uncommitted_reads.drain(..).map(|(_, request, _)| request);
+        for request in running.chain(queued).chain(held).chain(reads) {
+            outbox.redirect(request, leader);
+        }
+        self.is_stalled = false;
+    }
+}
+
+/// Returns the entries that a fork must apply, or `None` if that would be too much work. It also
+/// waits for edits of long strings, which the keyspace could not make in place beside a fork.
+fn unapplied_commands(raft: &Raft, applier: &Applier) -> Option<Vec<(Index, Bytes)>> {
+    if applier.is_offloaded() {
+        return None;
+    }
+    let (mut commands, mut bytes_left) = (Vec::new(), JOB_BYTES_MAX);
+    for entry in applier.unapplied(raft) {
+        if let Payload::Command(payload) = &entry.payload {
+            bytes_left = bytes_left.checked_sub(payload.len())?;
+            let is_new = applier.fork.as_ref().is_none_or(|fork| !fork.reflects(entry.id));
+            if is_new && applier.keyspace().edits_long_string(payload) {
+                return None;
+            }
+            commands.push((entry.id.index, payload.clone()));
+        }
+    }
+    Some(commands)
+}

@@ -1,0 +1,106 @@
+//! Request deduplication: retries, fencing of delayed attempts, and the table's bounds.
+
+use raftkv_storage::keyspace::Reply::{self, Integer, Null};
+use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::outcome::Error;
+use raftkv_test_replicas::{batch, bulk, pair, upgraded};
+
+pub(super) fn id(sequence: u64, attempt: u32) -> DedupId {
+    DedupId { session: 7, slot: 40, sequence, attempt }
+}
+
+pub(super) fn tagged(commands: &str, id: DedupId) -> Batch {
+    let mut batch = batch(commands);
+    batch.set_dedup_id(id);
+    batch
+}
+
+#[test]
+fn retry_on_a_new_leader_gets_the_first_replies() {
+    let (mut cluster, old) = upgraded();
+    let commands = "SELECT 1; GET k; SET k 1 NX; INCR k; GET k";
+    let replies = Ok(vec![Null, Reply::Ok, Integer(2), bulk("2")]);
+    assert_eq!(cluster.run_batch(old, tagged(commands, id(1, 0))), replies);
+    cluster.cut_off.insert(old);
+    let new = cluster.elect();
+    assert_eq!(cluster.run_batch(new, tagged(commands, id(1, 1))), replies);
+    assert_eq!(cluster.run(new, "SELECT 1; GET k"), Ok(vec![bulk("2")]));
+    cluster.assert_converges();
+}
+
+#[test]
+fn retry_that_changes_nothing_fences_a_delayed_first_attempt() {
+    let (mut cluster, leader) = upgraded();
+    cluster.run(leader, "SET lock other").unwrap();
+    assert_eq!(cluster.run_batch(leader, tagged("SET lock me NX", id(1, 1))), Ok(vec![Null]));
+    cluster.run(leader, "DEL lock").unwrap();
+    assert_eq!(cluster.run_batch(leader, tagged("SET lock me NX", id(1, 0))), Ok(vec![Null]));
+    cluster.run_batch(leader, tagged("INCR n", id(2, 0))).unwrap();
+    assert_eq!(cluster.run_batch(leader, tagged("SET lock me NX", id(1, 0))), Err(Error::Unknown));
+    assert_eq!(cluster.run(leader, "GET lock"), Ok(vec![Null]));
+}
+
+#[test]
+fn blocking_pop_takes_one_element_over_all_attempts() {
+    let (mut cluster, leader) = upgraded();
+    let first = cluster.block(leader, "BLPOP q 0", 0, Some(id(1, 0)));
+    cluster.settle();
+    let second = cluster.block(leader, "BLPOP q 0", 0, Some(id(1, 1)));
+    cluster.settle();
+    cluster.run(leader, "RPUSH q a b c").unwrap();
+    let third = cluster.block(leader, "BLPOP q 0", 0, Some(id(1, 2)));
+    cluster.settle();
+    assert_eq!(cluster.outcome(first), Some(&Err(Error::Unknown)));
+    assert_eq!([second, third].map(|request| cluster.outcome(request)), [Some(&pair("q", "a")); 2]);
+    assert_eq!(cluster.run(leader, "LLEN q"), Ok(vec![Integer(2)]));
+    cluster.assert_converges();
+}
+
+#[test]
+fn large_replies_are_evicted_first_and_their_requests_do_not_run_again() {
+    let (mut cluster, leader) = upgraded();
+    cluster.run(leader, "SETRANGE large 7000000 x").unwrap();
+    cluster.run_batch(leader, tagged("INCR small", id(1, 0))).unwrap();
+    let large = |slot, attempt| tagged("INCR n; GET large", DedupId { slot, ..id(1, attempt) });
+    for slot in 0..5 {
+        cluster.run_batch(leader, large(slot, 0)).unwrap();
+    }
+    assert_eq!(cluster.run_batch(leader, large(0, 1)).err(), Some(Error::Unknown));
+    assert_eq!(cluster.run_batch(leader, large(4, 1)).unwrap()[0], Integer(5));
+    assert_eq!(cluster.run_batch(leader, tagged("INCR small", id(1, 1))), Ok(vec![Integer(1)]));
+    assert_eq!(cluster.run(leader, "GET n"), Ok(vec![bulk("5")]));
+}
+
+#[test]
+fn retry_whose_record_may_have_been_dropped_is_not_executed_at_apply() {
+    let (mut cluster, leader) = upgraded();
+    cluster.run_batch(leader, tagged("INCR n", id(1, 0))).unwrap();
+    for session in 100..228 {
+        cluster.run_batch(leader, tagged("INCR other", DedupId { session, ..id(1, 0) })).unwrap();
+    }
+    assert_eq!(cluster.run_batch(leader, tagged("INCR n", id(1, 1))), Err(Error::Unknown));
+    // No session was dropped since this request began, so its first attempt has not run.
+    let sequence = DedupId::sequences_at(cluster.replica(leader).applied()).start;
+    let recent = DedupId { slot: 0, ..id(sequence, 1) };
+    assert_eq!(cluster.run_batch(leader, tagged("INCR n", recent)), Ok(vec![Integer(2)]));
+    // That has brought the session back, but not its other records.
+    assert_eq!(cluster.run_batch(leader, tagged("INCR n", id(1, 2))), Err(Error::Unknown));
+    cluster.assert_converges();
+}
+
+#[test]
+fn table_does_not_grow_with_requests_or_restarts() {
+    let (mut cluster, leader) = upgraded();
+    let sizes = [0..150, 150..300].map(|numbers| {
+        for number in numbers {
+            for id in [id(number, 0), DedupId { session: 100 + number, ..id(1, 0) }] {
+                cluster.run_batch(leader, tagged("SET k v", id)).unwrap();
+            }
+        }
+        let mut snapshot = Vec::new();
+        cluster.replica(leader).view().write_to(&mut snapshot).unwrap();
+        snapshot.len()
+    });
+    assert_eq!(sizes[0], sizes[1]);
+}

@@ -1,0 +1,254 @@
+//! Retries, deadlines and the errors that clients see.
+
+use raftkv_replica::RequestId;
+use raftkv_replica::limits::Limits;
+use raftkv_replica::router::{Frame, Router, Tag, ToLeader};
+use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::types::NodeId;
+use raftkv_test_replicas::{batch, bulk};
+
+use super::harness::{Routed, integer};
+
+/// Increments `n` to 2, and loses the second response.
+fn lose_response(cluster: &mut Routed, at: NodeId) -> RequestId {
+    assert_eq!(cluster.run(at, "INCR n"), integer(1));
+    cluster.drops_responses = true;
+    let request = cluster.submit(at, "INCR n");
+    cluster.drops_responses = false;
+    request
+}
+
+/// Restarts a node's router so many times, and writes in each session.
+fn write_in_new_sessions(cluster: &mut Routed, at: NodeId, sessions: std::ops::Range<u64>) {
+    for session in sessions {
+        let node = cluster.node(at);
+        node.router = Router::new(1_000 * session, &node.replica, Limits::default());
+        cluster.run(at, "INCR other").unwrap();
+    }
+}
+
+#[test]
+fn retry_is_unknown_once_its_session_is_dropped() {
+    for (level, sessions, expected) in [
+        (FeatureLevel::V7, 31, integer(2)),
+        (FeatureLevel::V7, 32, Err(Error::Unknown)),
+        (FeatureLevel::V8, 127, integer(2)),
+        (FeatureLevel::V8, 128, Err(Error::Unknown)),
+    ] {
+        let (mut cluster, [_, follower, other]) = Routed::at_level(level);
+        let request = lose_response(&mut cluster, follower);
+        write_in_new_sessions(&mut cluster, other, 1..1 + sessions);
+        cluster.tick(20);
+        assert_eq!(cluster.replies[&request], expected, "{sessions} sessions");
+        assert_eq!(cluster.run(follower, "INCR n"), integer(3));
+    }
+}
+
+#[test]
+fn first_request_of_a_session_is_retried_although_the_table_is_full() {
+    let (mut cluster, [_, follower, other]) = Routed::at_level(FeatureLevel::V7);
+    write_in_new_sessions(&mut cluster, other, 1..40);
+    cluster.tick(20);
+    // A no-op write opens the link, and leaves no record.
+    assert_eq!(cluster.run(follower, "SET other 1 NX"), Ok(vec![Reply::Null]));
+    cluster.drops_requests = true;
+    let request = cluster.submit(follower, "INCR n");
+    cluster.fail_over();
+    assert_eq!(cluster.replies[&request], integer(1));
+}
+
+#[test]
+fn leader_executes_no_retry_or_delayed_attempt_that_it_cannot_recognise() {
+    let (mut cluster, [old, followers @ ..]) = Routed::at_level(FeatureLevel::V7);
+    let send = |cluster: &mut Routed, link, sequence, message: ToLeader| {
+        for to in followers {
+            let (node, frame) =
+                (cluster.node(to), Frame { link, sequence, message: message.clone() });
+            node.router.handle_from_follower(old, frame, &mut node.replica);
+        }
+        cluster.settle();
+    };
+    let increment = |attempt| ToLeader::Execute {
+        tag: Tag { request: RequestId(1), attempt },
+        dedup_id: Some(DedupId { session: 77, slot: 0, sequence: 1, attempt }),
+        batch: batch("INCR n").into(),
+    };
+    send(&mut cluster, 500, 0, ToLeader::Ping { is_eager: false, wants_progress: false });
+    write_in_new_sessions(&mut cluster, old, 1..40);
+    cluster.fail_over();
+    send(&mut cluster, 500, 1, increment(0));
+    send(&mut cluster, 501, 0, increment(1));
+    assert_eq!(cluster.run(old, "INCR n"), integer(1));
+}
+
+#[test]
+fn write_then_read_on_any_node_waits_for_no_heartbeat() {
+    let (mut cluster, nodes) = Routed::new();
+    for (count, node) in (1..).zip(nodes) {
+        assert_eq!(cluster.run(node, "INCR n"), integer(count));
+        assert_eq!(cluster.run(node, "GET n"), Ok(vec![bulk(&count.to_string())]));
+    }
+    let frames = cluster.frames;
+    cluster.tick(100);
+    assert_eq!(cluster.frames, frames, "idle routers send nothing");
+}
+
+#[test]
+fn lost_frames_are_retried_and_applied_once() {
+    let (mut cluster, [_, follower, _]) = Routed::new();
+    let executed = lose_response(&mut cluster, follower);
+    cluster.drops_requests = true;
+    let lost = cluster.submit(follower, "INCR n");
+    cluster.drops_requests = false;
+    cluster.tick(10);
+    assert_eq!(cluster.replies[&executed], integer(2));
+    assert_eq!(cluster.replies[&lost], integer(3));
+}
+
+#[test]
+fn failover_is_invisible_on_a_follower_and_on_the_deposed_leader() {
+    let (mut cluster, [leader, follower, _]) = Routed::new();
+    let forwarded = lose_response(&mut cluster, follower);
+    cluster.isolated.insert(leader);
+    let local = cluster.submit(leader, "INCR n");
+    let reads = [leader, follower].map(|node| cluster.submit(node, "EXISTS n"));
+    cluster.fail_over();
+    assert_eq!(cluster.replies[&forwarded], integer(2));
+    assert_eq!(cluster.replies[&local], integer(3));
+    assert_eq!(reads.map(|read| cluster.replies[&read].clone()), [integer(1), integer(1)]);
+}
+
+#[test]
+fn refusal_is_reported_only_if_no_attempt_is_in_doubt() {
+    let (mut cluster, [_, follower, other]) = Routed::new();
+    let in_doubt = lose_response(&mut cluster, follower);
+    cluster.refusal = Some(Unavailable::NoSpace);
+    assert_eq!(cluster.run(other, "INCR n"), Err(Error::Unavailable(Unavailable::NoSpace)));
+    cluster.tick(1_020);
+    assert_eq!(cluster.replies[&in_doubt], Err(Error::Unknown));
+}
+
+#[test]
+fn deadline_reports_unknown_only_for_a_write_that_was_sent() {
+    let (mut cluster, [leader, follower, _]) = Routed::new();
+    let sent = lose_response(&mut cluster, follower);
+    cluster.isolated.insert(follower);
+    cluster.node(follower).router.report_unreachable(leader);
+    let requests = [sent, cluster.submit(follower, "INCR n"), cluster.submit(follower, "GET n")];
+    cluster.tick(1_000);
+    assert!(requests.iter().all(|request| !cluster.replies.contains_key(request)));
+    cluster.tick(20);
+    let errors = requests.map(|request| cluster.replies[&request].clone().unwrap_err());
+    assert_eq!(errors, [Error::Unknown, Error::NoLeader, Error::NoLeader]);
+}
+
+#[test]
+fn script_that_starts_late_on_a_healthy_leader_gets_its_reply() {
+    struct One;
+    impl Interpreter for One {
+        fn execute(&mut self, _: &Spec, _: &[&[u8]], _: &mut Host<'_>) -> Result<Reply, Aborted> {
+            Ok(Reply::Integer(1))
+        }
+    }
+    let (mut cluster, [leader, follower, _]) = Routed::new();
+    let script = cluster.submit(follower, "EVAL script 0");
+    // It waits 7 s for the script thread, and runs for 5 s.
+    cluster.tick(700);
+    cluster.node(leader).replica.set_script_thread_idle(true);
+    cluster.settle();
+    let work = cluster.node(leader).script_job.take().unwrap();
+    cluster.tick(500);
+    cluster.node(leader).replica.finish_scripts(work.run(&mut One, || false));
+    cluster.tick(10);
+    assert_eq!(cluster.replies[&script], integer(1));
+}
+
+#[test]
+fn shutdown_tells_sent_from_unsent_writes() {
+    let (mut cluster, [leader, follower, _]) = Routed::new();
+    let sent = lose_response(&mut cluster, follower);
+    cluster.isolated.insert(follower);
+    cluster.node(follower).router.report_unreachable(leader);
+    let unsent = cluster.submit(follower, "INCR n");
+    cluster.node(follower).router.stop();
+    cluster.settle();
+    assert_eq!(cluster.replies[&sent], Err(Error::Unknown));
+    assert_eq!(cluster.replies[&unsent], Err(Error::Unavailable(Unavailable::Stopping)));
+}
+
+#[test]
+fn read_on_a_lagging_follower_is_forwarded() {
+    let (mut cluster, [leader, follower, _]) = Routed::new();
+    cluster.lagging.insert(follower);
+    let write = cluster.submit(leader, "INCR n");
+    cluster.tick(5);
+    assert_eq!(cluster.replies[&write], integer(1));
+    let read = cluster.submit(follower, "GET n");
+    for _ in 0..50 {
+        // A large entry keeps arriving, so the follower knows that the leader is alive.
+        let replica = &mut cluster.node(follower).replica;
+        replica.report_receiving(leader, replica.raft().term());
+        cluster.tick(1);
+    }
+    assert_eq!(cluster.replies[&read], Ok(vec![bulk("1")]));
+}
+
+#[test]
+fn write_in_doubt_is_not_retried_below_level_3() {
+    let (mut cluster, [_, follower, _]) = Routed::at_level(FeatureLevel::V2);
+    let request = lose_response(&mut cluster, follower);
+    cluster.tick(10);
+    assert_eq!(cluster.replies[&request], Err(Error::Unknown));
+    assert_eq!(cluster.run(follower, "INCR n"), integer(3));
+}
+
+#[test]
+fn leadership_transfer_is_invisible_at_every_level() {
+    for level in [FeatureLevel::V2, FeatureLevel::V3] {
+        let (mut cluster, nodes @ [leader, ..]) = Routed::at_level(level);
+        let pops = nodes.map(|node| cluster.block(node, "BLPOP list 0"));
+        cluster.node(leader).replica.transfer_leadership().unwrap();
+        let push = cluster.submit(leader, "RPUSH list a b c");
+        cluster.tick(10);
+        assert_ne!(cluster.node(leader).replica.raft().leader(), Some(leader));
+        assert_eq!(cluster.replies[&push], integer(3));
+        assert!(pops.iter().all(|pop| cluster.replies[pop].is_ok()));
+        assert_eq!(cluster.run(leader, "LLEN list"), integer(0));
+    }
+}
+
+#[test]
+fn clients_are_redirected_while_the_leader_has_no_forwarding() {
+    let (mut cluster, [leader, follower, _]) = Routed::at_level(FeatureLevel::V2);
+    cluster.drops_requests = true;
+    let request = cluster.submit(follower, "INCR n");
+    cluster.node(follower).router.report_unsupported(leader);
+    assert_eq!(cluster.run(follower, "EXISTS n"), integer(0));
+    assert_eq!(cluster.replies[&request], Err(Error::NotLeader { leader }));
+    cluster.fail_over();
+    assert_eq!(cluster.run(follower, "INCR n"), integer(1));
+}
+
+/// A stale DNS record can lead to another gRPC server before the node knows the feature level.
+#[test]
+fn forwarding_resumes_at_a_feature_level_that_implies_it() {
+    let (mut cluster, [leader, follower, _]) = Routed::new();
+    cluster.node(follower).router.report_unsupported(leader);
+    cluster.tick(5);
+    assert_eq!(cluster.run(follower, "INCR n"), integer(1));
+}
+
+#[test]
+fn forwarded_replies_are_bounded() {
+    let (mut cluster, [_, follower, _]) = Routed::new();
+    cluster.run(follower, "SETRANGE large 500000 x").unwrap();
+    let commands = format!("INCR n; {} INCR n", "GET large;".repeat(600));
+    let replies = cluster.run(follower, &commands).unwrap();
+    assert!(matches!(&replies[500], Reply::Bulk(value) if value.len() == 500_001));
+    assert!(matches!(&replies[600], Reply::Error(text) if text.starts_with(b"TIMEOUT")));
+    assert_eq!(replies[601], Reply::Integer(2));
+}

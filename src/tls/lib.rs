@@ -1,0 +1,20 @@
+//! Certificates and keys: reading, checking, issuing and reloading them, and the identity of peers.
+//!
+//! rustls with ring does all cryptography. The listeners' side of a handshake is in
+//! `raftkv_frontends::tls`.
+
+#![allow(missing_docs, reason = "most items are public only for the crates above this one")]
+
+pub mod certificate;
+pub mod client;
+mod expiry;
+pub mod issue;
+pub(crate) mod members;
+pub mod node;
+pub mod pem;
+pub mod reload;
+mod settings;
+pub mod trust;
+
+pub use pem::PemError;
+pub use settings::{AuthClients, TlsConfig};

@@ -1,0 +1,11 @@
+//! Connections between nodes: dialling, listening, peer identity, timeouts and link state.
+
+pub mod connector;
+pub mod identity;
+pub(crate) mod incoming;
+pub mod listener;
+pub mod network;
+mod ranking;
+pub(crate) mod responses;
+mod socket;
+pub(crate) mod timeouts;

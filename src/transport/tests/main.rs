@@ -1,0 +1,6 @@
+//! Tests of the peer protocol: its wire format, and transports that talk over loopback.
+
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
+
+mod transport;
+mod wire;

@@ -1,0 +1,7 @@
+//! The types in which a cluster reports on itself: members, health, and failed requests.
+
+pub mod health;
+pub mod members;
+pub mod outcome;
+#[doc(hidden)]
+pub mod verdict;

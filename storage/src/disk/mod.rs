@@ -1,0 +1,10 @@
+//! Everything that is stored in a data directory: the write-ahead log, snapshots and the vote.
+//! It knows nothing about keys.
+
+pub mod background;
+pub mod data_dir;
+pub mod error;
+pub mod fs;
+pub mod snapshot;
+mod vote;
+pub mod wal;

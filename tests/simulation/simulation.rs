@@ -1,0 +1,51 @@
+//! Deterministic simulation: clusters of real replicas on a simulated network, disk and clock, in
+//! one thread, driven by one seed.
+//!
+//! ```text
+//! cargo test --test simulation -- --seeds 5000 [--first 1] [--minutes 10]
+//! cargo test --test simulation -- --seed 17    one run, with a full trace
+//! cargo test --test simulation -- --rot        corrupt each sector, delete each file of one node
+//! ```
+//!
+//! A failing run is shrunk by removing faults and clients while it still fails, and is printed with
+//! the command that replays it.
+//!
+//! `bugs/` holds planted bugs. `.ci/planted-bugs` applies each and checks that it is caught.
+
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
+
+mod applications;
+mod archive;
+mod check;
+mod clients;
+mod commands;
+mod connections;
+mod disk_loss;
+mod faults;
+mod focus;
+mod leases;
+mod membership;
+mod network;
+mod operator;
+mod partial_failure;
+mod plan;
+mod process;
+mod queue;
+mod requests;
+mod runner;
+mod server;
+mod snapshots;
+mod stored_log;
+mod trace;
+mod workers;
+mod world;
+
+use raftkv_storage::platform::allocator::Allocator;
+
+/// The simulator spends a tenth of its time in the system allocator otherwise.
+#[global_allocator]
+static ALLOCATOR: Allocator = Allocator;
+
+fn main() -> std::process::ExitCode {
+    runner::main()
+}
