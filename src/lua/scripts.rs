@@ -131,7 +131,7 @@ impl Scripts {
         sha: &Sha,
         source: &[u8],
     ) -> Result<(), Failure> {
-        let is_full = host.level() < FeatureLevel::V6 && !host.scripts().can_load(source);
+        let is_full = !host.level().evicts_scripts() && !host.scripts().can_load(source);
         let change = if is_full { ScriptChange::Cache } else { ScriptChange::Load };
         self.change(host, change(sha, source))
     }
@@ -204,12 +204,12 @@ pub(crate) fn debug(mode: &[u8]) -> Reply {
 }
 
 pub(crate) fn replicates(host: &Host<'_>) -> bool {
-    host.level() >= FeatureLevel::V3
+    host.level().has_stored_scripts()
 }
 
 /// Returns whether a loaded script that is in use should be loaded again, to escape eviction.
 fn needs_renewal(host: &Host<'_>, sha: &Sha) -> bool {
-    host.level() >= FeatureLevel::V6 && host.scripts().is_near_eviction(sha)
+    host.level().evicts_scripts() && host.scripts().is_near_eviction(sha)
 }
 
 fn parse_sha(digest: &[u8]) -> Option<Sha> {

@@ -98,7 +98,7 @@ impl Cluster {
         let answers = runtime.block_on(each(&mut groups, async |_, it| it.describe().await))?;
         let limits = Limits::of(&answers, groups[0].endpoint())?;
         let time_ms = answers.iter().filter_map(|it| it["time_ms"].as_u64()).fold(0, u64::max);
-        let (has_level_6, clock) = (limits.level >= FeatureLevel::V6, (time_ms, Instant::now()));
+        let (has_level_6, clock) = (limits.level.follows_redis_8_8(), (time_ms, Instant::now()));
         let mut cluster = Self { limits, has_level_6, groups, clock, runtime };
         cluster.find_members();
         Ok(cluster)

@@ -210,7 +210,7 @@ impl Functions {
     pub(crate) fn stats(&mut self, context: &ScriptContext<'_, '_>) -> Result<Reply, Failure> {
         self.sync(context)?;
         let counts = [context.host.scripts().libraries().len(), self.count()];
-        Ok(stats(None, (context.host.level() >= FeatureLevel::V3).then_some(counts)))
+        Ok(stats(None, (context.host.level().has_stored_scripts()).then_some(counts)))
     }
 
     fn catalog_mut(&mut self) -> &mut Catalog {
@@ -237,7 +237,7 @@ impl Functions {
 }
 
 pub(crate) fn dump(host: &Host<'_>) -> Reply {
-    if host.level() < FeatureLevel::V3 {
+    if !host.level().has_stored_scripts() {
         return Reply::error("ERR functions are not supported");
     }
     Reply::Bulk(dump_libraries(host.scripts().libraries().values()).into())

@@ -298,7 +298,7 @@ impl Store for Handle {
         // Do not merge reads that may be forwarded: they would share one limit on reply size.
         let is_routed_read = self.shared.routing == Routing::Forward && !batch.has_writes();
         let may_merge =
-            permit.is_none() && !is_routed_read && self.feature_level() >= FeatureLevel::V7;
+            permit.is_none() && !is_routed_read && self.feature_level().has_ordered_batches();
         self.shared.group_commit.push_batch(batch, slot, permit, may_merge, now.into());
         true
     }
@@ -346,7 +346,7 @@ impl Store for Handle {
     }
 
     fn takes_joined_batches(&self) -> bool {
-        self.feature_level() >= FeatureLevel::V6
+        self.feature_level().has_joined_batches()
     }
 
     fn connection_runtime(&self) -> Option<tokio::runtime::Handle> {

@@ -7,8 +7,8 @@ use raftkv_config::Config;
 use raftkv_frontends::access::Authority;
 use raftkv_frontends::backend::{Admin, Store};
 use raftkv_frontends::{barrier, task};
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::log::{error, info, warn};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -82,7 +82,7 @@ async fn replicate_seeds(handle: &Handle, has_flags: bool) {
         );
     }
     while let Some(seed) = access.pending_seeds().first() {
-        if handle.feature_level() >= FeatureLevel::V3 {
+        if handle.feature_level().has_users() {
             let mut batch = Batch::changing_users(seed);
             batch.set_forwardable();
             match handle.execute(batch).await.as_deref() {

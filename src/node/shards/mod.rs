@@ -131,7 +131,7 @@ async fn supervise(state: Arc<ShardState>, handle: Handle, archive_restore: bool
 }
 
 fn claim_pending(claim: &ShardRecord, level: FeatureLevel) -> Refusal {
-    let advice = if level < FeatureLevel::V7 { "; run 'raftkv cluster upgrade'" } else { "" };
+    let advice = if !level.has_shards() { "; run 'raftkv cluster upgrade'" } else { "" };
     Refusal::Waiting(format!("the leader has yet to claim {}{advice}", claim.shard))
 }
 

@@ -50,7 +50,6 @@ mod watch;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::types::{Index, NodeId};
@@ -137,7 +136,7 @@ impl Router {
         self.sender.tick(now_ms, self.timeout_ms);
         // Every release with this level has forwarding, so the earlier answer no longer holds.
         if let Route::Unsupported(leader) = self.sender.upstream.route()
-            && replica.keyspace().cluster().level >= FeatureLevel::V3
+            && replica.keyspace().cluster().level.has_forwarding()
         {
             self.sender.upstream.set_route(leader, Route::Pending);
         }

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
@@ -91,7 +90,7 @@ impl Sender {
         match (&request.command, self.upstream.route()) {
             (Command::Batch(batch), _) if !batch.is_plain() => None,
             _ if request.is_plain_read() => Some(Position::RoutedRead(id.0)),
-            (Command::Batch(_), Route::Ready(_, level)) if level >= FeatureLevel::V7 => {
+            (Command::Batch(_), Route::Ready(_, level)) if level.has_ordered_batches() => {
                 Some(Position::RoutedWrite(id.0, request.logged_reads))
             }
             _ => None,
@@ -281,7 +280,7 @@ impl Sender {
                             .is_some_and(|it| replica.keyspace().cluster().may_have_forgotten(it))
                     {
                         self.fail(id, Error::Unknown);
-                    } else if level < FeatureLevel::V3 || self.assign_dedup_id(id, replica) {
+                    } else if !level.has_deduplication() || self.assign_dedup_id(id, replica) {
                         self.send(id, target);
                     } else {
                         self.fail(id, Error::Unavailable(Unavailable::Overloaded));

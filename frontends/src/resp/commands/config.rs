@@ -158,7 +158,7 @@ async fn set_maxmemory(acl: Acl<'_>, bytes: Option<u64>) -> Result<(), Reply> {
     let health = shared.backend.admin.health().await.unwrap_or_default();
     let in_force = health.filter(|health| Some(health.maxmemory) == bytes);
     match (outcome, in_force) {
-        (Ok(_), Some(health)) if health.feature_level == FeatureLevel::V1.0 => Ok(()),
+        (Ok(_), Some(health)) if !FeatureLevel(health.feature_level).has_cluster_state() => Ok(()),
         (Ok(error @ Reply::Error(_)), _) => Err(error),
         (Ok(_), _) | (Err(Error::NotLeader { .. } | Error::NoLeader), Some(_)) => Ok(()),
         (Err(error), _) => Err(error_reply(shared, &error)),

@@ -33,7 +33,7 @@ pub(crate) fn text(level: FeatureLevel) -> String {
 /// Returns the names and versions of the Redis modules whose commands a feature level has.
 pub(crate) fn modules(level: FeatureLevel) -> impl Iterator<Item = (&'static str, i64)> {
     let version = level.redis_version().iter().fold(0, |all, part| all * 100 + i64::from(*part));
-    let names = ["ReJSON", "search"].into_iter().filter(move |_| level >= FeatureLevel::V6);
+    let names = ["ReJSON", "search"].into_iter().filter(move |_| level.has_json());
     names.map(move |name| (name, version))
 }
 

@@ -52,7 +52,7 @@ impl DirectRequest {
 
     /// Gives a batch the request's limit on replies and its idempotency key.
     fn prepare(&self, batch: &mut Batch, level: FeatureLevel) {
-        if let Some(capacity) = self.capacity.as_ref().filter(|_| level >= FeatureLevel::V7) {
+        if let Some(capacity) = self.capacity.as_ref().filter(|_| level.omits_long_replies()) {
             batch.limit_reply_text(capacity.load(Ordering::Relaxed));
         }
         if let Some(key) = &self.key {

@@ -6,7 +6,7 @@ use std::time::Instant;
 use raftkv_storage::keyspace::acl::TRANSACTION_DENIED;
 use raftkv_storage::keyspace::command::{Batch, Pieces, WATCHED_KEY_CHANGED, is_discarded};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
-use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, watch};
+use raftkv_storage::keyspace::{DbIndex, Reply, watch};
 
 use super::context::ClientContext;
 use super::executor::Executor;
@@ -58,7 +58,7 @@ pub(super) fn watch_batch(
         return Err(Reply::error("ERR WATCH inside MULTI is not allowed"));
     }
     transaction.check_watch(keys, context.shared.options.max_request_bytes)?;
-    let has_touches = context.shared.backend.store.feature_level() >= FeatureLevel::V7;
+    let has_touches = context.shared.backend.store.feature_level().has_touch_log();
     let read = if has_touches { watch::start } else { watch::versions };
     let mut batch = read(keys).in_database(*db);
     login.attach_caller(&mut batch);

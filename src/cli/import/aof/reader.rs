@@ -147,8 +147,8 @@ impl<R: BufRead> Reader<R> {
                     None => return damaged("SELECT without a database number"),
                 }
             }
-            (b"xcfgset" | b"xidmprecord", _) if self.level < FeatureLevel::V6 => {}
-            (b"xadd", _) if self.level < FeatureLevel::V6 => {
+            (b"xcfgset" | b"xidmprecord", _) if !self.level.follows_redis_8_8() => {}
+            (b"xadd", _) if !self.level.follows_redis_8_8() => {
                 remove_producer(&mut command.args);
                 translate(command, self.db, (self.limits, self.level), all);
             }

@@ -152,7 +152,7 @@ impl Snapshots {
 
     /// Records the cluster's feature level. Below level 6, the cap on the log does not grow.
     pub(crate) fn set_feature_level(&mut self, level: FeatureLevel) {
-        self.may_roll_back = level < FeatureLevel::V6;
+        self.may_roll_back = !level.has_automatic_limits();
     }
 
     /// Fits the log's limits to the disk. They stay fixed until a due snapshot has been written.

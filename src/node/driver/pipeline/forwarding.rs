@@ -7,7 +7,6 @@ use raftkv_frontends::{Followers, Routing};
 use raftkv_replica::limits::Limits;
 use raftkv_replica::router::{Frame, JobId, Output, Router};
 use raftkv_replica::{Outcome, Replica, RequestId};
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
@@ -98,9 +97,9 @@ impl Forwarding {
         // Any replica answers these two by itself. At level 1, `maxmemory 0` is a local setting.
         // Below level 6 the leader may run a release that ends the link on a larger request.
         let level = replica.keyspace().cluster().level;
-        let limits = if level < FeatureLevel::V6 { self.limits.base() } else { self.limits };
+        let limits = if !level.has_automatic_limits() { self.limits.base() } else { self.limits };
         let is_too_large = batch.has_writes() && batch.size() > limits.entry_bytes();
-        let is_local_setting = level == FeatureLevel::V1
+        let is_local_setting = !level.has_cluster_state()
             && AdminEntry::of_batch(batch) == Some(AdminEntry::SetMaxmemory(Some(0)));
         !is_too_large && !is_local_setting
     }
@@ -192,7 +191,7 @@ impl Forwarding {
             Event::Ended => self.router.report_stream_ended(peer, replica),
             Event::Unreachable => self.router.report_unreachable(peer),
             // Every release with this level has forwarding, so another server has answered.
-            Event::Unsupported if replica.keyspace().cluster().level >= FeatureLevel::V3 => {
+            Event::Unsupported if replica.keyspace().cluster().level.has_forwarding() => {
                 self.router.report_unreachable(peer);
             }
             Event::Unsupported => self.router.report_unsupported(peer),

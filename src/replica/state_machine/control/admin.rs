@@ -115,7 +115,7 @@ pub(super) fn become_leader(is_founder: bool, writes: &Writes, cx: &mut ReplicaC
     }
     // This entry shares a write and a message with the one that names the cluster.
     let level = cx.peers.common_level();
-    if is_founder && level > FeatureLevel::V1 {
+    if is_founder && level > FeatureLevel::default() {
         propose(AdminEntry::Upgrade(level), writes, cx);
     }
     replicate_maxmemory(writes, cx);
@@ -139,7 +139,7 @@ pub(super) fn replicate_cache_flags(writes: &Writes, cx: &mut ReplicaContext<'_>
 
 /// On the leader, keeps the cluster's default equal to the voters' smallest `--maxmemory`.
 pub(super) fn replicate_maxmemory(writes: &Writes, cx: &mut ReplicaContext<'_>) {
-    let is_replicated = cx.applier.proposal_level() >= FeatureLevel::V2;
+    let is_replicated = cx.applier.proposal_level().has_cluster_state();
     let Some(leadership) = cx.leadership.as_ref().filter(|_| is_replicated) else { return };
     let applied = cx.applier.keyspace().cluster().default_maxmemory;
     let current = leadership.logged_maxmemory.unwrap_or(applied);
@@ -162,7 +162,7 @@ pub(super) fn follow_wall_clocks(writes: &Writes, cx: &mut ReplicaContext<'_>) {
     let applied = cx.applied();
     let due = cx.clock.due_offset().filter(|_| applied >= leadership.inherited_index);
     let Some(offset_ms) = due else { return };
-    if cx.applier.proposal_level() >= FeatureLevel::V6 {
+    if cx.applier.proposal_level().has_clock_offset() {
         propose(AdminEntry::SetClockOffset(offset_ms), writes, cx);
     } else if applied == cx.raft.last().index && !cx.applier.keyspace().depends_on_time() {
         cx.clock.jump_forward();
@@ -230,7 +230,7 @@ fn plan_clock_reset(level: FeatureLevel, clock: &Clock) -> Result<AdminEntry, Re
     level.require(FeatureLevel::V2)?;
     let reason = "ERR no majority of the nodes' clocks agrees: correct the clocks first";
     let agreed_ms = clock.agreed_ms().ok_or(Reply::error(reason))?;
-    if level >= FeatureLevel::V6 {
+    if level.has_clock_offset() {
         return Ok(AdminEntry::SetClockOffset(clock.offset_back_to(agreed_ms)));
     }
     Ok(AdminEntry::ResetClock(agreed_ms))

@@ -252,13 +252,13 @@ impl Peers {
         level: FeatureLevel,
         limits: Limits,
     ) -> usize {
-        let is_v1 = level == FeatureLevel::V1;
+        let is_v1 = !level.has_cluster_state();
         let limit = |entry_bytes: usize, value_bytes: u32| match is_v1 {
             true => entry_bytes.min(value_bytes as usize + V1_ENTRY_OVERHEAD_BYTES),
             false => entry_bytes,
         };
         // Below level 6, a voter that has not reported may run a release with the base limits.
-        let limits = if level < FeatureLevel::V6 { limits.base() } else { limits };
+        let limits = if !level.has_automatic_limits() { limits.base() } else { limits };
         let own = limit(limits.entry_bytes(), limits.value_bytes());
         self.smallest(raft, own, |peer| limit(peer.entry_bytes_max, peer.value_bytes_max))
     }

@@ -28,7 +28,7 @@ impl Awaited {
     /// A batch is searched only once, because a long queue may enter many jobs that end early.
     pub(super) fn find(&mut self, batch: &Batch, blocked: &BlockedClients, level: FeatureLevel) {
         let is_pipeline = batch.len() > 1 && !batch.is_atomic();
-        if !(is_pipeline && blocked.has_queued() && level >= FeatureLevel::V6) {
+        if !(is_pipeline && blocked.has_queued() && level.has_joined_batches()) {
             return;
         }
         if std::mem::replace(&mut self.is_searched, true) {

@@ -81,7 +81,7 @@ impl MemoryLimit {
     /// Handles `CONFIG SET maxmemory 0` at level 1, where the first release accepted it on any
     /// node. Returns whether the batch was that command.
     pub(super) fn try_lift(&mut self, batch: &Batch, level: FeatureLevel) -> bool {
-        let is_lifted = level == FeatureLevel::V1
+        let is_lifted = !level.has_cluster_state()
             && AdminEntry::of_batch(batch) == Some(AdminEntry::SetMaxmemory(Some(0)));
         self.is_unlimited |= is_lifted;
         is_lifted
@@ -94,7 +94,7 @@ impl MemoryLimit {
         batch: &Batch,
         cx: &mut ReplicaContext<'_>,
     ) -> Result<(), Vec<Reply>> {
-        let is_level_1 = cx.applier.proposal_level() < FeatureLevel::V2;
+        let is_level_1 = !cx.applier.proposal_level().has_cluster_state();
         let Some(leadership) = cx.leadership.as_mut().filter(|_| is_level_1) else { return Ok(()) };
         let keyspace = cx.applier.keyspace();
         let limit @ 1.. = self.maxmemory(cx.raft, keyspace, cx.peers) else { return Ok(()) };

@@ -20,7 +20,7 @@ use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, Position, time_entry};
 use raftkv_storage::keyspace::waits::{WaitQueue, is_nothing};
-use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
+use raftkv_storage::keyspace::{Keyspace, Reply};
 use raftkv_storage::types::{EntryId, Index};
 
 use super::applier::{Applied, Applier, PendingWrite, audited_user};
@@ -96,7 +96,7 @@ impl Writes {
     ) -> bool {
         if self.scripts.has_thread()
             && cx.leadership.is_some()
-            && cx.applier.proposal_level() >= FeatureLevel::V3
+            && cx.applier.proposal_level().has_script_effects()
             && cx.applier.keyspace().needs_speculation(&batch, cx.limits.logged_value_bytes())
         {
             self.submit_script(request, batch, cx);

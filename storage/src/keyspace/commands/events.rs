@@ -4,7 +4,6 @@
 //! is disabled, its events cost one flag test and no key look-up.
 
 use crate::keyspace::db::item::Item;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::primitives::event_classes::EventClasses;
@@ -51,7 +50,7 @@ pub(super) fn set_with(writer: &mut Writer<'_>, key: &[u8], value: &[u8], expiry
 
 /// Writes a string whose deadline has passed, which leaves no key.
 fn set_expired(writer: &mut Writer<'_>, key: &[u8]) {
-    if writer.database.cluster().level >= FeatureLevel::V4 {
+    if writer.database.cluster().level.follows_redis_8_4() {
         delete(writer, key);
         return;
     }

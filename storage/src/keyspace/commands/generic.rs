@@ -282,7 +282,7 @@ fn object(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let Some(item) = reader.get(args.at(1)) else { return Ok(Reply::Null) };
     Ok(match spec.short_name() {
         "encoding" => Reply::bulk(encoding(item.value(), reader.cluster.level)),
-        "refcount" if reader.cluster.level >= FeatureLevel::V4 => Reply::Integer(1),
+        "refcount" if reader.cluster.level.follows_redis_8_4() => Reply::Integer(1),
         "refcount" => Reply::Integer(owners(item.value())),
         "idletime" => Reply::Integer(0),
         _ => Reply::error(
@@ -300,7 +300,7 @@ fn encoding(value: Value<'_>, level: FeatureLevel) -> &'static str {
         Value::Str(bytes) if bytes.len() <= EMBEDDED_BYTES_MAX => "embstr",
         Value::Str(_) => "raw",
         Value::Collection(Collection::List(list))
-            if level >= FeatureLevel::V4 && list.fits_listpack() =>
+            if level.follows_redis_8_4() && list.fits_listpack() =>
         {
             "listpack"
         }

@@ -139,7 +139,7 @@ impl<'a> Options<'a> {
             with_types: false,
             names_only: false,
         };
-        let is_v4 = level >= FeatureLevel::V4;
+        let is_redis_8_4 = level.follows_redis_8_4();
         while let Some(name) = args.split_off_first() {
             let mut value = || args.split_off_first().copied().ok_or(SYNTAX);
             match (upper(name, &mut [0; 16]), target) {
@@ -152,13 +152,13 @@ impl<'a> Options<'a> {
                 }
                 (b"MATCH", _) => options.pattern = Some(value()?),
                 (b"TYPE", Target::Keys) => options.type_name = Some(value()?.to_vec()),
-                (b"WITHTYPE", Target::Keys) if level >= FeatureLevel::V6 => {
+                (b"WITHTYPE", Target::Keys) if level.has_typed_scan() => {
                     options.with_types = true;
                 }
-                (b"NOVALUES", Target::Hash) | (b"NOSCORES", Target::Zset) if is_v4 => {
+                (b"NOVALUES", Target::Hash) | (b"NOSCORES", Target::Zset) if is_redis_8_4 => {
                     options.names_only = true;
                 }
-                (b"NOVALUES", _) if is_v4 => {
+                (b"NOVALUES", _) if is_redis_8_4 => {
                     return Err(Reply::error("ERR NOVALUES option can only be used in HSCAN"));
                 }
                 _ => return Err(SYNTAX),
@@ -234,7 +234,7 @@ pub(super) fn small<M>(
 
 /// Parses a cursor. Below feature level 4 a negative one wraps around, as in Redis 7.0.
 pub(super) fn cursor(reader: &Reader<'_>, text: &[u8]) -> Result<u64, Reply> {
-    let cursor = if reader.cluster.level < FeatureLevel::V4 {
+    let cursor = if !reader.cluster.level.follows_redis_8_4() {
         parse_cursor(text)
     } else if text.trim_ascii_start().is_empty() || parse_i64(text).is_some_and(i64::is_negative) {
         None

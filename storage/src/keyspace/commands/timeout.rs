@@ -14,7 +14,7 @@ pub(super) fn check_timeout(text: &[u8], level: FeatureLevel) -> Result<(), Repl
         Ok(milliseconds) => *milliseconds > TIMEOUT_MS_MAX,
         Err(error) => *error == NEGATIVE && !text.starts_with(b"-"),
     };
-    if is_too_large && level >= FeatureLevel::V4 {
+    if is_too_large && level.follows_redis_8_4() {
         return Err(Reply::error("ERR timeout is out of range"));
     }
     timeout.map(drop)

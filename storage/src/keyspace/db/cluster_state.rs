@@ -112,7 +112,7 @@ impl ClusterState {
     /// Raises the feature level of a cluster that has been in use. One that skips level 7 has never
     /// had stemming, so it stays off by default, and applications keep their search results.
     pub fn upgrade(&mut self, level: FeatureLevel) {
-        if self.level < FeatureLevel::V7 && level >= FeatureLevel::V8 {
+        if !self.level.has_ranked_search() && level.has_default_language() {
             Arc::make_mut(self.settings.get_or_insert_default()).predates_stemming = true;
         }
         self.level = self.level.max(level);
@@ -158,7 +158,7 @@ impl ClusterState {
 
     /// Records a change for WATCH.
     pub(crate) fn touch(&mut self, touch: Touch) {
-        if self.level >= FeatureLevel::V7 {
+        if self.level.has_touch_log() {
             self.touches.push(touch);
         }
     }
@@ -192,7 +192,7 @@ impl ClusterState {
     /// Returns whether snapshots and the digest include the sections. At level 1 both stay as the
     /// first release defined them.
     pub(crate) fn is_stored(&self) -> bool {
-        self.level > FeatureLevel::V1
+        self.level.has_cluster_state()
     }
 
     /// Writes the sections. The digest omits recorded replies and touched keys. It also omits

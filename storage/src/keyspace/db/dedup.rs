@@ -164,7 +164,7 @@ impl DedupTable {
         let replies = replies.filter(|bytes| bytes.len() <= REPLY_BYTES_MAX).unwrap_or_default();
         self.insert(Record { id, is_done, index, replies });
         let sessions_max =
-            if level >= FeatureLevel::V8 { SESSIONS_MAX } else { SESSIONS_MAX_BELOW_LEVEL_8 };
+            if level.checks_retries_at_apply() { SESSIONS_MAX } else { SESSIONS_MAX_BELOW_LEVEL_8 };
         if self.sessions.len() > sessions_max {
             self.drop_oldest_session();
         }

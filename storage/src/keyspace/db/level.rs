@@ -47,7 +47,7 @@ impl FeatureLevel {
 
     /// Returns whether small sets may use the listpack encoding.
     pub(crate) fn set_listpacks(self) -> Listpacks {
-        if self >= Self::V4 { Listpacks::Allowed } else { Listpacks::Forbidden }
+        if self.follows_redis_8_4() { Listpacks::Allowed } else { Listpacks::Forbidden }
     }
 
     /// Checks that a cluster at this level may use a feature.
@@ -64,6 +64,35 @@ impl FeatureLevel {
                  level {self}: update every node, then run 'raftkv cluster upgrade --endpoint URL'"
         )))
     }
+}
+
+/// Defines a method for each feature, which returns whether a cluster at this level has it. Code
+/// asks for a feature by name, and only this table knows the level that introduced it.
+macro_rules! features {
+    ($($level:ident: $($name:ident),+;)+) => {
+        #[doc(hidden)]
+        impl FeatureLevel {$($(
+            #[inline]
+            pub fn $name(self) -> bool {
+                self >= Self::$level
+            }
+        )+)+}
+    };
+}
+
+features! {
+    V2: has_cluster_state;
+    V3: has_stored_scripts, has_script_effects, has_forwarding, has_deduplication, has_users,
+        has_roster;
+    V4: follows_redis_8_4;
+    V5: has_idempotency_keys;
+    V6: follows_redis_8_8, has_json, has_typed_scan, has_clock_offset, has_automatic_limits,
+        has_joined_batches, has_incarnations, evicts_scripts, limits_working_memory,
+        tracks_writes_beside_imports, keeps_redundant_acl_rules;
+    V7: has_touch_log, omits_long_replies, has_ordered_batches, has_shards, has_sites,
+        has_ranked_search, keeps_indexes_in_imports;
+    V8: has_default_language, prefers_exact_words, has_normalized_scores, aggregates_like_redis,
+        checks_retries_at_apply, defers_eviction;
 }
 
 impl Default for FeatureLevel {

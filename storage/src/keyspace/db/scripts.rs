@@ -182,7 +182,7 @@ impl ScriptStore {
     /// The reply if the text does not fit. The store is then unchanged.
     pub fn apply_at(&mut self, level: FeatureLevel, change: ScriptChange<'_>) -> Result<(), Reply> {
         match change {
-            ScriptChange::Load(sha, source) if level >= FeatureLevel::V6 => self.load(sha, source),
+            ScriptChange::Load(sha, source) if level.evicts_scripts() => self.load(sha, source),
             _ => self.apply(change),
         }
     }

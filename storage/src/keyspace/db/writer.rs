@@ -9,7 +9,6 @@ use super::cluster_state::ClusterState;
 use super::database::Database;
 use super::imports::Scope;
 use super::item::{Item, Written};
-use super::level::FeatureLevel;
 use super::lookups::Lookups;
 use super::reader::Reader;
 use super::scratch::Usage;
@@ -156,7 +155,7 @@ impl Writer<'_> {
 
     /// Returns a deadline as the feature level stores it.
     pub(crate) fn storable(&self, deadline: Deadline) -> Deadline {
-        let keeps_kind = self.database.cluster().level >= FeatureLevel::V6;
+        let keeps_kind = self.database.cluster().level.has_clock_offset();
         if keeps_kind { deadline } else { Deadline::relative(deadline.ms()) }
     }
 

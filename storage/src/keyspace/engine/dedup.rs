@@ -10,7 +10,6 @@ use bytes::Bytes;
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::dedup::{DedupId, REPLIES_UNAVAILABLE, REPLY_BYTES_MAX};
 use crate::keyspace::db::idempotency::IdempotencyKey;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::scratch;
 use crate::keyspace::db::writer::{Access, Writer};
 use crate::keyspace::primitives::reply::Reply;
@@ -42,7 +41,7 @@ impl RequestIds {
             *self = Self::default();
             return Some(replies);
         }
-        let key = self.key.take().filter(|_| cluster.level >= FeatureLevel::V5)?;
+        let key = self.key.take().filter(|_| cluster.level.has_idempotency_keys())?;
         let replies = cluster.idempotency.replay(key, now, cluster.idempotency_bounds());
         self.key = replies.is_none().then_some(key);
         replies
@@ -77,7 +76,10 @@ impl ClusterState {
 /// Returns the replies of an attempt that must not be executed. If a retry's record may have been
 /// dropped, only the router stops that retry below feature level 8.
 fn replay_attempt(cluster: &ClusterState, id: DedupId) -> Option<Vec<Reply>> {
-    if id.attempt > 0 && cluster.level >= FeatureLevel::V8 && cluster.dedup.may_have_forgotten(id) {
+    if id.attempt > 0
+        && cluster.level.checks_retries_at_apply()
+        && cluster.dedup.may_have_forgotten(id)
+    {
         return Some(vec![REPLIES_UNAVAILABLE]);
     }
     cluster.dedup.replay(id)

@@ -16,7 +16,6 @@ use crate::keyspace::commands::internal::cache::{CONFIGURE, EVICT, FLAGS};
 use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::cache::scope::CacheScope;
 use crate::keyspace::db::key_id::KeyId;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::spec::memory::Growth;
 use crate::keyspace::values::footprint::CACHE_ENTRY;
 use crate::types::Index;
@@ -182,7 +181,7 @@ impl Keyspace {
     #[must_use]
     pub fn defers_eviction(&self) -> bool {
         self.database.tables().recency().is_some()
-            && self.cluster().level >= FeatureLevel::V8
+            && self.cluster().level.defers_eviction()
             && self.cluster().maxmemory() > 0
     }
 

@@ -21,7 +21,6 @@ use super::reads::Reads;
 use super::{dedup, hits, key_miss};
 use crate::keyspace::commands::internal::{import, serve};
 use crate::keyspace::db::idempotency::KEY_OUT_OF_MEMORY;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::lookups::Lookups;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY, Usage};
@@ -112,7 +111,7 @@ pub(super) fn entry(
 fn usage(writer: &Writer<'_>, records_replies: bool) -> Usage {
     let cluster = writer.database.cluster();
     // Recorded replies are replicated state, so older levels must keep theirs.
-    let limits_reads = !records_replies || cluster.level >= FeatureLevel::V6;
+    let limits_reads = !records_replies || cluster.level.limits_working_memory();
     let read_bytes_left = limits_reads.then(|| cluster.working_memory());
     Usage { data_before: writer.used_memory(), replies: 0, read_bytes_left }
 }

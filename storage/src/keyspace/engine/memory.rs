@@ -86,7 +86,7 @@ pub(super) fn slack(limit: u64) -> u64 {
 /// one may grow by a quarter, because its node may not have the memory for more.
 fn excess_max(limit: u64, level: FeatureLevel) -> u64 {
     let large = limit.min(256 << 20).max(limit / 4);
-    if level >= FeatureLevel::V8 { slack(limit).max(large) } else { slack(limit) }
+    if level.defers_eviction() { slack(limit).max(large) } else { slack(limit) }
 }
 
 /// The thresholds for one log entry, in counted bytes.
@@ -113,7 +113,7 @@ impl Quota {
         let limit = Some(cluster.maxmemory()).filter(|limit| *limit > 0).unwrap_or(u64::MAX);
         let capacity = limit.max(cluster.default_maxmemory);
         // From level 6 on, a higher value limit does not let the data overshoot further.
-        let value_bytes = match cluster.level >= FeatureLevel::V6 {
+        let value_bytes = match cluster.level.limits_working_memory() {
             true => writer.value_bytes_max.min(EntryHeader::VALUE_BYTES_MAX as usize),
             false => writer.value_bytes_max,
         };
@@ -199,8 +199,8 @@ impl Quota {
         let (mut may_be_costly, mut copied) = (false, 0usize);
         // From level 6 on, edits are bounded more tightly than by the value limit. An edit's copy
         // takes working memory only if a reply holds the string.
-        let is_v6 = writer.database.cluster().level >= FeatureLevel::V6;
-        let mut holds_copies = !is_v6;
+        let limits_memory = writer.database.cluster().level.limits_working_memory();
+        let mut holds_copies = !limits_memory;
         while let Ok(Some(spec)) = commands.next(&mut args) {
             let growth = spec.growth(args.from(0));
             if used > self.limit && self.refuses(growth, writer) {
@@ -212,7 +212,7 @@ impl Quota {
             }
             holds_copies |=
                 spec.returns_string(args.from(0)) || spec.copies() && spec.cost.edit_end.is_none();
-            let end = spec.cost.edit_end.filter(|_| is_v6 && growth == Growth::Offset);
+            let end = spec.cost.edit_end.filter(|_| limits_memory && growth == Growth::Offset);
             let reach = end.map_or(usize::MAX, |end| end(args.from(0), 0));
             grows |= growth != Growth::None;
             at_most = at_most.saturating_add(match growth {

@@ -32,7 +32,7 @@ pub(crate) fn deserialize(
     expiry_time: u64,
 ) -> Result<Option<Owned>, Reply> {
     let (body, dialect) = payload::verify(payload, cluster.level)?;
-    if cluster.level < FeatureLevel::V4 {
+    if !cluster.level.follows_redis_8_4() {
         return legacy::read(&mut Input::new(body, value_bytes_max, cluster)).map(Some);
     }
     let bytes_max = unpacked_bytes_max(value_bytes_max, cluster) + EXPANSION_MAX * body.len();

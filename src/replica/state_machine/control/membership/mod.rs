@@ -244,7 +244,7 @@ impl Membership {
     }
 
     fn append_roster(&mut self, roster: Roster, writes: &Writes, cx: &mut ReplicaContext<'_>) {
-        if cx.applier.proposal_level() >= FeatureLevel::V3
+        if cx.applier.proposal_level().has_roster()
             && roster != **self.roster()
             && let Ok(entry) = writes.propose(roster_entry(&roster, cx.stamp()), cx.raft)
         {
@@ -273,7 +273,7 @@ impl Membership {
             catch_up,
             since_ms,
             named: &self.named,
-            allows_returns: self.allows_returns && cx.applier.proposal_level() >= FeatureLevel::V6,
+            allows_returns: self.allows_returns && cx.applier.proposal_level().has_incarnations(),
             data_bytes: cx.applier.keyspace().used_memory(),
         }
     }
@@ -374,7 +374,7 @@ fn current_site(
     record: &MemberRecord,
     cx: &ReplicaContext<'_>,
 ) -> (Option<Site>, bool) {
-    let is_logged = cx.applier.proposal_level() >= FeatureLevel::V7;
+    let is_logged = cx.applier.proposal_level().has_sites();
     let site = cx.peers.site_of(id, cx.raft).filter(|_| is_logged).or(record.site);
     let votes = site.is_some() && cx.raft.configuration().is_voter(id);
     (site, votes || record.has_voted && site == record.site)

@@ -84,7 +84,7 @@ impl HealthCheck<'_> {
             health.alarms.push(Alarm::new("log_time_ahead", None, message));
         }
         let behind_ms = agreed_ms.saturating_sub(self.clock.now_ms());
-        if behind_ms > ABSORBED_MS && self.level < FeatureLevel::V6 {
+        if behind_ms > ABSORBED_MS && !self.level.has_clock_offset() {
             let message = format!(
                 "clock skew: log time is {behind_ms} ms behind the wall clocks, and following them \
                  needs feature level 6: run 'raftkv cluster upgrade --endpoint URL'"

@@ -6,7 +6,6 @@ use std::borrow::Cow;
 use std::ops::Range;
 
 use crate::keyspace::commands::strings::range::{clamped, span};
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
@@ -56,7 +55,7 @@ fn string_and_range<'a, T>(
     key: &[u8],
     range: Result<T, Reply>,
 ) -> Result<Option<(Str<'a>, T)>, Reply> {
-    let range = if reader.cluster.level >= FeatureLevel::V4 { Ok(range?) } else { range };
+    let range = if reader.cluster.level.follows_redis_8_4() { Ok(range?) } else { range };
     reader.string(key)?.map(|string| Ok((string, range?))).transpose()
 }
 
@@ -80,7 +79,8 @@ pub(super) fn bitcount(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Re
         [start, end, unit] => {
             let (start, end) = (integer(start)?, integer(end)?);
             // Redis 7.0 ignores the unit of a range that is empty at any length.
-            let ignores_unit = reader.cluster.level < FeatureLevel::V4 && end < start && start < 0;
+            let ignores_unit =
+                !reader.cluster.level.follows_redis_8_4() && end < start && start < 0;
             Ok((start, end, if ignores_unit { Unit::Byte } else { Unit::parse(unit)? }))
         }
         _ => Err(SYNTAX),

@@ -184,7 +184,7 @@ impl<'a> Request<'a> {
         match (name, rest) {
             _ if matches!(self.shape, Some((Shape::Polygon(_), _))) => Err(SYNTAX),
             (b"BYPOLYGON", [count, coordinates @ ..])
-                if self.level >= FeatureLevel::V4
+                if self.level.follows_redis_8_4()
                     && !(is_from_point || self.is_from_member || self.shape.is_some()) =>
             {
                 let (polygon, taken) = Polygon::parse(count, coordinates)?;

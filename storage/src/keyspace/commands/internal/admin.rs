@@ -64,7 +64,7 @@ fn upgrade(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let level = level.ok_or(SYNTAX)?;
     // A new cluster's first leader raises the level from 1 before any write. That is no upgrade of
     // a cluster in use.
-    if state.level == FeatureLevel::V1 && !has_keys {
+    if !state.level.has_cluster_state() && !has_keys {
         state.level = state.level.max(level);
     } else {
         state.upgrade(level);

@@ -117,15 +117,15 @@ fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     if record.holds_expiry {
         writer.expiry_time = 0;
     }
-    let has_level_6 = writer.database.cluster().level >= FeatureLevel::V6;
-    if has_level_6 && record.shared_dbs.is_empty() && record.failure.is_none() {
+    let tracks_writes = writer.database.cluster().level.tracks_writes_beside_imports();
+    if tracks_writes && record.shared_dbs.is_empty() && record.failure.is_none() {
         record.unshared_until = writer.index;
     }
     writer.database.change().ok_or(Reply::Null)?.cluster_mut().imports.insert(id, record);
-    if has_level_6 && flags & BEGINS != 0 {
+    if tracks_writes && flags & BEGINS != 0 {
         discard_staged(writer, id);
     }
-    let (replaces, undoes) = (flags & REPLACES != 0, has_level_6 && flags & UNDOES != 0);
+    let (replaces, undoes) = (flags & REPLACES != 0, tracks_writes && flags & UNDOES != 0);
     writer.import = Scope { id: Some(id), replaces, undoes, ..Scope::default() };
     Ok(Reply::Ok)
 }
@@ -188,7 +188,7 @@ fn flush(writer: &mut Writer<'_>, _: &Args<'_>) -> Result<Reply, Reply> {
     } else if writer.store().len() > 0 {
         // A flush on the source drops the search indexes, but a new copy needs them again.
         let cluster = writer.database.cluster();
-        let keeps_indexes = writer.import.undoes && cluster.level >= FeatureLevel::V7;
+        let keeps_indexes = writer.import.undoes && cluster.level.keeps_indexes_in_imports();
         let kept: Vec<_> = cluster.indexes.of(db).filter(|_| keeps_indexes).cloned().collect();
         let database = writer.database.change().ok_or(Reply::Null)?;
         database.clear_one(db);
@@ -215,11 +215,11 @@ pub(crate) fn check_whole_databases(
     if !writer.database.cluster().imports.is_empty()
         && let Some(database) = writer.database.change()
     {
-        let has_level_6 = database.cluster().level >= FeatureLevel::V6;
+        let tracks_writes = database.cluster().level.tracks_writes_beside_imports();
         for record in database.cluster_mut().imports.others_mut(id) {
             if id.is_none() {
                 record.fail("a client has flushed or swapped a database");
-                if has_level_6 {
+                if tracks_writes {
                     // A swap moves the keys of others, and undoing the import must spare them.
                     record.shared_dbs.0 |= dbs.0;
                     if !record.foreign_keys.is_empty() {
@@ -249,8 +249,9 @@ pub(crate) fn observe(
         return handler(writer, args);
     }
     // The record of a finished import stays for days. It must not slow every write.
-    let (db, has_level_6) = (writer.db, writer.database.cluster().level >= FeatureLevel::V6);
-    let is_settled = has_level_6
+    let (db, tracks_writes) =
+        (writer.db, writer.database.cluster().level.tracks_writes_beside_imports());
+    let is_settled = tracks_writes
         && imports
             .others(writer.import.id)
             .all(|record| !record.holds_expiry && record.shared_dbs.contains(db));

@@ -64,7 +64,7 @@ fn work(args: &[&[u8]], _: usize) -> usize {
 /// Checks the arguments, and returns the header.
 fn validated(writer: &Writer<'_>, args: &Args<'_>) -> Result<Header, Reply> {
     let (key, payload) = (args.at(0), args.at(2));
-    let has_documents = writer.database.cluster().level >= FeatureLevel::V6;
+    let has_documents = writer.database.cluster().level.has_json();
     let header = Header::parse(args.at(1))
         .filter(|header| has_documents || header.value_type != Type::Document)
         .ok_or_else(|| refuse(PartError::Damaged("the header is malformed")))?;

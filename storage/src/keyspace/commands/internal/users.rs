@@ -35,7 +35,7 @@ fn change_users(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply
     let change = Change::from_args(args.from(0)).ok_or(SYNTAX)?;
     let cluster = writer.database.cluster();
     let redundant =
-        if cluster.level >= FeatureLevel::V6 { Redundant::Keep } else { Redundant::Drop };
+        if cluster.level.keeps_redundant_acl_rules() { Redundant::Keep } else { Redundant::Drop };
     let (users, reply) = cluster.users.with_change(&change, redundant)?;
     writer.database.change().ok_or(Reply::Null)?.cluster_mut().users = Arc::new(users);
     Ok(reply)

@@ -114,7 +114,7 @@ fn start_command(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 fn guard_command(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (reader, (seen, _)) = (writer.reader(), args.from(0).as_chunks());
     // Below level 7 a token must fail, as in older releases, which compare it as a plain version.
-    let is_understood = reader.cluster.level >= FeatureLevel::V7
+    let is_understood = reader.cluster.level.has_touch_log()
         || seen.iter().all(|[_, token]| split_token(token).is_none());
     let is_same = is_understood && is_unchanged(&reader, seen);
     Ok(if is_same { Reply::Ok } else { Reply::Null })

@@ -223,7 +223,7 @@ fn ltrim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let range = range(args.from(0))?;
     if writer.kind::<List>(args.at(0))?.is_some() {
         // In Redis it counts as a write for WATCH and for caches, even if it removes nothing.
-        let always_writes = writer.database.cluster().level >= FeatureLevel::V6;
+        let always_writes = writer.database.cluster().level.follows_redis_8_8();
         let is_no_op =
             |list: &List| !always_writes && places(range, list.len()).len() == list.len();
         writer.edit_unless(args.at(0), is_no_op, |list| {

@@ -140,7 +140,7 @@ pub(super) fn lrem(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Re
 /// Parses a count whose sign is a direction. From level 4 on, its magnitude must fit an `i64`.
 pub(super) fn signed_count(text: &[u8], level: FeatureLevel) -> Result<i64, Reply> {
     match integer(text)? {
-        i64::MIN if level >= FeatureLevel::V4 => Err(Reply::error(format!(
+        i64::MIN if level.follows_redis_8_4() => Err(Reply::error(format!(
             "ERR value is out of range, value must between -{0} and {0}",
             i64::MAX
         ))),

@@ -61,7 +61,9 @@ pub(super) fn alter_level(args: &[&[u8]]) -> FeatureLevel {
 /// Below level 7, refuses newer syntax as older releases do, because one may have logged the call.
 fn check_level(writer: &Writer<'_>, definition: Definition) -> Result<Definition, Reply> {
     match definition.level_7_part {
-        Some(part) if writer.database.cluster().level < FeatureLevel::V7 => Err(unsupported(part)),
+        Some(part) if !writer.database.cluster().level.has_ranked_search() => {
+            Err(unsupported(part))
+        }
         _ => Ok(definition),
     }
 }

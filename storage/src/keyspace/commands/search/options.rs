@@ -102,7 +102,7 @@ impl<'s, 'a> QueryOptions<'s, 'a> {
     pub(super) fn check_scorer(&self) -> Result<(), Reply> {
         match self.scorer.as_deref() {
             None | Some("BM25STD" | "BM25") => Ok(()),
-            Some(NORMALIZED) if self.level >= FeatureLevel::V8 => Ok(()),
+            Some(NORMALIZED) if self.level.has_normalized_scores() => Ok(()),
             Some(name) => Err(unsupported(&format!("SCORER {name}, unlike BM25STD,"))),
         }
     }
@@ -125,8 +125,8 @@ impl<'s, 'a> QueryOptions<'s, 'a> {
             parameters: &self.parameters,
             dialect: self.dialect,
             is_verbatim: self.is_verbatim,
-            has_level_7: self.level >= FeatureLevel::V7,
-            prefers_exact_words: self.level >= FeatureLevel::V8,
+            has_ranked_search: self.level.has_ranked_search(),
+            prefers_exact_words: self.level.prefers_exact_words(),
             stop_words: if self.has_stop_words { &definition.stop_words } else { StopWords::NONE },
             text_fields,
         };

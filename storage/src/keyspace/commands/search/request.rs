@@ -194,7 +194,7 @@ impl<'s, 'a> Options<'s, 'a> {
     ) -> Result<(), Reply> {
         match option {
             // Older releases log such a call, and record this error as its reply.
-            _ if self.shared.level < FeatureLevel::V7 && LEVEL_7_OPTIONS.contains(&option) => {
+            _ if !self.shared.level.has_ranked_search() && LEVEL_7_OPTIONS.contains(&option) => {
                 return Err(unsupported(&format!("the FT.SEARCH option {option}")));
             }
             "NOCONTENT" => self.has_content = false,

@@ -14,7 +14,6 @@ use std::cmp::Ordering;
 use bytes::Bytes;
 
 use super::events;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::SORTED;
 use crate::keyspace::db::writer::Writer;
@@ -163,7 +162,7 @@ fn weigh<'a>(
     let Some(text) = text else { return Ok(Weight::Number(0.0)) };
     let error = "ERR One or more scores can't be converted into double";
     let parse =
-        if finder.level() >= FeatureLevel::V4 { double::parse } else { double::parse_weight };
+        if finder.level().follows_redis_8_4() { double::parse } else { double::parse_weight };
     parse(&text).map(Weight::Number).ok_or(Reply::error(error))
 }
 

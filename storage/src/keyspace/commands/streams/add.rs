@@ -90,7 +90,7 @@ impl<'a> Options<'a> {
                 self.limit = Some(limit);
                 Ok(Some(place + 2))
             }
-            _ if self.references.is_some() || self.syntax.level < FeatureLevel::V4 => Ok(None),
+            _ if self.references.is_some() || !self.syntax.level.follows_redis_8_4() => Ok(None),
             word => {
                 self.references = references(word);
                 Ok(self.references.map(|_| place + 1))
@@ -106,7 +106,7 @@ impl<'a> Options<'a> {
                 self.no_stream = true;
                 place += 1;
             } else if let Some(sender) = Sender::find(from(args, place))
-                && self.syntax.level >= FeatureLevel::V6
+                && self.syntax.level.follows_redis_8_8()
             {
                 if self.sender.replace(sender).is_some() {
                     let text = "ERR syntax error, IDMP/IDMPAUTO specified multiple times";

@@ -1,7 +1,6 @@
 //! XCLAIM and XAUTOCLAIM: transfer pending entries to another consumer.
 
 use super::common::{self, count_again, edit_group, entry_reply, is_replay, is_v4, no_group};
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::db::writer::Writer;
@@ -164,7 +163,7 @@ pub(super) fn typical_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize>
 /// Returns the working memory of XCLAIM if it claims every ID, or some figure above the budget. An
 /// ID may be repeated. Below feature level 6 there is no limit.
 pub(super) fn exact_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    if reader.cluster.level < FeatureLevel::V6 {
+    if !reader.cluster.level.limits_working_memory() {
         return None;
     }
     let (stream, ids) = claimed(reader, args)?;

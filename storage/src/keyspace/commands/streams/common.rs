@@ -18,13 +18,13 @@ use crate::keyspace::values::stream::trim::References;
 
 /// Returns whether streams behave as in Redis 8.4, and not as in 7.0.
 pub(super) fn is_v4(cluster: &ClusterState) -> bool {
-    cluster.level >= FeatureLevel::V4
+    cluster.level.follows_redis_8_4()
 }
 
 /// Returns a delivery count after one more delivery. From level 6 on it stays at the maximum, which
 /// XNACK FATAL sets.
 pub(super) fn count_again(count: i64, level: FeatureLevel) -> i64 {
-    if level >= FeatureLevel::V6 { count.saturating_add(1) } else { count.wrapping_add(1) }
+    if level.follows_redis_8_8() { count.saturating_add(1) } else { count.wrapping_add(1) }
 }
 
 /// Returns the level that a call needs, given whether it uses an option that 7.0 lacks.

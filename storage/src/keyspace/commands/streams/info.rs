@@ -3,7 +3,6 @@
 use super::common::{check_entries, cost_from};
 use super::common::{entry_reply, is_v4, no_such_group};
 use super::pending::LISTED;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::primitives::number::{self, integer};
@@ -155,7 +154,7 @@ fn head(reader: &Reader<'_>, stream: &Stream) -> Vec<(&'static str, Reply)> {
         ("entries-added", Reply::Integer(added as i64)),
         ("recorded-first-entry-id", first.reply()),
     ];
-    if reader.cluster.level >= FeatureLevel::V6 {
+    if reader.cluster.level.follows_redis_8_8() {
         let producers = stream.producers().cloned().unwrap_or_default();
         let [tracked_producers, tracked_messages] = producers.tracked(reader.clock);
         fields.extend([
@@ -193,7 +192,7 @@ fn in_full(reader: &Reader<'_>, stream: &Stream, history: &History, count: usize
             ("lag", number_or_null(history.lag(group.entries_read, group.last_id))),
             ("pel-count", number::reply(group.pending().len())),
         ];
-        if reader.cluster.level >= FeatureLevel::V6 {
+        if reader.cluster.level.follows_redis_8_8() {
             fields.push(("nacked-count", number::reply(group.released_len())));
         }
         fields.push(("pending", pending(group, count)));

@@ -68,7 +68,7 @@ pub(super) fn delex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, R
     if args.len() == 1 {
         return Ok(delete_if(writer, key, true));
     }
-    if writer.database.cluster().level < FeatureLevel::V4
+    if !writer.database.cluster().level.follows_redis_8_4()
         && comparison.is_none_or(|comparison| comparison.by_digest)
     {
         return Err(Reply::error("ERR Invalid condition. Use IFEQ or IFNE"));

@@ -72,8 +72,8 @@ impl<'a> Options<'a> {
     ) -> Result<(), Reply> {
         let (comparison, argument) = Comparison::parse(name).zip(argument).ok_or(SYNTAX)?;
         let is_allowed = match self.comparison {
-            None => level >= FeatureLevel::V4 || comparison == Comparison::IFEQ,
-            Some((earlier, _)) => level >= FeatureLevel::V4 && comparison == earlier,
+            None => level.follows_redis_8_4() || comparison == Comparison::IFEQ,
+            Some((earlier, _)) => level.follows_redis_8_4() && comparison == earlier,
         };
         if !is_allowed || self.if_absent || self.if_present {
             return Err(SYNTAX);

@@ -200,7 +200,7 @@ impl Aggregate {
             b"SUM" => Ok(Self::Sum),
             b"MIN" => Ok(Self::Min),
             b"MAX" => Ok(Self::Max),
-            b"COUNT" if level >= FeatureLevel::V6 => Ok(Self::Count),
+            b"COUNT" if level.follows_redis_8_8() => Ok(Self::Count),
             _ => Err(SYNTAX),
         }
     }

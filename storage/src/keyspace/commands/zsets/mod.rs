@@ -361,7 +361,7 @@ fn zscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let options = scan::Options::parse(args.from(2), scan::Target::Zset, reader.cluster.level)?;
     let (mut found, mut sharer) = (Vec::new(), Sharer::default());
     let text_of = match zset.ordered() {
-        _ if reader.cluster.level >= FeatureLevel::V4 => shortest_text,
+        _ if reader.cluster.level.follows_redis_8_4() => shortest_text,
         Some(_) => double_text,
         None => small_score_text,
     };

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use crate::keyspace::commands::streams::{deliver, read};
 use crate::keyspace::db::dedup::DedupId;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::number::count;
@@ -49,7 +48,7 @@ impl Lane {
     /// Returns the number of available elements, or an error if the consumer group is gone.
     pub(crate) fn available(&self, reader: &Reader<'_>) -> Result<usize, Reply> {
         if let Some(group) = &self.group {
-            if reader.cluster.level >= FeatureLevel::V4 {
+            if reader.cluster.level.follows_redis_8_4() {
                 let unread = reader.kind::<Stream>(&self.key)?.and_then(|it| it.unread(group));
                 return unread.ok_or_else(|| deliver::missing_group(&self.key, group));
             }

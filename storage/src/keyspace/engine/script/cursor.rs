@@ -4,7 +4,6 @@ use super::host::{Aborted, Host, REPLY_BYTES_PER_ELEMENT};
 use super::speculation::Interpreter;
 use super::waiters::Waiters;
 use super::watches::Watches;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::scratch;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::engine::batch::steps::{Step, StepKind, WATCHED_KEY_CHANGED};
@@ -344,7 +343,7 @@ impl<'a> Cursor<'a> {
         const OVERHEAD_BYTES: usize = 32;
         let is_recorded =
             self.request.dedup_id().is_some() || self.request.idempotency_key().is_some();
-        if !is_recorded || spec.is_scripting() || host.level() < FeatureLevel::V7 {
+        if !is_recorded || spec.is_scripting() || !host.level().omits_long_replies() {
             return;
         }
         let (is_added, bytes) = (seed.is_none(), scratch::weight(reply));

@@ -235,7 +235,7 @@ impl<'a> Host<'a> {
 
     pub(super) fn add_cost(&mut self, elements: usize) {
         self.cost = self.cost.saturating_add(elements);
-        if self.cost > CHEAP_ELEMENTS && self.level() >= FeatureLevel::V3 {
+        if self.cost > CHEAP_ELEMENTS && self.level().has_script_effects() {
             self.effects.set_cost(self.cost);
         }
     }
@@ -319,7 +319,7 @@ impl<'a> Host<'a> {
     /// of the nodes. Below level 3 its effects are a transaction, which apply must accept.
     fn exceeds_memory(&self, growth: Growth) -> bool {
         let used = self.writer.used_memory();
-        if self.level() >= FeatureLevel::V3 {
+        if self.level().has_script_effects() {
             return self.quota.is_overrun(growth.min(Growth::Bookkeeping), used);
         }
         self.quota.is_full(growth, self.writer.usage.data_before)

@@ -15,7 +15,6 @@ use super::cursor::Cursor;
 use super::host::{Aborted, Host};
 use super::waiters::Waiters;
 use crate::keyspace::db::idempotency::KEY_OUT_OF_MEMORY;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::lookups::Lookups;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::engine::dedup::{self, RequestIds};
@@ -216,7 +215,7 @@ impl Speculation {
         if let Some(key) = ids.key {
             effects.set_idempotency_key(key);
         }
-        if self.tip.cluster().level >= FeatureLevel::V3 {
+        if self.tip.cluster().level.has_script_effects() {
             effects.set_effects(logged, list);
         }
         effects.set_origin(batch.origin());

@@ -10,7 +10,6 @@ use bytes::Bytes;
 
 use super::host::Host;
 use crate::keyspace::commands::internal::watch::{is_unchanged, token};
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::db_index::DbIndex;
 
 /// The keys that are watched for the next transaction.
@@ -61,7 +60,7 @@ impl Watches {
         let has_changed = |key: &[u8], Watch { db, token, was_written, is_written }: &Watch| {
             let reader = host.writer.reader().select(*db);
             // From level 7 the token tells whether a swap came before or after the WATCH.
-            let is_swapped = reader.cluster.level < FeatureLevel::V7
+            let is_swapped = !reader.cluster.level.has_touch_log()
                 && reader.cluster.swapped_at[usize::from(db.get())] == index;
             *was_written && (*is_written || is_swapped) || !is_unchanged(&reader, &[[key, token]])
         };

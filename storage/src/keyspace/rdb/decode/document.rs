@@ -36,7 +36,7 @@ pub(crate) fn read(
     let id = source.number()?;
     let refusal = match id % VERSIONS {
         _ if !is_document(id) => Refusal::Type(format!("module type {}", module_name(id))),
-        _ if level < FeatureLevel::V6 => Refusal::DocumentLevel,
+        _ if !level.has_json() => Refusal::DocumentLevel,
         0 => Refusal::FirstDocumentVersion,
         version @ 2..=4 => {
             if source.number()? != MODULE_STRING {

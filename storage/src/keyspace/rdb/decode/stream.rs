@@ -16,7 +16,6 @@ use super::chunks::Chunker;
 use super::node::{Found, Node};
 use super::source::{Fault, Source};
 use super::types::StreamForm;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::hash::position;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::varint;
@@ -107,7 +106,7 @@ impl StreamDecoder {
             (Stage::Nodes, true) => self.read_node(source, output)?,
             (Stage::Nodes, false) => self.read_counters(source, output)?,
             (Stage::Groups, true) => self.read_group(source, output)?,
-            (Stage::Groups, false) if output.bounds.level < FeatureLevel::V6 => {
+            (Stage::Groups, false) if !output.bounds.level.follows_redis_8_8() => {
                 self.skip_producers(source)?;
             }
             (Stage::Groups, false) => self.read_window(source, output)?,
@@ -128,7 +127,7 @@ impl StreamDecoder {
             (Stage::Released, true) => {
                 let id = self.read_owned(source)?;
                 // Below that level the entry stays with the unnamed consumer.
-                if output.bounds.level >= FeatureLevel::V6 {
+                if output.bounds.level.follows_redis_8_8() {
                     output.push(Element::Released(id));
                 }
             }

@@ -86,7 +86,7 @@ pub(crate) fn level(
 ) -> Result<(), PartError> {
     let is_new = |it: Element<'_>| matches!(it, Element::Released(_)) || it.is_of_producers();
     let is_refused =
-        level < FeatureLevel::V6 && value_type == Type::Stream && Elements(payload).any(is_new);
+        !level.follows_redis_8_8() && value_type == Type::Stream && Elements(payload).any(is_new);
     if is_refused { Err(MALFORMED) } else { Ok(()) }
 }
 

@@ -175,14 +175,18 @@ fn between(field: usize, low: Bound, high: Bound) -> Node {
 }
 
 /// Parses `low [high] ]`.
-pub(super) fn range(input: &mut Input<'_>, field: usize, has_level_7: bool) -> Result<Node, Reply> {
+pub(super) fn range(
+    input: &mut Input<'_>,
+    field: usize,
+    has_ranked_search: bool,
+) -> Result<Node, Reply> {
     let low = Bound::read(input)?;
     input.accept(",");
     let high = if input.peek() == Some(b']') { low } else { Bound::read(input)? };
     if !input.accept("]") {
         let is_geo = Bound::read(input).is_ok() && input.peek() != Some(b']');
         return Err(match is_geo {
-            true if has_level_7 => input.error("Expected a GEO field", input.rest),
+            true if has_ranked_search => input.error("Expected a GEO field", input.rest),
             true => unsupported("a GEO query"),
             false => input.syntax_error(),
         });

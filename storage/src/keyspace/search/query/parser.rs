@@ -50,7 +50,7 @@ pub(crate) struct ParseOptions<'a> {
     pub(crate) dialect: usize,
     pub(crate) is_verbatim: bool,
     /// Whether the cluster has feature level 7. If not, newer syntax fails as in older releases.
-    pub(crate) has_level_7: bool,
+    pub(crate) has_ranked_search: bool,
     /// See [`Word::share`].
     pub(crate) prefers_exact_words: bool,
     pub(crate) stop_words: &'a StopWords,
@@ -152,7 +152,7 @@ impl Parser<'_> {
         self.count(1)?;
         let node = if self.peek() == Token::Prefix {
             let is_optional = self.input.take(1) == b"~";
-            if is_optional && !self.context.has_level_7 {
+            if is_optional && !self.context.has_ranked_search {
                 return Err(unsupported("the optional operator ~"));
             }
             self.covered()?.map(Box::new).map(if is_optional { Node::Optional } else { Node::Not })
@@ -173,7 +173,7 @@ impl Parser<'_> {
 
     /// Parses the attributes of an operand, if they follow.
     fn weighted(&mut self, node: Option<Node>) -> Parsed {
-        if !self.context.has_level_7 && self.input.accept_all(&["=>", "{"]) {
+        if !self.context.has_ranked_search && self.input.accept_all(&["=>", "{"]) {
             return Err(unsupported("a query attribute such as $weight or $slop"));
         }
         let mut weight = None;
@@ -280,7 +280,7 @@ impl Parser<'_> {
         } else {
             self.require_type(field, "NUMERIC")?;
             self.input.expect("[")?;
-            conditions::range(&mut self.input, field, self.context.has_level_7)
+            conditions::range(&mut self.input, field, self.context.has_ranked_search)
         }
     }
 

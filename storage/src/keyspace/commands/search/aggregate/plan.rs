@@ -177,7 +177,7 @@ impl Plan {
     fn form(&self, field: &Field, key_type: KeyType, is_loaded: bool) -> Form {
         let is_sort_value = !is_loaded && field.has(Options::SORTABLE);
         match (key_type, &field.field_type) {
-            _ if self.level < FeatureLevel::V8 => Form::First,
+            _ if !self.level.aggregates_like_redis() => Form::First,
             (KeyType::Hash, FieldType::Tag { .. } | FieldType::Text { .. })
                 if is_sort_value && field.ignores_case_in_order() =>
             {

@@ -53,7 +53,7 @@ impl<'s, 'a> Syntax<'s, 'a> {
                 syntax.parse_option(&keyword, &mut words)?;
             }
         }
-        if level >= FeatureLevel::V8 {
+        if level.aggregates_like_redis() {
             syntax.steps = join_sorts_and_limits(syntax.steps);
         }
         Ok(syntax)
