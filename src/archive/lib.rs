@@ -2,7 +2,7 @@
 //!
 //! An [`Archive`] has a [`Folder`] for each cluster. A leader adds bases, and chunks through a
 //! [`LogWriter`]. The tools list a folder into a [`Catalog`], which replays it to a [`Target`].
-//! Every call blocks. docs/storage-formats.md describes the objects.
+//! Every call blocks. docs/internals/storage-formats.md describes the objects.
 
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 

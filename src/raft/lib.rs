@@ -4,7 +4,7 @@
 //! so all pass through the same states. Raft is the agreement on that log. It is described by
 //! Ongaro and Ousterhout, *In Search of an Understandable Consensus Algorithm (extended version)*,
 //! 2014, "the paper" here, and in Ongaro's thesis, *Consensus: Bridging Theory and Practice*, 2014.
-//! `docs/learning-raft.md` is a guided tour of this module.
+//! `docs/internals/learning-raft.md` is a guided tour of this module.
 //!
 //! # The idea
 //!
@@ -85,7 +85,7 @@
 //!
 //! Raft tolerates crashes, and messages that are lost, duplicated, delayed or reordered. It does
 //! not tolerate Byzantine faults: the checks here keep a broken peer from crashing this server, not
-//! from misleading it. `docs/disk-loss.md` lists the disk losses that cannot be detected.
+//! from misleading it. `docs/internals/disk-loss.md` lists the disk losses that cannot be detected.
 
 mod deprecated;
 mod election;

@@ -1,4 +1,4 @@
-//! Faults around empty and rolled-back data directories (`docs/disk-loss.md`).
+//! Faults around empty and rolled-back data directories (`docs/internals/disk-loss.md`).
 //!
 //! Each fault is injected only where the protocol guarantees to survive it.
 

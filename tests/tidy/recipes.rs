@@ -1,4 +1,4 @@
-//! Recipes and shipped files found a cluster only in the safe way (`docs/disk-loss.md`).
+//! Recipes and shipped files found a cluster only in the safe way (`docs/internals/disk-loss.md`).
 
 use std::fs;
 

@@ -1,5 +1,5 @@
 //! The container of every object: a stream of compressed, checksummed and optionally encrypted
-//! blocks. docs/storage-formats.md describes it.
+//! blocks. docs/internals/storage-formats.md describes it.
 //!
 //! ```text
 //! object = header | block* | last block

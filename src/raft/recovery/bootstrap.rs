@@ -1,4 +1,5 @@
-//! Bootstrap: a server with an empty disk decides whether its cluster is new (`docs/disk-loss.md`).
+//! Bootstrap: a server with an empty disk decides whether its cluster is new
+//! (`docs/internals/disk-loss.md`).
 //!
 //! A server in term zero may be new, or may have lost its disk. It probes the other voters with a
 //! pre-vote for an empty log in the highest term, which only a server with an empty log grants.

@@ -1,4 +1,5 @@
-//! Detection of a lost or rolled-back disk, and the fence that follows (`docs/disk-loss.md`).
+//! Detection of a lost or rolled-back disk, and the fence that follows
+//! (`docs/internals/disk-loss.md`).
 //!
 //! Such a server has forgotten its term as well as its log, so it could help a deposed leader to
 //! commit entries or confirm reads. It is *fenced*, and acknowledges nothing, until its recovery

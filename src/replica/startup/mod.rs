@@ -1,5 +1,5 @@
 //! The start-up decision: whether a node serves, founds a cluster, joins one, restores, waits or
-//! refuses to start. `docs/disk-loss.md` has the table, whose row numbers appear below.
+//! refuses to start. `docs/internals/disk-loss.md` has the table, whose row numbers appear below.
 //!
 //! [`decide`] is pure. The node gathers [`Facts`] and calls it again until it has a log.
 

@@ -1,5 +1,5 @@
 //! Runs the scenarios of the course, and checks the files that are generated from their traces:
-//! the console's `course.json`, and the sequence diagrams in `docs/learning-raft.md`.
+//! the console's `course.json`, and the sequence diagrams in `docs/internals/learning-raft.md`.
 //!
 //! ```text
 //! STEP=5 cargo test --test raft course -- --nocapture    also print the scenario of one step
@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 
 use vocabulary::Vocabulary;
 
-const PAGE: &str = "docs/learning-raft.md";
+const PAGE: &str = "docs/internals/learning-raft.md";
 const TRACES: &str = "frontends/src/http/console/page/diagram/course.json";
 
 fn path(name: &str) -> PathBuf {
@@ -82,7 +82,7 @@ fn each_step_names_code_that_exists() {
         assert!(code.contains(".rs)"), "{title}: the Code paragraph links no source file");
         for part in code.split_inclusive(".rs)").filter(|it| it.ends_with(".rs)")) {
             let sentence = part.rsplit(". ").next().unwrap();
-            let file = between(sentence, "](../", ")").unwrap();
+            let file = between(sentence, "](../../", ")").unwrap();
             let source = fs::read_to_string(path(file)).expect(file);
             assert!(sentence.contains('`'), "{title}: no function of {file} is named");
             for name in sentence.split('`').skip(1).step_by(2) {

@@ -7,7 +7,7 @@ use crate::disk::fs::{FileReader, Place, TEMPORARY};
 
 const BYTES_MAX: u64 = 1 << 20;
 
-/// A marker file of a data directory. `docs/storage-formats.md` lists their contents.
+/// A marker file of a data directory. `docs/internals/storage-formats.md` lists their contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Marker {

@@ -1,6 +1,7 @@
 //! Command specs and handlers, by family, and the [`table`] that indexes them.
 //!
-//! To add a command, add one spec and one handler to its family; see `docs/contributing.md`. A
+//! To add a command, add one spec and one handler to its family; see
+//! `docs/internals/contributing.md`. A
 //! write handler must be deterministic, and must finish its checks before its first change, because
 //! an error reply rolls nothing back. It also publishes its keyspace notifications; see [`events`].
 
