@@ -179,7 +179,7 @@ mod tests {
             raftkv_storage::log::info!("earlier line");
             panic!("on purpose");
         }
-        let name = "cli::log::tests::last_lines_surround_a_fatal_panic_in_order";
+        let name = "log::tests::last_lines_surround_a_fatal_panic_in_order";
         let mut child = Command::new(std::env::current_exe().unwrap());
         let output = child.args(["--exact", name, "--nocapture"]).env(CHILD, "1").output().unwrap();
         let log = String::from_utf8_lossy(&output.stderr);

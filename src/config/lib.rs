@@ -17,11 +17,9 @@ mod validated;
 mod warnings;
 
 pub use builder::ConfigBuilder;
-pub use error::ConfigError;
-pub use error::invalid;
+pub use error::{ConfigError, invalid};
 pub use flags::archive::ArchiveConfig;
-pub use flags::args::value_bytes;
-pub use flags::args::{LogFormat, ServeArgs};
+pub use flags::args::{LogFormat, ServeArgs, value_bytes};
 pub use flags::common::CommonArgs;
 pub use flags::operations::OperationsArgs;
 pub use flags::shards::ShardConfig;

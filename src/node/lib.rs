@@ -27,7 +27,6 @@ mod shared;
 mod spanning;
 
 pub use lifecycle::embedded::{Node, NodeError, StoreHandle};
-pub use lifecycle::run_on;
 pub use lifecycle::startup::restoration::Restart;
-pub use lifecycle::{Stop, run};
+pub use lifecycle::{Stop, run, run_on};
 pub use process::host::Host;

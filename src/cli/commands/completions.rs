@@ -15,7 +15,6 @@ pub struct CompletionsArgs {
 }
 
 /// Prints the script for `program`.
-#[doc(hidden)]
 pub fn run(args: &CompletionsArgs, mut program: Command) -> anyhow::Result<()> {
     // The generator panics on a write error, so it gets a buffer.
     let (name, mut script) = (program.get_name().to_owned(), Vec::new());

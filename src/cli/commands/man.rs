@@ -19,7 +19,6 @@ pub struct ManArgs {
 }
 
 /// Writes the pages for `program`.
-#[doc(hidden)]
 pub fn run(args: &ManArgs, program: Command) -> anyhow::Result<()> {
     fs::create_dir_all(&args.out)
         .with_context(|| format!("cannot create {}", args.out.display()))?;

@@ -24,7 +24,6 @@ use super::target::TargetArgs;
 use crate::output::{self, Report, quoted};
 
 // The flag that says whether the source's cluster is fenced.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct FenceArgs {
     /// Replace the old cluster: its nodes stop serving for good once the new one reaches them, and
@@ -240,7 +239,6 @@ async fn from_archive(args: RestoreArgs, access: Access) -> anyhow::Result<Resto
 
 /// Waits until a later restore would get higher log indexes than `new`, as they derive from the
 /// wall clock. Warns if the clock is behind.
-#[doc(hidden)]
 pub async fn wait_for_clock(new: NewCluster, old: EntryId) {
     if new.is_clock_behind(old) {
         output::print_note(

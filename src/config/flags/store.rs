@@ -23,7 +23,6 @@ const KEY_ID: &str = "--archive-access-key-id";
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// Returns the parser of a flag that takes a path or a URL.
-#[doc(hidden)]
 pub fn location() -> impl TypedValueParser<Value = Location> {
     OsStringValueParser::new().try_map(|text| match Location::parse(&text)? {
         Location::Path(path) => Ok(Location::Path(paths::expand(path)?)),

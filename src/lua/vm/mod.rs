@@ -7,6 +7,4 @@
 pub(crate) mod meter;
 pub(crate) mod stack;
 pub(crate) mod state;
-// Unit tests link a second copy of this crate, through the test support, which has these symbols.
-#[cfg(not(test))]
 mod strings;

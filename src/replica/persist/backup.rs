@@ -202,11 +202,8 @@ fn check_end(mut input: impl Read, found: u64, expected: u64) -> io::Result<()> 
 }
 
 /// A reader that copies the bytes that it reads.
-#[doc(hidden)]
 pub struct Tee<R, W> {
-    #[doc(hidden)]
     pub input: R,
-    #[doc(hidden)]
     pub output: W,
 }
 

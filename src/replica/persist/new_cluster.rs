@@ -42,7 +42,6 @@ pub struct NewCluster {
 
 impl NewCluster {
     /// Draws a cluster id and reads the clock.
-    #[doc(hidden)]
     pub fn draw() -> Self {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let random = || u128::from(RandomState::new().hash_one(now));
@@ -99,7 +98,6 @@ impl NewCluster {
     }
 
     /// Returns the metadata of the first snapshot, for state that `source` holds up to `old`.
-    #[doc(hidden)]
     pub fn first_snapshot(
         self,
         node: NodeId,
@@ -130,7 +128,6 @@ impl NewCluster {
 /// Returns a new cluster's state: without the old members, and at the latest feature level so that
 /// nodes can join. With `fenced`, the old configuration, the new cluster fences those members and
 /// the nodes that the old cluster had fenced. With `None`, it fences no node.
-#[doc(hidden)]
 pub fn inherit(mut state: ClusterState, fenced: Option<&Configuration>) -> ClusterState {
     let (old, mut roster) = (&state.roster, Roster::without_founders());
     if let Some(configuration @ Configuration { cluster: Some(cluster), .. }) = fenced {
@@ -146,7 +143,6 @@ pub fn inherit(mut state: ClusterState, fenced: Option<&Configuration>) -> Clust
 
 /// Writes the USERS marker if the cluster has ACL users. A failure is only logged, because the
 /// snapshot and the log are authoritative.
-#[doc(hidden)]
 pub fn mark_users(dir: &Place, state: &ClusterState) {
     if state.users.revision() > 0
         && let Err(error) = Marker::Users.write(dir, Some(""))
@@ -159,7 +155,6 @@ pub fn mark_users(dir: &Place, state: &ClusterState) {
 /// The skipped indexes belong to the old cluster, so no watch may resume from one of them.
 ///
 /// Elsewhere only elections and membership changes separate a snapshot from its last command.
-#[doc(hidden)]
 pub fn skip_gap(keyspace: &mut Keyspace, last: EntryId) {
     if last.index.saturating_sub(keyspace.applied()) >= GAP_MIN {
         keyspace.skip_to(last.index);

@@ -4,14 +4,11 @@
 
 pub(crate) mod download;
 mod fetch;
-#[doc(hidden)]
 pub mod inspect;
 mod set;
 pub(crate) mod source;
-#[doc(hidden)]
 pub mod summary;
 mod token;
-#[doc(hidden)]
 pub mod transfer;
 
 use std::fs::DirBuilder;
