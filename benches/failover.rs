@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use raftkv_test_support::process::load::{Load, Mix};
-use raftkv_test_support::process::{Cluster, Node, wait_for};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, wait_for};
 
 /// A way to stop a node.
 type End = fn(&mut Node);
@@ -38,7 +38,8 @@ fn main() {
     let stop: End = |node| assert!(node.stop().success());
     for (name, end) in [("kill -9", Node::kill as End), ("SIGTERM", stop)] {
         // The harness would choose smaller segments than the default.
-        let mut cluster = Cluster::stopped_on_disk(3, &["--wal-segment-bytes", "67108864"]);
+        let mut cluster =
+            Cluster::stopped_on_disk(3, &["--wal-segment-bytes", "67108864", DEFAULT_TIMEOUT]);
         cluster.start_all();
         let load = Load::start(&cluster, Mix::plain(8));
         load.wait_for_progress();

@@ -11,7 +11,9 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use raftkv_test_support::process::client::{Address, Resp, http};
 use raftkv_test_support::process::redis::Redis;
-use raftkv_test_support::process::{Cluster, Host, Node, Port, Process, free_port, wait_for};
+use raftkv_test_support::process::{
+    Cluster, DEFAULT_TIMEOUT, Host, Node, Port, Process, free_port, wait_for,
+};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::Value as Json;
 use tempfile::TempDir;
@@ -226,7 +228,7 @@ fn start_raftkv(
     injector: &Injector,
 ) -> Fallible<Servers> {
     // The harness would choose smaller segments than the default.
-    let flags = [&["--wal-segment-bytes", "67108864"], setup.flags].concat();
+    let flags = [&["--wal-segment-bytes", "67108864", DEFAULT_TIMEOUT], setup.flags].concat();
     let host = Host { enter: injector.launcher.clone(), ..Host::default() };
     let mut cluster = Cluster::on(vec![host; setup.nodes], tempfile::tempdir()?);
     let mut routes: Vec<_> = cluster.nodes.iter().map(Node::addresses).collect();

@@ -8,7 +8,7 @@ use std::time::Duration;
 use raftkv_test_support::process::client::encode;
 use raftkv_test_support::process::relay::{Relay, intercept};
 use raftkv_test_support::process::sharded::Sharded;
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, Port, wait_until};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, Port, wait_until};
 
 use super::instructions::{Work, callgrind, count_load};
 use super::options::Options;
@@ -50,7 +50,7 @@ fn data(keys: u64) -> Fallible<()> {
 }
 
 fn filled(shards: u16, keys: u64) -> Fallible<Sharded> {
-    let sharded = Sharded::ready(shards, NODES, &[ONE_LEADER]);
+    let sharded = Sharded::ready(shards, NODES, &[]);
     let value = "x".repeat(VALUE_BYTES);
     for shard in 0..shards {
         let all = (0..keys).map(|number| format!("key:{number:012}"));
@@ -70,7 +70,7 @@ fn filled(shards: u16, keys: u64) -> Fallible<Sharded> {
 
 /// Counts TCP payload in relays, which recognise a connection's shard by its source address.
 fn idle_traffic(time: Duration) {
-    let mut sharded = Sharded::stopped(SHARDS, NODES, &[]);
+    let mut sharded = Sharded::stopped(SHARDS, NODES, &[DEFAULT_TIMEOUT]);
     let _shim = sharded.all.add_shim();
     let (relays, mut routes) = ([Relay::default(), Relay::default()], Vec::new());
     for (at, node) in sharded.all.nodes.iter_mut().enumerate() {

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::sites::{NAMES, SITE_SIZE, Sites};
-use raftkv_test_support::process::{FORWARD, Node, Port};
+use raftkv_test_support::process::{DEFAULT_TIMEOUT, FORWARD, Node, Port};
 use serde_json::Value as Json;
 
 use super::options::Options;
@@ -42,7 +42,7 @@ fn start(name: &str, standby_dir: Option<&Path>) -> Fallible<Peer> {
     let with_idle_relay = spawn(|| {
         let thread = rustix::thread::gettid().as_raw_nonzero().to_string();
         output_of(Command::new("chrt").args(["--idle", "--pid", "0", &thread])).unwrap();
-        Sites::stopped_in(dir, &[])
+        Sites::stopped_in(dir, &[DEFAULT_TIMEOUT])
     });
     let mut sites = with_idle_relay.join().map_err(|_| "cannot start the relay")?;
     if let Some(dir) = standby_dir {
@@ -118,7 +118,7 @@ fn sample_lag(leader: &Node, time: Duration) -> Option<(f64, f64)> {
 
 /// Both sites lead in turn, so both have the disk and the normal priority.
 fn switches(options: &Options) -> Fallible<()> {
-    let mut sites = Sites::stopped_in(tempfile::tempdir()?, &[FORWARD]);
+    let mut sites = Sites::stopped_in(tempfile::tempdir()?, &[FORWARD, DEFAULT_TIMEOUT]);
     sites.start(ROUND_TRIP);
     let peer = Peer::of_cluster("raftkv", sites.cluster)?;
     let (node, load) = (&peer.nodes()[peer.entry], Load { connections: 4, ..options.load() });

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use raftkv_test_support::process::client::Resp;
-use raftkv_test_support::process::{Cluster, program};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, program};
 
 use super::servers::status_of;
 use crate::common::Fallible;
@@ -77,7 +77,7 @@ fn lost_seconds(load_time: Duration) -> Fallible<f64> {
     peer.cluster().kill_all();
     let acknowledged = counter.join().map_err(|_| "the counting client panicked")?;
 
-    let mut restored = Cluster::stopped_on_disk(1, &[]);
+    let mut restored = Cluster::stopped_on_disk(1, &[DEFAULT_TIMEOUT]);
     restored.nodes[0].restore(dir.path())?;
     restored.start_all();
     let kept: usize = restored.run("GET acknowledged").text().unwrap_or("0").parse()?;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use raftkv_test_support::process::{Cluster, Node, cli, program};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, cli, program};
 
 use super::servers::{save_and_load_redis, wait_for_keys, wait_until_idle};
 use crate::common::Fallible;
@@ -61,7 +61,7 @@ struct Round {
 
 fn round(ours: &Peer, redis: &Peer, keys: u64) -> Fallible<Round> {
     wait_until_idle(ours)?;
-    let mut restored = Cluster::stopped_on_disk(1, &[]);
+    let mut restored = Cluster::stopped_on_disk(1, &[DEFAULT_TIMEOUT]);
     let file = restored.dir().join("backup");
     let (backup_s, added_bytes) = back_up(&ours.nodes()[0], &file)?;
 

@@ -3,12 +3,12 @@
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{
-    Cluster, Host, Node, Port, free_port, run_to_end, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, Host, Node, Port, free_port, run_to_end, wait_for, wait_until,
 };
 
 /// Returns a lone founder that holds one key, and one joined node for each list of flags.
 fn grown(joiners: &[&[&str]]) -> Cluster {
-    let mut cluster = Cluster::start(1, &[]);
+    let mut cluster = Cluster::start(1, &[DEFAULT_TIMEOUT]);
     cluster.run("SET key kept");
     for flags in joiners {
         cluster.add_joiner(0, flags);
@@ -52,7 +52,7 @@ fn assert_exits_with(node: &mut Node, reason: &str) {
 
 #[test]
 fn founders_move_one_at_a_time_or_all_at_once() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &[DEFAULT_TIMEOUT]);
     assert_settled(&cluster);
     let [a, b] = [0, 1].map(|at| cluster.nodes[at].address(Port::Grpc));
     relocate(&mut cluster.nodes[2], &[&format!("--grpc-peers=A={a},B={b}")]);
@@ -226,7 +226,7 @@ fn members_restart_although_another_cluster_answers_at_their_join_url() {
 #[test]
 fn leader_that_joined_finds_a_late_founder_and_a_moved_one() {
     for has_moved in [false, true] {
-        let mut cluster = Cluster::stopped(3, &[]);
+        let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
         cluster.nodes[..2 + usize::from(has_moved)].iter_mut().for_each(Node::start);
         cluster.leader();
         if has_moved {
@@ -270,7 +270,7 @@ fn wiped_member_whose_join_node_is_gone_is_told_where_to_join() {
 fn all_nodes_move_at_once_behind_the_same_host_names() {
     // Each node gets a mount namespace with its own /etc/hosts.
     const BIND: &str = r#"mount --bind "$0" /etc/hosts && exec "$@""#;
-    let mut cluster = Cluster::stopped(1, &[]);
+    let mut cluster = Cluster::stopped(1, &[DEFAULT_TIMEOUT]);
     let hosts = cluster.dir().join("hosts");
     std::fs::write(&hosts, "").unwrap();
     let enter =

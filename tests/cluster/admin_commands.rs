@@ -1,12 +1,10 @@
 //! Redis' administrative commands: SAVE, BGSAVE, LASTSAVE, FAILOVER and SHUTDOWN.
 
-use raftkv_test_support::process::{
-    Cluster, FORWARD, ONE_LEADER, assert_says, wait_for, wait_until,
-};
+use raftkv_test_support::process::{Cluster, FORWARD, assert_says, wait_for, wait_until};
 
 #[test]
 fn save_and_bgsave_snapshot_the_acknowledged_writes_on_any_node() {
-    let mut cluster = Cluster::start(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.settle();
     let (writer, follower) = (&cluster.nodes[leader], (leader + 1) % 3);
     for node in [writer, &cluster.nodes[follower]] {
@@ -56,7 +54,7 @@ fn failed_snapshot_fails_save_and_shutdown_save() {
 
 #[test]
 fn failover_commands_transfer_leadership() {
-    let cluster = Cluster::start(3, &[ONE_LEADER]);
+    let cluster = Cluster::start(3, &[]);
     let first = cluster.settle();
     let [old, second, third] = [0, 1, 2].map(|offset| &cluster.nodes[(first + offset) % 3]);
     assert_eq!(second.say("FAILOVER"), "ERR FAILOVER is not valid when server is a replica.");
@@ -72,7 +70,7 @@ fn failover_commands_transfer_leadership() {
 
 #[test]
 fn failover_works_through_a_forwarding_follower() {
-    let cluster = Cluster::start(3, &[FORWARD, ONE_LEADER]);
+    let cluster = Cluster::start(3, &[FORWARD]);
     let leader = cluster.settle();
     assert_eq!(cluster.nodes[(leader + 1) % 3].say("FAILOVER"), "OK");
     assert_ne!(cluster.leader(), leader);
@@ -80,7 +78,7 @@ fn failover_works_through_a_forwarding_follower() {
 
 #[test]
 fn shutdown_of_the_leader_transfers_leadership_and_exits_cleanly() {
-    let mut cluster = Cluster::start(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.settle();
     let node = &mut cluster.nodes[leader];
     let mut client = node.resp();

@@ -10,7 +10,9 @@ use std::time::Duration;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::load::{Load, Mix};
-use raftkv_test_support::process::{Cluster, Node, assert_says, cli, wait_for, wait_until};
+use raftkv_test_support::process::{
+    Cluster, DEFAULT_TIMEOUT, Node, assert_says, cli, wait_for, wait_until,
+};
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
@@ -323,7 +325,7 @@ fn base_follows_a_lost_log_and_a_request() {
 
 /// Returns a stopped cluster with empty directories, whose archive holds a key.
 fn cluster_without_disks(store: &Store) -> Cluster {
-    let mut cluster = store.cluster(3, &[]);
+    let mut cluster = store.cluster(3, &[DEFAULT_TIMEOUT]);
     cluster.run("SET key archived");
     wait_until_archived(&cluster.nodes[cluster.leader()]);
     cluster.kill_all();

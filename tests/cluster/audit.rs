@@ -1,7 +1,7 @@
 //! The log lines of destructive and administrative commands.
 
 use raftkv_test_support::process::client::{Resp, Value, http};
-use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER, Port, wait_for};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, Port, wait_for};
 
 const MESSAGE: &str = "administrative command applied ";
 
@@ -28,7 +28,7 @@ fn run(client: &mut Resp, commands: &str) -> Value {
 
 #[test]
 fn destructive_commands_are_logged_with_user_and_index_however_they_arrive() {
-    let cluster = Cluster::ready(3, &[FORWARD, ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[FORWARD]);
     let (leader, follower) = (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.follower()]);
     let mut client = follower.resp();
     run(&mut client, "ACL SETUSER alice on >secret ~* +@all; AUTH alice secret");
@@ -62,7 +62,7 @@ fn destructive_commands_are_logged_with_user_and_index_however_they_arrive() {
 #[test]
 fn flushes_in_a_loop_are_merged_and_a_replay_is_silent() {
     const FLUSHES: u64 = 300;
-    let mut cluster = Cluster::ready(3, &[FORWARD, ONE_LEADER]);
+    let mut cluster = Cluster::ready(3, &[FORWARD]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let mut client = cluster.nodes[leader].resp();
     let swap = |number: u64| format!("SWAPDB {} {}\r\n", number % 16, number / 16 % 16);

@@ -6,7 +6,9 @@ use std::process::{Command, Stdio};
 
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::load::{Load, Mix};
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, cli, program, wait_for, wait_until};
+use raftkv_test_support::process::{
+    Cluster, DEFAULT_TIMEOUT, Node, cli, program, wait_for, wait_until,
+};
 use serde_json::Value as Json;
 
 fn text(path: &Path) -> &str {
@@ -44,7 +46,7 @@ fn file_names(dir: &Path) -> Vec<String> {
 
 #[test]
 fn backup_from_a_follower_under_load_has_every_earlier_write() {
-    let cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[]);
     let (file, load) = (cluster.dir().join("backup"), Load::start(&cluster, Mix::plain(4)));
     load.wait_for_progress();
     let before = load.ledger();
@@ -200,7 +202,7 @@ fn scheduled_backups_are_retained_and_a_failure_raises_an_alarm() {
 
 #[test]
 fn recovered_survivor_forms_a_new_cluster_that_old_nodes_cannot_reach() {
-    let mut cluster = Cluster::ready(3, &[]);
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     let learner = cluster.join(0, &["--learner"]);
     let (lost, old_id) = (cluster.put("lock", "held"), cluster_id(&cluster.nodes[0]));
     cluster.assert_converged();

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{
-    Cluster, ONE_LEADER, Port, assert_says, cli, free_port, program, refusal, wait_for,
+    Cluster, Port, assert_says, cli, free_port, program, refusal, wait_for,
 };
 use tokio::net::TcpSocket;
 
@@ -150,7 +150,7 @@ fn nobody_listens_to_the_world_by_accident() {
 
 #[test]
 fn strangers_on_any_port_leave_the_node_serving() {
-    let cluster = Cluster::start(3, &[ONE_LEADER]);
+    let cluster = Cluster::start(3, &[]);
     let leader = &cluster.nodes[cluster.leader()];
     let mut held = Vec::new();
     for port in [leader.grpc, leader.http, leader.resp] {

@@ -1,7 +1,7 @@
 //! Bulk loads against real processes: long pipelines, large transactions, a million arguments.
 
 use raftkv_test_support::process::client::{Value, encode};
-use raftkv_test_support::process::{Cluster, ONE_LEADER, Permit, wait_for};
+use raftkv_test_support::process::{Cluster, Permit, wait_for};
 
 #[test]
 #[ignore = "heavy"]
@@ -40,7 +40,7 @@ fn transaction_of_300_000_commands_is_applied_once() {
 #[ignore = "heavy"]
 fn million_arguments_are_replicated_and_survive_a_restart() {
     let _alone = Permit::exclusive();
-    let mut cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::ready(3, &[]);
     let mut push = vec!["RPUSH".to_owned(), "list".to_owned()];
     push.extend((0..1 << 20).map(|element| format!("{element:036}")));
     // A new cluster takes a moment to reach the feature level that allows so large an entry.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use raftkv_test_support::process::client::{Value, http_get};
 use raftkv_test_support::process::events::EventStream;
 use raftkv_test_support::process::{
-    Cluster, FORWARD, Node, ONE_LEADER, TIMEOUT, assert_says, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, TIMEOUT, assert_says, wait_for, wait_until,
 };
 
 const PREFIX: &str = "--cache-prefixes=c:";
@@ -39,7 +39,7 @@ fn count(cluster: &Cluster, prefix: &str) -> usize {
 
 #[test]
 fn keys_read_only_on_followers_outlive_newer_unread_keys() {
-    let mut cluster = Cluster::start(3, &[PREFIX, ONE_LEADER]);
+    let mut cluster = Cluster::start(3, &[PREFIX]);
     let leader = cluster.settle();
     let [redirecting, forwarding] = [1, 2].map(|offset| (leader + offset) % 3);
     cluster.nodes[forwarding].add_flag(FORWARD);
@@ -72,7 +72,7 @@ fn keys_read_only_on_followers_outlive_newer_unread_keys() {
 
 #[test]
 fn eviction_reaches_subscribers_tracking_clients_and_watchers_of_a_follower() {
-    let cluster = Cluster::start(3, &[PREFIX, FORWARD, ONE_LEADER]);
+    let cluster = Cluster::start(3, &[PREFIX, FORWARD]);
     cluster.run("CONFIG SET notify-keyspace-events Ee");
     let version = cluster.put("c:page", &"x".repeat(50_000));
     let follower = &cluster.nodes[(cluster.settle() + 1) % 3];
@@ -97,7 +97,7 @@ fn eviction_reaches_subscribers_tracking_clients_and_watchers_of_a_follower() {
 
 #[test]
 fn latest_change_by_flags_or_config_set_wins() {
-    let mut cluster = Cluster::start(3, &[PREFIX, "--cache-databases=1 2"]);
+    let mut cluster = Cluster::start(3, &[PREFIX, "--cache-databases=1 2", DEFAULT_TIMEOUT]);
     wait_for_settings(&cluster, ["c:", "1 2"]);
     let change = ["CONFIG", "SET", "cache-prefixes", "a: b:", "cache-databases", ""];
     wait_until("CONFIG SET on a follower", || {
@@ -121,7 +121,7 @@ fn latest_change_by_flags_or_config_set_wins() {
 #[test]
 fn flags_set_the_policy_and_the_language_until_they_are_removed() {
     let flags = [PREFIX, "--maxmemory-policy=volatile-lru", "--search-default-language=none"];
-    let mut cluster = Cluster::start(3, &flags);
+    let mut cluster = Cluster::start(3, &[&flags[..], &[DEFAULT_TIMEOUT]].concat());
     let current = |cluster: &Cluster| {
         let leader = &cluster.nodes[cluster.settle()];
         ["maxmemory-policy", "search-default-language"].map(|name| setting(leader, name))
@@ -137,7 +137,7 @@ fn flags_set_the_policy_and_the_language_until_they_are_removed() {
 
 #[test]
 fn policy_and_language_are_replicated_and_reported_by_every_node() {
-    let cluster = Cluster::start(3, &[PREFIX, FORWARD, ONE_LEADER]);
+    let cluster = Cluster::start(3, &[PREFIX, FORWARD]);
     wait_for_settings(&cluster, ["c:", ""]);
     let follower = &cluster.nodes[cluster.follower()];
     assert_eq!(setting(follower, "search-default-language"), "english");

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, Response};
 use hyper_util::rt::TokioIo;
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, Port, TIMEOUT, wait_for};
+use raftkv_test_support::process::{Cluster, Node, Port, TIMEOUT, wait_for};
 use serde_json::Value;
 
 const RESP: &str = "Content-Type: application/x-resp";
@@ -100,7 +100,7 @@ fn requests_from_other_sites_are_refused() {
 
 #[test]
 fn follower_runs_commands_and_shows_logs_within_the_users_permissions() {
-    let cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[]);
     let (leader, follower) = (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.follower()]);
     cluster.run("ACL SETUSER app on >a ~app:* +@all -@admin -select");
     let app = basic("app:a");

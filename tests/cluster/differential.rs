@@ -14,7 +14,7 @@ use raftkv_test_support::keyspace::show;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, encode, http};
 use raftkv_test_support::process::redis::{CURRENT, Redis};
-use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD};
 use raftkv_test_support::random::{Random, seed};
 
 const ROUNDS: usize = 6;
@@ -229,7 +229,7 @@ fn depose(cluster: &mut Cluster, leader: usize, kills: bool) {
 
 fn run_rounds(mode: &str) {
     // A forwarded request must outlast several elections, so that mode keeps the short timeout.
-    let flags: &[&str] = if mode == FORWARD { &[mode] } else { &[mode, ONE_LEADER] };
+    let flags: &[&str] = if mode == FORWARD { &[mode, DEFAULT_TIMEOUT] } else { &[mode] };
     let (mut cluster, mut redis) = (Cluster::ready(3, flags), Redis::start(CURRENT));
     cluster.nodes.iter().for_each(|it| it.wait_for_status("feature_level", FeatureLevel::LATEST.0));
     // Redis checks the timeouts of blocked clients at this rate.

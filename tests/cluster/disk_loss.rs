@@ -4,7 +4,7 @@ use std::net::TcpListener;
 use std::process::Command;
 
 use raftkv_test_support::process::client::Value;
-use raftkv_test_support::process::{Cluster, End, Node, ONE_LEADER, wait_for};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, End, Node, wait_for};
 
 fn wait_until_recovering(node: &Node) {
     node.wait_for_status("recovering", true);
@@ -23,14 +23,14 @@ fn settle(cluster: &Cluster) -> usize {
 
 #[test]
 fn wiped_node_does_not_elect_a_stale_one() {
-    let mut cluster = Cluster::start(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::start(3, &[]);
     let leader = settle(&cluster);
     let (wiped, stale) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.nodes[stale].kill();
     assert_eq!(cluster.nodes[leader].say("SET acknowledged v"), "OK");
     cluster.nodes[leader].kill();
     cluster.nodes[wiped].wipe();
-    cluster.nodes[stale].remove_flag(ONE_LEADER);
+    cluster.nodes[stale].add_flag(DEFAULT_TIMEOUT);
     cluster.nodes[stale].start();
     cluster.nodes[wiped].start();
     wait_until_recovering(&cluster.nodes[wiped]);
@@ -44,7 +44,7 @@ fn wiped_node_does_not_elect_a_stale_one() {
 
 #[test]
 fn rolled_back_follower_shows_its_lag_and_catches_up() {
-    let mut cluster = Cluster::start(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::start(3, &[]);
     let leader = settle(&cluster);
     let (at, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let (dir, copy) = (cluster.nodes[at].data_dir.clone(), cluster.dir().join("copy"));
@@ -58,7 +58,7 @@ fn rolled_back_follower_shows_its_lag_and_catches_up() {
     // Without the third node's term the follower stays fenced.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let addresses: Vec<_> = cluster.nodes.iter().map(Node::addresses).collect();
-    cluster.connect(&[ONE_LEADER], |from, to, port| {
+    cluster.connect(&[], |from, to, port| {
         let is_cut = (from, to) == (End::Node(at), other);
         if is_cut { silent.local_addr().unwrap() } else { addresses[to][port as usize] }
     });
@@ -69,7 +69,7 @@ fn rolled_back_follower_shows_its_lag_and_catches_up() {
     });
     assert_eq!(cluster.nodes[leader].resp().call(&["WAIT", "2", "200"]), Ok(Value::Integer(1)));
     cluster.nodes[at].kill();
-    cluster.connect_directly(&[ONE_LEADER]);
+    cluster.connect_directly(&[]);
     cluster.nodes[at].start();
     settle(&cluster);
     assert_eq!(cluster.run("GET acknowledged").text(), Some("v"));
@@ -77,7 +77,7 @@ fn rolled_back_follower_shows_its_lag_and_catches_up() {
 
 #[test]
 fn two_nodes_found_a_cluster_and_the_late_third_becomes_a_voter() {
-    let mut cluster = Cluster::stopped(3, &[]);
+    let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
     cluster.nodes[0].start();
     cluster.nodes[1].start();
     cluster.leader();

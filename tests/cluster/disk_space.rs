@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use raftkv_test_support::process::client::Value;
-use raftkv_test_support::process::{Cluster, ONE_LEADER, Permit, wait_until};
+use raftkv_test_support::process::{Cluster, Permit, wait_until};
 
 const MIB: u64 = 1 << 20;
 /// The segment size of test clusters.
@@ -23,7 +23,7 @@ fn bytes_in(dir: &Path) -> u64 {
 #[ignore = "heavy"]
 fn flush_and_expiry_free_the_log_and_the_snapshots_of_every_node() {
     let _alone = Permit::exclusive();
-    let cluster = Cluster::start(2, &[ONE_LEADER]);
+    let cluster = Cluster::start(2, &[]);
     let mut resp = cluster.nodes[cluster.leader()].resp();
     let value = "x".repeat(1_000_000);
     let keys: Vec<_> = (0..110).map(|key| key.to_string()).collect();

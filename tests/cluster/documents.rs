@@ -2,7 +2,9 @@
 
 use raftkv_test_support::generators;
 use raftkv_test_support::process::client::{Http, Value};
-use raftkv_test_support::process::{Cluster, FORWARD, Node, Port, TIMEOUT, wait_for};
+use raftkv_test_support::process::{
+    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, Port, TIMEOUT, wait_for,
+};
 use raftkv_test_support::random::{Random, seed};
 
 use crate::deployment::{compact, wait_until_silent};
@@ -27,7 +29,8 @@ fn request(node: &Node, method: &str, path: &str, body: &str) -> (u16, String) {
 
 #[test]
 fn documents_survive_a_failover_a_snapshot_transfer_and_a_restart() {
-    let (mut cluster, mut random) = (Cluster::ready(3, &[FORWARD]), Random(seed()));
+    let (mut cluster, mut random) =
+        (Cluster::ready(3, &[FORWARD, DEFAULT_TIMEOUT]), Random(seed()));
     let (old, follower) = (cluster.leader(), cluster.follower());
     let body = format!(r#"{{"document":{KEPT}}}"#);
     assert_eq!(request(&cluster.nodes[follower], "PUT", "/kv/kept", &body).0, 200);

@@ -14,15 +14,13 @@ use raftkv_test_support::keyspace::split;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Value, http_get};
 use raftkv_test_support::process::redis::{self, CURRENT, Redis, SYSTEM};
-use raftkv_test_support::process::{
-    Cluster, Node, ONE_LEADER, TIMEOUT, cli, program, run_to_end, wait_for,
-};
+use raftkv_test_support::process::{Cluster, Node, TIMEOUT, cli, program, run_to_end, wait_for};
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('answer', function() return 42 end)";
 
 /// Starts a cluster with a function library, and a key in each of two databases.
 fn start(size: usize, flags: &[&str]) -> Cluster {
-    let cluster = Cluster::ready(size, &[flags, &[ONE_LEADER]].concat());
+    let cluster = Cluster::ready(size, flags);
     let mut client = cluster.nodes[cluster.leader()].resp();
     assert_eq!(client.call(&["FUNCTION", "LOAD", LIBRARY]).unwrap().text(), Some("lib"));
     assert_eq!(["SET a 1", "SELECT 5", "SET b 2 EX 9000"].map(|line| client.say(line)), ["OK"; 3]);

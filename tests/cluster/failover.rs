@@ -10,11 +10,11 @@ use std::net::{Ipv4Addr, TcpStream};
 use raftkv::transport::wire::proto;
 use raftkv_test_support::process::client::{Value, http, http_get};
 use raftkv_test_support::process::load::{Load, Mix};
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, TIMEOUT, wait_for, wait_until};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, TIMEOUT, wait_for, wait_until};
 
 #[test]
 fn a_killed_leader_loses_no_acknowledged_write() {
-    let mut cluster = Cluster::ready(3, &[]);
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     let load = Load::start(&cluster, Mix::plain(4));
     for _ in 0..3 {
         load.wait_for_progress();
@@ -30,7 +30,7 @@ fn a_killed_leader_loses_no_acknowledged_write() {
 
 #[test]
 fn a_restart_of_all_loses_no_acknowledged_write() {
-    let mut cluster = Cluster::ready(3, &["--snapshot-log-bytes", "65536"]);
+    let mut cluster = Cluster::ready(3, &["--snapshot-log-bytes", "65536", DEFAULT_TIMEOUT]);
     let load = Load::start(&cluster, Mix::plain(4));
     load.wait_for_progress();
     cluster.kill_all();
@@ -42,7 +42,7 @@ fn a_restart_of_all_loses_no_acknowledged_write() {
 
 #[test]
 fn a_clean_stop_under_load_loses_no_acknowledged_write() {
-    let mut cluster = Cluster::ready(3, &[]);
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     let load = Load::start(&cluster, Mix::plain(4));
     for _ in 0..2 {
         load.wait_for_progress();
@@ -57,7 +57,7 @@ fn a_clean_stop_under_load_loses_no_acknowledged_write() {
 
 /// Starts a cluster whose followers would wait so long for a new leader.
 fn with_patient_followers(timeout_ms: u32) -> (Cluster, usize) {
-    let mut cluster = Cluster::ready(3, &[]);
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     let leader = cluster.leader();
     for at in (0..3).filter(|at| *at != leader) {
         let node = &mut cluster.nodes[at];
@@ -106,7 +106,7 @@ fn hands_over() -> bool {
 
 #[test]
 fn five_nodes_survive_two() {
-    let mut cluster = Cluster::ready(5, &[]);
+    let mut cluster = Cluster::ready(5, &[DEFAULT_TIMEOUT]);
     let load = Load::start(&cluster, Mix::plain(2));
     load.wait_for_progress();
     let leader = cluster.leader();
@@ -185,7 +185,7 @@ fn a_paused_leader_serves_no_stale_read() {
 }
 
 fn serves_no_stale_read(mode: &str) {
-    let cluster = Cluster::ready(3, &["--read-mode", mode]);
+    let cluster = Cluster::ready(3, &["--read-mode", mode, DEFAULT_TIMEOUT]);
     for round in 0..3 {
         let (old, mut on_old) = wait_for("a read on the leader", || {
             let old = cluster.leader();
@@ -213,7 +213,7 @@ fn serves_no_stale_read(mode: &str) {
 
 #[test]
 fn followers_and_both_frontends_agree_on_who_leads() {
-    let cluster = Cluster::start(3, &[ONE_LEADER]);
+    let cluster = Cluster::start(3, &[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let (leader, follower) = (&cluster.nodes[leader], &cluster.nodes[follower]);
     let reply = wait_for("a redirect", || {
@@ -258,7 +258,7 @@ fn dead(node: &Node, all: &[Node]) -> Option<[BTreeSet<u16>; 4]> {
 
 #[test]
 fn a_follower_shows_the_dead_as_the_leader_does() {
-    let mut cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::ready(3, &[]);
     let leader = cluster.leader();
     let (away, other) = ((leader + 1) % 3, (leader + 2) % 3);
     let shown = |cluster: &Cluster, expected: &[u16]| {
@@ -302,7 +302,7 @@ fn master(slots: &Value) -> Option<&Value> {
 /// are. If that one is dead it asks no other.
 #[test]
 fn a_new_leader_is_not_shown_with_the_one_that_died() {
-    let mut cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::ready(3, &[]);
     let leader = cluster.leader();
     let old = cluster.nodes[leader].resp;
     cluster.nodes[leader].kill();
@@ -340,7 +340,7 @@ async fn slander(node: &Node, from: &Node) {
 
 #[test]
 fn who_led_once_has_no_say_in_who_is_dead() {
-    let mut cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::ready(3, &[]);
     let old = cluster.leader();
     cluster.nodes[old].kill();
     let leader = cluster.leader();
@@ -400,7 +400,7 @@ fn half_a_request_does_not_hold_up_a_clean_stop() {
 
 #[test]
 fn a_cluster_without_a_majority_says_so_and_recovers() {
-    let mut cluster = Cluster::ready(3, &[]);
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     let leader = cluster.leader();
     let (a, b) = ((leader + 1) % 3, (leader + 2) % 3);
     cluster.nodes[a].kill();

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use raftkv_test_support::process::client::{Resp, Value};
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, wait_for};
+use raftkv_test_support::process::{Cluster, Node, wait_for};
 use rustix::process::Signal;
 
 #[test]
@@ -31,7 +31,7 @@ fn write_thousand(client: &mut Resp, thousand: u32) {
 
 #[test]
 fn a_follower_behind_the_log_catches_up_by_a_snapshot() {
-    let mut cluster = Cluster::ready(3, &["--snapshot-log-bytes", "1048576", ONE_LEADER]);
+    let mut cluster = Cluster::ready(3, &["--snapshot-log-bytes", "1048576"]);
     let away = cluster.follower();
     cluster.nodes[away].kill();
     let leader = cluster.leader();
@@ -63,7 +63,7 @@ fn a_follower_behind_the_log_catches_up_by_a_snapshot() {
 
 #[test]
 fn wait_hears_of_a_follower_that_catches_up() {
-    let cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     cluster.nodes[follower].pause();
     let mut waiting = cluster.nodes[leader].resp();
@@ -78,7 +78,7 @@ fn wait_hears_of_a_follower_that_catches_up() {
 
 #[test]
 fn waitaof_counts_synced_followers_and_does_not_wait_in_a_script() {
-    let cluster = Cluster::ready(3, &["--routing=forward", ONE_LEADER]);
+    let cluster = Cluster::ready(3, &["--routing=forward"]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let stopped = 3 - leader - follower;
     let counts = |followers| Ok(Value::Array(vec![Value::Integer(1), Value::Integer(followers)]));
@@ -96,7 +96,7 @@ fn waitaof_counts_synced_followers_and_does_not_wait_in_a_script() {
 /// is taken.
 #[test]
 fn clients_wait_for_what_is_pushed() {
-    let cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[]);
     let leader = &cluster.nodes[cluster.leader()];
     let text = |text: &str| Value::Bulk(text.into());
     let taken = |value: &str| Value::Array(vec![text("k"), text(value)]);
@@ -137,7 +137,7 @@ fn clients_wait_for_what_is_pushed() {
 /// A leader that is about to stop tells those who wait that nothing was taken, and where to go on.
 #[test]
 fn a_leader_that_stops_ends_what_waits() {
-    let mut cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::ready(3, &[]);
     let leader = cluster.leader();
     let mut client = cluster.nodes[leader].resp();
     client.send(&["BLPOP", "k", "0"]).unwrap();
@@ -150,7 +150,7 @@ fn a_leader_that_stops_ends_what_waits() {
 /// Whoever is asked, and whatever becomes of the leader.
 #[test]
 fn after_readonly_followers_answer_with_what_was_written_last() {
-    let mut cluster = Cluster::start(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::start(3, &[]);
     for round in 0..3 {
         let leader = cluster.settle();
         let mut on_leader = cluster.nodes[leader].resp();
@@ -184,7 +184,7 @@ fn after_readonly_followers_answer_with_what_was_written_last() {
 /// Many clients look for the leader only when they are told to.
 #[test]
 fn a_leader_that_stops_takes_its_time_to_say_who_leads() {
-    let mut cluster = Cluster::start(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::start(3, &[]);
     // On a busy machine it may take too long to hand over.
     let told_for = (0..5).find_map(|_| {
         let leader = cluster.leader();

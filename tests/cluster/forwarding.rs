@@ -7,7 +7,7 @@ use std::thread::{self, JoinHandle};
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::process::client::{Resp, Value, encode, http, http_get};
 use raftkv_test_support::process::{
-    Cluster, FORWARD, Node, ONE_LEADER, Permit, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, Permit, wait_for, wait_until,
 };
 use raftkv_test_support::random::Random;
 use rustix::process::Signal;
@@ -146,7 +146,7 @@ fn paused_stopped_and_killed_leaders_cause_no_error_in_commands_or_scripts() {
 
 #[test]
 fn stopping_node_answers_its_requests_in_flight() {
-    let mut cluster = start(&[ONE_LEADER]);
+    let mut cluster = start(&[]);
     let counters = Counters::start(&cluster.nodes[FORWARDER], &[INCR; 10]);
     counters.wait_for_progress();
     assert!(cluster.nodes[FORWARDER].stop().success());
@@ -156,7 +156,7 @@ fn stopping_node_answers_its_requests_in_flight() {
 
 #[test]
 fn blocked_clients_keep_waiting_in_order_across_a_kill() {
-    let mut cluster = start(&[]);
+    let mut cluster = start(&[DEFAULT_TIMEOUT]);
     let lines = ["BLPOP q 0", "BLPOP q 0", "BLPOP q 0", "XREAD BLOCK 0 STREAMS s $"];
     let [mut first, gone, mut second, mut reader] = std::array::from_fn(|at| {
         let mut client = cluster.nodes[FORWARDER].resp();
@@ -177,7 +177,7 @@ fn blocked_clients_keep_waiting_in_order_across_a_kill() {
 
 #[test]
 fn follower_serves_every_kind_of_request() {
-    let cluster = start(&[ONE_LEADER]);
+    let cluster = start(&[]);
     let (node, leader) = (&cluster.nodes[FORWARDER], &mut cluster.nodes[cluster.leader()].resp());
     check_pipeline(&mut node.resp());
     check_transactions(&mut node.resp(), leader);
@@ -243,7 +243,7 @@ fn check_http(node: &Node) {
 fn unread_replies_neither_exhaust_a_follower_nor_delay_its_other_clients() {
     const SLOW_READERS: usize = 16;
     let _alone = Permit::exclusive();
-    let cluster = start(&[ONE_LEADER, "--node-memory=256MiB"]);
+    let cluster = start(&["--node-memory=256MiB"]);
     let (node, page) = (&cluster.nodes[FORWARDER], Random(1).bytes(500_000));
     let client = &mut node.resp();
     client.call(&[&b"SET"[..], b"page", &page[..]]).unwrap();
@@ -279,7 +279,7 @@ fn unread_replies_neither_exhaust_a_follower_nor_delay_its_other_clients() {
 
 #[test]
 fn pipeline_keeps_its_order_around_reads_of_a_large_value() {
-    let cluster = start(&[ONE_LEADER]);
+    let cluster = start(&[]);
     let (client, mut page) = (&mut cluster.nodes[FORWARDER].resp(), Random(1).bytes(600_000));
     client.call(&[&b"SET"[..], b"page", &page[..]]).unwrap();
     let round = "GET page\r\nGET page\r\nAPPEND page x\r\nGET page\r\n";
@@ -298,7 +298,7 @@ fn pipeline_keeps_its_order_around_reads_of_a_large_value() {
 #[ignore = "heavy"]
 fn large_requests_and_replies_are_forwarded() {
     let _alone = Permit::exclusive();
-    let cluster = start(&[ONE_LEADER]);
+    let cluster = start(&[]);
     let (client, value) = (&mut cluster.nodes[FORWARDER].resp(), Random(1).bytes(8 << 20));
     client.send(&[b"SET", b"big", &value[..]]).unwrap();
     assert_eq!(receive(client), "OK");
@@ -311,7 +311,7 @@ fn large_requests_and_replies_are_forwarded() {
 
 #[test]
 fn requests_fail_at_their_deadline_without_a_quorum() {
-    let mut cluster = start(&[ONE_LEADER]);
+    let mut cluster = start(&[]);
     let [mut sent, mut unsent, mut reader] = [(); 3].map(|()| cluster.nodes[FORWARDER].resp());
     check(&mut sent, "INCR sent -> 1");
     cluster.nodes[..FORWARDER].iter().for_each(Node::pause);
@@ -331,7 +331,7 @@ fn requests_fail_at_their_deadline_without_a_quorum() {
 
 #[test]
 fn running_script_delays_neither_script_kill_nor_shutdown() {
-    let mut cluster = start(&[ONE_LEADER, "--script-time-limit-ms=3600000"]);
+    let mut cluster = start(&["--script-time-limit-ms=3600000"]);
     let endless = ["EVAL", "redis.call('SET', 'k', 'v') while true do end", "0"];
     let [client, other] = &mut [(); 2].map(|()| cluster.nodes[FORWARDER].resp());
     let leader = cluster.leader();
@@ -352,7 +352,7 @@ fn running_script_delays_neither_script_kill_nor_shutdown() {
 
 #[test]
 fn pipelined_pop_does_not_overtake_a_client_that_a_script_unblocks() {
-    let cluster = start(&[ONE_LEADER]);
+    let cluster = start(&[]);
     let node = &cluster.nodes[FORWARDER];
     let (mut blocked, mut client) = (node.resp(), node.resp());
     blocked.send_line("BLPOP q 0");

@@ -5,7 +5,8 @@ use std::process::Command;
 use std::time::Duration;
 
 use raftkv_test_support::process::{
-    Cluster, End, FORWARD, Node, Port, assert_says, program, run_to_end, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, End, FORWARD, Node, Port, assert_says, program, run_to_end, wait_for,
+    wait_until,
 };
 use serde_json::Value as Json;
 
@@ -25,7 +26,7 @@ fn await_healthy(node: &Node) -> String {
 
 #[test]
 fn status_follows_a_cluster_into_an_outage() {
-    let mut cluster = Cluster::start(3, &[FORWARD]);
+    let mut cluster = Cluster::start(3, &[FORWARD, DEFAULT_TIMEOUT]);
     let [a, b, _] = &cluster.nodes[..] else { unreachable!() };
     assert!(await_healthy(a).contains("tolerates 1 more failure"));
     await_samples(b, "ready=1 has_quorum=1 failures_tolerated=1");
@@ -79,7 +80,7 @@ fn three_ready_nodes_survive_a_failure() {
 
 #[test]
 fn follower_that_cannot_dial_the_leader_is_not_ready() {
-    let mut cluster = Cluster::stopped(3, &[]);
+    let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
     let addresses: Vec<_> = cluster.nodes.iter().map(Node::addresses).collect();
     let closed = SocketAddr::from(([127, 0, 0, 2], cluster.nodes[0].grpc));
     // Only B knows where A listens.
@@ -105,7 +106,7 @@ fn follower_that_cannot_dial_the_leader_is_not_ready() {
 
 #[test]
 fn no_node_is_ready_while_a_majority_of_disks_hangs() {
-    let mut cluster = Cluster::stopped(3, &[FORWARD]);
+    let mut cluster = Cluster::stopped(3, &[FORWARD, DEFAULT_TIMEOUT]);
     let shim = cluster.add_shim();
     cluster.start_all();
     cluster.nodes.iter().for_each(|node| node.wait_for_readiness(true));

@@ -1,7 +1,7 @@
 //! The heap of real nodes: defragmentation, and the alarm on resident memory.
 
 use raftkv_test_support::process::client::{Resp, Value, encode};
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, Permit, wait_until};
+use raftkv_test_support::process::{Cluster, Node, Permit, wait_until};
 
 fn heap_mib(node: &Node) -> usize {
     let status = std::fs::read_to_string(format!("/proc/{}/status", node.pid())).unwrap();
@@ -25,7 +25,7 @@ fn pipeline(resp: &mut Resp, commands: &[Vec<String>]) {
 #[ignore = "heavy"]
 fn heap_of_every_node_shrinks_after_sparse_deletes_of_strings_and_fields() {
     let _alone = Permit::exclusive();
-    let cluster = Cluster::start(2, &[ONE_LEADER, "--node-memory=320MiB", "--watch-history=1mb"]);
+    let cluster = Cluster::start(2, &["--node-memory=320MiB", "--watch-history=1mb"]);
     let mut resp = cluster.nodes[cluster.leader()].resp();
     let words = |line: String| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
     // Each round leaves every twelfth value, spread over 35 MB of pages of its own size class.

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 use std::thread;
 
 use raftkv_test_support::process::client::Http;
-use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER, Port, TIMEOUT, wait_for};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, Port, TIMEOUT, wait_for};
 use serde_json::{Value, json};
 
 fn post(node: &Node, headers: &[&str], body: &Value) -> (u16, Value) {
@@ -23,7 +23,7 @@ fn result(node: &Node, command: &Value) -> Value {
 
 #[test]
 fn commands_run_in_both_routing_modes_and_once_across_a_failover() {
-    let mut cluster = Cluster::stopped(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::stopped(3, &[]);
     cluster.nodes[0].add_flag("--priority=1");
     cluster.nodes[2].add_flag(FORWARD);
     cluster.start_all();

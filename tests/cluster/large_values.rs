@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use raftkv_test_support::process::client::{Http, Resp, Value};
 use raftkv_test_support::process::{
-    Cluster, ONE_LEADER, Permit, TIMEOUT, assert_says, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, Permit, TIMEOUT, assert_says, wait_for, wait_until,
 };
 use raftkv_test_support::random::Random;
 
@@ -34,7 +34,7 @@ fn is_steady(cluster: &Cluster, key: &str, value: &[u8]) -> bool {
 fn a_value_of_100_mb_is_a_value_like_any_other() {
     let _alone = Permit::exclusive();
     let (limit, segment) = (VALUE_BYTES_MAX.to_string(), (256 << 20).to_string());
-    let flags = ["--max-value-bytes", &limit, "--wal-segment-bytes", &segment];
+    let flags = ["--max-value-bytes", &limit, "--wal-segment-bytes", &segment, DEFAULT_TIMEOUT];
     let mut cluster = Cluster::start(3, &flags);
     let mut known = BTreeMap::new();
     for at in 0..2u32 {
@@ -71,7 +71,7 @@ fn a_value_of_100_mb_is_a_value_like_any_other() {
 #[ignore = "heavy"]
 fn default_limit_is_64_mib_while_every_voter_has_the_memory() {
     let _alone = Permit::exclusive();
-    let flags = [ONE_LEADER, "--node-memory=2gb", "--maxmemory=0"];
+    let flags = ["--node-memory=2gb", "--maxmemory=0"];
     let mut cluster = Cluster::ready(3, &flags);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let mut resp = cluster.nodes[leader].resp();
@@ -100,7 +100,7 @@ fn default_limit_is_64_mib_while_every_voter_has_the_memory() {
 #[ignore = "heavy"]
 fn voter_with_a_lower_limit_stores_the_entries_written_while_it_was_down() {
     let _alone = Permit::exclusive();
-    let flags = [ONE_LEADER, "--node-memory=16gb", "--maxmemory=0"];
+    let flags = ["--node-memory=16gb", "--maxmemory=0"];
     let mut cluster = Cluster::ready(3, &flags);
     cluster.nodes[2].kill();
     cluster.nodes[2].add_flag("--max-value-bytes=1MiB");

@@ -2,7 +2,7 @@
 //! no key.
 
 use raftkv_test_support::process::client::Value;
-use raftkv_test_support::process::{Cluster, Node, Permit, wait_until};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, Permit, wait_until};
 use serde_json::Value as Json;
 
 const MEMBERS: usize = 300_000;
@@ -18,7 +18,7 @@ fn is_applying(node: &Node) -> bool {
 #[ignore = "heavy"]
 fn nobody_else_notices_that_a_command_takes_long() {
     let _alone = Permit::exclusive();
-    let cluster = Cluster::start(3, &[]);
+    let cluster = Cluster::start(3, &[DEFAULT_TIMEOUT]);
     // Half of each is in the other.
     for (key, from) in [("a", 0), ("b", MEMBERS / 2)] {
         let members: Vec<String> = (from..from + MEMBERS).map(|at| format!("m{at}")).collect();

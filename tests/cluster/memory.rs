@@ -1,7 +1,7 @@
 //! The memory limit on real processes: flags, CONFIG, both protocols, and nodes under an rlimit.
 
 use raftkv_test_support::process::client::{Resp, Value, encode, http};
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, Permit, wait_for, wait_until};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, Permit, wait_for, wait_until};
 
 const OOM: &str = "OOM command not allowed when used memory > 'maxmemory'.";
 
@@ -52,7 +52,7 @@ fn node_under_an_rlimit_survives_filling_a_snapshot_and_a_restart() {
 
 #[test]
 fn configured_limit_refuses_writes_after_failover_and_restart() {
-    let mut cluster = Cluster::start(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::start(3, &[]);
     let first = leader(&cluster);
     cluster.assert_converged();
     let default = maxmemory(&cluster.nodes[first]);
@@ -84,7 +84,7 @@ fn configured_limit_refuses_writes_after_failover_and_restart() {
 
 #[test]
 fn smallest_flag_holds_while_its_node_is_down() {
-    let mut cluster = Cluster::stopped(3, &[]);
+    let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
     for (node, size) in cluster.nodes.iter_mut().zip(["0", "20mb", "10mb"]) {
         node.add_flag(&format!("--maxmemory={size}"));
     }

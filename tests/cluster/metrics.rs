@@ -5,9 +5,7 @@ use std::io::Write;
 use std::process::{Command, Stdio};
 
 use raftkv_test_support::process::client::{Value, http, http_get};
-use raftkv_test_support::process::{
-    Cluster, FORWARD, Node, ONE_LEADER, assert_says, wait_for, wait_until,
-};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, assert_says, wait_for, wait_until};
 use raftkv_test_support::test_each;
 
 fn text(node: &Node) -> String {
@@ -50,7 +48,7 @@ fn lint(checker: &str, text: &str) {
 
 #[test_each("raftkv", "promtool")]
 fn metrics_and_logs_follow_a_cluster_into_an_outage(checker: &str) {
-    let mut cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::ready(3, &[]);
     let at = cluster.leader();
     let (next, last) = ((at + 1) % 3, (at + 2) % 3);
     let (leader, follower) = (&cluster.nodes[at], &cluster.nodes[next]);
@@ -106,7 +104,7 @@ fn node_that_waits_to_join_has_metrics(checker: &str) {
 
 #[test]
 fn forwarded_commands_and_their_keys_count_once() {
-    let mut cluster = Cluster::ready(3, &[ONE_LEADER, FORWARD]);
+    let mut cluster = Cluster::ready(3, &[FORWARD]);
     let at = cluster.leader();
     let follower = &cluster.nodes[(at + 1) % 3];
     let mut resp = follower.resp();
@@ -140,7 +138,7 @@ fn forwarded_commands_and_their_keys_count_once() {
 
 #[test]
 fn evictions_count_once_and_resetstat_clears_only_info() {
-    let cluster = Cluster::ready(3, &[ONE_LEADER, FORWARD]);
+    let cluster = Cluster::ready(3, &[FORWARD]);
     let (leader, follower) = (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.follower()]);
     let await_info = |lines: &[&str]| {
         wait_for("the cache in INFO", || {
@@ -166,7 +164,7 @@ fn evictions_count_once_and_resetstat_clears_only_info() {
 
 #[test]
 fn hash_fields_expire_without_access_and_show_in_info() {
-    let cluster = Cluster::ready(3, &[ONE_LEADER, FORWARD]);
+    let cluster = Cluster::ready(3, &[FORWARD]);
     let mut resp = cluster.nodes[(cluster.leader() + 1) % 3].resp();
     resp.run("FLUSHALL");
     assert_eq!(resp.say("HSETEX stays EX 1000 FIELDS 1 a 1"), "1");

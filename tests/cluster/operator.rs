@@ -11,15 +11,15 @@ use raftkv_storage::wal::{Record, WalOptions};
 use raftkv_test_support::process::client::{Http, Resp, Value, http_get};
 use raftkv_test_support::process::shim::Shim;
 use raftkv_test_support::process::{
-    Cluster, End, Node, ONE_LEADER, Process, TIMEOUT, assert_says, program, run_to_end, wait_for,
-    wait_until,
+    Cluster, DEFAULT_TIMEOUT, End, Node, Process, TIMEOUT, assert_says, program, run_to_end,
+    wait_for, wait_until,
 };
 use serde_json::Value as Json;
 
 const HOUR_MS: i64 = 3_600_000;
 
 fn with_clocks(size: usize) -> (Cluster, Shim) {
-    let mut cluster = Cluster::stopped(size, &[ONE_LEADER]);
+    let mut cluster = Cluster::stopped(size, &[]);
     let shim = cluster.add_shim();
     cluster.start_all();
     (cluster, shim)
@@ -61,7 +61,7 @@ fn boot_a_day_behind_then_ntp_step_expires_no_lock() {
 
 #[test]
 fn first_ntp_step_on_a_new_cluster_keeps_ttls_and_idempotency_keys() {
-    let mut cluster = Cluster::stopped(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::stopped(3, &[]);
     let shim = cluster.add_shim();
     (0..3).for_each(|at| shim.set_clock(at, -48 * HOUR_MS));
     cluster.start_all();
@@ -111,7 +111,7 @@ fn reset_clock_command_survives_a_restart() {
 
 #[test]
 fn preferred_node_leads_again_after_a_restart() {
-    let mut cluster = Cluster::stopped(3, &[]);
+    let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
     cluster.nodes[2].add_flag("--priority=5");
     for _ in 0..2 {
         cluster.start_all();

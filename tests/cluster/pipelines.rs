@@ -2,7 +2,7 @@
 
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::process::client::{Http, Resp, Value, encode, http, http_get};
-use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER, TIMEOUT, wait_for};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, TIMEOUT, wait_for};
 
 /// How often each mix is repeated in its pipeline, and the most syncs that this may take.
 const REPEATS: usize = 30;
@@ -37,7 +37,7 @@ const LIBRARY: &str = "#!lua name=test
 redis.register_function('add', function(keys) return redis.call('INCR', keys[1]) end)";
 
 fn start() -> Cluster {
-    let cluster = Cluster::ready(3, &[FORWARD, ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[FORWARD]);
     for node in &cluster.nodes {
         wait_for("the latest feature level", || {
             (node.status()?["feature_level"] == FeatureLevel::LATEST.0).then_some(())

@@ -1,7 +1,7 @@
 //! Pub/sub and keyspace notifications across nodes, through a failover and a restart.
 
 use raftkv_test_support::process::client::{Resp, Value};
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, Permit, wait_until};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, Permit, wait_until};
 
 fn last(reply: Value) -> Value {
     let Value::Array(mut items) = reply else { panic!("not an array: {reply:?}") };
@@ -25,7 +25,7 @@ fn assert_receives(subscriber: &mut Resp, payload: &str) {
 
 #[test]
 fn messages_and_notifications_reach_every_node_in_redirect_mode() {
-    let cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[]);
     let mut follower = cluster.nodes[cluster.follower()].resp();
     let reply = follower.run("CONFIG SET notify-keyspace-events Ex");
     assert_eq!(reply, Value::Simple("OK".into()));
@@ -49,7 +49,7 @@ fn messages_and_notifications_reach_every_node_in_redirect_mode() {
 #[ignore = "heavy"]
 fn failover_loses_no_message_and_replay_repeats_none() {
     let _alone = Permit::exclusive();
-    let mut cluster = Cluster::ready(3, &["--routing=forward"]);
+    let mut cluster = Cluster::ready(3, &["--routing=forward", DEFAULT_TIMEOUT]);
     let leader = cluster.leader();
     let [publisher, receiver] = [1, 2].map(|offset| (leader + offset) % 3);
     let mut survivor = subscribe(&cluster.nodes[receiver], "news");
@@ -71,7 +71,7 @@ fn failover_loses_no_message_and_replay_repeats_none() {
 
 #[test]
 fn subscriber_counts_of_a_hung_node_expire_and_return() {
-    let cluster = Cluster::ready(3, &["--routing=forward"]);
+    let cluster = Cluster::ready(3, &["--routing=forward", DEFAULT_TIMEOUT]);
     let at = cluster.follower();
     let (hung, other) = (&cluster.nodes[at], &cluster.nodes[(at + 1) % 3]);
     let wait_for_count = |node: &Node, count| {
@@ -90,7 +90,7 @@ fn subscriber_counts_of_a_hung_node_expire_and_return() {
 /// The leader is paused, so both commands reach the follower before either can complete.
 #[test]
 fn message_does_not_overtake_an_unconfirmed_subscription_on_a_follower() {
-    let cluster = Cluster::ready(3, &["--routing=forward", ONE_LEADER]);
+    let cluster = Cluster::ready(3, &["--routing=forward"]);
     let (leader, follower) = (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.follower()]);
     follower.run("CONFIG SET notify-keyspace-events El");
     follower.run(&format!("RPUSH q{}", " a".repeat(100)));

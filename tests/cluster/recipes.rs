@@ -3,7 +3,7 @@
 //! The commands run as written, except that the cluster's ports replace the default ones.
 
 use raftkv_test_support::needs;
-use raftkv_test_support::process::{Cluster, Node, wait_for};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, wait_for};
 use serde_json::{Value as Json, json};
 
 use crate::shell::Bash;
@@ -33,7 +33,7 @@ fn wait_for_configuration(bash: &Bash, expected: &Json) {
 #[needs("curl", "jq")]
 #[test]
 fn recipes_work_as_written_through_failovers() {
-    let mut cluster = Cluster::ready(3, &[]);
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     let endpoints: Vec<_> = cluster.nodes.iter().map(Node::endpoint).collect();
     let defaults = "http://127.0.0.1:8001 http://127.0.0.1:8002 http://127.0.0.1:8003";
     assert!(PAGE.contains(defaults));

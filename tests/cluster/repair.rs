@@ -6,13 +6,11 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use raftkv_test_support::process::client::Value;
-use raftkv_test_support::process::{
-    Cluster, Node, ONE_LEADER, assert_says, refusal, wait_for, wait_until,
-};
+use raftkv_test_support::process::{Cluster, Node, assert_says, refusal, wait_for, wait_until};
 
 /// Three nodes that have written several snapshots and have stopped in good order.
 fn stopped() -> Cluster {
-    let mut cluster = Cluster::start(3, &["--snapshot-log-bytes", "65536", ONE_LEADER]);
+    let mut cluster = Cluster::start(3, &["--snapshot-log-bytes", "65536"]);
     let mut client = cluster.nodes[cluster.leader()].resp();
     for number in 0..60 {
         let (key, value) = (format!("k{number}"), "x".repeat(10_000));

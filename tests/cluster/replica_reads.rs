@@ -1,7 +1,7 @@
 //! In redirect mode a follower answers the reads that a Redis replica answers.
 
 use raftkv_test_support::process::client::{Resp, Value};
-use raftkv_test_support::process::{Cluster, ONE_LEADER, wait_until};
+use raftkv_test_support::process::{Cluster, wait_until};
 
 const GET: &str = "return(redis.call('GET',KEYS[1]))";
 
@@ -46,7 +46,7 @@ fn assert_serves_reads(cluster: &Cluster, replica: &mut Resp, is_readonly: bool)
 
 #[test]
 fn follower_serves_every_kind_of_read_after_readonly() {
-    let cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[]);
     let mut replica = cluster.nodes[cluster.follower()].resp();
     replica.run("READONLY");
     assert_serves_reads(&cluster, &mut replica, true);
@@ -54,7 +54,7 @@ fn follower_serves_every_kind_of_read_after_readonly() {
 
 #[test]
 fn follower_with_a_sentinel_port_serves_every_kind_of_read() {
-    let mut cluster = Cluster::stopped(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::stopped(3, &[]);
     cluster.nodes.iter_mut().for_each(|node| _ = node.add_sentinel());
     cluster.start_all();
     cluster.settle();
@@ -67,7 +67,7 @@ fn follower_with_a_sentinel_port_serves_every_kind_of_read() {
 
 #[test]
 fn miss_of_one_client_does_not_redirect_the_hits_of_others() {
-    let cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[]);
     cluster.run("SET present v");
     cluster.run("CONFIG SET notify-keyspace-events Em");
     cluster.assert_converged();

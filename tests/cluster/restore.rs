@@ -5,7 +5,9 @@ use std::path::{Path, PathBuf};
 
 use raftkv_test_support::process::client::{Http, Value, http_get};
 use raftkv_test_support::process::events::{EventStream, OpenError};
-use raftkv_test_support::process::{Cluster, Node, Port, TIMEOUT, cli, wait_for, wait_until};
+use raftkv_test_support::process::{
+    Cluster, DEFAULT_TIMEOUT, Node, Port, TIMEOUT, cli, wait_for, wait_until,
+};
 use serde_json::Value as Json;
 
 /// Returns a backup in which the test key has this value.
@@ -83,7 +85,7 @@ fn assert_one_cluster(cluster: &Cluster, value: &str) {
 
 #[test]
 fn one_backup_restored_on_every_node_forms_one_cluster() {
-    let mut cluster = Cluster::ready(3, &[]);
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     let file = backup(&cluster, "saved");
     for _ in 0..2 {
         let lost = cluster.put("key", "lost");
@@ -100,7 +102,7 @@ fn one_backup_restored_on_every_node_forms_one_cluster() {
 
 #[test]
 fn restored_nodes_that_start_one_at_a_time_wait_for_a_majority() {
-    let (source, mut cluster) = (Cluster::start(1, &[]), Cluster::stopped(3, &[]));
+    let (source, mut cluster) = (Cluster::start(1, &[]), Cluster::stopped(3, &[DEFAULT_TIMEOUT]));
     let file = backup(&source, "saved");
     for node in &mut cluster.nodes {
         restore(&file, node);
@@ -128,7 +130,7 @@ fn restored_node_admits_named_peers_that_are_empty_or_join() {
     let source = Cluster::start(1, &[]);
     let file = backup(&source, "saved");
     for joins in [false, true] {
-        let mut cluster = Cluster::stopped(3, &[]);
+        let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
         restore(&file, &mut cluster.nodes[0]);
         cluster.nodes[0].start();
         assert_suspended(&cluster.nodes[0], "awaiting_peers");
@@ -143,7 +145,7 @@ fn restored_node_admits_named_peers_that_are_empty_or_join() {
 
 #[test]
 fn nodes_with_different_backups_do_not_serve_until_one_is_chosen() {
-    let (source, mut cluster) = (Cluster::start(1, &[]), Cluster::stopped(3, &[]));
+    let (source, mut cluster) = (Cluster::start(1, &[]), Cluster::stopped(3, &[DEFAULT_TIMEOUT]));
     for (node, value) in cluster.nodes.iter_mut().zip(["first", "second", "third"]) {
         restore(&backup(&source, value), node);
     }
@@ -157,7 +159,7 @@ fn nodes_with_different_backups_do_not_serve_until_one_is_chosen() {
 
 #[test]
 fn recovered_node_does_not_serve_beside_the_old_majority() {
-    let mut cluster = Cluster::start(3, &[]);
+    let mut cluster = Cluster::start(3, &[DEFAULT_TIMEOUT]);
     cluster.put("key", "kept");
     cluster.assert_converged();
     recover(&mut cluster.nodes[0]);
@@ -174,7 +176,7 @@ fn recovered_node_does_not_serve_beside_the_old_majority() {
 
 #[test]
 fn restored_node_with_join_does_not_serve_alone() {
-    let (source, mut cluster) = (Cluster::start(1, &[]), Cluster::stopped(2, &[]));
+    let (source, mut cluster) = (Cluster::start(1, &[]), Cluster::stopped(2, &[DEFAULT_TIMEOUT]));
     let endpoints = [cluster.nodes[1].endpoint(), cluster.nodes[0].endpoint()];
     for (node, other) in cluster.nodes.iter_mut().zip(&endpoints) {
         node.set_flags(&["--join", other]);
@@ -188,7 +190,7 @@ fn restored_node_with_join_does_not_serve_alone() {
 
 #[test]
 fn clusters_that_have_served_apart_keep_their_data_and_stop_serving() {
-    let (source, mut cluster) = (Cluster::start(1, &[]), Cluster::stopped(3, &[]));
+    let (source, mut cluster) = (Cluster::start(1, &[]), Cluster::stopped(3, &[DEFAULT_TIMEOUT]));
     let file = backup(&source, "saved");
     for at in 0..3 {
         restore(&file, &mut cluster.nodes[at]);
@@ -253,7 +255,7 @@ fn positions_and_versions_from_before_a_restore_are_refused() {
 
 #[test]
 fn old_voters_stop_for_good_only_if_the_recovery_fences_them() {
-    let mut cluster = Cluster::ready(2, &[]);
+    let mut cluster = Cluster::ready(2, &[DEFAULT_TIMEOUT]);
     let [trial, survivor] = [0, 0].map(|via| cluster.join(via, &["--learner"]));
     cluster.put("key", "kept");
     cluster.assert_converged();

@@ -1,7 +1,7 @@
 //! Lua scripts in a cluster: replication of effects and source text, and runaway scripts.
 
 use raftkv_test_support::process::client::{Value, encode};
-use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER};
+use raftkv_test_support::process::{Cluster, FORWARD};
 
 const RANDOM_WRITES: &str = "
     redis.call('sadd', 'set', math.random(), tostring({}), redis.call('time')[2])
@@ -14,7 +14,7 @@ const LIBRARY: &str = "#!lua name=counters
 
 #[test]
 fn scripts_and_functions_survive_failover_and_restart() {
-    let mut cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::ready(3, &[]);
     let first = cluster.leader();
     let mut client = cluster.nodes[first].resp();
     let loaded = client.call(&["SCRIPT", "LOAD", INCREMENT]).unwrap();
@@ -40,7 +40,7 @@ fn scripts_and_functions_survive_failover_and_restart() {
 /// The default time limit is longer than the longest election timeout of this cluster.
 #[test]
 fn runaway_script_writes_nothing_and_causes_no_election() {
-    let cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[]);
     let leader = &cluster.nodes[cluster.leader()];
     let term = leader.number("term");
     let (mut runaway, mut other) = (leader.resp(), leader.resp());
@@ -62,7 +62,7 @@ fn pipelined_scripts_do_not_share_a_timestamp_or_a_reply_limit() {
     const NOW_MS: &str = "redis.call('set', 'lock', 1, 'px', 100000) \
                           return redis.call('pexpiretime', 'lock')";
     const LARGE: &str = "return {redis.call('incr', 'n'), redis.call('get', 'large')}";
-    let cluster = Cluster::ready(2, &[ONE_LEADER, FORWARD, "--node-memory=256mb"]);
+    let cluster = Cluster::ready(2, &[FORWARD, "--node-memory=256mb"]);
     for node in &cluster.nodes {
         let (mut client, mut pipeline) = (node.resp(), Vec::new());
         client.call(&["SELECT", "1"]).unwrap();

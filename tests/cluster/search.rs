@@ -3,7 +3,7 @@
 use std::net::{Shutdown, TcpStream};
 
 use raftkv_test_support::process::client::{ANSWER_DEADLINE, Resp, Value};
-use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER, Port, assert_says, wait_until};
+use raftkv_test_support::process::{Cluster, FORWARD, Port, assert_says, wait_until};
 
 const FILL: &str = "for i = 1, 2000 do redis.call('HSET', 'doc' .. i, 't', i % 1000) end";
 
@@ -41,7 +41,7 @@ fn index_is_built_on_every_node_and_survives_a_failover_and_a_restart() {
 
 #[test]
 fn user_behind_a_follower_reaches_only_indexes_within_its_keys() {
-    let cluster = Cluster::ready(3, &[FORWARD, ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[FORWARD]);
     let mut client = cluster.nodes[cluster.follower()].resp();
     for line in [
         "FT.CREATE all SCHEMA t TAG",

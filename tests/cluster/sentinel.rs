@@ -1,7 +1,7 @@
 //! Sentinel discovery through leader changes, in both routing modes.
 
 use raftkv_test_support::process::client::{Resp, Value};
-use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER, wait_for, wait_until};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, Node, wait_for, wait_until};
 
 /// Starts three nodes, and returns their Sentinel ports as well.
 fn start(flags: &[&str]) -> (Cluster, Vec<u16>) {
@@ -29,7 +29,7 @@ fn bulk(text: impl ToString) -> Value {
 
 #[test]
 fn sentinels_know_each_other_and_announce_the_next_leader() {
-    let (mut cluster, ports) = start(&[FORWARD, ONE_LEADER]);
+    let (mut cluster, ports) = start(&[FORWARD]);
     let leader = cluster.leader();
     let (old, sentinel) = (cluster.nodes[leader].resp, ports[(leader + 1) % 3]);
     wait_for("the leader's address", || master_port(sentinel).filter(|port| *port == old));
@@ -50,7 +50,7 @@ fn sentinels_know_each_other_and_announce_the_next_leader() {
 
 #[test]
 fn deposed_leader_disconnects_its_clients_and_then_serves_reads() {
-    let (cluster, ports) = start(&[ONE_LEADER]);
+    let (cluster, ports) = start(&[]);
     let leader = cluster.leader();
     let (old, sentinel) = (&cluster.nodes[leader], ports[(leader + 1) % 3]);
     let (mut idle, mut blocked) = (old.resp(), old.resp());
@@ -82,7 +82,7 @@ fn ask_first_sentinel(ports: &[u16]) -> Option<u16> {
 
 #[test]
 fn restarted_sentinel_takes_no_client_until_it_can_name_the_master() {
-    let (mut cluster, ports) = start(&[FORWARD]);
+    let (mut cluster, ports) = start(&[FORWARD, DEFAULT_TIMEOUT]);
     cluster.kill_all();
     cluster.nodes[0].start();
     wait_for("the node to load", || cluster.nodes[0].status());
@@ -97,7 +97,7 @@ fn restarted_sentinel_takes_no_client_until_it_can_name_the_master() {
 
 #[test]
 fn failover_command_moves_the_master_to_a_voter() {
-    let mut cluster = Cluster::stopped(1, &[ONE_LEADER]);
+    let mut cluster = Cluster::stopped(1, &[]);
     let sentinel = cluster.nodes[0].add_sentinel();
     cluster.start_all();
     let other = cluster.join(0, &["--learner"]);

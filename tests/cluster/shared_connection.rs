@@ -4,13 +4,13 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use raftkv_test_support::process::relay::Relay;
-use raftkv_test_support::process::{Cluster, End, FORWARD, Port};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, End, FORWARD, Port};
 use raftkv_test_support::random::Random;
 
 #[test]
 fn forwarded_requests_keep_their_order_through_a_failover() {
     const REQUESTS: usize = 1500;
-    let (mut cluster, relay) = (Cluster::stopped(3, &[]), Relay::default());
+    let (mut cluster, relay) = (Cluster::stopped(3, &[DEFAULT_TIMEOUT]), Relay::default());
     relay.link().delay = Duration::from_millis(5);
     let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.addresses()).collect();
     cluster.connect(&[FORWARD], |from, to, port| match addresses[to][port as usize] {

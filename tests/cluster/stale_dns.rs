@@ -4,7 +4,9 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 
 use raftkv_test_support::needs;
-use raftkv_test_support::process::{Cluster, FORWARD, Node, cli, free_port, wait_until};
+use raftkv_test_support::process::{
+    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, cli, free_port, wait_until,
+};
 use tonic::service::Routes;
 use tonic::transport::Server;
 
@@ -17,7 +19,7 @@ fn ip(last: u8) -> Ipv4Addr {
 
 /// Returns three stopped nodes at these addresses.
 fn named(port: u16, addresses: [u8; 3]) -> Cluster {
-    let mut cluster = Cluster::stopped(3, &[]);
+    let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
     std::fs::write(cluster.dir().join("host.conf"), "multi on\n").unwrap();
     publish(&cluster, addresses.map(|last| vec![last]));
     let dir = cluster.dir().to_str().unwrap();

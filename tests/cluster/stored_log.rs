@@ -3,10 +3,10 @@
 use std::os::unix::fs::FileExt;
 
 use raftkv_test_support::process::client::Value;
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, wait_for};
+use raftkv_test_support::process::{Cluster, Node, wait_for};
 
 /// A node keeps 16 MiB of its log in memory at most, and takes no snapshot by itself.
-const FLAGS: [&str; 3] = ["--node-memory=256mb", "--snapshot-log-bytes=1000000000", ONE_LEADER];
+const FLAGS: [&str; 2] = ["--node-memory=256mb", "--snapshot-log-bytes=1000000000"];
 const VALUE_BYTES: usize = 256 << 10;
 
 /// Writes `count` values of 256 KiB, to `keys` keys in turn.

@@ -2,7 +2,7 @@
 //! source, and learn when tracking ends.
 
 use raftkv_test_support::process::client::{Resp, Value, encode, http};
-use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER, wait_for, wait_until};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, wait_for, wait_until};
 
 fn ok() -> Result<Value, String> {
     Ok(Value::Simple("OK".into()))
@@ -28,7 +28,7 @@ fn assert_told(client: &mut Resp, keys: Option<&[&str]>) {
 
 #[test]
 fn caches_hear_of_every_change_and_of_a_lost_leader() {
-    let cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[]);
     let leader = cluster.leader();
     let node = &cluster.nodes[leader];
     let mut other = node.resp();
@@ -106,7 +106,7 @@ fn shows(value: &Value, text: &str) -> bool {
 
 #[test]
 fn invalidation_precedes_what_a_waiting_client_gets_from_a_later_write() {
-    let cluster = Cluster::ready(3, &[FORWARD, ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[FORWARD]);
     let leader = &cluster.nodes[cluster.leader()];
     let mut writer = leader.resp();
     for node in [leader, &cluster.nodes[cluster.follower()]] {
@@ -139,7 +139,7 @@ fn invalidation_precedes_what_a_waiting_client_gets_from_a_later_write() {
 
 #[test]
 fn invalidation_precedes_the_reply_to_a_request_that_sees_a_later_write() {
-    let cluster = Cluster::ready(3, &[FORWARD, ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[FORWARD]);
     let leader = &cluster.nodes[cluster.leader()];
     let (mut writer, mut round) = (leader.resp(), 0);
     let everything = Value::Push(vec![bulk("invalidate"), Value::Null]);

@@ -4,7 +4,7 @@ use std::thread;
 
 use raftkv_test_support::process::client::Http;
 use raftkv_test_support::process::events::{EventStream, OpenError};
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, Port, TIMEOUT, wait_until};
+use raftkv_test_support::process::{Cluster, Node, Port, TIMEOUT, wait_until};
 use serde_json::{Value, json};
 
 /// Clients send a token even to a cluster without users.
@@ -37,7 +37,7 @@ fn next(stream: &mut EventStream) -> Option<String> {
 
 #[test]
 fn follower_in_redirect_mode_forwards_only_these_routes_and_through_a_failover() {
-    let mut cluster = Cluster::start(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.settle();
     let at = (leader + 1) % 3;
     let follower = &cluster.nodes[at];
@@ -89,7 +89,7 @@ fn token_names_a_user_whose_permissions_apply() {
 
 #[test]
 fn each_message_is_one_line_and_the_stream_ends_with_its_node() {
-    let mut cluster = Cluster::start(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::start(3, &[]);
     let leader = cluster.settle();
     let at = (leader + 1) % 3;
     let (publisher, follower) = (&cluster.nodes[(leader + 2) % 3], &cluster.nodes[at]);
@@ -121,7 +121,7 @@ fn each_message_is_one_line_and_the_stream_ends_with_its_node() {
 
 #[test]
 fn subscription_outlasts_the_demotion_of_a_node_with_a_sentinel_port() {
-    let mut cluster = Cluster::stopped(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::stopped(3, &[]);
     cluster.nodes.iter_mut().for_each(|node| _ = node.add_sentinel());
     cluster.start_all();
     let at = cluster.settle();

@@ -4,7 +4,9 @@ use std::net::SocketAddr;
 
 use raftkv_frontends::ClusterStatus;
 use raftkv_storage::verdict::Verdict;
-use raftkv_test_support::process::{Cluster, End, Node, Port, assert_says, wait_for};
+use raftkv_test_support::process::{
+    Cluster, DEFAULT_TIMEOUT, End, Node, Port, assert_says, wait_for,
+};
 use serde_json::json;
 
 /// The message of release c0d76caf.
@@ -61,7 +63,7 @@ fn only_a_proven_loss_of_data_leads_to_recover() {
 
 #[test]
 fn status_through_a_node_that_is_cut_off_blames_that_node() {
-    let mut cluster = Cluster::ready(3, &[]);
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     cluster.settle();
     cluster.kill_all();
     let addresses: Vec<_> = cluster.nodes.iter().map(Node::addresses).collect();

@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Http, Resp, Value, http, http_get};
 use raftkv_test_support::process::events::{Block, Event, EventStream, OpenError};
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, Port, TIMEOUT, wait_for};
+use raftkv_test_support::process::{Cluster, Node, Port, TIMEOUT, wait_for};
 use serde_json::{Value as Json, json};
 
 fn open(node: &Node, query: &str, headers: &[&str]) -> Result<EventStream, (u16, Json)> {
@@ -54,7 +54,7 @@ fn end(stream: &mut EventStream) -> Json {
 
 #[test]
 fn watch_resumes_on_another_node_within_a_transaction_after_a_failover() {
-    let mut cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::ready(3, &[]);
     let leader = cluster.leader();
     let [second, third] = [1, 2].map(|offset| (leader + offset) % 3);
     let mut resp = cluster.nodes[leader].resp();

@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use raftkv_test_support::process::client::http;
 use raftkv_test_support::process::shim::Shim;
-use raftkv_test_support::process::{Cluster, FORWARD, wait_for, wait_until};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, wait_for, wait_until};
 
 use super::slow_link;
 
 fn start_with_shim() -> (Cluster, Shim) {
-    let mut cluster = Cluster::stopped(3, &[FORWARD]);
+    let mut cluster = Cluster::stopped(3, &[FORWARD, DEFAULT_TIMEOUT]);
     let shim = cluster.add_shim();
     cluster.start_all();
     cluster.settle();
@@ -42,7 +42,7 @@ fn slow_voter_elects_a_leader_and_does_not_count_as_hung() {
 
 #[test]
 fn leader_that_followers_cannot_dial_gives_way() {
-    let (cluster, relays) = slow_link::start(3, &[FORWARD]);
+    let (cluster, relays) = slow_link::start(3, &[FORWARD, DEFAULT_TIMEOUT]);
     let old = cluster.leader();
     relays[old].link().refuses = true;
     relays[old].link().dead_before = Some(Instant::now());

@@ -1,14 +1,14 @@
 //! A cluster on the portable platform layer, which macOS builds on.
 
 use raftkv_storage::platform::PORTABLE_VARIABLE;
+use raftkv_test_support::process::Cluster;
 use raftkv_test_support::process::client::Value;
-use raftkv_test_support::process::{Cluster, ONE_LEADER};
 
 use super::{compact, wait_until_silent};
 
 #[test]
 fn portable_cluster_keeps_its_data_through_kills_and_snapshot_transfer() {
-    let mut cluster = Cluster::stopped(3, &["--snapshot-log-bytes=262144", ONE_LEADER]);
+    let mut cluster = Cluster::stopped(3, &["--snapshot-log-bytes=262144"]);
     for node in &mut cluster.nodes {
         node.host.variables.push((PORTABLE_VARIABLE.into(), "1".into()));
     }

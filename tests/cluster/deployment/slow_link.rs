@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use raftkv_test_support::process::{Cluster, End, ONE_LEADER, Port};
+use raftkv_test_support::process::{Cluster, End, Port};
 
 use super::relay::Relay;
 use super::{compact, fill};
@@ -63,7 +63,7 @@ fn dead_connections_are_replaced_and_the_snapshot_is_sent_again() {
 
 #[test]
 fn log_catch_up_sends_each_entry_once() {
-    let (mut cluster, relays) = start(3, &[ONE_LEADER]);
+    let (mut cluster, relays) = start(3, &[]);
     let follower = cluster.follower();
     cluster.nodes[follower].kill();
     fill(&cluster.nodes[cluster.leader()], 80, 100_000);

@@ -11,7 +11,7 @@ use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::load::{Load, Mix};
 use raftkv_test_support::process::{
-    Cluster, FORWARD, Node, ONE_LEADER, program, run_to_end, wait_for, wait_until,
+    Cluster, FORWARD, Node, program, run_to_end, wait_for, wait_until,
 };
 
 use super::released_data::{assert_data, write_data};
@@ -36,8 +36,7 @@ fn level_5_release() -> String {
 }
 
 fn start(programs: &[String]) -> Cluster {
-    let mut cluster =
-        Cluster::stopped(programs.len(), &["--snapshot-log-bytes=262144", ONE_LEADER]);
+    let mut cluster = Cluster::stopped(programs.len(), &["--snapshot-log-bytes=262144"]);
     for (node, program) in cluster.nodes.iter_mut().zip(programs) {
         node.program.clone_from(program);
     }

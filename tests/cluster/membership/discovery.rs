@@ -2,7 +2,7 @@
 
 use raftkv_test_support::process::client::{ANSWER_DEADLINE, Http, Resp, Value, http};
 use raftkv_test_support::process::{
-    Cluster, FORWARD, Node, assert_says, cli, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, assert_says, cli, wait_for, wait_until,
 };
 
 use super::remove;
@@ -104,7 +104,7 @@ fn replica_that_cannot_serve_reads_is_not_offered() {
 
 /// Returns a node that still runs when a recovered copy fences it, and a client from before that.
 fn fenced_while_serving(flags: &[&str]) -> (Cluster, Resp) {
-    let mut cluster = Cluster::ready(1, flags);
+    let mut cluster = Cluster::ready(1, &[flags, &[DEFAULT_TIMEOUT]].concat());
     cluster.join(0, &["--learner"]);
     cluster.put("key", "kept");
     cluster.assert_converged();

@@ -2,7 +2,7 @@
 
 use raftkv_test_support::process::client::{Value, http, http_get};
 use raftkv_test_support::process::{
-    Cluster, FORWARD, Node, ONE_LEADER, program, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, program, wait_for, wait_until,
 };
 
 use super::{assert_members, assert_refused, join_all, remove, start_and_exit};
@@ -13,7 +13,7 @@ fn has_led(node: &Node) -> bool {
 
 #[test]
 fn read_replica_stays_a_learner_until_it_is_promoted() {
-    let mut cluster = Cluster::ready(1, &[]);
+    let mut cluster = Cluster::ready(1, &[DEFAULT_TIMEOUT]);
     let [b, c] = join_all(&mut cluster, 0, [&["--learner"], &["--learner"]]);
     assert_refused(&cluster.nodes[b], "transfer-leader", "B", "learner");
     assert_refused(&cluster.nodes[b], "remove", "A", "last voter");
@@ -45,7 +45,7 @@ fn read_replica_stays_a_learner_until_it_is_promoted() {
 
 #[test]
 fn every_operation_works_through_a_leader_a_follower_and_a_learner() {
-    let mut cluster = Cluster::ready(2, &[ONE_LEADER]);
+    let mut cluster = Cluster::ready(2, &[]);
     join_all(&mut cluster, 0, [&["--learner"], &["--learner", FORWARD]]);
     let joiners = [0, 1, 2, 3].map(|via| cluster.add_joiner(via, &["--learner"]));
     cluster.start_all();
@@ -84,7 +84,7 @@ fn assert_unavailable(node: &Node) {
 
 #[test]
 fn joiners_wait_for_a_cluster_and_never_found_one() {
-    let mut cluster = Cluster::stopped(2, &[]);
+    let mut cluster = Cluster::stopped(2, &[DEFAULT_TIMEOUT]);
     // C joins through a node that is down, D through one that has no leader, and E through C.
     for via in [0, 1, 2] {
         cluster.add_joiner(via, &[]);
@@ -128,7 +128,7 @@ fn ids_of_members_are_refused() {
 #[ignore = "needs RAFTKV_RELEASED"]
 fn join_is_refused_until_the_cluster_is_upgraded() {
     let released = crate::deployment::upgrade::first_release();
-    let mut cluster = Cluster::stopped(3, &[]);
+    let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
     cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&released));
     cluster.start_all();
     cluster.put("key", "value");

@@ -7,7 +7,8 @@ use std::process::Command;
 use raftkv_storage::members::ClusterStatus;
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::{
-    Cluster, Host, Node, Port, Process, assert_says, cli, program, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, Host, Node, Port, Process, assert_says, cli, program, wait_for,
+    wait_until,
 };
 use tonic::service::Routes;
 use tonic::transport::Server;
@@ -15,9 +16,11 @@ use tonic::transport::Server;
 use super::assert_members;
 use crate::deployment::relay::Relay;
 
-/// Returns stopped nodes without flags.
+/// Returns stopped nodes without flags. Their tests wait for elections after starts and wipes.
 fn nodes(count: usize) -> Cluster {
-    Cluster::on(vec![Host::default(); count], tempfile::tempdir().unwrap())
+    let mut cluster = Cluster::on(vec![Host::default(); count], tempfile::tempdir().unwrap());
+    cluster.nodes.iter_mut().for_each(|node| node.add_flag(DEFAULT_TIMEOUT));
+    cluster
 }
 
 fn peer_list(nodes: &[Node]) -> String {
@@ -156,7 +159,7 @@ fn later_node_logs_in_as_a_user_of_the_acl_file() {
 
 #[test]
 fn set_members_outlasts_a_member_that_seems_to_be_down() {
-    let cluster = Cluster::ready(3, &[]);
+    let cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     let (leader, log) = (cluster.settle(), cluster.dir().join("set-members.log"));
     let [kept, slow] = [leader, (leader + 1) % 3].map(|at| &cluster.nodes[at]);
     let list = [kept, slow].map(|node| peer_list(std::slice::from_ref(node))).join(",");
@@ -189,7 +192,7 @@ fn set_members_keeps_the_old_voters_until_the_new_ones_vote() {
 
 #[test]
 fn set_members_names_a_dead_voter_that_stays_and_needs_a_leader() {
-    let mut cluster = Cluster::stopped(3, &[]);
+    let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
     for (node, site) in cluster.nodes.iter_mut().zip(["east", "east", "west"]) {
         node.add_flag(&format!("--site={site}"));
     }
@@ -220,7 +223,7 @@ fn founders_advertise_their_mapped_ports() {
 
 #[tokio::test]
 async fn other_grpc_service_at_a_listed_address_does_not_lower_the_feature_level() {
-    let mut cluster = Cluster::stopped(3, &[]);
+    let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
     let address = cluster.nodes[2].address(Port::Grpc);
     // A server without services answers every call with UNIMPLEMENTED.
     tokio::spawn(Server::builder().add_routes(Routes::default()).serve(address));

@@ -1,13 +1,13 @@
 //! Removing nodes: the quorum guard, the leader, and removed nodes that return.
 
-use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER};
+use raftkv_test_support::process::{Cluster, FORWARD};
 
 use super::history::Clients;
 use super::{assert_members, assert_refused, remove, start_and_exit};
 
 #[test]
 fn cluster_with_a_dead_node_keeps_its_quorum_and_shrinks_to_one() {
-    let mut cluster = Cluster::ready(3, &[ONE_LEADER]);
+    let mut cluster = Cluster::ready(3, &[]);
     cluster.nodes[2].kill();
     cluster.leader();
     let via = &cluster.nodes[0];
@@ -46,7 +46,7 @@ fn forwarding_clients_see_no_error_when_the_leader_is_removed() {
 
 #[test]
 fn removed_nodes_exit_after_a_restart_and_cause_no_election() {
-    let mut cluster = Cluster::ready(4, &[ONE_LEADER]);
+    let mut cluster = Cluster::ready(4, &[]);
     cluster.nodes[0].admin("transfer-leader", "A");
     let term = cluster.nodes[cluster.leader()].number("term");
     // D is removed while it is down, so its log still lists it as a voter.
@@ -54,7 +54,6 @@ fn removed_nodes_exit_after_a_restart_and_cause_no_election() {
     cluster.nodes[1].admin("remove", "D");
     remove(&mut cluster, 1, 2);
     for node in &mut cluster.nodes[2..] {
-        node.remove_flag(ONE_LEADER);
         node.add_flag("--election-timeout-ms=100");
         assert!(matches!(start_and_exit(node, "removed"), Some(0 | 1)));
         assert_eq!(start_and_exit(node, "removed"), Some(1));

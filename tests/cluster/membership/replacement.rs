@@ -1,13 +1,13 @@
 //! Replacing the original nodes, and restarting those that remain.
 
-use raftkv_test_support::process::{Cluster, FORWARD};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD};
 
 use super::history::Clients;
 use super::{assert_members, join_all, remove};
 
 #[test]
 fn history_is_linearizable_from_1_to_3_to_5_to_3_nodes() {
-    let mut cluster = Cluster::ready(1, &["--snapshot-log-bytes=65536"]);
+    let mut cluster = Cluster::ready(1, &["--snapshot-log-bytes=65536", DEFAULT_TIMEOUT]);
     let clients = Clients::start(&cluster.nodes);
     for (via, voters) in [(0, "ABC"), (2, "ABCDE")] {
         clients.wait_for_writes();
@@ -36,7 +36,7 @@ fn history_is_linearizable_from_1_to_3_to_5_to_3_nodes() {
 
 #[test]
 fn founder_with_original_flags_follows_a_leader_it_never_heard_of() {
-    let mut cluster = Cluster::ready(3, &[]);
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     cluster.nodes[2].kill();
     let [d, e] = join_all(&mut cluster, 0, [&[], &[]]);
     cluster.nodes[..2].iter_mut().for_each(|node| node.restart());
@@ -66,7 +66,7 @@ fn founder_with_original_flags_follows_a_leader_it_never_heard_of() {
 
 #[test]
 fn spare_replaces_a_dead_voter() {
-    let mut cluster = Cluster::ready(3, &[]);
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     cluster.join(0, &["--learner", "--replace-dead-after=3s"]);
     cluster.nodes[1].kill();
     assert_members(&cluster, "ACD", "");

@@ -1,6 +1,6 @@
 //! Removed ids that join again, beside the processes and directories that had them.
 
-use raftkv_test_support::process::{Cluster, Host, Node, ONE_LEADER};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Host, Node};
 
 use super::{assert_members, remove, start_and_exit};
 
@@ -17,7 +17,7 @@ fn join_as(cluster: &mut Cluster, id: &str) -> usize {
 
 #[test]
 fn removed_id_joins_again_and_leads_and_survives_restart_and_disk_loss() {
-    let mut cluster = Cluster::ready(2, &[]);
+    let mut cluster = Cluster::ready(2, &[DEFAULT_TIMEOUT]);
     let c = cluster.join(0, &[]);
     for round in 0..2 {
         remove(&mut cluster, 0, c);
@@ -39,7 +39,7 @@ fn removed_id_joins_again_and_leads_and_survives_restart_and_disk_loss() {
 
 #[test]
 fn old_directory_at_the_new_members_address_gives_no_quorum() {
-    let mut cluster = Cluster::ready(3, &[]);
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     let (dir, old) = (cluster.nodes[2].data_dir.clone(), cluster.dir().join("old"));
     let new = cluster.dir().join("new");
     // C never learns of its removal, and returns with its founder's flags.
@@ -64,7 +64,7 @@ fn old_directory_at_the_new_members_address_gives_no_quorum() {
 
 #[test]
 fn old_process_with_join_exits_beside_its_successor() {
-    let mut cluster = Cluster::ready(1, &[ONE_LEADER]);
+    let mut cluster = Cluster::ready(1, &[]);
     let old = cluster.join(0, &["--learner"]);
     cluster.nodes[old].kill();
     cluster.nodes[0].admin("remove", "B");
@@ -76,7 +76,7 @@ fn old_process_with_join_exits_beside_its_successor() {
 
 #[test]
 fn member_that_missed_the_return_elects_the_new_node() {
-    let mut cluster = Cluster::ready(4, &[]);
+    let mut cluster = Cluster::ready(4, &[DEFAULT_TIMEOUT]);
     cluster.nodes[3].kill();
     cluster.nodes[0].admin("remove", "D");
     // C has D's tombstone, but not its return.

@@ -6,12 +6,12 @@ use std::path::Path;
 use std::sync::mpsc::{TryRecvError, channel};
 use std::time::Duration;
 
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, Port, program, wait_until};
+use raftkv_test_support::process::{Cluster, Node, Port, program, wait_until};
 use rustix::process::Signal;
 
 /// Starts two voters. `prepare` may change the second before that.
 fn two_voters(prepare: impl FnOnce(&mut Node)) -> Cluster {
-    let mut cluster = Cluster::stopped(2, &["--auto-join", ONE_LEADER]);
+    let mut cluster = Cluster::stopped(2, &["--auto-join"]);
     cluster.nodes[0].add_flag("--priority=1");
     prepare(&mut cluster.nodes[1]);
     cluster.start_all();

@@ -10,7 +10,7 @@ use raftkv_test_support::process::client::{Value, http, http_get};
 use raftkv_test_support::process::seaweed::{BUCKET, Seaweed};
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{
-    Cluster, Host, Node, Port, assert_says, cli, program, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, Host, Node, Port, assert_says, cli, program, wait_for, wait_until,
 };
 use serde_json::Value as Json;
 
@@ -304,7 +304,7 @@ fn newest_scheduled_backup_of_each_shard_is_restored() {
 
 #[test]
 fn trial_restore_neither_replaces_a_shard_nor_enters_its_archive() {
-    let mut live = Sharded::stopped(2, 1, &[]);
+    let mut live = Sharded::stopped(2, 1, &[DEFAULT_TIMEOUT]);
     let [archive, set] = &["archive", "set"].map(|name| path(&live.all, name));
     live.connect(&["--archive", archive]);
     live.start_all();
@@ -327,7 +327,7 @@ fn trial_restore_neither_replaces_a_shard_nor_enters_its_archive() {
 
 #[test]
 fn old_group_stops_beside_a_deployment_that_was_restored_without_a_fence() {
-    let mut sharded = Sharded::ready(2, 1, &[]);
+    let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
     let set = &path(&sharded.all, "set");
     sharded.all.add_node(Host::default(), &[]);
     let [a, old, new] = &mut sharded.all.nodes[..] else { unreachable!() };
@@ -356,7 +356,7 @@ fn old_group_stops_beside_a_deployment_that_was_restored_without_a_fence() {
 
 #[test]
 fn first_shard_is_replaced_while_another_is_down() {
-    let mut sharded = Sharded::ready(3, 1, &[]);
+    let mut sharded = Sharded::ready(3, 1, &[DEFAULT_TIMEOUT]);
     let set = &path(&sharded.all, "set");
     let [a, _, c] = &mut sharded.all.nodes[..] else { unreachable!() };
     a.cli(&["backup", set]).unwrap();

@@ -5,11 +5,13 @@ use std::net::TcpListener;
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::relay::Relay;
 use raftkv_test_support::process::sharded::Sharded;
-use raftkv_test_support::process::{Node, Port, assert_says, wait_for, wait_until};
+use raftkv_test_support::process::{
+    DEFAULT_TIMEOUT, Node, Port, assert_says, wait_for, wait_until,
+};
 
 #[test]
 fn cut_off_leader_redirects_to_the_successor_that_another_shard_knows() {
-    let mut sharded = Sharded::stopped(2, 3, &[]);
+    let mut sharded = Sharded::stopped(2, 3, &[DEFAULT_TIMEOUT]);
     let links = [(); 3].map(|()| [(); 3].map(|()| Relay::default()));
     for (from, links) in links.iter().enumerate() {
         let route = |(to, node): (usize, &Node)| {
@@ -55,7 +57,7 @@ fn cut_off_leader_redirects_to_the_successor_that_another_shard_knows() {
 /// Polled one after another, the silent addresses would take longer than a test may wait.
 #[test]
 fn silent_addresses_in_the_flags_do_not_delay_the_map() {
-    let mut sharded = Sharded::ready(2, 1, &[]);
+    let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
     let (key, silent) = (sharded.key(1), [(); 20].map(|()| TcpListener::bind("127.0.0.1:0")));
     let retired = silent.iter().flatten().enumerate();
     let retired = retired.map(|(at, it)| format!(",1:old{at}={}", it.local_addr().unwrap()));

@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::DbIndex;
 use raftkv_test_support::keyspace::split;
 use raftkv_test_support::process::client::{ANSWER_DEADLINE, Http, Resp, encode};
 use raftkv_test_support::process::sharded::Sharded;
-use raftkv_test_support::process::{Cluster, Node, Port, assert_says, wait_until};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, Port, assert_says, wait_until};
 
 /// Sends lines of the form `command => part of the reply` as one pipeline.
 #[track_caller]
@@ -158,7 +158,7 @@ fn node_refuses_data_until_it_serves_its_shard() {
 
 #[test]
 fn followers_and_leaderless_nodes_redirect_and_list_all_shards() {
-    let mut sharded = Sharded::ready(2, 2, &[]);
+    let mut sharded = Sharded::ready(2, 2, &[DEFAULT_TIMEOUT]);
     let port = |at: usize| sharded.all.nodes[at].address(Port::Resp).port();
     let owners = [port(0), port(1)].map(Some);
     wait_until("a keyless redirect that names a slot of the own shard", || {

@@ -4,7 +4,9 @@ use std::ops::Range;
 
 use raftkv_test_support::process::client::{Resp, http};
 use raftkv_test_support::process::sharded::Sharded;
-use raftkv_test_support::process::{Node, Port, assert_says, cli, wait_for, wait_until};
+use raftkv_test_support::process::{
+    DEFAULT_TIMEOUT, Node, Port, assert_says, cli, wait_for, wait_until,
+};
 
 use crate::tls::pki::Pki;
 
@@ -69,7 +71,7 @@ fn acknowledged_change_of_users_holds_on_every_shard() {
 
 #[test]
 fn shard_catches_up_with_users_and_then_works_without_shard_0() {
-    let mut sharded = Sharded::ready(2, 1, &[PASSWORD]);
+    let mut sharded = Sharded::ready(2, 1, &[PASSWORD, DEFAULT_TIMEOUT]);
     let peers = sharded.peers_flag();
     let [a, b] = &mut sharded.all.nodes[..] else { unreachable!() };
     b.kill();
@@ -145,7 +147,7 @@ fn restoring_shard_0_restores_the_users_of_open_sessions() {
 
 #[test]
 fn only_publish_reaches_other_shards_and_a_stalled_one_delays_nothing() {
-    let sharded = Sharded::ready(3, 1, &[]);
+    let sharded = Sharded::ready(3, 1, &[DEFAULT_TIMEOUT]);
     let [a, b, c] = &sharded.all.nodes[..] else { unreachable!() };
     let (mut remote, mut client) = (subscribe(b, "PSUBSCRIBE *"), a.resp());
     c.pause();
@@ -173,7 +175,7 @@ fn only_publish_reaches_other_shards_and_a_stalled_one_delays_nothing() {
 
 #[test]
 fn failover_and_log_replay_repeat_no_message() {
-    let mut sharded = Sharded::ready(2, 3, &[]);
+    let mut sharded = Sharded::ready(2, 3, &[DEFAULT_TIMEOUT]);
     let remote = sharded.members(1).map(|at| subscribe(&sharded.all.nodes[at], "SUBSCRIBE news"));
     let mut subscribers = Vec::from_iter(remote.map(|client| (client, 0)));
     let mut sent = 0;

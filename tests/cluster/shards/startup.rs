@@ -1,7 +1,7 @@
 //! Shards: wrong flags, lost groups, and the shard map while a shard is down.
 
 use raftkv_test_support::process::sharded::Sharded;
-use raftkv_test_support::process::{Host, Node, assert_says, refusal, wait_until};
+use raftkv_test_support::process::{DEFAULT_TIMEOUT, Host, Node, assert_says, refusal, wait_until};
 
 fn wait_for_redirect(from: &Node, key: &str, to: &Node) {
     let is_redirected = || from.say(&format!("GET {key}")).ends_with(&format!(":{}", to.resp));
@@ -74,7 +74,7 @@ fn data_is_never_served_with_other_slots() {
 
 #[test]
 fn lost_shard_is_replaced_only_on_request_and_its_old_group_stops() {
-    let mut sharded = Sharded::ready(2, 1, &[]);
+    let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
     let (key, first) =
         (sharded.key(1), format!("--shard-peers=0:A=127.0.0.1:{}", sharded.all.nodes[0].grpc));
     sharded.all.add_node(Host::default(), &["--shards=2", "--shard=1", &first]);
@@ -98,7 +98,7 @@ fn lost_shard_is_replaced_only_on_request_and_its_old_group_stops() {
 
 #[test]
 fn restarted_and_new_nodes_know_a_shard_that_is_down() {
-    let mut sharded = Sharded::ready(2, 1, &[]);
+    let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
     let (keys, peers) = ([sharded.key(0), sharded.key(1)], sharded.peers_flag());
     let [a, b] = &mut sharded.all.nodes[..] else { unreachable!() };
     b.kill();

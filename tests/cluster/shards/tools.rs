@@ -7,7 +7,8 @@ use base64::engine::general_purpose::STANDARD;
 use raftkv_test_support::process::client::{Resp, http, http_get};
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{
-    Cluster, Node, Permit, Port, assert_says, cli, program, run_to_end, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, Node, Permit, Port, assert_says, cli, program, run_to_end, wait_for,
+    wait_until,
 };
 use serde_json::{Value, json};
 
@@ -44,7 +45,7 @@ fn unsharded_cluster_is_one_shard() {
 
 #[test]
 fn status_and_upgrade_cover_all_shards_and_fail_while_one_is_down() {
-    let mut sharded = Sharded::ready(2, 1, &[]);
+    let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
     let node = &sharded.all.nodes[1];
     let status = run_until_ok(node, "status --check");
     assert_eq!([0, 1].map(|at| &status["shards"][at]["leader"]), ["A", "B"]);

@@ -1,7 +1,9 @@
 //! `promote-site` and `rejoin-site`.
 
 use raftkv_test_support::process::client::http;
-use raftkv_test_support::process::{Cluster, Node, assert_says, cli, wait_for, wait_until};
+use raftkv_test_support::process::{
+    Cluster, DEFAULT_TIMEOUT, Node, assert_says, cli, wait_for, wait_until,
+};
 use serde_json::{Value as Json, json};
 
 use super::two_sites;
@@ -84,7 +86,7 @@ fn site_is_promoted_from_its_longest_log_and_the_old_one_rejoins() {
 
 #[test]
 fn promoted_node_serves_only_with_a_majority_of_its_site() {
-    let mut cluster = Cluster::ready(1, &["--site=east"]);
+    let mut cluster = Cluster::ready(1, &["--site=east", DEFAULT_TIMEOUT]);
     for site in ["--site=west", "--site=west", "--site=north"] {
         let at = cluster.add_joiner(0, &["--learner"]);
         cluster.nodes[at].remove_flag("--site=east");

@@ -6,11 +6,11 @@ mod runbooks;
 mod shards;
 mod switch;
 
-use raftkv_test_support::process::Cluster;
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT};
 
 /// Starts the voters A, B and C in the site `east`, and the learners D, E and F in `west`.
 fn two_sites(extra: &[&str]) -> Cluster {
-    let mut cluster = Cluster::stopped(3, extra);
+    let mut cluster = Cluster::stopped(3, &[extra, &[DEFAULT_TIMEOUT]].concat());
     cluster.nodes.iter_mut().for_each(|node| node.add_flag("--site=east"));
     cluster.start_all();
     cluster.settle();

@@ -4,7 +4,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use raftkv_test_support::process::client::Http;
 use raftkv_test_support::process::sharded::Sharded;
-use raftkv_test_support::process::{Node, Port, wait_for, wait_until};
+use raftkv_test_support::process::{DEFAULT_TIMEOUT, Node, Port, wait_for, wait_until};
 use serde_json::Value;
 
 const PASSWORD: &str = "--requirepass=secret";
@@ -13,7 +13,7 @@ const WEST_LEADS: &str = "A@east:standby C@west B@east:standby D@west";
 
 /// Starts A and B in `east`, and their standbys C and D in `west`. The flags name only A and B.
 fn deployment() -> Sharded {
-    let mut sharded = Sharded::ready(2, 1, &[PASSWORD, "--site=east"]);
+    let mut sharded = Sharded::ready(2, 1, &[PASSWORD, "--site=east", DEFAULT_TIMEOUT]);
     let peers = sharded.peers_flag();
     for (via, shard) in ["--shard=0", "--shard=1"].into_iter().enumerate() {
         let flags = [PASSWORD, "--site=west", "--learner", "--shards=2", shard, &peers];

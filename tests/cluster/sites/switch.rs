@@ -9,7 +9,7 @@ use raftkv_test_support::process::client::{ANSWER_DEADLINE, Http, Resp, Value};
 use raftkv_test_support::process::generator::{Generator, Pace};
 use raftkv_test_support::process::sites::{NAMES, SITE_SIZE, Sites};
 use raftkv_test_support::process::{
-    FORWARD, Node, ONE_LEADER, Permit, Port, Process, TIMEOUT, program, wait_until,
+    DEFAULT_TIMEOUT, FORWARD, Node, Permit, Port, Process, TIMEOUT, program, wait_until,
 };
 use raftkv_test_support::random::Random;
 use serde_json::{Value as Json, json};
@@ -142,14 +142,15 @@ fn switch_under_load(sites: &Sites, switches: usize) {
 #[ignore = "heavy"]
 fn ten_switches_under_load_are_linearizable_and_cause_no_error() {
     let _alone = Permit::exclusive();
-    switch_under_load(&Sites::ready(ROUND_TRIP, &[FORWARD]), 10);
+    switch_under_load(&Sites::ready(ROUND_TRIP, &[FORWARD, DEFAULT_TIMEOUT]), 10);
 }
 
 #[test]
 #[ignore = "heavy"]
 fn switch_completes_with_lease_reads_slow_syncs_and_a_long_round_trip() {
     let _alone = Permit::exclusive();
-    let sites = Sites::ready(Duration::from_millis(200), &[FORWARD, "--read-mode=lease"]);
+    let sites =
+        Sites::ready(Duration::from_millis(200), &[FORWARD, "--read-mode=lease", DEFAULT_TIMEOUT]);
     (0..2 * SITE_SIZE).for_each(|at| sites.shim.set_sync(at, Duration::from_millis(50)));
     switch_under_load(&sites, 2);
 }
@@ -158,7 +159,7 @@ fn switch_completes_with_lease_reads_slow_syncs_and_a_long_round_trip() {
 #[ignore = "heavy"]
 fn old_leader_holds_requests_until_it_can_redirect_them() {
     let _alone = Permit::exclusive();
-    let sites = Sites::ready(Duration::from_millis(400), &[ONE_LEADER, "--read-mode=lease"]);
+    let sites = Sites::ready(Duration::from_millis(400), &["--read-mode=lease"]);
     let leader = &sites.cluster.nodes[sites.cluster.leader()];
     // Slow scripts in an open loop, so that one is probably running when the transfer begins.
     let script = ["EVAL", "for i = 1, 5e6 do end return redis.call('INCR', 's')", "0"];
@@ -211,7 +212,7 @@ fn interrupt_switch(sites: &mut Sites, to: usize, kills_leader: bool) {
 #[test]
 #[ignore = "heavy"]
 fn interrupted_switch_can_be_repeated_and_survives_a_restart_of_all_nodes() {
-    let mut sites = Sites::ready(ROUND_TRIP, &[]);
+    let mut sites = Sites::ready(ROUND_TRIP, &[DEFAULT_TIMEOUT]);
     sites.cluster.run("SET kept yes");
     for (to, kills_leader) in [(1, false), (0, true), (1, true)] {
         interrupt_switch(&mut sites, to, kills_leader);

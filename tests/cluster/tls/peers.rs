@@ -7,7 +7,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use raftkv_test_support::needs;
-use raftkv_test_support::process::{Cluster, FORWARD, Host, ONE_LEADER, Port, TIMEOUT, wait_for};
+use raftkv_test_support::process::{Cluster, FORWARD, Host, Port, TIMEOUT, wait_for};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
@@ -131,7 +131,7 @@ fn node_with_an_openssl_certificate_joins_by_snapshot_and_forwards() {
     for id in ["A", "B"] {
         pki.issue(id, id, "ca", "subjectAltName=IP:127.0.0.1");
     }
-    let mut cluster = start(&pki, 1, &[FORWARD, ONE_LEADER, "--snapshot-log-bytes=64KiB"]);
+    let mut cluster = start(&pki, 1, &[FORWARD, "--snapshot-log-bytes=64KiB"]);
     write(&pki, &cluster.nodes[0]);
     let mut client = pki.resp(cluster.nodes[0].resp, None).unwrap();
     client.call(&["SET", "big", &"x".repeat(1 << 20)]).unwrap();

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use raftkv_test_support::process::{
-    Cluster, FORWARD, Node, ONE_LEADER, run_to_end, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, run_to_end, wait_for, wait_until,
 };
 
 use super::{PASSWORD, REQUIREPASS, basic, converse, leader, log_in, request};
@@ -26,7 +26,7 @@ fn assert_nowhere(secret: &str, dir: &Path) {
 #[test]
 fn a_changed_password_outlives_restarts_with_the_old_flag() {
     // A restarted node waits three election timeouts for the current users, then uses its own.
-    let mut cluster = Cluster::start(3, &[REQUIREPASS, FORWARD, ONE_LEADER]);
+    let mut cluster = Cluster::start(3, &[REQUIREPASS, FORWARD]);
     let first = leader(&cluster, PASSWORD);
     cluster.nodes.iter().for_each(|node| node.wait_for_readiness(true));
     let (away, wiped) = ((first + 1) % 3, (first + 2) % 3);
@@ -49,7 +49,7 @@ fn a_changed_password_outlives_restarts_with_the_old_flag() {
     // Without the flag and without a quorum, the node's own log decides.
     cluster.kill_all();
     cluster.nodes[first].remove_flag(REQUIREPASS);
-    cluster.nodes[first].remove_flag(ONE_LEADER);
+    cluster.nodes[first].add_flag(DEFAULT_TIMEOUT);
     assert!(first_answer(&mut cluster.nodes[first], "PING").starts_with("NOAUTH"));
     let status = request(&cluster.nodes[first], &basic("default:s3same-2"), "GET /cluster/status");
     assert_eq!(status.0, 200);

@@ -3,13 +3,13 @@
 use std::time::{Duration, Instant};
 
 use raftkv_test_support::process::client::{Resp, encode};
-use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER, Port, TIMEOUT, wait_for};
+use raftkv_test_support::process::{Cluster, FORWARD, Port, TIMEOUT, wait_for};
 
 use super::{PASSWORD, REQUIREPASS, basic, converse, leader, log_in, request};
 
 #[test]
 fn key_patterns_hold_on_every_path_through_a_follower() {
-    let cluster = Cluster::start(2, &[REQUIREPASS, FORWARD, ONE_LEADER]);
+    let cluster = Cluster::start(2, &[REQUIREPASS, FORWARD]);
     let node = &cluster.nodes[1 - leader(&cluster, PASSWORD)];
     let mut admin = log_in(node, PASSWORD);
     converse(

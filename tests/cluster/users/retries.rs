@@ -1,7 +1,9 @@
 //! Transactions and idempotency keys on a cluster with users, in both routing modes.
 
 use raftkv_test_support::process::client::Http;
-use raftkv_test_support::process::{Cluster, FORWARD, Node, Port, TIMEOUT, wait_for, wait_until};
+use raftkv_test_support::process::{
+    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, Port, TIMEOUT, wait_for, wait_until,
+};
 
 use super::{PASSWORD, REQUIREPASS, basic, converse, leader, log_in, request};
 
@@ -38,7 +40,7 @@ fn assert_permissions(node: &Node) {
 
 #[test]
 fn a_keyed_transaction_applies_once_per_user_across_nodes_failovers_and_restarts() {
-    let mut cluster = Cluster::start(3, &[REQUIREPASS, FORWARD]);
+    let mut cluster = Cluster::start(3, &[REQUIREPASS, FORWARD, DEFAULT_TIMEOUT]);
     cluster.nodes.iter().for_each(|node| node.wait_for_readiness(true));
     let first_leader = leader(&cluster, PASSWORD);
     let mut admin = log_in(&cluster.nodes[first_leader], PASSWORD);

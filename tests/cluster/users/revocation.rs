@@ -1,13 +1,13 @@
 //! A change on one node reaches the open connections of the others.
 
 use raftkv_test_support::process::client::Value;
-use raftkv_test_support::process::{Cluster, FORWARD, ONE_LEADER, wait_until};
+use raftkv_test_support::process::{Cluster, FORWARD, wait_until};
 
 use super::{basic, converse, log_in, request};
 
 #[test]
 fn an_acknowledged_change_is_in_force_on_every_node() {
-    let cluster = Cluster::ready(3, &[FORWARD, ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[FORWARD]);
     let leader = cluster.leader();
     let mut admin = cluster.nodes[leader].resp();
     for round in 0..12 {
@@ -56,7 +56,7 @@ fn an_acknowledged_change_is_in_force_on_every_node() {
 
 #[test]
 fn a_follower_that_has_missed_a_deletion_does_nothing_for_that_user() {
-    let cluster = Cluster::ready(3, &[FORWARD, ONE_LEADER]);
+    let cluster = Cluster::ready(3, &[FORWARD]);
     let leader = cluster.leader();
     let (mut admin, node) = (cluster.nodes[leader].resp(), &cluster.nodes[(leader + 1) % 3]);
     converse(&mut admin, "ACL SETUSER ops on >o ~* &* +@all => OK");

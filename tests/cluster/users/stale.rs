@@ -7,7 +7,7 @@ use raftkv_frontends::http;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_test_support::process::client::{Http, Resp};
 use raftkv_test_support::process::{
-    Cluster, FORWARD, Node, ONE_LEADER, Port, TIMEOUT, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, Port, TIMEOUT, wait_for, wait_until,
 };
 
 use super::coverage::calls;
@@ -41,13 +41,13 @@ fn miss_change(cluster: &mut Cluster, stale: usize, admin: &mut Resp, change: &s
     converse(admin, change);
     cluster.kill_all();
     // Requests to the node then wait less long for a leader.
-    cluster.nodes[stale].remove_flag(ONE_LEADER);
+    cluster.nodes[stale].add_flag(DEFAULT_TIMEOUT);
     cluster.nodes[stale].start();
 }
 
 /// Starts a cluster with a secret, and returns it with its leader and a follower.
 fn start(users: &str) -> (Cluster, usize, usize) {
-    let cluster = Cluster::start(3, &[ONE_LEADER]);
+    let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();
     converse(&mut cluster.nodes[leader].resp(), &format!("{users}\n SET secret-key secret => OK"));
     cluster.assert_converged();
@@ -142,7 +142,7 @@ fn node_that_missed_the_first_password_needs_its_token_for_more_than_diagnosis()
 
 #[test]
 fn open_connections_get_nothing_from_a_node_without_a_quorum() {
-    let mut cluster = Cluster::ready(3, &[FORWARD, ONE_LEADER]);
+    let mut cluster = Cluster::ready(3, &[FORWARD]);
     let leader = cluster.leader();
     converse(&mut cluster.nodes[leader].resp(), "ACL SETUSER ops on >o ~* &* +@all => OK");
     let [mut monitor, mut idle, mut queued, mut other] =
@@ -163,7 +163,7 @@ fn open_connections_get_nothing_from_a_node_without_a_quorum() {
 
 #[test]
 fn connection_to_a_deposed_leader_does_not_outlive_the_first_password() {
-    let cluster = Cluster::ready(3, &[FORWARD]);
+    let cluster = Cluster::ready(3, &[FORWARD, DEFAULT_TIMEOUT]);
     let old = cluster.leader();
     cluster.nodes[old].pause();
     let mut others = [1, 2].map(|step| &cluster.nodes[(old + step) % 3]).into_iter().cycle();
@@ -182,7 +182,7 @@ fn connection_to_a_deposed_leader_does_not_outlive_the_first_password() {
 
 #[test]
 fn last_node_without_users_obeys_shutdown() {
-    let mut cluster = Cluster::ready(3, &[]);
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     cluster.nodes[1..].iter_mut().for_each(Node::kill);
     let _ = cluster.nodes[0].resp().call(&["SHUTDOWN"]);
     assert!(cluster.nodes[0].end().success());
@@ -190,7 +190,7 @@ fn last_node_without_users_obeys_shutdown() {
 
 #[test]
 fn follower_with_a_slow_disk_admits_only_the_current_password() {
-    let mut cluster = Cluster::stopped(3, &[FORWARD, ONE_LEADER]);
+    let mut cluster = Cluster::stopped(3, &[FORWARD]);
     let sentinels: Vec<_> = cluster.nodes.iter_mut().map(Node::add_sentinel).collect();
     let shim = cluster.add_shim();
     cluster.start_all();

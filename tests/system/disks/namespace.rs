@@ -8,7 +8,7 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use raftkv_test_support::process::{Cluster, ONE_LEADER, run_to_end};
+use raftkv_test_support::process::{Cluster, run_to_end};
 
 use super::disk::Disk;
 
@@ -97,7 +97,7 @@ impl Machines {
     /// Starts a node on each of these disks, which are in `case_dir`.
     pub(crate) fn on(disks: Vec<Disk>, case_dir: tempfile::TempDir) -> Self {
         let data_dirs: Vec<PathBuf> = disks.iter().map(Disk::data_dir).collect();
-        let flags = ["--snapshot-log-bytes", "262144", ONE_LEADER];
+        let flags = ["--snapshot-log-bytes", "262144"];
         let mut cluster = Cluster::in_data_dirs(&data_dirs, &flags);
         for node in &mut cluster.nodes {
             node.host.enter = ["setpriv", "--pdeathsig", "KILL"].map(str::to_owned).to_vec();

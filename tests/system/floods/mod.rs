@@ -24,7 +24,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use raftkv_test_support::command_line::{self, Parser};
-use raftkv_test_support::process::{Cluster, Host, wait_for};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Host, wait_for};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use cases::{ALL, Flood, Scale};
@@ -107,7 +107,7 @@ fn run(flood: &Flood, arguments: &Arguments) -> Result<(), String> {
     let (scale, time) =
         if is_full { (FULL, Duration::from_secs(3)) } else { (SHORT, Duration::from_millis(500)) };
     let mut cluster = Cluster::on(vec![host(); 3], directory());
-    cluster.connect_directly(&[]);
+    cluster.connect_directly(&[DEFAULT_TIMEOUT]);
     cluster.start_all();
     let leader = cluster.leader();
     let foreground = Foreground::start(cluster.nodes[leader].resp);

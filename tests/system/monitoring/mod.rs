@@ -17,7 +17,7 @@ use std::process::ExitCode;
 
 use raftkv_test_support::command_line::{self, Parser};
 use raftkv_test_support::process::client::http_get;
-use raftkv_test_support::process::{Cluster, Node, ONE_LEADER, Port};
+use raftkv_test_support::process::{Cluster, Node, Port};
 
 const USAGE: &str = "\
 usage: cargo test --test system -- monitoring [OPTIONS]
@@ -27,7 +27,7 @@ usage: cargo test --test system -- monitoring [OPTIONS]
 
 pub(crate) fn main() -> ExitCode {
     command_line::run(Parser::new("monitoring", USAGE.into()).wants_all(), |all| {
-        let mut cluster = Cluster::start(3, &[ONE_LEADER]);
+        let mut cluster = Cluster::start(3, &[]);
         let (leader, follower) = (cluster.leader(), cluster.follower());
         cluster.assert_converged();
         let expositions = [leader, follower].map(|at| exposition(&cluster.nodes[at]));

@@ -4,7 +4,9 @@ use std::path::Path;
 use std::process::Command;
 
 use raftkv_test_support::process::client::Value;
-use raftkv_test_support::process::{Cluster, Node, Port, cli, run_to_end, wait_for};
+use raftkv_test_support::process::{
+    Cluster, DEFAULT_TIMEOUT, Node, Port, cli, run_to_end, wait_for,
+};
 
 use super::files;
 use super::prometheus::Prometheus;
@@ -42,7 +44,7 @@ pub(super) fn run(cluster: &mut Cluster) {
 fn start_secured(dir: &Path) -> Cluster {
     cli(&["certs", "--out", dir.to_str().unwrap(), "A=localhost"]).unwrap();
     std::fs::write(dir.join("password"), SCRAPE_PASSWORD).unwrap();
-    let mut cluster = Cluster::stopped(1, &["--requirepass", ADMIN_PASSWORD]);
+    let mut cluster = Cluster::stopped(1, &["--requirepass", ADMIN_PASSWORD, DEFAULT_TIMEOUT]);
     let node = &mut cluster.nodes[0];
     let paths = [("tls-cert-file", "A.pem"), ("tls-key-file", "A.key")];
     for (flag, name) in

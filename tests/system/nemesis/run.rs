@@ -8,7 +8,7 @@ use raftkv_test_support::command_line;
 use raftkv_test_support::process::generator::Generator;
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::shim::Shim;
-use raftkv_test_support::process::{FORWARD, Port};
+use raftkv_test_support::process::{DEFAULT_TIMEOUT, FORWARD, Port};
 use raftkv_test_support::random::Random;
 
 use super::arguments::{self, Arguments};
@@ -66,7 +66,8 @@ fn run(arguments: &Arguments) -> Result<(), String> {
     let slots = founders + if arguments.changes_members { SPARE_SLOTS } else { 0 };
     let shim = Shim::new(dir.path(), slots)?;
     let (mut cluster, links) = links::build(arguments.network, shim.variables())?;
-    let flags: Vec<&str> = FLAGS.into_iter().chain(arguments.forwards.then_some(FORWARD)).collect();
+    let routing = arguments.forwards.then_some(FORWARD);
+    let flags: Vec<&str> = FLAGS.into_iter().chain(routing).chain([DEFAULT_TIMEOUT]).collect();
     let spares = cluster.nodes.split_off(founders);
     if arguments.shards > 1 {
         let mut sharded = Sharded { all: cluster, count: arguments.shards, size: arguments.nodes };

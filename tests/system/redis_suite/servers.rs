@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::thread::JoinHandle;
 
 use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER, wait_for};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, Node, wait_for};
 
 pub(super) struct Servers {
     /// The RESP port of the first cluster.
@@ -46,8 +46,8 @@ impl Servers {
 /// Returns a new cluster, and the port of its only node or of a forwarding follower.
 fn start_cluster(is_forwarded: bool, acl_file: &str) -> (Cluster, u16) {
     let (size, mut flags, role) = match is_forwarded {
-        true => (3, vec![FORWARD, ONE_LEADER], "follower"),
-        false => (1, vec![], "leader"),
+        true => (3, vec![FORWARD], "follower"),
+        false => (1, vec![DEFAULT_TIMEOUT], "leader"),
     };
     if !acl_file.is_empty() {
         flags.extend(["--aclfile", acl_file]);

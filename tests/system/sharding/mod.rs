@@ -13,7 +13,7 @@ use std::process::ExitCode;
 
 use raftkv_test_support::command_line::{self, Parser};
 use raftkv_test_support::process::client::{Resp, Value};
-use raftkv_test_support::process::{Cluster, FORWARD, Node, wait_for};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, Node, wait_for};
 
 use proxies::Proxies;
 use writer::Writer;
@@ -55,7 +55,7 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn run() {
-    let mut shards = [(); 2].map(|()| Cluster::start(3, &[FORWARD]));
+    let mut shards = [(); 2].map(|()| Cluster::start(3, &[FORWARD, DEFAULT_TIMEOUT]));
     shards.iter().for_each(await_failover_readiness);
     let proxies = Proxies::start(&shards);
     let tags = hash_tags_choose_the_shard(proxies.port, &shards);

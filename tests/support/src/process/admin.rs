@@ -6,7 +6,7 @@ use std::process::Command;
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
 
 use super::client::http_get;
-use super::{Cluster, Host, Node, Port, program, run_to_end, wait_for};
+use super::{Cluster, DEFAULT_TIMEOUT, Host, Node, Port, program, run_to_end, wait_for};
 
 /// Runs `raftkv ARGS`. Returns its standard output, or its standard error if it fails.
 pub fn cli(args: &[&str]) -> Result<String, String> {
@@ -32,6 +32,9 @@ impl Cluster {
         let mut node = Node::new(self.nodes.len(), host, self.dir());
         let common = self.common_flags.iter().map(String::as_str);
         node.set_flags(&common.chain(extra.iter().copied()).collect::<Vec<_>>());
+        if self.nodes.first().is_some_and(Node::has_default_timeout) {
+            node.add_flag(DEFAULT_TIMEOUT);
+        }
         self.nodes.push(node);
         self.nodes.len() - 1
     }

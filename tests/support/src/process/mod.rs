@@ -41,9 +41,15 @@ pub use ports::free_port;
 /// Timeout for any single wait, long enough for a machine that is busy with other tests.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The flag for a test that needs its leader to stay. With the default timeout, a leader that gets
-/// no CPU for half a second is replaced.
+/// The long election timeout, which a node gets unless its test chooses a timeout. With the
+/// product's default, a leader that gets no CPU for half a second is replaced.
 pub const ONE_LEADER: &str = "--election-timeout-ms=2000";
+
+/// Among a node's flags, this marker selects the product's default election timeout. It is for
+/// tests that are about timing, or that wait for timeouts to expire. The program never sees it.
+///
+/// A node keeps the marker when its flags are replaced, and added nodes inherit it from the first.
+pub const DEFAULT_TIMEOUT: &str = "(default election timeout)";
 
 /// The flag with which any node serves any request.
 pub const FORWARD: &str = "--routing=forward";
@@ -330,6 +336,7 @@ impl Node {
 
     /// Replaces all flags by the node's current id, address, ports and directory, plus `extra`.
     pub fn set_flags(&mut self, extra: &[&str]) {
+        let marker = self.has_default_timeout().then(|| DEFAULT_TIMEOUT.to_owned());
         let ports = [self.grpc, self.http, self.resp].map(|port| port.to_string());
         let flags = [
             ["--node-id", &self.id],
@@ -340,6 +347,7 @@ impl Node {
             ["--data-dir", self.data_dir.to_str().unwrap()],
         ];
         self.flags = flags.as_flattened().iter().chain(extra).map(ToString::to_string).collect();
+        self.flags.extend(marker);
         if !self.host.address.is_loopback() {
             self.add_flag("--insecure-listen");
         }
@@ -379,6 +387,20 @@ impl Node {
         self.flags.iter().any(|flag| flag == FORWARD || flag == "forward")
     }
 
+    fn has_default_timeout(&self) -> bool {
+        self.flags.iter().any(|flag| flag == DEFAULT_TIMEOUT)
+    }
+
+    /// Returns whether a flag, a variable or the `--config` file sets the election timeout.
+    fn sets_election_timeout(&self) -> bool {
+        let mut words = self.flags.iter().flat_map(|flag| flag.splitn(2, '='));
+        let path = words.find(|word| *word == "--config").and_then(|_| words.next());
+        let file = path.and_then(|path| std::fs::read_to_string(path).ok());
+        let variables = self.host.variables.iter().map(|(name, _)| name);
+        let mut settings = self.flags.iter().chain(variables).chain(&file);
+        settings.any(|text| text.to_lowercase().replace('_', "-").contains("election-timeout-ms"))
+    }
+
     /// Returns whether the node reports that it is the leader.
     pub fn leads(&self) -> bool {
         self.status().is_some_and(|status| status["role"] == "leader")
@@ -400,6 +422,10 @@ impl Node {
         for (flag, value) in changed {
             let at = flags.iter().position(|known| known == flag).unwrap();
             flags[at + 1] = (*value).to_owned();
+        }
+        flags.retain(|flag| flag != DEFAULT_TIMEOUT);
+        if !self.has_default_timeout() && !self.sets_election_timeout() {
+            flags.push(ONE_LEADER.to_owned());
         }
         let words = [self.host.enter.as_slice(), std::slice::from_ref(&self.program)].concat();
         let mut command = Command::new(&words[0]);

@@ -12,7 +12,7 @@ mod journal;
 pub(super) mod shards;
 pub(super) mod tls;
 
-use raftkv_test_support::process::{Cluster, FORWARD, Node, ONE_LEADER};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, Node};
 
 use super::failover::{leader_other_than, restart};
 use super::language::Language::{self, Go, JavaScript, Python, PythonSearch, Ruby};
@@ -101,9 +101,9 @@ pub(super) fn run(
     // TIMEOUT, except those of REST clients. That cluster must therefore have no other elections.
     let forwards = routing == "forward" || applications.iter().all(|it| it.is_rest);
     let flags: &[&str] = match routing {
-        "forward" => &[FORWARD],
-        _ if forwards => &[],
-        _ => &[ONE_LEADER],
+        "forward" => &[FORWARD, DEFAULT_TIMEOUT],
+        _ if forwards => &[DEFAULT_TIMEOUT],
+        _ => &[],
     };
     let mut cluster = Cluster::stopped(3, &[flags, applications[0].flags].concat());
     let sentinel_ports: Vec<String> =

@@ -3,6 +3,7 @@
 //! The client's own node dies, so it may log errors and run a job twice. Every acknowledged job
 //! must return its result.
 
+use raftkv_test_support::process::DEFAULT_TIMEOUT;
 use raftkv_test_support::process::sharded::Sharded;
 
 use super::{check_jobs, wait_for_jobs};
@@ -13,7 +14,7 @@ use crate::clients::program::{Program, now};
 pub(crate) const NAME: &str = "bullmq-shards";
 
 pub(crate) fn run(kills: usize) -> Result<(), String> {
-    let mut sharded = Sharded::ready(3, 3, &[]);
+    let mut sharded = Sharded::ready(3, 3, &[DEFAULT_TIMEOUT]);
     sharded.assert_converged();
     let mut command = JavaScript.command("bullmq_shards.mjs");
     command.arg(sharded.all.nodes[0].resp.to_string());

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use raftkv_test_support::process::{
-    Cluster, Node, ONE_LEADER, assert_says, cli, run_to_end, wait_for, wait_until,
+    Cluster, Node, assert_says, cli, run_to_end, wait_for, wait_until,
 };
 use serde_json::Value as Json;
 
@@ -46,7 +46,7 @@ pub(crate) const LIBRARIES: [Library; 2] = [
 
 /// Runs the test in one routing mode, and prints a table row for each run of a library.
 pub(crate) fn run(routing: &str) -> Result<(), String> {
-    let flags = ["--routing", routing, "--requirepass", PASSWORD, ONE_LEADER];
+    let flags = ["--routing", routing, "--requirepass", PASSWORD];
     let mut cluster = Cluster::stopped(3, &flags);
     let dir = cluster.dir().to_owned();
     let [old, new] = ["old", "new"].map(|name| Tools::with_new_ca(&dir.join(name)));

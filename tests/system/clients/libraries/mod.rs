@@ -12,6 +12,7 @@ mod check;
 mod ledger;
 mod self_test;
 
+use raftkv_test_support::process::DEFAULT_TIMEOUT;
 use raftkv_test_support::process::sharded::Sharded;
 
 use super::failover::restart_in_shard;
@@ -117,7 +118,7 @@ pub(super) const TABLE_HEAD: &str = "\
 
 /// Runs a client's workload through leader kills, checks it, and prints a table row.
 pub(super) fn run(client: &Client, kills: usize, is_verbose: bool) -> Result<(), String> {
-    let mut cluster = Sharded::ready(client.shards, 3, &[]);
+    let mut cluster = Sharded::ready(client.shards, 3, &[DEFAULT_TIMEOUT]);
     cluster.assert_converged();
     check::send(&cluster, &[["XGROUP", "CREATE", "stream", "g", "0", "MKSTREAM"]]);
     let mut command = client.library.language.command(client.library.program);
