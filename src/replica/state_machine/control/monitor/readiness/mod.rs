@@ -52,7 +52,7 @@ pub struct LocalFacts {
     pub alarms: Vec<Alarm>,
     /// A reason not to found a cluster. It needs [`Replica::with_founding_guard`].
     ///
-    /// [`Replica::with_founding_guard`]: crate::replica::Replica::with_founding_guard
+    /// [`Replica::with_founding_guard`]: crate::Replica::with_founding_guard
     pub founding_hold: Option<String>,
     /// The reason why a sharded node cannot serve or redirect every slot.
     pub shard_hold: Option<NotReady>,
