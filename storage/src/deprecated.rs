@@ -47,6 +47,7 @@ macro_rules! renamed {
 renamed! { Batch:
     set_for_any(&mut Self) => allow_follower_read;
     is_for_any(&Self) -> bool => allows_follower_read;
+    has_scripts(&Self) -> bool => is_speculative;
 }
 renamed! { Changes:
     want(&mut Self, is_enabled: bool) => set_enabled;

@@ -156,13 +156,13 @@ impl Request {
 
     pub(super) fn is_late(&self, now_ms: u64, timeout_ms: u64) -> bool {
         let Some(since_ms) = self.since_ms.filter(|_| self.answer.is_none()) else { return false };
-        let (bytes, has_scripts) = match &self.command {
-            Command::Batch(batch) => (batch.size(), batch.has_scripts()),
+        let (bytes, is_speculative) = match &self.command {
+            Command::Batch(batch) => (batch.size(), batch.is_speculative()),
             Command::Blocking(blocked) => (blocked.size(), false),
         };
         // The leader may keep a script queued behind others before its own time limit starts.
         let queue_ms =
-            if has_scripts && self.in_flight.is_some() { SCRIPT_QUEUE_TIMEOUT_MS } else { 0 };
+            if is_speculative && self.in_flight.is_some() { SCRIPT_QUEUE_TIMEOUT_MS } else { 0 };
         let extra_ms = queue_ms + TIMEOUT_MS_PER_MIB * (bytes >> 20) as u64;
         now_ms - since_ms > timeout_ms.saturating_add(extra_ms)
     }

@@ -52,7 +52,7 @@ pub(super) fn classify(
         Class::Read
     } else if batch.size() > cx.entry_bytes_max() {
         Class::Refused(Error::Unavailable(Unavailable::TooLarge))
-    } else if batch.has_scripts() && cx.leadership.is_some() {
+    } else if batch.is_speculative() && cx.leadership.is_some() {
         Class::Script
     } else {
         let dry_run = cx.applier.keyspace().dry_run(batch, header, cx.limits.entries_on_loop());

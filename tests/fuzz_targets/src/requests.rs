@@ -79,7 +79,7 @@ pub(crate) fn level_3(input: &mut Input<'_>, keyspace: &Keyspace, stamp: EntryHe
             attempt: attempt.into(),
         });
     }
-    if !batch.has_scripts() {
+    if !batch.is_speculative() {
         return batch;
     }
     let index = keyspace.applied() + 1;

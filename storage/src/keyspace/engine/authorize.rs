@@ -68,7 +68,7 @@ impl User {
     pub fn authorize_batch(&self, batch: &Batch) -> Result<(), Denial> {
         let mut result = batch.steps().iter().try_for_each(|it| self.authorize_batch(&it.batch));
         if !self.is_unrestricted() {
-            visit(batch.parts().into(), |_, spec, args| {
+            visit(batch.commands(), |_, spec, args| {
                 result = result.clone().and_then(|()| self.authorize_any(spec, args));
             });
         }
@@ -103,10 +103,8 @@ impl Batch {
     /// Returns the batch that changes the users.
     #[must_use]
     pub fn changing_users(change: &Change) -> Self {
-        let (mut batch, args) = (Self::new(), change.to_args());
-        let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-        batch.push(by_id(CHANGE_USERS).expect("internal commands are in the table"), &args);
-        batch
+        let args = change.to_args();
+        Self::of_id(CHANGE_USERS, &Vec::from_iter(args.iter().map(Vec::as_slice)))
     }
 
     /// Checks the batch again if `users` has a newer definition of its caller.
@@ -118,7 +116,7 @@ impl Batch {
             let mut checked = self.without_commands();
             let key = self.idempotency_key();
             let is_denied =
-                copy_permitted(self.parts().into(), caller, users, key.is_some(), &mut checked);
+                copy_permitted(self.commands(), caller, users, key.is_some(), &mut checked);
             if let Some(key) = key.filter(|_| !is_denied) {
                 checked.set_idempotency_key(key);
             }
@@ -141,14 +139,14 @@ impl Reads {
     /// As [`Batch::reauthorize`].
     #[inline]
     pub fn reauthorize(&mut self, users: &Users) {
-        if let Some(caller) = self.caller().filter(|caller| caller.is_outdated(users)) {
+        if let Some(caller) = self.caller.as_deref().filter(|caller| caller.is_outdated(users)) {
             let mut checked = Batch::new();
-            if self.is_atomic() {
+            if self.is_atomic {
                 checked.set_atomic();
             }
             let commands = [self.commands(), Commands::new(&[])];
             copy_permitted(commands, caller, users, false, &mut checked);
-            *self = checked.into_parts(EntryHeader::new(0, self.seed())).0;
+            *self = checked.into_parts(EntryHeader::new(0, self.seed)).0;
         }
     }
 }

@@ -52,7 +52,7 @@ impl Cost {
 pub(super) fn of_reads(reader: &Reader<'_>, reads: &Reads, elements_max: usize) -> Cost {
     if reads.is_heavy() {
         Cost::Heavy
-    } else if reads.may_walk() || reads.commands().rest.len() > MANY_ARGUMENTS_BYTES {
+    } else if reads.may_walk || reads.commands().rest.len() > MANY_ARGUMENTS_BYTES {
         of_commands(reader, None, reads.commands(), None, elements_max)
     } else {
         Cost::Light(0)

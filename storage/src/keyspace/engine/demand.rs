@@ -25,7 +25,7 @@ impl Keyspace {
         let known =
             Some(batch.memory.known_demand).filter(|bytes| batch.len() > 1 || *bytes <= limit);
         let (mut sum, mut largest) = (0usize, 0);
-        let (reads, written) = batch.parts();
+        let [reads, written] = batch.commands();
         let parts = [(reads, limit), (written, self.cluster().working_memory())];
         let (mut args, mut arguments) = (Args::default(), 0);
         for (mut commands, budget) in parts.into_iter().filter(|_| batch.memory.needs_estimate) {

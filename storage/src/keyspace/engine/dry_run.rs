@@ -54,7 +54,7 @@ impl Keyspace {
         header: EntryHeader,
         elements_max: usize,
     ) -> Option<DryRun> {
-        let wants_replies = !batch.has_reads();
+        let wants_replies = !batch.properties.has_reads;
         let (replies, lookups) = self.run_read_only(batch, header, elements_max, wants_replies)?;
         Some(DryRun { applied: self.applied, replies: wants_replies.then_some(replies), lookups })
     }
@@ -97,11 +97,11 @@ impl Keyspace {
             || batch.is_retry()
             || batch.predecessor().is_some()
             || batch.idempotency_key().is_some()
-            || batch.has_scripts()
+            || batch.is_speculative()
         {
             return None;
         }
-        let (reads, entry) = batch.parts();
+        let [reads, entry] = batch.commands();
         // Heavy commands need a log entry, which a worker thread can apply.
         if [&reads, &entry].iter().any(|part| {
             cost::of_commands(&self.reader(), None, (*part).clone(), None, elements_max)

@@ -13,7 +13,6 @@ use super::keyspace::Keyspace;
 use super::lru::{SAMPLES_PER_CANDIDATE, Window};
 use super::memory::{estimate_indirect_growth, slack};
 use crate::keyspace::commands::internal::cache::{CONFIGURE, EVICT, FLAGS};
-use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::cache::scope::CacheScope;
 use crate::keyspace::db::key_id::KeyId;
 use crate::keyspace::spec::memory::Growth;
@@ -118,7 +117,7 @@ impl Evictor {
         self.entries.push_back((index, keys, bytes));
         self.bytes += bytes;
         let [target, version] = [target, keyspace.applied].map(|number| number.to_string());
-        Some(batch(EVICT, &[target.as_bytes(), version.as_bytes(), &ids]))
+        Some(Batch::of_id(EVICT, &[target.as_bytes(), version.as_bytes(), &ids]))
     }
 
     /// Chooses keys that free up to `wanted` bytes, from one window. Also returns their size.
@@ -235,11 +234,5 @@ impl CacheScope {
 
 fn settings_batch(id: u16, settings: &[(&str, String)]) -> Batch {
     let args = settings.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
-    batch(id, &Vec::from_iter(args))
-}
-
-fn batch(id: u16, args: &[&[u8]]) -> Batch {
-    let mut batch = Batch::new();
-    batch.push(by_id(id).expect("internal commands are in the table"), args);
-    batch
+    Batch::of_id(id, &Vec::from_iter(args))
 }

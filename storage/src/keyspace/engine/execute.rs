@@ -326,12 +326,12 @@ fn tentatively<R>(
 /// Runs reads outside the log. Also returns their hits and misses.
 pub(super) fn reads(reader: Reader<'_>, reads: &Reads, clock_ms: u64) -> (Vec<Reply>, Lookups) {
     let Reader { cluster, now, .. } = reader;
-    let mut reader = Reader { clock: clock_ms.max(now), seed: reads.seed(), ..reader };
-    let budget = if reads.is_atomic() { cluster.scratch_bytes(WHOLE_BYTES) } else { PART_BYTES };
+    let mut reader = Reader { clock: clock_ms.max(now), seed: reads.seed, ..reader };
+    let budget = if reads.is_atomic { cluster.scratch_bytes(WHOLE_BYTES) } else { PART_BYTES };
     let mut replies = Replies::new(budget, &reads.bytes);
     let limit = reads.memory_limit.unwrap_or(usize::MAX);
     // The earlier replies of a pipeline do not reduce what a read may use, until they fill a part.
-    let mut memory_left = limit.saturating_add(if reads.is_atomic() { 0 } else { PART_BYTES });
+    let mut memory_left = limit.saturating_add(if reads.is_atomic { 0 } else { PART_BYTES });
     let mut lookups = Lookups::default();
     let mut commands = reads.commands();
     let mut args = Args::default();
@@ -344,7 +344,7 @@ pub(super) fn reads(reader: Reader<'_>, reads: &Reads, clock_ms: u64) -> (Vec<Re
         let Handler::Read(handler) = spec.handler else {
             unreachable!("the reads of a batch contain no writes")
         };
-        if replies.is_full() && !reads.is_atomic() {
+        if replies.is_full() && !reads.is_atomic {
             break;
         }
         reader.memory_left = memory_left.min(limit);
@@ -353,7 +353,7 @@ pub(super) fn reads(reader: Reader<'_>, reads: &Reads, clock_ms: u64) -> (Vec<Re
         } else {
             checked(spec, &args, |args| {
                 if spec.access.prefixes.is_some()
-                    && let Some(caller) = reads.caller()
+                    && let Some(caller) = reads.caller.as_deref()
                 {
                     caller.user().authorize_prefixes(&reader, spec, args.from(0))?;
                 }

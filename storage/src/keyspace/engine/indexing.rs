@@ -3,7 +3,6 @@
 use super::batch::Batch;
 use super::keyspace::Keyspace;
 use crate::keyspace::commands::search::manage::BUILD;
-use crate::keyspace::commands::table::by_id;
 
 impl Keyspace {
     /// Returns whether a search index is incomplete, and the memory limit lets its build continue.
@@ -24,8 +23,6 @@ impl Batch {
     /// Returns the batch that continues the build of a search index by about `elements` of work.
     #[must_use]
     pub fn building_index(elements: usize) -> Self {
-        let (mut batch, spec) = (Self::new(), by_id(BUILD).expect("the command is in the table"));
-        batch.push(spec, &[elements.to_string().as_bytes()]);
-        batch
+        Self::of_id(BUILD, &[elements.to_string().as_bytes()])
     }
 }

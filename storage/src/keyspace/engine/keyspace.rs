@@ -209,7 +209,7 @@ impl Keyspace {
     /// into the log entry. The batch then [has writes](Batch::has_writes).
     pub fn log_key_misses(&self, batch: &mut Batch) {
         // An earlier write of its client may yet delete the keys.
-        if key_miss::occurs_in(self.reader(), batch.parts().0, batch.follows_write()) {
+        if key_miss::occurs_in(self.reader(), batch.commands()[0].clone(), batch.follows_write()) {
             batch.log_reads();
         }
     }
@@ -221,7 +221,8 @@ impl Keyspace {
     #[doc(hidden)]
     #[must_use]
     pub fn unmerge(&self, merged: &Batch) -> Option<Vec<Batch>> {
-        key_miss::occurs_in(self.reader(), merged.parts().0, false).then(|| merged.split_reads())
+        let [reads, _] = merged.commands();
+        key_miss::occurs_in(self.reader(), reads, false).then(|| merged.split_reads())
     }
 
     /// Runs reads. `clock_ms` only affects reported times such as TTLs; log time decides expiry. If

@@ -89,7 +89,7 @@ impl Keyspace {
             // An import records its own failures.
             && batch.first_spec().is_some_and(|first| first.id != import::STEP)
             && (batch.len() > 1
-                && batch.memory.may_reach_own_limit(batch.has_reads(), value_bytes_max)
+                && batch.memory.may_reach_own_limit(batch.properties.has_reads, value_bytes_max)
                 || self.may_exceed_reply_limits(batch))
     }
 
@@ -101,7 +101,9 @@ impl Keyspace {
         let ReplyLimits { bytes, text_bytes } = batch.reply_limits();
         let Some(limit) = bytes.into_iter().chain(text_bytes).min() else { return false };
         if batch.size() > INSPECTED_BYTES_MAX {
-            return batch.has_reads() || batch.memory.may_be_costly() || text_bytes.is_some();
+            return batch.properties.has_reads
+                || batch.memory.may_be_costly()
+                || text_bytes.is_some();
         }
         let (mut call, mut total, mut added) = (Args::default(), 0usize, 0usize);
         for mut commands in batch.commands() {

@@ -10,6 +10,7 @@ use crate::keyspace::users::caller::Caller;
 pub struct Reads {
     pub(super) bytes: Vec<u8>,
     pub(super) is_heavy: bool,
+    /// Whether one of them may iterate over a large value.
     pub(super) may_walk: bool,
     /// Whether they must run together, and with the writes that follow them.
     pub(super) is_atomic: bool,
@@ -20,29 +21,10 @@ pub struct Reads {
 }
 
 impl Reads {
-    pub(super) fn caller(&self) -> Option<&Caller> {
-        self.caller.as_deref()
-    }
-
-    /// Returns the random seed of the reads.
-    pub(super) fn seed(&self) -> u64 {
-        self.seed
-    }
-
     /// Returns whether there are no reads.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes.is_empty()
-    }
-
-    /// Returns whether they must run together.
-    pub(super) fn is_atomic(&self) -> bool {
-        self.is_atomic
-    }
-
-    /// Returns whether one of them may iterate over a large value.
-    pub(super) fn may_walk(&self) -> bool {
-        self.may_walk
     }
 
     /// Returns whether one of them may be slow (`KEYS`, `LCS`, a listing), so that they must run on

@@ -66,8 +66,8 @@ impl Batch {
         if !self.steps().is_empty() {
             return encode_steps(self.steps(), output);
         }
-        let (reads, written) = self.parts();
-        let has_permissions = self.has_scripts() || self.uses_indexes;
+        let [reads, written] = self.commands();
+        let has_permissions = self.is_speculative() || self.properties.uses_indexes;
         let caller = self.caller().map(|it| it.to_wire(has_permissions)).unwrap_or_default();
         output.reserve_exact(11 + caller.len() + self.size());
         output.push(self.is_atomic().into());

@@ -23,7 +23,7 @@ fn with_user(mut batch: Batch, rules: &str) -> Batch {
 fn is_denied(batch: Batch, rules: &str) -> bool {
     let mut db: Db = prepared("FT.CREATE i PREFIX 2 doc:a doc:b SCHEMA t TAG\nHSET doc:a t x");
     let batch = Batch::from_wire(&with_user(batch, rules).to_wire()).unwrap();
-    let replies = if batch.has_scripts() {
+    let replies = if batch.is_speculative() {
         let (mut speculation, header) =
             (Speculation::new(&db.keyspace), EntryHeader::new(db.now, 0));
         speculation.evaluate(&batch, db.index + 1, header, 1 << 20, &mut Steps).replies

@@ -193,7 +193,7 @@ impl PipelineBatch {
             spec.may_walk() && batch.has_writes() || spec.is_write() && batch.may_walk();
         // A batch with scripts is atomic. A later write would overtake the clients that a script
         // unblocks, and its TTL would start before the script.
-        let follows_script = batch.has_scripts() && spec.is_write() && !spec.is_scripting();
+        let follows_script = batch.is_speculative() && spec.is_write() && !spec.is_scripting();
         !is_full && !conflicts && !follows_script
     }
 
@@ -254,7 +254,7 @@ impl PipelineBatch {
     pub(super) fn can_bind_from(&self, watch: usize) -> bool {
         const LONG_COMMANDS_MAX: usize = 2;
         let batches = self.steps[watch..].iter().map(|step| &*step.batch).chain([&self.batch]);
-        let long = batches.filter(|batch| batch.may_walk() || batch.has_scripts());
+        let long = batches.filter(|batch| batch.may_walk() || batch.is_speculative());
         long.map(Batch::len).sum::<usize>() <= LONG_COMMANDS_MAX
     }
 

@@ -8,8 +8,6 @@ use std::num::NonZeroU32;
 
 use super::Batch;
 use crate::keyspace::db::changes::NOBODY;
-use crate::keyspace::engine::entry::HEADER_BYTES;
-use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::memory::Growth;
@@ -36,16 +34,13 @@ impl Merger {
         let (Some(first), Some(key)) = (group.mergeable_key(), batch.mergeable_key()) else {
             return false;
         };
-        let kind = |it: &Batch| {
-            let routing = (it.routing.is_forwardable, it.routing.allows_follower_read);
-            (it.has_writes(), it.encoded_db, it.required_level, routing)
-        };
-        let is_alike = kind(group) == kind(batch) && group.routing.caller == batch.routing.caller;
-        if !is_alike || group.len == COMMANDS_MAX {
+        let is_alike =
+            group.encoder.kind() == batch.encoder.kind() && group.routing.is_like(&batch.routing);
+        if !is_alike || group.len() == COMMANDS_MAX {
             return false;
         }
-        if let Some(command) = batch.entry.get(HEADER_BYTES..) {
-            if group.len == 1 {
+        if batch.has_writes() {
+            if group.len() == 1 {
                 self.keys.clear();
                 self.keys.push(first.get());
             }
@@ -53,46 +48,21 @@ impl Merger {
                 return false;
             }
             self.keys.push(key.get());
-            group.entry.extend_from_slice(command);
-        } else {
-            group.reads.extend_from_slice(&batch.reads);
         }
-        group.len += 1;
-        group.routing.origin = NOBODY;
-        batch.clear();
+        group.set_origin(NOBODY);
+        let encoder = group.encoder.take_command(&mut batch.encoder);
+        *batch = Batch { encoder, ..Batch::default() };
         true
     }
 }
 
 impl Batch {
-    /// Returns a batch for each of the leading reads.
-    pub(in crate::keyspace::engine) fn split_reads(&self) -> Vec<Self> {
-        let (mut reads, mut args, mut batches) = (self.parts().0, Args::default(), Vec::new());
-        while let Some(spec) = reads.next(&mut args).expect("a batch decodes its own encoding") {
-            let mut batch = self.without_commands();
-            batch.select(reads.db());
-            batch.push(spec, args.from(0));
-            batches.push(batch);
-        }
-        batches
-    }
-
     #[inline]
     fn mergeable_key(&self) -> Option<NonZeroU32> {
-        let routing = &self.routing;
         // Reads that fall back on the leader would share a limit on their replies.
-        let is_routed_read = routing.is_forwardable && !self.has_writes();
-        let is_special = self.is_atomic || self.markers.is_some() || routing.predecessor.is_some();
+        let is_routed_read = self.is_forwardable() && !self.has_writes();
+        let is_special = self.is_atomic || self.extras.is_some() || self.predecessor().is_some();
         self.merge_key.filter(|_| !is_special && !is_routed_read)
-    }
-
-    /// Empties the batch, and keeps its buffers.
-    fn clear(&mut self) {
-        let (mut reads, mut entry) =
-            (std::mem::take(&mut self.reads), std::mem::take(&mut self.entry));
-        reads.clear();
-        entry.clear();
-        *self = Self { reads, entry, ..Self::default() };
     }
 
     /// Returns a hash of the key, if the batch's first command may be merged. A collision only
@@ -108,7 +78,7 @@ impl Batch {
             return is_simple.then_some(NonZeroU32::MIN);
         }
         let only_adds = self.memory.growth == Growth::Arguments
-            && !(self.may_be_no_op || spec.copies() || spec.returns_string(args));
+            && !(self.may_be_no_op() || spec.copies() || spec.returns_string(args));
         let (words, rest) = args.first().filter(|_| only_adds)?.as_chunks();
         let mix = |hash: u64, word: u64| {
             (hash.rotate_left(26) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15)

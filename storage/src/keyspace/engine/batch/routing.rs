@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Batch;
+use super::{Batch, Properties};
 use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::engine::reply_limits::ReplyLimits;
 use crate::keyspace::engine::working_memory::Reservation;
@@ -30,20 +30,48 @@ pub enum Position {
     Logged(DedupId),
 }
 
+/// The sender of a batch, its limits, and the nodes that may run it. None of this is logged.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Routing {
+    origin: u64,
+    pub(super) caller: Option<Arc<Caller>>,
+    allows_follower_read: bool,
+    is_forwardable: bool,
+    allows_prefix: bool,
+    reply_limits: ReplyLimits,
+    reservation: Option<Reservation>,
+    predecessor: Option<Box<Position>>,
+}
+
+impl Routing {
+    /// Returns whether two batches have the same user, and may run on the same nodes.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let nodes = |it: &Self| (it.is_forwardable, it.allows_follower_read);
+        nodes(self) == nodes(other) && self.caller == other.caller
+    }
+
+    /// Takes the client and the limits of a joined batch, for the step that replaces it.
+    pub(super) fn inherit(&mut self, joined: &mut Self) {
+        (self.origin, self.reply_limits) = (joined.origin, joined.reply_limits);
+        self.reservation = joined.reservation.take();
+    }
+}
+
 impl Batch {
     /// Returns whether the batch may be submitted before the one at `position` is answered.
     #[must_use]
     pub fn can_follow(&self, position: Position) -> bool {
         let is_local = !self.is_forwardable() && !self.is_atomic && self.steps().is_empty();
         let is_routed = self.is_forwardable() && self.is_plain();
+        let Properties { has_scripts_or_steps, uses_indexes, .. } = self.properties;
         match position {
             // Working memory is estimated from the keys as they are before that write.
             Position::Write(..) | Position::Read(_, 1..) if self.memory.needs_estimate => false,
             Position::Write(..) => is_local,
             // A script runs at once, so it could see an older state than the read.
-            Position::Read(..) => is_local && !self.has_scripts && !self.uses_indexes,
+            Position::Read(..) => is_local && !has_scripts_or_steps && !uses_indexes,
             Position::RoutedWrite(_, reads) => {
-                is_routed && (self.has_writes() || reads > 0 && self.len <= LOGGED_READS_MAX)
+                is_routed && (self.has_writes() || reads > 0 && self.len() <= LOGGED_READS_MAX)
             }
             // A retry of the read would see the write.
             Position::RoutedRead(_) => is_routed && !self.has_writes(),
@@ -51,39 +79,22 @@ impl Batch {
         }
     }
 
-    /// Returns whether the batch is no transaction, and has neither scripts nor long commands.
-    #[must_use]
-    pub fn is_plain(&self) -> bool {
-        !(self.is_atomic
-            || self.is_heavy
-            || self.may_walk
-            || self.uses_indexes
-            || self.may_need_reservation())
-    }
-
-    /// Returns whether the batch only reads, and has a command that can be stopped while it runs.
-    #[inline]
-    #[must_use]
-    pub fn is_interruptible(&self) -> bool {
-        (self.is_heavy || self.uses_indexes) && !self.has_writes()
-    }
-
     /// Sets the reservation that the batch's working memory is charged to. Its reads are then
     /// subject to that node's limit. It is not logged.
     pub fn set_reservation(&mut self, reservation: Reservation) {
-        self.reservation = Some(reservation);
+        self.routing.reservation = Some(reservation);
     }
 
     /// Returns the reservation that the batch's working memory is charged to.
     #[must_use]
     pub fn reservation(&self) -> Option<&Reservation> {
-        self.reservation.as_ref()
+        self.routing.reservation.as_ref()
     }
 
     /// Returns whether working memory is reserved for the batch. If so, no batch should follow it.
     #[must_use]
     pub fn holds_memory(&self) -> bool {
-        self.reservation.as_ref().is_some_and(|it| !it.is_empty())
+        self.routing.reservation.as_ref().is_some_and(|it| !it.is_empty())
     }
 
     /// Makes the batch run after its client's previous one, and before the one that follows it. It
@@ -170,5 +181,22 @@ impl Batch {
 
     pub(in crate::keyspace::engine) fn reply_limits(&self) -> ReplyLimits {
         self.routing.reply_limits
+    }
+
+    pub(in crate::keyspace::engine) fn memory_limit(&self) -> Option<usize> {
+        self.routing.reservation.as_ref().map(Reservation::limit)
+    }
+
+    /// Lets the store answer only a prefix of a pipeline with reads and writes. The caller must
+    /// submit the rest. It is not logged.
+    pub fn allow_prefix(&mut self) {
+        self.routing.allows_prefix = true;
+    }
+
+    pub(in crate::keyspace::engine) fn may_be_shortened(&self) -> bool {
+        self.routing.allows_prefix
+            && self.properties.has_reads
+            && self.has_writes()
+            && !self.is_atomic
     }
 }

@@ -14,9 +14,8 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 
-use super::{Batch, Markers};
+use super::Batch;
 use crate::keyspace::db::level::FeatureLevel;
-use crate::keyspace::engine::entry::Commands;
 use crate::keyspace::primitives::reply::Reply;
 
 /// The reply to each command of a transaction whose watched key an earlier step has changed.
@@ -74,33 +73,32 @@ impl Step {
 }
 
 impl Batch {
-    /// Joins the steps of a pipeline. The result counts as a write with scripts, and no command may
+    /// Joins the steps of a pipeline. The result counts as a speculative write, and no command may
     /// be added to it. The store may answer only a prefix of its commands.
     #[must_use]
     pub fn join(steps: Vec<Step>) -> Self {
-        let mut joined = Self { has_scripts: true, ..Self::default() };
-        joined.begin_entry();
-        joined.required_level = steps
-            .iter()
-            .map(|step| step.batch.required_level)
-            .fold(FeatureLevel::V6, FeatureLevel::max);
+        let mut joined = Self::new();
+        joined.properties.has_scripts_or_steps = true;
+        joined.encoder.begin_entry();
+        let levels = steps.iter().map(|step| step.batch.required_level());
+        joined.encoder.require(levels.fold(FeatureLevel::V6, FeatureLevel::max));
         joined.set_steps(steps);
         joined
     }
 
     pub(in crate::keyspace::engine) fn set_steps(&mut self, steps: Vec<Step>) {
-        self.len = steps.iter().map(|step| step.batch.len).sum();
+        self.encoder.len = steps.iter().map(|step| step.batch.len()).sum();
         // For the audit trail. Each step is authorized by its own caller.
         self.routing.caller = steps.first().and_then(|first| first.batch.routing.caller.clone());
-        let markers = self.markers.get_or_insert_default();
-        markers.step_bytes = steps.iter().map(|step| step.batch.size()).sum();
-        markers.steps = steps;
+        let extras = self.extras.get_or_insert_default();
+        extras.step_bytes = steps.iter().map(|step| step.batch.size()).sum();
+        extras.steps = steps;
     }
 
     /// Returns the steps of a joined batch. Any other batch has none.
     #[must_use]
     pub fn steps(&self) -> &[Step] {
-        self.markers.as_deref().map_or(&[], |Markers { steps, .. }| steps)
+        self.extras.as_deref().map_or(&[], |extras| &extras.steps)
     }
 
     /// Shortens a joined batch to [`Step::prefix`]. If those steps gain nothing from being joined,
@@ -113,21 +111,12 @@ impl Batch {
             }
         } else if let Some(first) = kept.first() {
             let mut first = Self::clone(&first.batch);
-            first.routing.origin = self.routing.origin;
-            first.routing.reply_limits = self.routing.reply_limits;
-            first.reservation = self.reservation.take();
+            first.routing.inherit(&mut self.routing);
             // An earlier attempt may have run more steps, so a retry is logged even if it reads.
             if first.has_writes() || self.is_retry() {
                 first.inherit_dedup_id(self);
             }
             *self = first;
         }
-    }
-
-    /// Returns the leading reads, and the commands from the first write on. A joined batch has none
-    /// of its own.
-    #[must_use]
-    pub fn commands(&self) -> [Commands<'_>; 2] {
-        self.parts().into()
     }
 }

@@ -7,7 +7,6 @@ use crate::keyspace::commands::internal::admin::{
     DEFAULT_MAXMEMORY, RESET_CLOCK, SET_CLOCK_OFFSET, SET_MAXMEMORY, SET_NOTIFIED_EVENTS,
     SET_ROSTER, UPGRADE, argument,
 };
-use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::engine::entry::{Commands, EntryHeader, decode};
@@ -61,10 +60,7 @@ impl AdminEntry {
             Self::SetSubkeyEvents(setting) => (SET_NOTIFIED_EVENTS, Some(setting.bits().into())),
         };
         let argument = argument.map(|number| number.to_string()).unwrap_or_default();
-        let mut batch = Batch::new();
-        let spec = by_id(id).expect("internal commands are in the table");
-        batch.push(spec, &[argument.as_bytes()]);
-        batch
+        Batch::of_id(id, &[argument.as_bytes()])
     }
 
     /// Recognises the payload of a log entry.
@@ -98,8 +94,7 @@ impl AdminEntry {
 /// Returns the payload of a log entry that replaces the roster.
 #[must_use]
 pub fn roster_entry(roster: &Roster, header: EntryHeader) -> Bytes {
-    let mut batch = Batch::new();
-    batch.push(by_id(SET_ROSTER).expect("internal commands are in the table"), &[&roster.encode()]);
+    let batch = Batch::of_id(SET_ROSTER, &[&roster.encode()]);
     batch.into_parts(header).1.expect("a batch with a write has a payload")
 }
 

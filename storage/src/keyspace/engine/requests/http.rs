@@ -6,7 +6,6 @@ use crate::keyspace::commands::internal::documents::KEEPS_TTL;
 use crate::keyspace::commands::internal::http::Condition;
 use crate::keyspace::commands::internal::tree::TreeOptions;
 use crate::keyspace::commands::internal::versions::Versions;
-use crate::keyspace::commands::table::internal;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::scalar::Scalar;
@@ -50,13 +49,13 @@ pub fn put(key: &[u8], value: &[u8], ttl_ms: Option<u64>, condition: Condition) 
 #[must_use]
 pub fn put_if(key: &[u8], value: &[u8], ttl_ms: Option<u64>, versions: &Versions) -> Batch {
     let ttl_ms = ttl_ms.map(|ttl_ms| ttl_ms.to_string()).unwrap_or_default();
-    batch("http.put", &[key, value, ttl_ms.as_bytes(), &versions.to_arg()])
+    Batch::of_name("http.put", &[key, value, ttl_ms.as_bytes(), &versions.to_arg()])
 }
 
 /// Builds the batch that reads a key.
 #[must_use]
 pub fn get(key: &[u8]) -> Batch {
-    batch("http.get", &[key])
+    Batch::of_name("http.get", &[key])
 }
 
 /// Builds the batch that stores JSON text as a document, which loses its deadline without `ttl_ms`.
@@ -72,7 +71,7 @@ pub fn put_document(
 ) -> Batch {
     let ttl_ms = ttl_ms.map(|ttl_ms| ttl_ms.to_string()).unwrap_or_default();
     let (path, ttl_ms) = path.map_or((&b"$"[..], &*ttl_ms), |path| (path, KEEPS_TTL));
-    batch("http.json-put", &[key, path, text, ttl_ms.as_bytes(), &versions.to_arg()])
+    Batch::of_name("http.json-put", &[key, path, text, ttl_ms.as_bytes(), &versions.to_arg()])
 }
 
 /// As [`get`], but the value is a document's text, or JSON.GET's reply for a path. It needs feature
@@ -84,7 +83,7 @@ pub fn get_document(key: &[u8], path: Option<&[u8]>) -> Batch {
         name if name.iter().all(u8::is_ascii_alphabetic) => [b".", name].concat(),
         path => path.to_vec(),
     };
-    batch("http.json-get", &[key, &path])
+    Batch::of_name("http.json-get", &[key, &path])
 }
 
 /// Returns whether the reply to [`get`] or [`get_document`] is for a JSON document.
@@ -102,7 +101,7 @@ pub fn delete(key: &[u8], condition: Condition) -> Batch {
 /// As [`delete`], if the key has one of a set of versions.
 #[must_use]
 pub fn delete_if(key: &[u8], versions: &Versions) -> Batch {
-    batch("http.delete", &[key, &versions.to_arg()])
+    Batch::of_name("http.delete", &[key, &versions.to_arg()])
 }
 
 /// Builds the batch that lists the keys with a prefix in byte order, starting after `after`.
@@ -123,7 +122,10 @@ pub fn list_matching(
 ) -> Batch {
     // The prefix byte distinguishes a page after the empty key from the first page.
     let after = after.map(|after| [b">", after].concat()).unwrap_or_default();
-    batch("http.list", &[&[prefix, &after, limit.to_string().as_bytes()], patterns].concat())
+    Batch::of_name(
+        "http.list",
+        &[&[prefix, &after, limit.to_string().as_bytes()], patterns].concat(),
+    )
 }
 
 /// Builds the batch that lists one page of the keys and folders under a prefix, from `start` on.
@@ -133,13 +135,7 @@ pub fn list_matching(
 /// only key replaces it. The reply holds no values, so the batch needs only permission for SCAN.
 #[must_use]
 pub fn list_tree(prefix: &[u8], start: &[u8], options: &TreeOptions<'_>) -> Batch {
-    batch("http.list", &[prefix, start, &options.to_arg()])
-}
-
-fn batch(name: &str, args: &[&[u8]]) -> Batch {
-    let mut batch = Batch::new();
-    batch.push(internal(name).expect("internal commands are in the table"), args);
-    batch
+    Batch::of_name("http.list", &[prefix, start, &options.to_arg()])
 }
 
 /// Decodes the reply to [`put`]. Returns `None` for any other reply.

@@ -68,7 +68,7 @@ impl Step<'_> {
             kind | (u64::from(holds) * HOLDS_EXPIRY) | (u64::from(self.replaces) * REPLACES);
         let numbers = [self.id, self.expected, self.token, flags].map(|it| it.to_string());
         let [id, expected, token, flags] = numbers.each_ref().map(String::as_bytes);
-        let mut batch = single(STEP, &[id, expected, token, flags, self.position]);
+        let mut batch = Batch::of_id(STEP, &[id, expected, token, flags, self.position]);
         batch.set_atomic();
         let mut request = batch.to_wire();
         request.extend_from_slice(commands.written().rest);
@@ -101,29 +101,23 @@ fn spec(id: u16) -> &'static Spec {
     by_id(id).expect("internal commands are in the table")
 }
 
-fn single(id: u16, args: &[&[u8]]) -> Batch {
-    let mut batch = Batch::new();
-    batch.push(spec(id), args);
-    batch
-}
-
 /// Builds the batch that reads an import's [`State`].
 #[must_use]
 pub fn state(id: u64) -> Batch {
-    single(STATE, &[id.to_string().as_bytes()])
+    Batch::of_id(STATE, &[id.to_string().as_bytes()])
 }
 
 /// Builds the batch that counts the keys in all databases. Like [`ids`], [`owned`] and [`lasting`],
 /// it needs feature level 6, and its reply is an array of integers.
 #[must_use]
 pub fn keys() -> Batch {
-    single(STATE, &[b"keys"])
+    Batch::of_id(STATE, &[b"keys"])
 }
 
 /// Builds the batch that lists the IDs of all imports.
 #[must_use]
 pub fn ids() -> Batch {
-    single(STATE, &[b"ids"])
+    Batch::of_id(STATE, &[b"ids"])
 }
 
 /// Builds the batch that tells for each key whether it counts as written by an import: 1 or 0.
@@ -149,13 +143,13 @@ pub fn lasting(margin_ms: u64, keys: &[KeyOrField]) -> Batch {
 
 fn query(form: &[u8], number: u64, rest: impl Iterator<Item = Vec<u8>>) -> Batch {
     let args: Vec<_> = [form.to_vec(), number.to_string().into()].into_iter().chain(rest).collect();
-    single(STATE, &args.iter().map(Vec::as_slice).collect::<Vec<_>>())
+    Batch::of_id(STATE, &args.iter().map(Vec::as_slice).collect::<Vec<_>>())
 }
 
 /// Builds the batch that forgets an import, if its last step has this token.
 #[must_use]
 pub fn end(id: u64, token: u64) -> Batch {
-    single(END, &[id.to_string().as_bytes(), token.to_string().as_bytes()])
+    Batch::of_id(END, &[id.to_string().as_bytes(), token.to_string().as_bytes()])
 }
 
 /// Returns the command, without arguments, that deletes an import's own keys from a database.
@@ -176,7 +170,7 @@ pub fn claim() -> &'static Spec {
 pub fn decode_request(bytes: &[u8]) -> Option<Batch> {
     let batch = Batch::from_wire(bytes).filter(|batch| batch.caller().is_none())?;
     let is_step = batch.first_spec()?.id == STEP && batch.is_atomic();
-    let (mut position, (mut reads, mut writes)) = (0, batch.parts());
+    let (mut position, [mut reads, mut writes]) = (0, batch.commands());
     let mut args = Args::default();
     while let Some(spec) = reads.next(&mut args).ok()?.or_else(|| writes.next(&mut args).ok()?) {
         let is_allowed = match spec.id {

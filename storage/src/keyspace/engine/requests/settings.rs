@@ -2,7 +2,6 @@
 //! cache is never in force without the policy that was given with it.
 
 use crate::keyspace::commands::internal::cache::{CONFIGURE, FLAGS};
-use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::cache::scope::CacheScope;
 use crate::keyspace::db::settings::ClusterSettings;
 use crate::keyspace::engine::batch::Batch;
@@ -24,7 +23,5 @@ impl ClusterSettings {
 
 fn batch(id: u16, settings: &[(&str, String)]) -> Batch {
     let args = settings.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
-    let mut batch = Batch::new();
-    batch.push(by_id(id).expect("internal commands are in the table"), &Vec::from_iter(args));
-    batch
+    Batch::of_id(id, &Vec::from_iter(args))
 }

@@ -1,6 +1,5 @@
 //! The request for the key counts of all databases, from feature level 6.
 
-use crate::keyspace::commands::table::internal;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::primitives::reply::Reply;
 use crate::types::DatabaseSize;
@@ -8,9 +7,7 @@ use crate::types::DatabaseSize;
 /// Builds the batch that counts the keys.
 #[must_use]
 pub fn count() -> Batch {
-    let mut batch = Batch::new();
-    batch.push(internal("db.sizes").expect("internal commands are in the table"), &[]);
-    batch
+    Batch::of_name("db.sizes", &[])
 }
 
 /// Decodes the reply to [`count`]: each non-empty database, with its number of hashes that have

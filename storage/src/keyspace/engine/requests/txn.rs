@@ -5,7 +5,6 @@ use bytes::Bytes;
 use crate::keyspace::commands::internal::txn::{
     Action, Branch, READ_ONLY, Step, WITH_PUTS, WITHOUT_PUTS,
 };
-use crate::keyspace::commands::table::by_id;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::primitives::reply::Reply;
 use crate::types::Index;
@@ -56,9 +55,7 @@ pub fn batch(steps: &[Step]) -> Batch {
     for (step, (action, length)) in steps.iter().zip(&actions) {
         args.extend([&action[..*length], &step.key, &step.value]);
     }
-    let mut batch = Batch::new();
-    batch.push(by_id(id).expect("internal commands are in the table"), &args);
-    batch
+    Batch::of_id(id, &args)
 }
 
 /// Decodes the reply to [`batch`]. Returns `None` for an error or the reply to anything else.

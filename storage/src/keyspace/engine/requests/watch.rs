@@ -6,18 +6,14 @@ use crate::keyspace::engine::batch::Batch;
 /// Builds the batch that reads the WATCH version of each key: opaque bytes for [`guard`].
 #[must_use]
 pub fn versions(keys: &[&[u8]]) -> Batch {
-    let mut batch = Batch::new();
-    batch.push(internal("watch.see").expect("internal commands are in the table"), keys);
-    batch
+    Batch::of_name("watch.see", keys)
 }
 
 /// As [`versions`], but [`guard`] then also notices changes that leave a key as it was, such as
 /// its creation and deletion. It needs feature level 7.
 #[must_use]
 pub fn start(keys: &[&[u8]]) -> Batch {
-    let mut batch = Batch::new();
-    batch.push(internal("watch.start").expect("internal commands are in the table"), keys);
-    batch
+    Batch::of_name("watch.start", keys)
 }
 
 /// Makes the rest of the batch conditional on `seen`: pairs of a key and its version from

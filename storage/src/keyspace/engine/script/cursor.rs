@@ -263,7 +263,7 @@ impl<'a> Cursor<'a> {
             result => result?,
         };
         // Only a batch with scripts has the higher ceiling of a script.
-        let has_ceiling = (self.step.is_some() || !self.batch.has_scripts())
+        let has_ceiling = (self.step.is_some() || !self.batch.is_speculative())
             && (is_atomic || growth == Growth::Derived);
         if has_ceiling && host.quota.is_overrun(growth, host.writer.used_memory()) {
             return Err(Aborted(OUT_OF_MEMORY));
@@ -279,7 +279,7 @@ impl<'a> Cursor<'a> {
 
     /// As at apply, replies that only share stored strings do not count against the limit.
     fn may_hold_copies(&self) -> bool {
-        self.batch.has_scripts() || self.batch.memory.may_be_costly()
+        self.batch.is_speculative() || self.batch.memory.may_be_costly()
     }
 
     /// Aborts a transaction or a script that writes, if it has `reached` one of our own limits or

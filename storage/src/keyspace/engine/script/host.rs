@@ -66,9 +66,7 @@ pub struct Host<'a> {
 impl<'a> Host<'a> {
     pub(super) fn new(mut writer: Writer<'a>, batch: &'a Batch, effects_bytes_max: usize) -> Self {
         writer.usage.data_before = writer.used_memory();
-        let mut effects = Batch::new();
-        effects.set_atomic();
-        effects.begin_entry();
+        let mut effects = Batch::for_effects();
         effects.reserve(EFFECTS_BYTES);
         let (quota, read_seed) = (Quota::of(&writer), !writer.seed);
         Self {
