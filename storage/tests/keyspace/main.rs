@@ -52,6 +52,7 @@ mod settings;
 mod shard_record;
 mod snapshot;
 mod sort;
+mod speculation;
 mod stream_groups;
 mod stream_replay;
 mod streams;
