@@ -1,4 +1,4 @@
-# Three nodes on one machine, with TLS and a generated password. See ../install.md.
+# Three nodes on one machine, with TLS and a generated password. See ../operate/install.md.
 #   docker compose -f docs/deploy/compose.yaml up --build --wait
 
 name: raftkv

@@ -1,5 +1,5 @@
 # Generated from the chart in helm/ by .ci/generate-manifests. Create the Secrets raftkv-tls and
-# raftkv-password first, and set the image to your registry's; see ../kubernetes.md.
+# raftkv-password first, and set your own image; see ../reference/helm-chart.md.
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget

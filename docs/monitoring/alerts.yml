@@ -1,4 +1,4 @@
-# Prometheus alert rules for raftkv. docs/monitoring.md says what to do about each alert.
+# Prometheus alert rules for raftkv. docs/reference/alarms.md says what to do about each alert.
 #
 # The rules work with any job name. Targets with the same `job`, `cluster` and `namespace` labels
 # count as one cluster; their other labels, such as `pod`, may differ and change. An alert about
@@ -236,4 +236,4 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} has raised the alarm {{ $labels.alarm }}"
-          description: The alarm in /status has the details. docs/monitoring.md lists the next steps.
+          description: The alarm in /status has the details. docs/reference/alarms.md lists the next steps.

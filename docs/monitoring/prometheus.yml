@@ -1,5 +1,5 @@
 # Scrapes the three nodes of `raftkv dev`. For your own cluster, list each node's HTTP address.
-# docs/monitoring.md shows a job with a password and TLS.
+# docs/operate/monitoring.md shows a job with a password and TLS.
 global:
   scrape_interval: 5s
   evaluation_interval: 5s

@@ -1,4 +1,5 @@
-//! Runs the shell blocks of `docs/recovery.md`, and checks the destinations of `raftkv backup`.
+//! Runs the shell blocks of `docs/operate/archive.md`, and checks the destinations of
+//! `raftkv backup`.
 
 use std::fs;
 use std::process::Command;
@@ -13,7 +14,7 @@ use serde_json::Value as Json;
 
 use crate::shell::Bash;
 
-const PAGE: &str = include_str!("../../docs/recovery.md");
+const PAGE: &str = include_str!("../../docs/operate/archive.md");
 const SECRET: &str = "a-value-that-must-not-be-stored-in-the-clear";
 
 fn json(output: Result<String, String>) -> Json {

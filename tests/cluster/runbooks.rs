@@ -1,4 +1,5 @@
-//! Runs the shell blocks of `docs/operations.md` in order, and checks the outcome of each section.
+//! Runs the shell blocks of the pages in `docs/operate` that share the practice cluster, in order,
+//! and checks the outcome of each section.
 //!
 //! The commands run as written, except that free ports replace the default ones.
 
@@ -13,7 +14,12 @@ use serde_json::{Value as Json, json};
 
 use crate::shell::Bash;
 
-const PAGE: &str = include_str!("../../docs/operations.md");
+const PAGES: &str = concat!(
+    include_str!("../../docs/operate/members.md"),
+    include_str!("../../docs/operate/upgrades.md"),
+    include_str!("../../docs/operate/backup.md"),
+    include_str!("../../docs/operate/disasters.md"),
+);
 
 /// Returns the title and the commands of each section that has shell blocks.
 fn runbooks(page: &str) -> VecDeque<(String, String)> {
@@ -96,8 +102,8 @@ impl Shell {
 #[needs("curl")]
 #[test]
 fn runbooks_work_as_written() {
-    let mut shell = Shell::start(PAGE);
-    let original = shell.run("Start a cluster").assert_members("A1 B2 C3");
+    let mut shell = Shell::start(PAGES);
+    let original = shell.run("Start a practice cluster").assert_members("A1 B2 C3");
     shell.put("before the backup");
     for (title, members) in [
         ("Add a node", "A1 B2 C3 D4"),
@@ -106,8 +112,10 @@ fn runbooks_work_as_written() {
         ("Replace a live node", "A1 B2 F6"),
         ("Replace a dead node", "A1 F6 G7"),
         ("Move a node", "A1 F6 G8"),
-        ("Upgrade", "A1 F6 G8"),
-        ("Back up", "A1 F6 G8"),
+        ("Replace the binaries", "A1 F6 G8"),
+        ("Raise the feature level", "A1 F6 G8"),
+        ("Take a backup", "A1 F6 G8"),
+        ("Schedule backups", "A1 F6 G8"),
     ] {
         assert_eq!(shell.run(title).assert_members(members), original);
         assert_eq!(shell.request("GET", "")["value"], "before the backup");
@@ -126,7 +134,7 @@ fn runbooks_work_as_written() {
     assert_eq!(shell.request("GET", "")["value"], "after the restore");
     assert!(shell.put("after the recovery") > restored_version);
 
-    shell.run("Stop and restart");
+    shell.run("Stop the practice cluster");
     assert!(shell.addresses().all(|at| http_get(at, "/livez").is_err()));
     assert!(shell.remaining.is_empty(), "untested sections: {:?}", shell.remaining);
 }

@@ -12,8 +12,8 @@ shards: 1
 # from the release's name. It cannot be changed later, because node IDs contain it.
 fullnameOverride: ""
 
-# One release for each site, with the same password, CA and `shards`; see docs/kubernetes.md. No value
-# changes when the sites exchange their roles.
+# One release for each site, with the same password, CA and `shards`; see
+# docs/reference/helm-chart.md. No value changes when the sites exchange their roles.
 site:
   # Such as `east`. It can be added to a running release.
   name: ""
@@ -101,7 +101,8 @@ service:
   type: ClusterIP
   annotations: {}
 
-# Continuous archiving for point-in-time recovery; see docs/recovery.md. Set `url` or `existingClaim`.
+# Continuous archiving for point-in-time recovery; see docs/operate/archive.md.
+# Set `url` or `existingClaim`.
 archive:
   # s3://BUCKET/PREFIX, with a prefix of its own for each release.
   url: ""

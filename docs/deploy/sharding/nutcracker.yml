@@ -1,4 +1,4 @@
-# nutcracker (twemproxy) spreads keys over two raftkv clusters. See docs/scaling.md.
+# nutcracker (twemproxy) spreads keys over two raftkv clusters. See docs/reference/shards.md.
 #
 # To try it, run each line in its own terminal, and connect to port 6380:
 #   raftkv dev --routing forward --data-dir data/shard1

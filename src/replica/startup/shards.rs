@@ -1,5 +1,5 @@
 //! The start-up decision of a shard: whether a Raft group serves its slots, claims them, or
-//! refuses. `docs/scaling.md` has the table, whose row numbers appear below.
+//! refuses. `docs/reference/shards.md` has the table, whose row numbers appear below.
 //!
 //! A group that has claimed its slots needs no other shard, and stops only if the others know
 //! another owner. They accept a new owner only if the operator has asked for that.

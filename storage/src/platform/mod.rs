@@ -23,7 +23,7 @@ use self::macos::MacOs as Native;
 pub use self::process::{CpuTime, Process, ResidentMemory};
 
 #[cfg(not(any(target_os = "linux", target_os = "macos")))]
-compile_error!("raftkv supports Linux and macOS; see docs/install.md");
+compile_error!("raftkv supports Linux and macOS; see docs/operate/install.md");
 
 /// The environment variable that selects the portable implementation if it is `1`. For tests only:
 /// the portable clock may stop while the machine sleeps, which makes leases unsafe.

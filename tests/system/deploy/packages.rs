@@ -41,7 +41,7 @@ fn check_documentation(host: &Host, prefix: &str) {
     assert_eq!(completed, "--config");
     let licences = host.shell(&format!("zcat {prefix}/share/doc/raftkv/third-party-licences.gz"));
     assert!(licences.contains("==== tokio ") && licences.contains("Tokio Contributors"));
-    assert!(host.path(&format!("{prefix}/share/doc/raftkv/docs/install.md")).exists());
+    assert!(host.path(&format!("{prefix}/share/doc/raftkv/docs/operate/install.md")).exists());
     let chart = host.path(&format!("{prefix}/share/doc/raftkv/docs/deploy/helm"));
     output(Command::new("diff").arg("-r").arg(chart).arg(checkout("docs/deploy/helm")));
 }

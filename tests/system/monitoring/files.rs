@@ -4,7 +4,11 @@ use std::collections::BTreeSet;
 
 use serde_json::Value as Json;
 
-pub(super) const PAGE: &str = include_str!("../../../docs/monitoring.md");
+pub(super) const PAGES: &str = concat!(
+    include_str!("../../../docs/operate/monitoring.md"),
+    include_str!("../../../docs/reference/metrics.md"),
+    include_str!("../../../docs/reference/alarms.md"),
+);
 pub(super) const ALERTS: &str = include_str!("../../../docs/monitoring/alerts.yml");
 pub(super) const CONFIG: &str = include_str!("../../../docs/monitoring/prometheus.yml");
 pub(super) const DASHBOARD: &str = include_str!("../../../docs/monitoring/dashboard.json");
@@ -28,9 +32,9 @@ pub(super) fn values_of(key: &str, yaml: &'static str) -> BTreeSet<&'static str>
     yaml.lines().filter_map(|line| line.trim_start().strip_prefix(key)).collect()
 }
 
-/// Returns the names with this prefix in the first column of the page's tables.
+/// Returns the names with this prefix in the first column of the pages' tables.
 pub(super) fn table_keys(prefix: &str) -> BTreeSet<&'static str> {
-    let cells = PAGE.lines().filter_map(|line| line.strip_prefix('|')?.split('|').next());
+    let cells = PAGES.lines().filter_map(|line| line.strip_prefix('|')?.split('|').next());
     cells.flat_map(|cell| cell.split(['`', '{'])).filter(|name| name.starts_with(prefix)).collect()
 }
 
@@ -38,12 +42,12 @@ pub(super) fn table_keys(prefix: &str) -> BTreeSet<&'static str> {
 pub(super) fn assert_documented(metrics: &BTreeSet<&str>) {
     let documented = table_keys("raftkv_");
     let missing: Vec<_> = metrics.iter().filter(|name| !documented.contains(**name)).collect();
-    assert!(missing.is_empty(), "docs/monitoring.md lacks {missing:?}");
+    assert!(missing.is_empty(), "docs/reference/metrics.md lacks {missing:?}");
 }
 
-/// Returns the page's first code block in this language.
+/// Returns the pages' first code block in this language.
 pub(super) fn code_block(language: &str) -> &'static str {
-    let (_, rest) = PAGE.split_once(&format!("```{language}\n")).unwrap();
+    let (_, rest) = PAGES.split_once(&format!("```{language}\n")).unwrap();
     rest.split_once("```").unwrap().0
 }
 

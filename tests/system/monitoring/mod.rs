@@ -1,4 +1,4 @@
-//! Monitoring tests: the files in `docs/monitoring`, and `docs/monitoring.md`, against real nodes.
+//! Monitoring tests: the files in `docs/monitoring`, and the manual's pages, against real nodes.
 //!
 //! ```text
 //! cargo test --test system -- monitoring --all
@@ -56,7 +56,7 @@ fn exposition(node: &Node) -> String {
 fn every_alert_is_documented_and_tested() {
     let defined = files::values_of("- alert: ", files::ALERTS);
     assert!(!defined.is_empty());
-    assert_eq!(files::table_keys("Raftkv"), defined, "the alerts in docs/monitoring.md");
+    assert_eq!(files::table_keys("Raftkv"), defined, "the alerts in docs/reference/alarms.md");
     assert_eq!(files::values_of("- name: ", files::ALERT_CASES), defined, "the alert cases");
 }
 

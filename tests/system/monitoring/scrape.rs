@@ -93,7 +93,7 @@ fn every_named_metric_exists(prometheus: &Prometheus) {
     let names = prometheus.api("label/__name__/values", &[]).to_string();
     let scraped = files::metric_names(&names);
     files::assert_documented(&scraped);
-    for text in [files::PAGE, files::ALERTS, files::DASHBOARD] {
+    for text in [files::PAGES, files::ALERTS, files::DASHBOARD] {
         let mut named = files::metric_names(text);
         // It needs a standby site, which the cluster tests have.
         named.remove("raftkv_standby_lag_seconds");

@@ -1,4 +1,4 @@
-//! Sharding test: two clusters behind nutcracker and HAProxy, as `docs/scaling.md` describes.
+//! Sharding test: two clusters behind nutcracker and HAProxy, as in `docs/reference/shards.md`.
 //!
 //! ```text
 //! cargo test --test system -- sharding --all

@@ -6,7 +6,7 @@
 //! lock or allocation.
 //!
 //! A command's *duration* is the time that its batch spends in the store, measured on the node that
-//! the client is connected to. `docs/monitoring.md` has the details.
+//! the client is connected to. `docs/reference/metrics.md` has the details.
 
 pub(crate) mod commands;
 mod counter;

@@ -1,7 +1,7 @@
 //! The Helm chart and the plain manifest, against a real API server and its controllers.
 //!
 //! There is no scheduler, kubelet or kube-proxy: [`kubelet`] takes their place, and runs each pod
-//! in namespaces. The cases use the real `helm` and `kubectl`, mostly as docs/kubernetes.md does.
+//! in namespaces. The cases use the real `helm` and `kubectl`, mostly as the manual does.
 
 pub(super) mod archive;
 mod container;

@@ -1,4 +1,4 @@
-//! The runbooks of docs/kubernetes.md, in one cluster.
+//! The runbooks of docs/operate/kubernetes.md, in one cluster.
 
 use raftkv_test_support::process::{assert_says, wait_until};
 
