@@ -28,10 +28,11 @@ use crate::backend::command_request::{CommandOutcome, CommandRequest, Halt};
 use crate::backend::{Backend, SessionCalls, placement};
 use crate::login::Login;
 use crate::services::console::Tunnel;
+use crate::support::accept::Connections;
 use crate::support::task;
 use crate::tls::{Acceptor, Port};
 
-const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
+pub(super) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 /// TLS clients over the connection limit that get a handshake and an error, at one time, and how
 /// long each may take. Further ones are just closed.
 const TLS_REFUSALS: usize = 8;
@@ -232,44 +233,26 @@ pub async fn serve_with_tls(
     // Start them here, so that they run on the event loop's thread and not the first connection's.
     server.start_background();
     let port = Port::new("RESP", encode_error, tls);
-    let (mut connections, mut refusals) = (JoinSet::new(), JoinSet::new());
+    let (mut connections, mut refusals) = (new_connections(), JoinSet::new());
     // Dropping the sender cancels the handshakes.
     let (accepting, _) = watch::channel(());
-    tokio::pin!(stop);
-    loop {
-        tokio::select! {
-            biased;
-            () = &mut stop => break,
-            Some(ended) = connections.join_next(), if !connections.is_empty() => report(ended),
-            accepted = listener.accept() => match accepted {
-                Ok((stream, peer)) => {
-                    if connections.len() < server.shared.options.max_connections {
-                        let runtime = server.shared.backend.store.connection_runtime();
-                        let (server, stopped) = (Arc::clone(&server), accepting.subscribe());
-                        placement::spawn(&mut connections, runtime, stream, |stream| {
-                            accept(server, port.clone(), stream, peer, stopped)
-                        });
-                    } else {
-                        server.shared.stats.connections_rejected.add(1);
-                        refuse(&port, stream, &mut refusals);
-                    }
-                    // A flood of new connections must not starve existing ones.
-                    tokio::task::yield_now().await;
-                }
-                Err(error) => back_off(&error).await,
-            },
-        }
-    }
-    drop((listener, accepting));
-    server.stop();
-    let finish = async {
-        while let Some(ended) = connections.join_next().await {
-            report(ended);
+    let start = |tasks: &mut JoinSet<_>, stream, peer| {
+        if tasks.len() < server.shared.options.max_connections {
+            let runtime = server.shared.backend.store.connection_runtime();
+            placement::spawn(tasks, runtime, stream, |stream| {
+                accept(Arc::clone(&server), port.clone(), stream, peer, accepting.subscribe())
+            });
+        } else {
+            server.shared.stats.connections_rejected.add(1);
+            refuse(&port, stream, &mut refusals);
         }
     };
-    if tokio::time::timeout(server.shared.options.stop_timeout, finish).await.is_err() {
-        warn!(connections = connections.len(), "shutdown timed out; closing RESP clients");
-        connections.shutdown().await;
+    connections.accept_until(&listener, stop, start).await;
+    drop((listener, accepting));
+    server.stop();
+    if !connections.drain(server.shared.options.stop_timeout).await {
+        warn!(connections = connections.tasks.len(), "shutdown timed out; closing RESP clients");
+        connections.tasks.shutdown().await;
     }
     Ok(())
 }
@@ -326,24 +309,15 @@ pub(super) fn set_socket_options(stream: &TcpStream) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-/// Sleeps after an accept error that will recur, such as running out of file descriptors.
-pub(super) async fn back_off(error: &io::Error) {
-    let is_gone = matches!(
-        error.kind(),
-        io::ErrorKind::ConnectionAborted
-            | io::ErrorKind::ConnectionReset
-            | io::ErrorKind::Interrupted
-    );
-    if !is_gone {
-        warn!(%error, "cannot accept RESP connections");
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
-}
-
-pub(super) fn report(ended: Result<io::Result<()>, tokio::task::JoinError>) {
-    match ended {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => debug!(%error, "RESP connection closed after an I/O error"),
-        Err(error) => error!(%error, "RESP connection task panicked"),
+/// Returns an empty set of connections for the RESP or the Sentinel port.
+pub(super) fn new_connections() -> Connections<io::Result<()>> {
+    Connections {
+        tasks: JoinSet::new(),
+        log_accept_error: |error| warn!(%error, "cannot accept RESP connections"),
+        log_end: |ended| match ended {
+            Ok(Ok(())) => {}
+            Ok(Err(error)) => debug!(%error, "RESP connection closed after an I/O error"),
+            Err(error) => error!(%error, "RESP connection task panicked"),
+        },
     }
 }

@@ -1,5 +1,6 @@
 //! Small utilities that the frontends and the node share. None knows about the store.
 
+pub(crate) mod accept;
 pub mod address;
 #[doc(hidden)]
 pub mod commit;

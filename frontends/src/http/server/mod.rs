@@ -1,4 +1,4 @@
-//! HTTP server: accept loop, connection limit, timeouts and graceful shutdown.
+//! HTTP server: connection limit, timeouts and graceful shutdown.
 //!
 //! No accept error ends the loop. A connection over the limit gets a 503 and is closed. Connections
 //! end with a lingering close, because closing with unread input sends a TCP reset, which can
@@ -8,7 +8,7 @@ mod guard;
 
 use std::convert::Infallible;
 use std::future::poll_fn;
-use std::io::{self, ErrorKind};
+use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -38,10 +38,8 @@ use super::router::Service;
 use super::watch::WatcherSlot;
 use crate::backend::{Backend, placement};
 use crate::login::LOGIN_TIMEOUT;
+use crate::support::accept::Connections;
 use crate::tls::{Acceptor, Port};
-
-/// The delay after an accept error, such as running out of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// The most connections over [`Options::max_connections`] that are being sent a 503 at one time.
 /// Further ones are closed without a response.
@@ -115,48 +113,38 @@ async fn serve_routes(
 ) {
     let port = Port::new("HTTP", encode_tls_error, tls);
     let (routes, stopped) = (Arc::new(routes), stopping.subscribe());
-    let slots = Slots::new(options.max_connections);
-    let options = Arc::new(options);
-    let mut connections = JoinSet::new();
-    let mut stop = pin!(stop);
-    loop {
-        let (stream, peer) = tokio::select! {
-            () = &mut stop => break,
-            accepted = accept(&listener) => accepted,
-            Some(ended) = connections.join_next() => {
-                report(ended);
-                continue;
-            }
-        };
-        match slots.take() {
-            Slot::Open(held) => {
-                // Without it a response of two segments waits for the client's delayed
-                // acknowledgement.
-                let _ = stream.set_nodelay(true);
-                let (routes, options) = (routes.clone(), options.clone());
-                let (port, mut stopped) = (port.clone(), stopped.clone());
-                let runtime = match &*routes {
-                    Routes::Node(service) => service.connection_runtime(),
-                    Routes::Playground(_) => None,
-                };
-                placement::spawn(&mut connections, runtime, stream, |stream| async move {
-                    if let Some(stream) = open(&port, stream, &mut stopped).await {
-                        let client = Client { peer: Some(peer), slots: Held::connection(held) };
-                        serve_boxed(stream, client, routes, options, stopped).await;
-                    }
-                });
-            }
-            Slot::Refusal(held) => {
-                connections.spawn(refuse(port.clone(), stream, stopped.clone(), held));
-            }
-            Slot::None => {}
+    let slots = Arc::new(Semaphore::new(options.max_connections.min(Semaphore::MAX_PERMITS)));
+    let (refusals, options) = (Arc::new(Semaphore::new(REFUSALS)), Arc::new(options));
+    let mut connections = Connections {
+        tasks: JoinSet::new(),
+        log_accept_error: |error| warn!(%error, "cannot accept HTTP connections; retrying"),
+        log_end: |ended| {
+            ended.unwrap_or_else(|error| error!(%error, "HTTP connection task panicked"));
+        },
+    };
+    let start = |tasks: &mut JoinSet<()>, stream: TcpStream, peer| {
+        let (port, mut stopped) = (port.clone(), stopped.clone());
+        if let Ok(held) = slots.clone().try_acquire_owned() {
+            // Without it a response of two segments waits for the client's delayed acknowledgement.
+            let _ = stream.set_nodelay(true);
+            let (routes, options) = (routes.clone(), options.clone());
+            let runtime = match &*routes {
+                Routes::Node(service) => service.connection_runtime(),
+                Routes::Playground(_) => None,
+            };
+            placement::spawn(tasks, runtime, stream, |stream| async move {
+                if let Some(stream) = open(&port, stream, &mut stopped).await {
+                    let client = Client { peer: Some(peer), slots: Held::connection(held) };
+                    serve_boxed(stream, client, routes, options, stopped).await;
+                }
+            });
+        } else if let Ok(held) = refusals.clone().try_acquire_owned() {
+            tasks.spawn(refuse(port, stream, stopped, held));
         }
-        // A flood of new connections must not starve existing ones.
-        tokio::task::yield_now().await;
-    }
+    };
+    connections.accept_until(&listener, stop, start).await;
     drop((listener, stopping));
-    let finish = async { while connections.join_next().await.map(report).is_some() {} };
-    if timeout(options.stop_timeout, finish).await.is_err() {
+    if !connections.drain(options.stop_timeout).await {
         warn!("shutdown timed out; aborting HTTP requests in progress");
     }
 }
@@ -191,59 +179,6 @@ fn encode_tls_error(reason: &str) -> String {
          content-length: {}\r\n\r\n{body}",
         body.len()
     )
-}
-
-fn report(ended: Result<(), tokio::task::JoinError>) {
-    if let Err(error) = ended {
-        error!(%error, "HTTP connection task panicked");
-    }
-}
-
-/// Accepts one connection, and retries after errors.
-async fn accept(listener: &TcpListener) -> (TcpStream, SocketAddr) {
-    loop {
-        match listener.accept().await {
-            Ok(accepted) => return accepted,
-            // These errors concern only one connection, which is already closed.
-            Err(error)
-                if matches!(
-                    error.kind(),
-                    ErrorKind::ConnectionAborted
-                        | ErrorKind::ConnectionReset
-                        | ErrorKind::Interrupted
-                ) => {}
-            Err(error) => {
-                warn!(%error, "cannot accept HTTP connections; retrying");
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
-    }
-}
-
-/// The connection limits.
-struct Slots {
-    open: Arc<Semaphore>,
-    refusals: Arc<Semaphore>,
-}
-
-enum Slot {
-    Open(OwnedSemaphorePermit),
-    Refusal(OwnedSemaphorePermit),
-    None,
-}
-
-impl Slots {
-    fn new(connections: usize) -> Self {
-        let open = Arc::new(Semaphore::new(connections.min(Semaphore::MAX_PERMITS)));
-        Self { open, refusals: Arc::new(Semaphore::new(REFUSALS)) }
-    }
-
-    fn take(&self) -> Slot {
-        if let Ok(held) = self.open.clone().try_acquire_owned() {
-            return Slot::Open(held);
-        }
-        self.refusals.clone().try_acquire_owned().map_or(Slot::None, Slot::Refusal)
-    }
 }
 
 /// The address of a connection's client, and its slots.

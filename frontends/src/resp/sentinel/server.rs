@@ -1,4 +1,4 @@
-//! Sentinel server: the accept loop, and the socket I/O of each connection.
+//! Sentinel server: the connection limit, and the socket I/O of each connection.
 //!
 //! A connection sends each reply before it takes the next request, which bounds its memory.
 
@@ -22,7 +22,7 @@ use crate::backend::Backend;
 use crate::resp::codec::cross_protocol::{is_foreign_line, is_http_word};
 use crate::resp::codec::inline;
 use crate::resp::codec::scanner::{Limits, ProtocolError, Request, Scanner};
-use crate::resp::server::{back_off, encode_error, report, set_socket_options};
+use crate::resp::server::{TOO_MANY_CLIENTS, encode_error, new_connections, set_socket_options};
 use crate::tls::{Acceptor, Port};
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -60,43 +60,28 @@ pub async fn serve_backend(
 
 /// Accepts connections whenever the options allow it. Returns when the store has stopped.
 async fn listen(mut listener: TcpListener, port: &Port, monitor: &Arc<Monitor>) -> Option<()> {
-    let mut connections = JoinSet::new();
+    let mut connections = new_connections();
     let is_gated = monitor.options.refuses_without_master;
     if is_gated {
         listener = wait_for_master(listener, monitor).await?;
         monitor.wait_for_peers().await;
     }
-    loop {
-        tokio::select! {
-            biased;
-            _ = monitor.wait_until_has_master(false), if is_gated => {}
-            () = accept(&listener, port, monitor, &mut connections) => {}
+    let start = |tasks: &mut JoinSet<_>, stream: TcpStream, _| {
+        if tasks.len() < monitor.options.max_connections {
+            tasks.spawn(serve_connection(Arc::clone(monitor), port.clone(), stream));
+        } else if let Ok(mut stream) = stream.into_std() {
+            let _ = stream.write(TOO_MANY_CLIENTS);
         }
+    };
+    loop {
+        let master_lost = async {
+            if !is_gated {
+                std::future::pending::<()>().await;
+            }
+            monitor.wait_until_has_master(false).await;
+        };
+        connections.accept_until(&listener, master_lost, start).await;
         listener = wait_for_master(listener, monitor).await?;
-    }
-}
-
-/// Never returns. Cancel safe.
-async fn accept(
-    listener: &TcpListener,
-    port: &Port,
-    monitor: &Arc<Monitor>,
-    connections: &mut JoinSet<io::Result<()>>,
-) {
-    loop {
-        let accepted = listener.accept().await;
-        std::iter::from_fn(|| connections.try_join_next()).for_each(report);
-        match accepted {
-            Ok((stream, _)) if connections.len() < monitor.options.max_connections => {
-                connections.spawn(serve_connection(Arc::clone(monitor), port.clone(), stream));
-            }
-            Ok((stream, _)) => {
-                let refusal = b"-ERR max number of clients reached\r\n";
-                let _ = stream.into_std().and_then(|mut stream| stream.write(refusal));
-            }
-            Err(error) => back_off(&error).await,
-        }
-        yield_now().await;
     }
 }
 

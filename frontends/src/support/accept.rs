@@ -1,0 +1,58 @@
+//! The accept loop of the RESP, HTTP and Sentinel servers. No accept error ends it.
+
+use std::io::{self, ErrorKind};
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::{JoinError, JoinSet, yield_now};
+use tokio::time::{sleep, timeout};
+
+/// The delay after an accept error that will recur, such as running out of file descriptors.
+const BACK_OFF: Duration = Duration::from_millis(100);
+
+/// A server's connection tasks, and its log functions, so that the lines have the server's target.
+pub(crate) struct Connections<T> {
+    pub(crate) tasks: JoinSet<T>,
+    pub(crate) log_accept_error: fn(&io::Error),
+    pub(crate) log_end: fn(Result<T, JoinError>),
+}
+
+impl<T: 'static> Connections<T> {
+    /// Passes each new connection to `start`, which spawns or refuses it, until `stop` is ready.
+    pub(crate) async fn accept_until(
+        &mut self,
+        listener: &TcpListener,
+        stop: impl Future<Output = ()>,
+        mut start: impl FnMut(&mut JoinSet<T>, TcpStream, SocketAddr),
+    ) {
+        use ErrorKind::{ConnectionAborted, ConnectionReset, Interrupted};
+        tokio::pin!(stop);
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut stop => return,
+                Some(ended) = self.tasks.join_next() => (self.log_end)(ended),
+                accepted = listener.accept() => {
+                    match accepted.map_err(|error| (error.kind(), error)) {
+                        Ok((stream, peer)) => start(&mut self.tasks, stream, peer),
+                        // These errors concern only one connection, which is already closed.
+                        Err((ConnectionAborted | ConnectionReset | Interrupted, _)) => {}
+                        Err((_, error)) => {
+                            (self.log_accept_error)(&error);
+                            sleep(BACK_OFF).await;
+                        }
+                    }
+                    // A flood of new connections must not starve existing ones.
+                    yield_now().await;
+                }
+            }
+        }
+    }
+
+    /// Waits for all connections to end. Returns false if some are still open after `limit`.
+    pub(crate) async fn drain(&mut self, limit: Duration) -> bool {
+        let all = async { while self.tasks.join_next().await.map(self.log_end).is_some() {} };
+        timeout(limit, all).await.is_ok()
+    }
+}
