@@ -1,15 +1,18 @@
-//! The accept loop of the RESP, HTTP and Sentinel servers. No accept error ends it.
+//! The accept loop and the lingering close of the RESP, HTTP and Sentinel servers.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinError, JoinSet, yield_now};
 use tokio::time::{sleep, timeout};
 
 /// The delay after an accept error that will recur, such as running out of file descriptors.
 const BACK_OFF: Duration = Duration::from_millis(100);
+/// How long a closed connection may take to read the last reply.
+pub(crate) const LINGER_TIME: Duration = Duration::from_secs(1);
 
 /// A server's connection tasks, and its log functions, so that the lines have the server's target.
 pub(crate) struct Connections<T> {
@@ -55,4 +58,15 @@ impl<T: 'static> Connections<T> {
         let all = async { while self.tasks.join_next().await.map(self.log_end).is_some() {} };
         timeout(limit, all).await.is_ok()
     }
+}
+
+/// Sends `last`, shuts down the write side, and discards up to `limit` bytes of input. Closing with
+/// unread input sends a TCP reset, which can destroy a reply that the client has not read yet.
+pub(crate) async fn linger(mut io: impl AsyncRead + AsyncWrite + Unpin, last: &[u8], limit: u64) {
+    let close = async {
+        io.write_all(last).await?;
+        io.shutdown().await?;
+        tokio::io::copy(&mut io.take(limit), &mut tokio::io::sink()).await
+    };
+    let _ = timeout(LINGER_TIME, close).await;
 }

@@ -1,22 +1,21 @@
 //! The start of a connection: tells TLS from plaintext, and explains a mismatch to the client.
 
-use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::io::BufReader;
 use tokio::net::TcpStream;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use super::acceptor::Acceptor;
 use super::errors::{explain_io, log_failure};
 use super::stream::{HANDSHAKE_RECORD, Protocol, Stream};
+use crate::support::accept::linger;
 
 /// From the accept to the end of the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Closing a socket with unread input could destroy the error, so some is discarded first.
 const LINGER_BYTES: u64 = 1 << 20;
-const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The smallest buffer that `BufReader` allows. Every read bypasses it.
 const NO_READ_AHEAD: usize = 1;
@@ -65,7 +64,7 @@ impl Port {
             Ok(Ok(1..)) => {
                 self.log(address, "plaintext was sent to a TLS port");
                 let reply = (self.protocol.encode_error)("this port requires TLS, not plaintext");
-                close(socket, reply.as_bytes()).await;
+                linger(socket, reply.as_bytes(), LINGER_BYTES).await;
                 return None;
             }
             // A TCP health check.
@@ -79,7 +78,7 @@ impl Port {
                     format!("the client gave up ({error}); it may not accept our certificate")
                 });
                 self.log(address, &format!("the TLS handshake failed: {cause}"));
-                close(socket, &[]).await;
+                linger(socket, &[], LINGER_BYTES).await;
             }
             Err(_) => self.log(address, "the TLS handshake timed out"),
         }
@@ -93,13 +92,4 @@ impl Port {
             cause,
         );
     }
-}
-
-async fn close(mut socket: TcpStream, reply: &[u8]) {
-    let linger = async {
-        socket.write_all(reply).await?;
-        socket.shutdown().await?;
-        tokio::io::copy(&mut socket.take(LINGER_BYTES), &mut tokio::io::sink()).await
-    };
-    let _: Result<io::Result<u64>, _> = timeout(LINGER_TIMEOUT, linger).await;
 }

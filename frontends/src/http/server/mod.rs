@@ -1,8 +1,6 @@
 //! HTTP server: connection limit, timeouts and graceful shutdown.
 //!
-//! No accept error ends the loop. A connection over the limit gets a 503 and is closed. Connections
-//! end with a lingering close, because closing with unread input sends a TCP reset, which can
-//! discard a response that the client has not read yet.
+//! A connection over the limit gets a 503 and is closed. Connections end with a lingering close.
 
 mod guard;
 
@@ -13,7 +11,6 @@ use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
 
 use axum::body::Body;
 use axum::http::StatusCode;
@@ -23,7 +20,7 @@ use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use raftkv_storage::log::{debug, error, warn};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
@@ -38,16 +35,15 @@ use super::router::Service;
 use super::watch::WatcherSlot;
 use crate::backend::{Backend, placement};
 use crate::login::LOGIN_TIMEOUT;
-use crate::support::accept::Connections;
+use crate::support::accept::{self, Connections, LINGER_TIME};
 use crate::tls::{Acceptor, Port};
 
 /// The most connections over [`Options::max_connections`] that are being sent a 503 at one time.
 /// Further ones are closed without a response.
 pub const REFUSALS: usize = 64;
 
-/// How long a closed connection may take to read the last response, and how much it may still send.
-const LINGER_TIME: Duration = Duration::from_secs(1);
-const LINGER_BYTES: usize = 16 << 20;
+/// How much a closed connection may still send.
+const LINGER_BYTES: u64 = 16 << 20;
 
 /// The read buffer: it holds a request head with a 64 KiB target, and limits a body's read-ahead.
 const BUFFER_BYTES: usize = 256 << 10;
@@ -339,24 +335,10 @@ async fn send(stream: &mut Stream, response: &[u8]) -> io::Result<()> {
     stream.flush().await
 }
 
-/// Lingering close: shuts down the write side, then discards input until the client closes, a limit
-/// is reached or the server stops. The client can then still read the last response.
-async fn linger(mut stream: Stream, mut stopped: watch::Receiver<()>) {
-    let close = async {
-        stream.shutdown().await?;
-        let mut left = LINGER_BYTES;
-        let mut buffer = vec![0; 4 << 10];
-        while left > 0 {
-            match stream.read(&mut buffer).await? {
-                0 => break,
-                read => left = left.saturating_sub(read),
-            }
-        }
-        io::Result::Ok(())
-    };
-    // The connection is closed whatever the result.
+/// Runs a lingering close, unless the server stops first.
+async fn linger(stream: Stream, mut stopped: watch::Receiver<()>) {
     tokio::select! {
-        _ = timeout(LINGER_TIME, close) => {}
+        () = accept::linger(stream, &[], LINGER_BYTES) => {}
         _ = stopped.changed() => {}
     }
 }

@@ -8,6 +8,11 @@ use super::info;
 use crate::resp::codec::encode::Protocol;
 use crate::resp::session::Session;
 use crate::resp::shared::parameters::ConfigEffect;
+use crate::services::subscriptions::Topic;
+
+/// The most arguments of a blocking or connection command, including its name. Unlike those of data
+/// commands, they are processed on the event loop in one step.
+pub(crate) const CONTROL_ARGS_MAX: usize = 65_536;
 
 /// The command of a request, as it is resolved once for all stages of dispatch.
 #[derive(Clone, Copy, Debug)]
@@ -17,8 +22,79 @@ pub(crate) struct Command {
     pub(crate) resolved: &'static Spec,
     /// False for a subcommand that does not exist.
     pub(crate) is_known: bool,
-    /// See [`is_session_call`].
-    pub(crate) is_local: bool,
+    pub(crate) kind: Kind,
+}
+
+/// How the dispatcher treats a call. All kinds except `Data` are [session calls](is_session_call).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Data,
+    Exec,
+    Watch,
+    Select,
+    Ping,
+    Time,
+    MultiOrDiscard,
+    QuitOrReset,
+    /// It neither uses nor changes any state, like PING.
+    Stateless,
+    /// It changes only how later commands of the connection run.
+    Setting,
+    /// The kind of subscription, and whether the command starts it.
+    Subscription(Topic, bool),
+    /// It reads keys or changes replicated state, so it has the same effect after a redirect.
+    UsesStore(bool),
+    /// Here and in `UsesStore`, the field is true if the reply may show the effect of a write.
+    Other(bool),
+}
+
+impl Kind {
+    #[inline(never)]
+    fn of_session_call(resolved: &Spec, args: &[&[u8]]) -> Self {
+        let is_replicated = |name: &&[u8]| ConfigEffect::of(name) == Some(ConfigEffect::Replicated);
+        let mut parameters = args.iter().take(CONTROL_ARGS_MAX).skip(1).step_by(2);
+        let describes_keys = resolved.name == "info" || resolved.name.starts_with("cluster|");
+        match resolved.name {
+            "exec" => Self::Exec,
+            "watch" => Self::Watch,
+            "select" => Self::Select,
+            "ping" => Self::Ping,
+            "time" => Self::Time,
+            "multi" | "discard" => Self::MultiOrDiscard,
+            "quit" | "reset" => Self::QuitOrReset,
+            "echo" | "asking" | "command" => Self::Stateless,
+            name if name.starts_with("command|") || name.ends_with("|help") => Self::Stateless,
+            "unwatch" | "client|caching" | "client|reply" => Self::Setting,
+            "subscribe" => Self::Subscription(Topic::Channel, true),
+            "psubscribe" => Self::Subscription(Topic::Pattern, true),
+            "ssubscribe" => Self::Subscription(Topic::Shard, true),
+            "unsubscribe" => Self::Subscription(Topic::Channel, false),
+            "punsubscribe" => Self::Subscription(Topic::Pattern, false),
+            "sunsubscribe" => Self::Subscription(Topic::Shard, false),
+            "acl|setuser" | "acl|deluser" | "acl|load" => Self::UsesStore(describes_keys),
+            "cluster|countkeysinslot" | "cluster|getkeysinslot" | "cluster|slot-stats" => {
+                Self::UsesStore(describes_keys)
+            }
+            "config|set" if parameters.any(is_replicated) => Self::UsesStore(describes_keys),
+            _ => Self::Other(describes_keys),
+        }
+    }
+
+    /// Returns whether a session command may run before the pending batch, because it neither
+    /// depends on earlier commands nor changes how their replies are sent.
+    pub(crate) fn is_independent(self) -> bool {
+        matches!(
+            self,
+            Self::Ping | Self::Stateless | Self::Select | Self::Setting | Self::MultiOrDiscard
+        )
+    }
+
+    /// Returns whether a call must not be checked before an earlier blocking command has ended: a
+    /// session command that reveals or changes anything beyond its connection.
+    pub(crate) fn follows_waits(self) -> bool {
+        !self.is_independent()
+            && !matches!(self, Self::Data | Self::Time | Self::Exec | Self::Watch)
+    }
 }
 
 impl Command {
@@ -31,8 +107,10 @@ impl Command {
 
     #[inline]
     pub(crate) fn new(spec: &'static Spec, args: &[&[u8]]) -> Self {
-        let (resolved, is_local) = (resolve(spec, args), is_session_call(spec, args));
-        Self { spec, resolved: resolved.unwrap_or(spec), is_known: resolved.is_some(), is_local }
+        let found = resolve(spec, args);
+        let (resolved, is_local) = (found.unwrap_or(spec), is_session_call(spec, args));
+        let kind = if is_local { Kind::of_session_call(resolved, args) } else { Kind::Data };
+        Self { spec, resolved, is_known: found.is_some(), kind }
     }
 
     /// Refuses a wrong number of arguments, and a subcommand that does not exist.
@@ -69,32 +147,6 @@ pub(crate) fn is_session_call(spec: &Spec, args: &[&[u8]]) -> bool {
             || !spec.is_scripting() && spec.subcommand(name).is_some_and(|it| it.first_key == 0)
     };
     spec.is_session() || !spec.subcommands.is_empty() && args.first().is_some_and(is_local)
-}
-
-/// Returns whether a call reads keys or changes replicated state. Unlike a command for this node or
-/// connection, it has the same effect on the node to which it is redirected.
-pub(crate) fn uses_store(spec: &'static Spec, args: &[&[u8]]) -> bool {
-    let is_replicated = |name: &&[u8]| ConfigEffect::of(name) == Some(ConfigEffect::Replicated);
-    match resolve(spec, args).unwrap_or(spec).name {
-        "acl|setuser" | "acl|deluser" | "acl|load" => true,
-        "cluster|countkeysinslot" | "cluster|getkeysinslot" | "cluster|slot-stats" => true,
-        "config|set" => args.iter().skip(1).step_by(2).any(is_replicated),
-        _ => !is_session_call(spec, args),
-    }
-}
-
-/// Returns whether a session command neither uses nor changes any state.
-pub(crate) fn is_stateless(spec: &'static Spec, args: &[&[u8]]) -> bool {
-    matches!(spec.name, "ping" | "echo" | "asking" | "command")
-        || resolve(spec, args).is_some_and(|resolved| resolved.short_name() == "help")
-}
-
-/// Returns whether a session command may run before the pending batch, because it neither depends
-/// on earlier commands nor changes how their replies are sent.
-pub(crate) fn is_independent(spec: &'static Spec, args: &[&[u8]]) -> bool {
-    let name = resolve(spec, args).unwrap_or(spec).name;
-    matches!(name, "select" | "multi" | "discard" | "unwatch" | "client|caching" | "client|reply")
-        || is_stateless(spec, args)
 }
 
 /// Returns whether a session command may run after later commands of its pipeline: they do not
@@ -139,19 +191,6 @@ pub(crate) fn is_deferrable(session: &Session, spec: &'static Spec, args: &[&[u8
 /// Returns whether a call is an INFO that shows the number of keys.
 pub(crate) fn counts_keys(spec: &Spec, args: &[&[u8]]) -> bool {
     spec.name == "info" && info::shows_keyspace(args)
-}
-
-/// Returns whether a call must not be checked before an earlier blocking command has ended: a
-/// session command that reveals or changes anything beyond its connection.
-pub(crate) fn follows_waits(spec: &'static Spec, args: &[&[u8]]) -> bool {
-    is_session_call(spec, args)
-        && !is_independent(spec, args)
-        && !matches!(spec.name, "time" | "exec" | "watch")
-}
-
-/// Returns whether the reply of a session command may show the effect of a write.
-pub(crate) fn describes_keys(spec: &Spec) -> bool {
-    matches!(spec.name, "info" | "cluster")
 }
 
 /// Returns the database that a call selects, if it is a valid SELECT.

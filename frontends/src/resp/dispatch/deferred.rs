@@ -257,9 +257,10 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
     async fn authorize(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<(), Reply> {
         let Some(gate) = &mut self.gate else { return Ok(()) };
         self.session.refresh_login(self.context.shared, self.context.client);
-        if gate.permits(self.session, spec, args) {
+        let command = classify::Command::new(spec, args);
+        if gate.permits(self.session, &command, args) {
             return Ok(());
         }
-        gate.authorize(self.session, spec, args).await
+        gate.authorize(self.session, &command, args).await
     }
 }

@@ -12,9 +12,9 @@ use tokio::time::timeout;
 
 use super::context::ClientContext;
 use super::sink::{REQUEST_COST_BYTES, Sink};
-use super::subscription::Verb;
 use crate::login::freshness::{Freshness, LONG_TIMEOUT};
-use crate::resp::commands::{classify, client};
+use crate::resp::commands::classify::{self, Command, Kind};
+use crate::resp::commands::client;
 use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::services::access::Event;
@@ -55,9 +55,10 @@ impl<'a> Gate<'a> {
 
     /// Returns whether a call is permitted, and needs no further check.
     #[inline]
-    pub(super) fn permits(&self, session: &Session, spec: &'static Spec, args: &[&[u8]]) -> bool {
+    pub(super) fn permits(&self, session: &Session, command: &Command, args: &[&[u8]]) -> bool {
+        let spec = command.spec;
         session.login.caller().is_some_and(|caller| caller.user().authorize(spec, args).is_ok())
-            && !is_sensitive(spec, args)
+            && !is_sensitive(command)
             && matches!(self.check_index(session, spec, args), Some(Ok(())))
     }
 
@@ -77,7 +78,7 @@ impl<'a> Gate<'a> {
     pub(super) async fn authorize(
         &mut self,
         session: &mut Session,
-        spec: &'static Spec,
+        &Command { spec, kind, .. }: &Command,
         args: &[&[u8]],
     ) -> Result<(), Reply> {
         let ClientContext { shared, client } = self.context;
@@ -90,7 +91,7 @@ impl<'a> Gate<'a> {
         if session.login.caller().is_some() {
             let is_exempt = spec.stops_node() && !shared.access.has_users();
             // A queued command is confirmed at EXEC.
-            if needs_quorum(session, spec, args) && !is_exempt && !session.transaction.queues(spec)
+            if needs_quorum(session, spec, args) && !is_exempt && !session.transaction.queues(kind)
             {
                 self.confirm(session).await?;
             } else if !self.is_synced && !self.is_open() && !session.login.has_node_token {
@@ -189,13 +190,12 @@ impl<'a> Gate<'a> {
     }
 }
 
-fn is_sensitive(spec: &'static Spec, args: &[&[u8]]) -> bool {
-    spec.is_session() && {
-        let resolved = classify::resolve(spec, args).unwrap_or(spec);
-        resolved.flags.contains(Flags::ADMIN)
+#[inline]
+fn is_sensitive(&Command { spec, resolved, kind, .. }: &Command) -> bool {
+    spec.is_session()
+        && (resolved.flags.contains(Flags::ADMIN)
             || resolved.needs_current_users()
-            || Verb::of(spec).is_some_and(|verb| verb.subscribes)
-    }
+            || matches!(kind, Kind::Subscription(_, true)))
 }
 
 /// Returns whether a call may run only with users that a quorum has confirmed. The node token

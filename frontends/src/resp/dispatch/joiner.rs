@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftkv_storage::keyspace::command::{Batch, Spec};
+use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::sizes;
 
 use super::context::ClientContext;
@@ -31,7 +31,6 @@ pub(super) struct Joiner<'a, 'c> {
     pub(super) gate: &'a mut Gate<'c>,
     pub(super) executor: &'a Executor<'c>,
     pub(super) pipeline: &'a mut PipelineBatch,
-    pub(super) spec: &'static Spec,
     pub(super) call: &'a Call<'a>,
 }
 
@@ -46,7 +45,7 @@ impl Joiner<'_, '_> {
 
     /// Returns whether [`Joiner::defer_session_call`] leaves the call to run when its reply is due.
     pub(super) fn runs_late(&self) -> bool {
-        let (spec, args) = (self.spec, &self.call.args[1..]);
+        let (spec, args) = (self.call.command.spec, &self.call.args[1..]);
         let is_deferrable = if classify::counts_keys(spec, args) {
             // At the end of a pipeline it needs no step.
             self.call.has_successor
@@ -55,7 +54,7 @@ impl Joiner<'_, '_> {
         };
         is_deferrable
             && self.pipeline.has_batch()
-            && !self.session.transaction.queues(spec)
+            && !self.session.transaction.queues(self.call.command.kind)
             && self.can_defer()
     }
 
@@ -65,10 +64,10 @@ impl Joiner<'_, '_> {
         sink: &mut impl Sink,
         is_silent: bool,
     ) -> bool {
-        let (spec, args) = (self.spec, &self.call.args[1..]);
-        if spec.name == "exec" && self.can_defer() {
+        let (spec, args) = (self.call.command.spec, &self.call.args[1..]);
+        if self.call.command.kind == classify::Kind::Exec && self.can_defer() {
             return Box::pin(self.defer_exec(sink, is_silent)).await;
-        } else if spec.name == "watch" && self.can_defer() {
+        } else if self.call.command.kind == classify::Kind::Watch && self.can_defer() {
             let built = transaction::watch_batch(self.context, self.session, args);
             let Ok((batch, slot)) = built else { return false };
             let step = self.pipeline.end_batch();
@@ -88,7 +87,8 @@ impl Joiner<'_, '_> {
 
     /// Makes a transaction a step, unless it needs a guard: its WATCH must be a step too.
     async fn defer_exec(&mut self, sink: &mut impl Sink, is_silent: bool) -> bool {
-        let Self { context, session, gate, executor, pipeline, spec, call } = self;
+        let Self { context, session, gate, executor, pipeline, call } = self;
+        let spec = call.command.spec;
         let (options, state) = (&context.shared.options, &session.transaction);
         let watch = state.deferred_watch;
         let is_step = |queue: &CommandQueue| {
@@ -137,18 +137,18 @@ impl Joiner<'_, '_> {
         let mut batch = Batch::new();
         self.session.login.attach_caller(&mut batch);
         batch.select(self.session.db);
-        batch.push(self.spec, &self.call.args[1..]);
+        batch.push(self.call.command.spec, &self.call.args[1..]);
         self.add(kind, batch, Some(slot), is_silent);
         true
     }
 
     fn add(&mut self, kind: Kind, batch: Batch, slot: Option<u16>, is_silent: bool) {
-        let Self { context, session, pipeline, spec, call, .. } = self;
+        let Self { context, session, pipeline, call, .. } = self;
         // Monitors see a transaction only once it has run.
         if !matches!(kind, Kind::Exec { .. }) {
             pipeline.show(*context, session.db, call);
         }
-        let mut deferred = Deferred::new(spec, call.args, session.db, is_silent, kind);
+        let mut deferred = Deferred::new(call.command.spec, call.args, session.db, is_silent, kind);
         deferred.slot = slot.unwrap_or(deferred.slot);
         pipeline.add_deferred(deferred, batch);
     }

@@ -3,17 +3,12 @@
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Flags, Spec};
 
-use super::subscription::Verb;
-use crate::resp::commands::classify::Command;
+use crate::resp::commands::classify::{CONTROL_ARGS_MAX, Command, Kind};
 use crate::resp::errors;
 use crate::resp::options::Options;
 use crate::resp::session::Session;
 use crate::resp::shared::ServerState;
 use crate::services::metrics::slowlog::Words;
-
-/// The most arguments of a blocking or connection command, including its name. Unlike those of data
-/// commands, they are processed on the event loop in one step.
-const CONTROL_ARGS_MAX: usize = 65_536;
 
 /// A request that is complete, and whose command exists.
 pub(crate) struct Call<'a> {
@@ -52,15 +47,22 @@ pub(super) fn first_slot(spec: &Spec, args: &[&[u8]]) -> Option<u16> {
 /// Rejects a call that is too large, or not allowed in a transaction, in subscribed or MONITOR
 /// mode, or beside a busy script.
 #[inline]
-pub(super) fn check(shared: &ServerState, session: &Session, call: &Call<'_>) -> Result<(), Reply> {
-    let Command { spec, resolved, is_local, .. } = call.command;
-    check_limits(call.command, &call.args[1..], &shared.options)?;
-    if spec.is_refused_in_multi() && session.transaction.queues(spec) {
+pub(super) fn check(
+    shared: &ServerState,
+    session: &Session,
+    call: &Call<'_>,
+    is_queued: bool,
+) -> Result<(), Reply> {
+    let (Command { spec, resolved, kind, .. }, args) = (call.command, &call.args[1..]);
+    if is_queued && spec.uses_cursor(args) {
+        return Err(Reply::error("ERR cursors are not allowed in a transaction; use LIMIT"));
+    }
+    check_limits(call.command, args, &shared.options)?;
+    if is_queued && spec.is_refused_in_multi() {
         return Err(Reply::error("ERR Command not allowed inside a transaction"));
     }
     if session.is_in_subscribed_mode()
-        && Verb::of(spec).is_none()
-        && !matches!(spec.name, "ping" | "quit" | "reset")
+        && !matches!(kind, Kind::Subscription(..) | Kind::Ping | Kind::QuitOrReset)
     {
         return Err(Reply::error(format!(
             "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
@@ -68,7 +70,7 @@ pub(super) fn check(shared: &ServerState, session: &Session, call: &Call<'_>) ->
             resolved.name
         )));
     }
-    if session.is_monitor && !is_local {
+    if session.is_monitor && kind == Kind::Data {
         return Err(Reply::error("ERR Replica can't interact with the keyspace"));
     }
     let busy = shared.scripts.busy_error();
@@ -77,10 +79,11 @@ pub(super) fn check(shared: &ServerState, session: &Session, call: &Call<'_>) ->
 
 /// Checks the limits that depend on the command: key length and argument count.
 fn check_limits(
-    Command { spec, is_local, .. }: Command,
+    Command { spec, kind, .. }: Command,
     args: &[&[u8]],
     options: &Options,
 ) -> Result<(), Reply> {
+    let is_local = kind != Kind::Data;
     if args.len() >= CONTROL_ARGS_MAX
         && (spec.flags.contains(Flags::BLOCKING) || is_local && spec.keys(args).next().is_none())
     {

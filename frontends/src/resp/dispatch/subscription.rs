@@ -6,13 +6,14 @@
 
 use bytes::{Bytes, BytesMut};
 use raftkv_storage::keyspace::acl::Denial;
-use raftkv_storage::keyspace::command::{Flags, Spec};
+use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use super::context::ClientContext;
 use super::executor::Executor;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use crate::resp::codec::encode;
+use crate::resp::commands::classify::{Command, Kind};
 use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::session::command_queue::CommandQueue;
@@ -27,19 +28,8 @@ pub(super) struct Verb {
 }
 
 impl Verb {
-    pub(super) fn of(spec: &'static Spec) -> Option<Self> {
-        if !spec.flags.contains(Flags::PUBSUB) {
-            return None;
-        }
-        let (topic, subscribes) = match spec.name {
-            "subscribe" => (Topic::Channel, true),
-            "psubscribe" => (Topic::Pattern, true),
-            "ssubscribe" => (Topic::Shard, true),
-            "unsubscribe" => (Topic::Channel, false),
-            "punsubscribe" => (Topic::Pattern, false),
-            "sunsubscribe" => (Topic::Shard, false),
-            _ => return None,
-        };
+    pub(super) fn of(Command { spec, kind, .. }: Command) -> Option<Self> {
+        let Kind::Subscription(topic, subscribes) = kind else { return None };
         Some(Self { spec, topic, subscribes })
     }
 
@@ -146,7 +136,7 @@ impl Tentative {
         queue: &CommandQueue,
     ) -> Result<(), Reply> {
         let ClientContext { shared, client } = context;
-        let subscribing = |spec| Verb::of(spec).filter(|verb| verb.subscribes);
+        let subscribing = |spec| Verb::of(Command::new(spec, &[])).filter(|verb| verb.subscribes);
         if queue.specs().all(|spec| subscribing(spec).is_none()) {
             return Ok(());
         }

@@ -15,6 +15,7 @@ use super::recorder::{Recorder, Submitted};
 use super::request::first_slot;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use super::subscription::{Tentative, Verb};
+use crate::resp::commands::classify::{Command, Kind};
 use crate::resp::commands::outcome::Outcome;
 use crate::resp::commands::{self, classify};
 use crate::resp::errors;
@@ -155,9 +156,10 @@ pub(super) async fn reply(
     for queued in queue.iter() {
         sink.maybe_yield(REQUEST_COST_BYTES).await;
         let (spec, args) = (queued.spec, &queued.args[..]);
-        let is_local = classify::is_session_call(spec, args);
+        let command = Command::new(spec, args);
+        let is_local = command.kind != Kind::Data;
         let started = is_local.then(Instant::now);
-        let reply = if let Some(verb) = Verb::of(spec) {
+        let reply = if let Some(verb) = Verb::of(command) {
             has_confirmations = true;
             confirm(context, session, sink, verb, args).await?
         } else if is_local {
@@ -281,7 +283,9 @@ async fn commit(
         }
     }
     let mut replies = Vec::new();
-    let uses_store = |queued: Queued<'_>| classify::uses_store(queued.spec, &queued.args);
+    let uses_store = |Queued { spec, args, .. }| {
+        matches!(Command::new(spec, &args).kind, Kind::Data | Kind::UsesStore(_))
+    };
     if let Some(error) = executor.failure().filter(|_| queue.iter().any(uses_store)) {
         return Err((executor.error_reply(&error, slot), CallStatus::of_error(&error)));
     }
@@ -334,7 +338,8 @@ pub(super) fn is_deferrable(session: &Session, queue: &CommandQueue) -> bool {
             db = selected;
             true
         } else if classify::is_session_call(spec, &args) {
-            classify::is_stateless(spec, &args) || classify::is_deferrable(session, spec, &args)
+            matches!(Command::new(spec, &args).kind, Kind::Ping | Kind::Stateless)
+                || classify::is_deferrable(session, spec, &args)
         } else {
             !spec.is_heavy()
         }

@@ -23,6 +23,7 @@ use crate::resp::codec::cross_protocol::{is_foreign_line, is_http_word};
 use crate::resp::codec::inline;
 use crate::resp::codec::scanner::{Limits, ProtocolError, Request, Scanner};
 use crate::resp::server::{TOO_MANY_CLIENTS, encode_error, new_connections, set_socket_options};
+use crate::support::accept::linger;
 use crate::tls::{Acceptor, Port};
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -37,7 +38,6 @@ const READ_BYTES: usize = 1024;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Closing a socket with unread input could destroy the last reply, so some is discarded first.
 const LINGER_BYTES: u64 = 1 << 20;
-const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Serves Sentinel clients until `stop` is ready or the store stops. Then it closes all
 /// connections. With `tls`, a handshake counts as a connection.
@@ -128,9 +128,7 @@ async fn serve_session(
         // The Raft event loop shares this thread.
         yield_now().await;
     }
-    timeout(WRITE_TIMEOUT, stream.shutdown()).await??;
-    let (mut unread, mut sink) = (stream.take(LINGER_BYTES), tokio::io::sink());
-    let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut unread, &mut sink)).await;
+    linger(stream, &[], LINGER_BYTES).await;
     Ok(())
 }
 

@@ -3,6 +3,7 @@
 use raftkv_storage::keyspace::command::Spec;
 
 use super::transaction::Transaction;
+use crate::resp::commands::classify::Command;
 use crate::resp::shared::tracking::{Mode, Rule};
 
 /// The connection's own copy of its tracking mode, so that untracked commands take no lock.
@@ -55,13 +56,17 @@ impl Caching {
         self.has_override = false;
     }
 
-    /// Returns whether to track the keys of the next command. `spec` is `None` if it is unknown.
-    pub(crate) fn tracks_next(&mut self, spec: Option<&Spec>, transaction: &Transaction) -> bool {
+    /// Returns whether to track the keys of the next command. `next` is `None` if it is unknown.
+    pub(crate) fn tracks_next(
+        &mut self,
+        next: Option<&Command>,
+        transaction: &Transaction,
+    ) -> bool {
         let Some(rule) = self.rule else { return false };
         let has_override = self.has_override;
         // As in Redis, the override survives other CLIENT commands, and covers a whole transaction.
-        self.has_override &= spec.is_some_and(|spec| {
-            matches!(spec.name, "client" | "multi") || transaction.queues(spec)
+        self.has_override &= next.is_some_and(|Command { spec, kind, .. }| {
+            matches!(spec.name, "client" | "multi") || transaction.queues(*kind)
         });
         let is_wanted = match rule {
             Rule::All => true,
@@ -70,6 +75,6 @@ impl Caching {
         };
         // A script may read any of its declared keys.
         let may_read = |spec: &Spec| spec.is_scripting() || !spec.is_write() && !spec.is_session();
-        is_wanted && spec.is_some_and(may_read)
+        is_wanted && next.is_some_and(|next| may_read(next.spec))
     }
 }

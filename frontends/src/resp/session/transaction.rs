@@ -11,6 +11,7 @@ use raftkv_storage::keyspace::slots::{CROSS_SLOT, KeySlots};
 use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use super::command_queue::CommandQueue;
+use crate::resp::commands::classify::Kind;
 
 /// Memory per watched key, in addition to its bytes.
 const WATCH_COST_BYTES: usize = 192;
@@ -64,10 +65,9 @@ impl Transaction {
     }
 
     /// Returns whether a command has to wait for EXEC.
-    pub(crate) fn queues(&self, spec: &Spec) -> bool {
-        let is_at_once =
-            matches!(spec.name, "multi" | "exec" | "discard" | "watch" | "quit" | "reset");
-        self.queue.is_some() && !is_at_once
+    pub(crate) fn queues(&self, kind: Kind) -> bool {
+        self.queue.is_some()
+            && !matches!(kind, Kind::MultiOrDiscard | Kind::Exec | Kind::Watch | Kind::QuitOrReset)
     }
 
     /// Returns the slots of the queued commands and the watched keys, inside MULTI.
@@ -84,10 +84,10 @@ impl Transaction {
     }
 
     /// Records the slots of a call, if it is about to be queued or to watch keys.
-    pub(crate) fn add_slots(&mut self, spec: &Spec, slots: KeySlots) {
-        if self.queues(spec) && !self.has_failed {
+    pub(crate) fn add_slots(&mut self, kind: Kind, slots: KeySlots) {
+        if self.queues(kind) && !self.has_failed {
             self.queued_slots = self.queued_slots.union(slots);
-        } else if self.queue.is_none() && spec.name == "watch" {
+        } else if self.queue.is_none() && kind == Kind::Watch {
             self.watched_slots = self.slots_in_watch().union(slots);
         }
     }
@@ -132,9 +132,9 @@ impl Transaction {
 
     /// Records a refused call, and returns its reply. A refused EXEC also discards the open
     /// transaction.
-    pub(crate) fn refuse(&mut self, spec: &Spec, error: Reply) -> Reply {
-        if spec.name != "exec" {
-            self.has_failed |= spec.name == "watch"
+    pub(crate) fn refuse(&mut self, kind: Kind, error: Reply) -> Reply {
+        if kind != Kind::Exec {
+            self.has_failed |= kind == Kind::Watch
                 && matches!(&error, Reply::Error(text) if text.starts_with(b"ERR key is longer"));
             self.fail();
             return error;

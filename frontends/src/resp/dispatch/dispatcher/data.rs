@@ -1,25 +1,24 @@
 //! Data commands: adds them to the pipeline's batch, and starts that batch.
 
 use std::io;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use raftkv_storage::keyspace::command::{Flags, Pieces, Position, Spec};
 use raftkv_storage::keyspace::memory::Reservation;
-use raftkv_storage::keyspace::{FeatureLevel, Reply, waits};
+use raftkv_storage::keyspace::{Reply, waits};
 use raftkv_storage::outcome::Error;
 
-use super::{CallFlags, Dispatcher, Flow, slots};
+use super::admission::Step;
+use super::{CallFlags, Dispatcher, Flow};
 use crate::backend::Slot;
-use crate::resp::commands::classify::Command;
-use crate::resp::commands::scripting;
+use crate::resp::commands::classify::{self, Command};
 use crate::resp::dispatch::blocking::{self, BlockingCall};
 use crate::resp::dispatch::deferred::Kind;
+use crate::resp::dispatch::joiner;
 use crate::resp::dispatch::pipeline::{Batched, PipelineBatch, Started};
-use crate::resp::dispatch::request::{self, Call};
+use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::sink::Sink;
-use crate::resp::dispatch::{follower, joiner};
 use crate::resp::shared::cursors::Paging;
-use crate::services::metrics::commands::CallStatus;
 use crate::support::large;
 
 impl Dispatcher<'_> {
@@ -27,67 +26,40 @@ impl Dispatcher<'_> {
     /// false, and leaves the call to [`Dispatcher::dispatch`].
     #[inline]
     pub(crate) fn try_add(&mut self, pipeline: &mut PipelineBatch, call: &Call<'_>) -> bool {
-        let (Command { spec, is_local, .. }, args) = (call.command, &call.args[1..]);
-        let (shared, is_open) = (self.context.shared, self.executor.is_open());
-        let is_valid = !is_local
+        let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
+        let mut is_forwarded = false;
+        let is_admitted = kind == classify::Kind::Data
             && self.session.transaction.queued().is_none()
             && self.login_deadline().is_none()
             && self.gate.admit(&mut self.session)
-            && call.command.check_arity(args).is_ok()
-            && self.gate.permits(&self.session, spec, args)
-            && request::check(shared, &self.session, call).is_ok()
-            && spec.validate(args).is_ok();
-        if !is_valid {
+            && self.check(call, Step::Start, true, &mut is_forwarded).is_ok();
+        if !is_admitted {
             return false;
         }
         let (effective, bytes) = (spec.in_effect(args), call.size());
-        let is_forwarded = !is_open && follower::forwards(self.context, spec);
-        let level = required_level(spec, args);
-        let is_ready = (is_open || self.serves_as_follower(call))
-            && (level == FeatureLevel::V1 || level <= shared.backend.store.feature_level())
-            && !self.executor.must_poll(spec)
-            && spec.block_timeout_ms(args).is_none()
+        let is_ready = spec.block_timeout_ms(args).is_none()
             && !runs_alone(effective, args)
             && bytes <= Pieces::BYTES
             && (!pipeline.has_batch()
-                || self.fits(pipeline, bytes, is_forwarded) && pipeline.can_add(effective, args))
-            && slots::passes(&shared.backend.services, spec, args);
+                || self.fits(pipeline, bytes, is_forwarded) && pipeline.can_add(effective, args));
         if is_ready {
-            let flags = self.begin_call(spec);
+            let flags = self.begin_call(&call.command);
             let batched = self.announce(pipeline, call, flags, is_forwarded);
             pipeline.add_command(effective, args, batched, bytes);
         }
         is_ready
     }
 
-    /// As [`Dispatcher::try_add`], but waits for a leader, the feature level or the pending batch.
+    /// Runs an admitted data command. Unlike [`Dispatcher::try_add`], it may wait.
     pub(super) async fn data_command(
         &mut self,
         sink: &mut impl Sink,
         pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         flags: CallFlags,
+        is_forwarded: bool,
     ) -> io::Result<Flow> {
         let (Command { spec, resolved, .. }, args) = (call.command, &call.args[1..]);
-        if self.executor.will_wait_for_leader() && !self.executor.has_key() {
-            self.execute(sink, pipeline, call.input).await?;
-        }
-        let refusal = self.executor.leadership_error(sink).await;
-        let is_forwarded = refusal.is_some() && follower::forwards(self.context, spec);
-        if let Some(error) = refusal.filter(|_| !self.serves_as_follower(call)) {
-            return Box::pin(self.refuse(sink, pipeline, call, error, flags.is_silent)).await;
-        }
-        // Invalid options cost no log entry, and are reported even without a quorum.
-        let early = match (spec.validate(args), scripting::without_libraries(resolved, args)) {
-            (Err(error), _) => Some(error),
-            (_, Some(reply)) => self.executor.level_error(FeatureLevel::V3).await.and(Some(reply)),
-            (_, None) => self.check_level(spec, args).await.err(),
-        };
-        if let Some(reply) = early {
-            self.finish_local(pipeline, call, CallStatus::of(&reply), Duration::ZERO);
-            self.queue_reply(pipeline, reply, flags.is_silent);
-            return Ok(Flow::Continue);
-        }
         if let Some(timeout_ms) = spec.block_timeout_ms(args) {
             return self.blocking_command(sink, pipeline, call, timeout_ms, flags).await;
         }
@@ -231,13 +203,6 @@ impl Dispatcher<'_> {
             .await;
         error
     }
-}
-
-/// Returns the feature level below which the frontend may answer a data command itself.
-#[inline]
-fn required_level(spec: &Spec, args: &[&[u8]]) -> FeatureLevel {
-    let level = spec.required_level(args);
-    if spec.is_scripting() { level.max(FeatureLevel::V3) } else { level }
 }
 
 #[inline]

@@ -5,6 +5,7 @@
 //! its reply directly, depends on earlier commands, or changes how replies are encoded. Where it
 //! can, the dispatcher [defers](super::deferred) such a command instead.
 
+mod admission;
 mod cursors;
 mod data;
 mod slots;
@@ -12,8 +13,7 @@ mod slots;
 use std::io;
 use std::time::Duration;
 
-use raftkv_storage::keyspace::command::Spec;
-use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::outcome::Error;
 use tokio::time::Instant;
 
@@ -23,14 +23,14 @@ use super::gate::Gate;
 use super::joiner::Joiner;
 use super::pipeline::PipelineBatch;
 use super::recorder::Recorder;
-use super::request::{self, Call};
+use super::request::Call;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use super::subscription::Verb;
 use super::{follower, transaction};
 use crate::backend::command_request::Halt;
 use crate::resp::codec::cross_protocol::is_http_word;
 use crate::resp::codec::encode::Protocol;
-use crate::resp::commands::classify::{self, Command};
+use crate::resp::commands::classify::{Command, Kind};
 use crate::resp::commands::outcome::Outcome;
 use crate::resp::session::Session;
 use crate::resp::shared::rediscovery::Referral;
@@ -169,9 +169,9 @@ impl<'a> Dispatcher<'a> {
     }
 
     #[inline]
-    fn begin_call(&mut self, spec: &'static Spec) -> CallFlags {
-        self.session.last_command = spec;
-        let is_tracked = self.session.caching.tracks_next(Some(spec), &self.session.transaction);
+    fn begin_call(&mut self, command: &Command) -> CallFlags {
+        self.session.last_command = command.spec;
+        let is_tracked = self.session.caching.tracks_next(Some(command), &self.session.transaction);
         CallFlags { is_silent: self.session.is_silent_next(), is_tracked }
     }
 
@@ -182,26 +182,20 @@ impl<'a> Dispatcher<'a> {
         pipeline: &mut PipelineBatch,
         call: &Call<'_>,
     ) -> io::Result<Flow> {
-        let (Command { spec, resolved, is_known, is_local }, args) =
-            (call.command, &call.args[1..]);
+        let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
         // Only this node checks a session command's permission, which may be revoked during a wait.
-        if pipeline.may_block()
-            && classify::follows_waits(spec, args)
-            && !self.joiner(pipeline, call).runs_late()
+        if pipeline.may_block() && kind.follows_waits() && !self.joiner(pipeline, call).runs_late()
         {
             self.execute(sink, pipeline, call.input).await?;
         }
         if !self.gate.admit(&mut self.session) {
             return Ok(Flow::Malformed);
         }
-        let flags @ CallFlags { is_silent, is_tracked } = self.begin_call(spec);
-        let checked = self.check(sink, pipeline, call).await?;
-        let reply = if let Err(error) = checked {
-            if is_known {
-                self.recorder().reject(resolved);
-            }
-            self.session.transaction.refuse(spec, error)
-        } else if self.session.transaction.queues(spec) {
+        let flags @ CallFlags { is_silent, is_tracked } = self.begin_call(&call.command);
+        let Some(is_forwarded) = self.admit(sink, pipeline, call, is_silent).await? else {
+            return Ok(Flow::Continue);
+        };
+        let reply = if self.session.transaction.queues(kind) {
             if let Some(error) = self.redirect_of_queued(call) {
                 return Box::pin(self.refuse(sink, pipeline, call, error, is_silent)).await;
             }
@@ -212,10 +206,10 @@ impl<'a> Dispatcher<'a> {
             && self.joiner(pipeline, call).defer_session_call(sink, is_silent).await
         {
             return Ok(Flow::Continue);
-        } else if spec.name == "exec" {
+        } else if kind == Kind::Exec {
             self.execute(sink, pipeline, call.input).await?;
             return self.exec(sink, call.words(spec), is_silent).await;
-        } else if spec.name == "watch" {
+        } else if kind == Kind::Watch {
             self.execute(sink, pipeline, call.input).await?;
             let session = &mut self.session;
             let reply =
@@ -223,7 +217,7 @@ impl<'a> Dispatcher<'a> {
             let duration = self.executor.take_submitted().duration;
             self.finish_local(pipeline, call, CallStatus::of(&reply), duration);
             reply
-        } else if let Some(verb) = Verb::of(spec) {
+        } else if let Some(verb) = Verb::of(call.command) {
             if pipeline.has_batch() {
                 self.execute(sink, pipeline, call.input).await?;
             }
@@ -233,66 +227,14 @@ impl<'a> Dispatcher<'a> {
             self.finish_local(pipeline, call, status, started.elapsed());
             let Some(error) = error else { return Ok(Flow::Continue) };
             error
-        } else if is_local {
+        } else if kind != Kind::Data {
             return self.session_command(sink, pipeline, call, is_silent).await;
         } else {
-            return self.data_command(sink, pipeline, call, flags).await;
+            return self.data_command(sink, pipeline, call, flags, is_forwarded).await;
         };
         let reply = self.refer(reply, call);
         self.queue_reply(pipeline, reply, is_silent);
         Ok(Flow::Continue)
-    }
-
-    /// Checks the arguments, the permissions, the slots, the session's state and the feature level.
-    async fn check(
-        &mut self,
-        sink: &mut impl Sink,
-        pipeline: &mut PipelineBatch,
-        call: &Call<'_>,
-    ) -> io::Result<Result<(), Reply>> {
-        let (spec, args) = (call.command.spec, &call.args[1..]);
-        let mut checked = call.command.check_arity(args);
-        if checked.is_ok() && !self.gate.permits(&self.session, spec, args) {
-            checked = Box::pin(self.authorize(sink, pipeline, call)).await?;
-        }
-        if self.context.shared.backend.services.has_strict_slots {
-            checked = checked.map_err(|error| slots::unsupported(call).unwrap_or(error));
-            checked = checked.and_then(|()| self.check_slots(call));
-            if let Err(error) = &checked {
-                Box::pin(self.stop_if_not_serving(sink, pipeline, call, error)).await?;
-            }
-        }
-        if checked.is_ok() && self.session.transaction.queues(spec) && spec.uses_cursor(args) {
-            checked = Err(Reply::error("ERR cursors are not allowed in a transaction; use LIMIT"));
-        }
-        if let Err(error) =
-            checked.and_then(|()| request::check(self.context.shared, &self.session, call))
-        {
-            return Ok(Err(error));
-        }
-        self.executor.poll_other_threads(spec).await;
-        let is_batched = !self.session.transaction.queues(spec) && !spec.is_session();
-        Ok(if is_batched { Ok(()) } else { self.check_level(spec, args).await })
-    }
-
-    /// Checks a call against the latest users, which may take a round trip to the leader.
-    async fn authorize(
-        &mut self,
-        sink: &mut impl Sink,
-        pipeline: &mut PipelineBatch,
-        call: &Call<'_>,
-    ) -> io::Result<Result<(), Reply>> {
-        let (spec, args) = (call.command.spec, &call.args[1..]);
-        // Later writes on this node must not overtake a subscription during that round trip.
-        let caller = self.session.login.caller().filter(|_| Verb::of(spec).is_some());
-        if caller.is_some_and(|it| it.user().authorize(spec, args).is_ok()) {
-            pipeline.begin_subscription_change(self.context);
-        }
-        let checked = self.gate.authorize(&mut self.session, spec, args).await;
-        if let Some(error) = checked.as_ref().err().and_then(|it| self.executor.error_behind(it)) {
-            self.stop_pipeline(sink, pipeline, call, &error).await?;
-        }
-        Ok(checked)
     }
 
     /// Refuses the rest of the pipeline. Earlier commands still run, except in a direct request.
@@ -346,7 +288,7 @@ impl<'a> Dispatcher<'a> {
         self.executor.known_refusal().filter(|error| {
             (matches!(error, Error::NotLeader { .. }) || self.referral.is_due(backend))
                 && !self.executor.is_direct()
-                && !call.command.is_local
+                && call.command.kind == Kind::Data
                 && !self.serves_as_follower(call)
                 // ioredis would resend such a transaction without its WATCH.
                 && self.session.transaction.watched() == 0
@@ -365,17 +307,18 @@ impl<'a> Dispatcher<'a> {
         call: &Call<'_>,
         is_silent: bool,
     ) -> io::Result<Flow> {
-        let spec = call.command.spec;
-        if !classify::is_independent(spec, &call.args[1..]) {
+        let Command { spec, kind, .. } = call.command;
+        if !kind.is_independent() {
             self.execute(sink, pipeline, call.input).await?;
         }
         let ClientContext { shared, client } = self.context;
         let (args, started) = (&call.args[1..], Instant::now());
-        if let Some(error) = self.executor.failure().filter(|_| classify::uses_store(spec, args)) {
+        if let Some(error) = self.executor.failure().filter(|_| matches!(kind, Kind::UsesStore(_)))
+        {
             return Box::pin(self.refuse(sink, pipeline, call, error, is_silent)).await;
         }
         let outcome = commands::run(&mut self.session, shared, client, spec, args).await;
-        if classify::describes_keys(spec) {
+        if let Kind::UsesStore(true) | Kind::Other(true) = kind {
             sink.send_invalidations(self.session.protocol);
         }
         let (reply, is_silent, flow) = match outcome {
@@ -409,15 +352,7 @@ impl<'a> Dispatcher<'a> {
         call: &'j Call<'j>,
     ) -> Joiner<'j, 'a> {
         let Self { context, session, gate, executor, .. } = self;
-        Joiner {
-            context: *context,
-            session,
-            gate,
-            executor,
-            pipeline,
-            spec: call.command.spec,
-            call,
-        }
+        Joiner { context: *context, session, gate, executor, pipeline, call }
     }
 
     async fn exec(
@@ -475,18 +410,6 @@ impl<'a> Dispatcher<'a> {
             sink.maybe_yield(confirmation.len() + REQUEST_COST_BYTES).await;
         }
         Ok(None)
-    }
-
-    /// Refuses a call that needs a higher feature level. The store would refuse its whole batch.
-    async fn check_level(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {
-        let required = match classify::selected_database(spec, args) {
-            Some(db) if db != DbIndex::ZERO => FeatureLevel::V3,
-            _ => spec.required_level(args),
-        };
-        if required == FeatureLevel::V1 {
-            return Ok(());
-        }
-        self.executor.level_error(required).await.map_or(Ok(()), Err)
     }
 
     fn recorder(&self) -> Recorder<'a> {

@@ -3,34 +3,28 @@
 //! Slots never move, so a redirect to another shard does not stop the pipeline: every later command
 //! for that slot gets it too, and none can overtake the first.
 
-use std::io;
-
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Flags, Spec};
 use raftkv_storage::keyspace::slots::{CROSS_SLOT, KeySlots, slot_of};
-use raftkv_storage::outcome::Error;
 
 use super::Dispatcher;
+use super::admission::Stop;
 use crate::backend::{Services, topology};
 use crate::cluster::shards::{Refusal, Shards};
-use crate::resp::commands::classify::Command;
+use crate::resp::commands::classify::{Command, Kind};
 use crate::resp::commands::command::differences;
-use crate::resp::dispatch::pipeline::PipelineBatch;
 use crate::resp::dispatch::request::Call;
-use crate::resp::dispatch::sink::Sink;
-use crate::resp::dispatch::subscription::Verb;
 use crate::resp::dispatch::transaction;
 use crate::resp::errors;
 
 /// Returns whether a data command outside a transaction passes [`Dispatcher::check_slots`].
 #[inline(always)]
 pub(super) fn passes(services: &Services, spec: &Spec, args: &[&[u8]]) -> bool {
-    !services.has_strict_slots
-        || match (services.shards.as_deref(), spec.routing_key(args)) {
-            (Some(shards), Some(key)) => shards.serves(slot_of(key)),
-            (None, Some(_)) => true,
-            (shards, None) => passes_strictly(shards, spec, args),
-        }
+    match (services.shards.as_deref(), spec.routing_key(args)) {
+        (Some(shards), Some(key)) => shards.serves(slot_of(key)),
+        (None, Some(_)) => true,
+        (shards, None) => passes_strictly(shards, spec, args),
+    }
 }
 
 #[inline(never)]
@@ -44,20 +38,23 @@ fn passes_strictly(shards: Option<&Shards>, spec: &Spec, args: &[&[u8]]) -> bool
     is_served && spec.check_in_cluster(args).is_ok()
 }
 
-/// Returns the error for a subcommand that Redis has and raftkv lacks, such as CLUSTER SETSLOT.
-pub(super) fn unsupported(call: &Call<'_>) -> Option<Reply> {
-    let reason = differences::why_absent(call.command.spec.name, call.args.get(1)?)?;
+/// Rejects a call. With strict slots, it explains a missing subcommand such as CLUSTER SETSLOT.
+#[cold]
+pub(super) fn reject(services: &Services, call: &Call<'_>, error: Reply) -> Stop {
+    let subcommand = call.args.get(1).filter(|_| services.has_strict_slots);
+    let reason = subcommand.and_then(|it| differences::why_absent(call.command.spec.name, it));
+    let Some(reason) = reason else { return Stop::Rejected(error) };
     let name = call.args[..2].join(&b' ').to_ascii_uppercase();
-    Some(Reply::error(format!("ERR {} is not supported: {reason}", name.escape_ascii())))
+    Stop::Rejected(Reply::error(format!("ERR {} is not supported: {reason}", name.escape_ascii())))
 }
 
 impl Dispatcher<'_> {
     /// Checks a call's slots, and adds them to those of its transaction.
     pub(super) fn check_slots(&mut self, call: &Call<'_>) -> Result<(), Reply> {
-        let (spec, args) = (call.command.spec, &call.args[1..]);
-        let slots = match spec.name {
-            "exec" => self.session.transaction.slots(),
-            _ if Verb::of(spec).is_some_and(|verb| !verb.subscribes) => KeySlots::None,
+        let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
+        let slots = match kind {
+            Kind::Exec => self.session.transaction.slots(),
+            Kind::Subscription(_, false) => KeySlots::None,
             _ => spec.slots(args),
         };
         if slots == KeySlots::Several {
@@ -77,30 +74,14 @@ impl Dispatcher<'_> {
             }
         }
         spec.check_in_cluster(args)?;
-        self.session.transaction.add_slots(spec, slots);
+        self.session.transaction.add_slots(kind, slots);
         Ok(())
     }
 
-    /// Refuses the rest of the pipeline if `reply` says that this node does not serve its shard.
-    /// Serving may resume at any moment, and later commands must not overtake the refused one.
-    pub(super) async fn stop_if_not_serving(
-        &mut self,
-        sink: &mut impl Sink,
-        pipeline: &mut PipelineBatch,
-        call: &Call<'_>,
-        reply: &Reply,
-    ) -> io::Result<()> {
-        if errors::is_not_serving(reply) {
-            let error = self.executor.error_behind(reply).unwrap_or(Error::NoLeader);
-            self.stop_pipeline(sink, pipeline, call, &error).await?;
-        }
-        Ok(())
-    }
-
-    fn needs_data(&self, Command { spec, resolved, is_local, .. }: Command) -> bool {
-        match self.session.transaction.commands().filter(|_| spec.name == "exec") {
+    fn needs_data(&self, Command { resolved, kind, .. }: Command) -> bool {
+        match self.session.transaction.commands().filter(|_| kind == Kind::Exec) {
             Some(queue) => transaction::data_commands(queue).next().is_some(),
-            None => !is_local && !resolved.flags.contains(Flags::ALLOW_BUSY),
+            None => kind == Kind::Data && !resolved.flags.contains(Flags::ALLOW_BUSY),
         }
     }
 }

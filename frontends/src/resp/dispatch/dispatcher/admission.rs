@@ -1,0 +1,184 @@
+//! Admission checks: one list for the fast and the slow path, in the order of Redis' errors.
+//!
+//! [`Dispatcher::check`] is that list. It never waits or changes state, so it stops at a [`Step`]
+//! that must. The fast path then gives up. The slow path runs the step, and resumes after it.
+
+use std::io;
+use std::time::Duration;
+
+use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
+use raftkv_storage::outcome::Error;
+
+use super::{Dispatcher, slots};
+use crate::resp::commands::classify::{Command, Kind};
+use crate::resp::commands::scripting;
+use crate::resp::dispatch::follower;
+use crate::resp::dispatch::pipeline::PipelineBatch;
+use crate::resp::dispatch::request::{self, Call};
+use crate::resp::dispatch::sink::Sink;
+use crate::resp::errors;
+use crate::services::metrics::commands::CallStatus;
+
+/// The checks that may wait or change state, in order.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+pub(super) enum Step {
+    Start,
+    Permission,
+    Slots,
+    OtherThreads,
+    Leadership,
+    Level,
+}
+
+/// The reason why a call is not admitted.
+pub(super) enum Stop {
+    Needs(Step),
+    /// An error that counts as a rejected call, and fails an open transaction.
+    Rejected(Reply),
+    /// The cluster's refusal, which also stops the pipeline.
+    Refused(Error),
+    /// The reply of a data command, if it is known without the store.
+    Answered(Reply),
+}
+
+impl Dispatcher<'_> {
+    /// Runs the checks that follow `done`. `is_batched` is true for a data command outside MULTI.
+    /// Sets `is_forwarded` if this follower may pass the call to the leader.
+    #[inline(always)]
+    pub(super) fn check(
+        &self,
+        call: &Call<'_>,
+        done: Step,
+        is_batched: bool,
+        is_forwarded: &mut bool,
+    ) -> Result<(), Stop> {
+        let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
+        let (shared, session) = (self.context.shared, &self.session);
+        let is_queued = !is_batched && session.transaction.queues(kind);
+        let unless = |passes, step| if passes { Ok(()) } else { Err(Stop::Needs(step)) };
+        let services = &shared.backend.services;
+        if done < Step::Permission {
+            call.command.check_arity(args).map_err(|it| slots::reject(services, call, it))?;
+            unless(self.gate.permits(session, &call.command, args), Step::Permission)?;
+        }
+        if done < Step::Slots && services.has_strict_slots {
+            unless(is_batched && slots::passes(services, spec, args), Step::Slots)?;
+        }
+        if done < Step::OtherThreads {
+            request::check(shared, session, call, is_queued).map_err(Stop::Rejected)?;
+            unless(!self.executor.must_poll(spec), Step::OtherThreads)?;
+        }
+        if done < Step::Leadership && is_batched && !self.executor.is_open() {
+            unless(self.serves_as_follower(call), Step::Leadership)?;
+            *is_forwarded = follower::forwards(self.context, spec);
+        }
+        if done < Step::Level && is_batched {
+            // Invalid options cost no log entry, and are reported even without a quorum.
+            spec.validate(args).map_err(Stop::Answered)?;
+        }
+        if done < Step::Level && (is_batched || is_queued || spec.is_session()) {
+            let mut level = spec.required_level(args);
+            if spec.is_scripting() || !is_batched && kind == Kind::Select {
+                level = level.max(FeatureLevel::V3);
+            }
+            let store = &shared.backend.store;
+            unless(level == FeatureLevel::V1 || level <= store.feature_level(), Step::Level)?;
+        }
+        Ok(())
+    }
+
+    /// Runs all checks. Returns whether the call is forwarded, or `None` if it has been answered.
+    pub(super) async fn admit(
+        &mut self,
+        sink: &mut impl Sink,
+        pipeline: &mut PipelineBatch,
+        call: &Call<'_>,
+        is_silent: bool,
+    ) -> io::Result<Option<bool>> {
+        let Command { spec, resolved, kind, is_known } = call.command;
+        let is_batched = kind == Kind::Data && !self.session.transaction.queues(kind);
+        let (mut stop, mut is_forwarded) = (Stop::Needs(Step::Start), false);
+        while let Stop::Needs(step) = stop {
+            let checked = match step {
+                Step::Start => Ok(()),
+                Step::Permission => Box::pin(self.authorize(sink, pipeline, call)).await?,
+                Step::Slots => self.check_slots(call).map_err(Stop::Rejected),
+                Step::OtherThreads => {
+                    self.executor.poll_other_threads(spec).await;
+                    Ok(())
+                }
+                Step::Leadership => {
+                    if self.executor.will_wait_for_leader() && !self.executor.has_key() {
+                        self.execute(sink, pipeline, call.input).await?;
+                    }
+                    let refusal = self.executor.leadership_error(sink).await;
+                    is_forwarded = refusal.is_some() && follower::forwards(self.context, spec);
+                    let refusal = refusal.filter(|_| !self.serves_as_follower(call));
+                    refusal.map(Stop::Refused).map_or(Ok(()), Err)
+                }
+                Step::Level => self.check_level(call, is_batched).await.map_or(Ok(()), Err),
+            };
+            // Serving a shard may resume at any moment, and later commands must not overtake.
+            if let (Step::Permission | Step::Slots, Err(Stop::Rejected(reply))) = (step, &checked)
+                && self.context.shared.backend.services.has_strict_slots
+                && errors::is_not_serving(reply)
+            {
+                let error = self.executor.error_behind(reply).unwrap_or(Error::NoLeader);
+                Box::pin(self.stop_pipeline(sink, pipeline, call, &error)).await?;
+            }
+            match checked.and_then(|()| self.check(call, step, is_batched, &mut is_forwarded)) {
+                Ok(()) => return Ok(Some(is_forwarded)),
+                Err(next) => stop = next,
+            }
+        }
+        if let Stop::Refused(error) = stop {
+            Box::pin(self.refuse(sink, pipeline, call, error, is_silent)).await?;
+        } else if let Stop::Answered(reply) = stop {
+            self.finish_local(pipeline, call, CallStatus::of(&reply), Duration::ZERO);
+            self.queue_reply(pipeline, reply, is_silent);
+        } else if let Stop::Rejected(error) = stop {
+            if is_known {
+                self.recorder().reject(resolved);
+            }
+            let reply = self.session.transaction.refuse(kind, error);
+            let reply = self.refer(reply, call);
+            self.queue_reply(pipeline, reply, is_silent);
+        }
+        Ok(None)
+    }
+
+    /// Checks a call against the latest users, which may take a round trip to the leader.
+    async fn authorize(
+        &mut self,
+        sink: &mut impl Sink,
+        pipeline: &mut PipelineBatch,
+        call: &Call<'_>,
+    ) -> io::Result<Result<(), Stop>> {
+        let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
+        // Later writes on this node must not overtake a subscription during that round trip.
+        let caller = self.session.login.caller().filter(|_| matches!(kind, Kind::Subscription(..)));
+        if caller.is_some_and(|it| it.user().authorize(spec, args).is_ok()) {
+            pipeline.begin_subscription_change(self.context);
+        }
+        let checked = self.gate.authorize(&mut self.session, &call.command, args).await;
+        if let Some(error) = checked.as_ref().err().and_then(|it| self.executor.error_behind(it)) {
+            self.stop_pipeline(sink, pipeline, call, &error).await?;
+        }
+        Ok(checked.map_err(|it| slots::reject(&self.context.shared.backend.services, call, it)))
+    }
+
+    /// Stops a call that needs a higher feature level. The store would refuse its whole batch.
+    async fn check_level(&mut self, call: &Call<'_>, is_batched: bool) -> Option<Stop> {
+        let (Command { spec, resolved, kind, .. }, args) = (call.command, &call.args[1..]);
+        let answer = scripting::without_libraries(resolved, args).filter(|_| is_batched);
+        let needs_v3 = answer.is_some()
+            || kind == Kind::Select && DbIndex::parse(args[0]).is_ok_and(|db| db != DbIndex::ZERO);
+        let required = if needs_v3 { FeatureLevel::V3 } else { spec.required_level(args) };
+        let error = self.executor.level_error(required).await?;
+        Some(if is_batched {
+            Stop::Answered(answer.unwrap_or(error))
+        } else {
+            Stop::Rejected(error)
+        })
+    }
+}
