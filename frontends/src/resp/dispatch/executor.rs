@@ -238,11 +238,9 @@ impl<'a> Executor<'a> {
     /// Lets the other I/O threads handle the input that arrived before a command, if it could
     /// change the result: a SUBSCRIBE before a PUBLISH, or a blocked client's disconnect before a
     /// push, which would lose the element.
-    pub(super) async fn poll_other_threads(&mut self, spec: &Spec) {
-        if self.must_poll(spec) {
-            self.has_polled = true;
-            self.context.shared.runtimes.poll_others().await;
-        }
+    pub(super) async fn poll_other_threads(&mut self) {
+        self.has_polled = true;
+        self.context.shared.runtimes.poll_others().await;
     }
 
     #[inline]

@@ -47,18 +47,15 @@ impl<'a> Gate<'a> {
         (self.is_synced, self.confirmation) = (false, None);
     }
 
-    /// Counts a request. Returns false if the connection must close instead.
-    pub(super) fn admit(&mut self, session: &mut Session) -> bool {
-        session.refresh_login(self.context.shared, self.context.client);
-        session.login.admit()
-    }
-
     /// Returns whether a call is permitted, and needs no further check.
     #[inline]
     pub(super) fn permits(&self, session: &Session, command: &Command, args: &[&[u8]]) -> bool {
-        let spec = command.spec;
+        let Command { spec, resolved, kind, .. } = *command;
         session.login.caller().is_some_and(|caller| caller.user().authorize(spec, args).is_ok())
-            && !is_sensitive(command)
+            && !(spec.is_session()
+                && (resolved.flags.contains(Flags::ADMIN)
+                    || resolved.needs_current_users()
+                    || matches!(kind, Kind::Subscription(_, true))))
             && matches!(self.check_index(session, spec, args), Some(Ok(())))
     }
 
@@ -188,14 +185,6 @@ impl<'a> Gate<'a> {
             shared.access.log.record(event, client::describe(shared, client));
         }
     }
-}
-
-#[inline]
-fn is_sensitive(&Command { spec, resolved, kind, .. }: &Command) -> bool {
-    spec.is_session()
-        && (resolved.flags.contains(Flags::ADMIN)
-            || resolved.needs_current_users()
-            || matches!(kind, Kind::Subscription(_, true)))
 }
 
 /// Returns whether a call may run only with users that a quorum has confirmed. The node token

@@ -4,7 +4,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | `direct`, `collector` | The entry and the sink for callers without a connection |
-//! | `dispatcher` | Owns the session, and decides where each command runs |
+//! | `dispatcher` | Owns the session, admits each command, and decides where it runs |
 //! | `gate` | Checks the login and its permissions |
 //! | `follower` | Selects the commands that a follower serves in redirect mode |
 //! | `request`, `reparse` | Check a parsed request, and parse it again |

@@ -57,7 +57,7 @@ pub(super) fn check(
     if is_queued && spec.uses_cursor(args) {
         return Err(Reply::error("ERR cursors are not allowed in a transaction; use LIMIT"));
     }
-    check_limits(call.command, args, &shared.options)?;
+    check_limits(call, &shared.options)?;
     if is_queued && spec.is_refused_in_multi() {
         return Err(Reply::error("ERR Command not allowed inside a transaction"));
     }
@@ -78,14 +78,11 @@ pub(super) fn check(
 }
 
 /// Checks the limits that depend on the command: key length and argument count.
-fn check_limits(
-    Command { spec, kind, .. }: Command,
-    args: &[&[u8]],
-    options: &Options,
-) -> Result<(), Reply> {
-    let is_local = kind != Kind::Data;
+fn check_limits(call: &Call<'_>, options: &Options) -> Result<(), Reply> {
+    let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
     if args.len() >= CONTROL_ARGS_MAX
-        && (spec.flags.contains(Flags::BLOCKING) || is_local && spec.keys(args).next().is_none())
+        && (spec.flags.contains(Flags::BLOCKING)
+            || kind != Kind::Data && spec.keys(args).next().is_none())
     {
         let name = spec.name;
         return Err(Reply::error(format!(

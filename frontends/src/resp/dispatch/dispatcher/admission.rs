@@ -1,7 +1,7 @@
 //! Admission checks: one list for the fast and the slow path, in the order of Redis' errors.
 //!
-//! [`Dispatcher::check`] is that list. It never waits or changes state, so it stops at a [`Step`]
-//! that must. The fast path then gives up. The slow path runs the step, and resumes after it.
+//! [`Dispatcher::check`] is that list. It never waits, so it stops at a [`Step`] that has
+//! to. The fast path then gives up. The slow path runs the step, and resumes after it.
 
 use std::io;
 use std::time::Duration;
@@ -19,12 +19,11 @@ use crate::resp::dispatch::sink::Sink;
 use crate::resp::errors;
 use crate::services::metrics::commands::CallStatus;
 
-/// The checks that may wait or change state, in order.
+/// The checks that may wait, in order.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub(super) enum Step {
     Start,
     Permission,
-    Slots,
     OtherThreads,
     Leadership,
     Level,
@@ -35,8 +34,6 @@ pub(super) enum Stop {
     Needs(Step),
     /// An error that counts as a rejected call, and fails an open transaction.
     Rejected(Reply),
-    /// The cluster's refusal, which also stops the pipeline.
-    Refused(Error),
     /// The reply of a data command, if it is known without the store.
     Answered(Reply),
 }
@@ -46,26 +43,27 @@ impl Dispatcher<'_> {
     /// Sets `is_forwarded` if this follower may pass the call to the leader.
     #[inline(always)]
     pub(super) fn check(
-        &self,
+        &mut self,
         call: &Call<'_>,
         done: Step,
         is_batched: bool,
         is_forwarded: &mut bool,
     ) -> Result<(), Stop> {
         let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
-        let (shared, session) = (self.context.shared, &self.session);
-        let is_queued = !is_batched && session.transaction.queues(kind);
+        let (shared, services) = (self.context.shared, &self.context.shared.backend.services);
+        let is_queued = !is_batched && self.session.transaction.queues(kind);
         let unless = |passes, step| if passes { Ok(()) } else { Err(Stop::Needs(step)) };
-        let services = &shared.backend.services;
         if done < Step::Permission {
             call.command.check_arity(args).map_err(|it| slots::reject(services, call, it))?;
-            unless(self.gate.permits(session, &call.command, args), Step::Permission)?;
-        }
-        if done < Step::Slots && services.has_strict_slots {
-            unless(is_batched && slots::passes(services, spec, args), Step::Slots)?;
+            unless(self.gate.permits(&self.session, &call.command, args), Step::Permission)?;
         }
         if done < Step::OtherThreads {
-            request::check(shared, session, call, is_queued).map_err(Stop::Rejected)?;
+            if services.has_strict_slots
+                && !(is_batched && slots::serves_only_key(services, spec, args))
+            {
+                self.check_slots(call).map_err(Stop::Rejected)?;
+            }
+            request::check(shared, &self.session, call, is_queued).map_err(Stop::Rejected)?;
             unless(!self.executor.must_poll(spec), Step::OtherThreads)?;
         }
         if done < Step::Leadership && is_batched && !self.executor.is_open() {
@@ -102,9 +100,8 @@ impl Dispatcher<'_> {
             let checked = match step {
                 Step::Start => Ok(()),
                 Step::Permission => Box::pin(self.authorize(sink, pipeline, call)).await?,
-                Step::Slots => self.check_slots(call).map_err(Stop::Rejected),
                 Step::OtherThreads => {
-                    self.executor.poll_other_threads(spec).await;
+                    self.executor.poll_other_threads().await;
                     Ok(())
                 }
                 Step::Leadership => {
@@ -113,30 +110,30 @@ impl Dispatcher<'_> {
                     }
                     let refusal = self.executor.leadership_error(sink).await;
                     is_forwarded = refusal.is_some() && follower::forwards(self.context, spec);
-                    let refusal = refusal.filter(|_| !self.serves_as_follower(call));
-                    refusal.map(Stop::Refused).map_or(Ok(()), Err)
+                    if let Some(error) = refusal.filter(|_| !self.serves_as_follower(call)) {
+                        Box::pin(self.refuse(sink, pipeline, call, error, is_silent)).await?;
+                        return Ok(None);
+                    }
+                    Ok(())
                 }
                 Step::Level => self.check_level(call, is_batched).await.map_or(Ok(()), Err),
             };
-            // Serving a shard may resume at any moment, and later commands must not overtake.
-            if let (Step::Permission | Step::Slots, Err(Stop::Rejected(reply))) = (step, &checked)
-                && self.context.shared.backend.services.has_strict_slots
-                && errors::is_not_serving(reply)
-            {
-                let error = self.executor.error_behind(reply).unwrap_or(Error::NoLeader);
-                Box::pin(self.stop_pipeline(sink, pipeline, call, &error)).await?;
-            }
             match checked.and_then(|()| self.check(call, step, is_batched, &mut is_forwarded)) {
                 Ok(()) => return Ok(Some(is_forwarded)),
                 Err(next) => stop = next,
             }
         }
-        if let Stop::Refused(error) = stop {
-            Box::pin(self.refuse(sink, pipeline, call, error, is_silent)).await?;
-        } else if let Stop::Answered(reply) = stop {
+        if let Stop::Answered(reply) = stop {
             self.finish_local(pipeline, call, CallStatus::of(&reply), Duration::ZERO);
             self.queue_reply(pipeline, reply, is_silent);
         } else if let Stop::Rejected(error) = stop {
+            // Serving a shard may resume at any moment, and later commands must not overtake.
+            if self.context.shared.backend.services.has_strict_slots
+                && errors::is_not_serving(&error)
+            {
+                let refusal = self.executor.error_behind(&error).unwrap_or(Error::NoLeader);
+                Box::pin(self.stop_pipeline(sink, pipeline, call, &refusal)).await?;
+            }
             if is_known {
                 self.recorder().reject(resolved);
             }

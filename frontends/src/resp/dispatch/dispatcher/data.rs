@@ -31,7 +31,7 @@ impl Dispatcher<'_> {
         let is_admitted = kind == classify::Kind::Data
             && self.session.transaction.queued().is_none()
             && self.login_deadline().is_none()
-            && self.gate.admit(&mut self.session)
+            && self.session.login.admit()
             && self.check(call, Step::Start, true, &mut is_forwarded).is_ok();
         if !is_admitted {
             return false;

@@ -156,7 +156,8 @@ impl<'a> Dispatcher<'a> {
     /// Replies to a request whose command does not exist.
     pub(crate) fn reject_unknown(&mut self, pipeline: &mut PipelineBatch, words: &[&[u8]]) -> Flow {
         let Some((name, args)) = words.split_first() else { return Flow::Continue };
-        if !self.gate.admit(&mut self.session) {
+        self.session.refresh_login(self.context.shared, self.context.client);
+        if !self.session.login.admit() {
             return Flow::Malformed;
         }
         if is_http_word(name) && !self.executor.is_direct() {
@@ -188,7 +189,8 @@ impl<'a> Dispatcher<'a> {
         {
             self.execute(sink, pipeline, call.input).await?;
         }
-        if !self.gate.admit(&mut self.session) {
+        self.session.refresh_login(self.context.shared, self.context.client);
+        if !self.session.login.admit() {
             return Ok(Flow::Malformed);
         }
         let flags @ CallFlags { is_silent, is_tracked } = self.begin_call(&call.command);

@@ -17,25 +17,11 @@ use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::transaction;
 use crate::resp::errors;
 
-/// Returns whether a data command outside a transaction passes [`Dispatcher::check_slots`].
+/// Returns whether a call has one key, which this node serves. It needs no further slot check.
 #[inline(always)]
-pub(super) fn passes(services: &Services, spec: &Spec, args: &[&[u8]]) -> bool {
-    match (services.shards.as_deref(), spec.routing_key(args)) {
-        (Some(shards), Some(key)) => shards.serves(slot_of(key)),
-        (None, Some(_)) => true,
-        (shards, None) => passes_strictly(shards, spec, args),
-    }
-}
-
-#[inline(never)]
-fn passes_strictly(shards: Option<&Shards>, spec: &Spec, args: &[&[u8]]) -> bool {
-    let is_served = match (spec.slots(args), shards) {
-        (KeySlots::Several, _) => false,
-        (KeySlots::One(slot), Some(shards)) => shards.serves(slot),
-        (KeySlots::None, Some(shards)) => shards.is_serving(),
-        (_, None) => true,
-    };
-    is_served && spec.check_in_cluster(args).is_ok()
+pub(super) fn serves_only_key(services: &Services, spec: &Spec, args: &[&[u8]]) -> bool {
+    let serves = |key| services.shards.as_deref().is_none_or(|shards| shards.serves(slot_of(key)));
+    spec.routing_key(args).is_some_and(serves)
 }
 
 /// Rejects a call. With strict slots, it explains a missing subcommand such as CLUSTER SETSLOT.
@@ -50,6 +36,7 @@ pub(super) fn reject(services: &Services, call: &Call<'_>, error: Reply) -> Stop
 
 impl Dispatcher<'_> {
     /// Checks a call's slots, and adds them to those of its transaction.
+    #[inline(never)]
     pub(super) fn check_slots(&mut self, call: &Call<'_>) -> Result<(), Reply> {
         let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
         let slots = match kind {
@@ -60,7 +47,9 @@ impl Dispatcher<'_> {
         if slots == KeySlots::Several {
             return Err(CROSS_SLOT);
         }
-        if let Some(shards) = &self.context.shared.backend.services.shards {
+        if let Some(shards) = &self.context.shared.backend.services.shards
+            && !matches!(slots, KeySlots::One(slot) if shards.serves(slot))
+        {
             if let KeySlots::One(slot) = slots
                 && !shards.owns(slot)
             {
