@@ -7,9 +7,9 @@
 mod access;
 mod connection;
 mod error;
+pub mod responses;
 pub mod retry;
 pub mod shards;
-pub mod status_json;
 
 use std::fmt;
 use std::io::{self, ErrorKind};

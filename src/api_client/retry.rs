@@ -5,6 +5,7 @@ use std::time::Duration;
 use hyper::StatusCode;
 use tokio::time::{Instant, sleep};
 
+use crate::responses::decode_status;
 use crate::{Endpoint, Error, printable};
 
 /// How long a cluster that is temporarily unavailable is retried, and how often.
@@ -21,22 +22,40 @@ pub async fn retry<T, F: Future<Output = Result<T, Error>>>(
     call: impl Fn(Endpoint) -> F,
 ) -> Result<T, Error> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
+    let next = |error: &Error, node: &Endpoint, leader| {
+        let next = match error {
+            Error::Response { leader: Some(_), .. } => leader,
+            Error::Response { status: StatusCode::SERVICE_UNAVAILABLE, .. } => Some(node.clone()),
+            _ => None,
+        };
+        next.filter(|_| Instant::now() < deadline)
+    };
     let mut node = endpoint.clone();
+    match retry_with(&mut node, RETRY_INTERVAL, call, next).await {
+        Err(error) => Err(explain(error, &node).await),
+        result => result,
+    }
+}
+
+/// Repeats `call` until it succeeds. After an error, `next(error, node, redirect_target)` chooses
+/// the next `node`, or returns `None` to give up.
+pub async fn retry_with<T, F: Future<Output = Result<T, Error>>>(
+    node: &mut Endpoint,
+    interval: Duration,
+    mut call: impl FnMut(Endpoint) -> F,
+    mut next: impl FnMut(&Error, &Endpoint, Option<Endpoint>) -> Option<Endpoint>,
+) -> Result<T, Error> {
     loop {
         let error = match call(node.clone()).await {
             Ok(result) => return Ok(result),
             Err(error) => error,
         };
-        let next = match &error {
-            Error::Response { leader: Some(leader), .. } => node.redirect(leader),
-            Error::Response { status: StatusCode::SERVICE_UNAVAILABLE, .. } => Some(node.clone()),
+        let leader = match &error {
+            Error::Response { leader: Some(url), .. } => node.redirect(url),
             _ => None,
         };
-        match next {
-            Some(next) if Instant::now() < deadline => node = next,
-            _ => return Err(explain(error, &node).await),
-        }
-        sleep(RETRY_INTERVAL).await;
+        *node = next(&error, node, leader).ok_or(error)?;
+        sleep(interval).await;
     }
 }
 
@@ -44,8 +63,8 @@ pub async fn retry<T, F: Future<Output = Result<T, Error>>>(
 async fn explain(mut error: Error, endpoint: &Endpoint) -> Error {
     match &mut error {
         Error::TooOld { node } => {
-            if let Some(id) = endpoint.get("/status").await.unwrap_or_default()["id"].as_str() {
-                *node = format!("node {} ({node})", printable(id));
+            if let Some(id) = decode_status(endpoint.get("/status").await.unwrap_or_default()).id {
+                *node = format!("node {} ({node})", printable(&id));
             }
         }
         Error::Response { code, message, .. } => match code.as_str() {

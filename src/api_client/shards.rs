@@ -12,6 +12,7 @@ use raftkv_storage::keyspace::slots::Shard;
 use serde_json::Value;
 use tokio::time::sleep;
 
+use crate::responses::decode_shards;
 use crate::retry::retry;
 use crate::{Endpoint, Error};
 
@@ -53,7 +54,7 @@ impl Deployment {
     }
 
     fn parse(node: &Endpoint, answer: Value) -> Result<Option<Self>, Error> {
-        let map = serde_json::from_value::<ShardMap>(answer).ok().filter(|map| {
+        let map = decode_shards(&answer).filter(|map| {
             map.shard < map.count
                 && map.count <= Shard::COUNT_MAX
                 && map.shards.iter().map(|group| group.shard).eq(0..map.count)

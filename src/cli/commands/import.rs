@@ -84,7 +84,7 @@ fn import(args: &ImportArgs) -> anyhow::Result<Report> {
     }
     let cluster = Cluster::connect(&args.target.endpoint()?)?;
     ensure!(
-        cluster.has_level_6 || !args.replace_all_imports,
+        cluster.has_import_queries() || !args.replace_all_imports,
         "--replace-all-imports needs feature level 6; below it, run FLUSHALL before the import"
     );
     let options = &Options {
@@ -110,7 +110,7 @@ fn import_stored(args: &ImportArgs, options: &Options, cluster: Cluster) -> anyh
         Stored::Raftkv(saved) => saved,
     };
     ensure!(
-        cluster.has_level_6 || args.verify,
+        cluster.imports_backups() || args.verify,
         "importing a backup or an archive needs feature level 6: update every node, then run \
          'raftkv cluster upgrade --endpoint URL'"
     );

@@ -9,7 +9,7 @@ use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
-use raftkv_api_client::{Endpoint, printable, shards};
+use raftkv_api_client::{Endpoint, printable, responses, shards};
 use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::keyspace::slots::{Shard, slot_of};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, import, rdb_file, script};
@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use super::aof;
-use super::group::Group;
+use super::group::{Description, Group};
 use super::state::CombinedState;
 use crate::runtime;
 
@@ -41,15 +41,23 @@ pub(super) struct Limits {
 
 impl Limits {
     /// Reads each group's answer to `GET /import`.
-    fn of(answers: &[Value], endpoint: &Endpoint) -> anyhow::Result<Self> {
-        let lowest = |name: &str| answers.iter().map(|it| it[name].as_u64()).min().flatten();
-        let number = |name| lowest(name).with_context(|| format!("{endpoint} reports no {name}"));
-        let has_level_6 = lowest("feature_level") >= Some(FeatureLevel::V6.0.into());
+    fn of(answers: &[Description], endpoint: &Endpoint) -> anyhow::Result<Self> {
+        let lowest = |name, field: fn(&Description) -> Option<u64>| {
+            let lowest = answers.iter().map(field).min().flatten();
+            lowest.with_context(|| format!("{endpoint} reports no {name}"))
+        };
+        let level = answers.iter().map(|it| it.feature_level).min().flatten().map(FeatureLevel);
         Ok(Self {
-            value_bytes_max: number("max_value_bytes")? as usize,
-            request_bytes_max: (number("max_body_bytes")? as usize).saturating_sub(OVERHEAD_BYTES),
-            level: if has_level_6 { FeatureLevel::V6 } else { FeatureLevel::V4 },
-            time_ms: number("time_ms")?,
+            value_bytes_max: lowest("max_value_bytes", |it| it.max_value_bytes)? as usize,
+            request_bytes_max: (lowest("max_body_bytes", |it| it.max_body_bytes)? as usize)
+                .saturating_sub(OVERHEAD_BYTES),
+            // The importer has one encoding for level 6 and above, and one for the levels below.
+            level: if level >= Some(FeatureLevel::V6) {
+                FeatureLevel::V6
+            } else {
+                FeatureLevel::V4
+            },
+            time_ms: lowest("time_ms", |it| it.time_ms)?,
             shards: endpoint.shard(),
         })
     }
@@ -78,11 +86,16 @@ impl Limits {
     }
 }
 
+/// The outcome of one command in the answer to `POST /command`.
+#[derive(serde::Deserialize)]
+#[serde(untagged)]
+enum PipelineEntry {
+    Done { result: Value },
+    Failed { message: String },
+}
+
 pub(crate) struct Cluster {
     pub(super) limits: Limits,
-    /// Whether the cluster has feature level 6. Below that it cannot list its imports, or tell
-    /// their keys from those of clients.
-    pub(crate) has_level_6: bool,
     groups: Vec<Group>,
     /// The latest time that a group has reported, and when that was.
     clock: (u64, Instant),
@@ -97,11 +110,20 @@ impl Cluster {
         let mut groups: Vec<_> = endpoints.into_iter().map(Group::new).collect();
         let answers = runtime.block_on(each(&mut groups, async |_, it| it.describe().await))?;
         let limits = Limits::of(&answers, groups[0].endpoint())?;
-        let time_ms = answers.iter().filter_map(|it| it["time_ms"].as_u64()).fold(0, u64::max);
-        let (has_level_6, clock) = (limits.level.follows_redis_8_8(), (time_ms, Instant::now()));
-        let mut cluster = Self { limits, has_level_6, groups, clock, runtime };
+        let time_ms = answers.iter().filter_map(|it| it.time_ms).fold(0, u64::max);
+        let mut cluster = Self { limits, groups, clock: (time_ms, Instant::now()), runtime };
         cluster.find_members();
         Ok(cluster)
+    }
+
+    /// Returns whether the cluster answers [`Self::query`], and so can list its imports.
+    pub(crate) fn has_import_queries(&self) -> bool {
+        self.limits.level >= FeatureLevel::V6
+    }
+
+    /// Returns whether the cluster accepts the keys of a raftkv backup or archive.
+    pub(crate) fn imports_backups(&self) -> bool {
+        self.limits.level >= FeatureLevel::V6
     }
 
     /// Runs `work(index, group)` for all groups concurrently. An error cancels no other call.
@@ -164,14 +186,16 @@ impl Cluster {
             Err(error) if error.is_refusal() => return Ok(Err(error.to_string())),
             body => body?,
         };
-        let entries: Value = serde_json::from_slice(&body).context("the reply is malformed")?;
-        let message = || printable(entries[0]["message"].as_str().unwrap_or_default());
-        Ok(entries[0].get("result").cloned().ok_or_else(message))
+        let (entry,) = serde_json::from_slice(&body).context("the reply is malformed")?;
+        Ok(match entry {
+            PipelineEntry::Done { result } => Ok(result),
+            PipelineEntry::Failed { message } => Err(printable(&message)),
+        })
     }
 
     /// Returns the names of a database's search indexes, or `None` if FT._LIST fails.
     pub(super) fn index_names(&mut self, db: u64) -> Option<Vec<Vec<u8>>> {
-        if !self.has_level_6 {
+        if !self.limits.level.follows_redis_8_8() {
             return Some(Vec::new());
         }
         let bytes = |name: &Value| match name.as_str() {
@@ -240,12 +264,12 @@ impl Cluster {
 
     /// Returns the number of keys in all databases.
     pub(super) fn keys(&mut self) -> anyhow::Result<u64> {
-        if self.has_level_6 {
+        if self.has_import_queries() {
             return Ok(self.query(&import::keys())?.iter().sum::<i64>().cast_unsigned());
         }
         // A cluster below feature level 6 has no shards, so the first group has all keys.
         let status = self.runtime.block_on(self.groups[0].get("/status"))?;
-        status["keys"].as_u64().context("the cluster reports no number of keys")
+        responses::decode_status(status).keys.context("the cluster reports no number of keys")
     }
 
     /// Runs a FUNCTION subcommand in every group. Returns the first error reply, or else OK.

@@ -8,9 +8,11 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 use bytes::Bytes;
 use hyper::Method;
-use raftkv_api_client::retry::retry;
+use raftkv_api_client::retry::{retry, retry_with};
 use raftkv_api_client::{Connection, Endpoint, Error};
 use raftkv_storage::keyspace::{Reply, reply_codec};
+use raftkv_storage::members::ClusterStatus;
+use serde::Deserialize;
 use serde_json::Value;
 
 use super::cache::Cache;
@@ -18,6 +20,16 @@ use crate::output::Progress;
 
 const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The answer to `GET /import`.
+#[derive(Default, Deserialize)]
+pub(super) struct Description {
+    pub(super) max_value_bytes: Option<u64>,
+    pub(super) max_body_bytes: Option<u64>,
+    pub(super) feature_level: Option<u32>,
+    pub(super) time_ms: Option<u64>,
+    cache: Option<Cache>,
+}
 
 pub(super) struct Group {
     /// Whether to wait for an unavailable group without a time limit.
@@ -54,19 +66,19 @@ impl Group {
     }
 
     /// Fetches the group's limits from `GET /import`, and stores its cache settings.
-    pub(super) async fn describe(&mut self) -> anyhow::Result<Value> {
-        let answer = self.get("/import").await?;
-        self.cache = Cache::of(&answer);
+    pub(super) async fn describe(&mut self) -> anyhow::Result<Description> {
+        let mut answer = Description::deserialize(self.get("/import").await?).unwrap_or_default();
+        self.cache = answer.cache.take();
         Ok(answer)
     }
 
     /// Fetches the group's member list, to fail over to if the current node fails.
     pub(super) async fn find_members(&mut self) {
         let node = &self.connection.endpoint;
-        let Ok(status) = node.get("/cluster/status").await else { return };
-        let members = status["members"].as_array().into_iter().flatten();
+        let status = node.get("/cluster/status").await.map(ClusterStatus::deserialize);
+        let Ok(Ok(ClusterStatus { members, .. })) = status else { return };
         self.endpoints.truncate(1);
-        self.endpoints.extend(members.filter_map(|it| node.redirect(it["http"].as_str()?)));
+        self.endpoints.extend(members.iter().filter_map(|it| node.redirect(&it.addresses.http)));
     }
 
     /// Runs an encoded batch, and returns its replies.
@@ -83,25 +95,28 @@ impl Group {
     ) -> Result<Bytes, Error> {
         let (request, started, mut progress) =
             (Bytes::from(request), Instant::now(), Progress::start());
-        let mut others = self.endpoints.iter().cycle();
-        loop {
-            let call = self.connection.call(Method::POST, path, media_type, request.clone());
-            let error = match Box::pin(call).await {
-                Ok(body) => return Ok(body),
-                Err(error) => error,
-            };
+        // Only the first attempt uses the open connection.
+        let unconnected = Connection::new(self.endpoint().clone());
+        let mut open = Some(std::mem::replace(&mut self.connection, unconnected));
+        let call = |node| {
+            let mut connection = open.take().unwrap_or_else(|| Connection::new(node));
+            let request = request.clone();
+            Box::pin(async move {
+                Ok((connection.call(Method::POST, path, media_type, request).await?, connection))
+            })
+        };
+        let (name, mut others) = (self.name(), self.endpoints.iter().cycle());
+        let next = |error: &Error, _: &Endpoint, leader: Option<Endpoint>| {
             if error.is_refusal() || !self.retries_forever && started.elapsed() > RETRY_TIMEOUT {
-                return Err(error);
+                return None;
             }
-            progress.update(format_args!("waiting for {}: {error}", self.name()));
-            let leader = match &error {
-                Error::Response { leader: Some(url), .. } => self.connection.endpoint.redirect(url),
-                _ => None,
-            };
-            let next = leader.or_else(|| others.next().cloned());
-            self.connection = Connection::new(next.expect("there is an endpoint"));
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
+            progress.update(format_args!("waiting for {name}: {error}"));
+            leader.or_else(|| others.next().cloned())
+        };
+        let (body, connection) =
+            retry_with(&mut self.connection.endpoint, RETRY_INTERVAL, call, next).await?;
+        self.connection = connection;
+        Ok(body)
     }
 
     /// Writes an RDB file of the group's data.

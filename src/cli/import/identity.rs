@@ -45,7 +45,8 @@ pub(super) fn continues(history: &str, ids: &[String]) -> bool {
 /// Returns the imports that the cluster remembers, the latest first. Below feature level 6 it lists
 /// none.
 pub(super) fn all_imports(cluster: &mut Cluster) -> anyhow::Result<Vec<(u64, Record)>> {
-    let ids = if cluster.has_level_6 { cluster.query(&import::ids())? } else { Vec::new() };
+    let ids =
+        if cluster.has_import_queries() { cluster.query(&import::ids())? } else { Vec::new() };
     let mut imports = Vec::new();
     for id in ids.into_iter().map(i64::cast_unsigned).collect::<BTreeSet<_>>() {
         imports.extend(cluster.import_state(id)?.record.map(|record| (id, record)));

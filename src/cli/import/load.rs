@@ -72,7 +72,8 @@ pub(super) fn run(
 /// Returns the start of a position, which ends with a number of items. From feature level 6 on the
 /// same files have other items, because streams keep their idempotent producers.
 fn label(steps: &Steps, survey: &Survey) -> String {
-    format!("file{} {:x}", if steps.cluster.has_level_6 { "6" } else { "" }, survey.checksum)
+    let suffix = if steps.cluster.limits.level.follows_redis_8_8() { "6" } else { "" };
+    format!("file{suffix} {:x}", survey.checksum)
 }
 
 /// Returns, for each group, how many items an earlier import of the same files has written.

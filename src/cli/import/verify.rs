@@ -285,7 +285,7 @@ fn are_imported(
     import: Option<u64>,
 ) -> anyhow::Result<Vec<bool>> {
     let Some(id) = import.filter(|_| !keys.is_empty()) else { return Ok(vec![true; keys.len()]) };
-    if !cluster.has_level_6 {
+    if !cluster.has_import_queries() {
         let old_dbs = cluster.import_state(id)?.record.map(|record| record.old_dbs);
         return Ok(keys
             .iter()

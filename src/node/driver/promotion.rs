@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use raftkv_api_client::responses::Health;
 use raftkv_frontends::backend::{LogEnd, SiteState};
 use raftkv_replica::Replica;
 use raftkv_storage::members::MemberStatus;
@@ -42,7 +43,7 @@ fn reaches_voters(replica: &Replica) -> bool {
     let (raft, view) = (replica.raft(), replica.cluster_status());
     let can_vote = |id: &&NodeId| {
         let row = view.members.iter().find(|row| row.id == id.as_str());
-        row.is_some_and(|row| ["healthy", "degraded"].contains(&row.health.as_str()))
+        row.is_some_and(|row| matches!(Health::of(row), Health::Healthy | Health::Degraded))
     };
     let has_majority = |ids: &BTreeSet<NodeId>| {
         ids.is_empty() || ids.iter().filter(can_vote).count() * 2 > ids.len()

@@ -8,7 +8,7 @@ use proto::admin_client::AdminClient;
 use proto::admin_server::{Admin, AdminServer};
 use proto::change_request::Change;
 use proto::{Action, AdminRequest, AdminResponse, ChangeRequest, StatusRequest, StatusResponse};
-use raftkv_api_client::status_json;
+use raftkv_api_client::responses;
 use raftkv_frontends::backend::{Backend, Store};
 use raftkv_frontends::console::NodeState;
 use raftkv_frontends::{AdminAction, Error, barrier};
@@ -71,7 +71,7 @@ impl Leader {
     pub(super) async fn status(mut self, is_linearizable: bool) -> Option<ClusterStatus> {
         let request = StatusRequest { cluster: self.cluster, is_linearizable };
         let response = self.client.get_status(request).await;
-        status_json::decode_cluster(&response.ok()?.into_inner().json)
+        responses::decode_cluster(&response.ok()?.into_inner().json)
     }
 }
 
@@ -79,7 +79,7 @@ impl Leader {
 pub(super) async fn inspect(store: &dyn Store, channel: Channel) -> Option<NodeState> {
     let request = StatusRequest { cluster: cluster_id(store), is_linearizable: false };
     let response = AdminClient::new(channel).inspect(request).await.ok()?;
-    status_json::decode_node(&response.into_inner().json)
+    responses::decode_node(&response.into_inner().json)
 }
 
 pub(crate) type Server = AdminServer<Service>;
@@ -124,14 +124,14 @@ impl Admin for Service {
             barrier::attempt(&*self.0.store).await.map_err(|error| encode_error(&error))?;
         }
         let status = self.0.admin.cluster_status().await.map_err(|error| encode_error(&error))?;
-        status_response(status_json::encode_cluster(&status))
+        status_response(responses::encode_cluster(&status))
     }
 
     async fn inspect(&self, request: Request<StatusRequest>) -> CallResult<StatusResponse> {
         self.check_cluster(&request.get_ref().cluster)?;
         let node = self.0.store.cluster().borrow().node;
         let state = self.0.admin.inspect(node).await.map_err(|error| encode_error(&error))?;
-        status_response(status_json::encode_node(state.as_ref()))
+        status_response(responses::encode_node(state.as_ref()))
     }
 }
 

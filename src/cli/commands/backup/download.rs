@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context, ensure};
 use bytes::Bytes;
-use raftkv_api_client::{Download, Endpoint, Error};
+use raftkv_api_client::{Download, Endpoint, Error, responses};
 use raftkv_archive as archive;
 use raftkv_archive::{Access, Location, Upload};
 use raftkv_replica::persist::backup::Tee;
@@ -58,7 +58,8 @@ pub(crate) async fn save<T: Send + 'static>(
         Some(_) => None,
         None => signals.interrupt(endpoint.get("/status")).await?.ok(),
     };
-    let data_bytes = status.and_then(|it| it["used_memory_dataset"].as_u64()).unwrap_or(0);
+    let data_bytes =
+        status.and_then(|it| responses::decode_status(it).used_memory_dataset).unwrap_or(0);
     let place = location.clone();
     // Opening a named pipe waits for its reader.
     let open = spawn_blocking(move || {

@@ -10,6 +10,7 @@ mod switch_site;
 use std::time::Duration;
 
 use anyhow::Context;
+use raftkv_api_client::responses::{ChangeResult, decode_change};
 use raftkv_api_client::shards::Deployment;
 use raftkv_api_client::{Endpoint, printable};
 use raftkv_config::flags::units::time_in;
@@ -127,7 +128,7 @@ impl Change {
         let endpoint = &target.endpoint()?;
         let state = format!("waiting for {endpoint} to confirm the change");
         let json = Progress::start().during(&state, Box::pin(self.route(endpoint, shard))).await?;
-        Ok(Report { text: printable(&self.describe(&json)), json })
+        Ok(Report { text: printable(&self.describe(decode_change(&json))), json })
     }
 
     fn node(self) -> Option<NodeId> {
@@ -160,19 +161,18 @@ impl Change {
         remote::change(endpoint, path, &body, expected).await
     }
 
-    fn describe(self, answer: &Value) -> String {
-        let is_changed = answer["changed"] == true;
-        let now = if is_changed { "now" } else { "already" };
+    fn describe(self, answer: ChangeResult) -> String {
+        let now = if answer.changed { "now" } else { "already" };
         match self {
-            Self::Remove { id } if is_changed => format!("removed node {id}"),
+            Self::Remove { id } if answer.changed => format!("removed node {id}"),
             Self::Remove { id } => format!("node {id} is already removed"),
             Self::Promote { id } => format!("node {id} is {now} a voter"),
-            Self::TransferLeader { .. } => match answer["leader"].as_str() {
+            Self::TransferLeader { .. } => match answer.leader {
                 Some(leader) => format!("node {leader} is {now} the leader"),
                 None => "leadership was transferred".to_owned(),
             },
-            Self::Upgrade => format!("the cluster is at feature level {}", answer["feature_level"]),
-            Self::ResetClock => format!("log time moved back by {} ms", answer["moved_back_ms"]),
+            Self::Upgrade => format!("the cluster is at feature level {}", answer.feature_level),
+            Self::ResetClock => format!("log time moved back by {} ms", answer.moved_back_ms),
         }
     }
 }
@@ -187,6 +187,6 @@ async fn upgrade_all(deployment: &Deployment) -> anyhow::Result<Value> {
         answer["shard"] = shard.index().into();
         shards.push(answer);
     }
-    let lowest = shards.iter().filter_map(|answer| answer["feature_level"].as_u64()).min();
+    let lowest = shards.iter().map(|answer| decode_change(answer).feature_level).min();
     Ok(json!({ "feature_level": lowest, "shards": shards }))
 }

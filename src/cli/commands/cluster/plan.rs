@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftkv_api_client::responses::{Health, is_leader};
 use raftkv_storage::members::MemberStatus;
 
 #[derive(Debug, PartialEq, Eq)]
@@ -111,7 +112,7 @@ fn voters_step(
     // Remove dead voters first, as they only enlarge the quorum. Among equally healthy voters,
     // remove the node that takes our requests last, because a removed node exits.
     let order = |it: &&MemberStatus| {
-        (!is_unreachable(it), is_healthy(it), it.id == answering, it.role == "leader")
+        (!is_unreachable(it), is_healthy(it), it.id == answering, is_leader(it))
     };
     match surplus.min_by_key(order) {
         Some(voter) => {
@@ -157,11 +158,11 @@ fn is_replica(member: &MemberStatus) -> bool {
 }
 
 pub(super) fn is_healthy(member: &MemberStatus) -> bool {
-    member.health == "healthy"
+    Health::of(member) == Health::Healthy
 }
 
 pub(super) fn is_unreachable(member: &MemberStatus) -> bool {
-    member.health == "unreachable"
+    Health::of(member) == Health::Unreachable
 }
 
 fn names(members: &[MemberStatus], holds: impl Fn(&MemberStatus) -> bool) -> String {

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context;
-use raftkv_api_client::{Endpoint, Error, printable};
+use raftkv_api_client::{Endpoint, Error, printable, responses};
 use raftkv_config::addresses::{parse_host_port, parse_peers, url_host};
 use raftkv_storage::members::{Addresses, ClusterStatus, MemberStatus};
 use serde_json::json;
@@ -102,8 +102,8 @@ impl Changes {
         loop {
             let status = status::fetch(&self.endpoint).await?;
             let own = self.endpoint.get("/status").await.unwrap_or_default();
-            let own = own["id"].as_str().unwrap_or_default();
-            let step = next_step(&status.members, &wanted.0, own);
+            let own = responses::decode_status(own).id.unwrap_or_default();
+            let step = next_step(&status.members, &wanted.0, &own);
             self.is_removing = matches!(step, Step::Remove(_));
             match &step {
                 Step::Refuse(reason) => return Err(self.stop("failed", reason)),
@@ -123,7 +123,7 @@ impl Changes {
                     self.add(id, &wanted.0[id], &wanted.kept(&status)).await?;
                 }
                 Step::Remove(id) => {
-                    if id == own
+                    if *id == own
                         && let Some(other) = self.endpoint.redirect(&wanted.kept(&status).http)
                     {
                         self.endpoint = other;

@@ -5,6 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use comfy_table::{Table, presets};
 use futures_util::future::join_all;
+use raftkv_api_client::responses::{Health, is_leader};
 use raftkv_api_client::shards::Deployment;
 use raftkv_api_client::{Endpoint, printable};
 use raftkv_frontends::http::ShardMember;
@@ -112,19 +113,18 @@ async fn report_group(endpoint: &Endpoint, is_check: bool) -> anyhow::Result<Rep
 }
 
 fn has_reachable_leader(status: &ClusterStatus) -> bool {
-    let is_leader =
-        |member: &MemberStatus| member.role == "leader" && member.health != "unreachable";
-    status.leader.as_ref() == Some(&status.reported_by) || status.members.iter().any(is_leader)
+    let leads = |member| is_leader(member) && !is_unreachable(member);
+    status.leader.as_ref() == Some(&status.reported_by) || status.members.iter().any(leads)
 }
 
 /// Returns the reasons for which `--check` fails, apart from a missing leader.
 fn problems(status: &ClusterStatus) -> Vec<String> {
     let mut problems = Vec::new();
-    for MemberStatus { id, health, not_ready, alarms, .. } in &status.members {
+    for member @ MemberStatus { id, health, not_ready, alarms, .. } in &status.members {
         match not_ready {
             Some(reason) => problems.push(format!("node {id} is not ready ({})", reason.code)),
-            None if health != "healthy" => problems.push(format!("node {id} is {health}")),
-            None => {}
+            None if Health::of(member) == Health::Healthy => {}
+            None => problems.push(format!("node {id} is {health}")),
         }
         problems.extend(alarms.iter().map(|alarm| format!("node {id} has alarm {}", alarm.code)));
     }

@@ -1,6 +1,6 @@
 //! `raftkv cluster switch-site`. With shards, it checks all groups before it switches the first.
 
-use raftkv_api_client::Endpoint;
+use raftkv_api_client::{Endpoint, responses};
 use raftkv_storage::members::{Site, parse_site};
 use serde_json::json;
 
@@ -52,7 +52,7 @@ async fn send(groups: &[Endpoint], site: Site, dry_run: bool) -> anyhow::Result<
             Some(shard) => error.context(format!("the switch stopped at {shard}; repeat it")),
             None => error,
         })?;
-        changed |= answer["changed"] == true;
+        changed |= responses::decode_change(&answer).changed;
     }
     Ok(changed)
 }

@@ -19,7 +19,7 @@ use raftkv_storage::keyspace::acl::Hash;
 use raftkv_storage::types::NodeId;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
@@ -246,10 +246,10 @@ impl Playground {
         }
         let body = response.into_body().collect().await.map(|body| body.to_bytes());
         let body = body.map_err(|_| unavailable("stopped", "the node has stopped; try again"))?;
-        let session: Value = serde_json::from_slice(&body).unwrap_or_default();
+        let session = serde_json::from_slice::<Session>(&body);
         let mut admins = self.admins();
         admins.retain(|known| *known != hash);
-        if session["admin"] != true {
+        if !session.is_ok_and(|session| session.admin) {
             let message = "the playground needs an admin user who may read all keys";
             return Err(error(StatusCode::FORBIDDEN, "forbidden", message));
         }
@@ -261,6 +261,12 @@ impl Playground {
     fn admins(&self) -> MutexGuard<'_, VecDeque<Hash>> {
         self.admins.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// The answer to `GET /ui/api/session`.
+#[derive(Deserialize)]
+struct Session {
+    admin: bool,
 }
 
 fn credentials(headers: &HeaderMap) -> Hash {

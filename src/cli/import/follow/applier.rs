@@ -73,7 +73,7 @@ impl<'a> Applier<'a> {
         shared.has_stale_keys = extras.has_stale_keys;
         shared.tolerance.others_than = Some(steps.id).filter(|_| !extras.has_stale_keys);
         shared.tolerance.other_libraries = extras.has_other_libraries;
-        shared.detects_expiry = steps.cluster.has_level_6;
+        shared.detects_expiry = steps.cluster.has_import_queries();
         link.is_copied.store(true, SeqCst);
         Ok(applier)
     }

@@ -50,7 +50,7 @@ impl Writes {
         if self.has_other_writes || self.deleted.is_empty() {
             return Ok(false);
         }
-        if !cluster.has_level_6 {
+        if !cluster.has_import_queries() {
             return Ok(true);
         }
         let request = |keys: &[_]| import::lasting(CLOCK_MARGIN_MS, keys);

@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use anyhow::{anyhow, bail, ensure};
 use raftkv_api_client as api_client;
-use raftkv_api_client::{Access, Endpoint, Trust, status_json};
+use raftkv_api_client::responses::{self, Health};
+use raftkv_api_client::{Access, Endpoint, Trust};
 use raftkv_config::Config;
 use raftkv_config::flags::credentials::Credentials;
 use raftkv_frontends::backend::{Admin, Store};
@@ -206,8 +207,7 @@ impl Joiner {
         let Ok(Ok(map)) = timeout(CHECK_TIMEOUT, endpoint.get("/shards")).await else {
             return Ok(());
         };
-        let number = |name| u16::try_from(map.get(name)?.as_u64()?).ok();
-        let theirs = number("shard").and_then(|index| Shard::new(index, number("count")?));
+        let theirs = responses::decode_shards(&map).and_then(|it| Shard::new(it.shard, it.count));
         ensure!(
             theirs == self.shard,
             "cannot join: {endpoint} is {}; give this node the same --shards and --shard",
@@ -245,7 +245,8 @@ impl Joiner {
         let (id, learner) = (self.node.as_str(), self.stays_learner);
         let body = json!({"id": id, "grpc": grpc, "http": http, "resp": resp, "learner": learner});
         let answer = to.post("/cluster/join", &body).await?;
-        let cluster = answer["cluster"].as_str().and_then(parse_cluster_id);
+        let cluster =
+            responses::decode_change(&answer).cluster.as_deref().and_then(parse_cluster_id);
         Ok((cluster.ok_or_else(|| to.no_answer(anyhow!("no cluster id")))?, grpc))
     }
 
@@ -311,7 +312,7 @@ impl Joiner {
 
     async fn view(endpoint: Endpoint) -> Option<(Endpoint, ClusterStatus)> {
         let view = timeout(CHECK_TIMEOUT, endpoint.get("/cluster/status")).await.ok()?.ok()?;
-        Some((endpoint, status_json::decode_cluster(&view.to_string())?))
+        Some((endpoint, responses::decode_cluster(&view.to_string())?))
     }
 
     /// Lets the members in these views connect, before the log names them.
@@ -352,8 +353,8 @@ impl Joiner {
             for hint in views.iter().filter_map(reporter) {
                 handle.notify(Control::Hint(Box::new(hint))).await;
             }
-            let mut rows = views.iter().filter_map(|view| self.own_row(view));
-            let is_unreachable = !has_log || rows.any(|row| row.health == "unreachable");
+            let mut health = views.iter().filter_map(|view| self.own_row(view)).map(Health::of);
+            let is_unreachable = !has_log || health.any(|it| it == Health::Unreachable);
             if is_unreachable && local.leader.is_none() && Instant::now() >= log_at {
                 log_at = Instant::now() + LOG_INTERVAL;
                 warn!(

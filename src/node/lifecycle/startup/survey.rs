@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
-use raftkv_api_client::Endpoint;
+use raftkv_api_client::{Endpoint, responses};
 use raftkv_config::{ArchiveConfig, Config};
 use raftkv_frontends::vital::vital;
 use raftkv_replica::LISTENING_MS;
@@ -178,8 +178,9 @@ impl Survey {
 /// Returns the `--join` nodes if all report in `/livez`, which needs no login, that they are empty.
 async fn ask_seeds(config: &Config, endpoints: &[Endpoint]) -> Option<Seeds> {
     let ask = |endpoint: Endpoint| async move {
-        let offer = &timeout(ANSWER_TIMEOUT, endpoint.get("/livez")).await.ok()?.ok()?["empty"];
-        Some((offer["id"].as_str()?.parse().ok()?, offer["may_found"].as_bool()?))
+        let answer = timeout(ANSWER_TIMEOUT, endpoint.get("/livez")).await.ok()?.ok()?;
+        responses::decode_empty_node(&answer)
+            .and_then(|it| Some((it.id.parse().ok()?, it.may_found)))
     };
     let calls: JoinSet<_> = endpoints.iter().cloned().map(ask).collect();
     let offers: Vec<_> = calls.join_all().await.into_iter().collect::<Option<_>>()?;

@@ -6,6 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use futures_util::future::{join_all, try_join_all};
 use raftkv_api_client::Endpoint;
+use raftkv_api_client::responses::Health;
 use raftkv_frontends::backend::SiteState;
 use raftkv_storage::members::{Addresses, ClusterStatus, MemberStatus, Site};
 use serde_json::json;
@@ -98,7 +99,8 @@ async fn wait(group: &Endpoint, nodes: &[&MemberStatus]) -> anyhow::Result<Vec<S
             view.leader.as_ref() == Some(&view.reported_by) && !view.change_in_progress;
         let mut late = view.members;
         late.retain(|it| {
-            nodes.iter().any(|node| node.id == it.id) && !(is_current && it.health == "healthy")
+            nodes.iter().any(|node| node.id == it.id)
+                && !(is_current && Health::of(it) == Health::Healthy)
         });
         if join_all(late.iter().map(|member| is_busy(group, member))).await.contains(&true) {
             progress_at = Instant::now();
@@ -113,7 +115,7 @@ async fn wait(group: &Endpoint, nodes: &[&MemberStatus]) -> anyhow::Result<Vec<S
 /// Returns whether a node copies the new data, or still loads its old data.
 async fn is_busy(group: &Endpoint, member: &MemberStatus) -> bool {
     match group.redirect(&member.addresses.http) {
-        _ if member.health == "catching_up" => true,
+        _ if Health::of(member) == Health::CatchingUp => true,
         Some(node) => state_of(&node).await.is_err_and(|error| is_restarting(&error)),
         None => false,
     }
