@@ -405,6 +405,11 @@ pub struct MemberStatus {
     pub addresses: Addresses,
 }
 
+impl MemberStatus {
+    /// The [`health`](Self::health) of a member that does not answer.
+    pub const UNREACHABLE: &'static str = "unreachable";
+}
+
 /// A duration that JSON and text show in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "f64", into = "f64")]

@@ -1,17 +1,12 @@
 //! The routes under `/ui/api/`, which the web console calls.
 
-use std::convert::Infallible;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use axum::body::{Body, HttpBody};
 use axum::extract::{Extension, Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
 use bytes::{Bytes, BytesMut};
-use hyper::body::Frame;
 use raftkv_storage::members::{ClusterStatus, MEMBERS_MAX};
 use raftkv_storage::types::NodeId;
 use raftkv_storage::verdict::Verdict;
@@ -146,11 +141,12 @@ pub(crate) async fn commands(
     let (ours, stream) = tokio::io::duplex(CHUNK_BYTES);
     let (peer, caller) = (requester.login.peer(), Arc::clone(requester.caller()?));
     server.connect(Tunnel { stream, peer, caller, db, permit });
-    let (sender, replies) = mpsc::channel(1);
+    let (sender, mut replies) = mpsc::channel(1);
     task::spawn(async move {
         let _ = tokio::time::timeout(COMMANDS_TIMEOUT, exchange(ours, received, sender)).await;
     });
-    Ok(response::with_type(StatusCode::OK, Body::new(Replies(replies)), RESP))
+    let stream = response::streamed(move |context| replies.poll_recv(context));
+    Ok(response::with_type(StatusCode::OK, stream, RESP))
 }
 
 /// Fails unless the body is a sequence of complete commands. [`QUIT`] would otherwise become a part
@@ -190,19 +186,5 @@ async fn exchange(stream: DuplexStream, commands: Received, replies: mpsc::Sende
     tokio::select! {
         () = send => {}
         () = receive => {}
-    }
-}
-
-struct Replies(mpsc::Receiver<Bytes>);
-
-impl HttpBody for Replies {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.0.poll_recv(context).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
     }
 }

@@ -3,17 +3,15 @@
 //! Clients take every `data:` line as a message, so a line break in a field could forge one. Such a
 //! field is written as a JSON string, which `@upstash/redis` decodes to the original text.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::Poll;
 
-use axum::body::{Body, HttpBody};
+use axum::body::Body;
 use bytes::Bytes;
-use hyper::body::Frame;
 use tokio::sync::mpsc;
 
+use crate::http::message::response;
 use crate::http::watch::window::Window;
 
 /// A longer field is encoded and sent in pieces of this size.
@@ -33,10 +31,10 @@ pub(super) struct Events {
 impl Events {
     /// Returns a writer, and the response body that it feeds.
     pub(super) fn new() -> (Self, Body) {
-        let (sender, receiver) = mpsc::unbounded_channel();
+        let (sender, mut receiver) = mpsc::unbounded_channel();
         let events =
             Self { sender, window: Arc::default(), output: Vec::new(), is_within_event: false };
-        (events, Body::new(Pieces(receiver)))
+        (events, response::streamed(move |context| receiver.poll_recv(context)))
     }
 
     /// Resolves when the body is dropped.
@@ -124,18 +122,4 @@ fn piece_length(field: &[u8]) -> usize {
     }
     let starts_character = |end: &usize| field[*end] & 0xc0 != 0x80;
     (PIECE_BYTES - 3..=PIECE_BYTES).rev().find(starts_character).unwrap_or(PIECE_BYTES)
-}
-
-struct Pieces(mpsc::UnboundedReceiver<Bytes>);
-
-impl HttpBody for Pieces {
-    type Data = Bytes;
-    type Error = Infallible;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        self.0.poll_recv(context).map(|piece| piece.map(|piece| Ok(Frame::data(piece))))
-    }
 }

@@ -135,11 +135,8 @@ pub(super) async fn run(
     Ok(Some(reply))
 }
 
-async fn begin_tracking(
-    ClientContext { shared, client }: ClientContext<'_>,
-    call: &Call,
-    is_tracked: bool,
-) {
+async fn begin_tracking(context: ClientContext<'_>, call: &Call, is_tracked: bool) {
+    let ClientContext { shared, client } = context;
     let args = call.args();
     shared.tracking.begin(client.id, call.spec, &args, is_tracked).await;
     // Only a move names a key on which it does not wait.

@@ -12,10 +12,8 @@ use crate::backend::command_request::Delivery;
 const DELIVERY_BYTES_MAX: usize = 32 << 10;
 
 /// Relays messages until the server stops or the receiver is dropped.
-pub(super) async fn run(
-    ClientContext { shared, client }: ClientContext<'_>,
-    receiver: mpsc::Sender<Delivery>,
-) {
+pub(super) async fn run(context: ClientContext<'_>, receiver: mpsc::Sender<Delivery>) {
+    let ClientContext { shared, client } = context;
     shared.runtimes.register();
     while !client.is_stopping() {
         let Some(end) = client.mailbox.end() else {

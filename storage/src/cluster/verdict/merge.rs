@@ -8,7 +8,7 @@ const CUT_OFF: &str = "it is cut off from the other voters, which have a quorum;
 const OLD_ADVICE: &str = "; start or repair those nodes";
 
 pub(super) fn is_unreachable(member: &MemberStatus) -> bool {
-    member.health == "unreachable"
+    member.health == MemberStatus::UNREACHABLE
 }
 
 fn row<'a>(view: &'a ClusterStatus, id: &str) -> Option<&'a MemberStatus> {

@@ -20,11 +20,7 @@ use crate::keyspace::values::hyperloglog::{self, Registers, View};
 use crate::keyspace::values::value::Str;
 
 pub(super) const SPECS: &[Spec] = &Family::new("hyperloglog", &[F::CAT_HYPERLOGLOG]).of([
-    Spec::write_key(368, "pfadd", -2, pfadd)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW insert"])
-        .since("2.8.9")
-        .dry_run_if(ANY),
+    Spec::write_key(368, "pfadd", -2, pfadd).inserts().since("2.8.9").dry_run_if(ANY),
     Spec::read(369, "pfcount", -2, pfcount)
         .keys_at(1, -1, 1)
         .key_flags(&["RW access"])

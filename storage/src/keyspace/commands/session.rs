@@ -10,6 +10,9 @@ use crate::keyspace::spec::flags::Flags as F;
 const BEFORE_LOGIN: &[F] =
     &[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::NO_AUTH, F::ALLOW_BUSY, F::CAT_CONNECTION];
 
+/// The flags of the simple commands that concern only the connection.
+const CONNECTION: &[F] = &[F::LOADING, F::STALE, F::FAST, F::CAT_CONNECTION];
+
 /// The flags of the commands that prepare or discard a transaction.
 const TRANSACTION: &[F] =
     &[F::NOSCRIPT, F::LOADING, F::STALE, F::FAST, F::ALLOW_BUSY, F::CAT_TRANSACTION];
@@ -43,9 +46,7 @@ pub(super) const SPECS: &[Spec] = &[
         .effect(E::EndsTransaction)
         .with(TRANSACTION)
         .doc("transactions", "2.0.0"),
-    Spec::session("echo", 2)
-        .with(&[F::LOADING, F::STALE, F::FAST, F::CAT_CONNECTION])
-        .doc("connection", "1.0.0"),
+    Spec::session("echo", 2).with(CONNECTION).doc("connection", "1.0.0"),
     Spec::session("exec", 1)
         .effect(E::EndsTransaction)
         .with(&[F::NOSCRIPT, F::LOADING, F::STALE, F::SKIP_SLOWLOG, F::CAT_TRANSACTION])
@@ -92,14 +93,8 @@ pub(super) const SPECS: &[Spec] = &[
         .no_async_loading()
         .no_multi()
         .doc("server", "2.8.0"),
-    Spec::session("readonly", 1)
-        .effect(E::Connection)
-        .with(&[F::LOADING, F::STALE, F::FAST, F::CAT_CONNECTION])
-        .doc("cluster", "3.0.0"),
-    Spec::session("readwrite", 1)
-        .effect(E::Connection)
-        .with(&[F::LOADING, F::STALE, F::FAST, F::CAT_CONNECTION])
-        .doc("cluster", "3.0.0"),
+    Spec::session("readonly", 1).effect(E::Connection).with(CONNECTION).doc("cluster", "3.0.0"),
+    Spec::session("readwrite", 1).effect(E::Connection).with(CONNECTION).doc("cluster", "3.0.0"),
     Spec::session("replconf", -1)
         .effect(E::Connection)
         .with(&[F::ADMIN, F::NOSCRIPT, F::LOADING, F::STALE, F::ALLOW_BUSY])
@@ -116,7 +111,7 @@ pub(super) const SPECS: &[Spec] = &[
         .doc("server", "1.0.0"),
     Spec::session("select", 2)
         .in_cluster(select_in_cluster)
-        .with(&[F::LOADING, F::STALE, F::FAST, F::CAT_CONNECTION])
+        .with(CONNECTION)
         .doc("connection", "1.0.0"),
     Spec::session("shutdown", -1)
         .stopping_node()

@@ -12,8 +12,7 @@ use super::batch::Batch;
 use super::keyspace::Keyspace;
 use super::lru::{SAMPLES_PER_CANDIDATE, Window};
 use super::memory::{estimate_indirect_growth, slack};
-use crate::keyspace::commands::internal::cache::{CONFIGURE, EVICT, FLAGS};
-use crate::keyspace::db::cache::scope::CacheScope;
+use crate::keyspace::commands::internal::cache::EVICT;
 use crate::keyspace::db::key_id::KeyId;
 use crate::keyspace::spec::memory::Growth;
 use crate::keyspace::values::footprint::CACHE_ENTRY;
@@ -216,23 +215,4 @@ impl Keyspace {
     pub fn add_cache_reads(&mut self, mut ids: Vec<KeyId>) {
         self.database.touch_cache_keys(&mut ids);
     }
-}
-
-impl CacheScope {
-    /// Returns the batch for CONFIG SET, given the names and values of one or both settings.
-    #[must_use]
-    pub fn config_batch(settings: &[(&str, String)]) -> Batch {
-        settings_batch(CONFIGURE, settings)
-    }
-
-    /// Returns the batch that records this scope as the flags of the voters.
-    #[must_use]
-    pub fn flags_batch(&self) -> Batch {
-        settings_batch(FLAGS, &Self::NAMES.map(|name| (name, self.get(name))))
-    }
-}
-
-fn settings_batch(id: u16, settings: &[(&str, String)]) -> Batch {
-    let args = settings.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
-    Batch::of_id(id, &Vec::from_iter(args))
 }

@@ -1,6 +1,6 @@
 //! Integer argument parsing that accepts exactly the same texts as Redis.
 
-use super::reply::{NOT_AN_INTEGER, Reply, until_nul};
+use super::reply::{NOT_AN_INTEGER, Reply, SYNTAX, until_nul};
 
 /// Parses a canonical signed integer: no plus sign, leading zeros, spaces or minus zero.
 pub(crate) fn parse_i64(text: &[u8]) -> Option<i64> {
@@ -80,6 +80,15 @@ pub(crate) fn between(args: &[&[u8]], len: usize) -> usize {
     };
     let (Some(start), Some(end)) = (index(1), index(2)) else { return len };
     usize::try_from(end.min(all - 1).saturating_sub(start.max(0)).saturating_add(1)).unwrap_or(0)
+}
+
+/// Parses `key [count]`, as for SPOP and ZPOPMIN. Without a count, they pop a single member.
+pub(crate) fn pop_count(args: &[&[u8]]) -> Result<Option<usize>, Reply> {
+    match args {
+        [] | [_] => Ok(None),
+        [_, count] => natural(count, 0, NOT_A_COUNT).map(Some),
+        _ => Err(SYNTAX),
+    }
 }
 
 /// Parses an optional count argument, which defaults to one.

@@ -5,6 +5,7 @@
 
 mod builder;
 mod key_positions;
+mod presets;
 
 use super::args::Args;
 use super::demand::Demand;

@@ -319,11 +319,8 @@ impl PipelineBatch {
     }
 
     /// Marks a subscription change as in progress, until [`PipelineBatch::execute`] completes it.
-    pub(super) fn begin_subscription_change(
-        &mut self,
-        ClientContext { shared, .. }: ClientContext<'_>,
-    ) {
-        self.subscription_change.get_or_insert_with(|| shared.subscription_changes.begin());
+    pub(super) fn begin_subscription_change(&mut self, context: ClientContext<'_>) {
+        self.subscription_change.get_or_insert_with(|| context.shared.subscription_changes.begin());
     }
 
     /// Adds the confirmation of a change of subscriptions, preceded by the messages before the

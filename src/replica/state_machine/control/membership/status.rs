@@ -84,11 +84,11 @@ fn health(id: NodeId, raft: &Raft, report: Option<&Report>, is_reachable: bool) 
     let progress = raft.peer(id);
     let not_ready = report.and_then(|report| report.health.as_ref()?.code());
     if !is_reachable {
-        "unreachable"
+        MemberStatus::UNREACHABLE
     } else if report.is_some_and(|report| report.is_recovering) {
         "catching_up"
     } else if progress.is_some_and(|peer| !peer.active) {
-        "unreachable"
+        MemberStatus::UNREACHABLE
     } else if let Some(code) = not_ready {
         if is_catching_up(code) { "catching_up" } else { "degraded" }
     } else if progress.is_some_and(|peer| peer.state != ProgressState::Replicate) {

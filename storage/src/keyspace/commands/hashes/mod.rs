@@ -22,39 +22,24 @@ use crate::keyspace::spec::demand::{self, Demand};
 use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::memory;
-use crate::keyspace::spec::work::WHOLE;
 use crate::keyspace::values::hash::{Field, Hash, LiveHash};
 use crate::keyspace::values::members;
 use crate::keyspace::values::sequence::Sharer;
 
 pub(super) const SPECS: &[Spec] = &Family::new("hash", &[F::CAT_HASH]).of([
-    Spec::write_key(160, "hdel", -3, hdel)
-        .with(&[F::FAST])
-        .key_flags(&["RW delete"])
-        .since("2.0.0")
-        .dry_run_if(ANY),
+    Spec::write_key(160, "hdel", -3, hdel).removes().with(&[F::FAST]).since("2.0.0"),
     Spec::read_key(161, "hexists", 3, hexists).with(&[F::FAST]).key_flags(&["RO"]).since("2.0.0"),
     Spec::read_key(162, "hget", 3, hget).with(&[F::FAST]).since("2.0.0"),
-    Spec::read_key(163, "hgetall", 2, hgetall)
-        .scratch(memory::whole::<2>)
-        .work(WHOLE)
-        .since("2.0.0")
-        .tips(&["nondeterministic_output_order"]),
+    Spec::read_key(163, "hgetall", 2, hgetall).lists_all(memory::whole::<2>).since("2.0.0"),
     Spec::write_key(164, "hincrby", 4, hincrby)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW access update"])
+        .updates()
         .since("2.0.0")
         .validated_by(|args| integer(at(args, 2)).map(drop)),
     Spec::write_key(165, "hincrbyfloat", 4, hincrbyfloat)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW access update"])
+        .updates()
         .since("2.6.0")
         .validated_by(|args| float_increment(args).map(drop)),
-    Spec::read_key(166, "hkeys", 2, hkeys)
-        .scratch(memory::whole::<1>)
-        .work(WHOLE)
-        .since("2.0.0")
-        .tips(&["nondeterministic_output_order"]),
+    Spec::read_key(166, "hkeys", 2, hkeys).lists_all(memory::whole::<1>).since("2.0.0"),
     Spec::read_key(167, "hlen", 2, hlen).with(&[F::FAST]).key_flags(&["RO"]).since("2.0.0"),
     Spec::read_key(168, "hmget", -3, hmget)
         .demand(demand::COPY_EACH)
@@ -64,11 +49,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("hash", &[F::CAT_HASH]).of([
         .with(&[F::DENYOOM, F::FAST])
         .since("2.0.0")
         .validated_by(|args| pairs(args, "hmset").map(drop)),
-    Spec::read_key(170, "hrandfield", -2, hrandfield)
-        .demand(Demand::Estimated(demand::draw))
-        .work(demand::draw_work)
-        .since("6.2.0")
-        .tips(&["nondeterministic_output"]),
+    Spec::read_key(170, "hrandfield", -2, hrandfield).draws().since("6.2.0"),
     Spec::read_key(171, "hscan", -3, hscan)
         .demand(Demand::Estimated(scan::members_cost))
         .since("2.8.0")
@@ -78,17 +59,9 @@ pub(super) const SPECS: &[Spec] = &Family::new("hash", &[F::CAT_HASH]).of([
         .with(&[F::DENYOOM, F::FAST])
         .since("2.0.0")
         .validated_by(|args| pairs(args, "hset").map(drop)),
-    Spec::write_key(173, "hsetnx", 4, hsetnx)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW insert"])
-        .since("2.0.0")
-        .dry_run_if(ANY),
+    Spec::write_key(173, "hsetnx", 4, hsetnx).inserts().since("2.0.0").dry_run_if(ANY),
     Spec::read_key(174, "hstrlen", 3, hstrlen).with(&[F::FAST]).key_flags(&["RO"]).since("3.2.0"),
-    Spec::read_key(175, "hvals", 2, hvals)
-        .scratch(memory::whole::<1>)
-        .work(WHOLE)
-        .since("2.0.0")
-        .tips(&["nondeterministic_output_order"]),
+    Spec::read_key(175, "hvals", 2, hvals).lists_all(memory::whole::<1>).since("2.0.0"),
 ]);
 
 /// Whether a reply lists the field names or the values.

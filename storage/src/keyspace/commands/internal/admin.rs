@@ -38,13 +38,11 @@ pub(crate) const SPECS: &[Spec] = &[
         .gated(|_| FeatureLevel::V2),
     Spec::write(SET_MAXMEMORY, "cluster.set-maxmemory", 2, set_maxmemory)
         .audited_at_apply(|args, _| Some(audit_maxmemory(args)))
-        .needs(Needs::Subcommand("config", "set"))
-        .with(&[F::INTERNAL])
+        .internal(Needs::Subcommand("config", "set"))
         .gated(|_| FeatureLevel::V2),
     Spec::write(SET_NOTIFIED_EVENTS, "cluster.set-notified-events", 2, set_notified_events)
         .audited_at_apply(|args, _| audit_notified_events(args))
-        .needs(Needs::Subcommand("config", "set"))
-        .with(&[F::INTERNAL])
+        .internal(Needs::Subcommand("config", "set"))
         .gated(events_level),
     Spec::write(SET_ROSTER, "cluster.set-roster", 2, set_roster)
         .with(&[F::INTERNAL])

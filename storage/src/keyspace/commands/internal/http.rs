@@ -13,7 +13,6 @@ use crate::keyspace::primitives::number::{self, parse_u64};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::{Args, at};
 use crate::keyspace::spec::command::{ANY, Spec};
-use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::memory::Growth;
 use crate::keyspace::spec::permission::Needs;
 use crate::keyspace::values::value::Value;
@@ -21,22 +20,16 @@ use crate::types::Index;
 
 /// The commands that only the HTTP frontend calls.
 pub(crate) const SPECS: &[Spec] = &[
-    Spec::write(128, "http.put", 5, put_command)
-        .with(&[F::INTERNAL])
-        .needs(Needs::Command("set"))
+    Spec::write_key(128, "http.put", 5, put_command)
+        .internal(Needs::Command("set"))
         .grows(Growth::Arguments)
-        .keys_at(1, 1, 1)
         .gated(|args| Versions::required_level(at(args, 3)))
         .dry_run_if(|args| !at(args, 3).is_empty()),
-    Spec::read(129, "http.get", 2, get_command)
-        .with(&[F::INTERNAL])
-        .needs(Needs::Command("get"))
-        .null_if_missing()
-        .keys_at(1, 1, 1),
-    Spec::write(130, "http.delete", 3, delete_command)
-        .with(&[F::INTERNAL])
-        .needs(Needs::Command("del"))
-        .keys_at(1, 1, 1)
+    Spec::read_key(129, "http.get", 2, get_command)
+        .internal(Needs::Command("get"))
+        .null_if_missing(),
+    Spec::write_key(130, "http.delete", 3, delete_command)
+        .internal(Needs::Command("del"))
         .gated(|args| Versions::required_level(at(args, 1)))
         .dry_run_if(ANY),
 ];

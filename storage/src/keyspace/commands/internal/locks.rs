@@ -16,14 +16,12 @@ use crate::keyspace::spec::flags::Flags as F;
 
 pub(crate) const SPECS: &[Spec] = &[
     // A TTL that is zero or negative releases the lock, as with PEXPIRE.
-    Spec::write(137, "lock.expire", -4, |writer, args| renew(writer, args, i64::MIN))
+    Spec::write_key(137, "lock.expire", -4, |writer, args| renew(writer, args, i64::MIN))
         .with(&[F::INTERNAL])
-        .keys_at(1, 1, 1)
         .dry_run_if(ANY),
     // A TTL that is zero or negative leaves the lock unchanged.
-    Spec::write(138, "lock.extend", -4, |writer, args| renew(writer, args, 1))
+    Spec::write_key(138, "lock.extend", -4, |writer, args| renew(writer, args, 1))
         .with(&[F::INTERNAL])
-        .keys_at(1, 1, 1)
         .dry_run_if(ANY),
 ];
 

@@ -22,12 +22,9 @@ pub(crate) const SPECS: &[Spec] = &[
         .with(&[F::INTERNAL])
         .gated(|args| if Change::is_copy(args) { FeatureLevel::V7 } else { FeatureLevel::V3 }),
     // These stand in for a denied command, and return their argument as an error.
-    Spec::read(DENY_READ, "acl.deny-read", 2, |_, args| Err(error(args)))
-        .with(&[F::INTERNAL])
-        .needs(Needs::Login),
+    Spec::read(DENY_READ, "acl.deny-read", 2, |_, args| Err(error(args))).internal(Needs::Login),
     Spec::write(DENY_WRITE, "acl.deny-write", 2, |_, args| Err(error(args)))
-        .with(&[F::INTERNAL])
-        .needs(Needs::Login)
+        .internal(Needs::Login)
         .gated(|_| FeatureLevel::V3),
 ];
 

@@ -27,14 +27,12 @@ use crate::keyspace::values::hash::Hash;
 pub(crate) const SPECS: &[Spec] = &[
     Spec::read(134, "watch.see", -2, see_command).with(&[F::INTERNAL]).needs(Needs::Login),
     Spec::write(135, "watch.guard", -3, guard_command)
-        .with(&[F::INTERNAL])
-        .needs(Needs::Login)
+        .internal(Needs::Login)
         .dry_run_if(ANY)
         .extra_work(guard_work)
         .guards_entry(),
     Spec::read(152, "watch.start", -2, start_command)
-        .with(&[F::INTERNAL])
-        .needs(Needs::Login)
+        .internal(Needs::Login)
         .gated(|_| FeatureLevel::V7),
 ];
 

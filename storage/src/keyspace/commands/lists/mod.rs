@@ -31,13 +31,11 @@ use search::{linsert, lpos, lrem};
 
 pub(super) const SPECS: &[Spec] = &Family::new("list", &[F::CAT_LIST]).of([
     Spec::write(192, "blmove", 6, blmove)
+        .moves_element()
         .with(&[F::DENYOOM])
-        .keys_at(1, 2, 1)
-        .key_flags(&["RW access delete", "RW insert"])
         .copies_value()
         .since("6.2.0")
         .blocks_on(BlocksOn::Source)
-        .dry_run_if(ANY)
         .validated_by(|args| moves::blocking_ends(args, FeatureLevel::LATEST).map(drop)),
     Spec::write(193, "blmpop", -5, blmpop)
         .more_keys(&[KeySpec::counted(2, "RW access delete")])
@@ -48,27 +46,19 @@ pub(super) const SPECS: &[Spec] = &Family::new("list", &[F::CAT_LIST]).of([
         .dry_run_if(ANY)
         .validated_by(|args| pops::blocking_first_of(args, FeatureLevel::LATEST).map(drop)),
     Spec::write(194, "blpop", -3, blpop)
-        .keys_at(1, -2, 1)
-        .key_flags(&["RW access delete"])
+        .pops_blocking()
         .since("2.0.0")
-        .blocks_on(BlocksOn::Keys)
-        .dry_run_if(ANY)
         .validated_by(|args| pops::blocking_keys(args, FeatureLevel::LATEST).map(drop)),
     Spec::write(195, "brpop", -3, brpop)
-        .keys_at(1, -2, 1)
-        .key_flags(&["RW access delete"])
+        .pops_blocking()
         .since("2.0.0")
-        .blocks_on(BlocksOn::Keys)
-        .dry_run_if(ANY)
         .validated_by(|args| pops::blocking_keys(args, FeatureLevel::LATEST).map(drop)),
     Spec::write(196, "brpoplpush", 4, brpoplpush)
+        .moves_element()
         .with(&[F::DENYOOM])
-        .keys_at(1, 2, 1)
-        .key_flags(&["RW access delete", "RW insert"])
         .copies_value()
         .since("2.2.0")
         .blocks_on(BlocksOn::Source)
-        .dry_run_if(ANY)
         .validated_by(|args| check_timeout(at(args, 2), FeatureLevel::LATEST)),
     Spec::read_key(197, "lindex", 3, lindex).since("1.0.0"),
     Spec::write_key(198, "linsert", 5, linsert)
@@ -79,13 +69,11 @@ pub(super) const SPECS: &[Spec] = &Family::new("list", &[F::CAT_LIST]).of([
         .validated_by(|args| search::is_behind(args).map(drop)),
     Spec::read_key(199, "llen", 2, llen).with(&[F::FAST]).key_flags(&["RO"]).since("1.0.0"),
     Spec::write(200, "lmove", 5, lmove)
+        .moves_element()
         .with(&[F::DENYOOM])
-        .keys_at(1, 2, 1)
-        .key_flags(&["RW access delete", "RW insert"])
         .copies_value()
         .since("6.2.0")
-        .validated_by(|args| moves::ends(args).map(drop))
-        .dry_run_if(ANY),
+        .validated_by(|args| moves::ends(args).map(drop)),
     Spec::write(201, "lmpop", -4, lmpop)
         .more_keys(&[KeySpec::counted(1, "RW access delete")])
         .scratch(|reader, args| memory::pop_first(reader, args, POPPED))
@@ -94,69 +82,41 @@ pub(super) const SPECS: &[Spec] = &Family::new("list", &[F::CAT_LIST]).of([
         .validated_by(|args| pops::FirstOf::parse(args).map(drop))
         .dry_run_if(ANY),
     Spec::write_key(202, "lpop", -2, lpop)
-        .with(&[F::FAST])
-        .key_flags(&["RW access delete"])
-        .scratch(memory::pop::<POPPED>)
-        .work(|args, elements| number::count(args.get(1)).min(elements))
+        .pops(memory::pop::<POPPED>)
         .since("1.0.0")
-        .validated_by(|args| pops::pop_count(args, "lpop").map(drop))
-        .dry_run_if(ANY),
+        .validated_by(|args| pops::pop_count(args, "lpop").map(drop)),
     Spec::read_key(203, "lpos", -3, lpos)
         .demand(Demand::AtMost(search::lpos_cost))
         .work(WHOLE)
         .since("6.0.6"),
-    Spec::write_key(204, "lpush", -3, lpush)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW insert"])
-        .always_adds_if(ANY)
-        .since("1.0.0"),
-    Spec::write_key(205, "lpushx", -3, lpushx)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW insert"])
-        .since("2.2.0")
-        .dry_run_if(ANY),
+    Spec::write_key(204, "lpush", -3, lpush).inserts().always_adds_if(ANY).since("1.0.0"),
+    Spec::write_key(205, "lpushx", -3, lpushx).inserts().since("2.2.0").dry_run_if(ANY),
     Spec::read_key(206, "lrange", 4, lrange)
         .scratch(memory::range)
         .work(number::between)
         .since("1.0.0"),
     Spec::write_key(207, "lrem", 4, lrem)
-        .key_flags(&["RW delete"])
+        .removes()
         .work(WHOLE)
         .since("1.0.0")
-        .validated_by(|args| integer(at(args, 1)).map(drop))
-        .dry_run_if(ANY),
+        .validated_by(|args| integer(at(args, 1)).map(drop)),
     Spec::write_key(208, "lset", 4, lset).with(&[F::DENYOOM]).since("1.0.0"),
     Spec::write_key(209, "ltrim", 4, ltrim)
-        .key_flags(&["RW delete"])
+        .removes()
         .work(|args, elements| elements - number::between(args, elements))
         .since("1.0.0")
-        .validated_by(|args| range(args).map(drop))
-        .dry_run_if(ANY),
+        .validated_by(|args| range(args).map(drop)),
     Spec::write_key(210, "rpop", -2, rpop)
-        .with(&[F::FAST])
-        .key_flags(&["RW access delete"])
-        .scratch(memory::pop::<POPPED>)
-        .work(|args, elements| number::count(args.get(1)).min(elements))
+        .pops(memory::pop::<POPPED>)
         .since("1.0.0")
-        .validated_by(|args| pops::pop_count(args, "rpop").map(drop))
-        .dry_run_if(ANY),
+        .validated_by(|args| pops::pop_count(args, "rpop").map(drop)),
     Spec::write(211, "rpoplpush", 3, rpoplpush)
+        .moves_element()
         .with(&[F::DENYOOM])
-        .keys_at(1, 2, 1)
-        .key_flags(&["RW access delete", "RW insert"])
         .copies_value()
-        .since("1.2.0")
-        .dry_run_if(ANY),
-    Spec::write_key(212, "rpush", -3, rpush)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW insert"])
-        .always_adds_if(ANY)
-        .since("1.0.0"),
-    Spec::write_key(213, "rpushx", -3, rpushx)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW insert"])
-        .since("2.2.0")
-        .dry_run_if(ANY),
+        .since("1.2.0"),
+    Spec::write_key(212, "rpush", -3, rpush).inserts().always_adds_if(ANY).since("1.0.0"),
+    Spec::write_key(213, "rpushx", -3, rpushx).inserts().since("2.2.0").dry_run_if(ANY),
 ]);
 
 fn lpush(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

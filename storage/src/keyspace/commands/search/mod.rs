@@ -35,8 +35,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
         .with(&[F::DENYOOM])
         .validated_by(manage::validate_create)
         .gated_before_log(manage::create_level)
-        .work(WHOLE)
-        .counted_by(|reader, _| Some(manage::first_step_work(reader)))
+        .walks(|reader, _| Some(manage::first_step_work(reader)))
         .accesses_prefixes(manage::new_prefixes),
     read(Spec::read(481, "ft.search", -3, search))
         .gated(request::required_level)
@@ -46,8 +45,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
     write(Spec::write(483, "ft.dropindex", -2, manage::drop_index))
         .with(&[F::CAT_DANGEROUS])
         .since("2.0.0")
-        .work(WHOLE)
-        .counted_by(manage::drop_work)
+        .walks(manage::drop_work)
         .audited_at_apply(manage::audit_drop)
         .accesses_prefixes(manage::dropped_prefixes),
     Spec::read(484, "ft._list", 1, info::list)
@@ -57,8 +55,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
     write(Spec::write(485, "ft.alter", -5, manage::alter))
         .gated_before_log(manage::alter_level)
         .with(&[F::DENYOOM])
-        .work(WHOLE)
-        .counted_by(|reader, _| Some(manage::first_step_work(reader))),
+        .walks(|reader, _| Some(manage::first_step_work(reader))),
     write(Spec::write(486, "ft.aliasadd", 3, manage::add_alias))
         .with(&[F::DENYOOM])
         .accesses_prefixes(|catalog, db, args| prefixes(catalog, db, at(args, 1))),
@@ -82,8 +79,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
     Spec::write(manage::BUILD, "ft.build", 2, manage::build)
         .with(&[F::INTERNAL])
         .gated(|_| FeatureLevel::V6)
-        .work(WHOLE)
-        .counted_by(manage::build_work),
+        .walks(manage::build_work),
 ]);
 
 /// Completes the spec of a command whose first argument names an index.

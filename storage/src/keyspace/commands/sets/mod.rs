@@ -7,10 +7,10 @@ use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
-use crate::keyspace::primitives::number::{self, NOT_A_COUNT, key_count, natural};
+use crate::keyspace::primitives::number::{self, key_count, natural, pop_count};
 use crate::keyspace::primitives::random::{self, Random};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
-use crate::keyspace::spec::args::{Args, from};
+use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::{ANY, Spec};
 use crate::keyspace::spec::demand::{self, Demand};
 use crate::keyspace::spec::family::Family;
@@ -25,11 +25,7 @@ use crate::keyspace::values::set::{Listpacks, Member, Set};
 use algebra::{difference, intersection, sets, union};
 
 pub(super) const SPECS: &[Spec] = &Family::new("set", &[F::CAT_SET]).of([
-    Spec::write_key(224, "sadd", -3, sadd)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW insert"])
-        .since("1.0.0")
-        .dry_run_if(ANY),
+    Spec::write_key(224, "sadd", -3, sadd).inserts().since("1.0.0").dry_run_if(ANY),
     Spec::read_key(225, "scard", 2, scard).with(&[F::FAST]).key_flags(&["RO"]).since("1.0.0"),
     Spec::read(226, "sdiff", -2, sdiff)
         .demand(Demand::AtMost(|reader, args| demand::merged::<0, 1>(reader, args.get(..1)?)))
@@ -63,41 +59,23 @@ pub(super) const SPECS: &[Spec] = &Family::new("set", &[F::CAT_SET]).of([
         .with(&[F::FAST])
         .key_flags(&["RO"])
         .since("1.0.0"),
-    Spec::read_key(232, "smembers", 2, smembers)
-        .scratch(memory::whole::<1>)
-        .work(WHOLE)
-        .since("1.0.0")
-        .tips(&["nondeterministic_output_order"]),
+    Spec::read_key(232, "smembers", 2, smembers).lists_all(memory::whole::<1>).since("1.0.0"),
     Spec::read_key(233, "smismember", -3, smismember)
         .demand(demand::PART_EACH)
         .with(&[F::FAST])
         .since("6.2.0"),
     Spec::write(234, "smove", 4, smove)
+        .moves_element()
         .with(&[F::FAST])
         .grows(Growth::Bookkeeping)
-        .keys_at(1, 2, 1)
-        .key_flags(&["RW access delete", "RW insert"])
-        .since("1.0.0")
-        .dry_run_if(ANY),
+        .since("1.0.0"),
     Spec::write_key(235, "spop", -2, spop)
-        .with(&[F::FAST])
-        .key_flags(&["RW access delete"])
-        .scratch(memory::pop::<POPPED>)
-        .work(|args, elements| number::count(args.get(1)).min(elements))
+        .pops(memory::pop::<POPPED>)
         .since("1.0.0")
         .tips(&["nondeterministic_output"])
-        .validated_by(|args| pop_count(args).map(drop))
-        .dry_run_if(ANY),
-    Spec::read_key(236, "srandmember", -2, srandmember)
-        .demand(Demand::Estimated(demand::draw))
-        .work(demand::draw_work)
-        .since("1.0.0")
-        .tips(&["nondeterministic_output"]),
-    Spec::write_key(237, "srem", -3, srem)
-        .with(&[F::FAST])
-        .key_flags(&["RW delete"])
-        .since("1.0.0")
-        .dry_run_if(ANY),
+        .validated_by(|args| pop_count(args).map(drop)),
+    Spec::read_key(236, "srandmember", -2, srandmember).draws().since("1.0.0"),
+    Spec::write_key(237, "srem", -3, srem).removes().with(&[F::FAST]).since("1.0.0"),
     Spec::read_key(238, "sscan", -3, sscan)
         .demand(Demand::Estimated(scan::members_cost))
         .since("2.8.0")
@@ -203,15 +181,6 @@ fn smove(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         }
     }
     Ok(Reply::Integer(exists.into()))
-}
-
-/// Parses the count of SPOP. Without one, the reply is a single member instead of a set.
-fn pop_count(args: &[&[u8]]) -> Result<Option<usize>, Reply> {
-    match from(args, 1) {
-        [] => Ok(None),
-        [count] => natural(count, 0, NOT_A_COUNT).map(Some),
-        _ => Err(SYNTAX),
-    }
 }
 
 fn spop(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

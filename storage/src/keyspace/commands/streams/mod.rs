@@ -91,11 +91,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .reports_misses_if(ANY)
         .since("5.0.0")
         .tips(&["nondeterministic_output"]),
-    Spec::write_key(308, "xdel", -3, xdel)
-        .with(&[F::FAST])
-        .key_flags(&["RW delete"])
-        .since("5.0.0")
-        .dry_run_if(ANY),
+    Spec::write_key(308, "xdel", -3, xdel).removes().with(&[F::FAST]).since("5.0.0"),
     Spec::write_key(330, "xdelex", -5, xdelex)
         .with(&[F::FAST])
         .key_flags(&["RW delete"])
@@ -126,8 +122,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .gated(|_| FeatureLevel::V6),
     Spec::read_key(322, "xpending", -3, xpending)
         .demand(Demand::AtMost(pending::cost))
-        .work(WHOLE)
-        .counted_by(pending::work)
+        .walks(pending::work)
         .since("5.0.0")
         .tips(&["nondeterministic_output"]),
     Spec::read_key(323, "xrange", -4, xrange)
@@ -165,8 +160,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .validated_by(|args| Reset::parse(args).map(drop)),
     Spec::write_key(328, "xtrim", -4, xtrim)
         .key_flags(&["RW delete"])
-        .work(WHOLE)
-        .counted_by(add::xtrim_work)
+        .walks(add::xtrim_work)
         .since("5.0.0")
         .tips(&["nondeterministic_output"])
         .gated_before_log(add::trim_level)

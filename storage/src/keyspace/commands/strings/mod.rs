@@ -45,12 +45,11 @@ pub(super) const SPECS: &[Spec] = &Family::new("string", &[F::CAT_STRING]).of([
         .returns_string_if(ANY)
         .since("1.0.0"),
     Spec::write_key(3, "getdel", 2, getdel)
+        .takes()
         .with(&[F::FAST])
-        .key_flags(&["RW access delete"])
         .returns_string_if(ANY)
         .reports_misses_if(ANY)
-        .since("6.2.0")
-        .dry_run_if(ANY),
+        .since("6.2.0"),
     Spec::write_key(4, "getex", -2, getex)
         .with(&[F::FAST])
         .key_flags(&["RW access update"])
@@ -62,8 +61,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("string", &[F::CAT_STRING]).of([
         .reads_as(2, |args| args.len() == 1)
         .dry_run_if(ANY),
     Spec::write_key(5, "getset", 3, getset)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW access update"])
+        .updates()
         .returns_string_if(ANY)
         .reports_misses_if(ANY)
         .since("1.0.0"),
@@ -104,8 +102,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("string", &[F::CAT_STRING]).of([
         .validated_by(|args| pairs(args, "msetnx").map(drop))
         .dry_run_if(ANY),
     Spec::write_key(12, "append", 3, append)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW insert"])
+        .inserts()
         .work(|args, elements| edit(elements, at(args, 1).len()))
         .edits_string(|args, len| len.saturating_add(at(args, 1).len()))
         .copies_value()
@@ -123,31 +120,19 @@ pub(super) const SPECS: &[Spec] = &Family::new("string", &[F::CAT_STRING]).of([
         .edits_string(|args, _| offset(args).unwrap_or(0).saturating_add(at(args, 2).len()))
         .since("2.2.0")
         .validated_by(|args| offset(args).map(drop)),
-    Spec::write_key(17, "incr", 2, incr)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW access update"])
-        .since("1.0.0"),
-    Spec::write_key(18, "decr", 2, decr)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW access update"])
-        .since("1.0.0"),
+    Spec::write_key(17, "incr", 2, incr).updates().since("1.0.0"),
+    Spec::write_key(18, "decr", 2, decr).updates().since("1.0.0"),
     Spec::write_key(19, "incrby", 3, incrby)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW access update"])
+        .updates()
         .since("1.0.0")
         .validated_by(|args| increment(args).map(drop)),
     Spec::write_key(20, "decrby", 3, decrby)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW access update"])
+        .updates()
         .since("1.0.0")
         .validated_by(|args| decrement(args).map(drop)),
-    Spec::write_key(21, "incrbyfloat", 3, incrbyfloat)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW access update"])
-        .since("2.6.0"),
+    Spec::write_key(21, "incrbyfloat", 3, incrbyfloat).updates().since("2.6.0"),
     Spec::write_key(27, "increx", -2, bounded::increx)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW access update"])
+        .updates()
         .since("8.8.0")
         .validated_by(bounded::validate)
         .dry_run_if(bounded::has_bound)
@@ -158,11 +143,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("string", &[F::CAT_STRING]).of([
         .counted_by(lcs::work)
         .keys_at(1, 2, 1)
         .since("7.0.0"),
-    Spec::write_key(23, "delifeq", 3, delifeq)
-        .with(&[F::FAST])
-        .key_flags(&["RW access delete"])
-        .since("9.0.0")
-        .dry_run_if(ANY),
+    Spec::write_key(23, "delifeq", 3, delifeq).takes().with(&[F::FAST]).since("9.0.0"),
     Spec::write_key(24, "delex", -2, delex)
         .with(&[F::FAST])
         .key_flags(&["RW delete variable_flags"])

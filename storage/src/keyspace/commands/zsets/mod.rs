@@ -12,7 +12,7 @@ use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
-use crate::keyspace::primitives::number;
+use crate::keyspace::primitives::number::{self, pop_count};
 use crate::keyspace::primitives::random::{self, Count, Random};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX, double_text, shortest_text, wrong_arity};
 use crate::keyspace::spec::args::{Args, at};
@@ -30,7 +30,7 @@ use add::{check_zadd, check_zincrby, zadd, zincrby};
 use combine::{
     check_sources, zdiff, zdiffstore, zinter, zintercard, zinterstore, zunion, zunionstore,
 };
-use pop::{Many, bzmpop, bzpopmax, bzpopmin, check_bzpop, pop_count, zmpop, zpopmax, zpopmin};
+use pop::{Many, bzmpop, bzpopmax, bzpopmin, check_bzpop, zmpop, zpopmax, zpopmin};
 use query::{
     check_zrangestore, zrange, zrangebylex, zrangebyscore, zrangestore, zrevrange, zrevrangebylex,
     zrevrangebyscore,
@@ -47,20 +47,14 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .dry_run_if(ANY)
         .validated_by(|args| Many::parse_blocking(args, FeatureLevel::LATEST).map(drop)),
     Spec::write(257, "bzpopmax", -3, bzpopmax)
+        .pops_blocking()
         .with(&[F::FAST])
-        .keys_at(1, -2, 1)
-        .key_flags(&["RW access delete"])
-        .blocks_on(BlocksOn::Keys)
         .since("5.0.0")
-        .dry_run_if(ANY)
         .validated_by(|args| check_bzpop(args, FeatureLevel::LATEST)),
     Spec::write(258, "bzpopmin", -3, bzpopmin)
+        .pops_blocking()
         .with(&[F::FAST])
-        .keys_at(1, -2, 1)
-        .key_flags(&["RW access delete"])
-        .blocks_on(BlocksOn::Keys)
         .since("5.0.0")
-        .dry_run_if(ANY)
         .validated_by(|args| check_bzpop(args, FeatureLevel::LATEST)),
     Spec::write_key(259, "zadd", -4, zadd)
         .with(&[F::DENYOOM, F::FAST])
@@ -84,8 +78,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .since("6.2.0")
         .validated_by(|args| check_sources(args, "zdiffstore")),
     Spec::write_key(264, "zincrby", 4, zincrby)
-        .with(&[F::DENYOOM, F::FAST])
-        .key_flags(&["RW access update"])
+        .updates()
         .since("1.2.0")
         .validated_by(check_zincrby),
     Spec::read(265, "zinter", -3, zinter)
@@ -119,40 +112,25 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .with(&[F::FAST])
         .since("6.2.0"),
     Spec::write_key(271, "zpopmax", -2, zpopmax)
-        .with(&[F::FAST])
-        .key_flags(&["RW access delete"])
-        .scratch(memory::pop::<POPPED_PAIR>)
-        .work(|args, elements| number::count(args.get(1)).min(elements))
+        .pops(memory::pop::<POPPED_PAIR>)
         .since("5.0.0")
-        .validated_by(|args| pop_count(args).map(drop))
-        .dry_run_if(ANY),
+        .validated_by(|args| pop_count(args).map(drop)),
     Spec::write_key(272, "zpopmin", -2, zpopmin)
-        .with(&[F::FAST])
-        .key_flags(&["RW access delete"])
-        .scratch(memory::pop::<POPPED_PAIR>)
-        .work(|args, elements| number::count(args.get(1)).min(elements))
+        .pops(memory::pop::<POPPED_PAIR>)
         .since("5.0.0")
-        .validated_by(|args| pop_count(args).map(drop))
-        .dry_run_if(ANY),
-    Spec::read_key(273, "zrandmember", -2, zrandmember)
-        .demand(Demand::Estimated(demand::draw))
-        .work(demand::draw_work)
-        .since("6.2.0")
-        .tips(&["nondeterministic_output"]),
+        .validated_by(|args| pop_count(args).map(drop)),
+    Spec::read_key(273, "zrandmember", -2, zrandmember).draws().since("6.2.0"),
     Spec::read_key(274, "zrange", -4, zrange)
         .demand(query::ZRANGE)
-        .work(WHOLE)
-        .counted_by(query::ZRANGE_WORK)
+        .walks(query::ZRANGE_WORK)
         .since("1.2.0"),
     Spec::read_key(275, "zrangebylex", -4, zrangebylex)
         .demand(query::ZRANGEBYLEX)
-        .work(WHOLE)
-        .counted_by(query::ZRANGEBYLEX_WORK)
+        .walks(query::ZRANGEBYLEX_WORK)
         .since("2.8.9"),
     Spec::read_key(276, "zrangebyscore", -4, zrangebyscore)
         .demand(query::ZRANGEBYSCORE)
-        .work(WHOLE)
-        .counted_by(query::ZRANGEBYSCORE_WORK)
+        .walks(query::ZRANGEBYSCORE_WORK)
         .since("1.0.5"),
     Spec::write(277, "zrangestore", -5, zrangestore)
         .stores_result()
@@ -162,44 +140,33 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .since("6.2.0")
         .validated_by(check_zrangestore),
     Spec::read_key(278, "zrank", -3, zrank).with(&[F::FAST]).since("2.0.0").gated(rank_level),
-    Spec::write_key(279, "zrem", -3, zrem)
-        .with(&[F::FAST])
-        .key_flags(&["RW delete"])
-        .since("1.2.0")
-        .dry_run_if(ANY),
+    Spec::write_key(279, "zrem", -3, zrem).removes().with(&[F::FAST]).since("1.2.0"),
     Spec::write_key(280, "zremrangebylex", 4, zremrangebylex)
-        .key_flags(&["RW delete"])
-        .work(WHOLE)
-        .counted_by(query::ZRANGEBYLEX_WORK)
+        .removes()
+        .walks(query::ZRANGEBYLEX_WORK)
         .since("2.8.9")
-        .validated_by(|args| Range::parse(By::Name, at(args, 1), at(args, 2)).map(drop))
-        .dry_run_if(ANY),
+        .validated_by(|args| Range::parse(By::Name, at(args, 1), at(args, 2)).map(drop)),
     Spec::write_key(281, "zremrangebyrank", 4, zremrangebyrank)
-        .key_flags(&["RW delete"])
+        .removes()
         .work(number::between)
         .since("2.0.0")
-        .validated_by(|args| Range::parse(By::Rank, at(args, 1), at(args, 2)).map(drop))
-        .dry_run_if(ANY),
+        .validated_by(|args| Range::parse(By::Rank, at(args, 1), at(args, 2)).map(drop)),
     Spec::write_key(282, "zremrangebyscore", 4, zremrangebyscore)
-        .key_flags(&["RW delete"])
-        .work(WHOLE)
-        .counted_by(query::ZRANGEBYSCORE_WORK)
+        .removes()
+        .walks(query::ZRANGEBYSCORE_WORK)
         .since("1.2.0")
-        .validated_by(|args| Range::parse(By::Score, at(args, 1), at(args, 2)).map(drop))
-        .dry_run_if(ANY),
+        .validated_by(|args| Range::parse(By::Score, at(args, 1), at(args, 2)).map(drop)),
     Spec::read_key(283, "zrevrange", -4, zrevrange)
         .demand(query::ZREVRANGE)
         .work(number::between)
         .since("1.2.0"),
     Spec::read_key(284, "zrevrangebylex", -4, zrevrangebylex)
         .demand(query::ZREVRANGEBYLEX)
-        .work(WHOLE)
-        .counted_by(query::ZREVRANGEBYLEX_WORK)
+        .walks(query::ZREVRANGEBYLEX_WORK)
         .since("2.8.9"),
     Spec::read_key(285, "zrevrangebyscore", -4, zrevrangebyscore)
         .demand(query::ZREVRANGEBYSCORE)
-        .work(WHOLE)
-        .counted_by(query::ZREVRANGEBYSCORE_WORK)
+        .walks(query::ZREVRANGEBYSCORE_WORK)
         .since("2.2.0"),
     Spec::read_key(286, "zrevrank", -3, zrevrank).with(&[F::FAST]).since("2.0.0").gated(rank_level),
     Spec::read_key(287, "zscan", -3, zscan)

@@ -6,7 +6,7 @@ use crate::keyspace::commands::timeout::check_timeout;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
-use crate::keyspace::primitives::number::{NOT_A_COUNT, natural};
+use crate::keyspace::primitives::number::{natural, pop_count};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};
 use crate::keyspace::spec::keys::counted;
@@ -71,15 +71,6 @@ fn pop(
         events::notify_removal(writer, EventClasses::ZSET, event, key);
     }
     Ok(popped)
-}
-
-/// Parses the optional count of ZPOPMIN or ZPOPMAX.
-pub(super) fn pop_count(args: &[&[u8]]) -> Result<Option<usize>, Reply> {
-    match from(args, 1) {
-        [] => Ok(None),
-        [count] => natural(count, 0, NOT_A_COUNT).map(Some),
-        _ => Err(SYNTAX),
-    }
 }
 
 fn pop_some(writer: &mut Writer<'_>, args: &Args<'_>, end: End) -> Result<Reply, Reply> {

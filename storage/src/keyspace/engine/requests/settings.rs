@@ -21,6 +21,20 @@ impl ClusterSettings {
     }
 }
 
+impl CacheScope {
+    /// Returns the batch for CONFIG SET, given the names and values of one or both settings.
+    #[must_use]
+    pub fn config_batch(settings: &[(&str, String)]) -> Batch {
+        batch(CONFIGURE, settings)
+    }
+
+    /// Returns the batch that records this scope as the flags of the voters.
+    #[must_use]
+    pub fn flags_batch(&self) -> Batch {
+        batch(FLAGS, &Self::NAMES.map(|name| (name, self.get(name))))
+    }
+}
+
 fn batch(id: u16, settings: &[(&str, String)]) -> Batch {
     let args = settings.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
     Batch::of_id(id, &Vec::from_iter(args))

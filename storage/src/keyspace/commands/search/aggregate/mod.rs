@@ -60,10 +60,9 @@ pub(super) fn estimate(finder: &Finder<'_>, args: &[&[u8]]) -> Option<SearchCost
                     keys.len() + reducers.iter().map(|it| 1 + it.order.len()).sum::<usize>();
                 (operations, held) = (operations + 2 * values, held + returned * (1 + values));
                 let groups = if keys.is_empty() { 1 } else { returned };
-                set_bytes += reducers
-                    .iter()
-                    .map(|it| groups * it.function.first_value_overhead())
-                    .sum::<usize>();
+                let overheads =
+                    reducers.iter().map(|it| groups * it.function.first_value_overhead());
+                set_bytes += overheads.sum::<usize>();
             }
             Stage::Sort(keys, count) => {
                 (operations, returned) = (operations + 2 * keys.len(), returned.min(*count));

@@ -248,10 +248,8 @@ impl Plan {
         for reduce in reduces {
             let reducer = self.reducer(definition, reduce)?;
             let name = reduce.name.map_or_else(|| default_name(reduce), <[u8]>::to_vec);
-            columns.push((
-                name,
-                reducer.input.clone().filter(|_| reducer.function.returns_input_values()),
-            ));
+            let input = reducer.input.clone().filter(|_| reducer.function.returns_input_values());
+            columns.push((name, input));
             reducers.push(reducer);
         }
         (self.columns, self.slots, self.loads_all, self.is_grouped) = (Vec::new(), 0, false, true);
