@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use comfy_table::{Table, presets};
 use futures_util::future::join_all;
-use raftkv_api_client::responses::{Health, is_leader};
+use raftkv_api_client::responses::is_leader;
 use raftkv_api_client::shards::Deployment;
 use raftkv_api_client::{Endpoint, printable};
 use raftkv_frontends::http::ShardMember;
@@ -15,7 +15,7 @@ use raftkv_storage::verdict::Verdict;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::plan::is_unreachable;
+use super::plan::{is_healthy, is_unreachable};
 use super::scope::Scope;
 use crate::commands::remote::{self, Target};
 use crate::output::{self, Progress, Report};
@@ -27,6 +27,13 @@ const SETTLING_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the other members may take to give their views.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 const UNKNOWN: &str = "unknown";
+
+struct GroupReport {
+    report: Report,
+    is_serving: bool,
+    /// Whether the group has a leader, but a problem that fails `--check`.
+    is_unhealthy: bool,
+}
 
 /// Prints the status. It then fails if a group has no leader, or if `is_check` and there is a
 /// problem.
@@ -51,65 +58,71 @@ async fn report(target: &Target, shard: Option<u16>, is_check: bool) -> anyhow::
     let finding = Box::pin(Scope::find(endpoint, shard, &[]));
     let scope = Progress::start().during(&format!("waiting for {endpoint}"), finding).await?;
     match scope {
-        Scope::Group(node) => report_group(&node, is_check).await,
+        Scope::Group(node) => Ok(report_group(&node, is_check).await?.report),
         Scope::All(deployment) => Ok(report_shards(&deployment, is_check).await),
     }
 }
 
 async fn report_shards(deployment: &Deployment, is_check: bool) -> Report {
     let (own, map) = (deployment.own, &deployment.map);
-    let reports = join_all(own.all().map(|it| report_shard(deployment, it, is_check))).await;
-    let shards = Vec::from_iter(reports.iter().map(|report| &report.json));
+    let mut groups = join_all(own.all().map(|it| report_shard(deployment, it, is_check))).await;
+    let serving = groups.iter().filter(|group| group.is_serving).count();
+    let id = printable(map.deployment.as_deref().unwrap_or(UNKNOWN));
+    let mut text = Vec::from_iter(groups.iter().map(|group| &*group.report.text)).join("\n\n");
+    text += &format!("\n\ndeployment {id}: {serving} of {} shards are serving", map.count);
+    let shards = Vec::from_iter(groups.iter().map(|group| &group.report.json));
     let mut json = json!({"count": map.count, "deployment": map.deployment, "shards": shards});
     // A shard that is down raises alarms in the others, so the outages come first.
-    let mut failed = Vec::from_iter(reports.iter().filter_map(|it| Some((&it.json, failure(it)?))));
-    failed.sort_by_key(|(shard, _)| shard["error"] == "unhealthy");
+    groups.sort_by_key(|group| group.is_unhealthy);
+    let reports = groups.iter().map(|group| &group.report);
+    let failed = Vec::from_iter(reports.filter_map(|it| Some((&it.json, failure(it)?))));
     if let Some((first, _)) = failed.first() {
         let reasons = failed.iter().map(|(it, reason)| format!("shard {}: {reason}", it["shard"]));
         json["error"] = first["error"].clone();
         json["message"] = Vec::from_iter(reasons).join("; ").into();
     }
-    let tones = shards.iter().filter_map(|shard| shard["verdict"]["tone"].as_str());
-    let serving = tones.filter(|tone| *tone != "error").count();
-    let id = printable(map.deployment.as_deref().unwrap_or(UNKNOWN));
-    let mut text = Vec::from_iter(reports.iter().map(|report| &*report.text)).join("\n\n");
-    text += &format!("\n\ndeployment {id}: {serving} of {} shards are serving", map.count);
     Report { text, json }
 }
 
-async fn report_shard(deployment: &Deployment, shard: Shard, is_check: bool) -> Report {
+async fn report_shard(deployment: &Deployment, shard: Shard, is_check: bool) -> GroupReport {
     let group = deployment.group(shard);
     let ask = async { report_group(&deployment.endpoint(shard).await?, is_check).await };
-    let Report { text, mut json } = Box::pin(ask).await.unwrap_or_else(|error| {
+    let mut result = Box::pin(ask).await.unwrap_or_else(|error| {
         let mut text = output::with_causes(&error);
         for ShardMember { id, http, .. } in &group.members {
             text += &format!("\nnode {} was last at {}", printable(id), printable(http));
         }
-        Report { text, json: output::error_json(&error) }
+        let report = Report { text, json: output::error_json(&error) };
+        GroupReport { report, is_serving: false, is_unhealthy: false }
     });
+    let Report { text, json } = &mut result.report;
     json["shard"] = group.shard.into();
     json["slots"] = json!(group.slots);
     let [first, last] = group.slots;
-    Report { text: format!("== {shard}, slots {first}-{last} ==\n{text}"), json }
+    *text = format!("== {shard}, slots {first}-{last} ==\n{text}");
+    result
 }
 
-async fn report_group(endpoint: &Endpoint, is_check: bool) -> anyhow::Result<Report> {
-    let Verdict { cluster: status, tone, title, advice, .. } =
-        Box::pin(fetch_verdict(endpoint)).await?;
+async fn report_group(endpoint: &Endpoint, is_check: bool) -> anyhow::Result<GroupReport> {
+    let verdict = Box::pin(fetch_verdict(endpoint)).await?;
+    let is_serving = !verdict.is_outage();
+    let Verdict { cluster: status, tone, title, advice, .. } = verdict;
     let text = format!("{}\n\n{}", render(&status), printable(&format!("{title} {advice}")));
     let mut report = Report { text, json: json!(status) };
     report.json["verdict"] = json!({"tone": tone, "title": title, "advice": advice});
     let problems = problems(&status);
-    let (code, message) = if !has_reachable_leader(&status) {
+    let has_leader = has_reachable_leader(&status);
+    let is_unhealthy = has_leader && is_check && !problems.is_empty();
+    let (code, message) = if !has_leader {
         ("no_leader", printable(&format!("no leader is reachable. {advice}")))
-    } else if is_check && !problems.is_empty() {
+    } else if is_unhealthy {
         ("unhealthy", printable(&format!("the cluster is unhealthy: {}", problems.join("; "))))
     } else {
-        return Ok(report);
+        return Ok(GroupReport { report, is_serving, is_unhealthy });
     };
     report.json["error"] = json!(code);
     report.json["message"] = json!(message);
-    Ok(report)
+    Ok(GroupReport { report, is_serving, is_unhealthy })
 }
 
 fn has_reachable_leader(status: &ClusterStatus) -> bool {
@@ -123,7 +136,7 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
     for member @ MemberStatus { id, health, not_ready, alarms, .. } in &status.members {
         match not_ready {
             Some(reason) => problems.push(format!("node {id} is not ready ({})", reason.code)),
-            None if Health::of(member) == Health::Healthy => {}
+            None if is_healthy(member) => {}
             None => problems.push(format!("node {id} is {health}")),
         }
         problems.extend(alarms.iter().map(|alarm| format!("node {id} has alarm {}", alarm.code)));

@@ -50,6 +50,12 @@ impl Verdict {
             .unwrap_or_else(|| serving(&cluster, &troubles));
         Some(Self { cluster, tone, title, advice, troubles })
     }
+
+    /// Returns whether the cluster is out of service.
+    #[must_use]
+    pub fn is_outage(&self) -> bool {
+        self.tone == "error"
+    }
 }
 
 fn problems(member: &MemberStatus) -> impl Iterator<Item = &Problem> {
