@@ -23,11 +23,8 @@ use std::sync::Arc;
 use object_store::ObjectStore;
 use raftkv_storage::types::ClusterId;
 
-pub use backups::object::create_sized;
-pub use backups::object::{Unpacked, create_object, unpack};
-pub use backups::object::{is_archive, open_backup};
-pub use backups::series::Series;
-pub use backups::series::backup_name;
+pub use backups::object::{Unpacked, create_object, create_sized, is_archive, open_backup, unpack};
+pub use backups::series::{Series, backup_name};
 pub use backups::set::{BackupId, Manifest, SetFile};
 pub use catalog::{Catalog, Gap, Period, Target};
 pub use error::Error;
@@ -41,13 +38,11 @@ pub use maintenance::retention::Pruned;
 pub use maintenance::scrub::{ScrubCost, ScrubProgress};
 pub use objects::container::{MAGIC, Packer};
 pub use objects::keys::Keys;
-pub use objects::names::{Base, Point};
-pub use objects::names::{parse_cluster, timestamp};
+pub use objects::names::{Base, Point, parse_cluster, timestamp};
 pub use replay::{Progress, Replayed};
 pub use shards::{Group, Layout};
 use store::Store;
-pub use store::{Access, Upload};
-pub use store::{Credentials, S3Settings, abort_uploads, create_dirs};
+pub use store::{Access, Credentials, S3Settings, Upload, abort_uploads, create_dirs};
 
 /// A directory or a prefix that holds the folders of clusters.
 #[derive(Clone, Debug)]

@@ -27,8 +27,7 @@ mod scripts;
 mod slots;
 mod vm;
 
-pub use calls::SESSION_CALL_TIMED_OUT;
-pub use calls::SessionCall;
+pub use calls::{SESSION_CALL_TIMED_OUT, SessionCall};
 pub use control::Control;
 pub use engine::Engine;
 

@@ -51,7 +51,6 @@ pub struct LimitFlags {
 
 impl Default for Limits {
     /// Values of up to 8 MiB.
-    #[inline]
     fn default() -> Self {
         Self::of_values(EntryHeader::VALUE_BYTES_MAX)
     }
@@ -66,7 +65,6 @@ impl Limits {
     /// Returns the limits for values of up to so many bytes. Zero stands for `auto`, as in
     /// `ServeArgs::max_value_bytes`.
     #[must_use]
-    #[inline]
     pub fn of_values(value_bytes: u32) -> Self {
         if value_bytes == 0 {
             return Self::automatic();
@@ -81,7 +79,6 @@ impl Limits {
     }
 
     /// Returns limits whose longest value follows the node's memory.
-    #[inline]
     fn automatic() -> Self {
         let base = Self::default();
         Self { agreed_value_bytes: Some(base.value_bytes), ..base }
@@ -99,7 +96,6 @@ impl Limits {
     }
 
     /// Sets an automatic [`Limits::logged_value_bytes`] to what fits into an entry of this size.
-    #[inline]
     pub fn agree_on(&mut self, entry_bytes: usize) {
         let fitting = entry_bytes.saturating_sub(REQUEST_SLACK_BYTES + ENTRY_SLACK_BYTES);
         let bytes = fitting.clamp(self.value_bytes as usize, self.value_bytes() as usize) as u32;
@@ -107,7 +103,6 @@ impl Limits {
     }
 
     /// Returns the value limit for the entries that this node proposes.
-    #[inline]
     pub fn logged_value_bytes(self) -> u32 {
         self.agreed_value_bytes.unwrap_or(self.value_bytes)
     }
@@ -140,7 +135,6 @@ impl Limits {
     /// Returns how many collection elements a request may visit on the event loop: about two
     /// milliseconds of work. More expensive requests are offloaded to a worker thread.
     #[must_use]
-    #[inline]
     pub fn entries_on_loop(self) -> usize {
         self.entries_on_loop
     }
@@ -148,7 +142,6 @@ impl Limits {
     /// Returns the bytes of entries to apply per event-loop iteration. The last entry may exceed
     /// it.
     #[must_use]
-    #[inline]
     pub fn apply_bytes_per_iteration(self) -> usize {
         self.entries_on_loop.saturating_mul(64)
     }
@@ -198,7 +191,6 @@ impl Limits {
 
     /// Returns the largest payload that this node stores: at least that of the highest automatic
     /// limit. It may have restarted with a lower limit, or been down since its leader started.
-    #[inline]
     pub fn accepted_entry_bytes(self) -> usize {
         self.entry_bytes().max(Self::automatic().entry_bytes())
     }
@@ -206,7 +198,6 @@ impl Limits {
     /// Returns the bytes of the largest message: an AppendEntries with one entry of the largest
     /// size fits.
     #[must_use]
-    #[inline]
     pub fn message_bytes(self) -> usize {
         self.accepted_entry_bytes() + (1 << 20)
     }
@@ -234,7 +225,6 @@ impl Limits {
 
     /// Returns the bytes that Redis clients may hold of requests that are not complete.
     #[must_use]
-    #[inline]
     pub fn held_bytes(self) -> u64 {
         let unscaled = (1 << 30).max(8 * (self.value_bytes as usize + (8 << 20)));
         self.share(6, unscaled).max(2 * self.value_entry_bytes()) as u64
@@ -255,7 +245,6 @@ impl Limits {
     /// Returns the bytes of log between snapshots that are allowed whatever the size of the data
     /// and the free disk space. Unapplied entries may take twice as much memory.
     #[must_use]
-    #[inline]
     pub fn log_bytes(self) -> usize {
         let unscaled = (512 << 20).max(4 * self.value_entry_bytes());
         self.share(16, unscaled).max(2 * self.value_bytes as usize)
@@ -263,7 +252,6 @@ impl Limits {
 
     /// Returns the bytes of committed entries in memory for slow followers, and at start-up.
     #[must_use]
-    #[inline]
     pub fn cached_log_bytes(self) -> usize {
         self.share(16, 128 << 20)
     }
@@ -279,7 +267,6 @@ impl Limits {
     /// The default leaves room for a second copy of the data, which exists while a follower loads a
     /// snapshot, or when every key is overwritten during one.
     #[must_use]
-    #[inline]
     pub fn maxmemory(self) -> u64 {
         let default =
             |memory: u64| (memory.saturating_sub(192 << 20) / 5 * 2).max(memory / 6).max(1 << 20);
@@ -302,13 +289,11 @@ impl Limits {
     }
 
     /// Returns how long a script may run, in milliseconds.
-    #[inline]
     pub fn script_time_ms(self) -> u64 {
         self.flags.script_time_ms.unwrap_or(DEFAULT_TIME_LIMIT_MS)
     }
 
     /// Returns the bytes that a script may allocate.
-    #[inline]
     pub fn script_memory_bytes(self) -> usize {
         match self.flags.script_memory {
             Some(bytes) => usize::try_from(bytes).unwrap_or(usize::MAX),

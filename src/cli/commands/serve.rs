@@ -15,10 +15,9 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::stdin;
 use crate::log;
 use crate::restart::{self, SignalThread, without_signals};
-
-use super::stdin;
 
 /// Runs a node until SIGTERM or SIGINT. With `--check`, only checks its configuration.
 pub fn run(args: ServeArgs) -> anyhow::Result<()> {

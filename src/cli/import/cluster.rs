@@ -47,16 +47,13 @@ impl Limits {
             lowest.with_context(|| format!("{endpoint} reports no {name}"))
         };
         let level = answers.iter().map(|it| it.feature_level).min().flatten().map(FeatureLevel);
+        let is_below_6 = level < Some(FeatureLevel::V6);
         Ok(Self {
             value_bytes_max: lowest("max_value_bytes", |it| it.max_value_bytes)? as usize,
             request_bytes_max: (lowest("max_body_bytes", |it| it.max_body_bytes)? as usize)
                 .saturating_sub(OVERHEAD_BYTES),
             // The importer has one encoding for level 6 and above, and one for the levels below.
-            level: if level >= Some(FeatureLevel::V6) {
-                FeatureLevel::V6
-            } else {
-                FeatureLevel::V4
-            },
+            level: if is_below_6 { FeatureLevel::V4 } else { FeatureLevel::V6 },
             time_ms: lowest("time_ms", |it| it.time_ms)?,
             shards: endpoint.shard(),
         })
@@ -319,11 +316,8 @@ async fn each<T>(
     work: impl AsyncFn(usize, &mut Group) -> anyhow::Result<T>,
 ) -> anyhow::Result<Vec<T>> {
     let results = join_all(groups.iter_mut().enumerate().map(|(at, group)| work(at, group))).await;
-    results
-        .into_iter()
-        .zip(groups)
-        .map(|(it, group)| it.map_err(|it| group.add_shard_context(it)))
-        .collect()
+    let results = results.into_iter().zip(groups);
+    results.map(|(it, group)| it.map_err(|it| group.add_shard_context(it))).collect()
 }
 
 /// Returns the state of an import in one group.

@@ -236,10 +236,8 @@ fn read_file(
         Box::new(raw)
     };
     let mut first = Vec::new();
-    (&mut content)
-        .take(1)
-        .read_to_end(&mut first)
-        .with_context(|| format!("cannot read {name}"))?;
+    let read = (&mut content).take(1).read_to_end(&mut first);
+    read.with_context(|| format!("cannot read {name}"))?;
     let is_rdb = !matches!(first[..], [] | [b'*' | b'#']);
     let mut content = BufReader::with_capacity(BUFFER_BYTES, first.chain(content));
     let mut offset = 0;

@@ -90,12 +90,8 @@ impl Partitions {
                     let Some(fingerprint) = part.fingerprint(now) else { return Ok(()) };
                     let summary =
                         Summary { fingerprint, deadline_ms: part.deadline_ms.unwrap_or(0) };
-                    self.add(
-                        (side, std::mem::take(&mut is_first)),
-                        part.db.get().into(),
-                        &part.key,
-                        summary,
-                    )
+                    let starts_key = std::mem::take(&mut is_first);
+                    self.add((side, starts_key), part.db.get().into(), &part.key, summary)
                 }
                 Record::Library(source) => {
                     self.add((side, true), LIBRARIES, &name_of(&source)?, other(&source))
@@ -287,10 +283,8 @@ fn are_imported(
     let Some(id) = import.filter(|_| !keys.is_empty()) else { return Ok(vec![true; keys.len()]) };
     if !cluster.has_import_queries() {
         let old_dbs = cluster.import_state(id)?.record.map(|record| record.old_dbs);
-        return Ok(keys
-            .iter()
-            .map(|(db, _)| !old_dbs.is_some_and(|it| it.contains(*db)))
-            .collect());
+        let is_new = keys.iter().map(|(db, _)| !old_dbs.is_some_and(|it| it.contains(*db)));
+        return Ok(is_new.collect());
     }
     cluster.look_up(keys, |(_, key)| key, |keys| import::owned(id, keys))
 }

@@ -6,10 +6,8 @@ use raftkv_replica::limits::Limits;
 use raftkv_storage::keyspace::ClusterSettings;
 use raftkv_storage::keyspace::cache::CacheScope;
 
-use super::memory::io_threads_max;
-
 use super::archive::ArchiveConfig;
-use super::memory::{MemoryArgs, ScriptArgs};
+use super::memory::{MemoryArgs, ScriptArgs, io_threads_max};
 use super::security::Security;
 use super::users::UsersArgs;
 use crate::error::{ConfigError, invalid};

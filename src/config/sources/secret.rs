@@ -84,12 +84,11 @@ impl PasswordFlags<'_> {
     /// Returns for both flags whether they have a value that is not from the environment.
     pub(crate) fn given_as_flags(self) -> [bool; 2] {
         let literal = self.literal.1.map(|password| OsStr::from_bytes(&password.0));
-        [(self.literal.0, literal), (self.file.0, self.file.1.map(Path::as_os_str))].map(
-            |(flag, value)| {
-                let variable = format!("RAFTKV{}", flag[1..].replace('-', "_").to_uppercase());
-                value.is_some() && value != std::env::var_os(variable).as_deref()
-            },
-        )
+        let flags = [(self.literal.0, literal), (self.file.0, self.file.1.map(Path::as_os_str))];
+        flags.map(|(flag, value)| {
+            let variable = format!("RAFTKV{}", flag[1..].replace('-', "_").to_uppercase());
+            value.is_some() && value != std::env::var_os(variable).as_deref()
+        })
     }
 }
 

@@ -10,9 +10,7 @@ pub(crate) async fn offload<T: Send + 'static>(
 ) -> anyhow::Result<T> {
     let (sender, result) = oneshot::channel();
     let call: Box<dyn FnOnce() + Send> = Box::new(move || drop(sender.send(call())));
-    std::thread::Builder::new()
-        .name("archive".into())
-        .spawn(call)
-        .context("cannot start a thread")?;
+    let thread = std::thread::Builder::new().name("archive".into());
+    thread.spawn(call).context("cannot start a thread")?;
     result.await.map_err(|_| anyhow!("the archive thread panicked"))
 }

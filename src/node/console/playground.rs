@@ -7,7 +7,6 @@ use std::sync::mpsc::{SyncSender, sync_channel};
 use raftkv_storage::log::{info, warn};
 
 use super::dev_control::{CONSOLE, CUT, ISOLATE, RECONNECT, RECORD};
-
 use crate::process::host::Host;
 
 /// The records of this many ticks may wait for standard output.

@@ -131,11 +131,8 @@ impl Inbox {
                 if self.ready != 0 {
                     return Poll::Ready(was_suspended);
                 }
-                self.signal
-                    .task
-                    .lock()
-                    .unwrap_or_else(PoisonError::into_inner)
-                    .clone_from(cx.waker());
+                let task = &self.signal.task;
+                task.lock().unwrap_or_else(PoisonError::into_inner).clone_from(cx.waker());
                 if self.signal.ready.fetch_or(SUSPENDED, Ordering::AcqRel) == 0 {
                     was_suspended = true;
                     return Poll::Pending;

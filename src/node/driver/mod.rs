@@ -253,17 +253,11 @@ impl Driver {
     fn collect(&mut self, inbox: &mut Inbox, sources: &mut Sources, events: &mut Events) -> bool {
         let Events { local, inbound, forwarded } = events;
         let Sources { done, taken, reports, requests, .. } = sources;
-        inbox.drain(
-            EventSource::Snapshots,
-            |cx| taken.poll_recv(cx),
-            |it| local.push(Event::Taken(it)),
-        );
+        let push = |it| local.push(Event::Taken(it));
+        inbox.drain(EventSource::Snapshots, |cx| taken.poll_recv(cx), push);
         inbox.drain(EventSource::Jobs, |cx| self.jobs.poll(cx), |it| local.push(Event::Job(it)));
-        inbox.drain(
-            EventSource::Disk,
-            |cx| done.poll_recv(cx).map(Some),
-            |it| local.push(Event::Done(it)),
-        );
+        let push = |it| local.push(Event::Done(it));
+        inbox.drain(EventSource::Disk, |cx| done.poll_recv(cx).map(Some), push);
         inbox.drain(
             EventSource::Router,
             |cx| pin!(self.pipeline.job_finished(&self.replica)).poll(cx).map(Some),
@@ -272,21 +266,12 @@ impl Driver {
         if !local.is_empty() || inbox.is_ready(EventSource::GroupCommit) {
             self.ticker.note_work();
         }
-        inbox.drain(
-            EventSource::Reports,
-            |cx| reports.poll_recv(cx),
-            |it| local.push(Event::Report(it)),
-        );
-        inbox.drain(
-            EventSource::Inbound,
-            |cx| sources.inbound.poll_recv(cx),
-            |it| inbound.push(it),
-        );
-        inbox.drain(
-            EventSource::Forwarded,
-            |cx| sources.forwarded.poll_recv(cx),
-            |it| forwarded.push(it),
-        );
+        let push = |it| local.push(Event::Report(it));
+        inbox.drain(EventSource::Reports, |cx| reports.poll_recv(cx), push);
+        let push = |it| inbound.push(it);
+        inbox.drain(EventSource::Inbound, |cx| sources.inbound.poll_recv(cx), push);
+        let push = |it| forwarded.push(it);
+        inbox.drain(EventSource::Forwarded, |cx| sources.forwarded.poll_recv(cx), push);
         if self.transfer.is_active() {
             inbox.take(EventSource::Requests);
         }
@@ -450,11 +435,8 @@ impl Driver {
                 self.replica.handle(Input::SnapshotSent(to, delivered));
             }
             Inbound::Foreign { peer, cluster } => {
-                self.peers.cluster.handle_foreign(
-                    peer,
-                    cluster,
-                    self.replica.roster().is_reconfigured,
-                )?;
+                let is_reconfigured = self.replica.roster().is_reconfigured;
+                self.peers.cluster.handle_foreign(peer, cluster, is_reconfigured)?;
             }
         }
         Ok(())
@@ -511,12 +493,8 @@ impl Driver {
     }
 
     fn status(&self) -> NodeStatus {
-        status::collect(
-            &self.replica,
-            &self.peers.cluster,
-            &self.durability.snapshots,
-            &self.shared,
-        )
+        let Self { replica, peers, durability, shared, .. } = self;
+        status::collect(replica, &peers.cluster, &durability.snapshots, shared)
     }
 
     fn handle_status(&self, with_digest: bool, reply: oneshot::Sender<NodeStatus>) {

@@ -172,18 +172,17 @@ impl Interpreter for GuardedEngine {
         host: &mut Host<'_>,
     ) -> Result<Reply, Aborted> {
         // After a panic, the engine is replaced and the host's fork is discarded.
-        catch_unwind(AssertUnwindSafe(|| self.engine.execute(spec, args, host))).unwrap_or_else(
-            |_| {
-                error!("the script engine panicked; aborting the script");
-                self.shared.script_monitor.end();
-                *self = Self::new(Arc::clone(&self.shared), self.runtime.clone());
-                self.engine.begin_request();
-                Err(Aborted(Reply::error(
-                    "ERR internal error in the script engine; none of the script's writes were \
-                     applied",
-                )))
-            },
-        )
+        let result = catch_unwind(AssertUnwindSafe(|| self.engine.execute(spec, args, host)));
+        result.unwrap_or_else(|_| {
+            error!("the script engine panicked; aborting the script");
+            self.shared.script_monitor.end();
+            *self = Self::new(Arc::clone(&self.shared), self.runtime.clone());
+            self.engine.begin_request();
+            Err(Aborted(Reply::error(
+                "ERR internal error in the script engine; none of the script's writes were \
+                 applied",
+            )))
+        })
     }
 }
 

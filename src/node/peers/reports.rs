@@ -289,6 +289,7 @@ fn encode(answer: NodeReport) -> proto::Report {
         digest_high: (digest >> 64) as u64,
         digest_low: digest as u64,
     };
+    let lags = report.lags_ms.iter().map(|&(id, ms)| proto::Lag { node: id.to_string(), ms });
     proto::Report {
         node: node.to_string(),
         cluster: cluster.map(|id| id.to_string()).unwrap_or_default(),
@@ -322,11 +323,7 @@ fn encode(answer: NodeReport) -> proto::Report {
             .map(|ids| proto::Nodes { ids: ids.iter().map(ToString::to_string).collect() }),
         standing: standing.map(encode_standing),
         archived_index: report.archived,
-        lags: report
-            .lags_ms
-            .iter()
-            .map(|&(id, ms)| proto::Lag { node: id.to_string(), ms })
-            .collect(),
+        lags: lags.collect(),
         cache_flags: report.cache_flags,
         apply_lag_ms: report.apply_lag_ms,
     }

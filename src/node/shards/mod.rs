@@ -27,7 +27,6 @@ use tokio::time::{Instant, sleep};
 use crate::handle::Handle;
 use crate::shared::NodeShared;
 use report::Report;
-use report::StoredMap;
 use report::proto::Map;
 use report::proto::shard_map_server::ShardMapServer;
 use state::{ReportSource, ShardState, as_down};
@@ -38,7 +37,7 @@ const OUTAGE: Duration = Duration::from_secs(5);
 
 /// Returns the shard that a data directory has served.
 pub(crate) fn stored_shard(dir: &Path) -> Result<Option<Shard>, Error> {
-    Ok(Map::load(dir)?.own_report().map(|own| own.shard))
+    Ok(report::own_report(&report::load(dir)?).map(|own| own.shard))
 }
 
 /// Returns the gRPC service. On a sharded node, it starts tasks that end with the event loop.
@@ -52,8 +51,8 @@ pub(crate) fn start(
     };
     let listed = flags.peers.iter().flat_map(BTreeMap::keys).copied();
     shared.tls.iter().for_each(|tls| tls.members.add(listed.clone()));
-    let (map, cluster) = (Map::load(&config.data_dir)?, handle.cluster());
-    let stored = map.own_report().and_then(|own| own.record);
+    let (map, cluster) = (report::load(&config.data_dir)?, handle.cluster());
+    let stored = report::own_report(&map).and_then(|own| own.record);
     let state = Arc::new(ShardState {
         config: flags.clone(),
         site: config.membership().site,
@@ -63,7 +62,7 @@ pub(crate) fn start(
         cluster,
         answers: watch::Sender::default(),
     });
-    for group in map.groups() {
+    for group in report::groups(&map) {
         state.learn(as_down(group), ReportSource::Map);
     }
     let (mut tasks, restores) = (JoinSet::new(), config.archive().is_some_and(|it| it.restores));
@@ -166,7 +165,7 @@ async fn store(state: Arc<ShardState>) {
         let map = Map { own: state.report().into_group().map(lasting), owners, listed: Vec::new() };
         if map.own.is_some() && map != stored {
             let dir = state.shared.data_dir.clone();
-            match task::spawn_blocking(move || map.store(&dir).map(|()| map)).await {
+            match task::spawn_blocking(move || report::store(&map, &dir).map(|()| map)).await {
                 Ok(Ok(map)) => stored = map,
                 Ok(Err(error)) => {
                     error!(%error, "cannot write the SHARDS file; retrying");

@@ -18,12 +18,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Request, Response, Status};
 
-use super::report::StoredMap;
-
-use super::report::Report;
 use super::report::proto::shard_map_client::ShardMapClient;
 use super::report::proto::shard_map_server::ShardMap;
 use super::report::proto::{Map, Poll};
+use super::report::{Report, checksum, groups, own_report};
 use super::state::{ReportSource, ShardState};
 use crate::peers::contacts::endpoint;
 
@@ -268,8 +266,8 @@ impl Poller {
                     break;
                 }
             };
-            match map.own_report() {
-                Some(report) if seen.replace(map.checksum()) != seen => {
+            match own_report(&map) {
+                Some(report) if seen.replace(checksum(&map)) != seen => {
                     let Cluster { node, leader, members, .. } = &report.cluster;
                     // A node that has lost its leader must not hide the one that a far node sees.
                     if leader.is_some()
@@ -330,7 +328,7 @@ fn handle_map(state: &ShardState, index: u16, report: &Report, map: &Map) -> Rea
     let is_owner = group.is_some_and(|group| state.learn(group, source));
     let cluster = state.cluster.borrow().cluster;
     let (mut ours, others): (Vec<_>, Vec<_>) =
-        map.groups().partition(|it| it.record.shard == own && it.record.owner == cluster);
+        groups(map).partition(|it| it.record.shard == own && it.record.owner == cluster);
     if is_owner && source == ReportSource::Polled {
         state.set_report_of_own(index, ours.pop());
     }
@@ -387,7 +385,7 @@ impl ShardMap for Service {
         loop {
             let has_leader = cluster.borrow_and_update().leader.is_some();
             let map = answer(state, &caller, &poll.wanted);
-            if poll.seen != Some(map.checksum()) {
+            if poll.seen != Some(checksum(&map)) {
                 return Ok(Response::new(map));
             }
             tokio::select! {

@@ -98,43 +98,31 @@ impl Report {
     }
 }
 
-/// The shard map as nodes exchange it, and as the `SHARDS` file holds it.
-pub(super) trait StoredMap: Sized {
-    fn own_report(&self) -> Option<Report>;
-    fn groups(&self) -> impl Iterator<Item = Group>;
-    fn checksum(&self) -> u32;
-    /// Reads the `SHARDS` file. A missing or damaged one is rebuilt from the log and from polls.
-    fn load(dir: &Path) -> Result<Self, Error>;
-    fn store(&self, dir: &Path) -> Result<(), Error>;
+pub(super) fn own_report(map: &proto::Map) -> Option<Report> {
+    Report::decode(map.own.as_ref()?)
 }
 
-impl StoredMap for proto::Map {
-    fn own_report(&self) -> Option<Report> {
-        Report::decode(self.own.as_ref()?)
-    }
+pub(super) fn groups(map: &proto::Map) -> impl Iterator<Item = Group> {
+    map.owners.iter().filter_map(|owner| Report::decode(owner)?.into_group())
+}
 
-    fn groups(&self) -> impl Iterator<Item = Group> {
-        self.owners.iter().filter_map(|owner| Report::decode(owner)?.into_group())
-    }
+pub(super) fn checksum(map: &proto::Map) -> u32 {
+    crc32fast::hash(&map.encode_to_vec())
+}
 
-    fn checksum(&self) -> u32 {
-        crc32fast::hash(&self.encode_to_vec())
-    }
+/// Reads the `SHARDS` file. A missing or damaged one is rebuilt from the log and from polls.
+pub(super) fn load(dir: &Path) -> Result<proto::Map, Error> {
+    let parse = |text: String| {
+        let (checksum, hex) = text.trim_end().split_once(' ')?;
+        let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
+        let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect::<Option<_>>()?;
+        let is_intact = checksum.parse() == Ok(crc32fast::hash(&bytes));
+        proto::Map::decode(&bytes[..]).ok().filter(|_| is_intact)
+    };
+    Ok(Marker::Shards.read(dir)?.and_then(parse).unwrap_or_default())
+}
 
-    fn load(dir: &Path) -> Result<Self, Error> {
-        let parse = |text: String| {
-            let (checksum, hex) = text.trim_end().split_once(' ')?;
-            let byte = |at| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
-            let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect::<Option<_>>()?;
-            Self::decode(&bytes[..])
-                .ok()
-                .filter(|_| checksum.parse() == Ok(crc32fast::hash(&bytes)))
-        };
-        Ok(Marker::Shards.read(dir)?.and_then(parse).unwrap_or_default())
-    }
-
-    fn store(&self, dir: &Path) -> Result<(), Error> {
-        let hex = Vec::from_iter(self.encode_to_vec().iter().map(|byte| format!("{byte:02x}")));
-        Marker::Shards.write(dir, Some(&format!("{} {}\n", self.checksum(), hex.concat())))
-    }
+pub(super) fn store(map: &proto::Map, dir: &Path) -> Result<(), Error> {
+    let hex = Vec::from_iter(map.encode_to_vec().iter().map(|byte| format!("{byte:02x}")));
+    Marker::Shards.write(dir, Some(&format!("{} {}\n", checksum(map), hex.concat())))
 }

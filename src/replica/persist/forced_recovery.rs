@@ -12,10 +12,9 @@ use raftkv_storage::types::{Configuration, EntryId, Term};
 use raftkv_storage::{Error, wal};
 
 use super::new_cluster::{self, NewCluster};
-use super::state::State;
-
 use super::recovery::{check_no_gap, check_segments, holds, read_snapshot};
 use super::replay::replay;
+use super::state::State;
 
 /// The committed entries that are held in memory at once.
 const LOG_MEMORY_BYTES: usize = 16 << 20;

@@ -26,8 +26,9 @@ use raftkv_storage::types::{ClusterId, Entry, EntryId, Index, Payload, SnapshotM
 
 pub use self::committed::read_committed;
 pub use self::received::ReceivedSnapshot;
-pub use self::recovery::last_configuration;
-pub use self::recovery::{Opened, recover, recover_within, repair, repair_within, restore};
+pub use self::recovery::{
+    Opened, last_configuration, recover, recover_within, repair, repair_within, restore,
+};
 pub use self::writer::{Progress, Writer, write_snapshot, write_snapshot_with};
 use raftkv_raft::{Envelope, Write};
 

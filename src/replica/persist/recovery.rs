@@ -15,9 +15,8 @@ use raftkv_storage::types::{ClusterId, Configuration, Entry, EntryId, HardState,
 use raftkv_storage::wal::{self, Record, Wal, WalOptions};
 
 use super::new_cluster;
-use super::state::State;
-
 use super::replay::replay;
+use super::state::State;
 
 /// The state recovered from a data directory.
 pub struct Opened {

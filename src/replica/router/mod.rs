@@ -56,7 +56,6 @@ use raftkv_storage::types::{Index, NodeId};
 use raftkv_types::small_map::SmallMap;
 
 use crate::limits::Limits;
-
 use crate::state_machine::{Outcome, Replica, RequestId};
 use receiver::Receiver;
 use request::{Command, Request, Target};

@@ -13,12 +13,11 @@ use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Index, NodeId, Term};
 
-use crate::limits::Limits;
-
 use super::link::Link;
 use super::message::{Frame, Progress, ToFollower, ToLeader};
 use super::output::{JobId, Output};
 use super::upstream::leader_level;
+use crate::limits::Limits;
 use crate::state_machine::{Outcome, Replica};
 
 /// Added to the size of each job, so that the limit on bytes also bounds their number.

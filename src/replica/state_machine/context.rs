@@ -4,13 +4,12 @@ use raftkv_raft::Raft;
 use raftkv_storage::keyspace::command::{EntryHeader, Reads};
 use raftkv_storage::types::{Index, Term};
 
-use crate::limits::Limits;
-
 use super::applier::Applier;
 use super::clock::Clock;
 use super::leadership::Leadership;
 use super::outbox::{OffloadedReads, Outbox, RequestId};
 use super::peers::Peers;
+use crate::limits::Limits;
 
 /// The state that all parts use.
 #[derive(Debug)]

@@ -66,21 +66,20 @@ use outbox::Outbox;
 use reads::{PendingRead, Reads};
 use writes::Writes;
 
-pub use applier::AuditEvent;
-pub use applier::{Done, KeyCounts, Work};
-pub use control::{ArchiveDuty, ArchiveEnd, ArchiveTask, LocalFacts};
+pub use applier::{AuditEvent, Done, KeyCounts, Work};
 pub use control::{
-    LISTENING_MS, Origin, Outlook, Restoration, Sighting, SplitGuard, Standing, admits,
+    ArchiveDuty, ArchiveEnd, ArchiveTask, LISTENING_MS, LocalFacts, Origin, Outlook, Restoration,
+    Sighting, SplitGuard, Standing, admits,
 };
 pub use effects::Effects;
 pub use input::Input;
 pub use outbox::{OffloadedReads, Outcome, RequestId};
 pub use peers::holds;
-pub use peers::report::HealthReport;
-pub use peers::report::{Checkpoint, DiskState, Polled, Report, Settings};
+pub use peers::report::{Checkpoint, DiskState, HealthReport, Polled, Report, Settings};
 pub use reads::LeaseReads;
-pub use writes::{SCRIPT_QUEUE_TIMEOUT_MS, explain_shortage};
-pub use writes::{ScriptControl, ScriptWork, ScriptsDone};
+pub use writes::{
+    SCRIPT_QUEUE_TIMEOUT_MS, ScriptControl, ScriptWork, ScriptsDone, explain_shortage,
+};
 
 /// A replica of the keyspace.
 #[derive(Debug)]
@@ -243,13 +242,8 @@ impl Replica {
             Class::AboveLevel(reply) => writes.refuse_above_level(request, &batch, reply, cx),
             Class::Read => reads.submit_batch(request, batch, header, cx),
             Class::NoopWrite(dry_run) => {
-                reads.submit(
-                    request,
-                    PendingRead::NoopWrite(Box::new(batch), dry_run),
-                    0,
-                    false,
-                    cx,
-                );
+                let read = PendingRead::NoopWrite(Box::new(batch), dry_run);
+                reads.submit(request, read, 0, false, cx);
             }
             Class::Script => {
                 writes.submit_script(request, batch, cx);

@@ -9,12 +9,11 @@ use raftkv_storage::keyspace::pubsub::{Audience, Message};
 use raftkv_storage::members::Incarnation;
 use raftkv_storage::types::{Index, Term};
 
-use crate::limits::Limits;
-
 use super::Replica;
 use super::control::SplitGuard;
 use super::peers::report::Settings;
 use super::writes::ScriptControl;
+use crate::limits::Limits;
 
 impl Replica {
     /// Replaces the default limits.

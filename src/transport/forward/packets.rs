@@ -80,11 +80,8 @@ impl Reader {
     ) -> Result<Vec<Frame<M>>, Status> {
         let malformed = || Status::invalid_argument("malformed forwarding frame");
         if part.is_empty() {
-            return frames
-                .into_iter()
-                .map(codec::decode)
-                .collect::<Option<_>>()
-                .ok_or_else(malformed);
+            let decoded = frames.into_iter().map(codec::decode);
+            return decoded.collect::<Option<_>>().ok_or_else(malformed);
         }
         if !is_last_part && part.len() != PAYLOAD_BYTES {
             return Err(malformed());

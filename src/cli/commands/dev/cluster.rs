@@ -90,10 +90,8 @@ impl Cluster {
         let addresses: BTreeMap<NodeId, [String; 3]> = addresses.collect();
         let list = |kind: usize, without: Option<NodeId>| {
             let others = addresses.iter().filter(|(id, _)| Some(**id) != without);
-            others
-                .map(|(id, address)| format!("{id}={}", address[kind]))
-                .collect::<Vec<_>>()
-                .join(",")
+            let peers = others.map(|(id, address)| format!("{id}={}", address[kind]));
+            Vec::from_iter(peers).join(",")
         };
         let nodes = positions.clone().zip(&addresses).map(|(at, (id, own))| {
             let data_dir = args.data_dir.join(id.as_str());
@@ -219,10 +217,8 @@ impl Cluster {
     }
 
     fn endpoints(&self) -> BTreeMap<NodeId, Endpoint> {
-        self.nodes
-            .iter()
-            .map(|(id, node)| (*id, self.launcher.security.endpoint(&node.addresses[1])))
-            .collect()
+        let security = &self.launcher.security;
+        self.nodes.iter().map(|(id, node)| (*id, security.endpoint(&node.addresses[1]))).collect()
     }
 
     pub(super) fn handle_line(&mut self, id: NodeId, line: &str) {

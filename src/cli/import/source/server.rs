@@ -200,12 +200,11 @@ impl Info {
 
     /// Returns the field that shows that the server may evict keys, or has done so.
     pub(super) fn eviction(&self) -> Option<String> {
-        [("maxmemory_policy", "noeviction"), ("evicted_keys", "0")].iter().find_map(
-            |(name, off)| {
-                let value = self.field(name).filter(|value| value != off)?;
-                Some(format!("{name}:{}", printable(value)))
-            },
-        )
+        let fields = [("maxmemory_policy", "noeviction"), ("evicted_keys", "0")];
+        fields.iter().find_map(|(name, off)| {
+            let value = self.field(name).filter(|value| value != off)?;
+            Some(format!("{name}:{}", printable(value)))
+        })
     }
 
     pub(crate) fn offset(&self) -> Option<u64> {

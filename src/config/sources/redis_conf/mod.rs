@@ -34,12 +34,8 @@ pub(crate) fn translate(path: &Path, text: &str, read: Reader<'_>, check: Check<
     conf.add(path, text, read);
     let mut output = Output { check, settings: Vec::new(), omitted: BTreeMap::new() };
     if check("node-id", "A").is_ok() {
-        output.set(
-            "",
-            "node-id",
-            "A",
-            "Give each node its own id, and set grpc-peers and auto-join.",
-        );
+        let note = "Give each node its own id, and set grpc-peers and auto-join.";
+        output.set("", "node-id", "A", note);
     }
     let dir = Path::new(conf.last("dir").map_or("", Directive::value)).join("raftkv-data");
     let note =

@@ -112,10 +112,9 @@ pub(super) async fn recover(
         opened.data_dir.record_lease_grant(lease_grant_us)?;
         Ok((opened, replayed))
     };
-    task::spawn_blocking(open)
-        .await
-        .context("recovery from the data directory failed")?
-        .map_err(|error| advise(error, config))
+    let result = task::spawn_blocking(open).await;
+    let result = result.context("recovery from the data directory failed")?;
+    result.map_err(|error| advise(error, config))
 }
 
 /// Adds recovery advice to a corruption error.

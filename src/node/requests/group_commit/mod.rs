@@ -268,12 +268,8 @@ impl GroupCommit {
     pub(crate) fn close(&self) {
         let state = &mut *self.lock();
         state.is_closed = true;
-        state
-            .reads
-            .clear()
-            .chain(state.writes.clear())
-            .chain(state.others.drain(..))
-            .for_each(reject);
+        let batches = state.reads.clear().chain(state.writes.clear());
+        batches.chain(state.others.drain(..)).for_each(reject);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {

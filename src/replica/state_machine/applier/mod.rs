@@ -34,10 +34,9 @@ use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Lookups};
 use raftkv_storage::types::{Entry, EntryId, Index, Payload, SnapshotMeta, Term};
 
-use crate::limits::Limits;
-
 use super::build_window::step_elements;
 use super::outbox::Outbox;
+use crate::limits::Limits;
 
 use audit::Audit;
 use budget::Budget;

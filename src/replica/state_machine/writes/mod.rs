@@ -36,8 +36,9 @@ use pending::PendingWrites;
 use scripts::{ScriptResult, Scripts};
 
 pub use memory::explain_shortage;
-pub use scripts::QUEUE_TIMEOUT_MS as SCRIPT_QUEUE_TIMEOUT_MS;
-pub use scripts::{ScriptControl, ScriptWork, ScriptsDone};
+pub use scripts::{
+    QUEUE_TIMEOUT_MS as SCRIPT_QUEUE_TIMEOUT_MS, ScriptControl, ScriptWork, ScriptsDone,
+};
 
 /// After scripts with larger replies, the client's next batch waits. This bounds its memory.
 const PLACED_REPLY_BYTES_MAX: usize = 16 << 10;

@@ -28,17 +28,12 @@ pub(super) async fn run(
     shard: Option<u16>,
 ) -> anyhow::Result<Vec<Outcome>> {
     let (site, groups) = (args.site, Scope::find(endpoint, shard, &[]).await?.groups().await?);
-    let states =
-        try_join_all(groups.iter().map(async |it| with_shard_context(it, check(it, site).await)))
-            .await;
+    let checks = groups.iter().map(async |it| with_shard_context(it, check(it, site).await));
+    let states = try_join_all(checks).await;
     let states = states.with_context(|| format!("site {site} cannot rejoin"))?;
     let work = groups.iter().zip(&states);
-    try_join_all(
-        work.map(async |(group, state)| {
-            with_shard_context(group, rejoin(args, group, state).await)
-        }),
-    )
-    .await
+    let work = work.map(async |(it, state)| with_shard_context(it, rejoin(args, it, state).await));
+    try_join_all(work).await
 }
 
 async fn check(group: &Endpoint, site: Site) -> anyhow::Result<SiteState> {

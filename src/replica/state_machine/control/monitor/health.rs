@@ -7,9 +7,8 @@ use raftkv_storage::health::{Alarm, Health, PeerHealth};
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::types::NodeId;
 
-use crate::limits::Limits;
-
 use super::digests::Digests;
+use crate::limits::Limits;
 use crate::state_machine::clock::{ABSORBED_MS, Clock, difference_ms, is_skewed};
 use crate::state_machine::peers::{Peer, Peers};
 

@@ -20,7 +20,6 @@ use raftkv_storage::types::{Index, NodeId};
 use raftkv_types::small_map::SmallMap;
 
 use crate::limits::Limits;
-
 use crate::state_machine::applier::Applier;
 use crate::state_machine::clock::Clock;
 use crate::state_machine::peers::Peers;

@@ -99,10 +99,8 @@ fn keep_connected(voters: &mut BTreeSet<NodeId>, inputs: Inputs<'_>) {
         |from: NodeId, to: NodeId| from != to && inputs.peers.reaches(from, to) == Some(false);
     loop {
         let broken = |id: NodeId| {
-            voters
-                .iter()
-                .filter(|peer| cannot_reach(id, **peer) || cannot_reach(**peer, id))
-                .count()
+            let is_cut = |peer: NodeId| cannot_reach(id, peer) || cannot_reach(peer, id);
+            voters.iter().filter(|peer| is_cut(**peer)).count()
         };
         match voters.iter().map(|id| (broken(*id), *id)).max() {
             Some((1.., id)) => voters.remove(&id),
