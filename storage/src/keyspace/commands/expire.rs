@@ -16,46 +16,34 @@ use crate::keyspace::spec::command::{ANY, Spec};
 use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
 
-pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of([
+pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::FAST, F::CAT_KEYSPACE]).of([
     Spec::write_key(96, "expire", -3, |writer, args| EXPIRE.apply(writer, args))
-        .with(&[F::FAST])
         .since("1.0.0")
         .validated_by(|args| EXPIRE.validate(args))
         .dry_run_if(ANY),
     Spec::write_key(97, "pexpire", -3, |writer, args| PEXPIRE.apply(writer, args))
-        .with(&[F::FAST])
         .since("2.6.0")
         .validated_by(|args| PEXPIRE.validate(args))
         .dry_run_if(ANY),
     Spec::write_key(98, "expireat", -3, |writer, args| EXPIREAT.apply(writer, args))
-        .with(&[F::FAST])
         .since("1.2.0")
         .validated_by(|args| EXPIREAT.validate(args))
         .dry_run_if(ANY),
     Spec::write_key(99, "pexpireat", -3, |writer, args| PEXPIREAT.apply(writer, args))
-        .with(&[F::FAST])
         .since("2.6.0")
         .validated_by(|args| PEXPIREAT.validate(args))
         .dry_run_if(ANY),
     Spec::read_key(100, "ttl", 2, ttl)
         .only_inspects()
-        .with(&[F::FAST])
         .since("1.0.0")
         .tips(&["nondeterministic_output"]),
     Spec::read_key(101, "pttl", 2, pttl)
         .only_inspects()
-        .with(&[F::FAST])
         .since("2.6.0")
         .tips(&["nondeterministic_output"]),
-    Spec::read_key(102, "expiretime", 2, expiretime)
-        .only_inspects()
-        .with(&[F::FAST])
-        .since("7.0.0"),
-    Spec::read_key(103, "pexpiretime", 2, pexpiretime)
-        .only_inspects()
-        .with(&[F::FAST])
-        .since("7.0.0"),
-    Spec::write_key(104, "persist", 2, persist).with(&[F::FAST]).since("2.2.0").dry_run_if(ANY),
+    Spec::read_key(102, "expiretime", 2, expiretime).only_inspects().since("7.0.0"),
+    Spec::read_key(103, "pexpiretime", 2, pexpiretime).only_inspects().since("7.0.0"),
+    Spec::write_key(104, "persist", 2, persist).since("2.2.0").dry_run_if(ANY),
 ]);
 
 /// The time used for validation. A TTL that is invalid at time zero is also invalid at any later
