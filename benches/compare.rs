@@ -1,7 +1,7 @@
 //! Comparison benchmark: raftkv, Redis and etcd under the same loads, interleaved on one machine.
 //!
-//! See `cargo bench --bench compare -- --help` and docs/performance.md. On a shared machine only
-//! the ratios are meaningful.
+//! See `cargo bench --bench compare -- --help` and docs/reference/performance.md. On a shared
+//! machine only the ratios are meaningful.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

@@ -39,7 +39,7 @@ struct Options {
     /// Nodes in `scale`, before one is added; each holds all data in memory
     #[arg(long, default_value_t = 1, value_parser = value_parser!(u8).range(1..=6))]
     nodes: u8,
-    /// Write the results of `scale` into docs/performance.md
+    /// Write the results of `scale` into docs/reference/performance.md
     #[arg(long)]
     publish: bool,
     /// Number of backups to measure
@@ -92,7 +92,11 @@ fn main() -> Fallible<()> {
         Part::Scale => {
             let table = scale::measure_scale(sizes(&[0.6, 6.0]), nodes.into())?;
             println!("\n{table}");
-            if publishes { publish("docs/performance.md", "steady", &table) } else { Ok(()) }
+            if publishes {
+                publish("docs/reference/performance.md", "steady", &table)
+            } else {
+                Ok(())
+            }
         }
         Part::Soak => sizes(&[1.0]).iter().try_for_each(|it| soak::measure_soak(*it, minutes)),
         Part::Archive => archive::measure_replay(sizes(&[0.1, 1.0])).and(archive::measure_loss()),

@@ -22,39 +22,46 @@ const SHARES: [f64; 5] = [0.05, 0.25, 0.5, 0.7, 0.9];
 const PLOT: &str = "performance.svg";
 const HEAD: &str = "| Load | raftkv | Redis | ÷ Redis | Leader's CPU ÷ Redis | etcd | ÷ etcd |\n\
                     |---|---:|---:|---:|---:|---:|---:|\n";
-/// The README repeats the headline, and this many of the rows without delays.
-const README_ROWS: usize = 3;
+const RANGES_HEAD: &str = "| Compared with | Worst ratio | Best ratio |\n|---|---|---|\n";
 
 /// The results under delays.
 struct Headline {
     lines: Vec<String>,
+    /// The rows that measure a rate.
+    rates: [Row; 3],
     curves: Vec<Curve>,
     measured_delays: String,
 }
 
 pub(crate) fn compare(options: &Options) -> Fallible<()> {
-    let Headline { lines, curves, measured_delays } = with_delays(options)?;
+    let Headline { mut lines, rates, curves, measured_delays } = with_delays(options)?;
     let local = without_delays(options)?;
-    let table = |rows: usize| format!("{HEAD}{}{}", lines.concat(), local[..rows].concat());
+    lines.push(section("No added delays; one Redis with `appendfsync always`"));
+    lines.extend(local.iter().map(rate_line));
     let text = format!(
-        "{}\n{} Medians of {} rounds of {:?}.\n\n{measured_delays}\n\
+        "{HEAD}{}\n{} Medians of {} rounds of {:?}.\n\n{measured_delays}\n\
          ![Latency against throughput under the added delays]({PLOT})\n",
-        table(local.len()),
+        lines.concat(),
         describe()?,
         options.rounds,
         options.load().time,
     );
     println!("\n{text}");
     let dir = match options.publish {
-        true => format!("{ROOT}/docs"),
+        true => format!("{ROOT}/docs/reference"),
         false => env!("CARGO_TARGET_TMPDIR").to_owned(),
     };
     let title = format!("SET of 100 B in an open loop; {DELAYS}");
     fs::write(format!("{dir}/{PLOT}"), plot::svg(&title, &curves)?)?;
     println!("The plot is {dir}/{PLOT}.");
     if options.publish {
-        publish("docs/performance.md", "compare", &text)?;
-        publish("README.md", "compare", &table(1 + README_ROWS))?;
+        publish("docs/reference/performance.md", "compare", &text)?;
+        let ranges = [
+            range_line("Redis with two replicas and `WAITAOF 1 1`", &rates, 1),
+            range_line("Three etcd nodes", &rates, 2),
+            range_line("One Redis with `appendfsync always`", &local, 1),
+        ];
+        publish("README.md", "compare", &format!("{RANGES_HEAD}{}", ranges.concat()))?;
     }
     Ok(())
 }
@@ -93,7 +100,7 @@ fn with_delays(options: &Options) -> Fallible<Headline> {
     for peer in &peers {
         measured_delays += &format!("- {}: {}\n", peer.name, peer.injector.measure()?);
     }
-    Ok(Headline { lines, curves, measured_delays })
+    Ok(Headline { lines, rates: [peak, mixed, jobs], curves, measured_delays })
 }
 
 /// Measures each system's latency in an open loop, at shares of its peak rate.
@@ -114,23 +121,30 @@ fn curves(peers: &[Peer], peak: &Row, load: Load, rounds: u16) -> Fallible<Vec<C
     Ok(curves)
 }
 
-fn without_delays(options: &Options) -> Fallible<Vec<String>> {
+fn without_delays(options: &Options) -> Fallible<Vec<Row>> {
     let set = options.load();
     let pipelined = Load { connections: 1, pipeline: 50, ..set };
     let peers = Peer::start_all(&[System::Raftkv, System::Redis], THREE_NODES)?;
     peers.iter().try_for_each(|peer| fill(peer, set).and_then(|()| load_script(peer)))?;
     print_head("No added delays");
-    let mut lines = vec![section("No added delays; one Redis with `appendfsync always`")];
     let [small @ .., large] = request_loads(set);
     let pipelines = [
         ("50 MULTI blocks per pipeline", Load { operations: &[TRANSACTION], ..pipelined }),
         ("50 BLPOPs per pipeline", Load { operations: &[BLPOP], ..pipelined }),
     ];
-    for (label, load) in small.into_iter().chain(pipelines).chain([large]) {
-        let row = Row::measure(label, &peers, options.rounds, |peer| measure(peer, load))?;
-        lines.push(rate_line(&row));
-    }
-    Ok(lines)
+    let row = |(label, load): (&str, Load)| {
+        Row::measure(label, &peers, options.rounds, |peer| measure(peer, load))
+    };
+    small.into_iter().chain(pipelines).chain([large]).map(row).collect()
+}
+
+/// Formats a row of the README: the loads with the lowest and the highest rate relative to a peer.
+fn range_line(title: &str, rows: &[Row], peer: usize) -> String {
+    let ratio = |row: &Row| row.ratio(peer, |it| it.per_second);
+    let mut rows: Vec<&Row> = rows.iter().filter(|row| peer < row.peers()).collect();
+    rows.sort_by(|a, b| ratio(a).total_cmp(&ratio(b)));
+    let cell = |row: &Row| format!("{:.2} ({})", ratio(row), row.label);
+    format!("| {title} | {} | {} |\n", cell(rows[0]), cell(rows[rows.len() - 1]))
 }
 
 fn section(title: &str) -> String {

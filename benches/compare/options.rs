@@ -27,7 +27,7 @@ pub(crate) struct Options {
     /// Only check that the benchmark runs: one round of 200 ms
     #[arg(long, conflicts_with = "publish")]
     pub(crate) smoke: bool,
-    /// Write the results of `headline` into docs/performance.md and README.md
+    /// Write the results of `headline` into docs/reference/performance.md and README.md
     #[arg(long)]
     pub(crate) publish: bool,
     /// Nodes in `commands` [default: 1] and `sweep` [default: 3]
@@ -74,7 +74,7 @@ pub(crate) struct Options {
 
 #[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum Part {
-    /// The table and the plot of docs/performance.md; about eight minutes
+    /// The table and the plot of docs/reference/performance.md; about eight minutes
     Headline,
     /// Time per command of every family, in pipelines and at two sizes, against Redis
     Commands,

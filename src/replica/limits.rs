@@ -1,6 +1,6 @@
 //! Size limits. The sizes of requests, entries, messages and segments derive from the maximum value
 //! size. Buffers, the log and the default `maxmemory` also scale with the node's memory
-//! (docs/limits.md).
+//! (docs/reference/limits.md).
 //!
 //! Without `--max-value-bytes` the value limit is *automatic*: it follows the node's memory, up to
 //! 64 MiB. Segments and queues keep their sizes for the *base* limit of 8 MiB, and so do entries

@@ -29,6 +29,7 @@ mod failover;
 mod first_mistakes;
 mod followers;
 mod forwarding;
+mod guides;
 mod health;
 #[cfg(target_os = "linux")]
 mod heap;

@@ -1,4 +1,4 @@
-//! Runs the shell blocks of `docs/recipes.md` in order, and compares their output with the page.
+//! Runs the shell blocks of `docs/guides/coordination.md` in order, and checks their output.
 //!
 //! The commands run as written, except that the cluster's ports replace the default ones.
 
@@ -6,22 +6,13 @@ use raftkv_test_support::needs;
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, wait_for};
 use serde_json::{Value as Json, json};
 
-use crate::shell::Bash;
+use crate::shell::{Bash, blocks};
 
-const PAGE: &str = include_str!("../../docs/recipes.md");
+const PAGE: &str = include_str!("../../docs/guides/coordination.md");
 
 /// Sends each request of `call` twice, as if its first response had been lost.
 const LOSE_RESPONSES: &str = r#"
     curl() { [[ $1 != -s ]] || command curl "$@" >/dev/null; command curl "$@"; }"#;
-
-/// Returns each shell block, with the text block that directly follows it, if any.
-fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
-    page.split("```sh\n").skip(1).map(|block| {
-        let (commands, rest) = block.split_once("```\n").unwrap();
-        let output = rest.strip_prefix("```text\n").map(|rest| rest.split_once("```").unwrap().0);
-        (commands, output.unwrap_or(""))
-    })
-}
 
 fn wait_for_configuration(bash: &Bash, expected: &Json) {
     wait_for(&format!("the configuration {expected}"), || {

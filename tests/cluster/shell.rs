@@ -9,6 +9,15 @@ use std::process::{Child, Command, Stdio};
 use raftkv_test_support::process::{program, wait_for};
 use rustix::process::{Pid, Signal, kill_process_group};
 
+/// Returns each shell block, with the text block that directly follows it, if any.
+pub(crate) fn blocks(page: &str) -> impl Iterator<Item = (&str, &str)> {
+    page.split("```sh\n").skip(1).map(|block| {
+        let (commands, rest) = block.split_once("```\n").unwrap();
+        let output = rest.strip_prefix("```text\n").map(|rest| rest.split_once("```").unwrap().0);
+        (commands, output.unwrap_or(""))
+    })
+}
+
 /// A shell in a temporary directory, with `raftkv` on its `PATH`. It leads a process group, which
 /// includes its background jobs.
 pub(crate) struct Bash {

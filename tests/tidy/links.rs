@@ -25,15 +25,14 @@ fn resolves(page: &Path, link: &str) -> bool {
     target.exists() && (fragment.is_empty() || fs::read_to_string(target).is_ok_and(has_heading))
 }
 
-fn readme() -> String {
-    fs::read_to_string(root().join("README.md")).unwrap()
+fn read(page: &str) -> (String, String) {
+    (page.to_owned(), fs::read_to_string(root().join(page)).unwrap())
 }
 
 #[test]
 fn links_in_the_manual_resolve() {
     let mut findings = Vec::new();
-    for (file, text) in files(&["docs"], ".md").into_iter().chain([("README.md".into(), readme())])
-    {
+    for (file, text) in files(&["docs", "benches"], ".md").into_iter().chain([read("README.md")]) {
         let text = prose(&text);
         let links = text.split("](").skip(1).filter_map(|rest| rest.split(')').next());
         let broken = links.filter(|it| !it.contains("://") && !resolves(&root().join(&file), it));
@@ -43,11 +42,12 @@ fn links_in_the_manual_resolve() {
 }
 
 #[test]
-fn readme_lists_every_page() {
-    let readme = readme();
+fn index_lists_every_page() {
+    let (index, text) = read("docs/README.md");
     let pages = files(&["docs"], ".md").into_iter().map(|(page, _)| page);
-    let unlisted = pages.filter(|page| !readme.contains(&format!("]({page}) |")));
-    assert_none(unlisted.map(|page| format!("README.md does not list {page}")));
+    let is_listed = |page: &str| text.contains(&format!("]({}) |", &page["docs/".len()..]));
+    let unlisted = pages.filter(|page| *page != index && !is_listed(page));
+    assert_none(unlisted.map(|page| format!("{index} does not list {page}")));
 }
 
 #[test]

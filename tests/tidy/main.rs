@@ -7,6 +7,7 @@ mod features;
 mod imports;
 mod layers;
 mod links;
+mod page_lengths;
 mod platform;
 mod recipes;
 mod sources;

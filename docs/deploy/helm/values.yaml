@@ -81,7 +81,8 @@ resources:
   requests: {cpu: 500m}
   limits: {memory: 1Gi}
 
-# The keys that may be evicted at maxmemory; see docs/limits.md#cache. No other key ever is.
+# The keys that may be evicted at maxmemory; see docs/reference/limits.md#cache.
+# No other key ever is.
 cache:
   # Literal key prefixes, in every database, such as ["page:", "thumbnail:"].
   prefixes: []

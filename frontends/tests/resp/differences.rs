@@ -1,4 +1,4 @@
-//! Checks `differences.txt`, and generates the tables of `docs/redis-compatibility.md`.
+//! Checks `differences.txt`, and generates the tables of `docs/reference/commands.md`.
 //!
 //! Each core command of Redis through 8.8 must be supported or listed as unsupported. After
 //! changing the command table or `differences.txt`, regenerate the page:
@@ -174,7 +174,7 @@ fn generate() -> String {
 #[test]
 fn compatibility_page_is_up_to_date() {
     const MARK: &str = "<!-- commands -->\n";
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/redis-compatibility.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/commands.md");
     let page = std::fs::read_to_string(&path).unwrap();
     let parts: Vec<&str> = page.split(MARK).collect();
     let [before, current, after] = parts[..] else { panic!("{path:?} needs {MARK:?} twice") };

@@ -139,7 +139,7 @@ impl Subscribed {
             self.pair.redis.call(&["OBJECT".into(), "REFCOUNT".into(), args[1].clone()]);
         }
         let (mut ours, mut theirs) = (take_messages(&mut self.pair.db), self.take_redis_messages());
-        // These differences are listed in docs/redis-compatibility.md.
+        // These differences are listed in docs/reference/commands.md.
         if matches!(reply, Reply::Error(_)) || name == b"XREAD" || name.starts_with(b"SORT") {
             ours.retain(|message| !message.contains("keymiss"));
             theirs.retain(|message| !message.contains("keymiss"));

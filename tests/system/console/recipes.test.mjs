@@ -1,4 +1,4 @@
-// The browser recipe of docs/recipes.md, with a real EventSource.
+// The browser recipe of docs/guides/coordination.md, with a real EventSource.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -6,7 +6,8 @@ import { after, test } from "node:test";
 
 import { start } from "./harness.mjs";
 
-const recipes = readFileSync(new URL("../../../docs/recipes.md", import.meta.url), "utf8");
+const guide = new URL("../../../docs/guides/coordination.md", import.meta.url);
+const recipes = readFileSync(guide, "utf8");
 const [, recipe] = /```js\n(.*?)```/s.exec(recipes);
 const cluster = await start("--routing=forward");
 after(() => cluster.stop());

@@ -5,8 +5,8 @@
 //! ```
 //!
 //! A flood must reach its minimum volume, cause no election, and keep every node within a fixed
-//! memory bound. Incomplete requests must approach the client buffer limit (`docs/limits.md`) and
-//! then be rejected.
+//! memory bound. Incomplete requests must approach the client buffer limit
+//! (`docs/reference/limits.md`) and then be rejected.
 //!
 //! The other clients' p99 latency is always reported. With `--timed`, which needs an idle machine,
 //! it must stay within three times its value before the flood, or 5 ms. Floods of ordinary

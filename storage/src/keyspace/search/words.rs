@@ -78,7 +78,7 @@ pub(crate) fn unknown_argument(word: &str) -> Reply {
 
 /// Returns the error for a feature of Redis that raftkv does not have.
 pub(crate) fn unsupported(feature: &str) -> Reply {
-    Reply::error(format!("ERR {feature} is not supported; docs/search.md lists what is"))
+    Reply::error(format!("ERR {feature} is not supported; docs/reference/search.md lists what is"))
 }
 
 /// Refuses a quantity above its limit.

@@ -1,5 +1,5 @@
-//! A brute-force model of search scores, written from docs/search.md, and readers for the replies
-//! that it is compared with.
+//! A brute-force model of search scores, written from docs/reference/search.md, and readers for the
+//! replies that it is compared with.
 
 use std::collections::BTreeMap;
 

@@ -1,13 +1,13 @@
-"""RQ on REDIS_URL: a producer and a forking worker."""
+"""RQ on REDIS_URL: the producer of the manual's guide to queues, and a forking worker."""
 
 import os
 import signal
 import time
-
-from redis import Redis
-from rq import Queue
+from pathlib import Path
 
 import workload
+
+GUIDE = Path(__file__).parents[4] / "docs/guides/queues.md"
 
 
 def worker(url):
@@ -26,9 +26,11 @@ def collect(job):
 
 
 def main():
-    url = os.environ["REDIS_URL"]
-    queue = Queue(connection=Redis.from_url(url))
-    with worker(url):
+    example = {}
+    exec(GUIDE.read_text().split("```python\n")[1].split("```")[0], example)
+    queue = example["queue"]
+    with worker(os.environ["REDIS_URL"]):
+        assert collect(example["job"]) == 120
         workload.run(lambda number: queue.enqueue(workload.execute, number), collect)
 
 

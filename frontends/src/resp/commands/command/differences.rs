@@ -1,6 +1,6 @@
 //! Differences from Redis 8.8, and the list of unsupported commands.
 //!
-//! `differences.txt` is the single source. COMMAND DOCS shows it, `docs/redis-compatibility.md` is
+//! `differences.txt` is the single source. COMMAND DOCS shows it, `docs/reference/commands.md` is
 //! generated from it, and a test checks its command names against a real redis-server.
 
 use std::collections::HashMap;

@@ -1,4 +1,5 @@
-//! Random steps of FT.AGGREGATE, each carried out on plain rows as docs/search.md describes it.
+//! Random steps of FT.AGGREGATE, each carried out on plain rows as docs/reference/search.md
+//! describes it.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,4 +1,4 @@
-//! Random queries, each with the matches and scores that docs/search.md gives it.
+//! Random queries, each with the matches and scores that docs/reference/search.md gives it.
 
 use super::WORDS;
 use super::documents::{Document, Schema};
