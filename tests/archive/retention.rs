@@ -167,8 +167,7 @@ fn objects_from_before_the_key_expire() {
 #[test]
 fn directory_loses_its_empty_groups_and_keeps_foreign_files() {
     let dir = tempfile::tempdir().unwrap();
-    let mut access = raftkv::archive::Access::default();
-    access.keys = keys(1);
+    let access = raftkv::archive::Access { keys: keys(1), ..Default::default() };
     let archive = Archive::open(&dir.path().to_owned().into(), &access).unwrap();
     let mut history = History::new(&archive, 7);
     history.grow_to(30);
