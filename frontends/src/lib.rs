@@ -18,7 +18,7 @@
 //!
 //! | Purpose | Items |
 //! |---|---|
-//! | The store behind the servers | [`backend`] |
+//! | The store behind the servers | [`backend`], [`access`], [`metrics`], [`script_monitor`] |
 //! | Serve it | [`resp::serve`], [`resp::Server`], [`resp::sentinel`], [`http::serve`] |
 //! | Limits and TLS | [`resp::Options`], [`http::Options`], [`tls::Acceptor`] |
 //! | A node's state | [`Cluster`], [`Member`], [`Role`], [`Routing`], [`Health`] |
@@ -49,12 +49,13 @@ pub use cluster::status::{Follower, Followers, Lease, PeerStatus, Status};
 pub use cluster::{Cluster, Member, Role};
 #[allow(deprecated, reason = "re-export")]
 pub use deprecated::{Kv, pace};
-pub use services::{access, console, metrics, script_monitor, subscriptions, watchers};
+pub use services::{access, metrics, script_monitor};
 #[doc(hidden)]
 pub use {
     backend::barrier,
     cluster::{availability, shards, sites},
     raftkv_storage::verdict,
     resp::script_syntax,
+    services::{console, subscriptions, watchers},
     support::{address, commit, rate_limit, task, text, vital},
 };

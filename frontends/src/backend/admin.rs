@@ -37,6 +37,7 @@ pub trait Admin: Send + Sync + 'static {
     }
 
     /// Returns a member's own view of its state, or `None` if that member does not answer.
+    #[doc(hidden)]
     fn inspect(&self, _member: NodeId) -> Pending<'_, Option<NodeState>> {
         Box::pin(async { Ok(None) })
     }

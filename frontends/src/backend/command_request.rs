@@ -107,7 +107,6 @@ pub(crate) trait RetryKey: Send + Sync {
     fn is_refusal(&self, replies: &[Reply]) -> bool;
 }
 
-/// The result of one command.
 #[derive(Debug)]
 pub(crate) enum CommandOutcome {
     /// The command's own reply, which may be an error.

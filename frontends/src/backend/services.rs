@@ -30,8 +30,10 @@ pub struct Services {
     /// The state and settings of the script thread.
     pub scripts: Arc<ScriptMonitor>,
     /// The directory of pub/sub subscribers.
+    #[doc(hidden)]
     pub subscriptions: Arc<Directory>,
     /// The change feed, if the store has one. It is current after an empty batch.
+    #[doc(hidden)]
     pub watchers: Option<Arc<Watchers>>,
     /// The budget that large replies count against until they are sent, if there is one.
     pub working_memory: Option<Arc<WorkingMemory>>,
@@ -94,6 +96,7 @@ pub trait SessionCalls: Send + Sync {
     ) -> Pin<Box<dyn Future<Output = Reply> + Send + '_>>;
 
     /// Serves a connection of the web console in a new task. The default closes it.
+    #[doc(hidden)]
     fn connect(&self, _tunnel: Tunnel) {}
 
     /// Runs the commands of a request. Dropping the future cancels a blocked command. The default

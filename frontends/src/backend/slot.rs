@@ -12,7 +12,7 @@ use raftkv_storage::outcome::{Error, Unavailable};
 type Outcome = Result<Vec<Reply>, Error>;
 
 #[derive(Debug, Default)]
-struct State {
+struct SlotState {
     /// The batch's outcome, and the time at which the store produced it.
     outcome: Option<(Outcome, Instant)>,
     /// The batch's position in the store's order, and the earliest time to start the next batch.
@@ -27,7 +27,7 @@ struct State {
 
 /// The client's end of the channel. Dropping it tells the store that no outcome is needed.
 #[derive(Debug, Default)]
-pub struct Slot(Arc<Mutex<State>>);
+pub struct Slot(Arc<Mutex<SlotState>>);
 
 impl Slot {
     /// Returns the store's end for a new batch. The last outcome must have been taken.
@@ -68,7 +68,7 @@ impl Drop for Slot {
 /// The store's end of the channel. If it is dropped unused, the outcome of a write is unknown.
 #[derive(Debug)]
 pub struct SlotSender {
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<SlotState>>,
     has_writes: bool,
     is_done: bool,
 }

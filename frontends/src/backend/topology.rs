@@ -155,7 +155,6 @@ impl<'a> Topology<'a> {
         }
     }
 
-    /// Returns this node's group.
     pub(crate) fn own(&self) -> GroupView {
         let (node, has_obstacle) = (self.local.node, self.obstacle().is_some());
         let slots = self.services.shards.as_ref().map_or(0..=16_383, |it| it.own.slots());

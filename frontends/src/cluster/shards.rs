@@ -35,7 +35,7 @@ pub type Groups = BTreeMap<u16, Arc<Group>>;
 #[derive(Debug)]
 pub struct Shards {
     pub own: Shard,
-    /// For the own group, [`Store::cluster`](crate::backend::Store::cluster) is more recent.
+    /// Each shard's group. For this node's group, `Store::cluster` is more recent.
     pub groups: watch::Sender<Groups>,
     /// While this node has no leader: each reachable shard's report about this node's group.
     pub reports_of_own: watch::Sender<Groups>,

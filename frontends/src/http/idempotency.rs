@@ -56,7 +56,6 @@ impl Idempotency {
     }
 }
 
-/// Returns whether a request has an `Idempotency-Key` header.
 pub(super) fn is_requested(headers: &HeaderMap) -> bool {
     headers.contains_key(HEADER)
 }

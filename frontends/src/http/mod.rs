@@ -27,9 +27,8 @@
 //!
 //! Requests that a page of another origin has caused are refused before authentication.
 //!
-//! Each layer imports only from later ones: `server`, `router` and `playground`, `openapi`,
-//! `upstash`, `handlers` and `console`, `idempotency`, `app`, `shards`, then `auth`, `body`, `host`
-//! and `params`, then `error`, then `origin`, `response`, `schema`, `guard` and `options`.
+//! Each layer imports only from later ones: `server`, `router`, `openapi`, `upstash`, `watch`,
+//! `handlers`, `console`, `idempotency`, `app`, `shards`, `access`, `message`, `schema`, `options`.
 
 mod access;
 mod app;

@@ -44,7 +44,7 @@ struct Api;
 
 /// The operations that can give an error.
 #[derive(Clone, Copy)]
-enum Scope {
+enum ErrorScope {
     All,
     /// Those that need a login.
     Authenticated,
@@ -55,25 +55,29 @@ enum Scope {
 }
 
 /// The shared errors. A handler's own description of a status takes precedence.
-const ERRORS: &[(&str, Scope, &str)] = &[
-    ("400", Scope::All, "Invalid input, or a feature that needs a cluster upgrade"),
-    ("401", Scope::Authenticated, "`unauthorized`: credentials are missing or wrong"),
-    ("403", Scope::Authenticated, "`forbidden`: the user lacks a permission"),
-    ("408", Scope::All, "`timeout`: the request arrived too slowly"),
-    ("409", Scope::Writes, "`not_leader`: repeat the request at `Location`; or `wrong_type`"),
-    ("410", Scope::Writes, "`reply_gone`: the write was applied, but its reply was not kept"),
-    ("413", Scope::WithBody, "`too_large`: the body or a value exceeds a limit"),
-    ("414", Scope::All, "`uri_too_long`, `key_too_long`"),
-    ("415", Scope::WithBody, "`unsupported_media_type`"),
-    ("421", Scope::All, "`misdirected`: a browser has used an unknown host name"),
-    ("422", Scope::Writes, "`idempotency_key_reused`: the key belongs to another request"),
-    ("429", Scope::Authenticated, "`too_many_attempts`: too many failed logins"),
-    ("431", Scope::All, "`head_too_large`"),
-    ("500", Scope::All, "`internal`: a bug in raftkv"),
-    ("501", Scope::Writes, "`unsupported_transfer_encoding`"),
-    ("503", Scope::All, "Temporary, such as `no_leader` or `overloaded`; nothing was written"),
-    ("504", Scope::Writes, "`unknown_outcome`: the write may have committed, or may commit later"),
-    ("507", Scope::Writes, "`no_space`, `out_of_memory`"),
+const ERRORS: &[(&str, ErrorScope, &str)] = &[
+    ("400", ErrorScope::All, "Invalid input, or a feature that needs a cluster upgrade"),
+    ("401", ErrorScope::Authenticated, "`unauthorized`: credentials are missing or wrong"),
+    ("403", ErrorScope::Authenticated, "`forbidden`: the user lacks a permission"),
+    ("408", ErrorScope::All, "`timeout`: the request arrived too slowly"),
+    ("409", ErrorScope::Writes, "`not_leader`: repeat the request at `Location`; or `wrong_type`"),
+    ("410", ErrorScope::Writes, "`reply_gone`: the write was applied, but its reply was not kept"),
+    ("413", ErrorScope::WithBody, "`too_large`: the body or a value exceeds a limit"),
+    ("414", ErrorScope::All, "`uri_too_long`, `key_too_long`"),
+    ("415", ErrorScope::WithBody, "`unsupported_media_type`"),
+    ("421", ErrorScope::All, "`misdirected`: a browser has used an unknown host name"),
+    ("422", ErrorScope::Writes, "`idempotency_key_reused`: the key belongs to another request"),
+    ("429", ErrorScope::Authenticated, "`too_many_attempts`: too many failed logins"),
+    ("431", ErrorScope::All, "`head_too_large`"),
+    ("500", ErrorScope::All, "`internal`: a bug in raftkv"),
+    ("501", ErrorScope::Writes, "`unsupported_transfer_encoding`"),
+    ("503", ErrorScope::All, "Temporary, such as `no_leader` or `overloaded`; nothing was written"),
+    (
+        "504",
+        ErrorScope::Writes,
+        "`unknown_outcome`: the write may have committed, or may commit later",
+    ),
+    ("507", ErrorScope::Writes, "`no_space`, `out_of_memory`"),
 ];
 
 /// The headers of error responses.
@@ -84,7 +88,7 @@ const ERROR_HEADERS: &[(&str, &str, &str)] = &[
     ("503", "Retry-After", "Seconds to wait"),
 ];
 
-impl Scope {
+impl ErrorScope {
     fn includes(self, operation: &Value) -> bool {
         match self {
             Self::All => true,

@@ -55,7 +55,7 @@ pub(super) fn check_slots(services: &Services, slots: KeySlots, uri: &Uri) -> Re
             Err(Failure::Invalid("cross_slot", message.to_owned()))
         }
         (KeySlots::One(slot), Some(shards)) if !shards.owns(slot) => {
-            // After a conflict, this node may be wrong about the owners.
+            // After a conflict between groups, this node's shard map may be wrong.
             if matches!(shards.refusal(), Some(Refusal::Conflict(_))) {
                 check_serving(services)?;
             }

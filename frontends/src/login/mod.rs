@@ -105,7 +105,6 @@ impl Login {
         Self { caller: self.caller.clone(), is_accepted: false.into(), ..*self }
     }
 
-    /// Forgets the login.
     pub(crate) fn reset(&mut self) {
         self.leader_term = None;
         *self = Self { caller: None, generation: 0, is_accepted: false.into(), ..*self };

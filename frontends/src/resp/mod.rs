@@ -9,6 +9,8 @@
 //!
 //! | Module | Job |
 //! |---|---|
+//! | `script_syntax` | Shebang lines, flags and arguments of scripts |
+//! | [`sentinel`] | The Sentinel port |
 //! | `server` | Accept loop and shutdown |
 //! | `connection` | The read loop and socket I/O of one client |
 //! | `dispatch` | The command dispatcher, which writes to a reply sink; every frontend uses it |

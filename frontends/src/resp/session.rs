@@ -114,7 +114,6 @@ impl Session {
         (info.caller, info.leader_term) = (self.login.caller().cloned(), self.login.leader_term);
     }
 
-    /// Returns the owner of the cursors that the session has on an index.
     pub(super) fn cursor_owner(&self, index: &[u8]) -> Result<Owner, Reply> {
         let caller = self.login.caller().cloned().ok_or(NO_AUTH)?;
         Ok(Owner { caller, db: self.db, index: index.to_vec() })

@@ -14,14 +14,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 /// A [`Feed`], and the tasks that read it.
 #[derive(Debug)]
 pub struct Watchers {
-    state: Mutex<State>,
+    state: Mutex<FeedState>,
     count: AtomicUsize,
     /// The connections that are reserved for watchers.
     connections: Arc<Semaphore>,
 }
 
 #[derive(Debug)]
-pub(crate) struct State {
+pub(crate) struct FeedState {
     pub(crate) feed: Feed,
     pub(crate) tasks: BTreeMap<WatcherId, Task>,
     /// The rounds of the monitor, about one per second.
@@ -29,7 +29,6 @@ pub(crate) struct State {
     pub(crate) has_monitor: bool,
 }
 
-/// The task of one watcher.
 #[derive(Debug, Default)]
 pub(crate) struct Task {
     pub(crate) waker: Option<Waker>,
@@ -48,7 +47,7 @@ impl Watchers {
     #[must_use]
     pub fn new(history_bytes: usize) -> Self {
         let feed = Feed::new(history_bytes);
-        let state = State { feed, tasks: BTreeMap::new(), ticks: 0, has_monitor: false };
+        let state = FeedState { feed, tasks: BTreeMap::new(), ticks: 0, has_monitor: false };
         Self { state: state.into(), count: 0.into(), connections: Semaphore::new(0).into() }
     }
 
@@ -66,7 +65,7 @@ impl Watchers {
     /// Calls [`Feed::publish`], and wakes the watchers of the events. The store must call this
     /// before it answers a request that has seen entry `revision`.
     pub fn publish(&self, recorder: &mut Recorder, revision: Index) {
-        let State { feed, tasks, .. } = &mut *self.lock();
+        let FeedState { feed, tasks, .. } = &mut *self.lock();
         feed.publish(recorder, revision, |id| tasks[&id].wake());
     }
 
@@ -89,7 +88,7 @@ impl Watchers {
         self.count.store(state.tasks.len(), Ordering::Relaxed);
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, State> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, FeedState> {
         self.state.lock()
     }
 }

@@ -11,10 +11,10 @@ use tokio::time::{sleep, timeout};
 
 /// The delay after an accept error that will recur, such as running out of file descriptors.
 const BACK_OFF: Duration = Duration::from_millis(100);
-/// How long a closed connection may take to read the last reply.
+/// How long a lingering close waits for the client to read the last reply.
 pub(crate) const LINGER_TIME: Duration = Duration::from_secs(1);
 
-/// A server's connection tasks, and its log functions, so that the lines have the server's target.
+/// A server's connection tasks. The server supplies the log functions, to keep its own log target.
 pub(crate) struct Connections<T> {
     pub(crate) tasks: JoinSet<T>,
     pub(crate) log_accept_error: fn(&io::Error),

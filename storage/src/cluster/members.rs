@@ -407,6 +407,7 @@ pub struct MemberStatus {
 
 impl MemberStatus {
     /// The [`health`](Self::health) of a member that does not answer.
+    #[doc(hidden)]
     pub const UNREACHABLE: &'static str = "unreachable";
 }
 

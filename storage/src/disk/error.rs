@@ -70,7 +70,6 @@ impl Error {
         move |error| error.downcast().unwrap_or_else(Self::io("read", path))
     }
 
-    /// Returns an error for corrupt data at `offset`.
     pub(crate) fn corrupt(path: &Path, offset: u64, reason: impl Into<String>) -> Self {
         Self::Corrupt { path: path.to_path_buf(), offset, reason: reason.into() }
     }

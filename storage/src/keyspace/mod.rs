@@ -55,9 +55,11 @@ pub use engine::dry_run::DryRun;
 pub use engine::keyspace::Keyspace;
 pub use engine::view::View;
 pub use primitives::db_index::DbIndex;
+pub use primitives::reply;
 pub use primitives::reply::Reply;
 pub use primitives::scalar::Scalar;
-pub use primitives::{glob, reply, reply_codec};
+#[doc(hidden)]
+pub use primitives::{glob, reply_codec};
 
 /// Users, ACL rules and the permission check.
 pub mod acl {
@@ -101,6 +103,7 @@ pub mod command {
 }
 
 /// Exactly-once execution of retried requests.
+#[doc(hidden)]
 pub mod dedup {
     pub use super::db::dedup::{DedupId, REPLIES_UNAVAILABLE};
     pub use super::db::idempotency::{
@@ -122,6 +125,7 @@ pub mod feed {
 }
 
 /// Requests of the HTTP API, and decoders for their replies.
+#[doc(hidden)]
 pub mod http {
     pub use super::commands::internal::http::Condition;
     pub use super::commands::internal::listing::{PAGE_BYTES, PAGE_ITEMS_MAX};
@@ -134,6 +138,7 @@ pub mod http {
 }
 
 /// The steps and the replicated progress of `raftkv import`.
+#[doc(hidden)]
 pub mod import {
     pub use super::db::imports::{DbSet, HOLD_MS, Record};
     pub use super::engine::requests::import::{
@@ -143,6 +148,7 @@ pub mod import {
 }
 
 /// The declared cache, and eviction.
+#[doc(hidden)]
 pub mod cache {
     pub use super::db::cache::scope::CacheScope;
     pub use super::db::imports::IMPORT_EVICTED;
@@ -173,6 +179,7 @@ pub mod rdb_file {
 }
 
 /// Offline resharding.
+#[doc(hidden)]
 pub mod reshard {
     pub use super::engine::reshard::{Resharding, ShardBuilder};
 }
@@ -193,6 +200,7 @@ pub mod script {
 }
 
 /// The key counts of all databases.
+#[doc(hidden)]
 pub mod sizes {
     pub use super::engine::requests::sizes::{count, counted};
 }
@@ -205,6 +213,7 @@ pub mod slots {
 }
 
 /// Transactions of the HTTP API, and the decoder for their replies.
+#[doc(hidden)]
 pub mod txn {
     pub use super::commands::internal::txn::{
         Action, Branch, Operator, READ_BYTES_MAX, READS_TOO_LARGE, Step,
@@ -218,6 +227,7 @@ pub mod waits {
 }
 
 /// Optimistic locking for WATCH and EXEC.
+#[doc(hidden)]
 pub mod watch {
     pub use super::engine::requests::watch::{guard, start, versions};
     #[allow(deprecated)]

@@ -93,7 +93,7 @@ pub trait Process {
     ///
     /// The reason why it may not.
     fn check_write_access(&self, dir: &Path) -> io::Result<()> {
-        // The final `.` makes any other file than a directory fail as such.
+        // The final `.` makes a path that is not a directory fail with ENOTDIR.
         Ok(accessat(CWD, dir.join("."), Access::WRITE_OK | Access::EXEC_OK, AtFlags::EACCESS)?)
     }
 

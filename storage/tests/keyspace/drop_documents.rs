@@ -13,7 +13,7 @@ use crate::keyspace_support::{Db, Random, seed, show};
 use crate::notifications::{notifying, take_events};
 
 const FEED_BYTES: usize = 16 << 20;
-/// The first is dropped. The others have the same documents, more, fewer, and none of them.
+/// Index names and key prefixes. A name tells how its documents compare with those of `dropped`.
 const INDEXES: [(&str, &str); 5] =
     [("dropped", "doc:"), ("same", "doc:"), ("more", "d"), ("fewer", "doc:1"), ("apart", "data:")];
 const SCHEMA: &str = "n NUMERIC t TAG s TEXT INDEXMISSING \

@@ -35,7 +35,6 @@ enum Strength {
     Weak,
 }
 
-/// The conditions of a request.
 #[derive(Debug)]
 pub(super) struct Preconditions {
     if_match: Option<Tags>,
@@ -43,7 +42,6 @@ pub(super) struct Preconditions {
 }
 
 impl Preconditions {
-    /// Parses the conditional headers.
     pub(super) fn parse(headers: &HeaderMap) -> Result<Self, Failure> {
         Ok(Self {
             if_match: tags(headers, &IF_MATCH)?,

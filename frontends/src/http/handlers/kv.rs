@@ -332,8 +332,8 @@ pub(crate) async fn list(
     body::respond("application/json", text.into(), &app.budget)
 }
 
-/// Encodes a page as JSON: the first key, and as many more as fit into `max_bytes`. It ends earlier
-/// if the link to the next page would otherwise be too long. `scope` ends the link's query.
+/// Encodes a page as JSON: the first key, and as many more as fit into `max_bytes`. The page ends
+/// earlier if the link to the next one would be too long. `scope` is appended to that link's query.
 fn page(
     listed: &Listed,
     scope: &str,

@@ -56,7 +56,6 @@ impl Budget {
         Self { bytes, work: Arc::new(Semaphore::new(OFFLOAD_JOBS_MAX)) }
     }
 
-    /// Returns the bytes that are free now.
     pub(crate) fn available(&self) -> usize {
         self.bytes.available_permits()
     }
@@ -235,7 +234,6 @@ pub(crate) struct Put {
 }
 
 impl Put {
-    /// Parses the JSON form.
     pub(crate) fn parse(json: &[u8]) -> Result<Self, Failure> {
         #[derive(Deserialize)]
         #[serde(deny_unknown_fields)]
@@ -366,7 +364,6 @@ impl Serialize for Deleted<'_> {
     }
 }
 
-/// Serialises a value as JSON.
 pub(crate) fn text(value: &impl Serialize) -> Result<Vec<u8>, Failure> {
     serde_json::to_vec(value).map_err(|_| Failure::Internal("cannot encode the response as JSON"))
 }

@@ -310,7 +310,6 @@ struct Leader<'a> {
     http: &'a str,
 }
 
-/// Returns the status and the code for an error of the store.
 fn store_status(error: &Error) -> (StatusCode, &'static str) {
     use StatusCode as S;
     match error {

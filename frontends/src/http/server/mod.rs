@@ -42,7 +42,7 @@ use crate::tls::{Acceptor, Port};
 /// Further ones are closed without a response.
 pub const REFUSALS: usize = 64;
 
-/// How much a closed connection may still send.
+/// The most input that a lingering close reads and discards.
 const LINGER_BYTES: u64 = 16 << 20;
 
 /// The read buffer: it holds a request head with a 64 KiB target, and limits a body's read-ahead.
@@ -130,7 +130,7 @@ async fn serve_routes(
             };
             placement::spawn(tasks, runtime, stream, |stream| async move {
                 if let Some(stream) = open(&port, stream, &mut stopped).await {
-                    let client = Client { peer: Some(peer), slots: Held::connection(held) };
+                    let client = HttpClient { peer: Some(peer), slots: Held::connection(held) };
                     serve_boxed(stream, client, routes, options, stopped).await;
                 }
             });
@@ -153,7 +153,7 @@ pub async fn serve_connection(
 ) {
     let (_stopping, stopped) = watch::channel(());
     let routes = Arc::new(Routes::Node(Service::new(backend.into(), &options, stopped.clone())));
-    serve_boxed(Box::new(stream), Client::default(), routes, Arc::new(options), stopped).await;
+    serve_boxed(Box::new(stream), HttpClient::default(), routes, Arc::new(options), stopped).await;
 }
 
 /// Runs the TLS handshake, if the port has one, unless the server stops first.
@@ -179,7 +179,7 @@ fn encode_tls_error(reason: &str) -> String {
 
 /// The address of a connection's client, and its slots.
 #[derive(Clone, Default)]
-struct Client {
+struct HttpClient {
     peer: Option<SocketAddr>,
     slots: Arc<Mutex<Held>>,
 }
@@ -206,7 +206,7 @@ impl Held {
 /// again.
 fn serve_boxed(
     stream: Stream,
-    client: Client,
+    client: HttpClient,
     routes: Arc<Routes>,
     options: Arc<Options>,
     stopped: watch::Receiver<()>,
@@ -223,7 +223,7 @@ fn serve_boxed(
 
 async fn serve_requests(
     stream: Stream,
-    Client { peer, slots }: Client,
+    HttpClient { peer, slots }: HttpClient,
     routes: Arc<Routes>,
     options: Arc<Options>,
     mut stopped: watch::Receiver<()>,

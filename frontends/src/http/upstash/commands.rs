@@ -14,7 +14,7 @@ const NOT_ONE: &str = "the body must be one command; send a list of commands to 
 const NOT_A_LIST: &str = r#"the body must be a list of commands such as [["SET","k","v"]]"#;
 
 /// Where the commands of a request are.
-pub(super) enum Source {
+pub(super) enum CommandSource {
     /// The body is one command.
     Single,
     /// The body is a list of independent commands.
@@ -25,7 +25,7 @@ pub(super) enum Source {
     Url { words: Vec<Bytes>, options: Vec<Bytes> },
 }
 
-impl Source {
+impl CommandSource {
     /// Returns whether a URL names an administrative command. Some change the node only through an
     /// argument, such as ACL LOG RESET.
     pub(super) fn is_administrative(&self) -> bool {
@@ -41,25 +41,25 @@ impl Source {
 
 /// Returns the commands to run, and how their outcomes become the entries of the response.
 pub(super) fn parse(
-    source: &Source,
+    source: &CommandSource,
     body: &[u8],
     max_value_bytes: usize,
 ) -> Result<(Parsed, Entries), Failure> {
-    let is_list = matches!(source, Source::Pipeline | Source::Transaction);
+    let is_list = matches!(source, CommandSource::Pipeline | CommandSource::Transaction);
     let mut parser = Parser::new(max_value_bytes, is_list).lenient();
     let mut refusals = VecDeque::new();
     match source {
-        Source::Single => match parse::array(body)? {
+        CommandSource::Single => match parse::array(body)? {
             (json, false) => parser.add(json)?,
             (_, true) => return Err(invalid(NOT_ONE)),
         },
-        Source::Url { words, options } => {
+        CommandSource::Url { words, options } => {
             let value = Some(body).filter(|body| !body.is_empty());
             let [words, options] = [words, options].map(|list| list.iter().map(Bytes::as_ref));
             parser.add_words(&words.chain(value).chain(options).collect::<Vec<_>>())?;
         }
         // Clients put unrelated calls into one pipeline, so a bad command fails alone.
-        Source::Pipeline => {
+        CommandSource::Pipeline => {
             for (position, command) in list(body)?.into_iter().enumerate() {
                 let Err(failure) = parser.add(command) else { continue };
                 if !parser.skip() {
@@ -69,7 +69,7 @@ pub(super) fn parse(
                 refusals.push_back((position, error));
             }
         }
-        Source::Transaction => {
+        CommandSource::Transaction => {
             let (mut parser, commands) = (parser.atomic(), list(body)?);
             commands.iter().try_for_each(|command| parser.add(command))?;
             return Ok((parser.finish()?, Entries::of_transaction(commands.len())));

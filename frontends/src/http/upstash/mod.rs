@@ -37,7 +37,7 @@ use super::message::error::Failure;
 use super::message::params::{self, Form};
 use dialect::Upstash;
 use json::Encoding;
-use target::Target;
+use target::UrlTarget;
 
 pub(super) use dialect::refuse;
 pub(super) use openapi::describe;
@@ -54,7 +54,7 @@ pub(super) async fn answer(
     head: Parts,
     content: Body,
 ) -> Response {
-    let (result, allowed) = match Target::of(&head.uri) {
+    let (result, allowed) = match UrlTarget::of(&head.uri) {
         Ok(target) if !target.methods().split(',').any(|method| head.method == method) => {
             (Err(Failure::Method), target.methods())
         }
@@ -73,7 +73,7 @@ async fn run(
     requester: Requester,
     head: Parts,
     content: Body,
-    target: Target,
+    target: UrlTarget,
 ) -> Result<Response, Failure> {
     if app.backend.services.has_strict_slots {
         return Err(Failure::Invalid("unsupported_command", NO_SHARDS.to_owned()));
@@ -82,9 +82,9 @@ async fn run(
     check_content(&head.headers, &target)?;
     let received = app.receive(content, app.options.max_body_bytes()).await?;
     let source = match target {
-        Target::Commands(source) => source,
+        UrlTarget::Commands(source) => source,
         // Clients send a body, which has no meaning.
-        Target::Subscription { verb, names } => {
+        UrlTarget::Subscription { verb, names } => {
             drop(received);
             return subscribe::start(app, &requester, &head.uri, verb, names).await;
         }
@@ -108,7 +108,7 @@ async fn run(
 
 /// Applies the content checks of `POST /command`. A body that is one argument may have any type,
 /// unless a browser has sent it, which marks every POST and PUT with `Origin`.
-fn check_content(headers: &HeaderMap, target: &Target) -> Result<(), Failure> {
+fn check_content(headers: &HeaderMap, target: &UrlTarget) -> Result<(), Failure> {
     params::check_write(headers)?;
     if target.takes_json() {
         return Form::require_json(headers);

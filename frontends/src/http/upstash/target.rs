@@ -3,7 +3,7 @@
 use axum::http::{StatusCode, Uri};
 use bytes::Bytes;
 
-use super::commands::Source;
+use super::commands::CommandSource;
 use crate::http::message::error::Failure;
 use crate::http::message::params;
 
@@ -26,8 +26,8 @@ pub(in crate::http) fn serves(path: &str) -> bool {
 }
 
 /// The route that a URL names.
-pub(super) enum Target {
-    Commands(Source),
+pub(super) enum UrlTarget {
+    Commands(CommandSource),
     Subscription {
         /// `subscribe` or `psubscribe`.
         verb: &'static str,
@@ -35,7 +35,7 @@ pub(super) enum Target {
     },
 }
 
-impl Target {
+impl UrlTarget {
     pub(super) fn of(uri: &Uri) -> Result<Self, Failure> {
         let options = options(uri)?;
         // A base URL that ends with a slash makes some clients send two.
@@ -44,12 +44,12 @@ impl Target {
         let mut words = words.collect::<Result<Vec<_>, _>>()?;
         let name = words.first().map(|name| name.to_ascii_lowercase());
         let target = match (name.as_deref(), words.len()) {
-            (None, _) => Self::Commands(Source::Single),
-            (Some(b"pipeline"), 1) => Self::Commands(Source::Pipeline),
-            (Some(b"multi-exec"), 1) => Self::Commands(Source::Transaction),
+            (None, _) => Self::Commands(CommandSource::Single),
+            (Some(b"pipeline"), 1) => Self::Commands(CommandSource::Pipeline),
+            (Some(b"multi-exec"), 1) => Self::Commands(CommandSource::Transaction),
             (Some(b"subscribe"), _) => Self::subscription("subscribe", &mut words),
             (Some(b"psubscribe"), _) => Self::subscription("psubscribe", &mut words),
-            _ => return Ok(Self::Commands(Source::Url { words, options })),
+            _ => return Ok(Self::Commands(CommandSource::Url { words, options })),
         };
         params::query(uri, [])?;
         Ok(target)
@@ -62,14 +62,19 @@ impl Target {
     /// Returns the value of the `Allow` header.
     pub(super) fn methods(&self) -> &'static str {
         match self {
-            Self::Commands(Source::Url { .. }) => "GET,HEAD,POST,PUT",
+            Self::Commands(CommandSource::Url { .. }) => "GET,HEAD,POST,PUT",
             Self::Commands(_) => "POST",
             Self::Subscription { .. } => "GET,POST",
         }
     }
 
     pub(super) fn takes_json(&self) -> bool {
-        matches!(self, Self::Commands(Source::Single | Source::Pipeline | Source::Transaction))
+        matches!(
+            self,
+            Self::Commands(
+                CommandSource::Single | CommandSource::Pipeline | CommandSource::Transaction
+            )
+        )
     }
 }
 

@@ -48,11 +48,11 @@ const LARGE_BYTES: usize = 32 * 1024;
 #[derive(Debug, Default)]
 pub struct Encoder {
     /// The items that remain to be encoded, innermost last.
-    pending: Vec<Pending>,
+    pending: Vec<Unencoded>,
 }
 
 #[derive(Debug)]
-enum Pending {
+enum Unencoded {
     One(Reply),
     Items(vec::IntoIter<Reply>),
     Pairs(vec::IntoIter<(Reply, Reply)>),
@@ -61,7 +61,7 @@ enum Pending {
     LineEnd,
 }
 
-impl Pending {
+impl Unencoded {
     fn is_large(&self) -> bool {
         match self {
             Self::One(reply) => large::are_many([reply]),
@@ -77,7 +77,7 @@ impl Pending {
 impl Drop for Encoder {
     fn drop(&mut self) {
         // The client has disconnected in the middle of a reply.
-        if self.pending.iter().any(Pending::is_large) {
+        if self.pending.iter().any(Unencoded::is_large) {
             large::free(std::mem::take(&mut self.pending));
         }
     }
@@ -118,18 +118,18 @@ impl Encoder {
                 return Step::Full;
             }
             let next = match innermost {
-                Pending::Items(items) => items.next(),
-                Pending::Pairs(pairs) => pairs.next().map(|(key, value)| {
-                    self.pending.push(Pending::One(value));
+                Unencoded::Items(items) => items.next(),
+                Unencoded::Pairs(pairs) => pairs.next().map(|(key, value)| {
+                    self.pending.push(Unencoded::One(value));
                     key
                 }),
-                Pending::Nested(pairs) => pairs.next().map(|(first, second)| {
+                Unencoded::Nested(pairs) => pairs.next().map(|(first, second)| {
                     length(b'*', 2, out);
-                    self.pending.push(Pending::One(second));
+                    self.pending.push(Unencoded::One(second));
                     first
                 }),
-                Pending::One(_) | Pending::LineEnd => match self.pending.pop() {
-                    Some(Pending::One(reply)) => Some(reply),
+                Unencoded::One(_) | Unencoded::LineEnd => match self.pending.pop() {
+                    Some(Unencoded::One(reply)) => Some(reply),
                     _ => {
                         out.extend_from_slice(b"\r\n");
                         continue;
@@ -155,7 +155,7 @@ impl Encoder {
                 return self.scalar(scalar, resp3, out);
             }
             if reply.shapes().is_some() {
-                self.pending.push(Pending::One(reply.into_protocol(resp3)));
+                self.pending.push(Unencoded::One(reply.into_protocol(resp3)));
                 return None;
             }
         }
@@ -187,12 +187,12 @@ impl Encoder {
             Reply::Map(pairs) | Reply::ByKey(pairs) => {
                 let (kind, parts) = if resp3 { (b'%', 1) } else { (b'*', 2) };
                 length(kind, pairs.len() * parts, out);
-                self.pending.push(Pending::Pairs(pairs.into_iter()));
+                self.pending.push(Unencoded::Pairs(pairs.into_iter()));
             }
             Reply::Pairs(pairs) if resp3 => self.nested(pairs, out),
             Reply::Pairs(pairs) => {
                 length(b'*', pairs.len() * 2, out);
-                self.pending.push(Pending::Pairs(pairs.into_iter()));
+                self.pending.push(Unencoded::Pairs(pairs.into_iter()));
             }
         }
         None
@@ -220,12 +220,12 @@ impl Encoder {
 
     fn items(&mut self, kind: u8, items: Vec<Reply>, out: &mut BytesMut) {
         length(kind, items.len(), out);
-        self.pending.push(Pending::Items(items.into_iter()));
+        self.pending.push(Unencoded::Items(items.into_iter()));
     }
 
     fn nested(&mut self, pairs: Vec<(Reply, Reply)>, out: &mut BytesMut) {
         length(b'*', pairs.len(), out);
-        self.pending.push(Pending::Nested(pairs.into_iter()));
+        self.pending.push(Unencoded::Nested(pairs.into_iter()));
     }
 
     fn bulk(&mut self, bytes: Bytes, out: &mut BytesMut) -> Option<Bytes> {
@@ -234,7 +234,7 @@ impl Encoder {
             return None;
         }
         length(b'$', bytes.len(), out);
-        self.pending.push(Pending::LineEnd);
+        self.pending.push(Unencoded::LineEnd);
         Some(bytes)
     }
 }

@@ -91,7 +91,7 @@ pub struct Scanner {
     position: usize,
     /// The number of bytes after `position` that are known to contain no line ending.
     searched: usize,
-    state: State,
+    state: ScanState,
     arguments: Vec<Range<u32>>,
     /// The argument count or length that exceeded its limit.
     excess: Option<usize>,
@@ -112,7 +112,7 @@ const REDIS_BULK_BYTES_MAX: usize = 512 << 20;
 pub(crate) const LIST_CAPACITY_MAX: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum ScanState {
     /// Before the first byte of a request.
     Start,
     /// Before an argument, with the number of remaining arguments.
@@ -130,7 +130,7 @@ impl Scanner {
             limits,
             position: 0,
             searched: 0,
-            state: State::Start,
+            state: ScanState::Start,
             arguments: Vec::new(),
             excess: None,
             suspended: None,
@@ -165,14 +165,14 @@ impl Scanner {
     pub fn scan(&mut self, bytes: &[u8]) -> Result<Option<Request>, ProtocolError> {
         loop {
             let request = match self.state {
-                State::Start => match bytes.first() {
+                ScanState::Start => match bytes.first() {
                     None => return Ok(None),
                     Some(b'*') => {
                         let Some(count) = self.count(bytes)? else { return Ok(None) };
                         self.arguments.clear();
                         // Redis ignores an array with a zero or negative length.
                         if count > 0 {
-                            self.state = State::Length { missing: count };
+                            self.state = ScanState::Length { missing: count };
                             continue;
                         }
                         Request::Array(self.position)
@@ -182,29 +182,29 @@ impl Scanner {
                         Request::Inline(length)
                     }
                 },
-                State::Length { missing } => {
+                ScanState::Length { missing } => {
                     let missing = missing - self.skip_short_arguments(bytes, missing);
                     if missing == 0 {
-                        self.state = State::Start;
+                        self.state = ScanState::Start;
                         return Ok(Some(Request::Array(std::mem::take(&mut self.position))));
                     }
-                    self.state = State::Length { missing };
+                    self.state = ScanState::Length { missing };
                     let Some(length) = self.length(bytes)? else { return Ok(None) };
-                    self.state = State::Content { length, missing: missing - 1 };
+                    self.state = ScanState::Content { length, missing: missing - 1 };
                     continue;
                 }
-                State::Content { length, missing } => {
+                ScanState::Content { length, missing } => {
                     if !self.content(bytes, length)? {
                         return Ok(None);
                     }
                     if missing > 0 {
-                        self.state = State::Length { missing };
+                        self.state = ScanState::Length { missing };
                         continue;
                     }
                     Request::Array(self.position)
                 }
             };
-            (self.position, self.searched, self.state) = (0, 0, State::Start);
+            (self.position, self.searched, self.state) = (0, 0, ScanState::Start);
             return Ok(Some(request));
         }
     }
@@ -214,8 +214,10 @@ impl Scanner {
     #[must_use]
     pub fn missing(&self, arrived: usize) -> usize {
         match self.state {
-            State::Content { length, .. } => (self.position + length + 2).saturating_sub(arrived),
-            State::Start | State::Length { .. } => 0,
+            ScanState::Content { length, .. } => {
+                (self.position + length + 2).saturating_sub(arrived)
+            }
+            ScanState::Start | ScanState::Length { .. } => 0,
         }
     }
 
@@ -233,7 +235,7 @@ impl Scanner {
 
     /// Puts the list back for reuse by the next request. An unusually long one is dropped.
     pub fn put_arguments(&mut self, mut list: Vec<Range<u32>>) {
-        if self.state == State::Start && list.capacity() <= LIST_CAPACITY_MAX {
+        if self.state == ScanState::Start && list.capacity() <= LIST_CAPACITY_MAX {
             list.clear();
             self.arguments = list;
         }

@@ -178,7 +178,8 @@ impl Acl<'_> {
         let passed = barrier::pass(backend, self.client, barrier::DEADLINE).await;
         passed.map_err(|error| self.failed(error))?;
         backend.store.feature_level().require(FeatureLevel::V3)?;
-        // With shards, leave the seeds to the node: shard 0 may have to inherit its users first.
+        // With shards, the node commits the users from flags itself, because a new shard 0 may
+        // first have to inherit the old users.
         for seed in if self.is_sharded() { Vec::new() } else { access.pending_seeds() } {
             self.execute(Batch::changing_users(&seed)).await?;
         }
@@ -293,7 +294,6 @@ fn commands_in(name: &[u8]) -> Result<Reply, Reply> {
     ))
 }
 
-/// ACL GENPASS.
 fn generate_password(bits: Option<i64>) -> Result<Reply, Reply> {
     let bits = bits.ok_or_else(errors::not_an_integer)?;
     if !(1..=GENPASS_BITS_MAX).contains(&bits) {
@@ -309,7 +309,6 @@ fn generate_password(bits: Option<i64>) -> Result<Reply, Reply> {
     Ok(Reply::bulk(digits))
 }
 
-/// ACL DRYRUN.
 fn dry_run(
     acl: Acl<'_>,
     db: DbIndex,

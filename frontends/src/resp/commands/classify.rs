@@ -22,12 +22,12 @@ pub(crate) struct Command {
     pub(crate) resolved: &'static Spec,
     /// False for a subcommand that does not exist.
     pub(crate) is_known: bool,
-    pub(crate) kind: Kind,
+    pub(crate) kind: CallKind,
 }
 
 /// How the dispatcher treats a call. All kinds except `Data` are [session calls](is_session_call).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum CallKind {
     Data,
     Exec,
     Watch,
@@ -43,12 +43,16 @@ pub(crate) enum Kind {
     /// The kind of subscription, and whether the command starts it.
     Subscription(Topic, bool),
     /// It reads keys or changes replicated state, so it has the same effect after a redirect.
-    UsesStore(bool),
-    /// Here and in `UsesStore`, the field is true if the reply may show the effect of a write.
-    Other(bool),
+    UsesStore {
+        describes_keys: bool,
+    },
+    /// Any other command. `describes_keys` means that the reply may show the effect of a write.
+    Other {
+        describes_keys: bool,
+    },
 }
 
-impl Kind {
+impl CallKind {
     #[inline(never)]
     fn of_session_call(resolved: &Spec, args: &[&[u8]]) -> Self {
         let is_replicated = |name: &&[u8]| ConfigEffect::of(name) == Some(ConfigEffect::Replicated);
@@ -71,12 +75,12 @@ impl Kind {
             "unsubscribe" => Self::Subscription(Topic::Channel, false),
             "punsubscribe" => Self::Subscription(Topic::Pattern, false),
             "sunsubscribe" => Self::Subscription(Topic::Shard, false),
-            "acl|setuser" | "acl|deluser" | "acl|load" => Self::UsesStore(describes_keys),
+            "acl|setuser" | "acl|deluser" | "acl|load" => Self::UsesStore { describes_keys },
             "cluster|countkeysinslot" | "cluster|getkeysinslot" | "cluster|slot-stats" => {
-                Self::UsesStore(describes_keys)
+                Self::UsesStore { describes_keys }
             }
-            "config|set" if parameters.any(is_replicated) => Self::UsesStore(describes_keys),
-            _ => Self::Other(describes_keys),
+            "config|set" if parameters.any(is_replicated) => Self::UsesStore { describes_keys },
+            _ => Self::Other { describes_keys },
         }
     }
 
@@ -109,7 +113,8 @@ impl Command {
     pub(crate) fn new(spec: &'static Spec, args: &[&[u8]]) -> Self {
         let found = resolve(spec, args);
         let (resolved, is_local) = (found.unwrap_or(spec), is_session_call(spec, args));
-        let kind = if is_local { Kind::of_session_call(resolved, args) } else { Kind::Data };
+        let kind =
+            if is_local { CallKind::of_session_call(resolved, args) } else { CallKind::Data };
         Self { spec, resolved, is_known: found.is_some(), kind }
     }
 

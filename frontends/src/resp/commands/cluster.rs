@@ -46,7 +46,6 @@ fn groups(shared: &ServerState, topology: &Topology<'_>) -> Vec<Result<GroupView
     shards.own.all().map(view).collect()
 }
 
-/// Runs a CLUSTER subcommand.
 pub(super) async fn run(
     shared: &ServerState,
     client: &Client,

@@ -80,7 +80,7 @@ async fn fetch_replicated(
 fn store_replicated(parameters: &Parameters, health: Option<Health>) {
     let Some(health) = health else { return };
     parameters.show_maxmemory(health.maxmemory);
-    // A node that is still loading reports no policy and no language. Keep their defaults then.
+    // A loading node reports no eviction policy and no search language, so keep their defaults.
     let mut settings = replicated_settings(health);
     let is_choice = |name| [ClusterSettings::POLICY, ClusterSettings::LANGUAGE].contains(&name);
     settings.retain(|(name, value)| !(value.is_empty() && is_choice(*name)));

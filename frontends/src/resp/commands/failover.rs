@@ -12,17 +12,16 @@ use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::shared::ServerState;
 
-/// The options of FAILOVER.
 #[derive(Default)]
-struct Options<'a> {
+struct FailoverOptions<'a> {
     target: Option<(&'a [u8], i64)>,
     has_timeout: bool,
     is_forced: bool,
 }
 
-fn parse<'a>(mut args: &[&'a [u8]]) -> Result<Options<'a>, Reply> {
+fn parse<'a>(mut args: &[&'a [u8]]) -> Result<FailoverOptions<'a>, Reply> {
     let integer = |text| scanner::integer(text).ok_or_else(errors::not_an_integer);
-    let mut options = Options::default();
+    let mut options = FailoverOptions::default();
     while let Some((name, rest)) = args.split_first() {
         let is = |option: &str| name.eq_ignore_ascii_case(option.as_bytes());
         args = match rest {

@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::Reply;
 
 use super::help::help;
 use super::outcome::integer;
-use crate::services::metrics::latency::{Event, LatencyMonitor, Series};
+use crate::services::metrics::latency::{LatencyEvent, LatencyMonitor, Series};
 use crate::services::metrics::{Buckets, Metrics};
 
 /// The size of the plot of LATENCY GRAPH, in characters.
@@ -17,7 +17,7 @@ const GRAPH_ROWS: u64 = 8;
 /// `args` follow the subcommand.
 pub(super) fn run(metrics: &Metrics, subcommand: &str, args: &[&[u8]]) -> Reply {
     let monitor = &metrics.latency;
-    let is_named = |event: Event| args.contains(&event.name().as_bytes());
+    let is_named = |event: LatencyEvent| args.contains(&event.name().as_bytes());
     let named = || monitor.events().into_iter().find(|(event, _)| is_named(*event));
     match subcommand {
         "latest" => Reply::Array(monitor.events().iter().filter_map(latest).collect()),
@@ -37,14 +37,14 @@ pub(super) fn run(metrics: &Metrics, subcommand: &str, args: &[&[u8]]) -> Reply 
     }
 }
 
-fn latest((event, series): (&Event, &Series)) -> Option<Reply> {
+fn latest((event, series): (&LatencyEvent, &Series)) -> Option<Reply> {
     let last = series.samples.back()?;
     let numbers = [last.unix_s, last.ms, series.max_ms].map(integer);
     Some(Reply::Array([Reply::bulk(event.name())].into_iter().chain(numbers).collect()))
 }
 
 /// Draws one column for each of the newest samples.
-fn graph(event: Event, series: &Series) -> String {
+fn graph(event: LatencyEvent, series: &Series) -> String {
     let samples = series.samples.range(series.samples.len().saturating_sub(GRAPH_COLUMNS)..);
     let values = samples.clone().map(|sample| sample.ms);
     let (high, low) = (values.clone().max().unwrap_or(0), values.clone().min().unwrap_or(0));
@@ -88,17 +88,17 @@ fn doctor(monitor: &LatencyMonitor) -> String {
     text
 }
 
-fn advice(event: Event) -> &'static str {
+fn advice(event: LatencyEvent) -> &'static str {
     match event {
-        Event::Command => {
+        LatencyEvent::Command => {
             "SLOWLOG GET lists the commands. A write waits for its commit, so look at the commit \
              and fsync events of the leader first."
         }
-        Event::Commit => {
+        LatencyEvent::Commit => {
             "A majority was slow to store log entries. Check the fsync event on each node, and the \
              network between them."
         }
-        Event::Fsync => {
+        LatencyEvent::Fsync => {
             "The disk was slow to sync the log. Check for other writers on it, and for a throttled \
              volume."
         }

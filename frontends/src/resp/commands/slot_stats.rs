@@ -64,7 +64,7 @@ impl Selection {
         Ok(Self::Ordered { limit: limit.unwrap_or(DEFAULT_LIMIT), is_ascending })
     }
 
-    /// Builds the reply for the `own` slots from all slots' key counts, or returns their error.
+    /// Builds the reply for the `own` slots. `counts` has each slot's key count, or is an error.
     pub(super) fn reply(&self, counts: Reply, own: &RangeInclusive<u16>) -> Reply {
         let Reply::Array(counts) = counts else { return counts };
         let number = |count: &Reply| if let Reply::Integer(count) = count { *count } else { 0 };

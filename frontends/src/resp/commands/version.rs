@@ -37,7 +37,6 @@ pub(crate) fn modules(level: FeatureLevel) -> impl Iterator<Item = (&'static str
     names.map(move |name| (name, version))
 }
 
-/// MODULE LIST.
 pub(super) async fn module_list(backend: &Backend) -> Reply {
     let describe = |(name, version)| {
         Reply::Map(vec![

@@ -81,7 +81,6 @@ impl Input {
         self.buffer.is_empty() && self.buffer.capacity() >= self.read_bytes
     }
 
-    /// Returns the buffer, and the parser for it.
     pub(super) fn parts(&mut self) -> (&[u8], &mut Scanner) {
         (&self.buffer, &mut self.scanner)
     }

@@ -1,10 +1,10 @@
 //! RESP connection: reads requests, passes them to the dispatcher, and sends the replies in one
 //! write.
 //!
-//! Data commands that arrive while a batch runs form the next one, which may start behind it. Any
-//! other request waits for the batches in flight. Together they hold at most one read's worth of
-//! input, which provides backpressure. While replies wait for the client or a command blocks, input
-//! is read ahead up to the client buffer limit.
+//! Data commands that arrive while a batch runs form the next batch, which may start before the
+//! first has ended. Any other request waits for the batches in flight. These batches hold at most
+//! one read's worth of input, which provides backpressure. While replies wait for the client or a
+//! command blocks, input is read ahead up to the client buffer limit.
 
 mod in_flight;
 pub(super) mod input;
@@ -37,8 +37,8 @@ use super::shared::registry::Client;
 use crate::backend::Slot;
 use crate::login;
 
-/// Clients write a long pipeline in pieces. After refusing at least this much input, the connection
-/// waits this long for another piece.
+/// Clients write a long pipeline in pieces. After refusing at least `PIECE_BYTES_MIN` of input, the
+/// connection waits up to `PIECE_TIMEOUT` for another piece.
 const PIECE_BYTES_MIN: usize = 4096;
 const PIECE_TIMEOUT: Duration = Duration::from_millis(20);
 /// After a refusal, later input counts as the same pipeline for at most this long: a connection
@@ -68,7 +68,6 @@ enum Stop {
     Error(ProtocolError),
 }
 
-/// One client connection.
 pub(super) struct Connection<'a> {
     context: ClientContext<'a>,
     socket: Socket<'a>,
@@ -240,8 +239,8 @@ impl<'a> Connection<'a> {
         result
     }
 
-    /// Returns whether the next input belongs to the refused pipeline. RESP does not mark its end,
-    /// but a client that waits for the replies sends nothing else before they are flushed.
+    /// Returns whether the next input belongs to the refused pipeline. RESP does not mark the end
+    /// of a pipeline, but a client that waits for its replies starts no new one before the flush.
     async fn pipeline_continues(&mut self, input_bytes: usize, consumed: usize) -> bool {
         let (since, largest) = self.refused.get_or_insert_with(|| (Instant::now(), 0));
         *largest = input_bytes.max(*largest);

@@ -170,7 +170,6 @@ impl Socket<'_> {
         has_read
     }
 
-    /// Returns the input buffer, and the parser for it.
     pub(super) fn input(&mut self) -> (&[u8], &mut Scanner) {
         self.input.parts()
     }

@@ -54,7 +54,6 @@ impl<'a> Collector<'a> {
         }
     }
 
-    /// Reports the complete replies.
     pub(super) async fn report_replies(&mut self) {
         let replies = self.take();
         self.report(replies.into_iter().map(CommandOutcome::Reply).collect()).await;

@@ -38,7 +38,6 @@ impl ClientContext<'_> {
         self.shared.backend.services.working_memory.as_ref().map(Reservation::new)
     }
 
-    /// Returns an error that names the client buffer limit.
     pub(crate) fn buffer_limit_error(self, cause: &str) -> Reply {
         let limit = self.shared.options.max_held_bytes;
         Reply::error(format!(

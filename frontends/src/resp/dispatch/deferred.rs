@@ -38,11 +38,11 @@ pub(super) struct Deferred {
     /// The slot of the first key, for a MOVED redirect.
     pub(super) slot: u16,
     is_silent: bool,
-    pub(super) kind: Kind,
+    pub(super) kind: DeferredKind,
 }
 
 #[derive(Debug)]
-pub(super) enum Kind {
+pub(super) enum DeferredKind {
     /// `commands` is the number of data commands in the queue.
     Exec {
         queue: CommandQueue,
@@ -79,7 +79,7 @@ impl Deferred {
         words: &[&[u8]],
         db: DbIndex,
         is_silent: bool,
-        kind: Kind,
+        kind: DeferredKind,
     ) -> Self {
         let (name, call) = (words[0].to_vec(), waits::Call::new(spec, &words[1..]));
         Self { name, call, db, slot: errors::NO_KEY_SLOT, is_silent, kind }
@@ -88,41 +88,41 @@ impl Deferred {
     /// Returns how many replies of the store belong to the command.
     pub(super) fn store_replies(&self) -> usize {
         match self.kind {
-            Kind::Exec { commands, .. } => commands,
-            Kind::Watch { .. } | Kind::Blocking { .. } | Kind::Info => 1,
-            Kind::Session => 0,
+            DeferredKind::Exec { commands, .. } => commands,
+            DeferredKind::Watch { .. } | DeferredKind::Blocking { .. } | DeferredKind::Info => 1,
+            DeferredKind::Session => 0,
         }
     }
 
     /// Adds, for each of those commands, whether its keys are tracked.
     pub(super) fn list_tracked(&self, flags: &mut Vec<bool>) {
         match &self.kind {
-            Kind::Exec { queue, .. } => {
+            DeferredKind::Exec { queue, .. } => {
                 flags.extend(transaction::data_commands(queue).map(|queued| queued.is_tracked));
             }
-            Kind::Blocking { is_tracked, .. } => flags.push(*is_tracked),
-            Kind::Watch { .. } | Kind::Info => flags.push(false),
-            Kind::Session => {}
+            DeferredKind::Blocking { is_tracked, .. } => flags.push(*is_tracked),
+            DeferredKind::Watch { .. } | DeferredKind::Info => flags.push(false),
+            DeferredKind::Session => {}
         }
     }
 
     pub(super) fn may_write(&self) -> bool {
         match &self.kind {
-            Kind::Exec { queue, .. } => queue.specs().any(Spec::is_write),
+            DeferredKind::Exec { queue, .. } => queue.specs().any(Spec::is_write),
             _ => self.call.spec.is_write(),
         }
     }
 
     /// Returns whether completing the command may wait for another client or node.
     pub(super) fn may_block(&self) -> bool {
-        matches!(self.kind, Kind::Blocking { .. })
+        matches!(self.kind, DeferredKind::Blocking { .. })
             || matches!(self.call.spec.name, "wait" | "waitaof")
     }
 
     /// Returns the size of the arguments that it holds.
     pub(super) fn bytes(&self) -> usize {
         match &self.kind {
-            Kind::Exec { queue, .. } => queue.bytes(),
+            DeferredKind::Exec { queue, .. } => queue.bytes(),
             _ => self.call.size(),
         }
     }
@@ -137,12 +137,16 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
         let db = std::mem::replace(&mut self.session.db, deferred.db);
         let last_command = std::mem::replace(&mut self.session.last_command, spec);
         let reply = match &deferred.kind {
-            Kind::Exec { queue, .. } => self.exec(deferred, words, queue).await.map(|()| None)?,
-            Kind::Watch { step } => Some(self.watch(deferred, words, *step).await),
-            Kind::Blocking { timeout_ms, is_tracked } => {
+            DeferredKind::Exec { queue, .. } => {
+                self.exec(deferred, words, queue).await.map(|()| None)?
+            }
+            DeferredKind::Watch { step } => Some(self.watch(deferred, words, *step).await),
+            DeferredKind::Blocking { timeout_ms, is_tracked } => {
                 Some(self.block(deferred, words, *timeout_ms, *is_tracked).await?)
             }
-            Kind::Info | Kind::Session => Some(self.run_locally(deferred, words).await),
+            DeferredKind::Info | DeferredKind::Session => {
+                Some(self.run_locally(deferred, words).await)
+            }
         };
         (self.session.db, self.session.last_command) = (db, last_command);
         if let Some(reply) = reply {
@@ -230,7 +234,8 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
     async fn run_locally(&mut self, deferred: &Deferred, words: Words<'_>) -> Reply {
         let (context @ ClientContext { shared, client }, spec) = (self.context, deferred.call.spec);
         // Without the counts of its step, INFO shows those of this node, as it does on its own.
-        let counts = matches!(deferred.kind, Kind::Info).then(|| self.submitter.take().ok());
+        let counts =
+            matches!(deferred.kind, DeferredKind::Info).then(|| self.submitter.take().ok());
         let counts = counts.flatten().as_ref().and_then(sizes::counted);
         // An open transaction belongs to later commands.
         let transaction = std::mem::take(&mut self.session.transaction);

@@ -270,7 +270,7 @@ impl<'a> Executor<'a> {
         if self.is_standalone {
             batch.set_forwardable();
         }
-        // Replies from another node share no stored value, so any of them may be large.
+        // Replies from another node are copies of the stored values, so any may need much memory.
         let is_remote = batch.is_forwardable() && self.cluster.role != Role::Leader;
         let needs_reservation = is_remote || batch.may_need_reservation();
         let reservation = needs_reservation.then(|| self.context.new_reservation())??;

@@ -13,7 +13,7 @@ use tokio::time::timeout;
 use super::context::ClientContext;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use crate::login::freshness::{Freshness, LONG_TIMEOUT};
-use crate::resp::commands::classify::{self, Command, Kind};
+use crate::resp::commands::classify::{self, CallKind, Command};
 use crate::resp::commands::client;
 use crate::resp::errors;
 use crate::resp::session::Session;
@@ -55,7 +55,7 @@ impl<'a> Gate<'a> {
             && !(spec.is_session()
                 && (resolved.flags.contains(Flags::ADMIN)
                     || resolved.needs_current_users()
-                    || matches!(kind, Kind::Subscription(_, true))))
+                    || matches!(kind, CallKind::Subscription(_, true))))
             && matches!(self.check_index(session, spec, args), Some(Ok(())))
     }
 

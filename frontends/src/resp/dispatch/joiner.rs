@@ -6,7 +6,7 @@ use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::sizes;
 
 use super::context::ClientContext;
-use super::deferred::{Deferred, Kind};
+use super::deferred::{Deferred, DeferredKind};
 use super::executor::Executor;
 use super::gate::Gate;
 use super::pipeline::PipelineBatch;
@@ -65,22 +65,22 @@ impl Joiner<'_, '_> {
         is_silent: bool,
     ) -> bool {
         let (spec, args) = (self.call.command.spec, &self.call.args[1..]);
-        if self.call.command.kind == classify::Kind::Exec && self.can_defer() {
+        if self.call.command.kind == classify::CallKind::Exec && self.can_defer() {
             return Box::pin(self.defer_exec(sink, is_silent)).await;
-        } else if self.call.command.kind == classify::Kind::Watch && self.can_defer() {
+        } else if self.call.command.kind == classify::CallKind::Watch && self.can_defer() {
             let built = transaction::watch_batch(self.context, self.session, args);
             let Ok((batch, slot)) = built else { return false };
             let step = self.pipeline.end_batch();
             self.session.transaction.deferred_watch.get_or_insert(step);
-            self.add(Kind::Watch { step }, batch, Some(slot), is_silent);
+            self.add(DeferredKind::Watch { step }, batch, Some(slot), is_silent);
         } else if !self.runs_late() {
             return false;
         } else if classify::counts_keys(spec, args) {
             let mut batch = sizes::count();
             self.session.login.attach_caller(&mut batch);
-            self.add(Kind::Info, batch, None, is_silent);
+            self.add(DeferredKind::Info, batch, None, is_silent);
         } else {
-            self.add(Kind::Session, Batch::new(), None, is_silent);
+            self.add(DeferredKind::Session, Batch::new(), None, is_silent);
         }
         true
     }
@@ -121,7 +121,8 @@ impl Joiner<'_, '_> {
                 if let Some(watch) = watch {
                     pipeline.bind_from(watch);
                 }
-                self.add(Kind::Exec { queue, commands: batch.len() }, batch, Some(slot), is_silent);
+                let kind = DeferredKind::Exec { queue, commands: batch.len() };
+                self.add(kind, batch, Some(slot), is_silent);
             }
             Err(error) => pipeline.add_reply(*context, session, error, is_silent),
         }
@@ -129,7 +130,7 @@ impl Joiner<'_, '_> {
     }
 
     /// Makes the first attempt of a blocking command a step, if that is possible.
-    pub(super) fn defer_blocking(mut self, kind: Kind, slot: u16, is_silent: bool) -> bool {
+    pub(super) fn defer_blocking(mut self, kind: DeferredKind, slot: u16, is_silent: bool) -> bool {
         // A wait cannot be part of a WATCH block, whose steps share one entry.
         if !self.can_defer() || self.session.transaction.deferred_watch.is_some() {
             return false;
@@ -142,10 +143,10 @@ impl Joiner<'_, '_> {
         true
     }
 
-    fn add(&mut self, kind: Kind, batch: Batch, slot: Option<u16>, is_silent: bool) {
+    fn add(&mut self, kind: DeferredKind, batch: Batch, slot: Option<u16>, is_silent: bool) {
         let Self { context, session, pipeline, call, .. } = self;
         // Monitors see a transaction only once it has run.
-        if !matches!(kind, Kind::Exec { .. }) {
+        if !matches!(kind, DeferredKind::Exec { .. }) {
             pipeline.show(*context, session.db, call);
         }
         let mut deferred = Deferred::new(call.command.spec, call.args, session.db, is_silent, kind);

@@ -3,7 +3,7 @@
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Flags, Spec};
 
-use crate::resp::commands::classify::{CONTROL_ARGS_MAX, Command, Kind};
+use crate::resp::commands::classify::{CONTROL_ARGS_MAX, CallKind, Command};
 use crate::resp::errors;
 use crate::resp::options::Options;
 use crate::resp::session::Session;
@@ -62,7 +62,7 @@ pub(super) fn check(
         return Err(Reply::error("ERR Command not allowed inside a transaction"));
     }
     if session.is_in_subscribed_mode()
-        && !matches!(kind, Kind::Subscription(..) | Kind::Ping | Kind::QuitOrReset)
+        && !matches!(kind, CallKind::Subscription(..) | CallKind::Ping | CallKind::QuitOrReset)
     {
         return Err(Reply::error(format!(
             "ERR Can't execute '{}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET \
@@ -70,7 +70,7 @@ pub(super) fn check(
             resolved.name
         )));
     }
-    if session.is_monitor && kind == Kind::Data {
+    if session.is_monitor && kind == CallKind::Data {
         return Err(Reply::error("ERR Replica can't interact with the keyspace"));
     }
     let busy = shared.scripts.busy_error();
@@ -82,7 +82,7 @@ fn check_limits(call: &Call<'_>, options: &Options) -> Result<(), Reply> {
     let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
     if args.len() >= CONTROL_ARGS_MAX
         && (spec.flags.contains(Flags::BLOCKING)
-            || kind != Kind::Data && spec.keys(args).next().is_none())
+            || kind != CallKind::Data && spec.keys(args).next().is_none())
     {
         let name = spec.name;
         return Err(Reply::error(format!(

@@ -23,10 +23,10 @@ pub(crate) const YIELD_BYTES: usize = 16 * 1024;
 /// The methods with a default concern only a lasting RESP connection. Other callers must refuse the
 /// commands that [need one](raftkv_storage::keyspace::command::Spec::needs_connection).
 pub(crate) trait Sink: Send {
-    /// Takes a reply. The sink must not be full.
+    /// Appends a reply to the output. The sink must not be full.
     fn put(&mut self, reply: Reply, protocol: Protocol);
 
-    /// Takes replies that are already encoded. The sink must not be full.
+    /// Appends replies that are already encoded. The sink must not be full.
     fn put_encoded(&mut self, replies: &[u8]);
 
     /// Returns whether [`Sink::make_room`] must precede any further output.
@@ -39,7 +39,8 @@ pub(crate) trait Sink: Send {
         ready(Ok(()))
     }
 
-    /// Puts a reply and makes room. A silent one is dropped, on a worker thread if it is large.
+    /// Appends a reply, and calls [`Sink::make_room`]. With `is_silent`, drops the reply instead,
+    /// on a worker thread if it is large.
     fn send(
         &mut self,
         reply: Reply,

@@ -69,7 +69,6 @@ impl Submitter {
         Step::should_join(steps).then_some(steps)
     }
 
-    /// Returns the batches of the next request.
     pub(super) fn next_batches(&self) -> Vec<&Batch> {
         let steps = self.joinable().or_else(|| self.steps.get(self.next..=self.next));
         steps.into_iter().flatten().map(|step| &*step.batch).collect()
@@ -99,7 +98,6 @@ impl Submitter {
         self.accept(session, result, executor.take_submitted());
     }
 
-    /// Takes the outcome of a request.
     #[inline]
     pub(super) fn accept(
         &mut self,
@@ -182,7 +180,6 @@ impl Submitter {
         }
     }
 
-    /// Takes the next reply.
     pub(super) fn take(&mut self) -> Result<Reply, &Error> {
         match &self.error {
             Some(error) => {

@@ -13,7 +13,7 @@ use super::context::ClientContext;
 use super::executor::Executor;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use crate::resp::codec::encode;
-use crate::resp::commands::classify::{Command, Kind};
+use crate::resp::commands::classify::{CallKind, Command};
 use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::session::command_queue::CommandQueue;
@@ -29,7 +29,7 @@ pub(super) struct Verb {
 
 impl Verb {
     pub(super) fn of(Command { spec, kind, .. }: Command) -> Option<Self> {
-        let Kind::Subscription(topic, subscribes) = kind else { return None };
+        let CallKind::Subscription(topic, subscribes) = kind else { return None };
         Some(Self { spec, topic, subscribes })
     }
 

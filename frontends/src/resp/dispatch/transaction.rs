@@ -15,7 +15,7 @@ use super::recorder::{Recorder, Submitted};
 use super::request::first_slot;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use super::subscription::{Tentative, Verb};
-use crate::resp::commands::classify::{Command, Kind};
+use crate::resp::commands::classify::{CallKind, Command};
 use crate::resp::commands::outcome::Outcome;
 use crate::resp::commands::{self, classify};
 use crate::resp::errors;
@@ -157,7 +157,7 @@ pub(super) async fn reply(
         sink.maybe_yield(REQUEST_COST_BYTES).await;
         let (spec, args) = (queued.spec, &queued.args[..]);
         let command = Command::new(spec, args);
-        let is_local = command.kind != Kind::Data;
+        let is_local = command.kind != CallKind::Data;
         let started = is_local.then(Instant::now);
         let reply = if let Some(verb) = Verb::of(command) {
             has_confirmations = true;
@@ -284,7 +284,7 @@ async fn commit(
     }
     let mut replies = Vec::new();
     let uses_store = |Queued { spec, args, .. }| {
-        matches!(Command::new(spec, &args).kind, Kind::Data | Kind::UsesStore(_))
+        matches!(Command::new(spec, &args).kind, CallKind::Data | CallKind::UsesStore { .. })
     };
     if let Some(error) = executor.failure().filter(|_| queue.iter().any(uses_store)) {
         return Err((executor.error_reply(&error, slot), CallStatus::of_error(&error)));
@@ -338,7 +338,7 @@ pub(super) fn is_deferrable(session: &Session, queue: &CommandQueue) -> bool {
             db = selected;
             true
         } else if classify::is_session_call(spec, &args) {
-            matches!(Command::new(spec, &args).kind, Kind::Ping | Kind::Stateless)
+            matches!(Command::new(spec, &args).kind, CallKind::Ping | CallKind::Stateless)
                 || classify::is_deferrable(session, spec, &args)
         } else {
             !spec.is_heavy()

@@ -6,15 +6,16 @@ use super::topology::{Instance, Topology};
 use crate::resp::commands::cluster::node_id;
 
 /// A message for subscribers.
-pub(super) struct Event {
+pub(super) struct SentinelEvent {
     pub(super) channel: &'static str,
     pub(super) text: String,
 }
 
 /// Returns the events that lead from `old` to `new` for the master called `name`.
-pub(super) fn between(name: &str, old: &Topology, new: &Topology) -> Vec<Event> {
+pub(super) fn between(name: &str, old: &Topology, new: &Topology) -> Vec<SentinelEvent> {
     let mut events = Vec::new();
-    let mut emit = |channel, text: &str| events.push(Event { channel, text: text.to_owned() });
+    let mut emit =
+        |channel, text: &str| events.push(SentinelEvent { channel, text: text.to_owned() });
     let Some(master) = &new.master else { return events };
     let at = endpoint(master);
     let previous = old.master.as_ref().unwrap_or(master);

@@ -10,7 +10,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use tokio::time::{Instant, sleep_until};
 
 use super::monitor::{Monitor, View};
-use super::subscriber::{Kind, Push, Subscriber};
+use super::subscriber::{Push, Subscriber, TopicKind};
 use super::topology::Topology;
 use super::{discovery, events};
 use crate::login::freshness::Freshness;
@@ -67,7 +67,6 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Executes a request.
     pub(super) async fn execute(&mut self, request: &[&[u8]]) {
         let Some((typed, args)) = request.split_first() else { return };
         let name = String::from_utf8_lossy(typed).to_ascii_lowercase();
@@ -90,10 +89,10 @@ impl<'a> Session<'a> {
             ("subscribe" | "psubscribe" | "sentinel" | "client" | "auth", [])
             | ("role", [_, ..])
             | ("ping", [_, _, ..]) => errors::wrong_arity(&name),
-            ("subscribe", _) => return self.subscribe(Kind::Channel, args),
-            ("psubscribe", _) => return self.subscribe(Kind::Pattern, args),
-            ("unsubscribe", _) => return self.unsubscribe(Kind::Channel, args),
-            ("punsubscribe", _) => return self.unsubscribe(Kind::Pattern, args),
+            ("subscribe", _) => return self.subscribe(TopicKind::Channel, args),
+            ("psubscribe", _) => return self.subscribe(TopicKind::Pattern, args),
+            ("unsubscribe", _) => return self.unsubscribe(TopicKind::Channel, args),
+            ("punsubscribe", _) => return self.unsubscribe(TopicKind::Pattern, args),
             ("quit", _) => return self.close_with(Reply::Ok),
             ("ping", _) if is_restricted => {
                 Reply::Array(vec![Reply::bulk("pong"), Reply::bulk(args.concat())])
@@ -130,8 +129,8 @@ impl<'a> Session<'a> {
         reply
     }
 
-    /// Every user may discover the nodes. A failover needs the permission for FAILOVER, and a
-    /// command that shows or changes other clients needs its own.
+    /// Every user may discover the nodes. SENTINEL FAILOVER needs the permission for FAILOVER.
+    /// CLIENT subcommands that show or change other clients need their usual permissions.
     async fn authorize(
         &mut self,
         name: &str,
@@ -218,7 +217,7 @@ impl<'a> Session<'a> {
         self.is_closing = true;
     }
 
-    fn subscribe(&mut self, kind: Kind, names: &[&[u8]]) {
+    fn subscribe(&mut self, kind: TopicKind, names: &[&[u8]]) {
         if !self.subscriber.is_subscribed() && !std::mem::take(&mut self.has_queried) {
             self.announced = self.view.topology();
         }
@@ -228,7 +227,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    fn unsubscribe(&mut self, kind: Kind, names: &[&[u8]]) {
+    fn unsubscribe(&mut self, kind: TopicKind, names: &[&[u8]]) {
         let confirmations = self.subscriber.unsubscribe(kind, names);
         self.push(confirmations);
     }
@@ -291,7 +290,7 @@ impl<'a> Session<'a> {
 
     fn push(&mut self, messages: Vec<Push>) {
         let [channels, patterns] =
-            [Kind::Channel, Kind::Pattern].map(|it| self.subscriber.count(it));
+            [TopicKind::Channel, TopicKind::Pattern].map(|it| self.subscriber.count(it));
         self.client.info().subscriptions = [channels, patterns, 0];
         let kind = if self.state.protocol == Protocol::Resp3 { b'>' } else { b'*' };
         for elements in messages {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use raftkv_storage::keyspace::{Reply, glob};
 
-use super::events::Event;
+use super::events::SentinelEvent;
 
 /// Redis Sentinel has about fifty channels, and the longest name has less than 40 bytes.
 const SUBSCRIPTIONS_MAX: usize = 128;
@@ -14,14 +14,14 @@ const NAME_BYTES_MAX: usize = 128;
 pub(super) type Push = Vec<Reply>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Kind {
+pub(super) enum TopicKind {
     Channel,
     Pattern,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Subscriber {
-    subscriptions: BTreeSet<(Kind, Vec<u8>)>,
+    subscriptions: BTreeSet<(TopicKind, Vec<u8>)>,
 }
 
 impl Subscriber {
@@ -29,12 +29,16 @@ impl Subscriber {
         !self.subscriptions.is_empty()
     }
 
-    pub(super) fn count(&self, kind: Kind) -> usize {
+    pub(super) fn count(&self, kind: TopicKind) -> usize {
         self.subscriptions.iter().filter(|(of, _)| *of == kind).count()
     }
 
     /// Subscribes to all names, or to none if that would exceed a limit.
-    pub(super) fn subscribe(&mut self, kind: Kind, names: &[&[u8]]) -> Result<Vec<Push>, Reply> {
+    pub(super) fn subscribe(
+        &mut self,
+        kind: TopicKind,
+        names: &[&[u8]],
+    ) -> Result<Vec<Push>, Reply> {
         let wanted = names.iter().map(|name| (kind, name.to_vec())).collect();
         if self.subscriptions.union(&wanted).count() > SUBSCRIPTIONS_MAX
             || names.iter().any(|name| name.len() > NAME_BYTES_MAX)
@@ -52,7 +56,7 @@ impl Subscriber {
     }
 
     /// Unsubscribes from the names, or from all of this kind if none is given.
-    pub(super) fn unsubscribe(&mut self, kind: Kind, names: &[&[u8]]) -> Vec<Push> {
+    pub(super) fn unsubscribe(&mut self, kind: TopicKind, names: &[&[u8]]) -> Vec<Push> {
         let ending: Vec<_> = match names {
             [] => self.subscriptions.iter().filter(|(of, _)| *of == kind).cloned().collect(),
             names => names.iter().map(|name| (kind, name.to_vec())).collect(),
@@ -60,7 +64,7 @@ impl Subscriber {
         if ending.is_empty() {
             return vec![self.confirmation(kind, "unsubscribe", Reply::Null)];
         }
-        let remove = |subscription: (Kind, Vec<u8>)| {
+        let remove = |subscription: (TopicKind, Vec<u8>)| {
             self.subscriptions.remove(&subscription);
             self.confirmation(kind, "unsubscribe", Reply::bulk(subscription.1))
         };
@@ -68,13 +72,13 @@ impl Subscriber {
     }
 
     /// Returns one message for each subscription that matches an event.
-    pub(super) fn messages(&self, event: &Event) -> impl Iterator<Item = Push> {
+    pub(super) fn messages(&self, event: &SentinelEvent) -> impl Iterator<Item = Push> {
         let (channel, text) = (event.channel.as_bytes(), event.text.as_bytes());
         let mut steps = glob::STEPS_MAX;
         self.subscriptions.iter().filter_map(move |(kind, name)| {
             let parts: &[&[u8]] = match kind {
-                Kind::Channel if name == channel => &[b"message", channel, text],
-                Kind::Pattern if glob::matches(name, channel, &mut steps) => {
+                TopicKind::Channel if name == channel => &[b"message", channel, text],
+                TopicKind::Pattern if glob::matches(name, channel, &mut steps) => {
                     &[b"pmessage", name, channel, text]
                 }
                 _ => return None,
@@ -83,8 +87,8 @@ impl Subscriber {
         })
     }
 
-    fn confirmation(&self, kind: Kind, verb: &str, name: Reply) -> Push {
-        let prefix = if kind == Kind::Pattern { "p" } else { "" };
+    fn confirmation(&self, kind: TopicKind, verb: &str, name: Reply) -> Push {
+        let prefix = if kind == TopicKind::Pattern { "p" } else { "" };
         let count = Reply::Integer(self.subscriptions.len() as i64);
         vec![Reply::bulk(format!("{prefix}{verb}")), name, count]
     }

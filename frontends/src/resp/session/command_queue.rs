@@ -5,17 +5,16 @@ use raftkv_storage::keyspace::command::{Pieces, Spec};
 
 use crate::support::large;
 
-/// Queued commands in order.
 #[derive(Debug, Default)]
 pub(crate) struct CommandQueue {
-    headers: Vec<Header>,
+    headers: Vec<CommandHeader>,
     /// The length of each argument in `data`.
     lengths: Vec<u32>,
     data: Vec<u8>,
 }
 
 #[derive(Debug)]
-struct Header {
+struct CommandHeader {
     spec: &'static Spec,
     args: u32,
     spelling: Spelling,
@@ -42,7 +41,6 @@ impl Spelling {
     }
 }
 
-/// One queued command.
 pub(crate) struct Queued<'a> {
     pub(crate) spec: &'static Spec,
     pub(crate) spelling: Spelling,
@@ -63,14 +61,15 @@ impl CommandQueue {
 
     /// Returns how much a command with these arguments adds to [`CommandQueue::bytes`].
     pub(crate) fn cost(args: &[&[u8]]) -> usize {
-        size_of::<Header>() + args.iter().map(|arg| size_of::<u32>() + arg.len()).sum::<usize>()
+        size_of::<CommandHeader>()
+            + args.iter().map(|arg| size_of::<u32>() + arg.len()).sum::<usize>()
     }
 
     /// Appends a command, yielding while it copies a large one. `words` begin with its name.
     pub(crate) async fn push(&mut self, spec: &'static Spec, words: &[&[u8]], is_tracked: bool) {
         let (spelling, args) = (Spelling::of(words[0]), &words[1..]);
         let narrow = |count| u32::try_from(count).expect("a request is smaller than 4 GiB");
-        self.headers.push(Header { spec, args: narrow(args.len()), spelling, is_tracked });
+        self.headers.push(CommandHeader { spec, args: narrow(args.len()), spelling, is_tracked });
         self.lengths.extend(args.iter().map(|arg| narrow(arg.len())));
         let bytes: usize = args.iter().map(|arg| arg.len()).sum();
         if bytes > self.data.capacity() - self.data.len() {
@@ -99,7 +98,7 @@ impl CommandQueue {
             let args = lengths.by_ref().take(header.args as usize).map(|length| {
                 rest.split_off(..*length as usize).expect("the lengths add up to the data")
             });
-            let Header { spec, spelling, is_tracked, .. } = *header;
+            let CommandHeader { spec, spelling, is_tracked, .. } = *header;
             Queued { spec, spelling, args: args.collect(), is_tracked }
         })
     }

@@ -11,7 +11,7 @@ use raftkv_storage::keyspace::slots::{CROSS_SLOT, KeySlots};
 use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use super::command_queue::CommandQueue;
-use crate::resp::commands::classify::Kind;
+use crate::resp::commands::classify::CallKind;
 
 /// Memory per watched key, in addition to its bytes.
 const WATCH_COST_BYTES: usize = 192;
@@ -65,9 +65,12 @@ impl Transaction {
     }
 
     /// Returns whether a command has to wait for EXEC.
-    pub(crate) fn queues(&self, kind: Kind) -> bool {
+    pub(crate) fn queues(&self, kind: CallKind) -> bool {
         self.queue.is_some()
-            && !matches!(kind, Kind::MultiOrDiscard | Kind::Exec | Kind::Watch | Kind::QuitOrReset)
+            && !matches!(
+                kind,
+                CallKind::MultiOrDiscard | CallKind::Exec | CallKind::Watch | CallKind::QuitOrReset
+            )
     }
 
     /// Returns the slots of the queued commands and the watched keys, inside MULTI.
@@ -84,10 +87,10 @@ impl Transaction {
     }
 
     /// Records the slots of a call, if it is about to be queued or to watch keys.
-    pub(crate) fn add_slots(&mut self, kind: Kind, slots: KeySlots) {
+    pub(crate) fn add_slots(&mut self, kind: CallKind, slots: KeySlots) {
         if self.queues(kind) && !self.has_failed {
             self.queued_slots = self.queued_slots.union(slots);
-        } else if self.queue.is_none() && kind == Kind::Watch {
+        } else if self.queue.is_none() && kind == CallKind::Watch {
             self.watched_slots = self.slots_in_watch().union(slots);
         }
     }
@@ -132,9 +135,9 @@ impl Transaction {
 
     /// Records a refused call, and returns its reply. A refused EXEC also discards the open
     /// transaction.
-    pub(crate) fn refuse(&mut self, kind: Kind, error: Reply) -> Reply {
-        if kind != Kind::Exec {
-            self.has_failed |= kind == Kind::Watch
+    pub(crate) fn refuse(&mut self, kind: CallKind, error: Reply) -> Reply {
+        if kind != CallKind::Exec {
+            self.has_failed |= kind == CallKind::Watch
                 && matches!(&error, Reply::Error(text) if text.starts_with(b"ERR key is longer"));
             self.fail();
             return error;
@@ -148,7 +151,6 @@ impl Transaction {
         Reply::error_quoting("EXECABORT Transaction discarded because of: ", reason, "")
     }
 
-    /// DISCARD.
     pub(crate) fn discard(&mut self) -> Reply {
         if self.queue.is_none() {
             return Reply::error("ERR DISCARD without MULTI");
@@ -157,7 +159,6 @@ impl Transaction {
         Reply::Ok
     }
 
-    /// UNWATCH.
     pub(crate) fn unwatch(&mut self) -> Reply {
         (self.watched, self.watched_keys, self.watched_bytes) = Default::default();
         (self.deferred_watch, self.has_failed) = (None, false);

@@ -99,11 +99,11 @@ pub(crate) struct Mailbox {
     /// Lets connections without messages skip the lock. It is sequentially consistent with the
     /// client's wake-up flag, which a sender skips if that is set.
     has_messages: AtomicBool,
-    queue: Mutex<Queue>,
+    queue: Mutex<FrameQueue>,
 }
 
 #[derive(Debug, Default)]
-struct Queue {
+struct FrameQueue {
     frames: VecDeque<Arc<Frame>>,
     /// The position of the first frame.
     start: u64,
@@ -176,7 +176,7 @@ impl Mailbox {
         (queue.frames.len(), queue.bytes)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Queue> {
+    fn lock(&self) -> MutexGuard<'_, FrameQueue> {
         self.queue.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

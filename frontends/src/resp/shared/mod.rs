@@ -173,7 +173,7 @@ impl ServerState {
     }
 
     /// Returns the slot for a redirect within the group. Clients update their slot map from MOVED,
-    /// so that of a keyless command must not name another shard's slot.
+    /// so the redirect of a keyless command must not name another shard's slot.
     pub(super) fn own_slot(&self, slot: u16) -> u16 {
         let foreign = self.backend.services.shards.as_ref().filter(|shards| !shards.owns(slot));
         foreign.map_or(slot, |shards| *shards.own.slots().start())

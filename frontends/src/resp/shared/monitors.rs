@@ -28,7 +28,7 @@ const USAGE_BYTES_MAX: usize = 128 << 20;
 /// The connections in MONITOR mode.
 #[derive(Debug)]
 pub(crate) struct Monitors {
-    state: Mutex<State>,
+    state: Mutex<MonitorTable>,
     /// Signalled when a line is held. Absent if no other node can change the users.
     has_held: Option<Notify>,
     usage: Arc<AtomicUsize>,
@@ -39,7 +39,7 @@ pub(crate) struct Monitors {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct MonitorTable {
     /// Each monitor by its client ID, with the number of its first line.
     clients: BTreeMap<u64, (Arc<Client>, u64)>,
     /// The lines that wait for a read barrier, with their numbers.
@@ -101,7 +101,7 @@ impl Monitors {
         true
     }
 
-    fn send(&self, state: &State, number: u64, line: Vec<u8>) {
+    fn send(&self, state: &MonitorTable, number: u64, line: Vec<u8>) {
         let frame = Frame::status(line, state.clients.len(), &self.usage);
         let receivers = state.clients.values().filter(|(_, first_line)| *first_line <= number);
         let receivers = receivers.map(|(client, _)| client);
@@ -117,7 +117,7 @@ impl Monitors {
         }
     }
 
-    fn close_all(&self, state: &mut State, reason: &str) {
+    fn close_all(&self, state: &mut MonitorTable, reason: &str) {
         (state.held, state.held_bytes) = (VecDeque::new(), 0);
         for (client, _) in state.clients.values() {
             if client.drop_subscriber() {
@@ -144,7 +144,7 @@ impl Monitors {
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, MonitorTable> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -25,7 +25,7 @@ const PERCENTILES_MAX: usize = 32;
 
 /// The type and range of a parameter's value.
 #[derive(Clone, Copy, Debug)]
-enum Kind {
+enum ValueKind {
     /// An integer in this range.
     Integer(i64, i64),
     /// A size with an optional unit, and its minimum in bytes.
@@ -80,11 +80,11 @@ const CLIENT_CLASSES: [(&str, OutputLimit); 3] = [
     ("pubsub", OutputLimit::PUBSUB),
 ];
 
-const COUNT: Kind = Kind::Integer(0, i64::MAX);
-const COUNT_32: Kind = Kind::Integer(0, i32::MAX as i64);
-const SIZE: Kind = Kind::Memory(0);
+const COUNT: ValueKind = ValueKind::Integer(0, i64::MAX);
+const COUNT_32: ValueKind = ValueKind::Integer(0, i32::MAX as i64);
+const SIZE: ValueKind = ValueKind::Memory(0);
 
-impl Kind {
+impl ValueKind {
     /// Returns the new value in canonical form, or Redis' text for the error.
     fn check(self, value: &[u8], current: &str) -> Result<String, String> {
         match self {
@@ -209,10 +209,10 @@ fn percentiles(value: &[u8]) -> Result<String, &'static str> {
 }
 
 /// The name, the default and the valid values of a settable parameter.
-type Row = (&'static str, &'static str, Kind);
+type Row = (&'static str, &'static str, ValueKind);
 
 const fn cluster_setting(name: &'static str, default: &'static str) -> Row {
-    (name, default, Kind::Cluster(name))
+    (name, default, ValueKind::Cluster(name))
 }
 
 /// The parameters that CONFIG SET changes for the whole cluster.
@@ -221,28 +221,28 @@ const REPLICATED: &[Row] = &[
     cluster_setting(CacheScope::PREFIXES, ""),
     cluster_setting(ClusterSettings::LANGUAGE, "english"),
     cluster_setting(ClusterSettings::POLICY, "noeviction"),
-    (CHANNELS_DEFAULT, "resetchannels", Kind::OneOf(&["allchannels", "resetchannels"])),
-    (EVENTS, "", Kind::Events),
-    (MAXMEMORY, "0", Kind::MemoryOrDefault),
-    (PASSWORD, "", Kind::Password),
+    (CHANNELS_DEFAULT, "resetchannels", ValueKind::OneOf(&["allchannels", "resetchannels"])),
+    (EVENTS, "", ValueKind::Events),
+    (MAXMEMORY, "0", ValueKind::MemoryOrDefault),
+    (PASSWORD, "", ValueKind::Password),
 ];
 
 /// The parameters that CONFIG SET changes on one node. [`Parameters::new`] fills in the defaults
 /// that are empty here, and the node's request size limits.
 const LOCAL: &[Row] = &[
-    (ACL_LOG_LENGTH, "128", Kind::Integer(0, 100_000)),
-    (BULK_LIMIT, "", Kind::RequestSize(0)),
+    (ACL_LOG_LENGTH, "128", ValueKind::Integer(0, 100_000)),
+    (BULK_LIMIT, "", ValueKind::RequestSize(0)),
     (BUSY_THRESHOLD, "", COUNT),
     (IDLE_TIMEOUT, "0", COUNT_32),
     (LATENCY_THRESHOLD, "0", COUNT),
-    (LATENCY_TRACKING, "yes", Kind::YesNo),
-    (OUTPUT_LIMIT, "", Kind::OutputLimits),
-    (PERCENTILES, "50 99 99.9", Kind::Percentiles),
-    (REQUEST_LIMIT, "", Kind::RequestSize(0)),
-    (SCRIPT_MEMORY, "", Kind::Memory(1 << 20)),
-    (SCRIPT_TIME, "", Kind::Integer(1, 3_600_000)),
+    (LATENCY_TRACKING, "yes", ValueKind::YesNo),
+    (OUTPUT_LIMIT, "", ValueKind::OutputLimits),
+    (PERCENTILES, "50 99 99.9", ValueKind::Percentiles),
+    (REQUEST_LIMIT, "", ValueKind::RequestSize(0)),
+    (SCRIPT_MEMORY, "", ValueKind::Memory(1 << 20)),
+    (SCRIPT_TIME, "", ValueKind::Integer(1, 3_600_000)),
     (SLOWLOG_LENGTH, "128", COUNT),
-    (SLOWLOG_THRESHOLD, "10000", Kind::Integer(-1, i64::MAX)),
+    (SLOWLOG_THRESHOLD, "10000", ValueKind::Integer(-1, i64::MAX)),
     (TRACKING, "", COUNT),
 ];
 
@@ -252,9 +252,9 @@ const RECORDED: &[Row] = &[
     ("hash-max-listpack-value", "64", SIZE),
     ("hll-sparse-max-bytes", "3000", SIZE),
     ("list-compress-depth", "0", COUNT_32),
-    ("list-max-listpack-size", "-2", Kind::Integer(i32::MIN as i64, i32::MAX as i64)),
-    ("sanitize-dump-payload", "no", Kind::OneOf(&["no", "yes", "clients"])),
-    ("save", "", Kind::SavePoints),
+    ("list-max-listpack-size", "-2", ValueKind::Integer(i32::MIN as i64, i32::MAX as i64)),
+    ("sanitize-dump-payload", "no", ValueKind::OneOf(&["no", "yes", "clients"])),
+    ("save", "", ValueKind::SavePoints),
     ("set-max-intset-entries", "512", COUNT),
     ("set-max-listpack-entries", "128", COUNT),
     ("set-max-listpack-value", "64", SIZE),
@@ -331,7 +331,7 @@ type Names = BTreeMap<&'static str, Parameter>;
 struct Parameter {
     value: String,
     /// The valid values; `None` if the parameter is immutable.
-    kind: Option<Kind>,
+    kind: Option<ValueKind>,
 }
 
 impl Parameters {
@@ -358,7 +358,10 @@ impl Parameters {
         let sizes =
             [(BULK_LIMIT, options.max_bulk_bytes), (REQUEST_LIMIT, options.max_request_bytes)];
         all.extend(sizes.map(|(name, bytes)| {
-            (name, Parameter { value: bytes.to_string(), kind: Some(Kind::RequestSize(bytes)) })
+            (
+                name,
+                Parameter { value: bytes.to_string(), kind: Some(ValueKind::RequestSize(bytes)) },
+            )
         }));
         let defaults = [
             ("aclfile", acl_file.map(|path| path.display().to_string()).unwrap_or_default()),
@@ -418,7 +421,7 @@ impl Parameters {
             let before = "ERR CONFIG SET failed (possibly related to argument '";
             Err(Reply::error_quoting(before, name, &format!("') - {why}")))
         };
-        let mut wanted: Vec<(&str, Option<Kind>, &[u8])> = Vec::new();
+        let mut wanted: Vec<(&str, Option<ValueKind>, &[u8])> = Vec::new();
         for [typed, value] in pairs {
             let Some((name, parameter)) = find(&all, typed) else {
                 let before = "ERR Unknown option or number of arguments for CONFIG SET - '";
@@ -470,7 +473,8 @@ impl Parameters {
 
     /// Records the store's current `maxmemory`, and makes the parameter settable.
     pub(crate) fn show_maxmemory(&self, bytes: u64) {
-        let parameter = Parameter { value: bytes.to_string(), kind: Some(Kind::MemoryOrDefault) };
+        let parameter =
+            Parameter { value: bytes.to_string(), kind: Some(ValueKind::MemoryOrDefault) };
         self.lock().insert(MAXMEMORY, parameter);
     }
 

@@ -11,7 +11,6 @@ use tokio::time::{Instant, sleep_until};
 /// The longest pause. A longer one lasts until CLIENT UNPAUSE.
 const CENTURY_MS: u64 = 100 * 365 * 24 * 60 * 60 * 1000;
 
-/// An active pause.
 #[derive(Clone, Copy, Debug)]
 struct Pause {
     until: Instant,

@@ -73,11 +73,11 @@ pub(crate) enum Rule {
 pub(crate) struct Tracking {
     registry: Arc<Registry>,
     is_used: AtomicBool,
-    table: Mutex<Table>,
+    table: Mutex<TrackingTable>,
 }
 
 #[derive(Debug)]
-struct Table {
+struct TrackingTable {
     clients: BTreeMap<u64, Tracker>,
     keys: BTreeMap<Bytes, Vec<u64>>,
     prefixes: BTreeMap<Bytes, BTreeSet<u64>>,
@@ -90,14 +90,12 @@ struct Table {
     eviction_cursor: Bytes,
 }
 
-/// A tracking client.
 #[derive(Debug, Default)]
 struct Tracker {
     mode: Mode,
     in_flight: Option<InFlight>,
 }
 
-/// The table's sizes, for INFO.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TableSizes {
     pub(crate) clients: usize,
@@ -108,7 +106,7 @@ pub(crate) struct TableSizes {
 
 impl Tracking {
     pub(crate) fn new(registry: Arc<Registry>) -> Self {
-        let table = Table {
+        let table = TrackingTable {
             clients: BTreeMap::new(),
             keys: BTreeMap::new(),
             prefixes: BTreeMap::new(),
@@ -245,12 +243,12 @@ impl Tracking {
         self.evict(&mut table, 0);
     }
 
-    fn lock(&self) -> MutexGuard<'_, Table> {
+    fn lock(&self) -> MutexGuard<'_, TrackingTable> {
         self.table.lock()
     }
 
     /// Invalidates keys until the table is at most `excess_keys` over its limit.
-    fn evict(&self, table: &mut Table, excess_keys: usize) {
+    fn evict(&self, table: &mut TrackingTable, excess_keys: usize) {
         while table.is_over(excess_keys)
             && let Some((key, clients)) = table.evict_next()
         {
@@ -262,7 +260,7 @@ impl Tracking {
     }
 
     /// Clears the table, and invalidates every client's whole cache.
-    fn invalidate_all(&self, table: &mut Table) {
+    fn invalidate_all(&self, table: &mut TrackingTable) {
         table.clear();
         let message = push::everything();
         for (client, tracker) in &mut table.clients {
@@ -271,7 +269,7 @@ impl Tracking {
     }
 
     /// Invalidates a key for the clients that have read it, and stops tracking it for them.
-    fn invalidate_key(&self, table: &mut Table, key: &[u8], origin: u64) {
+    fn invalidate_key(&self, table: &mut TrackingTable, key: &[u8], origin: u64) {
         let Some(mut clients) = table.untrack(key) else { return };
         let message = push::invalidate([key].into_iter());
         clients.retain(|client| {
@@ -288,7 +286,14 @@ impl Tracking {
         }
     }
 
-    fn notify_reader(&self, table: &mut Table, client: u64, message: &[u8], key: &[u8], by: u64) {
+    fn notify_reader(
+        &self,
+        table: &mut TrackingTable,
+        client: u64,
+        message: &[u8],
+        key: &[u8],
+        by: u64,
+    ) {
         if let Some(tracker) = table.clients.get_mut(&client).filter(|it| !it.mode.is_broadcast) {
             self.notify(client, tracker, message, [(Some(key), by)]);
         }
@@ -333,7 +338,7 @@ impl Tracking {
     }
 
     /// Notifies BCAST clients, with one message per prefix.
-    fn broadcast(&self, table: &mut Table, changed: &BTreeMap<Bytes, Changed<'_>>) {
+    fn broadcast(&self, table: &mut TrackingTable, changed: &BTreeMap<Bytes, Changed<'_>>) {
         for (prefix, keys) in changed {
             let Some(listeners) = table.prefixes.get(prefix) else { continue };
             let all = push::invalidate(keys.keys().copied());
@@ -389,7 +394,7 @@ impl Observer for Tracking {
     }
 }
 
-impl Table {
+impl TrackingTable {
     /// Returns false if the key was tracked for the client already.
     fn track(&mut self, client: u64, key: &[u8]) -> bool {
         let clients = match self.keys.get_mut(key) {
@@ -468,7 +473,7 @@ impl Table {
 mod tests {
     use super::*;
 
-    fn table(prefixes: &[&'static str]) -> Table {
+    fn table(prefixes: &[&'static str]) -> TrackingTable {
         let tracking = Tracking::new(Arc::default());
         let prefixes = prefixes.iter().map(|prefix| Bytes::from(*prefix)).collect();
         tracking.start(1, Mode { is_broadcast: true, prefixes, ..Mode::default() });

@@ -43,7 +43,7 @@ impl Event {
 }
 
 #[derive(Debug)]
-struct Entry {
+struct AclLogEntry {
     event: Event,
     count: i64,
     id: i64,
@@ -56,7 +56,7 @@ struct Entry {
 /// A bounded log of [`Event`]s.
 #[derive(Debug)]
 pub struct AclLog {
-    entries: Mutex<Entries>,
+    entries: Mutex<AclLogEntries>,
     clients: OnceLock<AssertUnwindSafe<Box<dyn Clients>>>,
 }
 
@@ -67,8 +67,8 @@ pub(crate) trait Clients: Debug + Send + Sync {
 }
 
 #[derive(Debug)]
-struct Entries {
-    newest_first: VecDeque<Entry>,
+struct AclLogEntries {
+    newest_first: VecDeque<AclLogEntry>,
     capacity: usize,
     next_id: i64,
     /// The events so far, in the order of [`REASONS`].
@@ -78,7 +78,7 @@ struct Entries {
 impl Default for AclLog {
     fn default() -> Self {
         let (newest_first, totals) = Default::default();
-        let entries = Mutex::new(Entries { newest_first, capacity: 128, next_id: 0, totals });
+        let entries = Mutex::new(AclLogEntries { newest_first, capacity: 128, next_id: 0, totals });
         Self { entries, clients: OnceLock::new() }
     }
 }
@@ -86,19 +86,28 @@ impl Default for AclLog {
 impl AclLog {
     /// Records an event. `client` describes the connection as in CLIENT LIST.
     pub fn record(&self, event: Event, client: String) {
-        let Entries { newest_first, capacity, next_id, totals } = &mut *self.lock();
+        let AclLogEntries { newest_first, capacity, next_id, totals } = &mut *self.lock();
         if let Some(at) = REASONS.iter().position(|(reason, _)| *reason == event.reason) {
             totals[at] += 1;
         }
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let (updated_ms, last) = (now.as_millis() as i64, Instant::now());
-        let is_same = |entry: &Entry| entry.event == event && entry.last.elapsed() < GROUPED_AGE;
+        let is_same =
+            |entry: &AclLogEntry| entry.event == event && entry.last.elapsed() < GROUPED_AGE;
         let earlier = newest_first.iter().take(GROUPED_ENTRIES).position(is_same);
         let (count, id, created_ms) = match earlier.and_then(|at| newest_first.remove(at)) {
             Some(entry) => (entry.count + 1, entry.id, entry.created_ms),
             None => (1, std::mem::replace(next_id, *next_id + 1), updated_ms),
         };
-        newest_first.push_front(Entry { event, count, id, created_ms, updated_ms, last, client });
+        newest_first.push_front(AclLogEntry {
+            event,
+            count,
+            id,
+            created_ms,
+            updated_ms,
+            last,
+            client,
+        });
         newest_first.truncate(*capacity);
     }
 
@@ -136,7 +145,8 @@ impl AclLog {
 
     /// Returns the newest entries, as the reply to ACL LOG.
     pub(crate) fn reply(&self, count: usize) -> Reply {
-        let show = |Entry { event, count, id, created_ms, updated_ms, last, client }: &Entry| {
+        let show = |entry: &AclLogEntry| {
+            let AclLogEntry { event, count, id, created_ms, updated_ms, last, client } = entry;
             let fields = [
                 ("count", Reply::Integer(*count)),
                 ("reason", Reply::bulk(event.reason)),
@@ -154,7 +164,7 @@ impl AclLog {
         Reply::Array(self.lock().newest_first.iter().take(count).map(show).collect())
     }
 
-    fn lock(&self) -> MutexGuard<'_, Entries> {
+    fn lock(&self) -> MutexGuard<'_, AclLogEntries> {
         self.entries.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -72,7 +72,7 @@ pub struct Settings {
 /// unrestricted `default` user, for a store without users.
 #[derive(Debug)]
 pub struct Access {
-    state: watch::Sender<State>,
+    state: watch::Sender<AccessState>,
     /// Increases with every change of `state`, so that a request needs no lock to notice one.
     generation: AtomicU64,
     /// The term of the last applied entry.
@@ -91,7 +91,7 @@ pub struct Access {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct AccessState {
     applied: Arc<Users>,
     /// The users after the whole log, while a node has no leader to tell what is committed.
     logged: Option<Arc<Users>>,
@@ -103,7 +103,7 @@ struct State {
     indexes: IndexPrefixes,
 }
 
-impl State {
+impl AccessState {
     fn replicated(&self) -> &Arc<Users> {
         self.logged.as_ref().unwrap_or(&self.applied)
     }
@@ -288,7 +288,7 @@ impl Access {
         }
     }
 
-    fn update(&self, change: impl FnOnce(&mut State)) {
+    fn update(&self, change: impl FnOnce(&mut AccessState)) {
         self.state.send_modify(|state| {
             change(state);
             state.in_force = state.with_seeds();

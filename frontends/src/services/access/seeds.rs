@@ -61,14 +61,13 @@ impl Seed {
     }
 }
 
-/// The content of the `SEEDS` file.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Record {
+struct SeedsFile {
     values: Vec<(Flag, Hash)>,
     began_without_file: bool,
 }
 
-impl Record {
+impl SeedsFile {
     fn parse(text: &str) -> Self {
         let value = |line: &str| {
             let (name, hash) = line.split_once(' ')?;
@@ -108,7 +107,7 @@ impl Record {
 #[derive(Debug, Default)]
 pub(super) struct History {
     data_dir: Option<PathBuf>,
-    record: Mutex<Record>,
+    record: Mutex<SeedsFile>,
 }
 
 impl History {
@@ -116,7 +115,7 @@ impl History {
         let text = data_dir.and_then(|dir| Marker::Seeds.read(dir).ok()?);
         Self {
             data_dir: data_dir.map(Path::to_owned),
-            record: Record::parse(&text.unwrap_or_default()).into(),
+            record: SeedsFile::parse(&text.unwrap_or_default()).into(),
         }
     }
 
@@ -159,7 +158,7 @@ impl History {
         });
     }
 
-    fn edit<T>(&self, edit: impl FnOnce(&mut Record) -> T) -> T {
+    fn edit<T>(&self, edit: impl FnOnce(&mut SeedsFile) -> T) -> T {
         let mut record = self.record.lock().unwrap_or_else(PoisonError::into_inner);
         let before = record.clone();
         let result = edit(&mut record);

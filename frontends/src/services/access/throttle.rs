@@ -33,7 +33,6 @@ pub(crate) struct Bucket(u64);
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct TooManyAttempts;
 
-/// An admitted attempt.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Admission {
     pub(crate) wait: Duration,

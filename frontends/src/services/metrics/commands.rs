@@ -59,7 +59,6 @@ impl Timing {
     }
 }
 
-/// The calls of one command.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     /// Calls that ran.

@@ -24,7 +24,6 @@ use crate::cluster::{Cluster, Role};
 /// The media type of [`Scrape::encode`].
 pub(crate) const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// The inputs of one scrape.
 #[derive(Debug)]
 pub(crate) struct Scrape {
     pub(crate) metrics: Arc<Metrics>,
@@ -45,7 +44,7 @@ impl Readiness {
         encode(self)
     }
 
-    fn write(&self, out: &mut Output<'_>) -> fmt::Result {
+    fn write(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
         out.flag("loading", "Whether the node is loading its data.", self.cluster.loading)?;
         out.flag("ready", "Whether the node can serve, forward or redirect.", self.is_ready)?;
         out.flag("has_leader", "Whether the node knows a leader.", self.cluster.leader.is_some())
@@ -54,7 +53,7 @@ impl Readiness {
 
 impl Collector for Readiness {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        self.write(&mut Output(encoder))
+        self.write(&mut MetricWriter(encoder))
     }
 }
 
@@ -70,7 +69,7 @@ impl Scrape {
         encode(self)
     }
 
-    fn node(&self, out: &mut Output<'_>) -> fmt::Result {
+    fn node(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
         let (metrics, cluster) = (&self.metrics, &self.node.cluster);
         let labels = [("version", env!("CARGO_PKG_VERSION")), ("node", cluster.node.as_str())];
         let mut info =
@@ -100,7 +99,7 @@ impl Scrape {
         )
     }
 
-    fn process(out: &mut Output<'_>) -> fmt::Result {
+    fn process(out: &mut MetricWriter<'_>) -> fmt::Result {
         let process = platform::process();
         let resident = process.resident_memory().map(|memory| memory.current);
         out.optional("memory_resident_bytes", "The process's resident set size.", resident)?;
@@ -110,7 +109,7 @@ impl Scrape {
         cpu.encode_gauge(&(time.user + time.system).as_secs_f64())
     }
 
-    fn log(status: &Status, out: &mut Output<'_>) -> fmt::Result {
+    fn log(status: &Status, out: &mut MetricWriter<'_>) -> fmt::Result {
         out.gauge("commit_index", "The last entry known to be committed.", status.commit_index)?;
         out.gauge("applied_index", "The last applied entry.", status.applied_index)?;
         out.gauge("last_log_index", "The last entry of the log.", status.last_log_index)?;
@@ -129,7 +128,7 @@ impl Scrape {
         out.gauge("expiring_keys", "The keys that have a TTL.", status.expiring_keys as u64)
     }
 
-    fn peers(&self, peers: &[PeerStatus], out: &mut Output<'_>) -> fmt::Result {
+    fn peers(&self, peers: &[PeerStatus], out: &mut MetricWriter<'_>) -> fmt::Result {
         let health_of = |peer: &PeerStatus| self.node.health.as_ref()?.peers.get(&peer.id).copied();
         // A follower's `live` comes from the last leader, and is stale during an outage.
         let is_up = |peer: &PeerStatus| match self.node.cluster.role {
@@ -156,7 +155,7 @@ impl Scrape {
         )
     }
 
-    fn health(health: &Health, out: &mut Output<'_>) -> fmt::Result {
+    fn health(health: &Health, out: &mut MetricWriter<'_>) -> fmt::Result {
         out.gauge(
             "memory_used_bytes",
             "The data that counts toward maxmemory.",
@@ -189,7 +188,7 @@ impl Scrape {
         out.gauges("alarm", "Whether the alarm is raised.", "alarm", alarms)
     }
 
-    fn storage(&self, out: &mut Output<'_>) -> fmt::Result {
+    fn storage(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
         let metrics = &*self.metrics;
         out.optional(
             "disk_available_bytes",
@@ -244,7 +243,7 @@ impl Scrape {
         )
     }
 
-    fn archive(&self, out: &mut Output<'_>) -> fmt::Result {
+    fn archive(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
         let metrics = &*self.metrics;
         let Some(lag_ms) = metrics.archive_lag_ms.get() else { return Ok(()) };
         let help = "The age of the oldest committed entry that the log archive lacks.";
@@ -262,7 +261,7 @@ impl Scrape {
         )
     }
 
-    fn requests(&self, out: &mut Output<'_>) -> fmt::Result {
+    fn requests(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
         let metrics = &*self.metrics;
         let clients = [("resp", metrics.resp_clients.get()), ("http", metrics.http_clients.get())];
         out.gauges("connected_clients", "Open client connections.", "protocol", clients)?;
@@ -336,7 +335,7 @@ impl Scrape {
 
 impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
-        let out = &mut Output(encoder);
+        let out = &mut MetricWriter(encoder);
         self.node(out)?;
         Self::process(out)?;
         if let NodeStatus { status, is_partial: false, .. } = &self.node {
@@ -357,9 +356,9 @@ impl Collector for Scrape {
 /// The library writes OpenMetrics, where a counter's `TYPE` line lacks the `_total` of its samples.
 /// The text format needs one name in both, so counters have their full name, and their samples are
 /// written like those of gauges.
-struct Output<'a>(DescriptorEncoder<'a>);
+struct MetricWriter<'a>(DescriptorEncoder<'a>);
 
-impl Output<'_> {
+impl MetricWriter<'_> {
     fn describe<'s>(
         &'s mut self,
         name: &'s str,

@@ -13,7 +13,7 @@ const SAMPLES_MAX: usize = 160;
 
 /// A kind of delay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Event {
+pub(crate) enum LatencyEvent {
     /// A command, or a batch of them.
     Command,
     /// From the proposal of a log entry to its commit.
@@ -22,7 +22,7 @@ pub(crate) enum Event {
     Fsync,
 }
 
-impl Event {
+impl LatencyEvent {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Command => "command",
@@ -66,7 +66,7 @@ impl Series {
 pub(crate) struct LatencyMonitor {
     /// `latency-monitor-threshold`. Zero turns the monitor off.
     threshold_ms: AtomicU64,
-    events: Mutex<BTreeMap<Event, Series>>,
+    events: Mutex<BTreeMap<LatencyEvent, Series>>,
 }
 
 impl LatencyMonitor {
@@ -80,7 +80,7 @@ impl LatencyMonitor {
 
     /// Records a duration if it reaches the threshold. Otherwise it costs one atomic load.
     #[inline]
-    pub(super) fn record(&self, event: Event, duration: Duration) {
+    pub(super) fn record(&self, event: LatencyEvent, duration: Duration) {
         let threshold_ms = self.threshold_ms();
         if threshold_ms > 0 && duration >= Duration::from_millis(threshold_ms) {
             let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
@@ -90,16 +90,16 @@ impl LatencyMonitor {
     }
 
     /// Returns the events that have samples.
-    pub(crate) fn events(&self) -> BTreeMap<Event, Series> {
+    pub(crate) fn events(&self) -> BTreeMap<LatencyEvent, Series> {
         self.lock().clone()
     }
 
     /// Drops the samples of the selected events. Returns how many of them had any.
-    pub(crate) fn reset(&self, is_selected: impl Fn(Event) -> bool) -> usize {
+    pub(crate) fn reset(&self, is_selected: impl Fn(LatencyEvent) -> bool) -> usize {
         self.lock().extract_if(.., |event, _| is_selected(*event)).count()
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Event, Series>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<LatencyEvent, Series>> {
         self.events.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -24,7 +24,7 @@ use raftkv_storage::keyspace::{DbIndex, Lookups};
 
 use commands::CommandStats;
 use histogram::Histogram;
-use latency::{Event, LatencyMonitor};
+use latency::{LatencyEvent, LatencyMonitor};
 use monitor::MonitorFeed;
 use slowlog::SlowLog;
 
@@ -185,13 +185,13 @@ impl Metrics {
     /// Records the time to write and sync one batch of the log.
     pub fn record_fsync(&self, duration: Duration) {
         self.fsync.record(duration, 1);
-        self.latency.record(Event::Fsync, duration);
+        self.latency.record(LatencyEvent::Fsync, duration);
     }
 
     /// Records the time from the proposal of some entries to their commit.
     pub fn record_commit(&self, duration: Duration, entries: u64) {
         self.commit.record(duration, entries);
-        self.latency.record(Event::Commit, duration);
+        self.latency.record(LatencyEvent::Commit, duration);
     }
 
     /// Records a snapshot that this node has written.
@@ -210,7 +210,7 @@ impl Metrics {
     pub(crate) fn record_commands(&self, duration: Duration, commands: u64, is_read: bool) {
         let histogram = if is_read { &self.read } else { &self.other_commands };
         histogram.record(duration, commands);
-        self.latency.record(Event::Command, duration);
+        self.latency.record(LatencyEvent::Command, duration);
     }
 
     /// CONFIG RESETSTAT: zeroes what INFO shows. The counters of `/metrics` keep growing.

@@ -19,7 +19,6 @@ const BYTES_MAX: usize = 32 << 20;
 /// Shown in place of a secret.
 pub(super) const REDACTED: &[u8] = b"(redacted)";
 
-/// One slow command.
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) id: u64,

@@ -33,7 +33,7 @@ pub enum Scope {
 /// The subscriber counts of this node and its peers.
 #[derive(Debug, Default)]
 pub struct Directory {
-    state: Mutex<State>,
+    state: Mutex<DirectoryState>,
     /// Whether there are local subscribers. Apply reads it without the lock.
     is_listening: AtomicBool,
     /// Wakes the feeds.
@@ -43,7 +43,7 @@ pub struct Directory {
 }
 
 #[derive(Debug, Default)]
-struct State {
+struct DirectoryState {
     local: Counts,
     /// The number of changes to `local`.
     version: u64,
@@ -152,7 +152,7 @@ impl Directory {
         let mut state = self.lock();
         let subscribers = state.local.get(topic, name).saturating_add_signed(change);
         let count = Count { topic, name: Bytes::copy_from_slice(name), subscribers };
-        let State { local, patterns, outboxes, version, .. } = &mut *state;
+        let DirectoryState { local, patterns, outboxes, version, .. } = &mut *state;
         store(local, patterns, &count);
         *version += 1;
         outboxes.values_mut().for_each(|outbox| outbox.push(&count));
@@ -161,7 +161,7 @@ impl Directory {
         self.changed.notify_waiters();
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, DirectoryState> {
         self.state.lock()
     }
 }
@@ -185,7 +185,7 @@ impl Audience for Directory {
     }
 }
 
-impl State {
+impl DirectoryState {
     fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
@@ -250,7 +250,7 @@ impl Feed {
     }
 
     fn take(&self) -> Option<(Update, u64)> {
-        let State { local, outboxes, version, .. } = &mut *self.directory.lock();
+        let DirectoryState { local, outboxes, version, .. } = &mut *self.directory.lock();
         Some((outboxes.get_mut(&self.id)?.take(local)?, *version))
     }
 }
@@ -284,7 +284,7 @@ pub struct Mirror {
 impl Mirror {
     /// Applies an update from the peer's [`Feed`].
     pub fn apply(&self, update: &Update) -> Result<(), MirrorError> {
-        let State { peers, patterns, .. } = &mut *self.directory.lock();
+        let DirectoryState { peers, patterns, .. } = &mut *self.directory.lock();
         let owned = peers.get_mut(&self.peer).filter(|(id, _)| *id == self.id);
         let (_, table) = owned.ok_or(MirrorError::Replaced)?;
         if update.is_reset {

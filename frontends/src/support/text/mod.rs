@@ -1,5 +1,5 @@
-//! Text that operators write: decoding their files, whichever editor or shell has saved them,
-//! naming those in errors, and warnings about their settings.
+//! Text that operators write: decodes their files, whichever editor or shell has saved them,
+//! formats file paths for errors, and warns about suspicious settings.
 
 use std::path::Path;
 

@@ -4,7 +4,7 @@
 use crate::cluster::members::{ClusterStatus, MemberStatus};
 
 const CUT_OFF: &str = "it is cut off from the other voters, which have a quorum; check its network";
-/// The start of older releases' advice, which assumes that unreachable nodes are down. It is cut.
+/// Messages of older releases are truncated here: this advice assumes unreachable nodes are down.
 const OLD_ADVICE: &str = "; start or repair those nodes";
 
 pub(super) fn is_unreachable(member: &MemberStatus) -> bool {

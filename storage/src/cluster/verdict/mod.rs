@@ -30,10 +30,18 @@ pub struct Verdict {
     pub advice: String,
     /// A sentence for each member that cannot serve, and then for each alarm.
     troubles: Vec<String>,
+    #[serde(skip)]
+    is_outage: bool,
+}
+
+enum Tone {
+    Good,
+    Warn,
+    Error,
 }
 
 /// A tone, a title and advice.
-type Finding = (&'static str, String, String);
+type Finding = (Tone, String, String);
 
 impl Verdict {
     /// Returns the verdict on the first cluster that the views name, or `None` if there is no view.
@@ -48,13 +56,18 @@ impl Verdict {
             .or_else(|| (cluster.quorum == Some(false)).then(|| without_quorum(&cluster, &views)))
             .or_else(|| without_leader(&cluster))
             .unwrap_or_else(|| serving(&cluster, &troubles));
-        Some(Self { cluster, tone, title, advice, troubles })
+        let (tone, is_outage) = match tone {
+            Tone::Good => ("good", false),
+            Tone::Warn => ("warn", false),
+            Tone::Error => ("error", true),
+        };
+        Some(Self { cluster, tone, title, advice, troubles, is_outage })
     }
 
     /// Returns whether the cluster is out of service.
     #[must_use]
     pub fn is_outage(&self) -> bool {
-        self.tone == "error"
+        self.is_outage
     }
 }
 
@@ -84,7 +97,7 @@ fn superseded(cluster: &ClusterStatus) -> Option<Finding> {
         "Node {id} belongs to a cluster that a newer one has replaced. Send clients to the new \
          cluster, and stop the old nodes{rejoin}."
     );
-    Some(("error", "Superseded.".to_owned(), advice))
+    Some((Tone::Error, "Superseded.".to_owned(), advice))
 }
 
 fn without_quorum(cluster: &ClusterStatus, views: &[ClusterStatus]) -> Finding {
@@ -126,7 +139,7 @@ fn without_quorum(cluster: &ClusterStatus, views: &[ClusterStatus]) -> Finding {
         let advice = cause.map(|(id, reason)| format!("Node {id}: {}.", reason.message));
         advice.unwrap_or_else(|| "There is no quorum. Check the voters.".to_owned())
     };
-    ("error", title, advice)
+    (Tone::Error, title, advice)
 }
 
 /// Returns `None` if a leader serves.
@@ -141,7 +154,8 @@ fn without_leader(cluster: &ClusterStatus) -> Option<Finding> {
             first.make_ascii_uppercase();
         }
         let mut alarms = cluster.members.iter().flat_map(|member| &member.alarms);
-        let tone = if alarms.any(|alarm| alarm.code == "no_leader") { "error" } else { "warn" };
+        let tone =
+            if alarms.any(|alarm| alarm.code == "no_leader") { Tone::Error } else { Tone::Warn };
         return Some((tone, NOT_SERVING.to_owned(), advice));
     }
     let reason = match reason {
@@ -150,24 +164,24 @@ fn without_leader(cluster: &ClusterStatus) -> Option<Finding> {
         None => return None,
     };
     let advice = format!("The leader, node {id}, is not ready: {reason}.");
-    Some(("error", NOT_SERVING.to_owned(), advice))
+    Some((Tone::Error, NOT_SERVING.to_owned(), advice))
 }
 
 fn serving(cluster: &ClusterStatus, troubles: &[String]) -> Finding {
     if cluster.members.iter().any(|member| has(member, "out_of_memory")) {
         let advice = "The data exceeds maxmemory; delete keys, or raise the limit.";
-        return ("error", "Serving only reads and deletes.".to_owned(), advice.to_owned());
+        return (Tone::Error, "Serving only reads and deletes.".to_owned(), advice.to_owned());
     }
     let count = voters(cluster, |_| true).len();
     let expected = count.saturating_sub(1) / 2;
     let (tone, advice) = if let Some(trouble) = troubles.first() {
-        ("warn", trouble.as_str())
+        (Tone::Warn, trouble.as_str())
     } else if cluster.failures_tolerated.is_some_and(|it| (it as usize) < expected) {
-        ("warn", "A voter is behind or not fully connected; if this lasts, check the network.")
+        (Tone::Warn, "A voter is behind or not fully connected; if this lasts, check the network.")
     } else if count < 3 {
-        ("good", "To tolerate a failure, grow to 3 voters with raftkv serve --join.")
+        (Tone::Good, "To tolerate a failure, grow to 3 voters with raftkv serve --join.")
     } else {
-        ("good", "No action is needed.")
+        (Tone::Good, "No action is needed.")
     };
     (tone, "Serving.".to_owned(), advice.to_owned() + &standby_lag(cluster))
 }

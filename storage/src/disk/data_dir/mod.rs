@@ -260,9 +260,9 @@ impl DataDir {
         Marker::Removed.write(&self.place, None)
     }
 
-    /// Moves the data into a subdirectory, and returns that. The node becomes a recovering member
-    /// of `successor` with an empty log. IDENTITY changes last; repeat the call after an earlier
-    /// crash.
+    /// Moves the data into a subdirectory, and returns its path. The node becomes a recovering
+    /// member of `successor` with an empty log. IDENTITY changes last, so if it is unchanged after
+    /// a crash, repeat the call.
     #[doc(hidden)]
     pub fn move_aside(&mut self, successor: ClusterId) -> Result<Place, Error> {
         let Some(identity @ Identity { cluster: Some(old), .. }) = self.identity else {

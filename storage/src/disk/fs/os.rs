@@ -150,7 +150,6 @@ impl FileSystem for Os {
 /// Closing the file releases its lock.
 impl Guard for std::fs::File {}
 
-/// A locked file.
 #[derive(Debug)]
 struct Lock(std::fs::File);
 

@@ -36,17 +36,17 @@ const DRAIN_TIME: Duration = Duration::from_secs(90);
 
 /// The queue of files whose blocks have yet to be freed.
 #[derive(Debug, Default)]
-pub(super) struct Reclaimer(Arc<Mutex<Queue>>);
+pub(super) struct Reclaimer(Arc<Mutex<ReclaimQueue>>);
 
 #[derive(Debug, Default)]
-struct Queue {
+struct ReclaimQueue {
     files: VecDeque<Removed>,
     /// Whether the background thread is running. It exits when the queue is empty.
     is_running: bool,
     is_idle: bool,
 }
 
-impl Queue {
+impl ReclaimQueue {
     fn bytes(&self) -> u64 {
         self.files.iter().map(|file| file.bytes).sum()
     }
@@ -96,7 +96,7 @@ impl Reclaimer {
 }
 
 /// Truncates the queued files step by step, until none is left or the reclaimer is dropped.
-fn reclaim_queued(queue: &Weak<Mutex<Queue>>) {
+fn reclaim_queued(queue: &Weak<Mutex<ReclaimQueue>>) {
     while let Some(queue) = queue.upgrade() {
         // The file stays queued during the step, so that it counts in the backlog.
         let (path, waiting, least) = {
@@ -151,7 +151,7 @@ fn free_bytes(file: &File) -> u64 {
     free.unwrap_or(u64::MAX)
 }
 
-fn lock(queue: &Mutex<Queue>) -> MutexGuard<'_, Queue> {
+fn lock(queue: &Mutex<ReclaimQueue>) -> MutexGuard<'_, ReclaimQueue> {
     queue.lock().unwrap_or_else(PoisonError::into_inner)
 }
 

@@ -51,7 +51,7 @@ fn read_at(file: &dyn File, bytes: &mut [u8], offset: u64) -> io::Result<usize> 
 
 /// A file and a buffer for one chunk of it. Uses direct I/O if possible.
 #[derive(Debug)]
-struct Chunk {
+struct ChunkedFile {
     file: Box<dyn File>,
     is_direct: bool,
     /// The offset of the chunk in the file.
@@ -62,7 +62,7 @@ struct Chunk {
     length: usize,
 }
 
-impl Chunk {
+impl ChunkedFile {
     fn new(file: Box<dyn File>) -> io::Result<Self> {
         let memory = MmapMut::map_anon(CHUNK)?;
         Ok(Self { is_direct: file.set_direct(true), file, offset: 0, memory, length: 0 })
@@ -129,14 +129,14 @@ impl Chunk {
 /// megabytes ahead and delay every sync on the disk: their p99.9 rose from 7–12 ms to 14–63 ms.
 #[derive(Debug)]
 pub struct DirectReader {
-    chunk: Chunk,
+    chunk: ChunkedFile,
     taken: usize,
 }
 
 impl DirectReader {
     /// Starts at the beginning of the file.
     pub fn new(file: Box<dyn File>) -> io::Result<Self> {
-        Ok(Self { chunk: Chunk::new(file)?, taken: 0 })
+        Ok(Self { chunk: ChunkedFile::new(file)?, taken: 0 })
     }
 }
 
@@ -158,13 +158,13 @@ impl io::Read for DirectReader {
 /// all other writes to the disk.
 #[derive(Debug)]
 pub struct FileWriter {
-    chunk: Chunk,
+    chunk: ChunkedFile,
 }
 
 impl FileWriter {
     /// Starts at the beginning of the file.
     pub fn new(file: Box<dyn File>) -> io::Result<Self> {
-        Ok(Self { chunk: Chunk::new(file)? })
+        Ok(Self { chunk: ChunkedFile::new(file)? })
     }
 
     /// Returns the number of bytes written.

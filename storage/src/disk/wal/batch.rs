@@ -37,7 +37,6 @@ pub(super) fn align(offset: usize) -> usize {
     offset.next_multiple_of(ALIGN)
 }
 
-/// The running checksum of a batch.
 #[derive(Clone)]
 pub(super) struct Checksum(Hasher);
 
@@ -75,7 +74,7 @@ impl Checksum {
 
 /// A batch with a valid checksum.
 #[derive(Debug)]
-pub(super) struct Batch<'a> {
+pub(super) struct WalBatch<'a> {
     pub(super) sequence: u64,
     pub(super) records: &'a [u8],
     /// The offset of the next batch.
@@ -117,7 +116,7 @@ pub(super) fn read<'a>(
     bytes: &'a [u8],
     header: &Header,
     offset: usize,
-) -> Result<Batch<'a>, &'static str> {
+) -> Result<WalBatch<'a>, &'static str> {
     let Candidate { length, crc, sequence } = candidate(bytes, header, 0)?;
     let (records, end) = (&bytes[HEAD..HEAD + length], align(HEAD + length));
     let mut checksum = Checksum::new(header, offset, sequence);
@@ -128,7 +127,7 @@ pub(super) fn read<'a>(
     if checksum.finish(length) != crc {
         return Err("batch checksum mismatch");
     }
-    Ok(Batch { sequence, records, end: offset + end })
+    Ok(WalBatch { sequence, records, end: offset + end })
 }
 
 /// Searches for a valid batch after an invalid one whose sequence number should be `expected`.

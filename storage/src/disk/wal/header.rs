@@ -33,7 +33,6 @@ const MAGIC: [u8; 8] = *b"raftkvWL";
 pub(super) const VERSION: u32 = 2;
 const CRC_AT: std::ops::Range<usize> = 12..16;
 
-/// The header of a segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) version: u32,
@@ -48,7 +47,6 @@ pub(super) struct Header {
 }
 
 impl Header {
-    /// Encodes the header page.
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut page = Vec::with_capacity(HEADER);
         page.extend_from_slice(&MAGIC);

@@ -16,7 +16,6 @@ pub(super) struct Outline {
 }
 
 impl Outline {
-    /// An empty log after this entry.
     pub(super) fn empty_after(base: EntryId) -> Self {
         Self { base, last: base.index, runs: Vec::new() }
     }
@@ -52,7 +51,6 @@ impl Outline {
         self.last.checked_add(1) == Some(id.index)
     }
 
-    /// Appends an entry.
     pub(super) fn push(&mut self, id: EntryId) {
         assert!(self.is_next(id), "entry {id} does not follow {}", self.last());
         if self.runs.last().is_none_or(|(_, term)| *term != id.term) {

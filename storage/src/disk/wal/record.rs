@@ -97,7 +97,6 @@ impl<'a> Encoded<'a> {
     }
 }
 
-/// A decoded record.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Decoded {
     HardState(HardState),

@@ -16,7 +16,7 @@ use std::path::Path;
 
 use crate::log::warn;
 
-use super::batch::{self, Batch};
+use super::batch::{self, WalBatch};
 use super::header::{self, HEADER, Header, SegmentName};
 use super::outline::Outline;
 use super::reader::Extents;
@@ -103,7 +103,7 @@ pub(super) fn decide(
 /// An item that replay has found, for `inspect` to print.
 pub(super) enum Seen<'a> {
     Header(&'a Header),
-    Batch {
+    WalBatch {
         offset: usize,
         sequence: u64,
         bytes: usize,
@@ -257,7 +257,7 @@ impl Replay {
         segment: &'a [u8],
         header: &Header,
         offset: usize,
-    ) -> (BatchState, &'static str, Option<Batch<'a>>) {
+    ) -> (BatchState, &'static str, Option<WalBatch<'a>>) {
         match batch::read(segment.get(offset..).unwrap_or_default(), header, offset) {
             Ok(batch) if batch.sequence == self.next_batch => (BatchState::Valid, "", Some(batch)),
             Ok(_) => (BatchState::Skips, "unexpected batch sequence number", None),
@@ -273,7 +273,7 @@ impl Replay {
         &mut self,
         path: &Path,
         offset: usize,
-        batch: &Batch<'_>,
+        batch: &WalBatch<'_>,
         see: &mut dyn FnMut(Seen<'_>) -> Result<(), Error>,
     ) -> Result<Option<Index>, Error> {
         let corrupt = |reason: String| Error::corrupt(path, offset as u64, reason);

@@ -44,7 +44,7 @@ fn dump(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 
 fn restore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let key = args.at(0);
-    let options = Options::parse(args.from(0))?;
+    let options = RestoreOptions::parse(args.from(0))?;
     if !options.replace && writer.get(key).is_some() {
         return Err(Reply::error("BUSYKEY Target key name already exists."));
     }
@@ -73,7 +73,7 @@ fn restore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 /// Rejects invalid options. With REPLACE, where an existing key is no error, also rejects an
 /// invalid TTL and a corrupt payload.
 fn validate(args: &[&[u8]]) -> Result<(), Reply> {
-    if !Options::parse(args)?.replace {
+    if !RestoreOptions::parse(args)?.replace {
         return Ok(());
     }
     ttl(args)?;
@@ -89,12 +89,12 @@ fn ttl(args: &[&[u8]]) -> Result<i64, Reply> {
 /// The options of RESTORE. IDLETIME and FREQ are validated and ignored, because keys are never
 /// evicted.
 #[derive(Debug, Default)]
-struct Options {
+struct RestoreOptions {
     replace: bool,
     is_absolute: bool,
 }
 
-impl Options {
+impl RestoreOptions {
     fn parse(args: &[&[u8]]) -> Result<Self, Reply> {
         let mut options = Self::default();
         let (mut has_idle_time, mut has_frequency) = (false, false);

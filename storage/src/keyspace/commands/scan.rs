@@ -65,13 +65,13 @@ pub(super) fn key_replies<'a, I: Iterator<Item = &'a Item>>(
 
 /// Estimates the working memory of SCAN. One call needs little, but a batch has many.
 pub(super) fn keys_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    let options = Options::parse(from(args, 1), Target::Keys, reader.cluster.level).ok()?;
+    let options = ScanOptions::parse(from(args, 1), ScanTarget::Keys, reader.cluster.level).ok()?;
     Some(options.count * (COPIED_PART + usize::from(options.with_types) * PART))
 }
 
 /// Returns the feature level that a SCAN needs.
 pub(super) fn keys_level(args: &[&[u8]]) -> FeatureLevel {
-    match Options::parse(from(args, 1), Target::Keys, FeatureLevel::V6) {
+    match ScanOptions::parse(from(args, 1), ScanTarget::Keys, FeatureLevel::V6) {
         Ok(options) if options.with_types => FeatureLevel::V6,
         _ => FeatureLevel::V1,
     }
@@ -80,7 +80,7 @@ pub(super) fn keys_level(args: &[&[u8]]) -> FeatureLevel {
 /// Estimates the working memory of HSCAN, SSCAN or ZSCAN. A small value is returned whole.
 pub(super) fn members_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let elements = reader.elements(at(args, 0))?;
-    let count = match Options::parse(from(args, 2), Target::Hash, reader.cluster.level) {
+    let count = match ScanOptions::parse(from(args, 2), ScanTarget::Hash, reader.cluster.level) {
         Ok(options) if elements > COUNT_MAX => options.count,
         _ => elements.min(COUNT_MAX),
     };
@@ -98,17 +98,17 @@ pub(super) fn randomkey(reader: &Reader<'_>, _: &Args<'_>) -> Result<Reply, Repl
 
 /// What a scan iterates over. It decides which options are valid.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Target {
+pub(super) enum ScanTarget {
     Keys,
     Hash,
     Set,
     Zset,
 }
 
-impl Target {
+impl ScanTarget {
     /// Returns the feature level that `key cursor options...` needs.
     pub(super) fn required_level(self, args: &[&[u8]]) -> FeatureLevel {
-        match Options::parse(from(args, 2), self, FeatureLevel::V4) {
+        match ScanOptions::parse(from(args, 2), self, FeatureLevel::V4) {
             Ok(options) if options.names_only => FeatureLevel::V4,
             _ => FeatureLevel::V1,
         }
@@ -116,7 +116,7 @@ impl Target {
 }
 
 /// The options of SCAN, HSCAN, SSCAN and ZSCAN.
-pub(super) struct Options<'a> {
+pub(super) struct ScanOptions<'a> {
     pattern: Option<&'a [u8]>,
     pub(super) count: usize,
     type_name: Option<Vec<u8>>,
@@ -126,10 +126,10 @@ pub(super) struct Options<'a> {
     pub(super) names_only: bool,
 }
 
-impl<'a> Options<'a> {
+impl<'a> ScanOptions<'a> {
     pub(super) fn parse(
         mut args: &[&'a [u8]],
-        target: Target,
+        target: ScanTarget,
         level: FeatureLevel,
     ) -> Result<Self, Reply> {
         let mut options = Self {
@@ -151,11 +151,13 @@ impl<'a> Options<'a> {
                     options.count = count.min(COUNT_MAX);
                 }
                 (b"MATCH", _) => options.pattern = Some(value()?),
-                (b"TYPE", Target::Keys) => options.type_name = Some(value()?.to_vec()),
-                (b"WITHTYPE", Target::Keys) if level.has_typed_scan() => {
+                (b"TYPE", ScanTarget::Keys) => options.type_name = Some(value()?.to_vec()),
+                (b"WITHTYPE", ScanTarget::Keys) if level.has_typed_scan() => {
                     options.with_types = true;
                 }
-                (b"NOVALUES", Target::Hash) | (b"NOSCORES", Target::Zset) if is_redis_8_4 => {
+                (b"NOVALUES", ScanTarget::Hash) | (b"NOSCORES", ScanTarget::Zset)
+                    if is_redis_8_4 =>
+                {
                     options.names_only = true;
                 }
                 (b"NOVALUES", _) if is_redis_8_4 => {
@@ -191,7 +193,7 @@ impl<'a> Options<'a> {
 
 pub(super) fn scan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let cursor = cursor(reader, args.at(0))?;
-    let options = Options::parse(args.from(1), Target::Keys, reader.cluster.level)?;
+    let options = ScanOptions::parse(args.from(1), ScanTarget::Keys, reader.cluster.level)?;
     let mut found = Vec::new();
     let mut next_cursor = 0;
     let mut last = None;
@@ -255,7 +257,7 @@ pub(super) fn reply(next_cursor: u64, found: Vec<Reply>) -> Reply {
 pub(super) fn large<'a>(
     entries: &'a Sequence,
     cursor: u64,
-    options: &Options<'_>,
+    options: &ScanOptions<'_>,
     mut visit: impl FnMut(Piece<'a>, &mut u64),
 ) -> u64 {
     // This cursor was never returned, so the scan ends.

@@ -54,9 +54,9 @@ const SPECS: &[&[Spec]] = &[
 /// The size of the name index: a power of two, several times the number of commands.
 const SLOTS: usize = 1024;
 
-static TABLE: LazyLock<Table> = LazyLock::new(Table::new);
+static TABLE: LazyLock<CommandTable> = LazyLock::new(CommandTable::new);
 
-struct Table {
+struct CommandTable {
     /// Commands that clients may call, ordered by name.
     public: &'static [Spec],
     /// Commands that only frontends call.
@@ -66,7 +66,7 @@ struct Table {
     by_id: Vec<Option<&'static Spec>>,
 }
 
-impl Table {
+impl CommandTable {
     fn new() -> Self {
         let specs = SPECS.iter().flat_map(|specs| specs.iter().copied());
         let (internal, mut public): (Vec<_>, Vec<_>) =

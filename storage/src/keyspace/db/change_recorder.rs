@@ -69,7 +69,6 @@ impl ChangeRecorder {
         Savepoint { changed, feed, messages, audit, expired_keys, expired_fields, evicted_keys }
     }
 
-    /// Returns the number of key changes since a savepoint.
     pub(super) fn changed_since(&self, savepoint: &Savepoint) -> u64 {
         self.changes.count() - savepoint.changed
     }
@@ -104,7 +103,6 @@ impl ChangeRecorder {
         self.changes.note(Some(db), key);
     }
 
-    /// Records a change of a collection's elements.
     pub(super) fn edit_collection(&mut self, db: DbIndex, key: &[u8], type_name: &'static str) {
         self.feed.note(db, EventKind::Put, key, type_name);
         self.changes.note(Some(db), key);

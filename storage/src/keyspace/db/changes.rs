@@ -120,7 +120,6 @@ impl Changes {
         self.note_all();
     }
 
-    /// Records that a key has expired.
     pub(super) fn note_expiry(&mut self, key: &[u8]) {
         if self.is_enabled {
             self.add(Some(Bytes::copy_from_slice(key)), NOBODY);

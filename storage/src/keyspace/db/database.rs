@@ -47,7 +47,7 @@ pub(crate) struct Database {
     is_offloaded: bool,
     /// Whether this is a fork that will be discarded.
     is_speculative: bool,
-    /// Whether this fork has patched a string, which its origin cannot edit in place meanwhile.
+    /// Whether this fork has patched a shared string, which the keyspace then cannot edit in place.
     pub(crate) has_patches: bool,
     pub(crate) recorder: ChangeRecorder,
     cluster: ClusterState,
@@ -211,7 +211,6 @@ impl Database {
         }
     }
 
-    /// Removes a key and returns it.
     pub(crate) fn remove(&mut self, db: DbIndex, key: &[u8]) -> Option<Item> {
         let item = self.unlink(db, key)?;
         self.recorder.remove(db, &item);

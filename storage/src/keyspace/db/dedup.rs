@@ -97,7 +97,7 @@ impl DedupId {
 
 /// The last request of a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Record {
+struct SlotRecord {
     id: DedupId,
     /// False for a blocking command that has found nothing yet.
     is_done: bool,
@@ -106,16 +106,16 @@ struct Record {
     replies: Bytes,
 }
 
-type Page = [Option<Record>; PAGE_SLOTS as usize];
+type Page = [Option<SlotRecord>; PAGE_SLOTS as usize];
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Session {
+struct DedupSession {
     last_used: Index,
     pages: BTreeMap<u16, Arc<Page>>,
 }
 
-impl Session {
-    fn records(&self) -> impl Iterator<Item = &Record> {
+impl DedupSession {
+    fn records(&self) -> impl Iterator<Item = &SlotRecord> {
         self.pages.values().flat_map(|page| page.iter().flatten())
     }
 }
@@ -123,7 +123,7 @@ impl Session {
 /// The table. A clone is O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DedupTable {
-    sessions: Arc<BTreeMap<u64, Arc<Session>>>,
+    sessions: Arc<BTreeMap<u64, Arc<DedupSession>>>,
     reply_bytes: usize,
 }
 
@@ -147,7 +147,7 @@ impl DedupTable {
             && self.sessions.values().all(|session| session.last_used > id.sequence >> COUNTER_BITS)
     }
 
-    fn last_of_slot(&self, id: DedupId) -> Option<&Record> {
+    fn last_of_slot(&self, id: DedupId) -> Option<&SlotRecord> {
         let page = self.sessions.get(&id.session)?.pages.get(&(id.slot / PAGE_SLOTS))?;
         page[usize::from(id.slot % PAGE_SLOTS)].as_ref()
     }
@@ -162,7 +162,7 @@ impl DedupTable {
     ) {
         let is_done = replies.is_some();
         let replies = replies.filter(|bytes| bytes.len() <= REPLY_BYTES_MAX).unwrap_or_default();
-        self.insert(Record { id, is_done, index, replies });
+        self.insert(SlotRecord { id, is_done, index, replies });
         let sessions_max =
             if level.checks_retries_at_apply() { SESSIONS_MAX } else { SESSIONS_MAX_BELOW_LEVEL_8 };
         if self.sessions.len() > sessions_max {
@@ -173,7 +173,7 @@ impl DedupTable {
         }
     }
 
-    fn insert(&mut self, record: Record) {
+    fn insert(&mut self, record: SlotRecord) {
         let DedupId { session, slot, .. } = record.id;
         let session = Arc::make_mut(Arc::make_mut(&mut self.sessions).entry(session).or_default());
         session.last_used = session.last_used.max(record.index);
@@ -183,7 +183,7 @@ impl DedupTable {
         self.reply_bytes -= old.map_or(0, |old| old.replies.len());
     }
 
-    fn records(&self) -> impl Iterator<Item = &Record> {
+    fn records(&self) -> impl Iterator<Item = &SlotRecord> {
         self.sessions.values().flat_map(|session| session.records())
     }
 
@@ -200,13 +200,13 @@ impl DedupTable {
     fn drop_oldest_replies(&mut self) {
         const SMALL_BYTES: usize = 1 << 10;
         let kept = self.records().filter(|record| !record.replies.is_empty());
-        let mut kept: Vec<Record> = kept.cloned().collect();
+        let mut kept: Vec<SlotRecord> = kept.cloned().collect();
         kept.sort_by_key(|record| (record.replies.len() <= SMALL_BYTES, record.index));
         for record in kept {
             if self.reply_bytes <= REPLY_BYTES_MAX / 4 * 3 {
                 break;
             }
-            self.insert(Record { replies: Bytes::new(), ..record });
+            self.insert(SlotRecord { replies: Bytes::new(), ..record });
         }
     }
 
@@ -226,7 +226,7 @@ impl DedupTable {
         while !input.is_empty() {
             let (id, [is_done]) = (DedupId::decode(input)?, read_array(input)?);
             let (index, replies) = (read_u64(input)?, read_bytes(input, REPLY_BYTES_MAX)?.into());
-            table.insert(Record { id, is_done: is_done == 1, index, replies });
+            table.insert(SlotRecord { id, is_done: is_done == 1, index, replies });
             let key = (id.session, id.slot);
             let is_ordered = previous.replace(key) < Some(key);
             if is_done > 1 || !is_ordered || table.sessions.len() > SESSIONS_MAX {

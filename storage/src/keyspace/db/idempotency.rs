@@ -128,7 +128,7 @@ pub(crate) struct IdempotencyTable {
     offset_ms: i64,
 }
 
-struct Record<'a> {
+struct RequestRecord<'a> {
     time_ms: u64,
     fingerprint: [u8; 16],
     /// Empty if they were dropped.
@@ -167,7 +167,7 @@ impl IdempotencyTable {
             let shrunk = self.caches[class].bytes.saturating_sub(2 * replies.len());
             self.drop_oldest_replies(class, shrunk.max(bounds.reply_bytes_max - replies.len()));
         }
-        self.insert(&key.name(), &Record { time_ms, fingerprint: key.fingerprint, replies });
+        self.insert(&key.name(), &RequestRecord { time_ms, fingerprint: key.fingerprint, replies });
     }
 
     /// Adds the records of another shard. If both have an idempotency key, the later record wins.
@@ -178,7 +178,7 @@ impl IdempotencyTable {
             let is_later = self.get(name).is_none_or(|own| own.time_ms < time_ms);
             if let Some(record) = other.get(name).filter(|_| is_later) {
                 self.remove(name);
-                self.insert(name, &Record { time_ms, ..record });
+                self.insert(name, &RequestRecord { time_ms, ..record });
             }
         }
         for class in 0..self.caches.len() {
@@ -220,14 +220,18 @@ impl IdempotencyTable {
         now.saturating_add_signed(self.offset_ms).saturating_sub(time_ms)
     }
 
-    fn get(&self, name: &[u8]) -> Option<Record<'_>> {
+    fn get(&self, name: &[u8]) -> Option<RequestRecord<'_>> {
         let item = self.records.get(name)?;
         let (time_ms, rest) = item.value().as_str().ok()?.as_bytes().split_first_chunk()?;
         let (fingerprint, replies) = rest.split_first_chunk()?;
-        Some(Record { time_ms: u64::from_le_bytes(*time_ms), fingerprint: *fingerprint, replies })
+        Some(RequestRecord {
+            time_ms: u64::from_le_bytes(*time_ms),
+            fingerprint: *fingerprint,
+            replies,
+        })
     }
 
-    fn insert(&mut self, name: &[u8], record: &Record<'_>) {
+    fn insert(&mut self, name: &[u8], record: &RequestRecord<'_>) {
         let bytes =
             [&record.time_ms.to_le_bytes()[..], &record.fingerprint, record.replies].concat();
         let value = bytes.as_slice().into();
@@ -240,8 +244,8 @@ impl IdempotencyTable {
     }
 
     /// Removes a record, and returns it without its replies.
-    fn remove(&mut self, name: &[u8]) -> Option<Record<'static>> {
-        let Record { time_ms, fingerprint, replies } = self.get(name)?;
+    fn remove(&mut self, name: &[u8]) -> Option<RequestRecord<'static>> {
+        let RequestRecord { time_ms, fingerprint, replies } = self.get(name)?;
         let bytes = replies.len();
         if let Some(class) = class_of(replies) {
             self.caches[class].by_time.change(name, Some(time_ms), None);
@@ -249,7 +253,7 @@ impl IdempotencyTable {
         }
         self.by_time.change(name, Some(time_ms), None);
         self.records.remove(name);
-        Some(Record { time_ms, fingerprint, replies: &[] })
+        Some(RequestRecord { time_ms, fingerprint, replies: &[] })
     }
 
     fn drop_oldest_replies(&mut self, class: usize, bytes_max: usize) {
@@ -286,7 +290,7 @@ impl IdempotencyTable {
             if !is_ordered || table.get(&name).is_some() {
                 return Err(corrupt("invalid idempotency record"));
             }
-            table.insert(&name, &Record { time_ms, fingerprint: key.fingerprint, replies });
+            table.insert(&name, &RequestRecord { time_ms, fingerprint: key.fingerprint, replies });
         }
         Ok(table)
     }

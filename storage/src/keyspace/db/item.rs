@@ -48,7 +48,6 @@ pub(crate) struct Item {
 }
 
 impl Item {
-    /// Creates an item.
     pub(crate) fn new(position: u64, key: &[u8], written: Written<'_>) -> Self {
         Self { position, record: record(key, written) }
     }
@@ -58,12 +57,10 @@ impl Item {
         self.version() ^ self.record.bytes().last().map_or(0, |byte| u64::from(*byte))
     }
 
-    /// Returns the key.
     pub(crate) fn key(&self) -> &[u8] {
         &self.record.bytes()[..self.record.ends().0]
     }
 
-    /// Returns the key as owned bytes.
     pub(crate) fn key_bytes(&self) -> Bytes {
         self.share(0..self.record.ends().0)
     }
@@ -72,10 +69,9 @@ impl Item {
         if range.len() <= COPIED_BYTES_MAX {
             return Bytes::copy_from_slice(&self.record.bytes()[range]);
         }
-        Bytes::from_owner(Part { record: self.record.clone(), range })
+        Bytes::from_owner(RecordSlice { record: self.record.clone(), range })
     }
 
-    /// Returns the value.
     pub(crate) fn value(&self) -> Value<'_> {
         match self.record.boxed() {
             None => Value::Str(Str::Short(self)),
@@ -299,12 +295,12 @@ impl InlineStr for Item {
 }
 
 /// A slice of a record, which keeps the whole record alive.
-struct Part {
+struct RecordSlice {
     record: Record,
     range: Range<usize>,
 }
 
-impl AsRef<[u8]> for Part {
+impl AsRef<[u8]> for RecordSlice {
     fn as_ref(&self) -> &[u8] {
         &self.record.bytes()[self.range.clone()]
     }

@@ -27,12 +27,12 @@ pub(crate) const SHORT_BYTES_MAX: usize = 1024;
 /// A key with its value and metadata. A clone shares the allocation.
 pub(crate) struct Record {
     /// The head. The data that it describes follows it in the same allocation.
-    head: NonNull<Head>,
+    head: NonNull<RecordHead>,
     owns: PhantomData<Box<Owned>>,
 }
 
 #[repr(C)]
-struct Head {
+struct RecordHead {
     /// The reference count.
     count: AtomicU32,
     /// The length of the key, a short value and a deadline together.
@@ -99,8 +99,8 @@ impl Form {
 
     /// Returns the layout of a record with `len` bytes after the head and the box pointer.
     fn layout(self, len: usize) -> Layout {
-        let size = size_of::<Head>() + self.pointer_bytes() + len;
-        Layout::from_size_align(size, align_of::<Head>()).expect("record size fits in isize")
+        let size = size_of::<RecordHead>() + self.pointer_bytes() + len;
+        Layout::from_size_align(size, align_of::<RecordHead>()).expect("record size fits in isize")
     }
 }
 
@@ -129,16 +129,16 @@ impl Record {
         let len = key.len() + short.len() + deadline.len();
         let layout = form.layout(len);
         let len = u32::try_from(len).expect("record length fits in 32 bits");
-        let head = Head { count: AtomicU32::new(1), len, tag: Tag::new(version, form) };
+        let head = RecordHead { count: AtomicU32::new(1), len, tag: Tag::new(version, form) };
         // SAFETY: The layout is not empty and is aligned for the head. It has space for the head,
         // the box pointer, which the end of the head aligns, and then the parts in order.
         unsafe {
             let start = alloc(layout);
-            let Some(place) = NonNull::new(start.cast::<Head>()) else {
+            let Some(place) = NonNull::new(start.cast::<RecordHead>()) else {
                 handle_alloc_error(layout)
             };
             place.write(head);
-            let mut end = start.add(size_of::<Head>());
+            let mut end = start.add(size_of::<RecordHead>());
             if let Some(value) = boxed {
                 end.cast::<Box<Owned>>().write(value);
                 end = end.add(size_of::<Box<Owned>>());
@@ -151,7 +151,7 @@ impl Record {
         }
     }
 
-    fn head(&self) -> &Head {
+    fn head(&self) -> &RecordHead {
         // SAFETY: The head stays allocated while any reference to the record exists.
         unsafe { self.head.as_ref() }
     }

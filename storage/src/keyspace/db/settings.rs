@@ -95,7 +95,7 @@ impl ClusterSettings {
     /// it is the [`CacheScope::fingerprint`] that older nodes report.
     #[must_use]
     pub fn fingerprint(&self) -> u64 {
-        // No prefix contains a space, so none has the hash of such a pair.
+        // No cache prefix contains a space, so "name value" cannot be mistaken for a prefix.
         let hash = |(name, value)| hash::position(format!("{name} {value}").as_bytes());
         self.choices().map(hash).fold(self.cache.fingerprint(), u64::wrapping_add)
     }

@@ -110,7 +110,7 @@ impl ShardRecord {
         [shard.concat(), ids.concat(), claim.concat()].concat()
     }
 
-    /// Decodes [`ShardRecord::encode`]. Any bytes are safe.
+    /// Decodes the output of [`ShardRecord::encode`]. Returns `None` for malformed input.
     #[must_use]
     pub fn decode(mut input: &[u8]) -> Option<Self> {
         let input = &mut input;

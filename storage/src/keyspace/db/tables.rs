@@ -195,7 +195,6 @@ impl Tables {
         self.index_cache();
     }
 
-    /// Takes the contents of one database.
     pub(super) fn take(&mut self, db: DbIndex) -> Table {
         let table = std::mem::take(self.get_mut(db));
         self.index_cache();
@@ -211,7 +210,6 @@ impl Tables {
         old
     }
 
-    /// Takes the contents of all databases.
     pub(super) fn take_all(&mut self) -> Self {
         Self { all: std::mem::take(&mut self.all), cache: None }
     }
@@ -247,7 +245,7 @@ impl Tables {
         fork
     }
 
-    /// Estimates the most bytes that writes have unshared between a fork's keys and its origin.
+    /// Estimates the most bytes that copy-on-write has duplicated since [`Tables::fork`].
     pub(crate) fn rewritten_bytes(&self) -> usize {
         self.all.iter().map(|table| table.store.rewritten_bytes).fold(0, usize::saturating_add)
     }

@@ -77,7 +77,7 @@ impl Touches {
         self.full.iter().chain([&self.open]).flat_map(|page| page.iter().copied())
     }
 
-    /// The encoding is empty if there are none.
+    /// Encodes the log. The result is empty if there has been no touch.
     pub(crate) fn encode(&self) -> Vec<u8> {
         let count = (self.count > 0).then_some(self.count);
         count.into_iter().chain(self.iter().map(|it| it.0)).flat_map(u64::to_le_bytes).collect()

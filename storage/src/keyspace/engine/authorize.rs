@@ -99,6 +99,7 @@ impl User {
     }
 }
 
+#[doc(hidden)]
 impl Batch {
     /// Returns the batch that changes the users.
     #[must_use]

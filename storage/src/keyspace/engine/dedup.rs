@@ -73,8 +73,8 @@ impl ClusterState {
     }
 }
 
-/// Returns the replies of an attempt that must not be executed. If a retry's record may have been
-/// dropped, only the router stops that retry below feature level 8.
+/// Returns the replies of an attempt that must not be executed. From feature level 8, that includes
+/// a retry whose record may have been dropped. At lower levels, only the router stops such a retry.
 fn replay_attempt(cluster: &ClusterState, id: DedupId) -> Option<Vec<Reply>> {
     if id.attempt > 0
         && cluster.level.checks_retries_at_apply()

@@ -45,7 +45,6 @@ const COST: u16 = 413;
 const IDEMPOTENCY_KEY: u16 = 414;
 const OMITTED: u16 = 415;
 
-/// Returns the marker that selects a database.
 pub(super) fn select_marker(db: DbIndex) -> [u8; 3] {
     let [low, high] = SELECT.to_le_bytes();
     [low, high, db.get()]

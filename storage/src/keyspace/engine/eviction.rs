@@ -20,7 +20,7 @@ use crate::types::Index;
 
 /// The headroom: 1/32 of the cache's share of `maxmemory` stays free.
 const HEADROOM_PARTS: u64 = 32;
-/// An entry frees up to this much more than is needed, so that small writes share one.
+/// An eviction entry frees up to this many extra bytes, so that it covers several small writes.
 const BATCH_BYTES: u64 = 64 << 10;
 /// The fewest keys that are sampled to choose the least recently used ones.
 const WINDOW_KEYS_MIN: usize = 128;
@@ -159,6 +159,7 @@ impl Evictor {
     }
 }
 
+#[doc(hidden)]
 impl Keyspace {
     /// Returns the part of [`Keyspace::used_memory`] that the cache keys take.
     #[inline]

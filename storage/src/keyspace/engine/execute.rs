@@ -73,7 +73,7 @@ pub(super) fn entry(
     let request = commands.clone();
     let end = if let Some(replies) = ids.replay(writer.database.cluster(), writer.now) {
         run.replies.all = replies;
-        End::Done
+        RunEnd::Done
     } else if prelude.effects.is_some() {
         run.commands(writer, commands, Check::Nothing)?
     } else if is_transaction {
@@ -94,7 +94,7 @@ pub(super) fn entry(
         (None, replies) => Some(dedup::encode(replies)),
     });
     if let Some(mut blocked) = run.blocked {
-        if end == End::Done {
+        if end == RunEnd::Done {
             blocked.serve_all(writer);
         }
         let served = blocked.end(writer);
@@ -139,7 +139,7 @@ enum Check {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
+enum RunEnd {
     Done,
     /// A watched key has changed, a dry run has attempted a change, or the meter is exceeded.
     Stopped,
@@ -152,17 +152,17 @@ impl Run<'_> {
         &mut self,
         writer: &mut Writer<'_>,
         mut commands: Commands<'_>,
-    ) -> Result<End, DecodeError> {
+    ) -> Result<RunEnd, DecodeError> {
         let end = match self.quota.admit_transaction(commands.clone(), writer) {
-            Admission::Refused => End::OutOfMemory,
+            Admission::Refused => RunEnd::OutOfMemory,
             Admission::Unchecked => self.commands(writer, commands.clone(), Check::Nothing)?,
             Admission::WithSavepoint => tentatively(writer, |writer| {
                 let end = self.commands(writer, commands.clone(), Check::Ceiling);
-                (end != Ok(End::OutOfMemory)).then_some(end)
+                (end != Ok(RunEnd::OutOfMemory)).then_some(end)
             })
-            .unwrap_or(Ok(End::OutOfMemory))?,
+            .unwrap_or(Ok(RunEnd::OutOfMemory))?,
         };
-        if end == End::OutOfMemory && self.wants_replies {
+        if end == RunEnd::OutOfMemory && self.wants_replies {
             self.replies.all.clear();
             while commands.skip()?.is_some() {
                 self.replies.all.push(TRANSACTION_OUT_OF_MEMORY);
@@ -176,7 +176,7 @@ impl Run<'_> {
         writer: &mut Writer<'_>,
         mut commands: Commands<'_>,
         check: Check,
-    ) -> Result<End, DecodeError> {
+    ) -> Result<RunEnd, DecodeError> {
         let (quota, is_pipeline) = (self.quota, check == Check::EachCommand);
         let mut args = Args::default();
         let mut prefetcher = Prefetcher::default();
@@ -184,7 +184,7 @@ impl Run<'_> {
             writer.db = commands.db();
             let growth = spec.growth(args.from(0));
             if self.meter.as_mut().is_some_and(|it| !it.admit(&writer.reader(), spec, &args)) {
-                return Ok(End::Stopped);
+                return Ok(RunEnd::Stopped);
             }
             let reply = if is_pipeline && !quota.admit(growth, writer) {
                 OUT_OF_MEMORY
@@ -192,7 +192,7 @@ impl Run<'_> {
                 .database
                 .abandon_if(|| spec.is_write() && !spec.may_be_no_op(args.from(0)))
             {
-                return Ok(End::Stopped);
+                return Ok(RunEnd::Stopped);
             } else if check != Check::Nothing && spec.lacks_working_memory(writer, args.from(0)) {
                 NO_WORKING_MEMORY
             } else if is_pipeline && growth == Growth::Derived {
@@ -209,7 +209,7 @@ impl Run<'_> {
                     && (reply == NO_WORKING_MEMORY
                         || quota.is_overrun(growth, writer.used_memory()))
                 {
-                    return Ok(End::OutOfMemory);
+                    return Ok(RunEnd::OutOfMemory);
                 }
                 writer.usage.replies += scratch::weight(&reply);
                 self.replies.may_hold_copies |= !is_pipeline && spec.copies();
@@ -220,14 +220,14 @@ impl Run<'_> {
                 self.replies.add(spec, reply);
             }
             if is_abort || writer.database.is_abandoned() {
-                return Ok(End::Stopped);
+                return Ok(RunEnd::Stopped);
             }
             if let Some(blocked) = &mut self.blocked {
                 blocked.serve(writer);
             }
             writer.seed = next_seed(writer.seed);
         }
-        Ok(End::Done)
+        Ok(RunEnd::Done)
     }
 
     fn command(&mut self, writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {

@@ -67,8 +67,8 @@ impl Keyspace {
     }
 
     /// Applies an entry if it visits at most about `elements_max` elements. Returns the replies, if
-    /// they are wanted, and that number. A heavier entry changes nothing: apply it on a worker
-    /// thread, after [`Keyspace::offload`].
+    /// they are wanted, and the estimated elements. A heavier entry changes nothing: apply it on a
+    /// worker thread, after [`Keyspace::offload`].
     ///
     /// # Panics
     ///
@@ -208,7 +208,7 @@ impl Keyspace {
     /// If `keymiss` notifications are enabled and a leading read would cause one, moves the reads
     /// into the log entry. The batch then [has writes](Batch::has_writes).
     pub fn log_key_misses(&self, batch: &mut Batch) {
-        // An earlier write of its client may yet delete the keys.
+        // An earlier, unapplied write of the same client may yet delete the keys.
         if key_miss::occurs_in(self.reader(), batch.commands()[0].clone(), batch.follows_write()) {
             batch.log_reads();
         }

@@ -42,7 +42,7 @@ pub(super) fn encode(replies: &[Reply], omitted: &[Omitted]) -> (Bytes, Bytes) {
     (logged.into(), list.into())
 }
 
-/// Completes the replies of an entry while its commands run. Any input is safe.
+/// Completes the replies of an entry while its commands run. Malformed input causes no panic.
 pub(super) struct LoggedReplies<'a> {
     logged: &'a [u8],
     omitted: &'a [u8],

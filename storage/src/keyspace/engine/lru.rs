@@ -1,6 +1,7 @@
-//! Approximate LRU: sweeps over the cache in hash order, and offers the oldest keys of each window.
+//! Approximate LRU: samples the cache in hash order, and offers the oldest keys of each sample.
 //!
-//! A window is the same range of hashes in every database, so each is sampled by its size.
+//! A sample, or *window*, is one range of key hashes across all databases. So each database
+//! contributes keys in proportion to its size.
 
 use raftkv_types::random::SplitMix64;
 

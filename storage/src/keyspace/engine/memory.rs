@@ -160,8 +160,8 @@ impl Quota {
         self.has_grown_past(slack(self.limit), writer)
     }
 
-    /// Returns whether the entry has added data, and a cache passes the limit by more than `excess`
-    /// bytes or than its own size.
+    /// Returns whether the entry has added data, and memory use exceeds the limit by more than the
+    /// smaller of `excess` and the cache's size. False if the cache is empty.
     #[inline]
     fn has_grown_past(self, excess: u64, writer: &Writer<'_>) -> bool {
         let cache = writer.database.tables().cache_bytes();

@@ -34,7 +34,6 @@ impl Reads {
         self.is_heavy
     }
 
-    /// Returns the commands.
     pub(super) fn commands(&self) -> Commands<'_> {
         Commands::new(&self.bytes)
     }

@@ -83,7 +83,7 @@ impl ShardBuilder {
         }
     }
 
-    /// A record does not name its slot, so a shard gets all records of its sources.
+    /// An idempotency record names no hash slot, so each shard gets all records of its sources.
     fn add_idempotency_records(&mut self, source: &Preamble) {
         let state = &mut self.preamble.cluster;
         let bounds = state.idempotency_bounds();

@@ -71,7 +71,6 @@ impl Point {
         is_within(self.longitude, LONGITUDE_MAX) && is_within(self.latitude, LATITUDE_MAX)
     }
 
-    /// Encodes the point as a score.
     pub(crate) fn score(self) -> f64 {
         Cell::at(self, STEP_MAX).bits() as f64
     }
@@ -108,7 +107,6 @@ impl Point {
 }
 
 impl Cell {
-    /// Returns the cell that contains a point.
     pub(crate) fn at(point: Point, step: u32) -> Self {
         let column = index(point.longitude, LONGITUDE_MAX, step);
         Self { column, row: index(point.latitude, LATITUDE_MAX, step), step }
@@ -139,7 +137,6 @@ impl Cell {
         }
     }
 
-    /// Returns the range of scores in the cell.
     pub(crate) fn scores(self) -> Range<f64> {
         let below = 2 * (STEP_MAX - self.step);
         let score = |bits: u64| (bits << below) as f64;
@@ -152,7 +149,6 @@ impl Cell {
     }
 }
 
-/// Parses a longitude and a latitude.
 pub(crate) fn point(longitude: &[u8], latitude: &[u8]) -> Result<Point, Reply> {
     let degrees = |text| double::parse(text).ok_or(NOT_A_FLOAT);
     let point = Point { longitude: degrees(longitude)?, latitude: degrees(latitude)? };

@@ -29,7 +29,6 @@ fn put_list(replies: &[Reply], output: &mut Vec<u8>) {
     replies.iter().for_each(|reply| put(reply, output));
 }
 
-/// Appends the encoding of one reply.
 pub(crate) fn put(reply: &Reply, output: &mut Vec<u8>) {
     output.push(type_of(reply));
     match reply {

@@ -11,7 +11,7 @@ use super::reply::Reply;
 
 /// The steps between two calls of the supervisor. A step takes a few nanoseconds.
 const POLL_STEPS: usize = 16 << 10;
-/// The working memory that is announced beyond the need, to make announcements rare.
+/// A command reports this much more working memory than it needs, so that it reports less often.
 const SPARE_BYTES: usize = 64 << 10;
 
 /// The node's control over a read that runs outside the log.
@@ -82,7 +82,7 @@ impl<'a> Watchdog<'a> {
         match self.supervisor {
             Some(it) if !it.may_continue(self.announced_bytes.get(), deadline_ms) => {
                 self.steps_until_poll.set(0);
-                // Clients look for the first four words, which are those of Redis.
+                // Clients match on Redis' words "Timeout limit was reached".
                 let text = if it.now_ms() > deadline_ms {
                     format!("Timeout limit was reached: the query exceeds the limit of {ms} ms")
                 } else {

@@ -44,7 +44,6 @@ pub(super) fn put_length(output: &mut Vec<u8>, length: u64) {
     }
 }
 
-/// Writes a string.
 pub(super) fn put_string(output: &mut Vec<u8>, string: &[u8]) {
     let number = parse_i64(string).and_then(|number| i32::try_from(number).ok());
     let Some(number) = number else {
@@ -74,8 +73,7 @@ pub(crate) struct Input<'a> {
     pub(super) budget: usize,
 }
 
-/// The header of a string.
-enum Head {
+enum StringHead {
     Length(u64),
     /// A special encoding: an integer or a compressed string.
     Form(u8),
@@ -97,7 +95,6 @@ impl<'a> Input<'a> {
         Ok(())
     }
 
-    /// Takes `count` bytes.
     pub(super) fn bytes(&mut self, count: usize) -> Result<&'a [u8], Reply> {
         let (bytes, rest) = self.rest.split_at_checked(count).ok_or_else(bad_data)?;
         self.rest = rest;
@@ -115,39 +112,38 @@ impl<'a> Input<'a> {
         self.array::<1>().map(|[byte]| byte)
     }
 
-    fn head(&mut self) -> Result<Head, Reply> {
+    fn head(&mut self) -> Result<StringHead, Reply> {
         let first = self.byte()?;
         let low = first & 0x3f;
         Ok(match (first >> 6, low) {
-            (0, _) => Head::Length(low.into()),
-            (1, _) => Head::Length(u16::from_be_bytes([low, self.byte()?]).into()),
-            (2, 0) => Head::Length(u32::from_be_bytes(self.array()?).into()),
-            (2, 1) => Head::Length(u64::from_be_bytes(self.array()?)),
+            (0, _) => StringHead::Length(low.into()),
+            (1, _) => StringHead::Length(u16::from_be_bytes([low, self.byte()?]).into()),
+            (2, 0) => StringHead::Length(u32::from_be_bytes(self.array()?).into()),
+            (2, 1) => StringHead::Length(u64::from_be_bytes(self.array()?)),
             (2, _) => return Err(bad_data()),
-            _ => Head::Form(low),
+            _ => StringHead::Form(low),
         })
     }
 
     /// Takes a length, or another number.
     pub(super) fn length(&mut self) -> Result<u64, Reply> {
         match self.head()? {
-            Head::Length(length) => Ok(length),
-            Head::Form(_) => Err(bad_data()),
+            StringHead::Length(length) => Ok(length),
+            StringHead::Form(_) => Err(bad_data()),
         }
     }
 
-    /// Takes a string.
     pub(super) fn string(&mut self) -> Result<Cow<'a, [u8]>, Reply> {
         let number = match self.head()? {
-            Head::Length(length) => {
+            StringHead::Length(length) => {
                 let length = usize::try_from(length).map_err(|_| bad_data())?;
                 return self.bytes(length).map(Cow::Borrowed);
             }
-            Head::Form(0) => i8::from_le_bytes(self.array()?).into(),
-            Head::Form(1) => i16::from_le_bytes(self.array()?).into(),
-            Head::Form(2) => i32::from_le_bytes(self.array()?),
-            Head::Form(3) => return self.packed().map(Cow::Owned),
-            Head::Form(_) => return Err(bad_data()),
+            StringHead::Form(0) => i8::from_le_bytes(self.array()?).into(),
+            StringHead::Form(1) => i16::from_le_bytes(self.array()?).into(),
+            StringHead::Form(2) => i32::from_le_bytes(self.array()?),
+            StringHead::Form(3) => return self.packed().map(Cow::Owned),
+            StringHead::Form(_) => return Err(bad_data()),
         };
         Ok(Cow::Owned(number.to_string().into_bytes()))
     }

@@ -147,12 +147,12 @@ fn signed(deadline: u64) -> i64 {
 }
 
 /// The destination of a file, and the checksum of the bytes sent to it.
-struct Output<'a> {
+struct RdbOutput<'a> {
     checksum: Digest,
     sink: &'a mut dyn FnMut(Vec<u8>) -> io::Result<()>,
 }
 
-impl Output<'_> {
+impl RdbOutput<'_> {
     /// Sends the buffer if it holds a whole chunk.
     fn drain(&mut self, buffer: &mut Vec<u8>) -> io::Result<()> {
         if buffer.len() < CHUNK_BYTES {
@@ -166,7 +166,7 @@ impl Output<'_> {
 /// A file that is being written.
 struct File<'a> {
     buffer: Vec<u8>,
-    output: Output<'a>,
+    output: RdbOutput<'a>,
     options: ExportOptions,
     /// The log time, which decides what has expired.
     now: u64,
@@ -191,7 +191,7 @@ impl<'a> File<'a> {
             Format::Redis => b"REDIS0012",
             Format::Valkey => b"VALKEY080",
         };
-        let output = Output { checksum: crc64::digest(), sink };
+        let output = RdbOutput { checksum: crc64::digest(), sink };
         let mut file = Self { buffer: header.to_vec(), output, options, now, omitted: 0 };
         file.aux("ctime", &(now / 1000).to_string());
         file
@@ -347,7 +347,7 @@ impl<'a> File<'a> {
         if self.omitted > 0 {
             self.aux("raftkv-omitted-producers", &self.omitted.to_string());
         }
-        let Self { mut buffer, output: Output { mut checksum, sink }, .. } = self;
+        let Self { mut buffer, output: RdbOutput { mut checksum, sink }, .. } = self;
         buffer.push(END);
         checksum.update(&buffer);
         buffer.extend(checksum.finalize().to_le_bytes());

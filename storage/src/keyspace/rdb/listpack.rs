@@ -22,7 +22,6 @@ use crate::keyspace::primitives::reply::Reply;
 const HEADER_BYTES: usize = 6;
 const END: u8 = 0xff;
 
-/// A listpack encoder.
 #[derive(Debug)]
 pub(super) struct Builder {
     bytes: Vec<u8>,
@@ -64,7 +63,6 @@ impl Builder {
         self.end_entry(start);
     }
 
-    /// Adds a number.
     pub(super) fn push_number(&mut self, number: i64) {
         let start = self.bytes.len();
         let bytes = number.to_le_bytes();
@@ -136,7 +134,6 @@ fn back_length(mut length: usize) -> ([u8; 5], usize) {
     (bytes, place)
 }
 
-/// A listpack entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Entry<'a> {
     Number(i64),

@@ -64,7 +64,7 @@ pub(super) fn write(
     put_length(output, count_nodes(stream));
     let mut pieces = stream.iter(0..stream.len()).peekable();
     while pieces.peek().is_some() {
-        let mut node = Node::default();
+        let mut node = StreamNode::default();
         while let Some(piece) = pieces.next_if(|_| !node.fill.is_full()) {
             node.push(&piece);
         }
@@ -135,7 +135,7 @@ impl Fill {
 
 /// Entries that are written together.
 #[derive(Default)]
-struct Node<'a> {
+struct StreamNode<'a> {
     id: Id,
     /// The names of the first entry's fields.
     names: Vec<&'a [u8]>,
@@ -143,7 +143,7 @@ struct Node<'a> {
     fill: Fill,
 }
 
-impl<'a> Node<'a> {
+impl<'a> StreamNode<'a> {
     fn push(&mut self, piece: &Piece<'a>) {
         let entry = piece.as_bytes();
         let texts: Vec<&[u8]> = Ranges::from(entry, ID_BYTES).map(|part| &entry[part]).collect();

@@ -113,7 +113,6 @@ impl<'a> Packed<'a> for Zipmap<'a> {
     }
 }
 
-/// Takes a length.
 fn length(bytes: &[u8]) -> Option<(usize, &[u8])> {
     match bytes.split_first()? {
         (&END, _) => None,

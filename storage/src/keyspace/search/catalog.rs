@@ -42,7 +42,7 @@ impl Catalog {
         self.0.is_empty()
     }
 
-    /// Returns whether one is an unchanged clone of the other, in O(1).
+    /// Returns whether one catalog is an unchanged clone of the other, in O(1).
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         Arc::ptr_eq(&self.0, &other.0)
     }

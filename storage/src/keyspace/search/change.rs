@@ -12,13 +12,13 @@ pub(super) struct Change<'a> {
     pub(super) values: [Values<'a>; 2],
     /// Whether the document is in the index without a value, before and after.
     pub(super) is_missing: [bool; 2],
-    /// The tally of the field's path in the new version, if it is known.
+    /// The step and match counts of the field's JSON path in the new document, if known.
     pub(super) tally: Option<Tally>,
 }
 
 impl<'a> Change<'a> {
-    /// Compares the indexed version of a document with the new one, given any known tally of the
-    /// former. Returns `None` if the new values do not fit the field.
+    /// Compares the indexed version of a document with the new one, given the indexed version's
+    /// [`Tally`] if it is known. Returns `None` if the new values do not fit the field.
     pub(super) fn between(
         versions: [Option<Source<'a>>; 2],
         field: &Field,

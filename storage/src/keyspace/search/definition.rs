@@ -25,7 +25,7 @@ pub(crate) struct Definition {
     pub(crate) analyser: Analyser,
     /// Whether the arguments include `LANGUAGE`.
     pub(crate) has_language: bool,
-    /// The first part that needs feature level 7.
+    /// The name of the first feature in this definition that needs feature level 7.
     pub(crate) level_7_part: Option<&'static str>,
     pub(crate) key_type: KeyType,
     /// At least one.

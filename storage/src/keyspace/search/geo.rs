@@ -47,7 +47,6 @@ pub(crate) struct Circle {
 }
 
 impl Circle {
-    /// Parses a longitude, a latitude, a radius and its unit.
     pub(super) fn parse([longitude, latitude, radius, unit]: [&[u8]; 4]) -> Result<Self, Reply> {
         let center = geohash::point(longitude, latitude)?;
         let invalid = || Reply::error(format!("Invalid GeoFilter radius `{}`", shown(radius)));
@@ -61,8 +60,8 @@ impl Circle {
         self.center.distance(Point { longitude, latitude }) <= self.meters
     }
 
-    /// Returns disjoint ranges of geohashes that cover it. GEOSEARCH's cells would not do: like
-    /// those of Redis, they miss points near the poles.
+    /// Returns disjoint ranges of geohashes that cover the circle. GEOSEARCH's cells would not do:
+    /// like those of Redis, they miss points near the poles.
     pub(super) fn ranges(&self) -> Vec<RangeInclusive<u64>> {
         // One meter more covers all rounding.
         let angle = (self.meters + 1.0) / EARTH_RADIUS;

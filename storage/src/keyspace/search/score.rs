@@ -11,7 +11,7 @@ use super::index::select::{Estimate, Selector, locator};
 use super::query::matcher::Matcher;
 use super::query::{Node, Word};
 
-/// How slowly further occurrences of a word lose their effect.
+/// BM25's term frequency saturation: how slowly further occurrences of a word lose their effect.
 const K1: f64 = 1.2;
 /// How much the length of a document counts. Redis Stack's scores fit this value.
 const B: f64 = 0.5;
@@ -20,7 +20,7 @@ const B: f64 = 0.5;
 /// not reflect, then [`Scorer::score_indexed`] once, and then [`Scorer::score`].
 pub(crate) struct Scorer<'q> {
     index: &'q Index,
-    parts: Vec<Part<'q>>,
+    parts: Vec<ScorePart<'q>>,
     terms: Vec<Term<'q>>,
     documents: usize,
     /// The total number of words in each indexed TEXT field.
@@ -31,11 +31,11 @@ pub(crate) struct Scorer<'q> {
     uses_idf: bool,
 }
 
-enum Part<'q> {
+enum ScorePart<'q> {
     /// A position in `terms`.
     Term(usize),
     /// Counts only for the documents that match a condition.
-    If(&'q Node, Vec<Part<'q>>),
+    If(&'q Node, Vec<ScorePart<'q>>),
 }
 
 struct Term<'q> {
@@ -72,10 +72,10 @@ impl<'q> Scorer<'q> {
     /// Returns how many conditions scoring evaluates again. Each counts once per enclosing AND
     /// group that a match need not satisfy.
     pub(crate) fn repeated_conditions(&self) -> usize {
-        fn count(parts: &[Part<'_>]) -> usize {
-            let of_part = |part: &Part<'_>| match part {
-                Part::Term(_) => 0,
-                Part::If(node, parts) => node.count() + count(parts),
+        fn count(parts: &[ScorePart<'_>]) -> usize {
+            let of_part = |part: &ScorePart<'_>| match part {
+                ScorePart::Term(_) => 0,
+                ScorePart::If(node, parts) => node.count() + count(parts),
             };
             parts.iter().map(of_part).sum()
         }
@@ -84,8 +84,9 @@ impl<'q> Scorer<'q> {
 
     /// Returns its working memory for each match.
     pub(crate) fn bytes_per_match(&self) -> usize {
-        fn depth(parts: &[Part<'_>]) -> usize {
-            let of_part = |part: &Part<'_>| if let Part::If(_, it) = part { depth(it) } else { 0 };
+        fn depth(parts: &[ScorePart<'_>]) -> usize {
+            let of_part =
+                |part: &ScorePart<'_>| if let ScorePart::If(_, it) = part { depth(it) } else { 0 };
             1 + parts.iter().map(of_part).max().unwrap_or(0)
         }
         40 * (1 + depth(&self.parts))
@@ -97,9 +98,9 @@ impl<'q> Scorer<'q> {
         self.estimate_parts(&self.parts, Estimate { matches, steps, tests: 0 })
     }
 
-    fn estimate_parts(&self, parts: &[Part<'_>], before: Estimate) -> Estimate {
+    fn estimate_parts(&self, parts: &[ScorePart<'_>], before: Estimate) -> Estimate {
         parts.iter().fold(before, |sum, part| match part {
-            Part::Term(number) => {
+            ScorePart::Term(number) => {
                 let word = self.terms[*number].word;
                 let read = match self.reads_all(word) {
                     true => Estimate { steps: self.index.word_size(word).1, ..Estimate::default() },
@@ -107,7 +108,7 @@ impl<'q> Scorer<'q> {
                 };
                 sum.then(Estimate { matches: sum.matches, ..read })
             }
-            Part::If(node, parts) => {
+            ScorePart::If(node, parts) => {
                 let inner = sum.then(self.index.estimate(node, sum.matches));
                 Estimate { matches: sum.matches, ..self.estimate_parts(parts, inner) }
             }
@@ -159,7 +160,7 @@ impl<'q> Scorer<'q> {
 
     fn add_indexed(
         &mut self,
-        parts: &[Part<'_>],
+        parts: &[ScorePart<'_>],
         selector: &Selector<'_, '_>,
         [ids, stale]: [&[Id]; 2],
         sums: &mut [Sum],
@@ -167,8 +168,8 @@ impl<'q> Scorer<'q> {
         for part in parts {
             match part {
                 _ if selector.steps.is_exhausted() => return,
-                Part::Term(number) => self.add_term(*number, selector, [ids, stale], sums),
-                Part::If(node, parts) => {
+                ScorePart::Term(number) => self.add_term(*number, selector, [ids, stale], sums),
+                ScorePart::If(node, parts) => {
                     let (mut locate, ids) = (locator(ids), selector.select(node, Some(ids)));
                     let places = Vec::from_iter(ids.iter().filter_map(|id| locate(*id)));
                     let mut inner = Vec::from_iter(places.iter().map(|at| sums[*at]));
@@ -179,7 +180,7 @@ impl<'q> Scorer<'q> {
         }
     }
 
-    /// Counts a term's documents in the index, and adds it to the sums of those among `ids`.
+    /// Counts the indexed documents with a term, and adds the term's score to the `sums` of `ids`.
     fn add_term(
         &mut self,
         number: usize,
@@ -232,16 +233,18 @@ impl<'q> Scorer<'q> {
         score * sum.score + 0.0
     }
 
-    fn add(&self, parts: &[Part<'_>], document: &mut Matcher<'_>, sum: &mut Sum) {
+    fn add(&self, parts: &[ScorePart<'_>], document: &mut Matcher<'_>, sum: &mut Sum) {
         for part in parts {
             match part {
-                Part::Term(number) => {
+                ScorePart::Term(number) => {
                     if let Some(frequency) = document.frequency(self.terms[*number].word) {
                         sum.add(self.factor(*number), frequency);
                     }
                 }
-                Part::If(node, parts) if document.matches(node) => self.add(parts, document, sum),
-                Part::If(..) => {}
+                ScorePart::If(node, parts) if document.matches(node) => {
+                    self.add(parts, document, sum)
+                }
+                ScorePart::If(..) => {}
             }
         }
     }
@@ -282,17 +285,17 @@ pub(crate) fn highest(scores: &[f64]) -> f64 {
     scores.iter().copied().fold(0.0, f64::max)
 }
 
-/// Appends a node's score parts. `is_match` means that each document scored by them matches it.
+/// Appends a node's score parts. `is_match` means that every scored document matches the node.
 fn collect<'q>(
     node: &'q Node,
     weight: f64,
     is_match: bool,
-    parts: &mut Vec<Part<'q>>,
+    parts: &mut Vec<ScorePart<'q>>,
     terms: &mut Vec<Term<'q>>,
 ) {
     match node {
         Node::Word(word) => {
-            parts.push(Part::Term(terms.len()));
+            parts.push(ScorePart::Term(terms.len()));
             terms.push(Term { word, weight, documents: 0 });
         }
         Node::Weighted(factor, node) => {
@@ -306,7 +309,7 @@ fn collect<'q>(
             if is_match || inner.is_empty() {
                 parts.extend(inner);
             } else {
-                parts.push(Part::If(node, inner));
+                parts.push(ScorePart::If(node, inner));
             }
         }
         _ => {}

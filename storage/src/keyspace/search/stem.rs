@@ -48,7 +48,7 @@ pub(crate) fn stem<'a>(word: &'a [u8], stop_words: &StopWords) -> Option<Cow<'a,
 mod tests {
     use super::*;
 
-    /// Roots for the algorithm's exceptions, prefixes and short syllables, and for other scripts.
+    /// Word roots that cover Snowball's exceptions, prefixes, short syllables and other alphabets.
     const ROOTS: &str = "run hop hope fil agre sky ski die ly ty new idl gent ug ear on sing how \
         atlas cosmos bias and inn out cann herr proc exc succ even gener commun arsen past univers \
         later emerg organ inter nation relat electr add egg off y say cr geolog café бег 42 '";

@@ -26,7 +26,6 @@ impl<'s, 'a> Words<'s, 'a> {
         is_next && self.next().is_some()
     }
 
-    /// Takes the value of an option.
     pub(crate) fn value(&mut self, option: &str) -> Result<&'a [u8], Reply> {
         self.next().ok_or_else(|| bad_arguments(option, "Expected an argument, but none provided"))
     }

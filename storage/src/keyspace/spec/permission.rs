@@ -58,7 +58,7 @@ impl Prefixes {
 pub struct IndexPrefixes(pub(crate) Catalog);
 
 impl IndexPrefixes {
-    /// Takes the indexes of a state. Returns whether they may have changed.
+    /// Copies the index definitions from `cluster`. Returns whether they may have changed.
     pub fn refresh(&mut self, cluster: &ClusterState) -> bool {
         let has_changed = !self.0.is_same(&cluster.indexes);
         if has_changed {

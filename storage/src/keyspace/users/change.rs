@@ -108,7 +108,7 @@ impl Change {
         pack(&self.to_args())
     }
 
-    /// Decodes [`Change::to_wire`]. Any bytes are safe.
+    /// Decodes the output of [`Change::to_wire`]. Returns `None` for malformed input.
     #[doc(hidden)]
     #[must_use]
     pub fn from_wire(input: &[u8]) -> Option<Self> {

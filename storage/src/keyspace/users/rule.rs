@@ -74,7 +74,7 @@ pub(crate) enum Permission {
     ResetChannels,
     Channels(Vec<u8>),
     AllCommands(bool),
-    Commands(bool, Target),
+    Commands(bool, RuleTarget),
 }
 
 /// A glob pattern, and the access that it grants.
@@ -87,7 +87,7 @@ pub(crate) struct KeyPattern {
 
 /// The commands that a rule allows or denies.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Target {
+pub(crate) enum RuleTarget {
     /// A position in [`CATEGORIES`].
     Category(usize),
     /// A command, and optionally its subcommand or first argument. Both are lower case.
@@ -251,7 +251,7 @@ impl Permission {
             [b'&', ..] => Self::Channels(text[1..].to_vec()),
             [sign @ (b'+' | b'-'), name @ ..] => {
                 let name = str::from_utf8(name).map_err(|_| UNKNOWN_NAME)?;
-                Self::Commands(*sign == b'+', Target::parse(*sign == b'+', name, check)?)
+                Self::Commands(*sign == b'+', RuleTarget::parse(*sign == b'+', name, check)?)
             }
             _ => return Err(SYNTAX),
         })
@@ -274,9 +274,9 @@ impl Permission {
             Self::Channels(glob) => [b"&", &glob[..]].concat(),
             Self::AllCommands(allows) => format!("{}@all", sign(allows)).into(),
             Self::Commands(allows, target) => match target {
-                Target::Category(at) => format!("{}{}", sign(allows), CATEGORIES[*at]),
-                Target::Command(name, None) => format!("{}{name}", sign(allows)),
-                Target::Command(name, Some(first)) => format!("{}{name}|{first}", sign(allows)),
+                RuleTarget::Category(at) => format!("{}{}", sign(allows), CATEGORIES[*at]),
+                RuleTarget::Command(name, None) => format!("{}{name}", sign(allows)),
+                RuleTarget::Command(name, Some(first)) => format!("{}{name}|{first}", sign(allows)),
             }
             .into(),
         }
@@ -285,7 +285,7 @@ impl Permission {
     /// As [`Permission::word`], with the names of module categories.
     fn text(&self) -> Vec<u8> {
         let mut word = self.word();
-        if let Self::Commands(_, Target::Command(name, None)) = self
+        if let Self::Commands(_, RuleTarget::Command(name, None)) = self
             && let Some((category, _)) = MODULE_CATEGORIES.iter().find(|(_, it)| it == name)
         {
             word.splice(1.., category.bytes());
@@ -309,7 +309,7 @@ impl KeyPattern {
     }
 }
 
-impl Target {
+impl RuleTarget {
     fn parse(allows: bool, name: &str, check: NameCheck<'_>) -> Result<Self, &'static str> {
         if let Some((_, pattern)) = MODULE_CATEGORIES.iter().find(|(known, _)| *known == name) {
             return Ok(Self::Command((*pattern).to_owned(), None));

@@ -1,6 +1,6 @@
 //! Selector: a set of commands, keys and channels. A call must fit into one selector as a whole.
 
-use super::rule::{KeyPattern, Permission, Target, join, module_category};
+use super::rule::{KeyPattern, Permission, RuleTarget, join, module_category};
 use crate::keyspace::primitives::glob;
 
 /// The handling of command rules that repeat the effect of the `+@all` or `-@all` before them.
@@ -27,7 +27,7 @@ pub struct Selector {
     /// Whether a command that no rule names is allowed.
     all_commands: bool,
     /// The last rule that names a command decides.
-    commands: Vec<(bool, Target)>,
+    commands: Vec<(bool, RuleTarget)>,
     all_keys: bool,
     keys: Vec<KeyPattern>,
     all_channels: bool,
@@ -81,9 +81,9 @@ impl Selector {
     }
 
     /// Appends a rule, and drops those that can no longer decide anything.
-    fn add_commands(&mut self, allows: bool, target: &Target, redundant: Redundant) {
+    fn add_commands(&mut self, allows: bool, target: &RuleTarget, redundant: Redundant) {
         self.commands.retain(|(_, earlier)| match (earlier, target) {
-            (Target::Command(earlier, _), Target::Command(name, None)) => earlier != name,
+            (RuleTarget::Command(earlier, _), RuleTarget::Command(name, None)) => earlier != name,
             _ => earlier != target,
         });
         self.commands.push((allows, target.clone()));
@@ -111,11 +111,11 @@ impl Selector {
             first_arg.is_some_and(|arg| arg.eq_ignore_ascii_case(first.as_bytes()))
         };
         let decisive = self.commands.iter().rfind(|(_, target)| match target {
-            Target::Category(category) => is_in(*category),
-            Target::Command(command, None) if command.ends_with('*') => {
+            RuleTarget::Category(category) => is_in(*category),
+            RuleTarget::Command(command, None) if command.ends_with('*') => {
                 module_category(name).is_some_and(|(_, pattern)| pattern == command)
             }
-            Target::Command(command, first) => {
+            RuleTarget::Command(command, first) => {
                 command == name && first.as_ref().is_none_or(is_first)
             }
         });

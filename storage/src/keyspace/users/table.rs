@@ -72,7 +72,7 @@ impl Version {
         [&self.group.0.to_le_bytes()[..], &self.revision.to_le_bytes()].concat()
     }
 
-    /// Decodes [`Version::encode`]. Any bytes are safe.
+    /// Decodes the output of [`Version::encode`]. Returns `None` for malformed input.
     #[must_use]
     pub fn decode(input: &[u8]) -> Option<Self> {
         let (group, revision) = input.split_first_chunk()?;
@@ -273,7 +273,7 @@ impl Users {
         if self.revision == 0 && source.is_none() { Vec::new() } else { self.to_wire(source) }
     }
 
-    /// Encodes the table as a copy of `source`.
+    /// Encodes the table. `source` is the version of shard 0's table that it is a copy of, if any.
     #[doc(hidden)]
     #[must_use]
     pub fn to_wire(&self, source: Option<Version>) -> Vec<u8> {
@@ -296,7 +296,7 @@ impl Users {
         output
     }
 
-    /// Decodes [`Users::to_wire`]. Any bytes are safe.
+    /// Decodes the output of [`Users::to_wire`]. Returns `None` for malformed input.
     #[doc(hidden)]
     #[must_use]
     pub fn decode(input: &[u8]) -> Option<Self> {

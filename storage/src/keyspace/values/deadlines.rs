@@ -58,7 +58,7 @@ impl Deadlines {
         Some((deadline, key))
     }
 
-    /// Removes many pairs.
+    /// Removes many `(deadline, key)` pairs at once.
     pub(crate) fn remove_all(&mut self, mut pairs: Vec<(u64, &[u8])>) {
         pairs.sort_unstable();
         self.ordered.remove_sorted(&pairs, |entry, pair| split(entry).cmp(pair));

@@ -18,7 +18,6 @@ use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 /// rest of its leaf.
 const COPIED_BYTES_MAX: usize = 256;
 
-/// A list value.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct List {
     elements: Sequence,
@@ -41,12 +40,10 @@ impl End {
         }
     }
 
-    /// Returns the keyspace event of a push at this end.
     pub(crate) fn push_event(self) -> &'static str {
         if self == Self::Left { "lpush" } else { "rpush" }
     }
 
-    /// Returns the keyspace event of a pop at this end.
     pub(crate) fn pop_event(self) -> &'static str {
         if self == Self::Left { "lpop" } else { "rpop" }
     }

@@ -30,16 +30,15 @@ const LISTPACK_BYTES_MAX: usize = 64;
 /// Flipping the sign bit makes the byte order of integers match their numeric order.
 const SIGN: u64 = 1 << 63;
 
-/// A set value.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Set {
     entries: Sequence,
-    encoding: Encoding,
+    encoding: SetEncoding,
 }
 
 /// The values are stored in snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Encoding {
+enum SetEncoding {
     #[default]
     Intset = 0,
     Table = 1,
@@ -53,7 +52,6 @@ pub(crate) enum Listpacks {
     Forbidden,
 }
 
-/// A member, borrowed from its set.
 #[derive(Debug)]
 pub(crate) enum Member<'a> {
     /// A member of an intset.
@@ -83,10 +81,9 @@ impl<'a> Member<'a> {
 impl Set {
     /// Returns the sequence of all entries if cursors can point into it.
     pub(crate) fn table(&self) -> Option<&Sequence> {
-        (self.encoding == Encoding::Table).then_some(&self.entries)
+        (self.encoding == SetEncoding::Table).then_some(&self.entries)
     }
 
-    /// Returns whether it has a member.
     pub(crate) fn contains(&self, name: &[u8]) -> bool {
         self.find(name).is_some_and(|place| place.is_ok())
     }
@@ -102,7 +99,7 @@ impl Set {
     }
 
     fn member<'a>(&self, piece: Piece<'a>) -> Member<'a> {
-        if self.encoding != Encoding::Intset {
+        if self.encoding != SetEncoding::Intset {
             return Member::Entry(piece);
         }
         let number = piece.as_bytes().first_chunk().map(|bytes| u64::from_be_bytes(*bytes));
@@ -123,17 +120,19 @@ impl Set {
         }
         let fits_listpack = self.len() < LISTPACK_MAX && name.len() <= LISTPACK_BYTES_MAX;
         let encoding = match self.encoding {
-            Encoding::Intset if place.is_some() && self.len() < INTEGERS_MAX => Encoding::Intset,
-            Encoding::Intset if listpacks == Listpacks::Forbidden => Encoding::Table,
-            Encoding::Intset | Encoding::Listpack if fits_listpack => Encoding::Listpack,
-            _ => Encoding::Table,
+            SetEncoding::Intset if place.is_some() && self.len() < INTEGERS_MAX => {
+                SetEncoding::Intset
+            }
+            SetEncoding::Intset if listpacks == Listpacks::Forbidden => SetEncoding::Table,
+            SetEncoding::Intset | SetEncoding::Listpack if fits_listpack => SetEncoding::Listpack,
+            _ => SetEncoding::Table,
         };
         if encoding != self.encoding {
             *self = Self::encoded(encoding, self.iter_from(0), listpacks);
             place = self.find(name);
         }
         let Some(Err(place)) = place else { return false };
-        match parse_i64(name).filter(|_| encoding == Encoding::Intset) {
+        match parse_i64(name).filter(|_| encoding == SetEncoding::Intset) {
             Some(number) => self.entries.insert(place, &number_entry(number)),
             None => self.entries.insert(place, &[&members::head(name), name].concat()),
         }
@@ -155,15 +154,15 @@ impl Set {
     /// does since 7.2. Changes nothing if all of them are members.
     pub(crate) fn reserve(&mut self, names: &[&[u8]]) {
         let capacity = match self.encoding {
-            Encoding::Table => return,
-            Encoding::Intset if self.len() > 0 => INTEGERS_MAX,
-            Encoding::Intset if names.first().and_then(|it| parse_i64(it)).is_some() => {
+            SetEncoding::Table => return,
+            SetEncoding::Intset if self.len() > 0 => INTEGERS_MAX,
+            SetEncoding::Intset if names.first().and_then(|it| parse_i64(it)).is_some() => {
                 INTEGERS_MAX
             }
-            Encoding::Intset | Encoding::Listpack => LISTPACK_MAX,
+            SetEncoding::Intset | SetEncoding::Listpack => LISTPACK_MAX,
         };
         if names.len() > capacity && !names.iter().all(|name| self.contains(name)) {
-            *self = Self::encoded(Encoding::Table, self.iter_from(0), Listpacks::Allowed);
+            *self = Self::encoded(SetEncoding::Table, self.iter_from(0), Listpacks::Allowed);
         }
     }
 
@@ -174,7 +173,7 @@ impl Set {
     ) -> Self {
         let mut set = Self::default();
         if listpacks == Listpacks::Allowed {
-            set.encoding = Encoding::Listpack;
+            set.encoding = SetEncoding::Listpack;
         }
         for name in names {
             set.insert(name.as_ref(), listpacks);
@@ -184,7 +183,7 @@ impl Set {
 
     /// Adds members to an empty set that starts in the given encoding.
     fn encoded<'a>(
-        encoding: Encoding,
+        encoding: SetEncoding,
         members: impl Iterator<Item = Member<'a>>,
         listpacks: Listpacks,
     ) -> Self {
@@ -215,18 +214,18 @@ impl Set {
     /// Returns the same members in the encoding that they would get if they were added one by one.
     pub(crate) fn reencoded(&self, listpacks: Listpacks) -> Self {
         let may_be_listpack = listpacks == Listpacks::Allowed && self.len() <= LISTPACK_MAX;
-        if self.encoding == Encoding::Intset || !(may_be_listpack || self.fits_intset()) {
+        if self.encoding == SetEncoding::Intset || !(may_be_listpack || self.fits_intset()) {
             return self.clone();
         }
-        Self::encoded(Encoding::Intset, self.iter_from(0), listpacks)
+        Self::encoded(SetEncoding::Intset, self.iter_from(0), listpacks)
     }
 
     /// Shrinks the encoding after SPOP has taken most members.
     pub(crate) fn shrink(&mut self, listpacks: Listpacks) {
         if listpacks == Listpacks::Forbidden {
             *self = self.reencoded(listpacks);
-        } else if self.encoding == Encoding::Table && self.len() <= LISTPACK_MAX {
-            *self = Self::encoded(Encoding::Listpack, self.iter_from(0), listpacks);
+        } else if self.encoding == SetEncoding::Table && self.len() <= LISTPACK_MAX {
+            *self = Self::encoded(SetEncoding::Listpack, self.iter_from(0), listpacks);
         }
     }
 
@@ -238,12 +237,12 @@ impl Set {
     /// Returns the position of a member, or where to insert it. `None` if an intset cannot hold it.
     fn find(&self, name: &[u8]) -> Option<Result<usize, usize>> {
         Some(match self.encoding {
-            Encoding::Intset => {
+            SetEncoding::Intset => {
                 let wanted = number_entry(parse_i64(name)?);
                 self.entries.search(|entry| entry.cmp(&wanted))
             }
-            Encoding::Table => members::search(&self.entries, name_of, name),
-            Encoding::Listpack => {
+            SetEncoding::Table => members::search(&self.entries, name_of, name),
+            SetEncoding::Listpack => {
                 let mut entries = self.entries.iter();
                 entries.position(|entry| name_of(entry.as_bytes()) == name).ok_or(self.len())
             }
@@ -275,9 +274,9 @@ impl Content for Set {
 
     fn encoding(&self) -> &'static str {
         match self.encoding {
-            Encoding::Intset => "intset",
-            Encoding::Table => "hashtable",
-            Encoding::Listpack => "listpack",
+            SetEncoding::Intset => "intset",
+            SetEncoding::Table => "hashtable",
+            SetEncoding::Listpack => "listpack",
         }
     }
 
@@ -302,14 +301,14 @@ impl Set {
     /// Reads and validates the output of [`Content::write_to`].
     pub(crate) fn read_from(input: &mut dyn Read) -> io::Result<Self> {
         let encoding = match read_array(input)? {
-            [0] => Encoding::Intset,
-            [1] => Encoding::Table,
-            [2] => Encoding::Listpack,
+            [0] => SetEncoding::Intset,
+            [1] => SetEncoding::Table,
+            [2] => SetEncoding::Listpack,
             [other] => return Err(corrupt(format!("invalid set encoding {other}"))),
         };
         let mut entries = Sequence::default();
         Sequence::read_from(input, |entry| {
-            if encoding != Encoding::Intset {
+            if encoding != SetEncoding::Intset {
                 let name = entry.get(HEAD_BYTES..);
                 if name.is_none_or(|name| entry[..HEAD_BYTES] != members::head(name)) {
                     return Err(corrupt("set member does not match its hash code"));
@@ -319,7 +318,7 @@ impl Set {
             } else if entries.len() >= INTEGERS_MAX {
                 return Err(corrupt("intset has too many members"));
             }
-            if encoding == Encoding::Listpack {
+            if encoding == SetEncoding::Listpack {
                 if entries.len() >= LISTPACK_MAX || name_of(entry).len() > LISTPACK_BYTES_MAX {
                     return Err(corrupt("set is too large for a listpack"));
                 } else if entries.iter().any(|other| other.as_bytes() == entry) {

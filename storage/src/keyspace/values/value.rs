@@ -31,7 +31,6 @@ pub(crate) enum Value<'a> {
     Collection(&'a Collection),
 }
 
-/// An owned value.
 #[derive(Clone, Debug)]
 pub(crate) enum Owned {
     /// A string.
@@ -65,7 +64,6 @@ pub(crate) trait InlineStr: fmt::Debug {
 }
 
 impl<'a> Str<'a> {
-    /// Returns the bytes.
     pub(crate) fn as_bytes(self) -> &'a [u8] {
         match self {
             Self::Borrowed(bytes) => bytes,
@@ -199,7 +197,6 @@ impl Value<'_> {
 }
 
 impl Owned {
-    /// Returns the value.
     pub(crate) fn as_value(&self) -> Value<'_> {
         match self {
             Self::Str(string) => Value::Str(Str::Long(string.bytes())),

@@ -139,12 +139,10 @@ impl Zset {
         self.by_member.as_ref()
     }
 
-    /// Returns the score of a member.
     pub(crate) fn score(&self, name: &[u8]) -> Option<f64> {
         self.lookup(name).score
     }
 
-    /// Returns the rank of a member.
     pub(crate) fn rank(&self, name: &[u8]) -> Option<usize> {
         self.rank_of(self.lookup(name), name)
     }

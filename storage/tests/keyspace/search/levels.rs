@@ -40,7 +40,7 @@ fn new_commands_and_options_are_refused_below_level_7() {
         "FT.SEARCH i \"(tea)=>{$weight: 2}\" DIALECT 2",
     ] {
         let db = &mut old_index();
-        // The front end checks the level of the options, and a search that of its query.
+        // The frontend checks the feature level of options; the search itself checks the query.
         if required_level(line) != FeatureLevel::V7 {
             assert!(line.contains(['~', '$']), "{line}");
             assert_refused(&call(db, line), "is not supported", line);

@@ -30,7 +30,7 @@ fn assert_scores(db: &mut Db, query: &str, options: &str, expected: &[(&str, f64
 
 #[test]
 fn scores_follow_the_documented_formula() {
-    // A word of two documents has the factor ln 2, and a word of one ln (10/3).
+    // The IDF is ln 2 for a word that two documents have, and ln (10/3) if only one has it.
     let (common, rare) = (2f64.ln(), (10.0f64 / 3.0).ln());
     let (tea_a, tea_b) = (common * 2.2 / 2.0, common * 4.4 / 3.4);
     let (green_a, green_c) = (tea_a, common * 4.4 / 3.8);

@@ -52,7 +52,6 @@ pub(in crate::http) trait Dialect: Send + 'static {
     /// Writes the entry for a reply, which may be an error.
     fn write_reply(&self, reply: &Reply, output: impl io::Write) -> serde_json::Result<()>;
 
-    /// Returns the entry for a failure.
     fn error_entry(&self, failure: &Failure) -> Vec<u8>;
 }
 

@@ -15,8 +15,8 @@ use crate::resp::errors;
 /// The most names that INFO and DOCS take at once: more than there are commands and subcommands.
 const NAMES_MAX: usize = 512;
 
-/// `args` begin with the name of the subcommand, if there is one. `is_served` selects the
-/// commands of the port by name.
+/// Runs COMMAND. `args` begin with the name of the subcommand, if there is one. `is_served` tells
+/// whether the client's port (Redis or Sentinel) offers a command.
 pub(crate) fn run(subcommand: Option<&str>, args: &[&[u8]], is_served: fn(&str) -> bool) -> Reply {
     let all = || table::all().iter().filter(|spec| is_served(spec.name));
     let find =

@@ -136,7 +136,6 @@ fn human(bytes: u64) -> String {
     if unit == 'B' { format!("{bytes}B") } else { format!("{size:.2}{unit}") }
 }
 
-/// MEMORY STATS.
 pub(crate) async fn stats(shared: &ServerState, client: &Client) -> Reply {
     if shared.is_standalone() {
         barrier::catch_up(&shared.backend, client).await;

@@ -1,6 +1,6 @@
 //! Admission checks: one list for the fast and the slow path, in the order of Redis' errors.
 //!
-//! [`Dispatcher::check`] is that list. It never waits, so it stops at a [`Step`] that has
+//! [`Dispatcher::check`] is that list. It never waits, so it stops at a [`SlowCheck`] that has
 //! to. The fast path then gives up. The slow path runs the step, and resumes after it.
 
 use std::io;
@@ -10,7 +10,7 @@ use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
 
 use super::{Dispatcher, slots};
-use crate::resp::commands::classify::{Command, Kind};
+use crate::resp::commands::classify::{CallKind, Command};
 use crate::resp::commands::scripting;
 use crate::resp::dispatch::follower;
 use crate::resp::dispatch::pipeline::PipelineBatch;
@@ -21,7 +21,7 @@ use crate::services::metrics::commands::CallStatus;
 
 /// The checks that may wait, in order.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
-pub(super) enum Step {
+pub(super) enum SlowCheck {
     Start,
     Permission,
     OtherThreads,
@@ -30,8 +30,8 @@ pub(super) enum Step {
 }
 
 /// The reason why a call is not admitted.
-pub(super) enum Stop {
-    Needs(Step),
+pub(super) enum NotAdmitted {
+    Needs(SlowCheck),
     /// An error that counts as a rejected call, and fails an open transaction.
     Rejected(Reply),
     /// The reply of a data command, if it is known without the store.
@@ -45,42 +45,43 @@ impl Dispatcher<'_> {
     pub(super) fn check(
         &mut self,
         call: &Call<'_>,
-        done: Step,
+        done: SlowCheck,
         is_batched: bool,
         is_forwarded: &mut bool,
-    ) -> Result<(), Stop> {
+    ) -> Result<(), NotAdmitted> {
         let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
         let (shared, services) = (self.context.shared, &self.context.shared.backend.services);
         let is_queued = !is_batched && self.session.transaction.queues(kind);
-        let unless = |passes, step| if passes { Ok(()) } else { Err(Stop::Needs(step)) };
-        if done < Step::Permission {
+        let unless = |passes, step| if passes { Ok(()) } else { Err(NotAdmitted::Needs(step)) };
+        if done < SlowCheck::Permission {
             call.command.check_arity(args).map_err(|it| slots::reject(services, call, it))?;
-            unless(self.gate.permits(&self.session, &call.command, args), Step::Permission)?;
+            unless(self.gate.permits(&self.session, &call.command, args), SlowCheck::Permission)?;
         }
-        if done < Step::OtherThreads {
+        if done < SlowCheck::OtherThreads {
             if services.has_strict_slots
                 && !(is_batched && slots::serves_only_key(services, spec, args))
             {
-                self.check_slots(call).map_err(Stop::Rejected)?;
+                self.check_slots(call).map_err(NotAdmitted::Rejected)?;
             }
-            request::check(shared, &self.session, call, is_queued).map_err(Stop::Rejected)?;
-            unless(!self.executor.must_poll(spec), Step::OtherThreads)?;
+            request::check(shared, &self.session, call, is_queued)
+                .map_err(NotAdmitted::Rejected)?;
+            unless(!self.executor.must_poll(spec), SlowCheck::OtherThreads)?;
         }
-        if done < Step::Leadership && is_batched && !self.executor.is_open() {
-            unless(self.serves_as_follower(call), Step::Leadership)?;
+        if done < SlowCheck::Leadership && is_batched && !self.executor.is_open() {
+            unless(self.serves_as_follower(call), SlowCheck::Leadership)?;
             *is_forwarded = follower::forwards(self.context, spec);
         }
-        if done < Step::Level && is_batched {
+        if done < SlowCheck::Level && is_batched {
             // Invalid options cost no log entry, and are reported even without a quorum.
-            spec.validate(args).map_err(Stop::Answered)?;
+            spec.validate(args).map_err(NotAdmitted::Answered)?;
         }
-        if done < Step::Level && (is_batched || is_queued || spec.is_session()) {
+        if done < SlowCheck::Level && (is_batched || is_queued || spec.is_session()) {
             let mut level = spec.required_level(args);
-            if spec.is_scripting() || !is_batched && kind == Kind::Select {
+            if spec.is_scripting() || !is_batched && kind == CallKind::Select {
                 level = level.max(FeatureLevel::V3);
             }
             let store = &shared.backend.store;
-            unless(level == FeatureLevel::V1 || level <= store.feature_level(), Step::Level)?;
+            unless(level == FeatureLevel::V1 || level <= store.feature_level(), SlowCheck::Level)?;
         }
         Ok(())
     }
@@ -94,17 +95,17 @@ impl Dispatcher<'_> {
         is_silent: bool,
     ) -> io::Result<Option<bool>> {
         let Command { spec, resolved, kind, is_known } = call.command;
-        let is_batched = kind == Kind::Data && !self.session.transaction.queues(kind);
-        let (mut stop, mut is_forwarded) = (Stop::Needs(Step::Start), false);
-        while let Stop::Needs(step) = stop {
+        let is_batched = kind == CallKind::Data && !self.session.transaction.queues(kind);
+        let (mut stop, mut is_forwarded) = (NotAdmitted::Needs(SlowCheck::Start), false);
+        while let NotAdmitted::Needs(step) = stop {
             let checked = match step {
-                Step::Start => Ok(()),
-                Step::Permission => Box::pin(self.authorize(sink, pipeline, call)).await?,
-                Step::OtherThreads => {
+                SlowCheck::Start => Ok(()),
+                SlowCheck::Permission => Box::pin(self.authorize(sink, pipeline, call)).await?,
+                SlowCheck::OtherThreads => {
                     self.executor.poll_other_threads().await;
                     Ok(())
                 }
-                Step::Leadership => {
+                SlowCheck::Leadership => {
                     if self.executor.will_wait_for_leader() && !self.executor.has_key() {
                         self.execute(sink, pipeline, call.input).await?;
                     }
@@ -116,18 +117,18 @@ impl Dispatcher<'_> {
                     }
                     Ok(())
                 }
-                Step::Level => self.check_level(call, is_batched).await.map_or(Ok(()), Err),
+                SlowCheck::Level => self.check_level(call, is_batched).await.map_or(Ok(()), Err),
             };
             match checked.and_then(|()| self.check(call, step, is_batched, &mut is_forwarded)) {
                 Ok(()) => return Ok(Some(is_forwarded)),
                 Err(next) => stop = next,
             }
         }
-        if let Stop::Answered(reply) = stop {
+        if let NotAdmitted::Answered(reply) = stop {
             self.finish_local(pipeline, call, CallStatus::of(&reply), Duration::ZERO);
             self.queue_reply(pipeline, reply, is_silent);
-        } else if let Stop::Rejected(error) = stop {
-            // Serving a shard may resume at any moment, and later commands must not overtake.
+        } else if let NotAdmitted::Rejected(error) = stop {
+            // The shard may resume at any moment, and later commands must not overtake this one.
             if self.context.shared.backend.services.has_strict_slots
                 && errors::is_not_serving(&error)
             {
@@ -150,10 +151,11 @@ impl Dispatcher<'_> {
         sink: &mut impl Sink,
         pipeline: &mut PipelineBatch,
         call: &Call<'_>,
-    ) -> io::Result<Result<(), Stop>> {
+    ) -> io::Result<Result<(), NotAdmitted>> {
         let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
-        // Later writes on this node must not overtake a subscription during that round trip.
-        let caller = self.session.login.caller().filter(|_| matches!(kind, Kind::Subscription(..)));
+        // Later writes on this node must not overtake a subscription while the leader is asked.
+        let caller =
+            self.session.login.caller().filter(|_| matches!(kind, CallKind::Subscription(..)));
         if caller.is_some_and(|it| it.user().authorize(spec, args).is_ok()) {
             pipeline.begin_subscription_change(self.context);
         }
@@ -165,17 +167,18 @@ impl Dispatcher<'_> {
     }
 
     /// Stops a call that needs a higher feature level. The store would refuse its whole batch.
-    async fn check_level(&mut self, call: &Call<'_>, is_batched: bool) -> Option<Stop> {
+    async fn check_level(&mut self, call: &Call<'_>, is_batched: bool) -> Option<NotAdmitted> {
         let (Command { spec, resolved, kind, .. }, args) = (call.command, &call.args[1..]);
         let answer = scripting::without_libraries(resolved, args).filter(|_| is_batched);
         let needs_v3 = answer.is_some()
-            || kind == Kind::Select && DbIndex::parse(args[0]).is_ok_and(|db| db != DbIndex::ZERO);
+            || kind == CallKind::Select
+                && DbIndex::parse(args[0]).is_ok_and(|db| db != DbIndex::ZERO);
         let required = if needs_v3 { FeatureLevel::V3 } else { spec.required_level(args) };
         let error = self.executor.level_error(required).await?;
         Some(if is_batched {
-            Stop::Answered(answer.unwrap_or(error))
+            NotAdmitted::Answered(answer.unwrap_or(error))
         } else {
-            Stop::Rejected(error)
+            NotAdmitted::Rejected(error)
         })
     }
 }

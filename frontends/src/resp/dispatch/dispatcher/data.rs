@@ -8,12 +8,12 @@ use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::keyspace::{Reply, waits};
 use raftkv_storage::outcome::Error;
 
-use super::admission::Step;
+use super::admission::SlowCheck;
 use super::{CallFlags, Dispatcher, Flow};
 use crate::backend::Slot;
 use crate::resp::commands::classify::{self, Command};
 use crate::resp::dispatch::blocking::{self, BlockingCall};
-use crate::resp::dispatch::deferred::Kind;
+use crate::resp::dispatch::deferred::DeferredKind;
 use crate::resp::dispatch::joiner;
 use crate::resp::dispatch::pipeline::{Batched, PipelineBatch, Started};
 use crate::resp::dispatch::request::Call;
@@ -28,11 +28,11 @@ impl Dispatcher<'_> {
     pub(crate) fn try_add(&mut self, pipeline: &mut PipelineBatch, call: &Call<'_>) -> bool {
         let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
         let mut is_forwarded = false;
-        let is_admitted = kind == classify::Kind::Data
+        let is_admitted = kind == classify::CallKind::Data
             && self.session.transaction.queued().is_none()
             && self.login_deadline().is_none()
             && self.session.login.admit()
-            && self.check(call, Step::Start, true, &mut is_forwarded).is_ok();
+            && self.check(call, SlowCheck::Start, true, &mut is_forwarded).is_ok();
         if !is_admitted {
             return false;
         }
@@ -142,7 +142,7 @@ impl Dispatcher<'_> {
     ) -> io::Result<Flow> {
         let (spec, args, db) = (call.command.spec, &call.args[1..], self.session.db);
         let slot = call.slot();
-        let kind = Kind::Blocking { timeout_ms, is_tracked };
+        let kind = DeferredKind::Blocking { timeout_ms, is_tracked };
         if self.joiner(pipeline, call).defer_blocking(kind, slot, is_silent) {
             return Ok(Flow::Continue);
         }

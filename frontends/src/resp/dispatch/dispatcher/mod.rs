@@ -30,7 +30,7 @@ use super::{follower, transaction};
 use crate::backend::command_request::Halt;
 use crate::resp::codec::cross_protocol::is_http_word;
 use crate::resp::codec::encode::Protocol;
-use crate::resp::commands::classify::{Command, Kind};
+use crate::resp::commands::classify::{CallKind, Command};
 use crate::resp::commands::outcome::Outcome;
 use crate::resp::session::Session;
 use crate::resp::shared::rediscovery::Referral;
@@ -76,7 +76,6 @@ impl<'a> Dispatcher<'a> {
         Self { context, session, gate, executor, referral: Referral::default() }
     }
 
-    /// Makes this the dispatcher of a direct request.
     pub(super) fn for_direct(mut self, request: DirectRequest) -> Self {
         self.executor.set_direct(request);
         self
@@ -208,10 +207,10 @@ impl<'a> Dispatcher<'a> {
             && self.joiner(pipeline, call).defer_session_call(sink, is_silent).await
         {
             return Ok(Flow::Continue);
-        } else if kind == Kind::Exec {
+        } else if kind == CallKind::Exec {
             self.execute(sink, pipeline, call.input).await?;
             return self.exec(sink, call.words(spec), is_silent).await;
-        } else if kind == Kind::Watch {
+        } else if kind == CallKind::Watch {
             self.execute(sink, pipeline, call.input).await?;
             let session = &mut self.session;
             let reply =
@@ -229,7 +228,7 @@ impl<'a> Dispatcher<'a> {
             self.finish_local(pipeline, call, status, started.elapsed());
             let Some(error) = error else { return Ok(Flow::Continue) };
             error
-        } else if kind != Kind::Data {
+        } else if kind != CallKind::Data {
             return self.session_command(sink, pipeline, call, is_silent).await;
         } else {
             return self.data_command(sink, pipeline, call, flags, is_forwarded).await;
@@ -290,9 +289,9 @@ impl<'a> Dispatcher<'a> {
         self.executor.known_refusal().filter(|error| {
             (matches!(error, Error::NotLeader { .. }) || self.referral.is_due(backend))
                 && !self.executor.is_direct()
-                && call.command.kind == Kind::Data
+                && call.command.kind == CallKind::Data
                 && !self.serves_as_follower(call)
-                // ioredis would resend such a transaction without its WATCH.
+                // ioredis would resend a redirected transaction without its WATCH.
                 && self.session.transaction.watched() == 0
         })
     }
@@ -315,12 +314,14 @@ impl<'a> Dispatcher<'a> {
         }
         let ClientContext { shared, client } = self.context;
         let (args, started) = (&call.args[1..], Instant::now());
-        if let Some(error) = self.executor.failure().filter(|_| matches!(kind, Kind::UsesStore(_)))
-        {
+        let uses_store = matches!(kind, CallKind::UsesStore { .. });
+        if let Some(error) = self.executor.failure().filter(|_| uses_store) {
             return Box::pin(self.refuse(sink, pipeline, call, error, is_silent)).await;
         }
         let outcome = commands::run(&mut self.session, shared, client, spec, args).await;
-        if let Kind::UsesStore(true) | Kind::Other(true) = kind {
+        if let CallKind::UsesStore { describes_keys } | CallKind::Other { describes_keys } = kind
+            && describes_keys
+        {
             sink.send_invalidations(self.session.protocol);
         }
         let (reply, is_silent, flow) = match outcome {

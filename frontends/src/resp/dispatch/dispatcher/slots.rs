@@ -8,10 +8,10 @@ use raftkv_storage::keyspace::command::{Flags, Spec};
 use raftkv_storage::keyspace::slots::{CROSS_SLOT, KeySlots, slot_of};
 
 use super::Dispatcher;
-use super::admission::Stop;
+use super::admission::NotAdmitted;
 use crate::backend::{Services, topology};
 use crate::cluster::shards::{Refusal, Shards};
-use crate::resp::commands::classify::{Command, Kind};
+use crate::resp::commands::classify::{CallKind, Command};
 use crate::resp::commands::command::differences;
 use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::transaction;
@@ -26,12 +26,15 @@ pub(super) fn serves_only_key(services: &Services, spec: &Spec, args: &[&[u8]]) 
 
 /// Rejects a call. With strict slots, it explains a missing subcommand such as CLUSTER SETSLOT.
 #[cold]
-pub(super) fn reject(services: &Services, call: &Call<'_>, error: Reply) -> Stop {
+pub(super) fn reject(services: &Services, call: &Call<'_>, error: Reply) -> NotAdmitted {
     let subcommand = call.args.get(1).filter(|_| services.has_strict_slots);
     let reason = subcommand.and_then(|it| differences::why_absent(call.command.spec.name, it));
-    let Some(reason) = reason else { return Stop::Rejected(error) };
+    let Some(reason) = reason else { return NotAdmitted::Rejected(error) };
     let name = call.args[..2].join(&b' ').to_ascii_uppercase();
-    Stop::Rejected(Reply::error(format!("ERR {} is not supported: {reason}", name.escape_ascii())))
+    NotAdmitted::Rejected(Reply::error(format!(
+        "ERR {} is not supported: {reason}",
+        name.escape_ascii()
+    )))
 }
 
 impl Dispatcher<'_> {
@@ -40,8 +43,8 @@ impl Dispatcher<'_> {
     pub(super) fn check_slots(&mut self, call: &Call<'_>) -> Result<(), Reply> {
         let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
         let slots = match kind {
-            Kind::Exec => self.session.transaction.slots(),
-            Kind::Subscription(_, false) => KeySlots::None,
+            CallKind::Exec => self.session.transaction.slots(),
+            CallKind::Subscription(_, false) => KeySlots::None,
             _ => spec.slots(args),
         };
         if slots == KeySlots::Several {
@@ -68,9 +71,9 @@ impl Dispatcher<'_> {
     }
 
     fn needs_data(&self, Command { resolved, kind, .. }: Command) -> bool {
-        match self.session.transaction.commands().filter(|_| kind == Kind::Exec) {
+        match self.session.transaction.commands().filter(|_| kind == CallKind::Exec) {
             Some(queue) => transaction::data_commands(queue).next().is_some(),
-            None => kind == Kind::Data && !resolved.flags.contains(Flags::ALLOW_BUSY),
+            None => kind == CallKind::Data && !resolved.flags.contains(Flags::ALLOW_BUSY),
         }
     }
 }
@@ -78,7 +81,7 @@ impl Dispatcher<'_> {
 fn redirect(shards: &Shards, slot: u16) -> Reply {
     let owner = shards.own.owner(slot).index();
     match (shards.refusal(), topology::contact(shards, owner)) {
-        // This node may be wrong about the owners.
+        // After a conflict between groups, this node's shard map may be wrong.
         (Some(conflict @ Refusal::Conflict(_)), _) => errors::not_serving(&conflict),
         (_, Some(member)) => errors::moved(slot, &member),
         (_, None) => errors::unknown_shard(owner),

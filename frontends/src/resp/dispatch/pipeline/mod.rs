@@ -20,7 +20,7 @@ use raftkv_storage::keyspace::command::{Batch, Pieces, Spec, Step, StepKind};
 use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use super::context::ClientContext;
-use super::deferred::{Deferred, Kind};
+use super::deferred::{Deferred, DeferredKind};
 use super::recorder::{HeldLine, Recorder};
 use super::request::Call;
 use super::submitter::Submitter;
@@ -113,7 +113,7 @@ impl ReplySource {
     /// joined makes its first attempt itself.
     fn awaits(&self, submitter: &Submitter) -> bool {
         let is_blocking =
-            matches!(self, Self::Deferred(it) if matches!(it.kind, Kind::Blocking { .. }));
+            matches!(self, Self::Deferred(it) if matches!(it.kind, DeferredKind::Blocking { .. }));
         submitter.is_drained()
             && self.store_replies() > 0
             && (!is_blocking || submitter.joinable().is_some())
@@ -166,7 +166,6 @@ impl PipelineBatch {
         std::mem::take(&mut self.batch)
     }
 
-    /// Returns the size of the local replies.
     pub(crate) fn local_bytes(&self) -> usize {
         self.unencoded.as_ref().map_or(self.local.len(), |local| local.bytes)
     }
@@ -269,12 +268,15 @@ impl PipelineBatch {
         self.earlier_commands += batch.len().max(1);
         self.earlier_bytes += deferred.bytes();
         self.may_block |= deferred.may_block();
-        self.holds_lines |= matches!(deferred.kind, Kind::Exec { .. } | Kind::Blocking { .. });
+        self.holds_lines |=
+            matches!(deferred.kind, DeferredKind::Exec { .. } | DeferredKind::Blocking { .. });
         if !batch.is_empty() {
             let kind = match deferred.kind {
-                Kind::Watch { .. } => StepKind::Watch,
-                Kind::Blocking { .. } => StepKind::Attempt,
-                Kind::Exec { .. } | Kind::Info | Kind::Session => StepKind::Commands,
+                DeferredKind::Watch { .. } => StepKind::Watch,
+                DeferredKind::Blocking { .. } => StepKind::Attempt,
+                DeferredKind::Exec { .. } | DeferredKind::Info | DeferredKind::Session => {
+                    StepKind::Commands
+                }
             };
             self.end_batch();
             self.steps.push(Step::new(batch, kind));

@@ -58,7 +58,7 @@ impl PipelineBatch {
         at: Instant,
     ) -> Option<Started> {
         let (commands, batch) = (self.single_batch_len()?, &mut self.batch);
-        // Leave it to `Executor::submit`, which cancels it if the client disconnects.
+        // Leave a long read to `Executor::submit`, which cancels it if the client disconnects.
         if batch.is_interruptible() {
             return None;
         }

@@ -69,9 +69,9 @@ pub(crate) struct Owner {
 #[derive(Debug)]
 struct Cursor {
     owner: Owner,
-    /// The command that has opened it.
+    /// The command that has opened the cursor.
     spec: &'static Spec,
-    /// The indexes when the cursor was opened. The name may later belong to an index of other keys.
+    /// The indexes' key prefixes when the cursor was opened. Its index may be redefined later.
     indexes: IndexPrefixes,
     paging: Paging,
     deadline: Instant,
@@ -100,7 +100,6 @@ impl Cursor {
     }
 }
 
-/// The open cursors.
 #[derive(Debug)]
 pub(crate) struct Cursors {
     table: Mutex<HashMap<u64, Cursor>>,
@@ -161,7 +160,7 @@ impl Cursors {
         Ok(id)
     }
 
-    /// Returns the next page, and closes the cursor after its last. The options stay in effect.
+    /// Returns the next page, and closes an exhausted cursor. `options` also apply to later reads.
     pub(crate) async fn read(
         &self,
         owner: &Owner,

@@ -70,7 +70,7 @@ impl Drop for Charge {
     }
 }
 
-/// The rows that have not been read. They count in full until they are dropped.
+/// A cursor's unread rows. Their initial size counts toward the budget until this is dropped.
 #[derive(Debug)]
 pub(super) struct Rows {
     total: Reply,

@@ -33,7 +33,7 @@ const REMOVALS_PER_SLICE: usize = 1024;
 /// Delivers committed messages to this node's subscribers.
 #[derive(Debug)]
 pub(crate) struct Broker {
-    state: Mutex<State>,
+    state: Mutex<BrokerState>,
     runtimes: Arc<Runtimes>,
     /// The number of subscribers. They read it for every write, and must not wait for a slice.
     subscribers: AtomicUsize,
@@ -44,7 +44,7 @@ pub(crate) struct Broker {
 }
 
 #[derive(Debug)]
-struct State {
+struct BrokerState {
     table: Table,
     fanout: Fanout,
     /// The number of messages that have entered the backlog.
@@ -63,7 +63,8 @@ impl Broker {
     ) -> Self {
         let bytes_max = usize::try_from(options.max_held_bytes / 2).unwrap_or(usize::MAX);
         let (table, fanout) = (Table::new(directory, bytes_max), Fanout::new(bytes_max));
-        let state = State { table, fanout, received: 0, departed: Vec::new(), ahead_bytes: 0 };
+        let state =
+            BrokerState { table, fanout, received: 0, departed: Vec::new(), ahead_bytes: 0 };
         Self {
             state: Mutex::new(state),
             runtimes,
@@ -137,7 +138,7 @@ impl Broker {
     /// Waits until all messages accepted so far have left the backlog.
     pub(crate) async fn caught_up(&self) {
         let target = self.lock().received;
-        let delivered = |state: &State| state.received - state.fanout.backlog_len() as u64;
+        let delivered = |state: &BrokerState| state.received - state.fanout.backlog_len() as u64;
         loop {
             let progressed = self.progressed.notified();
             if delivered(&self.lock()) >= target {
@@ -182,7 +183,10 @@ impl Broker {
         self.lock().fanout.disconnections.store(0, Ordering::Relaxed);
     }
 
-    fn run_slice(&self, State { table, fanout, departed, ahead_bytes, .. }: &mut State) {
+    fn run_slice(
+        &self,
+        BrokerState { table, fanout, departed, ahead_bytes, .. }: &mut BrokerState,
+    ) {
         for _ in 0..REMOVALS_PER_SLICE {
             let Some(client) = departed.last() else { break };
             if !table.remove_any(*client) {
@@ -205,7 +209,7 @@ impl Broker {
         self.subscribers.store(table.clients().len(), Ordering::Relaxed);
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, BrokerState> {
         self.state.lock()
     }
 }

@@ -11,7 +11,6 @@ use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from};
 use crate::keyspace::values::value::{Str, Value};
 
-/// A bitwise operator.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operator {
     And,

@@ -17,13 +17,13 @@ use crate::keyspace::values::value::Str;
 
 /// A GET, SET or INCRBY operation.
 pub(super) struct Operation {
-    field: Field,
-    action: Action,
+    field: BitField,
+    action: FieldAction,
     overflow: Overflow,
 }
 
 #[derive(Clone, Copy)]
-enum Action {
+enum FieldAction {
     Get,
     Set(i64),
     Add(i64),
@@ -39,7 +39,7 @@ enum Overflow {
 
 /// An integer field within a string.
 #[derive(Clone, Copy)]
-struct Field {
+struct BitField {
     is_signed: bool,
     /// The width: 1 to 64 if signed and 1 to 63 if unsigned, so that every value fits an `i64`.
     bits: usize,
@@ -57,40 +57,40 @@ impl Operation {
             (b"INCRBY", [_, ..]) => (false, false),
             _ => return Err(SYNTAX),
         };
-        let field = Field::parse(kind, place)?;
+        let field = BitField::parse(kind, place)?;
         *args = rest;
         if is_get {
-            return Ok(Self { field, action: Action::Get, overflow });
+            return Ok(Self { field, action: FieldAction::Get, overflow });
         }
         checked_place(i64::try_from(field.end() - 1).ok())?;
         let value = integer(rest[0])?;
         *args = &rest[1..];
-        let action = if is_set { Action::Set(value) } else { Action::Add(value) };
+        let action = if is_set { FieldAction::Set(value) } else { FieldAction::Add(value) };
         Ok(Self { field, action, overflow })
     }
 
     fn is_get(&self) -> bool {
-        matches!(self.action, Action::Get)
+        matches!(self.action, FieldAction::Get)
     }
 
     /// Returns the string length that the operation needs.
     fn bytes(&self) -> usize {
         match self.action {
-            Action::Get => 0,
-            Action::Set(_) | Action::Add(_) => self.field.end().div_ceil(8),
+            FieldAction::Get => 0,
+            FieldAction::Set(_) | FieldAction::Add(_) => self.field.end().div_ceil(8),
         }
     }
 
-    /// Returns the value to write, if any, and the reply. `bytes` are those of [`Field::bytes`].
+    /// Returns the value to write, if any, and the reply. `bytes` are those of [`BitField::bytes`].
     fn outcome(&self, bytes: &[u8]) -> (Option<i64>, Reply) {
         let old = self.field.read(bytes);
         match self.action {
-            Action::Get => (None, Reply::Integer(old)),
-            Action::Set(value) => {
+            FieldAction::Get => (None, Reply::Integer(old)),
+            FieldAction::Set(value) => {
                 let new = self.field.fit(self.field.widen(value), self.overflow);
                 (new, new.map_or(Reply::Null, |_| Reply::Integer(old)))
             }
-            Action::Add(amount) => {
+            FieldAction::Add(amount) => {
                 let new = self.field.fit(i128::from(old) + i128::from(amount), self.overflow);
                 (new, new.map_or(Reply::Null, Reply::Integer))
             }
@@ -113,7 +113,7 @@ impl Operation {
     }
 }
 
-impl Field {
+impl BitField {
     /// Parses a type such as `i16` or `u8`, and an offset in bits or, after `#`, in field widths.
     fn parse(kind: &[u8], place: &[u8]) -> Result<Self, Reply> {
         let text = "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not \

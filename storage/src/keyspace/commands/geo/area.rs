@@ -21,7 +21,6 @@ pub(super) struct Area {
     pub(super) unit: f64,
 }
 
-/// The shape of an area.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Shape {
     Circle { radius: f64 },

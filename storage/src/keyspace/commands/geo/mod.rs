@@ -8,7 +8,7 @@ mod format;
 mod polygon;
 mod search;
 
-use super::zsets::add::{Conditions, Request as Addition};
+use super::zsets::add::{AddArgs, Conditions};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::db::writer::Writer;
@@ -95,7 +95,7 @@ fn source_and_destinations(args: &[&[u8]], options: usize) -> Vec<(usize, &'stat
 }
 
 /// Reads the arguments of GEOADD: those of ZADD, with two coordinates for a score.
-fn parse_geoadd<'a>(args: &[&'a [u8]]) -> Result<Addition<'a>, Reply> {
+fn parse_geoadd<'a>(args: &[&'a [u8]]) -> Result<AddArgs<'a>, Reply> {
     let mut conditions = Conditions::default();
     let mut counts_changed = false;
     let mut place = 1;
@@ -116,7 +116,7 @@ fn parse_geoadd<'a>(args: &[&'a [u8]]) -> Result<Addition<'a>, Reply> {
         point(longitude, latitude).map(|point| (point.score(), *name))
     };
     let members = triples.iter().map(member).collect::<Result<_, _>>()?;
-    Ok(Addition { conditions, counts_changed, members, ..Addition::default() })
+    Ok(AddArgs { conditions, counts_changed, members, ..AddArgs::default() })
 }
 
 fn geoadd(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

@@ -24,7 +24,7 @@ use crate::keyspace::values::zset::Zset;
 
 /// The argument syntax of a search command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum GeoSyntax {
     /// A key, a point and a radius, and optionally STORE.
     Radius { may_store: bool },
     /// A key, a member, a radius.
@@ -37,7 +37,7 @@ enum Form {
 
 /// A parsed search, with its reply options.
 #[derive(Debug)]
-struct Request<'a> {
+struct GeoQuery<'a> {
     zset: Option<&'a Zset>,
     level: FeatureLevel,
     center: Option<Point>,
@@ -62,9 +62,8 @@ enum Order {
     FarthestFirst,
 }
 
-/// A search result.
 #[derive(Debug)]
-struct Found {
+struct GeoMatch {
     name: Bytes,
     score: f64,
     point: Point,
@@ -73,34 +72,34 @@ struct Found {
 }
 
 /// A request, and its destination key if it has one.
-type Parsed<'a, 'k> = (Request<'a>, Option<&'k [u8]>);
+type Parsed<'a, 'k> = (GeoQuery<'a>, Option<&'k [u8]>);
 
-impl<'a> Request<'a> {
+impl<'a> GeoQuery<'a> {
     /// Parses all arguments. Redis reports their errors only after it has checked the key's type.
     fn parse<'k>(
         reader: &Reader<'a>,
         args: &[&'k [u8]],
-        form: Form,
+        form: GeoSyntax,
     ) -> Result<Parsed<'a, 'k>, Reply> {
         let (mut destination, args) = match form {
-            Form::SearchStore => (Some(at(args, 0)), from(args, 1)),
+            GeoSyntax::SearchStore => (Some(at(args, 0)), from(args, 1)),
             _ => (None, args),
         };
         let mut request = Self::new(reader.kind(at(args, 0))?, reader.cluster.level);
         let mut options = match form {
-            Form::Radius { .. } => {
+            GeoSyntax::Radius { .. } => {
                 request.center = Some(point(at(args, 1), at(args, 2))?);
                 request.set_radius(at(args, 3), at(args, 4))?;
                 from(args, 5)
             }
-            Form::ByMember { .. } => {
+            GeoSyntax::ByMember { .. } => {
                 request.set_center_to(at(args, 1))?;
                 if request.zset.is_some() {
                     request.set_radius(at(args, 2), at(args, 3))?;
                 }
                 from(args, 4)
             }
-            Form::Search | Form::SearchStore => from(args, 1),
+            GeoSyntax::Search | GeoSyntax::SearchStore => from(args, 1),
         };
         while let Some((name, rest)) = options.split_first() {
             let taken = match request.option(name, rest)? {
@@ -154,7 +153,7 @@ impl<'a> Request<'a> {
     /// Parses an option that only some forms have.
     fn option_of<'k>(
         &mut self,
-        form: Form,
+        form: GeoSyntax,
         name: &[u8],
         rest: &[&'k [u8]],
         destination: &mut Option<&'k [u8]>,
@@ -162,18 +161,18 @@ impl<'a> Request<'a> {
         let mut buffer = [0; 16];
         let name = upper(name, &mut buffer);
         match form {
-            Form::Radius { may_store: true } | Form::ByMember { may_store: true } => {
+            GeoSyntax::Radius { may_store: true } | GeoSyntax::ByMember { may_store: true } => {
                 let (b"STORE" | b"STOREDIST", [key, ..]) = (name, rest) else { return Err(SYNTAX) };
                 *destination = Some(key);
                 self.stores_distance = name == b"STOREDIST";
                 Ok(1)
             }
-            Form::Radius { .. } | Form::ByMember { .. } => Err(SYNTAX),
-            Form::SearchStore if name == b"STOREDIST" => {
+            GeoSyntax::Radius { .. } | GeoSyntax::ByMember { .. } => Err(SYNTAX),
+            GeoSyntax::SearchStore if name == b"STOREDIST" => {
                 self.stores_distance = true;
                 Ok(0)
             }
-            Form::Search | Form::SearchStore => self.option_of_search(name, rest),
+            GeoSyntax::Search | GeoSyntax::SearchStore => self.option_of_search(name, rest),
         }
     }
 
@@ -246,9 +245,9 @@ impl<'a> Request<'a> {
     }
 
     /// Rejects incompatible options.
-    fn check(&self, form: Form, is_stored: bool) -> Result<(), Reply> {
-        let is_search = matches!(form, Form::Search | Form::SearchStore);
-        let is_search_store = form == Form::SearchStore;
+    fn check(&self, form: GeoSyntax, is_stored: bool) -> Result<(), Reply> {
+        let is_search = matches!(form, GeoSyntax::Search | GeoSyntax::SearchStore);
+        let is_search_store = form == GeoSyntax::SearchStore;
         if is_stored && (self.with_distance || self.with_hash || self.with_coordinates) {
             let what = if is_search_store { "GEOSEARCHSTORE" } else { "STORE option in GEORADIUS" };
             return Err(Reply::error(format!(
@@ -296,7 +295,7 @@ impl<'a> Request<'a> {
     }
 
     /// Runs the search. Distances are in the request's unit.
-    fn found(&self) -> Vec<Found> {
+    fn found(&self) -> Vec<GeoMatch> {
         let Some((zset, area)) = self.zset.zip(self.area()) else { return Vec::new() };
         let enough = if self.is_any { self.count } else { usize::MAX };
         let mut found = search(zset, &area, enough);
@@ -313,7 +312,7 @@ impl<'a> Request<'a> {
         found
     }
 
-    fn show(&self, found: Found) -> Reply {
+    fn show(&self, found: GeoMatch) -> Reply {
         let name = Reply::Bulk(found.name);
         if !(self.with_distance || self.with_hash || self.with_coordinates) {
             return name;
@@ -338,7 +337,7 @@ fn length(text: &[u8], error: &'static str) -> Result<f64, Reply> {
 }
 
 /// Returns the members in an area, ordered by cell and then by score.
-fn search(zset: &Zset, area: &Area, enough: usize) -> Vec<Found> {
+fn search(zset: &Zset, area: &Area, enough: usize) -> Vec<GeoMatch> {
     let mut found = Vec::new();
     let mut sharer = Sharer::default();
     for cell in area.cells() {
@@ -353,15 +352,15 @@ fn search(zset: &Zset, area: &Area, enough: usize) -> Vec<Found> {
             let point = Point::of_score(score);
             if let Some(distance) = area.distance(point) {
                 let name = member.share_name(&mut sharer);
-                found.push(Found { name, score, point, distance });
+                found.push(GeoMatch { name, score, point, distance });
             }
         }
     }
     found
 }
 
-fn show(reader: &Reader<'_>, args: &Args<'_>, form: Form) -> Result<Reply, Reply> {
-    let (request, _) = Request::parse(reader, args.from(0), form)?;
+fn show(reader: &Reader<'_>, args: &Args<'_>, form: GeoSyntax) -> Result<Reply, Reply> {
+    let (request, _) = GeoQuery::parse(reader, args.from(0), form)?;
     if request.read_cost(request.zset.map_or(0, Zset::len)) > reader.memory_left {
         reader.check_memory(request.read_cost(request.candidates().unwrap_or(0)))?;
     }
@@ -370,73 +369,78 @@ fn show(reader: &Reader<'_>, args: &Args<'_>, form: Form) -> Result<Reply, Reply
 }
 
 /// Returns the matches, or stores them with their geohash or distance as the score.
-fn query_or_store(writer: &mut Writer<'_>, args: &Args<'_>, form: Form) -> Result<Reply, Reply> {
+fn query_or_store(
+    writer: &mut Writer<'_>,
+    args: &Args<'_>,
+    form: GeoSyntax,
+) -> Result<Reply, Reply> {
     let reader = writer.reader();
-    let (request, destination) = Request::parse(&reader, args.from(0), form)?;
+    let (request, destination) = GeoQuery::parse(&reader, args.from(0), form)?;
     let found = request.found().into_iter();
     let Some(destination) = destination else {
         return Ok(Reply::Array(found.map(|found| request.show(found)).collect()));
     };
     let by_distance = request.stores_distance;
     let scored =
-        |found: Found| (if by_distance { found.distance } else { found.score }, found.name);
+        |found: GeoMatch| (if by_distance { found.distance } else { found.score }, found.name);
     let zset = Zset::from_ordered(in_order(found.map(scored).collect()));
-    let event = if form == Form::SearchStore { "geosearchstore" } else { "georadiusstore" };
+    let event = if form == GeoSyntax::SearchStore { "geosearchstore" } else { "georadiusstore" };
     Ok(events::store(writer, EventClasses::ZSET, event, destination, zset))
 }
 
 pub(super) fn georadius(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    query_or_store(writer, args, Form::Radius { may_store: true })
+    query_or_store(writer, args, GeoSyntax::Radius { may_store: true })
 }
 
 pub(super) fn georadius_ro(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, Form::Radius { may_store: false })
+    show(reader, args, GeoSyntax::Radius { may_store: false })
 }
 
 pub(super) fn georadiusbymember(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    query_or_store(writer, args, Form::ByMember { may_store: true })
+    query_or_store(writer, args, GeoSyntax::ByMember { may_store: true })
 }
 
 pub(super) fn georadiusbymember_ro(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, Form::ByMember { may_store: false })
+    show(reader, args, GeoSyntax::ByMember { may_store: false })
 }
 
 pub(super) fn geosearch(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, Form::Search)
+    show(reader, args, GeoSyntax::Search)
 }
 
 pub(super) fn geosearchstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    query_or_store(writer, args, Form::SearchStore)
+    query_or_store(writer, args, GeoSyntax::SearchStore)
 }
 
 /// Estimates the working memory of a search from the members in the cells that it visits.
-fn cost(reader: &Reader<'_>, args: &[&[u8]], form: Form) -> Option<usize> {
-    let (request, _) = Request::parse(reader, args, form).ok()?;
-    let key = args.get(usize::from(form == Form::SearchStore))?;
+fn cost(reader: &Reader<'_>, args: &[&[u8]], form: GeoSyntax) -> Option<usize> {
+    let (request, _) = GeoQuery::parse(reader, args, form).ok()?;
+    let key = args.get(usize::from(form == GeoSyntax::SearchStore))?;
     reader.sorting(key, request.candidates()?)
 }
 
 // The working memory of each read.
 pub(super) const GEOSEARCH: Demand =
-    Demand::Checked(|reader, args| read_cost(reader, args, Form::Search));
+    Demand::Checked(|reader, args| read_cost(reader, args, GeoSyntax::Search));
 pub(super) const GEORADIUS_RO: Demand =
-    Demand::Checked(|reader, args| read_cost(reader, args, Form::Radius { may_store: false }));
-pub(super) const GEORADIUSBYMEMBER_RO: Demand =
-    Demand::Checked(|reader, args| read_cost(reader, args, Form::ByMember { may_store: false }));
+    Demand::Checked(|reader, args| read_cost(reader, args, GeoSyntax::Radius { may_store: false }));
+pub(super) const GEORADIUSBYMEMBER_RO: Demand = Demand::Checked(|reader, args| {
+    read_cost(reader, args, GeoSyntax::ByMember { may_store: false })
+});
 
-fn read_cost(reader: &Reader<'_>, args: &[&[u8]], form: Form) -> Option<usize> {
-    let (request, _) = Request::parse(reader, args, form).ok()?;
+fn read_cost(reader: &Reader<'_>, args: &[&[u8]], form: GeoSyntax) -> Option<usize> {
+    let (request, _) = GeoQuery::parse(reader, args, form).ok()?;
     Some(request.read_cost(request.candidates()?))
 }
 
 pub(super) fn radius_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    cost(reader, args, Form::Radius { may_store: true })
+    cost(reader, args, GeoSyntax::Radius { may_store: true })
 }
 
 pub(super) fn by_member_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    cost(reader, args, Form::ByMember { may_store: true })
+    cost(reader, args, GeoSyntax::ByMember { may_store: true })
 }
 
 pub(super) fn store_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    cost(reader, args, Form::SearchStore)
+    cost(reader, args, GeoSyntax::SearchStore)
 }

@@ -3,8 +3,8 @@
 //! A relative TTL counts from log time. A deadline that has already passed deletes the field at
 //! once. As in Redis, all commands but HSETEX check the key's type before their arguments.
 
-use super::options::{self, Command, Expiry, Options};
-use super::{Part, notify_deleted, published_deletions};
+use super::options::{self, Expiry, FieldCommand, FieldOptions};
+use super::{FieldPart, notify_deleted, published_deletions};
 use crate::keyspace::commands::expire::{Ttl, Unit};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
@@ -68,7 +68,7 @@ fn may_have_condition(args: &[&[u8]]) -> bool {
 
 /// A command's effect on one field. The numbers are the replies of HEXPIRE and HPERSIST.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum FieldOutcome {
     NoField = -2,
     NoDeadline = -1,
     Skipped = 0,
@@ -76,7 +76,7 @@ enum Outcome {
     Deleted = 2,
 }
 
-impl Outcome {
+impl FieldOutcome {
     fn is_change(self) -> bool {
         matches!(self, Self::Changed | Self::Deleted)
     }
@@ -94,31 +94,31 @@ fn change_deadlines(
     names: &[&[u8]],
     new: Option<Deadline>,
     is_allowed: impl Fn(Option<u64>) -> bool,
-) -> Result<Vec<Outcome>, Reply> {
+) -> Result<Vec<FieldOutcome>, Reply> {
     writer.remove_expired_fields(key, names.iter().copied());
     let has_passed = new.is_some_and(|new| new.ms() <= writer.expiry_time);
     let decide = |hash: &Hash, name: &[u8]| match hash.get(name).map(|field| field.deadline()) {
-        None => Outcome::NoField,
-        Some(None) if new.is_none() => Outcome::NoDeadline,
-        Some(old) if !is_allowed(old) => Outcome::Skipped,
-        Some(_) if has_passed => Outcome::Deleted,
-        Some(_) => Outcome::Changed,
+        None => FieldOutcome::NoField,
+        Some(None) if new.is_none() => FieldOutcome::NoDeadline,
+        Some(old) if !is_allowed(old) => FieldOutcome::Skipped,
+        Some(_) if has_passed => FieldOutcome::Deleted,
+        Some(_) => FieldOutcome::Changed,
     };
     if writer.kind::<Hash>(key)?.is_none() {
-        return Ok(vec![Outcome::NoField; names.len()]);
+        return Ok(vec![FieldOutcome::NoField; names.len()]);
     }
     let is_no_op = |hash: &Hash| !names.iter().any(|name| decide(hash, name).is_change());
     let outcomes = writer.edit_unless(key, is_no_op, |hash| {
         let apply = |name: &&[u8]| {
             let outcome = decide(hash, name);
             match outcome {
-                Outcome::Changed => _ = hash.set_deadline(name, new),
-                Outcome::Deleted => _ = hash.remove(name),
+                FieldOutcome::Changed => _ = hash.set_deadline(name, new),
+                FieldOutcome::Deleted => _ = hash.remove(name),
                 _ => {}
             }
             outcome
         };
-        let outcomes: Vec<Outcome> = names.iter().map(apply).collect();
+        let outcomes: Vec<FieldOutcome> = names.iter().map(apply).collect();
         let has_changed = outcomes.iter().any(|outcome| outcome.is_change());
         (outcomes, has_changed)
     })?;
@@ -163,14 +163,14 @@ impl Hexpire {
         let (condition, names) = options::expire(args.from(2))?;
         let is_allowed = |old| condition.holds(old, deadline.ms().cast_signed());
         change_deadlines(writer, args.at(0), names, Some(deadline), is_allowed)
-            .map(Outcome::replies)
+            .map(FieldOutcome::replies)
     }
 }
 
 fn hpersist(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     writer.kind::<Hash>(args.at(0))?;
     let names = options::only_fields(args.from(1))?;
-    change_deadlines(writer, args.at(0), names, None, |_| true).map(Outcome::replies)
+    change_deadlines(writer, args.at(0), names, None, |_| true).map(FieldOutcome::replies)
 }
 
 /// Unlike TTL, this rounds up.
@@ -193,8 +193,8 @@ fn hpexpiretime(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 fn times(reader: &Reader<'_>, args: &Args<'_>, time: impl Fn(u64) -> u64) -> Result<Reply, Reply> {
     let hash = reader.hash(args.at(0))?;
     let reply = |name: &&[u8]| match hash.and_then(|hash| hash.get(name)).map(|it| it.deadline()) {
-        None => Reply::Integer(Outcome::NoField as i64),
-        Some(None) => Reply::Integer(Outcome::NoDeadline as i64),
+        None => Reply::Integer(FieldOutcome::NoField as i64),
+        Some(None) => Reply::Integer(FieldOutcome::NoDeadline as i64),
         Some(Some(deadline)) => number::reply(time(deadline)),
     };
     Ok(Reply::Array(options::only_fields(args.from(1))?.iter().map(reply).collect()))
@@ -203,8 +203,8 @@ fn times(reader: &Reader<'_>, args: &Args<'_>, time: impl Fn(u64) -> u64) -> Res
 fn hgetex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (key, reader) = (args.at(0), writer.reader());
     let hash = reader.hash(key)?;
-    let Options { fields: names, expiry, .. } =
-        Options::parse(Command::Hgetex, args.from(1), writer)?;
+    let FieldOptions { fields: names, expiry, .. } =
+        FieldOptions::parse(FieldCommand::Hgetex, args.from(1), writer)?;
     let mut values: Vec<Reply> = names.iter().map(|it| super::value_or_null(hash, it)).collect();
     let new = match expiry.unwrap_or(Expiry::Keep) {
         Expiry::Keep => return Ok(Reply::Array(values)),
@@ -214,7 +214,7 @@ fn hgetex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let outcomes = change_deadlines(writer, key, names, new, |_| true)?;
     for (value, outcome) in values.iter_mut().zip(outcomes) {
         // A repeated name finds no field if its first occurrence has deleted it.
-        if outcome == Outcome::NoField {
+        if outcome == FieldOutcome::NoField {
             *value = Reply::Null;
         }
     }
@@ -233,7 +233,8 @@ fn hgetdel(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let published = published_deletions(writer, key, names);
     let values = writer.edit(key, |hash: &mut Hash| {
         let take = |name: &&[u8]| {
-            let value = hash.get(name).map(|field| Part::Value.of(&field, &mut Sharer::default()));
+            let value =
+                hash.get(name).map(|field| FieldPart::Value.of(&field, &mut Sharer::default()));
             hash.remove(name);
             value.unwrap_or(Reply::Null)
         };
@@ -245,7 +246,7 @@ fn hgetdel(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 
 fn hsetex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let key = args.at(0);
-    let options = Options::parse(Command::Hsetex, args.from(1), writer)?;
+    let options = FieldOptions::parse(FieldCommand::Hsetex, args.from(1), writer)?;
     let (pairs, _) = options.fields.as_chunks::<2>();
     writer.remove_expired_fields(key, pairs.iter().map(|[name, _]| *name));
     let hash = writer.kind::<Hash>(key)?;

@@ -8,7 +8,7 @@ mod options;
 
 use std::collections::BTreeSet;
 
-use super::scan::{self, Target};
+use super::scan::{self, ScanTarget};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
@@ -53,7 +53,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("hash", &[F::CAT_HASH]).of([
     Spec::read_key(171, "hscan", -3, hscan)
         .demand(Demand::Estimated(scan::members_cost))
         .since("2.8.0")
-        .gated(|args| Target::Hash.required_level(args))
+        .gated(|args| ScanTarget::Hash.required_level(args))
         .tips(&["nondeterministic_output"]),
     Spec::write_key(172, "hset", -4, hset)
         .with(&[F::DENYOOM, F::FAST])
@@ -66,12 +66,12 @@ pub(super) const SPECS: &[Spec] = &Family::new("hash", &[F::CAT_HASH]).of([
 
 /// Whether a reply lists the field names or the values.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Part {
+enum FieldPart {
     Name,
     Value,
 }
 
-impl Part {
+impl FieldPart {
     fn of(self, field: &Field<'_>, sharer: &mut Sharer) -> Reply {
         Reply::Bulk(match self {
             Self::Name => field.share_name(sharer),
@@ -138,7 +138,7 @@ fn hmget(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 
 fn value_or_null(hash: Option<LiveHash<'_>>, name: &[u8]) -> Reply {
     let field = hash.and_then(|hash| hash.get(name));
-    field.map_or(Reply::Null, |field| Part::Value.of(&field, &mut Sharer::default()))
+    field.map_or(Reply::Null, |field| FieldPart::Value.of(&field, &mut Sharer::default()))
 }
 
 fn hdel(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -200,14 +200,14 @@ fn hstrlen(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 }
 
 fn hkeys(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    all(reader, args, Part::Name)
+    all(reader, args, FieldPart::Name)
 }
 
 fn hvals(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    all(reader, args, Part::Value)
+    all(reader, args, FieldPart::Value)
 }
 
-fn all(reader: &Reader<'_>, args: &Args<'_>, part: Part) -> Result<Reply, Reply> {
+fn all(reader: &Reader<'_>, args: &Args<'_>, part: FieldPart) -> Result<Reply, Reply> {
     let mut sharer = Sharer::default();
     Ok(Reply::Array(map_fields(reader.hash(args.at(0))?, |field| part.of(&field, &mut sharer))))
 }
@@ -225,7 +225,7 @@ fn map_fields<'a, T>(hash: Option<LiveHash<'a>>, convert: impl FnMut(Field<'a>) 
 }
 
 fn pair(field: &Field<'_>, sharer: &mut Sharer) -> (Reply, Reply) {
-    (Part::Name.of(field, sharer), Part::Value.of(field, sharer))
+    (FieldPart::Name.of(field, sharer), FieldPart::Value.of(field, sharer))
 }
 
 fn hincrby(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
@@ -278,7 +278,7 @@ fn hrandfield(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     if args.len() == 1 {
         let hash = reader.hash(args.at(0))?;
         let field = hash.and_then(|hash| hash.select(vec![random.below(hash.len())]).next());
-        return Ok(field.map_or(Reply::Null, |field| Part::Name.of(&field, &mut sharer)));
+        return Ok(field.map_or(Reply::Null, |field| FieldPart::Name.of(&field, &mut sharer)));
     }
     let (count, with_values) = random::draw_options(args.from(1), b"withvalues")?;
     let Some(hash) = reader.hash(args.at(0))? else { return Ok(Reply::Array(Vec::new())) };
@@ -286,7 +286,7 @@ fn hrandfield(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     Ok(if with_values {
         Reply::Pairs(fields.map(|field| pair(&field, &mut sharer)).collect())
     } else {
-        Reply::Array(fields.map(|field| Part::Name.of(&field, &mut sharer)).collect())
+        Reply::Array(fields.map(|field| FieldPart::Name.of(&field, &mut sharer)).collect())
     })
 }
 
@@ -295,13 +295,13 @@ fn hscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let Some(hash) = reader.kind::<Hash>(args.at(0))? else {
         return Ok(scan::reply(0, Vec::new()));
     };
-    let options = scan::Options::parse(args.from(2), Target::Hash, reader.cluster.level)?;
+    let options = scan::ScanOptions::parse(args.from(2), ScanTarget::Hash, reader.cluster.level)?;
     let (mut found, mut sharer) = (Vec::new(), Sharer::default());
     let mut visit = |field: Field<'_>, steps: &mut u64| {
         if field.is_live(reader.expiry_time) && options.wants_name(field.name(), steps) {
-            found.push(Part::Name.of(&field, &mut sharer));
+            found.push(FieldPart::Name.of(&field, &mut sharer));
             if !options.names_only {
-                found.push(Part::Value.of(&field, &mut sharer));
+                found.push(FieldPart::Value.of(&field, &mut sharer));
             }
         }
     };

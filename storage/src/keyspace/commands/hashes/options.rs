@@ -86,9 +86,9 @@ pub(super) fn expire<'s, 'a>(mut rest: Words<'s, 'a>) -> Result<(Condition, Word
     Ok((Condition::parse(&conditions).map_err(conflict)?, names))
 }
 
-/// The two commands that share [`Options`].
+/// The two commands that share [`FieldOptions`].
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Command {
+pub(super) enum FieldCommand {
     Hgetex,
     Hsetex,
 }
@@ -103,7 +103,7 @@ pub(super) enum Expiry {
 
 /// The arguments of HGETEX and HSETEX after the key.
 #[derive(Default)]
-pub(super) struct Options<'s, 'a> {
+pub(super) struct FieldOptions<'s, 'a> {
     /// The field names. For HSETEX, each is followed by its value.
     pub(super) fields: Words<'s, 'a>,
     pub(super) expiry: Option<Expiry>,
@@ -113,17 +113,17 @@ pub(super) struct Options<'s, 'a> {
     pub(super) if_key_exists: Option<bool>,
 }
 
-impl<'s, 'a> Options<'s, 'a> {
+impl<'s, 'a> FieldOptions<'s, 'a> {
     pub(super) fn parse(
-        command: Command,
+        command: FieldCommand,
         mut rest: Words<'s, 'a>,
         writer: &Writer<'_>,
     ) -> Result<Self, Reply> {
         let (name, width, keyword) = match command {
-            Command::Hgetex => ("hgetex", 1, "PERSIST"),
-            Command::Hsetex => ("hsetex", 2, "KEEPTTL"),
+            FieldCommand::Hgetex => ("hgetex", 1, "PERSIST"),
+            FieldCommand::Hsetex => ("hsetex", 2, "KEEPTTL"),
         };
-        let is_set = command == Command::Hsetex;
+        let is_set = command == FieldCommand::Hsetex;
         let mut options = Self::default();
         while let Some(word) = rest.split_off_first() {
             let mut buffer = [0; 16];

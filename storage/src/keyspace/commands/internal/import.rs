@@ -186,7 +186,7 @@ fn flush(writer: &mut Writer<'_>, _: &Args<'_>) -> Result<Reply, Reply> {
             writer.remove(item.key());
         }
     } else if writer.store().len() > 0 {
-        // A flush on the source drops the search indexes, but a new copy needs them again.
+        // A flush on the source drops the search indexes, but undoing an import must keep them.
         let cluster = writer.database.cluster();
         let keeps_indexes = writer.import.undoes && cluster.level.keeps_indexes_in_imports();
         let kept: Vec<_> = cluster.indexes.of(db).filter(|_| keeps_indexes).cloned().collect();

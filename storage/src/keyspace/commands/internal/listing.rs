@@ -105,7 +105,6 @@ fn smallest<'a>(items: impl Iterator<Item = &'a Item>, count: usize) -> Vec<&'a 
     heap.into_sorted_vec().into_iter().map(|ByKey(item)| item).collect()
 }
 
-/// Orders items by key.
 struct ByKey<'a>(&'a Item);
 
 impl PartialEq for ByKey<'_> {

@@ -82,7 +82,7 @@ impl<'a> TreeOptions<'a> {
 /// fits tells where the next page starts.
 type Entries<'a> = BTreeMap<&'a [u8], (&'a Item, usize)>;
 
-struct Listing<'a> {
+struct TreeListing<'a> {
     reader: Reader<'a>,
     prefix: &'a [u8],
     start: &'a [u8],
@@ -105,7 +105,7 @@ pub(super) fn list(
 ) -> Result<Reply, Reply> {
     let stars = options.pattern.iter().map(|byte| u64::from(*byte == b'*')).sum();
     let mut listing =
-        Listing { reader: *reader, prefix, start, options, steps: glob::STEPS_MAX, stars };
+        TreeListing { reader: *reader, prefix, start, options, steps: glob::STEPS_MAX, stars };
     let index = reader.tables.get(reader.db).ordered_keys();
     let walked = index.and_then(|index| listing.walk(index, ranges));
     let entries = walked.unwrap_or_else(|| listing.scan());
@@ -131,7 +131,7 @@ pub(super) fn list(
     Ok(Reply::Array(page))
 }
 
-impl<'a> Listing<'a> {
+impl<'a> TreeListing<'a> {
     /// Returns the folder of a key that has the prefix.
     fn folder(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         let mut rest = key.iter().skip(self.prefix.len());

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::cost::target;
-use super::editor::{Call, Editor};
+use super::editor::{EditCall, Editor};
 use super::errors::{ROOT, missing_path, out_of_bounds};
 use super::inspect::Query;
 use crate::keyspace::db::reader::Reader;
@@ -33,19 +33,19 @@ fn nearest(index: i64, array: &Array) -> usize {
 
 /// `JSON.ARRAPPEND key path value [value …]`
 pub(super) fn arrappend(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let call = Call::new(args.at(0), args.at(1), "json.arrappend", NOT_AN_ARRAY);
+    let call = EditCall::new(args.at(0), args.at(1), "json.arrappend", NOT_AN_ARRAY);
     insert(writer, call, None, args.from(2))
 }
 
 /// `JSON.ARRINSERT key path index value [value …]`
 pub(super) fn arrinsert(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let call = Call::new(args.at(0), args.at(1), "json.arrinsert", NOT_AN_ARRAY);
+    let call = EditCall::new(args.at(0), args.at(1), "json.arrinsert", NOT_AN_ARRAY);
     insert(writer, call, Some(integer(args.at(2))?), args.from(3))
 }
 
 fn insert(
     writer: &mut Writer<'_>,
-    call: Call<'_>,
+    call: EditCall<'_>,
     index: Option<i64>,
     texts: &[&[u8]],
 ) -> Result<Reply, Reply> {
@@ -73,9 +73,9 @@ pub(super) fn arrpop(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
         [path, index] => (*path, integer(index)?),
         _ => return Err(wrong_arity("json.arrpop")),
     };
-    let call = Call {
+    let call = EditCall {
         changes: |array| array.children().next().is_some(),
-        ..Call::new(args.at(0), path, "json.arrpop", NOT_AN_ARRAY)
+        ..EditCall::new(args.at(0), path, "json.arrpop", NOT_AN_ARRAY)
     };
     let results = Editor::new(writer).each(writer, call, is_array, |_, value| {
         let Json::Array(array) = value else { return Ok(None) };
@@ -100,7 +100,7 @@ fn kept(array: &Array, start: i64, stop: i64) -> Range<usize> {
 /// `JSON.ARRTRIM key path start stop`
 pub(super) fn arrtrim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (start, stop) = (integer(args.at(2))?, integer(args.at(3))?);
-    let call = Call::new(args.at(0), args.at(1), "json.arrtrim", NOT_AN_ARRAY);
+    let call = EditCall::new(args.at(0), args.at(1), "json.arrtrim", NOT_AN_ARRAY);
     let results = Editor::new(writer).each(writer, call, is_array, |editor, value| {
         let Json::Array(array) = value else { return Ok(None) };
         array.trim(kept(array, start, stop), |removed| editor.discard(removed));

@@ -3,7 +3,7 @@
 //! They run on the event loop, so they evaluate only paths of names and indexes.
 
 use super::errors::ROOT;
-use super::get::{Options, output_bytes_max};
+use super::get::{GetOptions, output_bytes_max};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::spec::args::{at, from};
@@ -75,7 +75,7 @@ pub(super) fn of_reading(paths: &[&[u8]], values: usize) -> usize {
 }
 
 pub(super) fn of_get(args: &[&[u8]], values: usize) -> usize {
-    let Ok(options) = Options::parse(args) else { return 0 };
+    let Ok(options) = GetOptions::parse(args) else { return 0 };
     of_reading(&options.paths, values).saturating_mul(1 + options.space_per_value() / 64)
 }
 
@@ -101,7 +101,7 @@ pub(super) fn selected(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
 
 /// Counts the values of the largest match.
 pub(super) fn selected_by_get(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    let (root, paths) = (root(reader, at(args, 0))?, Options::parse(args).ok()?.paths);
+    let (root, paths) = (root(reader, at(args, 0))?, GetOptions::parse(args).ok()?.paths);
     paths.iter().try_fold(0, |most, path| Some(plain_match(root, path)?.weight().max(most)))
 }
 
@@ -128,7 +128,7 @@ pub(super) fn part_per_match(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usiz
 }
 
 pub(super) fn text_of_get(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    let (root, options) = (root(reader, at(args, 0))?, Options::parse(args).ok()?);
+    let (root, options) = (root(reader, at(args, 0))?, GetOptions::parse(args).ok()?);
     let each = options.paths.iter().map(|path| matched_bytes(root, path));
     let bytes = each.fold(0, usize::saturating_add);
     Some(bytes.saturating_mul(2 + options.space_per_value() / 16).min(output_bytes_max(root)))

@@ -178,7 +178,7 @@ impl Editor {
     pub(super) fn each<R>(
         mut self,
         writer: &mut Writer<'_>,
-        call: Call<'_>,
+        call: EditCall<'_>,
         wanted: fn(&Json) -> bool,
         mut change: impl FnMut(&mut Self, &mut Json) -> Result<Option<R>, Reply>,
     ) -> Result<Results<R>, Reply> {
@@ -208,7 +208,7 @@ fn check_size(footprint: usize, bytes_max: usize) -> Result<(), Reply> {
 
 /// The parts of a call that [`Editor::each`] needs.
 #[derive(Clone, Copy)]
-pub(super) struct Call<'a> {
+pub(super) struct EditCall<'a> {
     pub(super) key: &'a [u8],
     pub(super) path: &'a [u8],
     pub(super) event: &'static str,
@@ -218,7 +218,7 @@ pub(super) struct Call<'a> {
     pub(super) changes: fn(&Json) -> bool,
 }
 
-impl<'a> Call<'a> {
+impl<'a> EditCall<'a> {
     pub(super) fn new(
         key: &'a [u8],
         path: &'a [u8],

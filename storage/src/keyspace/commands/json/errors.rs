@@ -17,7 +17,6 @@ pub(super) fn optional_path<'a>(command: &str, args: &Args<'a>) -> Result<&'a [u
     }
 }
 
-/// Parses the path of a write.
 pub(super) fn written_path(text: &[u8]) -> Result<Path, Reply> {
     let path = Path::parse(text)?;
     if path.has_regex() {

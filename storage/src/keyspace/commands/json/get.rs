@@ -27,13 +27,13 @@ pub(super) fn output_bytes_max(root: &Json) -> usize {
 }
 
 /// Builds the parts of a reply within its limit and the working memory.
-pub(super) struct Output {
+pub(super) struct ReplyBuilder {
     used: usize,
     bytes_max: usize,
     memory_left: usize,
 }
 
-impl Output {
+impl ReplyBuilder {
     pub(super) fn new(reader: &Reader<'_>, root: &Json) -> Self {
         Self::within(reader, output_bytes_max(root))
     }
@@ -100,13 +100,13 @@ impl Output {
 }
 
 /// The arguments of JSON.GET after its key. Options and paths may come in any order.
-pub(super) struct Options<'a> {
+pub(super) struct GetOptions<'a> {
     layout: Layout<'a>,
     /// At least one.
     pub(super) paths: Vec<&'a [u8]>,
 }
 
-impl<'a> Options<'a> {
+impl<'a> GetOptions<'a> {
     pub(super) fn parse(args: &[&'a [u8]]) -> Result<Self, Reply> {
         let (mut layout, mut paths) = (Layout::default(), Vec::new());
         let mut words = from(args, 1).iter().copied();
@@ -149,7 +149,7 @@ fn print(printer: &mut Printer<'_>, matches: &[&Json], is_legacy: bool) -> Resul
 /// `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [path …]`. Several paths give an object
 /// with a member for each. One JSONPath among them makes all of them JSONPaths.
 pub(crate) fn get(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let Options { layout, mut paths } = Options::parse(args.from(0))?;
+    let GetOptions { layout, mut paths } = GetOptions::parse(args.from(0))?;
     let Some(document) = reader.kind::<Document>(args.at(0))? else { return Ok(Reply::Null) };
     let has_several = paths.len() > 1;
     if has_several {
@@ -165,7 +165,7 @@ pub(crate) fn get(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> 
     if let Some((text, _)) = found.iter().find(|(_, matches)| is_legacy && matches.is_empty()) {
         return Err(missing_path(text));
     }
-    Output::new(reader, document.root()).text(layout, |printer| {
+    ReplyBuilder::new(reader, document.root()).text(layout, |printer| {
         if !has_several {
             return print(printer, &found[0].1, is_legacy);
         }
@@ -179,7 +179,7 @@ pub(crate) fn get(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> 
 pub(super) fn mget(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (path, keys) = args.from(0).split_last().ok_or_else(|| wrong_arity("json.mget"))?;
     let (path, mut budget) = (Path::parse(path)?, Budget::default());
-    let mut output = Output::within(reader, keys.len() * PART);
+    let mut output = ReplyBuilder::within(reader, keys.len() * PART);
     output.count(keys.len() * PART)?;
     let each = |key: &&[u8]| {
         let Ok(Some(document)) = reader.kind::<Document>(key) else { return Ok(Reply::Null) };
@@ -197,6 +197,6 @@ pub(super) fn mget(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
 pub(super) fn resp(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let query = Query::of(reader, "json.resp", args)?;
     let Some(root) = query.root else { return Ok(Reply::Null) };
-    let mut output = Output::new(reader, root);
+    let mut output = ReplyBuilder::new(reader, root);
     query.reply("", |_, value| output.resp(value).map(Some))
 }

@@ -4,7 +4,7 @@
 
 use super::DEBUG;
 use super::errors::{ROOT, missing_key, missing_path, missing_path_or, optional_path, wrong_type};
-use super::get::Output;
+use super::get::ReplyBuilder;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::primitives::number;
@@ -114,7 +114,7 @@ pub(super) fn objkeys(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Rep
     if query.is_unmatched() {
         return Ok(Reply::Null);
     }
-    let mut output = Output::new(reader, query.root.ok_or_else(missing_key)?);
+    let mut output = ReplyBuilder::new(reader, query.root.ok_or_else(missing_key)?);
     if query.is_legacy && !matches!(query.matches[..], [Json::Object(_)]) {
         return Err(missing_path_or(query.path, NOT_AN_OBJECT));
     }

@@ -2,7 +2,7 @@
 
 use triomphe::Arc;
 
-use super::editor::{Call, Editor, Results};
+use super::editor::{EditCall, Editor, Results};
 use super::errors::{ROOT, wrong_type};
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::number;
@@ -12,7 +12,7 @@ use crate::keyspace::values::json::text::to_text;
 use crate::keyspace::values::json::value::Json;
 
 /// An arithmetic operation: exact for two integers, and otherwise on floats.
-struct Operation {
+struct Arithmetic {
     event: &'static str,
     integers: fn(i128, i128) -> Option<i128>,
     floats: fn(f64, f64) -> f64,
@@ -20,22 +20,22 @@ struct Operation {
 
 /// `JSON.NUMINCRBY key path number`
 pub(super) fn numincrby(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    Operation { event: "json.numincrby", integers: i128::checked_add, floats: |a, b| a + b }
+    Arithmetic { event: "json.numincrby", integers: i128::checked_add, floats: |a, b| a + b }
         .run(writer, args)
 }
 
 /// `JSON.NUMMULTBY key path number`
 pub(super) fn nummultby(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    Operation { event: "json.nummultby", integers: i128::checked_mul, floats: |a, b| a * b }
+    Arithmetic { event: "json.nummultby", integers: i128::checked_mul, floats: |a, b| a * b }
         .run(writer, args)
 }
 
-impl Operation {
+impl Arithmetic {
     fn run(&self, writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         let mut editor = Editor::new(writer);
         let operand = editor.parse(args.at(2))?;
         operand.as_f64().ok_or(Reply::error("ERR bad input number"))?;
-        let call = Call::new(args.at(0), args.at(1), self.event, "does not contains a number");
+        let call = EditCall::new(args.at(0), args.at(1), self.event, "does not contains a number");
         let is_number = |value: &Json| value.as_f64().is_some();
         let results = editor.each(writer, call, is_number, |_, value| {
             *value = self.apply(value, &operand)?;
@@ -78,7 +78,7 @@ fn number_reply(results: &Results<Json>) -> Reply {
 
 /// `JSON.TOGGLE key path`
 pub(super) fn toggle(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let call = Call::new(args.at(0), args.at(1), "json.toggle", "not a bool");
+    let call = EditCall::new(args.at(0), args.at(1), "json.toggle", "not a bool");
     let is_bool = |value: &Json| matches!(value, Json::Bool(_));
     let results = Editor::new(writer).each(writer, call, is_bool, |_, value| {
         let Json::Bool(flag) = value else { return Ok(None) };
@@ -102,7 +102,7 @@ pub(super) fn strappend(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Repl
     let suffix = editor.parse(suffix)?;
     let suffix = suffix.as_str().ok_or_else(|| wrong_type("string", &suffix))?;
     editor.gain_each = suffix.len();
-    let call = Call::new(args.at(0), path, "json.strappend", "not a string");
+    let call = EditCall::new(args.at(0), path, "json.strappend", "not a string");
     let is_string = |value: &Json| value.as_str().is_some();
     let results = editor.each(writer, call, is_string, |_, value| {
         let Json::Str(text) = value else { return Ok(None) };

@@ -25,7 +25,7 @@ enum Condition {
 
 /// How a value is combined with a match.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Mode {
+enum WriteMode {
     Replace,
     Merge,
 }
@@ -34,12 +34,12 @@ enum Mode {
 struct Assignment {
     path: Path,
     value: Json,
-    mode: Mode,
+    mode: WriteMode,
     condition: Condition,
 }
 
 /// Where an assignment writes.
-struct Plan<'a> {
+struct WritePlan<'a> {
     targets: Targets,
     /// If set, the target is an object that gets a member of this name.
     new_name: Option<&'a str>,
@@ -62,7 +62,8 @@ pub(crate) fn set(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Rep
         }
     }
     let mut editor = Editor::new(writer);
-    let mut assignment = Assignment::parse(&mut editor, args.at(1), args.at(2), Mode::Replace)?;
+    let mut assignment =
+        Assignment::parse(&mut editor, args.at(1), args.at(2), WriteMode::Replace)?;
     assignment.condition = condition;
     if let Some(precision) = precision {
         let overflow = || Reply::error(format!("value out of range for {}", precision.name()));
@@ -74,7 +75,7 @@ pub(crate) fn set(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Rep
 /// `JSON.MERGE key path patch`
 pub(super) fn merge(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let mut editor = Editor::new(writer);
-    let assignment = Assignment::parse(&mut editor, args.at(1), args.at(2), Mode::Merge)?;
+    let assignment = Assignment::parse(&mut editor, args.at(1), args.at(2), WriteMode::Merge)?;
     assignment.run(writer, editor, args.at(0), "json.merge")
 }
 
@@ -84,7 +85,7 @@ pub(super) fn mset(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Re
     let (mut editor, mut roots) = (Editor::new(writer), BTreeMap::new());
     for [key, path, value] in triples {
         editor.begin_value();
-        let assignment = Assignment::parse(&mut editor, path, value, Mode::Replace)?;
+        let assignment = Assignment::parse(&mut editor, path, value, WriteMode::Replace)?;
         let stored = writer.kind::<Document>(key)?.map(|document| document.root().clone());
         let mut root = match roots.remove(key).or(stored) {
             Some(root) => root,
@@ -113,7 +114,12 @@ fn store(writer: &mut Writer<'_>, key: &[u8], root: Json) -> Result<(), Reply> {
 }
 
 impl Assignment {
-    fn parse(editor: &mut Editor, path: &[u8], value: &[u8], mode: Mode) -> Result<Self, Reply> {
+    fn parse(
+        editor: &mut Editor,
+        path: &[u8],
+        value: &[u8],
+        mode: WriteMode,
+    ) -> Result<Self, Reply> {
         let (value, path) = (editor.parse(value)?, written_path(path)?);
         Ok(Self { path, value, mode, condition: Condition::Always })
     }
@@ -135,7 +141,7 @@ impl Assignment {
             let Some(plan) = self.plan(document.root(), &mut editor)? else {
                 return Ok(Reply::Null);
             };
-            if self.mode == Mode::Merge {
+            if self.mode == WriteMode::Merge {
                 // Merging visits the patch again for each further match.
                 editor.budget.spend((plan.targets.len() - 1) * self.value.weight())?;
             }
@@ -154,7 +160,7 @@ impl Assignment {
     }
 
     /// Returns `None` if the condition does not hold, or a new member has no parent.
-    fn plan(&self, root: &Json, editor: &mut Editor) -> Result<Option<Plan<'_>>, Reply> {
+    fn plan(&self, root: &Json, editor: &mut Editor) -> Result<Option<WritePlan<'_>>, Reply> {
         let matches = self.path.locate(root, &mut editor.budget)?;
         let unless = if matches.is_empty() { Condition::IfPresent } else { Condition::IfMissing };
         if self.condition == unless {
@@ -162,8 +168,8 @@ impl Assignment {
         }
         if !matches.is_empty() {
             let all = Targets::new(matches, |_| true);
-            let targets = if self.mode == Mode::Replace { all.outermost() } else { all };
-            return Ok(Some(Plan { targets, new_name: None }));
+            let targets = if self.mode == WriteMode::Replace { all.outermost() } else { all };
+            return Ok(Some(WritePlan { targets, new_name: None }));
         }
         if !self.path.is_definite() {
             return Err(Reply::error("ERR wrong static path"));
@@ -172,14 +178,14 @@ impl Assignment {
         let parents = self.path.locate_parents(root, &mut editor.budget)?;
         let targets = Targets::new(parents, |parent| matches!(parent, Json::Object(_)));
         editor.nest(name);
-        Ok((targets.len() > 0).then_some(Plan { targets, new_name: Some(name) }))
+        Ok((targets.len() > 0).then_some(WritePlan { targets, new_name: Some(name) }))
     }
 
     /// As in Redis, a patch without a match is stored as it is, with its null members.
     fn write(&self, editor: &mut Editor, target: &mut Json, name: Option<&str>) {
         if let (Some(name), Json::Object(object)) = (name, &mut *target) {
             object.insert(name, self.value.clone());
-        } else if self.mode == Mode::Merge {
+        } else if self.mode == WriteMode::Merge {
             merge_patch(editor, target, &self.value);
         } else {
             editor.discard(std::mem::replace(target, self.value.clone()));

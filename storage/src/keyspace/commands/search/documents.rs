@@ -156,7 +156,6 @@ impl<'a> Finder<'a> {
     }
 }
 
-/// Scores.
 impl<'a> Finder<'a> {
     /// Returns the sorted IDs of the indexed documents that have expired in whole or in part.
     pub(super) fn stale(&self) -> Vec<Id> {
@@ -168,7 +167,7 @@ impl<'a> Finder<'a> {
         ids
     }
 
-    /// Scores some sorted matches in the index, and prepares the scorer for the other documents.
+    /// Scores the indexed `matches`, sorted by ID, and prepares the scorer for unindexed documents.
     fn score_indexed(
         &self,
         scorer: &mut Scorer<'_>,

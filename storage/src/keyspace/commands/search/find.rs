@@ -20,14 +20,13 @@ pub(super) struct Found<'a> {
     pub(super) keys: Vec<&'a [u8]>,
 }
 
-/// One run of FT.SEARCH.
 pub(super) struct Search<'s, 'a> {
     pub(super) finder: &'s Finder<'a>,
     pub(super) request: &'s Request,
 }
 
 impl<'a> Search<'_, 'a> {
-    /// Also returns the score of each key, if the request asks for them.
+    /// Returns the page of matches, and the score of each if the request asks for scores.
     pub(super) fn find(&self) -> Result<(Found<'a>, Vec<f64>), Reply> {
         let Request { query, page, .. } = self.request;
         Estimator(self.finder).begin(query, self.request.scoring(), page.end)?;

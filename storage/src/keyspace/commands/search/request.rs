@@ -102,7 +102,7 @@ impl Returned {
 }
 
 /// The options, before their names are looked up in the query.
-struct Options<'s, 'a> {
+struct SearchOptions<'s, 'a> {
     shared: QueryOptions<'s, 'a>,
     filters: Vec<Node>,
     sort: Option<(&'a [u8], bool)>,
@@ -119,7 +119,7 @@ impl Request {
         level: FeatureLevel,
         args: &[&[u8]],
     ) -> Result<Self, Reply> {
-        let mut options = Options {
+        let mut options = SearchOptions {
             shared: QueryOptions::new(level),
             filters: Vec::new(),
             sort: None,
@@ -132,7 +132,7 @@ impl Request {
         while let Some(option) = words.keyword() {
             options.parse(definition, &option, &mut words)?;
         }
-        let Options { shared, mut filters, sort, page, returned, has_content, has_scores } =
+        let SearchOptions { shared, mut filters, sort, page, returned, has_content, has_scores } =
             options;
         let mut query = shared.query(definition, at(args, 1))?;
         if !filters.is_empty() {
@@ -185,7 +185,7 @@ impl Request {
     }
 }
 
-impl<'s, 'a> Options<'s, 'a> {
+impl<'s, 'a> SearchOptions<'s, 'a> {
     fn parse(
         &mut self,
         definition: &Definition,
@@ -238,7 +238,7 @@ pub(super) fn required_level(args: &[&[u8]]) -> FeatureLevel {
         if is_among(&LEVEL_7_OPTIONS) {
             return FeatureLevel::V7;
         }
-        // A user's names may be spelled like options.
+        // Skip the names of fields, keys and parameters, which may be spelled like options.
         if is_among(&["RETURN", "PARAMS", "INKEYS", "INFIELDS"]) {
             _ = words.list("");
         } else if is_among(&["SORTBY", "FILTER"]) {

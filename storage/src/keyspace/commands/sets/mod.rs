@@ -292,7 +292,8 @@ fn sscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let Some(set) = reader.kind::<Set>(args.at(0))? else {
         return Ok(scan::reply(0, Vec::new()));
     };
-    let options = scan::Options::parse(args.from(2), scan::Target::Set, reader.cluster.level)?;
+    let options =
+        scan::ScanOptions::parse(args.from(2), scan::ScanTarget::Set, reader.cluster.level)?;
     let (mut found, mut sharer) = (Vec::new(), Sharer::default());
     let mut visit = |member: Member<'_>, steps: &mut u64| {
         if options.wants_name(&member.name(), steps) {

@@ -15,16 +15,14 @@ use crate::keyspace::values::set::{self, Set};
 use crate::keyspace::values::value::Value;
 use crate::keyspace::values::zset::{self, Zset};
 
-/// The collection to sort.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Source<'a> {
+pub(super) enum SortSource<'a> {
     Missing,
     List(&'a List),
     Set(&'a Set),
     Zset(&'a Zset),
 }
 
-/// An element to sort.
 #[derive(Debug)]
 pub(super) enum Element<'a> {
     List(Piece<'a>),
@@ -32,7 +30,7 @@ pub(super) enum Element<'a> {
     Zset(zset::Member<'a>),
 }
 
-impl<'a> Source<'a> {
+impl<'a> SortSource<'a> {
     /// Returns the collection at a key.
     pub(super) fn of(reader: &Reader<'a>, key: &[u8]) -> Result<Self, Reply> {
         let Some(item) = reader.get(key) else { return Ok(Self::Missing) };
@@ -44,7 +42,6 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Returns the number of elements.
     pub(super) fn len(self) -> usize {
         match self {
             Self::Missing => 0,

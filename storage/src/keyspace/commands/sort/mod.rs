@@ -27,8 +27,8 @@ use crate::keyspace::spec::keys::{Find, KeySpec};
 use crate::keyspace::spec::work::WHOLE;
 use crate::keyspace::values::list::List;
 use crate::keyspace::values::sequence::Sharer;
-use element::{Element, Source};
-use options::Options;
+use element::{Element, SortSource};
+use options::SortOptions;
 use pattern::{Finder, Found, Pattern};
 
 pub(super) const SPECS: &[Spec] = &[
@@ -52,8 +52,8 @@ pub(super) const SPECS: &[Spec] = &[
         .in_cluster(options::check_slots)
         .scratch(cost::<false>)
         .doc("generic", "1.0.0")
-        .validated_by(|args| Options::parse(args).map(drop))
-        .reads_as(78, |args| Options::parse(args).is_ok_and(|options| options.store.is_none())),
+        .validated_by(|args| SortOptions::parse(args).map(drop))
+        .reads_as(78, |args| SortOptions::parse(args).is_ok_and(|options| options.store.is_none())),
     read_only::<false>().script_variant(&read_only::<true>()),
 ];
 
@@ -85,8 +85,8 @@ struct Weighed<'a> {
 
 /// Estimates the working memory. The values that patterns read have their own limit.
 fn cost<const IN_SCRIPT: bool>(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    let (key, options) = (args.first()?, Options::parse(args).ok()?);
-    let source = Source::of(reader, key).ok()?;
+    let (key, options) = (args.first()?, SortOptions::parse(args).ok()?);
+    let source = SortSource::of(reader, key).ok()?;
     let kept = options.range(source.len()).len();
     let is_sorted =
         !options.is_unsorted || ((IN_SCRIPT || options.store.is_some()) && source.is_set());
@@ -95,7 +95,7 @@ fn cost<const IN_SCRIPT: bool>(reader: &Reader<'_>, args: &[&[u8]]) -> Option<us
 }
 
 fn sort_ro<const IN_SCRIPT: bool>(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let options = Options::parse_reading(args.from(0))?;
+    let options = SortOptions::parse_reading(args.from(0))?;
     let found = sorted(reader, args.at(0), &options, IN_SCRIPT)?;
     Ok(Reply::Array(
         found.into_iter().map(|found| found.map_or(Reply::Null, Reply::Bulk)).collect(),
@@ -103,7 +103,7 @@ fn sort_ro<const IN_SCRIPT: bool>(reader: &Reader<'_>, args: &Args<'_>) -> Resul
 }
 
 fn sort(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let options = Options::parse(args.from(0))?;
+    let options = SortOptions::parse(args.from(0))?;
     let Some(destination) = options.store else { return sort_ro::<false>(&writer.reader(), args) };
     let found = sorted(&writer.reader(), args.at(0), &options, true)?;
     let list: List = found.into_iter().map(Option::unwrap_or_default).collect();
@@ -114,10 +114,10 @@ fn sort(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 fn sorted(
     reader: &Reader<'_>,
     key: &[u8],
-    options: &Options<'_>,
+    options: &SortOptions<'_>,
     orders_sets: bool,
 ) -> Result<Vec<Option<Bytes>>, Reply> {
-    let source = Source::of(reader, key)?;
+    let source = SortSource::of(reader, key)?;
     let range = options.range(source.len());
     let mut finder = Finder::new(reader);
     // As in Redis, STORE and scripts get the members of an unsorted set in alphabetical order.

@@ -13,7 +13,7 @@ pub(super) const WITH_ARGUMENTS: &[(&str, usize)] = &[("limit", 2), ("get", 1), 
 
 /// The arguments after the key.
 #[derive(Debug, Default)]
-pub(super) struct Options<'a> {
+pub(super) struct SortOptions<'a> {
     /// The BY pattern, which names the keys that hold the weights.
     pub(super) by: Option<&'a [u8]>,
     /// Whether a BY pattern has no `*`, which turns sorting off.
@@ -28,7 +28,7 @@ pub(super) struct Options<'a> {
     limit: Option<(i64, i64)>,
 }
 
-impl<'a> Options<'a> {
+impl<'a> SortOptions<'a> {
     /// Reads the arguments of SORT.
     pub(super) fn parse(args: &[&'a [u8]]) -> Result<Self, Reply> {
         Self::read(args, true)
@@ -92,7 +92,7 @@ impl<'a> Options<'a> {
 
 /// Returns the option with which a call reads other keys, if there is one.
 pub(super) fn pattern_option(args: &[&[u8]]) -> Option<&'static str> {
-    let options = Options::parse(args).ok()?;
+    let options = SortOptions::parse(args).ok()?;
     if options.by.is_some_and(|pattern| pattern.contains(&b'*')) {
         return Some("BY");
     }
@@ -108,7 +108,7 @@ pub(super) fn source_and_destination(args: &[&[u8]]) -> Vec<(usize, &'static str
 
 /// Refuses a call whose options may name a key outside the slot of the sorted key.
 pub(super) fn check_slots(args: &[&[u8]]) -> Result<(), Reply> {
-    let Ok(options) = Options::parse(args) else { return Ok(()) };
+    let Ok(options) = SortOptions::parse(args) else { return Ok(()) };
     let slot = slot_of(at(args, 0));
     let may_leave = |pattern: &[u8]| pattern_slot(pattern) != Some(slot);
     let option = if options.by.is_some_and(|by| until_nul(by).contains(&b'*') && may_leave(by)) {

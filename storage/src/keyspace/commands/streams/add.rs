@@ -49,7 +49,7 @@ impl Syntax {
 
 /// The options of XADD and XTRIM parsed so far.
 #[derive(Default)]
-struct Options<'a> {
+struct AddOptions<'a> {
     syntax: Syntax,
     no_stream: bool,
     retain: Option<Retain>,
@@ -59,7 +59,7 @@ struct Options<'a> {
     sender: Option<Sender<'a>>,
 }
 
-impl<'a> Options<'a> {
+impl<'a> AddOptions<'a> {
     /// Parses the option at a position. Returns the position after it, or `None` if there is no
     /// option.
     fn read(&mut self, args: &[&[u8]], place: usize) -> Result<Option<usize>, Reply> {
@@ -165,7 +165,7 @@ fn retain(is_length: bool, text: &[u8]) -> Result<Retain, Reply> {
 
 impl<'s, 'a> Added<'s, 'a> {
     pub(super) fn parse(args: &'s [&'a [u8]], syntax: Syntax) -> Result<Self, Reply> {
-        let mut options = Options { syntax, ..Options::default() };
+        let mut options = AddOptions { syntax, ..AddOptions::default() };
         let place = options.read_xadd(args)?;
         let id = args.get(place).map(|text| RequestedId::parse(text)).transpose()?;
         if options.sender.is_some() && id.is_some() && args[place] != b"*" && !syntax.is_replay {
@@ -250,21 +250,21 @@ pub(super) fn xtrim_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
 
 /// Returns the feature level that XADD needs. The options up to an invalid one count.
 pub(super) fn required_level(args: &[&[u8]]) -> FeatureLevel {
-    let mut options = Options { syntax: Syntax::LATEST, ..Options::default() };
+    let mut options = AddOptions { syntax: Syntax::LATEST, ..AddOptions::default() };
     let _ = options.read_xadd(args);
     options.sender.map_or(v4_if(options.references.is_some()), |_| FeatureLevel::V6)
 }
 
 /// As [`required_level`], for XTRIM.
 pub(super) fn trim_level(args: &[&[u8]]) -> FeatureLevel {
-    let mut options = Options { syntax: Syntax::LATEST, ..Options::default() };
+    let mut options = AddOptions { syntax: Syntax::LATEST, ..AddOptions::default() };
     let _ = options.read_xtrim(args);
     v4_if(options.references.is_some())
 }
 
 /// Parses the arguments of XTRIM.
 pub(super) fn trim(args: &[&[u8]], syntax: Syntax) -> Result<Trim, Reply> {
-    let mut options = Options { syntax, ..Options::default() };
+    let mut options = AddOptions { syntax, ..AddOptions::default() };
     options.read_xtrim(args)?;
     options.trim(true)?.ok_or(SYNTAX)
 }

@@ -32,9 +32,8 @@ fn check_group(writer: &Writer<'_>, key: &[u8], name: &[u8]) -> Result<(), Reply
     stream.and_then(|stream| stream.group(name)).map(drop).ok_or_else(|| no_group(key, name, ""))
 }
 
-/// The options of XCLAIM.
 #[derive(Debug, Default)]
-struct Options {
+struct ClaimOptions {
     is_forced: bool,
     is_just_id: bool,
     /// The delivery time to record.
@@ -44,7 +43,7 @@ struct Options {
     last_id: Id,
 }
 
-impl Options {
+impl ClaimOptions {
     /// Parses the options that follow the IDs.
     fn parse(args: &[&[u8]], now: u64) -> Result<Self, Reply> {
         let mut options = Self::default();
@@ -104,7 +103,7 @@ pub(super) fn xclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
     let min_idle = min_idle(args.at(3), "XCLAIM")?;
     let ids: Vec<Id> = args.from(4).iter().map_while(|text| id::parse(text, 0).ok()).collect();
     let (now, is_v4, is_replay) = (writer.now, is_v4(writer.database.cluster()), is_replay(writer));
-    let options = Options::parse(args.from(4 + ids.len()), now)?;
+    let options = ClaimOptions::parse(args.from(4 + ids.len()), now)?;
     let (time, level) = (options.time(now, is_replay), writer.database.cluster().level);
     edit_group(writer, key, name, |stream| {
         let (mut claimed, mut sharer) = (Vec::new(), Sharer::default());
@@ -149,7 +148,7 @@ fn claimed<'a, 's, 'k>(
     let rest = args.get(4..)?;
     let count = rest.iter().take_while(|text| id::parse(text, 0).is_ok()).count();
     let (ids, options) = rest.split_at(count);
-    let is_just_id = Options::parse(options, reader.now).ok()?.is_just_id;
+    let is_just_id = ClaimOptions::parse(options, reader.now).ok()?.is_just_id;
     Some((reader.kind::<Stream>(at(args, 0)).ok()??, ids)).filter(|_| !is_just_id)
 }
 

@@ -34,12 +34,12 @@ pub(super) fn xdel(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Re
 }
 
 /// The options of XDELEX and XACKDEL.
-struct Call<'s, 'a> {
+struct DeleteOptions<'s, 'a> {
     references: References,
     ids: &'s [&'a [u8]],
 }
 
-impl<'s, 'a> Call<'s, 'a> {
+impl<'s, 'a> DeleteOptions<'s, 'a> {
     fn parse(mut args: &'s [&'a [u8]]) -> Result<Self, Reply> {
         let (mut given, mut ids) = (None, None);
         while let [option, rest @ ..] = args {
@@ -89,7 +89,7 @@ impl<'s, 'a> Call<'s, 'a> {
 pub(super) fn xdelex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let key = args.at(0);
     let exists = writer.kind::<Stream>(key)?.is_some();
-    let call = Call::parse(args.from(1))?;
+    let call = DeleteOptions::parse(args.from(1))?;
     if !exists {
         return Ok(call.all_missing());
     }
@@ -107,7 +107,7 @@ pub(super) fn xdelex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
 pub(super) fn xackdel(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (key, name) = (args.at(0), args.at(1));
     let exists = writer.kind::<Stream>(key)?.is_some_and(|stream| stream.group(name).is_some());
-    let call = Call::parse(args.from(2))?;
+    let call = DeleteOptions::parse(args.from(2))?;
     if !exists {
         return Ok(call.all_missing());
     }

@@ -1,7 +1,7 @@
 //! XREADGROUP: delivers new, pending or idle entries to a consumer.
 
 use super::common::{cost, cost_from, count_again, edit_group, entry_reply, is_v4, no_group};
-use super::read::Call;
+use super::read::ReadArgs;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::PART;
@@ -50,7 +50,7 @@ pub(crate) fn missing_group(key: &[u8], group: &[u8]) -> Reply {
 
 /// Estimates the work that CLAIM needs to find idle entries.
 pub(super) fn claim_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    let call = Call::parse(args, true, true).ok()?;
+    let call = ReadArgs::parse(args, true, true).ok()?;
     let ([name, _], min_idle_ms) = (call.group?, call.min_idle_ms?);
     let latest = reader.expiry_time.saturating_sub(min_idle_ms);
     let work = |(key, _)| reader.kind::<Stream>(key).ok()??.idle_work(name, latest, call.count);
@@ -59,7 +59,7 @@ pub(super) fn claim_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
 
 pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let is_v4 = is_v4(writer.database.cluster());
-    let call = Call::parse(args.from(0), true, is_v4)?;
+    let call = ReadArgs::parse(args.from(0), true, is_v4)?;
     call.check_timeout(&writer.reader())?;
     let [name, consumer] = call.group.unwrap_or_default();
     let mut wanted = Vec::new();
@@ -77,7 +77,7 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
             let history = History { is_v4, ..stream.history() };
             let (mut group, entries) = stream.group_mut(name)?;
             let (group, call) = (&mut *group, &call);
-            let reply = Entries { budget, ..Entries::default() };
+            let reply = StreamReply { budget, ..StreamReply::default() };
             let mut reading =
                 Reading { group, entries, history, call, consumer, now, level, reply };
             if is_v4 {
@@ -102,7 +102,7 @@ pub(super) fn xreadgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
 
 /// Estimates the working memory of XREADGROUP if nothing but COUNT limits it.
 pub(super) fn group_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    let call = Call::parse(args, true, true).ok()?;
+    let call = ReadArgs::parse(args, true, true).ok()?;
     let [name, consumer] = call.group?;
     let costs = call.streams().filter_map(|(key, id)| {
         let stream = reader.kind::<Stream>(key).ok()??;
@@ -120,9 +120,8 @@ pub(super) fn group_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     costs.reduce(usize::saturating_add)
 }
 
-/// The reply for one stream.
 #[derive(Default)]
-struct Entries {
+struct StreamReply {
     all: Vec<Reply>,
     sharer: Sharer,
     spent: usize,
@@ -130,7 +129,7 @@ struct Entries {
     budget: usize,
 }
 
-impl Entries {
+impl StreamReply {
     /// Adds an entry. `claim` is its idle time and delivery count, which a read with CLAIM shows.
     fn push(&mut self, piece: &Piece<'_>, claim: Option<[i64; 2]>) {
         let mut reply = entry_reply(piece, &mut self.sharer);
@@ -147,11 +146,11 @@ struct Reading<'a> {
     group: &'a mut Group,
     entries: &'a Sequence,
     history: History,
-    call: &'a Call<'a, 'a>,
+    call: &'a ReadArgs<'a, 'a>,
     consumer: &'a [u8],
     now: u64,
     level: FeatureLevel,
-    reply: Entries,
+    reply: StreamReply,
 }
 
 impl Reading<'_> {

@@ -51,15 +51,14 @@ pub(super) fn work(args: &[&[u8]], _: usize) -> usize {
     if deletes { usize::MAX } else { 0 }
 }
 
-/// The options of XGROUP.
-pub(super) struct Call {
+pub(super) struct GroupOptions {
     subcommand: &'static str,
     /// MKSTREAM: creates a missing stream.
     makes_stream: bool,
     entries_read: Option<i64>,
 }
 
-impl Call {
+impl GroupOptions {
     pub(super) fn parse(args: &[&[u8]]) -> Result<Self, Reply> {
         let subcommand = container::subcommand("xgroup", XGROUP, args)?.short_name();
         let mut call = Self { subcommand, makes_stream: false, entries_read: None };
@@ -99,7 +98,7 @@ fn wrong_arguments(args: &[&[u8]]) -> Reply {
 }
 
 pub(super) fn xgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let call = Call::parse(args.from(0))?;
+    let call = GroupOptions::parse(args.from(0))?;
     let (key, name) = (args.at(1), args.at(2));
     let stream = writer.kind::<Stream>(key)?;
     if stream.is_none() && !call.makes_stream {
@@ -130,7 +129,7 @@ pub(super) fn xgroup(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
     }
 }
 
-fn create(writer: &mut Writer<'_>, args: &Args<'_>, call: &Call) -> Result<Reply, Reply> {
+fn create(writer: &mut Writer<'_>, args: &Args<'_>, call: &GroupOptions) -> Result<Reply, Reply> {
     let (key, name) = (args.at(1), args.at(2));
     let stream = writer.kind::<Stream>(key)?;
     let last_id = match args.at(3) {
@@ -159,7 +158,7 @@ fn destroy(writer: &mut Writer<'_>, key: &[u8], name: &[u8]) -> Result<Reply, Re
     Ok(Reply::Integer(1))
 }
 
-fn set_id(writer: &mut Writer<'_>, args: &Args<'_>, call: &Call) -> Result<Reply, Reply> {
+fn set_id(writer: &mut Writer<'_>, args: &Args<'_>, call: &GroupOptions) -> Result<Reply, Reply> {
     let given = match args.at(3) {
         b"$" => None,
         text => Some(id::parse_any(text, 0)?),

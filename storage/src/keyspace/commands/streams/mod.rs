@@ -102,7 +102,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .since("5.0.0")
         .contains(groups::XGROUP)
         .work(groups::work)
-        .validated_by(|args| groups::Call::parse(args).map(drop))
+        .validated_by(|args| groups::GroupOptions::parse(args).map(drop))
         .dry_run_if(ANY),
     Spec::write_key(332, "xidmprecord", 5, producers::xidmprecord)
         .with(&[F::DENYOOM, F::FAST])
@@ -149,7 +149,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .delivery_scratch(deliver::group_cost)
         .since("5.0.0")
         .gated_before_log(read::required_level)
-        .validated_by(|args| read::Call::parse(args, true, true).map(drop)),
+        .validated_by(|args| read::ReadArgs::parse(args, true, true).map(drop)),
     Spec::read_key(326, "xrevrange", -4, xrevrange)
         .demand(Demand::Checked(|reader, args| range_cost(reader, args, true)))
         .work(read::range_work)

@@ -29,7 +29,7 @@ pub(super) fn xack(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Re
 }
 
 /// Which pending entries XPENDING lists.
-struct Listing<'a> {
+struct PendingFilter<'a> {
     idle: i64,
     start: Id,
     end: Id,
@@ -37,7 +37,7 @@ struct Listing<'a> {
     consumer: Option<&'a [u8]>,
 }
 
-impl<'a> Listing<'a> {
+impl<'a> PendingFilter<'a> {
     /// Parses the arguments after the key and the group.
     fn parse(args: &[&'a [u8]]) -> Result<Option<Self>, Reply> {
         let (idle, rest) = match args {
@@ -64,9 +64,9 @@ pub(super) const LISTED: usize = 6 * PART;
 /// Returns the consumers or the pending entries that XPENDING visits.
 pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let group = reader.kind::<Stream>(args.first()?).ok()??.group(args.get(1)?)?;
-    Some(match Listing::parse(args.get(2..)?).ok()? {
+    Some(match PendingFilter::parse(args.get(2..)?).ok()? {
         None => group.consumers_len(),
-        Some(Listing { idle: ..=0, count, .. }) => count.min(group.pending().len()),
+        Some(PendingFilter { idle: ..=0, count, .. }) => count.min(group.pending().len()),
         Some(_) => group.pending().len(),
     })
 }
@@ -74,7 +74,8 @@ pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
 /// Returns the most working memory that XPENDING needs.
 pub(super) fn cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let group = reader.kind::<Stream>(args.first()?).ok()??.group(args.get(1)?)?;
-    let count = Listing::parse(args.get(2..)?).ok()?.map_or(group.consumers_len(), |it| it.count);
+    let count =
+        PendingFilter::parse(args.get(2..)?).ok()?.map_or(group.consumers_len(), |it| it.count);
     Some(count.min(group.pending().len()) * LISTED)
 }
 
@@ -83,7 +84,7 @@ pub(super) fn xpending(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Re
     if args.len() > 8 {
         return Err(SYNTAX);
     }
-    let listing = Listing::parse(args.from(2))?;
+    let listing = PendingFilter::parse(args.from(2))?;
     let group = reader.kind::<Stream>(key)?.and_then(|stream| stream.group(name));
     let group = group.ok_or_else(|| no_group(key, name, ""))?;
     Ok(match listing {
@@ -106,7 +107,11 @@ fn summary(group: &Group) -> Reply {
     Reply::Array(vec![number::reply(pending.len()), first, last, Reply::Array(consumers.collect())])
 }
 
-fn list(reader: &Reader<'_>, group: &Group, listing: &Listing<'_>) -> Result<Vec<Reply>, Reply> {
+fn list(
+    reader: &Reader<'_>,
+    group: &Group,
+    listing: &PendingFilter<'_>,
+) -> Result<Vec<Reply>, Reply> {
     let pending = match listing.consumer.map(|name| group.consumer(name)) {
         None => group.pending(),
         Some(Some(consumer)) => consumer.pending(),

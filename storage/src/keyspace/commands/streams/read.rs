@@ -14,7 +14,7 @@ use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::id::{self, Id};
 
 /// The arguments of XREAD or XREADGROUP.
-pub(super) struct Call<'s, 'a> {
+pub(super) struct ReadArgs<'s, 'a> {
     block_ms: Option<u64>,
     /// The most entries to return from each stream.
     pub(super) count: usize,
@@ -29,7 +29,7 @@ pub(super) struct Call<'s, 'a> {
     ids: &'s [&'a [u8]],
 }
 
-impl<'s, 'a> Call<'s, 'a> {
+impl<'s, 'a> ReadArgs<'s, 'a> {
     /// Reads the arguments of XREADGROUP, or of XREAD, which has fewer options.
     pub(super) fn parse(args: &'s [&'a [u8]], in_group: bool, is_v4: bool) -> Result<Self, Reply> {
         let mut call = Self {
@@ -189,14 +189,17 @@ pub(crate) fn pinned(reader: &Reader<'_>, args: &[&[u8]]) -> Vec<Vec<u8>> {
 }
 
 /// Parses a call of XREAD or XREADGROUP. Returns `None` if it is invalid.
-fn read_either<'s, 'a>(args: &'s [&'a [u8]]) -> Option<Call<'s, 'a>> {
-    Call::parse(args, false, true).or_else(|_| Call::parse(args, true, true)).ok()
+fn read_either<'s, 'a>(args: &'s [&'a [u8]]) -> Option<ReadArgs<'s, 'a>> {
+    ReadArgs::parse(args, false, true).or_else(|_| ReadArgs::parse(args, true, true)).ok()
 }
 
 /// A stream that XREAD reads: its key, and the first ID to return.
 type Source<'k, 'a> = (&'k [u8], &'a Stream, Id);
 
-fn sources<'k, 'a>(reader: &Reader<'a>, call: &Call<'_, 'k>) -> Result<Vec<Source<'k, 'a>>, Reply> {
+fn sources<'k, 'a>(
+    reader: &Reader<'a>,
+    call: &ReadArgs<'_, 'k>,
+) -> Result<Vec<Source<'k, 'a>>, Reply> {
     let mut wanted = Vec::new();
     for (key, id) in call.streams() {
         let stream = reader.kind::<Stream>(key)?;
@@ -223,12 +226,12 @@ fn cost_of(sources: &[Source<'_, '_>], count: usize) -> usize {
 
 /// Estimates the working memory of XREAD.
 pub(super) fn cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    let call = Call::parse(args, false, is_v4(reader.cluster)).ok()?;
+    let call = ReadArgs::parse(args, false, is_v4(reader.cluster)).ok()?;
     Some(cost_of(&sources(reader, &call).ok()?, call.count))
 }
 
 pub(super) fn xread(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let call = Call::parse(args.from(0), false, is_v4(reader.cluster))?;
+    let call = ReadArgs::parse(args.from(0), false, is_v4(reader.cluster))?;
     call.check_timeout(reader)?;
     let wanted = sources(reader, &call)?;
     reader.check_read(cost_of(&wanted, call.count))?;

@@ -28,14 +28,14 @@ impl Count {
 }
 
 /// The arguments after the key and the group.
-struct Call {
+struct ReleaseArgs {
     count: Count,
     ids: Vec<Id>,
     /// FORCE: entries that are not pending become pending.
     is_forced: bool,
 }
 
-impl Call {
+impl ReleaseArgs {
     fn parse(args: &[&[u8]]) -> Result<Self, Reply> {
         let mut count = match upper(at(args, 0), &mut [0; 16]) {
             b"SILENT" => Count::Decrement,
@@ -85,7 +85,7 @@ pub(super) fn xnack(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, R
     if writer.kind::<Stream>(key)?.and_then(|stream| stream.group(name)).is_none() {
         return Err(no_group(key, name, ""));
     }
-    let (call, is_replay) = (Call::parse(args.from(2))?, is_replay(writer));
+    let (call, is_replay) = (ReleaseArgs::parse(args.from(2))?, is_replay(writer));
     edit_metadata(writer, key, |stream| {
         let (mut group, entries) = stream.group_mut(name).expect("the group was just found");
         let mut released = 0_usize;

@@ -21,7 +21,7 @@ enum Increment {
 
 /// The options, before their numbers are checked against each other.
 #[derive(Default)]
-struct Options<'a> {
+struct IncrementOptions<'a> {
     increment: Option<Increment>,
     lower: Option<&'a [u8]>,
     upper: Option<&'a [u8]>,
@@ -32,7 +32,7 @@ struct Options<'a> {
     keeps_ttl: bool,
 }
 
-impl<'a> Options<'a> {
+impl<'a> IncrementOptions<'a> {
     fn parse(args: &[&'a [u8]]) -> Result<Self, Reply> {
         let (mut options, mut args) = (Self::default(), args.iter().copied());
         while let Some(option) = args.next() {
@@ -185,7 +185,7 @@ fn float_reply(value: &Extended) -> Reply {
 }
 
 pub(super) fn validate(args: &[&[u8]]) -> Result<(), Reply> {
-    Options::parse(from(args, 1))?.resolve(ANY_TIME).map(drop)
+    IncrementOptions::parse(from(args, 1))?.resolve(ANY_TIME).map(drop)
 }
 
 /// Returns whether a call has a bound. A rate limiter's refusals then need no log entry.
@@ -194,7 +194,7 @@ pub(super) fn has_bound(args: &[&[u8]]) -> bool {
 }
 
 pub(super) fn increx(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let (key, options) = (args.at(0), Options::parse(args.from(1))?);
+    let (key, options) = (args.at(0), IncrementOptions::parse(args.from(1))?);
     let (addition, deadline) = options.resolve(writer.now)?;
     let old = writer.string(key)?;
     let old = old.as_ref().map_or(&b"0"[..], |old| old.as_bytes());

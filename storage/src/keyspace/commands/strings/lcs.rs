@@ -13,14 +13,14 @@ use crate::keyspace::spec::args::{Args, upper};
 use crate::keyspace::values::value::{Str, Value};
 
 #[derive(Default)]
-struct Options {
+struct LcsOptions {
     length: bool,
     matches: bool,
     with_match_length: bool,
     match_length_min: usize,
 }
 
-impl Options {
+impl LcsOptions {
     fn parse(args: &[&[u8]]) -> Result<Self, Reply> {
         let mut options = Self::default();
         let mut args = args.iter();
@@ -73,7 +73,7 @@ pub(super) fn lcs(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> 
     };
     let (a, b) = (string(args.at(0))?, string(args.at(1))?);
     let (a, b) = (a.map_or(&[][..], Str::as_bytes), b.map_or(&[][..], Str::as_bytes));
-    let options = Options::parse(args.from(2))?;
+    let options = LcsOptions::parse(args.from(2))?;
 
     let cells = (a.len() as u128 + 1) * (b.len() as u128 + 1);
     if cells * 4 > TABLE_BYTES_MAX {
@@ -81,7 +81,7 @@ pub(super) fn lcs(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> 
         return Err(Reply::error(text));
     }
     let watchdog = Watchdog::new(reader.supervisor);
-    let table = Table::new(a, b, &watchdog);
+    let table = LengthTable::new(a, b, &watchdog);
     watchdog.check()?;
     if options.length {
         return Ok(number::reply(table.length));
@@ -101,7 +101,7 @@ pub(super) fn lcs(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> 
 }
 
 /// The part of the length table that backtracking needs.
-struct Table {
+struct LengthTable {
     /// For each pair of bytes that differ: whether skipping the byte of `a` keeps the longer
     /// subsequence.
     up: Vec<u64>,
@@ -109,7 +109,7 @@ struct Table {
     length: u32,
 }
 
-impl Table {
+impl LengthTable {
     fn new(a: &[u8], b: &[u8], watchdog: &Watchdog<'_>) -> Self {
         let width = b.len();
         let mut up = vec![0u64; (a.len() * width).div_ceil(64)];

@@ -23,7 +23,6 @@ pub(super) fn decrby(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
     add(writer, args.at(0), decrement(args.from(0))?)
 }
 
-/// Parses the increment of INCRBY.
 pub(super) fn increment(args: &[&[u8]]) -> Result<i64, Reply> {
     integer(at(args, 1))
 }

@@ -14,7 +14,7 @@ use crate::keyspace::values::value::Str;
 
 /// The options of SET, MSETEX and GETEX.
 #[derive(Default)]
-struct Options<'a> {
+struct SetOptions<'a> {
     if_absent: bool,
     if_present: bool,
     comparison: Option<(Comparison, &'a [u8])>,
@@ -26,20 +26,20 @@ struct Options<'a> {
 
 /// The command whose options are read.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Command {
+enum SetCommand {
     Set(FeatureLevel),
     Msetex,
     Getex,
 }
 
-impl<'a> Options<'a> {
+impl<'a> SetOptions<'a> {
     #[inline(always)]
-    fn parse(args: &[&'a [u8]], command: Command) -> Result<Self, Reply> {
+    fn parse(args: &[&'a [u8]], command: SetCommand) -> Result<Self, Reply> {
         if args.is_empty() { Ok(Self::default()) } else { Self::parse_each(args, command) }
     }
 
-    fn parse_each(args: &[&'a [u8]], command: Command) -> Result<Self, Reply> {
-        let writes = command != Command::Getex;
+    fn parse_each(args: &[&'a [u8]], command: SetCommand) -> Result<Self, Reply> {
+        let writes = command != SetCommand::Getex;
         let mut options = Self::default();
         let mut args = args.iter();
         while let Some(option) = args.next() {
@@ -51,10 +51,10 @@ impl<'a> Options<'a> {
                 (b"XX", _) if writes && !options.if_absent && !compares => {
                     options.if_present = true
                 }
-                (b"GET", Command::Set(_)) => options.get = true,
+                (b"GET", SetCommand::Set(_)) => options.get = true,
                 (b"KEEPTTL", _) if writes && !has_ttl => options.keep_ttl = true,
-                (b"PERSIST", Command::Getex) if !has_ttl => options.persist = true,
-                (name @ [b'I', b'F', ..], Command::Set(level)) => {
+                (b"PERSIST", SetCommand::Getex) if !has_ttl => options.persist = true,
+                (name @ [b'I', b'F', ..], SetCommand::Set(level)) => {
                     options.parse_comparison(name, args.next().copied(), level)?;
                 }
                 (name, _) => options.parse_ttl(name, args.next().copied())?,
@@ -127,7 +127,7 @@ pub(super) fn has_condition(args: &[&[u8]]) -> bool {
 
 /// Returns the feature level that the options of SET need.
 pub(super) fn required_level(args: &[&[u8]]) -> FeatureLevel {
-    let parses = |level| Options::parse(from(args, 2), Command::Set(level)).is_ok();
+    let parses = |level| SetOptions::parse(from(args, 2), SetCommand::Set(level)).is_ok();
     let is_new = args.len() > 3 && !parses(FeatureLevel::V1) && parses(FeatureLevel::V4);
     if is_new { FeatureLevel::V4 } else { FeatureLevel::V1 }
 }
@@ -143,8 +143,8 @@ fn set_options<'a>(
     args: &[&'a [u8]],
     now: u64,
     level: FeatureLevel,
-) -> Result<(Options<'a>, Option<Deadline>), Reply> {
-    let options = Options::parse(from(args, 2), Command::Set(level))?;
+) -> Result<(SetOptions<'a>, Option<Deadline>), Reply> {
+    let options = SetOptions::parse(from(args, 2), SetCommand::Set(level))?;
     let deadline = options.ttl.map(|ttl| deadline(ttl, now, "set")).transpose()?;
     Ok((options, deadline))
 }
@@ -168,10 +168,9 @@ pub(super) fn set(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Rep
     })
 }
 
-/// The arguments of MSETEX.
 struct Msetex<'s, 'a> {
     pairs: &'s [[&'a [u8]; 2]],
-    options: Options<'a>,
+    options: SetOptions<'a>,
     deadline: Option<Deadline>,
 }
 
@@ -182,7 +181,7 @@ impl<'s, 'a> Msetex<'s, 'a> {
         let Some((pairs, options)) = from(args, 1).split_at_checked(2 * count) else {
             return Err(Reply::error("ERR wrong number of key-value pairs"));
         };
-        let options = Options::parse(options, Command::Msetex)?;
+        let options = SetOptions::parse(options, SetCommand::Msetex)?;
         let deadline = options.ttl.map(|ttl| deadline(ttl, now, "msetex")).transpose()?;
         Ok(Self { pairs: pairs.as_chunks().0, options, deadline })
     }
@@ -233,8 +232,8 @@ impl SetFor {
 }
 
 /// Parses the options of GETEX. Redis checks the TTL value only after it has found the key.
-fn getex_options<'a>(args: &[&'a [u8]]) -> Result<Options<'a>, Reply> {
-    Options::parse(from(args, 1), Command::Getex)
+fn getex_options<'a>(args: &[&'a [u8]]) -> Result<SetOptions<'a>, Reply> {
+    SetOptions::parse(from(args, 1), SetCommand::Getex)
 }
 
 pub(super) fn validate_getex(args: &[&[u8]]) -> Result<(), Reply> {

@@ -10,7 +10,7 @@ use crate::keyspace::values::zset::Zset;
 
 /// The arguments of ZADD or ZINCRBY.
 #[derive(Debug, Default)]
-pub(crate) struct Request<'a> {
+pub(crate) struct AddArgs<'a> {
     pub(crate) conditions: Conditions,
     /// CH: the reply counts changed members as well as new ones.
     pub(crate) counts_changed: bool,
@@ -32,7 +32,7 @@ pub(crate) struct Conditions {
     pub(crate) is_less: bool,
 }
 
-impl<'a> Request<'a> {
+impl<'a> AddArgs<'a> {
     /// Parses the arguments of ZADD or, if `adds` is set, of ZINCRBY. An increment that spells an
     /// option is parsed as that option.
     fn parse(args: &[&'a [u8]], adds: bool) -> Result<Self, Reply> {
@@ -146,18 +146,18 @@ impl Conditions {
 
 /// Validates the arguments of ZADD.
 pub(super) fn check_zadd(args: &[&[u8]]) -> Result<(), Reply> {
-    Request::parse(args, false).map(drop)
+    AddArgs::parse(args, false).map(drop)
 }
 
 pub(super) fn zadd(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    Request::parse(args.from(0), false)?.apply(writer, args.at(0))
+    AddArgs::parse(args.from(0), false)?.apply(writer, args.at(0))
 }
 
 /// Validates the arguments of ZINCRBY.
 pub(super) fn check_zincrby(args: &[&[u8]]) -> Result<(), Reply> {
-    Request::parse(args, true).map(drop)
+    AddArgs::parse(args, true).map(drop)
 }
 
 pub(super) fn zincrby(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    Request::parse(args.from(0), true)?.apply(writer, args.at(0))
+    AddArgs::parse(args.from(0), true)?.apply(writer, args.at(0))
 }

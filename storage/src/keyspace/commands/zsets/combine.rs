@@ -20,9 +20,8 @@ use crate::keyspace::spec::keys::numbered;
 use crate::keyspace::values::members;
 use crate::keyspace::values::zset::{Zset, compare};
 
-/// A set operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Operation {
+enum SetOperation {
     Union,
     Intersection,
     Difference,
@@ -50,7 +49,7 @@ enum Aggregate {
 pub(crate) type Members = Vec<(f64, Bytes)>;
 
 /// Sources and options.
-struct Request<'a> {
+struct CombineArgs<'a> {
     /// Each source with its weight.
     sources: Vec<(Source<'a>, f64)>,
     aggregate: Aggregate,
@@ -86,12 +85,12 @@ pub(super) fn required_level(args: &[&[u8]]) -> FeatureLevel {
     if options.windows(2).any(is_count) { FeatureLevel::V6 } else { FeatureLevel::V1 }
 }
 
-impl<'a> Request<'a> {
+impl<'a> CombineArgs<'a> {
     /// Reads arguments from the number of sources on.
     fn parse(
         reader: &Reader<'a>,
         args: &[&[u8]],
-        (operation, purpose): (Operation, Use),
+        (operation, purpose): (SetOperation, Use),
         command: &str,
     ) -> Result<Self, Reply> {
         let count = source_count(args, command)?;
@@ -100,7 +99,7 @@ impl<'a> Request<'a> {
         let sources: Vec<_> = keys.iter().map(source).collect::<Result<_, _>>()?;
         let aggregate = Aggregate::Sum;
         let mut request = Self { sources, aggregate, with_scores: false, limit: 0 };
-        let has_weights = operation != Operation::Difference && purpose != Use::Count;
+        let has_weights = operation != SetOperation::Difference && purpose != Use::Count;
         while let Some((option, rest)) = options.split_first() {
             options = match upper(option, &mut [0; 16]) {
                 b"WEIGHTS" if has_weights && rest.len() >= keys.len() => request.weigh(rest)?,
@@ -133,11 +132,11 @@ impl<'a> Request<'a> {
     }
 
     /// Computes the result of the operation.
-    fn members(&mut self, operation: Operation) -> Members {
+    fn members(&mut self, operation: SetOperation) -> Members {
         match operation {
-            Operation::Union => self.union(),
-            Operation::Intersection => self.intersection().collect(),
-            Operation::Difference => self.difference(),
+            SetOperation::Union => self.union(),
+            SetOperation::Intersection => self.intersection().collect(),
+            SetOperation::Difference => self.difference(),
         }
     }
 
@@ -237,10 +236,10 @@ pub(crate) fn in_order(mut members: Members) -> Members {
 fn combine_and_reply(
     reader: &Reader<'_>,
     args: &Args<'_>,
-    operation: Operation,
+    operation: SetOperation,
     command: &str,
 ) -> Result<Reply, Reply> {
-    let mut request = Request::parse(reader, args.from(0), (operation, Use::Show), command)?;
+    let mut request = CombineArgs::parse(reader, args.from(0), (operation, Use::Show), command)?;
     let members = in_order(request.members(operation)).into_iter();
     Ok(if request.with_scores {
         Reply::Pairs(
@@ -254,42 +253,42 @@ fn combine_and_reply(
 fn combine_and_store(
     writer: &mut Writer<'_>,
     args: &Args<'_>,
-    operation: Operation,
+    operation: SetOperation,
     command: &str,
 ) -> Result<Reply, Reply> {
     let reader = writer.reader();
-    let mut request = Request::parse(&reader, args.from(1), (operation, Use::Store), command)?;
+    let mut request = CombineArgs::parse(&reader, args.from(1), (operation, Use::Store), command)?;
     let zset = Zset::from_ordered(in_order(request.members(operation)));
     Ok(events::store(writer, EventClasses::ZSET, command, args.at(0), zset))
 }
 
 pub(super) fn zunion(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    combine_and_reply(reader, args, Operation::Union, "zunion")
+    combine_and_reply(reader, args, SetOperation::Union, "zunion")
 }
 
 pub(super) fn zinter(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    combine_and_reply(reader, args, Operation::Intersection, "zinter")
+    combine_and_reply(reader, args, SetOperation::Intersection, "zinter")
 }
 
 pub(super) fn zdiff(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    combine_and_reply(reader, args, Operation::Difference, "zdiff")
+    combine_and_reply(reader, args, SetOperation::Difference, "zdiff")
 }
 
 pub(super) fn zunionstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    combine_and_store(writer, args, Operation::Union, "zunionstore")
+    combine_and_store(writer, args, SetOperation::Union, "zunionstore")
 }
 
 pub(super) fn zinterstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    combine_and_store(writer, args, Operation::Intersection, "zinterstore")
+    combine_and_store(writer, args, SetOperation::Intersection, "zinterstore")
 }
 
 pub(super) fn zdiffstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    combine_and_store(writer, args, Operation::Difference, "zdiffstore")
+    combine_and_store(writer, args, SetOperation::Difference, "zdiffstore")
 }
 
 pub(super) fn zintercard(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let purpose = (Operation::Intersection, Use::Count);
-    let mut request = Request::parse(reader, args.from(0), purpose, "zintercard")?;
+    let purpose = (SetOperation::Intersection, Use::Count);
+    let mut request = CombineArgs::parse(reader, args.from(0), purpose, "zintercard")?;
     let limit = if request.limit == 0 { usize::MAX } else { request.limit };
     Ok(number::reply(request.intersection().take(limit).count()))
 }

@@ -172,7 +172,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
     Spec::read_key(287, "zscan", -3, zscan)
         .demand(Demand::Estimated(scan::members_cost))
         .since("2.8.0")
-        .gated(|args| scan::Target::Zset.required_level(args))
+        .gated(|args| scan::ScanTarget::Zset.required_level(args))
         .tips(&["nondeterministic_output"]),
     Spec::read_key(288, "zscore", 3, zscore).with(&[F::FAST]).since("1.2.0"),
     Spec::read(289, "zunion", -3, zunion)
@@ -325,7 +325,8 @@ fn zscan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let Some(zset) = reader.kind::<Zset>(args.at(0))? else {
         return Ok(scan::reply(0, Vec::new()));
     };
-    let options = scan::Options::parse(args.from(2), scan::Target::Zset, reader.cluster.level)?;
+    let options =
+        scan::ScanOptions::parse(args.from(2), scan::ScanTarget::Zset, reader.cluster.level)?;
     let (mut found, mut sharer) = (Vec::new(), Sharer::default());
     let text_of = match zset.ordered() {
         _ if reader.cluster.level.follows_redis_8_4() => shortest_text,

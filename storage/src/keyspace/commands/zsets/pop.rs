@@ -16,32 +16,32 @@ use crate::keyspace::values::zset::Zset;
 
 /// An end of a sorted set.
 #[derive(Clone, Copy, Debug)]
-enum End {
+enum PopEnd {
     Min,
     Max,
 }
 
 pub(super) fn zpopmin(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    pop_some(writer, args, End::Min)
+    pop_some(writer, args, PopEnd::Min)
 }
 
 pub(super) fn zpopmax(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    pop_some(writer, args, End::Max)
+    pop_some(writer, args, PopEnd::Max)
 }
 
 pub(super) fn bzpopmin(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    pop_one_of(writer, args, End::Min)
+    pop_one_of(writer, args, PopEnd::Min)
 }
 
 pub(super) fn bzpopmax(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    pop_one_of(writer, args, End::Max)
+    pop_one_of(writer, args, PopEnd::Max)
 }
 
 /// Removes members from an end, and returns them with their scores.
 fn pop(
     writer: &mut Writer<'_>,
     key: &[u8],
-    end: End,
+    end: PopEnd,
     count: usize,
 ) -> Result<Vec<(Reply, Reply)>, Reply> {
     if writer.kind::<Zset>(key)?.is_none() {
@@ -51,11 +51,11 @@ fn pop(
         let (len, mut sharer) = (zset.len(), Sharer::default());
         let count = count.min(len);
         let (places, popped): (_, Vec<_>) = match end {
-            End::Min => {
+            PopEnd::Min => {
                 let members = zset.iter(0..count);
                 (0..count, members.map(|member| pair(&member, &mut sharer)).collect())
             }
-            End::Max => {
+            PopEnd::Max => {
                 let members = zset.iter_back(len - count..len);
                 (len - count..len, members.map(|member| pair(&member, &mut sharer)).collect())
             }
@@ -65,15 +65,15 @@ fn pop(
     })?;
     if !popped.is_empty() {
         let event = match end {
-            End::Min => "zpopmin",
-            End::Max => "zpopmax",
+            PopEnd::Min => "zpopmin",
+            PopEnd::Max => "zpopmax",
         };
         events::notify_removal(writer, EventClasses::ZSET, event, key);
     }
     Ok(popped)
 }
 
-fn pop_some(writer: &mut Writer<'_>, args: &Args<'_>, end: End) -> Result<Reply, Reply> {
+fn pop_some(writer: &mut Writer<'_>, args: &Args<'_>, end: PopEnd) -> Result<Reply, Reply> {
     let count = pop_count(args.from(0))?;
     let popped = pop(writer, args.at(0), end, count.unwrap_or(1))?;
     // RESP3 nests the pairs only if a count was given.
@@ -88,7 +88,7 @@ pub(super) fn check_bzpop(args: &[&[u8]], level: FeatureLevel) -> Result<(), Rep
     check_timeout(args.last().copied().unwrap_or_default(), level)
 }
 
-fn pop_one_of(writer: &mut Writer<'_>, args: &Args<'_>, end: End) -> Result<Reply, Reply> {
+fn pop_one_of(writer: &mut Writer<'_>, args: &Args<'_>, end: PopEnd) -> Result<Reply, Reply> {
     check_bzpop(args.from(0), writer.database.cluster().level)?;
     let keys = args.from(0).split_last().map_or(&[][..], |(_, keys)| keys);
     let Some((key, popped)) = pop_first(writer, keys, end, 1)? else {
@@ -105,7 +105,7 @@ type Popped<'a> = (&'a [u8], Vec<(Reply, Reply)>);
 fn pop_first<'a>(
     writer: &mut Writer<'_>,
     keys: &[&'a [u8]],
-    end: End,
+    end: PopEnd,
     count: usize,
 ) -> Result<Option<Popped<'a>>, Reply> {
     for key in keys {
@@ -120,7 +120,7 @@ fn pop_first<'a>(
 /// The arguments of ZMPOP.
 pub(super) struct Many<'s, 'a> {
     keys: &'s [&'a [u8]],
-    end: End,
+    end: PopEnd,
     count: usize,
 }
 
@@ -128,8 +128,8 @@ impl<'s, 'a> Many<'s, 'a> {
     pub(super) fn parse(args: &'s [&'a [u8]]) -> Result<Self, Reply> {
         let (keys, rest) = counted(args)?;
         let end = match upper(at(rest, 0), &mut [0; 16]) {
-            b"MIN" => End::Min,
-            b"MAX" => End::Max,
+            b"MIN" => PopEnd::Min,
+            b"MAX" => PopEnd::Max,
             _ => return Err(SYNTAX),
         };
         let count = match from(rest, 1) {

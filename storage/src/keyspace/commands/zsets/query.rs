@@ -19,21 +19,20 @@ use crate::keyspace::values::zset::{Member, Zset};
 
 /// The options that a command's name implies. The arguments may set the others.
 #[derive(Clone, Copy, Default)]
-struct Form {
+struct RangeForm {
     by: Option<By>,
     is_back: Option<bool>,
     /// Whether the result is stored, and so always has scores.
     is_store: bool,
 }
 
-impl Form {
+impl RangeForm {
     const fn settled(by: By, is_back: bool) -> Self {
         Self { by: Some(by), is_back: Some(is_back), is_store: false }
     }
 }
 
-/// A parsed range query.
-struct Request<'a> {
+struct RangeQuery<'a> {
     range: Range<'a>,
     is_back: bool,
     offset: i64,
@@ -41,9 +40,9 @@ struct Request<'a> {
     with_scores: bool,
 }
 
-impl<'a> Request<'a> {
+impl<'a> RangeQuery<'a> {
     /// Reads the arguments from the key on.
-    fn parse(args: &[&'a [u8]], mut form: Form) -> Result<Self, Reply> {
+    fn parse(args: &[&'a [u8]], mut form: RangeForm) -> Result<Self, Reply> {
         let (mut offset, mut limit, mut with_scores) = (0, -1, false);
         let mut options = from(args, 3).iter();
         while let Some(option) = options.next() {
@@ -106,74 +105,75 @@ impl<'a> Request<'a> {
 }
 
 pub(super) fn zrange(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, Form::default())
+    show(reader, args, RangeForm::default())
 }
 
 pub(super) fn zrevrange(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, Form::settled(By::Rank, true))
+    show(reader, args, RangeForm::settled(By::Rank, true))
 }
 
 pub(super) fn zrangebyscore(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, Form::settled(By::Score, false))
+    show(reader, args, RangeForm::settled(By::Score, false))
 }
 
 pub(super) fn zrevrangebyscore(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, Form::settled(By::Score, true))
+    show(reader, args, RangeForm::settled(By::Score, true))
 }
 
 pub(super) fn zrangebylex(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, Form::settled(By::Name, false))
+    show(reader, args, RangeForm::settled(By::Name, false))
 }
 
 pub(super) fn zrevrangebylex(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, Form::settled(By::Name, true))
+    show(reader, args, RangeForm::settled(By::Name, true))
 }
 
 // The working memory of each range command.
 pub(super) const ZRANGE: Demand =
-    Demand::Checked(|reader, args| cost(reader, args, Form::default()));
+    Demand::Checked(|reader, args| cost(reader, args, RangeForm::default()));
 pub(super) const ZREVRANGE: Demand =
-    Demand::Checked(|reader, args| cost(reader, args, Form::settled(By::Rank, true)));
+    Demand::Checked(|reader, args| cost(reader, args, RangeForm::settled(By::Rank, true)));
 pub(super) const ZRANGEBYSCORE: Demand =
-    Demand::Checked(|reader, args| cost(reader, args, Form::settled(By::Score, false)));
+    Demand::Checked(|reader, args| cost(reader, args, RangeForm::settled(By::Score, false)));
 pub(super) const ZREVRANGEBYSCORE: Demand =
-    Demand::Checked(|reader, args| cost(reader, args, Form::settled(By::Score, true)));
+    Demand::Checked(|reader, args| cost(reader, args, RangeForm::settled(By::Score, true)));
 pub(super) const ZRANGEBYLEX: Demand =
-    Demand::Checked(|reader, args| cost(reader, args, Form::settled(By::Name, false)));
+    Demand::Checked(|reader, args| cost(reader, args, RangeForm::settled(By::Name, false)));
 pub(super) const ZREVRANGEBYLEX: Demand =
-    Demand::Checked(|reader, args| cost(reader, args, Form::settled(By::Name, true)));
+    Demand::Checked(|reader, args| cost(reader, args, RangeForm::settled(By::Name, true)));
 
-fn cost(reader: &Reader<'_>, args: &[&[u8]], form: Form) -> Option<usize> {
+fn cost(reader: &Reader<'_>, args: &[&[u8]], form: RangeForm) -> Option<usize> {
     // For a small set, a bound is good enough and saves the search.
     const FEW: usize = 128;
     let zset = reader.kind::<Zset>(at(args, 0)).ok()??;
     if zset.len() <= FEW {
         return Some(zset.len() * 2 * PART);
     }
-    let request = Request::parse(args, form).ok()?;
+    let request = RangeQuery::parse(args, form).ok()?;
     Some(request.cost(request.places(zset).len()))
 }
 
 // The work of each range command.
-pub(super) const ZRANGE_WORK: ElementCount = |reader, args| work(reader, args, Form::default());
+pub(super) const ZRANGE_WORK: ElementCount =
+    |reader, args| work(reader, args, RangeForm::default());
 pub(super) const ZRANGEBYSCORE_WORK: ElementCount =
-    |reader, args| work(reader, args, Form::settled(By::Score, false));
+    |reader, args| work(reader, args, RangeForm::settled(By::Score, false));
 pub(super) const ZREVRANGEBYSCORE_WORK: ElementCount =
-    |reader, args| work(reader, args, Form::settled(By::Score, true));
+    |reader, args| work(reader, args, RangeForm::settled(By::Score, true));
 pub(super) const ZRANGEBYLEX_WORK: ElementCount =
-    |reader, args| work(reader, args, Form::settled(By::Name, false));
+    |reader, args| work(reader, args, RangeForm::settled(By::Name, false));
 pub(super) const ZREVRANGEBYLEX_WORK: ElementCount =
-    |reader, args| work(reader, args, Form::settled(By::Name, true));
+    |reader, args| work(reader, args, RangeForm::settled(By::Name, true));
 
 /// Counts the members in range. In a set of long members, each counts several times.
-fn work(reader: &Reader<'_>, args: &[&[u8]], form: Form) -> Option<usize> {
+fn work(reader: &Reader<'_>, args: &[&[u8]], form: RangeForm) -> Option<usize> {
     let zset = reader.kind::<Zset>(at(args, 0)).ok()??;
     let weight = zset.footprint().checked_div(zset.len())? / BYTES_PER_ELEMENT;
-    Some(Request::parse(args, form).ok()?.places(zset).len() * weight.max(1))
+    Some(RangeQuery::parse(args, form).ok()?.places(zset).len() * weight.max(1))
 }
 
-fn show(reader: &Reader<'_>, args: &Args<'_>, form: Form) -> Result<Reply, Reply> {
-    let request = Request::parse(args.from(0), form)?;
+fn show(reader: &Reader<'_>, args: &Args<'_>, form: RangeForm) -> Result<Reply, Reply> {
+    let request = RangeQuery::parse(args.from(0), form)?;
     let Some(zset) = reader.kind::<Zset>(args.at(0))? else { return Ok(Reply::Array(Vec::new())) };
     let places = request.places(zset);
     reader.check_read(request.cost(places.len()))?;
@@ -200,8 +200,8 @@ pub(super) fn pair(member: &Member<'_>, sharer: &mut Sharer) -> (Reply, Reply) {
 }
 
 /// Reads the arguments of ZRANGESTORE.
-fn to_be_stored<'a>(args: &[&'a [u8]]) -> Result<Request<'a>, Reply> {
-    Request::parse(from(args, 1), Form { is_store: true, ..Form::default() })
+fn to_be_stored<'a>(args: &[&'a [u8]]) -> Result<RangeQuery<'a>, Reply> {
+    RangeQuery::parse(from(args, 1), RangeForm { is_store: true, ..RangeForm::default() })
 }
 
 /// Validates the arguments of ZRANGESTORE.

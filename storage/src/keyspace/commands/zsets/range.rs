@@ -18,7 +18,6 @@ pub(super) enum By {
     Name,
 }
 
-/// A range of members.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Range<'a> {
     /// A range of ranks. Negative ranks count from the end.
@@ -29,7 +28,6 @@ pub(super) enum Range<'a> {
     Name(NameBound<'a>, NameBound<'a>),
 }
 
-/// A bound of a score range.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ScoreBound {
     score: f64,

@@ -29,7 +29,6 @@ pub(super) fn source_members<'a>(reader: &Reader<'a>, key: &[u8]) -> Result<Sour
 }
 
 impl<'a> Source<'a> {
-    /// Returns the number of members.
     pub(super) fn len(self) -> usize {
         match self {
             Self::Missing => 0,
@@ -38,7 +37,6 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Returns the score of a member.
     pub(super) fn score(self, name: &[u8]) -> Option<f64> {
         match self {
             Self::Missing => None,

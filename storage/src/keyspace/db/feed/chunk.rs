@@ -32,7 +32,7 @@ impl Entry<'_> {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum ValueForm {
     None,
     Inline,
     Shared,
@@ -40,7 +40,7 @@ enum Form {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Record {
+struct FeedRecord {
     revision: Index,
     sequence: u32,
     /// The offset of the key in `bytes`. An inline value follows it.
@@ -50,12 +50,12 @@ struct Record {
     value: u32,
     /// `None` for a reset.
     kind: Option<EventKind>,
-    form: Form,
+    form: ValueForm,
     type_index: u8,
     db: DbIndex,
 }
 
-impl Record {
+impl FeedRecord {
     fn position(&self) -> Position {
         Position { revision: self.revision, sequence: self.sequence }
     }
@@ -64,7 +64,7 @@ impl Record {
 /// Entries in order of position.
 #[derive(Debug, Default)]
 pub(super) struct Chunk {
-    records: Vec<Record>,
+    records: Vec<FeedRecord>,
     bytes: Vec<u8>,
     shared: Vec<Bytes>,
     weight: usize,
@@ -81,14 +81,13 @@ impl Chunk {
     }
 
     pub(super) fn last_position(&self) -> Option<Position> {
-        self.records.last().map(Record::position)
+        self.records.last().map(FeedRecord::position)
     }
 
     pub(super) fn last(&self) -> Option<(DbIndex, Entry<'_>)> {
         self.records.last().map(|record| self.decode(record))
     }
 
-    /// Returns the entries after a position.
     pub(super) fn after(&self, position: Position) -> impl Iterator<Item = (DbIndex, Entry<'_>)> {
         let first = self.records.partition_point(|record| record.position() <= position);
         self.records[first..].iter().map(|record| self.decode(record))
@@ -97,14 +96,14 @@ impl Chunk {
     #[inline(always)]
     pub(super) fn push(&mut self, db: DbIndex, entry: Entry<'_>) {
         let Position { revision, sequence } = entry.position();
-        let mut record = Record {
+        let mut record = FeedRecord {
             revision,
             sequence,
             start: self.bytes.len() as u32,
             key_len: 0,
             value: 0,
             kind: None,
-            form: Form::None,
+            form: ValueForm::None,
             type_index: 0,
             db,
         };
@@ -114,15 +113,15 @@ impl Chunk {
             (record.kind, record.key_len) = (Some(event.kind), event.key.len() as u32);
             self.bytes.extend_from_slice(event.key);
             (record.form, record.value) = match event.value {
-                EventValue::None => (Form::None, 0),
-                EventValue::Omitted => (Form::Omitted, 0),
+                EventValue::None => (ValueForm::None, 0),
+                EventValue::Omitted => (ValueForm::Omitted, 0),
                 EventValue::Inline(value) => {
                     self.bytes.extend_from_slice(value);
-                    (Form::Inline, value.len() as u32)
+                    (ValueForm::Inline, value.len() as u32)
                 }
                 EventValue::Shared(value) => {
                     self.shared.push(value.clone());
-                    (Form::Shared, self.shared.len() as u32 - 1)
+                    (ValueForm::Shared, self.shared.len() as u32 - 1)
                 }
             };
         }
@@ -140,7 +139,7 @@ impl Chunk {
         {
             self.weight += other.weight_of(&record);
             record.start = record.start - from + base;
-            if record.form == Form::Shared {
+            if record.form == ValueForm::Shared {
                 self.shared.push(other.shared[record.value as usize].clone());
                 record.value = self.shared.len() as u32 - 1;
             }
@@ -158,7 +157,7 @@ impl Chunk {
         let Some(record) = self.records.pop() else { return };
         self.weight -= self.weight_of(&record);
         self.bytes.truncate(record.start as usize);
-        if record.form == Form::Shared {
+        if record.form == ValueForm::Shared {
             self.shared.pop();
         }
     }
@@ -178,8 +177,8 @@ impl Chunk {
         self.weight = 0;
     }
 
-    /// Moves the contents into a new chunk with little spare capacity. `self` keeps room for as
-    /// much.
+    /// Moves the contents into a new chunk with little spare capacity. `self` gets empty buffers of
+    /// about the same size.
     pub(super) fn take(&mut self) -> Self {
         fn fitted<T: Copy>(buffer: &mut Vec<T>) -> Vec<T> {
             let len = buffer.len();
@@ -190,23 +189,23 @@ impl Chunk {
         Self { records: fitted(&mut self.records), bytes: fitted(&mut self.bytes), shared, weight }
     }
 
-    fn weight_of(&self, record: &Record) -> usize {
+    fn weight_of(&self, record: &FeedRecord) -> usize {
         let value = match record.form {
-            Form::Shared => self.shared[record.value as usize].len(),
-            Form::None | Form::Inline | Form::Omitted => record.value as usize,
+            ValueForm::Shared => self.shared[record.value as usize].len(),
+            ValueForm::None | ValueForm::Inline | ValueForm::Omitted => record.value as usize,
         };
-        (size_of::<Record>() + record.key_len as usize + value).max(EVENT_BYTES_MIN)
+        (size_of::<FeedRecord>() + record.key_len as usize + value).max(EVENT_BYTES_MIN)
     }
 
-    fn decode(&self, record: &Record) -> (DbIndex, Entry<'_>) {
+    fn decode(&self, record: &FeedRecord) -> (DbIndex, Entry<'_>) {
         let position = record.position();
         let Some(kind) = record.kind else { return (record.db, Entry::Reset(position)) };
         let (key, rest) = self.bytes[record.start as usize..].split_at(record.key_len as usize);
         let value = match record.form {
-            Form::None => EventValue::None,
-            Form::Omitted => EventValue::Omitted,
-            Form::Inline => EventValue::Inline(&rest[..record.value as usize]),
-            Form::Shared => EventValue::Shared(&self.shared[record.value as usize]),
+            ValueForm::None => EventValue::None,
+            ValueForm::Omitted => EventValue::Omitted,
+            ValueForm::Inline => EventValue::Inline(&rest[..record.value as usize]),
+            ValueForm::Shared => EventValue::Shared(&self.shared[record.value as usize]),
         };
         let type_name = TYPE_NAMES[usize::from(record.type_index)];
         (record.db, Entry::Event(Event { position, kind, key, type_name, value }))

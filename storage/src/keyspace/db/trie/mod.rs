@@ -42,7 +42,7 @@ const LEAF_ITEMS_MAX: usize = 32;
 const LEAF_ITEMS_MORE: usize = 4;
 /// A leaf that shrinks to this size tries to merge with its siblings.
 const LEAF_ITEMS_FEW: usize = 2;
-/// About the size of the nodes that a write copies in a large, shared trie.
+/// The approximate bytes of trie nodes that one write copies in a large, shared trie.
 const PATH_BYTES: usize = 512;
 
 /// The trie of all items. A clone is an O(1) snapshot.
@@ -50,9 +50,9 @@ const PATH_BYTES: usize = 512;
 pub(crate) struct Store {
     root: Node,
     len: usize,
-    /// The sum of [`Item::footprint`], and that of `cache`.
+    /// The sum of [`Item::footprint`] over all items, plus the footprint of `cache`.
     footprint: usize,
-    /// Estimates the most bytes that writes have unshared from a clone since this was last reset.
+    /// An upper estimate of the bytes that copy-on-write has duplicated since the last fork.
     pub(super) rewritten_bytes: usize,
     /// Present if keys of this store may be evicted.
     pub(crate) cache: Option<Box<CacheIndex>>,
@@ -61,9 +61,7 @@ pub(crate) struct Store {
 /// The state of a key before it was overwritten.
 #[derive(Debug, Default)]
 pub(crate) struct Replaced {
-    /// The key's position.
     pub(crate) position: u64,
-    /// Whether the key did not exist.
     pub(crate) is_new: bool,
     /// The key's deadline.
     pub(crate) deadline: Option<u64>,
@@ -82,7 +80,6 @@ enum Node {
 }
 
 impl Store {
-    /// Returns the number of items.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -91,7 +88,6 @@ impl Store {
         self.footprint as u64
     }
 
-    /// Returns the item of a key.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Item> {
         self.get_at(hash::position(key), key)
     }
@@ -157,7 +153,6 @@ impl Store {
         self.rewritten_bytes = self.rewritten_bytes.saturating_add(after.max(PATH_BYTES));
     }
 
-    /// Returns the item of a key for modification.
     fn get_mut(&mut self, key: &[u8]) -> Option<&mut Item> {
         let position = hash::position(key);
         // Look up first, so that a missing key copies no shared nodes.
@@ -194,7 +189,6 @@ impl Store {
         })
     }
 
-    /// Creates or overwrites a key.
     pub(crate) fn put(&mut self, key: &[u8], written: Written<'_>) -> Replaced {
         self.put_at(hash::position(key), key, written)
     }
@@ -245,7 +239,6 @@ impl Store {
         }
     }
 
-    /// Removes a key, and returns its item.
     pub(crate) fn remove(&mut self, key: &[u8]) -> Option<Item> {
         self.remove_at(hash::position(key), key)
     }

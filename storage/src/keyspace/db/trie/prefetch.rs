@@ -27,7 +27,6 @@ pub(crate) fn prefetch(store: &Store, positions: &[u64]) {
     std::hint::black_box(neighbours ^ records);
 }
 
-/// A look-up in progress.
 #[derive(Clone, Copy)]
 struct Lookup<'a> {
     position: u64,

@@ -36,7 +36,7 @@ impl Store {
 }
 
 impl Node {
-    /// The targets are sorted, and belong below this node.
+    /// Returns a copy of this node without `targets`, which must be sorted and in its subtree.
     fn without<'a>(
         &'a self,
         mut targets: &[Target<'_>],
@@ -86,7 +86,7 @@ fn retained<'a>(
             None => kept.push(item),
         }
     }
-    // Prefetch the records: cloning increments them atomically, which serializes cache misses.
+    // Prefetch the records: the atomic reference counting of a clone serializes cache misses.
     black_box(kept.iter().fold(0, |read, item| read ^ item.version()));
     kept.into_iter().cloned().collect()
 }

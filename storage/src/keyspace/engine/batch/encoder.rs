@@ -24,7 +24,7 @@ pub(super) struct Encoder {
     reads: Vec<u8>,
     /// Space for the header, then the commands from the first write on. Empty without a write.
     entry: Vec<u8>,
-    /// The number of commands. For a joined batch, that of its steps.
+    /// The number of commands. For a joined batch, the total over its steps.
     pub(super) len: usize,
     /// The database of the next command, and of the last one in the current buffer.
     db: DbIndex,
@@ -33,7 +33,7 @@ pub(super) struct Encoder {
 }
 
 impl Encoder {
-    /// Adds a command of `bytes` without its arguments, and returns the buffer for them.
+    /// Starts a command of `bytes` in total. Returns the buffer to append its arguments to.
     #[inline]
     pub(super) fn begin(&mut self, spec: &Spec, args: &[&[u8]], bytes: usize) -> &mut Vec<u8> {
         let bytes = if bytes < Batch::LARGE_BYTES { bytes } else { bytes + SPARE_BYTES };

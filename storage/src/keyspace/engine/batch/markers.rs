@@ -9,7 +9,8 @@ use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::engine::blocking::waits::BlockedCall;
 use crate::keyspace::engine::entry::Prelude;
 
-/// The owned form of a [`Prelude`]. A batch with an ID or a key has no leading reads.
+/// The owned form of a [`Prelude`]. A batch with a deduplication ID or an idempotency key has no
+/// leading reads.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Markers {
     dedup_id: Option<DedupId>,
@@ -28,6 +29,7 @@ impl Markers {
     }
 }
 
+#[doc(hidden)]
 impl Batch {
     /// Makes a complete batch safe to retry, from feature level 3 on: a duplicate gets the replies
     /// of the first execution. A batch without writes is left as it is.

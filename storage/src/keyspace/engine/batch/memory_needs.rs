@@ -54,7 +54,8 @@ impl MemoryNeeds {
         self.has_costly_write || self.held_copies > 0
     }
 
-    /// Returns whether a limit that Redis lacks may refuse a command without a rollback at apply.
+    /// Returns whether a command may fail on a limit that Redis lacks, in a case where apply would
+    /// not roll back the rest of its transaction. See `engine::own_limits`.
     pub(crate) fn may_reach_own_limit(&self, has_reads: bool, value_bytes_max: u32) -> bool {
         /// A demand up to this size is far below the working memory of any node.
         const SAFE_DEMAND_BYTES: usize = 1 << 20;

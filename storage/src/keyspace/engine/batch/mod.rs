@@ -69,14 +69,12 @@ impl Batch {
         Self::default()
     }
 
-    /// Returns a batch of the one internal command with this ID.
     pub(super) fn of_id(id: u16, args: &[&[u8]]) -> Self {
         let mut batch = Self::new();
         batch.push(by_id(id).expect("internal commands are in the table"), args);
         batch
     }
 
-    /// Returns a batch of the one internal command with this name.
     pub(super) fn of_name(name: &str, args: &[&[u8]]) -> Self {
         Self::of_id(internal(name).expect("internal commands are in the table").id, args)
     }
@@ -113,7 +111,7 @@ impl Batch {
         Pieces { buffer: self.begin_command(spec, args), args, copied: 0 }
     }
 
-    /// Adds a command without its arguments, and returns the buffer for them.
+    /// Starts a command. Returns the buffer to append its arguments to.
     #[inline]
     fn begin_command(&mut self, spec: &'static Spec, args: &[&[u8]]) -> &mut Vec<u8> {
         assert!(!spec.is_session(), "a session command cannot be added to a batch");

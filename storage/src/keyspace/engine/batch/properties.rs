@@ -36,6 +36,7 @@ impl Properties {
     }
 }
 
+#[doc(hidden)]
 impl Batch {
     /// Returns whether the leader must run the batch on a fork and log only its effects, whatever
     /// the keys hold. This is true of a batch with scripts, and of a [joined](Batch::join) batch.
@@ -70,7 +71,7 @@ impl Batch {
         self.properties.may_be_no_op
     }
 
-    /// Returns whether the batch may need enough working memory for a [`Reservation`].
+    /// Returns whether the batch may need so much working memory that it must reserve it first.
     #[must_use]
     pub fn may_need_reservation(&self) -> bool {
         self.memory.needs_estimate

@@ -13,7 +13,7 @@ use crate::types::{Index, Term};
 const LOGGED_READS_MAX: usize = 64;
 
 /// The place of an unanswered batch in the order of execution. Its client's next batch may
-/// [follow](Batch::follow) it.
+/// be submitted to run after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Position {
@@ -57,6 +57,7 @@ impl Routing {
     }
 }
 
+#[doc(hidden)]
 impl Batch {
     /// Returns whether the batch may be submitted before the one at `position` is answered.
     #[must_use]
@@ -65,7 +66,7 @@ impl Batch {
         let is_routed = self.is_forwardable() && self.is_plain();
         let Properties { has_scripts_or_steps, uses_indexes, .. } = self.properties;
         match position {
-            // Working memory is estimated from the keys as they are before that write.
+            // The estimate of working memory would miss the client's unapplied write.
             Position::Write(..) | Position::Read(_, 1..) if self.memory.needs_estimate => false,
             Position::Write(..) => is_local,
             // A script runs at once, so it could see an older state than the read.
@@ -73,7 +74,7 @@ impl Batch {
             Position::RoutedWrite(_, reads) => {
                 is_routed && (self.has_writes() || reads > 0 && self.len() <= LOGGED_READS_MAX)
             }
-            // A retry of the read would see the write.
+            // A retry of the earlier read would see this batch's writes.
             Position::RoutedRead(_) => is_routed && !self.has_writes(),
             Position::Logged(_) => false,
         }
@@ -97,7 +98,7 @@ impl Batch {
         self.routing.reservation.as_ref().is_some_and(|it| !it.is_empty())
     }
 
-    /// Makes the batch run after its client's previous one, and before the one that follows it. It
+    /// Orders this batch after its client's previous batch, which is at `position`. This batch
     /// writes nothing unless the earlier writes are done. [`Batch::can_follow`] must hold.
     #[inline]
     pub fn follow(&mut self, position: Option<Position>) {
@@ -120,7 +121,9 @@ impl Batch {
     pub(in crate::keyspace::engine) fn follows_write(&self) -> bool {
         matches!(self.predecessor(), Some(Position::Write(..) | Position::Read(_, 1..)))
     }
+}
 
+impl Batch {
     /// Sets the client ID, so that tracking can omit a client's own changes. It is not logged.
     pub fn set_origin(&mut self, origin: u64) {
         self.routing.origin = origin;
@@ -168,7 +171,7 @@ impl Batch {
     }
 
     /// Discards a transaction or a script that writes, if the replies would exceed this size by
-    /// [`Reply::bytes`](crate::keyspace::Reply::bytes). It is neither logged nor forwarded.
+    /// [`Reply::bytes`](crate::keyspace::Reply::bytes). The limit is neither logged nor forwarded.
     pub fn limit_reply_bytes(&mut self, bytes: usize) {
         self.routing.reply_limits.bytes = ReplyLimits::encode(bytes);
     }
@@ -188,7 +191,7 @@ impl Batch {
     }
 
     /// Lets the store answer only a prefix of a pipeline with reads and writes. The caller must
-    /// submit the rest. It is not logged.
+    /// submit the rest. This flag is not logged.
     pub fn allow_prefix(&mut self) {
         self.routing.allows_prefix = true;
     }

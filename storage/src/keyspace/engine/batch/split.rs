@@ -26,7 +26,7 @@ impl Batch {
         (may_end_early || self.may_be_shortened()) && !self.is_atomic && self.len() > 1
     }
 
-    /// Removes the first `count` commands of a [divisible](Batch::divisible) batch or a [`Step`].
+    /// Removes the first `count` commands of a [divisible](Batch::divisible) batch or of a step.
     pub fn skip(&mut self, count: usize) {
         if self.has_writes() {
             *self = self.rebuilt(count..self.len());
@@ -35,7 +35,8 @@ impl Batch {
         }
     }
 
-    /// Builds a batch of the commands in `kept`. They are re-encoded, as they may include no write.
+    /// Builds a batch of the commands in `kept`. They are encoded again, because reads that no
+    /// longer follow a write must move out of the log entry.
     pub(in crate::keyspace::engine) fn rebuilt(&self, kept: Range<usize>) -> Self {
         let mut rest = self.without_commands();
         let (mut args, mut position) = (Args::default(), 0);

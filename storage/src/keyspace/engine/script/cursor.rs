@@ -256,7 +256,7 @@ impl<'a> Cursor<'a> {
             return Ok(OUT_OF_MEMORY);
         }
         let reply = match host.call(spec, args) {
-            // At apply a transaction has one error for both kinds of memory.
+            // Match apply, where a transaction that lacks working memory gets the OOM error.
             Err(Aborted(error)) if is_atomic && error == scratch::NO_WORKING_MEMORY => {
                 return Err(Aborted(OUT_OF_MEMORY));
             }
@@ -309,8 +309,8 @@ impl<'a> Cursor<'a> {
         }
     }
 
-    /// Counts a reply. Returns whether the request should end before its command, because writes
-    /// would take long replies of read-only scripts into the log.
+    /// Adds up the replies of read-only scripts. Returns whether the request should end before the
+    /// current command, because its writes would put too many bytes of those replies into the log.
     fn would_log_reads(
         &mut self,
         spec: &Spec,
@@ -318,7 +318,8 @@ impl<'a> Cursor<'a> {
         has_written: bool,
         host: &Host<'_>,
     ) -> bool {
-        // With an idempotency key, even a request without writes is logged.
+        // Ending early does not help a request with an idempotency key: its replies are logged even
+        // if it has no writes.
         let is_forwarded =
             self.request.dedup_id().is_some() && self.request.idempotency_key().is_none();
         if is_forwarded && spec.is_scripting() && !has_written {

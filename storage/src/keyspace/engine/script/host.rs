@@ -33,7 +33,7 @@ const KEY_BYTES_MAX: usize = 64 << 10;
 const EFFECTS_BYTES: usize = 200;
 /// Effects that visit more elements state their cost in the entry.
 const CHEAP_ELEMENTS: usize = 1024;
-/// This much of a reply that apply builds counts as one element.
+/// In the cost of an entry, this many bytes of a reply that apply builds count as one element.
 pub(super) const REPLY_BYTES_PER_ELEMENT: usize = 256;
 
 /// Ends a script with this error reply, and discards all its writes. Lua code must not catch it.
@@ -59,7 +59,7 @@ pub struct Host<'a> {
     cost: usize,
     /// The seed of commands that are not recorded.
     read_seed: u64,
-    /// Enforces the timeouts of the reads that are not recorded.
+    /// Enforces the timeouts of the reads that are not logged as effects.
     pub(super) supervisor: Option<Arc<dyn Supervisor>>,
 }
 

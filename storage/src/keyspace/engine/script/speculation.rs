@@ -110,8 +110,8 @@ impl Speculation {
         }
     }
 
-    /// Releases all but the tip, so that the keyspace can apply the same entries in place. Returns
-    /// whether it may be [resumed](Speculation::resume). If not, drop it.
+    /// Drops the state kept for rollbacks, so that the keyspace can apply the same entries in
+    /// place. Returns whether this fork may be [resumed](Speculation::resume). If not, drop it.
     pub fn suspend(&mut self) -> bool {
         // A batch without effects advances imports on the fork only.
         let has_imports = self.base.iter().any(|base| !base.cluster().imports.is_empty());

@@ -29,15 +29,14 @@ use types::Encoding;
 /// The longest JSON text. Escapes can make it longer than its document's footprint.
 const TEXT_BYTES_MAX: usize = 2 * DOCUMENT_BYTES_MAX;
 
-/// Decodes one value.
 #[derive(Debug)]
 pub(super) struct Decoder {
     chunker: Chunker,
-    state: State,
+    state: DecoderState,
 }
 
 #[derive(Debug)]
-enum State {
+enum DecoderState {
     Start(Encoding),
     Collection(Box<CollectionDecoder>),
     Stream(Box<StreamDecoder>),
@@ -47,7 +46,7 @@ enum State {
 
 impl Decoder {
     pub(super) fn new(encoding: Encoding, bounds: Bounds) -> Self {
-        Self { chunker: Chunker::new(bounds), state: State::Start(encoding) }
+        Self { chunker: Chunker::new(bounds), state: DecoderState::Start(encoding) }
     }
 
     /// Makes the decoder skip the value and report this refusal.
@@ -57,7 +56,7 @@ impl Decoder {
 
     /// Returns whether the value had idempotent producers, which the feature level cannot hold.
     pub(super) fn has_dropped_producers(&self) -> bool {
-        matches!(&self.state, State::Stream(stream) if stream.has_producers)
+        matches!(&self.state, DecoderState::Stream(stream) if stream.has_producers)
     }
 
     /// Decodes the next step. Only a chunk that is not the last is followed by another.
@@ -65,34 +64,34 @@ impl Decoder {
         let chunker = &mut self.chunker;
         loop {
             let (value_type, has_more) = match &mut self.state {
-                State::Start(Encoding::String) => return chunker.string(source),
-                State::Start(Encoding::Array) => {
+                DecoderState::Start(Encoding::String) => return chunker.string(source),
+                DecoderState::Start(Encoding::Array) => {
                     foreign::skip_array(source)?;
                     return Ok(Step::Refused(Refusal::Type("type array".to_owned())));
                 }
-                State::Start(Encoding::Module) => {
+                DecoderState::Start(Encoding::Module) => {
                     let level = chunker.bounds.level;
                     match document::read(source, level, TEXT_BYTES_MAX, DOCUMENT_BYTES_MAX)? {
                         Ok(root) => chunker.push_document(&root),
                         Err(refusal) => return Ok(Step::Refused(refusal)),
                     }
-                    self.state = State::Document;
+                    self.state = DecoderState::Document;
                     continue;
                 }
-                State::Document => (Type::Document, false),
-                State::Start(Encoding::Collection(layout)) => {
+                DecoderState::Document => (Type::Document, false),
+                DecoderState::Start(Encoding::Collection(layout)) => {
                     let decoder = CollectionDecoder::new(*layout, source)?;
-                    self.state = State::Collection(Box::new(decoder));
+                    self.state = DecoderState::Collection(Box::new(decoder));
                     continue;
                 }
-                State::Start(Encoding::Stream(form)) => {
-                    self.state = State::Stream(Box::new(StreamDecoder::new(*form, source)?));
+                DecoderState::Start(Encoding::Stream(form)) => {
+                    self.state = DecoderState::Stream(Box::new(StreamDecoder::new(*form, source)?));
                     continue;
                 }
-                State::Collection(decoder) => {
+                DecoderState::Collection(decoder) => {
                     (decoder.value_type(), decoder.advance(source, chunker)?)
                 }
-                State::Stream(decoder) => (Type::Stream, decoder.advance(source, chunker)?),
+                DecoderState::Stream(decoder) => (Type::Stream, decoder.advance(source, chunker)?),
             };
             if let Some(chunk) = chunker.take_full() {
                 return Ok(Step::Chunk(value_type, chunk));

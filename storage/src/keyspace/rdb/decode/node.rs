@@ -8,7 +8,7 @@ use crate::keyspace::values::stream::id::Id;
 
 /// The progress through one node. It borrows nothing, so each call gets the node's bytes.
 #[derive(Debug)]
-pub(crate) struct Node {
+pub(crate) struct NodeDecoder {
     id: Id,
     /// The field names that entries can share.
     names: Position,
@@ -19,14 +19,13 @@ pub(crate) struct Node {
     found: (i64, i64),
 }
 
-/// An entry of a node.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Found {
+pub(crate) enum NodeEntry {
     Live(Id),
     Deleted,
 }
 
-impl Node {
+impl NodeDecoder {
     pub(in crate::keyspace::rdb) fn new(id: Id, mut entries: Listpack<'_>) -> Result<Self, Reply> {
         let claimed = (entries.number()?, entries.number()?);
         let names_len = entries.number()?;
@@ -46,7 +45,7 @@ impl Node {
         &mut self,
         mut entries: Listpack<'a>,
         mut visit: impl FnMut(Entry<'a>, bool) -> Result<(), Reply>,
-    ) -> Result<Option<Found>, Reply> {
+    ) -> Result<Option<NodeEntry>, Reply> {
         let mut names = entries.clone();
         entries.seek(self.next);
         let flags = match entries.next()? {
@@ -71,9 +70,9 @@ impl Node {
         self.next = entries.position();
         if flags & DELETED != 0 {
             self.found.1 += 1;
-            return Ok(Some(Found::Deleted));
+            return Ok(Some(NodeEntry::Deleted));
         }
         self.found.0 += 1;
-        if fields == 0 { Err(bad_data()) } else { Ok(Some(Found::Live(id))) }
+        if fields == 0 { Err(bad_data()) } else { Ok(Some(NodeEntry::Live(id))) }
     }
 }

@@ -13,7 +13,7 @@
 use std::io::BufRead;
 
 use super::chunks::Chunker;
-use super::node::{Found, Node};
+use super::node::{NodeDecoder, NodeEntry};
 use super::source::{Fault, Source};
 use super::types::StreamForm;
 use crate::keyspace::primitives::hash::position;
@@ -53,7 +53,7 @@ pub(super) struct StreamDecoder {
     groups_left: u64,
     consumers_left: u64,
     history: History,
-    node: Option<Node>,
+    node: Option<NodeDecoder>,
     /// The current node or name.
     bytes: Vec<u8>,
     /// The fields of the current entry, or the current idempotent ID.
@@ -160,13 +160,13 @@ impl StreamDecoder {
         let id = id.ok_or(Fault::Damaged("invalid ID of a stream node"))?;
         output.read_packed(source, &mut self.bytes)?;
         if !output.is_refused() {
-            let node = Listpack::new(&self.bytes).and_then(|entries| Node::new(id, entries));
+            let node = Listpack::new(&self.bytes).and_then(|entries| NodeDecoder::new(id, entries));
             (self.node, self.shared_bytes) = (Some(node.map_err(invalid_node)?), 0);
         }
         Ok(())
     }
 
-    fn read_entry(&mut self, mut node: Node, output: &mut Chunker) -> Result<(), Fault> {
+    fn read_entry(&mut self, mut node: NodeDecoder, output: &mut Chunker) -> Result<(), Fault> {
         let (mut bytes, limit) = (0, output.bounds.chunk_bytes_max);
         self.texts.clear();
         let entries = Listpack::new(&self.bytes).map_err(invalid_node)?;
@@ -183,7 +183,7 @@ impl StreamDecoder {
         self.node = Some(node);
         let shared_max = self.bytes.len().saturating_mul(EXPANSION_MAX);
         output.limit("an expansion of field names", self.shared_bytes, shared_max);
-        let Found::Live(id) = found else { return Ok(()) };
+        let NodeEntry::Live(id) = found else { return Ok(()) };
         if id <= self.history.last {
             return Err(Fault::Damaged("stream entries are out of order"));
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::keyspace::primitives::reply::Reply;
-use crate::keyspace::rdb::decode::node::{Found, Node};
+use crate::keyspace::rdb::decode::node::{NodeDecoder, NodeEntry};
 use crate::keyspace::rdb::encoding::{Input, bad_data};
 use crate::keyspace::rdb::listpack::Listpack;
 use crate::keyspace::rdb::stream::{RDB_TYPE, UNKNOWN};
@@ -34,7 +34,6 @@ impl Form {
     }
 }
 
-/// Reads a stream.
 pub(super) fn read(input: &mut Input<'_>, form: Form) -> Result<Stream, Reply> {
     let mut stream = Stream::default();
     for _ in 0..input.length()? {
@@ -81,7 +80,7 @@ fn read_node(
     entries: Listpack<'_>,
     stream: &mut Stream,
 ) -> Result<(), Reply> {
-    let mut node = Node::new(id, entries.clone())?;
+    let mut node = NodeDecoder::new(id, entries.clone())?;
     loop {
         let mut texts = Vec::new();
         let found = node.next(entries.clone(), |text, is_shared| {
@@ -92,11 +91,11 @@ fn read_node(
         })?;
         match found {
             // Until the counters are read, the last ID is that of the last entry.
-            Some(Found::Live(id)) if id <= stream.last_id => return Err(bad_data()),
-            Some(Found::Live(id)) => {
+            Some(NodeEntry::Live(id)) if id <= stream.last_id => return Err(bad_data()),
+            Some(NodeEntry::Live(id)) => {
                 stream.append(id, &texts.iter().map(|text| &text[..]).collect::<Vec<_>>());
             }
-            Some(Found::Deleted) => {}
+            Some(NodeEntry::Deleted) => {}
             None => return Ok(()),
         }
     }

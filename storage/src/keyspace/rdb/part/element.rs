@@ -53,7 +53,6 @@ pub(crate) struct Chunk {
     pub(crate) is_last: bool,
 }
 
-/// One element of a collection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Element<'a> {
     /// An element of a list or set.

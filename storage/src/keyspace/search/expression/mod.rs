@@ -14,10 +14,10 @@ use value::Value;
 
 /// Operations in postfix order. `P` identifies a property of a row.
 #[derive(Debug)]
-pub(crate) struct Expression<P>(Vec<Operation<P>>);
+pub(crate) struct Expression<P>(Vec<Instruction<P>>);
 
 #[derive(Debug)]
-enum Operation<P> {
+enum Instruction<P> {
     Number(f64),
     Text(Vec<u8>),
     Null,
@@ -56,8 +56,8 @@ impl<P> Expression<P> {
     /// inputs.
     pub(crate) fn added_bytes(&self) -> Option<usize> {
         let bytes = self.0.iter().map(|operation| match operation {
-            Operation::Text(text) => Some(text.len()),
-            Operation::Call(Function::Format | Function::Split, _) => None,
+            Instruction::Text(text) => Some(text.len()),
+            Instruction::Call(Function::Format | Function::Split, _) => None,
             _ => Some(0),
         });
         bytes.sum()
@@ -65,7 +65,7 @@ impl<P> Expression<P> {
 
     /// Returns the property, if the expression consists only of one property.
     pub(crate) fn property(&self) -> Option<&P> {
-        if let [Operation::Property(property)] = &self.0[..] { Some(property) } else { None }
+        if let [Instruction::Property(property)] = &self.0[..] { Some(property) } else { None }
     }
 
     pub(crate) fn evaluate<'a>(&'a self, scope: &impl Scope<'a, P>) -> Result<Value<'a>, Reply> {
@@ -73,20 +73,20 @@ impl<P> Expression<P> {
         for operation in &self.0 {
             let start = stack.len()
                 - match operation {
-                    Operation::Not => 1,
-                    Operation::Binary(_) => 2,
-                    Operation::Call(_, count) => *count,
+                    Instruction::Not => 1,
+                    Instruction::Binary(_) => 2,
+                    Instruction::Call(_, count) => *count,
                     _ => 0,
                 };
             let operands = &stack[start..];
             let result = match operation {
-                Operation::Number(number) => (*number).into(),
-                Operation::Text(text) => Value::Text(text.into()),
-                Operation::Null => Value::Null,
-                Operation::Property(property) => scope.get(property)?,
-                Operation::Not => (!operands[0].is_true()).into(),
-                Operation::Binary(operator) => operator.apply(&operands[0], &operands[1]),
-                Operation::Call(function, _) => {
+                Instruction::Number(number) => (*number).into(),
+                Instruction::Text(text) => Value::Text(text.into()),
+                Instruction::Null => Value::Null,
+                Instruction::Property(property) => scope.get(property)?,
+                Instruction::Not => (!operands[0].is_true()).into(),
+                Instruction::Binary(operator) => operator.apply(&operands[0], &operands[1]),
+                Instruction::Call(function, _) => {
                     let bytes = function.result_bytes(operands);
                     scope.charge(bytes, held + bytes)?;
                     function.call(operands)

@@ -11,7 +11,7 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use super::functions::Function;
-use super::{Expression, Operation, Operator};
+use super::{Expression, Instruction, Operator};
 use crate::keyspace::primitives::float::double;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::search::query::input::Input;
@@ -63,7 +63,7 @@ pub(crate) fn parse<P>(
 ) -> Result<Expression<P>, Reply> {
     size.add_bytes(text.len())?;
     let input = Input::new(text, parameters);
-    let mut parser = Parser { input, size, resolve, depth: 0, output: Vec::new() };
+    let mut parser = ExpressionParser { input, size, resolve, depth: 0, output: Vec::new() };
     parser.expression(0)?;
     match parser.input.peek() {
         None => Ok(Expression(parser.output)),
@@ -71,16 +71,16 @@ pub(crate) fn parse<P>(
     }
 }
 
-struct Parser<'a, P> {
+struct ExpressionParser<'a, P> {
     input: Input<'a>,
     size: &'a mut ExpressionSize,
     resolve: &'a mut dyn FnMut(&[u8]) -> Result<P, Reply>,
     depth: usize,
-    output: Vec<Operation<P>>,
+    output: Vec<Instruction<P>>,
 }
 
-impl<'a, P> Parser<'a, P> {
-    fn emit(&mut self, operation: Operation<P>) -> Result<(), Reply> {
+impl<'a, P> ExpressionParser<'a, P> {
+    fn emit(&mut self, operation: Instruction<P>) -> Result<(), Reply> {
         self.output.push(operation);
         self.size.operations += 1;
         check_limit("the number of operators and operands", self.size.operations, OPERATIONS_MAX)
@@ -93,7 +93,7 @@ impl<'a, P> Parser<'a, P> {
             OPERATORS.iter().find(|(symbol, it, _)| *it >= lowest && self.input.accept(symbol))
         {
             self.expression(precedence + 1)?;
-            self.emit(Operation::Binary(*operator))?;
+            self.emit(Instruction::Binary(*operator))?;
         }
         Ok(())
     }
@@ -103,18 +103,18 @@ impl<'a, P> Parser<'a, P> {
         self.depth += 1;
         if self.input.accept("!") {
             self.unary()?;
-            self.emit(Operation::Not)?;
+            self.emit(Instruction::Not)?;
         } else if let Some(b'-' | b'+') = self.input.peek() {
             let sign = if self.input.take(1) == b"-" { -1.0 } else { 1.0 };
-            self.emit(Operation::Number(sign))?;
+            self.emit(Instruction::Number(sign))?;
             self.unary()?;
-            self.emit(Operation::Binary(MULTIPLY))?;
+            self.emit(Instruction::Binary(MULTIPLY))?;
         } else {
             let operation = self.primary()?;
             operation.map_or(Ok(()), |operation| self.emit(operation))?;
             if self.input.accept("^") {
                 self.unary()?;
-                self.emit(Operation::Binary(Operator::Arithmetic(libm::pow)))?;
+                self.emit(Instruction::Binary(Operator::Arithmetic(libm::pow)))?;
             }
         }
         self.depth -= 1;
@@ -123,27 +123,27 @@ impl<'a, P> Parser<'a, P> {
 
     /// Parses a primary. Returns its final operation for the caller to emit, or `None` after
     /// `(...)`.
-    fn primary(&mut self) -> Result<Option<Operation<P>>, Reply> {
+    fn primary(&mut self) -> Result<Option<Instruction<P>>, Reply> {
         if self.input.accept("(") {
             self.expression(0)?;
             return self.input.expect(")").map(|()| None);
         }
         Ok(Some(if self.input.accept("@") {
             let name = terms::unescape(self.word()?);
-            Operation::Property((self.resolve)(&name)?)
+            Instruction::Property((self.resolve)(&name)?)
         } else if let Some(value) = self.input.parameter()? {
             self.size.add_bytes(value.len())?;
-            Operation::Text(value.to_vec())
+            Instruction::Text(value.to_vec())
         } else if let Some(b'"' | b'\'') = self.input.peek() {
-            Operation::Text(terms::unescape(self.input.quoted()?).into_owned())
+            Instruction::Text(terms::unescape(self.input.quoted()?).into_owned())
         } else if let Some(b'0'..=b'9' | b'.') = self.input.peek() {
             self.number()?
         } else {
             let name = shown(self.word()?).to_ascii_lowercase();
             match name.as_str() {
                 _ if self.input.accept("(") => self.call(&name)?,
-                "null" => Operation::Null,
-                "inf" => Operation::Number(f64::INFINITY),
+                "null" => Instruction::Null,
+                "inf" => Instruction::Number(f64::INFINITY),
                 _ => return Err(self.input.error("Unknown symbol", name.as_bytes())),
             }
         }))
@@ -156,7 +156,7 @@ impl<'a, P> Parser<'a, P> {
         }
     }
 
-    fn number(&mut self) -> Result<Operation<P>, Reply> {
+    fn number(&mut self) -> Result<Instruction<P>, Reply> {
         let text = self.input.rest;
         let continues = |at: &usize| match text[*at] {
             b'+' | b'-' => matches!(text[at - 1], b'e' | b'E'),
@@ -164,10 +164,10 @@ impl<'a, P> Parser<'a, P> {
         };
         let digits = self.input.take((0..text.len()).take_while(continues).count());
         let number = double::parse(digits).ok_or_else(|| self.input.error("Bad number", digits))?;
-        Ok(Operation::Number(number))
+        Ok(Instruction::Number(number))
     }
 
-    fn call(&mut self, name: &str) -> Result<Operation<P>, Reply> {
+    fn call(&mut self, name: &str) -> Result<Instruction<P>, Reply> {
         let ((function, arity), mut count) = (Function::find(name)?, 0);
         while !self.input.accept(")") {
             if count > 0 {
@@ -179,6 +179,6 @@ impl<'a, P> Parser<'a, P> {
         if !arity.contains(&count) {
             return Err(Reply::error(format!("Function '{name}' cannot take {count} arguments")));
         }
-        Ok(Operation::Call(function, count))
+        Ok(Instruction::Call(function, count))
     }
 }

@@ -145,7 +145,6 @@ impl Index {
         self.columns.iter().enumerate().filter_map(|(at, it)| Some((at, it.lengths.as_ref()?)))
     }
 
-    /// Returns the number of postings of a field.
     pub(crate) fn postings(&self, field: usize) -> usize {
         self.columns[field].terms.len()
     }
@@ -210,14 +209,14 @@ impl Column {
         }
     }
 
-    /// Removes the documents with some sorted IDs, which `is_removed` marks.
+    /// Removes the documents `ids`, which are sorted. `is_removed` is the same set, indexed by ID.
     fn remove_all(&mut self, ids: &[Id], is_removed: &[bool]) {
         self.terms.remove_documents(is_removed);
         self.missing.remove_documents(is_removed);
         if let Some(stems) = &mut self.stems {
             stems.retain(|word| self.terms.has_term(word));
         }
-        // In this order, a chunk of vectors moves only the elements that stay.
+        // Remove from the end, so that a chunk never shifts a vector that is about to be removed.
         for id in ids.iter().rev() {
             if let Some(lengths) = &mut self.lengths {
                 lengths.change(*id, -(lengths.of(&[*id]).sum::<usize>() as isize));

@@ -112,12 +112,10 @@ impl Postings {
         }
     }
 
-    /// Returns whether there is a posting of a term at a rank.
     pub(super) fn has_at(&self, term: &[u8], rank: usize) -> bool {
         self.entries.get(rank).is_some_and(|entry| split(entry.as_bytes()).0 == term)
     }
 
-    /// Returns whether any document has a term.
     pub(super) fn has_term(&self, term: &[u8]) -> bool {
         self.has_at(term, self.search(term, 0).unwrap_or_else(|rank| rank))
     }

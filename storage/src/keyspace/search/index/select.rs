@@ -139,7 +139,7 @@ impl Index {
                 let postings = self.columns[*field].terms.span(pattern).len();
                 let found =
                     estimate_lists((1, postings), among, matches!(pattern, Pattern::Exact(_)));
-                // A distance takes as long as several postings.
+                // Computing a point's distance takes as long as reading several postings.
                 let factor = if matches!(pattern, Pattern::Points(..)) { 8 } else { 1 };
                 Estimate { steps: found.steps * factor, ..found }
             }

@@ -23,18 +23,18 @@ pub(super) struct Vectors {
     dimensions: usize,
     /// A document's chunk is its ID shifted by this.
     shift: u32,
-    chunks: CowMap<Id, Arc<Chunk>>,
+    chunks: CowMap<Id, Arc<VectorChunk>>,
     len: usize,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Chunk {
+struct VectorChunk {
     /// The document and the squared norm of each vector.
     rows: Vec<(Id, f32)>,
     elements: Vec<f32>,
 }
 
-impl Chunk {
+impl VectorChunk {
     fn rows_of(&self, id: Id) -> Range<usize> {
         self.rows.partition_point(|row| row.0 < id)..self.rows.partition_point(|row| row.0 <= id)
     }
@@ -92,7 +92,7 @@ impl Vectors {
         mut visit: impl FnMut(Id, f32),
     ) {
         let tick = |vectors: usize| steps.tick(vectors * (1 + self.dimensions / 16));
-        let mut measure = |chunk: &Chunk, id, rows| {
+        let mut measure = |chunk: &VectorChunk, id, rows| {
             if let Some(distance) = chunk.nearest(rows, probe) {
                 visit(id, distance);
             }

@@ -66,7 +66,7 @@ pub(crate) fn parse(text: &[u8], context: &ParseOptions<'_>) -> Result<Query, Re
     let (stop_words, distances) = (context.stop_words, Vec::new());
     let scope = context.text_fields[..].into();
     let mut parser =
-        Parser { input, context, scope, stop_words, depth: 0, conditions: 0, distances };
+        QueryParser { input, context, scope, stop_words, depth: 0, conditions: 0, distances };
     let is_empty = parser.input.peek().is_none();
     let filter = if is_empty { None } else { parser.expression()? };
     let mut nearest = None;
@@ -79,12 +79,12 @@ pub(crate) fn parse(text: &[u8], context: &ParseOptions<'_>) -> Result<Query, Re
     if parser.input.peek().is_some() {
         return Err(parser.input.syntax_error());
     }
-    let Parser { conditions, distances, .. } = parser;
+    let QueryParser { conditions, distances, .. } = parser;
     let filter = filter.unwrap_or(Node::Or(Vec::new()));
     Ok(Query { filter, conditions, nearest, distances })
 }
 
-struct Parser<'a> {
+struct QueryParser<'a> {
     input: Input<'a>,
     context: &'a ParseOptions<'a>,
     /// The fields in which words are searched at this point, sorted.
@@ -96,7 +96,7 @@ struct Parser<'a> {
 }
 
 /// Operators.
-impl Parser<'_> {
+impl QueryParser<'_> {
     fn is_legacy(&self) -> bool {
         self.context.dialect == 1
     }
@@ -208,7 +208,7 @@ impl Parser<'_> {
 }
 
 /// Conditions on named fields.
-impl Parser<'_> {
+impl QueryParser<'_> {
     /// Parses the rest of an operand that starts with `@`. A NOINDEX field matches nothing.
     fn qualified(&mut self) -> Parsed {
         let mut fields = vec![self.field()?];
@@ -237,7 +237,7 @@ impl Parser<'_> {
         fields.dedup();
         let outer = std::mem::replace(&mut self.scope, fields.into());
         if self.is_legacy() {
-            // The union restores the scope at its end, so a long one needs no recursion.
+            // The enclosing union restores `scope`, so a long union needs no recursion.
             return self.text(Self::operand);
         }
         let node = self.text(Self::covered);
@@ -357,7 +357,7 @@ impl Parser<'_> {
 }
 
 /// Words and phrases.
-impl Parser<'_> {
+impl QueryParser<'_> {
     fn leaf(&mut self) -> Parsed {
         if self.input.accept_all(&["ismissing", "(", "@"]) {
             return self.missing().map(Some);
@@ -447,7 +447,7 @@ impl Parser<'_> {
             let words = distinct.iter().map(|it| Node::Term(field, exact(field, it).1)).collect();
             Node::Phrase { field, phrase: Rc::clone(&phrase), words }
         };
-        // The optional words give the phrase its score.
+        // A phrase node has no score, so add its words as an optional condition that only scores.
         let scored = distinct.iter().filter(|word| !stop_words.contains(word));
         let scored = Node::Optional(Box::new(Node::Or(scored.map(|it| in_scope(it)).collect())));
         Ok(Some(Node::And(vec![Node::Or(self.scope.iter().map(in_field).collect()), scored])))

@@ -9,7 +9,7 @@ pub(crate) struct Phrase {
     words: Vec<Vec<u8>>,
     /// For each word: the length of the longest earlier prefix of the phrase that ends with it.
     borders: Vec<usize>,
-    /// A phrase without stop words skips those of the text.
+    /// Whether the phrase contains a stop word. If not, matching skips the text's stop words.
     has_stop_words: bool,
 }
 
@@ -26,7 +26,7 @@ impl Phrase {
         phrase
     }
 
-    /// The phrase must have a word.
+    /// Returns whether `text` contains the phrase, which must not be empty.
     pub(super) fn is_in(&self, text: &[u8], stop_words: &StopWords) -> bool {
         let mut matched = 0;
         terms::words(text, stop_words).any(|word| {

@@ -15,7 +15,7 @@ use crate::keyspace::search::words::check_limit;
 /// The most steps of one search: tens of seconds.
 pub(crate) const STEPS_MAX: usize = 4_000_000_000;
 
-/// About the steps of finding a document by its key, and reading a value of it.
+/// The approximate cost, in steps, of looking up a document by key and reading one of its values.
 pub(crate) const DOCUMENT_STEPS: usize = 64;
 
 /// The steps of one search. Beyond the limit, evaluation stops early with a meaningless result.

@@ -18,7 +18,6 @@ pub(super) enum Token {
 }
 
 impl Token {
-    /// Classifies the start of a text.
     pub(super) fn of(text: &[u8]) -> Self {
         match (text, word_length(text)) {
             ([] | [b')', ..] | [b'=', b'>', ..], _) => Self::End,

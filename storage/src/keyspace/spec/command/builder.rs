@@ -102,14 +102,12 @@ impl Spec {
         }
     }
 
-    /// A command that reads.
     pub(crate) const fn read(id: u16, name: &'static str, arity: i16, handler: ReadFn) -> Self {
         Self::new(id, name, arity, Handler::Read(handler))
             .with(&[Flags::READONLY])
             .key_flags(&["RO access"])
     }
 
-    /// A command that writes.
     pub(crate) const fn write(id: u16, name: &'static str, arity: i16, handler: WriteFn) -> Self {
         Self::new(id, name, arity, Handler::Write(handler))
             .with(&[Flags::WRITE])
@@ -143,7 +141,6 @@ impl Spec {
         Self::new(0, name, arity, Handler::Session)
     }
 
-    /// Adds flags.
     pub(crate) const fn with(mut self, flags: &[Flags]) -> Self {
         let mut i = 0;
         while i < flags.len() {
@@ -153,7 +150,6 @@ impl Spec {
         self
     }
 
-    /// Replaces the flags.
     pub(crate) const fn flags_only(mut self, flags: &[Flags]) -> Self {
         self.flags = Flags::NONE;
         self.with(flags)

@@ -36,13 +36,13 @@ const DEADLINES_FLAG: u8 = 2;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Hash {
     entries: Sequence,
-    encoding: Encoding,
+    encoding: HashEncoding,
     /// `None` if no field has a deadline.
     deadlines: Option<Box<FieldDeadlines>>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Encoding {
+enum HashEncoding {
     #[default]
     Listed,
     /// A small hash in which a field has, or once had, a deadline.
@@ -58,7 +58,7 @@ impl Hash {
     }
 
     fn is_ordered(&self) -> bool {
-        self.encoding == Encoding::Ordered
+        self.encoding == HashEncoding::Ordered
     }
 
     /// Returns a view without the fields that have expired at `time`.
@@ -177,7 +177,7 @@ impl Hash {
         if !self.index_deadline(name, deadline) || self.is_ordered() {
             return;
         }
-        self.encoding = Encoding::ListedWithDeadlines;
+        self.encoding = HashEncoding::ListedWithDeadlines;
         let old = self.find(name).expect("the field exists");
         let entry = self.entries.get(old).expect("the field exists").as_bytes().to_vec();
         self.entries.remove(old);
@@ -212,7 +212,7 @@ impl Hash {
 
     fn put_in_order(&mut self) {
         let listed = std::mem::take(&mut self.entries);
-        self.encoding = Encoding::Ordered;
+        self.encoding = HashEncoding::Ordered;
         for field in listed.iter().map(|entry| Field::new(entry, None)) {
             self.set_keeping_deadline(field.name(), field.value());
         }
@@ -220,10 +220,10 @@ impl Hash {
 
     fn flags(&self) -> u8 {
         match self.encoding {
-            Encoding::Listed => 0,
-            Encoding::ListedWithDeadlines => DEADLINES_FLAG,
-            Encoding::Ordered if self.deadlines.is_some() => ORDERED_FLAG | DEADLINES_FLAG,
-            Encoding::Ordered => ORDERED_FLAG,
+            HashEncoding::Listed => 0,
+            HashEncoding::ListedWithDeadlines => DEADLINES_FLAG,
+            HashEncoding::Ordered if self.deadlines.is_some() => ORDERED_FLAG | DEADLINES_FLAG,
+            HashEncoding::Ordered => ORDERED_FLAG,
         }
     }
 
@@ -247,9 +247,9 @@ impl Content for Hash {
 
     fn encoding(&self) -> &'static str {
         match self.encoding {
-            Encoding::Listed => "listpack",
-            Encoding::ListedWithDeadlines => "listpackex",
-            Encoding::Ordered => "hashtable",
+            HashEncoding::Listed => "listpack",
+            HashEncoding::ListedWithDeadlines => "listpackex",
+            HashEncoding::Ordered => "hashtable",
         }
     }
 
@@ -284,9 +284,9 @@ impl Hash {
     pub(crate) fn read_from(input: &mut dyn Read) -> io::Result<Self> {
         let [flags] = read_array(input)?;
         let encoding = match flags {
-            0 => Encoding::Listed,
-            DEADLINES_FLAG => Encoding::ListedWithDeadlines,
-            _ if flags & !DEADLINES_FLAG == ORDERED_FLAG => Encoding::Ordered,
+            0 => HashEncoding::Listed,
+            DEADLINES_FLAG => HashEncoding::ListedWithDeadlines,
+            _ if flags & !DEADLINES_FLAG == ORDERED_FLAG => HashEncoding::Ordered,
             _ => return Err(corrupt(format!("invalid hash encoding {flags}"))),
         };
         let mut hash = Self { encoding, ..Self::default() };

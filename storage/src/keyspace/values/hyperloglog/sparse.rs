@@ -133,7 +133,6 @@ fn join(bytes: &mut BytesMut, mut at: usize) {
     }
 }
 
-/// Replaces `width` bytes at an offset.
 fn replace(bytes: &mut BytesMut, at: usize, width: usize, new: &[u8]) {
     let (length, end) = (bytes.len(), at + width);
     if new.len() > width {

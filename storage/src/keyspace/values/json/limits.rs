@@ -38,12 +38,10 @@ impl Default for Budget {
 }
 
 impl Budget {
-    /// Returns a budget with a lower limit of matches.
     pub(crate) fn with_matches(matches_max: usize) -> Self {
         Self { steps: STEPS_MAX, matches: 0, matches_max: matches_max.min(MATCHES_MAX) }
     }
 
-    /// Returns a budget with another limit of steps.
     pub(crate) fn with_steps(steps: usize) -> Self {
         Self { steps, ..Self::default() }
     }

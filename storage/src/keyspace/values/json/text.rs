@@ -34,18 +34,18 @@ pub(crate) struct Layout<'a> {
 /// Builds a text of limited length.
 #[derive(Debug)]
 pub(crate) struct Printer<'a> {
-    output: Output,
+    output: TextOutput,
     layout: Layout<'a>,
     depth: usize,
 }
 
 #[derive(Debug)]
-struct Output {
+struct TextOutput {
     text: Vec<u8>,
     bytes_max: usize,
 }
 
-impl Write for Output {
+impl Write for TextOutput {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if bytes.len() > self.bytes_max - self.text.len() {
             return Err(io::ErrorKind::OutOfMemory.into());
@@ -63,7 +63,7 @@ type Printed = Result<(), JsonError>;
 
 impl<'a> Printer<'a> {
     pub(crate) fn new(layout: Layout<'a>, bytes_max: usize) -> Self {
-        Self { output: Output { text: Vec::new(), bytes_max }, layout, depth: 0 }
+        Self { output: TextOutput { text: Vec::new(), bytes_max }, layout, depth: 0 }
     }
 
     pub(crate) fn finish(mut self) -> Vec<u8> {

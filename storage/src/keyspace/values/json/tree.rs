@@ -38,11 +38,11 @@ pub(super) struct Tree<T> {
     len: usize,
     /// The sum of the footprints of all entries.
     footprint: usize,
-    node: Node<T>,
+    node: TreeNode<T>,
 }
 
 #[derive(Clone, Debug)]
-enum Node<T> {
+enum TreeNode<T> {
     Leaf(Vec<T>),
     /// No child is empty, and all have the same height.
     Inner(Vec<Child<T>>),
@@ -81,7 +81,7 @@ fn locate<T>(children: &[Child<T>], mut position: usize) -> (usize, usize) {
 
 impl<T> Default for Tree<T> {
     fn default() -> Self {
-        Self { len: 0, footprint: 0, node: Node::Leaf(Vec::new()) }
+        Self { len: 0, footprint: 0, node: TreeNode::Leaf(Vec::new()) }
     }
 }
 
@@ -89,14 +89,14 @@ impl<T: Entry> Tree<T> {
     fn leaf(mut entries: Vec<T>) -> Self {
         entries.shrink_to_fit();
         let footprint = entries.iter().map(T::footprint).sum();
-        Self { len: entries.len(), footprint, node: Node::Leaf(entries) }
+        Self { len: entries.len(), footprint, node: TreeNode::Leaf(entries) }
     }
 
     fn inner(mut children: Vec<Child<T>>) -> Self {
         children.shrink_to_fit();
         let len = children.iter().map(|child| child.len).sum();
         let footprint = children.iter().map(|child| child.tree.footprint).sum();
-        Self { len, footprint, node: Node::Inner(children) }
+        Self { len, footprint, node: TreeNode::Inner(children) }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -109,24 +109,24 @@ impl<T: Entry> Tree<T> {
 
     fn first_key(&self) -> u64 {
         match &self.node {
-            Node::Leaf(entries) => entries.first().map_or(0, T::key),
-            Node::Inner(children) => children.first().map_or(0, |child| child.first_key),
+            TreeNode::Leaf(entries) => entries.first().map_or(0, T::key),
+            TreeNode::Inner(children) => children.first().map_or(0, |child| child.first_key),
         }
     }
 
     /// Returns the number of entries or children of the root, and the most that it may have.
     fn width(&self) -> (usize, usize) {
         match &self.node {
-            Node::Leaf(entries) => (entries.len(), LEAF_MAX),
-            Node::Inner(children) => (children.len(), CHILDREN_MAX),
+            TreeNode::Leaf(entries) => (entries.len(), LEAF_MAX),
+            TreeNode::Inner(children) => (children.len(), CHILDREN_MAX),
         }
     }
 
     /// Returns the entries from a position to the end of its leaf.
     fn leaf_from(&self, position: usize) -> &[T] {
         match &self.node {
-            Node::Leaf(entries) => entries.get(position..).unwrap_or_default(),
-            Node::Inner(children) => {
+            TreeNode::Leaf(entries) => entries.get(position..).unwrap_or_default(),
+            TreeNode::Inner(children) => {
                 let (number, within) = locate(children, position);
                 children[number].tree.leaf_from(within)
             }
@@ -146,7 +146,7 @@ impl<T: Entry> Tree<T> {
         let (mut tree, mut position) = (self, 0);
         loop {
             match &tree.node {
-                Node::Inner(children) => {
+                TreeNode::Inner(children) => {
                     let mut number = 0;
                     while children.get(number + 1).is_some_and(|next| next.first_key < key) {
                         position += children[number].len;
@@ -154,7 +154,7 @@ impl<T: Entry> Tree<T> {
                     }
                     tree = &children[number].tree;
                 }
-                Node::Leaf(entries) => {
+                TreeNode::Leaf(entries) => {
                     let within = entries.partition_point(|entry| entry.key() < key);
                     let leaf = entries[within..].iter();
                     return Iter { tree: self, position: position + within, leaf };
@@ -164,7 +164,7 @@ impl<T: Entry> Tree<T> {
     }
 
     fn children(&self) -> impl Iterator<Item = &Self> {
-        let children = if let Node::Inner(children) = &self.node { &children[..] } else { &[] };
+        let children = if let TreeNode::Inner(children) = &self.node { &children[..] } else { &[] };
         children.iter().map(|child| &*child.tree)
     }
 
@@ -191,11 +191,11 @@ impl<T: Entry> Tree<T> {
     /// Changes the entry at a position, which must exist.
     pub(super) fn edit<R>(&mut self, position: usize, change: impl FnOnce(&mut T) -> R) -> R {
         let (before, result, after) = match &mut self.node {
-            Node::Leaf(entries) => {
+            TreeNode::Leaf(entries) => {
                 let entry = &mut entries[position];
                 (entry.footprint(), change(entry), entry.footprint())
             }
-            Node::Inner(children) => {
+            TreeNode::Inner(children) => {
                 let (number, within) = locate(children, position);
                 let tree = Arc::make_mut(&mut children[number].tree);
                 (tree.footprint, tree.edit(within, change), tree.footprint)
@@ -219,13 +219,13 @@ impl<T: Entry> Tree<T> {
         self.len += 1;
         self.footprint += entry.footprint();
         match &mut self.node {
-            Node::Leaf(entries) => {
+            TreeNode::Leaf(entries) => {
                 if entries.len() == entries.capacity() {
                     entries.reserve_exact(4);
                 }
                 entries.insert(position, entry);
             }
-            Node::Inner(children) => {
+            TreeNode::Inner(children) => {
                 let (number, within) = locate(children, position);
                 let upper = children[number].edit(|tree| {
                     tree.insert_below(within, entry, is_append);
@@ -246,8 +246,8 @@ impl<T: Entry> Tree<T> {
         }
         let kept = if is_append { width_max } else { width / 2 };
         let upper = match &mut self.node {
-            Node::Leaf(entries) => Self::leaf(entries.split_off(kept)),
-            Node::Inner(children) => Self::inner(children.split_off(kept)),
+            TreeNode::Leaf(entries) => Self::leaf(entries.split_off(kept)),
+            TreeNode::Inner(children) => Self::inner(children.split_off(kept)),
         };
         self.len -= upper.len;
         self.footprint -= upper.footprint;
@@ -258,7 +258,7 @@ impl<T: Entry> Tree<T> {
     /// Removes the entry at a position, which must exist.
     pub(super) fn remove(&mut self, position: usize) -> T {
         let entry = self.remove_below(position);
-        while let Node::Inner(children) = &mut self.node
+        while let TreeNode::Inner(children) = &mut self.node
             && children.len() <= 1
         {
             *self = children.pop().map(|only| Arc::unwrap_or_clone(only.tree)).unwrap_or_default();
@@ -268,14 +268,14 @@ impl<T: Entry> Tree<T> {
 
     fn remove_below(&mut self, position: usize) -> T {
         let entry = match &mut self.node {
-            Node::Leaf(entries) => {
+            TreeNode::Leaf(entries) => {
                 let entry = entries.remove(position);
                 if entries.len() < entries.capacity() / 2 {
                     entries.shrink_to_fit();
                 }
                 entry
             }
-            Node::Inner(children) => {
+            TreeNode::Inner(children) => {
                 let (number, within) = locate(children, position);
                 let entry = children[number].edit(|tree| tree.remove_below(within));
                 Self::rebalance(children, number);
@@ -309,8 +309,8 @@ impl<T: Entry> Tree<T> {
         self.len += upper.len;
         self.footprint += upper.footprint;
         match (&mut self.node, upper.node) {
-            (Node::Leaf(entries), Node::Leaf(more)) => entries.extend(more),
-            (Node::Inner(children), Node::Inner(more)) => children.extend(more),
+            (TreeNode::Leaf(entries), TreeNode::Leaf(more)) => entries.extend(more),
+            (TreeNode::Inner(children), TreeNode::Inner(more)) => children.extend(more),
             _ => unreachable!("neighbours have the same height"),
         }
     }
@@ -318,8 +318,8 @@ impl<T: Entry> Tree<T> {
     /// Frees the spare capacity of the root.
     pub(super) fn shrink(&mut self) {
         match &mut self.node {
-            Node::Leaf(entries) => entries.shrink_to_fit(),
-            Node::Inner(children) => children.shrink_to_fit(),
+            TreeNode::Leaf(entries) => entries.shrink_to_fit(),
+            TreeNode::Inner(children) => children.shrink_to_fit(),
         }
     }
 
@@ -330,7 +330,7 @@ impl<T: Entry> Tree<T> {
         }
         let is_new = relocation.is_caught_up();
         match &mut self.node {
-            Node::Leaf(entries) => {
+            TreeNode::Leaf(entries) => {
                 if is_new {
                     move_entries(entries);
                 }
@@ -338,7 +338,7 @@ impl<T: Entry> Tree<T> {
                 // Charged last, so that even the smallest step passes an entry.
                 relocation.charge(size_of_val(&entries[..]));
             }
-            Node::Inner(children) => {
+            TreeNode::Inner(children) => {
                 if is_new {
                     move_entries(children);
                 }
@@ -433,7 +433,7 @@ mod tests {
     }
 
     fn unshared_entries(tree: &Tree<u64>) -> usize {
-        let Node::Inner(children) = &tree.node else { return tree.len };
+        let TreeNode::Inner(children) = &tree.node else { return tree.len };
         let unshared = children.iter().filter(|child| child.tree.is_unique());
         children.len() + unshared.map(|child| unshared_entries(&child.tree)).sum::<usize>()
     }

@@ -32,7 +32,6 @@ impl Json {
         value.is_finite().then_some(Self::Float(value))
     }
 
-    /// Returns the value of an integer.
     pub(crate) fn as_integer(&self) -> Option<i128> {
         match self {
             Self::Int(value) => Some((*value).into()),

@@ -37,7 +37,6 @@ impl Leaf {
         leaf
     }
 
-    /// Returns the number of entries.
     pub(super) fn count(&self) -> usize {
         self.count as usize
     }
@@ -66,7 +65,6 @@ impl Leaf {
         ranges
     }
 
-    /// Returns the first entry.
     pub(super) fn first(&self) -> Option<&[u8]> {
         self.ranges().next().map(|range| &self.bytes[range])
     }
@@ -147,7 +145,6 @@ impl Leaf {
         fits.then_some(old.len())
     }
 
-    /// Splits off the entries from an index on.
     pub(super) fn split_off(&mut self, index: usize) -> Self {
         let start = self.start(index);
         let rest = self.bytes[start..].to_vec();

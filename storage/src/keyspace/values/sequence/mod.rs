@@ -42,7 +42,6 @@ pub(crate) struct Sequence {
 }
 
 impl Sequence {
-    /// Returns the number of entries.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -128,7 +127,6 @@ impl Sequence {
         self.insert(self.len, entry);
     }
 
-    /// Replaces the entry at an index.
     pub(crate) fn replace(&mut self, index: usize, entry: &[u8]) {
         assert!(index < self.len, "index {index} is out of bounds for length {}", self.len);
         if let Some(old_bytes) = self.root.replace(index, entry) {

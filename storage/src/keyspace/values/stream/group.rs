@@ -48,7 +48,6 @@ const HAS_ACTIVE_TIMES: u64 = 1 << 63;
 /// The lowest consumer number of a released entry.
 const RELEASED: u64 = 1 << 63;
 
-/// A consumer group.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Group {
     /// The ID of the last delivered entry.
@@ -68,7 +67,6 @@ struct Consumers {
     name_bytes: usize,
 }
 
-/// A consumer of a group.
 #[derive(Clone, Debug)]
 pub(crate) struct Consumer {
     pub(crate) name: Bytes,
@@ -171,7 +169,6 @@ impl Group {
         self.pending.get(place).map(|piece| Delivery::of(piece.as_bytes()))
     }
 
-    /// Returns the number of consumers.
     pub(crate) fn consumers_len(&self) -> usize {
         self.consumers.numbers.len()
     }

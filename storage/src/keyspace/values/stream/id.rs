@@ -56,12 +56,10 @@ impl Id {
         }
     }
 
-    /// Returns the text.
     pub(crate) fn text(self) -> String {
         format!("{}-{}", self.ms, self.sequence)
     }
 
-    /// Returns the text as a reply.
     pub(crate) fn reply(self) -> Reply {
         Reply::Bulk(self.text().into())
     }

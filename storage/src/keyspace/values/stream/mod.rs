@@ -199,7 +199,6 @@ impl Stream {
         self.edit_groups(Group::drop_idle_index);
     }
 
-    /// Changes every group.
     fn edit_groups(&mut self, mut change: impl FnMut(&mut Group)) {
         let groups = Arc::make_mut(&mut self.groups);
         for group in groups.by_name.values_mut() {

@@ -5,7 +5,6 @@ use std::ops::Range;
 use super::id::{ID_BYTES, Id};
 use crate::keyspace::values::sequence::{Piece, Sequence};
 
-/// Returns the entry of an ID.
 pub(crate) fn entry(entries: &Sequence, id: Id) -> Option<Piece<'_>> {
     entries.get(place(entries, id).ok()?)
 }

@@ -30,7 +30,6 @@ pub(crate) enum References {
     Acknowledged,
 }
 
-/// How to trim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Trim {
     pub(crate) retain: Retain,

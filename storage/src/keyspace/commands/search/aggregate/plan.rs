@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use super::reducer::{Function, Reducer};
 use super::row::{Form, Origin, Property, SortKey};
-use super::syntax::{PROPERTIES_MAX, Reduce, Step, Syntax};
+use super::syntax::{Clause, PROPERTIES_MAX, Reduce, Syntax};
 use crate::keyspace::commands::search::request::{self, KEY, Returned, Scoring};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::reply::Reply;
@@ -28,9 +28,9 @@ pub(super) struct Plan {
     pub(super) stages: Vec<Stage>,
     /// The properties of the rows after the last stage, with their names.
     pub(super) columns: Vec<(Vec<u8>, Property)>,
-    /// Whether those rows also show their whole document.
+    /// Whether the final rows also show their whole document (`LOAD *`).
     pub(super) loads_all: bool,
-    /// The number of values that those rows hold.
+    /// The number of values that each final row holds.
     slots: usize,
     is_grouped: bool,
     level: FeatureLevel,
@@ -42,7 +42,7 @@ pub(super) enum Stage {
     Filter(Expression<Property>),
     /// The slots of a new row are the keys, and then the results of the reducers.
     Group(Vec<Property>, Vec<Reducer>),
-    /// Keeps the first rows, up to a count.
+    /// Sorts the rows, and keeps at most the given number.
     Sort(Vec<SortKey>, usize),
     Limit(Range<usize>),
 }
@@ -78,22 +78,22 @@ impl Plan {
                 parser::parse(text, &options.parameters, &mut size, &mut resolve)
             };
             let stage = match step {
-                Step::Load(names) => {
+                Clause::Load(names) => {
                     plan.load(definition, *names)?;
                     continue;
                 }
-                Step::Apply(text, name) => {
+                Clause::Apply(text, name) => {
                     let expression = parse(&mut plan, text)?;
                     plan.add_slot(name, expression.property())?;
                     Stage::Apply(expression)
                 }
-                Step::Filter(text) => Stage::Filter(parse(&mut plan, text)?),
-                Step::Group(keys, reducers) => plan.group(definition, keys, reducers)?,
-                Step::Sort(keys, count) => {
+                Clause::Filter(text) => Stage::Filter(parse(&mut plan, text)?),
+                Clause::Group(keys, reducers) => plan.group(definition, keys, reducers)?,
+                Clause::Sort(keys, count) => {
                     let count = count.unwrap_or(usize::MAX);
                     Stage::Sort(plan.sort_keys(definition, Words(keys))?, count)
                 }
-                Step::Limit(range) => {
+                Clause::Limit(range) => {
                     if let Some(Stage::Sort(_, count)) = plan.stages.last_mut() {
                         *count = range.end.min(*count);
                     }

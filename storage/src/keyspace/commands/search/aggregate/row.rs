@@ -87,7 +87,6 @@ impl<'a> Row<'a> {
     }
 }
 
-/// The state of one running aggregation.
 pub(super) struct Aggregation<'a> {
     pub(super) finder: &'a Finder<'a>,
     pub(super) query: &'a Query,
@@ -208,7 +207,7 @@ impl<'a> Scope<'a, Property> for (&Aggregation<'a>, &Row<'a>) {
     }
 }
 
-/// Returns the value at a location. Outside the schema, an array is always one text.
+/// Reads a value from a document. A JSON array that is no field of the schema becomes one text.
 fn stored<'a>(
     finder: &Finder<'_>,
     source: Source<'a>,
@@ -239,7 +238,7 @@ fn stored<'a>(
     Ok(match first {
         None | Some(Json::Null) => Value::Null,
         Some(Json::Bool(value)) => (*value).into(),
-        // A double would merge long IDs.
+        // Keep an integer tag as text: distinct long IDs could round to the same double.
         Some(node @ Json::Int(_)) if is_tag => to_text(node).into(),
         Some(node) => match (node.as_f64(), node.as_str()) {
             (Some(number), _) => number.into(),

@@ -14,13 +14,13 @@ pub(super) const PROPERTIES_MAX: usize = 1024;
 pub(super) struct Syntax<'s, 'a> {
     pub(super) query: &'a [u8],
     pub(super) options: QueryOptions<'s, 'a>,
-    pub(super) steps: Vec<Step<'s, 'a>>,
+    pub(super) steps: Vec<Clause<'s, 'a>>,
     pub(super) has_scores: bool,
     /// COUNT and MAXIDLE.
     pub(super) cursor: Option<(Option<usize>, Option<usize>)>,
 }
 
-pub(super) enum Step<'s, 'a> {
+pub(super) enum Clause<'s, 'a> {
     /// `None` for `*`.
     Load(Option<&'s [&'a [u8]]>),
     /// An expression and a name.
@@ -46,7 +46,7 @@ impl<'s, 'a> Syntax<'s, 'a> {
             Self { query: at(args, 1), options, steps, has_scores: false, cursor: None };
         let mut words = Words(from(args, 2));
         while let Some(keyword) = words.keyword() {
-            if let Some(step) = Step::parse(&keyword, &mut words)? {
+            if let Some(step) = Clause::parse(&keyword, &mut words)? {
                 syntax.steps.push(step);
                 check_limit("the number of aggregation steps", syntax.steps.len(), STEPS_MAX)?;
             } else {
@@ -72,14 +72,14 @@ impl<'s, 'a> Syntax<'s, 'a> {
 
     pub(super) fn expression_bytes(&self) -> usize {
         let bytes = self.steps.iter().map(|step| match step {
-            Step::Apply(text, _) | Step::Filter(text) => text.len(),
+            Clause::Apply(text, _) | Clause::Filter(text) => text.len(),
             _ => 0,
         });
         bytes.sum()
     }
 }
 
-impl<'s, 'a> Step<'s, 'a> {
+impl<'s, 'a> Clause<'s, 'a> {
     /// Returns `None` if the keyword starts no step.
     fn parse(keyword: &str, words: &mut Words<'s, 'a>) -> Result<Option<Self>, Reply> {
         let name = |words: &mut Words<'s, 'a>| words.accept("AS").then(|| words.value("AS"));
@@ -118,37 +118,37 @@ impl<'s, 'a> Step<'s, 'a> {
 /// Joins the SORTBY and the LIMITs that no GROUPBY separates, as Redis does. They become one sort
 /// and then one limit, at the place of the first. The last LIMIT gives the offset, and the last
 /// LIMIT or MAX the count. Redis refuses a second SORTBY; here it starts a new sort.
-fn join_sorts_and_limits<'s, 'a>(written: Vec<Step<'s, 'a>>) -> Vec<Step<'s, 'a>> {
+fn join_sorts_and_limits<'s, 'a>(written: Vec<Clause<'s, 'a>>) -> Vec<Clause<'s, 'a>> {
     // `open` is the position of the sort that later steps join. Its limit is the next step.
     let (mut steps, mut open) = (Vec::with_capacity(written.len()), None);
     for step in written {
         let (keys, offset, count) = match step {
-            Step::Sort(keys, count) => (keys, None, count),
-            Step::Limit(range) => (&[][..], Some(range.start), Some(range.len())),
+            Clause::Sort(keys, count) => (keys, None, count),
+            Clause::Limit(range) => (&[][..], Some(range.start), Some(range.len())),
             _ => {
-                open = open.filter(|_| !matches!(step, Step::Group(..)));
+                open = open.filter(|_| !matches!(step, Clause::Group(..)));
                 steps.push(step);
                 continue;
             }
         };
-        let can_join = |at: &usize| keys.is_empty() || matches!(steps[*at], Step::Sort([], _));
+        let can_join = |at: &usize| keys.is_empty() || matches!(steps[*at], Clause::Sort([], _));
         let at = open.filter(can_join).unwrap_or(steps.len());
         if at == steps.len() {
-            steps.extend([Step::Sort(&[], None), Step::Limit(0..usize::MAX)]);
+            steps.extend([Clause::Sort(&[], None), Clause::Limit(0..usize::MAX)]);
         }
         open = Some(at);
         if !keys.is_empty() {
-            steps[at] = Step::Sort(keys, None);
+            steps[at] = Clause::Sort(keys, None);
         }
         // `LIMIT 0 0` asks only for the total, whatever follows it.
-        if let (Step::Limit(range), Some(count)) = (&mut steps[at + 1], count)
+        if let (Clause::Limit(range), Some(count)) = (&mut steps[at + 1], count)
             && range.start < range.end
         {
             let start = offset.unwrap_or(range.start);
             *range = start..start.saturating_add(count);
         }
     }
-    steps.retain(|step| !matches!(step, Step::Sort([], _)));
+    steps.retain(|step| !matches!(step, Clause::Sort([], _)));
     steps
 }
 

@@ -16,7 +16,6 @@ use super::error::JsonError;
 use super::limits::{Budget, PATH_BYTES_MAX};
 use super::value::Json;
 
-/// A parsed path.
 #[derive(Clone, Debug)]
 pub(crate) struct Path {
     segments: Vec<Segment>,

@@ -38,7 +38,7 @@ pub(super) fn parse(text: &[u8], budget: &mut Budget) -> Parsed<Path> {
         position: error.valid_up_to() + 1,
         expected: "UTF-8",
     })?;
-    let mut parser = Parser {
+    let mut parser = PathParser {
         len: text.len(),
         rest: text,
         filters: 0,
@@ -68,7 +68,7 @@ pub(super) fn parse(text: &[u8], budget: &mut Budget) -> Parsed<Path> {
     })
 }
 
-struct Parser<'a> {
+struct PathParser<'a> {
     /// The length of the whole text.
     len: usize,
     rest: &'a str,
@@ -80,7 +80,7 @@ struct Parser<'a> {
     budget: &'a mut Budget,
 }
 
-impl<'a> Parser<'a> {
+impl<'a> PathParser<'a> {
     fn error(&self, expected: &'static str) -> JsonError {
         JsonError::PathSyntax { position: self.len - self.rest.len() + 1, expected }
     }
@@ -94,7 +94,7 @@ impl<'a> Parser<'a> {
         self.rest.strip_prefix(token).map(|rest| self.rest = rest).is_some()
     }
 
-    /// As [`Parser::eat`], after any white space.
+    /// As [`PathParser::eat`], after any white space.
     fn eat_spaced(&mut self, token: &str) -> bool {
         self.skip_space();
         self.eat(token)
