@@ -9,6 +9,8 @@ use raftkv_config::flags::credentials::Credentials;
 use raftkv_tls::node::NodeTls;
 use rustls::ClientConfig;
 
+use crate::ErrorCode;
+
 /// The source of the TLS settings.
 #[derive(Clone, Debug)]
 pub enum Trust {
@@ -44,16 +46,16 @@ impl Access {
     /// Returns the next step after an error response about authentication.
     pub(crate) fn advice(&self, code: &str) -> Option<String> {
         let user = self.credentials.as_ref().map(|credentials| credentials.user.as_str());
-        Some(match (code, user) {
-            ("unauthorized", None) => {
+        Some(match (ErrorCode::parse(code)?, user) {
+            (ErrorCode::Unauthorized, None) => {
                 "give --user, and --password-file, --password or RAFTKV_PASSWORD".to_owned()
             }
-            ("unauthorized", Some(user)) => {
+            (ErrorCode::Unauthorized, Some(user)) => {
                 format!("check --user ({user:?}) and its password, and that the user is enabled")
             }
-            ("forbidden", _) => "use an admin user (--user)".to_owned(),
-            ("too_many_attempts", _) => "check the password, and retry later".to_owned(),
-            ("tls_required", _) => "give the CA's certificate with --cacert".to_owned(),
+            (ErrorCode::Forbidden, _) => "use an admin user (--user)".to_owned(),
+            (ErrorCode::TooManyAttempts, _) => "check the password, and retry later".to_owned(),
+            (ErrorCode::TlsRequired, _) => "give the CA's certificate with --cacert".to_owned(),
             _ => return None,
         })
     }

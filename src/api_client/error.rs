@@ -2,6 +2,7 @@
 
 use anyhow::anyhow;
 use hyper::StatusCode;
+use serde::Deserialize;
 use serde_json::Value;
 
 /// A failed call. Text from the server is already [`printable`].
@@ -40,18 +41,63 @@ pub enum Error {
     },
 }
 
+/// The error codes of the API on which a client acts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ErrorCode {
+    Busy,
+    ChangeInProgress,
+    Forbidden,
+    Loading,
+    NoLeader,
+    ShardRequired,
+    Stopping,
+    TlsRequired,
+    TooManyAttempts,
+    Unauthorized,
+    UnknownOutcome,
+    UnknownRoute,
+}
+
+impl ErrorCode {
+    pub(crate) fn parse(code: &str) -> Option<Self> {
+        serde_json::from_value(Value::from(code)).ok()
+    }
+}
+
+#[derive(Deserialize)]
+struct ErrorBody {
+    error: String,
+    message: Option<String>,
+    leader: Option<RedirectTarget>,
+    token_file: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct RedirectTarget {
+    http: Option<String>,
+}
+
 impl Error {
     pub(crate) fn from_response(node: String, status: StatusCode, body: &Value) -> Self {
-        let text = |field: &Value| field.as_str().map(printable);
-        match (text(&body["error"]), text(&body["message"])) {
-            (Some(code), _) if code == "unknown_route" => Self::TooOld { node },
-            (Some(code), Some(message)) => {
-                let (leader, token_file) =
-                    (text(&body["leader"]["http"]), text(&body["token_file"]));
-                Self::Response { status, code, message, leader, token_file }
+        match ErrorBody::deserialize(body) {
+            Ok(body) if ErrorCode::parse(&body.error) == Some(ErrorCode::UnknownRoute) => {
+                Self::TooOld { node }
             }
+            Ok(ErrorBody { error, message: Some(message), leader, token_file }) => Self::Response {
+                status,
+                code: printable(&error),
+                message: printable(&message),
+                leader: leader.and_then(|leader| leader.http).as_deref().map(printable),
+                token_file: token_file.as_deref().map(printable),
+            },
             _ => Self::NoAnswer { node, cause: anyhow!("status {status}") },
         }
+    }
+
+    /// Returns whether a node has answered with this error code.
+    pub fn has_code(&self, code: ErrorCode) -> bool {
+        ErrorCode::parse(self.code()) == Some(code)
     }
 
     /// Returns whether a node has refused the request, so that a retry would fail too.
@@ -66,7 +112,8 @@ impl Error {
 
     /// Returns whether the call failed because of its credentials or certificates.
     pub fn is_about_access(&self) -> bool {
-        matches!(self.code(), "unauthorized" | "forbidden" | "too_many_attempts" | "tls_failed")
+        let codes = [ErrorCode::Unauthorized, ErrorCode::Forbidden, ErrorCode::TooManyAttempts];
+        matches!(self, Self::Tls { .. }) || codes.into_iter().any(|code| self.has_code(code))
     }
 
     /// Returns whether the request may have taken effect.

@@ -34,7 +34,7 @@ use tokio::time::timeout;
 
 pub use access::{Access, Trust};
 pub use connection::Connection;
-pub use error::{Error, printable};
+pub use error::{Error, ErrorCode, printable};
 
 use raftkv_config::addresses::{parse_endpoint, with_https};
 use raftkv_config::resolver::resolve;

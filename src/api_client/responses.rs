@@ -4,6 +4,7 @@
 //! serde's generic code is compiled in the calling crate. These functions keep it in this crate,
 //! which can be built with less optimisation.
 
+use anyhow::Context;
 use raftkv_frontends::console::NodeState;
 use raftkv_frontends::http::ShardMap;
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
@@ -67,8 +68,8 @@ pub fn decode_status(answer: Value) -> NodeStatus {
     NodeStatus::deserialize(&answer).unwrap_or_default()
 }
 
-pub fn decode_change(answer: &Value) -> ChangeResult {
-    ChangeResult::deserialize(answer).unwrap_or_default()
+pub fn decode_change(answer: &Value) -> anyhow::Result<ChangeResult> {
+    ChangeResult::deserialize(answer).context("the change was made, but the answer is malformed")
 }
 
 pub fn decode_empty_node(answer: &Value) -> Option<EmptyNode> {

@@ -6,13 +6,12 @@ use hyper::StatusCode;
 use tokio::time::{Instant, sleep};
 
 use crate::responses::decode_status;
-use crate::{Endpoint, Error, printable};
+use crate::{Endpoint, Error, ErrorCode, printable};
 
 /// How long a cluster that is temporarily unavailable is retried, and how often.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Advice that is appended to a `no_leader` error.
 const NO_LEADER_ADVICE: &str = "a quorum (a majority of the voters) must be running \
     and connected to this node; see 'raftkv cluster status'";
 
@@ -67,9 +66,11 @@ async fn explain(mut error: Error, endpoint: &Endpoint) -> Error {
                 *node = format!("node {} ({node})", printable(&id));
             }
         }
-        Error::Response { code, message, .. } => match code.as_str() {
-            "no_leader" => *message += &format!("; {NO_LEADER_ADVICE}"),
-            "loading" | "stopping" | "busy" => *message += "; retry later, or use another node",
+        Error::Response { code, message, .. } => match ErrorCode::parse(code) {
+            Some(ErrorCode::NoLeader) => *message += &format!("; {NO_LEADER_ADVICE}"),
+            Some(ErrorCode::Loading | ErrorCode::Stopping | ErrorCode::Busy) => {
+                *message += "; retry later, or use another node";
+            }
             _ => {}
         },
         Error::Connect { .. } | Error::Tls { .. } | Error::NoAnswer { .. } => {}

@@ -126,7 +126,8 @@ impl Folder {
         Ok((groups, foreign))
     }
 
-    /// Lists the groups that hold the entries after an index, unless writers have overlapped.
+    /// Lists the groups that hold the entries after `index`. If two writers have overlapped, an
+    /// earlier group may hold some of those entries too.
     pub(crate) fn groups_after(&self, index: Index) -> Result<Vec<Point>, Error> {
         let mut groups = self.groups()?;
         groups.drain(..groups.partition_point(|group| group.index <= index).saturating_sub(1));
@@ -174,7 +175,6 @@ impl Folder {
         }
     }
 
-    /// Opens a base, and passes it to `read`.
     pub(crate) fn read_base<T>(
         &self,
         base: Base,

@@ -22,7 +22,7 @@ const QUEUED_LINES_MAX: usize = 4096;
 /// How long a flush waits for a stalled reader.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
 
-static QUEUE: Mutex<Option<Queue>> = Mutex::new(None);
+static QUEUE: Mutex<Option<LogQueue>> = Mutex::new(None);
 static EARLY_WARNINGS: OnceLock<Vec<String>> = OnceLock::new();
 
 /// Keeps warnings until [`init`] has installed the logger, so that they have its format.
@@ -30,7 +30,6 @@ pub(crate) fn warn_at_start(warnings: Vec<String>) {
     let _ = EARLY_WARNINGS.set(warnings);
 }
 
-/// Flushes the log when dropped.
 #[must_use]
 pub(crate) struct FlushGuard;
 
@@ -40,7 +39,6 @@ impl Drop for FlushGuard {
     }
 }
 
-/// Parses the value of `--log`.
 pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, ConfigError> {
     // A bare word would be parsed as a target, which silences all other targets.
     let word = filter.split(',').map(str::trim).find(|directive| {
@@ -69,7 +67,7 @@ pub(crate) fn init(filter: &str, format: LogFormat) -> anyhow::Result<FlushGuard
 }
 
 fn start_writer() -> NonBlocking {
-    let queue = Queue::new(io::stderr());
+    let queue = LogQueue::new(io::stderr());
     let writer = queue.writer.clone();
     *QUEUE.lock().unwrap_or_else(PoisonError::into_inner) = Some(queue);
     vital::before_exit(flush);
@@ -90,21 +88,21 @@ fn flush() {
 /// The queue to the log thread.
 ///
 /// `tracing-appender` flushes only when its guard is dropped, which stops logging for good and can
-/// block on standard output. Instead, an empty line is queued as a marker for [`Sink`] to confirm.
-struct Queue {
+/// block on standard output. Instead, [`LogSink`] confirms an empty line queued as a marker.
+struct LogQueue {
     writer: NonBlocking,
     flushed: mpsc::Receiver<()>,
     _thread: WorkerGuard,
 }
 
-impl Queue {
+impl LogQueue {
     fn new(output: impl Write + Send + 'static) -> Self {
         let (confirm, flushed) = mpsc::channel();
         let (writer, thread) = NonBlockingBuilder::default()
             .buffered_lines_limit(QUEUED_LINES_MAX)
             .lossy(true)
             .thread_name("log")
-            .finish(Sink { output, confirm });
+            .finish(LogSink { output, confirm });
         Self { writer, flushed, _thread: thread }
     }
 
@@ -118,12 +116,12 @@ impl Queue {
 }
 
 /// The log thread's output.
-struct Sink<W> {
+struct LogSink<W> {
     output: W,
     confirm: mpsc::Sender<()>,
 }
 
-impl<W: Write> Write for Sink<W> {
+impl<W: Write> Write for LogSink<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         self.write_all(line).map(|()| line.len())
     }
@@ -150,7 +148,7 @@ mod tests {
     #[test]
     fn flush_returns_once_queued_lines_are_written() {
         let file = tempfile::tempfile().unwrap();
-        let mut queue = Queue::new(file.try_clone().unwrap());
+        let mut queue = LogQueue::new(file.try_clone().unwrap());
         let (start, timeout) = (Instant::now(), Duration::from_secs(30));
         for bytes in [5_000, 10_000] {
             (0..1_000).for_each(|_| queue.writer.write_all(b"line\n").unwrap());
@@ -163,7 +161,7 @@ mod tests {
     #[test]
     fn stalled_reader_causes_dropped_lines_instead_of_blocking() {
         let (reader, writer) = io::pipe().unwrap();
-        let mut queue = Queue::new(writer);
+        let mut queue = LogQueue::new(writer);
         (0..2 * QUEUED_LINES_MAX).for_each(|_| queue.writer.write_all(&[0; 1024]).unwrap());
         queue.flush(Duration::from_millis(1));
         assert!(queue.writer.error_counter().dropped_lines() > 0);

@@ -29,6 +29,12 @@ pub(crate) struct CodedError {
 }
 
 impl CodedError {
+    pub(crate) fn of(error: &anyhow::Error) -> Self {
+        let own = error.downcast_ref::<Self>().map(|error| error.code.as_str());
+        let code = own.or_else(|| error.downcast_ref().map(api_client::Error::code));
+        Self { code: code.unwrap_or("failed").to_owned(), message: with_causes(error) }
+    }
+
     pub(crate) fn usage(message: impl Into<String>) -> Self {
         Self { code: "usage".to_owned(), message: message.into() }
     }
@@ -51,9 +57,8 @@ pub(crate) fn finish(is_json: bool, result: anyhow::Result<Report>) -> anyhow::R
 
 /// Returns an error in the form that the HTTP API uses.
 pub(crate) fn error_json(error: &anyhow::Error) -> Value {
-    let own = error.downcast_ref::<CodedError>().map(|error| error.code.as_str());
-    let code = own.or_else(|| error.downcast_ref().map(api_client::Error::code));
-    json!({ "error": code.unwrap_or("failed"), "message": with_causes(error) })
+    let CodedError { code, message } = CodedError::of(error);
+    json!({ "error": code, "message": message })
 }
 
 /// Returns an error and its causes in one line, without the causes that it already quotes, and
@@ -68,7 +73,6 @@ pub(crate) fn with_causes(error: &anyhow::Error) -> String {
     inputs.fold(line, |line, input| hide_credentials(line, &input.to_string_lossy()))
 }
 
-/// Prints a line on standard output.
 pub(crate) fn print_line(line: impl Display) {
     let _ = writeln!(std::io::stdout(), "{line}");
 }

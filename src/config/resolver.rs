@@ -36,14 +36,14 @@ pub fn resolve(host: &str, port: u16) -> BoxFuture<'_, io::Result<Vec<SocketAddr
     })
 }
 
-struct Outcome {
+struct LookupResult {
     result: Result<Vec<SocketAddr>, String>,
     /// Addresses are kept for as long as their lookup took, so fast lookups are always fresh.
     expires: Instant,
 }
 
 /// The lookups by host name. The value is `None` while one runs.
-struct Resolver(Mutex<BTreeMap<String, watch::Receiver<Option<Outcome>>>>);
+struct Resolver(Mutex<BTreeMap<String, watch::Receiver<Option<LookupResult>>>>);
 
 impl Resolver {
     const fn new() -> Self {
@@ -65,10 +65,10 @@ impl Resolver {
         &self,
         host: &str,
         look_up: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
-    ) -> io::Result<watch::Receiver<Option<Outcome>>> {
+    ) -> io::Result<watch::Receiver<Option<LookupResult>>> {
         let mut lookups = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let now = Instant::now();
-        let is_usable = |outcome: &Outcome| outcome.result.is_ok() && now < outcome.expires;
+        let is_usable = |outcome: &LookupResult| outcome.result.is_ok() && now < outcome.expires;
         lookups.retain(|_, lookup| lookup.borrow().as_ref().is_none_or(is_usable));
         if let Some(lookup) = lookups.get(host) {
             return Ok(lookup.clone());
@@ -79,7 +79,10 @@ impl Resolver {
         let ((sender, lookup), name) = (watch::channel(None), host.to_owned());
         std::thread::Builder::new().name("dns".into()).spawn(move || {
             let result = look_up(&name).map_err(|error| error.to_string());
-            sender.send_replace(Some(Outcome { result, expires: Instant::now() + now.elapsed() }));
+            sender.send_replace(Some(LookupResult {
+                result,
+                expires: Instant::now() + now.elapsed(),
+            }));
         })?;
         lookups.insert(host.to_owned(), lookup.clone());
         Ok(lookup)

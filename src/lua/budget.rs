@@ -24,9 +24,9 @@ pub enum Exhausted {
 
 /// Limits shared by the engine and the library functions. Clones refer to the same state.
 #[derive(Clone)]
-pub struct Budget(Rc<State>);
+pub struct Budget(Rc<BudgetState>);
 
-struct State {
+struct BudgetState {
     should_stop: Box<dyn Fn() -> bool>,
     steps_until_poll: Cell<usize>,
     max_output_bytes: Cell<usize>,
@@ -39,7 +39,7 @@ struct State {
 impl Budget {
     /// Creates a budget that runs out when `should_stop` returns true. Output is capped at 512 MiB.
     pub fn new(should_stop: impl Fn() -> bool + 'static) -> Self {
-        Self(Rc::new(State {
+        Self(Rc::new(BudgetState {
             should_stop: Box::new(should_stop),
             steps_until_poll: Cell::new(POLL_INTERVAL_STEPS),
             max_output_bytes: Cell::new(DEFAULT_MAX_OUTPUT_BYTES),
@@ -86,7 +86,6 @@ impl Budget {
         self.0.reached_limit.take()
     }
 
-    /// Starts an empty reservation.
     pub(crate) fn reservation(&self) -> Reservation<'_> {
         Reservation { budget: self, bytes: 0 }
     }

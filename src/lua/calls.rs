@@ -181,7 +181,7 @@ impl<'a, 'h> Calls<'a, 'h> {
         }
     }
 
-    /// Returns the specs of a command and of its subcommand; without one, the command's twice.
+    /// Returns the specs of a command and of its subcommand. Without a subcommand, both are equal.
     pub(crate) fn resolve(
         &mut self,
         name: &[u8],

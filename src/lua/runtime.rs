@@ -64,14 +64,14 @@ pub(crate) struct Invocation<'a> {
     pub(crate) command: Vec<Reply>,
 }
 
-struct State {
+struct RuntimeState {
     vm: Vm,
     meter: Rc<Meter>,
     random: Rc<Random>,
     redis_version: [u8; 3],
 }
 
-impl State {
+impl RuntimeState {
     fn new(
         monitor: &Arc<ScriptMonitor>,
         kind: ScriptKind,
@@ -102,7 +102,7 @@ impl State {
 pub(crate) struct Runtime {
     monitor: Arc<ScriptMonitor>,
     kind: ScriptKind,
-    state: Option<State>,
+    state: Option<RuntimeState>,
     /// The version that scripts see. [`Runtime::trim`] drops a state that has another.
     pub(crate) redis_version: [u8; 3],
 }
@@ -123,7 +123,7 @@ impl Runtime {
     /// Drops the state if it is outdated or retains too much memory. Returns whether it did.
     pub(crate) fn trim(&mut self) -> bool {
         let limit = self.monitor.memory_limit_bytes() / RETAINED_SHARE;
-        let is_too_large = |state: &mut State| {
+        let is_too_large = |state: &mut RuntimeState| {
             // The margin keeps a heap near the limit from being collected after every script.
             if state.meter.heap_bytes() <= limit + limit / 2 {
                 return false;
@@ -148,10 +148,10 @@ impl Runtime {
         command: Vec<Reply>,
         body: impl FnOnce(&mut Stack<'_>) -> Result<T, Reply>,
     ) -> Result<T, Failure> {
-        let State { vm, meter, random, .. } = match &mut self.state {
+        let RuntimeState { vm, meter, random, .. } = match &mut self.state {
             Some(state) => state,
             empty => empty.insert(
-                State::new(&self.monitor, self.kind, self.redis_version)
+                RuntimeState::new(&self.monitor, self.kind, self.redis_version)
                     .map_err(|error| Reply::error(format!("ERR cannot start Lua: {error}")))?,
             ),
         };

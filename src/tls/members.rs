@@ -12,10 +12,10 @@ use raftkv_storage::types::NodeId;
 
 /// Ids are never forgotten: a removed node must be able to connect to learn of its removal.
 #[derive(Debug, Default)]
-pub struct KnownMembers(RwLock<State>);
+pub struct KnownMembers(RwLock<MemberIds>);
 
 #[derive(Debug, Default)]
-struct State {
+struct MemberIds {
     ids: BTreeSet<NodeId>,
     /// The roster at start-up, for the nodes that were removed before.
     roster: Arc<Roster>,
@@ -41,11 +41,11 @@ impl KnownMembers {
         state.ids.contains(&id) || state.roster.is_removed(id) || state.is_discovering
     }
 
-    fn read(&self) -> RwLockReadGuard<'_, State> {
+    fn read(&self) -> RwLockReadGuard<'_, MemberIds> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self) -> RwLockWriteGuard<'_, State> {
+    fn write(&self) -> RwLockWriteGuard<'_, MemberIds> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -46,7 +46,6 @@ impl PemFile {
         Ok(file)
     }
 
-    /// Returns an error about this file.
     pub(crate) fn error(&self, reason: impl std::fmt::Display) -> anyhow::Error {
         PemError(self.flag, format!("{}: {reason}", self.path.display())).into()
     }

@@ -8,7 +8,7 @@
 const TARGETS: &[(&str, &str)] = &[
     ("raftkv_archive::store::transport", "raftkv::archive"),
     ("raftkv_cli::commands", "raftkv::cli"),
-    ("raftkv_config::sources::environment", "raftkv::config"),
+    ("raftkv_config::sources::environment", "raftkv::cli::serve"),
     ("raftkv_config::warnings", "raftkv::config"),
     ("raftkv_frontends::backend::placement", "raftkv_frontends::placement"),
     ("raftkv_frontends::http::message", "raftkv_frontends::http"),
@@ -30,9 +30,9 @@ const TARGETS: &[(&str, &str)] = &[
 
 /// The log target of a module, padded with spaces.
 #[derive(Debug)]
-pub struct Target([u8; 96]);
+pub struct LogTarget([u8; 96]);
 
-impl Target {
+impl LogTarget {
     /// Translates a module path.
     pub const fn of(module: &str) -> Self {
         let (mut row, mut prefix, mut rest) = (0, "", module.as_bytes());
@@ -75,7 +75,7 @@ macro_rules! with_target {
         macro_rules! $exported {
             ($d($d arguments:tt)*) => {
                 ::tracing::$name!(
-                    target: (const { &$crate::log::Target::of(module_path!()) }).as_str(),
+                    target: (const { &$crate::log::LogTarget::of(module_path!()) }).as_str(),
                     $d($d arguments)*
                 )
             };
@@ -91,7 +91,7 @@ with_target!($
 
 #[cfg(test)]
 mod tests {
-    use super::Target;
+    use super::LogTarget;
 
     #[test]
     fn targets_are_those_of_the_released_module_paths() {
@@ -105,7 +105,7 @@ mod tests {
             ("raftkv_frontends::resp::server", "raftkv_frontends::resp::server"),
             ("another_crate::module", "another_crate::module"),
         ] {
-            assert_eq!(Target::of(module).as_str(), target);
+            assert_eq!(LogTarget::of(module).as_str(), target);
         }
     }
 }

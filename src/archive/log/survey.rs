@@ -29,12 +29,12 @@ pub(crate) struct KnownObjects {
     bases: BTreeSet<Base>,
     groups: BTreeSet<Point>,
     /// The groups that may still grow.
-    watched: BTreeMap<Point, Watched>,
+    watched: BTreeMap<Point, WatchedGroup>,
     has_written: bool,
 }
 
 #[derive(Clone, Debug, Default)]
-struct Watched {
+struct WatchedGroup {
     chunks: BTreeSet<Chunk>,
     /// Whether another writer created this group after the first survey.
     is_newcomer: bool,
@@ -146,7 +146,7 @@ impl Survey {
         };
         self.has_loss |= known.watched.values().flat_map(|it| &it.chunks).any(is_lost);
         self.known.has_written = known.has_written;
-        let unknown = Watched { is_newcomer: true, ..Watched::default() };
+        let unknown = WatchedGroup { is_newcomer: true, ..WatchedGroup::default() };
         for (group, mut now) in listed {
             let before = known.watched.get(&group).unwrap_or(&unknown);
             let added = last_chunks(now.chunks.difference(&before.chunks));
@@ -246,8 +246,9 @@ impl Folder {
     }
 }
 
-fn list(folder: &Folder, groups: Vec<Point>) -> Result<BTreeMap<Point, Watched>, Error> {
-    let mut listed = BTreeMap::from_iter(groups.iter().map(|group| (*group, Watched::default())));
+fn list(folder: &Folder, groups: Vec<Point>) -> Result<BTreeMap<Point, WatchedGroup>, Error> {
+    let mut listed =
+        BTreeMap::from_iter(groups.iter().map(|group| (*group, WatchedGroup::default())));
     for chunk in Chunks::new(folder, groups) {
         let chunk = chunk?;
         listed.entry(chunk.group).or_default().chunks.insert(chunk);

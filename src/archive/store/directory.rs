@@ -75,8 +75,8 @@ impl Directory {
             tempfile::Builder::new().prefix(PARTIAL_PREFIX).suffix(&suffix).tempfile_in(dir)?;
         let handle = Box::new(file.as_file().try_clone()?);
         let writer = match self.is_copy {
-            true => Writer::Throttled(FileWriter::new(handle)?, crc32fast::Hasher::new()),
-            false => Writer::Bulk(BufWriter::new(BulkWriter::new(handle))),
+            true => LocalWriter::Throttled(FileWriter::new(handle)?, crc32fast::Hasher::new()),
+            false => LocalWriter::Bulk(BufWriter::new(BulkWriter::new(handle))),
         };
         Ok(PartialFile { writer, file, target: self.clone() })
     }
@@ -120,12 +120,12 @@ impl Backend for Directory {
 }
 
 struct PartialFile {
-    writer: Writer,
+    writer: LocalWriter,
     file: NamedTempFile,
     target: Directory,
 }
 
-enum Writer {
+enum LocalWriter {
     Bulk(BufWriter<BulkWriter>),
     /// Writes in small synced steps, because the log may be on the same disk.
     Throttled(FileWriter, crc32fast::Hasher),
@@ -134,8 +134,8 @@ enum Writer {
 impl Sink for PartialFile {
     fn append(&mut self, bytes: &[u8]) -> Result<(), Error> {
         let written = match &mut self.writer {
-            Writer::Bulk(writer) => writer.write_all(bytes),
-            Writer::Throttled(writer, crc) => writer.write(bytes).map(|()| crc.update(bytes)),
+            LocalWriter::Bulk(writer) => writer.write_all(bytes),
+            LocalWriter::Throttled(writer, crc) => writer.write(bytes).map(|()| crc.update(bytes)),
         };
         written.map_err(self.target.failed("write"))
     }
@@ -144,8 +144,8 @@ impl Sink for PartialFile {
         let Self { writer, file, target } = *self;
         let commit = || {
             match writer {
-                Writer::Bulk(writer) => if_supported(writer.into_inner()?.flush())?,
-                Writer::Throttled(writer, crc) => {
+                LocalWriter::Bulk(writer) => if_supported(writer.into_inner()?.flush())?,
+                LocalWriter::Throttled(writer, crc) => {
                     if_supported(writer.finish())?;
                     read_back(file.reopen()?, crc.finalize())?;
                 }

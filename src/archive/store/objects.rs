@@ -38,7 +38,7 @@ const LISTING_TIMEOUT: Duration = Duration::from_secs(600);
 #[derive(Clone)]
 pub(super) struct Objects {
     store: Arc<dyn ObjectStore>,
-    /// The same store, with one request for each deleted object.
+    /// A client of the same store that sends one request for each object to delete.
     single: Option<Arc<dyn ObjectStore>>,
     root: Arc<str>,
     path: Path,
@@ -86,7 +86,7 @@ impl Objects {
         self.request("read", |it| async move {
             let (started, get) = (Instant::now(), || it.store.get_range(&it.path, range.clone()));
             match get().await {
-                // The transport cannot see that a complete response is malformed.
+                // Retry here: the transport does not retry a complete but malformed response.
                 Err(object_store::Error::Generic { .. }) if started.elapsed() < BRIEF_OUTAGE => {
                     get().await
                 }
@@ -236,7 +236,6 @@ impl Parts {
         Self { object, buffer, start, sent: 0, upload: None, in_flight: None }
     }
 
-    /// Returns the size of the next part.
     fn part_bytes(&self) -> usize {
         self.object.part_bytes.max(if self.sent < EQUAL_PARTS { 0 } else { LARGE_PART_BYTES })
     }

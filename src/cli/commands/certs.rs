@@ -89,7 +89,7 @@ fn parse_host(host: &str) -> Result<String, String> {
 
 /// Writes the files, and prints how to use them.
 pub fn run(args: &CertsArgs) -> anyhow::Result<()> {
-    let directory = Directory(&args.out);
+    let directory = CertDirectory(&args.out);
     let mut subjects = [args.nodes.as_slice(), &args.client].concat();
     if subjects.is_empty() {
         subjects = directory.subjects()?;
@@ -139,7 +139,7 @@ pub fn run(args: &CertsArgs) -> anyhow::Result<()> {
 
 /// Issues the certificates for nodes on loopback that are missing or have expired.
 pub(crate) fn prepare_local(out: &Path, nodes: &[NodeId]) -> anyhow::Result<()> {
-    let directory = Directory(out);
+    let directory = CertDirectory(out);
     let subjects = nodes.iter().map(|id| Subject { name: *id, is_node: true, hosts: Vec::new() });
     let wanted: Vec<_> = subjects.filter(|subject| !directory.satisfies(subject)).collect();
     directory.issue(&wanted, DAYS_DEFAULT).map(drop)
@@ -148,14 +148,14 @@ pub(crate) fn prepare_local(out: &Path, nodes: &[NodeId]) -> anyhow::Result<()> 
 /// Returns the flags with which a node uses its files in `out`. The CA's comes last.
 pub(crate) fn node_flags(out: &Path, id: NodeId) -> [(&'static str, String); 3] {
     let ([certificate, key], [ca, _]) =
-        (Directory(out).paths(id.as_str()), Directory(out).paths(CA));
+        (CertDirectory(out).paths(id.as_str()), CertDirectory(out).paths(CA));
     [("--tls-cert-file", certificate), ("--tls-key-file", key), ("--tls-ca-cert-file", ca)]
         .map(|(flag, path)| (flag, path.display().to_string()))
 }
 
-struct Directory<'a>(&'a Path);
+struct CertDirectory<'a>(&'a Path);
 
-impl Directory<'_> {
+impl CertDirectory<'_> {
     /// Returns the certificate file and the key file.
     fn paths(&self, name: &str) -> [PathBuf; 2] {
         ["pem", "key"].map(|extension| self.0.join(format!("{name}.{extension}")))

@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use raftkv_api_client::{Download, Endpoint, Error, shards};
+use raftkv_api_client::{Download, Endpoint, Error, ErrorCode, shards};
 use raftkv_archive::{Access, Location};
 use raftkv_frontends::script_syntax::parse_library;
 use raftkv_storage::keyspace::FeatureLevel;
@@ -135,7 +135,9 @@ impl Export {
     /// Fails unless every shard can export.
     async fn start(endpoint: &Endpoint, path: &'static str) -> Result<Self, Error> {
         let mut shards = match request(endpoint, path).await {
-            Err(error) if error.code() == "shard_required" => shards::discover(endpoint).await?,
+            Err(error) if error.has_code(ErrorCode::ShardRequired) => {
+                shards::discover(endpoint).await?
+            }
             download => return download.map(Self::Unsharded),
         };
         let headers = try_join_all(shards.iter().map(|node| header_of(node, path))).await?;

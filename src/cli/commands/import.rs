@@ -14,7 +14,7 @@ use super::target::TargetArgs;
 use crate::import::cluster::Cluster;
 use crate::import::patterns::Patterns;
 use crate::import::source::Source;
-use crate::import::{Options, follow_server, import_file, import_saved, import_server};
+use crate::import::{ImportOptions, follow_server, import_file, import_saved, import_server};
 use crate::output::{self, CodedError, Report};
 
 /// The arguments of `raftkv import`.
@@ -87,7 +87,7 @@ fn import(args: &ImportArgs) -> anyhow::Result<Report> {
         cluster.has_import_queries() || !args.replace_all_imports,
         "--replace-all-imports needs feature level 6; below it, run FLUSHALL before the import"
     );
-    let options = &Options {
+    let options = &ImportOptions {
         patterns: Patterns::new(&args.patterns),
         replace: args.replace,
         replace_all_imports: args.replace_all_imports,
@@ -101,7 +101,11 @@ fn import(args: &ImportArgs) -> anyhow::Result<Report> {
     }
 }
 
-fn import_stored(args: &ImportArgs, options: &Options, cluster: Cluster) -> anyhow::Result<Report> {
+fn import_stored(
+    args: &ImportArgs,
+    options: &ImportOptions,
+    cluster: Cluster,
+) -> anyhow::Result<Report> {
     let saved = match Stored::open(&args.source, &args.store)? {
         Stored::Redis(input) => {
             stored::refuse_target(&args.point)?;

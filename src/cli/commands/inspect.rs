@@ -15,11 +15,11 @@ use super::{backup, writes};
 pub struct InspectArgs {
     /// The kind of file.
     #[command(subcommand)]
-    target: Target,
+    target: Inspected,
 }
 
 #[derive(Debug, clap::Subcommand)]
-enum Target {
+enum Inspected {
     /// Print and verify the records of a write-ahead log
     Wal {
         /// Log directory (DATA_DIR/wal), or one segment file
@@ -49,10 +49,10 @@ enum Target {
 pub fn run(args: &InspectArgs) -> anyhow::Result<()> {
     let mut out = BufWriter::new(std::io::stdout().lock());
     let result = match &args.target {
-        Target::Wal { path } => wal::inspect(path, &mut out),
-        Target::Writes(args) => writes::print(args, &mut out),
-        Target::Snapshot { path } => inspect_snapshot(path, &mut out),
-        Target::Backup { file, json, store } => {
+        Inspected::Wal { path } => wal::inspect(path, &mut out),
+        Inspected::Writes(args) => writes::print(args, &mut out),
+        Inspected::Snapshot { path } => inspect_snapshot(path, &mut out),
+        Inspected::Backup { file, json, store } => {
             return backup::inspect::run(file, store, *json);
         }
     };

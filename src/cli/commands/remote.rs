@@ -14,7 +14,7 @@ use tokio::time::sleep;
 use crate::output::CodedError;
 use crate::runtime;
 pub(crate) use raftkv_api_client::retry::retry;
-use raftkv_api_client::{Access, Endpoint, Error, Trust};
+use raftkv_api_client::{Access, Endpoint, Error, ErrorCode, Trust};
 use raftkv_config::flags::credentials::CredentialsArgs;
 use raftkv_config::sources::environment::unless_empty;
 use raftkv_tls::client;
@@ -165,7 +165,7 @@ pub(crate) async fn change(
         return Err(error.into());
     }
     let code = "unknown_outcome".to_owned();
-    let cause = match error.code() == code {
+    let cause = match error.has_code(ErrorCode::UnknownOutcome) {
         true => "the cluster did not confirm the change in time".to_owned(),
         false => error.to_string(),
     };

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use anyhow::{Context, anyhow, bail, ensure};
+use raftkv_archive::timestamp;
 use raftkv_replica::persist::new_cluster::{NewCluster, inherit, mark_users};
 use raftkv_storage::data_dir;
 use raftkv_storage::keyspace::reshard::Resharding;
@@ -17,11 +18,10 @@ use raftkv_storage::keyspace::{ClusterState, View};
 use raftkv_storage::members::MEMBERS_MAX;
 use raftkv_storage::types::{ClusterId, EntryId, NodeId};
 use ring::digest::{self, SHA256};
-use serde_json::Value;
 
 use super::backup::source::{Content, SavedData};
 use super::backup::summary::{self, advise};
-use crate::output::{CodedError, Progress, print_note};
+use crate::output::{CodedError, Progress, Report, print_note};
 
 /// The flags that say which shards to write, and where.
 pub(crate) struct RestoreRequest {
@@ -32,7 +32,6 @@ pub(crate) struct RestoreRequest {
     pub(crate) fences: bool,
 }
 
-/// A data directory that has been created.
 pub(crate) struct Created {
     pub(crate) shard: Option<Shard>,
     pub(crate) node: NodeId,
@@ -44,14 +43,13 @@ pub(crate) struct Created {
     pub(crate) keys: u64,
 }
 
-/// A verified part of the source.
-struct Part {
+struct VerifiedPart {
     shard: Option<Shard>,
     cluster: Option<ClusterId>,
     last: EntryId,
     /// With `--fence-old-cluster`, the old nodes to fence: cluster, node id and gRPC address.
     fenced: Vec<(ClusterId, NodeId, String)>,
-    json: Value,
+    report: Report,
 }
 
 /// Refuses the data of one shard where that of a whole cluster is expected.
@@ -102,7 +100,7 @@ impl RestoreRequest {
         &self,
         mut source: SavedData,
         stop: &AtomicBool,
-    ) -> anyhow::Result<(Vec<Created>, Vec<Value>)> {
+    ) -> anyhow::Result<(Vec<Created>, Vec<Report>)> {
         let dirs = self.directories()?;
         let old_count = match source.count() {
             1 => self.source_shard_count(&source.read(0, stop)?.0.preamble.cluster)?,
@@ -123,7 +121,7 @@ impl RestoreRequest {
                 })?,
             });
         }
-        Ok((created, restore.parts.into_iter().map(|part| part.json).collect()))
+        Ok((created, restore.parts.into_iter().map(|part| part.report).collect()))
     }
 
     /// Returns the shard count of a one-part source. Fails if it is a shard other than `--shard`.
@@ -140,7 +138,7 @@ impl RestoreRequest {
 
 struct Restore<'a> {
     source: SavedData,
-    parts: Vec<Part>,
+    parts: Vec<VerifiedPart>,
     /// Present if the number of shards changes.
     resharding: Option<Resharding>,
     fences: bool,
@@ -168,11 +166,14 @@ impl<'a> Restore<'a> {
                 let all = resharding.get_or_insert_with(|| Resharding::new(found.preamble.clone()));
                 all.include(&found.preamble).map_err(|reason| cannot_reshard(&reason))?;
             }
-            let (json, meta) = (summary::json_of_part(&source.name(at), &found), found.origin.meta);
+            let (name, time) = (source.name(at), timestamp(found.origin.created_ms));
+            let (json, meta) = (summary::json_of_part(&name, &found), found.origin.meta);
+            let text = format!("read {name} at index {} ({time})", meta.last.index);
             let state = inherit(found.preamble.cluster, fences.then_some(&meta.configuration));
             let (shard, fenced) = (state.shard.map(|it| it.shard), state.roster.fenced.clone());
             let (cluster, last) = (meta.configuration.cluster, meta.last);
-            parts.push(Part { shard, cluster, last, fenced, json });
+            let report = Report { text, json };
+            parts.push(VerifiedPart { shard, cluster, last, fenced, report });
         }
         Ok(Self { source, parts, resharding, fences, stop, progress })
     }
@@ -186,9 +187,10 @@ impl<'a> Restore<'a> {
         self.progress.update(format_args!("writing {}", dir.display()));
         let place = &(&dir).into();
         if let Some(view) = self.build(shard)? {
-            let old = self.parts.iter().fold(EntryId::default(), |max, Part { last, .. }| {
-                EntryId { index: max.index.max(last.index), term: max.term.max(last.term) }
-            });
+            let old =
+                self.parts.iter().fold(EntryId::default(), |max, VerifiedPart { last, .. }| {
+                    EntryId { index: max.index.max(last.index), term: max.term.max(last.term) }
+                });
             let (new, keys) = (NewCluster::draw(), view.len() as u64);
             let first = new.create_with(place, node, old, view)?;
             return Ok(Created { shard, node, dir, new, old, first, keys });
@@ -229,7 +231,7 @@ impl<'a> Restore<'a> {
     }
 }
 
-impl Part {
+impl VerifiedPart {
     fn overlaps(&self, shard: Option<Shard>) -> bool {
         let slots = self.shard.map(Shard::slots).zip(shard.map(Shard::slots));
         slots.is_none_or(|(own, other)| own.start() <= other.end() && other.start() <= own.end())
@@ -238,7 +240,7 @@ impl Part {
 
 /// Returns the old nodes that a new shard fences: all that served one of its slots, then others
 /// until there are `MEMBERS_MAX`.
-fn fenced_by(shard: Option<Shard>, parts: &[Part]) -> Vec<(ClusterId, NodeId, String)> {
+fn fenced_by(shard: Option<Shard>, parts: &[VerifiedPart]) -> Vec<(ClusterId, NodeId, String)> {
     let (near, far): (Vec<_>, Vec<_>) = parts.iter().partition(|part| part.overlaps(shard));
     let mut fenced = BTreeSet::from_iter(near.iter().flat_map(|part| &part.fenced));
     for member in far.iter().flat_map(|part| &part.fenced) {
@@ -251,7 +253,7 @@ fn fenced_by(shard: Option<Shard>, parts: &[Part]) -> Vec<(ClusterId, NodeId, St
 
 /// Derives the deployment id from the source, so that shards restored on separate machines agree.
 /// Shards restored from different data get different ids, and refuse each other.
-fn deployment_id(parts: &[Part], count: u16) -> ClusterId {
+fn deployment_id(parts: &[VerifiedPart], count: u16) -> ClusterId {
     let mut hash = digest::Context::new(&SHA256);
     hash.update(&count.to_le_bytes());
     for part in parts {

@@ -142,10 +142,8 @@ async fn restore_shards(args: &RestoreArgs, source: SavedData) -> anyhow::Result
     };
     let (created, sources) = transfer::until_signal(move |stop| request.run(source, stop)).await?;
     join_all(created.iter().map(|it| wait_for_clock(it.new, it.old))).await;
-    let mut lines = Vec::from_iter(sources.iter().map(|it| {
-        let [file, time] = ["file", "created"].map(|field| it[field].as_str().unwrap_or_default());
-        format!("read {file} at index {} ({time})", it["index"])
-    }));
+    let (mut lines, sources): (Vec<_>, Vec<_>) =
+        sources.into_iter().map(|it| (it.text, it.json)).unzip();
     let (mut commands, mut shards) = (Vec::new(), Vec::new());
     for Created { shard, node, dir, new, first, keys, .. } in &created {
         let name = shard.map_or("all shards".to_owned(), |shard| shard.to_string());

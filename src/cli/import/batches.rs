@@ -40,7 +40,6 @@ impl Batches {
         self.groups.iter().any(|batch| is_full(batch.len(), batch.size(), bytes))
     }
 
-    /// Returns the batch of the group that owns a key.
     pub(super) fn of(&mut self, key: &[u8]) -> &mut Batch {
         &mut self.groups[self.limits.group_of(key)]
     }

@@ -46,14 +46,14 @@ impl Limits {
             let lowest = answers.iter().map(field).min().flatten();
             lowest.with_context(|| format!("{endpoint} reports no {name}"))
         };
-        let level = answers.iter().map(|it| it.feature_level).min().flatten().map(FeatureLevel);
-        let is_below_6 = level < Some(FeatureLevel::V6);
+        let level = answers.iter().map(|it| it.feature_level).min().flatten();
+        let level = level.map(FeatureLevel).unwrap_or_default();
         Ok(Self {
             value_bytes_max: lowest("max_value_bytes", |it| it.max_value_bytes)? as usize,
             request_bytes_max: (lowest("max_body_bytes", |it| it.max_body_bytes)? as usize)
                 .saturating_sub(OVERHEAD_BYTES),
-            // The importer has one encoding for level 6 and above, and one for the levels below.
-            level: if is_below_6 { FeatureLevel::V4 } else { FeatureLevel::V6 },
+            // The importer has two encodings: with the additions of Redis 8.8, and without.
+            level: if level.follows_redis_8_8() { FeatureLevel::V6 } else { FeatureLevel::V4 },
             time_ms: lowest("time_ms", |it| it.time_ms)?,
             shards: endpoint.shard(),
         })
@@ -63,7 +63,6 @@ impl Limits {
         self.shards.map_or(1, |shards| shards.count().into())
     }
 
-    /// Returns the number of the group that owns a key.
     pub(super) fn group_of(self, key: &[u8]) -> usize {
         self.shards.map_or(0, |shards| shards.owner(slot_of(key)).index().into())
     }
@@ -115,12 +114,12 @@ impl Cluster {
 
     /// Returns whether the cluster answers [`Self::query`], and so can list its imports.
     pub(crate) fn has_import_queries(&self) -> bool {
-        self.limits.level >= FeatureLevel::V6
+        self.limits.level.has_import_queries()
     }
 
     /// Returns whether the cluster accepts the keys of a raftkv backup or archive.
     pub(crate) fn imports_backups(&self) -> bool {
-        self.limits.level >= FeatureLevel::V6
+        self.limits.level.imports_backups()
     }
 
     /// Runs `work(index, group)` for all groups concurrently. An error cancels no other call.
@@ -131,7 +130,6 @@ impl Cluster {
         self.runtime.block_on(each(&mut self.groups, work))
     }
 
-    /// Waits for an unavailable group without a time limit from now on.
     pub(super) fn retry_forever(&mut self) {
         self.groups.iter_mut().for_each(|group| group.retries_forever = true);
     }
@@ -146,7 +144,6 @@ impl Cluster {
         self.clock.0.saturating_add(self.clock.1.elapsed().as_millis() as u64)
     }
 
-    /// Fetches each group's member list, to fail over to if the current node fails.
     pub(super) fn find_members(&mut self) {
         self.runtime.block_on(join_all(self.groups.iter_mut().map(Group::find_members)));
     }
@@ -192,7 +189,7 @@ impl Cluster {
 
     /// Returns the names of a database's search indexes, or `None` if FT._LIST fails.
     pub(super) fn index_names(&mut self, db: u64) -> Option<Vec<Vec<u8>>> {
-        if !self.limits.level.follows_redis_8_8() {
+        if !self.limits.level.has_search() {
             return Some(Vec::new());
         }
         let bytes = |name: &Value| match name.as_str() {
@@ -202,7 +199,6 @@ impl Cluster {
         self.command(db, "FT._LIST", &[]).ok()?.ok()?.as_array()?.iter().map(bytes).collect()
     }
 
-    /// Returns for each key whether it exists.
     pub(super) fn exist(&mut self, keys: &[(DbIndex, Vec<u8>)]) -> anyhow::Result<Vec<bool>> {
         let request = |keys: &[(DbIndex, Vec<u8>)]| {
             let (mut batch, exists) = (Batch::new(), lookup(b"exists").expect("a command"));
@@ -320,7 +316,6 @@ async fn each<T>(
     results.map(|(it, group)| it.map_err(|it| group.add_shard_context(it))).collect()
 }
 
-/// Returns the state of an import in one group.
 pub(super) async fn state_in(group: &mut Group, id: u64) -> anyhow::Result<import::State> {
     let reply = group.call(import::state(id).to_wire()).await?.pop().map(checked).transpose()?;
     reply.as_ref().and_then(import::State::decode).context("the import's state is malformed")

@@ -117,7 +117,6 @@ pub(super) fn finish(steps: &mut Steps, extras: Extras) -> anyhow::Result<()> {
     }
 }
 
-/// Imports the snapshot of a running source.
 pub(super) fn load_snapshot(
     steps: &mut Steps,
     input: &Input,

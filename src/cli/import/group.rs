@@ -22,7 +22,7 @@ const RETRY_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The answer to `GET /import`.
-#[derive(Default, Deserialize)]
+#[derive(Deserialize)]
 pub(super) struct Description {
     pub(super) max_value_bytes: Option<u64>,
     pub(super) max_body_bytes: Option<u64>,
@@ -32,7 +32,6 @@ pub(super) struct Description {
 }
 
 pub(super) struct Group {
-    /// Whether to wait for an unavailable group without a time limit.
     pub(super) retries_forever: bool,
     /// The declared cache, as the group has last reported it.
     pub(super) cache: Option<Cache>,
@@ -56,7 +55,6 @@ impl Group {
         self.endpoint().shard().map_or("the cluster".to_owned(), |shard| shard.to_string())
     }
 
-    /// Adds the shard's name to an error, if the cluster is sharded.
     pub(super) fn add_shard_context(&self, error: anyhow::Error) -> anyhow::Error {
         if self.endpoint().shard().is_some() { error.context(self.name()) } else { error }
     }
@@ -67,7 +65,8 @@ impl Group {
 
     /// Fetches the group's limits from `GET /import`, and stores its cache settings.
     pub(super) async fn describe(&mut self) -> anyhow::Result<Description> {
-        let mut answer = Description::deserialize(self.get("/import").await?).unwrap_or_default();
+        let answer = Description::deserialize(self.get("/import").await?);
+        let mut answer = answer.map_err(|error| self.endpoint().no_answer(error.into()))?;
         self.cache = answer.cache.take();
         Ok(answer)
     }

@@ -18,7 +18,8 @@ use crate::output::{CodedError, Report, print_note};
 const INDEX_FIELD: &[u8] = b"raftkv-search-index";
 /// The types of the indexes and dictionaries of RediSearch, and of the indexes of valkey-search.
 const SEARCH_TYPES: [&[u8]; 3] = [b"ft_index0", b"scdtype00", b"Vk-Search"];
-/// Memory limit for tracking indexes, above what a cluster holds. Further ones get one warning.
+/// Memory limit for the list of indexes; no cluster holds that many. The indexes beyond the limit
+/// share one warning.
 const INDEX_BYTES_MAX: usize = 512 << 20;
 const INDEX_OVERHEAD_BYTES: usize = 4096;
 const OTHERS_MAX: usize = 100;
@@ -92,7 +93,7 @@ pub(super) struct Inventory {
 /// The result of comparing an [`Inventory`] with the cluster.
 #[derive(Debug, Default)]
 pub(super) struct Findings {
-    /// The indexes that an import carries, and that the cluster lacks or has in another form.
+    /// The indexes that an import would create, but that the cluster lacks or defines differently.
     pub(super) differences: Vec<String>,
     left_out: Vec<String>,
     /// The indexes that both sides have, and whose definitions are unknown.

@@ -49,7 +49,7 @@ use survey::Survey;
 use verify::Tolerance;
 
 /// The flags of `raftkv import` that decide what is written.
-pub(crate) struct Options {
+pub(crate) struct ImportOptions {
     pub(crate) patterns: Patterns,
     pub(crate) replace: bool,
     pub(crate) replace_all_imports: bool,
@@ -57,7 +57,7 @@ pub(crate) struct Options {
     pub(crate) skip_unsupported: bool,
 }
 
-impl Options {
+impl ImportOptions {
     fn steps(&self, cluster: Cluster, id: u64, replays: bool) -> Steps {
         let mut steps = Steps::new(cluster, id, replays, self.replace || self.replace_all_imports);
         steps.replaces_all = self.replace_all_imports;
@@ -67,7 +67,7 @@ impl Options {
 
 /// Imports or verifies an RDB file or an AOF.
 pub(crate) fn import_file(
-    options: &Options,
+    options: &ImportOptions,
     input: Input,
     mut cluster: Cluster,
 ) -> anyhow::Result<Report> {
@@ -83,7 +83,7 @@ pub(crate) fn import_file(
 
 /// Imports or verifies the state of a backup or an archive at a log index.
 pub(crate) fn import_saved(
-    options: &Options,
+    options: &ImportOptions,
     input: Input,
     index: u64,
     cluster: Cluster,
@@ -101,7 +101,7 @@ pub(crate) fn import_saved(
 
 /// Copies a running source, and applies its writes until a signal arrives.
 pub(crate) fn follow_server(
-    options: &Options,
+    options: &ImportOptions,
     source: Source,
     cluster: Cluster,
     is_json: bool,
@@ -111,7 +111,7 @@ pub(crate) fn follow_server(
 
 /// Imports or verifies a running source once.
 pub(crate) fn import_server(
-    options: &Options,
+    options: &ImportOptions,
     source: &Source,
     mut cluster: Cluster,
 ) -> anyhow::Result<Report> {

@@ -23,7 +23,6 @@ use crate::output::{Report, print_note};
 const POSITION: &str = "restore";
 const KEPT_SHOWN: u64 = 20;
 
-/// Imports the checked input.
 pub(super) fn run(steps: &mut Steps, input: &Input, mut survey: Survey) -> anyhow::Result<Report> {
     if !steps.replaces {
         keep_libraries(steps, &mut survey)?;
@@ -61,7 +60,7 @@ fn keep_libraries(steps: &mut Steps, survey: &mut Survey) -> anyhow::Result<()> 
     }
     for (source, is_everywhere) in steps.cluster.libraries()? {
         let name = name_of(&source)?;
-        // An interrupted run may have loaded it into only some shards.
+        // An interrupted run may have loaded this library into only some shards.
         if !is_everywhere && survey.libraries.get(&name) == Some(&source) {
             continue;
         }
@@ -74,7 +73,7 @@ fn keep_libraries(steps: &mut Steps, survey: &mut Survey) -> anyhow::Result<()> 
 
 fn write(steps: &mut Steps, input: &Input, survey: &Survey) -> anyhow::Result<Counts> {
     let settings = (steps.cluster.limits, false);
-    let mut writer = Writer {
+    let mut writer = StepWriter {
         steps,
         parts: Vec::new(),
         bytes: 0,
@@ -87,14 +86,14 @@ fn write(steps: &mut Steps, input: &Input, survey: &Survey) -> anyhow::Result<Co
         _ => Ok(()),
     })?;
     writer.send()?;
-    let Writer { steps, counts, .. } = writer;
+    let StepWriter { steps, counts, .. } = writer;
     let record = steps.state()?.record.context(Refusal::Superseded)?;
     let (written, kept) = (counts.written.saturating_sub(record.kept), counts.kept + record.kept);
     Ok(Counts { written, kept, ..counts })
 }
 
 /// Collects parts into steps.
-struct Writer<'a> {
+struct StepWriter<'a> {
     steps: &'a mut Steps,
     parts: Vec<Part>,
     bytes: usize,
@@ -105,7 +104,7 @@ struct Writer<'a> {
     counts: Counts,
 }
 
-impl Writer<'_> {
+impl StepWriter<'_> {
     fn add(&mut self, mut part: Part) -> anyhow::Result<()> {
         if part.is_first || !self.has_begun {
             // The cluster adds only to a value that exists, so a hash begins with a live field.

@@ -24,7 +24,6 @@ use super::group::Group;
 use super::state::CombinedState;
 use crate::output::print_note;
 
-/// Why the cluster has refused a step.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refusal {
     #[error("another 'raftkv import' of the same source has taken over")]
@@ -118,7 +117,6 @@ impl Steps {
         self.send_each(kind, |_| position.to_owned())
     }
 
-    /// As [`Steps::send`], with a position for each group.
     pub(super) fn send_each(
         &mut self,
         kind: StepKind,

@@ -45,7 +45,6 @@ pub(super) struct Survey {
     pub(super) inventory: Inventory,
 }
 
-/// Names a key for people.
 pub(super) fn describe(db: impl Display, key: &[u8]) -> String {
     let shown = &key[..key.len().min(KEY_BYTES_SHOWN)];
     let more = if shown.len() < key.len() { "..." } else { "" };
@@ -64,7 +63,6 @@ pub(super) fn hash_of(value: impl Hash) -> u128 {
     u128::from(high) << 64 | u128::from(hasher.finish())
 }
 
-/// Returns the name of a function library.
 pub(super) fn name_of(source: &[u8]) -> anyhow::Result<Vec<u8>> {
     parse_library(source).map(|(name, _)| name).or_else(|error| checked(error).map(|_| Vec::new()))
 }
@@ -201,7 +199,6 @@ impl Survey {
         self.unsupported.len()
     }
 
-    /// Returns the counts of a finished import.
     pub(super) fn report(&self, input: &Input) -> Report {
         // A later command may extend a deadline, so an AOF's keys are all imported.
         let skipped = |expired: u64| if self.commands > 0 { 0 } else { expired };

@@ -94,7 +94,6 @@ impl CommonArgs {
         }
     }
 
-    /// Applies the memory and script flags to the limits.
     pub(crate) fn apply_to(&self, limits: Limits, segment_bytes: usize) -> Limits {
         limits.with_flags(self.memory.limit_flags(self.scripts, segment_bytes))
     }
@@ -147,14 +146,14 @@ impl CommonArgs {
         }
         flags.extend(self.memory.flags_for(nodes).chain(self.scripts.flags()));
         flags.extend(self.settings().map(|(flag, value)| match value.starts_with('-') {
-            // With the space, a prefix such as `-` is not taken for a flag.
+            // The leading space keeps a key prefix such as `-` from being parsed as a flag.
             true => (flag, format!(" {value}")),
             false => (flag, value.clone()),
         }));
         flags
     }
 
-    /// Returns the given flags for replicated settings.
+    /// Returns the name and value of each flag that was given for a replicated setting.
     fn settings(&self) -> impl Iterator<Item = (&'static str, &String)> {
         let all = [
             ("--cache-prefixes", &self.cache_prefixes),

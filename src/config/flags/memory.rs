@@ -56,7 +56,6 @@ impl MemoryArgs {
         io_threads_max(self.share_for(nodes))
     }
 
-    /// Returns the flags for each of those nodes.
     pub(crate) fn flags_for(self, nodes: u8) -> impl Iterator<Item = (&'static str, String)> {
         [
             ("--maxmemory", self.maxmemory),

@@ -200,7 +200,6 @@ fn static_credentials(
     Ok(Credentials::Static { id, secret, token })
 }
 
-/// Reads one profile of an AWS credentials file.
 fn read_profile(path: &Path) -> Result<Credentials, ConfigError> {
     let failed = |reason: String| invalid("--archive-credentials-file", reason);
     let bytes = decode_lines(&read_file(path).map_err(failed)?);

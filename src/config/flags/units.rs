@@ -36,7 +36,6 @@ fn multiply(number: &str, factor: u64) -> Option<u64> {
     (digits.checked_mul(factor.into())? / scale).try_into().ok()
 }
 
-/// Returns the parser of a size within a range of bytes.
 pub(crate) fn size_in(range: RangeInclusive<u64>) -> impl TypedValueParser<Value = u64> {
     move |text: &str| checked_size(text, &range)
 }

@@ -68,7 +68,7 @@ pub fn warn_of_ineffective_password(config: &Config) {
 }
 
 /// Returns a warning if a node without `--requirepass` has a variable that seems to set one.
-fn ineffective_password(joins: bool) -> Option<String> {
+pub fn ineffective_password(joins: bool) -> Option<String> {
     let is_empty = |name: &&str| std::env::var_os(name).is_some_and(|it| it.is_empty());
     let is_set = |name: &&str| std::env::var_os(name).is_some_and(|it| !it.is_empty()) && !joins;
     if let Some(name) = ["RAFTKV_REQUIREPASS", "RAFTKV_REQUIREPASS_FILE"].into_iter().find(is_empty)

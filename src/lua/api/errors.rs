@@ -14,13 +14,11 @@ pub(super) fn push_error(stack: &mut Stack<'_>, text: &[u8]) {
     stack.set_field(-2, "err");
 }
 
-/// Raises the error reply of a command.
 pub(super) fn raise_reply(stack: &mut Stack<'_>, text: &[u8]) -> Raised {
     push_error(stack, text);
     Raised
 }
 
-/// Raises an error with the code ERR.
 pub(crate) fn raise(stack: &mut Stack<'_>, problem: &str) -> Raised {
     raise_reply(stack, format!("ERR {problem}").as_bytes())
 }
@@ -90,7 +88,6 @@ pub(crate) fn message(stack: &mut Stack<'_>) -> Vec<u8> {
     }
 }
 
-/// Returns an error reply with a script's text.
 pub(crate) fn error_reply(text: &[u8]) -> Reply {
     Reply::Error(one_line(trim_line_end(text)).into())
 }

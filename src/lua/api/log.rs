@@ -15,7 +15,7 @@ const WARNING: i32 = 3;
 const LINE_BYTES_MAX: usize = 1024;
 const LINES_PER_SECOND: u32 = 100;
 
-struct Log {
+struct ScriptLog {
     limiter: RefCell<RateLimiter>,
     /// The lines that were over the rate limit since the last one written.
     dropped: Cell<u64>,
@@ -27,14 +27,14 @@ pub(super) fn install(stack: &mut Stack<'_>) {
         stack.push_number(level.into());
         stack.set_field(-2, name);
     }
-    let log = Log {
+    let log = ScriptLog {
         limiter: RateLimiter::new(LINES_PER_SECOND, LINES_PER_SECOND).into(),
         dropped: 0.into(),
     };
     stack.define(-1, "log", move |stack| log.write(stack));
 }
 
-impl Log {
+impl ScriptLog {
     fn write(&self, stack: &mut Stack<'_>) -> NativeResult {
         let level = match (stack.top(), stack.int(1)) {
             (..2, _) => Err("redis.log() requires two arguments or more."),

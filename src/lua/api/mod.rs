@@ -20,7 +20,6 @@ use errors::{push_error, raise};
 const REPLICATION_MODES: [(&str, u8); 5] =
     [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)];
 
-/// Returns the SHA-1 digest of a text.
 pub(crate) fn sha1(text: &[u8]) -> Sha {
     let digest = sha1_smol::Sha1::from(text).digest().bytes();
     let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
@@ -158,7 +157,6 @@ fn set_repl(stack: &mut Stack<'_>) -> NativeResult {
     Err(raise(stack, problem))
 }
 
-/// `redis.acl_check_cmd`.
 fn acl_check_command(stack: &mut Stack<'_>) -> NativeResult {
     let permits = |name: &[u8], args: &[&[u8]]| {
         stack.with_calls(|calls| {

@@ -75,7 +75,6 @@ fn aborted(reason: &str) -> Aborted {
     Aborted(Reply::error(format!("ERR {reason}; none of its writes were applied")))
 }
 
-/// Returns the error of a script that was killed.
 pub(crate) fn killed(kind: ScriptKind) -> Aborted {
     aborted(&format!("Script killed by user with {}", kind.kill_command()))
 }

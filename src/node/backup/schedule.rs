@@ -51,7 +51,6 @@ impl Schedule {
         Ok(task)
     }
 
-    /// Returns the alarm, if it is raised.
     pub(crate) fn alarm(&self) -> Option<Alarm> {
         self.0.borrow().clone()
     }

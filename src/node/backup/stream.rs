@@ -53,7 +53,6 @@ pub(crate) fn freeze(replica: &Replica) -> Frozen {
     Ok(Box::new((Origin { meta, created_ms: clock::wall_ms(), is_stale: false, unapplied }, view)))
 }
 
-/// The file that a stream carries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Content {
     Backup { allows_stale: bool },

@@ -23,7 +23,7 @@ static EVENTS: Mutex<VecDeque<Event>> = Mutex::new(VecDeque::new());
 /// of scripts, which name users and may contain their data.
 pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
     let targets = [("raftkv::node", Level::INFO), ("raftkv::transport", Level::INFO)];
-    Recorder.with_filter(Targets::new().with_targets(targets))
+    RecentLogLayer.with_filter(Targets::new().with_targets(targets))
 }
 
 /// Returns the events, oldest first.
@@ -31,9 +31,9 @@ pub fn recent() -> Vec<Event> {
     EVENTS.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
 }
 
-struct Recorder;
+struct RecentLogLayer;
 
-impl<S: Subscriber> Layer<S> for Recorder {
+impl<S: Subscriber> Layer<S> for RecentLogLayer {
     fn on_event(&self, line: &tracing::Event<'_>, _: Context<'_, S>) {
         let mut event = Event::default();
         let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();

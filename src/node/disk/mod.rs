@@ -144,17 +144,14 @@ impl Disk {
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// See [`Queue::set_committed`].
     pub(crate) fn set_committed(&mut self, committed: Index) {
         self.queue.set_committed(committed);
     }
 
-    /// See [`Queue::set_snapshot`].
     pub(crate) fn set_snapshot(&mut self, last: Index) {
         self.queue.set_snapshot(last);
     }
 
-    /// See [`Queue::compact`].
     pub(crate) fn compact(&mut self, floor: Index) {
         if let Some(job) = self.queue.compact(floor) {
             self.send(job);
@@ -177,7 +174,6 @@ impl Disk {
         self.queue.pending_bytes() > self.pending_bytes_max + self.oversized_bytes
     }
 
-    /// Returns whether the disk hangs.
     pub(crate) fn is_hung(&self) -> bool {
         let seconds = self.queue.pending_bytes() / BYTES_PER_SECOND;
         let timeout = HANG_TIMEOUT + Duration::from_secs(seconds as u64);

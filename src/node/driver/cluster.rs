@@ -20,7 +20,6 @@ use tokio::sync::watch;
 use super::fatal::Fatal;
 use crate::disk::Disk;
 
-/// This node's view of the cluster.
 #[derive(Debug)]
 pub(crate) struct ClusterView {
     published: watch::Sender<Arc<Cluster>>,

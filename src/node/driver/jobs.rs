@@ -34,7 +34,6 @@ impl Jobs {
         Self { workers, scripts, log, running: JoinSet::new(), needs_poll: false }
     }
 
-    /// Starts the background jobs that `effects` asks for.
     pub(super) fn start(&mut self, effects: &mut Effects, now: Instant) -> Result<(), Fatal> {
         if let Some(work) = effects.offloaded_entry.take() {
             self.spawn(Box::new(move || Input::Applied(Box::new(work.run()))));

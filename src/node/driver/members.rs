@@ -60,7 +60,7 @@ impl Members {
         }
     }
 
-    /// Publishes any change of members or addresses. Returns whether the replica's have changed.
+    /// Publishes any change of members or addresses. Returns whether they changed in the replica.
     pub(super) fn sync(
         &mut self,
         replica: &mut Replica,

@@ -97,12 +97,12 @@ pub(crate) struct Sources {
 /// elapsed before a heartbeat arrived do not shorten the lease that it grants.
 #[derive(Default)]
 struct Events {
-    local: Vec<Event>,
+    local: Vec<LoopEvent>,
     inbound: Vec<Inbound>,
     forwarded: Vec<(NodeId, forward::Event)>,
 }
 
-enum Event {
+enum LoopEvent {
     /// `None` if the disk thread has ended.
     Done(Option<Done>),
     Taken(Taken),
@@ -253,20 +253,21 @@ impl Driver {
     fn collect(&mut self, inbox: &mut Inbox, sources: &mut Sources, events: &mut Events) -> bool {
         let Events { local, inbound, forwarded } = events;
         let Sources { done, taken, reports, requests, .. } = sources;
-        let push = |it| local.push(Event::Taken(it));
+        let push = |it| local.push(LoopEvent::Taken(it));
         inbox.drain(EventSource::Snapshots, |cx| taken.poll_recv(cx), push);
-        inbox.drain(EventSource::Jobs, |cx| self.jobs.poll(cx), |it| local.push(Event::Job(it)));
-        let push = |it| local.push(Event::Done(it));
+        let push = |it| local.push(LoopEvent::Job(it));
+        inbox.drain(EventSource::Jobs, |cx| self.jobs.poll(cx), push);
+        let push = |it| local.push(LoopEvent::Done(it));
         inbox.drain(EventSource::Disk, |cx| done.poll_recv(cx).map(Some), push);
         inbox.drain(
             EventSource::Router,
             |cx| pin!(self.pipeline.job_finished(&self.replica)).poll(cx).map(Some),
-            |()| local.push(Event::Routed),
+            |()| local.push(LoopEvent::Routed),
         );
         if !local.is_empty() || inbox.is_ready(EventSource::GroupCommit) {
             self.ticker.note_work();
         }
-        let push = |it| local.push(Event::Report(it));
+        let push = |it| local.push(LoopEvent::Report(it));
         inbox.drain(EventSource::Reports, |cx| reports.poll_recv(cx), push);
         let push = |it| inbound.push(it);
         inbox.drain(EventSource::Inbound, |cx| sources.inbound.poll_recv(cx), push);
@@ -338,23 +339,23 @@ impl Driver {
         (pipeline, PipelineContext { replica, disk, snapshots, workers: &jobs.workers, now: *now })
     }
 
-    fn handle_event(&mut self, event: Event) -> Result<(), Fatal> {
+    fn handle_event(&mut self, event: LoopEvent) -> Result<(), Fatal> {
         let Self { replica, durability, peers, .. } = self;
         match event {
-            Event::Done(None) => return Err(Fatal::DiskThread),
-            Event::Done(Some(done)) => {
+            LoopEvent::Done(None) => return Err(Fatal::DiskThread),
+            LoopEvent::Done(Some(done)) => {
                 let messages = durability.handle_done(done, replica, &peers.transport)?;
                 peers.send_after_sync(messages, replica);
             }
-            Event::Taken(taken) => durability.handle_taken(taken, replica, &peers.transport),
-            Event::Report(report) => {
+            LoopEvent::Taken(taken) => durability.handle_taken(taken, replica, &peers.transport),
+            LoopEvent::Report(report) => {
                 peers.handle_report(report, self.transfer.is_stopping(), replica)?;
                 if !replica.has_healthy_peers() {
                     self.ticker.unsettle(self.now);
                 }
             }
-            Event::Job(result) => replica.handle(result),
-            Event::Routed => {}
+            LoopEvent::Job(result) => replica.handle(result),
+            LoopEvent::Routed => {}
         }
         Ok(())
     }
@@ -384,7 +385,6 @@ impl Driver {
         needs_housekeeping
     }
 
-    /// Runs a tick with all periodic checks.
     fn run_housekeeping(&mut self, is_hung: bool) {
         self.replica.handle(Input::LocalFacts(self.local_facts()));
         self.replica.handle(Input::Tick(is_hung));

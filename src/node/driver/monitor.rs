@@ -17,7 +17,6 @@ const ALARM_INTERVAL: Duration = Duration::from_millis(100);
 /// A reason against readiness is logged once it has lasted this long. A failover is shorter.
 const NOT_READY_DELAY: Duration = Duration::from_secs(2);
 
-/// The background checks of a node.
 #[derive(Debug)]
 pub(crate) struct Monitor {
     alarms: Vec<Alarm>,
@@ -77,7 +76,6 @@ impl Monitor {
         self.not_ready.is_none() && self.alarms.is_empty()
     }
 
-    /// Returns the not-ready code from the last check; `None` if the node was ready.
     pub(super) fn not_ready(&self) -> Option<&'static str> {
         self.not_ready.map(|(code, _)| code)
     }

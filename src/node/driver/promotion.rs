@@ -11,8 +11,9 @@ use raftkv_storage::types::{ClusterId, EntryId, NodeId};
 use super::members::Members;
 use crate::peers::contacts::Caller;
 
-/// Returns the caller's cluster if this node must move to it: it lists this node, and it replaces
-/// `ours` or `ours` is an abandoned promotion. A node without a site waits for the operator.
+/// Returns the caller's cluster if this node must move to it. That cluster must list this node, and
+/// must replace `ours` unless `ours` is an abandoned promotion. A node without a site waits for the
+/// operator instead.
 pub(super) fn successor(
     caller: &Caller,
     ours: Option<ClusterId>,

@@ -25,21 +25,21 @@ pub(super) struct Recorder {
     output: SyncSender<String>,
     /// The records since the last tick.
     lines: String,
-    window: Window,
+    window: RateWindow,
     /// The messages that were left out since the last recorded state.
     omitted: u64,
 }
 
 #[derive(Debug, Default)]
-struct Window {
+struct RateWindow {
     ticks: u32,
     messages: HashMap<(NodeId, Discriminant<Message>), u32>,
     states: u32,
-    recorded: Option<State>,
+    recorded: Option<RaftState>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct State {
+struct RaftState {
     role: Role,
     term: Term,
     last: Index,
@@ -50,14 +50,14 @@ struct State {
 
 impl Recorder {
     pub(super) fn new(output: SyncSender<String>) -> Self {
-        Self { output, lines: String::new(), window: Window::default(), omitted: 0 }
+        Self { output, lines: String::new(), window: RateWindow::default(), omitted: 0 }
     }
 
     /// Passes on the records, or drops them if the reader is behind.
     pub(super) fn tick(&mut self) {
         self.window.ticks += 1;
         if self.window.ticks == WINDOW_TICKS {
-            self.window = Window::default();
+            self.window = RateWindow::default();
         }
         if !self.lines.is_empty() {
             let _ = self.output.try_send(std::mem::take(&mut self.lines));
@@ -90,7 +90,7 @@ impl Recorder {
         let (role, term) = (raft.role(), raft.term());
         let deadline = timer.map(|(left, _)| left.saturating_add(window.ticks));
         let state =
-            State { role, term, last: raft.last().index, commit: raft.committed(), deadline };
+            RaftState { role, term, last: raft.last().index, commit: raft.committed(), deadline };
         let is_minor = window.recorded.is_some_and(|old| (old.role, old.term) == (role, term));
         if window.recorded == Some(state) || is_minor && window.states >= STATES_MAX {
             return;

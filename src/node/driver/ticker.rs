@@ -21,7 +21,6 @@ const QUIET_TICKS: u32 = 30;
 
 #[derive(Debug)]
 pub(super) struct Ticker {
-    /// The time of the next tick.
     next: Instant,
     /// The length of the planned sleep, in ticks.
     planned: u32,

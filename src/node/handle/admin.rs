@@ -82,13 +82,13 @@ pub(super) async fn inspect(store: &dyn Store, channel: Channel) -> Option<NodeS
     responses::decode_node(&response.into_inner().json)
 }
 
-pub(crate) type Server = AdminServer<Service>;
+pub(crate) type Server = AdminServer<AdminService>;
 type CallResult<T = AdminResponse> = Result<Response<T>, Status>;
 
 /// The leader's side. Its store must not forward, or two nodes could forward to each other.
-pub(crate) struct Service(pub(super) Backend);
+pub(crate) struct AdminService(pub(super) Backend);
 
-impl Service {
+impl AdminService {
     fn check_cluster(&self, cluster: &str) -> Result<(), Status> {
         if cluster != cluster_id(&*self.0.store) {
             return Err(Status::failed_precondition("the sender belongs to another cluster"));
@@ -98,7 +98,7 @@ impl Service {
 }
 
 #[tonic::async_trait]
-impl Admin for Service {
+impl Admin for AdminService {
     async fn administer(&self, request: Request<AdminRequest>) -> CallResult {
         let request = request.into_inner();
         self.check_cluster(&request.cluster)?;

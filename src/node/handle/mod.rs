@@ -88,7 +88,7 @@ impl Handle {
 
     /// Returns the gRPC service that executes the operator requests of followers.
     pub(crate) fn admin_service(&self) -> admin::Server {
-        admin::Server::new(admin::Service(Self { forwards: false, ..self.clone() }.into()))
+        admin::Server::new(admin::AdminService(Self { forwards: false, ..self.clone() }.into()))
     }
 
     /// Returns the links for calling other shards; `None` on an unsharded node.
@@ -96,7 +96,6 @@ impl Handle {
         spanning::Links::new(Arc::new(self.clone()), Arc::clone(&self.shared))
     }
 
-    /// Returns the node's users.
     pub(crate) fn access(&self) -> Arc<Access> {
         Arc::clone(&self.shared.access)
     }

@@ -50,7 +50,6 @@ pub enum Stop {
     WithOthers,
 }
 
-/// The addresses that a node listens on.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bound {
     pub(crate) grpc: SocketAddr,
@@ -64,7 +63,7 @@ pub(crate) struct Bound {
 ///
 /// The node treats the process as its own: it raises the limit on open files, notifies the service
 /// manager, never frees its keyspace, and exits if a critical task panics. To run a node inside
-/// another program, use [`Node`](raftkv::Node).
+/// another program, use [`Node`](crate::Node).
 pub async fn run(
     config: Config,
     stop: impl Future<Output = Stop> + Send + 'static,

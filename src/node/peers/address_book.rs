@@ -29,7 +29,6 @@ pub(crate) struct Route {
     pub(crate) probe: String,
 }
 
-/// The result of polling one address.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Answer<'a> {
     /// The peer has shown its node id and this cluster's id, and advertises these addresses.
@@ -40,7 +39,7 @@ pub(crate) enum Answer<'a> {
 }
 
 #[derive(Debug, Default)]
-struct Peer {
+struct PeerAddresses {
     record: MemberRecord,
     flags: Addresses,
     reported: Addresses,
@@ -51,8 +50,7 @@ struct Peer {
     last_verified: String,
 }
 
-impl Peer {
-    /// Returns the addresses that the flags and the log assign.
+impl PeerAddresses {
     fn assigned(&self) -> Addresses {
         let choose = |field: fn(&Addresses) -> &String| {
             let (flag, logged) = (field(&self.flags), field(&self.record.addresses));
@@ -83,12 +81,11 @@ impl Peer {
     }
 }
 
-/// The addresses of all peers.
 #[derive(Debug, Default)]
 pub(crate) struct AddressBook {
     flags: BTreeMap<NodeId, Addresses>,
     hints: BTreeMap<NodeId, Addresses>,
-    peers: SmallMap<NodeId, Peer>,
+    peers: SmallMap<NodeId, PeerAddresses>,
     has_changed: bool,
 }
 
@@ -101,7 +98,7 @@ impl AddressBook {
     pub(crate) fn set_peers(&mut self, ids: &BTreeSet<NodeId>, roster: &Roster) {
         self.peers.retain(|id, _| ids.contains(id));
         for id in ids {
-            let peer = self.peers.get_or_insert_with(*id, Peer::default);
+            let peer = self.peers.get_or_insert_with(*id, PeerAddresses::default);
             let before = peer.assigned().grpc;
             peer.flags = self.flags.get(id).cloned().unwrap_or_default();
             peer.record = roster.members.get(id).cloned().unwrap_or_default();
@@ -165,7 +162,7 @@ impl AddressBook {
     /// Returns the reachable peers whose advertised gRPC address is not in the log. The leader may
     /// have no other way to learn of it.
     pub(crate) fn unlogged(&self) -> impl Iterator<Item = (NodeId, Addresses)> {
-        let is_unlogged = |peer: &Peer| {
+        let is_unlogged = |peer: &PeerAddresses| {
             let advertised = &peer.reported.grpc;
             peer.is_reachable && !advertised.is_empty() && *advertised != peer.record.addresses.grpc
         };
@@ -178,7 +175,6 @@ impl AddressBook {
         std::mem::take(&mut self.has_changed)
     }
 
-    /// Returns the route of each peer that has one.
     pub(crate) fn routes(&self) -> SmallMap<NodeId, Route> {
         let routed = self.peers.iter().filter(|(_, peer)| !peer.route.current.is_empty());
         routed.map(|(id, peer)| (*id, peer.route.clone())).collect()

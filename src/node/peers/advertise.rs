@@ -19,7 +19,6 @@ use super::contacts::Contacts;
 /// The wait before peers' names that did not resolve are tried again.
 const DISCOVERY_RETRY: Duration = Duration::from_secs(1);
 
-/// Returns the addresses that the flags give for each node.
 pub(crate) fn from_flags(config: &Config) -> BTreeMap<NodeId, Addresses> {
     let addresses = |member: &Member| {
         let grpc = config.peers.get(&member.id).cloned().unwrap_or_default();

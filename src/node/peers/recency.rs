@@ -23,12 +23,11 @@ use super::reports::proto::{CacheReads, Noted};
 
 /// The number of recently read keys that are kept. A peer that lags further misses the oldest.
 const KEYS_MAX: usize = 32 << 10;
-/// The wait after a call, and after a failed one.
+/// The pause between two calls to a peer. After a failed call it is `RETRY_INTERVAL`.
 const INTERVAL: Duration = Duration::from_millis(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The latest reads of this node.
 #[derive(Debug, Default)]
 pub(crate) struct RecentReads {
     keys: VecDeque<KeyId>,
@@ -57,11 +56,11 @@ pub(crate) fn start(
     contacts: watch::Receiver<Contacts>,
     connector: impl Fn(NodeId, Endpoint) -> Connector + Send + 'static,
     events: mpsc::Sender<ReportEvent>,
-) -> RecencyServer<Service> {
+) -> RecencyServer<RecencyService> {
     spawn_per_peer("recency-sender", contacts, move |peer, address| {
         send(node, reads.clone(), endpoint(&address).map(|at| connector(peer, at)))
     });
-    RecencyServer::new(Service { events }).max_decoding_message_size(8 * KEYS_MAX + 1024)
+    RecencyServer::new(RecencyService { events }).max_decoding_message_size(8 * KEYS_MAX + 1024)
 }
 
 async fn send(node: NodeId, mut reads: watch::Receiver<RecentReads>, connector: Option<Connector>) {
@@ -78,12 +77,12 @@ async fn send(node: NodeId, mut reads: watch::Receiver<RecentReads>, connector: 
 
 /// Passes the peers' reads to the event loop.
 #[derive(Debug)]
-pub(crate) struct Service {
+pub(crate) struct RecencyService {
     events: mpsc::Sender<ReportEvent>,
 }
 
 #[tonic::async_trait]
-impl Recency for Service {
+impl Recency for RecencyService {
     async fn note_reads(&self, request: Request<CacheReads>) -> Result<Response<Noted>, Status> {
         let (identity, CacheReads { node, keys }) = (Identity::of(&request), request.into_inner());
         let sender = node.parse().map_err(|_| Status::invalid_argument("malformed node id"))?;

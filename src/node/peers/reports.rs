@@ -66,7 +66,6 @@ pub(crate) struct NodeReport {
 /// A report, or the reason why there is none.
 pub(crate) type PollResult = Result<Box<NodeReport>, Box<Polled>>;
 
-/// An event for the event loop.
 #[derive(Debug)]
 pub(crate) enum ReportEvent {
     /// A node asks for this node's report. The caller is set if it has addressed this node by id.
@@ -77,7 +76,6 @@ pub(crate) enum ReportEvent {
     CacheReads(Vec<KeyId>),
 }
 
-/// Starts polling the current and future peers.
 pub(crate) fn start_polling(
     contacts: watch::Receiver<Contacts>,
     is_steady: watch::Receiver<bool>,
@@ -237,21 +235,21 @@ pub(crate) fn service(
     node: NodeId,
     network: Arc<Network>,
     events: mpsc::Sender<ReportEvent>,
-) -> ReportsServer<Service> {
-    ReportsServer::new(Service { node, network, events })
+) -> ReportsServer<ReportService> {
+    ReportsServer::new(ReportService { node, network, events })
         .max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
 /// Answers polls with a report from the event loop.
 #[derive(Debug)]
-pub(crate) struct Service {
+pub(crate) struct ReportService {
     node: NodeId,
     network: Arc<Network>,
     events: mpsc::Sender<ReportEvent>,
 }
 
 #[tonic::async_trait]
-impl Reports for Service {
+impl Reports for ReportService {
     async fn get_report(
         &self,
         request: Request<proto::ReportRequest>,

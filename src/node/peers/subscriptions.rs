@@ -47,28 +47,31 @@ pub(crate) fn start(
     connector: impl Fn(NodeId, Endpoint) -> Connector + Send + 'static,
     sentinel_port: Option<u16>,
     peer_table: PeerTable,
-) -> SubscriptionsServer<Service> {
+) -> SubscriptionsServer<SubscriptionService> {
     let (directory, cluster) = (backend.services.subscriptions.clone(), backend.store.cluster());
     let forwards = backend.store.routing() == Routing::Forward;
-    let sender =
-        Sender { directory: directory.clone(), cluster: cluster.clone(), sentinel_port, forwards };
+    let sender = CountSender {
+        directory: directory.clone(),
+        cluster: cluster.clone(),
+        sentinel_port,
+        forwards,
+    };
     spawn_per_peer("subscription-sender", contacts, move |peer, address| {
         sender.clone().run(peer, endpoint(&address).map(|at| connector(peer, at)))
     });
-    let service = Service { directory, cluster, peer_table };
+    let service = SubscriptionService { directory, cluster, peer_table };
     SubscriptionsServer::new(service).max_decoding_message_size(MESSAGE_BYTES_MAX)
 }
 
-/// Sends the local counts to one peer.
 #[derive(Clone)]
-struct Sender {
+struct CountSender {
     directory: Arc<Directory>,
     cluster: watch::Receiver<Arc<Cluster>>,
     sentinel_port: Option<u16>,
     forwards: bool,
 }
 
-impl Sender {
+impl CountSender {
     /// Keeps a stream open until the event loop ends. Each stream has a new connection, because the
     /// last one may have led to another server.
     async fn run(mut self, peer: NodeId, connector: Option<Connector>) {
@@ -151,16 +154,15 @@ impl OutboundStream {
     }
 }
 
-/// Receives the peers' counts.
 #[derive(Clone, Debug)]
-pub(crate) struct Service {
+pub(crate) struct SubscriptionService {
     directory: Arc<Directory>,
     cluster: watch::Receiver<Arc<Cluster>>,
     peer_table: PeerTable,
 }
 
 #[tonic::async_trait]
-impl Subscriptions for Service {
+impl Subscriptions for SubscriptionService {
     type ShareStream = ReceiverStream<Result<Acknowledgement, Status>>;
 
     async fn share(
@@ -177,7 +179,7 @@ impl Subscriptions for Service {
     }
 }
 
-impl Service {
+impl SubscriptionService {
     async fn receive(
         mut self,
         identity: &Identity,

@@ -16,7 +16,6 @@ const PORT_RETRY: Duration = Duration::from_secs(1);
 /// How many ports above a default RESP port are tried when it is in use.
 const RESP_FALLBACK_PORTS: u16 = 100;
 
-/// The listening sockets for clients.
 pub(crate) struct Listeners {
     pub(crate) resp: TcpListener,
     pub(crate) http: TcpListener,

@@ -23,7 +23,6 @@ const STOP_DEADLINE: Duration = Duration::from_secs(5);
 /// The longest that a Redis client waits for a leader. Some give up after two seconds.
 const LEADER_TIMEOUT_MAX: Duration = Duration::from_millis(1_500);
 
-/// The running servers.
 pub(crate) struct Servers {
     tasks: JoinSet<std::io::Result<()>>,
     stop: watch::Sender<bool>,

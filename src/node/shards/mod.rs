@@ -45,9 +45,9 @@ pub(crate) fn start(
     config: &Config,
     handle: &Handle,
     shared: &Arc<NodeShared>,
-) -> Result<ShardMapServer<poll::Service>, Error> {
+) -> Result<ShardMapServer<poll::ShardService>, Error> {
     let Some((flags, shards)) = config.shards().zip(shared.shards.clone()) else {
-        return Ok(ShardMapServer::new(poll::Service(None)));
+        return Ok(ShardMapServer::new(poll::ShardService(None)));
     };
     let listed = flags.peers.iter().flat_map(BTreeMap::keys).copied();
     shared.tls.iter().for_each(|tls| tls.members.add(listed.clone()));
@@ -77,7 +77,7 @@ pub(crate) fn start(
         handle.closed().await;
         drop(tasks);
     });
-    Ok(ShardMapServer::new(poll::Service(Some(state))))
+    Ok(ShardMapServer::new(poll::ShardService(Some(state))))
 }
 
 /// Re-evaluates the shard's start-up decision whenever one of its inputs changes.

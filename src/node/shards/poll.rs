@@ -27,7 +27,7 @@ use crate::peers::contacts::endpoint;
 
 /// How long a node that has a leader delays its answer to a long poll when nothing changes.
 const HOLD: Duration = Duration::from_secs(2);
-/// That delay on a node without a leader, and the pause after all nodes of a shard were tried.
+/// Replaces `HOLD` on a node without a leader. Also the pause after polling all nodes of a shard.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a node may take to name the leader before the next node is polled as well.
@@ -39,7 +39,7 @@ enum Reached {
     #[default]
     Nobody,
     Stranger,
-    /// A node of the owner that is in an older term than the map, and so cannot confirm its leader.
+    /// A node of the owning group, whose term is too old to confirm the leader in our shard map.
     Outdated,
     Owner,
 }
@@ -66,19 +66,18 @@ impl Distance {
     }
 }
 
-/// The results of polling the nodes at one distance.
 #[derive(Clone, Copy, Default)]
-struct Progress {
+struct PollResults {
     /// Whether the last poll has shown the owner's leader.
     has_leader: bool,
-    /// The best result of the last complete round.
+    /// Who answered in the last complete round: the highest [`Reached`] of all polled nodes.
     reached: Option<Reached>,
 }
 
 /// Tracks a shard by polling one near node at a time, and also a far one while no leader is known.
 /// This node's own group is asked only about the shards that this node cannot reach.
 pub(super) async fn run(state: Arc<ShardState>, index: u16) {
-    let (near, far) = (watch::Sender::new(Progress::default()), watch::Sender::default());
+    let (near, far) = (watch::Sender::new(PollResults::default()), watch::Sender::default());
     let poller = |distance| {
         let (state, near, far) = (Arc::clone(&state), near.clone(), far.clone());
         Arc::new(Poller { state, index, distance, near, far, following: Semaphore::new(1) })
@@ -92,26 +91,26 @@ pub(super) async fn run(state: Arc<ShardState>, index: u16) {
                 _ = near.wait_for(|it| it.has_leader) => {}
                 () = Box::pin(poller(Distance::Far).run()) => {}
             }
-            far.send_replace(Progress::default());
+            far.send_replace(PollResults::default());
         }
     };
     tokio::join!(Box::pin(poller(Distance::Near).run()), fall_back);
 }
 
 /// A node's id and gRPC address.
-type Target = (NodeId, String);
+type PollTarget = (NodeId, String);
 
 /// A round of polls. It is complete once the owner has answered, or a poll of every node has ended.
 #[derive(Default)]
 struct Round {
     /// The polls in progress, which may have begun in an earlier round.
-    pending: BTreeMap<Target, oneshot::Receiver<Reached>>,
-    tried: BTreeSet<Target>,
+    pending: BTreeMap<PollTarget, oneshot::Receiver<Reached>>,
+    tried: BTreeSet<PollTarget>,
     best: Reached,
 }
 
 impl Round {
-    fn record(&mut self, node: Target, reached: Reached) {
+    fn record(&mut self, node: PollTarget, reached: Reached) {
         self.tried.insert(node);
         self.best = self.best.max(reached);
     }
@@ -127,7 +126,7 @@ impl Round {
     }
 
     /// If the round is complete, returns its best result and begins the next one.
-    fn finish(&mut self, nodes: &[Target]) -> Option<Reached> {
+    fn finish(&mut self, nodes: &[PollTarget]) -> Option<Reached> {
         self.collect();
         if self.best != Reached::Owner && nodes.iter().any(|node| !self.tried.contains(node)) {
             return None;
@@ -142,8 +141,8 @@ struct Poller {
     state: Arc<ShardState>,
     index: u16,
     distance: Distance,
-    near: watch::Sender<Progress>,
-    far: watch::Sender<Progress>,
+    near: watch::Sender<PollResults>,
+    far: watch::Sender<PollResults>,
     /// Held by the poll whose node knows the leader. Meanwhile other polls are skipped or ignored.
     following: Semaphore,
 }
@@ -186,7 +185,7 @@ impl Poller {
     /// Starts to [follow](Self::follow) a node, and returns the receiver of the result.
     fn start(
         self: &Arc<Self>,
-        (id, address): Target,
+        (id, address): PollTarget,
         tasks: &mut JoinSet<()>,
     ) -> oneshot::Receiver<Reached> {
         while tasks.try_join_next().is_some() {}
@@ -208,7 +207,7 @@ impl Poller {
         }
     }
 
-    fn progress(&self) -> &watch::Sender<Progress> {
+    fn progress(&self) -> &watch::Sender<PollResults> {
         if self.distance == Distance::Near { &self.near } else { &self.far }
     }
 
@@ -305,7 +304,7 @@ fn has_named_successor(state: &ShardState, index: u16) -> bool {
 /// Returns a shard's nodes in polling order: those in the flags, rotated by this node's id to
 /// spread the load, then its other members. With sites, this node's site comes first, and
 /// non-members last.
-fn poll_targets(state: &ShardState, index: u16) -> Vec<Target> {
+fn poll_targets(state: &ShardState, index: u16) -> Vec<PollTarget> {
     let own = state.cluster.borrow().node;
     let listed = &state.config.peers[usize::from(index)];
     let mut nodes = Vec::from_iter(listed.clone());
@@ -359,10 +358,10 @@ fn handle_map(state: &ShardState, index: u16, report: &Report, map: &Map) -> Rea
 
 /// Answers polls. An unsharded node has no state.
 #[derive(Debug)]
-pub(crate) struct Service(pub(super) Option<Arc<ShardState>>);
+pub(crate) struct ShardService(pub(super) Option<Arc<ShardState>>);
 
 #[tonic::async_trait]
-impl ShardMap for Service {
+impl ShardMap for ShardService {
     async fn poll_map(&self, request: Request<Poll>) -> Result<Response<Map>, Status> {
         let (identity, mut poll) = (Identity::of(&request), request.into_inner());
         let malformed = || Status::invalid_argument("malformed report");

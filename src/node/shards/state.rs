@@ -21,7 +21,7 @@ pub(super) enum ReportSource {
     Polled,
     /// A node of the group, which has polled this node. It may run on a copy of the disks.
     Caller,
-    /// The map of an owner, or the `SHARDS` file.
+    /// The shard map of a group that owns a shard, or the `SHARDS` file.
     Map,
 }
 
@@ -54,7 +54,6 @@ impl ShardState {
         Report { shard: self.config.shard, record, cluster, grpc, sites, unfit }
     }
 
-    /// Returns the other shards for which the map has no leader.
     pub(super) fn leaderless(&self) -> Vec<u16> {
         let (groups, own) = (self.shards.groups.borrow(), self.config.shard);
         let others = (0..own.count()).filter(|index| *index != own.index());

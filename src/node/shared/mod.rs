@@ -47,7 +47,6 @@ use crate::process::io_threads::IoThreads;
 use crate::requests::group_commit::GroupCommit;
 use crate::requests::request::REQUEST_TIMEOUT;
 
-/// A reason to stop.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum StopRequest {
     /// An operator has asked for it.
@@ -172,7 +171,6 @@ impl NodeShared {
         services
     }
 
-    /// Returns a connector for small calls to a peer.
     pub(crate) fn connector(&self, peer: NodeId, at: Endpoint, timeout: Duration) -> Connector {
         let (tls, network) = (self.tls.clone(), Arc::clone(&self.host.network));
         Connector::new(peer, at, tls, network, Traffic::Calls(timeout))
@@ -192,7 +190,6 @@ impl NodeShared {
         matches!(*self.stop.borrow(), Some(StopRequest::Removed { .. }))
     }
 
-    /// Returns the applied feature level.
     pub(crate) fn feature_level(&self) -> FeatureLevel {
         FeatureLevel(self.feature_level.load(Ordering::Relaxed))
     }

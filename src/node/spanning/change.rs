@@ -81,7 +81,7 @@ async fn send(
     attempt: usize,
 ) -> Result<ChangeUsersResponse, Status> {
     let (to, mut client) = links.connect(0, attempt).await?;
-    // Shard 0 checks the caller again if its user is newer there than in this node's copy.
+    // Shard 0 rechecks the caller's permissions if it has a newer revision of the caller's user.
     let users = links.shared.access.applied();
     let source = users.source().filter(|it| it.group == to.group && !caller.is_outdated(&users));
     let caller = caller.at_revision(source.map_or(0, |it| it.revision)).to_wire(false).into();

@@ -98,7 +98,6 @@ impl Links {
         (0..own.count()).filter(move |index| *index != own.index())
     }
 
-    /// Returns the version of a table that this node has applied.
     pub(super) fn version_of(&self, users: &Users) -> Option<Version> {
         if !self.decides_users() {
             return users.source();
@@ -209,7 +208,6 @@ pub(super) fn refused(reason: impl ToString) -> Status {
     Status::failed_precondition(reason.to_string())
 }
 
-/// Awaits a call for at most [`CALL_TIMEOUT`].
 pub(super) async fn call<T>(
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, Status> {

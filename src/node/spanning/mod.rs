@@ -24,11 +24,12 @@ use relay::Inbox;
 use tonic::{Request, Response, Status};
 
 /// Starts the background task, and returns the service. Without shards, it refuses every call.
-pub(crate) fn start(links: Option<Links>, traffic: Traffic) -> SpanningServer<Service> {
-    let Some(links) = links else { return SpanningServer::new(Service(None)) };
+pub(crate) fn start(links: Option<Links>, traffic: Traffic) -> SpanningServer<SpanningService> {
+    let Some(links) = links else { return SpanningServer::new(SpanningService(None)) };
     let (mut cluster, bytes_max) = (links.store.cluster(), links.shared.limits.message_bytes());
-    let state = Arc::new(State { links, copier: Copier::default(), inbox: Inbox::default() });
-    let service = Service(Some(Arc::clone(&state)));
+    let state =
+        Arc::new(SpanningState { links, copier: Copier::default(), inbox: Inbox::default() });
+    let service = SpanningService(Some(Arc::clone(&state)));
     task::spawn(vital("shard-links", async move {
         let (copying, relaying) =
             (state.copier.run(&state.links), relay::run(&state.links, traffic));
@@ -41,23 +42,22 @@ pub(crate) fn start(links: Option<Links>, traffic: Traffic) -> SpanningServer<Se
     SpanningServer::new(service).max_decoding_message_size(bytes_max)
 }
 
-struct State {
+struct SpanningState {
     links: Links,
     copier: Copier,
     inbox: Inbox,
 }
 
-/// Answers the other shards.
-pub(crate) struct Service(Option<Arc<State>>);
+pub(crate) struct SpanningService(Option<Arc<SpanningState>>);
 
 type CallResult<T = Done> = Result<Response<T>, Status>;
 
-impl Service {
+impl SpanningService {
     fn admit<T>(
         &self,
         request: &Request<T>,
         header: Option<&Header>,
-    ) -> Result<(&State, Sender), Status> {
+    ) -> Result<(&SpanningState, Sender), Status> {
         let named = header.and_then(|header| Some((header, header.sender.parse().ok()?)));
         let (header, node) = named.ok_or_else(|| Status::invalid_argument("malformed sender"))?;
         Identity::of(request).check_sender(node)?;
@@ -67,7 +67,7 @@ impl Service {
 }
 
 #[tonic::async_trait]
-impl Spanning for Service {
+impl Spanning for SpanningService {
     async fn get_users(&self, request: Request<GetUsersRequest>) -> CallResult<GetUsersResponse> {
         let (state, sender) = self.admit(&request, request.get_ref().header.as_ref())?;
         let table = copy::serve(&state.links, sender).await?;

@@ -3,7 +3,7 @@
 //! Invariant: *a vote or acknowledgement is sent only after the fsync that covers every earlier
 //! write, and in the order in which Raft produced it.* The fields named `promises` hold these
 //! messages. [`Queue`] decides which of them must wait, [`Writer`] makes their state durable, and
-//! [`recover`] restores it after a restart. [`raftkv_node`] runs the writer on its own thread; the
+//! [`recover`] restores it after a restart. The node runs the writer on its own thread; the
 //! simulator calls it directly.
 //!
 //! [`backup`] and [`forced_recovery`] turn saved state into a [`new_cluster`].
@@ -129,7 +129,8 @@ impl Queue {
     }
 
     /// Returns the job that drops the log up to [`Raft::log_floor`](raftkv_raft::Raft::log_floor),
-    /// if that has advanced. It stops at the durable snapshot: Raft counts a received one earlier.
+    /// if that has advanced. The job stops at the last durable snapshot, because Raft raises its
+    /// floor for a received snapshot before that snapshot is on disk.
     #[must_use]
     pub fn compact(&mut self, floor: Index) -> Option<Job> {
         let through = floor.min(self.snapshot);

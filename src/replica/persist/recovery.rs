@@ -94,7 +94,7 @@ pub fn repair_within(
 }
 
 /// The snapshot and the log, checked against each other.
-struct Found {
+struct OnDisk {
     newest: Option<Latest>,
     state: State,
     replayed: Replayed,
@@ -103,7 +103,7 @@ struct Found {
 }
 
 /// Reads the newest snapshot and the log, and checks that no entries are missing between them.
-fn read(data_dir: &DataDir, options: WalOptions, memory_bytes: usize) -> Result<Found, Error> {
+fn read(data_dir: &DataDir, options: WalOptions, memory_bytes: usize) -> Result<OnDisk, Error> {
     let wal_dir = data_dir.wal_dir();
     let uses_threads = options.uses_threads;
     let open_log = || Wal::open_within(&wal_dir, options, memory_bytes);
@@ -129,7 +129,7 @@ fn read(data_dir: &DataDir, options: WalOptions, memory_bytes: usize) -> Result<
     let mut state = State::new(keyspace, newest.as_ref().map(|newest| newest.meta.clone()));
     let replayed = replay(&mut state, &wal.reader(), log.base, &wal_dir)?;
     check_no_gap(&data_dir.snapshot_dir(), newest.as_ref(), state.last, &wal_dir, &log)?;
-    Ok(Found { newest, state, replayed, wal, log })
+    Ok(OnDisk { newest, state, replayed, wal, log })
 }
 
 /// Fails if the log ends before the segment that VOTE names.
@@ -183,8 +183,8 @@ pub(super) fn read_snapshot(dir: &Place) -> Result<(Option<Latest>, Keyspace), E
 }
 
 /// Durably brings the log, VOTE and IDENTITY into agreement, and returns the recovered state.
-fn reconcile(mut data_dir: DataDir, found: Found) -> Result<(Opened, Replayed), Error> {
-    let Found { newest, state, replayed, mut wal, log } = found;
+fn reconcile(mut data_dir: DataDir, found: OnDisk) -> Result<(Opened, Replayed), Error> {
+    let OnDisk { newest, state, replayed, mut wal, log } = found;
     let (last, meta, keyspace) = (state.last, state.meta(), state.keyspace);
     let mut records = Vec::new();
     // A crash may have come between the writes to the log and to VOTE. No vote was sent in that
@@ -239,7 +239,6 @@ fn reconcile(mut data_dir: DataDir, found: Found) -> Result<(Opened, Replayed), 
     Ok((Opened { data_dir, wal, recovered, keyspace, snapshot }, replayed))
 }
 
-/// Returns the later of the hard states in VOTE and in the log.
 fn latest_hard_state(data_dir: &DataDir, logged: HardState) -> Result<HardState, Error> {
     let voted = data_dir.hard_state();
     let both = [voted, logged];

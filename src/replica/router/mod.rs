@@ -58,7 +58,7 @@ use raftkv_types::small_map::SmallMap;
 use crate::limits::Limits;
 use crate::state_machine::{Outcome, Replica, RequestId};
 use receiver::Receiver;
-use request::{Command, Request, Target};
+use request::{Command, Destination, Request};
 use sender::Sender;
 use upstream::Route;
 use watch::ProgressWatch;
@@ -139,7 +139,8 @@ impl Router {
         {
             self.sender.upstream.set_route(leader, Route::Pending);
         }
-        if let Route::Ready(Target::Local, _) | Route::Unsupported(_) = self.sender.upstream.route()
+        if let Route::Ready(Destination::Local, _) | Route::Unsupported(_) =
+            self.sender.upstream.route()
         {
             self.leader_answered_ms = Some(now_ms);
         }
@@ -166,7 +167,7 @@ impl Router {
                 * if is_idle { IDLE_PING_HEARTBEATS } else { 1 };
             sender.upstream.ping_if_due(ping, interval_ticks, &mut sender.output);
         }
-        if wants_progress && sender.upstream.leader() == Some(Target::Local) {
+        if wants_progress && sender.upstream.leader() == Some(Destination::Local) {
             output.extend(watch.update(Progress::of(replica.raft())));
         }
         for receiver in self.receivers.values_mut() {
@@ -262,7 +263,7 @@ impl Router {
             receiver.complete(job, applied, outcome, &mut self.output);
         } else {
             self.watch.note_answered(applied);
-            self.sender.handle_response(Target::Local, job.tag, applied, outcome);
+            self.sender.handle_response(Destination::Local, job.tag, applied, outcome);
         }
     }
 
@@ -272,7 +273,7 @@ impl Router {
         if let Some(receiver) = job.peer().and_then(|peer| self.receivers.get_mut(&peer)) {
             receiver.respond(job, ToFollower::Blocked { tag: job.tag, pinned }, &mut self.output);
         } else {
-            self.sender.handle_blocked(Target::Local, job.tag, pinned);
+            self.sender.handle_blocked(Destination::Local, job.tag, pinned);
         }
     }
 }
@@ -286,8 +287,8 @@ impl Router {
         frame: Frame<ToLeader>,
         replica: &mut Replica,
     ) {
-        // One follower's share fits its read limit and its write limit, plus one retry of each. All
-        // followers together get two shares.
+        // Limit the bytes of forwarded jobs. One follower's share covers all the reads and writes
+        // that it may have in flight, and one retry of each. All followers together get two shares.
         let share = 4 * self.limits.waiting_bytes();
         let all: usize = self.receivers.values().map(|receiver| receiver.job_bytes).sum();
         let receiver = self.receivers.get_or_insert_with(from, || Receiver::new(from, self.limits));
@@ -306,7 +307,7 @@ impl Router {
     pub fn handle_offer(&mut self, from: NodeId, frame: &Frame<Tag>) {
         let Some(link) = self.sender.upstream.link(from, frame.link) else { return };
         if link.receive(frame.sequence) {
-            self.sender.handle_offer(Target::Peer(from), frame.message);
+            self.sender.handle_offer(Destination::Peer(from), frame.message);
         } else {
             self.sender.handle_broken_link(from);
         }
@@ -314,13 +315,13 @@ impl Router {
 
     /// Returns whether the response to an attempt is still needed.
     pub fn awaits(&mut self, from: NodeId, tag: Tag) -> bool {
-        self.sender.awaiting(Target::Peer(from), tag).is_some()
+        self.sender.awaiting(Destination::Peer(from), tag).is_some()
     }
 
     /// Takes the response that was offered. If the leader has dropped it, the outcome is unknown.
     pub fn handle_fetched(&mut self, from: NodeId, tag: Tag, applied: Index, outcome: Outcome) {
         self.watch.note_answered(applied);
-        self.sender.handle_response(Target::Peer(from), tag, applied, outcome);
+        self.sender.handle_response(Destination::Peer(from), tag, applied, outcome);
     }
 
     /// Ends a request whose offered replies will not be fetched. A write ends as unknown.
@@ -330,7 +331,7 @@ impl Router {
 
     /// Handles a frame from this node's stream to a peer.
     pub fn handle_from_leader(&mut self, from: NodeId, frame: Frame<ToFollower>) {
-        let (sender, peer) = (&mut self.sender, Target::Peer(from));
+        let (sender, peer) = (&mut self.sender, Destination::Peer(from));
         let Some(link) = sender.upstream.link(from, frame.link) else { return };
         if !link.receive(frame.sequence) {
             return sender.handle_broken_link(from);

@@ -41,7 +41,7 @@ pub(super) struct Receiver {
     progress: Option<Progress>,
     /// The sizes of the unfinished jobs, those of earlier links included.
     jobs: BTreeMap<JobId, usize>,
-    /// The sum of those sizes, and its limit.
+    /// The total size of `jobs`, and the limit on that total.
     pub(super) job_bytes: usize,
     pub(super) job_bytes_max: usize,
     pub(super) reply_bytes_max: usize,
@@ -98,7 +98,7 @@ impl Receiver {
             ToLeader::Ping { is_eager, wants_progress } => {
                 self.owes_status = true;
                 self.progress = wants_progress.then(Progress::default);
-                // A standby is never eager: that would add messages to every write.
+                // Never tell a standby of each commit at once: every write would cost messages.
                 let configuration = replica.raft().configuration();
                 let is_eager = is_eager && !replica.roster().is_standby(self.peer, configuration);
                 replica.set_eager(self.peer, is_eager);

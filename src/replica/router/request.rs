@@ -14,7 +14,8 @@ use crate::state_machine::{Outcome, RequestId, SCRIPT_QUEUE_TIMEOUT_MS};
 
 /// A million members take seconds to apply.
 const TIMEOUT_MS_PER_MIB: u64 = 2_000;
-/// The most read batches logged behind a write. The next one waits for them, and reads locally.
+/// The most read batches that go through the log to stay ordered behind their client's write. A
+/// further batch waits until they have ended, and then reads locally.
 const LOGGED_READS_MAX: u8 = 16;
 
 #[derive(Debug)]
@@ -25,7 +26,7 @@ pub(super) enum Command {
 
 /// Where an attempt runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Target {
+pub(super) enum Destination {
     Local,
     Peer(NodeId),
 }
@@ -51,7 +52,7 @@ pub(super) struct Request {
     pub(super) logged_reads: u8,
     /// The number of the attempt in flight, or else of the next one.
     pub(super) attempt: u32,
-    pub(super) in_flight: Option<Target>,
+    pub(super) in_flight: Option<Destination>,
     pub(super) answer: Option<Answer>,
     /// The time from which the deadline counts. `None` while the client is blocked on the leader.
     since_ms: Option<u64>,
@@ -137,7 +138,7 @@ impl Request {
 
     /// Returns whether it is reading from the local replica, which always ends the attempt itself.
     pub(super) fn is_reading_locally(&self) -> bool {
-        self.in_flight == Some(Target::Local) && self.is_plain_read()
+        self.in_flight == Some(Destination::Local) && self.is_plain_read()
     }
 
     pub(super) fn changes_settings(&self) -> bool {
@@ -192,8 +193,8 @@ impl Request {
             Ok(_) => true,
             Err(Error::Unknown) if self.is_write() => {
                 self.is_in_doubt = true;
-                // A leader is deposed only once. The second time, the replies or the record of the
-                // request were dropped, and no retry can recover them.
+                // Lost leadership explains only one unknown outcome per term. A second one means
+                // that the leader has dropped the replies or the dedup record, so do not retry.
                 self.unknown_in.replace(term) == Some(term)
             }
             Err(

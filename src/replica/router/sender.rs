@@ -16,7 +16,7 @@ use super::held::HeldReplies;
 use super::message::{Tag, ToLeader};
 use super::order::Order;
 use super::output::{JobId, Output};
-use super::request::{Answer, Command, Request, Target};
+use super::request::{Answer, Command, Destination, Request};
 use super::slots::Slots;
 use super::upstream::{Route, Upstream};
 use crate::state_machine::{Outcome, Replica, RequestId};
@@ -78,7 +78,7 @@ impl Sender {
         if let Some(error) = ended.and_then(|it| self.order.failure(it)) {
             self.finish(id, Err(error));
         } else if is_follower_read {
-            self.send(id, Target::Local);
+            self.send(id, Destination::Local);
         } else {
             self.queued.insert(id);
             self.dispatch(replica);
@@ -165,13 +165,13 @@ impl Sender {
     /// Closes the link to a peer, and retries the requests in flight on it.
     pub(super) fn handle_broken_link(&mut self, peer: NodeId) {
         self.upstream.close(peer);
-        for id in self.select(|request| request.in_flight == Some(Target::Peer(peer))) {
+        for id in self.select(|request| request.in_flight == Some(Destination::Peer(peer))) {
             self.request(id).lose_attempt();
             self.retry(id, 0);
         }
     }
 
-    pub(super) fn handle_blocked(&mut self, from: Target, tag: Tag, pinned: Option<Call>) {
+    pub(super) fn handle_blocked(&mut self, from: Destination, tag: Tag, pinned: Option<Call>) {
         let (is_leader, now_ms) = (self.upstream.leader() == Some(from), self.now_ms);
         let Some(request) = self.awaiting(from, tag) else { return };
         let Command::Blocking(blocked) = &mut request.command else { return };
@@ -187,7 +187,7 @@ impl Sender {
     }
 
     /// Notes that the leader has large replies for an attempt.
-    pub(super) fn handle_offer(&mut self, from: Target, tag: Tag) {
+    pub(super) fn handle_offer(&mut self, from: Destination, tag: Tag) {
         let is_in_order = self.is_predecessor_answered(tag.request);
         let Some(request) = self.awaiting(from, tag) else { return };
         if request.predecessor.is_none() || is_in_order {
@@ -198,7 +198,6 @@ impl Sender {
         }
     }
 
-    /// Ends a request without fetching its offered replies.
     pub(super) fn decline_offer(&mut self, id: RequestId) {
         let Some(request) = self.requests.get_mut(&id) else { return };
         // `fail` skips a request with a predecessor, which ends by its deadline at the latest.
@@ -214,7 +213,7 @@ impl Sender {
 
     pub(super) fn handle_response(
         &mut self,
-        from: Target,
+        from: Destination,
         tag: Tag,
         applied: Index,
         outcome: Outcome,
@@ -222,7 +221,7 @@ impl Sender {
         let (id, term, is_listening) = (tag.request, self.upstream.term(), self.is_listening);
         let is_leader = self.upstream.leader() == Some(from);
         let is_deferred =
-            outcome.is_ok() && from != Target::Local && self.is_predecessor_answered(id);
+            outcome.is_ok() && from != Destination::Local && self.is_predecessor_answered(id);
         let successors = self.order.successors(id);
         let Some(request) = self.awaiting(from, tag) else { return };
         if is_deferred {
@@ -245,7 +244,7 @@ impl Sender {
             return self.retry(id, if is_refusal { backoff_ms } else { 0 });
         };
         // CONFIG GET reads the local state, so CONFIG SET waits for the local apply too.
-        if from != Target::Local && (is_listening || request.changes_settings()) {
+        if from != Destination::Local && (is_listening || request.changes_settings()) {
             let origin = request.origin;
             self.remove(id, outcome.as_ref().err());
             self.held.hold(Output::Reply(id, outcome), origin, applied, self.now_ms);
@@ -274,7 +273,7 @@ impl Sender {
                     if predecessor.is_some_and(|it| self.requests[&it].in_flight != Some(target)) {
                         continue;
                     }
-                    // Its dedup record may be gone, and an older release would run it twice.
+                    // If the dedup record is gone, an older release would run the write twice.
                     if is_in_doubt
                         && dedup_id
                             .is_some_and(|it| replica.keyspace().cluster().may_have_forgotten(it))
@@ -308,10 +307,9 @@ impl Sender {
         request.is_idempotent()
     }
 
-    /// Starts an attempt.
-    fn send(&mut self, id: RequestId, target: Target) {
+    fn send(&mut self, id: RequestId, target: Destination) {
         let request = self.requests.get_mut(&id).expect("a queued request exists");
-        let target = if request.is_barrier() { Target::Local } else { target };
+        let target = if request.is_barrier() { Destination::Local } else { target };
         request.in_flight = Some(target);
         if request.predecessor.is_none() {
             request.follow(None);
@@ -321,7 +319,7 @@ impl Sender {
         let job = JobId { source: None, tag };
         let dedup_id = request.dedup_id.map(|first| DedupId { attempt, ..first });
         match (&mut request.command, target) {
-            (Command::Batch(batch), Target::Local) => {
+            (Command::Batch(batch), Destination::Local) => {
                 let mut batch = match Arc::get_mut(batch) {
                     Some(unique) => unique.duplicate(),
                     None => Batch::clone(batch),
@@ -332,15 +330,15 @@ impl Sender {
                 }
                 self.output.push_back(Output::Execute { job, batch });
             }
-            (Command::Batch(batch), Target::Peer(leader)) => {
+            (Command::Batch(batch), Destination::Peer(leader)) => {
                 let execute = ToLeader::Execute { tag, dedup_id, batch: Arc::clone(batch) };
                 self.upstream.send(leader, execute, &mut self.output);
             }
-            (Command::Blocking(call), Target::Local) => {
+            (Command::Blocking(call), Destination::Local) => {
                 let call = BlockedCall { dedup_id, ..call.clone() };
                 self.output.push_back(Output::Block { job, call, origin });
             }
-            (Command::Blocking(call), Target::Peer(leader)) => {
+            (Command::Blocking(call), Destination::Peer(leader)) => {
                 let call = BlockedCall { dedup_id, ..call.clone() };
                 self.upstream.send(leader, ToLeader::Block { tag, call }, &mut self.output);
             }
@@ -356,10 +354,10 @@ impl Sender {
         let request = self.request(id);
         let tag = Tag { request: id, attempt: request.attempt };
         match request.in_flight.filter(|_| request.is_blocking()) {
-            Some(Target::Local) => {
+            Some(Destination::Local) => {
                 self.output.push_back(Output::Unblock(JobId { source: None, tag }));
             }
-            Some(Target::Peer(peer)) => {
+            Some(Destination::Peer(peer)) => {
                 self.upstream.send(peer, ToLeader::Cancel(tag), &mut self.output);
             }
             None => {}
@@ -428,7 +426,7 @@ impl Sender {
     }
 
     /// Returns a request if this attempt is the one in flight.
-    pub(super) fn awaiting(&mut self, from: Target, tag: Tag) -> Option<&mut Request> {
+    pub(super) fn awaiting(&mut self, from: Destination, tag: Tag) -> Option<&mut Request> {
         let request = self.requests.get_mut(&tag.request)?;
         (request.in_flight == Some(from) && request.attempt == tag.attempt).then_some(request)
     }

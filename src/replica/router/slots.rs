@@ -16,7 +16,6 @@ struct Pool {
     unused: RangeInclusive<u16>,
 }
 
-/// The slots of one session.
 #[derive(Debug)]
 pub(super) struct Slots {
     session: u64,

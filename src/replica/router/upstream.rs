@@ -13,7 +13,7 @@ use raftkv_types::small_map::SmallMap;
 use super::link::Link;
 use super::message::ToLeader;
 use super::output::Output;
-use super::request::Target;
+use super::request::Destination;
 use crate::state_machine::Replica;
 
 /// Returns the committed feature level, if this node leads and has no upgrade left to apply.
@@ -26,7 +26,7 @@ pub(super) fn leader_level(replica: &Replica) -> Option<FeatureLevel> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     Pending,
-    Ready(Target, FeatureLevel),
+    Ready(Destination, FeatureLevel),
     /// The leader runs a version without forwarding.
     Unsupported(NodeId),
 }
@@ -34,7 +34,7 @@ pub(super) enum Route {
 #[derive(Debug)]
 pub(super) struct Upstream {
     term: Term,
-    leader: Option<Target>,
+    leader: Option<Destination>,
     route: Route,
     /// Whether the link to the leader has failed, and no new one has been answered.
     is_broken: bool,
@@ -61,7 +61,7 @@ impl Upstream {
         self.term
     }
 
-    pub(super) fn leader(&self) -> Option<Target> {
+    pub(super) fn leader(&self) -> Option<Destination> {
         self.leader
     }
 
@@ -71,7 +71,7 @@ impl Upstream {
 
     /// Returns the leader, if the link to it has failed and no new one has been answered.
     pub(super) fn undialable_leader(&self) -> Option<NodeId> {
-        let Some(Target::Peer(leader)) = self.leader else { return None };
+        let Some(Destination::Peer(leader)) = self.leader else { return None };
         self.is_broken.then_some(leader)
     }
 
@@ -79,8 +79,8 @@ impl Upstream {
     pub(super) fn sync(&mut self, replica: &Replica) -> bool {
         let raft = replica.raft();
         let leader = match raft.role() {
-            Role::Leader => Some(Target::Local),
-            _ => raft.leader().map(Target::Peer),
+            Role::Leader => Some(Destination::Local),
+            _ => raft.leader().map(Destination::Peer),
         };
         let has_changed = (raft.term(), leader) != (self.term, self.leader);
         if has_changed {
@@ -89,14 +89,14 @@ impl Upstream {
             self.ping_now();
         }
         if let Some(level) = leader_level(replica) {
-            self.route = Route::Ready(Target::Local, level);
+            self.route = Route::Ready(Destination::Local, level);
         }
         has_changed
     }
 
     /// Sets the route if `peer` is the leader, and returns whether it is.
     pub(super) fn set_route(&mut self, peer: NodeId, route: Route) -> bool {
-        let is_leader = self.leader == Some(Target::Peer(peer));
+        let is_leader = self.leader == Some(Destination::Peer(peer));
         if is_leader {
             (self.route, self.is_broken) = (route, route == Route::Pending);
         }
@@ -135,7 +135,7 @@ impl Upstream {
         interval_ticks: u32,
         output: &mut VecDeque<Output>,
     ) {
-        let Some(Target::Peer(leader)) = self.leader else { return };
+        let Some(Destination::Peer(leader)) = self.leader else { return };
         if self.ticks_since_ping < interval_ticks || self.route == Route::Unsupported(leader) {
             return;
         }

@@ -203,7 +203,7 @@ impl Facts {
         !self.directory.has_lost_log && self.callers.is_empty() && !self.has_fenced_caller
     }
 
-    /// Returns why this node must found no cluster.
+    /// Returns the reason, if any, why this node must not found a cluster.
     pub fn hold(&self) -> Option<&'static str> {
         Some(match self.archive {
             _ if self.has_fenced_caller => {

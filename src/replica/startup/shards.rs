@@ -135,7 +135,8 @@ impl Facts {
         self.answers.values().flatten()
     }
 
-    /// Returns a later owner, if all shards that answer know one: they were restored together.
+    /// Returns a later owner of our shard, if every shard that answers names one. Those shards were
+    /// then restored together with that owner.
     fn successor(&self, own: &ShardRecord) -> Option<ShardRecord> {
         let is_later = |it: &ShardRecord| {
             it.deployment == own.deployment

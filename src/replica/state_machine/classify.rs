@@ -7,9 +7,8 @@ use raftkv_storage::outcome::{Error, Unavailable};
 use super::context::ReplicaContext;
 use super::outbox::not_done;
 
-/// Whether this node serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Service {
+pub(super) enum ServingState {
     Available,
     /// Its data has diverged, or it is a learner with too little memory.
     Unfit,
@@ -33,7 +32,7 @@ pub(super) enum Class {
 pub(super) fn classify(
     batch: &Batch,
     header: EntryHeader,
-    service: Service,
+    service: ServingState,
     cx: &ReplicaContext<'_>,
 ) -> Class {
     // After a change of term, the entry of the client's previous batch may have been replaced.
@@ -41,9 +40,9 @@ pub(super) fn classify(
         Some(Position::Write(term, _) | Position::Read(term, _)) => term != cx.raft.term(),
         _ => false,
     };
-    if service == Service::Unfit || is_outdated {
+    if service == ServingState::Unfit || is_outdated {
         Class::Refused(not_done(cx.raft.leader()))
-    } else if service == Service::Suspended && !batch.is_empty() {
+    } else if service == ServingState::Suspended && !batch.is_empty() {
         // Read barriers pass, so that operators and joining nodes can log in.
         Class::Refused(Error::NoLeader)
     } else if let Err(reply) = cx.applier.proposal_level().require(batch.required_level()) {

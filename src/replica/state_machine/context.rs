@@ -23,7 +23,6 @@ pub(super) struct Common {
 }
 
 impl Common {
-    /// Returns the term of `leadership`.
     pub(super) fn leader_term(&self) -> Option<Term> {
         self.leadership.as_ref().map(|leadership| leadership.term)
     }

@@ -41,7 +41,6 @@ impl Network {
         self.is_isolated() || self.cut.get().is_some_and(|cut| lock(cut).contains(&peer))
     }
 
-    /// Records whether `peer` has answered at an address.
     pub(crate) fn record_answer(&self, peer: NodeId, address: IpAddr, is_peer: bool) {
         lock(&self.rankings).get_or_insert_with(peer, Ranking::default).record(address, is_peer);
     }

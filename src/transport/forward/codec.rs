@@ -20,7 +20,6 @@ pub(super) use raftkv_proto::forward::v1 as proto;
 /// Larger messages take about a millisecond or more to encode. A part is an element or a KiB.
 const CHEAP_REQUEST_BYTES: usize = 1 << 20;
 const CHEAP_REPLY_PARTS: usize = 4 << 10;
-/// The tag of messages that concern no request.
 const NO_TAG: Tag = Tag { request: RequestId(0), attempt: 0 };
 
 /// The messages of one direction.

@@ -39,7 +39,7 @@ const EVENTS_MAX: usize = 16;
 /// The event loop's end of all forwarding streams.
 #[derive(Debug)]
 pub struct Streams {
-    peers: SmallMap<NodeId, Peer>,
+    peers: SmallMap<NodeId, PeerStreams>,
     shared: Arc<TransportState>,
     events: Events,
     offered: Arc<Offered>,
@@ -48,7 +48,7 @@ pub struct Streams {
 /// The streams to and from one peer, and their frames since the last flush. They outlast the
 /// removal of the peer, so that its last requests are answered.
 #[derive(Debug, Default)]
-struct Peer {
+struct PeerStreams {
     client: Option<Client>,
     requests: Vec<Frame<ToLeader>>,
     response_queue: Option<ResponseQueue>,
@@ -70,7 +70,7 @@ impl Streams {
     /// Tracks the opening and closing of streams. Returns false for the end of a replaced stream,
     /// which the router must not see.
     pub fn observe(&mut self, id: NodeId, event: &Event) -> bool {
-        let peer = self.peers.get_or_insert_with(id, Peer::default);
+        let peer = self.peers.get_or_insert_with(id, PeerStreams::default);
         match event {
             Event::Opened(queue, reply_bytes_max) => {
                 peer.response_queue = Some(queue.clone());
@@ -88,7 +88,7 @@ impl Streams {
     }
 
     pub fn queue_request(&mut self, to: NodeId, frame: Frame<ToLeader>) {
-        self.peers.get_or_insert_with(to, Peer::default).requests.push(frame);
+        self.peers.get_or_insert_with(to, PeerStreams::default).requests.push(frame);
     }
 
     pub fn queue_response(&mut self, to: NodeId, frame: Frame<ToFollower>) {

@@ -14,8 +14,8 @@ use raftkv_storage::types::NodeId;
 
 use super::events::{Downstream, Offer};
 
-/// Replies are sent at once up to this size, which needs no reservation on any node, plus an
-/// allowance for each command.
+/// Replies up to this size, plus `SENT_BYTES_PER_COMMAND` for each command, are sent without an
+/// offer. They are too small to need a reservation of working memory.
 const SENT_BYTES_MAX: usize = 32 << 10;
 const SENT_BYTES_PER_COMMAND: usize = 160;
 
@@ -83,7 +83,6 @@ impl Offered {
         Some((replies, transfer))
     }
 
-    /// Drops all replies for a follower.
     pub(super) fn clear(&self, to: NodeId) {
         let mut kept = self.lock();
         let dropped = kept.extract_if(.., |key, _| key.0 == to).map(|(_, it)| it.replies);

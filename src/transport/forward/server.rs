@@ -79,7 +79,6 @@ impl Forwarding for Service {
 }
 
 impl Service {
-    /// Reads the message with the header.
     async fn first_message<M: Default>(&self, incoming: &mut Streaming<M>) -> Result<M, Status> {
         let first = tokio::time::timeout(self.shared.timeouts.stall(), incoming.message()).await;
         let first = first.map_err(|_| Status::deadline_exceeded("no header arrived"))??;

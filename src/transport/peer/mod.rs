@@ -55,23 +55,20 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(1);
 /// How long the stream to a removed peer stays open. Its end would make the peer forget the leader,
 /// to which it redirects its last clients.
 const LINGER: Duration = Duration::from_secs(3);
-/// Bytes of a snapshot in one message.
 const CHUNK_BYTES: usize = 512 << 10;
 /// A snapshot transfer should finish before the log grows by this many bytes. The install and the
 /// catch-up take about as long again, and must end well before the retained log is compacted.
 const LOG_GROWTH_MAX: usize = 64 << 20;
-/// Chunks prefetched from the snapshot file.
 const PREFETCH_CHUNKS: usize = 4;
 
-/// One peer of this node.
 #[derive(Clone, Debug)]
-pub(crate) struct Peer(Arc<Link>);
+pub(crate) struct Peer(Arc<PeerLink>);
 
 #[derive(Debug)]
-struct Link {
+struct PeerLink {
     id: NodeId,
     connector: Connector,
-    stream: Mutex<Stream>,
+    stream: Mutex<AppendStream>,
     sent: Mutex<Sent>,
     /// Notified when a message waits for the stream to be opened.
     wanted: Notify,
@@ -89,7 +86,7 @@ struct Link {
 /// The state of the AppendEntries stream. A new leader's first messages are queued while it
 /// connects.
 #[derive(Debug)]
-enum Stream {
+enum AppendStream {
     /// There is no stream. The next message opens one.
     Closed,
     /// Messages are queued until the stream opens.
@@ -103,10 +100,10 @@ impl Peer {
     /// Starts the task that keeps the stream open, until the transport ends or retires the peer.
     pub(crate) fn start(id: NodeId, endpoint: Endpoint, shared: &Arc<TransportState>) -> Self {
         let _context = shared.runtime.enter();
-        let link = Arc::new(Link {
+        let link = Arc::new(PeerLink {
             id,
             connector: shared.connector(id, endpoint),
-            stream: Mutex::new(Stream::Closed),
+            stream: Mutex::new(AppendStream::Closed),
             sent: Mutex::default(),
             wanted: Notify::new(),
             votes: Arc::new(Semaphore::new(VOTE_CALLS_MAX)),
@@ -145,19 +142,19 @@ impl Peer {
     /// full or broken.
     pub(crate) fn send_append(&self, request: Request) {
         let mut stream = self.0.stream();
-        if let Stream::Closed = *stream {
+        if let AppendStream::Closed = *stream {
             let (sender, receiver) = mpsc::channel(STREAM_MESSAGES_MAX);
-            *stream = Stream::Wanted(sender, receiver);
+            *stream = AppendStream::Wanted(sender, receiver);
             self.0.wanted.notify_one();
         }
-        if let Stream::Wanted(sender, _) | Stream::Open(sender) = &*stream {
+        if let AppendStream::Wanted(sender, _) | AppendStream::Open(sender) = &*stream {
             // Raft retransmits a dropped message.
             let _ = sender.try_send(request);
         }
     }
 
     /// Asks for a vote in a call of its own. A request for a real vote cancels the previous one, so
-    /// that a candidate never counts a vote from before its last timeout (`raft/slow_disk.rs`).
+    /// that no vote from before the last timeout is counted (`raft/election/slow_disk.rs`).
     pub(crate) fn send_vote(
         &self,
         shared: &Arc<TransportState>,
@@ -253,7 +250,7 @@ pub(crate) fn fail_snapshot(shared: &TransportState, to: NodeId) {
     });
 }
 
-impl Link {
+impl PeerLink {
     /// Opens the stream whenever a message waits, until the transport is dropped.
     async fn keep_stream(self: &Arc<Self>, shared: Weak<TransportState>) {
         let mut backoff = *BACKOFF.start();
@@ -261,7 +258,7 @@ impl Link {
             self.wanted.notified().await;
             let Some(messages) = self.open() else { continue };
             let Some(shared) = shared.upgrade() else { return };
-            // In a separate task, a response does not also poll the stream's stop conditions.
+            // Run the stream in its own task, so that a response does not wake the `select!` below.
             let (link, state, mut task) = (Arc::clone(self), Arc::clone(&shared), JoinSet::new());
             task.spawn(async move {
                 let mut has_answered = false;
@@ -278,7 +275,7 @@ impl Link {
                 // for the process to exit.
                 () = shared.inbound.closed() => return,
             };
-            *self.stream() = Stream::Broken;
+            *self.stream() = AppendStream::Broken;
             self.connector.note_failure();
             if *self.is_retired.borrow() {
                 // Raft has been told, and may be using another link to this peer by now.
@@ -296,7 +293,7 @@ impl Link {
             }
             tokio::time::sleep(backoff).await;
             *self.sent() = Sent::default();
-            *self.stream() = Stream::Closed;
+            *self.stream() = AppendStream::Closed;
             backoff = (backoff * 2).min(*BACKOFF.end());
         }
     }
@@ -314,7 +311,6 @@ impl Link {
         tokio::time::sleep(LINGER).await;
     }
 
-    /// Logs that the peer is unreachable, once.
     fn note_unreachable(&self, status: &Status) {
         if !self.is_reported.swap(true, Ordering::Relaxed) {
             warn!(peer = %self.id, reason = reason(status), "peer unreachable");
@@ -338,16 +334,16 @@ impl Link {
         self.sent.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn stream(&self) -> MutexGuard<'_, Stream> {
+    fn stream(&self) -> MutexGuard<'_, AppendStream> {
         self.stream.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Marks the stream as open and returns its queue, if a message waits.
     fn open(&self) -> Option<mpsc::Receiver<Request>> {
         let mut stream = self.stream();
-        match std::mem::replace(&mut *stream, Stream::Closed) {
-            Stream::Wanted(sender, messages) => {
-                *stream = Stream::Open(sender);
+        match std::mem::replace(&mut *stream, AppendStream::Closed) {
+            AppendStream::Wanted(sender, messages) => {
+                *stream = AppendStream::Open(sender);
                 Some(messages)
             }
             other => {

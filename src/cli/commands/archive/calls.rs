@@ -10,7 +10,7 @@ const ARGS_MAX: usize = 16;
 
 /// One logged write. It may have failed, or have changed nothing.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Call<'a> {
+pub(crate) struct LoggedCall<'a> {
     pub(crate) db: u8,
     pub(crate) spec: &'static Spec,
     args: &'a [&'a [u8]],
@@ -18,13 +18,13 @@ pub(crate) struct Call<'a> {
 
 /// Passes each write of an entry to `visit`. Transactions, pipelines and the effects of scripts are
 /// plain sequences of commands in the log. Returns false if the entry cannot be decoded.
-pub(crate) fn for_each(payload: &[u8], visit: &mut impl FnMut(Call<'_>)) -> bool {
+pub(crate) fn for_each(payload: &[u8], visit: &mut impl FnMut(LoggedCall<'_>)) -> bool {
     let Ok((_, mut commands)) = decode(payload) else { return false };
     let mut args = Args::default();
     loop {
         match commands.next(&mut args) {
             Ok(Some(spec)) if spec.is_write() => {
-                Call { db: commands.db().get(), spec, args: args.from(0) }.translate(visit);
+                LoggedCall { db: commands.db().get(), spec, args: args.from(0) }.translate(visit);
             }
             Ok(Some(_)) => {}
             end => return end.is_ok(),
@@ -32,14 +32,14 @@ pub(crate) fn for_each(payload: &[u8], visit: &mut impl FnMut(Call<'_>)) -> bool
     }
 }
 
-impl Call<'_> {
+impl LoggedCall<'_> {
     /// Replaces an internal command by the public ones that it stands for.
-    fn translate(self, visit: &mut impl FnMut(Call<'_>)) {
+    fn translate(self, visit: &mut impl FnMut(LoggedCall<'_>)) {
         if !self.spec.flags.contains(Flags::INTERNAL) {
             return visit(self);
         }
         let mut visit_as = |spec: Option<&'static Spec>, args: &[&[u8]]| {
-            visit(Call { db: self.db, spec: spec.unwrap_or(self.spec), args });
+            visit(LoggedCall { db: self.db, spec: spec.unwrap_or(self.spec), args });
         };
         match (self.spec.name, self.args) {
             ("http.put", [key, value, ..]) => visit_as(lookup(b"set"), &[key, value]),
@@ -71,7 +71,7 @@ impl Call<'_> {
     }
 }
 
-impl fmt::Display for Call<'_> {
+impl fmt::Display for LoggedCall<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.spec.name.to_ascii_uppercase())?;
         let [args_max, bytes_max] =

@@ -10,7 +10,7 @@ use raftkv_storage::types::{ClusterId, Entry, Index, Payload};
 use serde_json::{Value, json};
 
 use super::Findings;
-use super::calls::{self, Call};
+use super::calls::{self, LoggedCall};
 use crate::commands::target::{parse_time, show_progress};
 use crate::output::{Report, print_note};
 
@@ -58,7 +58,7 @@ struct Match {
 }
 
 impl Match {
-    fn new(cluster: ClusterId, index: Index, time_ms: u64, call: Call<'_>) -> Self {
+    fn new(cluster: ClusterId, index: Index, time_ms: u64, call: LoggedCall<'_>) -> Self {
         Self { cluster, index, time_ms, db: call.db, command: call.to_string() }
     }
 

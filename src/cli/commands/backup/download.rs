@@ -19,9 +19,9 @@ use super::transfer::{self, Input};
 use crate::output::{self, CodedError, Report};
 
 /// A shared handle on an upload, so that it can be finished after the verifier drops its input.
-pub(crate) struct Output(Arc<Mutex<Upload>>);
+pub(crate) struct SharedUpload(Arc<Mutex<Upload>>);
 
-impl Write for Output {
+impl Write for SharedUpload {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).write(bytes)
     }
@@ -51,7 +51,7 @@ pub(crate) async fn save<T: Send + 'static>(
     (location, access): (&Location, Access),
     endpoint: &Endpoint,
     request: impl Future<Output = Result<impl Chunks, Error>>,
-    verify: impl FnOnce(Tee<Input, Output>) -> anyhow::Result<T> + Send + 'static,
+    verify: impl FnOnce(Tee<Input, SharedUpload>) -> anyhow::Result<T> + Send + 'static,
 ) -> anyhow::Result<(T, u64)> {
     let mut signals = crate::runtime::Signals::install()?;
     let status = match location.as_path() {
@@ -69,7 +69,7 @@ pub(crate) async fn save<T: Send + 'static>(
     let upload = Arc::new(Mutex::new(signals.interrupt(open).await??.with_context(cannot_write)?));
     let mut download = signals.interrupt(request).await??;
     let next = async || download.next(endpoint).await;
-    let output = Output(Arc::clone(&upload));
+    let output = SharedUpload(Arc::clone(&upload));
     let copy = move |input| verify(Tee { input, output });
     let copied = transfer::run("received", &mut signals, next, copy).await;
     let (result, _) = copied.with_context(|| format!("the {noun} failed"))?;
@@ -106,7 +106,6 @@ pub(super) fn names_directory(path: &Path) -> bool {
     path != "-" && (path.is_dir() || path.as_os_str().as_encoded_bytes().ends_with(b"/"))
 }
 
-/// Returns the name of a destination, for a report.
 pub(crate) fn name(location: &Location) -> String {
     match location.as_path() {
         Some(path) if path == "-" => "standard output".to_owned(),

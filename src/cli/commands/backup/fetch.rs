@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use raftkv_api_client::{Download, Endpoint, Error};
+use raftkv_api_client::{Download, Endpoint, Error, ErrorCode};
 use raftkv_archive::{Access, Location};
 use raftkv_replica::persist::backup::{Backup, Summary};
 
@@ -48,8 +48,8 @@ async fn request(endpoint: &Endpoint, query: Query) -> Result<Download, Error> {
     });
     let state = format!("waiting for {endpoint} to start the backup");
     let mut result = Progress::start().during(&state, call).await;
-    if let Err(Error::Response { code, message, .. }) = &mut result
-        && code == "no_leader"
+    if result.as_ref().is_err_and(|error| error.has_code(ErrorCode::NoLeader))
+        && let Err(Error::Response { message, .. }) = &mut result
         && !allows_stale
     {
         *message += "; --stale backs up this node without a quorum";

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
 use anyhow::{Context, ensure};
-use raftkv_api_client::Error;
+use raftkv_api_client::{Error, ErrorCode};
 use raftkv_archive::{Access, Archive, Group, Location, backup_name};
 use raftkv_config::StoreArgs;
 
@@ -93,14 +93,15 @@ async fn back_up(args: &BackupArgs, given: Location, access: &Access) -> anyhow:
         endpoint = endpoint.with_node_token(&token::read(path).context("--token-file")?);
     }
     let write_set = |location| Box::pin(set::write(&endpoint, args.stale, location, access));
-    // A file in the directory of a set would be hidden by that set.
+    // A restore from a set's directory reads only the set, so never add a single backup there.
     if given.as_path().is_some() && set::exists(&given, access) {
         ensure!(args.shard.is_none(), "{given} is a backup set; give --shard another destination");
         return write_set(&given).await;
     }
     let query = Query { allows_stale: args.stale, shard: args.shard };
+    let needs_shard = |error: &Error| error.has_code(ErrorCode::ShardRequired);
     let (summary, bytes) = match fetch::save(&endpoint, query, location, access).await {
-        Err(error) if error.downcast_ref().map(Error::code) == Some("shard_required") => {
+        Err(error) if error.downcast_ref().is_some_and(needs_shard) => {
             return write_set(if set::exists(&given, access) { &given } else { location }).await;
         }
         saved => saved?,

@@ -37,7 +37,7 @@ enum Place {
     Catalog(Box<Catalog>),
 }
 
-struct Part {
+struct SavedPart {
     /// The shard that the manifest or the folder's name says this part holds.
     shard: Option<Shard>,
     place: Place,
@@ -47,7 +47,7 @@ struct Part {
 
 /// The parts of the saved data, in the order of their shards.
 pub(crate) struct SavedData {
-    parts: Vec<Part>,
+    parts: Vec<SavedPart>,
     access: Access,
     target: TargetArgs,
     deployment: Option<ClusterId>,
@@ -71,7 +71,11 @@ impl SavedData {
             let count = manifest.shards.len() as u16;
             for (index, file) in (0..count).zip(manifest.shards) {
                 let place = Place::File(location.join(&file.file));
-                parts.push(Part { shard: Shard::new(index, count), place, id: Some(file.backup) });
+                parts.push(SavedPart {
+                    shard: Shard::new(index, count),
+                    place,
+                    id: Some(file.backup),
+                });
             }
         } else if let Some(layout) = choose_layout(&root, &target.archived_clusters)? {
             if !layout.has_log
@@ -85,7 +89,8 @@ impl SavedData {
                 );
             }
             let place = if layout.has_log { Place::Archive } else { Place::Series };
-            let part = |group: Group| Part { shard: group.shard, place: place(group), id: None };
+            let part =
+                |group: Group| SavedPart { shard: group.shard, place: place(group), id: None };
             parts.extend(layout.groups.into_iter().map(part));
         } else if root.archive.has_set_files()? {
             bail!("{location} is an incomplete backup set: it has no manifest; use another backup");
@@ -105,10 +110,10 @@ impl SavedData {
             true => Place::Archive(Group::root(location.clone(), Archive::open(location, access)?)),
             false => Place::File(location.clone()),
         };
-        Ok(Self::new(vec![Part { shard: None, place, id: None }], access, target))
+        Ok(Self::new(vec![SavedPart { shard: None, place, id: None }], access, target))
     }
 
-    fn new(parts: Vec<Part>, access: &Access, target: &TargetArgs) -> Self {
+    fn new(parts: Vec<SavedPart>, access: &Access, target: &TargetArgs) -> Self {
         let (access, target) = (access.clone(), target.clone());
         Self { parts, access, target, deployment: None, loaded: None }
     }
@@ -128,7 +133,6 @@ impl SavedData {
         }
     }
 
-    /// Returns the file or folder of a part.
     pub(crate) fn name(&self, at: usize) -> String {
         match &self.parts[at].place {
             Place::File(location) => location.to_string(),

@@ -11,7 +11,6 @@ use raftkv_frontends::text::{decode, shown_path};
 
 const BYTES_MAX: u64 = 256;
 
-/// Reads a token file.
 pub(super) fn read(path: &Path) -> anyhow::Result<String> {
     let mut bytes = Vec::new();
     File::open(path)

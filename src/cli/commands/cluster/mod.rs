@@ -128,7 +128,7 @@ impl Change {
         let endpoint = &target.endpoint()?;
         let state = format!("waiting for {endpoint} to confirm the change");
         let json = Progress::start().during(&state, Box::pin(self.route(endpoint, shard))).await?;
-        Ok(Report { text: printable(&self.describe(decode_change(&json))), json })
+        Ok(Report { text: printable(&self.describe(decode_change(&json)?)), json })
     }
 
     fn node(self) -> Option<NodeId> {
@@ -139,7 +139,6 @@ impl Change {
         }
     }
 
-    /// Sends the change to the shards that it is for.
     async fn route(self, endpoint: &Endpoint, shard: Option<u16>) -> anyhow::Result<Value> {
         let node = self.node();
         let id = node.as_ref().map(NodeId::as_str);
@@ -179,14 +178,14 @@ impl Change {
 
 /// Upgrades the shards in order, if all are reachable. The result has the lowest of their levels.
 async fn upgrade_all(deployment: &Deployment) -> anyhow::Result<Value> {
-    let mut shards = Vec::new();
+    let (mut shards, mut levels) = (Vec::new(), Vec::new());
     for (shard, node) in deployment.own.all().zip(deployment.endpoints().await?) {
         let stopped =
             || format!("the upgrade stopped at {shard}, and repeating it continues there");
         let mut answer = Change::Upgrade.send(&node).await.with_context(stopped)?;
+        levels.push(decode_change(&answer).with_context(stopped)?.feature_level);
         answer["shard"] = shard.index().into();
         shards.push(answer);
     }
-    let lowest = shards.iter().map(|answer| decode_change(answer).feature_level).min();
-    Ok(json!({ "feature_level": lowest, "shards": shards }))
+    Ok(json!({ "feature_level": levels.iter().min(), "shards": shards }))
 }

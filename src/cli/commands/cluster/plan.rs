@@ -12,7 +12,7 @@ use raftkv_api_client::responses::{Health, is_leader};
 use raftkv_storage::members::MemberStatus;
 
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum PlanStep {
     Done,
     /// Add this node as a learner, or correct its address.
     Add(String),
@@ -30,7 +30,7 @@ pub(super) fn next_step(
     members: &[MemberStatus],
     wanted: &BTreeMap<String, String>,
     answering: &str,
-) -> Step {
+) -> PlanStep {
     let is_wanted = |it: &MemberStatus| wanted.contains_key(&it.id);
     let listed = members.iter().filter(|it| is_wanted(it));
     let mut sites = BTreeSet::from_iter(listed.filter_map(|it| it.site.as_ref())).into_iter();
@@ -58,27 +58,31 @@ pub(super) fn next_step(
 }
 
 /// A standby is in no quorum, so no step waits. Removals come first, as they free addresses.
-fn standby_step(site: &[MemberStatus], wanted: &BTreeMap<String, String>, answering: &str) -> Step {
+fn standby_step(
+    site: &[MemberStatus],
+    wanted: &BTreeMap<String, String>,
+    answering: &str,
+) -> PlanStep {
     let surplus = site.iter().filter(|it| !wanted.contains_key(&it.id));
     if let Some(member) = surplus.min_by_key(|it| it.id == answering) {
-        return Step::Remove(member.id.clone());
+        return PlanStep::Remove(member.id.clone());
     }
     let is_settled = |id: &str, address: &str| {
         let has_started = |it: &MemberStatus| it.site.is_some() || !is_unreachable(it);
         site.iter().any(|it| it.id == id && (has_started(it) || it.addresses.grpc == address))
     };
     let missing = wanted.iter().find(|(id, at)| !is_settled(id, at));
-    missing.map_or(Step::Done, |(id, _)| Step::AddStandby(id.clone()))
+    missing.map_or(PlanStep::Done, |(id, _)| PlanStep::AddStandby(id.clone()))
 }
 
 fn voters_step(
     members: &[MemberStatus],
     wanted: &BTreeMap<String, String>,
     answering: &str,
-) -> Step {
+) -> PlanStep {
     let is_wanted = |it: &MemberStatus| wanted.contains_key(&it.id);
     if !members.iter().any(|it| it.voter && is_wanted(it)) {
-        return Step::Refuse(format!(
+        return PlanStep::Refuse(format!(
             "the list names no voter of this cluster (the members are {})",
             names(members, |_| true)
         ));
@@ -96,7 +100,7 @@ fn voters_step(
     if let Some(MemberStatus { id, addresses, .. }) =
         surplus.clone().find(|it| it.voter && is_in_the_way(it) && !is_unreachable(it))
     {
-        return Step::Refuse(format!(
+        return PlanStep::Refuse(format!(
             "the list gives {}, where voter {id} runs, to another node; correct the list, or run \
              'raftkv cluster remove {id}' first",
             addresses.grpc
@@ -104,10 +108,10 @@ fn voters_step(
     }
     // Unlisted learners, and dead voters whose address is reused, can be removed at once.
     if let Some(member) = surplus.clone().find(|it| !it.voter || is_in_the_way(it)) {
-        return Step::Remove(member.id.clone());
+        return PlanStep::Remove(member.id.clone());
     }
     if let Some((id, _)) = missing.first() {
-        return Step::Add((*id).clone());
+        return PlanStep::Add((*id).clone());
     }
     // Remove dead voters first, as they only enlarge the quorum. Among equally healthy voters,
     // remove the node that takes our requests last, because a removed node exits.
@@ -116,18 +120,21 @@ fn voters_step(
     };
     match surplus.min_by_key(order) {
         Some(voter) => {
-            removal_blocker(members, wanted).unwrap_or_else(|| Step::Remove(voter.id.clone()))
+            removal_blocker(members, wanted).unwrap_or_else(|| PlanStep::Remove(voter.id.clone()))
         }
-        None => Step::Done,
+        None => PlanStep::Done,
     }
 }
 
 /// Returns a `Wait` or `Refuse` step if the unlisted voters cannot be removed yet.
-fn removal_blocker(members: &[MemberStatus], wanted: &BTreeMap<String, String>) -> Option<Step> {
+fn removal_blocker(
+    members: &[MemberStatus],
+    wanted: &BTreeMap<String, String>,
+) -> Option<PlanStep> {
     let kept: Vec<_> = members.iter().filter(|it| wanted.contains_key(&it.id)).cloned().collect();
     let learners = names(&kept, |it| it.awaits_promotion);
     if !learners.is_empty() {
-        return Some(Step::Wait(format!(
+        return Some(PlanStep::Wait(format!(
             "the old voters stay until the new nodes vote ({learners}); start those and let them \
              catch up, or correct the list"
         )));
@@ -137,11 +144,11 @@ fn removal_blocker(members: &[MemberStatus], wanted: &BTreeMap<String, String>) 
     let loss = format!("the remaining voters would tolerate {left} failures instead of {floor}");
     let unhealthy = names(&kept, |it| it.voter && !is_healthy(it));
     (left < floor).then(|| match unhealthy.is_empty() {
-        true => Step::Refuse(format!(
+        true => PlanStep::Refuse(format!(
             "{loss}; promote the read replicas ({}), or leave them out of the list",
             names(&kept, is_replica)
         )),
-        false => Step::Wait(format!(
+        false => PlanStep::Wait(format!(
             "{loss} (not healthy: {unhealthy}); repair those, or use 'raftkv cluster remove'"
         )),
     })
@@ -204,10 +211,10 @@ mod tests {
         for _ in 0..20 {
             let learner = states.iter().position(|state| *state == b'L');
             match (next_step(&members(&states), &wanted, "D"), learner) {
-                (Step::Add(id), _) => states[at(id)] -= b'N' - b'L',
-                (Step::Remove(id), _) => states[at(id)] = b'n',
-                (Step::Wait(_), Some(learner)) => states[learner] = b'V',
-                (Step::Done, _) => {
+                (PlanStep::Add(id), _) => states[at(id)] -= b'N' - b'L',
+                (PlanStep::Remove(id), _) => states[at(id)] = b'n',
+                (PlanStep::Wait(_), Some(learner)) => states[learner] = b'V',
+                (PlanStep::Done, _) => {
                     assert!(!states[..listed].iter().any(|it| b"Nn".contains(it)), "{case}");
                     let mut others = start.iter().zip(&states).skip(listed);
                     let is_final = |(old, new): (&u8, &u8)| (*old == b'R') != b"Nn".contains(new);
@@ -236,17 +243,17 @@ mod tests {
 
     #[test]
     fn list_of_one_site_changes_only_that_site() {
-        let remove = |id: &str| Step::Remove(id.into());
+        let remove = |id: &str| PlanStep::Remove(id.into());
         for (states, sites, list, expected) in [
-            ("VVRR", "eeww", "AB", Step::Done),
-            ("VVRR", "eeww", "CD", Step::Done),
-            ("VVRR", "--ww", "CD", Step::Done),
-            ("VVVV", "eeww", "CD", Step::Done),
-            ("VVRLl", "eeww-", "AB", Step::Done),
-            ("VVRRl", "eeww-", "CD", Step::Done),
-            ("VVRRr", "eeww-", "CDE", Step::Done),
-            ("VVRR", "eeww", "ABE", Step::Add("E".into())),
-            ("VVRR", "eeww", "CDE", Step::AddStandby("E".into())),
+            ("VVRR", "eeww", "AB", PlanStep::Done),
+            ("VVRR", "eeww", "CD", PlanStep::Done),
+            ("VVRR", "--ww", "CD", PlanStep::Done),
+            ("VVVV", "eeww", "CD", PlanStep::Done),
+            ("VVRLl", "eeww-", "AB", PlanStep::Done),
+            ("VVRRl", "eeww-", "CD", PlanStep::Done),
+            ("VVRRr", "eeww-", "CDE", PlanStep::Done),
+            ("VVRR", "eeww", "ABE", PlanStep::Add("E".into())),
+            ("VVRR", "eeww", "CDE", PlanStep::AddStandby("E".into())),
             ("VVRR", "eeww", "A", remove("B")),
             ("VVRR", "eeww", "C", remove("D")),
             ("VVVV", "eeww", "C", remove("D")),
@@ -268,9 +275,9 @@ mod tests {
             let wanted = [("A", "A"), ("B", "B"), ("D", address)];
             next_step(&members(states), &wanted.map(|(id, at)| (id.into(), at.into())).into(), "A")
         };
-        assert!(matches!(step(b"VVV", "C"), Step::Refuse(_)));
-        assert_eq!(step(b"VVv", "C"), Step::Remove("C".into()));
-        assert_eq!(step(b"VVVl", "other"), Step::Add("D".into()));
-        assert!(matches!(step(b"VVvl", "D"), Step::Wait(_)));
+        assert!(matches!(step(b"VVV", "C"), PlanStep::Refuse(_)));
+        assert_eq!(step(b"VVv", "C"), PlanStep::Remove("C".into()));
+        assert_eq!(step(b"VVVl", "other"), PlanStep::Add("D".into()));
+        assert!(matches!(step(b"VVvl", "D"), PlanStep::Wait(_)));
     }
 }

@@ -37,7 +37,6 @@ impl Scope {
         }
     }
 
-    /// Returns the node for a command that acts on one group.
     pub(super) fn single(self) -> anyhow::Result<Endpoint> {
         match self {
             Self::Group(node) => Ok(*node),

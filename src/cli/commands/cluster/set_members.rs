@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context;
-use raftkv_api_client::{Endpoint, Error, printable, responses};
+use raftkv_api_client::{Endpoint, Error, ErrorCode, printable, responses};
 use raftkv_config::addresses::{parse_host_port, parse_peers, url_host};
 use raftkv_storage::members::{Addresses, ClusterStatus, MemberStatus};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::plan::{Step, is_healthy, is_unreachable, next_step};
+use super::plan::{PlanStep, is_healthy, is_unreachable, next_step};
 use super::scope::Scope;
 use super::status;
 use crate::commands::remote;
@@ -104,25 +104,25 @@ impl Changes {
             let own = self.endpoint.get("/status").await.unwrap_or_default();
             let own = responses::decode_status(own).id.unwrap_or_default();
             let step = next_step(&status.members, &wanted.0, &own);
-            self.is_removing = matches!(step, Step::Remove(_));
+            self.is_removing = matches!(step, PlanStep::Remove(_));
             match &step {
-                Step::Refuse(reason) => return Err(self.stop("failed", reason)),
+                PlanStep::Refuse(reason) => return Err(self.stop("failed", reason)),
                 // Only the leader knows the current members, and which of them are healthy.
                 _ if status.leader.as_ref() != Some(&status.reported_by) => {
                     let reason = "no leader is reachable; see 'raftkv cluster status'";
                     return Err(self.stop("no_leader", reason));
                 }
-                Step::Done => return Ok(status.members),
-                Step::Wait(reason) => return Err(self.stop("incomplete", reason)),
+                PlanStep::Done => return Ok(status.members),
+                PlanStep::Wait(reason) => return Err(self.stop("incomplete", reason)),
                 _ if taken.contains(&step) || self.is_removing && status.change_in_progress => {
                     let reason = "another membership change is in progress";
                     return Err(self.stop("change_in_progress", reason));
                 }
-                Step::Add(id) | Step::AddStandby(id) => {
-                    self.adds_standby = matches!(step, Step::AddStandby(_));
+                PlanStep::Add(id) | PlanStep::AddStandby(id) => {
+                    self.adds_standby = matches!(step, PlanStep::AddStandby(_));
                     self.add(id, &wanted.0[id], &wanted.kept(&status)).await?;
                 }
-                Step::Remove(id) => {
+                PlanStep::Remove(id) => {
                     if *id == own
                         && let Some(other) = self.endpoint.redirect(&wanted.kept(&status).http)
                     {
@@ -211,7 +211,9 @@ impl Changes {
     fn may_retry(&self, error: &anyhow::Error) -> bool {
         match error.downcast_ref::<Error>() {
             Some(error @ Error::Response { .. }) if !error.is_about_access() => {
-                !error.is_refusal() || self.is_removing || error.code() == "change_in_progress"
+                !error.is_refusal()
+                    || self.is_removing
+                    || error.has_code(ErrorCode::ChangeInProgress)
             }
             Some(_) => false,
             None => error.downcast_ref::<CodedError>().is_some_and(|it| it.code != "failed"),

@@ -12,13 +12,13 @@ use raftkv_frontends::http::ShardMember;
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
 use raftkv_storage::verdict::Verdict;
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::plan::{is_healthy, is_unreachable};
 use super::scope::Scope;
 use crate::commands::remote::{self, Target};
-use crate::output::{self, Progress, Report};
+use crate::output::{self, CodedError, Progress, Report};
 
 /// Members learn of each other's state from polls, so a status with problems may just be outdated.
 /// It is fetched again for this long.
@@ -28,8 +28,24 @@ const SETTLING_INTERVAL: Duration = Duration::from_millis(100);
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 const UNKNOWN: &str = "unknown";
 
-struct GroupReport {
+/// A status report, and the error with which the command fails after printing it.
+struct Checked {
     report: Report,
+    failure: Option<CodedError>,
+}
+
+impl Checked {
+    fn new(text: String, mut json: Value, failure: Option<CodedError>) -> Self {
+        if let Some(CodedError { code, message }) = &failure {
+            json["error"] = json!(code);
+            json["message"] = json!(message);
+        }
+        Self { report: Report { text, json }, failure }
+    }
+}
+
+struct GroupReport {
+    status: Checked,
     is_serving: bool,
     /// Whether the group has a leader, but a problem that fails `--check`.
     is_unhealthy: bool,
@@ -43,45 +59,43 @@ pub(super) async fn run(target: &Target, shard: Option<u16>, is_check: bool) -> 
     if local.is_some() {
         result = result.context("no --endpoint is given, and asking the local node failed");
     }
-    let failure = result.as_ref().ok().and_then(failure).map(str::to_owned);
-    output::finish(target.json, result)?;
-    failure.map_or(Ok(()), |message| Err(anyhow!(message)))
+    let failure = result.as_mut().ok().and_then(|status| status.failure.take());
+    output::finish(target.json, result.map(|status| status.report))?;
+    failure.map_or(Ok(()), |failure| Err(anyhow!(failure.message)))
 }
 
-/// Returns the reason for which the command fails after it has printed a report.
-fn failure(report: &Report) -> Option<&str> {
-    report.json["message"].as_str()
-}
-
-async fn report(target: &Target, shard: Option<u16>, is_check: bool) -> anyhow::Result<Report> {
+async fn report(target: &Target, shard: Option<u16>, is_check: bool) -> anyhow::Result<Checked> {
     let endpoint = &target.endpoint()?;
     let finding = Box::pin(Scope::find(endpoint, shard, &[]));
     let scope = Progress::start().during(&format!("waiting for {endpoint}"), finding).await?;
     match scope {
-        Scope::Group(node) => Ok(report_group(&node, is_check).await?.report),
+        Scope::Group(node) => Ok(report_group(&node, is_check).await?.status),
         Scope::All(deployment) => Ok(report_shards(&deployment, is_check).await),
     }
 }
 
-async fn report_shards(deployment: &Deployment, is_check: bool) -> Report {
+async fn report_shards(deployment: &Deployment, is_check: bool) -> Checked {
     let (own, map) = (deployment.own, &deployment.map);
-    let mut groups = join_all(own.all().map(|it| report_shard(deployment, it, is_check))).await;
+    let groups = join_all(own.all().map(|it| report_shard(deployment, it, is_check))).await;
     let serving = groups.iter().filter(|group| group.is_serving).count();
     let id = printable(map.deployment.as_deref().unwrap_or(UNKNOWN));
-    let mut text = Vec::from_iter(groups.iter().map(|group| &*group.report.text)).join("\n\n");
+    let mut text =
+        Vec::from_iter(groups.iter().map(|group| &*group.status.report.text)).join("\n\n");
     text += &format!("\n\ndeployment {id}: {serving} of {} shards are serving", map.count);
-    let shards = Vec::from_iter(groups.iter().map(|group| &group.report.json));
-    let mut json = json!({"count": map.count, "deployment": map.deployment, "shards": shards});
+    let shards = Vec::from_iter(groups.iter().map(|group| &group.status.report.json));
+    let json = json!({"count": map.count, "deployment": map.deployment, "shards": shards});
     // A shard that is down raises alarms in the others, so the outages come first.
-    groups.sort_by_key(|group| group.is_unhealthy);
-    let reports = groups.iter().map(|group| &group.report);
-    let failed = Vec::from_iter(reports.filter_map(|it| Some((&it.json, failure(it)?))));
-    if let Some((first, _)) = failed.first() {
-        let reasons = failed.iter().map(|(it, reason)| format!("shard {}: {reason}", it["shard"]));
-        json["error"] = first["error"].clone();
-        json["message"] = Vec::from_iter(reasons).join("; ").into();
-    }
-    Report { text, json }
+    let mut groups = Vec::from_iter(own.all().zip(groups));
+    groups.sort_by_key(|(_, group)| group.is_unhealthy);
+    let failures = groups.into_iter().filter_map(|(shard, group)| {
+        let CodedError { code, message } = group.status.failure?;
+        Some(CodedError { code, message: format!("shard {}: {message}", shard.index()) })
+    });
+    let failure = failures.reduce(|mut all, next| {
+        all.message += &format!("; {}", next.message);
+        all
+    });
+    Checked::new(text, json, failure)
 }
 
 async fn report_shard(deployment: &Deployment, shard: Shard, is_check: bool) -> GroupReport {
@@ -92,10 +106,10 @@ async fn report_shard(deployment: &Deployment, shard: Shard, is_check: bool) -> 
         for ShardMember { id, http, .. } in &group.members {
             text += &format!("\nnode {} was last at {}", printable(id), printable(http));
         }
-        let report = Report { text, json: output::error_json(&error) };
-        GroupReport { report, is_serving: false, is_unhealthy: false }
+        let status = Checked::new(text, json!({}), Some(CodedError::of(&error)));
+        GroupReport { status, is_serving: false, is_unhealthy: false }
     });
-    let Report { text, json } = &mut result.report;
+    let Report { text, json } = &mut result.status.report;
     json["shard"] = group.shard.into();
     json["slots"] = json!(group.slots);
     let [first, last] = group.slots;
@@ -108,21 +122,18 @@ async fn report_group(endpoint: &Endpoint, is_check: bool) -> anyhow::Result<Gro
     let is_serving = !verdict.is_outage();
     let Verdict { cluster: status, tone, title, advice, .. } = verdict;
     let text = format!("{}\n\n{}", render(&status), printable(&format!("{title} {advice}")));
-    let mut report = Report { text, json: json!(status) };
-    report.json["verdict"] = json!({"tone": tone, "title": title, "advice": advice});
+    let mut json = json!(status);
+    json["verdict"] = json!({"tone": tone, "title": title, "advice": advice});
     let problems = problems(&status);
     let has_leader = has_reachable_leader(&status);
     let is_unhealthy = has_leader && is_check && !problems.is_empty();
-    let (code, message) = if !has_leader {
-        ("no_leader", printable(&format!("no leader is reachable. {advice}")))
-    } else if is_unhealthy {
-        ("unhealthy", printable(&format!("the cluster is unhealthy: {}", problems.join("; "))))
-    } else {
-        return Ok(GroupReport { report, is_serving, is_unhealthy });
+    let (code, message) = match has_leader {
+        false => ("no_leader", format!("no leader is reachable. {advice}")),
+        true => ("unhealthy", format!("the cluster is unhealthy: {}", problems.join("; "))),
     };
-    report.json["error"] = json!(code);
-    report.json["message"] = json!(message);
-    Ok(GroupReport { report, is_serving, is_unhealthy })
+    let error = CodedError { code: code.to_owned(), message: printable(&message) };
+    let failure = (!has_leader || is_unhealthy).then_some(error);
+    Ok(GroupReport { status: Checked::new(text, json, failure), is_serving, is_unhealthy })
 }
 
 fn has_reachable_leader(status: &ClusterStatus) -> bool {

@@ -52,7 +52,9 @@ async fn send(groups: &[Endpoint], site: Site, dry_run: bool) -> anyhow::Result<
             Some(shard) => error.context(format!("the switch stopped at {shard}; repeat it")),
             None => error,
         })?;
-        changed |= responses::decode_change(&answer).changed;
+        let result = responses::decode_change(&answer);
+        anyhow::ensure!(result.is_ok() || !dry_run, "the answer to the dry run is malformed");
+        changed |= result?.changed;
     }
     Ok(changed)
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use raftkv_api_client as api_client;
-use raftkv_api_client::Endpoint;
+use raftkv_api_client::{Endpoint, ErrorCode};
 use raftkv_storage::types::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -61,8 +61,9 @@ pub(super) async fn announce(groups: &[Elected], security: &Security) {
         print_line(format_args!("\n{usage}"));
     }
     let error = upgraded.as_ref().err().and_then(|it| it.downcast_ref::<api_client::Error>());
-    let refusal =
-        error.filter(|it| it.code() == "unauthorized").and(security.explain_refused_login());
+    let refusal = error
+        .filter(|it| it.has_code(ErrorCode::Unauthorized))
+        .and(security.explain_refused_login());
     if let Some(refusal) = refusal {
         print_line(format_args!("\n{refusal}"));
     }

@@ -18,7 +18,7 @@ use super::announce::Elected;
 use super::layout::{Layout, node_id};
 use super::playground::{Playground, View};
 use super::preflight::Data;
-use super::process::{Action, Launcher, Node, State};
+use super::process::{Action, Launcher, Node, ProcessState};
 use crate::output::{print_line, quoted};
 
 const AUTO_JOIN: &str = "--auto-join";
@@ -63,8 +63,8 @@ pub(super) struct Cluster {
     /// The leader of the newest term that any node has told of.
     leader: Option<String>,
     term: u64,
-    /// Set once the group can be announced. That waits for the first node, which has the highest
-    /// priority.
+    /// Set once the group can be announced: when its first node, which has the highest priority,
+    /// leads. If that node has exited, any leader will do.
     pub(super) elected: Option<Elected>,
     /// Whether a member has exited with an error or was killed.
     pub(super) has_failures: bool,
@@ -139,7 +139,6 @@ impl Cluster {
         }
     }
 
-    /// Starts the nodes whose data is due.
     pub(super) async fn start(&mut self, is_due: impl Fn(Data) -> bool) -> anyhow::Result<()> {
         for (id, node) in &mut self.nodes {
             if is_due(node.data) && !node.is_running() {
@@ -171,7 +170,6 @@ impl Cluster {
         Playground::new(self.endpoints(), self.view.subscribe(), &self.launcher, &tag)
     }
 
-    /// Publishes the nodes' states and faults to the playground.
     pub(super) fn publish(&self) {
         self.launcher.recording.set_faults(self.faults());
         self.view.send_replace(View {
@@ -183,7 +181,7 @@ impl Cluster {
 
     /// Describes the faults for the playground's diagram.
     fn faults(&self) -> Value {
-        let ids = |has: fn(State) -> bool| {
+        let ids = |has: fn(ProcessState) -> bool| {
             let nodes = self.nodes.iter().filter(|(_, node)| has(node.state));
             Vec::from_iter(nodes.map(|(id, _)| id.as_str()))
         };

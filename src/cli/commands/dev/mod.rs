@@ -36,12 +36,11 @@ use cluster::Cluster;
 use layout::{Layout, node_id};
 use playground::Playground;
 use preflight::Data;
-use process::{Event, Launcher};
+use process::{DevEvent, Launcher};
 use recording::Recording;
 use security::Security;
 use supervisor::Supervisor;
 
-/// The default port of the console.
 const CONSOLE_PORT: u16 = 8750;
 
 /// The arguments of `raftkv dev`.
@@ -144,20 +143,20 @@ fn serve_console(listener: TcpListener, playground: Playground, args: &DevArgs) 
     tokio::spawn(http::serve_playground(listener, Arc::new(playground), options));
 }
 
-fn send_timer_and_signals(sender: mpsc::Sender<Event>) {
+fn send_timer_and_signals(sender: mpsc::Sender<DevEvent>) {
     let reminder = sender.clone();
     tokio::spawn(async move {
         tokio::time::sleep(SLOW_START).await;
-        reminder.send(Event::SlowStart).await
+        reminder.send(DevEvent::SlowStart).await
     });
     tokio::spawn(async move {
-        if wait_for_signal().await.is_err() || sender.send(Event::Interrupted).await.is_err() {
+        if wait_for_signal().await.is_err() || sender.send(DevEvent::Interrupted).await.is_err() {
             return;
         }
         // A second Ctrl-C skips the graceful stop. Duplicates of the first signal are ignored.
         tokio::time::sleep(SIGNALS_APART).await;
         if tokio::signal::ctrl_c().await.is_ok() {
-            let _ = sender.send(Event::Interrupted).await;
+            let _ = sender.send(DevEvent::Interrupted).await;
         }
     });
 }

@@ -23,7 +23,7 @@ use serde_json::json;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::timeout;
 
-use super::process::{Action, Event, Launcher, State};
+use super::process::{Action, DevEvent, Launcher, ProcessState};
 use super::recording::Recording;
 
 /// How long a node may take to confirm a control.
@@ -36,7 +36,7 @@ const ADMINS_MAX: usize = 16;
 /// The cluster as the main loop sees it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
-    pub(super) states: BTreeMap<NodeId, State>,
+    pub(super) states: BTreeMap<NodeId, ProcessState>,
     pub(super) leader: Option<NodeId>,
     pub(super) removed: Vec<NodeId>,
 }
@@ -44,7 +44,7 @@ pub(super) struct View {
 pub(super) struct Playground {
     endpoints: BTreeMap<NodeId, Endpoint>,
     view: watch::Receiver<View>,
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<DevEvent>,
     recording: Recording,
     /// The percent-encoded hash tag that puts a key into the nodes' shard. Empty without shards.
     hash_tag: String,
@@ -55,14 +55,14 @@ pub(super) struct Playground {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Control {
+struct NodeControl {
     node: String,
     action: Action,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Link {
+struct LinkControl {
     nodes: [String; 2],
     cut: bool,
 }
@@ -171,7 +171,7 @@ impl Playground {
     /// Sends an event to the main loop, and waits for its reply.
     async fn begin(
         &self,
-        event: impl FnOnce(oneshot::Sender<Result<(), String>>) -> Event,
+        event: impl FnOnce(oneshot::Sender<Result<(), String>>) -> DevEvent,
     ) -> Result<(), PlaygroundResponse> {
         let (reply, begun) = oneshot::channel();
         let _ = self.events.send(event(reply)).await;
@@ -181,24 +181,24 @@ impl Playground {
 
     /// `POST /ui/api/link`
     async fn set_link(&self, request: &Request<Bytes>) -> Result<String, PlaygroundResponse> {
-        let Link { nodes, cut } = self.accept(request).await?;
+        let LinkControl { nodes, cut } = self.accept(request).await?;
         let ends = match nodes.map(|name| self.find_node(&name)) {
             [Some(one), Some(other)] if one != other => [one, other],
             _ => return Err(invalid("nodes: name two different nodes of raftkv dev")),
         };
-        self.begin(|reply| Event::Link(ends, cut, reply)).await?;
+        self.begin(|reply| DevEvent::Link(ends, cut, reply)).await?;
         Ok(json!({ "cut": cut }).to_string())
     }
 
     /// `POST /ui/api/control`
     async fn control(&self, request: &Request<Bytes>) -> Result<String, PlaygroundResponse> {
-        let Control { node, action } = self.accept(request).await?;
+        let NodeControl { node, action } = self.accept(request).await?;
         let id =
             self.find_node(&node).ok_or_else(|| invalid("node: raftkv dev has no such node"))?;
 
         let mut view = self.view.clone();
         let was_leader = view.borrow().leader == Some(id);
-        self.begin(|reply| Event::Control(id, action, reply)).await?;
+        self.begin(|reply| DevEvent::Control(id, action, reply)).await?;
         let is_done = |view: &View| match action {
             Action::Kill => view.states[&id].pid.is_none(),
             Action::Isolate => view.states[&id].is_isolated,

@@ -24,7 +24,7 @@ const NODE_VARIABLES: &str = "RAFTKV_CONFIG RAFTKV_JOIN RAFTKV_LEARNER RAFTKV_AD
     RAFTKV_SHARD_PEERS";
 
 /// An event for the main loop of `raftkv dev`.
-pub(super) enum Event {
+pub(super) enum DevEvent {
     Line(NodeId, String),
     Exited(NodeId, ExitStatus),
     /// The reply is the reason for a refusal, if any.
@@ -51,13 +51,12 @@ pub(super) enum Action {
 pub(super) struct Launcher {
     pub(super) security: Security,
     pub(super) console_url: String,
-    pub(super) events: mpsc::Sender<Event>,
+    pub(super) events: mpsc::Sender<DevEvent>,
     pub(super) recording: Recording,
 }
 
-/// The state of a node's process.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct State {
+pub(super) struct ProcessState {
     pub(super) pid: Option<u32>,
     pub(super) is_paused: bool,
     /// Set once the node has confirmed it.
@@ -75,7 +74,7 @@ pub(super) struct Node {
     pub(super) data: Data,
     pub(super) role: String,
     pub(super) is_removed: bool,
-    pub(super) state: State,
+    pub(super) state: ProcessState,
     /// The peers whose links are cut. A restart does not restore them.
     pub(super) cut: BTreeSet<NodeId>,
     /// The node stops when this is closed, also if this process is killed.
@@ -89,7 +88,7 @@ impl Node {
         sentinel_port: Option<u16>,
         data: Data,
     ) -> Self {
-        let (role, state) = ("waiting".to_owned(), State::default());
+        let (role, state) = ("waiting".to_owned(), ProcessState::default());
         Self {
             flags,
             addresses,
@@ -131,7 +130,7 @@ impl Node {
             .process_group(0)
             .spawn()
             .with_context(|| format!("cannot start node {id}"))?;
-        self.state = State { pid: child.id(), ..State::default() };
+        self.state = ProcessState { pid: child.id(), ..ProcessState::default() };
         (self.stdin, self.role) = (child.stdin.take(), "starting".to_owned());
         let stderr = child.stderr.take().context("cannot read the node's standard error")?;
         let stdout = child.stdout.take().context("cannot read the node's standard output")?;
@@ -204,7 +203,7 @@ impl Node {
     }
 
     pub(super) fn note_exit(&mut self) {
-        self.state = State { is_killed: self.state.is_killed, ..State::default() };
+        self.state = ProcessState { is_killed: self.state.is_killed, ..ProcessState::default() };
     }
 
     pub(super) fn signal(&self, signal: Signal) {
@@ -229,14 +228,14 @@ impl Node {
 }
 
 /// Passes on a node's log lines, and then its exit status.
-async fn follow(id: NodeId, mut child: Child, stderr: ChildStderr, events: mpsc::Sender<Event>) {
+async fn follow(id: NodeId, mut child: Child, stderr: ChildStderr, events: mpsc::Sender<DevEvent>) {
     let mut lines = BufReader::new(stderr).lines();
     while let Ok(Some(line)) = lines.next_line().await {
-        if events.send(Event::Line(id, line)).await.is_err() {
+        if events.send(DevEvent::Line(id, line)).await.is_err() {
             return;
         }
     }
     if let Ok(status) = child.wait().await {
-        let _ = events.send(Event::Exited(id, status)).await;
+        let _ = events.send(DevEvent::Exited(id, status)).await;
     }
 }

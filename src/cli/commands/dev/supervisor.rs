@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use super::announce::{announce, wait_until_ready};
 use super::cluster::Cluster;
 use super::layout::Layout;
-use super::process::{Event, Node};
+use super::process::{DevEvent, Node};
 use super::security::Security;
 use super::{DevArgs, preflight};
 use crate::invocation::USAGE_EXIT_CODE;
@@ -29,11 +29,11 @@ pub(super) struct Supervisor<'a> {
 
 impl Supervisor<'_> {
     /// Runs until Ctrl-C, or until no node is left.
-    pub(super) async fn run(mut self, mut events: mpsc::Receiver<Event>) -> anyhow::Result<()> {
+    pub(super) async fn run(mut self, mut events: mpsc::Receiver<DevEvent>) -> anyhow::Result<()> {
         let (args, mut is_announced) = (self.args, false);
         while let Some(event) = events.recv().await {
             match event {
-                Event::Line(id, line) => {
+                DevEvent::Line(id, line) => {
                     let group = self.group_of(id);
                     let members =
                         preflight::stored_members(&line).filter(|_| group.defers_new_nodes);
@@ -46,7 +46,7 @@ impl Supervisor<'_> {
                         group.handle_serving(id).await?;
                     }
                 }
-                Event::Exited(id, status) => {
+                DevEvent::Exited(id, status) => {
                     self.group_of(id).handle_exit(id, status);
                     if !self.nodes().any(|(_, node)| node.is_running() || node.state.is_killed) {
                         let has_failures = self.groups.iter().any(|group| group.has_failures);
@@ -60,14 +60,14 @@ impl Supervisor<'_> {
                         bail!(message);
                     }
                 }
-                Event::Control(id, action, reply) => {
+                DevEvent::Control(id, action, reply) => {
                     let _ = reply.send(self.group_of(id).control(id, action).await);
                 }
-                Event::Link(ends, is_cut, reply) => {
+                DevEvent::Link(ends, is_cut, reply) => {
                     let _ = reply.send(self.group_of(ends[0]).set_cut(ends, is_cut).await);
                 }
-                Event::SlowStart => self.groups.iter().for_each(Cluster::explain_slow_start),
-                Event::Interrupted => break,
+                DevEvent::SlowStart => self.groups.iter().for_each(Cluster::explain_slow_start),
+                DevEvent::Interrupted => break,
             }
             self.groups.iter().for_each(Cluster::publish);
             is_announced = is_announced || self.announce_if_elected();
@@ -118,7 +118,7 @@ impl Supervisor<'_> {
 
     /// Stops the nodes gracefully. Kills any that still run after `STOP_DEADLINE` or a second
     /// Ctrl-C. Returns true if none had to be killed.
-    async fn stop(&mut self, events: &mut mpsc::Receiver<Event>) -> bool {
+    async fn stop(&mut self, events: &mut mpsc::Receiver<DevEvent>) -> bool {
         print_line(format_args!("\nstopping"));
         self.groups.iter_mut().flat_map(|it| it.nodes.values_mut()).for_each(Node::stop);
         let stopped = tokio::time::timeout(STOP_DEADLINE, self.wait_until_stopped(events));
@@ -131,18 +131,22 @@ impl Supervisor<'_> {
     }
 
     /// Waits until no node runs any more. Returns false when interrupted.
-    async fn wait_until_stopped(&mut self, events: &mut mpsc::Receiver<Event>) -> bool {
+    async fn wait_until_stopped(&mut self, events: &mut mpsc::Receiver<DevEvent>) -> bool {
         while self.nodes().any(|(_, node)| node.is_running()) {
             match events.recv().await {
-                Some(Event::Exited(id, status)) => {
+                Some(DevEvent::Exited(id, status)) => {
                     if let Some(node) = self.group_of(id).nodes.get_mut(&id) {
                         node.note_exit();
                     }
                     print_line(format_args!("node {id} stopped ({status})"));
                 }
-                Some(Event::Interrupted) => return false,
-                Some(Event::Line(..) | Event::Control(..) | Event::Link(..) | Event::SlowStart) => {
-                }
+                Some(DevEvent::Interrupted) => return false,
+                Some(
+                    DevEvent::Line(..)
+                    | DevEvent::Control(..)
+                    | DevEvent::Link(..)
+                    | DevEvent::SlowStart,
+                ) => {}
                 None => return true,
             }
         }

@@ -17,8 +17,8 @@ pub(super) fn split(operation: Operation, shards: Shard, output: &mut Vec<Operat
         return output.push(operation);
     };
     let (spec, words_per_key) = match (spec.name, db == DbIndex::ZERO) {
-        // Shards use only database 0. Elsewhere a flush has nothing to delete, and a claim is
-        // dropped so that the error names the command that follows it.
+        // Shards use only database 0. In other databases a flush has nothing to delete. A claim of
+        // a key there is dropped, so that the error names the write that follows the claim.
         (name, false) if name == import::flush().name || name == import::claim().name => return,
         ("del" | "unlink", true) => (spec, 1),
         // MSETNX is logged only if it has set all of its keys.

@@ -11,7 +11,6 @@ use crate::import::cluster::{Cluster, KEY_OVERHEAD_BYTES};
 const CLOCK_MARGIN_MS: u64 = 1000;
 const QUERY_BYTES: usize = 4 << 20;
 
-/// The operations of one step.
 #[derive(Default)]
 pub(super) struct Writes {
     has_other_writes: bool,

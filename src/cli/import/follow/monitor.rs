@@ -18,13 +18,19 @@ const NO_STREAM: &str = "the connection to the source is broken";
 
 /// Starts the thread. It runs until the import stops.
 pub(super) fn start(link: Arc<Link>, verifies: bool) -> std::io::Result<()> {
-    let monitor =
-        Monitor { link, verifies, shards: Vec::new(), streams: 0, verified: None, failed: None };
+    let monitor = FollowMonitor {
+        link,
+        verifies,
+        shards: Vec::new(),
+        streams: 0,
+        verified: None,
+        failed: None,
+    };
     Builder::new().name("monitor".into()).spawn(|| monitor.run()).map(drop)
 }
 
 /// The observed state of one shard since its stream began.
-struct Watched {
+struct WatchedShard {
     feed: Arc<Feed>,
     history: History,
     /// The changes and the offset in the master's last INFO, and how often both have changed.
@@ -41,10 +47,10 @@ struct Version {
     writes: u64,
 }
 
-struct Monitor {
+struct FollowMonitor {
     link: Arc<Link>,
     verifies: bool,
-    shards: Vec<Watched>,
+    shards: Vec<WatchedShard>,
     /// How often the set of streams has changed.
     streams: u64,
     verified: Option<Version>,
@@ -52,7 +58,7 @@ struct Monitor {
     failed: Option<(anyhow::Error, Version, u64)>,
 }
 
-impl Watched {
+impl WatchedShard {
     fn new(feed: Arc<Feed>) -> Self {
         Self { feed, history: History::default(), last: Default::default(), changes: 0, writes: 0 }
     }
@@ -93,7 +99,7 @@ fn check_feed(feed: &Feed, shard: &Shard) -> Result<(), &'static str> {
     }
 }
 
-impl Monitor {
+impl FollowMonitor {
     fn run(mut self) {
         let (mut progress, mut was_safe) = (Progress::start(), false);
         while !self.link.is_stopping.load(SeqCst) {
@@ -159,7 +165,7 @@ impl Monitor {
         cancel_outdated(&feeds, slot_map, &layout)?;
         let feeds = feeds.into_iter().collect::<Option<Vec<_>>>().ok_or(NO_STREAM)?;
         if !feeds.iter().map(Arc::as_ptr).eq(self.shards.iter().map(|it| Arc::as_ptr(&it.feed))) {
-            self.shards = feeds.into_iter().map(Watched::new).collect();
+            self.shards = feeds.into_iter().map(WatchedShard::new).collect();
             self.streams += 1;
         }
         let mut total = Lag { obstacle: layout.doubt.clone(), ..Lag::default() };

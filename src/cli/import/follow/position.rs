@@ -64,7 +64,7 @@ impl Position {
         Some(earliest)
     }
 
-    /// Returns a group's place in a stream, if it has applied the next unit already.
+    /// Returns a group's place in a stream, if the group is already past this position.
     pub(super) fn ahead(&self, group: usize, stream: usize) -> Option<&Place> {
         self.resumed.get(group)?.get(stream).filter(|it| it.is_after(&self.places[stream]))
     }

@@ -91,7 +91,6 @@ pub(super) struct Connection {
     pub(super) stream: BufReader<Box<dyn Stream>>,
 }
 
-/// Appends a command to a request.
 pub(super) fn encode(args: &[&[u8]], request: &mut Vec<u8>) {
     let args: Vec<_> = args.iter().map(|arg| BorrowedFrame::BulkString(arg)).collect();
     let mut command = BytesMut::new();

@@ -99,7 +99,7 @@ impl Replication {
     }
 }
 
-/// Returns false if no Sentinel monitors the server. Each would subscribe to a channel there.
+/// Returns false if no Sentinel monitors the server: its Sentinel channel has no subscriber.
 fn may_be_monitored(connection: &mut Connection, info: &Info) -> anyhow::Result<bool> {
     if info.field("pubsub_channels") == Some("0") || info.mode() == Some("cluster") {
         return Ok(false);

@@ -52,7 +52,7 @@ impl Feed {
     }
 }
 
-enum Chunk {
+enum SpoolChunk {
     Memory(Vec<u8>),
     File(Arc<File>, u64, usize),
     /// The reason why the stream has ended.
@@ -61,7 +61,7 @@ enum Chunk {
 
 /// The reading end. Its input ends when the connection has.
 pub(crate) struct Spool {
-    chunks: Receiver<Chunk>,
+    chunks: Receiver<SpoolChunk>,
     current: io::Cursor<Vec<u8>>,
     memory_bytes: Arc<AtomicUsize>,
     pub(crate) feed: Arc<Feed>,
@@ -81,7 +81,7 @@ impl Spool {
             cancellation: OnceLock::new(),
         });
         let ((sender, chunks), memory_bytes) = (mpsc::channel(), Arc::default());
-        let mut writer = Writer {
+        let mut writer = SpoolWriter {
             sender,
             reader,
             feed: Arc::clone(&feed),
@@ -92,7 +92,7 @@ impl Spool {
         std::thread::Builder::new().name("replication".into()).spawn(move || {
             let Err(error) = writer.receive(connection, if has_replconf { ACK } else { b"\n" });
             let _ = writer.spill();
-            writer.send(Chunk::End(with_causes(&error)));
+            writer.send(SpoolChunk::End(with_causes(&error)));
         })?;
         Ok(Self { chunks, current: io::Cursor::default(), memory_bytes, feed, end: None })
     }
@@ -104,18 +104,18 @@ impl Spool {
         }
         let mut bytes = Vec::new();
         match self.chunks.recv_timeout(timeout) {
-            Ok(Chunk::Memory(chunk)) => {
+            Ok(SpoolChunk::Memory(chunk)) => {
                 self.memory_bytes.fetch_sub(chunk.len() + CHUNK_OVERHEAD_BYTES, SeqCst);
                 bytes = chunk;
             }
-            Ok(Chunk::File(file, offset, length)) => {
+            Ok(SpoolChunk::File(file, offset, length)) => {
                 bytes.resize(length, 0);
                 if let Err(error) = file.read_exact_at(&mut bytes, offset) {
                     bytes.clear();
                     self.end = Some(format!("cannot read a temporary file: {error}"));
                 }
             }
-            Ok(Chunk::End(reason)) => self.end = Some(reason),
+            Ok(SpoolChunk::End(reason)) => self.end = Some(reason),
             Err(RecvTimeoutError::Disconnected) => self.end = Some("the receiver failed".into()),
             Err(RecvTimeoutError::Timeout) => return false,
         }
@@ -148,8 +148,8 @@ impl Read for Spool {
     }
 }
 
-struct Writer {
-    sender: Sender<Chunk>,
+struct SpoolWriter {
+    sender: Sender<SpoolChunk>,
     reader: Thread,
     feed: Arc<Feed>,
     memory_bytes: Arc<AtomicUsize>,
@@ -159,7 +159,7 @@ struct Writer {
     file: Option<(Arc<File>, u64)>,
 }
 
-impl Writer {
+impl SpoolWriter {
     fn receive(&mut self, mut connection: Connection, ack: &[u8]) -> anyhow::Result<Infallible> {
         let (started, mut acknowledged) = (Instant::now(), None::<Instant>);
         let mut heard = started;
@@ -192,7 +192,7 @@ impl Writer {
         }
     }
 
-    fn send(&self, chunk: Chunk) {
+    fn send(&self, chunk: SpoolChunk) {
         let _ = self.sender.send(chunk);
         self.reader.unpark();
     }
@@ -203,7 +203,7 @@ impl Writer {
         }
         if self.memory_bytes.load(SeqCst) < MEMORY_BYTES_MAX {
             self.memory_bytes.fetch_add(self.pending.len() + CHUNK_OVERHEAD_BYTES, SeqCst);
-            let chunk = Chunk::Memory(std::mem::take(&mut self.pending));
+            let chunk = SpoolChunk::Memory(std::mem::take(&mut self.pending));
             self.send(chunk);
         } else if self.pending.len() >= FILE_CHUNK_BYTES {
             self.spill()?;
@@ -221,7 +221,7 @@ impl Writer {
         };
         file.write_all_at(&self.pending, offset).context(NoTemporarySpace)?;
         let length = std::mem::take(&mut self.pending).len();
-        self.send(Chunk::File(Arc::clone(&file), offset, length));
+        self.send(SpoolChunk::File(Arc::clone(&file), offset, length));
         self.file = Some((file, offset + length as u64));
         Ok(())
     }

@@ -32,7 +32,7 @@ pub struct RedisConf {
 pub(crate) fn translate(path: &Path, text: &str, read: Reader<'_>, check: Check<'_>) -> RedisConf {
     let mut conf = Directives::default();
     conf.add(path, text, read);
-    let mut output = Output { check, settings: Vec::new(), omitted: BTreeMap::new() };
+    let mut output = TomlOutput { check, settings: Vec::new(), omitted: BTreeMap::new() };
     if check("node-id", "A").is_ok() {
         let note = "Give each node its own id, and set grpc-peers and auto-join.";
         output.set("", "node-id", "A", note);
@@ -48,7 +48,7 @@ pub(crate) fn translate(path: &Path, text: &str, read: Reader<'_>, check: Check<
     RedisConf { toml: output.render(&path, &conf.problems), path }
 }
 
-struct Output<'a> {
+struct TomlOutput<'a> {
     check: Check<'a>,
     /// Each key, its value and a comment.
     settings: Vec<(&'static str, String, &'static str)>,
@@ -56,7 +56,7 @@ struct Output<'a> {
     omitted: BTreeMap<String, Vec<String>>,
 }
 
-impl Output<'_> {
+impl TomlOutput<'_> {
     fn set(&mut self, directive: &str, key: &'static str, value: &str, note: &'static str) {
         match (self.check)(key, value) {
             Ok(()) => {

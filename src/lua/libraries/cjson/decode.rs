@@ -18,7 +18,7 @@ pub(super) fn decode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
         Switch::On => Some(call.lua.create_table_from([(ARRAY_MARK, true)])?),
         _ => None,
     };
-    let mut parser = Parser {
+    let mut parser = JsonParser {
         call,
         lexer,
         array_metatable,
@@ -30,14 +30,14 @@ pub(super) fn decode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
     Ok(value)
 }
 
-struct Parser<'a> {
+struct JsonParser<'a> {
     call: &'a Call<'a>,
     lexer: Lexer<'a>,
     array_metatable: Option<Table>,
     max_depth: usize,
 }
 
-impl Parser<'_> {
+impl JsonParser<'_> {
     /// Parses the value that begins with the token just read.
     fn value(&mut self, token: &Token<'_>, depth: usize) -> Result<Value> {
         self.call.budget.spend(STEPS_PER_VALUE)?;

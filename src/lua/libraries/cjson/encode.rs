@@ -12,18 +12,18 @@ use crate::libraries::native::{
 };
 
 pub(super) fn encode(call: &Call<'_>, settings: &Settings) -> Result<Value> {
-    let mut encoder = Encoder { budget: call.budget, settings, out: Output::new(call) };
+    let mut encoder = JsonEncoder { budget: call.budget, settings, out: Output::new(call) };
     encoder.value(&call.args[0], 0)?;
     encoder.out.finish()
 }
 
-struct Encoder<'a> {
+struct JsonEncoder<'a> {
     budget: &'a Budget,
     settings: &'a Settings,
     out: Output<'a>,
 }
 
-impl Encoder<'_> {
+impl JsonEncoder<'_> {
     fn value(&mut self, value: &Value, depth: usize) -> Result<()> {
         self.budget.spend(STEPS_PER_VALUE)?;
         match value {

@@ -53,7 +53,6 @@ impl Default for Settings {
 }
 
 impl Settings {
-    /// Stores the settings in a Lua array.
     pub(super) fn save(&self, table: &Table) -> mlua::Result<()> {
         let values = [
             self.sparse_convert as usize,

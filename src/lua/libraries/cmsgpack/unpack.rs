@@ -23,7 +23,7 @@ pub(super) fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Result<MultiVa
         Error::message(format!("Start offset {shown_offset} greater than input length {length}."))
     })?;
     let is_partial = limit > 0 || offset > 0;
-    let mut reader = Reader { call, rest };
+    let mut reader = MsgpackReader { call, rest };
     let mut values = MultiValue::new();
     while !reader.rest.is_empty() && (!is_partial || values.len() < limit) {
         if values.len() == MAX_VALUES {
@@ -38,7 +38,7 @@ pub(super) fn unpack(call: &Call<'_>, limit: i64, offset: i64) -> Result<MultiVa
     Ok(values)
 }
 
-struct Reader<'a> {
+struct MsgpackReader<'a> {
     call: &'a Call<'a>,
     rest: &'a [u8],
 }
@@ -53,7 +53,7 @@ enum Header {
     Map(u32),
 }
 
-impl Reader<'_> {
+impl MsgpackReader<'_> {
     fn value(&mut self, depth: usize) -> Result<Value> {
         self.call.budget.spend(STEPS_PER_VALUE)?;
         match self.header()? {

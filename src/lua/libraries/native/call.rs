@@ -79,7 +79,6 @@ pub(crate) fn as_number(value: &Value) -> Option<f64> {
     }
 }
 
-/// Returns the result of Lua's `type`.
 pub(crate) fn type_name(value: &Value) -> &'static str {
     match value {
         Value::Integer(_) => "number",

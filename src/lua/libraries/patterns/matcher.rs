@@ -98,7 +98,6 @@ impl<'a> Matcher<'a> {
         self.matched.end + usize::from(self.matched.is_empty())
     }
 
-    /// Returns the text of the last match.
     pub(super) fn matched_text(&self) -> &'a [u8] {
         &self.subject[self.matched.clone()]
     }

@@ -6,7 +6,6 @@ use crate::libraries::native::{Error, Result, STEPS_PER_VALUE};
 
 const MAX_CAPTURES: usize = 32;
 
-/// One element of a pattern.
 pub(super) enum Item<'a> {
     Literal(&'a [u8]),
     /// A class, alone or with `?`, `*` or `+`: the longest run is tried first.

@@ -7,7 +7,7 @@ use crate::libraries::native::{Error, Result, until_nul};
 const NATIVE_ALIGNMENT: usize = 8;
 
 #[derive(Clone, Copy)]
-pub(super) enum Kind {
+pub(super) enum FieldKind {
     Number(Numeric),
     /// `x`: a zero byte.
     Padding,
@@ -22,9 +22,8 @@ pub(super) enum Kind {
     Unknown(u8),
 }
 
-/// One option of a format.
 pub(super) struct Field {
-    pub(super) kind: Kind,
+    pub(super) kind: FieldKind,
     /// Bytes between the previous field and this one. Less than [`MAX_INTEGER_BYTES`].
     pub(super) gap: usize,
     /// Zero if the size depends on the data.
@@ -50,24 +49,25 @@ impl<'a> Format<'a> {
         self.budget.spend(1)?;
         let Some(&option) = self.rest.split_off_first() else { return Ok(None) };
         let is_signed = option.is_ascii_lowercase();
-        let integer = Kind::Number(if is_signed { Numeric::Signed } else { Numeric::Unsigned });
+        let integer =
+            FieldKind::Number(if is_signed { Numeric::Signed } else { Numeric::Unsigned });
         let (kind, size) = match option {
             b'b' | b'B' => (integer, 1),
             b'h' | b'H' => (integer, 2),
             b'l' | b'L' | b'T' => (integer, 8),
             b'i' | b'I' => (integer, self.integer_size()?),
-            b'f' => (Kind::Number(Numeric::Float), 4),
-            b'd' => (Kind::Number(Numeric::Double), 8),
-            b'x' => (Kind::Padding, 1),
-            b's' => (Kind::TerminatedString, 0),
+            b'f' => (FieldKind::Number(Numeric::Float), 4),
+            b'd' => (FieldKind::Number(Numeric::Double), 8),
+            b'x' => (FieldKind::Padding, 1),
+            b's' => (FieldKind::TerminatedString, 0),
             b'c' => match self.count_or(1)? {
-                0 => (Kind::CountedString, 0),
-                size => (Kind::FixedString, size),
+                0 => (FieldKind::CountedString, 0),
+                size => (FieldKind::FixedString, size),
             },
             _ => (self.control(option)?, 0),
         };
         let alignment = match kind {
-            Kind::Number(_) => size.clamp(1, self.max_alignment),
+            FieldKind::Number(_) => size.clamp(1, self.max_alignment),
             _ => 1,
         };
         // A mask, not a remainder: they differ for sizes such as 3, and Redis uses the mask.
@@ -76,7 +76,7 @@ impl<'a> Format<'a> {
         Ok(Some(Field { kind, gap, size, is_big_endian: self.is_big_endian }))
     }
 
-    fn control(&mut self, option: u8) -> Result<Kind> {
+    fn control(&mut self, option: u8) -> Result<FieldKind> {
         match option {
             b' ' => {}
             b'<' | b'>' => self.is_big_endian = option == b'>',
@@ -86,9 +86,9 @@ impl<'a> Format<'a> {
                     return Err(Error::message(format!("alignment {bytes} is not a power of 2")));
                 }
             },
-            _ => return Ok(Kind::Unknown(option)),
+            _ => return Ok(FieldKind::Unknown(option)),
         }
-        Ok(Kind::Control)
+        Ok(FieldKind::Control)
     }
 
     fn integer_size(&mut self) -> Result<usize> {

@@ -5,7 +5,7 @@ mod numeric;
 
 use mlua::{MultiValue, Value};
 
-use self::format::{Format, Kind};
+use self::format::{FieldKind, Format};
 use self::numeric::{MAX_INTEGER_BYTES, integer_bits};
 use super::native::{Call, Error, Library, MAX_VALUES, Output, Result, until_nul};
 
@@ -15,7 +15,6 @@ pub(super) fn register(library: &Library<'_>) -> mlua::Result<()> {
     library.define("size", size)
 }
 
-/// `struct.pack(format, ...)`.
 fn pack(call: &Call<'_>) -> Result<Value> {
     let text = call.bytes(1)?;
     let mut format = Format::new(&text, call.budget)?;
@@ -29,24 +28,24 @@ fn pack(call: &Call<'_>) -> Result<Value> {
     };
     while let Some(field) = format.next_field(out.len())? {
         match field.kind {
-            Kind::Number(numeric) => {
+            FieldKind::Number(numeric) => {
                 let number = call.number(next_position("number")?)?;
                 let bytes = &mut [0; 2 * MAX_INTEGER_BYTES][..field.gap + field.size];
                 numeric.write(number, &mut bytes[field.gap..], field.is_big_endian);
                 out.push(bytes)?;
             }
-            Kind::FixedString => {
+            FieldKind::FixedString => {
                 let position = next_position("string")?;
                 let too_short = || Error::argument(position + 1, "string too short");
                 out.push(call.bytes(position)?.get(..field.size).ok_or_else(too_short)?)?;
             }
-            Kind::CountedString => out.push(&call.bytes(next_position("string")?)?)?,
-            Kind::TerminatedString => {
+            FieldKind::CountedString => out.push(&call.bytes(next_position("string")?)?)?,
+            FieldKind::TerminatedString => {
                 out.push(&call.string(next_position("string")?)?.as_bytes_with_nul())?;
             }
-            Kind::Padding => out.push(&[0])?,
-            Kind::Control => {}
-            Kind::Unknown(option) => return Err(invalid_option(option)),
+            FieldKind::Padding => out.push(&[0])?,
+            FieldKind::Control => {}
+            FieldKind::Unknown(option) => return Err(invalid_option(option)),
         }
     }
     out.finish()
@@ -66,24 +65,26 @@ fn unpack(call: &Call<'_>) -> Result<MultiValue> {
         let mut rest = data.get(offset.saturating_add(field.gap)..).ok_or_else(too_short)?;
         let bytes = rest.split_off(..field.size).ok_or_else(too_short)?;
         let value = match field.kind {
-            Kind::Number(numeric) => Some(Value::Number(numeric.read(bytes, field.is_big_endian))),
-            Kind::FixedString => Some(call.new_string(bytes)?),
-            Kind::CountedString => {
+            FieldKind::Number(numeric) => {
+                Some(Value::Number(numeric.read(bytes, field.is_big_endian)))
+            }
+            FieldKind::FixedString => Some(call.new_string(bytes)?),
+            FieldKind::CountedString => {
                 let count = call.lua.coerce_number(values.pop_back().unwrap_or(Value::Nil))?;
                 let count =
                     count.ok_or_else(|| Error::message("format 'c0' needs a previous size"))?;
                 let string = rest.split_off(..integer_bits(count) as usize);
                 Some(call.new_string(string.ok_or_else(too_short)?)?)
             }
-            Kind::TerminatedString => {
+            FieldKind::TerminatedString => {
                 let string = until_nul(rest);
                 call.budget.spend(string.len())?;
                 let unfinished = || Error::message("unfinished string in data");
                 rest = rest.get(string.len() + 1..).ok_or_else(unfinished)?;
                 Some(call.new_string(string)?)
             }
-            Kind::Padding | Kind::Control => None,
-            Kind::Unknown(option) => return Err(invalid_option(option)),
+            FieldKind::Padding | FieldKind::Control => None,
+            FieldKind::Unknown(option) => return Err(invalid_option(option)),
         };
         values.extend(value);
         if values.len() > MAX_VALUES {
@@ -95,7 +96,6 @@ fn unpack(call: &Call<'_>) -> Result<MultiValue> {
     Ok(values)
 }
 
-/// `struct.size(format)`.
 fn size(call: &Call<'_>) -> Result<usize> {
     let text = call.bytes(1)?;
     let mut format = Format::new(&text, call.budget)?;
@@ -103,10 +103,10 @@ fn size(call: &Call<'_>) -> Result<usize> {
     let mut size = 0_usize;
     while let Some(field) = format.next_field(size)? {
         match field.kind {
-            Kind::TerminatedString => return Err(variable("s")),
-            Kind::CountedString => return Err(variable("c0")),
+            FieldKind::TerminatedString => return Err(variable("s")),
+            FieldKind::CountedString => return Err(variable("c0")),
             // Redis ignores unknown letters and digits here.
-            Kind::Unknown(option) if !option.is_ascii_alphanumeric() => {
+            FieldKind::Unknown(option) if !option.is_ascii_alphanumeric() => {
                 return Err(invalid_option(option));
             }
             _ => size = size.saturating_add(field.gap + field.size),

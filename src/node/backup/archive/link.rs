@@ -81,7 +81,7 @@ pub(super) struct Status {
     pub(super) obstacle: Option<&'static str>,
     /// The bases that this node has stored since its last survey.
     pub(super) new_bases: Vec<Base>,
-    /// The index of the base that this node is storing, until a survey knows it.
+    /// The index of the base that this node is uploading; cleared once a survey knows that base.
     pub(super) storing_base: Option<Index>,
     /// A base to replace with a newer one: on request, or because another writer has stored it.
     pub(super) to_renew: Option<Base>,

@@ -37,7 +37,7 @@ const SLOW_CALL: Duration = Duration::from_secs(7);
 const READ_FAILURES_MAX: u32 = 10;
 
 /// The end of the archive, as listed and then extended by this node.
-struct Position {
+struct UploadPosition {
     writer: LogWriter,
     base: Option<Index>,
     listed: Instant,
@@ -45,12 +45,12 @@ struct Position {
     surveyed_ms: u64,
     /// Whether no chunk has been uploaded since the last survey.
     is_idle: bool,
-    /// The time spent storing a base since the last survey. It does not count as absence.
+    /// The time spent storing a base since the last survey. `Observation::absence` excludes it.
     busy: Duration,
     marker_due: Instant,
 }
 
-impl Position {
+impl UploadPosition {
     fn end(&self) -> ArchiveEnd {
         ArchiveEnd::new(self.writer.end(), self.base)
     }
@@ -63,7 +63,7 @@ impl Position {
 struct Uploader<'a, S> {
     cx: &'a ArchiveContext<S>,
     reader: Reader,
-    position: Option<Position>,
+    position: Option<UploadPosition>,
     ownership: Ownership,
     read_failures: u32,
     /// The entries up to this index cannot be read.
@@ -173,7 +173,7 @@ impl<S: Source> Uploader<'_, S> {
         let (folder, now_ms) = (self.cx.folder.clone(), self.cx.input().task.now_ms);
         let writer = self.call(move || folder.log_writer()).await??.started_at(now_ms);
         let (listed, surveyed_ms) = (Instant::now(), clock::wall_ms());
-        self.position = Some(Position {
+        self.position = Some(UploadPosition {
             writer,
             base: None,
             listed,
@@ -241,7 +241,6 @@ impl<S: Source> Uploader<'_, S> {
         Ok(())
     }
 
-    /// Compares a survey with the log on disk.
     async fn compare_with_log(&self, survey: Survey) -> anyhow::Result<(Verdict, Survey)> {
         let is_ahead = survey.reach() > Some(self.cx.input().task.through.index);
         let is_current = is_ahead && self.synchronize().await;
@@ -259,7 +258,7 @@ impl<S: Source> Uploader<'_, S> {
     async fn take_over(&mut self) -> anyhow::Result<()> {
         // The base must be past the other history, or a restore would replay that log on top.
         let through = Some(self.cx.input().task.through.index);
-        let is_passed = |it: &Position| it.writer.end().max(it.base) < through;
+        let is_passed = |it: &UploadPosition| it.writer.end().max(it.base) < through;
         if !self.position.as_ref().is_some_and(|it| it.listed.elapsed() >= SILENCE && is_passed(it))
         {
             return Ok(());

@@ -86,7 +86,6 @@ impl Archiver {
         alarms
     }
 
-    /// Starts uploading.
     pub(crate) fn start(self, source: impl Source) -> Uploader {
         let (stop, stopped) = watch::channel(false);
         let (mut task, link) = (JoinSet::new(), Arc::clone(&self.link));

@@ -22,12 +22,11 @@ pub(super) enum Ownership {
     Owner,
     /// The archived history is another cluster's, and has not grown since it was found.
     Waiting,
-    /// Another cluster writes. This lasts until a restart: a clone must not take the archive over
-    /// when the original fails.
+    /// Another cluster is writing to the archive, so this node uploads nothing until it restarts.
+    /// Otherwise a clone would take over the archive as soon as the original cluster fails.
     Excluded,
 }
 
-/// The result of a survey.
 pub(super) struct Observation<'a> {
     pub(super) verdict: &'a Verdict,
     pub(super) has_grown: bool,
@@ -41,7 +40,7 @@ impl Ownership {
 
     pub(super) fn after(self, seen: &Observation<'_>) -> Self {
         match (self, seen.verdict) {
-            // The writer may be another node of this cluster, so the end is compared again.
+            // Another node of this cluster may have changed the archive, so compare the logs again.
             (Self::Waiting, _) if seen.has_grown || seen.has_loss => {
                 Self::Unknown { has_rival: seen.has_grown }
             }

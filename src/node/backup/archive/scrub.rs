@@ -16,7 +16,8 @@ const PAUSE_PER_LISTING: Duration = Duration::from_secs(5);
 const CHUNKS_PER_SECOND: u64 = 2;
 const BYTES_PER_SECOND: u64 = 16 << 10;
 const READ_PAUSE_MAX: Duration = Duration::from_hours(24);
-/// A new leader waits this fraction of the pause, so that a series of elections reads little.
+/// Divides the pause before a new leader's first scrub. Without any pause, each election in a
+/// series would read the archive again.
 const FIRST_PAUSE_DIVISOR: u32 = 100;
 
 #[derive(Default)]

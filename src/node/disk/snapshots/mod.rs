@@ -40,16 +40,14 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 /// A snapshot that was written, with its path.
 pub(crate) type Taken = Result<(Place, SnapshotMeta, u64), Error>;
 
-/// What a snapshot has of the keyspace.
 #[derive(Clone, Copy, Debug, Default)]
-struct Content {
+struct SnapshotContent {
     /// How many keys; none if that is not known.
     keys: usize,
     /// How many changes of keys, by [`View::changed`].
     changes: u64,
 }
 
-/// The use of the disk.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Space {
     pub(crate) free_bytes: u64,
@@ -75,8 +73,8 @@ pub(crate) struct Snapshots {
     /// The size of the newest snapshot.
     last_bytes: u64,
     /// What is in it, and in the one under way.
-    last: Content,
-    next: Content,
+    last: SnapshotContent,
+    next: SnapshotContent,
     in_progress: bool,
     /// How much of the one under way is to be done, and is.
     due: Schedule,
@@ -113,7 +111,7 @@ impl Snapshots {
         let (in_progress, not_before) = (false, Instant::now());
         let (due, log_bytes_base) = (Schedule::default(), limits.log_bytes());
         // A keyspace that is read from a snapshot begins to count there.
-        let (last, next) = (Content::default(), Content::default());
+        let (last, next) = (SnapshotContent::default(), SnapshotContent::default());
         Self {
             dir,
             log_bytes,
@@ -262,7 +260,7 @@ impl Snapshots {
         self.saves.begin();
         self.shrinkage.begin_snapshot();
         self.log_bytes_at_start = log_bytes;
-        self.next = Content { keys: view.len(), changes: view.changed() };
+        self.next = SnapshotContent { keys: view.len(), changes: view.changed() };
         let work = SnapshotWriter::work(self.expected_bytes());
         let mut throttle = Throttle::new(self.due.clone(), work);
         let (dir, taken) = (self.dir.clone(), self.taken.clone());
@@ -342,7 +340,7 @@ impl Snapshots {
         self.saves.set_time_from(path);
         self.note_file(path);
         // Its keyspace counts from here; one that is under way is of the keyspace before it.
-        (self.last, self.next) = (Content::default(), Content::default());
+        (self.last, self.next) = (SnapshotContent::default(), SnapshotContent::default());
     }
 
     /// Returns how many changes of keys the newest snapshot lacks.

@@ -19,10 +19,10 @@ const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The requests for snapshots and their results, shared by the node handle and the event loop.
 #[derive(Clone, Debug)]
-pub(crate) struct Saves(watch::Sender<State>);
+pub(crate) struct Saves(watch::Sender<SaveAttempts>);
 
 #[derive(Debug, Default)]
-struct State {
+struct SaveAttempts {
     /// The number of the last attempt that a client has asked for, that has begun, and has ended.
     requested: u64,
     begun: u64,
@@ -38,13 +38,12 @@ struct State {
 /// The clients' side.
 impl Saves {
     pub(crate) fn new() -> Self {
-        Self(watch::Sender::new(State {
+        Self(watch::Sender::new(SaveAttempts {
             last_save_s: unix_s(SystemTime::now()),
-            ..State::default()
+            ..SaveAttempts::default()
         }))
     }
 
-    /// Executes SAVE.
     pub(crate) async fn save(&self, store: &dyn Store) -> Result<Reply, Error> {
         let attempt = self.request(store).await?;
         let mut changes = self.0.subscribe();
@@ -55,7 +54,6 @@ impl Saves {
         })
     }
 
-    /// Executes BGSAVE.
     pub(crate) async fn save_in_background(&self, store: &dyn Store) -> Result<Reply, Error> {
         self.request(store).await?;
         Ok(Reply::Simple("Background saving started"))

@@ -37,7 +37,7 @@ pub(super) enum Action {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum State {
+enum HeapPhase {
     Idle,
     Purged,
     Running,
@@ -48,7 +48,7 @@ enum State {
 #[derive(Debug)]
 pub(super) struct Schedule {
     node_bytes: u64,
-    state: State,
+    state: HeapPhase,
     baseline: u64,
     /// The start of the last pass, and the most data since then.
     before: Sample,
@@ -59,7 +59,7 @@ pub(super) struct Schedule {
 
 impl Schedule {
     pub(super) fn new(node_bytes: u64, now: Instant) -> Self {
-        let (state, before) = (State::Idle, Sample::default());
+        let (state, before) = (HeapPhase::Idle, Sample::default());
         Self { node_bytes, state, baseline: 0, before, began_at: now, data_peak: 0, ended_at: now }
     }
 
@@ -68,23 +68,23 @@ impl Schedule {
     }
 
     pub(super) fn end_pass(&mut self) {
-        self.state = State::Ended;
+        self.state = HeapPhase::Ended;
     }
 
     pub(super) fn observe(&mut self, sample: Sample, now: Instant) -> Option<Action> {
         self.data_peak = self.data_peak.max(sample.data);
         let previous = self.state;
         let (state, action) = match previous {
-            State::Running => (State::Running, None),
-            State::Ended => {
+            HeapPhase::Running => (HeapPhase::Running, None),
+            HeapPhase::Ended => {
                 self.set_baseline(sample, now);
-                (State::Idle, None)
+                (HeapPhase::Idle, None)
             }
-            _ if !self.is_due(sample, now) => (State::Idle, None),
-            State::Idle => (State::Purged, Some(Action::Purge)),
-            State::Purged => {
+            _ if !self.is_due(sample, now) => (HeapPhase::Idle, None),
+            HeapPhase::Idle => (HeapPhase::Purged, Some(Action::Purge)),
+            HeapPhase::Purged => {
                 (self.before, self.began_at, self.data_peak) = (sample, now, sample.data);
-                (State::Running, Some(Action::BeginPass))
+                (HeapPhase::Running, Some(Action::BeginPass))
             }
         };
         self.state = state;

@@ -21,7 +21,6 @@ impl BlockedClients {
         self.clients.insert(request, client);
     }
 
-    /// Returns the request with this ticket, unless it has completed.
     pub(super) fn request(&self, ticket: Ticket) -> Option<RequestId> {
         self.requests.get(&ticket).copied()
     }

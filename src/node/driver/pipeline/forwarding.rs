@@ -275,7 +275,6 @@ impl Forwarding {
         self.router.advance(replica);
     }
 
-    /// See [`Router::early_replies`].
     pub(super) fn early_replies(&self) -> impl Iterator<Item = u64> {
         self.router.early_replies()
     }

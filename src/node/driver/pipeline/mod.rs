@@ -121,7 +121,6 @@ impl RequestPipeline {
         self.memory.yield_to_replies(self.forwarding.lacks_memory());
     }
 
-    /// See [`Forwarding::leader_silence_ms`].
     pub(super) fn leader_silence_ms(&self) -> Option<u64> {
         self.forwarding.leader_silence_ms()
     }

@@ -61,7 +61,7 @@ impl Offers {
         timeout: Duration,
     ) -> Grant {
         let (bytes, now) = (waiting.offer.message.bytes, Instant::now());
-        // The largest reservation leaves an eighth of the limit to smaller ones.
+        // A small offer may overtake waiting ones: no reservation takes over 7/8 of the limit.
         let may_start = !self.lacks_memory || bytes <= budget.limit() / 8;
         if may_start && waiting.reservation.try_reserve(bytes, self.lacks_memory) {
             if waiting.since.is_some() {

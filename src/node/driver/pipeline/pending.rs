@@ -35,7 +35,6 @@ impl Submission {
     }
 }
 
-/// A submitted batch.
 #[derive(Debug)]
 struct InFlight {
     reply: Responder,
@@ -118,7 +117,6 @@ impl PendingRequests {
         }
     }
 
-    /// Sends an outcome to its client.
     pub(super) fn complete(&mut self, id: RequestId, outcome: Outcome, replies: &mut Replies) {
         if let Some(InFlight { reply, batch_id, .. }) = self.batches.remove(&id) {
             replies.send(reply, outcome, batch_id);

@@ -31,16 +31,15 @@ pub(super) struct ReadPool {
     pub(super) threads: Arc<Semaphore>,
 }
 
-/// The supervisor of one offloaded read.
 #[derive(Debug)]
 pub(super) struct TimeShare {
     started: Instant,
     /// Only the read's own thread locks it.
-    state: Mutex<State>,
+    state: Mutex<RunningRead>,
 }
 
 #[derive(Debug)]
-struct State {
+struct RunningRead {
     pool: ReadPool,
     reply: Responder,
     reservation: Option<Reservation>,
@@ -60,7 +59,7 @@ impl TimeShare {
         reservation: Option<Reservation>,
     ) -> Self {
         let started = Instant::now();
-        let state = State {
+        let state = RunningRead {
             pool,
             reply,
             reservation,
@@ -86,7 +85,8 @@ impl Supervisor for TimeShare {
 
     fn may_continue(&self, bytes: Option<usize>, deadline_ms: u64) -> bool {
         let state = &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner);
-        let must_stop = |state: &State| self.now_ms() > deadline_ms || state.has_client_left();
+        let must_stop =
+            |state: &RunningRead| self.now_ms() > deadline_ms || state.has_client_left();
         if must_stop(state) {
             return false;
         }
@@ -111,7 +111,7 @@ impl Supervisor for TimeShare {
     }
 }
 
-impl State {
+impl RunningRead {
     fn has_client_left(&self) -> bool {
         self.reply.is_closed() || self.reservation.as_ref().is_some_and(Reservation::is_abandoned)
     }

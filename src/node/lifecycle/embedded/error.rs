@@ -6,7 +6,7 @@ use raftkv_replica::startup::REMOVED_ADVICE;
 
 use crate::lifecycle::startup::restoration::Restart;
 
-/// Why a [`Node`](raftkv::Node) could not start, or has ended without being asked by its owner.
+/// Why a [`Node`](crate::Node) could not start, or has ended without being asked by its owner.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NodeError {

@@ -19,9 +19,9 @@ use crate::handle::Handle;
 const CALLS_MAX: usize = 1024;
 const STOPPING: Error = Error::Unavailable(Unavailable::Stopping);
 
-type Call = Box<dyn FnOnce(Handle) + Send>;
+type HandleCall = Box<dyn FnOnce(Handle) + Send>;
 
-/// Runs Redis commands on a [`Node`](raftkv::Node), without a socket.
+/// Runs Redis commands on a [`Node`](crate::Node), without a socket.
 ///
 /// Commands pass the same checks as those of network clients, and reads are linearizable. They run
 /// in database 0 with the permissions of the user `default`, and need no password. Each call is a
@@ -32,7 +32,7 @@ type Call = Box<dyn FnOnce(Handle) + Send>;
 /// Dropping a call's future cancels a blocked command. A write may still take effect.
 #[derive(Clone, Debug)]
 pub struct StoreHandle {
-    calls: mpsc::Sender<Call>,
+    calls: mpsc::Sender<HandleCall>,
     cluster: watch::Receiver<Arc<Cluster>>,
     limits: Limits,
     user: Arc<[u8]>,
@@ -42,7 +42,7 @@ pub struct StoreHandle {
 impl StoreHandle {
     /// Starts serving calls on the current runtime.
     pub(super) fn start(handle: Handle, limits: Limits) -> Self {
-        let (calls, mut queued) = mpsc::channel::<Call>(CALLS_MAX);
+        let (calls, mut queued) = mpsc::channel::<HandleCall>(CALLS_MAX);
         let cluster = handle.cluster();
         task::spawn(async move {
             while let Some(call) = queued.recv().await {

@@ -54,14 +54,13 @@ pub(crate) struct Joiner {
     grpc_port: u16,
     /// The gRPC address of a wildcard host is empty until a join is accepted.
     addresses: Addresses,
-    /// Whether a site was promoted, so that another cluster at the endpoints is no mistake.
+    /// Whether a site was promoted, so that `--join` may still name nodes of the old cluster.
     pub(super) may_name_old_site: bool,
     has_logged_other_cluster: bool,
     /// When [`Joiner::join_if_absent`] may log a problem again.
     log_at: Instant,
 }
 
-/// The state of this node's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Log {
     Empty,
@@ -245,8 +244,8 @@ impl Joiner {
         let (id, learner) = (self.node.as_str(), self.stays_learner);
         let body = json!({"id": id, "grpc": grpc, "http": http, "resp": resp, "learner": learner});
         let answer = to.post("/cluster/join", &body).await?;
-        let cluster =
-            responses::decode_change(&answer).cluster.as_deref().and_then(parse_cluster_id);
+        let answer = responses::decode_change(&answer).map_err(|error| to.no_answer(error))?;
+        let cluster = answer.cluster.as_deref().and_then(parse_cluster_id);
         Ok((cluster.ok_or_else(|| to.no_answer(anyhow!("no cluster id")))?, grpc))
     }
 

@@ -244,7 +244,6 @@ fn bootstrap(config: &Config, is_joining: bool) -> Configuration {
     Configuration::bootstrap(founders.map(|member| member.id).chain([config.node]))
 }
 
-/// Compares the flags with the members in the log.
 fn check_members(
     config: &Config,
     replica: &Replica,

@@ -26,7 +26,7 @@ use crate::shared::founding::Gate;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// The time spent listening between two log lines about a wait.
+/// While start-up waits, it logs the reason again after listening for polls for this long.
 const LOG_INTERVAL_MS: u64 = 10 * LISTENING_MS;
 const CALLERS_MAX: usize = 64;
 

@@ -21,7 +21,7 @@ pub(super) fn smooth(average: &mut Duration, sample: Duration) {
 
 /// The latest batch.
 #[derive(Debug)]
-struct Batch {
+struct ReleasedBatch {
     number: u64,
     released_at: Instant,
     size: usize,
@@ -38,7 +38,7 @@ pub(super) struct Gate<T> {
     clients: usize,
     /// Whether the held requests are due at once.
     is_urgent: bool,
-    batch: Batch,
+    batch: ReleasedBatch,
     /// The average time from a batch's release to its first reply.
     pub(super) latency: Duration,
     /// The number and the release time of the batch that is being measured.
@@ -59,7 +59,7 @@ impl<T> Gate<T> {
             clients: 0,
             is_urgent: false,
             sample: None,
-            batch: Batch {
+            batch: ReleasedBatch {
                 number: 0,
                 released_at: now,
                 size: 0,
@@ -96,7 +96,7 @@ impl<T> Gate<T> {
         self.held.back_mut().expect("a request is held").1 += 1;
         self.clients += 1;
         self.missing = self.missing.saturating_sub(1);
-        let Batch { size, unanswered, is_complete, .. } = self.batch;
+        let ReleasedBatch { size, unanswered, is_complete, .. } = self.batch;
         if is_complete && unanswered > 0 && is_many(self.clients, size) {
             self.back_off(now);
         }
@@ -106,7 +106,7 @@ impl<T> Gate<T> {
     /// between two batches that are in flight together.
     pub(super) fn due_at(&self, spacing: Duration) -> Option<Instant> {
         self.held.front()?;
-        let Batch { released_at, unanswered, .. } = self.batch;
+        let ReleasedBatch { released_at, unanswered, .. } = self.batch;
         Some(match self.is_waiting {
             _ if self.is_urgent || self.clients >= BATCH_MAX => released_at,
             true if unanswered > 0 => released_at + spacing.max(WAIT_MAX),
@@ -132,16 +132,16 @@ impl<T> Gate<T> {
                 self.missing = 0;
             }
             let (number, is_complete) = (self.batch.number + 1, self.is_waiting);
-            self.batch = Batch { number, released_at: now, size, unanswered: size, is_complete };
+            self.batch =
+                ReleasedBatch { number, released_at: now, size, unanswered: size, is_complete };
             self.is_waiting |= now >= self.retry_at;
             self.sample.get_or_insert((number, now));
         }
         self.held.drain(..count).zip(std::iter::repeat(self.batch.number))
     }
 
-    /// Records the replies to some clients of a batch.
     pub(super) fn record_replies(&mut self, number: u64, clients: usize, now: Instant) {
-        // The measured batch may have been rejected, and so never be recorded.
+        // Also drop the sample of an earlier batch: if that was rejected, no reply is recorded.
         if let Some((measured, since)) = self.sample.take_if(|(measured, _)| *measured <= number)
             && measured == number
         {

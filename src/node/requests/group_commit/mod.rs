@@ -40,7 +40,7 @@ use gate::{Gate, WAIT_MAX, smooth};
 const STOPPING: Error = Error::Unavailable(Unavailable::Stopping);
 /// The approximate limit on one connection's batches, or on ReadIndex rounds, per round trip.
 const OVERLAP: u32 = 16;
-/// The minimum time between two such batches or rounds.
+/// The minimum time between two batches of one connection, or between two ReadIndex rounds.
 const SPACING_MIN: Duration = Duration::from_micros(250);
 /// The network counts as slow if a write takes this much longer than three syncs.
 const SLOW_NETWORK: Duration = Duration::from_millis(2);
@@ -69,10 +69,10 @@ impl BatchId {
 
 /// The requests that wait to be submitted. Any thread may add one.
 #[derive(Debug)]
-pub(crate) struct GroupCommit(Mutex<State>);
+pub(crate) struct GroupCommit(Mutex<QueueState>);
 
 #[derive(Debug)]
-struct State {
+struct QueueState {
     reads: Gate<Request>,
     writes: Gate<Request>,
     /// Blocking commands and control requests, which are never held.
@@ -92,7 +92,7 @@ struct State {
     is_closed: bool,
 }
 
-impl State {
+impl QueueState {
     fn add(&mut self, request: Request, now: Instant) {
         match &request {
             _ if self.is_closed => reject(request),
@@ -136,7 +136,7 @@ impl State {
 
 impl GroupCommit {
     pub(crate) fn new(now: Instant) -> Self {
-        Self(Mutex::new(State {
+        Self(Mutex::new(QueueState {
             reads: Gate::new(now),
             writes: Gate::new(now),
             others: Vec::new(),
@@ -188,7 +188,7 @@ impl GroupCommit {
     }
 
     /// Wakes the event loop only if a batch is due now, or before the loop's timer fires.
-    fn signal(mut state: MutexGuard<'_, State>, now: Instant) {
+    fn signal(mut state: MutexGuard<'_, QueueState>, now: Instant) {
         let is_urgent = |at: Instant| at <= now || state.armed.is_none_or(|armed| at < armed);
         if !state.is_signalled && state.due_at(now).is_some_and(is_urgent) {
             state.is_signalled = true;
@@ -259,7 +259,6 @@ impl GroupCommit {
         }
     }
 
-    /// Records the duration of the latest fsync.
     pub(crate) fn record_sync(&self, duration: Duration) {
         smooth(&mut self.lock().sync_time, duration);
     }
@@ -272,7 +271,7 @@ impl GroupCommit {
         batches.chain(state.others.drain(..)).for_each(reject);
     }
 
-    fn lock(&self) -> MutexGuard<'_, State> {
+    fn lock(&self) -> MutexGuard<'_, QueueState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -24,7 +24,6 @@ pub(crate) struct PendingWrite {
     pub(crate) script_replies: Option<Vec<Reply>>,
 }
 
-/// The result of applying an entry.
 #[derive(Debug)]
 pub(crate) struct Applied {
     pub(crate) entry: EntryId,

@@ -29,7 +29,6 @@ pub struct KeyCounts {
     pub evicted_as_leader: u64,
 }
 
-/// Adds up [`KeyCounts`].
 #[derive(Debug)]
 pub(super) struct KeyCounter {
     counts: KeyCounts,

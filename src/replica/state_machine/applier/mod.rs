@@ -129,7 +129,6 @@ impl Applier {
         self.backlog.iter().chain(raft.unapplied())
     }
 
-    /// Returns the users as applied.
     pub(super) fn users(&self) -> &Users {
         &self.keyspace.cluster().users
     }
@@ -234,7 +233,6 @@ impl Applier {
         }
     }
 
-    /// Records the [`audited_user`] of an entry that this node has proposed.
     pub(super) fn note_proposal(&mut self, entry: EntryId, user: Option<String>) {
         self.audit.note_proposal(entry, user);
     }

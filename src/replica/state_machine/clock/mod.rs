@@ -21,7 +21,7 @@ use raftkv_types::small_map::SmallMap;
 
 use crate::limits::Limits;
 
-use steady::{SLEW_RANGE_MS, SteadyClock, Target};
+use steady::{SLEW_RANGE_MS, SteadyClock, TimeTarget};
 
 /// Two clocks agree if they differ by no more than this, plus the round trip of the sample.
 const TOLERANCE_MS: u64 = 250;
@@ -36,7 +36,7 @@ const SAMPLE_AGE_MS_MAX: u64 = 2_000;
 
 /// A reading of a peer's wall clock.
 #[derive(Clone, Copy, Debug)]
-struct Sample {
+struct ClockSample {
     wall_ms: u64,
     /// Our monotonic time when it arrived.
     received_ms: u64,
@@ -52,7 +52,6 @@ struct Estimate {
 }
 
 impl Estimate {
-    /// Returns the value of the range that is closest to a time.
     fn closest_to(self, time_ms: u64) -> u64 {
         time_ms.clamp(self.least_ms, self.least_ms.saturating_add(self.uncertainty_ms))
     }
@@ -98,7 +97,7 @@ pub(crate) struct Clock {
     majority: usize,
     /// Only the samples of these peers count toward a majority.
     voters: Vec<NodeId>,
-    samples: SmallMap<NodeId, Sample>,
+    samples: SmallMap<NodeId, ClockSample>,
     quorum: Quorum,
     /// Set while the peers confirm our wall clock: its offset from the monotonic clock, and the
     /// monotonic time when the first sample expires. Until then, that offset needs no recheck.
@@ -165,7 +164,7 @@ impl Clock {
         let received_ms = self.monotonic_ms();
         let round_trip_ms = received_ms.saturating_sub(sent_ms);
         self.samples
-            .insert(peer, Sample { wall_ms, received_ms, round_trip_ms, is_expired: false });
+            .insert(peer, ClockSample { wall_ms, received_ms, round_trip_ms, is_expired: false });
         self.confirmed = None;
         self.was_compared |= self.has_majority(|_| true);
         self.update(0);
@@ -296,9 +295,9 @@ impl Clock {
         self.update_quorum();
         let time_ms = self.without_offset(self.reached_ms());
         let target = match self.quorum {
-            _ if !self.is_leader || !self.is_running => Target::Unknown,
-            Quorum::Agreed(_) | Quorum::Unchecked => Target::Exactly(time_ms),
-            Quorum::Reached(_) => Target::AtLeast(time_ms),
+            _ if !self.is_leader || !self.is_running => TimeTarget::Unknown,
+            Quorum::Agreed(_) | Quorum::Unchecked => TimeTarget::Exactly(time_ms),
+            Quorum::Reached(_) => TimeTarget::AtLeast(time_ms),
         };
         self.steady.advance(elapsed_ms, target);
         self.ahead_for_ms =
@@ -365,13 +364,13 @@ impl Clock {
     /// count too. A leader would otherwise start from the last entry's time, or from 1970, and
     /// the next restart of the cluster would count the difference as downtime.
     fn reached_by_old_samples_ms(&self) -> u64 {
-        let advanced = |it: &Sample| it.wall_ms.saturating_add(self.age_ms(it));
+        let advanced = |it: &ClockSample| it.wall_ms.saturating_add(self.age_ms(it));
         let mut times = Vec::from_iter(self.voter_samples().map(advanced));
         times.sort_unstable();
         times.into_iter().rev().take(self.majority.saturating_sub(1)).fold(self.wall_ms, u64::min)
     }
 
-    fn age_ms(&self, sample: &Sample) -> u64 {
+    fn age_ms(&self, sample: &ClockSample) -> u64 {
         self.monotonic_ms().saturating_sub(sample.received_ms)
     }
 
@@ -385,11 +384,11 @@ impl Clock {
         self.voter_samples().filter_map(|sample| self.estimate(sample)).chain([own])
     }
 
-    fn voter_samples(&self) -> impl Iterator<Item = &Sample> {
+    fn voter_samples(&self) -> impl Iterator<Item = &ClockSample> {
         self.samples.iter().filter(|(id, _)| self.voters.contains(id)).map(|(_, sample)| sample)
     }
 
-    fn estimate(&self, sample: &Sample) -> Option<Estimate> {
+    fn estimate(&self, sample: &ClockSample) -> Option<Estimate> {
         let age_ms = self.age_ms(sample);
         let least_ms = sample.wall_ms.saturating_add(age_ms);
         let counts = !sample.is_expired && age_ms <= SAMPLE_AGE_MS_MAX;

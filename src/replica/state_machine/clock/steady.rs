@@ -13,7 +13,7 @@ const LEAD_MS: u64 = 5;
 
 /// What is known of the correct time.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Target {
+pub(super) enum TimeTarget {
     Unknown,
     AtLeast(u64),
     Exactly(u64),
@@ -42,12 +42,12 @@ impl SteadyClock {
         }
     }
 
-    pub(super) fn advance(&mut self, elapsed_ms: u64, target: Target) {
+    pub(super) fn advance(&mut self, elapsed_ms: u64, target: TimeTarget) {
         let running_us = self.base_us.saturating_add(elapsed_ms.saturating_mul(1_000));
         let is_near = |time_ms: u64| time_ms.abs_diff(running_us / 1_000) <= SLEW_RANGE_MS;
         let (target_ms, loss_us) = match target {
-            Target::Exactly(time_ms) if is_near(time_ms) => (time_ms, LOSS_US),
-            Target::AtLeast(time_ms) if is_near(time_ms) => (time_ms, 0),
+            TimeTarget::Exactly(time_ms) if is_near(time_ms) => (time_ms, LOSS_US),
+            TimeTarget::AtLeast(time_ms) if is_near(time_ms) => (time_ms, 0),
             _ => {
                 self.base_us = running_us;
                 self.now_ms = self.now_ms.max(running_us / 1_000);

@@ -24,13 +24,13 @@ const PENDING_MAX: usize = 64;
 /// The operators' requests that wait for reports.
 #[derive(Debug)]
 pub(super) struct Admin {
-    pending: Vec<Pending>,
+    pending: Vec<PendingAction>,
     /// Whether this node started without a log.
     began_empty: bool,
 }
 
 #[derive(Debug)]
-struct Pending {
+struct PendingAction {
     request: RequestId,
     action: AdminAction,
     /// The monotonic time of its arrival.
@@ -68,7 +68,7 @@ impl Admin {
         if self.pending.len() == PENDING_MAX {
             return outbox.respond(request, Err(Error::Unavailable(Unavailable::Overloaded)));
         }
-        self.pending.push(Pending { request, action, since_ms: clock.monotonic_ms() });
+        self.pending.push(PendingAction { request, action, since_ms: clock.monotonic_ms() });
     }
 
     /// Decides the requests whose reports have arrived or timed out.
@@ -93,7 +93,7 @@ impl Admin {
 
 /// Returns the entry to propose for a request, or the reply if there is none. Returns `None` while
 /// reports are outstanding.
-fn decide(pending: &Pending, cx: &ReplicaContext<'_>) -> Option<Result<AdminEntry, Reply>> {
+fn decide(pending: &PendingAction, cx: &ReplicaContext<'_>) -> Option<Result<AdminEntry, Reply>> {
     let is_silent = |id: &NodeId| !cx.peers.has_answered_since(*id, pending.since_ms);
     let silent: Vec<NodeId> = cx.raft.status().peers.into_keys().filter(is_silent).collect();
     if !silent.is_empty() && cx.clock.monotonic_ms() < pending.since_ms + REPORTS_TIMEOUT_MS {
@@ -122,8 +122,9 @@ pub(super) fn become_leader(is_founder: bool, writes: &Writes, cx: &mut ReplicaC
     replicate_cache_flags(writes, cx);
 }
 
-/// On the leader, logs changed flags of the replicated settings once the voters agree on them. All
-/// wait for the highest feature level that any needs, so eviction never starts without its policy.
+/// On the leader, proposes the flags of the replicated settings if they have changed and the voters
+/// agree on them. They share one entry, which waits until the feature level supports every flag. So
+/// eviction never starts before its policy is set.
 pub(super) fn replicate_cache_flags(writes: &Writes, cx: &mut ReplicaContext<'_>) {
     let Some(leadership) = cx.leadership.as_mut() else { return };
     let flags = &cx.peers.cache_flags;

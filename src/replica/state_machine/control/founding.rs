@@ -1,6 +1,6 @@
 //! Founding guard: when a node without data may found a cluster, and when it should join one.
 //!
-//! `raft/bootstrap.rs` asks the nodes in the flags. This adds what Raft cannot see:
+//! `raft/recovery/bootstrap.rs` asks the nodes in the flags. This adds what Raft cannot see:
 //!
 //! - A cluster that has grown has members that the flags do not name. They poll this node, so it
 //!   listens before it founds anything, and recovers if one calls.

@@ -42,7 +42,6 @@ fn is_from_follower(message: &Message) -> bool {
     )
 }
 
-/// This node's incarnation.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct OwnIncarnation {
     pub(crate) number: Incarnation,

@@ -32,7 +32,7 @@ use raftkv_storage::members::{ClusterStatus, Incarnation, MemberRequest, Roster,
 use raftkv_storage::types::{Entry, NodeId, Payload};
 
 use super::applier::Applier;
-use super::classify::Service;
+use super::classify::ServingState;
 use super::context::Common;
 use super::outbox::RequestId;
 use super::peers::report::{HealthReport, Polled, Report};
@@ -137,14 +137,14 @@ impl Control {
         self.membership.roster()
     }
 
-    pub(super) fn service(&self, raft: &Raft) -> Service {
+    pub(super) fn service(&self, raft: &Raft) -> ServingState {
         if self.monitor.diverged_at().is_some() || self.monitor.peers().own_shortage(raft).is_some()
         {
-            Service::Unfit
+            ServingState::Unfit
         } else if self.split_guard.is_suspended() {
-            Service::Suspended
+            ServingState::Suspended
         } else {
-            Service::Available
+            ServingState::Available
         }
     }
 
@@ -293,7 +293,6 @@ impl Control {
         self.membership.observe(write, raft, keyspace);
     }
 
-    /// Returns this node's report.
     pub(super) fn report(&self, writes: &Writes, common: &Common, applier: &Applier) -> Report {
         let Common { raft, clock, limits, .. } = common;
         let health = self.diagnose(writes, common, applier.keyspace());
@@ -310,7 +309,6 @@ impl Control {
         }
     }
 
-    /// Returns the health of this replica, and its view of the others.
     pub(super) fn health(&self, writes: &Writes, common: &Common, keyspace: &Keyspace) -> Health {
         let (view, mut health) = (keyspace.view(), self.diagnose(writes, common, keyspace));
         health.databases = view.databases().collect();

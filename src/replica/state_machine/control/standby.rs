@@ -27,7 +27,7 @@ struct Tracked {
     since_ms: u64,
     /// When the member last had all committed entries; negative if before this node's clock began.
     current_ms: Option<i64>,
-    /// Whether it has lost its disk or is joining, so that no earlier evidence holds.
+    /// Whether the member has lost its disk or is joining, which voids earlier reports of its lag.
     is_recovering: bool,
     /// On the leader: the commit index when the measurement began, and the backlog since.
     measurement: Option<(Index, Backlog)>,

@@ -91,12 +91,10 @@ impl Peers {
         if id == raft.id() { self.own?.site } else { self.current_report(id)?.settings.site }
     }
 
-    /// Forgets the nodes that are not members.
     pub(super) fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {
         self.known.retain(|id, _| is_member(id));
     }
 
-    /// Returns the known peers that vote.
     pub(super) fn voters(&self, raft: &Raft) -> impl Iterator<Item = (NodeId, &Peer)> + Clone {
         let peers = self.known.iter().map(|(id, peer)| (*id, peer));
         peers.filter(|(id, _)| raft.configuration().is_voter(*id))
@@ -161,7 +159,6 @@ impl Peers {
         self.get(id).filter(|peer| peer.is_reachable)?.report()
     }
 
-    /// Returns the health in a peer's current report.
     pub(super) fn health_of(&self, id: NodeId) -> Option<&HealthReport> {
         self.current_report(id)?.health.as_deref()
     }
@@ -180,7 +177,6 @@ impl Peers {
         self.known.values().filter_map(|peer| peer.report.as_ref())
     }
 
-    /// Returns the longest [`Report::apply_lag_ms`] of a reachable peer.
     pub(super) fn longest_apply_lag_ms(&self) -> u64 {
         let reports = self.iter().filter_map(|(id, _)| self.current_report(id));
         reports.map(|report| report.apply_lag_ms).max().unwrap_or(0)

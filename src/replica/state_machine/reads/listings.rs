@@ -18,7 +18,7 @@ const IDLE_MS: u64 = 3_600_000;
 const ELEMENTS_PER_KEY: usize = 16;
 
 #[derive(Debug)]
-struct Listing {
+struct PendingListing {
     request: RequestId,
     reads: Reads,
     db: DbIndex,
@@ -28,7 +28,7 @@ struct Listing {
 /// The waiting listings, and the indexes under construction.
 #[derive(Debug, Default)]
 pub(super) struct Listings {
-    waiting: VecDeque<Listing>,
+    waiting: VecDeque<PendingListing>,
     building: BTreeSet<DbIndex>,
     /// The monotonic time of the last listing, while there may be an index.
     used_ms: Option<u64>,
@@ -37,7 +37,7 @@ pub(super) struct Listings {
 impl Listings {
     /// Holds confirmed reads until the index of `db` is complete. They stay linearizable.
     pub(super) fn hold(&mut self, request: RequestId, reads: Reads, db: DbIndex, now_ms: u64) {
-        self.waiting.push_back(Listing { request, reads, db, since_ms: now_ms });
+        self.waiting.push_back(PendingListing { request, reads, db, since_ms: now_ms });
         self.building.insert(db);
         self.used_ms = Some(now_ms);
     }
@@ -62,7 +62,7 @@ impl Listings {
             keyspace.drop_ordered_indexes();
             (self.used_ms, cx.applier.fork) = (None, None);
         }
-        let must_wait = |listing: &Listing| {
+        let must_wait = |listing: &PendingListing| {
             self.building.contains(&listing.db) && now_ms.saturating_sub(listing.since_ms) < WAIT_MS
         };
         let (waiting, ready) = std::mem::take(&mut self.waiting).into_iter().partition(must_wait);

@@ -40,14 +40,13 @@ pub(super) enum PendingRead {
     Evaluated(Vec<Reply>),
 }
 
-/// The replies to a read, and its hits and misses.
 type Executed = (Vec<Reply>, Lookups);
 
 #[derive(Debug)]
 struct Queued {
     id: ReadId,
     request: RequestId,
-    /// The entry of its client's last write, which it must see.
+    /// The index of the client's last write, which this read must see.
     after: Index,
     read: PendingRead,
 }
@@ -60,7 +59,7 @@ pub(crate) struct Reads {
     last_id: u64,
     /// Confirmed reads that wait for a write, in order of its index.
     behind_writes: VecDeque<Queued>,
-    /// Entries in log order, each with the last read that must not see it.
+    /// Proposed entries in log order, each with the last read that must run before it is applied.
     fences: VecDeque<(EntryId, ReadId)>,
     /// Confirmed reads with their read index, in order.
     confirmed: VecDeque<(Index, ReadId)>,
@@ -160,7 +159,6 @@ impl Reads {
         }
     }
 
-    /// Redirects follower reads that Raft has refused.
     pub(super) fn redirect(&mut self, refused: &[ReadId], cx: &mut ReplicaContext<'_>) {
         for id in refused {
             let place = self.pending.binary_search_by_key(id, |queued| queued.id).ok();

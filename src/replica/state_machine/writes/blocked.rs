@@ -43,9 +43,8 @@ const LENT_BYTES_MAX: usize = 1 << 20;
 /// An upper bound on the size of an entry without its commands and attempts.
 const ENTRY_OVERHEAD_BYTES: usize = 64;
 
-/// A client in a blocking command.
 #[derive(Debug)]
-struct Client {
+struct WaitingClient {
     call: BlockedCall,
     /// Whether an attempt is in flight.
     is_in_flight: bool,
@@ -57,11 +56,10 @@ struct Client {
     is_cancelled: bool,
 }
 
-/// The clients that are blocked on this leader.
 #[derive(Debug, Default)]
 pub(crate) struct BlockedClients {
     /// In order of arrival.
-    clients: BTreeMap<RequestId, Client>,
+    clients: BTreeMap<RequestId, WaitingClient>,
     /// The clients without an attempt in flight.
     lanes: BTreeMap<WaitQueue, BTreeSet<RequestId>>,
     /// The number of speculative attempts per lane. Their clients may return to its head.
@@ -107,7 +105,6 @@ impl BlockedClients {
             && newly_blocked.is_empty())
     }
 
-    /// Returns the command of a blocking request.
     pub(crate) fn call(&self, request: RequestId) -> Option<&BlockedCall> {
         self.clients.get(&request).map(|client| &client.call)
     }
@@ -131,7 +128,7 @@ impl BlockedClients {
 
     /// Registers a client whose first attempt is about to be submitted.
     pub(crate) fn insert(&mut self, request: RequestId, call: BlockedCall) {
-        let client = Client {
+        let client = WaitingClient {
             call,
             is_in_flight: true,
             is_speculative: false,
@@ -405,7 +402,6 @@ impl BlockedClients {
         served
     }
 
-    /// Marks the lanes of changed keys as ready.
     pub(super) fn mark_ready(&mut self, changes: &[Change]) {
         if self.lanes.is_empty() {
             return;

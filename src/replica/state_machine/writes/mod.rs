@@ -40,7 +40,8 @@ pub use scripts::{
     QUEUE_TIMEOUT_MS as SCRIPT_QUEUE_TIMEOUT_MS, ScriptControl, ScriptWork, ScriptsDone,
 };
 
-/// After scripts with larger replies, the client's next batch waits. This bounds its memory.
+/// If a script's replies exceed this size, its client may not pipeline the next batch behind it.
+/// This bounds the memory of the client's replies.
 const PLACED_REPLY_BYTES_MAX: usize = 16 << 10;
 /// Evictions are proposed before each write of this size, and otherwise once per iteration.
 const LARGE_WRITE_BYTES: usize = 64 << 10;
@@ -232,7 +233,6 @@ impl Writes {
         }
     }
 
-    /// Proposes the next steps in the build of a search index.
     fn build_indexes(&self, cx: &mut ReplicaContext<'_>) {
         let Some(leadership) = cx.leadership.as_mut().filter(|_| self.can_propose()) else {
             return;

@@ -32,7 +32,6 @@ use crate::state_machine::clock::Clock;
 use crate::state_machine::context::ReplicaContext;
 use crate::state_machine::outbox::{Outbox, RequestId};
 
-/// The most requests in one job.
 const JOB_REQUESTS_MAX: usize = 1024;
 /// A job ends early once its effects and replies reach this size. No job starts while the
 /// unapplied entries exceed it, which bounds both the log and the work of forking.

@@ -84,7 +84,7 @@ fn retry_whose_record_may_have_been_dropped_is_not_executed_at_apply() {
     let sequence = DedupId::sequences_at(cluster.replica(leader).applied()).start;
     let recent = DedupId { slot: 0, ..id(sequence, 1) };
     assert_eq!(cluster.run_batch(leader, tagged("INCR n", recent)), Ok(vec![Integer(2)]));
-    // That has brought the session back, but not its other records.
+    // That write has recreated the session, but not the session's older records.
     assert_eq!(cluster.run_batch(leader, tagged("INCR n", id(1, 2))), Err(Error::Unknown));
     cluster.assert_converges();
 }

@@ -10,7 +10,7 @@ use raftkv_storage::types::{Entry, NodeId, Payload};
 use raftkv_test_replicas::{Cluster, upgraded};
 
 const ENTRIES_ON_LOOP: usize = 600;
-/// They take about a thousand steps.
+/// Indexing this many documents takes about a thousand steps.
 const DOCUMENTS: usize = 6_000;
 const STEP_MS: u64 = 5;
 

@@ -17,7 +17,6 @@ pub(super) fn join(name: &str, host: &str, stays_learner: bool) -> MemberRequest
     MemberRequest::Join { id: node(name), addresses: at(host), stays_learner }
 }
 
-/// Returns founders A, B, … with A as the leader.
 pub(super) fn founded(size: usize) -> Cluster {
     let mut cluster = Cluster::reporting(&vec![0; size]);
     cluster.replicas.iter_mut().for_each(|(id, replica)| replica.advertise(at(id.as_str())));
@@ -33,7 +32,6 @@ fn submit(cluster: &mut Cluster, to: NodeId, change: MemberRequest) -> RequestId
     request
 }
 
-/// Sends a request to the leader.
 pub(super) fn ask(cluster: &mut Cluster, change: MemberRequest) -> Result<i64, String> {
     let leader = cluster.elect();
     let request = submit(cluster, leader, change);

@@ -156,7 +156,7 @@ fn writes_are_discarded_if_the_replies_cannot_be_delivered() {
         batch("EVAL s 0 SET mark 1 | GET full"),
         joined(&["INCR n", "MULTI SET mark 1; GET full"]),
     ] {
-        // As JSON, each zero byte takes six.
+        // JSON escapes each zero byte as six bytes.
         for (bytes, text_bytes, fits) in [(1, 7, false), (2, 5, false), (2, 7, true)] {
             let mut request = request.clone();
             request.limit_reply_text(text_bytes << 20);

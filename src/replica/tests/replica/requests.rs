@@ -275,7 +275,7 @@ fn changes_are_told_until_leadership_is_lost() {
     assert_eq!(cluster.changes[&leader], [all], "what others change now is not heard of");
 }
 
-/// The process stands still before a read's lease check, and another may lead by then.
+/// The process is paused before a read's lease check, and another node may lead by then.
 #[test]
 fn a_read_that_outlasts_its_lease_takes_a_round() {
     let options = Options { lease_reads: true, ..Options::default() };

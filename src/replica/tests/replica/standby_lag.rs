@@ -21,7 +21,6 @@ fn assert_lag(cluster: &Cluster, viewers: &str, of: &str, expected_ms: Range<u64
     }
 }
 
-/// Returns the nodes that raise the alarm.
 fn alarmed(cluster: &Cluster) -> String {
     let ids = cluster.ids().into_iter();
     ids.filter(|id| cluster.alarms(*id).contains(&"standby_lag")).map(|id| id.to_string()).collect()
@@ -89,7 +88,7 @@ fn standby_that_answers_but_stores_nothing_lags_from_the_first_missing_write() {
         cluster.run(node("A"), "INCR k").unwrap();
         cluster.tick(100);
     }
-    // The first write makes the learner too small for the others.
+    // After the first write, the learner has no memory for the later ones.
     assert_lag(&cluster, "A D", "D", 2_950..3_050);
     cluster.cut_off.insert(node("A"));
     cluster.tick(200);
@@ -112,7 +111,7 @@ fn standby_that_has_lost_its_disk_shows_no_small_lag() {
     let mut cluster = two_sites(3, "D");
     cluster.run(node("A"), "SET k v").unwrap();
     start_empty(&mut cluster, "D");
-    // It is too small for the data, so it stays empty.
+    // D's memory limit is too small for the data, so D stays empty.
     let mut settings = raftkv_replica::Settings::default();
     settings.maxmemory = 1;
     cluster.configure(node("D"), |replica| replica.with_settings(settings));

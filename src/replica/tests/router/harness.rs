@@ -36,7 +36,7 @@ pub(super) struct Routed {
     pub(super) early_replies: usize,
     pub(super) drops_requests: bool,
     pub(super) drops_responses: bool,
-    /// So many of the next responses are replaced by offers, and kept in `offered`.
+    /// The number of coming responses to replace by offers. They are kept in `offered`.
     pub(super) offers_left: usize,
     pub(super) offered: Vec<(Tag, Index, Outcome)>,
     /// Makes admission control refuse every batch.
@@ -90,7 +90,7 @@ impl Routed {
         id
     }
 
-    /// Submits a batch behind another, and runs no turn. Also returns its position.
+    /// Submits a batch behind another, without running an iteration. Returns its ID and position.
     pub(super) fn follow(
         &mut self,
         at: NodeId,

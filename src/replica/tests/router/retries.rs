@@ -22,7 +22,7 @@ fn lose_response(cluster: &mut Routed, at: NodeId) -> RequestId {
     request
 }
 
-/// Restarts a node's router so many times, and writes in each session.
+/// Restarts a node's router once for each of `sessions`, and writes after each restart.
 fn write_in_new_sessions(cluster: &mut Routed, at: NodeId, sessions: std::ops::Range<u64>) {
     for session in sessions {
         let node = cluster.node(at);

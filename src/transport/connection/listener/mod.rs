@@ -3,8 +3,8 @@
 //! With TLS, a connection reaches the services only after it has shown a peer's certificate. Each
 //! request carries that [`Identity`], against which a service checks the sender of a message.
 //!
-//! A connection must send the HTTP/2 preface soon, and is closed when it goes silent ([`Socket`]).
-//! A busy connection yields to other tasks, and control frames are rate-limited ([`Frames`]).
+//! A connection must send the HTTP/2 preface soon, and is closed when it goes silent (`Socket`).
+//! A busy connection yields to other tasks, and control frames are rate-limited (`Frames`).
 
 mod frames;
 

@@ -88,7 +88,8 @@ features! {
     V5: has_idempotency_keys;
     V6: follows_redis_8_8, has_json, has_typed_scan, has_clock_offset, has_automatic_limits,
         has_joined_batches, has_incarnations, evicts_scripts, limits_working_memory,
-        tracks_writes_beside_imports, keeps_redundant_acl_rules;
+        tracks_writes_beside_imports, keeps_redundant_acl_rules, has_search, has_import_queries,
+        imports_backups;
     V7: has_touch_log, omits_long_replies, has_ordered_batches, has_shards, has_sites,
         has_ranked_search, keeps_indexes_in_imports;
     V8: has_default_language, prefers_exact_words, has_normalized_scores, aggregates_like_redis,

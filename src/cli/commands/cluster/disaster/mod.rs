@@ -9,7 +9,7 @@ mod rejoin;
 use std::time::Duration;
 
 use anyhow::{Context, anyhow, ensure};
-use raftkv_api_client::{Endpoint, Error, printable};
+use raftkv_api_client::{Endpoint, Error, ErrorCode, printable};
 use raftkv_archive::timestamp;
 use raftkv_config::flags::units::time_in;
 use raftkv_frontends::backend::{LogEnd, SiteState};
@@ -37,8 +37,7 @@ pub(super) struct SiteArgs {
     timeout: u64,
 }
 
-/// The result for one group.
-struct Outcome {
+struct GroupOutcome {
     group: Endpoint,
     /// Whether there was anything to do.
     is_needed: bool,
@@ -47,7 +46,7 @@ struct Outcome {
     json: Value,
 }
 
-impl Outcome {
+impl GroupOutcome {
     /// Adds the last entry of the old cluster's log that reached the promoted site.
     fn with_log(mut self, log: Option<LogEnd>) -> Self {
         if let Some(log) = log {
@@ -74,7 +73,7 @@ impl SiteArgs {
     async fn finish(
         self,
         target: &Target,
-        work: impl Future<Output = anyhow::Result<Vec<Outcome>>>,
+        work: impl Future<Output = anyhow::Result<Vec<GroupOutcome>>>,
         role: &str,
         advice: &str,
     ) -> anyhow::Result<()> {
@@ -88,9 +87,9 @@ impl SiteArgs {
         Ok(())
     }
 
-    fn report(self, groups: Vec<Outcome>, is_needed: bool, role: &str) -> Report {
+    fn report(self, groups: Vec<GroupOutcome>, is_needed: bool, role: &str) -> Report {
         let (mut text, mut shards, mut all) = (Vec::new(), Vec::new(), json!({}));
-        for Outcome { group, is_needed, lines, warnings, mut json } in groups {
+        for GroupOutcome { group, is_needed, lines, warnings, mut json } in groups {
             text.extend(group.shard().map(|shard| format!("{shard}:")));
             text.extend(lines.iter().map(|line| printable(line)));
             text.extend(warnings.iter().map(|line| format!("warning: {}", printable(line))));
@@ -133,7 +132,7 @@ async fn state_of(node: &Endpoint) -> Result<SiteState, Error> {
 }
 
 fn is_restarting(error: &Error) -> bool {
-    matches!(error.code(), "loading" | "stopping")
+    error.has_code(ErrorCode::Loading) || error.has_code(ErrorCode::Stopping)
 }
 
 fn with_shard_context<T>(group: &Endpoint, result: anyhow::Result<T>) -> anyhow::Result<T> {

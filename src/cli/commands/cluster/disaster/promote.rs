@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Outcome, POLL_INTERVAL, SiteArgs, add_log, describe, is_in, is_restarting, list, state_of,
+    GroupOutcome, POLL_INTERVAL, SiteArgs, add_log, describe, is_in, is_restarting, list, state_of,
     unfinished, with_shard_context,
 };
 use crate::commands::cluster::scope::Scope;
@@ -28,13 +28,13 @@ pub(super) async fn run(
     args: SiteArgs,
     endpoint: &Endpoint,
     shard: Option<u16>,
-) -> anyhow::Result<Vec<Outcome>> {
+) -> anyhow::Result<Vec<GroupOutcome>> {
     let site = args.site;
     retry_check(async || loaded_state(endpoint).await).await.context("cannot ask --endpoint")?;
     let groups =
         retry_check(async || Scope::find(endpoint, shard, &[]).await?.groups().await).await?;
     let plan = async |group| {
-        with_shard_context(group, retry_check(async || Plan::make(group, site).await).await)
+        with_shard_context(group, retry_check(async || SitePlan::make(group, site).await).await)
     };
     let plans = try_join_all(groups.iter().map(plan)).await;
     let mut plans = plans.with_context(|| format!("cannot promote site {site}"))?;
@@ -42,8 +42,9 @@ pub(super) async fn run(
         for (plan, group) in plans.iter_mut().zip(&groups) {
             if let Err(error) = plan.start().await {
                 // The answer was lost, or a concurrent command came first.
-                let again = retry_check(async || Plan::make(group, site).await).await;
-                *plan = with_shard_context(group, again.ok().filter(Plan::has_begun).ok_or(error))?;
+                let again = retry_check(async || SitePlan::make(group, site).await).await;
+                let begun = again.ok().filter(SitePlan::has_begun).ok_or(error);
+                *plan = with_shard_context(group, begun)?;
             }
         }
         for (plan, group) in plans.iter().zip(&groups) {
@@ -70,13 +71,13 @@ async fn retry_check<T>(check: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::R
 }
 
 /// A node that has answered.
-struct Node {
+struct SiteNode {
     id: String,
     endpoint: Endpoint,
     state: SiteState,
 }
 
-impl Node {
+impl SiteNode {
     async fn ask(group: &Endpoint, member: &MemberStatus) -> anyhow::Result<Self> {
         let endpoint = group.redirect(&member.addresses.http).context("no HTTP address")?;
         let state = loaded_state(&endpoint).await?;
@@ -119,17 +120,17 @@ fn is_settled(site: Site, state: &SiteState) -> bool {
 }
 
 /// The promotion of one Raft group: the states of the nodes that take part.
-struct Plan {
+struct SitePlan {
     site: Site,
-    /// The site's nodes that have answered, the best first. Never empty after [`Plan::make`].
-    nodes: Vec<Node>,
+    /// The site's nodes that have answered, the best first. Never empty after [`Self::make`].
+    nodes: Vec<SiteNode>,
     /// The nodes of other standby sites.
-    witnesses: Vec<Node>,
+    witnesses: Vec<SiteNode>,
     /// A message for each of the site's nodes that has not answered, with the cause.
     missing: Vec<String>,
 }
 
-impl Plan {
+impl SitePlan {
     async fn make(group: &Endpoint, site: Site) -> anyhow::Result<Self> {
         let own = loaded_state(group).await?;
         let knows_members = own.log.index > 0 || own.view.leader.is_some();
@@ -154,7 +155,7 @@ impl Plan {
 
     async fn survey(group: &Endpoint, site: Site, view: &ClusterStatus) -> Self {
         let is_asked = |it: &&MemberStatus| is_in(site, it) || it.standby;
-        let ask = async |member| (member, Node::ask(group, member).await);
+        let ask = async |member| (member, SiteNode::ask(group, member).await);
         let (mut nodes, mut witnesses, mut missing) = (Vec::new(), Vec::new(), Vec::new());
         for (member, answer) in join_all(view.members.iter().filter(is_asked).map(ask)).await {
             match answer {
@@ -163,7 +164,7 @@ impl Plan {
                 Err(cause) => missing.push(format!("node {} is missing ({cause:#})", member.id)),
             }
         }
-        nodes.sort_by_key(|Node { state, .. }| {
+        nodes.sort_by_key(|SiteNode { state, .. }| {
             Reverse((
                 is_settled(site, state),
                 state.unfit.is_none(),
@@ -196,7 +197,7 @@ impl Plan {
                 self.missing.join(", ")
             ));
         }
-        let Node { id, state, .. } = &self.nodes[0];
+        let SiteNode { id, state, .. } = &self.nodes[0];
         if let Some(other) =
             self.nodes.iter().find(|it| it.state.view.cluster != state.view.cluster)
         {
@@ -271,15 +272,15 @@ impl Plan {
         }
     }
 
-    fn outcome(&self, group: Endpoint) -> Outcome {
+    fn outcome(&self, group: Endpoint) -> GroupOutcome {
         let (best, mut warnings) = (&self.nodes[0], self.missing.clone());
         let (mut lines, mut nodes) = (Vec::new(), Vec::new());
         if has_voters(self.site, &best.state) {
             let is_needed = !self.nodes.iter().all(|node| is_settled(self.site, &node.state));
-            return Outcome { group, is_needed, lines, warnings, json: json!({}) }
+            return GroupOutcome { group, is_needed, lines, warnings, json: json!({}) }
                 .with_log(best.state.promoted_from);
         }
-        for Node { id, state, .. } in &self.nodes {
+        for SiteNode { id, state, .. } in &self.nodes {
             lines.push(format!(
                 "node {id}: {}",
                 state.unfit.clone().unwrap_or_else(|| describe(state.log))
@@ -294,6 +295,7 @@ impl Plan {
         warnings.push("later writes are lost, even if they were acknowledged".to_owned());
         let json =
             json!({ "node": best.id, "nodes": nodes, "old_cluster": best.state.view.cluster });
-        Outcome { group, is_needed: true, lines, warnings, json }.with_log(Some(best.state.log))
+        GroupOutcome { group, is_needed: true, lines, warnings, json }
+            .with_log(Some(best.state.log))
     }
 }

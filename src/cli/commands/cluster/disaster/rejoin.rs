@@ -13,7 +13,7 @@ use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use super::{
-    Outcome, POLL_INTERVAL, SiteArgs, is_in, is_restarting, list, state_of, unfinished,
+    GroupOutcome, POLL_INTERVAL, SiteArgs, is_in, is_restarting, list, state_of, unfinished,
     with_shard_context,
 };
 use crate::commands::cluster::scope::Scope;
@@ -26,7 +26,7 @@ pub(super) async fn run(
     args: SiteArgs,
     endpoint: &Endpoint,
     shard: Option<u16>,
-) -> anyhow::Result<Vec<Outcome>> {
+) -> anyhow::Result<Vec<GroupOutcome>> {
     let (site, groups) = (args.site, Scope::find(endpoint, shard, &[]).await?.groups().await?);
     let checks = groups.iter().map(async |it| with_shard_context(it, check(it, site).await));
     let states = try_join_all(checks).await;
@@ -55,7 +55,11 @@ async fn check(group: &Endpoint, site: Site) -> anyhow::Result<SiteState> {
     Ok(state)
 }
 
-async fn rejoin(args: SiteArgs, group: &Endpoint, state: &SiteState) -> anyhow::Result<Outcome> {
+async fn rejoin(
+    args: SiteArgs,
+    group: &Endpoint,
+    state: &SiteState,
+) -> anyhow::Result<GroupOutcome> {
     let nodes = Vec::from_iter(state.former.iter().filter(|it| is_in(args.site, it)));
     let (mut added, mut lines, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
     for MemberStatus { id, addresses: Addresses { grpc, http, resp }, .. } in &nodes {
@@ -79,7 +83,7 @@ async fn rejoin(args: SiteArgs, group: &Endpoint, state: &SiteState) -> anyhow::
         }
     }
     let (is_needed, json) = (!added.is_empty(), json!({ "nodes": added }));
-    Ok(Outcome { group: group.clone(), is_needed, lines, warnings, json }
+    Ok(GroupOutcome { group: group.clone(), is_needed, lines, warnings, json }
         .with_log(state.promoted_from))
 }
 

@@ -15,7 +15,7 @@ use redis_cluster::RedisCluster;
 use sentinel::Sentinels;
 use standalone::Standalone;
 
-enum Kind {
+enum SourceKind {
     /// The server at the URL has not answered yet.
     Unknown(Address),
     Standalone(Standalone),
@@ -26,38 +26,39 @@ enum Kind {
 pub(super) struct Topology {
     access: Access,
     probes: Probes,
-    kind: Kind,
+    kind: SourceKind,
 }
 
 impl Topology {
     /// Starts from a server of any kind.
     pub(super) fn at(access: &Access, seed: Address) -> Self {
         let probes = Probes::new(access.clone(), false);
-        Self { access: access.clone(), probes, kind: Kind::Unknown(seed) }
+        Self { access: access.clone(), probes, kind: SourceKind::Unknown(seed) }
     }
 
     /// Starts from at least one Sentinel.
     pub(super) fn of_sentinels(access: &Access, given: Vec<Address>, name: Option<String>) -> Self {
         let sentinels = Sentinels::new(Probes::new(access.clone(), true), given, name);
-        let (probes, kind) = (Probes::new(access.clone(), false), Kind::Sentinel(sentinels.into()));
+        let (probes, kind) =
+            (Probes::new(access.clone(), false), SourceKind::Sentinel(sentinels.into()));
         Self { access: access.clone(), probes, kind }
     }
 
     pub(super) fn has_sentinels(&self) -> bool {
-        matches!(self.kind, Kind::Sentinel(_))
+        matches!(self.kind, SourceKind::Sentinel(_))
     }
 
     /// Asks the servers. It fails unless every shard answers.
     pub(super) fn locate(&mut self) -> anyhow::Result<Layout> {
         let mut layout = loop {
             match &mut self.kind {
-                Kind::Unknown(seed) => {
+                SourceKind::Unknown(seed) => {
                     let seed = seed.clone();
                     self.kind = self.detect(seed)?;
                 }
-                Kind::Standalone(server) => break server.locate(&mut self.probes)?,
-                Kind::Sentinel(sentinels) => break sentinels.locate(&mut self.probes)?,
-                Kind::RedisCluster(cluster) => break cluster.locate(&mut self.probes)?,
+                SourceKind::Standalone(server) => break server.locate(&mut self.probes)?,
+                SourceKind::Sentinel(sentinels) => break sentinels.locate(&mut self.probes)?,
+                SourceKind::RedisCluster(cluster) => break cluster.locate(&mut self.probes)?,
             }
         };
         for Shard { address, info, .. } in &layout.shards {
@@ -70,7 +71,7 @@ impl Topology {
         Ok(layout)
     }
 
-    fn detect(&mut self, seed: Address) -> anyhow::Result<Kind> {
+    fn detect(&mut self, seed: Address) -> anyhow::Result<SourceKind> {
         let mut sentinels = Probes::new(self.access.clone(), true);
         let info = match self.probes.info(&seed) {
             // A Sentinel need not know the password of its master.
@@ -83,14 +84,16 @@ impl Topology {
         let is_cluster = match info.mode() {
             Some("sentinel") => {
                 self.probes.disconnect(&seed);
-                return Ok(Kind::Sentinel(Sentinels::new(sentinels, vec![seed], None).into()));
+                return Ok(SourceKind::Sentinel(
+                    Sentinels::new(sentinels, vec![seed], None).into(),
+                ));
             }
             Some(mode) => mode == "cluster",
             None => self.probes.call(&seed, &[b"CLUSTER", b"NODES"]).is_ok(),
         };
         Ok(match is_cluster {
-            true => Kind::RedisCluster(RedisCluster::new(seed)),
-            false => Kind::Standalone(Standalone::new(seed)),
+            true => SourceKind::RedisCluster(RedisCluster::new(seed)),
+            false => SourceKind::Standalone(Standalone::new(seed)),
         })
     }
 }

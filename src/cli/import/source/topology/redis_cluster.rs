@@ -30,7 +30,7 @@ struct Master {
 
 /// One node's reply to CLUSTER NODES.
 #[derive(Clone, Debug, Default)]
-struct View {
+struct NodeView {
     /// The masters that have slots, ordered by their first slot.
     masters: Vec<Master>,
     nodes: Vec<Address>,
@@ -76,7 +76,7 @@ fn parse_address(text: &str, asked: &Address, naming: Naming) -> Option<Address>
     asked.reported(host, port)
 }
 
-impl View {
+impl NodeView {
     fn parse(text: &str, asked: &Address, naming: Naming) -> Option<Self> {
         let mut view = Self::default();
         for line in text.lines().filter(|line| !line.is_empty()) {
@@ -144,7 +144,7 @@ impl RedisCluster {
     fn locate_by(&mut self, naming: Naming, probes: &mut Probes) -> anyhow::Result<Layout> {
         let mut views = BTreeMap::new();
         for master in &self.masters {
-            views.insert(master.clone(), View::of(master, probes, naming));
+            views.insert(master.clone(), NodeView::of(master, probes, naming));
         }
         let newest = match views.values().flatten().max_by_key(|view| view.epoch) {
             Some(view) => view.clone(),
@@ -162,7 +162,8 @@ impl RedisCluster {
             let address = address.with_context(|| format!("{shard} has no address"))?;
             let is_taken = layout.shards.iter().any(|other| other.address == address);
             ensure!(!is_taken, "{shard} has the address of another master, {address}");
-            let view = views.remove(&address).unwrap_or_else(|| View::of(&address, probes, naming));
+            let view =
+                views.remove(&address).unwrap_or_else(|| NodeView::of(&address, probes, naming));
             let view = view.with_context(|| format!("cannot read {shard}"))?;
             let info = probes.info(&address)?;
             layout.is_resharding |= view.is_migrating || !view.agrees(&newest, |it| &it.slots);
@@ -177,11 +178,11 @@ impl RedisCluster {
         Ok(layout)
     }
 
-    fn ask_any_node(&self, probes: &mut Probes, naming: Naming) -> anyhow::Result<View> {
+    fn ask_any_node(&self, probes: &mut Probes, naming: Naming) -> anyhow::Result<NodeView> {
         let mut others = self.nodes.iter().filter(|node| !self.masters.contains(node));
-        let view =
-            others.find_map(|node| View::of(node, probes.unless_failing(node).ok()?, naming).ok());
-        view.map_or_else(|| View::of(&self.seed, probes, naming), Ok)
+        let view = others
+            .find_map(|node| NodeView::of(node, probes.unless_failing(node).ok()?, naming).ok());
+        view.map_or_else(|| NodeView::of(&self.seed, probes, naming), Ok)
     }
 }
 
@@ -197,7 +198,7 @@ mod tests {
                     d :0@0 master,noaddr - 0 0 8 disconnected\n";
         let asked = Address { host: "redis.example".into(), port: 7000 };
         let masters = |naming| {
-            let view = View::parse(text, &asked, naming).unwrap();
+            let view = NodeView::parse(text, &asked, naming).unwrap();
             assert!(view.is_migrating && view.has_failed_master);
             assert_eq!((view.epoch, view.nodes.len()), (7, 3));
             assert_eq!(view.masters[0].slots, [0..=98, 99..=99]);
@@ -206,7 +207,8 @@ mod tests {
         assert_eq!(masters(Naming::Ip), ["redis.example:7000", "10.0.0.2:7001"]);
         assert_eq!(masters(Naming::Hostname), ["redis.example:7000", "two.example:7001"]);
         assert!(
-            View::parse("a :1@2 master - 0 0 1 connected 0-99999", &asked, Naming::Ip).is_none()
+            NodeView::parse("a :1@2 master - 0 0 1 connected 0-99999", &asked, Naming::Ip)
+                .is_none()
         );
     }
 }

@@ -16,7 +16,7 @@ pub(super) struct Sentinels {
     name: Option<String>,
 }
 
-struct Answer {
+struct SentinelAnswer {
     epoch: u64,
     master: Address,
     is_failing_over: bool,
@@ -64,7 +64,7 @@ impl Sentinels {
         Ok(Layout::of(Shard::new(master.clone(), info), doubt, import_id))
     }
 
-    fn ask(&mut self, sentinel: &Address) -> anyhow::Result<Answer> {
+    fn ask(&mut self, sentinel: &Address) -> anyhow::Result<SentinelAnswer> {
         let name = match self.name.clone() {
             Some(name) => name,
             None => self.only_master(sentinel)?,
@@ -82,7 +82,7 @@ impl Sentinels {
         let others = others.iter().flat_map(|others| others.items());
         let others = others.filter(|other| !other.field("flags").contains("down"));
         let is_failover_flag = |flag| matches!(flag, "o_down" | "failover_in_progress");
-        let answer = Answer {
+        let answer = SentinelAnswer {
             epoch: state.field("config-epoch").parse().unwrap_or(0),
             master: master.with_context(|| format!("the Sentinel {sentinel} names no master"))?,
             is_failing_over: state.field("flags").split(',').any(is_failover_flag),

@@ -31,7 +31,7 @@ use crate::state_machine::peers::Peers;
 use crate::state_machine::writes::Writes;
 
 use catch_up::CatchUp;
-use plan::{Obstacle, Planner, Step};
+use plan::{MemberStep, Obstacle, Planner};
 use rosters::Rosters;
 use spares::DeadVoters;
 pub(super) use status::cluster_status;
@@ -46,7 +46,7 @@ const REPORT_AGE_MS_MAX: u64 = 2_000;
 const PENDING_MAX: usize = 128;
 
 #[derive(Debug)]
-struct Pending {
+struct PendingRequest {
     id: RequestId,
     request: MemberRequest,
     /// The monotonic time of its arrival.
@@ -68,7 +68,7 @@ pub(super) struct Membership {
     rosters: Rosters,
     catch_up: CatchUp,
     dead_voters: DeadVoters,
-    pending: Vec<Pending>,
+    pending: Vec<PendingRequest>,
     /// The nodes to add without a request.
     admissible: Vec<(NodeId, Addresses)>,
     /// Limits [`Membership::advance`] to once per tick or request.
@@ -148,7 +148,7 @@ impl Membership {
             return outbox.respond(id, Err(Error::Unavailable(Unavailable::Overloaded)));
         }
         let since_ms = clock.monotonic_ms();
-        self.pending.push(Pending { id, request, since_ms, stage: Stage::Waiting });
+        self.pending.push(PendingRequest { id, request, since_ms, stage: Stage::Waiting });
         self.is_due = true;
     }
 
@@ -179,7 +179,7 @@ impl Membership {
             if self.is_idle(cx.raft) {
                 let since_ms = cx.clock.monotonic_ms();
                 let mut pending =
-                    Pending { id: RequestId(0), request, since_ms, stage: Stage::Waiting };
+                    PendingRequest { id: RequestId(0), request, since_ms, stage: Stage::Waiting };
                 // No client waits for the result. A later tick repeats a refused request.
                 self.start(&mut pending, 0, writes, cx);
             }
@@ -284,7 +284,8 @@ impl Membership {
         let planner = self.planner(cx.clock.monotonic_ms().saturating_sub(REPORT_AGE_MS_MAX), cx);
         let waiting = self.roster().members.iter().filter(|(_, member)| member.awaits_promotion);
         let is_ready = |id: &NodeId| {
-            !planner.stays_standby(*id) && matches!(planner.promote(*id), Ok(Step::Append(..)))
+            !planner.stays_standby(*id)
+                && matches!(planner.promote(*id), Ok(MemberStep::Append(..)))
         };
         let changes: Vec<_> =
             waiting.map(|(id, _)| *id).filter(is_ready).map(Change::Promote).collect();
@@ -298,7 +299,7 @@ impl Membership {
     /// Returns the result of a request, or `None` while it is pending.
     fn advance_request(
         &mut self,
-        pending: &mut Pending,
+        pending: &mut PendingRequest,
         writes: &Writes,
         cx: &mut ReplicaContext<'_>,
     ) -> Option<Result<Reply, Error>> {
@@ -317,7 +318,7 @@ impl Membership {
     /// Acts on a request if it is accepted. Returns its reply if it has ended without any action.
     fn start(
         &mut self,
-        pending: &mut Pending,
+        pending: &mut PendingRequest,
         waited_ms: u64,
         writes: &Writes,
         cx: &mut ReplicaContext<'_>,
@@ -340,8 +341,8 @@ impl Membership {
             Err(Obstacle::Temporary(reason) | Obstacle::Permanent(reason)) => {
                 return Some(Reply::error(format!("ERR {reason}")));
             }
-            Ok(Step::Nothing) => return Some(Reply::Integer(0)),
-            Ok(Step::Append(change, roster)) => {
+            Ok(MemberStep::Nothing) => return Some(Reply::Integer(0)),
+            Ok(MemberStep::Append(change, roster)) => {
                 if let Some(change) = change {
                     self.change_members(&[change], writes, cx);
                 }
@@ -350,15 +351,15 @@ impl Membership {
                 }
                 pending.stage = Stage::Appended(cx.raft.term());
             }
-            Ok(Step::Switch(_)) if matches!(pending.request, MemberRequest::CheckSite(_)) => {
+            Ok(MemberStep::Switch(_)) if matches!(pending.request, MemberRequest::CheckSite(_)) => {
                 return Some(Reply::Integer(1));
             }
-            Ok(Step::Switch(voters)) => {
+            Ok(MemberStep::Switch(voters)) => {
                 self.mark_reconfigured(writes, cx);
                 cx.raft.replace_voters(voters).expect("an idle leader accepts a planned switch");
                 pending.stage = Stage::Appended(cx.raft.term());
             }
-            Ok(Step::Transfer(targets)) => {
+            Ok(MemberStep::Transfer(targets)) => {
                 cx.raft.transfer_leadership_among(|id| targets.contains(&id));
                 pending.stage = Stage::Transferring;
             }

@@ -13,7 +13,7 @@ use crate::state_machine::peers::{Peer, Peers, holds};
 use crate::state_machine::writes::explain_shortage;
 
 /// The action for an accepted request.
-pub(super) enum Step {
+pub(super) enum MemberStep {
     /// The cluster is already as requested.
     Nothing,
     /// Change the configuration, then log a roster. Either is optional.
@@ -49,7 +49,7 @@ pub(super) struct Planner<'a> {
 }
 
 impl Planner<'_> {
-    pub(super) fn plan(&self, request: &MemberRequest) -> Result<Step, Obstacle> {
+    pub(super) fn plan(&self, request: &MemberRequest) -> Result<MemberStep, Obstacle> {
         match *request {
             MemberRequest::Join { id, ref addresses, stays_learner } => {
                 self.join(id, addresses, stays_learner)
@@ -62,7 +62,12 @@ impl Planner<'_> {
         }
     }
 
-    fn join(&self, id: NodeId, at: &Addresses, stays_learner: bool) -> Result<Step, Obstacle> {
+    fn join(
+        &self,
+        id: NodeId,
+        at: &Addresses,
+        stays_learner: bool,
+    ) -> Result<MemberStep, Obstacle> {
         self.check_join(id, &at.grpc).map_err(Permanent)?;
         let mut roster = self.roster.clone();
         roster.readmit(id);
@@ -75,10 +80,10 @@ impl Planner<'_> {
             && !self.raft.configuration().is_voter(id)
             && !self.denies_vote(id);
         if roster == *self.roster {
-            return Ok(Step::Nothing);
+            return Ok(MemberStep::Nothing);
         }
         roster.is_reconfigured |= is_new;
-        Ok(Step::Append(is_new.then_some(Change::AddLearner(id)), Some(roster)))
+        Ok(MemberStep::Append(is_new.then_some(Change::AddLearner(id)), Some(roster)))
     }
 
     fn check_join(&self, id: NodeId, grpc: &str) -> Result<(), String> {
@@ -112,9 +117,9 @@ impl Planner<'_> {
         }
     }
 
-    fn remove(&self, id: NodeId) -> Result<Step, Obstacle> {
+    fn remove(&self, id: NodeId) -> Result<MemberStep, Obstacle> {
         if self.roster.is_removed(id) {
-            return Ok(Step::Nothing);
+            return Ok(MemberStep::Nothing);
         }
         self.check_member(id)?;
         let mut voters = self.raft.configuration().voters.clone();
@@ -131,24 +136,24 @@ impl Planner<'_> {
         if id == self.raft.id() {
             return self.transfer(None);
         }
-        Ok(Step::Append(Some(Change::Remove(id)), None))
+        Ok(MemberStep::Append(Some(Change::Remove(id)), None))
     }
 
-    pub(super) fn promote(&self, id: NodeId) -> Result<Step, Obstacle> {
+    pub(super) fn promote(&self, id: NodeId) -> Result<MemberStep, Obstacle> {
         self.check_member(id)?;
         let mut voters = self.raft.configuration().voters.clone();
         if !voters.insert(id) {
-            return Ok(Step::Nothing);
+            return Ok(MemberStep::Nothing);
         }
         self.check_memory(id)?;
         if !self.can_vote(id) {
             return Err(not_ready("promote", id));
         }
         self.check_quorum(&voters, &format!("promote node {id}"))?;
-        Ok(Step::Append(Some(Change::Promote(id)), None))
+        Ok(MemberStep::Append(Some(Change::Promote(id)), None))
     }
 
-    fn transfer(&self, to: Option<NodeId>) -> Result<Step, Obstacle> {
+    fn transfer(&self, to: Option<NodeId>) -> Result<MemberStep, Obstacle> {
         let mut others = self.raft.configuration().voters.clone();
         others.remove(&self.raft.id());
         let Some(id) = to else {
@@ -157,12 +162,12 @@ impl Planner<'_> {
             let reason = "cannot transfer leadership: no other voter is running and caught up; \
                           start or add one";
             return (!others.is_empty())
-                .then_some(Step::Transfer(others))
+                .then_some(MemberStep::Transfer(others))
                 .ok_or_else(|| obstacle(reason.to_owned()));
         };
         self.check_member(id)?;
         if id == self.raft.id() {
-            Ok(Step::Nothing)
+            Ok(MemberStep::Nothing)
         } else if !others.contains(&id) {
             Err(Permanent(format!(
                 "cannot transfer leadership to node {id}: it is a learner; run 'raftkv cluster \
@@ -171,7 +176,7 @@ impl Planner<'_> {
         } else if !self.is_live(id) {
             Err(not_ready("transfer leadership to", id))
         } else {
-            Ok(Step::Transfer([id].into()))
+            Ok(MemberStep::Transfer([id].into()))
         }
     }
 

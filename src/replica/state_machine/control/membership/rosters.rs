@@ -16,7 +16,6 @@ use raftkv_types::small_map::SmallMap;
 pub(super) struct Rosters(SmallMap<Index, Arc<Roster>>);
 
 impl Rosters {
-    /// Starts from the roster of a snapshot.
     pub(super) fn new(keyspace: &Keyspace) -> Self {
         Self(SmallMap::from_iter([(0, Arc::clone(&keyspace.cluster().roster))]))
     }

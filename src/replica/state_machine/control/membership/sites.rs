@@ -9,7 +9,7 @@ use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
 
 use super::plan::Obstacle::{self, Permanent, Temporary};
-use super::plan::{Planner, Step, names};
+use super::plan::{MemberStep, Planner, names};
 use crate::state_machine::peers::Peer;
 
 /// A site of this size tolerates a failure, and may take over from any number of voters.
@@ -47,9 +47,9 @@ impl Planner<'_> {
         self.roster.members.get(&id).is_some_and(|record| record.has_voted)
     }
 
-    pub(super) fn switch(&self, site: Site) -> Result<Step, Obstacle> {
+    pub(super) fn switch(&self, site: Site) -> Result<MemberStep, Obstacle> {
         if self.voter_sites() == [Some(site)].into() {
-            return Ok(Step::Nothing);
+            return Ok(MemberStep::Nothing);
         }
         let action = format!("switch to site {site}");
         // A node that has just started may not have reported its site yet.
@@ -71,10 +71,11 @@ impl Planner<'_> {
             )));
         }
         self.check_quorum(&voters, &action)?;
-        Ok(Step::Switch(voters))
+        Ok(MemberStep::Switch(voters))
     }
 
-    /// Returns a site's former voters if they are enough, or else as many members as vote now.
+    /// Chooses the voters after a switch to `site`: its former voters if there are enough of them,
+    /// or else as many of its members as the cluster has voters now.
     fn choose_voters(&self, site: Site) -> Result<BTreeSet<NodeId>, String> {
         let (old, all) = (&self.raft.configuration().voters, self.raft.configuration().members());
         let in_site = |ids: &BTreeSet<NodeId>, site| {

@@ -8,7 +8,7 @@ use raftkv_raft::{Change, Raft};
 use raftkv_storage::types::NodeId;
 use raftkv_types::small_map::SmallMap;
 
-use super::plan::{Planner, Step};
+use super::plan::{MemberStep, Planner};
 use crate::state_machine::peers::{Peer, Peers};
 
 /// For how many microseconds each dead voter has been so.
@@ -32,7 +32,7 @@ impl DeadVoters {
             let report = planner.peers.get(*id).and_then(Peer::report);
             report.is_some_and(|it| (1..=dead_us / 1_000).contains(&it.settings.replace_after_ms))
         };
-        let is_ready = |id: &NodeId| matches!(planner.promote(*id), Ok(Step::Append(..)));
+        let is_ready = |id: &NodeId| matches!(planner.promote(*id), Ok(MemberStep::Append(..)));
         let learners = planner.raft.configuration().learners.iter().copied();
         let spare = learners.filter(|id| is_due(id) && !planner.is_standby(*id)).find(is_ready)?;
         // The voters have a live quorum with the spare, and so also without the dead one.

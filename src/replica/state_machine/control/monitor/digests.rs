@@ -81,7 +81,6 @@ impl Digests {
         starts
     }
 
-    /// Takes the view that is to be hashed.
     pub(super) fn take_due(&mut self) -> Option<View> {
         self.due.take()
     }

@@ -12,7 +12,6 @@ use crate::limits::Limits;
 use crate::state_machine::clock::{ABSORBED_MS, Clock, difference_ms, is_skewed};
 use crate::state_machine::peers::{Peer, Peers};
 
-/// The inputs of one health check.
 pub(super) struct HealthCheck<'a> {
     pub(super) raft: &'a Raft,
     pub(super) peers: &'a Peers,
@@ -167,7 +166,7 @@ impl List<'_> {
             (true, _) => false,
             // With `--join`, an empty node names only itself.
             (false, true) => is_new || names_all || self.members.len() == 1,
-            // The other founds its cluster without this node.
+            // The other node founds its cluster without this one.
             (false, false) => is_new && names_all,
         }
     }

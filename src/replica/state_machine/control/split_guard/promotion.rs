@@ -58,7 +58,7 @@ impl Promotion {
         self.unpolled.remove(&id);
     }
 
-    /// Returns the site's nodes that do not vote, unless a majority does.
+    /// Returns the site's nodes that are not voters yet, or `None` once most of its nodes are.
     fn missing(&self, raft: &Raft) -> Option<BTreeSet<NodeId>> {
         let missing = &self.site - &raft.committed_configuration().voters;
         (missing.len() * 2 >= self.site.len()).then_some(missing)

@@ -73,7 +73,6 @@ impl Period {
     }
 }
 
-/// The replica's state, as readiness needs it.
 #[derive(Clone, Copy)]
 pub(super) struct Inputs<'a> {
     pub(super) raft: &'a Raft,
@@ -131,7 +130,6 @@ impl Readiness {
         }
     }
 
-    /// Adds the readiness and its alarms to `health`.
     pub(super) fn check(&self, inputs: Inputs<'_>, roster: &Roster, health: &mut Health) {
         let quorum = self.quorum(inputs);
         let reason = self.own_fault(inputs).or_else(|| self.obstacle(inputs, roster, &quorum));

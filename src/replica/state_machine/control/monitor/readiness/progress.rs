@@ -19,7 +19,7 @@ const LEADERLESS_MAX: Period = Period { ms_min: 2_000, election_timeouts: 3 };
 const REPORT_TIMEOUT: Period = Period { ms_min: 2_000, election_timeouts: 3 };
 
 #[derive(Clone, Copy, Debug)]
-struct Target {
+struct IndexTarget {
     index: Index,
     term: Term,
     since_ms: u64,
@@ -29,7 +29,7 @@ struct Target {
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     is_current: bool,
-    target: Option<Target>,
+    target: Option<IndexTarget>,
     /// When the node last had a leader, and when it last had none.
     had_leader_ms: u64,
     had_no_leader_ms: Option<u64>,
@@ -74,7 +74,7 @@ impl Progress {
 
     fn follow_target(&mut self, inputs: Inputs<'_>, reached: Index) {
         let Inputs { raft, now_ms, .. } = inputs;
-        let new = |index| Target { index, term: raft.term(), since_ms: now_ms };
+        let new = |index| IndexTarget { index, term: raft.term(), since_ms: now_ms };
         let Some(mut target) = self.target.or_else(|| self.next_index(inputs).map(new)) else {
             return;
         };
@@ -84,7 +84,7 @@ impl Progress {
                 self.target = None;
                 return;
             }
-            target = Target { index: target.index.min(raft.committed()), ..target };
+            target = IndexTarget { index: target.index.min(raft.committed()), ..target };
         }
         let is_late = now_ms.saturating_sub(target.since_ms) > LAG_MAX.ms(raft);
         let is_reached = reached >= target.index;
