@@ -1,6 +1,7 @@
 //! Per-connection state: login, protocol, database, reply mode, transaction and tracking.
 
 pub(super) mod caching;
+pub(super) mod call_kind;
 pub(super) mod command_queue;
 pub(super) mod transaction;
 

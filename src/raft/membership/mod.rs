@@ -36,7 +36,7 @@
 //! voters, they would refuse their votes to one that holds an uncommitted `C_old,new`.
 //!
 //! *Disruptive servers* (thesis §4.2.3). A removed server never receives `C_new`, so it campaigns.
-//! Its pre-votes fail, because its log is behind, and so it raises no term (`election.rs`).
+//! Its pre-votes fail, because its log is behind, and so it raises no term (`election/mod.rs`).
 //!
 //! *Outdated configurations* (thesis §4.1). A server accepts entries and vote requests from any
 //! sender, even while it is a learner or no member by its own log. It may have missed a change.

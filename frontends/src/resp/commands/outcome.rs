@@ -10,7 +10,7 @@ pub(crate) enum Outcome {
     /// A reply, unless CLIENT REPLY suppresses it.
     Reply(Reply),
     /// As `Reply`, but it may be large: it is encoded in steps, and holds working memory. The
-    /// command must not be [independent](super::classify::CallKind::is_independent).
+    /// command must not be independent (`CallKind::is_independent`).
     Large(Reply),
     /// A reply that is sent regardless of CLIENT REPLY.
     Always(Reply),

@@ -13,10 +13,11 @@ use tokio::time::timeout;
 use super::context::ClientContext;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use crate::login::freshness::{Freshness, LONG_TIMEOUT};
-use crate::resp::commands::classify::{self, CallKind, Command};
+use crate::resp::commands::classify::{self, Command};
 use crate::resp::commands::client;
 use crate::resp::errors;
 use crate::resp::session::Session;
+use crate::resp::session::call_kind::CallKind;
 use crate::services::access::Event;
 
 /// One connection's checks.

@@ -16,6 +16,7 @@ use super::sink::Sink;
 use super::transaction;
 use crate::resp::commands::classify;
 use crate::resp::session::Session;
+use crate::resp::session::call_kind::CallKind;
 use crate::resp::session::command_queue::CommandQueue;
 use crate::services::metrics::commands::CallStatus;
 
@@ -65,9 +66,9 @@ impl Joiner<'_, '_> {
         is_silent: bool,
     ) -> bool {
         let (spec, args) = (self.call.command.spec, &self.call.args[1..]);
-        if self.call.command.kind == classify::CallKind::Exec && self.can_defer() {
+        if self.call.command.kind == CallKind::Exec && self.can_defer() {
             return Box::pin(self.defer_exec(sink, is_silent)).await;
-        } else if self.call.command.kind == classify::CallKind::Watch && self.can_defer() {
+        } else if self.call.command.kind == CallKind::Watch && self.can_defer() {
             let built = transaction::watch_batch(self.context, self.session, args);
             let Ok((batch, slot)) = built else { return false };
             let step = self.pipeline.end_batch();

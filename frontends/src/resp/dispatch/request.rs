@@ -3,10 +3,11 @@
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Flags, Spec};
 
-use crate::resp::commands::classify::{CONTROL_ARGS_MAX, CallKind, Command};
+use crate::resp::commands::classify::Command;
 use crate::resp::errors;
 use crate::resp::options::Options;
 use crate::resp::session::Session;
+use crate::resp::session::call_kind::{CONTROL_ARGS_MAX, CallKind};
 use crate::resp::shared::ServerState;
 use crate::services::metrics::slowlog::Words;
 

@@ -13,9 +13,10 @@ use super::context::ClientContext;
 use super::executor::Executor;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use crate::resp::codec::encode;
-use crate::resp::commands::classify::{CallKind, Command};
+use crate::resp::commands::classify::Command;
 use crate::resp::errors;
 use crate::resp::session::Session;
+use crate::resp::session::call_kind::CallKind;
 use crate::resp::session::command_queue::CommandQueue;
 use crate::services::subscriptions::{SHARED_NAME_BYTES_MAX, Topic};
 

@@ -2,8 +2,8 @@
 
 use raftkv_storage::keyspace::command::Spec;
 
+use super::call_kind::CallKind;
 use super::transaction::Transaction;
-use crate::resp::commands::classify::Command;
 use crate::resp::shared::tracking::{Mode, Rule};
 
 /// The connection's own copy of its tracking mode, so that untracked commands take no lock.
@@ -59,14 +59,14 @@ impl Caching {
     /// Returns whether to track the keys of the next command. `next` is `None` if it is unknown.
     pub(crate) fn tracks_next(
         &mut self,
-        next: Option<&Command>,
+        next: Option<(&Spec, CallKind)>,
         transaction: &Transaction,
     ) -> bool {
         let Some(rule) = self.rule else { return false };
         let has_override = self.has_override;
         // As in Redis, the override survives other CLIENT commands, and covers a whole transaction.
-        self.has_override &= next.is_some_and(|Command { spec, kind, .. }| {
-            matches!(spec.name, "client" | "multi") || transaction.queues(*kind)
+        self.has_override &= next.is_some_and(|(spec, kind)| {
+            matches!(spec.name, "client" | "multi") || transaction.queues(kind)
         });
         let is_wanted = match rule {
             Rule::All => true,
@@ -75,6 +75,6 @@ impl Caching {
         };
         // A script may read any of its declared keys.
         let may_read = |spec: &Spec| spec.is_scripting() || !spec.is_write() && !spec.is_session();
-        is_wanted && next.is_some_and(|next| may_read(next.spec))
+        is_wanted && next.is_some_and(|(spec, _)| may_read(spec))
     }
 }

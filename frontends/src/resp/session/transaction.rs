@@ -10,8 +10,8 @@ use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::slots::{CROSS_SLOT, KeySlots};
 use raftkv_storage::keyspace::{DbIndex, Reply};
 
+use super::call_kind::CallKind;
 use super::command_queue::CommandQueue;
-use crate::resp::commands::classify::CallKind;
 
 /// Memory per watched key, in addition to its bytes.
 const WATCH_COST_BYTES: usize = 192;

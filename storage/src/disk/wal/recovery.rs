@@ -103,7 +103,7 @@ pub(super) fn decide(
 /// An item that replay has found, for `inspect` to print.
 pub(super) enum Seen<'a> {
     Header(&'a Header),
-    WalBatch {
+    Batch {
         offset: usize,
         sequence: u64,
         bytes: usize,

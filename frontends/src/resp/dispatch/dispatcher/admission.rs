@@ -10,13 +10,14 @@ use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
 
 use super::{Dispatcher, slots};
-use crate::resp::commands::classify::{CallKind, Command};
+use crate::resp::commands::classify::Command;
 use crate::resp::commands::scripting;
 use crate::resp::dispatch::follower;
 use crate::resp::dispatch::pipeline::PipelineBatch;
 use crate::resp::dispatch::request::{self, Call};
 use crate::resp::dispatch::sink::Sink;
 use crate::resp::errors;
+use crate::resp::session::call_kind::CallKind;
 use crate::services::metrics::commands::CallStatus;
 
 /// The checks that may wait, in order.

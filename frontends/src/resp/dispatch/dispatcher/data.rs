@@ -11,13 +11,14 @@ use raftkv_storage::outcome::Error;
 use super::admission::SlowCheck;
 use super::{CallFlags, Dispatcher, Flow};
 use crate::backend::Slot;
-use crate::resp::commands::classify::{self, Command};
+use crate::resp::commands::classify::Command;
 use crate::resp::dispatch::blocking::{self, BlockingCall};
 use crate::resp::dispatch::deferred::DeferredKind;
 use crate::resp::dispatch::joiner;
 use crate::resp::dispatch::pipeline::{Batched, PipelineBatch, Started};
 use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::sink::Sink;
+use crate::resp::session::call_kind::CallKind;
 use crate::resp::shared::cursors::Paging;
 use crate::support::large;
 
@@ -28,7 +29,7 @@ impl Dispatcher<'_> {
     pub(crate) fn try_add(&mut self, pipeline: &mut PipelineBatch, call: &Call<'_>) -> bool {
         let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
         let mut is_forwarded = false;
-        let is_admitted = kind == classify::CallKind::Data
+        let is_admitted = kind == CallKind::Data
             && self.session.transaction.queued().is_none()
             && self.login_deadline().is_none()
             && self.session.login.admit()

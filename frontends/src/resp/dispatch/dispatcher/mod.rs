@@ -30,9 +30,10 @@ use super::{follower, transaction};
 use crate::backend::command_request::Halt;
 use crate::resp::codec::cross_protocol::is_http_word;
 use crate::resp::codec::encode::Protocol;
-use crate::resp::commands::classify::{CallKind, Command};
+use crate::resp::commands::classify::Command;
 use crate::resp::commands::outcome::Outcome;
 use crate::resp::session::Session;
+use crate::resp::session::call_kind::CallKind;
 use crate::resp::shared::rediscovery::Referral;
 use crate::resp::{commands, errors};
 use crate::services::metrics::commands::CallStatus;
@@ -171,7 +172,8 @@ impl<'a> Dispatcher<'a> {
     #[inline]
     fn begin_call(&mut self, command: &Command) -> CallFlags {
         self.session.last_command = command.spec;
-        let is_tracked = self.session.caching.tracks_next(Some(command), &self.session.transaction);
+        let next = Some((command.spec, command.kind));
+        let is_tracked = self.session.caching.tracks_next(next, &self.session.transaction);
         CallFlags { is_silent: self.session.is_silent_next(), is_tracked }
     }
 

@@ -11,11 +11,12 @@ use super::Dispatcher;
 use super::admission::NotAdmitted;
 use crate::backend::{Services, topology};
 use crate::cluster::shards::{Refusal, Shards};
-use crate::resp::commands::classify::{CallKind, Command};
+use crate::resp::commands::classify::Command;
 use crate::resp::commands::command::differences;
 use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::transaction;
 use crate::resp::errors;
+use crate::resp::session::call_kind::CallKind;
 
 /// Returns whether a call has one key, which this node serves. It needs no further slot check.
 #[inline(always)]
