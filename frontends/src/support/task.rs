@@ -5,10 +5,10 @@
 
 use std::any::Any;
 use std::marker::PhantomData;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll};
 
-use tokio::runtime::Handle;
+use tokio::runtime::{Handle, Runtime};
 use tokio::task::{AbortHandle, JoinError, JoinHandle, JoinSet};
 
 /// A future of any type. It is compiled in the crate that boxes it, whereas an `async fn` is
@@ -20,6 +20,17 @@ type Erased = Box<dyn Any + Send>;
 /// Erases the type of a future.
 pub fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a, T> {
     Box::pin(future)
+}
+
+/// As [`Runtime::block_on`], but the scheduler is optimised even if the caller's crate is not.
+pub fn block_on<T>(runtime: &Runtime, future: impl Future<Output = T>) -> T {
+    #[inline(never)]
+    fn erased(runtime: &Runtime, future: Pin<&mut dyn Future<Output = ()>>) {
+        runtime.block_on(future);
+    }
+    let mut output = None;
+    erased(runtime, pin!(async { output = Some(future.await) }));
+    output.expect("the future has ended")
 }
 
 /// As [`tokio::spawn`].

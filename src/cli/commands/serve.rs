@@ -53,7 +53,7 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
     // The Raft thread's runtime. The node starts its I/O threads itself.
     let runtime =
         vital::runtime(config.limits.worker_threads()).context("cannot start the async runtime")?;
-    let result = runtime.block_on(async {
+    let result = task::block_on(&runtime, async {
         let (signalled, signalled_meanwhile) = (stop_signal()?, stop_signal()?);
         survive_hangups(config.tls().is_some())?;
         let signals = SignalThread::start().context("cannot start the signal thread")?;
@@ -63,7 +63,7 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
                 () = ended(stdin_end) => Stop::WithOthers,
             }
         };
-        let result = node::run_on(host, config, stop).await;
+        let result = node::run_on(host, config, Box::pin(stop)).await;
         signals.stop();
         // A signal that has arrived since the node decided to restart cancels the restart.
         let is_cancelled = result.as_ref().is_err_and(anyhow::Error::is::<Restart>)

@@ -14,8 +14,9 @@ use anyhow::{Context, anyhow, bail};
 use raftkv_archive::Replayed;
 use raftkv_config::{Config, checks};
 use raftkv_frontends::backend::Store;
+use raftkv_frontends::task::{self, BoxFuture};
 use raftkv_frontends::vital::vital;
-use raftkv_frontends::{Cluster, Role, task};
+use raftkv_frontends::{Cluster, Role};
 use raftkv_replica::startup::REMOVED_ADVICE;
 use raftkv_storage::log::{info, warn};
 use raftkv_tls::node::NodeTls;
@@ -68,16 +69,17 @@ pub async fn run(
     config: Config,
     stop: impl Future<Output = Stop> + Send + 'static,
 ) -> anyhow::Result<()> {
-    run_on(Host::dedicated(false), config, stop).await
+    run_on(Host::dedicated(false), config, Box::pin(stop)).await
 }
 
-/// As [`run`], on the given host.
-pub async fn run_on(
+/// As [`run`], on the given host. The box keeps the event loop from being compiled in the caller's
+/// crate, which may be unoptimised.
+pub fn run_on(
     host: Arc<Host>,
     config: Config,
-    stop: impl Future<Output = Stop> + Send + 'static,
-) -> anyhow::Result<()> {
-    Box::pin(serve(host, config, stop, |_, _| {})).await.map(drop)
+    stop: BoxFuture<'static, Stop>,
+) -> std::pin::Pin<Box<dyn Future<Output = anyhow::Result<()>>>> {
+    Box::pin(async { Box::pin(serve(host, config, stop, Box::new(|_, _| {}))).await.map(drop) })
 }
 
 /// Runs a node, and calls `on_serving` once it accepts requests. Returns the request that has
@@ -85,14 +87,13 @@ pub async fn run_on(
 pub(crate) async fn serve(
     host: Arc<Host>,
     mut config: Config,
-    stop: impl Future<Output = Stop> + Send + 'static,
-    on_serving: impl FnOnce(&Handle, Bound),
+    mut stop: BoxFuture<'static, Stop>,
+    on_serving: Box<dyn FnOnce(Handle, Bound) + '_>,
 ) -> anyhow::Result<Option<StopRequest>> {
     // A caller may have lowered the segment size of a checked configuration.
     config.limits = config.limits.within_segment(config.wal_segment_bytes);
     checks::check_values(&config)?;
     let (tls, _reloading) = start_tls(&mut config, &host)?.unzip();
-    let mut stop = Box::pin(stop);
     let (report_events, mut reports) = mpsc::channel(reports::EVENTS_MAX);
     let opening = async {
         let (network, events) = (Arc::clone(&host.network), report_events.clone());
@@ -128,7 +129,7 @@ pub(crate) async fn serve(
     let services = start_peer_tasks(&config, &handle, &shared, report_events, services);
     let services = services.add_service(shards::start(&config, &handle, &shared)?);
     announce(&config, &handle, &shared.host);
-    on_serving(&handle, Bound { grpc: grpc.address, http, resp });
+    on_serving(handle.clone(), Bound { grpc: grpc.address, http, resp });
 
     let (ending, owns_process) = (config.clone(), shared.host.owns_process);
     let serving = async move {

@@ -83,7 +83,7 @@ fn start_thread(index: ThreadIndex, workers: usize) -> io::Result<Thread> {
         move || {
             let _vital = Vital("io-thread");
             CURRENT.set(Some(index));
-            runtime.block_on(async {
+            raftkv_frontends::task::block_on(&runtime, async {
                 while let Some(Some(replies)) = received.recv().await {
                     replies.into_iter().for_each(Waker::wake);
                 }

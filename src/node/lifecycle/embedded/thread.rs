@@ -96,13 +96,13 @@ fn run(
         }
     };
     let limits = config.limits;
-    let on_serving = |handle: &Handle, bound| {
+    let on_serving = |handle: Handle, bound| {
         task::spawn(report_divergence(handle.clone(), failure.clone()));
-        let _ = serving.send((StoreHandle::start(handle.clone(), limits), bound));
+        let _ = serving.send((StoreHandle::start(handle, limits), bound));
     };
     // An owner that drops the node does not wait for a leadership transfer.
-    let stop = async { stop.await.unwrap_or(Stop::WithOthers) };
-    let node = Box::pin(lifecycle::serve(Arc::default(), config, stop, on_serving));
+    let stop = Box::pin(async { stop.await.unwrap_or(Stop::WithOthers) });
+    let node = Box::pin(lifecycle::serve(Arc::default(), config, stop, Box::new(on_serving)));
     let until_end = async {
         tokio::select! {
             biased;
@@ -119,7 +119,7 @@ fn run(
         }
     };
     // After a panic, the node's state is only dropped.
-    let ended = catch_unwind(AssertUnwindSafe(|| runtime.block_on(until_end)));
+    let ended = catch_unwind(AssertUnwindSafe(|| task::block_on(&runtime, until_end)));
     if let Some(error) = ended.unwrap_or(Some(NodeError::Panicked("event-loop"))) {
         report(failure, error);
     }
