@@ -34,7 +34,7 @@ pub(crate) fn assert_says(text: &str, expected: &[&str]) {
 /// Returns an empty cluster, and its leader.
 pub(crate) fn start_cluster(size: usize, flags: &[&str]) -> (Cluster, usize) {
     let cluster = Cluster::start(size, flags);
-    let at = cluster.leader();
+    let at = cluster.settle();
     let leader = &cluster.nodes[at];
     wait_for("the latest feature level", || {
         (leader.status()?["feature_level"] == FeatureLevel::LATEST.0).then_some(())
