@@ -124,6 +124,8 @@ pub(crate) enum Command {
         only: String,
     },
     Stabilize,
+    /// Lets time pass, and checks that a leader commits its whole log.
+    ExpectProgress,
     /// Everything on the way is there twice; in the opposite order.
     Duplicate,
     Reverse,
@@ -132,6 +134,8 @@ pub(crate) enum Command {
     Cut(String, String),
     Heal,
     Sync(String),
+    /// From now on, a server's writes are durable only after `sync`.
+    SlowDisk(String),
     Crash(String),
     Restart(String),
     /// Restarts one server, or `all`, with disk loss detection.
@@ -479,6 +483,7 @@ impl Script {
         let cluster = &mut self.cluster;
         match command {
             Command::Stabilize => cluster.stabilize(),
+            Command::ExpectProgress => cluster.expect_progress(),
             Command::Duplicate => {
                 cluster.network =
                     cluster.network.iter().flat_map(|e| [e.clone(), e.clone()]).collect();
@@ -490,6 +495,7 @@ impl Script {
             }
             Command::Heal => cluster.cut.clear(),
             Command::Sync(node) => cluster.sync(id(node)),
+            Command::SlowDisk(node) => drop(cluster.slow_disks.insert(id(node))),
             Command::Crash(node) => cluster.crash(id(node)),
             Command::Restart(node) => cluster.restart(id(node)),
             Command::Snapshot(node) => cluster.snapshot(id(node)),

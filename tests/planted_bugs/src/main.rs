@@ -35,6 +35,9 @@ struct Args {
     /// Run the nemesis against its own bugs, in a server built without optimisation
     #[arg(long, conflicts_with = "quick")]
     nemesis: bool,
+    /// Check the course's runs without a rule; with UPDATE_GOLDENFILES=1, record them
+    #[arg(long, conflicts_with_all = ["quick", "nemesis"])]
+    course: bool,
     /// Number of seeds to search when the recorded seed no longer catches a bug
     #[arg(long, default_value_t = 5000, default_value_if("nemesis", "true", "10"))]
     seeds: u64,
@@ -69,6 +72,9 @@ fn run(args: &Args) -> Result<()> {
         println!("all {} bugs apply", all.len());
         return Ok(());
     }
+    if args.course {
+        return trace_course(&Runner::build(Suite::Course, &root, files, false)?, &root, &selected);
+    }
     if let [bug] = selected[..] {
         println!("{}", bug.text);
     }
@@ -89,6 +95,18 @@ fn run(args: &Args) -> Result<()> {
     }
     println!("{caught} of {} bugs were caught", selected.len());
     ensure!(caught == selected.len(), "a planted bug was missed");
+    Ok(())
+}
+
+fn trace_course(runner: &Runner, root: &Path, bugs: &[&Bug]) -> Result<()> {
+    let scripts = root.join("src/raft/tests/scenarios/without_rule");
+    let has_script = |name: &&String| scripts.join(format!("{name}.txt")).exists();
+    let names: Vec<_> = bugs.iter().map(|bug| &bug.name).filter(has_script).collect();
+    ensure!(!names.is_empty(), "no selected bug has a script in {}", scripts.display());
+    for name in names {
+        runner.trace(name, root)?;
+        println!("{name}: the run ends in a violation, as recorded");
+    }
     Ok(())
 }
 

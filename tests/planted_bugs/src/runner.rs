@@ -1,4 +1,4 @@
-//! Builds the simulator or the nemesis from a mutated copy of the sources, and runs it.
+//! Builds a test suite from a mutated copy of the sources, and runs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -14,20 +14,22 @@ const SERVER: &str = "raftkv-with-planted-bugs";
 
 /// The crates that take long to optimise, without the prefix `raftkv-`.
 const OPTIMISED: &str =
-    "frontends lua node raft replica storage test-replicas test-support transport";
+    "frontends lua node raft replica storage test-raft test-replicas test-support transport";
 
 /// The tests that are to catch a bug.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Suite {
     Simulator,
     Nemesis,
+    /// The scripts of the Raft course that show what happens without a rule.
+    Course,
 }
 
 impl Suite {
     /// Returns the directory of the suite's bugs.
     pub(crate) fn bugs(self, root: &Path) -> PathBuf {
         root.join(match self {
-            Self::Simulator => "tests/simulation/bugs",
+            Self::Simulator | Self::Course => "tests/simulation/bugs",
             Self::Nemesis => "tests/system/nemesis/bugs",
         })
     }
@@ -65,7 +67,7 @@ impl Runner {
         let version = concat!("\nversion = \"", env!("CARGO_PKG_VERSION"));
         let manifest = fs::read_to_string(root.join("Cargo.toml"))?;
         let mut manifest = manifest.replacen(version, &format!("{version}+bugs"), 1);
-        let mut test = "simulation";
+        let mut test = if suite == Suite::Course { "raft" } else { "simulation" };
         if suite == Suite::Nemesis {
             test = "system";
             manifest += &format!("\n[[bin]]\nname = {SERVER:?}\npath = \"src/main.rs\"\n");
@@ -120,6 +122,16 @@ impl Runner {
             Self::violation(command.env("TMPDIR", &data))
         });
         runs.filter_map(Result::transpose).next().transpose()
+    }
+
+    /// Runs the course's script for a bug, and compares its trace with the files in `root`.
+    pub(crate) fn trace(&self, bug: &str, root: &Path) -> Result<()> {
+        let mut command = self.command(Some(bug), 1);
+        command.env("CARGO_MANIFEST_DIR", root.join("src/raft"));
+        let output = command.args(["--ignored", "course::without_rule"]).output()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        ensure!(text.contains("test result: ok. 1 passed"), "{bug}:{text}");
+        Ok(())
     }
 
     fn command(&self, bug: Option<&str>, seeds: u64) -> Command {

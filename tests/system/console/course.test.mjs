@@ -1,9 +1,10 @@
 // The Course view, which plays the recorded scenarios.
 
 import assert from "node:assert/strict";
+import { readFileSync } from "node:fs";
 import { after, test } from "node:test";
 
-import { go, press, screenshot, see, start } from "./harness.mjs";
+import { checkLayouts, go, press, screenshot, see, start } from "./harness.mjs";
 
 const cluster = await start("--nodes=1");
 after(() => cluster.stop());
@@ -41,6 +42,35 @@ test("the first step defines a term before it uses the word, and names its code"
   await see(page, "quorum_reached in src/raft/membership/quorum.rs.");
   const text = await page.locator(".course").innerText();
   assert.match(text.slice(text.search(/\bterm\b/i)), /^term is a numbered period/);
+});
+
+test("each step shows its source, and its run without the rule ends in a violation", async (t) => {
+  const page = await open(t, "1");
+  for (let step = 1; step <= 12; step++) {
+    await page.goto(`${cluster.link}?${step}#course/${step}/99/without`);
+    await see(page, /is violated: .+\. .+ must /);
+    const excerpt = page.locator(".excerpt").first();
+    const file = (await excerpt.locator("p").innerText()).split(" in ")[1];
+    const source = readFileSync(new URL(`../../../${file}`, import.meta.url), "utf8");
+    const shown = await excerpt.locator("pre").innerText();
+    assert.match(shown, /\bfn \w+/);
+    assert.ok(source.replace(/\s/g, "").includes(shown.replace(/\s/g, "")), shown);
+  }
+  await checkLayouts(page, "course-without-rule");
+});
+
+test("the switch plays the run with two leaders, and returns to the correct run", async (t) => {
+  const page = await open(t, "3/2", { reducedMotion: "reduce" });
+  const without = page.getByRole("switch", { name: "Without this rule" });
+  await without.check();
+  await see(page, "+ let free = true;");
+  await see(page, "Election Safety is violated: n1 and n2 both lead term 2.");
+  assert.equal(await page.getByRole("img", { name: /^n\d: leader, term 2/ }).count(), 2);
+  await page.keyboard.press("ArrowLeft");
+  await page.getByText("is violated").waitFor({ state: "hidden" });
+  await without.uncheck();
+  await page.waitForURL(/#course\/3\/1$/);
+  await page.getByText("+ let free = true;").waitFor({ state: "hidden" });
 });
 
 test("a link opens Figure 8, in which an entry on a majority is overwritten", async (t) => {

@@ -220,3 +220,39 @@ test("a backslash that starts no escape is saved", async (t) => {
   await save(page, { Field: "App\\Models\\admin", Value: "2" }, "Added.");
   assert.equal(redis("hget classes App\\Models\\admin"), "2");
 });
+
+test("a key shows its version in the HTTP API, also after SWAPDB and after an edit", async (t) => {
+  ["hset versioned f 1", "swapdb 0 1", "swapdb 0 1"].forEach(redis);
+  const page = await open(t, "versioned");
+  const seeVersion = async () => {
+    const { items } = await (await fetch(`${cluster.url("A")}/kv?prefix=versioned`)).json();
+    await see(page, new RegExp(`^Version ${items[0].version}$`));
+  };
+  await seeVersion();
+  await press(page, "Edit field f");
+  await save(page, { Value: "2" });
+  await seeVersion();
+  await page.getByLabel("TTL in seconds").fill("900");
+  await press(page, "Set TTL");
+  await see(page, "TTL set.");
+  await seeVersion();
+});
+
+test("a stream shows its groups, and the pending entries of each in pages", async (t) => {
+  const fill = "for i = 1, 120 do redis.call('xadd', KEYS[1], i, 'n', i) end";
+  cluster.redis(["eval", fill, 1, "jobs"]);
+  ["idle", "workers"].forEach((group) => redis(`xgroup create jobs ${group} 0`));
+  cluster.redis(["xreadgroup", "group", "workers", MARKUP, "count", 103, "streams", "jobs", ">"]);
+  redis("xack jobs workers 102");
+  const page = await open(t, "jobs");
+  const groups = page.getByRole("region", { name: "Consumer groups" });
+  await groups.getByRole("row", { name: "workers 1 102 17 103-0" }).waitFor();
+  await press(groups, "Next");
+  await see(groups, "101-0");
+  const ids = groups.getByRole("row").filter({ hasText: MARKUP }).locator("td:first-child");
+  assert.deepEqual(await ids.allTextContents(), ["101-0", "103-0"]);
+  await checkLayouts(page, "stream-groups");
+  await press(groups, "idle");
+  await see(groups, "Pending entries of idle");
+  assert.equal(await ids.count(), 0);
+});

@@ -4,6 +4,7 @@ import assert from "node:assert/strict";
 import { after, test } from "node:test";
 
 import { checkLayouts, go, press, see, start } from "./harness.mjs";
+import { field, search } from "./keys.mjs";
 
 const cluster = await start("--shards=3", "--nodes=1");
 after(() => cluster.stop());
@@ -22,6 +23,21 @@ test("the keys and the prompt cover one shard, and name the owner of a foreign k
   await see(page, "covers only shard 2 of 3");
   await see(page, "foo");
   assert.equal(String(cluster.redis(["get", "foo"])), "bar");
+});
+
+test("a search links to the key's owner, and to the same search in other shards", async (t) => {
+  cluster.redis(["set", "{foo}&a #b", "found"]);
+  const page = await cluster.open(t, `${cluster.url("A")}/ui#keys`);
+  await search(page, "*&a #*");
+  await go(page, "Search shard 2");
+  await see(page, "{foo}&a #b");
+  assert.equal(await page.getByRole("searchbox").inputValue(), "*&a #*");
+  await go(page, "Search shard 1");
+  await see(page, "covers only shard 1 of 3");
+  await search(page, "{foo}&a #b");
+  await checkLayouts(page, "shard-search");
+  await go(page, "Open it in shard 2");
+  assert.equal(await field(page, "Value").inputValue(), "found");
 });
 
 test("each shard has a playground, and the others show its outage", async (t) => {

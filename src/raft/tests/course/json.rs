@@ -5,7 +5,8 @@ use serde_json::{Map, Value, json};
 use super::paragraph;
 use super::trace::{Frame, Scene};
 
-pub(super) fn step(title: &str, section: &str, scenes: &[Scene]) -> String {
+/// Returns each scene's sentence and frames, followed by the violations that begin in it.
+pub(super) fn scenes(scenes: &[Scene]) -> Vec<Value> {
     let (mut previous, mut lines) = (None, Vec::new());
     for scene in scenes {
         let mut frames = Vec::new();
@@ -14,8 +15,14 @@ pub(super) fn step(title: &str, section: &str, scenes: &[Scene]) -> String {
             let frame = run.last().unwrap();
             frames.push(changes(frame, previous.replace(frame)));
         }
-        lines.push(json!([scene.sentence, frames]).to_string());
+        let violations = scene.violations.iter().map(|violation| json!(violation));
+        lines.push([json!(scene.sentence), json!(frames)].into_iter().chain(violations).collect());
     }
+    lines
+}
+
+pub(super) fn step(title: &str, section: &str, trace: &[Scene]) -> String {
+    let lines = Vec::from_iter(scenes(trace).iter().map(Value::to_string));
     let text = ["Rule", "Why", "Code", "Messages"].map(|label| (label, paragraph(section, label)));
     let (title, text) = (json!(title), json!(text));
     let definitions = json!(paragraph(section, "Definitions"));

@@ -6,21 +6,44 @@
 //! UPDATE_GOLDENFILES=1 cargo test --test raft course     regenerate the files
 //! ```
 
+mod excerpts;
 mod json;
 mod mermaid;
 mod trace;
 mod vocabulary;
+mod without_rule;
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 use vocabulary::Vocabulary;
 
 const PAGE: &str = "docs/internals/learning-raft.md";
-const TRACES: &str = "frontends/src/http/console/page/diagram/course.json";
+/// Read once, because one test may rewrite the page while the others run.
+static PAGE_TEXT: LazyLock<String> = LazyLock::new(|| fs::read_to_string(path(PAGE)).unwrap());
 
+/// A build with planted bugs is made from a copy of the sources, and is told where the original is.
 fn path(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(name)
+    let package = std::env::var("CARGO_MANIFEST_DIR");
+    Path::new(package.as_deref().unwrap_or(env!("CARGO_MANIFEST_DIR"))).join("../..").join(name)
+}
+
+fn console_file(name: &str) -> PathBuf {
+    path("frontends/src/http/console/page/diagram").join(name)
+}
+
+/// Returns the scripts in a folder of `scenarios`, ordered by name.
+fn scripts(folder: &str) -> Vec<PathBuf> {
+    let scripts = fs::read_dir(path("src/raft/tests/scenarios").join(folder)).unwrap();
+    let mut scripts: Vec<_> = scripts.map(|script| script.unwrap().path()).collect();
+    scripts.sort();
+    scripts
+}
+
+/// Returns the page's numbered sections.
+fn steps() -> Vec<String> {
+    PAGE_TEXT.split("\n## ").filter(|it| it.starts_with(char::is_numeric)).map(Into::into).collect()
 }
 
 fn between<'a>(text: &'a str, start: &str, end: &str) -> Option<&'a str> {
@@ -34,11 +57,8 @@ fn paragraph(section: &str, label: &str) -> String {
 
 /// Returns each file that the traces determine, with its content.
 fn generate() -> Vec<(PathBuf, String)> {
-    let scripts = fs::read_dir(path("src/raft/tests/scenarios/course")).unwrap();
-    let mut scripts: Vec<_> = scripts.map(|script| script.unwrap().path()).collect();
-    scripts.sort();
-    let page = fs::read_to_string(path(PAGE)).unwrap();
-    let mut sections: Vec<String> = page.split("\n## ").map(str::to_owned).collect();
+    let scripts = scripts("course");
+    let mut sections: Vec<String> = PAGE_TEXT.split("\n## ").map(str::to_owned).collect();
     let numbered =
         Vec::from_iter(sections.iter_mut().filter(|it| it.starts_with(char::is_numeric)));
     assert_eq!(numbered.len(), scripts.len(), "each step of {PAGE} needs one scenario");
@@ -47,8 +67,8 @@ fn generate() -> Vec<(PathBuf, String)> {
     for (section, script) in numbered.into_iter().zip(scripts) {
         let (number, title) = section.lines().next().unwrap().split_once(". ").unwrap();
         vocabulary.introduce(&paragraph(section, "Messages"));
-        let (output, scenes) = trace::run(&fs::read_to_string(&script).unwrap(), &vocabulary)
-            .unwrap_or_else(|error| panic!("{}: {error}", script.display()));
+        let (output, scenes) = trace::run_file(&script, &vocabulary);
+        assert!(scenes.iter().all(|scene| scene.violations.is_empty()), "{output}");
         if std::env::var("STEP").is_ok_and(|step| step == number) {
             println!("{output}");
         }
@@ -58,42 +78,23 @@ fn generate() -> Vec<(PathBuf, String)> {
         files.push((script, output));
     }
     files.push((path(PAGE), sections.join("\n## ")));
-    files.push((path(TRACES), format!("[\n{}\n]\n", steps.join(",\n"))));
+    files.push((console_file("course.json"), format!("[\n{}\n]\n", steps.join(",\n"))));
     files
+}
+
+/// Fails unless each file has the given content. With `UPDATE_GOLDENFILES=1`, writes it instead.
+fn check_files(mut files: Vec<(PathBuf, String)>) {
+    files.retain(|(file, content)| fs::read_to_string(file).ok().as_ref() != Some(content));
+    if std::env::var("UPDATE_GOLDENFILES").is_ok_and(|value| value == "1") {
+        files.drain(..).for_each(|(file, content)| fs::write(file, content).unwrap());
+    }
+    let stale = Vec::from_iter(files.iter().map(|(file, _)| file));
+    assert!(stale.is_empty(), "run with UPDATE_GOLDENFILES=1, and review the diff of {stale:#?}");
 }
 
 #[test]
 fn traces_and_diagrams_are_up_to_date() {
-    let mut stale = generate();
-    stale.retain(|(file, content)| fs::read_to_string(file).ok().as_ref() != Some(content));
-    if std::env::var("UPDATE_GOLDENFILES").is_ok_and(|value| value == "1") {
-        stale.drain(..).for_each(|(file, content)| fs::write(file, content).unwrap());
-    }
-    let stale = Vec::from_iter(stale.iter().map(|(file, _)| file));
-    assert!(stale.is_empty(), "run with UPDATE_GOLDENFILES=1, and review the diff of {stale:#?}");
-}
-
-/// In a Code paragraph, the names that precede a link in its sentence must be in the linked file.
-#[test]
-fn each_step_names_code_that_exists() {
-    let page = fs::read_to_string(path(PAGE)).unwrap();
-    for section in page.split("\n## ").filter(|it| it.starts_with(char::is_numeric)) {
-        let (title, code) = (section.lines().next().unwrap(), paragraph(section, "Code"));
-        assert!(code.contains(".rs)"), "{title}: the Code paragraph links no source file");
-        for part in code.split_inclusive(".rs)").filter(|it| it.ends_with(".rs)")) {
-            let sentence = part.rsplit(". ").next().unwrap();
-            let file = between(sentence, "](../../", ")").unwrap();
-            let source = fs::read_to_string(path(file)).expect(file);
-            assert!(sentence.contains('`'), "{title}: no function of {file} is named");
-            for name in sentence.split('`').skip(1).step_by(2) {
-                let name = name.rsplit("::").next().unwrap();
-                let items =
-                    [format!("fn {name}("), format!("fn {name}<"), format!("struct {name} ")];
-                let exists = items.iter().any(|item| source.contains(item.as_str()));
-                assert!(exists, "{title}: {file} does not define {name}");
-            }
-        }
-    }
+    check_files(generate());
 }
 
 #[test]

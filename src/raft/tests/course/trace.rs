@@ -6,11 +6,13 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
+use std::path::Path;
 
 use goldenscript::{Block, Context, Runner};
 use raftkv_raft::Raft;
+use raftkv_test_raft::safety::Violation;
 use raftkv_test_raft::{Node, notation};
-use raftkv_types::{Entry, Index, NodeId, Term};
+use raftkv_types::{Index, NodeId, Term};
 use serde::Serialize;
 
 use super::vocabulary::Vocabulary;
@@ -20,6 +22,8 @@ use crate::scenarios::{Command, Script};
 pub(super) struct Scene {
     pub(super) sentence: String,
     pub(super) frames: Vec<Frame>,
+    /// The first violation of each property, if it occurs in this scene.
+    pub(super) violations: Vec<Violation>,
 }
 
 pub(super) struct Frame {
@@ -69,6 +73,12 @@ pub(super) fn run(script: &str, vocabulary: &Vocabulary) -> Result<(String, Vec<
     Ok((output, tracer.scenes))
 }
 
+/// As [`run`], for the script in a file. Panics on an error.
+pub(super) fn run_file(script: &Path, vocabulary: &Vocabulary) -> (String, Vec<Scene>) {
+    run(&std::fs::read_to_string(script).unwrap(), vocabulary)
+        .unwrap_or_else(|error| panic!("{}: {error}", script.display()))
+}
+
 struct Tracer<'a> {
     script: Script,
     vocabulary: &'a Vocabulary,
@@ -94,7 +104,13 @@ impl Runner for Tracer<'_> {
             }
             _ => Vec::new(),
         };
+        self.script.cluster.safety.violations = Some(Vec::new());
         self.script.run(command, context)?;
+        for violation in self.script.cluster.safety.violations.take().unwrap_or_default() {
+            if self.scenes.iter().flat_map(|it| &it.violations).all(|it| it.0 != violation.0) {
+                self.scenes.last_mut().unwrap().violations.push(violation);
+            }
+        }
         let cluster = &self.script.cluster;
         let mut messages = Vec::new();
         for envelope in carried {
@@ -127,6 +143,8 @@ impl Runner for Tracer<'_> {
             }
             lines.extend(frame.notes.iter().map(|(id, note)| format!("{id} {note}")));
         }
+        let violations = self.scenes.last().unwrap().violations.iter();
+        lines.extend(violations.map(|(property, how)| format!("{property} is violated: {how}")));
         Ok(lines.join("\n"))
     }
 }
@@ -172,16 +190,14 @@ impl State {
             let ticks: [u32; 2] = raft.election_timer()?.into();
             Some(ticks.map(|ticks| u64::from(ticks) * raft.options().tick_us / 1_000))
         });
-        // The entries of `recover` have their id as their command.
-        let describe =
-            |entry: &Entry| notation::entry(entry).replace(&format!(" {}", entry.id), "");
+        let log = disk.entries.iter().filter(|entry| entry.id.index > snapshot);
         Self {
             role,
             term: disk.hard_state.term,
             vote: disk.hard_state.vote.map(|id| id.to_string()),
             commit: raft.map_or(snapshot, Raft::committed),
             snapshot,
-            log: disk.entries.iter().filter(|it| it.id.index > snapshot).map(describe).collect(),
+            log: log.map(notation::short_entry).collect(),
             timer,
             unsynced: !node.disk.pending.is_empty(),
             is_isolated,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use raftkv_raft::Message;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Vocabulary(BTreeSet<String>);
 
 impl Vocabulary {

@@ -52,6 +52,8 @@ pub struct Cluster {
     pub options: Options,
     pub configuration: Configuration,
     pub sync_at_once: bool,
+    /// The servers that sync only on request, even with `sync_at_once`.
+    pub slow_disks: BTreeSet<NodeId>,
     /// The servers that start with [`Raft::with_disk_loss_detection`].
     pub detecting: BTreeSet<NodeId>,
     /// What has happened, if anybody wants to read it.
@@ -75,6 +77,7 @@ impl Cluster {
             options,
             configuration,
             sync_at_once: true,
+            slow_disks: BTreeSet::new(),
             detecting: BTreeSet::new(),
             trace: Vec::new(),
             traced: true,
@@ -188,7 +191,7 @@ impl Cluster {
         let Ready { messages, write, promises, committed, reads, refused, leased } = ready;
         messages.into_iter().for_each(|envelope| self.send(envelope));
         let (role, term) = (self.raft(id).role(), self.raft(id).term());
-        self.safety.writes(id, role, &write, &self.node(id).image);
+        self.safety.writes(id, role, &write, &self.nodes[&id].image);
         let written = !write.entries.is_empty() || write.snapshot.is_some();
         self.node_mut(id).image.write(&write);
         if written {
@@ -217,7 +220,8 @@ impl Cluster {
             self.note(|| format!("{id}@{term} leaves #{} to the leader", read.0));
         }
         let node = self.node(id);
-        if self.sync_at_once || node.disk.pending.iter().all(|pending| pending.write.is_empty()) {
+        let is_fast = self.sync_at_once && !self.slow_disks.contains(&id);
+        if is_fast || node.disk.pending.iter().all(|pending| pending.write.is_empty()) {
             self.sync(id);
         }
     }
@@ -225,7 +229,7 @@ impl Cluster {
     fn serve(&mut self, id: NodeId, term: Term, read: ReadId, how: &str) {
         let node = &self.nodes[&id];
         let applied = node.applied;
-        self.safety.read(read, applied);
+        self.safety.read(id, read, applied);
         self.served.insert(read);
         let last = node.state.last().cloned().unwrap_or("nothing".to_owned());
         self.note(|| format!("{id}@{term} reads #{} = {last}{how} (applied {applied})", read.0));
@@ -241,12 +245,11 @@ impl Cluster {
 
     fn apply(&mut self, id: NodeId, entry: &Entry) {
         let node = self.nodes.get_mut(&id).expect("the node exists");
-        assert_eq!(entry.id.index, node.applied + 1, "{id} applies in order");
+        self.safety.applied(id, entry, node.applied);
         node.applied = entry.id.index;
         if let Payload::Command(command) = &entry.payload {
             node.state.push(String::from_utf8_lossy(command).into_owned());
         }
-        self.safety.applied(id, entry);
         self.note(|| format!("{id} applies {}", notation::entry(entry)));
     }
 
@@ -458,6 +461,17 @@ impl Cluster {
         for other in self.nodes.keys().filter(|other| **other != id) {
             self.cut.insert((id, *other));
             self.cut.insert((*other, id));
+        }
+    }
+
+    /// Checks that a leader has committed its whole log within five election timeouts. A majority
+    /// of the servers must be running and connected.
+    pub fn expect_progress(&mut self) {
+        self.run(5 * self.options.election_ticks.end);
+        let is_done = |raft: &Raft| raft.committed() == raft.last().index;
+        if !self.leaders().into_iter().any(|id| is_done(self.raft(id))) {
+            let how = "a majority is connected, but commits nothing in five election timeouts";
+            self.safety.violate("Liveness", how.into());
         }
     }
 

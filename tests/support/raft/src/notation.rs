@@ -23,6 +23,11 @@ pub fn entry(entry: &Entry) -> String {
     format!("{} {payload}", entry.id)
 }
 
+/// As [`entry`], but omits a command that only repeats the entry's ID, as those of `recover` do.
+pub fn short_entry(entry: &Entry) -> String {
+    self::entry(entry).replace(&format!(" {}", entry.id), "")
+}
+
 pub fn configuration(configuration: &Configuration) -> String {
     let names = |set: &std::collections::BTreeSet<NodeId>| {
         set.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")

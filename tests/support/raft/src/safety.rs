@@ -6,10 +6,13 @@ use std::collections::BTreeMap;
 use raftkv_raft::{ReadId, Role, Write};
 use raftkv_types::{Entry, EntryId, Index, NodeId, Payload, Term};
 
-use super::Node;
 use super::disk::Image;
+use super::{Node, notation};
 
-/// What has become true for ever.
+/// The name of a property, and the event that has violated it.
+pub type Violation = (&'static str, String);
+
+/// The history of a cluster, against which each new event is checked.
 #[derive(Default)]
 pub struct Safety {
     leaders: BTreeMap<Term, NodeId>,
@@ -17,31 +20,43 @@ pub struct Safety {
     committed: BTreeMap<Index, Entry>,
     /// What was committed when a read was asked for.
     reads: BTreeMap<ReadId, Index>,
+    /// If this is set, a violation is recorded here, and does not fail the test.
+    pub violations: Option<Vec<Violation>>,
 }
 
 impl Safety {
-    /// Election Safety, and Leader Completeness.
-    pub fn elected(&mut self, id: NodeId, term: Term, image: &Image) {
-        let leader = *self.leaders.entry(term).or_insert(id);
-        assert_eq!(leader, id, "Election Safety: two leaders in term {term}");
-        for entry in self.committed.values() {
-            let has_it = image.may_have(entry.id);
-            assert!(has_it, "Leader Completeness: {id} leads term {term} without {}", entry.id);
+    /// Reports a violation.
+    pub fn violate(&mut self, property: &'static str, how: String) {
+        match &mut self.violations {
+            Some(violations) => violations.push((property, how)),
+            None => panic!("{property}: {how}"),
         }
     }
 
-    /// Leader Append-Only, and that nobody removes what is committed.
-    pub fn writes(&self, id: NodeId, role: Role, write: &Write, image: &Image) {
+    /// Election Safety, and Leader Completeness.
+    pub fn elected(&mut self, id: NodeId, term: Term, image: &Image) {
+        let leader = *self.leaders.entry(term).or_insert(id);
+        if leader != id {
+            self.violate("Election Safety", format!("{leader} and {id} both lead term {term}"));
+        }
+        if let Some(lost) = self.committed.values().rfind(|entry| !image.may_have(entry.id)) {
+            let how = format!("{id} leads term {term} without the committed entry {}", lost.id);
+            self.violate("Leader Completeness", how);
+        }
+    }
+
+    /// Leader Append-Only.
+    pub fn writes(&mut self, id: NodeId, role: Role, write: &Write, image: &Image) {
         let Some(first) = write.entries.first() else { return };
-        if role == Role::Leader && write.snapshot.is_none() && write.hard_state.is_none() {
-            let follows = first.id.index == image.last().index + 1;
-            assert!(follows, "Leader Append-Only: {id} overwrites {}", first.id);
+        let leads = role == Role::Leader && write.snapshot.is_none() && write.hard_state.is_none();
+        if leads && first.id.index != image.last().index + 1 {
+            self.violate("Leader Append-Only", format!("{id} overwrites {}", first.id));
         }
     }
 
     /// Log Matching, for each pair of servers: below the last entry on which they agree, they agree
     /// on all.
-    pub fn log_matching(&self, nodes: &BTreeMap<NodeId, Node>) {
+    pub fn log_matching(&mut self, nodes: &BTreeMap<NodeId, Node>) {
         for (a, one) in nodes {
             for (b, other) in nodes.range(*a..).skip(1) {
                 let (one, other) = (&one.image.recovered, &other.image.recovered);
@@ -51,17 +66,27 @@ impl Safety {
                 let theirs = other.entries[skip(&other.entries)..].iter();
                 let pairs: Vec<_> = ours.zip(theirs).collect();
                 let agree = pairs.iter().rposition(|(x, y)| x.id == y.id).map_or(0, |at| at + 1);
-                let matching = pairs[..agree].iter().all(|(x, y)| x == y);
-                assert!(matching, "Log Matching: {a} and {b} differ before an entry they share");
+                if let Some((entry, _)) = pairs[..agree].iter().find(|(x, y)| x != y) {
+                    let (id, at) = (pairs[agree - 1].0.id, entry.id.index);
+                    let how = format!("{a} and {b} both have entry {id}, but differ at index {at}");
+                    self.violate("Log Matching", how);
+                }
             }
         }
     }
 
-    /// State Machine Safety: whoever applies something at an index, applies the same. So all states
-    /// are the same, too.
-    pub fn applied(&mut self, id: NodeId, entry: &Entry) {
+    /// State Machine Safety: all servers apply the same entries, each once and in order.
+    pub fn applied(&mut self, id: NodeId, entry: &Entry, previous: Index) {
         let first = self.committed.entry(entry.id.index).or_insert_with(|| entry.clone());
-        assert_eq!(first, entry, "State Machine Safety: {id} applied a different entry");
+        let how = if first != entry {
+            format!("where {} was applied before", notation::short_entry(first))
+        } else if entry.id.index != previous + 1 {
+            format!("to a state that has the entries up to index {previous}")
+        } else {
+            return;
+        };
+        let entry = notation::short_entry(entry);
+        self.violate("State Machine Safety", format!("{id} applies {entry} {how}"));
     }
 
     /// Returns the state that a snapshot contains.
@@ -87,8 +112,11 @@ impl Safety {
     }
 
     /// A read sees everything that was committed before it was asked for.
-    pub fn read(&self, read: ReadId, applied: Index) {
+    pub fn read(&mut self, id: NodeId, read: ReadId, applied: Index) {
         let least = self.reads.get(&read).copied().unwrap_or(0);
-        assert!(applied >= least, "stale read #{}: {applied} is before {least}", read.0);
+        if applied < least {
+            let how = format!("{id} reads at index {applied}, after entry {least} was committed");
+            self.violate("Linearizability", how);
+        }
     }
 }

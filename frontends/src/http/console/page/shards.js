@@ -36,12 +36,21 @@ export function groupUrl({ members }) {
 
 /**
  * @param {string} reply an error reply
+ * @returns {Group | undefined} the key's shard, if the reply is a redirect to another shard
+ */
+export function redirectTarget(reply) {
+  const slot = Number(/^MOVED (\d+) /.exec(reply)?.[1]);
+  const owner = sharding.map?.shards.find(({ slots }) => slots[0] <= slot && slot <= slots[1]);
+  return owner?.shard === sharding.map?.shard ? undefined : owner;
+}
+
+/**
+ * @param {string} reply an error reply
  * @returns {string | undefined} a sentence, if the reply is a redirect to another shard
  */
 export function explainRedirect(reply) {
-  const slot = Number(/^MOVED (\d+) /.exec(reply)?.[1]);
-  const owner = sharding.map?.shards.find(({ slots }) => slots[0] <= slot && slot <= slots[1]);
-  if (!owner || owner.shard === sharding.map?.shard) return undefined;
+  const owner = redirectTarget(reply);
+  if (!owner) return undefined;
   const remedy = `Open ${groupUrl(owner) ?? "the console of that shard"} instead.`;
   return `This key belongs to shard ${owner.shard}, so nothing was done. ${remedy}`;
 }

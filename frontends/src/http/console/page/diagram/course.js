@@ -1,23 +1,26 @@
 // The Course view: plays the traces that src/raft/tests/course records from the real Raft core.
-// The address `#course/5/3` is scene 3 of step 5.
+// The address `#course/5/3` is scene 3 of step 5, and `#course/5/3/without` is that scene of the
+// run without the step's rule.
 
 import { callJson } from "../api.js";
 import { Diagram, family, messageItem, reducedMotion } from "./diagram.js";
 import { button, card, describe, html, patch } from "../dom.js";
+import { excerpt, inline, listing, paragraph, violation } from "./lesson.js";
 import { termClass } from "../raft.js";
 
 /** @import { Message } from "./diagram.js" */
+/** @import { Excerpt, Violation } from "./lesson.js" */
 /**
  * @typedef {{role: string, term: number, vote?: string | null, commit: number, snapshot: number,
  *   log: string[], timer?: number[] | null, unsynced: boolean}} State
  * @typedef {{messages?: Array<[string, string, number, string, boolean]>, cut?: string[][],
  *   nodes?: Record<string, Partial<State>>}} Changes
- * @typedef {{title: string, definitions: string, text: string[][],
- *   scenes: Array<[string, Changes[]]>}} Trace
+ * @typedef {{scenes: Array<[string, Changes[], ...Violation[]]>}} Trace
  * @typedef {{messages: Message[], cut: string[][], nodes: Record<string, State>}} Frame the
  *   messages that travel together, and the state after they have arrived
- * @typedef {{sentence: string, frames: Frame[], end: Frame}} Scene
- * @typedef {{title: string, definitions: string, text: string[][], scenes: Scene[]}} Step
+ * @typedef {{sentence: string, frames: Frame[], end: Frame, violations: Violation[]}} Scene
+ * @typedef {{title: string, definitions: string, text: string[][], scenes: Scene[],
+ *   code: Excerpt[], withoutRule: {bug: string, edits: string, scenes: Scene[]}}} Step
  */
 
 const NOTATION =
@@ -29,7 +32,7 @@ const READING_MS = 2500;
 
 /**
  * @param {Trace} trace
- * @returns {Step} with the whole state in each frame
+ * @returns {{scenes: Scene[]}} the trace with the whole state in each frame
  */
 function expand(trace) {
   /** @type {Frame} */
@@ -49,11 +52,22 @@ function expand(trace) {
     };
     return frame;
   };
-  const scenes = trace.scenes.map(([sentence, changes]) => {
+  const scenes = trace.scenes.map(([sentence, changes, ...violations]) => {
     const frames = changes.map(apply);
-    return { sentence, frames, end: frame };
+    return { sentence, frames, end: frame, violations };
   });
   return { ...trace, scenes };
+}
+
+/** @returns {Promise<Step[]>} */
+async function loadSteps() {
+  const files = ["course", "code", "without-rule"].map((it) => callJson(`/ui/diagram/${it}.json`));
+  const [steps, code, runs] = await Promise.all(files);
+  return steps.map((/** @type {Trace} */ step, /** @type {number} */ at) => ({
+    ...expand(step),
+    code: code[at],
+    withoutRule: expand(runs[at]),
+  }));
 }
 
 /** @type {(scene: Scene) => Message[]} */
@@ -77,6 +91,12 @@ export class CourseView {
   #messages = html("ol", { class: "messages", tabindex: 0, "aria-label": "This scene's messages" });
   #definitions = html("p");
   #text = html("div", { class: "stack" });
+  #code = html("div", { class: "stack" });
+  #without = html("input", { type: "checkbox", role: "switch" });
+  #rule = html("div", { class: "grow" });
+  #bug = html("div", { class: "stack" });
+  #bugCard = card("The planted bug", this.#bug);
+  #violations = html("div", { "aria-live": "polite" });
   #back = button("Back", () => this.#move(-1), { "aria-keyshortcuts": "ArrowLeft" });
   #next = button("Next", () => this.#move(1), {
     class: "primary",
@@ -90,14 +110,16 @@ export class CourseView {
     this.#slider.addEventListener("input", () =>
       this.#show(this.#step, this.#slider.valueAsNumber - 1),
     );
+    this.#without.addEventListener("change", () =>
+      this.#show(this.#step, 0, this.#without.checked ? "play" : "jump"),
+    );
     addEventListener("keydown", (event) => this.#handleKey(event), { signal: ended });
   }
 
   /** @returns {Promise<void>} */
   async refresh() {
     try {
-      if (this.#steps.length === 0)
-        this.#build((await callJson("/ui/diagram/course.json")).map(expand));
+      if (this.#steps.length === 0) this.#build(await loadSteps());
     } catch (error) {
       const text = `The course did not load; reload the page (${describe(error)})`;
       return patch(this.element, html("p", { class: "notice" }, text));
@@ -111,13 +133,22 @@ export class CourseView {
    */
   follow() {
     if (!this.#next.isConnected) return;
-    const [, step, scene] = location.hash.split("/");
+    const [, step, scene, variant] = location.hash.split("/");
     if (!step) return this.#show(this.#step, this.#scene);
     /** @type {(number: string, list: unknown[]) => number} */
     const position = (number, list) =>
       Math.min(Math.max(parseInt(number) || 1, 1), list.length) - 1;
     const chosen = position(step, this.#steps);
-    this.#show(chosen, position(scene, this.#steps[chosen].scenes));
+    this.#without.checked = variant === "without";
+    this.#show(chosen, position(scene, this.#scenes(chosen)));
+  }
+
+  /**
+   * @param {number} step
+   * @returns {Scene[]} those of the run that the switch selects
+   */
+  #scenes(step = this.#step) {
+    return (this.#without.checked ? this.#steps[step].withoutRule : this.#steps[step]).scenes;
   }
 
   /**
@@ -143,8 +174,11 @@ export class CourseView {
       { class: "muted" },
       "Each entry shows its term. It is dashed until the node knows that it is committed.",
     );
+    const without = html("label", { class: "inline" }, this.#without, "Without this rule");
+    const rule = html("div", { class: "row rule" }, this.#rule, without);
+    const player = [bar, definitions, rule, this.#sentence, this.#violations];
     this.element.replaceChildren(
-      html("section", { class: "card", "aria-label": "Player" }, bar, definitions, this.#sentence),
+      html("section", { class: "card", "aria-label": "Player" }, ...player),
       html(
         "div",
         { class: "columns stage" },
@@ -156,7 +190,9 @@ export class CourseView {
           card("Messages", this.#messages, html("p", { class: "muted" }, NOTATION)),
         ),
       ),
+      this.#bugCard,
       card("About this step", this.#text),
+      card("Source code", this.#code),
     );
   }
 
@@ -165,7 +201,7 @@ export class CourseView {
    * @returns {void}
    */
   #handleKey({ key, target, altKey, ctrlKey, metaKey, shiftKey }) {
-    const usesArrows = target instanceof Element && target.matches("input, select, .scroll");
+    const usesArrows = target instanceof Element && target.matches("[type=range], select, .scroll");
     if (!this.#next.isConnected || usesArrows || altKey || ctrlKey || metaKey || shiftKey) return;
     if (key === "ArrowLeft") this.#move(-1);
     if (key === "ArrowRight") this.#move(1);
@@ -178,17 +214,17 @@ export class CourseView {
    */
   #move(direction) {
     const [step, scene] = [this.#step + direction, this.#scene + direction];
-    if (this.#steps[this.#step].scenes[scene]) {
+    if (this.#scenes()[scene]) {
       this.#show(this.#step, scene, direction > 0 ? "animate" : "jump");
     } else if (this.#steps[step]) {
-      this.#show(step, direction > 0 ? 0 : this.#steps[step].scenes.length - 1);
+      this.#show(step, direction > 0 ? 0 : this.#scenes(step).length - 1);
     }
   }
 
   /** @returns {void} */
   #togglePlay() {
     if (this.#isPlaying) this.#show(this.#step, this.#scene);
-    else this.#show(this.#step, (this.#scene + 1) % this.#steps[this.#step].scenes.length, "play");
+    else this.#show(this.#step, (this.#scene + 1) % this.#scenes().length, "play");
   }
 
   /**
@@ -198,7 +234,8 @@ export class CourseView {
    * @returns {void}
    */
   #show(step, scene, mode = "jump") {
-    const { definitions, text, scenes } = this.#steps[step];
+    const { definitions, text, code, withoutRule } = this.#steps[step];
+    const scenes = this.#scenes(step);
     const isLast = scene === scenes.length - 1;
     [this.#step, this.#scene, this.#isPlaying] = [step, scene, mode === "play" && !isLast];
     this.#choice.selectedIndex = step;
@@ -211,11 +248,18 @@ export class CourseView {
     patch(this.#definitions, ...inline(definitions));
     patch(this.#sentence, scenes[scene].sentence);
     patch(this.#messages, ...messagesOf(scenes[scene]).map(messageItem));
-    patch(this.#text, ...text.map(paragraph));
+    patch(this.#rule, paragraph(text[0]));
+    patch(this.#text, ...text.slice(1).map(paragraph));
+    patch(this.#code, ...code.map(excerpt));
+    patch(this.#bug, html("p", {}, withoutRule.bug), listing(withoutRule.edits));
+    this.#bugCard.hidden = !this.#without.checked;
+    const violations = scenes.slice(0, scene + 1).flatMap((it) => it.violations);
+    patch(this.#violations, ...violations.map(violation));
     const families = scenes.flatMap(messagesOf).map(family);
     this.#diagram.showLegend((name) => families.includes(name));
     void this.#perform(mode !== "jump" && scene > 0 && !reducedMotion.matches);
-    history.replaceState(null, "", `#course/${step + 1}/${scene + 1}`);
+    const variant = this.#without.checked ? "/without" : "";
+    history.replaceState(null, "", `#course/${step + 1}/${scene + 1}${variant}`);
   }
 
   /**
@@ -226,7 +270,7 @@ export class CourseView {
   async #perform(isAnimated) {
     const shown = ++this.#shown;
     const isCurrent = () => shown === this.#shown && this.element.isConnected;
-    const { scenes } = this.#steps[this.#step];
+    const scenes = this.#scenes();
     const { frames, end } = scenes[this.#scene];
     /** @type {(messages: Message[], progress: number) => void} */
     const fly = (messages, progress) =>
@@ -263,32 +307,10 @@ export class CourseView {
       return { ...state, id, detail: facts.filter(Boolean).join(", ") };
     });
     this.#diagram.drawCluster(shapes, cut);
-    const states = this.#steps[this.#step].scenes.flatMap(({ end }) => Object.values(end.nodes));
+    const states = this.#scenes().flatMap(({ end }) => Object.values(end.nodes));
     const length = Math.max(...states.map(({ snapshot, log }) => snapshot + log.length));
     patch(this.#logs, logGrid(nodes, length));
   }
-}
-
-/**
- * @param {string[]} paragraph a label and its Markdown
- * @returns {HTMLElement | null}
- */
-function paragraph([label, text]) {
-  return text ? html("p", {}, html("b", {}, `${label}. `), ...inline(text)) : null;
-}
-
-/**
- * @param {string} text Markdown with only `code`, *emphasis* and links.
- *   A link is shown as its text, because the console does not serve the repository.
- * @returns {Array<HTMLElement | string>}
- */
-function inline(text) {
-  return text
-    .replace(/\[([^\]]*)\]\(.*?\)/g, "$1")
-    .split(/(`.*?`|\*.*?\*)/)
-    .map((part, at) =>
-      at % 2 ? html(part[0] === "`" ? "code" : "em", {}, part.slice(1, -1)) : part,
-    );
 }
 
 /**

@@ -16,9 +16,14 @@ export function keyLink(db, key) {
   );
 }
 
+/** @returns {URLSearchParams} the parameters in the page's address */
+export function linkParameters() {
+  return new URLSearchParams(location.hash.replace(/^#keys/, ""));
+}
+
 /** @returns {{db: number, key: Uint8Array} | null} the key in the page's address */
 export function linkedKey() {
-  const query = new URLSearchParams(location.hash.replace(/^#keys/, ""));
+  const query = linkParameters();
   const [db, key] = [Number(query.get("db")), query.get("key")];
   const isValid = key !== null && Number.isInteger(db) && db >= 0 && db < DATABASES;
   return isValid ? { db, key: unescape(key) } : null;

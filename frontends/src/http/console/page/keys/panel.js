@@ -1,11 +1,13 @@
-// The panel of one key: its name, its value, and its TTL.
+// The panel of one key: its name, version, value and TTL.
 
-import { call, expectSuccess, pipeline } from "../api.js";
-import { previewName } from "../bytes.js";
+import { call, callRoute, expectSuccess, pipeline } from "../api.js";
+import { previewName, toBase64 } from "../bytes.js";
 import { StatusLine, button, card, form, html } from "../dom.js";
 import { text } from "../resp.js";
 import { CollectionValue } from "./collection.js";
 import { documentValue } from "./document.js";
+import { ownerNote } from "./elsewhere.js";
+import { streamGroups } from "./groups.js";
 import { keyLink } from "./link.js";
 import { stringValue } from "./string.js";
 import { COLLECTIONS, JSON_TYPE } from "./types.js";
@@ -22,6 +24,8 @@ import { COLLECTIONS, JSON_TYPE } from "./types.js";
  */
 
 const NAME_BYTES_MAX = 1000;
+const VERSION_HINT =
+  "The index of the log entry that last wrote this key; its ETag in the HTTP API";
 
 /**
  * @param {Target} target
@@ -34,16 +38,29 @@ export function keyPanel(target, message) {
   const status = new StatusLine();
   const link = { class: "name", href: keyLink(db, key), title: "Link to this key" };
   const name = html("a", link, previewName(key, NAME_BYTES_MAX));
+  const version = html("span", { class: "muted", title: VERSION_HINT });
   /** @type {Context} */
   const context = { ...target, act: (action) => status.runAlone(action), reload, written };
   const remove = button("Delete", () => context.act(() => deleteKey(context)), { class: "danger" });
 
+  /**
+   * Call it before reading the value, so that the version is never newer than the value shown.
+   * Without the permission for GET, or below feature level 5, no version is shown.
+   * @returns {Promise<void>}
+   */
+  async function showVersion() {
+    const request = callRoute(`/ui/api/version?db=${db}`, { key: toBase64(key) });
+    const reply = await request.catch(() => null);
+    version.textContent = reply?.type === ":" ? `Version ${text(reply)}` : "";
+  }
+
   /** @returns {Promise<void>} */
   async function reload() {
-    const [kind, ttl] = await pipeline(db, [
-      ["TYPE", key],
-      ["PTTL", key],
-    ]);
+    const reads = ["TYPE", "PTTL"].map((command) => [command, key]);
+    const [[kind, ttl]] = await Promise.all([pipeline(db, reads), showVersion()]);
+    const owner = ownerNote(key, kind);
+    remove.hidden ||= Boolean(owner);
+    if (owner) return body.replaceChildren(owner);
     const type = text(expectSuccess(kind));
     remove.hidden = type === "none";
     if (remove.hidden) body.replaceChildren(html("p", {}, "The key does not exist."));
@@ -52,14 +69,15 @@ export function keyPanel(target, message) {
 
   /** @type {Actions["written"]} */
   async function written(message, refresh = reload) {
+    if (refresh !== reload) await showVersion();
     const note = await refresh().catch(() => " It could not be read again; press Reload.");
     if ([document.body, remove].some((it) => it === document.activeElement)) name.focus();
     return message + (note ?? "");
   }
 
   void context.act(message ? () => written(message) : reload);
-  const buttons = [button("Reload", () => context.act(reload)), remove];
-  const head = html("div", { class: "row title" }, html("p", { class: "grow" }, name), ...buttons);
+  const tools = [version, button("Reload", () => context.act(reload)), remove];
+  const head = html("div", { class: "row title" }, html("p", { class: "grow" }, name), ...tools);
   return card(`Key in database ${db}`, head, body, status.element);
 }
 
@@ -68,8 +86,11 @@ export function keyPanel(target, message) {
  * @param {string} type
  * @returns {Promise<HTMLElement[]>}
  */
-function value(context, type) {
-  if (type in COLLECTIONS) return new CollectionValue(context, type).load();
+async function value(context, type) {
+  if (type in COLLECTIONS) {
+    const elements = await new CollectionValue(context, type).load();
+    return type === "stream" ? [...elements, await streamGroups(context)] : elements;
+  }
   return type === JSON_TYPE ? documentValue(context) : stringValue(context);
 }
 

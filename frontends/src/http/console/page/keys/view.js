@@ -4,7 +4,8 @@ import { encode, escapeAll, unescape } from "../bytes.js";
 import { StatusLine, button, card, describe, form, html } from "../dom.js";
 import { sharding } from "../shards.js";
 import { newKeyPanel } from "./create.js";
-import { DATABASES, keyLink, linkedKey } from "./link.js";
+import { searchElsewhere } from "./elsewhere.js";
+import { DATABASES, keyLink, linkParameters, linkedKey } from "./link.js";
 import { keyPanel } from "./panel.js";
 import { KeyTree } from "./tree.js";
 import { TYPES } from "./types.js";
@@ -64,6 +65,7 @@ export class KeysView {
     spellcheck: "false",
   });
   #results = html("div");
+  #elsewhere = html("div");
   #status = new StatusLine();
   #detail = html(
     "div",
@@ -96,7 +98,8 @@ export class KeysView {
       if (target instanceof Element && target.closest("a")?.hash === location.hash) this.follow();
     });
     const create = button("New key", () => this.#create(), { class: "create" });
-    const left = card("Keys", create, filters, search, this.#results, this.#status.element);
+    const found = [this.#elsewhere, this.#results, this.#status.element];
+    const left = card("Keys", create, filters, search, ...found);
     this.element = html("div", { class: "columns browser" }, left, this.#detail);
   }
 
@@ -108,12 +111,16 @@ export class KeysView {
   }
 
   /**
-   * Opens the key in the page's address.
+   * Opens the key or the search in the page's address.
    * @param {string} [message]
    * @returns {void}
    */
   follow(message) {
-    const target = linkedKey();
+    const [target, search] = [linkedKey(), linkParameters().get("search")];
+    if (search !== null && search !== this.#query.value) {
+      this.#query.value = search;
+      void this.#search();
+    }
     if (!target) return;
     if (this.#database.value !== String(target.db)) return this.refresh();
     this.#tree?.select(target);
@@ -160,8 +167,12 @@ export class KeysView {
     this.#tree = tree;
     tree.select(linkedKey());
     this.#status.show("Searching…");
-    const failure = await tree.load().catch(describe);
+    const [failure, elsewhere] = await Promise.all([
+      tree.load().catch(describe),
+      searchElsewhere(query, literal(query)),
+    ]);
     if (this.#tree !== tree) return;
+    this.#elsewhere.replaceChildren(...elsewhere);
     if (failure) {
       // A user who may not list keys can still open one by its name.
       const link = html("a", { href: keyLink(db, literal(query)) }, "Open the key with this name");
