@@ -9,28 +9,20 @@ use raftkv_test_support::process::redis;
 
 use crate::common::Fallible;
 
-/// Describes the hardware, the commit and the date in one sentence.
+/// Describes the hardware, raftkv's version and the date in one sentence.
 pub(crate) fn describe() -> Fallible<String> {
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")?;
     let file_system = ["-n", "-o", "FSTYPE", "-T", &std::env::temp_dir().display().to_string()];
     Ok(format!(
-        "{} cores of {}, {:.0} GiB, Linux {}, {}; commit {}, {}.",
+        "{} cores of {}, {:.0} GiB, Linux {}, {}; version {}, {}.",
         std::thread::available_parallelism()?,
         field("/proc/cpuinfo", "model name").unwrap_or_else(|_| "an unknown CPU".to_owned()),
         bytes_of("/proc/meminfo", "MemTotal")? / f64::from(1 << 30),
         kernel.trim().split('-').next().unwrap_or_default(),
         output_of(Command::new("findmnt").args(file_system))?,
-        commit().unwrap_or_else(|_| "unknown".to_owned()),
+        env!("CARGO_PKG_VERSION"),
         output_of(Command::new("date").args(["-u", "+%F"]))?,
     ))
-}
-
-/// Returns the commit, and says if the code has changed since. Published results do not count.
-fn commit() -> Fallible<String> {
-    let git = |args: &[&str]| output_of(Command::new("git").args(args));
-    let changes = git(&["status", "--porcelain", "--", ".", ":!README.md", ":!docs"])?;
-    Ok(git(&["rev-parse", "--short", "HEAD"])?
-        + if changes.is_empty() { "" } else { " and changes" })
 }
 
 /// Returns the path of the current Redis in `RAFTKV_SERVERS`, or else of the one on the `PATH`.

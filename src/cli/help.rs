@@ -1,4 +1,4 @@
-//! Help layout: groups a node's flags by task, and keeps rare flags out of `-h`.
+//! Help layout: groups a node's flags by task, keeps rare flags out of `-h`, and adds examples.
 //!
 //! Clap orders headings by declaration, but the argument structs are public and are not divided by
 //! task, so a table gives the layout.
@@ -31,6 +31,21 @@ const COMMON: &str = "node-id nodes data-dir config check host resp-port http-po
 /// The `-h` of a command with more arguments than this is shortened.
 const UNABRIDGED_ARGS_MAX: usize = 10;
 
+/// The examples, separated by empty lines. Each is one comment line and one command.
+pub(crate) const EXAMPLES: &str = include_str!("examples.txt");
+
+/// Ends the `--help` of `command` and of its subcommands with examples. `parents` has the words
+/// that precede the command's name, each followed by a space.
+pub(crate) fn add_examples(command: Command, parents: &str) -> Command {
+    let name = format!("{parents}{} ", command.get_name());
+    let is_own = |example: &&str| example.lines().any(|line| format!("{line} ").starts_with(&name));
+    let count = if command.has_subcommands() { 1 } else { usize::MAX };
+    let examples = EXAMPLES.trim_end().split("\n\n").filter(is_own).take(count);
+    let indented: Vec<_> = examples.map(|example| example.replace('\n', "\n  ")).collect();
+    let text = format!("Examples:\n  {}", indented.join("\n\n  "));
+    command.after_long_help(text).mut_subcommands(|command| add_examples(command, &name))
+}
+
 /// Puts the flags of `serve` or `dev` under their headings.
 pub(crate) fn group_by_task(mut command: Command) -> Command {
     // A flattened struct would otherwise pass its heading on to the flags that follow it.
@@ -59,7 +74,7 @@ pub(crate) fn shorten(command: Command) -> Command {
         return command;
     }
     let pointer = format!("See --help for more flags: {}.", headings.join(", "));
-    command.after_help(pointer).after_long_help("").mut_args(|arg| {
+    command.after_help(pointer).mut_args(|arg| {
         if !is_rare(&arg) {
             return arg;
         }

@@ -88,7 +88,7 @@ pub(crate) fn definition<C: Parser>() -> Command {
         }
         help::group_by_task(command.arg(file::flag())).mut_args(ignore_empty_variable)
     });
-    help::shorten(with_lenient_values(program))
+    help::add_examples(help::shorten(with_lenient_values(program)), "")
 }
 
 /// Makes every flag accept its choices in any letter case, and expand `~` in a path.

@@ -1,5 +1,5 @@
-//! Runs the shell blocks of the pages in `docs/operate` that share the practice cluster, in order,
-//! and checks the outcome of each section.
+//! Runs the shell blocks of the pages in `docs/operate` in order, and checks the outcome of each
+//! section.
 //!
 //! The commands run as written, except that free ports replace the default ones.
 
@@ -12,7 +12,7 @@ use raftkv_test_support::process::client::{http, http_get};
 use raftkv_test_support::process::{Permit, free_port, wait_for};
 use serde_json::{Value as Json, json};
 
-use crate::shell::Bash;
+use crate::shell::{Bash, blocks};
 
 const PAGES: &str = concat!(
     include_str!("../../docs/operate/members.md"),
@@ -137,4 +137,24 @@ fn runbooks_work_as_written() {
     shell.run("Stop the practice cluster");
     assert!(shell.addresses().all(|at| http_get(at, "/livez").is_err()));
     assert!(shell.remaining.is_empty(), "untested sections: {:?}", shell.remaining);
+}
+
+#[needs("curl", "openssl", "redis-cli")]
+#[test]
+fn rehearsal_ends_with_a_secured_cluster_and_a_restored_backup() {
+    let _permit = Permit::shared();
+    let mut page = include_str!("../../docs/operate/cluster.md").to_owned();
+    for port in [7001, 8001, 9001, 7101, 8101, 9101] {
+        let free = free_port();
+        for before in [' ', ':'] {
+            page = page.replace(&format!("{before}{port}"), &format!("{before}{free}"));
+        }
+    }
+    let mut bash = Bash::start(&[("RAFTKV_ELECTION_TIMEOUT_MS", "2000".into())]);
+    let rehearsal = blocks(&page).filter(|(commands, _)| !commands.contains("systemctl"));
+    let output: String = rehearsal.map(|(commands, _)| bash.run(commands)).collect();
+    assert_eq!(output.matches("hello\n").count(), 2, "{output}");
+    let read = page.lines().find(|line| line.ends_with("GET greeting")).unwrap();
+    assert!(bash.run(&format!("unset REDISCLI_AUTH; {read} || true")).contains("NOAUTH"));
+    bash.run("until ls A/backups/* B/backups/* C/backups/*; do sleep 0.1; done");
 }

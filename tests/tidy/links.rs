@@ -50,16 +50,30 @@ fn index_lists_every_page() {
     assert_none(unlisted.map(|page| format!("{index} does not list {page}")));
 }
 
+/// Returns the words of a text that may be paths, each with its anchor if it has one.
+fn paths_in(text: &str) -> impl Iterator<Item = &str> {
+    let words = text.split(|c: char| !c.is_alphanumeric() && !"/.-_#".contains(c));
+    words.map(|word| word.trim_end_matches('.')).filter(|word| word.contains('/'))
+}
+
+/// Covers the binary's messages and help, the console, the chart, the alert rules and comments.
 #[test]
-fn pages_named_in_code_and_alerts_exist() {
-    let code = files(&["src", "storage", "frontends", "tests", "benches"], ".rs");
+fn pages_and_headings_named_outside_the_manual_exist() {
+    let suffixes = ".rs .txt .roff .js .json .html .yml .yaml .tpl .toml .cfg .service Dockerfile";
+    let dirs = ["src", "storage", "frontends", "docs"];
+    let shipped = suffixes.split(' ').flat_map(|suffix| files(&dirs, suffix));
     let mut findings = Vec::new();
-    for (file, text) in code.into_iter().chain(files(&["docs"], ".yml")) {
-        let words = text.split(|c: char| !c.is_alphanumeric() && !"/.-".contains(c));
-        let paths = words.map(|word| word.trim_matches(['.', '/']));
-        let pages = paths.filter(|path| path.starts_with("docs/") && path.contains(".md"));
-        let missing = pages.filter(|page| !root().join(page).exists());
-        findings.extend(missing.map(|page| format!("{file} names {page}, which does not exist")));
+    for (file, text) in shipped.chain(files(&["tests", "benches"], ".rs")) {
+        for path in paths_in(&text) {
+            let from_root = path.trim_start_matches(['.', '/']);
+            let is_relative_link = file.starts_with("docs/") && path.contains(".md");
+            if (from_root.starts_with("docs/") || is_relative_link)
+                && !resolves(&root().join("README.md"), from_root)
+                && !resolves(&root().join(&file), path)
+            {
+                findings.push(format!("{file} names {path}, which does not exist"));
+            }
+        }
     }
     assert_none(findings);
 }

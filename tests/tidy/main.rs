@@ -10,4 +10,5 @@ mod links;
 mod page_lengths;
 mod platform;
 mod recipes;
+mod reference;
 mod sources;

@@ -1,7 +1,10 @@
 //! `/openapi.json` against the router. `.ci/schemathesis` checks the schemas against a real node.
+//!
+//! Also generates the table of routes in `docs/reference/http-api.md`.
 
 use std::collections::BTreeSet;
 
+use raftkv_test_support::manual::check_table;
 use serde_json::Value;
 
 use crate::http_support::{Server, request};
@@ -43,4 +46,21 @@ async fn every_reference_resolves() {
     for pointer in references.iter().map(|rest| rest.split('"').next().unwrap()) {
         assert!(api.pointer(pointer).is_some(), "{pointer}");
     }
+}
+
+#[tokio::test]
+async fn route_table_is_up_to_date() {
+    let api = get_json(&Server::start().await, "/openapi.json").await;
+    let tags = api["tags"].as_array().unwrap();
+    let mut routes = BTreeSet::new();
+    for (path, item) in api["paths"].as_object().unwrap() {
+        for (method, operation) in item.as_object().unwrap() {
+            let group = tags.iter().position(|tag| tag["name"] == operation["tags"][0]);
+            routes.insert((group, path, method, operation["summary"].as_str().unwrap()));
+        }
+    }
+    let rows = routes.into_iter().map(|(_, path, method, summary)| {
+        vec![format!("`{} {path}`", method.to_uppercase()), summary.to_owned()]
+    });
+    check_table("http-api.md", "routes", &["Route", "Purpose", "Details"], rows.collect());
 }

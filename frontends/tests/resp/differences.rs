@@ -8,11 +8,11 @@
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 
 use raftkv_frontends::resp::differences::{Differences, Remark, all as differences};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Spec, all};
+use raftkv_test_support::manual::check_section;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::redis::{CURRENT, Redis};
 
@@ -173,15 +173,5 @@ fn generate() -> String {
 
 #[test]
 fn compatibility_page_is_up_to_date() {
-    const MARK: &str = "<!-- commands -->\n";
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/commands.md");
-    let page = std::fs::read_to_string(&path).unwrap();
-    let parts: Vec<&str> = page.split(MARK).collect();
-    let [before, current, after] = parts[..] else { panic!("{path:?} needs {MARK:?} twice") };
-    let generated = generate();
-    if std::env::var_os("UPDATE_DOCS").is_some() {
-        std::fs::write(path, [before, MARK, &generated, MARK, after].concat()).unwrap();
-    } else {
-        assert!(current == generated, "{path:?} is out of date; rerun with UPDATE_DOCS=1");
-    }
+    check_section("commands.md", "commands", |_| generate());
 }

@@ -30,7 +30,7 @@ pub fn run(args: &ManArgs, program: Command) -> anyhow::Result<()> {
 
 fn write_pages(command: &Command, last_sections: &str, out: &Path) -> anyhow::Result<()> {
     let source = concat!("raftkv ", env!("CARGO_PKG_VERSION"));
-    // The pointer from -h to --help would leave an empty section.
+    // The pointer from -h to --help does not apply here, and roff would reflow the examples.
     let shown = command.clone().after_help(None::<&str>).after_long_help(None::<&str>);
     // An empty date would be left out of the title line, and shift the fields after it.
     let man = Man::new(shown).date("\"\"").source(source).manual("raftkv Manual");

@@ -195,6 +195,7 @@ impl Alarm {
         "disk_hung",
         "disk_overloaded",
         "diverged",
+        "founding_held",
         "leader_unreachable",
         "learner_too_small",
         "log_time_ahead",

@@ -11,6 +11,7 @@ pub mod disk;
 pub mod generators;
 pub mod keyspace;
 pub mod linearizability;
+pub mod manual;
 pub mod parallel;
 pub mod process;
 pub mod random;
