@@ -88,6 +88,8 @@ fn every_example_parses_and_fits_the_help() {
     assert_eq!(EXAMPLES.lines().find(|line| line.len() + 2 > 80), None);
     for example in EXAMPLES.split("\n\n") {
         let (_, line) = example.split_once('\n').unwrap();
+        // A configuration file supplies the required flags.
+        let line = line.replace("--config", "--node-id A --data-dir data --config");
         let words = line.split_whitespace().filter(|it| *it != "\\").take_while(|it| *it != ">");
         if let Err(error) = invocation::definition::<Program>().try_get_matches_from(words) {
             panic!("{line}\n{error}");
