@@ -1,6 +1,6 @@
 //! Lua scripts in a cluster: replication of effects and source text, and runaway scripts.
 
-use raftkv_test_support::process::client::{Value, encode};
+use raftkv_test_support::process::client::{Value, encode, http_get};
 use raftkv_test_support::process::{Cluster, FORWARD};
 
 const RANDOM_WRITES: &str = "
@@ -84,4 +84,18 @@ fn pipelined_scripts_do_not_share_a_timestamp_or_a_reply_limit() {
         }
     }
     cluster.assert_converged();
+}
+
+#[test]
+fn version_that_a_script_reads_is_the_one_that_is_stored() {
+    const WRITE: &str = "redis.call('set', 'k', 1) return redis.call('keyversion', 'k')";
+    let cluster = Cluster::ready(2, &[FORWARD]);
+    assert_eq!(cluster.call(&["KEYVERSION", "k"]), Value::Null);
+    for node in &cluster.nodes {
+        let version = node.resp().call(&["EVAL", WRITE, "0"]).unwrap();
+        assert_eq!(cluster.call(&["KEYVERSION", "k"]), version);
+        let body = http_get(node.http, "/kv/k").unwrap().1;
+        let stored: serde_json::Value = serde_json::from_slice(&body).unwrap();
+        assert_eq!(stored["version"].as_i64().map(Value::Integer), Some(version));
+    }
 }

@@ -67,7 +67,6 @@ const ROUTES: &[Route] = &[
     ("/ui/api/verdict", Needs::Command("info", &[]), || post(handlers::console::verdict)),
     ("/ui/api/commands", Needs::Data, || post(handlers::console::commands)),
     ("/ui/api/keys", Needs::RoutedData, || post(handlers::console_keys::list)),
-    ("/ui/api/version", Needs::RoutedData, || post(handlers::console_keys::version)),
     ("/ui/api/edit", Needs::RoutedData, || post(handlers::console_keys::edit)),
 ];
 

@@ -2,7 +2,7 @@
 
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
-use crate::common::{at_level, script};
+use crate::common::{at_level, required_level, script};
 use crate::keyspace_support::Db;
 
 #[test]
@@ -317,4 +317,18 @@ fn long_errors() {
     assert_eq!(*text, b"ERR Unsupported option \xff"[..]);
     let error = db.run("OBJECT FREQ a");
     assert!(error.starts_with("ERR An LFU maxmemory policy is not selected, access frequency not"));
+}
+
+#[test]
+fn key_version_rises_with_each_write_and_needs_level_eight() {
+    assert_eq!(required_level("KEYVERSION k"), FeatureLevel::V8);
+    let mut db = at_level(FeatureLevel::V8);
+    let [created, written, read, expiring] = ["RPUSH k a", "RPUSH k b", "LLEN k", "EXPIRE k 9"]
+        .map(|line| {
+            db.run(line);
+            db.run("KEYVERSION k").parse::<u64>().unwrap()
+        });
+    assert!(created < written);
+    assert_eq!([read, expiring], [written; 2]);
+    db.script("DEL k -> 1\nKEYVERSION k -> null");
 }

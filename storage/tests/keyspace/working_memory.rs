@@ -18,7 +18,7 @@ const ELEMENTS: usize = 2_000;
 const SMALL_READS: &str = "bitcount bitfield_ro bitpos dbsize digest exists expiretime geodist get \
     getbit getrange hexists hget hlen hstrlen lindex llen memory object pexpiretime pfcount \
     pfselftest pttl randomkey scard sintercard sismember strlen substr touch ttl type xlen zcard \
-    zcount zintercard zlexcount zrank zrevrank zscore ft._list ft.info";
+    zcount zintercard zlexcount zrank zrevrank zscore keyversion ft._list ft.info";
 /// The writes whose temporary data and reply are no larger than their request or one string, or
 /// that check the budget as they run.
 const SMALL_WRITES: &str = "append bitfield bitop blmove blpop brpop brpoplpush bzpopmax \

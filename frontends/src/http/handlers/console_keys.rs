@@ -1,4 +1,4 @@
-//! The routes of the console's key browser: tree listings, versions and conditional edits.
+//! The routes of the console's key browser: tree listings, and conditional edits.
 //!
 //! Keys are too long for a URL, so each request is a JSON body with base64 strings. The response is
 //! one RESP2 reply. Every node serves them as in forward mode.
@@ -14,8 +14,7 @@ use bytes::{Bytes, BytesMut};
 use raftkv_storage::keyspace::acl::Denial;
 use raftkv_storage::keyspace::command::{Batch, WATCHED_KEY_CHANGED, lookup};
 use raftkv_storage::keyspace::http::{self, TreeOptions};
-use raftkv_storage::keyspace::txn::{self, Action, Branch, Step, StepResult};
-use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, watch};
+use raftkv_storage::keyspace::{DbIndex, Reply, watch};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
@@ -64,12 +63,6 @@ struct Listing {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct NamedKey {
-    key: Base64,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
 struct Edit {
     key: Base64,
     version: Option<Base64>,
@@ -96,28 +89,7 @@ pub(crate) async fn list(
     options.pattern = &listing.pattern.0;
     options.permitted = permitted;
     let batch = http::list_tree(&listing.prefix.0, &listing.start.0, &options);
-    body::respond(RESP, to_resp(call.execute(&app, &requester, batch).await?), &app.budget)
-}
-
-/// `POST /ui/api/version?db=`: the version of a key of any type, or null if it is missing.
-pub(crate) async fn version(
-    State(app): State<Arc<App>>,
-    Extension(requester): Extension<Requester>,
-    request: Request,
-) -> Result<Response, Failure> {
-    visible_keys(&app, &requester)?;
-    let _permit = app.begin_request()?;
-    let (NamedKey { key: Base64(key) }, call) = Call::receive(&app, request).await?;
-    shards::check_key(&app.backend.services, &key, &call.uri)?;
-    app.require_level(FeatureLevel::V5, "reading a version", &call.uri).await?;
-    let get = Step { action: Action::Get(Branch::Success), key, value: Vec::new() };
-    let reply = call.execute(&app, &requester, txn::batch(&[get])).await?;
-    let reply = match txn::outcome(&reply).and_then(|mut outcome| outcome.results.pop()) {
-        Some(StepResult::Found { version, .. }) => Reply::Integer(version.cast_signed()),
-        Some(_) => Reply::Null,
-        None => reply,
-    };
-    body::respond(RESP, to_resp(reply), &app.budget)
+    body::respond(RESP, call.execute(&app, &requester, batch).await?, &app.budget)
 }
 
 /// `POST /ui/api/edit?db=`: WATCH and EXEC for one key, without a connection.
@@ -136,7 +108,7 @@ pub(crate) async fn edit(
     shards::check_key(&app.backend.services, &edit.key.0, &call.uri)?;
     let batch = edit.into_batch(app.options.max_value_bytes)?;
     let reply = call.execute(&app, &requester, batch).await?;
-    Ok(response::with_type(StatusCode::OK, Body::from(to_resp(reply)), RESP))
+    Ok(response::with_type(StatusCode::OK, Body::from(reply), RESP))
 }
 
 /// Returns the patterns of the keys whose type the user may read. Fails if there are none.
@@ -202,27 +174,24 @@ impl Call {
         Ok((parsed.await?, Self { uri: head.uri, db, _received: received }))
     }
 
-    /// Runs a batch, and returns its first error or else its last reply.
+    /// Runs a batch, and encodes its first error or else its last reply.
     async fn execute(
         &self,
         app: &App,
         requester: &Requester,
         mut batch: Batch,
-    ) -> Result<Reply, Failure> {
+    ) -> Result<Bytes, Failure> {
         batch.set_forwardable();
         let mut replies = app.execute(requester, self.db, batch, &self.uri).await?;
         if let Some(at) = replies.iter().position(|reply| matches!(reply, Reply::Error(_))) {
             replies.truncate(at + 1);
         }
         let reply = replies.pop().ok_or(UNEXPECTED_REPLY)?;
-        Ok(if reply == WATCHED_KEY_CHANGED { Reply::Null } else { reply })
+        let reply = if reply == WATCHED_KEY_CHANGED { Reply::Null } else { reply };
+        let mut encoded = BytesMut::new();
+        encode(reply, Protocol::Resp2, &mut encoded);
+        Ok(encoded.freeze())
     }
-}
-
-fn to_resp(reply: Reply) -> Bytes {
-    let mut encoded = BytesMut::new();
-    encode(reply, Protocol::Resp2, &mut encoded);
-    encoded.freeze()
 }
 
 fn invalid(message: String) -> Failure {

@@ -44,6 +44,12 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
         .key_flags(&["RO"])
         .since("1.0.0")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
+    Spec::read_key(83, "keyversion", 2, keyversion)
+        .only_inspects()
+        .with(&[F::FAST])
+        .key_flags(&["RO"])
+        .since("8.8.0")
+        .gated(|_| FeatureLevel::V8),
     Spec::read_key(67, "type", 2, type_of)
         .only_inspects()
         .with(&[F::FAST])
@@ -173,6 +179,11 @@ fn exists(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 fn type_of(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let item = reader.get(args.at(0));
     Ok(Reply::Simple(item.map_or("none", |item| item.value().type_name())))
+}
+
+/// Returns the index of the log entry that last wrote a key, for use as a fencing token.
+fn keyversion(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    Ok(reader.get(args.at(0)).map_or(Reply::Null, |item| number::reply(item.version())))
 }
 
 fn rename(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

@@ -1,7 +1,7 @@
 // The panel of one key: its name, version, value and TTL.
 
-import { call, callRoute, expectSuccess, pipeline } from "../api.js";
-import { previewName, toBase64 } from "../bytes.js";
+import { call, expectSuccess, pipeline } from "../api.js";
+import { previewName } from "../bytes.js";
 import { StatusLine, button, card, form, html } from "../dom.js";
 import { text } from "../resp.js";
 import { CollectionValue } from "./collection.js";
@@ -45,12 +45,11 @@ export function keyPanel(target, message) {
 
   /**
    * Call it before reading the value, so that the version is never newer than the value shown.
-   * Without the permission for GET, or below feature level 5, no version is shown.
+   * Without the permission for KEYVERSION, or below feature level 8, no version is shown.
    * @returns {Promise<void>}
    */
   async function showVersion() {
-    const request = callRoute(`/ui/api/version?db=${db}`, { key: toBase64(key) });
-    const reply = await request.catch(() => null);
+    const reply = await call(db, ["KEYVERSION", key]).catch(() => null);
     version.textContent = reply?.type === ":" ? `Version ${text(reply)}` : "";
   }
 

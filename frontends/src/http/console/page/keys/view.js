@@ -117,7 +117,9 @@ export class KeysView {
    */
   follow(message) {
     const [target, search] = [linkedKey(), linkParameters().get("search")];
-    if (search !== null && search !== this.#query.value) {
+    if (search !== null) {
+      // Later searches do not change the address, so it must not keep this one.
+      history.replaceState(null, "", "#keys");
       this.#query.value = search;
       void this.#search();
     }
