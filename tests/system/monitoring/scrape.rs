@@ -26,6 +26,7 @@ pub(super) fn run(cluster: &mut Cluster) {
     }
     // The scrape that has the snapshot also has all requests before it.
     prometheus.wait_for("raftkv_snapshots_total{cluster='dev', kind='taken'} > 0");
+    prometheus.wait_for("raftkv_archived_index");
     every_named_metric_exists(&prometheus);
     println!("ok: Prometheus scrapes four nodes, and every dashboard query has data");
 
@@ -40,7 +41,7 @@ pub(super) fn run(cluster: &mut Cluster) {
     println!("ok: the no-leader alert fires without a majority, and clears with one");
 }
 
-/// Starts a node with TLS and scheduled backups, and creates the documented user on it.
+/// Starts a node with TLS, scheduled backups and an archive, and creates the documented user on it.
 fn start_secured(dir: &Path) -> Cluster {
     cli(&["certs", "--out", dir.to_str().unwrap(), "A=localhost"]).unwrap();
     std::fs::write(dir.join("password"), SCRAPE_PASSWORD).unwrap();
@@ -53,6 +54,7 @@ fn start_secured(dir: &Path) -> Cluster {
         node.add_flag(&format!("--{flag}={}", dir.join(name).display()));
     }
     node.add_flag("--backup-interval=1s");
+    node.add_flag(&format!("--archive={}", dir.join("archive").display()));
     node.start();
     let create_user = files::code_block("text").replace("PASSWORD", SCRAPE_PASSWORD);
     let mut redis_cli = Command::new("redis-cli");
