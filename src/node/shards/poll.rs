@@ -70,7 +70,7 @@ impl Distance {
 struct PollResults {
     /// Whether the last poll has shown the owner's leader.
     has_leader: bool,
-    /// Who answered in the last complete round: the highest [`Reached`] of all polled nodes.
+    /// The result of the last complete round: the highest [`Reached`] of all polled nodes.
     reached: Option<Reached>,
 }
 

@@ -18,7 +18,7 @@ pub struct Safety {
     leaders: BTreeMap<Term, NodeId>,
     /// Every entry that some server has applied.
     committed: BTreeMap<Index, Entry>,
-    /// What was committed when a read was asked for.
+    /// The highest committed index at the time when each read began.
     reads: BTreeMap<ReadId, Index>,
     /// If this is set, a violation is recorded here, and does not fail the test.
     pub violations: Option<Vec<Violation>>,

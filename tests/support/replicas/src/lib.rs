@@ -75,7 +75,7 @@ pub struct Cluster {
     pub network: VecDeque<Envelope>,
     pub outcomes: BTreeMap<RequestId, Vec<Outcome>>,
     pub wall_ms: BTreeMap<NodeId, u64>,
-    /// What the clock shows that counts leases.
+    /// The time on the monotonic clock that measures leases.
     pub now_us: u64,
     pub changes: BTreeMap<NodeId, Vec<Change>>,
     /// How many requests were answered away from the loop.
