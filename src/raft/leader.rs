@@ -13,7 +13,7 @@ use crate::replication::preferred_quorum::PreferredQuorum;
 use crate::{Index, NodeId, Options, Progress};
 
 /// Volatile state on a leader. Reinitialized after each election.
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Leader {
     pub(crate) peers: SmallMap<NodeId, Progress>,
     /// See [`Raft::take_lost_peer`](crate::Raft::take_lost_peer).

@@ -138,7 +138,10 @@ pub struct NotLeader {
 }
 
 /// One Raft server: the state of Figure 2, and the effects queued for the next [`Ready`].
-#[derive(Debug)]
+///
+/// It can be cloned and hashed, so that a model checker can explore its states. Never let two
+/// clones send messages to one cluster: they could vote twice in a term.
+#[derive(Clone, Debug, Hash)]
 pub struct Raft {
     id: NodeId,
     options: Options,
@@ -203,7 +206,7 @@ pub struct Raft {
     events: Events,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 enum RoleState {
     Follower {
         leader: Option<NodeId>,

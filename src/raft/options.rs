@@ -2,7 +2,7 @@
 
 /// The settings of a [`Raft`](crate::Raft). Servers of a cluster normally use the same values, but
 /// need not.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Options {
     /// The length of a tick, in microseconds. Only lease grants are not measured in ticks.
     pub tick_us: u64,

@@ -19,7 +19,7 @@ use crate::message::Envelope;
 pub struct ReadId(pub u64);
 
 /// The effects of one turn (event-loop iteration) of the core.
-#[derive(Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Ready {
     /// To be sent at once, in order.
     pub messages: Vec<Envelope>,
@@ -45,7 +45,7 @@ pub struct Ready {
 }
 
 /// State that must be durable before the turn's [`Ready::promises`] are sent.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Write {
     /// A snapshot that replaces the log and the state machine's state; store it before `entries`. A
     /// snapshot received in this turn but not named here is unused, and its file may be deleted.

@@ -137,7 +137,7 @@ impl fmt::Display for EntryId {
 }
 
 /// One entry of the replicated log.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Entry {
     /// Term and index.
     pub id: EntryId,
@@ -146,7 +146,7 @@ pub struct Entry {
 }
 
 /// The content of an entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Payload {
     /// A no-op, which a new leader commits to learn the commit index (§8).
     Noop,
@@ -179,7 +179,7 @@ impl Payload {
 ///
 /// `outgoing` is non-empty only during joint consensus (§6), when every decision needs a majority
 /// of `voters` and a majority of `outgoing`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Configuration {
     /// The cluster id. `None` only until the first leader has chosen it.
     pub cluster: Option<ClusterId>,
@@ -222,7 +222,7 @@ impl Configuration {
 
 /// The term and vote (Figure 2, "persistent state"). They must be durable before any message that
 /// relies on them is sent.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct HardState {
     /// The latest term this server has seen.
     pub term: Term,
@@ -231,7 +231,7 @@ pub struct HardState {
 }
 
 /// The metadata of a snapshot, which covers the log up to `last` (§7).
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct SnapshotMeta {
     /// The last entry that the snapshot covers.
     pub last: EntryId,

@@ -4,7 +4,7 @@
 //! format and must never change. It is not suitable for secrets.
 
 /// A SplitMix64 generator. Every seed is valid.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct SplitMix64(u64);
 
 impl SplitMix64 {

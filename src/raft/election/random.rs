@@ -7,7 +7,7 @@ use std::ops::Range;
 use raftkv_types::random::SplitMix64;
 
 /// The core's only source of randomness.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Random(SplitMix64);
 
 impl Random {
@@ -20,8 +20,12 @@ impl Random {
     }
 
     /// Returns a number in the range. The tiny bias of the remainder does not matter to a timeout.
+    /// A range of one number draws nothing, and so leaves the generator's state unchanged.
     pub(crate) fn within(&mut self, range: &Range<u32>) -> u32 {
         let span = u64::from(range.end - range.start);
+        if span == 1 {
+            return range.start;
+        }
         let offset = u32::try_from(self.next() % span).expect("a remainder is below its divisor");
         range.start + offset
     }

@@ -23,7 +23,7 @@ const FAST_ELECTION_TICKS: u32 = 2;
 const STAGGER_TICKS: u32 = 3;
 
 /// A transfer under way.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(crate) struct Transfer {
     to: NodeId,
     elapsed: u32,

@@ -20,7 +20,7 @@ use crate::Entry;
 const CHUNK: usize = 1024;
 
 /// Entries in order.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Entries {
     /// The first chunk lacks `removed` entries. Otherwise all but the last are full.
     chunks: VecDeque<Vec<Entry>>,

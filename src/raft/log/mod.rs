@@ -26,7 +26,7 @@ use crate::replication::stored::Evicted;
 use crate::{Entry, EntryId, Index, Options, Term};
 
 /// The entries in memory. They follow `base`, the last entry that was compacted or evicted.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Log {
     base: EntryId,
     /// The last of `entries`, or else `base`.

@@ -9,7 +9,7 @@ use raftkv_types::small_map::SmallMap;
 use crate::{Configuration, Index, Log, Payload};
 
 /// Every configuration from the last snapshot on. Never empty: the lowest one is the snapshot's.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Configurations(SmallMap<Index, Configuration>);
 
 impl Configurations {

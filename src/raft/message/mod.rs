@@ -9,7 +9,7 @@ pub mod notation;
 use raftkv_types::{Entry, EntryId, Index, NodeId, SnapshotMeta, Term};
 
 /// A message with its addresses.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Envelope {
     /// The sender.
     pub from: NodeId,
@@ -45,7 +45,7 @@ pub(crate) fn first_round(term: Term) -> Round {
 }
 
 /// A request or response between two servers.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
     /// A candidate asks for a vote (§5.2); with `pre`, a server asks whether it would get one
     /// (thesis §9.6). A pre-vote changes nothing at either end.

@@ -37,7 +37,7 @@ use crate::message::{Message, Round};
 use crate::{Index, NodeId, NotLeader, Raft, ReadId, RoleState, Term};
 
 /// A follower's reads that need a read index from the leader of `term`.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct FollowerReads {
     term: Term,
     /// Reads that wait for the next request.
@@ -49,7 +49,7 @@ pub(crate) struct FollowerReads {
     elapsed: u32,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 struct SentRequest {
     nonce: u64,
     reads: Vec<ReadId>,
@@ -58,10 +58,10 @@ struct SentRequest {
 }
 
 /// The ReadIndex requests that a leader has not answered yet, oldest first.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct ReadIndexRequests(Vec<ReceivedRequest>);
 
-#[derive(Debug)]
+#[derive(Clone, Debug, Hash)]
 struct ReceivedRequest {
     follower: NodeId,
     nonce: u64,

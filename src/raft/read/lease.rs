@@ -53,7 +53,7 @@ const ROUNDS_MAX: usize = 2 * IN_FLIGHT_MAX;
 const GRANT_US_MAX: u64 = 60_000_000;
 
 /// The lease grants that a leader holds.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Lease {
     /// When the latest rounds were sent.
     sent: VecDeque<(Round, u64)>,

@@ -38,7 +38,7 @@ use crate::{EntryId, NodeId, NotLeader, Raft, ReadId, RoleState};
 pub(crate) const IN_FLIGHT_MAX: usize = 256;
 
 /// A leader's pending reads and ReadIndex rounds. The caller must bound the number of reads.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Reads {
     /// The last round that was begun.
     pub(crate) round: Round,

@@ -35,7 +35,7 @@ pub(crate) fn is_probe(term: Term, last: EntryId) -> bool {
 const GRACE_TIMEOUTS: u32 = 2;
 
 /// The state of a server that does not know yet whether its cluster is new.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Bootstrap {
     /// Peers that have had an empty log at some time since this server started.
     empty: BTreeSet<NodeId>,
@@ -43,7 +43,7 @@ pub(crate) struct Bootstrap {
 }
 
 /// The caller's conditions for founding a cluster.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Hash)]
 pub struct Founding {
     /// Every other voter must be empty, however long that takes to learn.
     pub needs_all: bool,

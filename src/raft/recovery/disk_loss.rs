@@ -21,7 +21,7 @@ use crate::status::events::Refusal;
 use crate::{EntryId, NodeId, Options, Raft, Term};
 
 /// The state of a recovering server that cannot trust its own term yet.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Fence {
     is_mark_durable: bool,
     /// Peers that have answered, with a term or by abstaining.

@@ -30,7 +30,7 @@ use crate::message::Message;
 use crate::{Entry, EntryId, HardState, Index, NodeId, Raft, RoleState, SnapshotMeta, Term};
 
 /// The persistent state read from disk at start-up. Empty at the first start.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub struct Recovered {
     /// Term and vote.
     pub hard_state: HardState,
@@ -47,7 +47,7 @@ pub struct Recovered {
 }
 
 /// A recovering server's progress in catching up with the leader.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 pub(crate) struct Recovering {
     /// A random id of this recovery attempt, so that responses to an earlier one are ignored.
     nonce: u64,

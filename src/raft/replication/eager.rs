@@ -10,7 +10,7 @@ use raftkv_types::small_map::SmallMap;
 use crate::{Index, NodeId, Raft, RoleState};
 
 /// The eager followers of a leader, each with the highest commit index sent to it.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct EagerFollowers(SmallMap<NodeId, Index>);
 
 impl EagerFollowers {

@@ -25,7 +25,7 @@ use crate::{Index, NodeId, Raft, RoleState};
 const BROADCAST_TICKS_MAX: u32 = 5;
 
 /// The followers to which a leader sends without delay.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct PreferredQuorum {
     /// Empty until a quorum has responded; all followers are then preferred.
     followers: Vec<NodeId>,

@@ -24,7 +24,7 @@ use crate::{Entry, Index, Options, Round};
 const DISK_BYTES_PER_TICK: usize = 128 << 10;
 
 /// The leader's replication state for one follower. Reinitialized after each election.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Progress {
     /// The last index known to be on the follower's disk and equal to ours (Figure 2).
     pub(crate) match_index: Index,
@@ -51,7 +51,7 @@ pub(crate) struct Progress {
     state: State,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 enum State {
     Probe {
         /// The probe in flight. If `None`, one may be sent.
@@ -72,7 +72,7 @@ enum State {
 }
 
 /// An unanswered AppendEntries that tests whether the logs match at `next_index - 1`.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, Hash)]
 struct SentProbe {
     /// Ticks since it was sent.
     ticks: u32,
@@ -81,7 +81,7 @@ struct SentProbe {
 }
 
 /// An AppendEntries that has not been answered.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Hash)]
 struct Inflight {
     last: Index,
     bytes: usize,

@@ -24,7 +24,7 @@ use crate::message::Message;
 use crate::{Entry, EntryId, Index, NodeId, Progress, Raft, RoleState, SnapshotMeta, Term};
 
 /// A request to read entries from the disk. Pass the result to [`Raft::finish_log_read`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct LogRead {
     /// The follower that needs them.
@@ -36,7 +36,7 @@ pub struct LogRead {
 }
 
 /// The terms and sizes of the evicted entries.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub(crate) struct Evicted {
     /// The disk holds all entries above this index.
     floor: Index,

@@ -3,6 +3,7 @@
 //! The core cannot log, so it queues these for its caller. They never affect a decision.
 
 use std::fmt;
+use std::hash::{Hash, Hasher};
 
 use crate::{EntryId, NodeId, Raft, RoleState, Term};
 
@@ -167,10 +168,15 @@ impl fmt::Display for Unfitness {
 }
 
 /// The queued events, and what is needed to explain the next campaign.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Events {
     queue: Vec<ElectionEvent>,
     pub(crate) cause: Cause,
+}
+
+/// Events affect no decision, so servers that differ only in them have the same hash.
+impl Hash for Events {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
 }
 
 impl Events {
