@@ -6,6 +6,7 @@
 //! | Module | Job |
 //! |---|---|
 //! | [`startup`] | Decides whether a starting node serves, founds a cluster, joins one or waits |
+//! | `event_loop` | Schedules ticks, admits writes, and splits the replies to merged batches |
 //! | [`persist`] | Makes Raft's state durable, and recovers it |
 //! | [`router`] | Forwards the requests of a follower's clients to the leader |
 //! | `state_machine` | [`Replica`]: Raft, the keyspace and the pending requests |
@@ -14,6 +15,8 @@
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 
 mod deprecated;
+#[doc(hidden)]
+pub mod event_loop;
 pub mod limits;
 pub mod persist;
 pub mod router;

@@ -31,7 +31,6 @@ mod removal;
 mod scripts;
 mod status;
 mod telemetry;
-mod ticker;
 mod transfer;
 mod workers;
 
@@ -43,6 +42,7 @@ use raftkv_frontends::Routing;
 use raftkv_frontends::backend::NodeStatus;
 use raftkv_frontends::console::{NodeState, Resources};
 use raftkv_raft as raft;
+use raftkv_replica::event_loop::Ticker;
 use raftkv_replica::{Effects, Input, LocalFacts, Replica};
 use raftkv_storage::keyspace::pubsub::Audience;
 use raftkv_storage::snapshot::Received;
@@ -75,8 +75,6 @@ use pipeline::{PipelineContext, RequestPipeline};
 use publisher::Publisher;
 use recorder::Recorder;
 use telemetry::Telemetry;
-pub(crate) use ticker::TICK;
-use ticker::Ticker;
 use transfer::LeadershipTransfer;
 
 /// If the loop wakes this long after its deadline, the process was probably paused.
@@ -125,7 +123,7 @@ pub(crate) struct Driver {
     transfer: LeadershipTransfer,
     monitor: Monitor,
     telemetry: Telemetry,
-    ticker: Ticker,
+    ticker: Ticker<Instant>,
     /// The last iteration's effects, kept to reuse their allocations.
     effects: Option<Box<Effects>>,
     shared: Arc<NodeShared>,
@@ -319,17 +317,16 @@ impl Driver {
             self.transfer.finish();
         }
         self.transfer.follow(self.replica.raft(), self.now);
-        if !self.replica.is_calm() || self.transfer.is_stopping() {
+        if self.transfer.is_stopping() {
             self.ticker.unsettle(self.now);
         }
+        if self.pipeline.needs_ticks() {
+            self.ticker.note_work();
+        }
+        self.ticker.end_iteration(&mut self.replica, self.now);
         if self.ticker.is_steady() != was_steady {
             self.shared.is_steady.send_replace(!was_steady);
         }
-        if self.pipeline.needs_ticks() || self.replica.needs_ticks() {
-            self.ticker.note_work();
-        }
-        self.replica.set_quiet(self.ticker.is_quiet());
-        self.ticker.plan(|| self.replica.raft().idle_ticks());
         Ok(())
     }
 

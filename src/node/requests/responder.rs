@@ -3,9 +3,9 @@
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
-use raftkv_frontends::Error;
 use raftkv_frontends::backend::SlotSender;
 use raftkv_replica::Outcome;
+use raftkv_replica::event_loop::MergedOutcome;
 use raftkv_replica::router::JobId;
 use raftkv_storage::keyspace::command::Position;
 use tokio::sync::{mpsc, oneshot};
@@ -34,7 +34,7 @@ impl Responder {
     /// As [`Responder::send`], but leaves it to `wake` to wake the owners of slots.
     pub(crate) fn send_with(
         self,
-        mut outcome: Outcome,
+        outcome: Outcome,
         mut wake: impl FnMut(Option<ThreadIndex>, Waker),
     ) {
         let recipients = match self {
@@ -42,20 +42,9 @@ impl Responder {
             Self::Client(client) => return drop(client.send(outcome)),
             Self::Job(job, router) => return drop(router.send((*job, outcome))),
         };
-        let (now, is_merged) = (Instant::now(), recipients.len() > 1);
-        match outcome.as_mut().ok().filter(|_| is_merged) {
-            Some(replies) if replies.len() == recipients.len() => replies.reverse(),
-            // The number of replies is wrong. They may come from a faulty peer, so do not panic.
-            Some(_) => outcome = Err(Error::Unknown),
-            None => {}
-        }
+        let (now, mut outcome) = (Instant::now(), MergedOutcome::new(outcome, recipients.len()));
         for (slot, thread) in recipients {
-            let own = match &mut outcome {
-                Ok(replies) if is_merged => Ok(vec![replies.pop().expect("they were counted")]),
-                Ok(replies) => Ok(std::mem::take(replies)),
-                Err(error) => Err(error.clone()),
-            };
-            if let Some(waker) = slot.send(own, now) {
+            if let Some(waker) = slot.send(outcome.take_next(), now) {
                 wake(thread, waker);
             }
         }

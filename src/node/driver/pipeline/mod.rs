@@ -10,8 +10,8 @@
 //! first, so a follower sends one packet per batch. On the leader, forwarded requests share batches
 //! with all others. After group commit, a request that needs much working memory waits for it.
 
-mod admission;
 mod blocked;
+mod capacity;
 mod followers;
 mod forwarding;
 mod memory_queue;
@@ -25,6 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::Error;
+use raftkv_replica::event_loop::{Admission, Capacity};
 use raftkv_replica::{Effects, Replica};
 use raftkv_storage::types::NodeId;
 use raftkv_transport::forward;
@@ -36,7 +37,7 @@ use crate::disk::snapshots::Snapshots;
 use crate::requests::group_commit::BatchId;
 use crate::requests::request::{BlockingRequest, Control, Request};
 use crate::shared::NodeShared;
-use admission::{Admission, Capacity, check_blocking_write};
+use capacity::{check_blocking_write, disk_capacity};
 use followers::FollowerProgress;
 pub(crate) use forwarding::Forwarding;
 use memory_queue::MemoryQueue;
@@ -58,7 +59,11 @@ pub(super) struct PipelineContext<'a> {
 
 impl PipelineContext<'_> {
     fn capacity(&self) -> Capacity {
-        Capacity::of(self.replica, self.disk, self.snapshots)
+        Capacity::of(self.replica, || self.disk_capacity())
+    }
+
+    fn disk_capacity(&self) -> Capacity {
+        disk_capacity(self.replica, self.disk, self.snapshots)
     }
 }
 
@@ -69,7 +74,7 @@ pub(super) struct RequestPipeline {
     replies: Replies,
     forwarding: Forwarding,
     memory: MemoryQueue,
-    admission: Admission,
+    admission: Admission<Submission, Instant>,
     pending: PendingRequests,
     followers: FollowerProgress,
     /// A reused buffer for the batch that is due.
@@ -127,7 +132,7 @@ impl RequestPipeline {
 
     pub(super) fn tick(&mut self, request_timeout: Duration, context: &mut PipelineContext<'_>) {
         self.admission.observe(context.capacity(), context.now);
-        self.admission.report_disk(context);
+        self.admission.report_disk(context.disk_capacity(), context.replica, context.now);
         let data_bytes = context.replica.keyspace().used_memory();
         self.shared.working_memory.set_limit(self.shared.limits.working_memory_bytes(data_bytes));
         self.memory.expire(context.now, request_timeout);
@@ -168,7 +173,7 @@ impl RequestPipeline {
 
     fn retry_postponed(&mut self, context: &mut PipelineContext<'_>) {
         self.admission.observe(context.capacity(), context.now);
-        self.admission.report_disk(context);
+        self.admission.report_disk(context.disk_capacity(), context.replica, context.now);
         for _ in 0..RETRIES_MAX {
             match self.admission.retry(context.capacity(), context.now) {
                 ControlFlow::Continue(Some(write)) => {

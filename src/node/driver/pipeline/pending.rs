@@ -4,6 +4,7 @@
 
 use raftkv_frontends::{Error, Unavailable};
 use raftkv_raft::Role;
+use raftkv_replica::event_loop::QueuedWrite;
 use raftkv_replica::router::JobId;
 use raftkv_replica::{OffloadedReads, Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::command::{Batch, Position};
@@ -29,9 +30,13 @@ pub(super) struct Submission {
     pub(super) batch_id: BatchId,
 }
 
-impl Submission {
-    pub(super) fn reject(self, reason: Unavailable) {
+impl QueuedWrite for Submission {
+    fn reject(self, reason: Unavailable) {
         self.reply.send(Err(Error::Unavailable(reason)));
+    }
+
+    fn is_abandoned(&self) -> bool {
+        self.reply.is_closed()
     }
 }
 

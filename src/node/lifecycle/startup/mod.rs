@@ -15,6 +15,7 @@ use anyhow::{Context, bail};
 use raftkv_config::{Config, ReadMode};
 use raftkv_frontends::Cluster;
 use raftkv_raft::{Options, Replayed};
+use raftkv_replica::event_loop::TICK;
 use raftkv_replica::persist::{self, Writer};
 use raftkv_replica::router::Router;
 use raftkv_replica::startup::shards::Data;
@@ -33,7 +34,7 @@ use crate::disk::Disk;
 use crate::disk::markers::{self, MarkerState};
 use crate::disk::snapshots::Snapshots;
 use crate::driver::{
-    ClusterView, Driver, Durability, Forwarding, Members, Monitor, NamedPeers, Peers, Sources, TICK,
+    ClusterView, Driver, Durability, Forwarding, Members, Monitor, NamedPeers, Peers, Sources,
 };
 use crate::peers::address_book::AddressBook;
 use crate::peers::advertise;

@@ -6,10 +6,11 @@
 
 use std::time::Duration;
 
-use tokio::time::Instant;
+use super::time::Time;
+use crate::state_machine::Replica;
 
 /// The unit of Raft's timeouts.
-pub(crate) const TICK: Duration = Duration::from_millis(10);
+pub const TICK: Duration = Duration::from_millis(10);
 /// How long a node must be healthy to become steady: long enough for its peers to poll it.
 const SETTLING_TIME: Duration = Duration::from_millis(500);
 /// The interval of a steady node's housekeeping, and its longest sleep.
@@ -20,19 +21,19 @@ const BUSY_TICKS: u32 = 3;
 const QUIET_TICKS: u32 = 30;
 
 #[derive(Debug)]
-pub(super) struct Ticker {
-    next: Instant,
+pub struct Ticker<T> {
+    next: T,
     /// The length of the planned sleep, in ticks.
     planned: u32,
     /// The ticks since the last work.
     idle_ticks: u32,
-    housekeeping_at: Instant,
-    unsettled_at: Instant,
+    housekeeping_at: T,
+    unsettled_at: T,
     is_steady: bool,
 }
 
-impl Ticker {
-    pub(super) fn new(now: Instant) -> Self {
+impl<T: Time> Ticker<T> {
+    pub fn new(now: T) -> Self {
         let (next, housekeeping_at, unsettled_at) = (now, now, now);
         Self {
             next,
@@ -44,38 +45,49 @@ impl Ticker {
         }
     }
 
-    pub(super) fn is_steady(&self) -> bool {
+    pub fn is_steady(&self) -> bool {
         self.is_steady
     }
 
-    pub(super) fn unsettle(&mut self, now: Instant) {
+    pub fn unsettle(&mut self, now: T) {
         (self.unsettled_at, self.is_steady) = (now, false);
     }
 
-    pub(super) fn note_work(&mut self) {
+    pub fn note_work(&mut self) {
         self.idle_ticks = 0;
     }
 
-    pub(super) fn is_busy(&self) -> bool {
+    pub fn is_busy(&self) -> bool {
         !self.is_steady || self.idle_ticks < BUSY_TICKS
     }
 
-    pub(super) fn is_quiet(&self) -> bool {
+    pub fn is_quiet(&self) -> bool {
         self.is_steady && self.idle_ticks >= QUIET_TICKS
     }
 
-    /// Plans the next sleep, after an iteration.
-    pub(super) fn plan(&mut self, idle_ticks: impl FnOnce() -> u32) {
+    /// Sets the replica's heartbeat rate and plans the next sleep, after an iteration.
+    pub fn end_iteration(&mut self, replica: &mut Replica, now: T) {
+        if !replica.is_calm() {
+            self.unsettle(now);
+        }
+        if replica.needs_ticks() {
+            self.note_work();
+        }
+        replica.set_quiet(self.is_quiet());
+        self.plan(|| replica.raft().idle_ticks());
+    }
+
+    fn plan(&mut self, idle_ticks: impl FnOnce() -> u32) {
         self.planned = if self.is_busy() { 1 } else { idle_ticks().clamp(1, HOUSEKEEPING_TICKS) };
     }
 
-    pub(super) fn wake_at(&self) -> Instant {
+    pub fn wake_at(&self) -> T {
         if self.planned == 1 { self.next } else { self.next + TICK * (self.planned - 1) }
     }
 
     /// Takes the elapsed ticks, but no more than were planned. A paused process has missed messages
     /// as well as ticks, and replaying the ticks would start an election at once.
-    pub(super) fn take_ticks(&mut self, now: Instant) -> u32 {
+    pub fn take_ticks(&mut self, now: T) -> u32 {
         let mut ticks = 0;
         while self.next <= now && ticks < self.planned {
             (self.next, ticks) = (self.next + TICK, ticks + 1);
@@ -91,7 +103,7 @@ impl Ticker {
     }
 
     /// Returns whether the ticks that were just taken include housekeeping.
-    pub(super) fn take_housekeeping(&mut self, now: Instant) -> bool {
+    pub fn take_housekeeping(&mut self, now: T) -> bool {
         let is_due = !self.is_steady || self.next >= self.housekeeping_at;
         if is_due {
             self.housekeeping_at = self.next + TICK * HOUSEKEEPING_TICKS;
@@ -105,8 +117,8 @@ impl Ticker {
 mod tests {
     use super::*;
 
-    fn steady() -> (Ticker, Instant) {
-        let start = Instant::now();
+    fn steady() -> (Ticker<Duration>, Duration) {
+        let start = Duration::ZERO;
         let (mut ticker, now) = (Ticker::new(start), start + SETTLING_TIME);
         assert_eq!(ticker.take_ticks(now), 1);
         assert!(ticker.take_housekeeping(now) && ticker.is_steady());

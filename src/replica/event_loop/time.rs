@@ -1,0 +1,9 @@
+//! Points in time, on a real or a simulated clock.
+
+use std::ops::{Add, Sub};
+use std::time::Duration;
+
+/// A reading of the caller's monotonic clock.
+pub trait Time: Copy + Ord + Add<Duration, Output = Self> + Sub<Output = Duration> {}
+
+impl<T: Copy + Ord + Add<Duration, Output = T> + Sub<Output = Duration>> Time for T {}
