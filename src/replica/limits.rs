@@ -31,6 +31,7 @@ pub struct Limits {
     /// Present if the value limit is automatic: the one that all voters can apply.
     agreed_value_bytes: Option<u32>,
     entries_on_loop: usize,
+    forwarding_entries: u32,
     flags: LimitFlags,
 }
 
@@ -74,6 +75,7 @@ impl Limits {
             request_bytes: value_bytes as usize + REQUEST_SLACK_BYTES,
             agreed_value_bytes: None,
             entries_on_loop: 16 << 10,
+            forwarding_entries: u32::MAX,
             flags: LimitFlags::default(),
         }
     }
@@ -130,6 +132,17 @@ impl Limits {
     #[must_use]
     pub fn with_entries_on_loop(self, entries_on_loop: usize) -> Self {
         Self { entries_on_loop, ..self }
+    }
+
+    /// Caps the entries of each table that a node keeps for forwarded requests.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_forwarding_entries(self, forwarding_entries: u32) -> Self {
+        Self { forwarding_entries, ..self }
+    }
+
+    pub(crate) fn forwarding_entries(self) -> usize {
+        self.forwarding_entries as usize
     }
 
     /// Returns how many collection elements a request may visit on the event loop: about two

@@ -57,7 +57,7 @@ use raftkv_types::small_map::SmallMap;
 
 use crate::limits::Limits;
 use crate::state_machine::{Outcome, Replica, RequestId};
-use receiver::Receiver;
+use receiver::{JOB_OVERHEAD_BYTES, Receiver};
 use request::{Command, Destination, Request};
 use sender::Sender;
 use upstream::Route;
@@ -80,6 +80,8 @@ pub struct Router {
     /// The output of all parts but the sender.
     output: VecDeque<Output>,
     limits: Limits,
+    /// The limit on the bytes of one follower's jobs.
+    job_bytes_share: usize,
     timeout_ms: u64,
     tick_us: u64,
     ticks: u64,
@@ -95,11 +97,13 @@ impl Router {
     #[must_use]
     pub fn new(session: u64, replica: &Replica, limits: Limits) -> Self {
         Self {
-            sender: Sender::new(session),
+            sender: Sender::new(session, limits.forwarding_entries()),
             receivers: SmallMap::new(),
             watch: ProgressWatch::default(),
             output: VecDeque::new(),
             limits,
+            job_bytes_share: (4 * limits.waiting_bytes())
+                .min(limits.forwarding_entries().saturating_mul(JOB_OVERHEAD_BYTES)),
             timeout_ms: DEFAULT_TIMEOUT_MS,
             tick_us: replica.raft().options().tick_us,
             ticks: 0,
@@ -289,7 +293,7 @@ impl Router {
     ) {
         // Limit the bytes of forwarded jobs. One follower's share covers all the reads and writes
         // that it may have in flight, and one retry of each. All followers together get two shares.
-        let share = 4 * self.limits.waiting_bytes();
+        let share = self.job_bytes_share;
         let all: usize = self.receivers.values().map(|receiver| receiver.job_bytes).sum();
         let receiver = self.receivers.get_or_insert_with(from, || Receiver::new(from, self.limits));
         receiver.job_bytes_max = share.min((2 * share).saturating_sub(all - receiver.job_bytes));

@@ -3,6 +3,7 @@
 //! A request's *predecessor* is the same client's previous request. A request is sent only after
 //! its predecessor, to the same node, or once the predecessor has ended. The leader refuses a write
 //! whose predecessor it has not logged. Retries and failures extend to a request's successors.
+//! After a retry of a write, the successors are sent one at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,11 +19,16 @@ pub(super) struct Order {
     /// Pairs of an unfinished request and a successor. A merged batch may have several.
     pairs: BTreeSet<(RequestId, RequestId)>,
     failures: BTreeMap<RequestId, Error>,
+    failures_max: usize,
     /// The highest request whose failure was dropped from `failures`.
     forgotten: Option<RequestId>,
 }
 
 impl Order {
+    pub(super) fn new(entries_max: usize) -> Self {
+        Self { failures_max: FAILURES_MAX.min(entries_max), ..Self::default() }
+    }
+
     pub(super) fn add(&mut self, predecessor: RequestId, id: RequestId) {
         self.pairs.insert((predecessor, id));
     }
@@ -40,7 +46,7 @@ impl Order {
 
     pub(super) fn note_failure(&mut self, id: RequestId, error: Error) {
         self.failures.insert(id, error);
-        if self.failures.len() > FAILURES_MAX {
+        if self.failures.len() > self.failures_max {
             self.forgotten = self.forgotten.max(self.failures.pop_first().map(|(id, _)| id));
         }
     }

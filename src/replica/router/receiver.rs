@@ -21,7 +21,7 @@ use crate::limits::Limits;
 use crate::state_machine::{Outcome, Replica};
 
 /// Added to the size of each job, so that the limit on bytes also bounds their number.
-const JOB_OVERHEAD_BYTES: usize = 512;
+pub(super) const JOB_OVERHEAD_BYTES: usize = 512;
 
 /// Returns the size limit of the replies to one forwarded batch.
 pub fn reply_bytes_max(limits: Limits) -> usize {
@@ -145,14 +145,18 @@ impl Receiver {
         if self.jobs.contains_key(&job) {
             return false;
         }
-        if let Some(id) = dedup_id.filter(|id| replica.keyspace().cluster().may_have_forgotten(*id))
-        {
-            if id.attempt > 0 {
+        if let Some(id) = dedup_id {
+            let is_forgotten = replica.keyspace().cluster().may_have_forgotten(id);
+            if id.attempt > 0 && is_forgotten {
                 self.complete(job, 0, Err(Error::Unknown), output);
                 return false;
             }
-            // The request may have been delayed while another leader executed its retry.
-            if self.opened_in != replica.raft().term() {
+            // A first attempt may have been delayed while another leader executed its retry. An
+            // unapplied entry may drop that retry's record, and only retries are checked at apply.
+            if id.attempt == 0
+                && self.opened_in != replica.raft().term()
+                && (is_forgotten || predates_term(id, replica))
+            {
                 self.close(replica, output);
                 return false;
             }
@@ -225,6 +229,11 @@ impl Receiver {
         self.progress = None;
         replica.set_eager(self.peer, false);
     }
+}
+
+/// Returns whether an earlier leader than this node may have logged an attempt at a request.
+fn predates_term(id: DedupId, replica: &Replica) -> bool {
+    replica.inherited_index().is_some_and(|index| id.sequence < DedupId::sequences_at(index).start)
 }
 
 /// Replaces the large replies that exceed a budget. Replies share stored values, but sending copies

@@ -104,6 +104,12 @@ impl Request {
         matches!(&self.command, Command::Batch(batch) if batch.predecessor().is_some())
     }
 
+    /// Returns whether a successor may be sent to `target` now. A logged retry may still be refused
+    /// at apply, if its deduplication record may have been dropped, so its successors wait for it.
+    pub(super) fn may_be_followed(&self, target: Destination) -> bool {
+        self.in_flight == Some(target) && (self.attempt == 0 || self.dedup_id.is_none())
+    }
+
     /// Sets or clears the logged request that the next attempt names as its predecessor.
     pub(super) fn follow(&mut self, logged: Option<DedupId>) {
         let position = logged.map(Position::Logged);

@@ -44,7 +44,7 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    pub(super) fn new(session: u64) -> Self {
+    pub(super) fn new(session: u64, entries_max: usize) -> Self {
         Self {
             upstream: Upstream::new(session),
             output: VecDeque::new(),
@@ -53,8 +53,8 @@ impl Sender {
             queued: BTreeSet::new(),
             backing_off: BTreeMap::new(),
             held: HeldReplies::default(),
-            slots: Slots::new(session),
-            order: Order::default(),
+            slots: Slots::new(session, entries_max),
+            order: Order::new(entries_max),
             now_ms: 0,
         }
     }
@@ -270,7 +270,7 @@ impl Sender {
                 let level = level.max(replica.keyspace().cluster().level);
                 while let Some(id) = self.queued.pop_first() {
                     let Request { predecessor, dedup_id, is_in_doubt, .. } = self.requests[&id];
-                    if predecessor.is_some_and(|it| self.requests[&it].in_flight != Some(target)) {
+                    if predecessor.is_some_and(|it| !self.requests[&it].may_be_followed(target)) {
                         continue;
                     }
                     // If the dedup record is gone, an older release would run the write twice.

@@ -25,13 +25,10 @@ pub(super) struct Slots {
 }
 
 impl Slots {
-    pub(super) fn new(session: u64) -> Self {
-        Self {
-            session,
-            sequence: 0,
-            writes: Pool { freed: Vec::new(), unused: 0..=FIRST_BLOCKING_SLOT - 1 },
-            blocking: Pool { freed: Vec::new(), unused: FIRST_BLOCKING_SLOT..=u16::MAX },
-        }
+    pub(super) fn new(session: u64, entries_max: usize) -> Self {
+        let last = entries_max.clamp(1, FIRST_BLOCKING_SLOT.into()) as u16 - 1;
+        let pool = |first| Pool { freed: Vec::new(), unused: first..=first + last };
+        Self { session, sequence: 0, writes: pool(0), blocking: pool(FIRST_BLOCKING_SLOT) }
     }
 
     /// Returns the ID of a new request, or `None` if its pool is exhausted.
@@ -63,7 +60,7 @@ mod tests {
 
     #[test]
     fn sequence_number_never_names_an_uncommitted_index() {
-        let (mut slots, sequences) = (Slots::new(1), DedupId::sequences_at(5));
+        let (mut slots, sequences) = (Slots::new(1, 1), DedupId::sequences_at(5));
         let mut last = (0, 0);
         for _ in sequences.start..=sequences.end {
             let id = slots.acquire(false, 5).unwrap();

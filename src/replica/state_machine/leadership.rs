@@ -52,10 +52,10 @@ impl Leadership {
         }
     }
 
-    pub(super) fn note_logged(&mut self, id: DedupId) {
+    pub(super) fn note_logged(&mut self, id: DedupId, entries_max: usize) {
         /// The map is cleared at this size, which only makes some pipelined requests retry.
         const SLOTS_MAX: usize = 1 << 16;
-        if self.forwarded.len() == SLOTS_MAX {
+        if self.forwarded.len() == SLOTS_MAX.min(entries_max) {
             self.forwarded.clear();
         }
         let sequence = self.forwarded.entry((id.session, id.slot)).or_default();

@@ -503,6 +503,14 @@ impl Replica {
         self.control.monitor.transfer_leadership(&mut self.common.raft)
     }
 
+    /// Returns the last index that precedes this term's entries, if this node leads or campaigns.
+    pub(crate) fn inherited_index(&self) -> Option<Index> {
+        let Common { raft, leadership, .. } = &self.common;
+        let known = leadership.as_ref().filter(|it| it.term == raft.term());
+        (raft.role() != Role::Follower)
+            .then(|| known.map_or(raft.last().index, |it| it.inherited_index))
+    }
+
     /// Records the leader that this node's forwarding stream cannot reach, if any.
     pub(crate) fn set_undialable_leader(&mut self, leader: Option<NodeId>) {
         self.control.monitor.set_undialable_leader(leader);

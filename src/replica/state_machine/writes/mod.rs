@@ -125,7 +125,9 @@ impl Writes {
         let (dedup_id, is_small) = (batch.dedup_id(), !batch.holds_memory());
         let is_appended = self.append(request, batch, served, cx);
         match (cx.leadership.as_mut().filter(|_| is_appended), dedup_id) {
-            (Some(leadership), Some(id)) => leadership.note_logged(id),
+            (Some(leadership), Some(id)) => {
+                leadership.note_logged(id, cx.limits.forwarding_entries())
+            }
             (Some(_), None) if is_small => report_write_position(request, cx),
             _ => {}
         }

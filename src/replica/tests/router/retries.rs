@@ -31,6 +31,27 @@ fn write_in_new_sessions(cluster: &mut Routed, at: NodeId, sessions: std::ops::R
     }
 }
 
+/// Returns an attempt at the first write of a session.
+fn write_of(session: u64, attempt: u32, commands: &str) -> ToLeader {
+    ToLeader::Execute {
+        tag: Tag { request: RequestId(1), attempt },
+        dedup_id: Some(DedupId { session, slot: 0, sequence: 1, attempt }),
+        batch: batch(commands).into(),
+    }
+}
+
+/// Delivers a frame on a link that the sender's router does not know.
+fn send_frame(
+    cluster: &mut Routed,
+    (from, to): (NodeId, NodeId),
+    sequence: u64,
+    message: ToLeader,
+) {
+    let (node, frame) = (cluster.node(to), Frame { link: 500, sequence, message });
+    node.router.handle_from_follower(from, frame, &mut node.replica);
+    cluster.settle();
+}
+
 #[test]
 fn retry_is_unknown_once_its_session_is_dropped() {
     for (level, sessions, expected) in [
@@ -72,17 +93,58 @@ fn leader_executes_no_retry_or_delayed_attempt_that_it_cannot_recognise() {
         }
         cluster.settle();
     };
-    let increment = |attempt| ToLeader::Execute {
-        tag: Tag { request: RequestId(1), attempt },
-        dedup_id: Some(DedupId { session: 77, slot: 0, sequence: 1, attempt }),
-        batch: batch("INCR n").into(),
-    };
+    let increment = |attempt| write_of(77, attempt, "INCR n");
     send(&mut cluster, 500, 0, ToLeader::Ping { is_eager: false, wants_progress: false });
     write_in_new_sessions(&mut cluster, old, 1..40);
     cluster.fail_over();
     send(&mut cluster, 500, 1, increment(0));
     send(&mut cluster, 501, 0, increment(1));
     assert_eq!(cluster.run(old, "INCR n"), integer(1));
+}
+
+#[test]
+fn successor_does_not_run_if_the_retry_of_its_predecessor_is_refused_at_apply() {
+    let (mut cluster, [leader, follower, other]) = Routed::at_level(FeatureLevel::V8);
+    assert_eq!(cluster.run(follower, "INCR n"), integer(1));
+    cluster.tick(20);
+    cluster.drops_requests = true;
+    let (first, position) = cluster.follow(follower, None, "INCR first");
+    write_in_new_sessions(&mut cluster, leader, 1..128);
+    cluster.tick(20);
+    cluster.follow(follower, position, "INCR second");
+    // The entry that drops the follower's session is unapplied when the retries arrive.
+    cluster.lagging.extend([follower, other]);
+    send_frame(&mut cluster, (other, leader), 0, write_of(78, 0, "INCR other"));
+    cluster.drops_requests = false;
+    cluster.tick(15);
+    cluster.lagging.clear();
+    cluster.tick(50);
+    assert_eq!(cluster.replies[&first], Err(Error::Unknown));
+    assert_eq!(cluster.run(leader, "EXISTS first second"), integer(0));
+}
+
+#[test]
+fn delayed_attempt_does_not_run_if_an_unapplied_entry_drops_the_record_of_its_retry() {
+    let (mut cluster, [old, followers @ ..]) = Routed::at_level(FeatureLevel::V8);
+    for to in followers {
+        send_frame(
+            &mut cluster,
+            (old, to),
+            0,
+            ToLeader::Ping { is_eager: false, wants_progress: false },
+        );
+    }
+    send_frame(&mut cluster, (followers[0], old), 0, write_of(77, 1, "INCR n"));
+    write_in_new_sessions(&mut cluster, old, 1..128);
+    cluster.fail_over();
+    let leader = cluster.node(old).replica.raft().leader().unwrap();
+    cluster.lagging.insert(leader);
+    let other = followers.into_iter().find(|id| *id != leader).unwrap();
+    send_frame(&mut cluster, (other, leader), 0, write_of(78, 0, "INCR other"));
+    send_frame(&mut cluster, (old, leader), 1, write_of(77, 0, "INCR n"));
+    cluster.lagging.clear();
+    cluster.tick(30);
+    assert_eq!(cluster.run(leader, "INCR n"), integer(2));
 }
 
 #[test]
