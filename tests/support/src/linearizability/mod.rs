@@ -18,6 +18,7 @@ mod demand;
 mod explain;
 mod model;
 mod search;
+mod shortcuts;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -242,6 +243,8 @@ impl History {
                     let violation = Violation::explain(self, key, items);
                     return Err(Failure::Violation(Box::new(violation)));
                 }
+                Verdict::Undecided
+                    if Search::finds_likely_order(&items, self.clock, self.steps_max) => {}
                 Verdict::Undecided => undecided.push((key, items.len(), steps)),
             }
         }

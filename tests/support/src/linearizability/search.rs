@@ -18,6 +18,7 @@ use raftkv_storage::random::SplitMix64;
 
 use super::demand::{Chain, Demands, Help};
 use super::model::{Clock, Model, Moment, State};
+use super::shortcuts::Shortcuts;
 use super::{Condition, Op, OpId, Reply};
 
 /// When something happened: by the clock, and among equals in the order of recording.
@@ -167,6 +168,7 @@ pub struct Search<'a> {
     /// Whether there is ever a deadline.
     is_timed: bool,
     demands: Demands<'a>,
+    shortcuts: Option<Shortcuts>,
     /// The operations that are taken, as a fingerprint.
     set: u128,
     nodes: Vec<Node>,
@@ -191,8 +193,23 @@ impl<'a> Search<'a> {
         clock: Clock,
         steps_max: u64,
     ) -> (Verdict, u64) {
+        let mut search = Self::new(items, clock, None);
+        let start = search.model.start(start);
+        (search.search(start, steps_max), search.steps)
+    }
+
+    /// Returns whether an incomplete search finds an order, for a key that starts absent.
+    pub fn finds_likely_order(items: &'a [Item<'a>], clock: Clock, steps_max: u64) -> bool {
+        [1, 2, 3, 5, usize::MAX].into_iter().any(|chain_max| {
+            let mut search = Self::new(items, clock, Some(Shortcuts::new(items, chain_max)));
+            matches!(search.search(None, steps_max), Verdict::Linearizable)
+        })
+    }
+
+    fn new(items: &'a [Item<'a>], clock: Clock, shortcuts: Option<Shortcuts>) -> Self {
         let is_timed = items.iter().any(is_timed);
-        let mut search = Self {
+        Self {
+            shortcuts,
             items,
             model: Model::new(clock),
             timeline: Timeline::new(items),
@@ -211,9 +228,13 @@ impl<'a> Search<'a> {
             next: Vec::new(),
             without: Vec::new(),
             before: Vec::new(),
-        };
-        let start = search.model.start(start);
-        (search.search(start, steps_max), search.steps)
+        }
+    }
+
+    /// Returns an operation's part in the fingerprint of the taken operations.
+    fn fingerprint(&self, place: usize) -> u128 {
+        let is_ignored = self.shortcuts.as_ref().is_some_and(|it| it.is_unobserved[place]);
+        if is_ignored { 0 } else { of_place(place) }
     }
 
     fn search(&mut self, start: State, steps_max: u64) -> Verdict {
@@ -246,7 +267,7 @@ impl<'a> Search<'a> {
         let moment = node.moment.at(item, 0).after(item);
         let guess =
             item.done.is_none().then_some(Guess { place, state: node.state, moment: node.moment });
-        let set = self.set ^ of_place(place);
+        let set = self.set ^ self.fingerprint(place);
         let free = mix_state(set, state);
         let bound = match guess {
             None => free,
@@ -266,7 +287,7 @@ impl<'a> Search<'a> {
         let moves = self.moves.len();
         self.nodes.push(Node { place, state, moment, guess, moves, has_guesses: false });
         let mut candidates = std::mem::take(&mut self.candidates);
-        let until = self.timeline.candidates(&mut candidates);
+        let until = self.find_candidates(&mut candidates);
         // The one called first is tried first, so it goes onto the stack last.
         for place in candidates.iter().rev() {
             if self.add_moves(*place, until) {
@@ -274,6 +295,15 @@ impl<'a> Search<'a> {
             }
         }
         self.candidates = candidates;
+    }
+
+    /// Lists the answered operations that may come next, and returns the first return to come.
+    fn find_candidates(&self, places: &mut Vec<usize>) -> Event {
+        let until = self.timeline.candidates(places);
+        if let Some(shortcuts) = &self.shortcuts {
+            places.retain(|place| !shortcuts.is_pipelined[*place] || self.taken[place - 1]);
+        }
+        until
     }
 
     /// Goes back to before the operation that was taken last.
@@ -286,14 +316,18 @@ impl<'a> Search<'a> {
         if node.place != NONE {
             self.timeline.put_back(node.place);
             self.taken[node.place] = false;
-            self.set ^= of_place(node.place);
+            self.set ^= self.fingerprint(node.place);
         }
     }
 
     /// Adds the operations of unknown outcome that may come next.
     fn add_guesses(&mut self) {
+        let chain = self.nodes.iter().rev().map_while(|node| node.guess);
+        if self.shortcuts.as_ref().is_some_and(|it| chain.count() >= it.chain_max) {
+            return;
+        }
         let mut candidates = std::mem::take(&mut self.candidates);
-        let until = self.timeline.candidates(&mut candidates);
+        let until = self.find_candidates(&mut candidates);
         let first = self.moves.len();
         for at in 0..self.unknown.len() {
             let (place, same) = self.unknown[at];

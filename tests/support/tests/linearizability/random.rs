@@ -272,6 +272,8 @@ fn small_histories_agree_with_all_orders() {
             let is_right = exhaustive(items, &mut Model::new(CLOCK), 0, None, start);
             let found = matches!(verdict, Verdict::Linearizable);
             assert_eq!(found, is_right, "SEED={seed}: {items:#?}");
+            let is_accepted = !is_right && Search::finds_likely_order(items, CLOCK, u64::MAX);
+            assert!(!is_accepted, "SEED={seed}: a shortcut accepts a wrong history: {items:#?}");
             assert!(is_wrong || is_right, "SEED={seed}: the store is right: {items:#?}");
             if is_right { right += 1 } else { wrong += 1 }
         }
