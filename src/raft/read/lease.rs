@@ -123,7 +123,8 @@ impl Raft {
             if sent.back().is_some_and(|(last, _)| *last == leader.reads.round) {
                 leader.reads.round += 1;
             }
-            sent.extend(self.now_us.map(|now| (leader.reads.round, now)));
+            // An unknown send time counts as the earliest, so that the round is not used again.
+            sent.push_back((leader.reads.round, self.now_us.unwrap_or(0)));
             if sent.len() > ROUNDS_MAX {
                 sent.pop_front();
             }

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The role of a server: those of Figure 4, plus pre-candidate (thesis §9.6).
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
     /// Answers leaders and candidates.
     Follower,

@@ -7,3 +7,4 @@ mod course;
 mod paper;
 mod random;
 mod scenarios;
+mod script;

@@ -254,7 +254,7 @@ fn s5_3_majority_commits() {
     cluster.isolate(id("n3"));
     cluster.stabilize();
     assert_eq!(status(&cluster, "n1").commit, entry.index);
-    assert_eq!(cluster.node(id("n1")).state, ["x"]);
+    assert_eq!(cluster.states[&id("n1")], ["x"]);
 }
 
 /// §5.3: a follower applies what the leader has committed, but no more than it holds.
@@ -360,7 +360,7 @@ fn s7_install_snapshot() {
     cluster.restart(id("n3"));
     cluster.run(40);
     assert!(cluster.trace.iter().any(|line| line.starts_with("n3 installs snapshot")));
-    assert_eq!(cluster.node(id("n3")).state, ["a", "b", "c", "d"]);
+    assert_eq!(cluster.states[&id("n3")], ["a", "b", "c", "d"]);
     assert_eq!(status(&cluster, "n1").peers[&id("n3")].state, ProgressState::Replicate);
 }
 

@@ -1,5 +1,6 @@
 //! Randomised Raft test. Under network, disk and clock faults, the safety properties of Figure 3
-//! hold and no read is stale. Once the faults stop, the cluster makes progress again.
+//! and the causal rules hold, and no read is stale. Once the faults stop, the cluster makes
+//! progress again.
 //!
 //! A failure prints its seed. `SEED=17 cargo test --test raft random` replays one seed with a full
 //! trace; `SEEDS=10000` sets the number of seeds.
@@ -89,6 +90,7 @@ impl Run {
             ..Options::default()
         };
         let mut cluster = Cluster::new(configuration, options, seed);
+        cluster.check_rules();
         cluster.sync_at_once = !faults.slow_disks;
         cluster.traced = std::env::var("SEED").is_ok();
         Self { random, faults, cluster, nodes, slow: None, proposed: 0, asked: 0, answered: 0 }
@@ -226,10 +228,10 @@ impl Run {
         assert!(served, "progress: the read is served");
         // A leader completes a joint configuration, which removes the outgoing voter.
         for node in &self.cluster.raft(leaders[0]).configuration().members() {
-            let state = &self.cluster.node(*node).state;
+            let state = &self.cluster.states[node];
             assert_eq!(state.last().map(String::as_str), Some("last"), "progress: {node} follows");
         }
-        self.answered = self.cluster.node(leaders[0]).state.len();
+        self.answered = self.cluster.states[&leaders[0]].len();
     }
 }
 

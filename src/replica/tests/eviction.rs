@@ -35,7 +35,7 @@ fn leader_keeps_only_the_entries_that_a_member_lacks() {
 
         cluster.restart(id(absent));
         cluster.run(100);
-        assert_eq!(cluster.node(id(absent)).state.len(), 2 * ENTRIES);
+        assert_eq!(cluster.states[&id(absent)].len(), 2 * ENTRIES);
         let leader = cluster.raft(id("n1")).status();
         assert_eq!(leader.snapshot.index, 0, "{absent} caught up from the log");
         assert!(leader.log_bytes < 10 * COMMAND_BYTES);

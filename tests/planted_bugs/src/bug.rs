@@ -1,4 +1,4 @@
-//! Parser for the files in `tests/simulation/bugs` and `tests/system/nemesis/bugs`.
+//! Parser for the `.bug` files of the simulator, the nemesis and the exhaustive search.
 //!
 //! ```text
 //! A node grants every vote request in a term (§5.2: one vote per term).
@@ -9,9 +9,9 @@
 //! + true
 //! ```
 //!
-//! `seed` is a seed that exposes the bug. Each `@` line starts an edit and names a file
-//! and a function. An edit without a function is scaffolding, such as an extra field: it is
-//! compiled in for all bugs and must not change behaviour.
+//! `seed` is a seed that exposes the bug; the search needs none. Each `@` line starts an edit and
+//! names a file and a function. An edit without a function is scaffolding, such as an extra field:
+//! it is compiled in for all bugs and must not change behaviour.
 
 use std::fs;
 use std::path::Path;
@@ -55,9 +55,10 @@ pub(crate) fn load_all(directory: &Path) -> Result<Vec<Bug>> {
 
 impl Bug {
     pub(crate) fn parse(name: &str, text: &str) -> Result<Self> {
-        let (description, rest) = text.split_once("\nseed: ").context("no 'seed: N' line")?;
-        let mut lines = rest.lines().map(str::trim).filter(|line| !line.is_empty());
-        let seed = lines.next().unwrap_or_default().parse().context("the seed is not a number")?;
+        let (head, rest) = text.split_at(text.find("\n@").context("no '@ FILE FUNCTION' line")?);
+        let (description, seed) = head.split_once("\nseed: ").unwrap_or((head, "1"));
+        let lines = rest.lines().map(str::trim).filter(|line| !line.is_empty());
+        let seed = seed.trim().parse().context("the seed is not a number")?;
         let mut edits: Vec<Edit> = Vec::new();
         for line in lines {
             match (line.split_at_checked(1), edits.last_mut()) {
@@ -88,6 +89,7 @@ impl Bug {
     /// Stores another seed in the bug's file.
     pub(crate) fn record_seed(&self, directory: &Path, seed: u64) -> Result<()> {
         let line = |seed: u64| format!("\nseed: {seed}");
+        ensure!(self.text.contains(&line(self.seed)), "{} has no 'seed: N' line", self.name);
         let text = self.text.replacen(&line(self.seed), &line(seed), 1);
         Ok(fs::write(directory.join(format!("{}.bug", self.name)), text)?)
     }
@@ -100,9 +102,9 @@ mod tests {
     #[test]
     fn malformed_file_is_rejected_with_the_reason() {
         for (text, reason) in [
-            ("A bug.\n@ a.rs f\n- x", "no 'seed: N' line"),
-            ("A bug.\nseed: x", "not a number"),
-            ("A bug.\nseed: 1\n- x", "found: - x"),
+            ("A bug.\nseed: 1\n- x", "no '@ FILE FUNCTION' line"),
+            ("A bug.\nseed: x\n@ a.rs f", "not a number"),
+            ("A bug.\nseed: 1\n@ a.rs f\nx", "found: x"),
             ("A bug.\nseed: 1\n@ a.rs\n- x", "no edit names a function"),
             ("A bug.\nseed: 1\n@ a.rs f\n+ x", "no '-' line"),
         ] {

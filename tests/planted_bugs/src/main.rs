@@ -1,4 +1,4 @@
-//! Mutation testing of the simulator and the nemesis: checks that each catches its planted bugs.
+//! Mutation testing that checks that the simulator, the nemesis and the search catch planted bugs.
 
 mod bug;
 mod mutate;
@@ -7,6 +7,7 @@ mod tokens;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
@@ -38,6 +39,9 @@ struct Args {
     /// Check the course's runs without a rule; with UPDATE_GOLDENFILES=1, record them
     #[arg(long, conflicts_with_all = ["quick", "nemesis"])]
     course: bool,
+    /// Run the exhaustive search against the bugs in src/raft; one bug prints its counterexample
+    #[arg(long, conflicts_with_all = ["quick", "nemesis", "course"])]
+    search: bool,
     /// Number of seeds to search when the recorded seed no longer catches a bug
     #[arg(long, default_value_t = 5000, default_value_if("nemesis", "true", "10"))]
     seeds: u64,
@@ -61,8 +65,12 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<()> {
     let root = root().canonicalize()?;
     let suite = if args.nemesis { Suite::Nemesis } else { Suite::Simulator };
-    let all = bug::load_all(&suite.bugs(&root))?;
-    let selected = select(&all, args)?;
+    let mut all = bug::load_all(&suite.bugs(&root))?;
+    if args.search {
+        all.retain(|bug| bug.edits.iter().any(|edit| edit.file.starts_with("src/raft/")));
+        all.extend(bug::load_all(&Suite::Search.bugs(&root))?);
+    }
+    let mut selected = select(&all, args)?;
     if args.list {
         selected.iter().for_each(|bug| println!("{}: {}", bug.name, bug.description));
         return Ok(());
@@ -77,6 +85,11 @@ fn run(args: &Args) -> Result<()> {
     }
     if let [bug] = selected[..] {
         println!("{}", bug.text);
+    }
+    if args.search {
+        let not_found = std::fs::read_to_string(Suite::Search.bugs(&root).join("not_found.txt"))?;
+        selected.retain(|bug| !args.names.is_empty() || not_found.lines().all(|it| it != bug.name));
+        return search(&Runner::build(Suite::Search, &root, files, true)?, &selected);
     }
     eprintln!("building; the first build takes a few minutes");
     let runner = Runner::build(suite, &root, files, !args.quick && !args.nemesis)?;
@@ -95,6 +108,24 @@ fn run(args: &Args) -> Result<()> {
     }
     println!("{caught} of {} bugs were caught", selected.len());
     ensure!(caught == selected.len(), "a planted bug was missed");
+    Ok(())
+}
+
+fn search(runner: &Runner, bugs: &[&Bug]) -> Result<()> {
+    let mut found = 0;
+    for bug in bugs {
+        let (began, name) = (Instant::now(), &bug.name);
+        let Some(scenario) = runner.search(Some(name)).with_context(|| name.clone())? else {
+            println!("{name}: NOT FOUND");
+            continue;
+        };
+        let summary = scenario.lines().next().filter(|_| bugs.len() > 1);
+        println!("{name}: found in {:.1?}\n{}", began.elapsed(), summary.unwrap_or(&scenario));
+        found += 1;
+    }
+    println!("{found} of {} bugs were found", bugs.len());
+    ensure!(found == bugs.len(), "a planted bug was missed");
+    ensure!(runner.search(None)?.is_none(), "the search also fails without a bug");
     Ok(())
 }
 

@@ -23,6 +23,8 @@ pub(crate) enum Suite {
     Nemesis,
     /// The scripts of the Raft course that show what happens without a rule.
     Course,
+    /// The exhaustive search of Raft, with its small bounds.
+    Search,
 }
 
 impl Suite {
@@ -31,6 +33,7 @@ impl Suite {
         root.join(match self {
             Self::Simulator | Self::Course => "tests/simulation/bugs",
             Self::Nemesis => "tests/system/nemesis/bugs",
+            Self::Search => "src/raft/tests/search/bugs",
         })
     }
 }
@@ -67,9 +70,13 @@ impl Runner {
         let version = concat!("\nversion = \"", env!("CARGO_PKG_VERSION"));
         let manifest = fs::read_to_string(root.join("Cargo.toml"))?;
         let mut manifest = manifest.replacen(version, &format!("{version}+bugs"), 1);
-        let mut test = if suite == Suite::Course { "raft" } else { "simulation" };
+        let test = match suite {
+            Suite::Simulator => "simulation",
+            Suite::Nemesis => "system",
+            Suite::Course => "raft",
+            Suite::Search => "search",
+        };
         if suite == Suite::Nemesis {
-            test = "system";
             manifest += &format!("\n[[bin]]\nname = {SERVER:?}\npath = \"src/main.rs\"\n");
             files.insert("src/main.rs".into(), fs::read_to_string(root.join("src/main.rs"))?);
         }
@@ -132,6 +139,21 @@ impl Runner {
         let text = String::from_utf8_lossy(&output.stdout);
         ensure!(text.contains("test result: ok. 1 passed"), "{bug}:{text}");
         Ok(())
+    }
+
+    /// Runs the search with one bug or none, and returns its counterexample as a scenario.
+    pub(crate) fn search(&self, bug: Option<&str>) -> Result<Option<String>> {
+        let mut command = self.command(bug, 1);
+        let output =
+            command.args(["--nocapture", "small_bounds"]).stderr(Stdio::null()).output()?;
+        let text = String::from_utf8_lossy(&output.stdout);
+        let Some(start) = text.find("# Counterexample") else {
+            ensure!(text.contains("ok. 1 passed"), "the search ended with {}", output.status);
+            return Ok(None);
+        };
+        let last = text.rfind("\nVIOLATION").context("the scenario shows no violation")? + 1;
+        let end = last + text[last..].find('\n').unwrap_or_default();
+        Ok(Some(text[start..end].into()))
     }
 
     fn command(&self, bug: Option<&str>, seeds: u64) -> Command {

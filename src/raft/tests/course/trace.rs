@@ -16,7 +16,7 @@ use raftkv_types::{Index, NodeId, Term};
 use serde::Serialize;
 
 use super::vocabulary::Vocabulary;
-use crate::scenarios::{Command, Script};
+use crate::script::{Command, Script};
 
 #[derive(Default)]
 pub(super) struct Scene {

@@ -1,21 +1,23 @@
 //! In-memory Raft storage that loses unsynced writes in a crash.
 
 use raftkv_raft::{Envelope, Recovered, Write};
-use raftkv_types::{EntryId, SnapshotMeta};
+use raftkv_types::{Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
 
 /// What a disk holds, or will hold: everything that is needed to start again.
-#[derive(Clone, Default)]
+#[derive(Clone, Default, Hash)]
 pub struct Image {
     pub recovered: Recovered,
 }
 
 /// One turn's write, and the promises that wait for it.
+#[derive(Clone, Hash)]
 pub struct Pending {
     pub write: Write,
     pub promises: Vec<Envelope>,
 }
 
 /// What survives a crash, and what does not.
+#[derive(Clone, Hash)]
 pub struct Disk {
     pub durable: Image,
     pub pending: Vec<Pending>,
@@ -46,6 +48,35 @@ impl Image {
             }
             None => true,
         }
+    }
+
+    /// Returns whether the entry is in the log, or its index is within the snapshot.
+    pub fn covers(&self, id: EntryId) -> bool {
+        let snapshot = self.recovered.snapshot.as_ref();
+        self.may_have(id) || snapshot.is_some_and(|meta| id.index <= meta.last.index)
+    }
+
+    /// Returns the ID of the entry at an index, from the log's base to its last entry.
+    pub fn id_at(&self, index: Index) -> Option<EntryId> {
+        match index.checked_sub(self.recovered.base.index)? {
+            0 => Some(self.recovered.base),
+            at => self.recovered.entries.get(at as usize - 1).map(|entry| entry.id),
+        }
+    }
+
+    pub fn entries_above(&self, index: Index) -> &[Entry] {
+        let skipped = index.saturating_sub(self.recovered.base.index) as usize;
+        self.recovered.entries.get(skipped..).unwrap_or_default()
+    }
+
+    /// Returns the last configuration in the log or the snapshot, with its index.
+    pub fn configuration(&self) -> Option<(Index, &Configuration)> {
+        let Recovered { entries, snapshot, .. } = &self.recovered;
+        let logged = entries.iter().rev().find_map(|entry| match &entry.payload {
+            Payload::Configuration(configuration) => Some((entry.id.index, configuration)),
+            _ => None,
+        });
+        logged.or(snapshot.as_ref().map(|meta| (meta.last.index, &meta.configuration)))
     }
 
     pub fn write(&mut self, write: &Write) {

@@ -5,22 +5,27 @@
 //! applied commands.
 //!
 //! Every event is recorded in [`Cluster::trace`] and checked against the safety properties of
-//! Figure 3.
+//! Figure 3, and on request against the causal [`rules`].
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 #![allow(missing_docs, reason = "items are public only so that the tests can import them")]
 
 pub mod disk;
+pub mod explore;
+pub mod node;
 pub mod notation;
+pub mod rules;
 pub mod safety;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
-use raftkv_raft::{Envelope, Message, Options, Raft, ReadId, Ready, Recovered, Role};
-use raftkv_types::{Configuration, Entry, EntryId, Index, NodeId, Payload, Term};
+use raftkv_raft::{Envelope, Message, Options, Raft, ReadId, Recovered, Role};
+use raftkv_types::{Configuration, EntryId, NodeId, Term};
+use rustc_hash::FxHashMap;
 
-use disk::{Disk, Image, Pending};
+pub use node::Node;
+use node::{Event, Launch};
+use rules::Rules;
 use safety::Safety;
 
 /// Returns a server's id.
@@ -28,25 +33,16 @@ pub fn id(name: &str) -> NodeId {
     name.parse().expect("invalid node id")
 }
 
-/// One server with its disk. Crashed if there is no `raft`.
-pub struct Node {
-    pub raft: Option<Raft>,
-    pub disk: Disk,
-    /// The log and the rest of the disk as they will be when everything is synced.
-    pub image: Image,
-    /// The state machine: all commands that were applied, and the last index of them.
-    pub state: Vec<String>,
-    pub applied: Index,
-    /// What its clock shows. It goes on with each tick, and by [`Cluster::wait`].
-    now_us: u64,
-    starts: u64,
-}
-
 /// Some servers and what lies between them.
 pub struct Cluster {
     pub nodes: BTreeMap<NodeId, Node>,
-    /// What is on the way, oldest first.
+    /// The state machine of each node: the commands that it has applied.
+    pub states: BTreeMap<NodeId, Vec<String>>,
+    /// The messages in flight, oldest first.
     pub network: Vec<Envelope>,
+    /// Each distinct message with its number, and the next number.
+    pub sent: FxHashMap<Envelope, usize>,
+    sent_count: usize,
     /// One-way links that lose everything.
     pub cut: BTreeSet<(NodeId, NodeId)>,
     pub options: Options,
@@ -56,6 +52,8 @@ pub struct Cluster {
     pub slow_disks: BTreeSet<NodeId>,
     /// The servers that start with [`Raft::with_disk_loss_detection`].
     pub detecting: BTreeSet<NodeId>,
+    /// Whether servers start with [`Raft::with_stored_log`].
+    pub has_stored_log: bool,
     /// What has happened, if anybody wants to read it.
     pub trace: Vec<String>,
     pub traced: bool,
@@ -72,13 +70,17 @@ impl Cluster {
     pub fn new(configuration: Configuration, options: Options, seed: u64) -> Self {
         let mut cluster = Self {
             nodes: BTreeMap::new(),
+            states: BTreeMap::new(),
             network: Vec::new(),
+            sent: FxHashMap::default(),
+            sent_count: 0,
             cut: BTreeSet::new(),
             options,
             configuration,
             sync_at_once: true,
             slow_disks: BTreeSet::new(),
             detecting: BTreeSet::new(),
+            has_stored_log: false,
             trace: Vec::new(),
             traced: true,
             events: 0,
@@ -100,18 +102,9 @@ impl Cluster {
 
     /// Starts a server from a disk with this on it, instead of what it had.
     pub fn recover(&mut self, id: NodeId, recovered: Recovered) {
-        let image = Image::new(recovered);
-        let node = Node {
-            raft: None,
-            disk: Disk { durable: image.clone(), pending: Vec::new() },
-            image,
-            state: Vec::new(),
-            applied: 0,
-            // No two clocks show the same.
-            now_us: self.nodes.len() as u64 * 7_000_000,
-            starts: 0,
-        };
-        self.nodes.insert(id, node);
+        // The clocks of different nodes show different times.
+        let now_us = self.nodes.len() as u64 * 7_000_000;
+        self.nodes.insert(id, Node::new(id, recovered, now_us));
         self.restart(id);
     }
 
@@ -121,176 +114,117 @@ impl Cluster {
         self.restart(id);
     }
 
+    /// Checks the causal rules from now on. Call it before the first election.
+    pub fn check_rules(&mut self) {
+        self.safety.check_rules();
+        let rules = Rules::new(self.configuration.clone());
+        self.nodes.values_mut().for_each(|node| node.rules = Some(rules.clone()));
+    }
+
     pub fn crash(&mut self, id: NodeId) {
-        let node = self.node_mut(id);
-        node.raft = None;
-        node.disk.pending.clear();
-        node.disk.durable.restart();
-        node.image = node.disk.durable.clone();
+        self.act(id, Node::crash);
+    }
+
+    /// Returns how a server is started.
+    pub fn launch(&self, id: NodeId) -> Launch {
+        Launch {
+            options: self.options.clone(),
+            founders: self.configuration.clone(),
+            seed: self.seed,
+            detects_disk_loss: self.detecting.contains(&id),
+            has_stored_log: self.has_stored_log,
+        }
     }
 
     pub fn restart(&mut self, id: NodeId) {
-        self.crash(id);
-        let (options, bootstrap) = (self.options.clone(), self.configuration.clone());
-        let number = self.nodes.keys().take_while(|other| **other < id).count() as u64;
-        let (seed, detects) = (self.seed, self.detecting.contains(&id));
-        let node = self.node_mut(id);
-        node.starts += 1;
-        // Before anything can be promised that a crash must not make forgotten.
-        let recovered = node.disk.durable.start(options.lease_grant_us());
-        let snapshot = recovered.snapshot.as_ref().map(|meta| meta.last).unwrap_or_default();
-        let seed = seed * 10_000 + node.starts * 100 + number;
-        let raft = Raft::new(id, options, bootstrap, recovered, seed);
-        node.raft = Some(if detects { raft.with_disk_loss_detection() } else { raft });
-        node.applied = snapshot.index;
-        let state = self.safety.state_at(snapshot);
-        self.node_mut(id).state = state;
-        self.turn(id);
+        let (launch, position) = (self.launch(id), self.position(id));
+        self.act(id, |node| node.restart(&launch, position));
+    }
+
+    /// Restarts a server without its log. If `is_wiped`, it also loses its term and vote, and no
+    /// message that was sent to it before reaches it any more.
+    pub fn lose_log(&mut self, id: NodeId, is_wiped: bool) {
+        if is_wiped {
+            self.network.retain(|envelope| envelope.to != id);
+            self.sent.retain(|envelope, _| envelope.to != id);
+        }
+        self.act(id, |node| node.lose_log(is_wiped));
+        self.restart(id);
     }
 
     pub fn node(&self, id: NodeId) -> &Node {
         self.nodes.get(&id).expect("the node exists")
     }
 
-    fn node_mut(&mut self, id: NodeId) -> &mut Node {
-        self.nodes.get_mut(&id).expect("the node exists")
+    fn position(&self, id: NodeId) -> usize {
+        self.nodes.keys().take_while(|other| **other < id).count()
     }
 
     /// Returns a server that runs.
     pub fn raft(&self, id: NodeId) -> &Raft {
-        self.node(id).raft.as_ref().expect("the node runs")
+        self.node(id).raft()
     }
 
-    /// Lets a server take in something, if it runs, without ending its turn.
-    pub fn with<T>(&mut self, id: NodeId, event: impl FnOnce(&mut Raft) -> T) -> Option<T> {
-        let node = self.node_mut(id);
-        let raft = node.raft.as_mut()?;
-        let before = (raft.role(), raft.term());
-        let result = event(raft);
-        let after = (raft.role(), raft.term());
-        if before != after {
-            let (role, term) = after;
-            self.note(|| notation::role(id, term, role));
-            if role == Role::Leader {
-                self.safety.elected(id, term, &self.nodes[&id].image);
-            }
+    /// Runs an action on a node, then traces and checks its events and sends its messages.
+    pub fn act<T>(&mut self, id: NodeId, action: impl FnOnce(&mut Node) -> T) -> T {
+        let node = self.nodes.get_mut(&id).expect("the node exists");
+        node.is_slow = !self.sync_at_once || self.slow_disks.contains(&id);
+        let result = action(node);
+        if self.has_stored_log {
+            node.read_log();
         }
-        Some(result)
-    }
-
-    /// Lets a server take in something, and ends its turn.
-    pub fn event<T>(&mut self, id: NodeId, event: impl FnOnce(&mut Raft) -> T) -> Option<T> {
-        let result = self.with(id, event);
-        self.turn(id);
+        let events = std::mem::take(&mut node.events);
+        self.handle(id, &events);
         result
     }
 
-    /// Ends a server's turn: does with its effects what the process around it would.
-    pub fn turn(&mut self, id: NodeId) {
-        let Some(ready) = self.with(id, Raft::ready) else { return };
-        let Ready { messages, write, promises, committed, reads, refused, leased } = ready;
-        messages.into_iter().for_each(|envelope| self.send(envelope));
-        let (role, term) = (self.raft(id).role(), self.raft(id).term());
-        self.safety.writes(id, role, &write, &self.nodes[&id].image);
-        let written = !write.entries.is_empty() || write.snapshot.is_some();
-        self.node_mut(id).image.write(&write);
-        if written {
-            self.safety.log_matching(&self.nodes);
-        }
-        if let Some(meta) = &write.snapshot {
-            let state = self.safety.state_at(meta.last);
-            let node = self.node_mut(id);
-            node.state = state;
-            node.applied = meta.last.index;
-            self.note(|| format!("{id} installs snapshot {}", meta.last));
-        }
-        if !write.is_empty() || !promises.is_empty() {
-            self.node_mut(id).disk.pending.push(Pending { write, promises });
-        }
-        for entry in committed {
-            self.apply(id, &entry);
-        }
-        for read in reads {
-            self.serve(id, term, read, "");
-        }
-        for read in leased {
-            self.serve(id, term, read, " on its lease");
-        }
-        for read in refused {
-            self.note(|| format!("{id}@{term} leaves #{} to the leader", read.0));
-        }
-        let node = self.node(id);
-        let is_fast = self.sync_at_once && !self.slow_disks.contains(&id);
-        if is_fast || node.disk.pending.iter().all(|pending| pending.write.is_empty()) {
-            self.sync(id);
-        }
-    }
-
-    fn serve(&mut self, id: NodeId, term: Term, read: ReadId, how: &str) {
-        let node = &self.nodes[&id];
-        let applied = node.applied;
-        self.safety.read(id, read, applied);
-        self.served.insert(read);
-        let last = node.state.last().cloned().unwrap_or("nothing".to_owned());
-        self.note(|| format!("{id}@{term} reads #{} = {last}{how} (applied {applied})", read.0));
-    }
-
-    /// Lets time pass by a server's clock and nothing else happen to it: its process stands still.
-    pub fn wait(&mut self, id: NodeId, us: u64) {
-        let node = self.node_mut(id);
-        node.now_us += us;
-        let now_us = node.now_us;
-        self.with(id, |raft| raft.set_now(now_us));
-    }
-
-    fn apply(&mut self, id: NodeId, entry: &Entry) {
-        let node = self.nodes.get_mut(&id).expect("the node exists");
-        self.safety.applied(id, entry, node.applied);
-        node.applied = entry.id.index;
-        if let Payload::Command(command) = &entry.payload {
-            node.state.push(String::from_utf8_lossy(command).into_owned());
-        }
-        self.note(|| format!("{id} applies {}", notation::entry(entry)));
-    }
-
-    /// Makes everything durable that a server has written so far, and lets go of what waited for
-    /// it.
-    pub fn sync(&mut self, id: NodeId) {
-        let pending = std::mem::take(&mut self.node_mut(id).disk.pending);
-        let mut own = Vec::new();
-        for Pending { write, promises } in pending {
-            if promises.iter().any(Envelope::is_recovery_mark) {
-                self.node_mut(id).disk.durable.recovered.is_recovering = true;
-                self.note(|| format!("{id} syncs recovering"));
-            }
-            self.node_mut(id).disk.durable.write(&write);
-            if !write.is_empty() {
-                self.note(|| notation::write(id, &write));
-            }
-            let last = write.entries.last().map(|entry| entry.id);
-            if let Some(last) = last.or(write.snapshot.map(|meta| meta.last)) {
-                self.with(id, |raft| raft.persisted(last));
-                own.push(None);
-            }
-            for promise in promises {
-                if promise.to == id {
-                    own.push(Some(promise));
-                } else {
-                    self.send(promise);
+    fn handle(&mut self, id: NodeId, events: &[Event]) {
+        let nodes = Vec::from_iter(self.nodes.values());
+        self.safety.check(self.position(id), events, &nodes, self.sent_count);
+        self.events += events.len();
+        let state = self.states.entry(id).or_default();
+        for event in events {
+            match event {
+                Event::Sent(envelope) => {
+                    self.network.push(envelope.clone());
+                    if !self.sent.contains_key(envelope) {
+                        self.sent.insert(envelope.clone(), self.sent_count);
+                        self.sent_count += 1;
+                    }
                 }
+                Event::Started { snapshot } => *state = self.safety.state_at(*snapshot),
+                Event::Installed(meta) => *state = self.safety.state_at(meta.last),
+                Event::Applied { entry, .. } => state.extend(notation::command(entry)),
+                Event::Served { read, .. } => self.served.extend([*read]),
+                _ => {}
             }
-        }
-        if !own.is_empty() {
-            for envelope in own.into_iter().flatten() {
-                self.with(id, |raft| raft.step(envelope));
+            if self.traced {
+                self.trace.extend(notation::event(id, event, state));
             }
-            self.turn(id);
         }
     }
 
-    fn send(&mut self, envelope: Envelope) {
-        self.note(|| notation::envelope(&envelope));
-        self.network.push(envelope);
+    /// Passes an input to a server, if it runs, without ending its turn.
+    pub fn with<T>(&mut self, id: NodeId, event: impl FnOnce(&mut Raft) -> T) -> Option<T> {
+        self.act(id, |node| node.with(event))
+    }
+
+    /// Passes an input to a server, and ends its turn.
+    pub fn event<T>(&mut self, id: NodeId, event: impl FnOnce(&mut Raft) -> T) -> Option<T> {
+        self.act(id, |node| node.event(event))
+    }
+
+    pub fn turn(&mut self, id: NodeId) {
+        self.act(id, Node::turn);
+    }
+
+    pub fn wait(&mut self, id: NodeId, us: u64) {
+        self.act(id, |node| node.wait(us));
+    }
+
+    /// Makes all writes of a server durable.
+    pub fn sync(&mut self, id: NodeId) {
+        self.act(id, |node| node.sync(usize::MAX));
     }
 
     pub fn note(&mut self, line: impl FnOnce() -> String) {
@@ -318,7 +252,24 @@ impl Cluster {
         if matches!(envelope.message, Message::InstallSnapshot { .. }) {
             self.event(from, |raft| raft.report_snapshot(to, true));
         }
-        self.event(to, |raft| raft.step(envelope));
+        self.receive(envelope);
+    }
+
+    /// Delivers a delayed copy of a message, if one with this number exists. Distinct messages are
+    /// numbered from zero, in the order in which they were first sent.
+    pub fn redeliver(&mut self, number: usize) {
+        let found = self.sent.iter().find(|(_, it)| **it == number);
+        let Some(envelope) = found.map(|(envelope, _)| envelope.clone()) else { return };
+        self.note(|| format!("delayed: {}", notation::envelope(&envelope)));
+        self.receive(envelope);
+    }
+
+    fn receive(&mut self, envelope: Envelope) {
+        if let Some(&number) = self.sent.get(&envelope) {
+            let (from, to) = (self.position(envelope.from), self.position(envelope.to));
+            self.safety.deliver(from, to, envelope.term, number);
+        }
+        self.act(envelope.to, |node| node.receive(envelope));
     }
 
     pub fn drop_at(&mut self, at: usize) {
@@ -345,14 +296,7 @@ impl Cluster {
     }
 
     pub fn tick(&mut self, id: NodeId) {
-        self.wait(id, self.options.tick_us);
-        self.event(id, Raft::tick);
-        let applied = self.node(id).applied;
-        if self.with(id, |raft| drop(raft.trim(applied))).is_some()
-            && self.raft(id).wants_snapshot()
-        {
-            self.snapshot(id);
-        }
+        self.act(id, Node::tick);
     }
 
     /// Lets all servers tick, and delivers everything each time.
@@ -384,8 +328,7 @@ impl Cluster {
         for id in self.nodes.keys().copied().collect::<Vec<_>>() {
             for _ in 0..self.options.election_ticks.start {
                 if follows(self.node(id)) {
-                    self.wait(id, self.options.tick_us);
-                    self.with(id, Raft::tick);
+                    self.act(id, Node::begin_tick);
                 }
             }
             if self.node(id).raft.is_some() && !follows(self.node(id)) {
@@ -402,8 +345,7 @@ impl Cluster {
         for other in self.leaders() {
             // Nobody answers while so much time passes, so it gives up.
             (0..self.options.election_ticks.start).for_each(|_| {
-                self.wait(other, self.options.tick_us);
-                self.with(other, Raft::tick);
+                self.act(other, Node::begin_tick);
             });
             self.turn(other);
         }
@@ -430,30 +372,29 @@ impl Cluster {
     }
 
     pub fn propose(&mut self, id: NodeId, command: &str) -> Option<EntryId> {
-        let command = Bytes::copy_from_slice(command.as_bytes());
-        self.event(id, |raft| raft.propose(command))?.ok()
+        self.act(id, |node| node.propose(command))
+    }
+
+    /// Tells the safety checker that a read is about to arrive at a server.
+    pub fn begin_read(&mut self, id: NodeId, read: u64) {
+        let term = self.node(id).raft.as_ref().map_or(0, Raft::term);
+        self.safety.begin_read(ReadId(read), term, self.sent_count);
     }
 
     pub fn read(&mut self, id: NodeId, read: u64) -> bool {
-        self.safety.asked(ReadId(read));
+        self.begin_read(id, read);
         self.event(id, |raft| raft.read(ReadId(read))).is_some_and(|result| result.is_ok())
     }
 
     /// Reads wherever that is.
     pub fn read_anywhere(&mut self, id: NodeId, read: u64) {
-        self.safety.asked(ReadId(read));
+        self.begin_read(id, read);
         let _ = self.event(id, |raft| raft.read_anywhere(ReadId(read)));
     }
 
     /// Takes a snapshot of everything applied, and cuts the log.
     pub fn snapshot(&mut self, id: NodeId) {
-        let applied = self.node(id).applied;
-        let Some(meta) = self.with(id, |raft| raft.snapshot_meta(applied)) else { return };
-        let node = self.node_mut(id);
-        node.disk.durable.compact(&meta);
-        node.image.compact(&meta);
-        self.note(|| format!("{id} takes snapshot {}", meta.last));
-        self.event(id, |raft| raft.compact(meta.last));
+        self.act(id, Node::snapshot);
     }
 
     /// Cuts a server off, both ways.

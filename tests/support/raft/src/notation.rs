@@ -3,7 +3,8 @@
 use raftkv_raft::{Envelope, ProgressState, Role, Status, Write};
 use raftkv_types::{Configuration, Entry, HardState, NodeId, Payload, Term};
 
-use super::Cluster;
+use crate::Cluster;
+use crate::node::Event;
 
 pub fn envelope(envelope: &Envelope) -> String {
     let Envelope { from, to, term, message } = envelope;
@@ -21,6 +22,34 @@ pub fn entry(entry: &Entry) -> String {
         Payload::Configuration(configuration) => self::configuration(configuration),
     };
     format!("{} {payload}", entry.id)
+}
+
+/// Returns the text of an entry's command, if it has one.
+pub fn command(entry: &Entry) -> Option<String> {
+    let Payload::Command(command) = &entry.payload else { return None };
+    Some(String::from_utf8_lossy(command).into_owned())
+}
+
+/// Returns the line of the trace for an event, if it has one. `state` is the node's state machine.
+pub fn event(id: NodeId, event: &Event, state: &[String]) -> Option<String> {
+    Some(match event {
+        Event::Became(new, term) => role(id, *term, *new),
+        Event::Sent(sent) => envelope(sent),
+        Event::Synced(synced) => write(id, synced),
+        Event::SyncedRecoveryMark => format!("{id} syncs recovering"),
+        Event::Installed(meta) => format!("{id} installs snapshot {}", meta.last),
+        Event::TookSnapshot(meta) => format!("{id} takes snapshot {}", meta.last),
+        Event::Applied { entry: applied, .. } => format!("{id} applies {}", entry(applied)),
+        Event::Served { read, applied, term, is_leased } => {
+            let last = state.last().map_or("nothing", String::as_str);
+            let how = if *is_leased { " on its lease" } else { "" };
+            format!("{id}@{term} reads #{} = {last}{how} (applied {applied})", read.0)
+        }
+        Event::Refused { read, term } => format!("{id}@{term} leaves #{} to the leader", read.0),
+        Event::Started { .. } | Event::Wrote | Event::Lost { .. } | Event::Violated(_) => {
+            return None;
+        }
+    })
 }
 
 /// As [`entry`], but omits a command that only repeats the entry's ID, as those of `recover` do.

@@ -1,30 +1,82 @@
-//! Safety checker: the five properties of Figure 3 and the absence of stale reads, checked on every
-//! event that could violate them.
+//! Safety checker: the properties of Figure 3 and the absence of stale reads, checked on every
+//! event that could violate them. Each node checks Leader Append-Only itself.
 
 use std::collections::BTreeMap;
+use std::hash::{Hash, Hasher};
+use std::rc::Rc;
 
-use raftkv_raft::{ReadId, Role, Write};
-use raftkv_types::{Entry, EntryId, Index, NodeId, Payload, Term};
+use raftkv_raft::{ReadId, Role};
+use raftkv_types::{Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta, Term};
 
-use super::disk::Image;
-use super::{Node, notation};
+use crate::explore::fingerprint;
+use crate::node::{Event, Node};
+use crate::notation;
+use crate::rules::witnesses::Witnesses;
 
 /// The name of a property, and the event that has violated it.
 pub type Violation = (&'static str, String);
 
+/// The leaders and the committed entries so far.
+#[derive(Clone, Default)]
+pub(crate) struct History {
+    leaders: Vec<(Term, NodeId)>,
+    /// Every entry that some server has applied, with the term of the first such server.
+    committed: BTreeMap<Index, (Rc<Entry>, Term)>,
+    /// A hash of both, which is updated with them.
+    digest: u64,
+}
+
+impl Hash for History {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        self.digest.hash(hasher);
+    }
+}
+
+impl History {
+    pub(crate) fn leader(&self, term: Term) -> Option<NodeId> {
+        self.leaders.iter().rfind(|it| it.0 == term).map(|it| it.1)
+    }
+
+    pub(crate) fn last_term(&self) -> Term {
+        self.leaders.iter().map(|it| it.0).max().unwrap_or(0)
+    }
+
+    pub(crate) fn is_committed(&self, id: EntryId) -> bool {
+        self.committed.get(&id.index).is_some_and(|(entry, _)| entry.id == id)
+    }
+
+    /// Returns the last committed configuration.
+    pub(crate) fn members(&self) -> Option<&Configuration> {
+        self.members_at(Index::MAX)
+    }
+
+    fn members_at(&self, index: Index) -> Option<&Configuration> {
+        self.committed.range(..=index).rev().find_map(|(_, (entry, _))| match &entry.payload {
+            Payload::Configuration(configuration) => Some(configuration),
+            _ => None,
+        })
+    }
+}
+
 /// The history of a cluster, against which each new event is checked.
-#[derive(Default)]
+#[derive(Clone, Default, Hash)]
 pub struct Safety {
-    leaders: BTreeMap<Term, NodeId>,
-    /// Every entry that some server has applied.
-    committed: BTreeMap<Index, Entry>,
-    /// The highest committed index at the time when each read began.
-    reads: BTreeMap<ReadId, Index>,
+    /// Shared between clones until one of them changes it.
+    history: Rc<History>,
+    /// Each unanswered read, with the highest committed index at the time when it began.
+    reads: Vec<(ReadId, Index)>,
+    /// Set if the causal rules are checked too.
+    witnesses: Option<Witnesses>,
     /// If this is set, a violation is recorded here, and does not fail the test.
     pub violations: Option<Vec<Violation>>,
 }
 
 impl Safety {
+    /// Also checks the causal rules from now on. They do not hold for forged messages or logs.
+    pub fn check_rules(&mut self) {
+        self.witnesses = Some(Witnesses::default());
+    }
+
     /// Reports a violation.
     pub fn violate(&mut self, property: &'static str, how: String) {
         match &mut self.violations {
@@ -33,88 +85,156 @@ impl Safety {
         }
     }
 
-    /// Election Safety, and Leader Completeness.
-    pub fn elected(&mut self, id: NodeId, term: Term, image: &Image) {
-        let leader = *self.leaders.entry(term).or_insert(id);
-        if leader != id {
-            self.violate("Election Safety", format!("{leader} and {id} both lead term {term}"));
+    /// Checks the events of the node at position `at`. `nodes` has the state after them, and
+    /// `sent_count` distinct messages were sent before them.
+    pub fn check(&mut self, at: usize, events: &[Event], nodes: &[&Node], sent_count: usize) {
+        let node = nodes[at];
+        for event in events {
+            match event {
+                Event::Became(Role::Leader, term) => self.check_election(node, *term),
+                Event::Wrote => self.check_log_matching(at, nodes),
+                Event::Applied { entry, previous, term } => {
+                    self.check_apply(node.id, entry, *previous, *term);
+                }
+                Event::Installed(meta) | Event::TookSnapshot(meta) => {
+                    self.check_snapshot(node.id, meta);
+                }
+                Event::Served { read, applied, .. } => self.check_read(node.id, *read, *applied),
+                Event::Refused { read, .. } => self.reads.retain(|it| it.0 != *read),
+                Event::Violated((property, how)) => self.violate(property, how.clone()),
+                _ => {}
+            }
         }
-        if let Some(lost) = self.committed.values().rfind(|entry| !image.may_have(entry.id)) {
+        if let Some(witnesses) = &mut self.witnesses
+            && let Err((rule, how)) =
+                witnesses.check((at, events), nodes, &self.history, sent_count)
+        {
+            self.violate(rule, how);
+        }
+    }
+
+    /// Election Safety, and Leader Completeness. Delayed votes can elect the leader of a past term,
+    /// which need not have the entries that later terms have committed.
+    fn check_election(&mut self, &Node { id, ref image, .. }: &Node, term: Term) {
+        match self.history.leader(term) {
+            Some(leader) if leader != id => {
+                self.violate("Election Safety", format!("{leader} and {id} both lead term {term}"));
+            }
+            Some(_) => self.violate("Election Safety", format!("{id} leads term {term} again")),
+            None => self.extend_history(fingerprint(&(term, id))).leaders.push((term, id)),
+        }
+        let mut earlier = self.history.committed.values().filter(|it| it.1 <= term);
+        if let Some((lost, _)) = earlier.rfind(|it| !image.may_have(it.0.id)) {
             let how = format!("{id} leads term {term} without the committed entry {}", lost.id);
             self.violate("Leader Completeness", how);
         }
     }
 
-    /// Leader Append-Only.
-    pub fn writes(&mut self, id: NodeId, role: Role, write: &Write, image: &Image) {
-        let Some(first) = write.entries.first() else { return };
-        let leads = role == Role::Leader && write.snapshot.is_none() && write.hard_state.is_none();
-        if leads && first.id.index != image.last().index + 1 {
-            self.violate("Leader Append-Only", format!("{id} overwrites {}", first.id));
-        }
+    /// Returns the history, for the addition of an item with this hash.
+    fn extend_history(&mut self, hash: u64) -> &mut History {
+        let history = Rc::make_mut(&mut self.history);
+        history.digest ^= hash;
+        history
     }
 
-    /// Log Matching, for each pair of servers: below the last entry on which they agree, they agree
-    /// on all.
-    pub fn log_matching(&mut self, nodes: &BTreeMap<NodeId, Node>) {
-        for (a, one) in nodes {
-            for (b, other) in nodes.range(*a..).skip(1) {
-                let (one, other) = (&one.image.recovered, &other.image.recovered);
-                let start = one.base.index.max(other.base.index);
-                let skip = |entries: &[Entry]| entries.partition_point(|e| e.id.index <= start);
-                let ours = one.entries[skip(&one.entries)..].iter();
-                let theirs = other.entries[skip(&other.entries)..].iter();
-                let pairs: Vec<_> = ours.zip(theirs).collect();
-                let agree = pairs.iter().rposition(|(x, y)| x.id == y.id).map_or(0, |at| at + 1);
-                if let Some((entry, _)) = pairs[..agree].iter().find(|(x, y)| x != y) {
-                    let (id, at) = (pairs[agree - 1].0.id, entry.id.index);
-                    let how = format!("{a} and {b} both have entry {id}, but differ at index {at}");
-                    self.violate("Log Matching", how);
-                }
+    /// Log Matching: below the last entry on which two servers agree, they agree on all.
+    fn check_log_matching(&mut self, at: usize, nodes: &[&Node]) {
+        for other in (0..nodes.len()).filter(|other| *other != at) {
+            let (a, b) = (nodes[at.min(other)], nodes[at.max(other)]);
+            let start = a.image.recovered.base.index.max(b.image.recovered.base.index);
+            let pairs = a.image.entries_above(start).iter().zip(b.image.entries_above(start));
+            let Some(last) = pairs.clone().rposition(|(x, y)| x.id == y.id) else { continue };
+            if let Some((entry, _)) = pairs.take(last + 1).find(|(x, y)| x != y) {
+                let (id, at) = (a.image.entries_above(start)[last].id, entry.id.index);
+                let (a, b) = (a.id, b.id);
+                let how = format!("{a} and {b} both have entry {id}, but differ at index {at}");
+                self.violate("Log Matching", how);
             }
         }
     }
 
     /// State Machine Safety: all servers apply the same entries, each once and in order.
-    pub fn applied(&mut self, id: NodeId, entry: &Entry, previous: Index) {
-        let first = self.committed.entry(entry.id.index).or_insert_with(|| entry.clone());
-        let how = if first != entry {
-            format!("where {} was applied before", notation::short_entry(first))
-        } else if entry.id.index != previous + 1 {
-            format!("to a state that has the entries up to index {previous}")
-        } else {
-            return;
+    fn check_apply(&mut self, id: NodeId, entry: &Entry, previous: Index, term: Term) {
+        let index = entry.id.index;
+        let how = match self.history.committed.get(&index) {
+            Some((first, _)) if **first != *entry => {
+                format!("where {} was applied before", notation::short_entry(first))
+            }
+            _ if index != previous + 1 => {
+                format!("to a state that has the entries up to index {previous}")
+            }
+            Some(_) => return,
+            None if self.witnesses.is_some() && self.history.leader(term) != Some(id) => {
+                "before any leader has committed it".to_owned()
+            }
+            None => {
+                let record = (Rc::new(entry.clone()), term);
+                self.extend_history(fingerprint(&record)).committed.insert(index, record);
+                return;
+            }
         };
         let entry = notation::short_entry(entry);
         self.violate("State Machine Safety", format!("{id} applies {entry} {how}"));
     }
 
+    /// A snapshot ends with a committed entry, and has the configuration in force at that entry.
+    fn check_snapshot(&mut self, id: NodeId, SnapshotMeta { last, configuration }: &SnapshotMeta) {
+        let is_true = self.history.is_committed(*last)
+            && self.history.members_at(last.index).is_none_or(|members| members == configuration);
+        if self.witnesses.is_some() && last.index > 0 && !is_true {
+            let how = format!("{id} has a snapshot {last} that differs from the committed log");
+            self.violate("State Machine Safety", how);
+        }
+    }
+
     /// Returns the state that a snapshot contains.
     pub fn state_at(&self, last: EntryId) -> Vec<String> {
-        let applied = self.committed.range(..=last.index).map(|(_, entry)| entry);
-        if let Some(entry) = applied.clone().last().filter(|entry| entry.id.index == last.index) {
+        let applied = self.history.committed.range(..=last.index).map(|(_, (entry, _))| entry);
+        if let Some(entry) = applied.clone().next_back().filter(|it| it.id.index == last.index) {
             assert_eq!(entry.id, last, "State Machine Safety: snapshot contents differ");
         }
-        let commands = applied.filter_map(|entry| match &entry.payload {
-            Payload::Command(command) => Some(String::from_utf8_lossy(command).into_owned()),
-            _ => None,
-        });
-        commands.collect()
+        applied.filter_map(|entry| notation::command(entry)).collect()
     }
 
-    /// Returns the last index that was ever applied.
-    pub fn last_committed(&self) -> Index {
-        self.committed.keys().next_back().copied().unwrap_or(0)
+    /// Returns the last entry that was ever applied.
+    pub fn last_committed(&self) -> EntryId {
+        self.history.committed.values().next_back().map(|it| it.0.id).unwrap_or_default()
     }
 
-    pub fn asked(&mut self, read: ReadId) {
-        self.reads.insert(read, self.last_committed());
+    /// Returns an ID that no unanswered read has.
+    pub fn unused_read(&self) -> ReadId {
+        ReadId(self.reads.iter().map(|(read, _)| read.0).max().unwrap_or(0) + 1)
     }
 
-    /// A read sees everything that was committed before it was asked for.
-    pub fn read(&mut self, id: NodeId, read: ReadId, applied: Index) {
-        let least = self.reads.get(&read).copied().unwrap_or(0);
-        if applied < least {
+    /// Records that a read arrives at a server in `term`, after `sent_count` distinct messages.
+    pub fn begin_read(&mut self, read: ReadId, term: Term, sent_count: usize) {
+        self.reads.push((read, self.last_committed().index));
+        if let Some(witnesses) = &mut self.witnesses {
+            witnesses.begin_read(read, term, sent_count);
+        }
+    }
+
+    /// Records that the distinct message with this number is delivered, between these positions.
+    pub fn deliver(&mut self, from: usize, to: usize, term: Term, number: usize) {
+        if let Some(witnesses) = &mut self.witnesses {
+            witnesses.deliver(from, to, term, number);
+        }
+    }
+
+    /// Returns how many of the pending reads and recoveries began before a message was first sent.
+    pub fn freshness(&self, number: usize) -> usize {
+        self.witnesses.as_ref().map_or(0, |witnesses| witnesses.freshness(number))
+    }
+
+    /// Returns whether the node at this position has lost its log, and not durably recovered.
+    pub fn is_recovering(&self, at: usize) -> bool {
+        self.witnesses.as_ref().is_some_and(|witnesses| witnesses.is_recovering(at))
+    }
+
+    /// A read sees every entry that was committed before the read began.
+    fn check_read(&mut self, id: NodeId, read: ReadId, applied: Index) {
+        let began = self.reads.extract_if(.., |it| it.0 == read).last();
+        if let Some((_, least)) = began.filter(|(_, least)| applied < *least) {
             let how = format!("{id} reads at index {applied}, after entry {least} was committed");
             self.violate("Linearizability", how);
         }

@@ -1,0 +1,135 @@
+//! The searches and their bounds. Each allows only some kinds of steps, because several narrow
+//! searches reach much deeper than one that allows everything.
+
+use Kind::{
+    Change, Delay, FollowerRead, Hints, LoseLog, Loss, Overlap, Read, Restart, SlowDisk, Snapshot,
+    Tick, Transfer, Wipe, Write,
+};
+
+use crate::servers::Input;
+
+/// The election timeout. It is fixed, because the search chooses which server times out.
+pub(crate) const TIMEOUT_TICKS: u32 = 4;
+
+/// A kind of step. Every search also has election timeouts and partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Write,
+    /// A read on a server that believes that it leads.
+    Read,
+    FollowerRead,
+    /// One tick, on which a leader sends heartbeats and a recovering server repeats its requests.
+    Tick,
+    /// A crash, which loses unsynced writes, and a restart.
+    Restart,
+    Snapshot,
+    Transfer,
+    /// Any change of the voters, or the addition or removal of a learner.
+    Change,
+    /// The caller tells a leader that a follower is unreachable, or is eager.
+    Hints,
+    /// A disk stops syncing, syncs one write, or catches up.
+    SlowDisk,
+    /// A server restarts with an empty disk, or with only its term and vote.
+    Wipe,
+    LoseLog,
+    /// A single message is lost, or a partition begins, in the middle of an exchange.
+    Loss,
+    /// Any earlier message is delivered, whether it was lost or delivered before.
+    Delay,
+    /// An action happens in the middle of another action's exchange.
+    Overlap,
+}
+
+pub(crate) struct Search {
+    pub(crate) name: &'static str,
+    /// The arguments of the scenario command `cluster`.
+    pub(crate) cluster: &'static str,
+    pub(crate) kinds: &'static [Kind],
+    /// The greatest total cost of a run in `cargo test`, and in the full tier.
+    pub(crate) bounds: [u8; 2],
+}
+
+const fn search(
+    name: &'static str,
+    cluster: &'static str,
+    bounds: [u8; 2],
+    kinds: &'static [Kind],
+) -> Search {
+    Search { name, cluster, kinds, bounds }
+}
+
+const THREE: &str = "n1 n2 n3";
+const ONE_ENTRY: &str = "n1 n2 n3 append_bytes=1";
+const LEASES: &str = "n1 n2 n3 lease=yes";
+const LEARNER: &str = "n1 n2 learners=n3";
+
+pub(crate) const SEARCHES: &[Search] = &[
+    search("elections", THREE, [4, 5], &[Restart, Transfer, Loss, Delay]),
+    search("logs", ONE_ENTRY, [5, 6], &[Write, Tick]),
+    search("lost-appends", ONE_ENTRY, [4, 5], &[Write, Tick, Restart, Loss]),
+    search("late-appends", THREE, [4, 5], &[Write, Tick, Delay]),
+    search("slow-disks", THREE, [4, 5], &[Write, Restart, SlowDisk]),
+    search("reads", THREE, [4, 5], &[Write, Read, Delay]),
+    search("follower-reads", THREE, [4, 5], &[Write, FollowerRead, Tick, Restart, Delay]),
+    search("leases", LEASES, [3, 4], &[Read, Tick, Restart, Transfer, Delay]),
+    search("snapshots", THREE, [4, 5], &[Write, Tick, Restart, Snapshot, Delay]),
+    search("evictions", "n1 n2 n3 memory=0", [4, 5], &[Write, Tick, Snapshot]),
+    search("members", LEARNER, [3, 4], &[Change, Tick, Restart, Snapshot]),
+    search("member-reads", LEARNER, [3, 4], &[Change, Read, FollowerRead, Loss, Delay]),
+    search("member-leases", "n1 n2 learners=n3 lease=yes", [3, 4], &[Change, Read, Loss]),
+    search("lost-logs", THREE, [4, 5], &[Write, Tick, Restart, LoseLog, Delay]),
+    search("lost-disks", THREE, [4, 5], &[Write, Tick, Restart, FollowerRead, Wipe]),
+    search("late-recovery", THREE, [4, 5], &[Tick, Wipe, Loss, Delay]),
+    search("member-disks", "n1 n2 n3 learners=n4", [2, 3], &[Change, Tick, Wipe]),
+    search("founding", THREE, [4, 6], &[Tick, Wipe, Loss]),
+    search("four", "n1 n2 n3 n4", [3, 4], &[Write, Read, FollowerRead, Loss]),
+    search("five", "n1 n2 n3 n4 n5", [2, 3], &[Write, Read, FollowerRead]),
+    search("five-disks", "n1 n2 n3 n4 n5", [1, 2], &[Write, Tick, Wipe, Loss, Delay]),
+    search(
+        "everything",
+        "n1 n2 n3 front=yes",
+        [2, 3],
+        &[
+            Write,
+            Read,
+            FollowerRead,
+            Tick,
+            Restart,
+            Snapshot,
+            Transfer,
+            Change,
+            Hints,
+            SlowDisk,
+            Wipe,
+            LoseLog,
+            Loss,
+            Delay,
+            Overlap,
+        ],
+    ),
+];
+
+impl Search {
+    pub(crate) fn has(&self, kind: Kind) -> bool {
+        self.kinds.contains(&kind)
+    }
+
+    /// Returns the commands that create the cluster. All its servers are empty.
+    pub(crate) fn setup(&self) -> Vec<String> {
+        let cluster = format!("cluster {} timeout={TIMEOUT_TICKS}", self.cluster);
+        let mut commands = vec![cluster, "check_rules".into(), "store_logs".into()];
+        if self.has(Wipe) {
+            // The first tick lets the founders see that all of them are empty.
+            commands.extend(["detect_disk_loss all".into(), "(tick all)".into()]);
+        }
+        commands
+    }
+
+    /// Returns the settings that the caller of `Raft` must make after each restart.
+    pub(crate) fn settings(&self) -> impl Iterator<Item = Input> + use<> {
+        let founders = self.has(Wipe).then_some(Input::NeedAllFounders);
+        let members = (self.has(Wipe) && self.has(Change)).then_some(Input::Reconfigured);
+        founders.into_iter().chain(members)
+    }
+}

@@ -1,0 +1,99 @@
+//! Exhaustive search of the real `Raft`, within bounds (`docs/internals/testing.md`).
+//!
+//! ```text
+//! cargo test --test search -- --nocapture                        the small bounds
+//! cargo test --test search -- --nocapture --ignored              the large bounds
+//! SEARCH=reads BOUND=7 cargo test --test search -- --nocapture   one search, with another bound
+//! ```
+
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
+
+mod bounds;
+mod model;
+mod report;
+#[path = "../script.rs"]
+mod script;
+mod servers;
+mod steps;
+mod walks;
+
+use std::str::FromStr;
+use std::sync::{Mutex, OnceLock};
+use std::time::Instant;
+use std::{env, thread};
+
+use raftkv_test_raft::explore::{Counterexample, Explored, explore};
+
+use bounds::{SEARCHES, Search};
+use model::{RaftModel, World};
+
+/// Each thread needs up to a gigabyte.
+const THREADS_MAX: usize = 4;
+
+fn number<T: FromStr>(variable: &str) -> Option<T> {
+    let parsed = env::var(variable).ok()?.parse();
+    Some(parsed.unwrap_or_else(|_| panic!("{variable} must be a number")))
+}
+
+/// Returns the search that `SEARCH` names, or all searches.
+fn selected() -> Vec<&'static Search> {
+    let Ok(name) = env::var("SEARCH") else { return SEARCHES.iter().collect() };
+    vec![SEARCHES.iter().find(|it| it.name == name).expect("SEARCH must be a name in bounds.rs")]
+}
+
+fn start(search: &'static Search) -> (RaftModel, World) {
+    RaftModel::new(search, &report::play(&(search.setup().join("\n") + "\n---\n")).1)
+}
+
+/// Runs one search. An error has a summary line, and then the counterexample as a scenario.
+fn run(search: &'static Search, bound: u8) -> Result<Explored, String> {
+    let (mut model, mut world) = start(search);
+    explore(&mut model, &world, bound).map_err(|Counterexample { steps, cost, violation }| {
+        let (scenario, _) = report::play(&report::script(&mut model, &mut world, &steps));
+        let (name, (property, how)) = (search.name, violation);
+        format!("# Counterexample of cost {cost} in `{name}`. {property}: {how}\n{scenario}")
+    })
+}
+
+/// Runs the selected searches with their small (0) or large (1) bounds, until one fails.
+fn run_all(size: usize) {
+    let (selected, bound) = (selected(), number("BOUND"));
+    // Shallower passes come first: they take little time, and find most faults.
+    let passes = [2, 1, 0].into_iter().flat_map(|less| selected.iter().map(move |it| (*it, less)));
+    let (passes, failure) = (Mutex::new(passes), OnceLock::new());
+    let next = || passes.lock().unwrap().next().filter(|_| failure.get().is_none());
+    let work = || {
+        while let Some((search, less)) = next() {
+            let (began, name) = (Instant::now(), search.name);
+            let bound = bound.unwrap_or(search.bounds[size]).saturating_sub(less);
+            match run(search, bound) {
+                Ok(Explored { states, steps }) if less == 0 => println!(
+                    "{name:15} bound {bound:2} {states:9} states {steps:11} steps {:6.1} s",
+                    began.elapsed().as_secs_f64()
+                ),
+                Ok(_) => {}
+                Err(report) => drop(failure.set(report)),
+            }
+        }
+    };
+    thread::scope(|scope| {
+        for _ in 0..thread::available_parallelism().map_or(1, usize::from).min(THREADS_MAX) {
+            thread::Builder::new().stack_size(64 << 20).spawn_scoped(scope, work).unwrap();
+        }
+    });
+    if let Some(report) = failure.get() {
+        println!("\n{report}");
+        panic!("the search found a counterexample; save it in src/raft/tests/scenarios");
+    }
+}
+
+#[test]
+fn no_violation_within_small_bounds() {
+    run_all(0);
+}
+
+#[test]
+#[ignore = "takes minutes; the full tier runs it"]
+fn no_violation_within_large_bounds() {
+    run_all(1);
+}
