@@ -179,7 +179,9 @@ impl Raft {
         let mut answers = Vec::new();
         leader.read_requests.0.retain_mut(|request| {
             let Some(progress) = leader.peers.get(&request.follower) else { return false };
-            if request.round > leader.reads.confirmed_round {
+            if request.round > leader.reads.confirmed_round
+                || progress.fence_index > self.commit_index
+            {
                 return true;
             }
             let index = request.index.get_or_insert(self.commit_index);

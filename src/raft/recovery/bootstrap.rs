@@ -13,6 +13,10 @@
 //! votes of a majority. One of them has acknowledged any committed entry, so it has lost its disk
 //! since. It votes only after it has then seen every other voter empty.
 //!
+//! Even if all logs are empty, the server may have voted or led before it lost its disk, and those
+//! messages may still arrive. So a peer that has a term grants no probe. It reports its empty log
+//! by its own pre-votes, which show its term, and the server casts no vote up to that term.
+//!
 //! Invariant: the server stays in term zero until it has decided. A stored term without the
 //! recovery mark therefore identifies a founder, which keeps its vote even if it has no entry yet.
 
@@ -21,7 +25,7 @@ use std::collections::BTreeSet;
 use crate::membership::quorum::quorum_reached;
 use crate::message::{Envelope, Message};
 use crate::status::events::Refusal;
-use crate::{EntryId, NodeId, Raft, RoleState, Term};
+use crate::{EntryId, NodeId, Raft, Term};
 
 /// The term of a probe: so high that the answer depends on the peer's log, not on its term.
 const PROBE_TERM: Term = Term::MAX;
@@ -39,6 +43,8 @@ const GRACE_TIMEOUTS: u32 = 2;
 pub(crate) struct Bootstrap {
     /// Peers that have had an empty log at some time since this server started.
     empty: BTreeSet<NodeId>,
+    /// The highest term that one of those peers had then.
+    used_term: Term,
     elapsed: u32,
 }
 
@@ -120,7 +126,14 @@ impl Raft {
                 self.begin_recovery();
             }
             Message::RequestVote { pre: true, .. }
-            | Message::RequestVoteResponse { pre: true, granted: true } => self.note_empty(from),
+            | Message::RequestVoteResponse { pre: true, granted: true }
+                if term == PROBE_TERM =>
+            {
+                self.note_empty(from, 0)
+            }
+            Message::RequestVote { pre: true, .. } => self.note_empty(from, term - 1),
+            // This may answer a pre-vote that the server sent with the log that it has lost.
+            Message::RequestVoteResponse { pre: true, granted: true } => {}
             Message::RequestVote { pre: false, .. } if self.awaits_bootstrap() => {
                 self.note_refusal(from, false, Refusal::Bootstrapping);
                 self.abstain(from, false);
@@ -138,16 +151,22 @@ impl Raft {
         false
     }
 
-    fn note_empty(&mut self, peer: NodeId) {
+    fn note_empty(&mut self, peer: NodeId, term: Term) {
         let Some(bootstrap) = &mut self.bootstrap else { return };
         bootstrap.empty.insert(peer);
+        bootstrap.used_term = bootstrap.used_term.max(term);
         self.end_bootstrap();
     }
 
     /// Decides that the cluster is new, if all other voters are empty.
     fn end_bootstrap(&mut self) {
         let (voters, is_held) = (self.other_voters(), self.is_founding_held());
-        self.bootstrap.take_if(|it| !is_held && voters.iter().all(|id| it.empty.contains(id)));
+        let is_new = |it: &mut Bootstrap| !is_held && voters.iter().all(|id| it.empty.contains(id));
+        if let Some(Bootstrap { used_term: term @ 1.., .. }) = self.bootstrap.take_if(is_new) {
+            self.become_follower(term);
+            // A vote for itself, without a campaign, elects nobody and prevents a second vote.
+            self.hard_state.vote = Some(self.id);
+        }
     }
 
     /// Answers a pre-vote from a server in term zero if this server knows of no cluster either: an
@@ -158,13 +177,13 @@ impl Raft {
         if !is_from_empty || !is_empty || self.has_live_leader() {
             return false;
         }
-        // A candidate may be counting a vote that the sender has forgotten.
-        let is_candidate = matches!(self.role, RoleState::Candidate { .. });
+        // A grant would hide this server's term, in which the sender may have voted or led.
+        let has_term = self.term() > 0;
         let waits = self.is_founding_held() || (term != PROBE_TERM && self.awaits_bootstrap());
-        if is_candidate || waits {
+        if has_term || waits {
             if term != PROBE_TERM {
                 let reason =
-                    if is_candidate { Refusal::StaleTerm(term) } else { Refusal::Bootstrapping };
+                    if has_term { Refusal::StaleTerm(term) } else { Refusal::Bootstrapping };
                 self.note_refusal(from, true, reason);
             }
             self.abstain(from, true);

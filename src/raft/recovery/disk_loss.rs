@@ -11,6 +11,11 @@
 //!   server, was still in the leader's term. The server's own configuration may be outdated.
 //! - While the members have never changed, it need not wait: it adopts the highest term of all
 //!   other voters. It asks with a pre-vote for term 1, which every release refuses with its term.
+//!
+//! A forgotten vote can be delayed for longer than any wait. So the leader of five or more voters
+//! answers that request only after it has committed a no-op without this server. A candidate from
+//! before the loss lacks the no-op, and can no longer win. With fewer voters, the quorum that
+//! confirms the term would have to include the candidate itself.
 
 use std::collections::BTreeSet;
 
@@ -24,8 +29,10 @@ use crate::{EntryId, NodeId, Options, Raft, Term};
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct Fence {
     is_mark_durable: bool,
-    /// Peers that have answered, with a term or by abstaining.
+    /// Peers that have told their term.
     answered: BTreeSet<NodeId>,
+    /// The last term whose leader has answered `RequestRecovery`, and so has appended its no-op.
+    announced_term: Term,
     /// The nonce of the ReadIndex request, once it has been sent.
     nonce: Option<u64>,
     elapsed: u32,
@@ -96,10 +103,13 @@ impl Raft {
         match (message, &mut self.fence) {
             (_, Some(fence)) if envelope.is_recovery_mark() => fence.is_mark_durable = true,
             (&Message::RequestVoteResponse { pre: true, granted }, Some(fence)) => {
-                // A grant repeats the term of the request.
-                let term = if granted { 0 } else { term };
-                fence.answered.insert(from);
-                if term > self.term() {
+                // An abstention hides the sender's term, and a grant repeats the term of its
+                // request, which may be from before the loss. Only term zero grants term 1.
+                let shows_term = if granted { term == 1 } else { term > 0 };
+                if shows_term {
+                    fence.answered.insert(from);
+                }
+                if !granted && term > self.term() {
                     self.become_follower(term);
                 }
             }
@@ -129,7 +139,7 @@ impl Raft {
         {
             self.begin_recovery();
         }
-        let Some(fence) = &self.fence else { return false };
+        let Some(fence) = &mut self.fence else { return false };
         match message {
             Message::RequestReadIndexResponse { nonce, .. } if fence.nonce == Some(*nonce) => {
                 self.lift_fence();
@@ -144,7 +154,11 @@ impl Raft {
             Message::InstallSnapshot { .. } => {
                 self.send_response(from, Message::InstallSnapshotResponse { matched: 0 });
             }
-            Message::RequestRecoveryResponse { .. } => {}
+            Message::RequestRecoveryResponse { nonce, .. } => {
+                if self.recovering.is_some_and(|recovering| recovering.nonce == *nonce) {
+                    fence.announced_term = self.hard_state.term;
+                }
+            }
             _ => return false,
         }
         true
@@ -169,6 +183,7 @@ impl Raft {
         }
         if let Some(leader) = leader
             && fence.is_mark_durable
+            && fence.announced_term == self.hard_state.term
             && elapsed >= self.options.election_ticks.end
         {
             let nonce = *fence.nonce.get_or_insert_with(|| self.random.next());

@@ -27,7 +27,9 @@ pub(crate) mod bootstrap;
 pub(crate) mod disk_loss;
 
 use crate::message::Message;
-use crate::{Entry, EntryId, HardState, Index, NodeId, Raft, RoleState, SnapshotMeta, Term};
+use crate::{
+    Entry, EntryId, HardState, Index, NodeId, Payload, Raft, RoleState, SnapshotMeta, Term,
+};
 
 /// The persistent state read from disk at start-up. Empty at the first start.
 #[derive(Clone, Debug, Default, Hash)]
@@ -90,13 +92,20 @@ impl Raft {
     /// Resets a recovering follower's progress, and responds with the index that it must reach.
     pub(crate) fn handle_request_recovery(&mut self, from: NodeId, nonce: u64, reaches: Index) {
         let last = self.log.last().index;
+        let needs_noop = self.configuration().is_voter(from) && self.other_voters().len() >= 4;
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&from) else { return };
         // The request does not count for check-quorum: a fenced follower sends it too.
         if progress.is_new_loss(nonce, reaches) {
             leader.lost_peers.insert(from);
         }
+        let is_first = progress.recovery_nonce != Some(nonce);
         progress.reset_after_loss(nonce, reaches, last);
+        // This entry makes a forgotten vote useless to its candidate (`disk_loss.rs`).
+        if is_first && needs_noop {
+            progress.fence_index = last + 1;
+            self.append(Payload::Noop);
+        }
         self.send(from, Message::RequestRecoveryResponse { nonce, last });
     }
 

@@ -47,7 +47,9 @@ pub(crate) struct Progress {
     /// Whether the follower has rejected an entry that it had acknowledged, and so has lost it.
     lost: bool,
     /// The nonce of the follower's latest `RequestRecovery`.
-    nonce: Option<u64>,
+    pub(crate) recovery_nonce: Option<u64>,
+    /// The no-op that must commit before the follower's ReadIndex requests are answered.
+    pub(crate) fence_index: Index,
     state: State,
 }
 
@@ -128,7 +130,8 @@ impl Progress {
             stored: Vec::new(),
             is_reading: false,
             lost: false,
-            nonce: None,
+            recovery_nonce: None,
+            fence_index: 0,
             state: State::Probe { sent: None },
         }
     }
@@ -164,17 +167,17 @@ impl Progress {
 
     /// Returns whether a recovery request is the first to show that acknowledged entries are gone.
     pub(crate) fn is_new_loss(&self, nonce: u64, reaches: Index) -> bool {
-        self.nonce != Some(nonce) && reaches < self.match_index
+        self.recovery_nonce != Some(nonce) && reaches < self.match_index
     }
 
     /// Resets the progress of a follower that has lost entries, and whose log now ends at
     /// `reaches`. This happens once per nonce, and again if an acknowledgement from before the loss
     /// has arrived since.
     pub(crate) fn reset_after_loss(&mut self, nonce: u64, reaches: Index, last: Index) {
-        if self.nonce == Some(nonce) && self.match_index <= reaches && !self.lost {
+        if self.recovery_nonce == Some(nonce) && self.match_index <= reaches && !self.lost {
             return;
         }
-        (self.nonce, self.lost, self.match_index) = (Some(nonce), false, 0);
+        (self.recovery_nonce, self.lost, self.match_index) = (Some(nonce), false, 0);
         // Let a snapshot transfer continue: it is still useful, and its result will be reported.
         if !matches!(self.state, State::Snapshot { .. }) {
             self.next_index = last + 1;
