@@ -166,7 +166,9 @@ impl Client {
             return Operations { ops: vec![self.http_op(at, now, plan)], http, anywhere };
         }
         let most = if plan.workload == Workload::Mixed { 6 } else { 2 };
-        let count = 1 + self.random.below_u64(most);
+        // Only single commands are merged.
+        let is_single = plan.mechanisms.merge_window.is_some() && self.random.coin();
+        let count = if is_single { 1 } else { 1 + self.random.below_u64(most) };
         let ops = (0..count).map(|_| self.resp_op(at, now, plan)).collect();
         Operations { ops, http, anywhere }
     }
@@ -316,7 +318,8 @@ impl World {
             Some(_) => 0,
             None => client.random.within(&self.plan.think),
         };
-        self.after(think + backoff, Event::Think(at));
+        let ready = now + think + backoff;
+        self.at(if self.chaos { self.plan.send_time(ready) } else { ready }, Event::Think(at));
     }
 
     /// A client does not want to wait any longer, and closes its connection: it will never know.

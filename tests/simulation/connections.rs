@@ -179,9 +179,12 @@ impl Connection {
 
 impl World {
     pub(crate) fn open_connections(&mut self) {
-        if self.plan.focus == Some(Focus::SharedConnections) {
-            (0..OPEN_CONNECTIONS).for_each(|_| self.open_connection());
-        }
+        let count = match self.plan.focus {
+            Some(Focus::SharedConnections) => OPEN_CONNECTIONS,
+            Some(Focus::SmallTables) => 3 * OPEN_CONNECTIONS,
+            _ => 0,
+        };
+        (0..count).for_each(|_| self.open_connection());
     }
 
     fn open_connection(&mut self) {
@@ -216,7 +219,10 @@ impl World {
         let commands = random.pick(if connection.only_reads { &BATCHES[..3] } else { &BATCHES });
         let pause = random.pick(&[MS / 5, MS, 4 * MS, 20 * MS]);
         // The predecessor may end while the batch is on its way to the event loop.
-        let delay = if random.one_in(20) { 50 * MS } else { 0 };
+        // With small tables, the router may by then have forgotten how it ended.
+        let (one_in, late) =
+            if self.small_tables.is_some() { (8, 200 * MS) } else { (20, 50 * MS) };
+        let delay = if random.one_in(one_in) { late } else { 0 };
         let forwards = self.plan.applications.is_some_and(|drawn| drawn.forwards);
         if is_open
             && connection.in_flight.len() < IN_FLIGHT_MAX

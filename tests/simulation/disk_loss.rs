@@ -96,6 +96,7 @@ impl World {
         self.checks.votes.loses_disk(self.names[at], self.checks.elections.last_term());
         self.checks.logs.loses_disk(self.names[at]);
         self.network.forget_messages_to(at);
+        self.held_messages.forget(self.names[at]);
         // A forgotten lease grant is honoured only by a server that restarts in the same read mode.
         let least = if self.plan.leases == Leases::Some { self.plan.election() } else { MS };
         let spread = self.fault_random.pick(&[10 * MS, SECOND]);

@@ -34,6 +34,8 @@ pub(crate) enum Focus {
     Eviction,
     /// A switch of sites is interrupted at every step (`membership/sites.rs`).
     SiteSwitch,
+    /// The tables behind forwarding overflow (`small_tables.rs`).
+    SmallTables,
 }
 
 impl Focus {
@@ -49,6 +51,7 @@ impl Focus {
             _ if seed % 200 == 138 => Some(Self::MinorityReads),
             _ if matches!(seed % 200, 118 | 178) => Some(Self::Eviction),
             _ if seed % 100 == 47 => Some(Self::SiteSwitch),
+            _ if matches!(seed % 100, 29 | 54 | 74 | 79) => Some(Self::SmallTables),
             _ => None,
         }
     }
@@ -68,6 +71,10 @@ impl Focus {
             Self::SharedConnections => (
                 &[F::HandOver, F::IsolateLeader, F::BreakStream],
                 &[F::Drop, F::DeafLeader, F::PauseLeader, F::Kill, F::FullDisk, F::ManySnapshots],
+            ),
+            Self::SmallTables => (
+                &[F::HandOver, F::IsolateNode, F::BreakStream],
+                &[F::Drop, F::IsolateLeader, F::Clog, F::PauseLeader, F::Kill, F::Reorder],
             ),
             Self::HiddenCosts => (&[F::HandOver], &[F::Kill, F::ManySnapshots]),
             Self::Eviction => (
@@ -160,8 +167,26 @@ impl Plan {
             },
             Focus::Eviction => plan.with_eviction(random.coin()),
             Focus::SiteSwitch => plan.with_sites(&mut random),
+            Focus::SmallTables => plan.with_small_tables(),
             Focus::MinorityReads => plan.with_minority_reads(),
             Focus::SharedConnections => plan.with_shared_connections(),
+        }
+    }
+
+    fn with_small_tables(self) -> Self {
+        Self {
+            applications: Some(Applications { forwards: true, scripts_per_mille: 0 }),
+            workload: Workload::Counters,
+            clients: 4,
+            workers: vec![Work::Queues, Work::Retrier],
+            value_bytes: 8,
+            timeout: 15 * SECOND,
+            chaos: 8 * SECOND,
+            fault_gap: 200 * MS..SECOND,
+            // Bursts of entries apply quickly, and do not each cause a snapshot.
+            entries_on_loop: 16 << 10,
+            snapshot_bytes: 50_000,
+            ..self.with_shared_connections()
         }
     }
 

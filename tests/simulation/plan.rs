@@ -11,6 +11,7 @@ use raftkv_test_support::random::Random;
 use crate::applications::Applications;
 use crate::focus::Focus;
 use crate::leases::Leases;
+use crate::mechanisms::Mechanisms;
 use crate::stored_log::StoredLog;
 use crate::workers::Work;
 
@@ -227,6 +228,7 @@ pub(crate) struct Plan {
     /// Whether removed ids join again, and founding needs all founders.
     pub(crate) reuses_ids: bool,
     pub(crate) focus: Option<Focus>,
+    pub(crate) mechanisms: Mechanisms,
     /// The time between two ticks of a server.
     pub(crate) tick: u64,
     pub(crate) options: Options,
@@ -295,7 +297,7 @@ impl Plan {
     pub(crate) fn draw(seed: u64) -> Self {
         let plan = Self::draw_basic(seed);
         let plan = if plan.applications.is_some() { plan.with_failovers() } else { plan };
-        plan.with_membership().with_focus()
+        plan.with_membership().with_focus().with_mechanisms()
     }
 
     fn draw_basic(seed: u64) -> Self {
@@ -304,19 +306,7 @@ impl Plan {
         // The store's own timeouts, shorter ones, and longer ones.
         let (tick, least) =
             random.pick(&[(10, 10), (10, 20), (10, 40), (40, 10), (40, 10), (100, 10)]);
-        let options = Options {
-            tick_us: tick * MS,
-            lease_reads: false,
-            asks_quorum_first: Random::for_part(seed, "front").one_in(2),
-            election_ticks: least..least * 2,
-            heartbeat_ticks: (least / 8).max(1),
-            append_bytes_max: random.pick(&[64, 500, 1 << 20]),
-            inflight_messages_max: random.pick(&[1, 3, 256]),
-            inflight_bytes_max: random.pick(&[200, 4_000, 8 << 20]),
-            trailing_bytes: random.pick(&[0, 300, 3_000, 1 << 20]),
-            catch_up_bytes: Random::for_part(seed, "catch up").pick(&[0, 3_000, 1 << 20]),
-            memory_bytes: Random::for_part(seed, "memory").pick(&[0, 300, 3_000, 1 << 20]),
-        };
+        let options = Self::draw_options(seed, tick, least, &mut random);
         let faults = Self::draw_faults(seed, &mut random);
         let gap = random.pick(&[100 * MS, 500 * MS, 2 * SECOND]);
         let length = random.pick(&[200 * MS, SECOND, 4 * SECOND]);
@@ -338,6 +328,7 @@ impl Plan {
             changes_members: false,
             reuses_ids: false,
             focus: None,
+            mechanisms: Mechanisms::default(),
             tick: tick * MS,
             options,
             leases: Leases::draw(seed),
@@ -370,6 +361,22 @@ impl Plan {
             work: work / 2..work * 2,
             timeout: random.pick(&[300 * MS, SECOND, 8 * SECOND]),
             quiet: random.pick(&[20 * MS, 200 * MS, 2 * SECOND]),
+        }
+    }
+
+    fn draw_options(seed: u64, tick_ms: u64, least: u32, random: &mut Random) -> Options {
+        Options {
+            tick_us: tick_ms * MS,
+            lease_reads: false,
+            asks_quorum_first: Random::for_part(seed, "front").one_in(2),
+            election_ticks: least..least * 2,
+            heartbeat_ticks: (least / 8).max(1),
+            append_bytes_max: random.pick(&[64, 500, 1 << 20]),
+            inflight_messages_max: random.pick(&[1, 3, 256]),
+            inflight_bytes_max: random.pick(&[200, 4_000, 8 << 20]),
+            trailing_bytes: random.pick(&[0, 300, 3_000, 1 << 20]),
+            catch_up_bytes: Random::for_part(seed, "catch up").pick(&[0, 3_000, 1 << 20]),
+            memory_bytes: Random::for_part(seed, "memory").pick(&[0, 300, 3_000, 1 << 20]),
         }
     }
 

@@ -1,8 +1,11 @@
 //! Simulated server process: an event loop around a `Replica`, with the same order of steps as the
 //! real node.
 
+mod admission;
 mod disk;
 mod forwarding;
+mod idle;
+mod merging;
 mod reports;
 mod scripts;
 mod serving;
@@ -10,7 +13,7 @@ mod serving;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use raftkv_raft::{Envelope, Message, Role};
+use raftkv_raft::{Envelope, Message, Role, Write};
 use raftkv_replica::persist::{Job, Queue, Writer};
 use raftkv_replica::{DiskState, Effects, Input, Replica, RequestId, ScriptWork};
 use raftkv_storage::fs::Place;
@@ -26,6 +29,7 @@ use raftkv_storage::wal::Reader;
 use crate::archive::Uploader;
 use crate::check::states::States;
 use crate::check::watchers::NodeFeed;
+use crate::mechanisms::Case;
 use crate::membership::PendingChange;
 use crate::network::is_dialed;
 use crate::plan::{MS, SECOND};
@@ -43,6 +47,9 @@ pub(crate) struct Process {
     pub(crate) replica: Replica,
     reports: reports::Reports,
     forwarding: Option<Forwarding>,
+    idle: Option<idle::Idle>,
+    merging: merging::Merging,
+    throttle: Option<admission::Throttle>,
     subscriber: Option<Subscriber>,
     feed: NodeFeed,
     writer: Writer,
@@ -91,6 +98,9 @@ impl Process {
             replica,
             reports: reports::Reports::default(),
             forwarding: None,
+            idle: None,
+            merging: merging::Merging::default(),
+            throttle: None,
             subscriber: None,
             feed,
             writer,
@@ -122,18 +132,28 @@ impl Process {
     pub(crate) fn is_writing(&self) -> bool {
         self.queue.is_waiting()
     }
+
+    fn is_hung(&self, now: u64) -> bool {
+        self.is_writing && !self.is_full && now - self.writing_since > HUNG
+    }
 }
 
 impl World {
     /// A process begins.
     pub(crate) fn begin(&mut self, at: usize) {
+        let (mechanisms, uptime, limits) = (self.plan.mechanisms, self.uptime(at), self.limits());
+        if let Some(process) = &mut self.servers[at].process {
+            process.idle = mechanisms.idle_mode.then(|| idle::Idle::new(self.now));
+            process.throttle =
+                mechanisms.backlog_bytes.map(|bytes| admission::Throttle::new(bytes, uptime));
+        }
         if let Some(applications) = self.plan.applications
             && let Some(process) = &mut self.servers[at].process
         {
             let (session, is_listening) = (self.random.next(), self.random.one_in(2));
             process.forwarding = applications
                 .forwards
-                .then(|| Forwarding::new(session, &process.replica, is_listening));
+                .then(|| Forwarding::new(session, &process.replica, limits, is_listening));
             process.replica.set_script_thread_idle(true);
             if is_listening {
                 process.replica.set_audience(Arc::new(Everything));
@@ -173,7 +193,11 @@ impl World {
         if is_step && self.crash_in_bootstrap(at) {
             return;
         }
-        self.handle_event(at, event);
+        if self.plan.mechanisms.idle_mode {
+            self.handle_event_in_idle_mode(at, event);
+        } else {
+            self.handle_event(at, event);
+        }
     }
 
     fn handle_event(&mut self, at: usize, event: ServerEvent) {
@@ -182,7 +206,7 @@ impl World {
         let wall_ms = server.clock.now_ms(self.now);
         let Some(process) = &mut server.process else { return };
         // Reads that join a turn are judged by the time at its start, as in the real loop.
-        if !process.is_gathering || event.needs_time() {
+        if !process.is_gathering || event.needs_time() || process.has_postponed() {
             process.replica.handle(Input::Clocks(wall_ms, server.clock.monotonic_us(self.now)));
         }
         match self.route_event(at, event) {
@@ -247,6 +271,7 @@ impl World {
             }
             ServerEvent::Work(work) => process.replica.handle(Input::Applied(Box::new(work.run()))),
             ServerEvent::Request { client, id, request } => self.request(at, client, id, &request),
+            ServerEvent::BatchesDue => self.submit_queued_batches(at),
             ServerEvent::StopWaiting(request) => process.replica.handle(Input::Unblock(request)),
             ServerEvent::Leave { client, id } => process.unblock(Caller::Client(client, id)),
             ServerEvent::Scripts(job) => self.finish_scripts(at, *job),
@@ -293,20 +318,38 @@ impl World {
         }
     }
 
+    fn tick_period(&self, at: usize) -> u64 {
+        self.plan.tick * 1000 / self.servers[at].clock.rate.max(50)
+    }
+
     fn tick(&mut self, at: usize) {
-        let rate = self.servers[at].clock.rate.max(50);
-        let eager = self.servers[at].eager_snapshots;
-        let limit = if eager { 1 } else { self.plan.snapshot_bytes };
-        let now = self.now;
-        self.notify(at, self.plan.tick * 1000 / rate, ServerEvent::Tick);
+        self.notify(at, self.tick_period(at), ServerEvent::Tick);
+        self.tick_replica(at, true);
+        self.tick_background(at);
+    }
+
+    fn tick_replica(&mut self, at: usize, with_housekeeping: bool) {
+        let uptime = self.uptime(at);
         let Some(process) = &mut self.servers[at].process else { return };
-        let hangs = process.is_writing && !process.is_full && now - process.writing_since > HUNG;
-        process.replica.handle(Input::Disk(if process.is_full {
-            DiskState::Full
+        if process.throttle.is_some() {
+            process.observe_capacity(uptime);
         } else {
-            DiskState::Healthy
-        }));
-        process.replica.handle(Input::Tick(hangs));
+            let disk = if process.is_full { DiskState::Full } else { DiskState::Healthy };
+            process.replica.handle(Input::Disk(disk));
+        }
+        if with_housekeeping {
+            process.replica.handle(Input::Tick(process.is_hung(self.now)));
+        } else {
+            process.replica.handle(Input::SteadyTick);
+            self.count(Case::SteadyTick);
+        }
+    }
+
+    /// Runs the periodic work outside the replica.
+    fn tick_background(&mut self, at: usize) {
+        self.add_sessions(at, false);
+        let limit = if self.servers[at].eager_snapshots { 1 } else { self.plan.snapshot_bytes };
+        let Some(process) = &mut self.servers[at].process else { return };
         let progress = process.replica.defragment(&mut process.defragmented, 1);
         if progress == defragment::Progress::Finished {
             process.defragmented = Cursor::default();
@@ -330,7 +373,7 @@ impl World {
 
     /// Takes a turn and carries it out.
     pub(crate) fn turn(&mut self, at: usize) {
-        let name = self.names[at];
+        self.retry_postponed(at);
         let read_us = self.time_after_reads(at);
         let Some(process) = &mut self.servers[at].process else { return };
         let effects = process.replica.iterate(|| read_us);
@@ -339,30 +382,9 @@ impl World {
             process.reports.digest = Some(view);
         }
         self.watchers.end_turn(&mut process.feed, &mut process.replica, &mut self.coverage);
-        let raft = process.replica.raft();
-        let leads = (raft.role() == Role::Leader).then(|| raft.term());
-        if leads.is_some()
-            && !write.is_empty()
-            && self.names.len() > 1
-            && !process.reports.is_clock_confirmed
-        {
-            self.history.allow_early_expiry();
-        }
-        if !write.is_empty() {
-            self.checks.logs.writes(name, &write, leads);
-        }
-        for entry in write.entries.iter().filter(|entry| leads == Some(entry.id.term)) {
-            self.check_proposal(name, entry);
-            self.note_serving_pipeline(entry);
-            if let Some(replica) = self.servers[at].replica() {
-                self.checks.ttls.proposes(replica, entry, self.now);
-            }
-        }
-        // Votes and acknowledgements were counted before this turn appended any configuration.
-        self.observe(at);
-        if !write.is_empty() {
-            self.check_members(at, &write);
-        }
+        self.check_turn(at, &write);
+        let has_sent_heartbeat =
+            messages.iter().any(|it| matches!(it.message, Message::Heartbeat { .. }));
         let Some(process) = &mut self.servers[at].process else { return };
         let installs = write.snapshot.is_some();
         let received = process.incoming.take().filter(|_| installs);
@@ -400,6 +422,37 @@ impl World {
         self.write_soon(at);
         if self.plan.applications.is_some() {
             self.end_application_turn(at, published, script_job);
+        }
+        self.plan_sleep(at, has_sent_heartbeat);
+    }
+
+    /// Shows the checkers the log write of a turn, and the state after it.
+    fn check_turn(&mut self, at: usize, write: &Write) {
+        let (name, Some(process)) = (self.names[at], &self.servers[at].process) else { return };
+        let raft = process.replica.raft();
+        let leads = (raft.role() == Role::Leader).then(|| raft.term());
+        if leads.is_some()
+            && !write.is_empty()
+            && self.names.len() > 1
+            && !process.reports.is_clock_confirmed
+        {
+            self.history.allow_early_expiry();
+        }
+        if !write.is_empty() {
+            self.checks.logs.writes(name, write, leads);
+        }
+        for entry in write.entries.iter().filter(|entry| leads == Some(entry.id.term)) {
+            self.check_proposal(name, entry);
+            self.note_serving_pipeline(entry);
+            self.note_session(entry);
+            if let Some(replica) = self.servers[at].replica() {
+                self.checks.ttls.proposes(replica, entry, self.now);
+            }
+        }
+        // Votes and acknowledgements were counted before this turn appended any configuration.
+        self.observe(at);
+        if !write.is_empty() {
+            self.check_members(at, write);
         }
     }
 
@@ -454,6 +507,7 @@ impl World {
         if let Some(term) = leads {
             self.checks.elections.leads(name, term, &self.checks.votes, configuration);
             self.check_leases(at, term);
+            self.release_held_messages(name, term);
         }
         if changed != self.checks.members.committed(&self.checks.logs).0 {
             self.aim_fault(at);
@@ -520,6 +574,9 @@ impl World {
         let sender = self.servers[at].node.incarnation;
         if let Some((to, old, sender)) = self.network.replay(to, &envelope, sender) {
             self.notify(to, MS, ServerEvent::Message(old, sender));
+        }
+        if self.hold_message(&envelope, sender) {
+            return;
         }
         self.copy_to_remnant(at, &envelope, sender);
         for time in self.network.route(self.now, (at, to)) {

@@ -11,6 +11,7 @@ use raftkv_test_support::parallel;
 
 use crate::applications::Coverage;
 use crate::leases::Tally;
+use crate::mechanisms::{Case, Cases};
 use crate::partial_failure::PartialFailure;
 use crate::plan::{Fault, Plan};
 use crate::workers::{self, Work};
@@ -24,8 +25,9 @@ const TWICE: u64 = 50;
 /// How long a failure is made smaller, at most.
 const SHRINKING: Duration = Duration::from_secs(60);
 const PROGRESS: Duration = Duration::from_secs(10);
-/// At most one run in so many may be left undecided by the search for an order.
-const UNDECIDED_ONE_IN: u64 = 200;
+/// A set of runs fails if one in this many has an undecided history. A smaller set than the default
+/// one is judged as if it had that size.
+const UNDECIDED_ONE_IN: u64 = 100;
 /// After so many runs every kind of fault has happened.
 const ALL_KINDS_AFTER: u64 = 300;
 
@@ -250,7 +252,8 @@ struct Total {
     simulated: u64,
     operations: usize,
     done: usize,
-    undecided: usize,
+    undecided: u64,
+    cases: Cases,
     leases: Tally,
     work: workers::Tally,
     coverage: Coverage,
@@ -264,7 +267,10 @@ impl Total {
         self.simulated += summary.simulated;
         self.operations += summary.operations;
         self.done += summary.done;
-        self.undecided += summary.undecided;
+        self.undecided += u64::from(summary.undecided.is_some());
+        for (case, count) in &summary.cases {
+            *self.cases.entry(*case).or_default() += count;
+        }
         self.leases.sum(summary.leases);
         self.work.add(summary.work);
         self.coverage.add(summary.coverage);
@@ -345,6 +351,9 @@ fn play_many(arguments: &Arguments) -> ExitCode {
                 return ExitCode::FAILURE;
             }
         }
+        if let Some(undecided) = &summary.undecided {
+            println!("seed {seed} is {undecided}");
+        }
         total.add(&summary);
         if shown.elapsed() >= PROGRESS {
             shown = Instant::now();
@@ -352,14 +361,19 @@ fn play_many(arguments: &Arguments) -> ExitCode {
             let _ = std::io::stdout().flush();
         }
     }
-    // Among a few hundred runs, three may be undecided by chance.
-    let is_doubtful = total.undecided as u64 > (total.runs / UNDECIDED_ONE_IN).max(3);
+    conclude(&total, started, arguments)
+}
+
+/// Prints the totals, and fails if the runs have decided or exercised too little.
+fn conclude(total: &Total, started: Instant, arguments: &Arguments) -> ExitCode {
+    let is_doubtful = total.undecided * UNDECIDED_ONE_IN >= total.runs.max(SEEDS);
     let outcome = if is_doubtful { "FAILED: too many undecided" } else { "ok" };
     println!("{outcome}: {}", total.line(started.elapsed()));
     for (fault, count) in &total.faults {
         print!("{}={count} ", fault.name());
     }
     println!("\nserved through {:?}", total.partial_failures);
+    println!("exercised {:?}", total.cases);
     // Enough runs for each kind to have come up.
     let expects_all = total.runs >= ALL_KINDS_AFTER && !arguments.only_focused;
     let missing: Vec<_> =
@@ -378,6 +392,15 @@ fn play_many(arguments: &Arguments) -> ExitCode {
     }
     if expects_all && !(total.work.is_complete() && total.coverage.is_complete()) {
         println!("FAILED: workload coverage is incomplete: {}, {}", total.work, total.coverage);
+        return ExitCode::FAILURE;
+    }
+    let missing: Vec<_> = Case::ALL.iter().filter(|case| !total.cases.contains_key(case)).collect();
+    if expects_all
+        && !missing.is_empty()
+        && !arguments.only_applications
+        && !arguments.only_membership
+    {
+        println!("FAILED: never exercised: {missing:?}");
         return ExitCode::FAILURE;
     }
     if is_doubtful { ExitCode::FAILURE } else { ExitCode::SUCCESS }

@@ -1,7 +1,6 @@
 //! Simulated machine: its disk, its clock, and the starts and crashes of its process.
 
 use raftkv_raft::{Envelope, Options, Replayed, Role};
-use raftkv_replica::limits::Limits;
 use raftkv_replica::persist::{self, Opened, Writer};
 use raftkv_replica::{DiskState, Input, Replica, Settings};
 use raftkv_storage::data_dir::DataDir;
@@ -267,7 +266,7 @@ impl World {
         }
         let (name, configuration) = (self.names[at], self.bootstrap(at));
         let behaviour = self.options_of_next();
-        let options = self.wal_options(at);
+        let (options, limits) = (self.wal_options(at), self.limits());
         let server = &mut self.servers[at];
         if let Some(calls) = server.fail_recovery_at.take() {
             server.fail_within(Fault::PowerLossInRecovery, 1 + calls);
@@ -296,7 +295,7 @@ impl World {
             opened.keyspace,
             self.random.next(),
         )
-        .with_limits(Limits::default().with_entries_on_loop(self.plan.entries_on_loop))
+        .with_limits(limits)
         .with_settings(server.settings)
         .with_flags(cache::flags(&self.plan));
         if self.plan.stored_log.is_some() {

@@ -24,7 +24,9 @@ use crate::check::watchers::Watchers;
 use crate::clients::{Client, TTL_MAX};
 use crate::connections::Connections;
 use crate::faults::Effect;
+use crate::held_messages::HeldMessages;
 use crate::leases::Tally;
+use crate::mechanisms::Cases;
 use crate::membership::{PendingChange, Step, Switch};
 use crate::network::Network;
 use crate::partial_failure::PartialFailure;
@@ -33,6 +35,7 @@ use crate::process::{FinishedJob, Process};
 use crate::queue::Queue;
 use crate::requests::Request;
 use crate::server::Server;
+use crate::small_tables::SmallTables;
 use crate::trace::Trace;
 use crate::workers::{self, Worker};
 
@@ -121,7 +124,9 @@ pub(crate) enum ServerEvent {
     /// Forwarding frames, with their sender.
     ToLeader(usize, Box<Frame<ToLeader>>),
     ToFollower(usize, Box<Frame<ToFollower>>),
-    /// The router has output.
+    /// The requests that wait to be merged are due.
+    BatchesDue,
+    /// The router has output, or a sleep has ended.
     Wake,
     /// A client's time to wait for something to come is over.
     StopWaiting(RequestId),
@@ -140,6 +145,7 @@ impl ServerEvent {
             Self::Request { request, .. } => !request.only_reads(),
             Self::Snapshot { .. } | Self::Poll { .. } | Self::Report { .. } => true,
             Self::ToLeader(..) | Self::Scripts(_) | Self::Wake | Self::ChangeMembers(_) => true,
+            Self::BatchesDue => true,
             _ => false,
         }
     }
@@ -174,6 +180,9 @@ pub(crate) struct World {
     pub(crate) leases: Tally,
     pub(crate) encoder: Encoder,
     pub(crate) archive: Option<Archive>,
+    pub(crate) held_messages: HeldMessages,
+    pub(crate) small_tables: Option<SmallTables>,
+    pub(crate) cases: Cases,
     pub(crate) coverage: Coverage,
 }
 
@@ -186,7 +195,9 @@ pub(crate) struct Summary {
     pub(crate) done: usize,
     pub(crate) faults: BTreeMap<Fault, u64>,
     pub(crate) partial_failure: Option<PartialFailure>,
-    pub(crate) undecided: usize,
+    /// Why the history could be found neither linearizable nor wrong.
+    pub(crate) undecided: Option<String>,
+    pub(crate) cases: Cases,
     pub(crate) leases: Tally,
     pub(crate) work: workers::Tally,
     pub(crate) coverage: Coverage,
@@ -224,6 +235,9 @@ impl World {
             leases: Tally::default(),
             encoder: Encoder::new(plan.seed, plan.applications),
             archive: Archive::draw(&plan),
+            held_messages: HeldMessages::new(plan.seed),
+            small_tables: SmallTables::draw(&plan),
+            cases: Cases::new(),
             clients_pause_until: 0,
             coverage: Coverage::default(),
             plan: Rc::new(plan),
@@ -461,11 +475,11 @@ impl World {
             self.leases.add(process.replica.lease_reads());
         }
         let undecided = match self.history.check() {
-            Ok(_) => 0,
+            Ok(_) => None,
             Err(raftkv_test_support::linearizability::Failure::Violation(violation)) => {
                 panic!("linearizability: {violation}")
             }
-            Err(raftkv_test_support::linearizability::Failure::Undecided { .. }) => 1,
+            Err(undecided) => Some(undecided.to_string()),
         };
         let mut work = workers::Tally::default();
         self.clients.iter().filter_map(|client| client.worker.as_ref()).for_each(|worker| {
@@ -480,6 +494,7 @@ impl World {
             faults: self.faults,
             partial_failure: None,
             undecided,
+            cases: self.cases,
             leases: self.leases,
             work,
             coverage: self.coverage,

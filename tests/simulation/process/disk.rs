@@ -31,7 +31,8 @@ impl World {
 
     pub(super) fn write_soon(&mut self, at: usize) {
         let Some(process) = &mut self.servers[at].process else { return };
-        if process.jobs.is_empty() || process.is_writing {
+        // The writer may still hold jobs that were queued behind a write to a full disk.
+        if (process.jobs.is_empty() && process.writer.is_idle()) || process.is_writing {
             return;
         }
         process.is_writing = true;
@@ -40,7 +41,11 @@ impl World {
             process.writer.push(job);
         }
         let needs_sync = std::mem::take(&mut process.needs_sync);
-        let slowness = if needs_sync { self.servers[at].sync_delay } else { 0 };
+        let slowness = if needs_sync {
+            self.servers[at].sync_delay + self.plan.stall_left(self.now)
+        } else {
+            0
+        };
         let delay = self.random.within(&self.plan.sync.clone()) + slowness;
         self.notify(at, delay, ServerEvent::Write);
     }

@@ -11,14 +11,17 @@ use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{FeatureLevel, reply_codec};
-use raftkv_storage::outcome::Error;
+use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::types::Index;
 
 use super::serving::Caller;
 use crate::check::violation;
+use crate::mechanisms::Case;
 use crate::plan::SECOND;
 use crate::world::{ServerEvent, World};
 
 const DEADLINE: u64 = 10 * SECOND;
+const OVERLOADED: Error = Error::Unavailable(Unavailable::Overloaded);
 
 /// A router and the requests of its clients.
 pub(super) struct Forwarding {
@@ -32,11 +35,14 @@ struct Routed {
     caller: (usize, u64),
     /// The tick before which a failover must not cause an error.
     protected_until: u64,
+    /// The time of its arrival, and this node's commit index at that time.
+    arrived_at: u64,
+    committed: Index,
 }
 
 impl Forwarding {
-    pub(super) fn new(session: u64, replica: &Replica, is_listening: bool) -> Self {
-        let mut router = Router::new(session, replica, Limits::default());
+    pub(super) fn new(session: u64, replica: &Replica, limits: Limits, is_listening: bool) -> Self {
+        let mut router = Router::new(session, replica, limits);
         router.set_listening(is_listening);
         Self { router, requests: BTreeMap::new(), ticks: 0 }
     }
@@ -101,12 +107,15 @@ impl World {
         // A successor may end at the deadline of its predecessor.
         let is_protected = can_retry && batch.predecessor().is_none();
         let protected_until = if is_protected { *ticks + DEADLINE / self.plan.tick } else { 0 };
-        requests.insert(request, Routed { caller, protected_until });
+        let (arrived_at, committed) = (self.now, replica.raft().committed());
+        requests.insert(request, Routed { caller, protected_until, arrived_at, committed });
         match call {
             Some(call) => router.block(request, call, 0, replica),
             None => router.submit(request, batch, replica),
         }
-        self.connections.place(caller, router.position(request));
+        for caller in process.merging.joined(request).chain([caller]) {
+            self.connections.place(caller, router.position(request));
+        }
     }
 
     /// Advances the router after a turn.
@@ -142,11 +151,20 @@ impl World {
                         *replies =
                             reply_codec::decode(&reply_codec::encode(replies).into()).unwrap();
                     }
+                    if self.small_tables.is_some()
+                        && matches!(
+                            frame.message,
+                            ToFollower::Response { outcome: Err(OVERLOADED), .. }
+                        )
+                    {
+                        self.count(Case::JobsOverflow);
+                    }
                     self.transmit(at, self.position(to), ServerEvent::ToFollower(at, frame.into()));
                 }
                 Output::Execute { job, batch, .. } => {
                     self.coverage.retried_writes += is_retry(batch.dedup_id());
                     let request = process.next_request();
+                    self.add_sessions(at, is_retry(batch.dedup_id()) > 0);
                     self.submit(at, request, Caller::Job(job), batch, None);
                 }
                 Output::Block { job, call, .. } => {
@@ -162,10 +180,28 @@ impl World {
     fn answer_routed(&mut self, at: usize, request: RequestId, outcome: Outcome) {
         let forwarding = self.servers[at].process.as_mut().unwrap().forwarding.as_mut().unwrap();
         let routed = forwarding.requests.remove(&request).expect("replies: answered twice");
-        if let Err(error @ (Error::Unknown | Error::NoLeader | Error::NotLeader { .. })) = &outcome
-            && forwarding.ticks < routed.protected_until
-        {
-            violation!("failover", "{} answers '{error}' before the deadline", self.names[at]);
+        let is_protected = forwarding.ticks < routed.protected_until;
+        let tables = self.small_tables.as_ref();
+        let is_refused_by_router = tables.is_some() && routed.arrived_at == self.now;
+        match &outcome {
+            Err(Error::Unknown)
+                if is_protected && tables.is_some_and(|it| it.may_forget(routed.committed)) =>
+            {
+                self.count(Case::SessionsOverflow)
+            }
+            Err(error @ (Error::Unknown | Error::NoLeader | Error::NotLeader { .. }))
+                if is_protected =>
+            {
+                violation!("failover", "{} answers '{error}' before the deadline", self.names[at]);
+            }
+            // A successor, which is not protected, may only repeat the error of its predecessor.
+            Err(OVERLOADED) if is_refused_by_router && is_protected => {
+                self.count(Case::SlotsOverflow)
+            }
+            Err(Error::Unavailable(Unavailable::Busy)) if is_refused_by_router => {
+                self.count(Case::FailuresOverflow)
+            }
+            _ => {}
         }
         self.answer_client(at, request, routed.caller, outcome);
     }

@@ -1,6 +1,7 @@
 //! Client request handling in a simulated process: pending requests, blocked clients and replies.
 
 use raftkv_raft::Role;
+use raftkv_replica::event_loop::MergedOutcome;
 use raftkv_replica::router::JobId;
 use raftkv_replica::{Outcome, RequestId};
 use raftkv_storage::keyspace::command::{Batch, Position};
@@ -63,7 +64,8 @@ impl Process {
             Caller::Client(client, id) => Some((client, id)),
             Caller::Job(_) => None,
         });
-        direct.chain(self.forwarding.iter().flat_map(|forwarding| forwarding.callers())).collect()
+        let routed = self.forwarding.iter().flat_map(|forwarding| forwarding.callers());
+        direct.chain(routed).chain(self.merging.callers()).collect()
     }
 
     /// Returns whether somebody waits for something to come.
@@ -88,9 +90,10 @@ impl World {
         let batch = call.as_ref().map_or_else(|| request.batch(&mut self.encoder), Batch::attempt);
         let key = process.next_request();
         self.checks.replies.takes((at, life, key.0), u32::try_from(client).expect("few clients"));
-        if process.forwarding.is_some() {
-            self.route(at, key, (client, id), batch, call);
-        } else if !self.submit(at, key, Caller::Client(client, id), batch, call) {
+        if let Some(window) = self.plan.mechanisms.merge_window.filter(|_| call.is_none()) {
+            return self.queue_batch(at, batch, (key, (client, id)), window);
+        }
+        if !self.dispatch_request(at, key, (client, id), batch, call) {
             return;
         }
         let timeout = match timeout_ms {
@@ -99,6 +102,22 @@ impl World {
             Some(timeout_ms) => timeout_ms.saturating_mul(MS).min(WAIT_MAX),
         };
         self.notify(at, timeout, ServerEvent::StopWaiting(key));
+    }
+
+    /// Passes a request to the router, or else submits it. Returns false if the disk is full.
+    pub(super) fn dispatch_request(
+        &mut self,
+        at: usize,
+        key: RequestId,
+        (client, id): (usize, u64),
+        batch: Batch,
+        call: Option<BlockedCall>,
+    ) -> bool {
+        if self.servers[at].process.as_ref().unwrap().forwarding.is_none() {
+            return self.submit(at, key, Caller::Client(client, id), batch, call);
+        }
+        self.route(at, key, (client, id), batch, call);
+        true
     }
 
     /// Submits the call, or else the batch, to the replica. Returns false if the disk is full.
@@ -116,6 +135,12 @@ impl World {
         let is_gated = batch.required_level() > process.replica.keyspace().cluster().level;
         let waiting = Waiting { caller, late, since: self.now, committed, is_gated };
         let leads = process.replica.raft().role() == Role::Leader;
+        process.note_work();
+        if batch.has_writes() && call.is_none() && process.throttle.is_some() {
+            process.waiting.insert(key, waiting);
+            self.admit(at, key, batch);
+            return true;
+        }
         if batch.has_writes() && process.is_full && leads {
             self.answered(at, key, &waiting, Err(Error::Unavailable(Unavailable::NoSpace)));
             return false;
@@ -151,7 +176,9 @@ impl World {
             if let Some(Caller::Client(client, id)) =
                 process.waiting.get(request).map(|it| it.caller)
             {
-                self.connections.place((client, id), Some(*position));
+                for caller in process.merging.joined(*request).chain([(client, id)]) {
+                    self.connections.place(caller, Some(*position));
+                }
             }
         }
     }
@@ -192,12 +219,18 @@ impl World {
         &mut self,
         at: usize,
         request: RequestId,
-        (client, id): (usize, u64),
+        caller: (usize, u64),
         outcome: Outcome,
     ) {
-        let sender = self.checks.replies.answers((at, self.servers[at].life, request.0));
-        assert!(sender as usize == client, "replies: to the wrong client");
-        self.reply(at, client, id, Some(outcome));
+        let merging = &mut self.servers[at].process.as_mut().unwrap().merging;
+        let recipients =
+            merging.submitted.remove(&request).unwrap_or_else(|| vec![(request, caller)]);
+        let mut outcome = MergedOutcome::new(outcome, recipients.len());
+        for (request, (client, id)) in recipients {
+            let sender = self.checks.replies.answers((at, self.servers[at].life, request.0));
+            assert!(sender as usize == client, "replies: to the wrong client");
+            self.reply(at, client, id, Some(outcome.take_next()));
+        }
     }
 
     /// Sends a client its reply; `None` is a broken connection.

@@ -12,6 +12,7 @@ use raftkv_raft::Options;
 use raftkv_test_support::disk::{Corruption, SECTOR, Survival};
 
 use crate::leases::Leases;
+use crate::mechanisms::Mechanisms;
 use crate::plan::{MS, Plan, SECOND, Workload};
 use crate::world::{Event, World};
 
@@ -95,6 +96,7 @@ pub(crate) fn plan(seed: u64) -> Plan {
         changes_members: false,
         reuses_ids: false,
         focus: None,
+        mechanisms: Mechanisms::default(),
         tick: 10 * MS,
         options,
         leases: Leases::All,

@@ -1,0 +1,129 @@
+//! Selects the optional mechanisms of a run, and counts how often each is exercised.
+
+use std::collections::BTreeMap;
+
+use raftkv_test_support::random::Random;
+
+use crate::focus::Focus;
+use crate::plan::{Fault, MS, Plan, SECOND};
+use crate::world::World;
+
+/// These seeds use none of the mechanisms, because planted bugs depend on their exact runs.
+const PLAIN_SEEDS: &[u64] = &[
+    1, 2, 3, 4, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 19, 20, 22, 23, 24, 25, 27, 31, 33, 34, 36,
+    37, 39, 43, 45, 46, 47, 48, 49, 50, 51, 60, 61, 66, 70, 75, 76, 80, 81, 85, 88, 90, 97, 106,
+    110, 112, 116, 118, 128, 130, 135, 138, 141, 152, 162, 177, 178, 194, 217, 226, 259, 349, 356,
+    406, 408, 414, 490, 958, 1003, 1030, 1227, 1257, 1759, 3628,
+];
+
+const STALL: u64 = 7 * SECOND;
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Mechanisms {
+    /// Whether healthy nodes sleep through idle ticks (`process/idle.rs`).
+    pub(crate) idle_mode: bool,
+    /// How long requests wait for others to be merged with (`process/merging.rs`).
+    pub(crate) merge_window: Option<u64>,
+    /// The unsynced bytes above which a leader postpones writes (`process/admission.rs`).
+    pub(crate) backlog_bytes: Option<usize>,
+    /// Whether all disks stall at once, for longer than a leader postpones writes.
+    pub(crate) stalls_disks: bool,
+    /// Whether some messages arrive several terms late (`held_messages.rs`).
+    pub(crate) holds_messages: bool,
+}
+
+macro_rules! cases {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// A situation that every large set of runs must reach.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub(crate) enum Case { $($(#[$doc])* $name,)* }
+
+        impl Case {
+            pub(crate) const ALL: &[Self] = &[$(Self::$name,)*];
+        }
+    };
+}
+
+cases! {
+    SteadyTick,
+    /// Several ticks were delivered at once.
+    Sleep,
+    QuietHeartbeat,
+    MergedRead,
+    MergedWrite,
+    PostponedWrite,
+    RejectedWrite,
+    HeldMessage,
+    /// A held message was released when the leader of its term was elected again.
+    HeldUntilReelection,
+    /// A router had no free deduplication slot.
+    SlotsOverflow,
+    /// A leader had no capacity for a follower's job.
+    JobsOverflow,
+    /// A router no longer knew whether a request's predecessor had failed.
+    FailuresOverflow,
+    /// In one term, a leader logged requests of more slots than it remembers.
+    LoggedSlotsOverflow,
+    /// A write ended as unknown, because the deduplication table had dropped sessions.
+    SessionsOverflow,
+}
+
+pub(crate) type Cases = BTreeMap<Case, u64>;
+
+impl Plan {
+    pub(crate) fn with_mechanisms(mut self) -> Self {
+        if PLAIN_SEEDS.contains(&self.seed) {
+            return self;
+        }
+        let mut random = Random::for_part(self.seed, "mechanisms");
+        let (window, backlog) =
+            (self.latency.end.min(10 * MS) * random.pick(&[1, 2]), random.pick(&[0, 300, 3_000]));
+        // With small tables, `Overloaded` must mean that a table is full.
+        let may_throttle = self.focus != Some(Focus::SmallTables);
+        self.mechanisms = Mechanisms {
+            idle_mode: !random.one_in(3),
+            merge_window: (!random.one_in(3)).then_some(window),
+            backlog_bytes: (random.coin() && may_throttle).then_some(backlog),
+            stalls_disks: random.one_in(4) && self.chaos >= 2 * STALL && self.focus.is_none(),
+            holds_messages: random.one_in(3) && self.focus.is_none(),
+        };
+        // Focused runs and membership runs choose their own load.
+        let is_basic = self.focus.is_none() && !self.changes_members;
+        if self.mechanisms.merge_window.is_some() && is_basic && random.coin() {
+            // More clients send the same number of requests.
+            self.think.end = (self.think.end * 8 / self.clients as u64).min(2 * SECOND);
+            self.clients = 8;
+        }
+        if self.mechanisms.holds_messages {
+            self.faults.push(Fault::HandOver);
+            self.faults.sort();
+            self.faults.dedup();
+        }
+        self
+    }
+
+    /// Returns how long a sync that begins at `now` waits for the stall of all disks to end.
+    pub(crate) fn stall_left(&self, now: u64) -> u64 {
+        let stall = self.chaos / 2..self.chaos / 2 + STALL;
+        if self.mechanisms.stalls_disks && stall.contains(&now) { stall.end - now } else { 0 }
+    }
+
+    /// Returns when a client that is ready at `time` sends its request, while faults last. Clients
+    /// send together so that their commands merge, and pause together so that nodes become idle.
+    pub(crate) fn send_time(&self, mut time: u64) -> u64 {
+        if self.mechanisms.merge_window.is_some() {
+            time = time.next_multiple_of(self.think.end / 2);
+        }
+        let (period, pause) = (400 * self.tick, 100 * self.tick);
+        if self.mechanisms.idle_mode && time % period >= period - pause {
+            time = time.next_multiple_of(period).min(self.chaos.max(time));
+        }
+        time
+    }
+}
+
+impl World {
+    pub(crate) fn count(&mut self, case: Case) {
+        *self.cases.entry(case).or_default() += 1;
+    }
+}

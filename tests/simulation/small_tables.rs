@@ -1,0 +1,99 @@
+//! Overflows of the bounded tables behind forwarding.
+//!
+//! The tables of each node get only a few entries. The replicated deduplication table has a fixed
+//! size, so bursts of writes from new sessions fill it, as if other nodes kept restarting.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raftkv_replica::limits::Limits;
+use raftkv_storage::keyspace::command::decode;
+use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::types::{Entry, Index, Payload, Term};
+use raftkv_test_support::random::Random;
+
+use crate::applications::Encoder;
+use crate::commands::{Commands, words};
+use crate::focus::Focus;
+use crate::mechanisms::Case;
+use crate::plan::{MS, Plan};
+use crate::world::World;
+
+/// The table recognises a retry until this many sessions have written since its first attempt.
+const SESSIONS_MIN: usize = 32;
+
+pub(crate) struct SmallTables {
+    random: Random,
+    entries: u32,
+    next_burst_at: u64,
+    /// The highest index at which each session has proposed an entry.
+    sessions: BTreeMap<u64, Index>,
+    /// The sessions and slots that the leader of each term has logged since its table was empty.
+    logged: BTreeMap<Term, BTreeSet<(u64, u16)>>,
+}
+
+impl SmallTables {
+    pub(crate) fn draw(plan: &Plan) -> Option<Self> {
+        let mut random = Random::for_part(plan.seed, "small tables");
+        let entries = random.pick(&[2, 3, 4, 8, 16]);
+        let (sessions, logged) = Default::default();
+        let tables = Self { random, entries, next_burst_at: 0, sessions, logged };
+        (plan.focus == Some(Focus::SmallTables)).then_some(tables)
+    }
+
+    /// Returns whether a write that arrived at commit index `committed` may have lost its record.
+    pub(crate) fn may_forget(&self, committed: Index) -> bool {
+        self.sessions.values().filter(|index| **index > committed).count() >= SESSIONS_MIN
+    }
+}
+
+impl World {
+    pub(crate) fn limits(&self) -> Limits {
+        let limits = Limits::default().with_entries_on_loop(self.plan.entries_on_loop);
+        self.small_tables.as_ref().map_or(limits, |it| limits.with_forwarding_entries(it.entries))
+    }
+
+    /// Sometimes submits a burst of writes from new sessions to a leader. A burst just before a
+    /// retry drops the retry's record between the router's check and the apply.
+    pub(crate) fn add_sessions(&mut self, at: usize, precedes_retry: bool) {
+        let server = &mut self.servers[at];
+        let Some(tables) = self.small_tables.as_mut().filter(|_| self.chaos && server.leads())
+        else {
+            return;
+        };
+        if self.now < tables.next_burst_at && !(precedes_retry && tables.random.one_in(30)) {
+            return;
+        }
+        tables.next_burst_at = self.now + tables.random.below_u64(600 * MS);
+        let process = server.process.as_mut().unwrap();
+        let sequence = DedupId::sequences_at(process.replica.raft().committed()).start;
+        for _ in 0..tables.random.pick(&[10, 60, 120, 127, 130]) {
+            let commands = Commands::Pipeline(vec![words("INCR sessions")]);
+            let (request, mut batch) =
+                (process.next_request(), commands.batch(&mut Encoder::plain()));
+            batch.set_dedup_id(DedupId {
+                session: tables.random.next(),
+                slot: 0,
+                sequence,
+                attempt: 0,
+            });
+            process.replica.submit(request, batch);
+        }
+    }
+
+    /// Notes the session and the slot of a new entry.
+    pub(crate) fn note_session(&mut self, entry: &Entry) {
+        let (Some(tables), Payload::Command(payload)) = (&mut self.small_tables, &entry.payload)
+        else {
+            return;
+        };
+        let Some(id) = decode(payload).unwrap().1.dedup_id() else { return };
+        let index = tables.sessions.entry(id.session).or_default();
+        *index = entry.id.index.max(*index);
+        let logged = tables.logged.entry(entry.id.term).or_default();
+        logged.insert((id.session, id.slot));
+        if logged.len() > tables.entries as usize {
+            logged.clear();
+            self.count(Case::LoggedSlotsOverflow);
+        }
+    }
+}
