@@ -6,9 +6,9 @@
 //! help, or when there has been no capacity for [`OVERLOAD_TIMEOUT`]. Either makes the leader give
 //! way if another node can lead, and its writes then wait to be redirected.
 
+use core::time::Duration;
 use std::collections::VecDeque;
 use std::ops::ControlFlow;
-use std::time::Duration;
 
 use raftkv_raft::Role;
 use raftkv_storage::outcome::Unavailable;

@@ -4,7 +4,7 @@
 //! periodic checks (*housekeeping*) a few times a second instead of at every tick, and polls its
 //! peers less often. Without requests, it also sleeps through idle ticks, and counts them later.
 
-use std::time::Duration;
+use core::time::Duration;
 
 use super::time::Time;
 use crate::state_machine::Replica;

@@ -1,7 +1,7 @@
 //! Points in time, on a real or a simulated clock.
 
+use core::time::Duration;
 use std::ops::{Add, Sub};
-use std::time::Duration;
 
 /// A reading of the caller's monotonic clock.
 pub trait Time: Copy + Ord + Add<Duration, Output = Self> + Sub<Output = Duration> {}
