@@ -2,8 +2,8 @@
 //! searches reach much deeper than one that allows everything.
 
 use Kind::{
-    Change, Delay, FollowerRead, Hints, LoseLog, Loss, Overlap, Read, Restart, SlowDisk, Snapshot,
-    Tick, Transfer, Wipe, Write,
+    Change, Delay, FollowerRead, Hints, LoseLog, Loss, Overlap, Read, Restart, Retry, SlowDisk,
+    Snapshot, Tick, Transfer, Wipe, Write,
 };
 
 use crate::servers::Input;
@@ -20,6 +20,8 @@ pub(crate) enum Kind {
     FollowerRead,
     /// One tick, on which a leader sends heartbeats and a recovering server repeats its requests.
     Tick,
+    /// Enough ticks for a leader to send unacknowledged entries, or its snapshot, again.
+    Retry,
     /// A crash, which loses unsynced writes, and a restart.
     Restart,
     Snapshot,
@@ -60,54 +62,39 @@ const fn search(
 }
 
 const THREE: &str = "n1 n2 n3";
+const FIVE: &str = "n1 n2 n3 n4 n5";
 const ONE_ENTRY: &str = "n1 n2 n3 append_bytes=1";
 const LEASES: &str = "n1 n2 n3 lease=yes";
 const LEARNER: &str = "n1 n2 learners=n3";
+/// With a preferred quorum, and with entries that stay in memory after a snapshot.
+const TUNED: &str = "n1 n2 n3 front=yes trailing=1000";
 
+#[rustfmt::skip]
 pub(crate) const SEARCHES: &[Search] = &[
     search("elections", THREE, [4, 5], &[Restart, Transfer, Loss, Delay]),
-    search("logs", ONE_ENTRY, [5, 6], &[Write, Tick]),
-    search("lost-appends", ONE_ENTRY, [4, 5], &[Write, Tick, Restart, Loss]),
-    search("late-appends", THREE, [4, 5], &[Write, Tick, Delay]),
-    search("slow-disks", THREE, [4, 5], &[Write, Restart, SlowDisk]),
+    search("logs", ONE_ENTRY, [4, 6], &[Write, Retry]),
+    search("lost-appends", ONE_ENTRY, [4, 5], &[Write, Retry, Restart, Loss]),
+    search("slow-disks", THREE, [4, 5], &[Write, FollowerRead, Restart, SlowDisk]),
     search("reads", THREE, [4, 5], &[Write, Read, Delay]),
-    search("follower-reads", THREE, [4, 5], &[Write, FollowerRead, Tick, Restart, Delay]),
-    search("leases", LEASES, [3, 4], &[Read, Tick, Restart, Transfer, Delay]),
-    search("snapshots", THREE, [4, 5], &[Write, Tick, Restart, Snapshot, Delay]),
-    search("evictions", "n1 n2 n3 memory=0", [4, 5], &[Write, Tick, Snapshot]),
-    search("members", LEARNER, [3, 4], &[Change, Tick, Restart, Snapshot]),
+    search("follower-reads", THREE, [4, 5], &[FollowerRead, Tick, Restart, Delay]),
+    search("leases", LEASES, [3, 4], &[Write, Read, Tick, Retry, Restart, Transfer, Hints, Delay]),
+    search("snapshots", THREE, [4, 5], &[Write, Retry, Restart, Snapshot, Delay]),
+    search("evictions", "n1 n2 n3 memory=0", [4, 5], &[Write, Retry, Snapshot]),
+    search("members", LEARNER, [3, 4], &[Change, Retry, Restart, Snapshot]),
     search("member-reads", LEARNER, [3, 4], &[Change, Read, FollowerRead, Loss, Delay]),
-    search("member-leases", "n1 n2 learners=n3 lease=yes", [3, 4], &[Change, Read, Loss]),
+    search("member-leases", "n1 n2 learners=n3 lease=yes", [2, 3], &[Change, Read, Tick, Loss]),
+    search("member-disks", "n1 n2 n3 learners=n4", [3, 3], &[Change, Tick, Wipe]),
     search("lost-logs", THREE, [4, 5], &[Write, Tick, Restart, LoseLog, Delay]),
     search("lost-disks", THREE, [4, 5], &[Write, Tick, Restart, FollowerRead, Wipe]),
     search("late-recovery", THREE, [4, 5], &[Tick, Wipe, Loss, Delay]),
-    search("member-disks", "n1 n2 n3 learners=n4", [2, 3], &[Change, Tick, Wipe]),
-    search("founding", THREE, [4, 6], &[Tick, Wipe, Loss]),
+    search("fence", THREE, [5, 6], &[Tick, Wipe]),
+    search("lease-disks", LEASES, [3, 5], &[Tick, Restart, Wipe]),
     search("four", "n1 n2 n3 n4", [3, 4], &[Write, Read, FollowerRead, Loss]),
-    search("five", "n1 n2 n3 n4 n5", [2, 3], &[Write, Read, FollowerRead]),
-    search("five-disks", "n1 n2 n3 n4 n5", [1, 2], &[Write, Tick, Wipe, Loss, Delay]),
-    search(
-        "everything",
-        "n1 n2 n3 front=yes",
-        [2, 3],
-        &[
-            Write,
-            Read,
-            FollowerRead,
-            Tick,
-            Restart,
-            Snapshot,
-            Transfer,
-            Change,
-            Hints,
-            SlowDisk,
-            Wipe,
-            LoseLog,
-            Loss,
-            Delay,
-            Overlap,
-        ],
-    ),
+    search("five", FIVE, [2, 3], &[Write, Read, FollowerRead, Tick, Wipe]),
+    search("mixed", TUNED, [3, 4], &[
+        Write, Read, FollowerRead, Tick, Restart, Snapshot, Transfer, Hints, SlowDisk, Loss, Delay,
+    ]),
+    search("overlaps", THREE, [4, 5], &[Write, Read, Restart, Transfer, Overlap]),
 ];
 
 impl Search {

@@ -88,6 +88,17 @@ fn run_all(size: usize) {
 }
 
 #[test]
+fn manual_states_the_bounds() {
+    let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/internals/testing.md");
+    let rows = SEARCHES.iter().map(|Search { name, cluster, kinds, bounds: [small, large] }| {
+        let kinds = format!("{kinds:?}").replace(['[', ']'], "");
+        format!("| `{name}` | `{cluster}` | {kinds} | {small} | {large} |\n")
+    });
+    let rows = String::from_iter(rows);
+    assert!(std::fs::read_to_string(manual).unwrap().contains(&rows), "{manual} needs:\n{rows}");
+}
+
+#[test]
 fn no_violation_within_small_bounds() {
     run_all(0);
 }

@@ -72,6 +72,11 @@ impl Model for RaftModel {
         match step {
             Step::Input(at, input) => self.act(world, at, input)?,
             Step::Timeout { at, has_all_expired } => self.time_out(world, at, has_all_expired)?,
+            Step::Retry(at) => {
+                self.pass_time(world, at, TIMEOUT_TICKS - 2)?;
+                self.tick_alone(world, at, TIMEOUT_TICKS - 2)?;
+                self.act(world, at, Input::Tick)?;
+            }
             Step::Redeliver(id) => {
                 let number = world.sent.iter().position(|it| *it == id).unwrap();
                 self.forget_leader(world, number)?;

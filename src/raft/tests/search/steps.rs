@@ -23,6 +23,9 @@ pub(crate) enum Step {
         at: At,
         has_all_expired: bool,
     },
+    /// A leader ticks until just before it would step down, so that it retransmits. Only the
+    /// messages of its last tick arrive.
+    Retry(At),
     /// Delivers a copy of a message that was lost or delivered before.
     Redeliver(MessageId),
     /// Delivers or loses the oldest message in flight.
@@ -67,6 +70,9 @@ impl RaftModel {
             add(Step::Timeout { at, has_all_expired: false });
             if self.servers.launch.options.lease_reads {
                 add(Step::Timeout { at, has_all_expired: true });
+            }
+            if self.search.has(Kind::Retry) && world.raft(at).role() == Role::Leader {
+                add(Step::Retry(at));
             }
             for kind in self.search.kinds {
                 self.list_inputs(world, at, *kind, &mut |input| add(Step::Input(at, input)));
@@ -118,7 +124,10 @@ impl RaftModel {
         let members = world.raft(leader).configuration();
         let [voters, learners] = [&members.voters, &members.learners]
             .map(|ids| ids.iter().map(|id| 1 << self.servers.position(*id)).sum::<Set>());
-        let sets = 1..1 << self.positions().end;
+        // Fewer than three voters cannot spare a disk.
+        let voters_min = if self.search.has(Kind::Wipe) { 3 } else { 1 };
+        let sets =
+            (1..1 << self.positions().end).filter(|set: &Set| set.count_ones() >= voters_min);
         for new in sets.filter(|new| new & !(voters | learners) == 0 && *new != voters) {
             add(Input::ReplaceVoters(new));
             add(Input::Change { add: 0, promote: new & learners, remove: voters & !new });

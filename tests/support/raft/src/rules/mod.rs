@@ -172,7 +172,8 @@ impl Rules {
         Ok(())
     }
 
-    /// A leader has a quorum for its election and for each commit (§5.2, §5.4.2).
+    /// A leader has a quorum for its election and for each commit (§5.2, §5.4.2), and confirms no
+    /// read before it knows the commit index (§8).
     fn check_leader(&self, turn: &Turn<'_>) -> Checked {
         let (raft, members) = (turn.raft, self.members(turn.before).1);
         let is_elected = self.is_leader && self.term == raft.term()
@@ -191,6 +192,12 @@ impl Rules {
             let is_stored = is_quorum(members, has_stored);
             require!(is_stored, "Commit Rule", "commits {last} before a quorum has stored it");
         }
+        let is_read_index =
+            |it: &Envelope| matches!(it.message, Message::RequestReadIndexResponse { .. });
+        let confirms =
+            !turn.ready.reads.is_empty() || turn.ready.messages.iter().any(is_read_index);
+        let is_current = !confirms || turn.has_committed_in_term();
+        require!(is_current, "Read Rule", "confirms a read before the first commit of its term");
         self.check_membership_change(turn)
     }
 
@@ -228,8 +235,9 @@ fn check_term(turn: &Turn<'_>, received: Option<&Envelope>) -> Checked {
 
 /// A vote needs an intact log, and a request from a log that is at least as up-to-date (§5.4.1).
 fn check_vote(turn: &Turn<'_>, received: Option<&Envelope>) -> Checked {
+    let abstains = turn.new_vote().is_none() && turn.raft.role() == Role::Follower;
+    require!(abstains || !turn.raft.is_recovering(), "Vote Rule", "votes while it recovers");
     let Some(candidate) = turn.new_vote() else { return Ok(()) };
-    require!(!turn.raft.is_recovering(), "Vote Rule", "votes while it recovers lost entries");
     let own = turn.before.last();
     let is_earned = candidate == turn.raft.id()
         || received.is_some_and(|it| {
