@@ -23,6 +23,7 @@
 //!   its replies or as unknown, never as not done.
 //! - A retry is not executed if the record of an earlier attempt may have been dropped. It ends as
 //!   unknown. Both routers check that, and from feature level 8 every replica checks it at apply.
+//! - A first attempt is not logged after its own retry, however long it was delayed or queued.
 //! - Below feature level 3 there are no IDs, and a write in doubt is not retried.
 //!
 //! | Module | Subject |
@@ -158,6 +159,12 @@ impl Router {
     /// outcomes, changes and pub/sub messages are delivered.
     pub fn advance(&mut self, replica: &mut Replica) {
         let Self { sender, watch, output, .. } = self;
+        let (term, fence) = (replica.raft().term(), replica.attempt_fence());
+        if fence.needs_rebuild(term) {
+            // Another leader may have executed retries of the jobs that still wait on this node.
+            let forwarded = self.receivers.values().flat_map(Receiver::unfinished_writes);
+            fence.rebuild(term, forwarded.chain([sender.slots.latest()]));
+        }
         sender.advance(replica);
         let (is_eager, wants_progress) = (sender.is_listening, watch.is_active());
         let undialable = sender.upstream.undialable_leader();

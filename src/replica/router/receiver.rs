@@ -39,8 +39,8 @@ pub(super) struct Receiver {
     owes_status: bool,
     /// The progress that was last sent, while the follower wants it.
     progress: Option<Progress>,
-    /// The sizes of the unfinished jobs, those of earlier links included.
-    jobs: BTreeMap<JobId, usize>,
+    /// The sizes and IDs of the unfinished jobs, those of earlier links included.
+    jobs: BTreeMap<JobId, (usize, Option<DedupId>)>,
     /// The total size of `jobs`, and the limit on that total.
     pub(super) job_bytes: usize,
     pub(super) job_bytes_max: usize,
@@ -166,8 +166,12 @@ impl Receiver {
             return false;
         }
         self.job_bytes += bytes;
-        self.jobs.insert(job, bytes);
+        self.jobs.insert(job, (bytes, dedup_id));
         true
+    }
+
+    pub(super) fn unfinished_writes(&self) -> impl Iterator<Item = DedupId> {
+        self.jobs.values().filter_map(|(_, id)| *id)
     }
 
     pub(super) fn complete(
@@ -180,7 +184,7 @@ impl Receiver {
         if let Ok(replies) = &mut outcome {
             limit_size(replies, self.reply_bytes_max);
         }
-        self.job_bytes -= self.jobs.remove(&job).unwrap_or(0);
+        self.job_bytes -= self.jobs.remove(&job).map_or(0, |(bytes, _)| bytes);
         self.waiters.remove(&job);
         self.respond(job, ToFollower::Response { tag: job.tag, applied, outcome }, output);
     }

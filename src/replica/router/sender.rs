@@ -38,7 +38,7 @@ pub(super) struct Sender {
     /// The requests that wait for a retry, with the time of their next attempt.
     pub(super) backing_off: BTreeMap<RequestId, u64>,
     pub(super) held: HeldReplies,
-    slots: Slots,
+    pub(super) slots: Slots,
     order: Order,
     now_ms: u64,
 }

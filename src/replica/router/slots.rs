@@ -45,6 +45,11 @@ impl Slots {
         Some(DedupId { session: self.session, slot, sequence: self.sequence, attempt: 0 })
     }
 
+    /// Returns an ID with the session and the sequence number of the latest request.
+    pub(super) fn latest(&self) -> DedupId {
+        DedupId { session: self.session, slot: 0, sequence: self.sequence, attempt: 0 }
+    }
+
     pub(super) fn release(&mut self, id: DedupId) {
         self.pool(id.slot >= FIRST_BLOCKING_SLOT).freed.push(id.slot);
     }

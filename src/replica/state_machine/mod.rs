@@ -511,6 +511,10 @@ impl Replica {
             .then(|| known.map_or(raft.last().index, |it| it.inherited_index))
     }
 
+    pub(crate) fn attempt_fence(&mut self) -> &mut writes::AttemptFence {
+        &mut self.writes.attempts
+    }
+
     /// Records the leader that this node's forwarding stream cannot reach, if any.
     pub(crate) fn set_undialable_leader(&mut self, leader: Option<NodeId>) {
         self.control.monitor.set_undialable_leader(leader);

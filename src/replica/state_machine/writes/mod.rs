@@ -4,6 +4,7 @@
 //! entry may be proposed (see `scripts`): client writes are held, and all other proposals wait for
 //! a later iteration.
 
+mod attempts;
 mod blocked;
 mod claims;
 mod learners;
@@ -35,6 +36,7 @@ use memory::{Backpressure, MemoryLimit};
 use pending::PendingWrites;
 use scripts::{ScriptResult, Scripts};
 
+pub(super) use attempts::AttemptFence;
 pub use memory::explain_shortage;
 pub use scripts::{
     QUEUE_TIMEOUT_MS as SCRIPT_QUEUE_TIMEOUT_MS, ScriptControl, ScriptWork, ScriptsDone,
@@ -53,6 +55,7 @@ const EVICTION_ENTRIES_MAX: usize = 8;
 pub(crate) struct Writes {
     pending: PendingWrites,
     pub(super) blocked: BlockedClients,
+    pub(super) attempts: AttemptFence,
     scripts: Scripts,
     memory: MemoryLimit,
     backpressure: Backpressure,
@@ -65,6 +68,7 @@ impl Writes {
         Self {
             pending: PendingWrites::default(),
             blocked: BlockedClients::default(),
+            attempts: AttemptFence::default(),
             scripts: Scripts::default(),
             memory: MemoryLimit::default(),
             backpressure: Backpressure::default(),
@@ -107,6 +111,10 @@ impl Writes {
         if self.scripts.holds_writes() || self.backpressure.holds_writes {
             self.scripts.hold(request, batch);
             return true;
+        }
+        if !self.attempts.admit(batch.dedup_id(), cx.raft.term()) {
+            cx.outbox.redirect(request, cx.raft.leader());
+            return false;
         }
         if let Some(Position::Logged(id)) = batch.predecessor()
             && !cx.leadership.as_ref().is_some_and(|it| it.has_logged(id))
@@ -426,6 +434,9 @@ impl Writes {
         batch: Batch,
         cx: &mut ReplicaContext<'_>,
     ) {
+        if !self.attempts.admit(batch.dedup_id(), cx.raft.term()) {
+            return cx.outbox.redirect(request, cx.raft.leader());
+        }
         self.scripts.submit(request, batch, cx.clock, cx.outbox);
     }
 

@@ -41,6 +41,9 @@ pub(super) struct Routed {
     pub(super) offered: Vec<(Tag, Index, Outcome)>,
     /// Makes admission control refuse every batch.
     pub(super) refusal: Option<Unavailable>,
+    /// Makes new jobs wait, as in group commit, until [`Routed::release_jobs`].
+    pub(super) holds_jobs: bool,
+    held_jobs: Vec<(NodeId, Output)>,
     pub(super) replies: BTreeMap<RequestId, Outcome>,
     pub(super) blocked: Vec<RequestId>,
     pub(super) progress: Option<Progress>,
@@ -136,6 +139,13 @@ impl Routed {
         self.tick(20);
     }
 
+    pub(super) fn release_jobs(&mut self) {
+        for (id, job) in std::mem::take(&mut self.held_jobs) {
+            self.perform(id, job);
+        }
+        self.settle();
+    }
+
     /// Lets ticks of 10 ms pass.
     pub(super) fn tick(&mut self, ticks: usize) {
         for _ in 0..ticks {
@@ -183,6 +193,9 @@ impl Routed {
     }
 
     fn perform(&mut self, id: NodeId, output: Output) {
+        if self.holds_jobs && matches!(output, Output::Execute { .. }) {
+            return self.held_jobs.push((id, output));
+        }
         let (request, refusal) = (self.next_id(), self.refusal);
         let Node { replica, router, jobs, .. } = self.node(id);
         match output {
@@ -232,7 +245,7 @@ impl Routed {
         !self.isolated.contains(&from) && !self.isolated.contains(&to)
     }
 
-    fn leader(&self) -> Option<NodeId> {
+    pub(super) fn leader(&self) -> Option<NodeId> {
         self.ids().into_iter().find(|id| self.nodes[id].replica.raft().role() == Role::Leader)
     }
 

@@ -147,6 +147,59 @@ fn delayed_attempt_does_not_run_if_an_unapplied_entry_drops_the_record_of_its_re
     assert_eq!(cluster.run(leader, "INCR n"), integer(2));
 }
 
+/// Drops the record of a retried `INCR n`, and checks that its held first attempt has no effect.
+fn assert_held_attempt_does_not_run(cluster: &mut Routed, nodes: [NodeId; 3]) {
+    let leader = cluster.leader().unwrap();
+    let follower = nodes.into_iter().find(|id| *id != leader).unwrap();
+    for session in 100..230 {
+        let mut write = write_of(session, 0, "INCR other");
+        if let ToLeader::Execute { tag, .. } = &mut write {
+            tag.request = RequestId(session);
+        }
+        send_frame(cluster, (follower, leader), 0, write);
+    }
+    assert_eq!(cluster.run(leader, "EXISTS n"), integer(1));
+    cluster.release_jobs();
+    assert_eq!(cluster.run(leader, "INCR other"), integer(131));
+    assert_eq!(cluster.run(leader, "INCR n"), integer(2));
+}
+
+#[test]
+fn queued_attempt_does_not_run_after_its_node_is_elected() {
+    let (mut cluster, nodes @ [old, followers @ ..]) = Routed::at_level(FeatureLevel::V8);
+    cluster.holds_jobs = true;
+    for to in followers {
+        send_frame(&mut cluster, (old, to), 0, write_of(77, 0, "INCR n"));
+    }
+    cluster.holds_jobs = false;
+    send_frame(&mut cluster, (followers[0], old), 0, write_of(77, 1, "INCR n"));
+    cluster.fail_over();
+    assert_held_attempt_does_not_run(&mut cluster, nodes);
+}
+
+#[test]
+fn queued_attempt_of_a_local_client_does_not_run_after_a_reelection() {
+    let (mut cluster, nodes @ [old, ..]) = Routed::at_level(FeatureLevel::V8);
+    cluster.holds_jobs = true;
+    cluster.submit(old, "INCR n");
+    cluster.holds_jobs = false;
+    assert!((0..20).any(|_| {
+        cluster.fail_over();
+        cluster.leader() == Some(old)
+    }));
+    assert_held_attempt_does_not_run(&mut cluster, nodes);
+}
+
+#[test]
+fn queued_attempt_does_not_run_after_its_retry_in_the_same_term() {
+    let (mut cluster, nodes @ [leader, follower, _]) = Routed::at_level(FeatureLevel::V8);
+    for attempt in [0, 1] {
+        cluster.holds_jobs = attempt == 0;
+        send_frame(&mut cluster, (follower, leader), 0, write_of(77, attempt, "INCR n"));
+    }
+    assert_held_attempt_does_not_run(&mut cluster, nodes);
+}
+
 #[test]
 fn write_then_read_on_any_node_waits_for_no_heartbeat() {
     let (mut cluster, nodes) = Routed::new();
