@@ -92,7 +92,7 @@ impl Raft {
     /// Starts an election (§5.2): increments the term, votes for itself and sends RequestVote.
     /// `transfer` marks an election that the leader has requested with TimeoutNow.
     pub(crate) fn become_candidate(&mut self, transfer: bool) {
-        self.bootstrap = None;
+        self.become_founder();
         self.reset_election_timer();
         self.hard_state.term += 1;
         self.hard_state.vote = Some(self.id);

@@ -48,7 +48,7 @@ impl Raft {
     }
 
     /// Repeats a candidate's request. The votes so far expire: a voter may have lost its disk
-    /// since, and `disk_loss.rs` relies on its vote counting for one election timeout only.
+    /// since, and then waits for only one election timeout (`disk_loss.rs`).
     pub(crate) fn repeat_vote_requests(&mut self) {
         let RoleState::Candidate { granted, .. } = &mut self.role else { return };
         granted.retain(|voter| *voter == self.id);

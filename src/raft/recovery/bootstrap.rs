@@ -15,7 +15,8 @@
 //!
 //! Even if all logs are empty, the server may have voted or led before it lost its disk, and those
 //! messages may still arrive. So a peer that has a term grants no probe. It reports its empty log
-//! by its own pre-votes, which show its term, and the server casts no vote up to that term.
+//! by its own pre-votes, which show its term, and the server casts no vote up to that term. The
+//! term of a peer that stays silent is as unknown as its log.
 //!
 //! Invariant: the server stays in term zero until it has decided. A stored term without the
 //! recovery mark therefore identifies a founder, which keeps its vote even if it has no entry yet.
@@ -139,7 +140,7 @@ impl Raft {
                 self.abstain(from, false);
                 return true;
             }
-            Message::RequestVote { pre: false, .. } => self.bootstrap = None,
+            Message::RequestVote { pre: false, .. } => self.become_founder(),
             // An empty peer of the previous release refuses a pre-vote for a term it has reached.
             Message::RequestVoteResponse { .. } if bootstrap.empty.contains(&from) => return true,
             // A refused probe, or a message from or to a leader.
@@ -161,8 +162,15 @@ impl Raft {
     /// Decides that the cluster is new, if all other voters are empty.
     fn end_bootstrap(&mut self) {
         let (voters, is_held) = (self.other_voters(), self.is_founding_held());
-        let is_new = |it: &mut Bootstrap| !is_held && voters.iter().all(|id| it.empty.contains(id));
-        if let Some(Bootstrap { used_term: term @ 1.., .. }) = self.bootstrap.take_if(is_new) {
+        let is_new = |it: &Bootstrap| !is_held && voters.iter().all(|id| it.empty.contains(id));
+        if self.bootstrap.as_ref().is_some_and(is_new) {
+            self.become_founder();
+        }
+    }
+
+    /// Ends the bootstrap, if one is running, and uses up the votes of the terms that have begun.
+    pub(crate) fn become_founder(&mut self) {
+        if let Some(Bootstrap { used_term: term @ 1.., .. }) = self.bootstrap.take() {
             self.become_follower(term);
             // A vote for itself, without a campaign, elects nobody and prevents a second vote.
             self.hard_state.vote = Some(self.id);

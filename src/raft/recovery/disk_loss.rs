@@ -3,7 +3,7 @@
 //!
 //! Such a server has forgotten its term as well as its log, so it could help a deposed leader to
 //! commit entries or confirm reads. It is *fenced*, and acknowledges nothing, until its recovery
-//! mark is durable and it knows that its term is current. `recovery.rs` does the rest. It learns
+//! mark is durable and it knows that its term is current. `mod.rs` does the rest. It learns
 //! that in one of two ways:
 //!
 //! - It waits until any election with a forgotten vote has timed out, then sends a ReadIndex
@@ -12,10 +12,10 @@
 //! - While the members have never changed, it need not wait: it adopts the highest term of all
 //!   other voters. It asks with a pre-vote for term 1, which every release refuses with its term.
 //!
-//! A forgotten vote can be delayed for longer than any wait. So the leader of five or more voters
-//! answers that request only after it has committed a no-op without this server. A candidate from
-//! before the loss lacks the no-op, and can no longer win. With fewer voters, the quorum that
-//! confirms the term would have to include the candidate itself.
+//! A forgotten vote can be delayed for longer than any wait. So where its candidate could go
+//! unnoticed, the leader answers the ReadIndex request only after it has committed a no-op without
+//! this server. A candidate from before the loss lacks the no-op, and can no longer win. Leaders up
+//! to version 0.1.1 append no such entry, and rely on the wait alone.
 
 use std::collections::BTreeSet;
 
@@ -31,7 +31,7 @@ pub(crate) struct Fence {
     is_mark_durable: bool,
     /// Peers that have told their term.
     answered: BTreeSet<NodeId>,
-    /// The last term whose leader has answered `RequestRecovery`, and so has appended its no-op.
+    /// The last term whose leader has answered `RequestRecovery`, and so has appended any no-op.
     announced_term: Term,
     /// The nonce of the ReadIndex request, once it has been sent.
     nonce: Option<u64>,
@@ -104,7 +104,8 @@ impl Raft {
             (_, Some(fence)) if envelope.is_recovery_mark() => fence.is_mark_durable = true,
             (&Message::RequestVoteResponse { pre: true, granted }, Some(fence)) => {
                 // An abstention hides the sender's term, and a grant repeats the term of its
-                // request, which may be from before the loss. Only term zero grants term 1.
+                // request, which may be from before the loss. Only a peer in term zero grants a
+                // pre-vote for term 1.
                 let shows_term = if granted { term == 1 } else { term > 0 };
                 if shows_term {
                     fence.answered.insert(from);
@@ -162,6 +163,14 @@ impl Raft {
             _ => return false,
         }
         true
+    }
+
+    /// Returns whether a quorum without `voter` could also exclude a candidate that it has voted
+    /// for. With at most four voters that do not change, that quorum has all the others.
+    pub(crate) fn may_miss_candidate_of(&self, voter: NodeId) -> bool {
+        let (old, new) = (self.committed_configuration(), self.configuration());
+        let is_changing = old.voters != new.voters || !old.outgoing.is_empty();
+        (old.is_voter(voter) || new.is_voter(voter)) && (is_changing || new.voters.len() >= 5)
     }
 
     /// Returns whether the log lacks an entry that was acknowledged in the current term. Such an

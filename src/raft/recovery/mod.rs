@@ -92,7 +92,10 @@ impl Raft {
     /// Resets a recovering follower's progress, and responds with the index that it must reach.
     pub(crate) fn handle_request_recovery(&mut self, from: NodeId, nonce: u64, reaches: Index) {
         let last = self.log.last().index;
-        let needs_noop = self.configuration().is_voter(from) && self.other_voters().len() >= 4;
+        let needs_noop = self.may_miss_candidate_of(from);
+        if needs_noop && self.is_transferring() {
+            return; // A new entry would make the target lose its election. The follower asks again.
+        }
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&from) else { return };
         // The request does not count for check-quorum: a fenced follower sends it too.
