@@ -39,7 +39,8 @@ pub(crate) fn compare(options: &Options) -> Fallible<()> {
     lines.push(section("No added delays; one Redis with `appendfsync always`"));
     lines.extend(local.iter().map(rate_line));
     let text = format!(
-        "{HEAD}{}\n{} Medians of {} rounds of {:?}.\n\n{measured_delays}\n\
+        "{HEAD}{}\nMeasured on {} Each figure is the median of {} rounds of {:?}.\n\n\
+         {measured_delays}\n\
          ![Latency against throughput under the added delays]({PLOT})\n",
         lines.concat(),
         describe()?,
@@ -95,8 +96,11 @@ fn with_delays(options: &Options) -> Fallible<Headline> {
     let curves = curves(&peers, &peak, set, rounds.min(3))?;
 
     settle(&peers)?;
-    let mut measured_delays =
-        format!("A plain sync took {:.2} ms. The added delays measured:\n\n", plain_sync_ms()?);
+    let mut measured_delays = format!(
+        "Without an added delay, a disk sync took {:.2} ms. With the delays added, these times \
+         were measured for each system:\n\n",
+        plain_sync_ms()?
+    );
     for peer in &peers {
         measured_delays += &format!("- {}: {}\n", peer.name, peer.injector.measure()?);
     }

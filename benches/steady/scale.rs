@@ -31,7 +31,10 @@ pub(crate) fn measure_scale(sizes: &[f64], nodes: usize) -> Fallible<String> {
             table += &format!("|---|{}\n", "---:|".repeat(sizes.len()));
         }
     }
-    Ok(format!("{table}\n{} One run, with `--nodes {nodes}`.\n", describe()?))
+    Ok(format!(
+        "{table}\nMeasured on {} The figures are from one run with `--nodes {nodes}`.\n",
+        describe()?
+    ))
 }
 
 /// Measures one size. Returns the label and the text of each cell, and prints them as they come.

@@ -84,7 +84,7 @@ struct Program {
 enum AnyCommand {
     #[command(flatten)]
     Public(Box<Command>),
-    /// Show, verify or search a log archive, or ask for a new base
+    /// Show, verify or search a log archive, or add a full copy of the data to it
     #[command(display_order = 6)]
     Archive(Box<archive::ArchiveArgs>),
 }

@@ -25,7 +25,8 @@ enum Inspected {
         /// Log directory (DATA_DIR/wal), or one segment file
         path: PathBuf,
     },
-    /// List the writes at the end of a node's log, such as those that a promoted site lacks
+    /// List the writes at the end of a node's log, for example to see which were lost when a
+    /// standby site was promoted
     Writes(writes::WritesArgs),
     /// Verify a snapshot and print its metadata, key count and keyspace digest
     Snapshot {

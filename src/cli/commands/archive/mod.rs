@@ -30,7 +30,8 @@ pub struct ArchiveArgs {
 enum Tool {
     /// Print the periods that can be restored, and the gaps
     Status(Source),
-    /// Read every object, replay the log from each base to the next, and compare the digests
+    /// Read every object in the archive, and check that replaying the log from each base (a full
+    /// copy of the data) gives the next base
     Verify {
         /// Only what a restore to this time or a later one needs, such as the part after a known
         /// gap. It needs a zone: 2027-01-31T09:30:00Z
@@ -46,7 +47,8 @@ enum Tool {
         #[command(flatten)]
         source: Source,
     },
-    /// Ask the running cluster for a new base, and wait until it is stored
+    /// Ask the running cluster to add a base (a full copy of its data) to the archive, and wait
+    /// until the base is stored
     #[command(mut_arg("cluster", |it| it.help("Id of the cluster [default: the last to write]")))]
     Base {
         /// How long to wait

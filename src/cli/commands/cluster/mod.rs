@@ -45,9 +45,9 @@ enum Action {
         #[arg(long)]
         check: bool,
     },
-    /// Add a list's missing nodes as learners and, once they vote, remove the members that it does
-    /// not name, except read replicas. A list of one site's nodes changes only that site, and the
-    /// other members are named. Repeating it is harmless
+    /// Change the members to the given list. New nodes join as learners; once they are voters,
+    /// unlisted members are removed, except read replicas. If all listed nodes are in one site,
+    /// only that site changes. The command is safe to repeat
     SetMembers {
         /// All wanted members, as in --grpc-peers
         #[arg(value_name = "ID=HOST:PORT,…", value_parser = set_members::Wanted::parse)]
@@ -60,10 +60,12 @@ enum Action {
     /// Move the voters to a standby site, without losing a write. The old site becomes the standby.
     /// Repeating it is harmless
     SwitchSite(switch_site::SwitchSite),
-    /// After the loss of the voters, make a standby site a new cluster, from its longest log.
-    /// Writes that had not reached it are lost, and the old site is fenced
+    /// After the main site is lost, turn a standby site into a new cluster, starting from the
+    /// standby node with the longest log. Writes that had not reached that node are lost, and the
+    /// old site is told to stop serving
     PromoteSite(disaster::SiteArgs),
-    /// After promote-site, make a fenced site the standby. Its nodes move their data aside
+    /// After promote-site, make the old main site a standby of the new cluster. The old site's
+    /// nodes move their data aside
     RejoinSite(disaster::SiteArgs),
     #[command(flatten)]
     Change(Change),
