@@ -56,6 +56,8 @@ pub(crate) enum Command {
     NeedAllFounders(String),
     /// Makes a leader send its commit index to this follower without delay.
     Eager(String, String),
+    /// Tells a follower that part of a large entry has arrived from this leader.
+    Receiving(String, String),
     /// A server starts from this disk. The log is given as the terms of its entries.
     Recover {
         node: String,
@@ -542,6 +544,9 @@ impl Script {
             }
             Command::Eager(node, follower) => {
                 cluster.event(id(node), |raft| raft.set_eager(id(follower), true));
+            }
+            Command::Receiving(node, leader) => {
+                cluster.event(id(node), |raft| raft.report_receiving(id(leader), raft.term()));
             }
             Command::Crash(node) => cluster.crash(id(node)),
             Command::Restart(node) => cluster.restart(id(node)),

@@ -28,7 +28,7 @@ pub(crate) enum Kind {
     Transfer,
     /// Any change of the voters, or the addition or removal of a learner.
     Change,
-    /// The caller tells a leader that a follower is unreachable, or is eager.
+    /// The caller reports that a follower is unreachable, is eager, or is receiving a large entry.
     Hints,
     /// A disk stops syncing, syncs one write, or catches up.
     SlowDisk,
@@ -88,7 +88,8 @@ pub(crate) const SEARCHES: &[Search] = &[
     search("lost-disks", THREE, [4, 5], &[Write, Tick, Restart, FollowerRead, Wipe]),
     search("late-recovery", THREE, [4, 5], &[Tick, Wipe, Loss, Delay]),
     search("fence", THREE, [5, 6], &[Tick, Wipe]),
-    search("lease-disks", LEASES, [3, 5], &[Tick, Restart, Wipe]),
+    search("lease-disks", LEASES, [3, 4], &[Tick, Restart, Wipe, LoseLog]),
+    search("slow-recovery", THREE, [4, 5], &[Tick, Restart, Snapshot, Transfer, SlowDisk, Wipe]),
     search("four", "n1 n2 n3 n4", [3, 4], &[Write, Read, FollowerRead, Loss]),
     search("five", FIVE, [2, 3], &[Write, Read, FollowerRead, Tick, Wipe]),
     search("mixed", TUNED, [3, 4], &[

@@ -111,7 +111,8 @@ impl Model for RaftModel {
         if !world.in_flight.is_empty() {
             return None;
         }
-        // Past messages matter as a set, and only if they can be delivered again.
+        // Without `Delay`, past messages affect no server. They could only make the Read Rule warn
+        // of a delayed copy, which such a search does not cover.
         let sent = if self.search.has(Kind::Delay) { &world.sent[..] } else { &[] };
         let sent = sent.iter().enumerate().filter(|(_, id)| **id != EXPIRED);
         let sent = sent.map(|(number, id)| fingerprint(&(id, world.safety.freshness(number))));
@@ -255,8 +256,9 @@ impl RaftModel {
         Ok(())
     }
 
-    /// Closes the leader's stream to a follower that is about to be asked for its vote. Otherwise
-    /// the follower would ignore the request, which the loss of the request already covers.
+    /// Closes the leader's stream to a follower that is about to be asked for its vote. A follower
+    /// with a live leader ignores such a request. The search need not try that case, because
+    /// cutting the follower off has the same effect.
     fn forget_leader(&mut self, world: &mut World, number: usize) -> Result<(), Violation> {
         let &Addressed { to, ref envelope, .. } = self.servers.message(world.sent[number]);
         if let Message::RequestVote { transfer: false, .. } = envelope.message

@@ -40,6 +40,7 @@ pub(crate) enum Input {
     StreamEnded(At),
     Unreachable(At),
     Eager(At),
+    Receiving(At),
     SlowDisk,
     FastDisk,
     SyncOldest,
@@ -169,6 +170,9 @@ impl Servers {
             Input::StreamEnded(at) => drop(node.event(|it| it.report_stream_ended(self.ids[at]))),
             Input::Unreachable(at) => drop(node.event(|it| it.report_unreachable(self.ids[at]))),
             Input::Eager(at) => drop(node.event(|raft| raft.set_eager(self.ids[at], true))),
+            Input::Receiving(at) => {
+                node.event(|raft| raft.report_receiving(self.ids[at], raft.term()));
+            }
             Input::SlowDisk => node.is_slow = true,
             Input::FastDisk => {
                 node.is_slow = false;
@@ -211,6 +215,7 @@ impl Servers {
             Input::StreamEnded(peer) => format!("stream_ended {id} {}", self.ids[peer]),
             Input::Unreachable(peer) => format!("unreachable {id} {}", self.ids[peer]),
             Input::Eager(peer) => format!("eager {id} {}", self.ids[peer]),
+            Input::Receiving(peer) => format!("receiving {id} {}", self.ids[peer]),
             Input::SlowDisk => format!("slow_disk {id}"),
             Input::FastDisk => format!("fast_disk {id}"),
             Input::SyncOldest => format!("sync_oldest {id}"),

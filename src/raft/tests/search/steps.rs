@@ -48,7 +48,8 @@ impl RaftModel {
             return;
         };
         steps.push((Step::Deliver, 0));
-        // The first exchange is free, so a partition during it is not.
+        // A server that has taken no part in the exchange can be cut off at no cost. The first
+        // election is an exception, because its variants would multiply every search.
         let is_free = world.involved & (1 << to) == 0 && !world.is_new;
         if is_free {
             steps.push((Step::Isolate(to), 0));
@@ -106,6 +107,11 @@ impl RaftModel {
             Kind::Hints if is_leader => {
                 peers.flat_map(|peer| [Input::Unreachable(peer), Input::Eager(peer)]).for_each(add);
             }
+            Kind::Hints => raft
+                .leader()
+                .map(|id| Input::Receiving(self.servers.position(id)))
+                .into_iter()
+                .for_each(add),
             Kind::SlowDisk if !node.is_slow => add(Input::SlowDisk),
             Kind::SlowDisk if !node.disk.pending.is_empty() => {
                 add(Input::SyncOldest);

@@ -28,7 +28,7 @@ impl Image {
         Self { recovered }
     }
 
-    /// Returns what a server starts with that will promise so much, and records that it will.
+    /// Returns the state for a start, and then stores the duration of that server's lease grants.
     pub fn start(&mut self, pledge_us: u64) -> Recovered {
         let before = self.recovered.clone();
         self.recovered.pledged_us = before.pledged_us.max(pledge_us);

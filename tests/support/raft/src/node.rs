@@ -110,7 +110,9 @@ impl Node {
         self.events.push(Event::Lost { entries, is_wiped });
         if !is_wiped {
             let new = &mut self.disk.durable.recovered;
-            (new.hard_state, new.pledged_us) = (old.hard_state, old.pledged_us);
+            new.hard_state = old.hard_state;
+            // The duration of its lease grants is unknown, if it has given any.
+            new.pledged_us = if old.pledged_us > 0 { u64::MAX } else { 0 };
             new.is_recovering = true;
         }
         self.image = self.disk.durable.clone();

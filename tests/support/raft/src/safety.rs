@@ -94,6 +94,9 @@ impl Safety {
                 Event::Became(Role::Leader, term) => self.check_election(node, *term),
                 Event::Wrote => self.check_log_matching(at, nodes),
                 Event::Applied { entry, previous, term } => {
+                    if *term < self.history.last_term() {
+                        self.check_later_leaders(entry.id, *term, nodes);
+                    }
                     self.check_apply(node.id, entry, *previous, *term);
                 }
                 Event::Installed(meta) | Event::TookSnapshot(meta) => {
@@ -127,6 +130,19 @@ impl Safety {
         if let Some((lost, _)) = earlier.rfind(|it| !image.may_have(it.0.id)) {
             let how = format!("{id} leads term {term} without the committed entry {}", lost.id);
             self.violate("Leader Completeness", how);
+        }
+    }
+
+    /// Leader Completeness, for an entry that commits in `term` after a later term has its leader.
+    fn check_later_leaders(&mut self, entry: EntryId, term: Term, nodes: &[&Node]) {
+        for Node { id, raft, image, .. } in nodes {
+            let is_later =
+                raft.as_ref().is_some_and(|it| it.role() == Role::Leader && it.term() > term);
+            if is_later && !image.may_have(entry) {
+                let how =
+                    format!("{entry} commits in term {term}, but the later leader {id} lacks it");
+                self.violate("Leader Completeness", how);
+            }
         }
     }
 
@@ -234,6 +250,9 @@ impl Safety {
     /// A read sees every entry that was committed before the read began.
     fn check_read(&mut self, id: NodeId, read: ReadId, applied: Index) {
         let began = self.reads.extract_if(.., |it| it.0 == read).last();
+        if began.is_none() && self.witnesses.is_some() {
+            self.violate("Read Rule", format!("{id} serves read #{}, which has ended", read.0));
+        }
         if let Some((_, least)) = began.filter(|(_, least)| applied < *least) {
             let how = format!("{id} reads at index {applied}, after entry {least} was committed");
             self.violate("Linearizability", how);

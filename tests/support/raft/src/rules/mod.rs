@@ -2,7 +2,7 @@
 //!
 //! A lost write or a second leader appears many steps after the mistake that causes it. These rules
 //! fail at the mistake itself, so a short search finds it. They use their own record of the
-//! server's messages and their own quorum arithmetic, and trust none of Raft's bookkeeping.
+//! server's messages and writes, and their own quorum arithmetic.
 //!
 //! Each rule here concerns one turn of one server, with at most one message from a peer. The rules
 //! that span several servers are in `witnesses.rs`.

@@ -1,9 +1,10 @@
 //! The causal rules that span several servers: those of reads, and of recovery from a lost disk.
 //!
 //! Both need proof that no newer leader existed at some moment: when the read arrived, or when the
-//! disk was lost. A server is a *witness* for another if a chain of fresh messages leads from it to
-//! that other server. A message is *fresh* if it was first sent after that moment. One that equals
-//! an older message is not fresh, because its receiver cannot tell it from a delayed copy.
+//! disk was lost. A server is a *witness* for another once that other receives a fresh message
+//! from it, or from a server for which it is a witness by then. A message is *fresh* if it was
+//! first sent after that moment. One that equals an older message is not fresh, because its
+//! receiver cannot tell it from a delayed copy.
 //!
 //! Servers are identified by their position in the cluster, and distinct messages are numbered in
 //! the order in which they were first sent.
@@ -16,7 +17,8 @@ use crate::node::{Event, Node};
 use crate::safety::History;
 
 const NODES_MAX: usize = 7;
-/// In a set of witnesses: the term's leader has had a quorum of them.
+/// An extra bit in a set of witnesses. The leader sets it once its witnesses are a quorum, and its
+/// messages pass the bit on to followers.
 const CONFIRMED: u8 = 1 << NODES_MAX;
 
 /// The witnesses that each server has had since one moment.
