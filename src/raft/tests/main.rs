@@ -4,7 +4,14 @@
 
 mod bootstrap;
 mod course;
+mod eviction;
+mod fence;
+mod idle;
+mod pacing;
 mod paper;
 mod random;
 mod scenarios;
 mod script;
+mod server;
+mod status;
+mod stored_log;
