@@ -97,8 +97,8 @@ fn with_delays(options: &Options) -> Fallible<Headline> {
 
     settle(&peers)?;
     let mut measured_delays = format!(
-        "Without an added delay, a disk sync took {:.2} ms. With the delays added, these times \
-         were measured for each system:\n\n",
+        "A disk sync on this machine took {:.2} ms. Some runs add a delay to each sync and to \
+         each network round trip. These are the delays that each system actually had:\n\n",
         plain_sync_ms()?
     );
     for peer in &peers {
