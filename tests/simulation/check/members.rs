@@ -58,10 +58,6 @@ impl Members {
         self.configurations.values()
     }
 
-    pub(crate) fn is_configuration(&self, entry: EntryId) -> bool {
-        self.configurations.contains_key(&entry)
-    }
-
     /// Returns the configuration by which a server has counted since its last turn.
     pub(crate) fn in_force(&self, node: NodeId) -> &Configuration {
         &self.configurations[&self.in_force[&node]]

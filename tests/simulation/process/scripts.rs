@@ -41,8 +41,13 @@ impl World {
     pub(super) fn finish_scripts(&mut self, at: usize, job: FinishedJob) {
         let Some(process) = &mut self.servers[at].process else { return };
         let FinishedJob { done, term, mut tips } = job;
-        // The core may have left a joint configuration meanwhile. The scripts then run again.
-        if tips.first().is_some_and(|(first, _)| self.checks.members.is_configuration(*first)) {
+        // Meanwhile, the core may have left a joint configuration, or appended a no-op for a
+        // recovering voter. The scripts then run again.
+        let raft = process.replica.raft();
+        if let Some((first, _)) = tips.first()
+            && let Some(later) = raft.last().index.checked_sub(first.index)
+            && raft.tail(later + 1).all(|entry| !matches!(entry.payload, Payload::Command(_)))
+        {
             tips.clear();
         }
         // The last entry may also serve blocked clients.
