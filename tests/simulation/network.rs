@@ -36,7 +36,7 @@ pub(crate) fn is_dialed(message: &Message) -> bool {
 #[derive(Debug)]
 pub(crate) struct Network {
     random: Random,
-    latency: Range<u64>,
+    pub(crate) latency: Range<u64>,
     pub(crate) cut: BTreeSet<Link>,
     /// The first node cannot connect to the second. Its responses still arrive.
     pub(crate) no_dial: BTreeSet<Link>,

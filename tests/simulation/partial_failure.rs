@@ -64,9 +64,10 @@ impl World {
         self.begin_partial_failure(failure, leader, &mut random);
         self.clients.iter_mut().for_each(|client| client.owed_writes = 2);
         // A stalled disk shows only once it has something to write. Above `maxmemory`, the clients'
-        // writes are all refused, so the operator makes one.
+        // writes are all refused, so the operator makes one, or lifts the limit.
         if self.servers[leader].stall.is_some() {
             self.change_maxmemory();
+            self.lift_maxmemory_at_level_1();
         }
         let limit = self.now + 60 * self.plan.election() + 30 * SECOND;
         self.run_while(limit, "nothing is written", |world| {
@@ -92,6 +93,14 @@ impl World {
     fn has_small_window(&self) -> bool {
         let options = &self.plan.options;
         options.append_bytes_max.min(options.inflight_bytes_max) < SMALL_WINDOW_BYTES
+    }
+
+    /// Returns whether this run's tiny limits allow a transfer only while the clients pause. At one
+    /// entry per round trip, the leader cannot commit its backlog within an election timeout. And a
+    /// follower with more than `entries_on_loop` unapplied entries reports that it cannot lead.
+    fn load_prevents_transfer(&self) -> bool {
+        (self.has_small_window() && self.plan.options.inflight_messages_max == 1)
+            || self.plan.entries_on_loop <= 2
     }
 
     /// Returns by how many entries the longest log exceeds the shortest.
@@ -123,6 +132,12 @@ impl World {
         let others = (0..self.servers.len()).filter(|at| *at != leader);
         match failure {
             F::SlowDisks | F::UnevenDisks | F::SlowDisksAndRestart => {
+                // Raft needs a round trip well below the election timeout (§5.6). Otherwise most
+                // votes split, and no number of syncs bounds the outage.
+                let timeout = u64::from(self.plan.options.election_ticks.start) * self.plan.tick;
+                if 2 * self.plan.latency.end >= timeout {
+                    self.network.latency = timeout / 16..timeout / 4;
+                }
                 let common = random.pick(&[200 * MS, SECOND, 2 * SECOND]);
                 for server in &mut self.servers {
                     let own = random.pick(&[0, 100 * MS, 500 * MS, 2 * SECOND]);
@@ -154,6 +169,9 @@ impl World {
         let outage = ELECTIONS_MAX * (self.plan.election() + round_trip)
             + SYNCS_MAX * sync
             + rounds * (sync + round_trip);
+        if failure == PartialFailure::OneWayLink && self.load_prevents_transfer() {
+            self.clients_pause_until = self.now + detection + ELECTIONS_MAX * self.plan.election();
+        }
         let may_lead = |at| at != faulty || failure == PartialFailure::SlowDisksAndRestart;
         let committed: Index = self.checks.logs.committed();
         let what = format!("no leader commits during {failure:?}");
