@@ -2,7 +2,7 @@
 //!
 //! Each fault is injected only where the protocol guarantees to survive it.
 
-use raftkv_raft::{Envelope, Message, Role};
+use raftkv_raft::{Envelope, Message};
 use raftkv_storage::types::{Index, Term};
 use raftkv_test_support::disk::{DiskState, Survival};
 
@@ -80,13 +80,8 @@ impl World {
     }
 
     fn may_replace_disk(&self, at: usize) -> bool {
-        // Beyond three servers, a forgotten vote is safe only if its candidate times out promptly,
-        // which pauses and slow clocks prevent.
-        let mut processes = self.servers.iter().filter_map(|server| server.process.as_ref());
-        let has_open_vote = self.servers.len() > 3
-            && processes.any(|process| process.replica.raft().role() == Role::Candidate);
         let server = &self.servers[at];
-        server.process.is_some() && server.is_sound() && self.can_spare(at) && !has_open_vote
+        server.process.is_some() && server.is_sound() && self.can_spare(at)
     }
 
     /// Stops a server, releases it from its promises, and schedules its restart.

@@ -34,13 +34,10 @@ impl HeldMessages {
         Self { random, messages: Vec::new(), term: 0, held_in_term: 0 }
     }
 
-    /// Drops the messages to a node that loses its disk, and the votes that it forgets. Recovery
-    /// assumes that neither arrive later (`docs/internals/disk-loss.md`).
+    /// Drops the messages to a node that loses its disk. Recovery assumes that they do not arrive
+    /// later (`docs/internals/disk-loss.md`).
     pub(crate) fn forget(&mut self, node: NodeId) {
-        self.messages.retain(|Held { envelope, .. }| {
-            let is_vote = matches!(envelope.message, Message::RequestVoteResponse { .. });
-            envelope.to != node && !(is_vote && envelope.from == node)
-        });
+        self.messages.retain(|held| held.envelope.to != node);
     }
 }
 
@@ -72,6 +69,7 @@ impl World {
             return;
         }
         (self.held_messages.term, self.held_messages.held_in_term) = (term, 0);
+        self.release_held_frames(leader);
         for mut held in std::mem::take(&mut self.held_messages.messages) {
             held.elections_left =
                 held.elections_left.saturating_sub((term > held.envelope.term).into());

@@ -30,6 +30,8 @@ pub(crate) struct Mechanisms {
     pub(crate) stalls_disks: bool,
     /// Whether some messages arrive several terms late (`held_messages.rs`).
     pub(crate) holds_messages: bool,
+    /// Whether some forwarding frames arrive several terms late (`held_frames.rs`).
+    pub(crate) holds_frames: bool,
 }
 
 macro_rules! cases {
@@ -56,6 +58,9 @@ cases! {
     HeldMessage,
     /// A held message was released when the leader of its term was elected again.
     HeldUntilReelection,
+    /// A stalled link delivered its requests to a node that had been elected again.
+    HeldRequests,
+    HeldResponses,
     /// A router had no free deduplication slot.
     SlotsOverflow,
     /// A leader had no capacity for a follower's job.
@@ -86,7 +91,10 @@ impl Plan {
             backlog_bytes: (random.coin() && may_throttle).then_some(backlog),
             stalls_disks: random.one_in(4) && self.chaos >= 2 * STALL && self.focus.is_none(),
             holds_messages: random.one_in(3) && self.focus.is_none(),
+            holds_frames: self.focus == Some(Focus::SmallTables) && self.seed % 100 == 74,
         };
+        // Planted bugs depend on the exact runs of the lower seeds.
+        self.mechanisms.holds_frames |= self.mechanisms.holds_messages && self.seed > 160;
         // Focused runs and membership runs choose their own load.
         let is_basic = self.focus.is_none() && !self.changes_members;
         if self.mechanisms.merge_window.is_some() && is_basic && random.coin() {

@@ -23,6 +23,7 @@ mod connections;
 mod disk_loss;
 mod faults;
 mod focus;
+mod held_frames;
 mod held_messages;
 mod leases;
 mod mechanisms;

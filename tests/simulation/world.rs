@@ -24,6 +24,7 @@ use crate::check::watchers::Watchers;
 use crate::clients::{Client, TTL_MAX};
 use crate::connections::Connections;
 use crate::faults::Effect;
+use crate::held_frames::HeldFrames;
 use crate::held_messages::HeldMessages;
 use crate::leases::Tally;
 use crate::mechanisms::Cases;
@@ -180,6 +181,7 @@ pub(crate) struct World {
     pub(crate) leases: Tally,
     pub(crate) encoder: Encoder,
     pub(crate) archive: Option<Archive>,
+    pub(crate) held_frames: HeldFrames,
     pub(crate) held_messages: HeldMessages,
     pub(crate) small_tables: Option<SmallTables>,
     pub(crate) cases: Cases,
@@ -235,6 +237,7 @@ impl World {
             leases: Tally::default(),
             encoder: Encoder::new(plan.seed, plan.applications),
             archive: Archive::draw(&plan),
+            held_frames: HeldFrames::new(plan.seed),
             held_messages: HeldMessages::new(plan.seed),
             small_tables: SmallTables::draw(&plan),
             cases: Cases::new(),

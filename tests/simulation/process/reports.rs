@@ -143,6 +143,7 @@ impl World {
         if is_dialed && self.network.no_dial.contains(&(from, to)) {
             return;
         }
+        let Some(event) = self.hold_frame(to, event) else { return };
         if let Some(time) = self.network.route(self.now, (from, to)).first() {
             self.at(*time, Event::Server(to, self.servers[to].life, event));
         }
