@@ -11,7 +11,6 @@ use raftkv_test_support::random::Random;
 
 use crate::plan::{MS, SECOND};
 use crate::process::HUNG;
-use crate::server::Server;
 use crate::world::World;
 
 /// One run in this many has a partial failure.
@@ -55,7 +54,10 @@ impl World {
     pub(crate) fn must_serve_through_partial_failure(&mut self) -> Option<PartialFailure> {
         let mut random = Random::for_part(self.plan.seed, "partial failure");
         let failure = random.pick(&PartialFailure::ALL);
-        let leader = self.servers.iter().position(Server::leads)?;
+        // A paused server may not know yet that it was deposed.
+        let term_of = |at: &usize| self.servers[*at].replica().map(|it| it.raft().term());
+        let leaders = (0..self.servers.len()).filter(|at| self.servers[*at].leads());
+        let leader = leaders.max_by_key(term_of)?;
         if !random.one_in(ONE_IN) || !self.can_afford(failure, leader) {
             return None;
         }
@@ -99,8 +101,19 @@ impl World {
     /// entry per round trip, the leader cannot commit its backlog within an election timeout. And a
     /// follower with more than `entries_on_loop` unapplied entries reports that it cannot lead.
     fn load_prevents_transfer(&self) -> bool {
-        (self.has_small_window() && self.plan.options.inflight_messages_max == 1)
-            || self.plan.entries_on_loop <= 2
+        self.sends_one_entry_per_round_trip() || self.plan.entries_on_loop <= 2
+    }
+
+    fn sends_one_entry_per_round_trip(&self) -> bool {
+        self.has_small_window() && self.plan.options.inflight_messages_max == 1
+    }
+
+    /// Returns how long the smallest window needs for the entries that precede any new write.
+    pub(crate) fn backlog_time(&self) -> u64 {
+        let ends = self.servers.iter().filter_map(|it| Some(it.replica()?.raft().last().index));
+        let entries = ends.max().unwrap_or(0).saturating_sub(self.checks.logs.committed());
+        let per_entry = 2 * self.plan.latency.end + self.plan.sync.end;
+        if self.sends_one_entry_per_round_trip() { entries * per_entry } else { 0 }
     }
 
     /// Returns by how many entries the longest log exceeds the shortest.

@@ -366,7 +366,7 @@ impl World {
         for client in &mut self.clients {
             client.owed_writes = 2;
         }
-        let limit = self.now + 60 * self.plan.election() + 30 * SECOND;
+        let limit = self.now + 60 * self.plan.election() + 30 * SECOND + self.backlog_time();
         self.run_while(limit, "no progress after all faults were healed", |world| {
             world.clients.iter().any(|client| client.owed_writes > 0)
         });
