@@ -184,7 +184,7 @@ pub struct Raft {
     election_elapsed: u32,
     /// The randomized election timeout, in ticks. Redrawn whenever the timer is reset.
     election_timeout: u32,
-    /// Writes of a term or vote that are not durable yet, while there is no leader.
+    /// Writes of the current term or vote that are not durable yet, while there is no leader.
     receipts_due: usize,
     /// Ticks until the lease that this server has granted expires (thesis §6.4.1).
     lease_grant_ticks: u32,
@@ -439,9 +439,9 @@ impl Raft {
         self.advance_transfer();
         self.check();
         if self.hard_state != self.written_hard_state {
+            self.request_receipt();
             self.effects.write.hard_state = Some(self.hard_state);
             self.written_hard_state = self.hard_state;
-            self.request_receipt();
         }
         let ready = &mut self.effects;
         let last = self.log.last().index;

@@ -14,7 +14,7 @@
 //! caller steps back in after fsync. A candidate's own vote is its receipt.
 
 use crate::message::{Envelope, Message};
-use crate::{Raft, RoleState};
+use crate::{Raft, RoleState, Term};
 
 impl Raft {
     /// Returns whether this server has no leader, and waits for a term or vote to become durable.
@@ -27,16 +27,21 @@ impl Raft {
         if self.leader().is_some() {
             return;
         }
-        if !self.effects.promises.iter().any(is_receipt) {
+        let term = self.term();
+        if term != self.written_hard_state.term {
+            self.receipts_due = 0;
+        }
+        if !self.effects.promises.iter().any(|it| is_receipt(it, term)) {
             let message = Message::RequestVoteResponse { pre: false, granted: false };
             self.send_after_sync(self.id, message);
         }
-        self.receipts_due += self.effects.promises.iter().filter(|it| is_receipt(it)).count();
+        self.receipts_due += self.effects.promises.iter().filter(|it| is_receipt(it, term)).count();
     }
 
-    /// Counts a message if it is a receipt, of whichever term.
+    /// Counts a message if it is a receipt of the current term. An older one says nothing about the
+    /// write of this term, which comes after it.
     pub(crate) fn note_receipt(&mut self, envelope: &Envelope) {
-        if envelope.to == self.id && is_receipt(envelope) {
+        if envelope.to == self.id && is_receipt(envelope, self.term()) {
             self.receipts_due = self.receipts_due.saturating_sub(1);
         }
     }
@@ -59,6 +64,8 @@ impl Raft {
     }
 }
 
-fn is_receipt(Envelope { from, to, message, .. }: &Envelope) -> bool {
-    from == to && matches!(message, Message::RequestVoteResponse { pre: false, .. })
+fn is_receipt(Envelope { from, to, term, message }: &Envelope, current: Term) -> bool {
+    from == to
+        && *term == current
+        && matches!(message, Message::RequestVoteResponse { pre: false, .. })
 }
