@@ -426,3 +426,16 @@ fn corrupt_payload_is_refused_or_gives_a_valid_value() {
     println!("{refused} refused, {taken} taken");
     assert!(refused > 10_000 && taken > 5_000);
 }
+
+#[test]
+fn stream_with_overflowed_counters_can_be_restored_from_level_8() {
+    for (mut db, is_restored) in [(Db::new(), false), (Db::upgraded(), true)] {
+        db.run("XADD s 1-0 f v");
+        db.run(&format!("XSETID s 1-0 ENTRIESADDED {}", i64::MAX));
+        db.run(&format!("XGROUP CREATE s g $ ENTRIESREAD {}", i64::MAX));
+        db.run("XADD s 2-0 f v");
+        db.run("XREADGROUP GROUP g c STREAMS s >");
+        let payload = dump(&mut db, "s");
+        assert_eq!(show(&restore(&mut db, "copy", &payload)) == "OK", is_restored);
+    }
+}

@@ -39,7 +39,7 @@ const BYTES_PER_ELEMENT: usize = 16;
 
 fn dump(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let Some(item) = reader.get(args.at(0)) else { return Ok(Reply::Null) };
-    Ok(Reply::Bulk(serialize(item.value(), reader.expiry_time)?.into()))
+    Ok(Reply::Bulk(serialize(item.value(), reader.expiry_time, reader.cluster.level)?.into()))
 }
 
 fn restore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

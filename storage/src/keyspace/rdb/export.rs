@@ -306,7 +306,7 @@ impl<'a> File<'a> {
                 self.omitted += u64::from(!is_full && value.producers().is_some());
                 self.key(rdb_type, key)?;
                 let flush = &mut |buffer: &mut Vec<u8>| self.output.drain(buffer);
-                stream::write(&mut self.buffer, value, rdb_type, flush)
+                stream::write(&mut self.buffer, value, rdb_type, true, flush)
             }
         }
     }

@@ -23,7 +23,11 @@ const CHECKSUM_BYTES: usize = 8;
 pub(super) const PAYLOAD_BYTES_MAX: usize = 512 << 20;
 
 /// Returns the DUMP payload of a value, without hash fields that have expired at `expiry_time`.
-pub(crate) fn serialize(value: Value<'_>, expiry_time: u64) -> Result<Vec<u8>, Reply> {
+pub(crate) fn serialize(
+    value: Value<'_>,
+    expiry_time: u64,
+    level: FeatureLevel,
+) -> Result<Vec<u8>, Reply> {
     let content_bytes = value.content_bytes();
     if content_bytes > PAYLOAD_BYTES_MAX {
         return Err(TOO_LONG);
@@ -33,7 +37,7 @@ pub(crate) fn serialize(value: Value<'_>, expiry_time: u64) -> Result<Vec<u8>, R
         Value::Collection(collection) => content_bytes.min(collection.content().footprint()),
     };
     let mut payload = Vec::with_capacity(capacity + 4 * CHECKSUM_BYTES);
-    value::put(&mut payload, value, expiry_time);
+    value::put(&mut payload, value, expiry_time, level.clamps_dumped_counters());
     let version = match payload[0] {
         // Escapes can make a document's text longer than its content.
         MODULE if payload.len() > PAYLOAD_BYTES_MAX => return Err(TOO_LONG),

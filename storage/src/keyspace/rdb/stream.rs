@@ -46,19 +46,22 @@ pub(super) const UNKNOWN: i64 = -1;
 type Flush<'a> = dyn FnMut(&mut Vec<u8>) -> io::Result<()> + 'a;
 
 /// Writes the type and the stream, in the type of Redis 7.0 if that can hold it.
-pub(super) fn put(output: &mut Vec<u8>, stream: &Stream) {
+pub(super) fn put(output: &mut Vec<u8>, stream: &Stream, clamps_counters: bool) {
     let has_released = stream.groups().values().any(|group| group.released_len() > 0);
     let is_full = has_released || stream.producers().is_some();
     let rdb_type = if is_full { FULL_RDB_TYPE } else { RDB_TYPE };
     output.push(rdb_type);
-    write(output, stream, rdb_type, &mut |_| Ok(())).expect("only flushing can fail");
+    write(output, stream, rdb_type, clamps_counters, &mut |_| Ok(()))
+        .expect("only flushing can fail");
 }
 
-/// Writes a stream in pieces.
+/// Writes a stream in pieces. A client can set its counters so high that they overflow. With
+/// `clamps_counters`, they are written in the range that readers accept.
 pub(super) fn write(
     output: &mut Vec<u8>,
     stream: &Stream,
     rdb_type: u8,
+    clamps_counters: bool,
     flush: &mut Flush<'_>,
 ) -> io::Result<()> {
     put_length(output, count_nodes(stream));
@@ -75,11 +78,13 @@ pub(super) fn write(
     for id in [stream.last_id, stream.first_id(), stream.max_deleted_id] {
         put_id(output, id);
     }
-    put_length(output, stream.entries_added);
+    let (added_max, read_min) =
+        if clamps_counters { (i64::MAX.cast_unsigned(), UNKNOWN) } else { (u64::MAX, i64::MIN) };
+    put_length(output, stream.entries_added.min(added_max));
     put_length(output, stream.groups().len() as u64);
     for (name, group) in stream.groups().iter() {
         put_string(output, name);
-        write_group(output, group, rdb_type == FULL_RDB_TYPE, flush)?;
+        write_group(output, group, read_min, rdb_type == FULL_RDB_TYPE, flush)?;
     }
     if rdb_type == FULL_RDB_TYPE {
         put_producers(output, &stream.producers().cloned().unwrap_or_default());
@@ -194,11 +199,12 @@ fn put_id(output: &mut Vec<u8>, id: Id) {
 fn write_group(
     output: &mut Vec<u8>,
     group: &Group,
+    read_min: i64,
     is_full: bool,
     flush: &mut Flush<'_>,
 ) -> io::Result<()> {
     put_id(output, group.last_id);
-    put_length(output, group.entries_read.unwrap_or(UNKNOWN).cast_unsigned());
+    put_length(output, group.entries_read.unwrap_or(UNKNOWN).max(read_min).cast_unsigned());
     put_length(output, group.pending().len() as u64);
     for piece in group.pending().iter() {
         let Delivery { id, time, count, .. } = Delivery::of(piece.as_bytes());

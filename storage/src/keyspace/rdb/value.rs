@@ -57,7 +57,7 @@ pub(super) const NODE_LISTPACK: u64 = 2;
 const NODE_BYTES: usize = 8 << 10;
 
 /// Writes the type and the value, without hash fields that have expired at `expiry_time`.
-pub(super) fn put(output: &mut Vec<u8>, value: Value<'_>, expiry_time: u64) {
+pub(super) fn put(output: &mut Vec<u8>, value: Value<'_>, expiry_time: u64, clamps_counters: bool) {
     match value {
         Value::Str(string) => {
             output.push(STRING);
@@ -75,7 +75,9 @@ pub(super) fn put(output: &mut Vec<u8>, value: Value<'_>, expiry_time: u64) {
             }
         }
         Value::Collection(Collection::Hash(hash)) => put_hash(output, hash, expiry_time),
-        Value::Collection(Collection::Stream(stream)) => stream::put(output, stream),
+        Value::Collection(Collection::Stream(stream)) => {
+            stream::put(output, stream, clamps_counters)
+        }
         Value::Collection(Collection::Document(document)) => {
             output.push(MODULE);
             put_length(output, DOCUMENT_MODULE_ID);
