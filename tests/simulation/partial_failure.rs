@@ -191,7 +191,10 @@ impl World {
         self.run_while(self.now + detection + outage, &what, |world| {
             !world.servers.iter().enumerate().any(|(at, server)| {
                 let Some(raft) = server.replica().map(|it| it.raft()) else { return false };
-                may_lead(at) && server.leads() && raft.term() > term && raft.committed() > committed
+                // A leader with a full disk may have handed over before this function began.
+                let has_committed = raft.committed() > committed
+                    || raft.term_at(raft.committed()) == Some(raft.term());
+                may_lead(at) && server.leads() && raft.term() > term && has_committed
             })
         });
     }

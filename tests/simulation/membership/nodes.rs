@@ -192,12 +192,20 @@ impl World {
         let (start, timeout) = (self.now, 60 * self.plan.election() + 30 * SECOND);
         while let Some(work) = self.unsettled() {
             // With one message in flight, a learner may replicate no faster than clients write.
-            // It is then rightly not promoted until they pause.
+            // If the leader keeps no entries for it, it may get one snapshot after another. It is
+            // then rightly not promoted until the clients pause.
             let is_throttled = self.plan.options.inflight_messages_max == 1
-                || self.plan.options.inflight_bytes_max <= 200;
+                || self.plan.options.inflight_bytes_max <= 200
+                || self.plan.options.catch_up_bytes == 0;
             match (self.now - start) / timeout {
                 0 => {}
-                1 if is_throttled => self.clients_pause_until = self.now + SECOND,
+                1 if is_throttled => {
+                    self.clients_pause_until = self.now + SECOND;
+                    // During an import, the leader still logs the time every 100 ms.
+                    if self.network.latency.end > 20 * MS {
+                        self.network.latency = 5 * MS..20 * MS;
+                    }
+                }
                 _ => violation!("liveness", "{work}: {}", self.describe()),
             }
             self.run_until(self.now + 50 * MS);
