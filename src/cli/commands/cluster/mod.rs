@@ -61,9 +61,8 @@ enum Action {
     /// Move the voters to a standby site, without losing a write. The old site becomes the standby.
     /// Repeating it is harmless
     SwitchSite(switch_site::SwitchSite),
-    /// After the main site is lost, turn a standby site into a new cluster, starting from the
-    /// standby node with the longest log. Writes that had not reached that node are lost, and the
-    /// old site is told to stop serving
+    /// After the main site is lost, turn a standby site into a new cluster. Writes that had not
+    /// reached the standby are lost, and the old site is told to stop serving
     PromoteSite(disaster::SiteArgs),
     /// After promote-site, make the old main site a standby of the new cluster. The old site's
     /// nodes move their data aside
