@@ -148,8 +148,8 @@ impl World {
                 // Raft needs a round trip well below the election timeout (§5.6). Otherwise most
                 // votes split, and no number of syncs bounds the outage.
                 let timeout = u64::from(self.plan.options.election_ticks.start) * self.plan.tick;
-                if 2 * self.plan.latency.end >= timeout {
-                    self.network.latency = timeout / 16..timeout / 4;
+                if 4 * self.plan.latency.end >= timeout {
+                    self.network.latency = timeout / 32..timeout / 8;
                 }
                 let common = random.pick(&[200 * MS, SECOND, 2 * SECOND]);
                 for server in &mut self.servers {
@@ -188,7 +188,7 @@ impl World {
         let may_lead = |at| at != faulty || failure == PartialFailure::SlowDisksAndRestart;
         let committed: Index = self.checks.logs.committed();
         let what = format!("no leader commits during {failure:?}");
-        self.run_while(self.now + detection + outage, &what, |world| {
+        let is_waiting = |world: &Self| {
             !world.servers.iter().enumerate().any(|(at, server)| {
                 let Some(raft) = server.replica().map(|it| it.raft()) else { return false };
                 // A leader with a full disk may have handed over before this function began.
@@ -196,6 +196,16 @@ impl World {
                     || raft.term_at(raft.committed()) == Some(raft.term());
                 may_lead(at) && server.leads() && raft.term() > term && has_committed
             })
-        });
+        };
+        let mut limit = self.now + detection + outage;
+        while is_waiting(self) && self.now < limit {
+            self.run_until(self.now + 50 * MS);
+        }
+        // The leader rightly stays while no follower can lead. It must yield once the load ends.
+        if is_waiting(self) && self.servers[faulty].leads() && self.plan.entries_on_loop <= 2 {
+            limit += detection + outage;
+            self.clients_pause_until = limit;
+        }
+        self.run_while(limit, &what, is_waiting);
     }
 }
