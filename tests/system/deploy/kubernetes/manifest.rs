@@ -12,6 +12,8 @@ const RELEASED: &str = "97fd1d86:docs/deploy/kubernetes.yaml";
 pub(in crate::deploy) fn run(sandbox: &Sandbox) {
     with_cluster(sandbox, |shell| {
         let old = output(Command::new("git").args(["show", RELEASED]).current_dir(checkout(".")));
+        // The only image is that of the current version.
+        let old = old.replace("raftkv:0.1.0", concat!("raftkv:", env!("CARGO_PKG_VERSION")));
         shell.run("mv docs/deploy/kubernetes.yaml new.yaml");
         std::fs::write(shell.directory.join("docs/deploy/kubernetes.yaml"), old).unwrap();
         shell.follow("manifest");
