@@ -31,6 +31,10 @@ use crate::{
     Entry, EntryId, HardState, Index, NodeId, Payload, Raft, RoleState, SnapshotMeta, Term,
 };
 
+/// How many new nonces a leader accepts from one follower in a tick. Two processes with one ID
+/// would otherwise restart each other's recovery in an endless exchange of messages.
+const RECOVERIES_PER_TICK_MAX: u8 = 4;
+
 /// The persistent state read from disk at start-up. Empty at the first start.
 #[derive(Clone, Debug, Default, Hash)]
 pub struct Recovered {
@@ -98,11 +102,15 @@ impl Raft {
         }
         let RoleState::Leader(leader) = &mut self.role else { return };
         let Some(progress) = leader.peers.get_mut(&from) else { return };
+        let is_first = progress.recovery_nonce != Some(nonce);
+        if is_first && progress.recoveries_in_tick == RECOVERIES_PER_TICK_MAX {
+            return;
+        }
+        progress.recoveries_in_tick += u8::from(is_first);
         // The request does not count for check-quorum: a fenced follower sends it too.
         if progress.is_new_loss(nonce, reaches) {
             leader.lost_peers.insert(from);
         }
-        let is_first = progress.recovery_nonce != Some(nonce);
         progress.reset_after_loss(nonce, reaches, last);
         // This entry makes a forgotten vote useless to its candidate (`disk_loss.rs`).
         if is_first && needs_noop {

@@ -48,6 +48,8 @@ pub(crate) struct Progress {
     lost: bool,
     /// The nonce of the follower's latest `RequestRecovery`.
     pub(crate) recovery_nonce: Option<u64>,
+    /// How often that nonce has changed since the last tick.
+    pub(crate) recoveries_in_tick: u8,
     /// The no-op that must commit before the follower's ReadIndex requests are answered.
     pub(crate) fence_index: Index,
     state: State,
@@ -131,6 +133,7 @@ impl Progress {
             is_reading: false,
             lost: false,
             recovery_nonce: None,
+            recoveries_in_tick: 0,
             fence_index: 0,
             state: State::Probe { sent: None },
         }
@@ -349,6 +352,7 @@ impl Progress {
     }
 
     pub(crate) fn tick(&mut self) {
+        self.recoveries_in_tick = 0;
         self.silent_ticks = self.silent_ticks.saturating_add(1);
         match &mut self.state {
             State::Probe { sent: Some(SentProbe { ticks, .. }) }

@@ -60,3 +60,16 @@ fn leader_reports_a_loss_once_and_appends_one_noop_if_there_are_five_voters() {
         }
     }
 }
+
+#[test]
+fn two_processes_with_one_id_cause_a_bounded_number_of_recoveries_per_tick() {
+    let mut raft = leader(Options::default(), voters(5));
+    for _ in 0..2 {
+        let last = raft.last().index;
+        for nonce in [1, 2].repeat(50) {
+            receive(&mut raft, "n2", Message::RequestRecovery { nonce, last: 0 });
+        }
+        assert_eq!(raft.last().index - last, 4, "each recovery appends one no-op");
+        run(&mut raft, 1, &[]);
+    }
+}
