@@ -10,7 +10,7 @@ use raftkv_types::{
     Configuration, Entry, EntryId, HardState, Index, NodeId, Payload, SnapshotMeta, Term,
 };
 
-/// What a script can say.
+/// A command of the scenario language.
 #[derive(goldenscript::Command)]
 pub(crate) enum Command {
     /// A new cluster of these voters; nothing is said yet.
