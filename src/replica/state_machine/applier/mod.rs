@@ -55,7 +55,7 @@ pub(crate) struct Applier {
     keyspace: Keyspace,
     pub(super) fork: Option<Fork>,
     /// The entry that a worker thread is applying.
-    offloaded: Option<EntryId>,
+    offloaded: Option<Entry>,
     /// Committed entries that wait for the worker or for the next iteration.
     backlog: VecDeque<Entry>,
     /// A received snapshot, until Raft decides in this iteration whether to install it.
@@ -107,8 +107,8 @@ impl Applier {
 
     /// Returns the last index that the keyspace reflects.
     pub(super) fn applied(&self, raft: &Raft) -> Index {
-        let next = self.offloaded.or_else(|| self.backlog.front().map(|entry| entry.id));
-        next.map_or(raft.applied(), |entry| entry.index - 1)
+        let next = self.offloaded.as_ref().or(self.backlog.front());
+        next.map_or(raft.applied(), |entry| entry.id.index - 1)
     }
 
     pub(super) fn backlog_len(&self) -> usize {
@@ -124,9 +124,9 @@ impl Applier {
         times.next().zip(times.next_back()).map_or(0, |(first, last)| last.saturating_sub(first))
     }
 
-    /// Returns the entries of the log that are neither applied nor offloaded.
+    /// Returns the log entries that the keyspace does not reflect, an offloaded one included.
     pub(super) fn unapplied<'a>(&'a self, raft: &'a Raft) -> impl Iterator<Item = &'a Entry> {
-        self.backlog.iter().chain(raft.unapplied())
+        self.offloaded.iter().chain(&self.backlog).chain(raft.unapplied())
     }
 
     pub(super) fn users(&self) -> &Users {
@@ -265,7 +265,7 @@ impl Applier {
         write: Option<PendingWrite>,
         clock_ms: u64,
     ) -> Work {
-        self.offloaded = Some(entry.id);
+        self.offloaded = Some(entry.clone());
         let mut keyspace = self.keyspace.offload();
         keyspace.changes().attribute(self.origin(&entry, write.as_ref()).unwrap_or(NOBODY));
         Work { entry, write, clock_ms, keyspace }
@@ -274,8 +274,7 @@ impl Applier {
     /// Takes the keyspace back from the worker, unless a snapshot has replaced it.
     pub(super) fn finish_offloaded(&mut self, done: Done, outbox: &mut Outbox) -> Applied {
         let Done { applied, mut keyspace } = done;
-        if self.offloaded == Some(applied.entry) {
-            self.offloaded = None;
+        if self.offloaded.take_if(|entry| entry.id == applied.entry).is_some() {
             std::mem::swap(&mut self.keyspace, &mut keyspace);
             self.keyspace.feed().prepend(keyspace.feed());
             keyspace.messages().drain_into(&mut self.messages);

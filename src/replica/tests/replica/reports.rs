@@ -81,6 +81,30 @@ fn upgrade_is_explicit_and_needs_every_member() {
 }
 
 #[test]
+fn new_leader_knows_of_an_upgrade_that_its_worker_thread_is_applying() {
+    let mut cluster = Cluster::reporting(&[1, 0, 0]);
+    cluster.old.insert(node("C"));
+    let leader = cluster.elect();
+    cluster.old.clear();
+    cluster.tick(10);
+    let limits = raftkv_replica::limits::Limits::default().with_entries_on_loop(0);
+    for id in cluster.others(leader) {
+        cluster.configure(id, |replica| replica.with_limits(limits));
+    }
+    cluster.holds_work = true;
+    cluster.administer(leader, AdminAction::Upgrade).unwrap();
+    cluster.tick(10);
+    cluster.cut_off.insert(leader);
+    let next = cluster.elect();
+    assert_eq!(cluster.replica(next).keyspace().cluster().level, FeatureLevel::V1);
+    let request = cluster.submit(next, "JSON.SET k $ 1");
+    cluster.holds_work = false;
+    cluster.finish(next);
+    cluster.tick(10);
+    assert_eq!(cluster.outcome(request), Some(&Ok(vec![Reply::Ok])));
+}
+
+#[test]
 fn gated_command_never_reaches_the_log() {
     let mut cluster = Cluster::reporting(&[1, 0, 0]);
     cluster.old.insert(node("C"));
