@@ -163,7 +163,7 @@ impl Router {
         if fence.needs_rebuild(term) {
             // Another leader may have executed retries of the jobs that still wait on this node.
             let forwarded = self.receivers.values().flat_map(Receiver::unfinished_writes);
-            fence.rebuild(term, forwarded.chain([sender.slots.latest()]));
+            fence.rebuild(term, sender.slots.retired(), forwarded.chain([sender.slots.latest()]));
         }
         sender.advance(replica);
         let (is_eager, wants_progress) = (sender.is_listening, watch.is_active());

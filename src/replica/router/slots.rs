@@ -3,7 +3,7 @@
 //! Blocking commands hold a slot indefinitely, so they have their own pool. Freed slots are reused
 //! first, which keeps the table as small as the peak number of concurrent requests.
 
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::types::Index;
@@ -18,6 +18,7 @@ struct Pool {
 
 #[derive(Debug)]
 pub(super) struct Slots {
+    first_session: u64,
     session: u64,
     sequence: u64,
     writes: Pool,
@@ -28,7 +29,13 @@ impl Slots {
     pub(super) fn new(session: u64, entries_max: usize) -> Self {
         let last = entries_max.clamp(1, FIRST_BLOCKING_SLOT.into()) as u16 - 1;
         let pool = |first| Pool { freed: Vec::new(), unused: first..=first + last };
-        Self { session, sequence: 0, writes: pool(0), blocking: pool(FIRST_BLOCKING_SLOT) }
+        Self {
+            first_session: session,
+            session,
+            sequence: 0,
+            writes: pool(0),
+            blocking: pool(FIRST_BLOCKING_SLOT),
+        }
     }
 
     /// Returns the ID of a new request, or `None` if its pool is exhausted.
@@ -50,6 +57,11 @@ impl Slots {
         DedupId { session: self.session, slot: 0, sequence: self.sequence, attempt: 0 }
     }
 
+    /// Returns the sessions that this process used before the current one.
+    pub(super) fn retired(&self) -> Range<u64> {
+        self.first_session..self.session
+    }
+
     pub(super) fn release(&mut self, id: DedupId) {
         self.pool(id.slot >= FIRST_BLOCKING_SLOT).freed.push(id.slot);
     }
@@ -62,6 +74,18 @@ impl Slots {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state_machine::AttemptFence;
+
+    #[test]
+    fn waiting_attempt_of_an_earlier_session_is_refused_in_a_new_term() {
+        let (mut slots, mut fence) = (Slots::new(1, 3), AttemptFence::default());
+        let waiting = slots.acquire(false, 5);
+        slots.sequence = DedupId::sequences_at(5).end;
+        slots.acquire(false, 5);
+        fence.rebuild(2, slots.retired(), [slots.latest()].into_iter());
+        assert!(!fence.admit(waiting, 2));
+        assert!(fence.admit(slots.acquire(false, 5), 2));
+    }
 
     #[test]
     fn sequence_number_never_names_an_uncommitted_index() {

@@ -77,6 +77,7 @@ pub use outbox::{OffloadedReads, Outcome, RequestId};
 pub use peers::holds;
 pub use peers::report::{Checkpoint, DiskState, HealthReport, Polled, Report, Settings};
 pub use reads::LeaseReads;
+pub(crate) use writes::AttemptFence;
 pub use writes::{
     SCRIPT_QUEUE_TIMEOUT_MS, ScriptControl, ScriptWork, ScriptsDone, explain_shortage,
 };
@@ -511,7 +512,7 @@ impl Replica {
             .then(|| known.map_or(raft.last().index, |it| it.inherited_index))
     }
 
-    pub(crate) fn attempt_fence(&mut self) -> &mut writes::AttemptFence {
+    pub(crate) fn attempt_fence(&mut self) -> &mut AttemptFence {
         &mut self.writes.attempts
     }
 

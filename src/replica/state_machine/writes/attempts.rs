@@ -6,6 +6,7 @@
 //! example in group commit or for memory. Their sender retries them if it still needs them.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::types::Term;
@@ -19,6 +20,8 @@ pub(crate) struct AttemptFence {
     term: Option<Term>,
     /// For each session, the highest sequence number whose first attempt is refused.
     sequences: BTreeMap<u64, u64>,
+    /// This node's earlier sessions, in which every first attempt is refused.
+    retired: Range<u64>,
 }
 
 impl AttemptFence {
@@ -27,19 +30,27 @@ impl AttemptFence {
     }
 
     /// Refuses the first attempts of the `unfinished` requests, and earlier ones of their sessions.
-    pub(crate) fn rebuild(&mut self, term: Term, unfinished: impl Iterator<Item = DedupId>) {
-        *self = Self { term: Some(term), sequences: BTreeMap::new() };
+    /// In the `retired` sessions, refuses all first attempts.
+    pub(crate) fn rebuild(
+        &mut self,
+        term: Term,
+        retired: Range<u64>,
+        unfinished: impl Iterator<Item = DedupId>,
+    ) {
+        *self = Self { term: Some(term), sequences: BTreeMap::new(), retired };
         unfinished.for_each(|id| self.raise(id));
     }
 
     /// Returns whether a write may be logged in `term`. A retry fences its first attempt.
-    pub(super) fn admit(&mut self, id: Option<DedupId>, term: Term) -> bool {
+    pub(crate) fn admit(&mut self, id: Option<DedupId>, term: Term) -> bool {
         let (Some(id), Some(built_in)) = (id, self.term) else { return true };
         if id.attempt > 0 {
             self.raise(id);
             return true;
         }
-        built_in == term && self.sequences.get(&id.session) < Some(&id.sequence)
+        built_in == term
+            && !self.retired.contains(&id.session)
+            && self.sequences.get(&id.session) < Some(&id.sequence)
     }
 
     fn raise(&mut self, id: DedupId) {

@@ -36,7 +36,7 @@ use memory::{Backpressure, MemoryLimit};
 use pending::PendingWrites;
 use scripts::{ScriptResult, Scripts};
 
-pub(super) use attempts::AttemptFence;
+pub(crate) use attempts::AttemptFence;
 pub use memory::explain_shortage;
 pub use scripts::{
     QUEUE_TIMEOUT_MS as SCRIPT_QUEUE_TIMEOUT_MS, ScriptControl, ScriptWork, ScriptsDone,
