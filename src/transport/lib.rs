@@ -38,6 +38,7 @@ use connection::responses::Responses;
 pub use connection::timeouts::Timeouts;
 pub use events::Inbound;
 use peer::Peer;
+use peer::empty_reports::EmptyReports;
 use raftkv_raft::{Envelope, Message};
 pub use raftkv_replica::persist::ReceivedSnapshot;
 use raftkv_types::small_map::SmallMap;
@@ -97,6 +98,7 @@ impl Transport {
             stop_snapshots: Notify::new(),
             inbound,
             responses: Responses::default(),
+            empty_reports: EmptyReports::default(),
             snapshot_dir,
             message_bytes_max,
             runtime: tokio::runtime::Handle::current(),
@@ -207,7 +209,8 @@ impl Transport {
 
     /// Sends a message, or drops it.
     pub fn send(&self, mut envelope: Envelope) {
-        let to = envelope.to;
+        self.shared.empty_reports.cancel_outdated(&envelope);
+        let (to, empty_in) = (envelope.to, EmptyReports::reported_term(&envelope));
         let peer = self.peers.get(&to);
         let is_cut = self.shared.network().is_cut(to);
         if matches!(envelope.message, Message::InstallSnapshot { .. }) {
@@ -240,8 +243,9 @@ impl Transport {
             Outgoing::AppendEntriesResponse(response) => responses.append(to, response),
             Outgoing::InstallSnapshotResponse(response) => responses.install(to, response),
             Outgoing::RequestVote(request) => {
-                if let Some(peer) = peer {
-                    peer.send_vote(&self.shared, request);
+                let call = peer.and_then(|peer| peer.send_vote(&self.shared, request));
+                if let Some((term, call)) = empty_in.zip(call) {
+                    self.shared.empty_reports.add(term, call);
                 }
             }
             Outgoing::AppendEntries(request) => {

@@ -22,6 +22,7 @@ use crate::connection::network::Network;
 use crate::connection::responses::Responses;
 use crate::connection::timeouts::Timeouts;
 use crate::events::Inbound;
+use crate::peer::empty_reports::EmptyReports;
 use crate::wire::Header;
 
 /// The gRPC metadata key under which a node gives its cluster id when it rejects another cluster.
@@ -47,6 +48,7 @@ pub(crate) struct TransportState {
     pub(crate) stop_snapshots: Notify,
     pub(crate) inbound: mpsc::Sender<Inbound>,
     pub(crate) responses: Responses,
+    pub(crate) empty_reports: EmptyReports,
     pub(crate) snapshot_dir: Place,
     pub(crate) message_bytes_max: usize,
     pub(crate) runtime: Handle,

@@ -5,6 +5,7 @@
 //! from the last entry that the follower acknowledged.
 
 mod codec;
+pub(crate) mod empty_reports;
 mod sent;
 
 use std::io::Read;
@@ -159,10 +160,10 @@ impl Peer {
         &self,
         shared: &Arc<TransportState>,
         request: proto::RequestVoteRequest,
-    ) {
+    ) -> Option<AbortHandle> {
         let is_pre_vote = request.pre;
         let permit = is_pre_vote.then(|| Arc::clone(&self.0.votes).try_acquire_owned());
-        let Ok(permit) = permit.transpose() else { return };
+        let permit = permit.transpose().ok()?;
         let (link, shared) = (Arc::clone(&self.0), Arc::clone(shared));
         let call = task::spawn_on(&self.0.runtime, async move {
             let _permit = permit;
@@ -198,6 +199,7 @@ impl Peer {
         {
             previous.abort();
         }
+        Some(call.abort_handle())
     }
 
     /// Streams the newest snapshot on a connection of its own, unless that is under way already.

@@ -61,6 +61,32 @@ async fn a_leader_hears_at_once_that_a_follower_stops() {
     assert!(matches!(leader.next().await, Inbound::Unreachable(peer) if peer == follower.id));
 }
 
+/// On this single-threaded runtime, no call connects before the test waits.
+#[tokio::test]
+async fn report_of_an_empty_log_is_not_sent_after_a_vote_or_an_entry_has_outdated_it() {
+    let request = |pre| Message::RequestVote { pre, last: EntryId::default(), transfer: false };
+    let vote = Message::RequestVoteResponse { pre: false, granted: true };
+    for (report_term, message_in_term_1, is_sent) in [
+        (u64::MAX, vote.clone(), false),
+        (1, vote.clone(), false),
+        (2, Message::AppendEntriesResponse { matched: 1 }, false),
+        (2, HEARTBEAT, false),
+        (2, vote, true),
+        (2, request(false), true),
+        (u64::MAX, Message::RequestVoteResponse { pre: true, granted: true }, true),
+    ] {
+        let mut sender = Node::start("A", None, BTreeMap::new()).await;
+        let mut receiver = Node::start("B", None, sender.as_peer()).await;
+        sender.transport.set_peers(receiver.as_peer());
+        let (from, to) = (sender.id, receiver.id);
+        sender.transport.send(Envelope { from, to, term: report_term, message: request(true) });
+        sender.send("C".parse().unwrap(), message_in_term_1.clone());
+        sender.transport.send(Envelope { from, to, term: 9, message: request(true) });
+        let Inbound::Message(first) = receiver.next().await else { panic!("not a message") };
+        assert_eq!(first.term == report_term, is_sent, "{report_term} {message_in_term_1:?}");
+    }
+}
+
 #[tokio::test]
 async fn unknown_leader_needs_the_right_cluster_and_recipient_and_changing_peers() {
     for (cluster, to, has_changing_peers, is_accepted) in [
