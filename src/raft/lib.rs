@@ -186,6 +186,8 @@ pub struct Raft {
     election_timeout: u32,
     /// Writes of the current term or vote that are not durable yet, while there is no leader.
     receipts_due: usize,
+    /// Counts up while this server syncs a vote, and down while it then waits for the winner.
+    vote_wait_ticks: u32,
     /// Ticks until the lease that this server has granted expires (thesis §6.4.1).
     lease_grant_ticks: u32,
     /// The latest time passed to [`Raft::set_now`].
@@ -278,6 +280,7 @@ impl Raft {
             election_elapsed: 0,
             election_timeout: 0,
             receipts_due: 0,
+            vote_wait_ticks: 0,
             lease_grant_ticks: 0,
             now_us: None,
             follower_reads: FollowerReads::default(),

@@ -145,12 +145,6 @@ impl World {
         let others = (0..self.servers.len()).filter(|at| *at != leader);
         match failure {
             F::SlowDisks | F::UnevenDisks | F::SlowDisksAndRestart => {
-                // Raft needs a round trip well below the election timeout (§5.6). Otherwise most
-                // votes split, and no number of syncs bounds the outage.
-                let timeout = u64::from(self.plan.options.election_ticks.start) * self.plan.tick;
-                if 4 * self.plan.latency.end >= timeout {
-                    self.network.latency = timeout / 32..timeout / 8;
-                }
                 let common = random.pick(&[200 * MS, SECOND, 2 * SECOND]);
                 for server in &mut self.servers {
                     let own = random.pick(&[0, 100 * MS, 500 * MS, 2 * SECOND]);

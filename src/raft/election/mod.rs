@@ -32,7 +32,7 @@ impl Raft {
     pub(crate) fn tick_election(&mut self) {
         self.events.tick(self.options.tick_us);
         if self.is_syncing_vote() {
-            return;
+            return self.tick_vote_wait();
         }
         self.election_elapsed = self.election_elapsed.saturating_add(1);
         if self.election_elapsed >= self.election_timeout && !self.has_granted_lease() {
@@ -94,6 +94,7 @@ impl Raft {
     pub(crate) fn become_candidate(&mut self, transfer: bool) {
         self.become_founder();
         self.reset_election_timer();
+        self.vote_wait_ticks = 0;
         self.hard_state.term += 1;
         self.hard_state.vote = Some(self.id);
         self.events.push(ElectionEvent::Campaign(self.term(), self.events.cause));
@@ -296,7 +297,7 @@ impl Raft {
         }
         self.role = RoleState::Follower { leader: Some(from) };
         self.events.cause = Cause::Timeout(from, 0);
-        self.receipts_due = 0;
+        (self.receipts_due, self.vote_wait_ticks) = (0, 0);
         self.reset_election_timer();
         true
     }

@@ -2,7 +2,7 @@
 
 use raftkv_raft::ElectionEvent::{Campaign, PreVote, QuorumLost, Refused, Unfit};
 use raftkv_raft::{
-    Cause, Change, Message, Options, ProgressState, Raft, Recovered, Refusal, Unfitness,
+    Cause, Change, Envelope, Message, Options, ProgressState, Raft, Recovered, Refusal, Unfitness,
 };
 use raftkv_test_raft::id;
 
@@ -69,6 +69,29 @@ fn election_timer_predicts_the_pre_vote_and_its_event_names_the_silent_leader() 
     assert_eq!(raft.take_election_events(), [PreVote(cause)]);
     raft.set_may_campaign(false);
     assert_eq!(raft.election_timer(), None);
+}
+
+#[test]
+fn election_timer_stays_stopped_only_after_a_slow_vote_for_another_server() {
+    let std::ops::Range { start: min, end: max } = Options::default().election_ticks;
+    let request = |last| Message::RequestVote { pre: false, last, transfer: false };
+    for (message, sync_ticks, stopped_ticks) in [
+        (request(at(9, 5)), min - 1, 0),
+        (request(at(9, 5)), min, min),
+        (request(at(9, 5)), 9 * max, 2 * max),
+        (request(at(1, 1)), max, 0),
+        (Message::TimeoutNow, max, 0),
+    ] {
+        let mut raft = start(disk());
+        raft.step(Envelope { from: id("n2"), to: raft.id(), term: 6, message });
+        let mut receipts = raft.ready().promises;
+        receipts.retain(|it| it.to == it.from);
+        run(&mut raft, sync_ticks, &[]);
+        receipts.into_iter().for_each(|receipt| raft.step(receipt));
+        run(&mut raft, stopped_ticks + 1, &[]);
+        let (left, timeout) = raft.election_timer().unwrap();
+        assert_eq!(timeout - left, 1, "after a sync of {sync_ticks} ticks");
+    }
 }
 
 #[test]
