@@ -33,12 +33,12 @@ use raftkv_tls::node::NodeTls;
 use tokio::sync::{Notify, mpsc};
 use tonic::transport::Endpoint;
 
+use connection::empty_reports::EmptyReports;
 use connection::network::Network;
 use connection::responses::Responses;
 pub use connection::timeouts::Timeouts;
 pub use events::Inbound;
 use peer::Peer;
-use peer::empty_reports::EmptyReports;
 use raftkv_raft::{Envelope, Message};
 pub use raftkv_replica::persist::ReceivedSnapshot;
 use raftkv_types::small_map::SmallMap;

@@ -18,11 +18,11 @@ use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
 use crate::connection::connector::{Connector, Traffic};
+use crate::connection::empty_reports::EmptyReports;
 use crate::connection::network::Network;
 use crate::connection::responses::Responses;
 use crate::connection::timeouts::Timeouts;
 use crate::events::Inbound;
-use crate::peer::empty_reports::EmptyReports;
 use crate::wire::Header;
 
 /// The gRPC metadata key under which a node gives its cluster id when it rejects another cluster.

@@ -1,6 +1,7 @@
 //! Connections between nodes: dialling, listening, peer identity, timeouts and link state.
 
 pub mod connector;
+pub(crate) mod empty_reports;
 pub mod identity;
 pub(crate) mod incoming;
 pub mod listener;

@@ -5,7 +5,6 @@
 //! from the last entry that the follower acknowledged.
 
 mod codec;
-pub(crate) mod empty_reports;
 mod sent;
 
 use std::io::Read;
