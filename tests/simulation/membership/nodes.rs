@@ -199,7 +199,8 @@ impl World {
                 || self.plan.options.catch_up_bytes == 0;
             match (self.now - start) / timeout {
                 0 => {}
-                1 if is_throttled => {
+                // The backlog has grown since the run began, and may need as long to shrink.
+                periods if is_throttled && periods <= 2 + start / timeout => {
                     self.clients_pause_until = self.now + SECOND;
                     // During an import, the leader still logs the time every 100 ms.
                     if self.network.latency.end > 20 * MS {

@@ -164,6 +164,11 @@ impl World {
             || !self.is_site(&self.configuration().voters, site)
         {
             if self.now > limit {
+                // After an election, the dropped messages may keep the switch from both the phase
+                // and its end. The caller then requires it to end without dropped messages.
+                if self.switch.awaited.is_some() {
+                    return false;
+                }
                 violation!("liveness", "{:?} does not end: {}", self.switch, self.describe());
             }
             let leader = self.choose_leader();
