@@ -191,10 +191,10 @@ impl World {
     pub(crate) fn must_settle_members(&mut self) {
         let (start, timeout) = (self.now, 60 * self.plan.election() + 30 * SECOND);
         while let Some(work) = self.unsettled() {
-            // With one message in flight, a learner may replicate no faster than clients write.
+            // With few messages in flight, a learner may replicate no faster than clients write.
             // If the leader keeps no entries for it, it may get one snapshot after another. It is
             // then rightly not promoted until the clients pause.
-            let is_throttled = self.plan.options.inflight_messages_max == 1
+            let is_throttled = self.plan.options.inflight_messages_max <= 3
                 || self.plan.options.inflight_bytes_max <= 200
                 || self.plan.options.catch_up_bytes == 0;
             match (self.now - start) / timeout {

@@ -21,6 +21,8 @@ use crate::world::{Event, World};
 const REQUEST_INTERVAL: u64 = 100 * MS;
 /// The run's other faults can make a switch skip a phase, or forbid the loss of a disk.
 const ATTEMPTS_MAX: usize = 10;
+/// The clients pause while a server has more committed entries than this to apply.
+const BACKLOG_MAX: u64 = 200;
 
 /// The point at which a switch is interrupted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,6 +172,12 @@ impl World {
                     return false;
                 }
                 violation!("liveness", "{:?} does not end: {}", self.switch, self.describe());
+            }
+            // With a tiny `entries_on_loop`, clients that time out and write again can outrun the
+            // apply rate. Servers that are so far behind rightly refuse a switch.
+            let mut replicas = self.servers.iter().filter_map(|it| it.replica());
+            if replicas.any(|it| it.raft().committed() > it.status().applied + BACKLOG_MAX) {
+                self.clients_pause_until = self.now + SECOND;
             }
             let leader = self.choose_leader();
             self.send_change(leader, MemberRequest::SwitchSite(site), Fault::Promote);
