@@ -21,6 +21,7 @@ mod store;
 use std::sync::Arc;
 
 use object_store::ObjectStore;
+use raftkv_replica::timeline::choice::supersedes;
 use raftkv_storage::types::ClusterId;
 
 pub use backups::object::{Unpacked, create_object, create_sized, is_archive, open_backup, unpack};
@@ -106,8 +107,7 @@ impl Archive {
     }
 
     /// Returns the catalog from which to restore a target. Among several clusters, that is the only
-    /// one that has the target, or else the one that began after all others had ended, or has
-    /// fenced them.
+    /// one that has the target, or else the newest, if it supersedes all others.
     pub fn choose(&self, cluster: Option<ClusterId>, target: Target) -> Result<Catalog, Error> {
         let mut catalogs = self.catalogs(cluster)?;
         let (newest, older) = catalogs.split_last().expect("there is at least one catalog");
@@ -121,8 +121,9 @@ impl Archive {
             let roster = newest.bases().last().copied().and_then(read);
             roster.is_some_and(|it| it.fenced.iter().any(|(cluster, ..)| *cluster == id))
         };
-        let has_ended = |it: &Catalog| it.lifetime_ms().1 < newest.lifetime_ms().0;
-        let is_successor = older.iter().all(|it| has_ended(it) || is_fenced(it.folder().id));
+        let is_successor = older.iter().all(|it| {
+            supersedes(newest.lifetime_ms(), it.lifetime_ms(), || is_fenced(it.folder().id))
+        });
         let having: Vec<_> =
             (0..catalogs.len()).filter(|at| catalogs[*at].plan(target).is_ok()).collect();
         let chosen = match (target, &having[..]) {

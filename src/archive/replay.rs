@@ -47,7 +47,13 @@ impl Replayed {
         node: NodeId,
         new: NewCluster,
     ) -> Result<EntryId, raftkv_storage::Error> {
-        new.create(dir, node, &self.meta, self.keyspace.view(), false)
+        new.create(
+            dir,
+            node,
+            &self.meta,
+            self.keyspace.view(),
+            raftkv_storage::timeline::Purpose::AutomaticRestore,
+        )
     }
 }
 

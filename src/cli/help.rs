@@ -9,7 +9,7 @@ use clap::{Arg, Command};
 const GROUPS: &[(&str, &str)] = &[
     ("Node", "node-id nodes data-dir config check host resp-port http-port grpc-port console-port"),
     ("Membership", "grpc-peers join auto-join learner replace-dead-after site advertise-host"),
-    ("Shards", "shard* replace-shard strict-slots"),
+    ("Shards", "shard* replace-shard* strict-slots"),
     ("Client routing", "routing resp-peers http-peers sentinel-*"),
     ("Access control", "requirepass* aclfile insecure-listen"),
     ("TLS", "tls*"),

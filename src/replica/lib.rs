@@ -5,11 +5,11 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | [`startup`] | Decides whether a starting node serves, founds a cluster, joins one or waits |
 //! | `event_loop` | Schedules ticks, admits writes, and splits the replies to merged batches |
 //! | [`persist`] | Makes Raft's state durable, and recovers it |
 //! | [`router`] | Forwards the requests of a follower's clients to the leader |
 //! | `state_machine` | [`Replica`]: Raft, the keyspace and the pending requests |
+//! | `timeline` | Decides which cluster is the real one, and what a starting node does |
 //! | [`limits`] | The size limits of requests, entries and buffers |
 
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
@@ -20,8 +20,9 @@ pub mod event_loop;
 pub mod limits;
 pub mod persist;
 pub mod router;
-pub mod startup;
 mod state_machine;
+#[doc(hidden)]
+pub mod timeline;
 
 #[allow(deprecated, reason = "re-export")]
 pub use deprecated::{HeavyReads, Turn};

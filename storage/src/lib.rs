@@ -30,7 +30,7 @@
 //! | The lock, identity and vote of a node | [`data_dir::DataDir`] |
 //! | Redis' state machine | [`keyspace::Keyspace`], [`keyspace::View`], [`keyspace::command`] |
 //! | Replies and errors | [`keyspace::Reply`], [`outcome::Error`] (requests), [`Error`] (disk) |
-//! | A node's reports | [`health`], [`members`] |
+//! | A node's reports | [`health`], [`members`], [`timeline`] |
 //!
 //! [`fs`] abstracts the file system beneath them. Hidden items are public for the crates above this
 //! one, and for the tests. The released ones stay compatible, but are not designed for other
@@ -49,7 +49,7 @@ pub mod types;
 
 #[doc(hidden)]
 pub use cluster::verdict;
-pub use cluster::{health, members, outcome};
+pub use cluster::{health, members, outcome, timeline};
 #[doc(hidden)]
 pub use disk::background;
 pub use disk::error::Error;

@@ -221,6 +221,7 @@ fn members_restart_although_another_cluster_answers_at_their_join_url() {
         node.wait_for_log("is in another cluster");
     }
     cluster.nodes[0].wait_for_log("founded a second cluster");
+    cluster.nodes[0].wait_for_alarm("superseded", true);
 }
 
 #[test]

@@ -288,10 +288,27 @@ fn restored_cluster_fences_from_any_member_at_any_address() {
     let (file, dir) = (file.to_str().unwrap(), new.nodes[0].data_dir.to_str().unwrap());
     cli(&["restore", file, "--fence-old-cluster", "--node-id=A", "--data-dir", dir]).unwrap();
     new.start_all();
-    new.join(0, &[]);
+    (0..2).for_each(|_| _ = new.join(0, &[]));
     new.nodes[0].kill();
     old.start_all();
     assert_superseded(&mut old.nodes);
+}
+
+#[test]
+fn later_of_two_fencing_restores_stops_the_other_that_the_old_node_names() {
+    let old = Cluster::ready(1, &[]);
+    let file = backup(&old, "kept");
+    let [mut first, second] = [(); 2].map(|()| {
+        let mut new = Cluster::stopped(1, &[]);
+        let (file, dir) = (file.to_str().unwrap(), new.nodes[0].data_dir.to_str().unwrap());
+        cli(&["restore", file, "--fence-old-cluster", "--node-id=A", "--data-dir", dir]).unwrap();
+        new.start_all();
+        new.nodes[0].wait_for_write();
+        new
+    });
+    second.nodes[0].wait_for_alarm("split_cluster", true);
+    assert_superseded(&mut first.nodes);
+    second.nodes[0].wait_for_write();
 }
 
 /// Checks that a cluster refuses clients, and still has its data.
@@ -309,7 +326,7 @@ fn assert_superseded(nodes: &mut [Node]) {
 }
 
 #[test]
-fn archive_restores_the_successor_although_the_fenced_cluster_has_written_later() {
+fn archive_restores_the_replacement_unless_its_parent_has_written_later() {
     let dir = tempfile::tempdir().unwrap();
     let [archive, last] = ["archive", "last"].map(|it| dir.path().join(it).display().to_string());
     let archive_a_write = |cluster: &Cluster| {
@@ -334,7 +351,13 @@ fn archive_restores_the_successor_although_the_fenced_cluster_has_written_later(
     let successor = archive_a_write(&new);
     new.kill_all();
     old.start_all();
-    archive_a_write(&old);
+    let parent = archive_a_write(&old);
+    old.kill_all();
+    std::fs::remove_dir_all(&last).unwrap();
+    let refusal = cli(&["restore", &archive, "--node-id=A", "--data-dir", &last]).unwrap_err();
+    assert!([&parent, &successor, "--cluster"].iter().all(|it| refusal.contains(it)), "{refusal}");
+    new.start_all();
+    archive_a_write(&new);
     std::fs::remove_dir_all(&last).unwrap();
     let report = cli(&["restore", &archive, "--node-id=A", "--data-dir", &last]).unwrap();
     assert!(report.contains(&format!("from cluster {successor}")), "{report}");

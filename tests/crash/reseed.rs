@@ -214,3 +214,46 @@ fn interrupted_move_aside_can_be_repeated_and_keeps_the_old_log() {
         assert_eq!((old.last.index, old.view.len()), (42, 2));
     }
 }
+
+#[test]
+fn interrupted_return_can_be_repeated_and_keeps_both_logs() {
+    let promoted = |seed| {
+        let disk = survivor(seed);
+        let survivor = Survivor::open(disk.place(DATA), true).unwrap();
+        let mut recovery = ForcedRecovery::prepare(survivor).unwrap();
+        recovery.keeps_old_data = true;
+        recovery.commit(NEW).unwrap();
+        disk
+    };
+    let move_back =
+        |disk: &SimDisk| DataDir::open(disk.place(DATA), node())?.move_back(NEW.id, CLUSTER);
+    let disk = promoted(0);
+    let before = disk.calls();
+    move_back(&disk).unwrap();
+    let survivals = |call| [Survival::LoseAll, Survival::KeepAll].map(|it| (call, it));
+    for (call, survival) in (1..=disk.calls() - before + 1).flat_map(survivals) {
+        let disk = &promoted(call);
+        disk.stop_at(call);
+        let _ = move_back(disk);
+        disk.stop_never();
+        disk.crash(survival);
+        move_back(disk).unwrap();
+        assert_eq!(
+            start(disk),
+            Start::OldCluster { keys: 1, last: EntryId { term: 2, index: 42 } }
+        );
+        assert!(!recover(disk).unwrap().recovered.is_recovering);
+        let aside = disk.place(DATA).join(format!("superseded-{}", NEW.id));
+        let left = ForcedRecovery::prepare(Survivor::open(aside, false).unwrap()).unwrap();
+        assert_eq!((left.configuration.cluster, left.view.len()), (Some(NEW.id), 2));
+    }
+}
+
+#[test]
+fn node_that_leaves_a_cluster_twice_keeps_both_copies_apart() {
+    let disk = survivor(0);
+    let mut dir = DataDir::open(disk.place(DATA), node()).unwrap();
+    let kept =
+        [NEW.id, CLUSTER, NEW.id, CLUSTER].map(|id| dir.move_aside(id).unwrap().to_path_buf());
+    assert_eq!(BTreeSet::from(kept).len(), 4);
+}

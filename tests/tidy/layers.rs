@@ -11,7 +11,7 @@ use crate::sources::{assert_none, production};
 /// after it. The folder's `mod.rs` is above all of them.
 const LAYERS: &[(&str, &str)] = &[
     ("src/cli", "commands invocation help usage log import output restart runtime"),
-    ("src/replica", "startup event_loop persist router state_machine limits"),
+    ("src/replica", "event_loop persist router state_machine timeline limits"),
     ("frontends/src", "local http resp login backend services tls cluster support"),
     ("storage/src/keyspace", "engine commands spec rdb db search users values primitives"),
     (
@@ -71,7 +71,7 @@ const DETERMINISTIC: &[&str] = &[
     "src/raft",
     "src/replica/event_loop",
     "src/replica/router",
-    "src/replica/startup",
+    "src/replica/timeline",
     "src/replica/state_machine",
     "storage/src/keyspace",
     "storage/types",

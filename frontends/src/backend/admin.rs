@@ -93,6 +93,12 @@ pub trait Admin: Send + Sync + 'static {
         Box::pin(async { Ok(Reply::error("ERR this store has no sites")) })
     }
 
+    /// Restarts the node as a standby of the parent of this promoted cluster, and replies with 1.
+    #[doc(hidden)]
+    fn give_up_promotion(&self, _cluster: String) -> Pending<'_, Reply> {
+        Box::pin(async { Ok(Reply::error("ERR this store has no sites")) })
+    }
+
     /// Changes the users on all shards. The reply is an error unless every shard has the change.
     #[doc(hidden)]
     fn change_sharded_users(&self, _change: Change, _caller: Caller) -> Pending<'_, Reply> {

@@ -1,6 +1,7 @@
 //! The facts about one node from which `raftkv cluster promote-site` and `rejoin-site` decide.
 
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
+use raftkv_storage::types::ClusterId;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -41,6 +42,24 @@ pub struct SiteState {
 }
 
 impl SiteState {
+    /// Returns the parent and the promoted cluster, if the node can return to the parent.
+    ///
+    /// # Errors
+    ///
+    /// The reason against that, and the next step.
+    pub fn check_give_up(&self) -> Result<[ClusterId; 2], String> {
+        let ClusterStatus { reported_by: node, members, cluster, timeline, .. } = &self.view;
+        let parse = |hex: &Option<String>| u128::from_str_radix(hex.as_ref()?, 16).ok();
+        let parent = self.promoted_from.and(timeline.as_ref()).and_then(|it| parse(&it.parent));
+        let Some((parent, promoted)) = parent.zip(parse(cluster)) else {
+            return Err(format!("node {node} was not promoted, or runs an older release"));
+        };
+        if !self.fenced && members.iter().any(|member| member.site != members[0].site) {
+            return Err("another site has joined it; use 'raftkv cluster switch-site'".to_owned());
+        }
+        Ok([parent, promoted].map(ClusterId))
+    }
+
     /// Checks that the node has lost its voters, and that no other cluster has replaced them.
     ///
     /// # Errors

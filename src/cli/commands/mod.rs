@@ -19,4 +19,5 @@ pub mod serve;
 mod stdin;
 mod stored;
 mod target;
+mod timeline_plan;
 pub mod writes;

@@ -9,10 +9,12 @@ use raftkv_replica::persist::forced_recovery::ForcedRecovery;
 use raftkv_replica::persist::new_cluster::NewCluster;
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::Survivor;
+use raftkv_storage::types::SnapshotMeta;
 use serde_json::json;
 
 use super::backup::{summary, transfer};
 use super::restore::{FenceArgs, wait_for_clock};
+use super::timeline_plan::Plan;
 use crate::output::{self, Progress, Report};
 
 const UNCONFIRMED: &str = "nothing was changed. Choose the survivor with the highest last term, \
@@ -28,6 +30,9 @@ pub struct RecoverArgs {
     /// Rewrite the directory; this cannot be undone. Without it, only show what may be lost
     #[arg(long)]
     yes: bool,
+    /// Print the plan, change nothing, and succeed
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
     /// Print the result, or the error, as JSON
     #[arg(long)]
     json: bool,
@@ -35,10 +40,10 @@ pub struct RecoverArgs {
     fence: FenceArgs,
 }
 
-/// Runs the command and prints its result. Without `--yes` it then fails.
+/// Runs the command and prints its result. Without `--yes` or `--dry-run` it then fails.
 pub fn run(args: &RecoverArgs) -> anyhow::Result<()> {
     output::finish(args.json, transfer::block_on(recover(args)))?;
-    ensure!(args.yes, UNCONFIRMED);
+    ensure!(args.yes || args.dry_run, UNCONFIRMED);
     Ok(())
 }
 
@@ -49,9 +54,16 @@ async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
     let mut recovery = read.await?.map_err(advise)?;
     recovery.fences = args.fence.fence_old_cluster;
     let mut report = describe(&recovery);
+    let parent =
+        SnapshotMeta { last: recovery.last, configuration: recovery.configuration.clone() };
+    let source = format!("node {}", recovery.survivor.node);
+    let plan = Plan::of(source, &parent, &recovery.view.cluster().roster, recovery.fences).await;
+    report.json["plan"] = plan.json();
     if !is_confirmed {
+        report.text += &format!("\n{}", plan.lines().join("\n"));
         return Ok(report);
     }
+    plan.announce();
     let (node, old, new) = (recovery.survivor.node, recovery.last, NewCluster::draw());
     let commit = task::spawn_blocking(move || recovery.commit(new));
     let first = progress.during("writing the new snapshot", commit).await?;

@@ -11,16 +11,18 @@ use std::sync::atomic::AtomicBool;
 use anyhow::{Context, anyhow, bail, ensure};
 use raftkv_archive::timestamp;
 use raftkv_replica::persist::new_cluster::{NewCluster, inherit, mark_users};
+use raftkv_replica::timeline::{self, Purpose};
 use raftkv_storage::data_dir;
 use raftkv_storage::keyspace::reshard::Resharding;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::keyspace::{ClusterState, View};
-use raftkv_storage::members::MEMBERS_MAX;
-use raftkv_storage::types::{ClusterId, EntryId, NodeId};
+use raftkv_storage::members::{MEMBERS_MAX, Roster};
+use raftkv_storage::types::{ClusterId, EntryId, NodeId, SnapshotMeta};
 use ring::digest::{self, SHA256};
 
 use super::backup::source::{Content, SavedData};
 use super::backup::summary::{self, advise};
+use super::timeline_plan::Planner;
 use crate::output::{CodedError, Progress, Report, print_note};
 
 /// The flags that say which shards to write, and where.
@@ -29,7 +31,7 @@ pub(crate) struct RestoreRequest {
     pub(crate) shard: Option<u16>,
     pub(crate) nodes: Vec<NodeId>,
     pub(crate) data_dir: PathBuf,
-    pub(crate) fences: bool,
+    pub(super) planner: Planner,
 }
 
 pub(crate) struct Created {
@@ -45,8 +47,8 @@ pub(crate) struct Created {
 
 struct VerifiedPart {
     shard: Option<Shard>,
-    cluster: Option<ClusterId>,
-    last: EntryId,
+    meta: SnapshotMeta,
+    roster: Arc<Roster>,
     /// With `--fence-old-cluster`, the old nodes to fence: cluster, node id and gRPC address.
     fenced: Vec<(ClusterId, NodeId, String)>,
     report: Report,
@@ -111,7 +113,11 @@ impl RestoreRequest {
         if let [Some(only)] = shards[..] {
             source.retain_shard(only);
         }
-        let mut restore = Restore::verify(source, count != old_count, self.fences, stop)?;
+        let mut restore = Restore::verify(source, count != old_count, self.planner.fences, stop)?;
+        let parts = restore.parts.iter().enumerate();
+        let parts = parts.filter(|(_, it)| count != old_count || shards.contains(&it.shard));
+        self.planner
+            .propose(parts.map(|(at, it)| (restore.source.name(at), &it.meta, &*it.roster)))?;
         let mut created = Vec::new();
         for ((shard, node), dir) in shards.into_iter().zip(&self.nodes).zip(dirs) {
             created.push(match (restore.create(shard, *node, dir), created.len()) {
@@ -169,11 +175,10 @@ impl<'a> Restore<'a> {
             let (name, time) = (source.name(at), timestamp(found.origin.created_ms));
             let (json, meta) = (summary::json_of_part(&name, &found), found.origin.meta);
             let text = format!("read {name} at index {} ({time})", meta.last.index);
-            let state = inherit(found.preamble.cluster, fences.then_some(&meta.configuration));
-            let (shard, fenced) = (state.shard.map(|it| it.shard), state.roster.fenced.clone());
-            let (cluster, last) = (meta.configuration.cluster, meta.last);
-            let report = Report { text, json };
-            parts.push(VerifiedPart { shard, cluster, last, fenced, report });
+            let ClusterState { shard, roster, .. } = found.preamble.cluster;
+            let fenced = timeline::begin(&roster, &meta, Purpose::of_request(fences)).fenced;
+            let (shard, report) = (shard.map(|it| it.shard), Report { text, json });
+            parts.push(VerifiedPart { shard, meta, roster, fenced, report });
         }
         Ok(Self { source, parts, resharding, fences, stop, progress })
     }
@@ -188,7 +193,7 @@ impl<'a> Restore<'a> {
         let place = &(&dir).into();
         if let Some(view) = self.build(shard)? {
             let old =
-                self.parts.iter().fold(EntryId::default(), |max, VerifiedPart { last, .. }| {
+                self.parts.iter().map(|it| it.meta.last).fold(EntryId::default(), |max, last| {
                     EntryId { index: max.index.max(last.index), term: max.term.max(last.term) }
                 });
             let (new, keys) = (NewCluster::draw(), view.len() as u64);
@@ -202,7 +207,9 @@ impl<'a> Restore<'a> {
             Content::Stream(backup) => {
                 backup.create(place, node, new, self.fences).map_err(advise)?
             }
-            Content::Loaded(view) => new.create(place, node, &meta, *view, self.fences)?,
+            Content::Loaded(view) => {
+                new.create(place, node, &meta, *view, Purpose::of_request(self.fences))?
+            }
         };
         mark_users(place, &found.preamble.cluster);
         Ok(Created { shard, node, dir, new, old: meta.last, first, keys: found.keys })
@@ -220,7 +227,10 @@ impl<'a> Restore<'a> {
             }
         }
         let view = builder.finish().map_err(|reason| cannot_reshard(&reason))?;
-        let (mut state, used) = (inherit(view.cluster().clone(), None), view.used_memory());
+        let parent =
+            self.parts.iter().find(|it| it.overlaps(shard)).context("a shard is missing")?;
+        let (purpose, used) = (Purpose::of_request(self.fences), view.used_memory());
+        let mut state = inherit(view.cluster().clone(), &parent.meta, purpose);
         Arc::make_mut(&mut state.roster).fenced = fenced_by(shard, &self.parts);
         if let Some(limit) = state.configured_maxmemory.filter(|it| (1..used).contains(it)) {
             print_note(format_args!(
@@ -257,8 +267,8 @@ fn deployment_id(parts: &[VerifiedPart], count: u16) -> ClusterId {
     let mut hash = digest::Context::new(&SHA256);
     hash.update(&count.to_le_bytes());
     for part in parts {
-        hash.update(&part.cluster.map_or(0, |id| id.0).to_le_bytes());
-        hash.update(&part.last.index.to_le_bytes());
+        hash.update(&part.meta.configuration.cluster.map_or(0, |id| id.0).to_le_bytes());
+        hash.update(&part.meta.last.index.to_le_bytes());
     }
     let bytes = *hash.finish().as_ref().first_chunk().expect("SHA-256 has 32 bytes");
     ClusterId(u128::from_be_bytes(bytes))

@@ -14,6 +14,7 @@ use raftkv_replica::persist::backup::Backup;
 use raftkv_replica::persist::new_cluster::{NewCluster, mark_users};
 use raftkv_storage::data_dir;
 use raftkv_storage::keyspace::slots::Shard;
+use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{EntryId, NodeId};
 use serde_json::{Value, json};
 
@@ -21,12 +22,13 @@ use super::backup::source::SavedData;
 use super::backup::{summary, transfer};
 use super::reshard::{Created, RestoreRequest, refuse_shard};
 use super::target::TargetArgs;
+use super::timeline_plan::{DryRun, Planner};
 use crate::output::{self, Report, quoted};
 
 // The flag that says whether the source's cluster is fenced.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct FenceArgs {
-    /// Replace the old cluster: its nodes stop serving for good once the new one reaches them, and
+    /// Replace the old cluster: its nodes stop once the new one serves and reaches them, and
     /// keep their data. Omit it for a trial or a copy
     #[arg(long)]
     pub fence_old_cluster: bool,
@@ -66,6 +68,12 @@ pub struct RestoreArgs {
     /// Restore only this shard, counted from 0
     #[arg(long, value_name = "N")]
     shard: Option<u16>,
+    /// Print the plan, and create no directory
+    #[arg(long)]
+    dry_run: bool,
+    /// Carry out the plan. This is the default, because a restore overwrites no data
+    #[arg(long, conflicts_with = "dry_run")]
+    yes: bool,
     /// Print the result, or the error, as JSON
     #[arg(long)]
     json: bool,
@@ -75,6 +83,13 @@ pub struct RestoreArgs {
     target: TargetArgs,
     #[command(flatten)]
     store: Box<StoreArgs>,
+}
+
+impl RestoreArgs {
+    fn planner(&self) -> Planner {
+        let runtime = tokio::runtime::Handle::current();
+        Planner { runtime, fences: self.fence.fence_old_cluster, is_dry_run: self.dry_run }
+    }
 }
 
 /// A data directory that has been created, and its source.
@@ -91,7 +106,8 @@ struct Restored {
 
 /// Runs the command and prints its result.
 pub fn run(args: &RestoreArgs) -> anyhow::Result<()> {
-    output::finish(args.json, transfer::block_on(restore(args)))
+    let result = transfer::block_on(restore(args));
+    output::finish(args.json, result.or_else(|error| error.downcast().map(|DryRun(plan)| plan)))
 }
 
 async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
@@ -138,7 +154,7 @@ async fn restore_shards(args: &RestoreArgs, source: SavedData) -> anyhow::Result
         shard: args.shard,
         nodes: args.node_id.clone(),
         data_dir: args.data_dir.clone(),
-        fences: args.fence.fence_old_cluster,
+        planner: args.planner(),
     };
     let (created, sources) = transfer::until_signal(move |stop| request.run(source, stop)).await?;
     join_all(created.iter().map(|it| wait_for_clock(it.new, it.old))).await;
@@ -183,7 +199,7 @@ async fn restore_shards(args: &RestoreArgs, source: SavedData) -> anyhow::Result
 async fn from_backup(args: &RestoreArgs, access: &Access) -> anyhow::Result<Restored> {
     let (node, dir, has_target) =
         (args.node_id[0], (&args.data_dir).into(), args.target.is_given());
-    let fences = args.fence.fence_old_cluster;
+    let planner = args.planner();
     let create = move |name: &Path, input| {
         ensure!(
             !has_target,
@@ -193,7 +209,10 @@ async fn from_backup(args: &RestoreArgs, access: &Access) -> anyhow::Result<Rest
         let backup = Backup::open(name, input).map_err(summary::advise)?;
         let (source, new) = (backup.summary().clone(), NewCluster::draw());
         refuse_shard(&source.preamble.cluster)?;
-        let first = backup.create(&dir, node, new, fences).map_err(summary::advise)?;
+        data_dir::check_unused(&dir)?;
+        let roster = &*source.preamble.cluster.roster;
+        planner.propose([(name.display().to_string(), &source.origin.meta, roster)])?;
+        let first = backup.create(&dir, node, new, planner.fences).map_err(summary::advise)?;
         mark_users(&dir, &source.preamble.cluster);
         Ok((source, new, first))
     };
@@ -206,11 +225,13 @@ async fn from_backup(args: &RestoreArgs, access: &Access) -> anyhow::Result<Rest
 }
 
 async fn from_archive(args: RestoreArgs, access: Access) -> anyhow::Result<Restored> {
-    let dir = args.data_dir.into();
+    let (planner, dir) = (args.planner(), args.data_dir.into());
     data_dir::check_unused(&dir)?;
     transfer::until_signal(move |stop| {
         let replayed = args.target.replay(&args.file, &access, stop)?;
         refuse_shard(replayed.keyspace.cluster())?;
+        let roster = &*replayed.keyspace.cluster().roster;
+        planner.propose([(args.file.to_string(), &replayed.meta, roster)])?;
         let (view, old) = (replayed.keyspace.view(), replayed.meta.last);
         let (keys, digest) = (view.len() as u64, format!("{:032x}", view.into_digest()));
         let (index, time) = (old.index, timestamp(replayed.keyspace.time_ms()));
@@ -228,8 +249,8 @@ async fn from_archive(args: RestoreArgs, access: Access) -> anyhow::Result<Resto
         });
         let lines = format!("from cluster {cluster} at index {index} ({time}), digest {digest}\n");
         let new = NewCluster::draw();
-        let (view, fences) = (replayed.keyspace.view(), args.fence.fence_old_cluster);
-        let first = new.create(&dir, args.node_id[0], &replayed.meta, view, fences)?;
+        let (view, purpose) = (replayed.keyspace.view(), Purpose::of_request(planner.fences));
+        let first = new.create(&dir, args.node_id[0], &replayed.meta, view, purpose)?;
         Ok(Restored { new, old, first, keys, lines, source })
     })
     .await

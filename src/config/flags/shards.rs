@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::builder::FalseyValueParser;
 use raftkv_storage::keyspace::slots::Shard;
-use raftkv_storage::types::NodeId;
+use raftkv_storage::types::{ClusterId, NodeId};
 
 use crate::addresses::{check_distinct, parse_host_port, parse_peers};
 use crate::error::{ConfigError, invalid};
@@ -28,9 +28,19 @@ pub(crate) struct ShardArgs {
     #[arg(value_delimiter = ',')]
     shard_peers: Vec<String>,
     /// With --shards: let this group take the place of the shard's lost group, even if it is empty.
-    /// Remove the flag afterwards
+    /// Remove the flag afterwards, or use --replace-shard-group
     #[arg(long, env = "RAFTKV_REPLACE_SHARD", value_parser = FalseyValueParser::new())]
     replace_shard: bool,
+    /// With --shards: as --replace-shard, but replace only the lost group with this cluster ID. The
+    /// flag acts once, and can then stay
+    #[arg(long, env = unless_empty("RAFTKV_REPLACE_SHARD_GROUP"), value_name = "ID")]
+    #[arg(value_parser = cluster_id)]
+    replace_shard_group: Option<ClusterId>,
+}
+
+fn cluster_id(text: &str) -> Result<ClusterId, &'static str> {
+    raftkv_archive::parse_cluster(&text.to_ascii_lowercase())
+        .ok_or("expected 32 hexadecimal digits, as the alarm shard_conflict prints them")
 }
 
 /// A node's place in a sharded deployment.
@@ -40,6 +50,7 @@ pub struct ShardConfig {
     /// The gRPC addresses of each shard's nodes. Only the map for this node's shard may be empty.
     pub peers: Vec<BTreeMap<NodeId, String>>,
     pub replaces: bool,
+    pub replaced_group: Option<ClusterId>,
 }
 
 impl ShardConfig {
@@ -69,6 +80,7 @@ impl ShardArgs {
                 ("--shard", self.shard.is_some()),
                 (PEERS, !self.shard_peers.is_empty()),
                 ("--replace-shard", self.replace_shard),
+                ("--replace-shard-group", self.replace_shard_group.is_some()),
             ];
             let given = dependents.into_iter().find(|(_, is_given)| *is_given);
             return given.map_or(Ok(None), |it| Err(invalid(it.0, "needs --shards 2 or more")));
@@ -96,7 +108,12 @@ impl ShardArgs {
         check_distinct(PEERS, all.iter())?;
         match shard.all().zip(&peers).find(|(other, nodes)| *other != shard && nodes.is_empty()) {
             Some((other, _)) => Err(invalid(PEERS, format!("names no node of {other}"))),
-            None => Ok(Some(ShardConfig { shard, peers, replaces: self.replace_shard })),
+            None => Ok(Some(ShardConfig {
+                shard,
+                peers,
+                replaces: self.replace_shard,
+                replaced_group: self.replace_shard_group,
+            })),
         }
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raftkv_frontends::task;
-use raftkv_replica::{Origin, Restoration};
+use raftkv_replica::timeline::{Origin, Stored};
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::Marker;
 use raftkv_storage::log::{error, warn};
@@ -23,6 +23,10 @@ fn marker_text(cluster: Option<ClusterId>, rest: &str) -> String {
 
 pub(crate) fn is_removed(dir: &Path, id: Option<ClusterId>) -> Result<bool, Error> {
     Ok(Marker::Removed.read(dir)? == Some(marker_text(id, "")))
+}
+
+fn is_candidate(dir: &Path, id: Option<ClusterId>) -> Result<bool, Error> {
+    Ok(Marker::Candidate.read(dir)? == Some(marker_text(id, "")))
 }
 
 /// Writes `REMOVED`. A failure is only logged: the peers will report the removal again.
@@ -51,7 +55,7 @@ pub(crate) fn set_incarnation(dir: &Path, id: ClusterId, number: Incarnation) ->
 pub(crate) struct MarkerState {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) diverged_at: Option<Index>,
-    pub(crate) guard: Restoration,
+    pub(crate) guard: Stored,
 }
 
 impl MarkerState {
@@ -62,8 +66,9 @@ impl MarkerState {
             Some(Some((owner, state))) if Some(owner) == cluster => state,
             parsed => (cluster.is_some() && parsed == Some(None), None),
         };
-        let is_superseded = cluster.is_some() && Marker::Superseded.read(dir)?.is_some();
-        let guard = Restoration { is_unconfirmed, origin, is_superseded };
+        let is_replaced = cluster.is_some() && Marker::Superseded.read(dir)?.is_some();
+        let can_return = is_candidate(dir, cluster)?;
+        let guard = Stored { is_unconfirmed, origin, can_return, is_replaced };
         Ok(Self { cluster, diverged_at, guard })
     }
 
@@ -73,9 +78,12 @@ impl MarkerState {
         let write = |text| Marker::Diverged.write(dir, text);
         // A full disk may still take an empty file.
         write(index.as_deref()).or_else(|_| write(diverged_at.map(|_| "")))?;
-        Marker::Superseded.write(dir, guard.is_superseded.then_some(""))?;
+        Marker::Superseded.write(dir, guard.is_replaced.then_some(""))?;
         if cluster.is_none() {
             return Ok(());
+        }
+        if !guard.can_return && is_candidate(dir, cluster)? {
+            Marker::Candidate.write(dir, None)?;
         }
         let origin = guard.origin.map(|Origin { voter, last, payload_hash, .. }| {
             format!(" {voter} {} {} {payload_hash:032x}", last.term, last.index)

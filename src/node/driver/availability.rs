@@ -44,11 +44,11 @@ impl UnfitMembers {
     }
 }
 
-/// Publishes whether the split guard refuses clients, temporarily or permanently.
+/// Publishes whether the timeline refuses clients, temporarily or permanently.
 pub(super) fn publish_hold(replica: &Replica, shared: &NodeShared) {
-    let guard = replica.split_guard();
-    let hold = if guard.state().is_superseded { Hold::Fenced } else { Hold::Suspended };
-    let hold = guard.is_suspended().then_some(hold);
+    let timeline = replica.timeline();
+    let hold = if timeline.guard.state().is_replaced() { Hold::Fenced } else { Hold::Suspended };
+    let hold = timeline.is_suspended.then_some(hold);
     shared.availability.send_if_modified(|known| std::mem::replace(&mut known.hold, hold) != hold);
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct ClusterView {
     silent: BTreeSet<NodeId>,
     /// The leader whose stream has ended, until it or its successor is heard from.
     lost_leader: Option<NodeId>,
-    /// While the split guard refuses clients, they are shown no leader.
+    /// While the timeline refuses clients, they are shown no leader.
     is_suspended: bool,
     /// The role, term and leader that Raft had at the last publication.
     seen: Option<(raft::Role, Term, Option<NodeId>)>,

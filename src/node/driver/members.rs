@@ -1,11 +1,12 @@
 //! Member tracking: feeds the log's members and the peers' polls to the address book, and passes
 //! its decisions to the transport, the per-peer tasks and the frontends.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raftkv_frontends::Member;
 use raftkv_frontends::sites::Sites;
+use raftkv_replica::timeline::{Seat, Standing};
 use raftkv_replica::{Input, Polled, Replica};
 use raftkv_storage::log::{error, info, warn};
 use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, Roster};
@@ -16,7 +17,7 @@ use super::cluster::ClusterView;
 use crate::peers::address_book::{AddressBook, Answer};
 use crate::peers::advertise::{from_member, to_member};
 use crate::peers::contacts::{Caller, Contacts};
-use crate::peers::reports::{NodeReport, PollResult};
+use crate::peers::reports::{NodeReport, PollResult, REPLACEMENTS_MAX};
 use crate::shared::NodeShared;
 
 /// The current members and their addresses.
@@ -33,6 +34,11 @@ pub(crate) struct Members {
     /// The first member that has called an empty node whose flags name no other.
     finder: Option<NodeId>,
     is_outdated: bool,
+    /// The members at whose address a node of another deployment has last answered.
+    displaced: BTreeSet<NodeId>,
+    moved: BTreeMap<NodeId, Addresses>,
+    /// The last caller of each serving replacement of this cluster, by the time of its request.
+    replacements: BTreeMap<u64, Seat>,
     has_logged_second_cluster: bool,
 }
 
@@ -47,8 +53,7 @@ impl Members {
                 addresses,
                 incarnation: None,
                 recipient_incarnation: 0,
-                fenced: BTreeSet::new(),
-                invitation: None,
+                standing: Standing::default(),
             },
             configuration: Configuration::bootstrap([]),
             roster: Arc::default(),
@@ -56,6 +61,9 @@ impl Members {
             last: EntryId::default(),
             finder: None,
             is_outdated: true,
+            displaced: BTreeSet::new(),
+            moved: BTreeMap::new(),
+            replacements: BTreeMap::new(),
             has_logged_second_cluster: false,
         }
     }
@@ -73,8 +81,8 @@ impl Members {
         let is_current = Arc::ptr_eq(&self.roster, replica.roster())
             && (self.leader, self.own.cluster) == (replica.raft().leader(), view.identity())
             && self.own.incarnation == replica.claimed_incarnation()
-            && self.own.fenced.len() == replica.split_guard().fenced().len()
-            && self.own.invitation == replica.split_guard().invitation()
+            && self.own.standing.state == replica.timeline().guard.state()
+            && self.own.standing.is_serving == replica.timeline().guard.is_serving()
             && (is_same_log || self.configuration == *replica.raft().configuration());
         if std::mem::take(&mut self.is_outdated) || !is_current {
             replica.handle(Input::Advertise(self.own.addresses.clone()));
@@ -85,7 +93,7 @@ impl Members {
             let (caller, routes) = (Some(self.own.clone()), self.book.routes());
             let (incarnations, mut fenced) =
                 (self.roster.incarnations(), self.roster.fenced.clone());
-            fenced.retain(|(cluster, ..)| self.own.fenced.contains(cluster));
+            fenced.retain(|_| !self.own.standing.state.is_candidate());
             let contacts = Contacts { caller, routes, incarnations, fenced };
             transport.set_peers(contacts.endpoints());
             shared.contacts.send_replace(contacts);
@@ -108,8 +116,7 @@ impl Members {
         (self.roster, self.leader) = (Arc::clone(replica.roster()), replica.raft().leader());
         (self.own.cluster, self.own.is_reconfigured) = (cluster, self.roster.is_reconfigured);
         self.own.incarnation = replica.claimed_incarnation();
-        self.own.invitation = replica.split_guard().invitation();
-        self.own.fenced.clone_from(replica.split_guard().fenced());
+        self.own.standing = replica.timeline().guard.standing_with_seats(&replica.timeline_view());
         let mut peers = configuration.members();
         peers.extend(self.finder.filter(|_| configuration.cluster.is_none()));
         // A lagging log may not list the leader yet.
@@ -133,8 +140,11 @@ impl Members {
         let peers = self.book.addresses().filter(|(id, at)| ids.contains(id) || is_known(at));
         // This node's wildcard stays, so that each client sees the address that it connected to.
         let own = Addresses { grpc: String::new(), ..self.own.addresses.clone() };
+        let is_offered = |id, at: &Addresses| is_known(at) && !self.displaced.contains(&id);
         let mut members: Vec<_> = peers
-            .map(|(id, at)| to_member(id, &if is_known(&at) { at } else { Addresses::default() }))
+            .map(|(id, at)| {
+                to_member(id, &if is_offered(id, &at) { at } else { Addresses::default() })
+            })
             .chain([to_member(self.own.id, &own)])
             .collect();
         members.sort_by_key(|member| member.id);
@@ -179,7 +189,7 @@ impl Members {
                 self.book.add_hint(caller.id, caller.addresses.clone());
             }
         }
-        if !caller.is_superseded() {
+        if !caller.standing.state.is_replaced() {
             replica.handle(Input::Incarnation(caller.id, caller.recipient_incarnation));
         }
     }
@@ -189,6 +199,12 @@ impl Members {
         let report = match caller {
             Some(caller) if self.is_foreign(caller.cluster) => {
                 self.log_second_cluster(caller);
+                let theirs = caller.standing.timeline.as_ref();
+                if theirs.is_some_and(|it| replica.timeline().guard.is_related(it))
+                    && let Some(former) = self.roster.former(caller.id)
+                {
+                    self.moved.insert(caller.id, caller.addresses.or(&former.addresses));
+                }
                 replica.report()
             }
             Some(&Caller { id, cluster, ref addresses, incarnation, .. }) => {
@@ -201,9 +217,44 @@ impl Members {
         };
         // Founders know each other from their flags.
         let hints = self.book.unlogged().filter(|_| self.own.is_reconfigured).collect();
-        let standing = Some(replica.split_guard().standing(replica.raft()));
+        let seats = caller.and_then(|caller| self.introduce(caller, replica)).unwrap_or_default();
+        let standing = replica.timeline().guard.standing(&replica.timeline_view());
+        let standing = Some(Standing { seats, ..standing });
         let (node, cluster, incarnation) = (self.own.id, self.own.cluster, replica.incarnation());
         NodeReport { node, cluster, incarnation, report, hints, standing }
+    }
+
+    /// Returns the later replacements to a caller that has replaced this cluster too.
+    fn introduce(&mut self, caller: &Caller, replica: &Replica) -> Option<Vec<Seat>> {
+        let (guard, Caller { id, addresses, standing, .. }) = (&replica.timeline().guard, caller);
+        let theirs = standing
+            .timeline
+            .as_ref()
+            .filter(|it| guard.state().is_replaced() && guard.is_related(it))?;
+        if standing.is_serving {
+            let seat = Seat { id: *id, grpc: addresses.grpc.clone(), site: None };
+            self.replacements.insert(theirs.requested_ms, seat);
+        }
+        if self.replacements.len() > REPLACEMENTS_MAX {
+            self.replacements.pop_first();
+        }
+        let later = self.replacements.iter().filter(|(ms, _)| **ms > theirs.requested_ms);
+        Some(later.map(|(_, seat)| seat.clone()).collect())
+    }
+
+    /// Hides a member from clients while another deployment answers at its address.
+    pub(super) fn check_deployment(
+        &mut self,
+        peer: NodeId,
+        answer: &NodeReport,
+        replica: &Replica,
+    ) {
+        let theirs = answer.standing.as_ref().and_then(|it| it.timeline.as_ref());
+        let is_related = theirs.is_some_and(|it| replica.timeline().guard.is_related(it));
+        self.is_outdated |= match self.is_foreign(answer.cluster) && !is_related {
+            true => self.displaced.insert(peer),
+            false => self.displaced.remove(&peer),
+        };
     }
 
     /// Returns the result of a poll for the replica. The answer of another node, or of a removed
@@ -243,6 +294,11 @@ impl Members {
             }
         }
         status
+    }
+
+    /// Returns the addresses from which a member of the replaced cluster has last called.
+    pub(super) fn moved(&self, id: NodeId) -> Option<&Addresses> {
+        self.moved.get(&id)
     }
 
     /// A restored or recovered cluster counts as reconfigured, so it ignores its old members.

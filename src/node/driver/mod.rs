@@ -164,7 +164,7 @@ impl Driver {
 
     /// Tells the frontends that recovery has finished and requests are accepted.
     pub(crate) fn set_loaded(&mut self) {
-        self.peers.follow_split_guard(&self.replica);
+        self.peers.follow_timeline(&self.replica);
         self.peers.sync(&mut self.replica);
         self.peers.cluster.set_loaded();
     }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use raftkv_raft::Envelope;
+use raftkv_replica::timeline::Event;
 use raftkv_replica::{Input, Replica};
 use raftkv_transport::Transport;
 use tokio::time::Instant;
@@ -11,8 +12,7 @@ use super::availability::{self, UnfitMembers};
 use super::cluster::ClusterView;
 use super::fatal::Fatal;
 use super::members::Members;
-use super::named_peers::{self, NamedPeers};
-use super::promotion;
+use super::named_peers::NamedPeers;
 use super::recorder::Recorder;
 use super::removal::Removal;
 use crate::disk::markers;
@@ -49,10 +49,13 @@ impl Peers {
         self.members.sync(replica, &mut self.cluster, &mut self.transport, &self.shared)
     }
 
-    /// Tells the frontends whether the split guard refuses clients.
-    pub(super) fn follow_split_guard(&mut self, replica: &Replica) {
-        self.cluster.set_suspended(replica.split_guard().is_suspended());
+    /// Tells the frontends whether the timeline refuses clients, and restarts the node if it moves.
+    pub(super) fn follow_timeline(&mut self, replica: &Replica) {
+        self.cluster.set_suspended(replica.timeline().is_suspended);
         availability::publish_hold(replica, &self.shared);
+        if let Some(moves) = replica.timeline().moves {
+            self.shared.request_stop(StopRequest::Move(moves));
+        }
     }
 
     /// Runs the periodic checks. `not_ready` is this node's not-ready code, if any.
@@ -67,7 +70,7 @@ impl Peers {
         }
         self.shared.founding.publish(replica.outlook(), replica.raft());
         self.removal.tick(replica, &self.shared, now);
-        self.follow_split_guard(replica);
+        self.follow_timeline(replica);
         self.unfit.publish(replica, not_ready, &self.shared, now);
         self.named.tick(replica, self.cluster.identity(), &self.shared);
         self.transport.set_log_bytes(replica.raft().total_log_bytes());
@@ -92,26 +95,32 @@ impl Peers {
                 let _ = reply.send(answer);
             }
             ReportEvent::Polled { peer, address, sent_us, result } => {
-                // Obey the list of fenced clusters even if an unexpected node has answered.
-                if let Some(standing) = result.as_ref().ok().and_then(|it| it.standing.as_ref()) {
-                    replica.observe_caller(peer, None, &standing.fenced);
+                result.iter().for_each(|it| self.members.check_deployment(peer, it, replica));
+                let mut answer = result.as_ref().ok().map(|answer| answer.peer());
+                // Another node's answer does not count for the peer, but it is a contact.
+                if let Some(peer) = answer.take_if(|it| it.id != peer) {
+                    replica.step_timeline(Event::Contact { peer, lists_us: false });
                 }
-                replica.observe_peer(peer, named_peers::sighting(peer, &result));
+                replica.step_timeline(Event::Polled(peer, answer));
                 let polled = self.members.check_poll(peer, &address, result);
                 replica.handle(Input::Polled(peer, sent_us, Box::new(polled)));
             }
+            ReportEvent::Met(peer) => {
+                replica.step_timeline(Event::Contact { peer: *peer, lists_us: false })
+            }
             ReportEvent::CacheReads(ids) => replica.handle(Input::CacheReads(ids)),
         }
-        self.follow_split_guard(replica);
+        self.follow_timeline(replica);
         Ok(())
     }
 
     /// Handles a peer's poll. A new incarnation is synced on the event loop, but that happens only
     /// with an empty log, so it delays no request.
     fn note_caller(&mut self, caller: &Caller, replica: &mut Replica) -> Result<(), Fatal> {
-        replica.observe_caller(caller.id, caller.cluster, &caller.fenced);
-        if let Some(successor) = promotion::successor(caller, self.cluster.identity(), replica) {
-            self.shared.request_stop(StopRequest::Rejoin { successor, via: caller.id });
+        let lists_us = caller.listing().is_some();
+        replica.step_timeline(Event::Contact { peer: caller.peer(), lists_us });
+        if replica.raft().is_blank() && !lists_us && !caller.standing.seats.is_empty() {
+            self.shared.founding.heard.send_replace(caller.standing.clone());
         }
         let before = replica.incarnation();
         self.members.note_caller(caller, replica);

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use raftkv_frontends::task;
 use raftkv_replica::persist::new_cluster::mark_users;
-use raftkv_replica::startup::shards::Data;
+use raftkv_replica::timeline::shards::Data;
 use raftkv_replica::{Effects, Replica};
 use raftkv_storage::keyspace::acl::{IndexPrefixes, Version};
 use raftkv_storage::keyspace::slots::ShardRecord;

@@ -402,6 +402,20 @@ impl Admin for Handle {
         })
     }
 
+    fn give_up_promotion(&self, cluster: String) -> Pending<'_, Reply> {
+        Box::pin(async move {
+            let state = self.site_state().await?;
+            Ok(match state.check_give_up() {
+                _ if state.view.cluster != Some(cluster) => Reply::Integer(0),
+                Ok(ids) => {
+                    self.shared.request_stop(StopRequest::GiveUp(ids));
+                    Reply::Integer(1)
+                }
+                Err(reason) => Reply::error(format!("ERR {reason}")),
+            })
+        })
+    }
+
     fn leader_users_revision(&self) -> Pending<'_, Option<u64>> {
         let status = async {
             let leader = self.cluster.borrow().leader?;

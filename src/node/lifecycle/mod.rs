@@ -17,7 +17,8 @@ use raftkv_frontends::backend::Store;
 use raftkv_frontends::task::{self, BoxFuture};
 use raftkv_frontends::vital::vital;
 use raftkv_frontends::{Cluster, Role};
-use raftkv_replica::startup::REMOVED_ADVICE;
+use raftkv_replica::timeline::Move;
+use raftkv_replica::timeline::startup::REMOVED_ADVICE;
 use raftkv_storage::log::{info, warn};
 use raftkv_tls::node::NodeTls;
 use raftkv_tls::reload;
@@ -186,9 +187,13 @@ async fn finish(
 ) -> anyhow::Result<Option<StopRequest>> {
     let (waits_if_removed, dir) = (config.membership().auto_join, config.data_dir);
     match request {
-        Some(StopRequest::Adopt(origin)) => bail!(restoration::adopt(dir, origin).await?),
-        Some(StopRequest::Promote) => bail!(promotion::request(&dir)?),
-        Some(StopRequest::Rejoin { .. }) => bail!(restoration::Restart),
+        Some(StopRequest::Move(Move::Adopt(origin))) => {
+            bail!(restoration::adopt(dir, origin).await?)
+        }
+        Some(StopRequest::Promote) => bail!(promotion::request(&dir, promotion::Stage::Recover)?),
+        Some(StopRequest::Move(Move::Return)) => bail!(promotion::request_return(&dir, None)?),
+        Some(StopRequest::GiveUp(ids)) => bail!(promotion::request_return(&dir, Some(ids))?),
+        Some(StopRequest::Move(Move::Join { .. })) => bail!(restoration::Restart),
         _ if let Some(state) = replayed => {
             bail!(restoration::restore(dir, config.node, *state).await?)
         }
@@ -263,7 +268,7 @@ fn start_peer_tasks(
         let (is_steady, events) = (shared.is_steady.subscribe(), report_events.clone());
         reports::start_polling(peers, is_steady, election_timeout, tls, network, events);
     }
-    task::spawn(reports::fence(config.node, contacts.clone(), shared.tls.clone()));
+    task::spawn(reports::fence(contacts.clone(), shared.tls.clone(), report_events.clone()));
     if contacts.borrow().caller.as_ref().is_some_and(|own| own.addresses.grpc.is_empty()) {
         let discovery =
             advertise::discover(config.host.clone(), config.grpc_port, contacts.clone());
@@ -312,17 +317,18 @@ async fn wait_and_drain(
         request = shared.stop_requested() => (Some(request), Stop::Alone),
         Some(replayed) = starting => return Ok((None, Some(Box::new(replayed?)))),
     };
-    if let Some(StopRequest::Adopt(origin)) = request {
+    if let Some(StopRequest::Move(Move::Adopt(origin))) = request {
         let (cluster, peer) = (origin.cluster, origin.voter);
         info!(%cluster, %peer, "a peer has restored the same data; restarting in its cluster");
         return Ok((request, None));
     }
-    if let Some(StopRequest::Rejoin { successor, via }) = request {
+    if let Some(StopRequest::Move(Move::Join { cluster, via, can_return })) = request {
         let old = handle.cluster().borrow().clone();
-        promotion::request_rejoin(&config.data_dir, &old, successor, via)?;
+        let peers = [via].into_iter().chain(old.members.iter().map(|member| member.id));
+        promotion::request_join(&config.data_dir, old.cluster, cluster, peers, can_return)?;
     }
-    if let Some(StopRequest::Promote | StopRequest::Rejoin { .. }) = request {
-        warn!("restarting in the cluster of the promoted site");
+    if let Some(StopRequest::Promote | StopRequest::Move(_) | StopRequest::GiveUp(_)) = request {
+        warn!("restarting in another timeline of this deployment");
         return Ok((request, None));
     }
     let is_removed = matches!(request, Some(StopRequest::Removed { .. }));

@@ -1,11 +1,12 @@
 //! The routes that the event loop publishes, and the per-peer tasks that follow them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use raftkv_frontends::task;
 use raftkv_frontends::vital::vital;
+use raftkv_replica::timeline::{Peer, Standing};
 use raftkv_storage::members::{Addresses, Incarnation};
-use raftkv_storage::types::{ClusterId, EntryId, NodeId};
+use raftkv_storage::types::{ClusterId, NodeId};
 use raftkv_types::small_map::SmallMap;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
@@ -24,15 +25,19 @@ pub(crate) struct Caller {
     pub(crate) incarnation: Option<Incarnation>,
     /// In a received poll, the recipient's incarnation in the caller's roster.
     pub(crate) recipient_incarnation: Incarnation,
-    /// The clusters that must not serve.
-    pub(crate) fenced: BTreeSet<ClusterId>,
-    /// See [`SplitGuard::invitation`](raftkv_replica::SplitGuard::invitation).
-    pub(crate) invitation: Option<(ClusterId, EntryId)>,
+    pub(crate) standing: Standing,
 }
 
 impl Caller {
-    pub(crate) fn is_superseded(&self) -> bool {
-        self.cluster.is_some_and(|cluster| self.fenced.contains(&cluster))
+    /// Returns the caller's cluster and the recipient's incarnation there, if the poll shows that a
+    /// cluster which has changed its members lists the recipient.
+    pub(crate) fn listing(&self) -> Option<(ClusterId, Incarnation)> {
+        self.cluster.zip(self.is_reconfigured.then_some(self.recipient_incarnation))
+    }
+
+    pub(crate) fn peer(&self) -> Peer {
+        let timeline = self.standing.timeline.as_ref().filter(|_| !self.standing.is_assumed);
+        Peer::new(self.id, self.cluster.or(timeline.map(|it| it.cluster)), self.standing.clone())
     }
 }
 

@@ -8,6 +8,7 @@ pub(crate) mod advertise;
 pub(crate) mod contacts;
 pub(crate) mod recency;
 pub(crate) mod reports;
+mod standing;
 pub(crate) mod subscriptions;
 #[cfg(test)]
 mod tests;

@@ -10,13 +10,14 @@ use proto::reports_client::ReportsClient;
 use proto::reports_server::{Reports, ReportsServer};
 use raftkv_config::addresses::{parse_host_port, parse_url};
 use raftkv_frontends::task;
-use raftkv_replica::{Checkpoint, DiskState, HealthReport, Origin, Polled, Report, Standing};
+use raftkv_replica::timeline::{Peer, Seat, Standing};
+use raftkv_replica::{Checkpoint, DiskState, HealthReport, Polled, Report};
 use raftkv_storage::health::Problem;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::cache::KeyId;
 use raftkv_storage::log::info;
 use raftkv_storage::members::{Addresses, Incarnation};
-use raftkv_storage::types::{ClusterId, EntryId, INDEX_LIMIT, NodeId};
+use raftkv_storage::types::{ClusterId, EntryId, NodeId};
 use raftkv_tls::node::NodeTls;
 use raftkv_transport::connection::connector::{Connector, Traffic};
 use raftkv_transport::connection::identity::Identity;
@@ -28,6 +29,8 @@ use tokio::task::JoinSet;
 use tonic::{Code, Request, Response, Status};
 
 use super::contacts::{Caller, Contacts, endpoint, spawn_per_peer};
+use super::standing;
+pub(crate) use super::standing::parse_cluster_id;
 use crate::process::clock;
 pub(super) use raftkv_proto::report::v1 as proto;
 
@@ -39,10 +42,14 @@ const STEADY_POLL_INTERVAL: Duration = Duration::from_millis(900);
 /// The interval and the timeout for polling a member of a fenced cluster.
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The interval while that member does not answer. A node that starts empty listens for longer.
+const FENCE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// A poll may take this many election timeouts, with the time to connect.
 const POLL_TIMEOUTS: u32 = 5;
 /// Events that wait for the event loop; further polls wait for capacity.
 pub(crate) const EVENTS_MAX: usize = 64;
+/// The most replacements that a replaced node introduces to each other.
+pub(crate) const REPLACEMENTS_MAX: usize = 4;
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// This many hints of the largest size fit in a message.
 const REPORTED_HINTS_MAX: usize = 16;
@@ -63,6 +70,19 @@ pub(crate) struct NodeReport {
     pub(crate) standing: Option<Standing>,
 }
 
+impl NodeReport {
+    pub(crate) fn peer(&self) -> Peer {
+        let standing = self.standing.clone().unwrap_or_default();
+        Peer {
+            members: self.report.members.clone(),
+            addresses: self.report.addresses.clone(),
+            can_vote: !self.report.is_recovering && !standing.state.is_replaced(),
+            lacks_standing: self.standing.is_none(),
+            ..Peer::new(self.node, self.cluster, standing)
+        }
+    }
+}
+
 /// A report, or the reason why there is none.
 pub(crate) type PollResult = Result<Box<NodeReport>, Box<Polled>>;
 
@@ -72,6 +92,8 @@ pub(crate) enum ReportEvent {
     Requested { caller: Option<Box<Caller>>, is_steady: bool, reply: oneshot::Sender<NodeReport> },
     /// A poll that began at monotonic time `sent_us` has ended.
     Polled { peer: NodeId, address: String, sent_us: u64, result: PollResult },
+    /// A node of another cluster has answered at the address of a replaced cluster's member.
+    Met(Box<Peer>),
     /// A peer's clients have read these cache keys.
     CacheReads(Vec<KeyId>),
 }
@@ -92,45 +114,34 @@ pub(crate) fn start_polling(
     });
 }
 
-/// Keeps telling the members of fenced clusters to stop: an old disk may return at any time.
+/// Keeps polling the members of the replaced clusters: an old disk may return at any time.
 pub(crate) async fn fence(
-    node: NodeId,
     mut contacts: watch::Receiver<Contacts>,
     tls: Option<Arc<NodeTls>>,
+    events: mpsc::Sender<ReportEvent>,
 ) {
     // The list is fixed when a cluster is created.
     let fenced = contacts.wait_for(|it| !it.fenced.is_empty()).await.map(|it| it.fenced.clone());
     let mut tasks = JoinSet::new();
     for (cluster, peer, address) in fenced.unwrap_or_default() {
         let (tls, network) = (tls.clone(), Arc::default());
-        let mut poller = Poller { peer, tls, network, timeout: FENCE_TIMEOUT, connector: None };
-        // Omit our cluster id, so that an empty node at this address ignores the poll.
-        let request = proto::ReportRequest {
-            node: node.to_string(),
-            recipient: peer.to_string(),
-            fenced: vec![cluster.to_string()],
-            steady: true,
-            ..Default::default()
-        };
-        task::spawn_in(&mut tasks, async move {
-            let mut logged = None;
-            loop {
-                let state = match poller.poll(&address, request.clone()).await {
-                    Err(_) => "does not answer, and may be serving",
-                    Ok(it) if it.cluster != Some(cluster) => "has left it",
-                    Ok(it) if it.standing.iter().any(|it| it.fenced.contains(&cluster)) => {
-                        "has stopped serving"
-                    }
-                    Ok(_) => "ignores the fence, because it runs an older release; stop it",
-                };
-                if logged.replace(state) != Some(state) {
-                    info!(%cluster, %peer, address, "a node of the old cluster {state}");
-                }
-                tokio::time::sleep(FENCE_INTERVAL).await;
-            }
-        });
+        let poller = Poller { peer, tls, network, timeout: FENCE_TIMEOUT, connector: None };
+        task::spawn_in(
+            &mut tasks,
+            poller.fence(cluster, address, contacts.clone(), events.clone()),
+        );
     }
     while contacts.changed().await.is_ok() {}
+}
+
+/// Sleeps, and does so again if the process was suspended meanwhile. The event loop then has the
+/// time to withdraw its statement that the cluster serves.
+async fn rest(duration: Duration) {
+    let began_us = clock::now_us();
+    tokio::time::sleep(duration).await;
+    if Duration::from_micros(clock::now_us().saturating_sub(began_us)) > duration + FENCE_INTERVAL {
+        tokio::time::sleep(duration).await;
+    }
 }
 
 struct Poller {
@@ -166,9 +177,58 @@ impl Poller {
             }
             let pause = tokio::time::sleep(POLL_INTERVAL);
             if steady {
-                let _ = tokio::time::timeout(STEADY_POLL_INTERVAL, steadiness.changed()).await;
+                tokio::select! {
+                    () = rest(STEADY_POLL_INTERVAL) => {}
+                    _ = steadiness.changed() => pause.await,
+                }
+            } else {
+                rest(POLL_INTERVAL).await;
             }
-            pause.await;
+        }
+    }
+
+    /// Polls a member of the replaced `cluster`, and the rivals that it names.
+    async fn fence(
+        mut self,
+        cluster: ClusterId,
+        address: String,
+        contacts: watch::Receiver<Contacts>,
+        events: mpsc::Sender<ReportEvent>,
+    ) {
+        let mut logged = None;
+        loop {
+            let Some(mut own) = contacts.borrow().caller.clone() else { return };
+            // Without our cluster ID, the poll does not say that the recipient is a member.
+            let (ours, is_serving) = (own.cluster.take(), own.standing.is_serving);
+            let is_replaced = own.standing.state.is_replaced();
+            let request = proto::ReportRequest { steady: true, ..encode_caller(own, self.peer) };
+            let answer = self.poll(&address, request.clone()).await.ok().map(|it| it.peer());
+            let old = answer.iter().filter(|it| it.cluster == Some(cluster));
+            for Seat { id, grpc, .. } in
+                old.flat_map(|it| &it.standing.seats).take(REPLACEMENTS_MAX)
+            {
+                let (tls, network) = (self.tls.clone(), Arc::default());
+                let mut rival =
+                    Self { peer: *id, tls, network, timeout: FENCE_INTERVAL, connector: None };
+                let request = proto::ReportRequest { recipient: id.to_string(), ..request.clone() };
+                if let Ok(answer) = rival.poll(grpc, request).await {
+                    let _ = events.send(ReportEvent::Met(answer.peer().into())).await;
+                }
+            }
+            let state = match &answer {
+                None => "does not answer, and may be serving",
+                Some(it) if it.cluster != Some(cluster) => "has left it",
+                Some(it) if it.standing.state.is_replaced() => "has stopped serving",
+                Some(_) => "has not stopped; if it runs an older release, stop it",
+            };
+            if is_serving && logged.replace(state) != Some(state) {
+                info!(%cluster, peer = %self.peer, address, "a node of the old cluster {state}");
+            }
+            let is_settled = answer.is_some() && is_serving || is_replaced;
+            if let Some(peer) = answer.filter(|it| it.cluster != ours) {
+                let _ = events.send(ReportEvent::Met(peer.into())).await;
+            }
+            rest(if is_settled { FENCE_INTERVAL } else { FENCE_RETRY_INTERVAL }).await;
         }
     }
 
@@ -185,7 +245,9 @@ impl Poller {
     fn next_request(&self, contacts: &Contacts) -> Option<(String, proto::ReportRequest)> {
         let address = contacts.routes.get(&self.peer)?.probe.clone();
         let recipient_incarnation = contacts.incarnations.get(&self.peer).copied().unwrap_or(0);
-        let caller = Caller { recipient_incarnation, ..contacts.caller.clone()? };
+        let mut caller = Caller { recipient_incarnation, ..contacts.caller.clone()? };
+        // A node that has answered as a member needs no seats.
+        caller.standing.seats.retain(|_| self.connector.is_none());
         Some((address, encode_caller(caller, self.peer)))
     }
 
@@ -319,7 +381,7 @@ fn encode(answer: NodeReport) -> proto::Report {
         disk: encode_disk(report.disk).into(),
         reachable: (report.reachable)
             .map(|ids| proto::Nodes { ids: ids.iter().map(ToString::to_string).collect() }),
-        standing: standing.map(encode_standing),
+        standing: standing.as_ref().map(standing::encode),
         archived_index: report.archived,
         lags: lags.collect(),
         cache_flags: report.cache_flags,
@@ -385,41 +447,6 @@ fn printable(text: &str, bytes_max: usize) -> String {
     text[..text.floor_char_boundary(bytes_max)].replace(char::is_control, " ")
 }
 
-fn encode_standing(standing: Standing) -> proto::Standing {
-    proto::Standing {
-        serving: standing.is_serving,
-        awaited: standing.awaited.iter().map(ToString::to_string).collect(),
-        origin: standing.origin.map(|origin| proto::Origin {
-            voter: origin.voter.to_string(),
-            last_term: origin.last.term,
-            last_index: origin.last.index,
-            payload_hash: origin.payload_hash.to_be_bytes().into_iter().collect(),
-        }),
-        fenced: standing.fenced.iter().map(ToString::to_string).collect(),
-        chosen: standing.chosen.map(|id| id.to_string()).unwrap_or_default(),
-    }
-}
-
-/// Malformed parts count as absent.
-fn decode_standing(wire: &proto::Standing, cluster: Option<ClusterId>) -> Standing {
-    let origin = |wire: &proto::Origin| {
-        let last = EntryId { term: wire.last_term, index: wire.last_index };
-        Some(Origin {
-            cluster: cluster?,
-            voter: wire.voter.parse().ok()?,
-            last: Some(last).filter(|last| last.term.max(last.index) < INDEX_LIMIT)?,
-            payload_hash: u128::from_be_bytes(wire.payload_hash[..].try_into().ok()?),
-        })
-    };
-    Standing {
-        is_serving: wire.serving,
-        awaited: wire.awaited.iter().filter_map(|id| id.parse().ok()).collect(),
-        origin: wire.origin.as_ref().and_then(origin),
-        fenced: wire.fenced.iter().filter_map(|id| parse_cluster_id(id)).collect(),
-        chosen: parse_cluster_id(&wire.chosen),
-    }
-}
-
 /// Returns `None` for a malformed report. A malformed address only counts as unknown.
 fn decode(wire: &proto::Report) -> Option<NodeReport> {
     let checkpoint = |wire: &proto::Checkpoint| Checkpoint {
@@ -461,7 +488,8 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
         Some((wire.node.parse().ok()?, addresses))
     };
     let hints = wire.hints.iter().take(REPORTED_HINTS_MAX).filter_map(hint).collect();
-    let standing = wire.standing.as_ref().map(|wire| decode_standing(wire, cluster));
+    let standing =
+        wire.standing.as_ref().map(|it| standing::decode(it, None, cluster, wire.last_index));
     Some(NodeReport { node, cluster, incarnation: wire.incarnation, report, hints, standing })
 }
 
@@ -478,12 +506,13 @@ fn encode_caller(caller: Caller, recipient: NodeId) -> proto::ReportRequest {
         incarnation_open: caller.incarnation.is_none(),
         recipient_incarnation: caller.recipient_incarnation,
         steady: false,
-        invitation: caller.invitation.map(|(cluster, last)| proto::Invitation {
+        invitation: caller.standing.invitation.map(|(cluster, last)| proto::Invitation {
             cluster: cluster.to_string(),
             last_term: last.term,
             last_index: last.index,
         }),
-        fenced: caller.fenced.iter().map(ToString::to_string).collect(),
+        standing: Some(standing::encode(&caller.standing)),
+        fenced: caller.standing.fenced().iter().map(ToString::to_string).collect(),
     }
 }
 
@@ -496,22 +525,14 @@ fn decode_caller(wire: &proto::ReportRequest) -> Option<Box<Caller>> {
         is_reconfigured: wire.reconfigured,
         addresses,
         incarnation: (!wire.incarnation_open).then_some(wire.incarnation),
-        fenced: wire.fenced.iter().filter_map(|id| parse_cluster_id(id)).collect(),
+        standing: standing::of_poll(wire, cluster),
         recipient_incarnation: wire.recipient_incarnation,
-        invitation: wire.invitation.as_ref().and_then(|it| {
-            let last = EntryId { term: it.last_term, index: it.last_index };
-            Some((parse_cluster_id(&it.cluster)?, last))
-        }),
     }))
 }
 
 fn decode_identity(node: &str, cluster: &str) -> Option<(NodeId, Option<ClusterId>)> {
     let cluster = if cluster.is_empty() { None } else { Some(parse_cluster_id(cluster)?) };
     Some((node.parse().ok()?, cluster))
-}
-
-pub(crate) fn parse_cluster_id(hex: &str) -> Option<ClusterId> {
-    u128::from_str_radix(hex, 16).ok().map(ClusterId)
 }
 
 /// Returns received addresses. Malformed and overlong ones become unknown.

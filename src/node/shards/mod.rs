@@ -1,5 +1,5 @@
 //! A node's part in a sharded deployment: it polls the other shards, keeps the shard map in memory
-//! and on disk, and carries out the [shard's start-up decision](raftkv_replica::startup::shards).
+//! and on disk, and carries out the [shard's start-up decision](raftkv_replica::timeline::shards).
 
 mod poll;
 mod report;
@@ -15,7 +15,8 @@ use raftkv_frontends::backend::Store;
 use raftkv_frontends::shards::Refusal;
 use raftkv_frontends::vital::vital;
 use raftkv_frontends::{Alarm, Role, task};
-use raftkv_replica::startup::shards::{Facts, decide};
+use raftkv_replica::timeline::shards::{Facts, ReportSource, decide};
+use raftkv_replica::timeline::{Purpose, Timeline};
 use raftkv_storage::Error;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::slots::{self, Shard, ShardRecord};
@@ -29,7 +30,7 @@ use crate::shared::NodeShared;
 use report::Report;
 use report::proto::Map;
 use report::proto::shard_map_server::ShardMapServer;
-use state::{ReportSource, ShardState, as_down};
+use state::{ShardState, as_down};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// After this long, a group counts as down. A failover or a restart is shorter.
@@ -63,7 +64,7 @@ pub(crate) fn start(
         answers: watch::Sender::default(),
     });
     for group in report::groups(&map) {
-        state.learn(as_down(group), ReportSource::Map);
+        state.learn(as_down(group), ReportSource::File);
     }
     let (mut tasks, restores) = (JoinSet::new(), config.archive().is_some_and(|it| it.restores));
     let supervisor = supervise(Arc::clone(&state), handle.clone(), restores);
@@ -99,7 +100,8 @@ async fn supervise(state: Arc<ShardState>, handle: Handle, archive_restore: bool
             owner: state.shards.group(report.shard.index()).map(|group| group.record),
             answers: answered,
             is_rival_live: rival_seen.is_some_and(|seen| seen.elapsed() < OUTAGE),
-            fenced: state.shared.contacts.borrow().fenced.iter().map(|it| it.0).collect(),
+            replacement: replacement(&state),
+            replaced_group: state.config.replaced_group,
             replace_shard: state.config.replaces,
             archive_restore,
         };
@@ -114,7 +116,9 @@ async fn supervise(state: Arc<ShardState>, handle: Handle, archive_restore: bool
             (true, false, Some(observer)) => observer.slots_lost(),
             _ => {}
         }
-        state.shared.shard_alarms.send_replace(alarms(&state, &mut leaderless));
+        let mut alarms = alarms(&state, &mut leaderless);
+        alarms.extend(facts.alarms().into_iter().filter(|_| state.shards.is_serving()));
+        state.shared.shard_alarms.send_replace(alarms);
         if let Some(claim) = claim.filter(|_| report.cluster.role == Role::Leader) {
             // Ignore the result: a successful claim appears in the applied shard record.
             let _ = handle.execute(slots::claim(&claim)).await;
@@ -127,6 +131,17 @@ async fn supervise(state: Arc<ShardState>, handle: Handle, archive_restore: bool
             () = sleep(INTERVAL) => {}
         }
     }
+}
+
+fn replacement(state: &ShardState) -> Option<Timeline> {
+    let contacts = state.shared.contacts.borrow();
+    contacts
+        .caller
+        .as_ref()?
+        .standing
+        .timeline
+        .clone()
+        .filter(|it| it.purpose == Purpose::Replacement)
 }
 
 fn claim_pending(claim: &ShardRecord, level: FeatureLevel) -> Refusal {

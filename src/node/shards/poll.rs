@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftkv_frontends::shards::Group;
 use raftkv_frontends::vital::vital;
 use raftkv_frontends::{Cluster, task};
-use raftkv_replica::startup::shards::Answer;
+use raftkv_replica::timeline::shards::{Answer, ReportSource};
 use raftkv_storage::log::debug;
 use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
@@ -16,13 +16,13 @@ use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::report::proto::shard_map_client::ShardMapClient;
 use super::report::proto::shard_map_server::ShardMap;
 use super::report::proto::{Map, Poll};
 use super::report::{Report, checksum, groups, own_report};
-use super::state::{ReportSource, ShardState};
+use super::state::ShardState;
 use crate::peers::contacts::endpoint;
 
 /// How long a node that has a leader delays its answer to a long poll when nothing changes.
@@ -227,7 +227,7 @@ impl Poller {
         }
         state.set_down(index);
         let is_silent = near == Reached::Nobody && far.reached == Some(Reached::Nobody);
-        if is_silent && !has_named_successor(state, index) {
+        if is_silent {
             state.answers.send_modify(|answers| drop(answers.insert(index, None)));
         }
     }
@@ -261,6 +261,9 @@ impl Poller {
                 Ok(Ok(response)) => response.into_inner(),
                 failure => {
                     debug!(shard = index, peer = %id, ?failure, "a poll has failed");
+                    if matches!(failure, Ok(Err(it)) if it.code() == Code::FailedPrecondition) {
+                        state.hide_displaced(index, id, None);
+                    }
                     self.progress().send_modify(|it| it.has_leader = false);
                     break;
                 }
@@ -268,6 +271,9 @@ impl Poller {
             match own_report(&map) {
                 Some(report) if seen.replace(checksum(&map)) != seen => {
                     let Cluster { node, leader, members, .. } = &report.cluster;
+                    if let Some(group) = report.clone().into_group() {
+                        state.hide_displaced(index, id, Some(group.record));
+                    }
                     // A node that has lost its leader must not hide the one that a far node sees.
                     if leader.is_some()
                         || self.distance == Distance::Far
@@ -291,14 +297,6 @@ impl Poller {
         }
         reached
     }
-}
-
-/// Returns whether shard `index` last reported a newer owner of our shard than this group. If so,
-/// that answer is kept when the shard goes silent, or this group would serve again.
-fn has_named_successor(state: &ShardState, index: u16) -> bool {
-    let named = state.answers.borrow().get(&index).and_then(|answer| answer.as_ref()?.owner);
-    let own = state.report().into_group();
-    named.zip(own).is_some_and(|(named, own)| named.claimed_ms > own.record.claimed_ms)
 }
 
 /// Returns a shard's nodes in polling order: those in the flags, rotated by this node's id to

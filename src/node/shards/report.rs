@@ -7,7 +7,7 @@ use prost::Message;
 use raftkv_frontends::shards::Group;
 use raftkv_frontends::sites::Sites;
 use raftkv_frontends::{Cluster, Member, Role};
-use raftkv_replica::startup::shards::GroupInfo;
+use raftkv_replica::timeline::shards::GroupInfo;
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::Marker;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};

@@ -1,29 +1,20 @@
-//! A node's knowledge of the deployment, and the rule by which a report changes its shard map.
+//! A node's knowledge of the deployment, and the changes to its shard map.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use raftkv_config::ShardConfig;
 use raftkv_frontends::Cluster;
 use raftkv_frontends::shards::{Group, Shards};
-use raftkv_replica::startup::shards::Answer;
+use raftkv_replica::timeline::shards::{Answer, Claimant, ReportSource};
 use raftkv_storage::keyspace::slots::ShardRecord;
 use raftkv_storage::members::Site;
+use raftkv_storage::types::NodeId;
 use tokio::sync::watch;
 
 use super::report::Report;
+use crate::peers::advertise::to_member;
 use crate::shared::NodeShared;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReportSource {
-    /// A node of the group, which this node has polled.
-    Polled,
-    /// A node of the group, which has polled this node. It may run on a copy of the disks.
-    Caller,
-    /// The shard map of a group that owns a shard, or the `SHARDS` file.
-    Map,
-}
 
 #[derive(Debug)]
 pub(super) struct ShardState {
@@ -77,13 +68,12 @@ impl ShardState {
     /// Merges a report into the shard map. Returns whether the map names `group` as the owner.
     pub(super) fn learn(&self, mut group: Group, source: ReportSource) -> bool {
         let (record, index) = (group.record, group.record.shard.index());
-        let deployment = |it: ShardRecord| (it.deployment, it.shard.count());
-        if self.record().map(deployment) != Some(deployment(record)) {
-            return false;
-        }
+        let has_leader = self.cluster.borrow().leader.is_some();
+        let own = self.record().map(|record| Claimant { record, term: 0, has_leader });
+        let Some(own) = own else { return false };
         self.shards.groups.send_if_modified(|groups| {
             let known = groups.get(&index).map(Arc::as_ref);
-            if !replaces(&group, known, source, record.shard == self.config.shard) {
+            if !own.accepts(&claimant(&group), known.map(claimant).as_ref(), source) {
                 return false;
             }
             if let Some(known) = known.filter(|known| known.record == record) {
@@ -96,6 +86,23 @@ impl ShardState {
             is_changed
         });
         self.shards.group(index).is_some_and(|owner| owner.record.owner == record.owner)
+    }
+
+    /// Drops a member's client addresses from the map if another deployment has answered in its
+    /// place. `claim` is the answering node's, or `None` if that node has no shards. The owner's
+    /// next report brings the addresses back.
+    pub(super) fn hide_displaced(&self, index: u16, id: NodeId, claim: Option<ShardRecord>) {
+        self.shards.groups.send_if_modified(|groups| {
+            let is_displaced = |known: &&mut Arc<Group>| {
+                claim.is_none_or(|claim| claimant(known).is_displaced_by(&claim))
+                    && known.cluster.member(id).is_some_and(|it| it.resp_port != 0 && !it.live)
+            };
+            let Some(known) = groups.get_mut(&index).filter(is_displaced) else { return false };
+            for member in Arc::make_mut(known).cluster.members.iter_mut().filter(|it| it.id == id) {
+                *member = to_member(id, &Default::default());
+            }
+            true
+        });
     }
 
     /// Records that no node which answers knows the shard's leader.
@@ -124,28 +131,15 @@ pub(super) fn as_down(mut group: Group) -> Group {
     group
 }
 
-/// Returns whether a report takes the place of the known one. A leftover node of a lost group has
-/// no leader, and so displaces no owner.
-fn replaces(new: &Group, known: Option<&Group>, source: ReportSource, is_own: bool) -> bool {
-    let is_credible = source == ReportSource::Map || new.cluster.leader.is_some();
-    let Some(known) = known else { return is_credible && source != ReportSource::Caller };
-    let (is_lost, term) = (known.cluster.leader.is_none(), new.cluster.term);
-    match new.record.rank().cmp(&known.record.rank()) {
-        Ordering::Greater if new.record.epoch > known.record.epoch => is_credible,
-        // A later claim in the same epoch comes from a restore. Accept it only for our own shard.
-        Ordering::Greater => is_own && source != ReportSource::Caller,
-        Ordering::Equal if source == ReportSource::Polled => {
-            term >= known.cluster.term || is_lost && is_credible
-        }
-        Ordering::Equal => is_lost && new.cluster.leader.is_some() && term > known.cluster.term,
-        Ordering::Less => false,
-    }
+fn claimant(Group { record, cluster, .. }: &Group) -> Claimant {
+    Claimant { record: *record, term: cluster.term, has_leader: cluster.leader.is_some() }
 }
 
-/// Keeps the last leader and the client addresses, which a node lacks just after its start.
+/// Keeps the last leader and the client addresses, which a node lacks just after its start. A
+/// member that is down gets no address back: its group may have hidden it.
 fn keep_known_fields(new: &mut Cluster, known: &Cluster) {
     new.last_leader = new.last_leader.or(known.last_leader);
-    for member in new.members.iter_mut().filter(|member| member.resp_port == 0) {
+    for member in new.members.iter_mut().filter(|member| member.resp_port == 0 && member.live) {
         if let Some(known) = known.member(member.id) {
             *member = raftkv_frontends::Member { live: member.live, ..known.clone() };
         }

@@ -23,8 +23,8 @@ use raftkv_frontends::sites::Sites;
 use raftkv_frontends::subscriptions::Directory;
 use raftkv_frontends::watchers::Watchers;
 use raftkv_frontends::{Observer, Routing, SessionCalls};
-use raftkv_replica::Origin;
 use raftkv_replica::limits::Limits;
+use raftkv_replica::timeline::Move;
 use raftkv_storage::data_dir::Marker;
 use raftkv_storage::health::Alarm;
 use raftkv_storage::keyspace::FeatureLevel;
@@ -53,12 +53,12 @@ pub(crate) enum StopRequest {
     Shutdown,
     /// The node was removed from the cluster. If it `drains`, it first redirects its clients.
     Removed { drains: bool },
-    /// The node restarts in this cluster, which was restored from the same data.
-    Adopt(Origin),
+    /// The node restarts in another cluster.
+    Move(Move),
     /// The node restarts to promote its site.
     Promote,
-    /// The node restarts to join `successor`, which has fenced its cluster, through member `via`.
-    Rejoin { successor: ClusterId, via: NodeId },
+    /// The node restarts in the first cluster, because its promotion to the second is given up.
+    GiveUp([ClusterId; 2]),
 }
 
 pub(crate) struct NodeShared {

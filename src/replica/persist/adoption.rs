@@ -12,7 +12,7 @@ use raftkv_storage::snapshot::{self, SnapshotReader};
 use raftkv_storage::types::{Configuration, SnapshotMeta};
 
 use super::backup::Tee;
-use crate::state_machine::Origin;
+use crate::timeline::Origin;
 
 /// Returns the hash of a snapshot's payload, and copies the payload to `output`.
 pub fn hash_payload(snapshot: &Place, output: impl Write) -> Result<u128, Error> {

@@ -14,6 +14,7 @@ use raftkv_storage::keyspace::rdb_file::ExportOptions;
 use raftkv_storage::keyspace::reshard::ShardBuilder;
 use raftkv_storage::keyspace::{Keyspace, Preamble, View};
 use raftkv_storage::snapshot::{Encoder, SnapshotReader};
+use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{EntryId, NodeId, SnapshotMeta};
 use raftkv_storage::{Error, data_dir};
 
@@ -158,7 +159,7 @@ impl Backup {
         let Self { summary: Summary { origin, keys, mut preamble }, name, reader } = self;
         let meta = new.first_snapshot(node, origin.meta.last, &name)?;
         preamble.cluster =
-            new_cluster::inherit(preamble.cluster, fences.then_some(&origin.meta.configuration));
+            new_cluster::inherit(preamble.cluster, &origin.meta, Purpose::of_request(fences));
         // The keys are validated as they pass, and copied without being encoded again.
         let copy = |mut output: &mut dyn Write| {
             preamble.write_to(&mut output)?;

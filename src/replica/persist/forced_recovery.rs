@@ -3,18 +3,16 @@
 //! The node cannot know how much of its log was committed. Dropping an entry could lose an
 //! acknowledged write, while keeping one only decides an unknown outcome. So all are applied.
 
-use std::sync::Arc;
-
 use raftkv_storage::data_dir::Survivor;
 use raftkv_storage::keyspace::View;
-use raftkv_storage::members::{MEMBERS_MAX, Predecessor, Roster};
-use raftkv_storage::types::{Configuration, EntryId, Term};
+use raftkv_storage::types::{Configuration, EntryId, SnapshotMeta, Term};
 use raftkv_storage::{Error, wal};
 
 use super::new_cluster::{self, NewCluster};
 use super::recovery::{check_no_gap, check_segments, holds, read_snapshot};
 use super::replay::replay;
 use super::state::State;
+use crate::timeline::{self, Purpose};
 
 /// The committed entries that are held in memory at once.
 const LOG_MEMORY_BYTES: usize = 16 << 20;
@@ -37,6 +35,8 @@ pub struct ForcedRecovery {
     pub fences: bool,
     /// Whether the other nodes of the survivor's site stay members, and are to vote.
     pub promotes_site: bool,
+    /// Whether the old data is moved aside first. The caller must complete that move after a crash.
+    pub keeps_old_data: bool,
     /// The log time at the last entry.
     time_ms: u64,
 }
@@ -74,6 +74,7 @@ impl ForcedRecovery {
             view: keyspace.view(),
             fences: false,
             promotes_site: false,
+            keeps_old_data: false,
             time_ms: keyspace.time_ms(),
         })
     }
@@ -83,35 +84,30 @@ impl ForcedRecovery {
         let dir = self.survivor.snapshot_dir();
         let old = EntryId { term: self.current_term, ..self.last };
         let mut meta = new.first_snapshot(self.survivor.node, old, &dir)?;
-        let mut state = new_cluster::inherit(
-            self.view.cluster().clone(),
-            self.fences.then_some(&self.configuration),
-        );
+        let parent = SnapshotMeta { last: self.last, configuration: self.configuration };
+        let (mut state, mut survivor) = (self.view.cluster().clone(), self.survivor);
+        let purpose = Purpose::of_request(self.fences);
         if self.promotes_site {
-            self.keep_site(&mut meta.configuration, Arc::make_mut(&mut state.roster));
+            // The feature level stays, because other nodes of the site may run an older release.
+            let mut roster = timeline::begin(&state.roster, &parent, purpose);
+            roster.lineage.take_if(|_| !state.level.has_lineage());
+            meta.configuration.learners = timeline::keep_site(
+                &mut roster,
+                &state.roster,
+                &parent,
+                survivor.node,
+                self.time_ms,
+            );
+            state.roster = roster.into();
+        } else {
+            state = new_cluster::inherit(state, &parent, purpose);
+        }
+        if self.keeps_old_data {
+            survivor = survivor.move_aside(new.id)?;
         }
         let view = self.view.with_cluster(state);
-        self.survivor
+        survivor
             .reseed(&meta, |mut output| view.write_to(&mut output).map_err(Error::reading(&dir)))?;
         Ok(meta.last)
-    }
-
-    /// Adds the survivor's site to the new cluster, and records the old one.
-    fn keep_site(&self, configuration: &mut Configuration, roster: &mut Roster) {
-        let (old, node) = (&self.view.cluster().roster, self.survivor.node);
-        let (ids, mut former) = (self.configuration.members(), old.members.clone());
-        former.retain(|id, _| ids.contains(id));
-        roster.members.clone_from(&former);
-        roster.members.retain(|_, record| record.site == old.site(node));
-        for (id, record) in roster.members.iter_mut().filter(|(id, _)| **id != node) {
-            record.awaits_promotion = true;
-            configuration.learners.insert(*id);
-        }
-        for (id, record) in old.predecessor.iter().flat_map(|it| &it.members) {
-            if former.len() < MEMBERS_MAX && !old.is_removed(*id) {
-                former.entry(*id).or_insert_with(|| record.clone());
-            }
-        }
-        roster.predecessor = Some(Predecessor::new(self.last, self.time_ms, former));
     }
 }

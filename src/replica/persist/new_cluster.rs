@@ -16,14 +16,13 @@ use raftkv_storage::data_dir::Marker;
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::{ClusterState, FeatureLevel, Keyspace, View};
 use raftkv_storage::log::warn;
-use raftkv_storage::members::{MEMBERS_MAX, Roster};
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, INDEX_LIMIT, Index, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
 };
 use raftkv_storage::{Error, data_dir};
 
-/// 2025-01-01, in Unix milliseconds.
-const EPOCH_MS: u64 = 1_735_689_600_000;
+use crate::timeline::{self, EPOCH_MS, Purpose};
+
 /// The least distance from the old log. It matters only within seconds of another restore.
 const GAP_MIN: Index = 2_000_000;
 /// The least distance if the clock index is below the old log, which shows that a clock is wrong.
@@ -75,13 +74,13 @@ impl NewCluster {
         node: NodeId,
         old: &SnapshotMeta,
         view: View,
-        fences: bool,
+        purpose: Purpose,
     ) -> Result<EntryId, Error> {
-        let state = inherit(view.cluster().clone(), fences.then_some(&old.configuration));
+        let state = inherit(view.cluster().clone(), old, purpose);
         self.create_with(dir, node, old.last, view.with_cluster(state))
     }
 
-    /// As [`NewCluster::create`], for a view whose cluster state is from [`inherit`].
+    /// As [`NewCluster::create`], for a view whose cluster state is from `inherit`.
     pub fn create_with(
         self,
         dir: &Place,
@@ -125,18 +124,11 @@ impl NewCluster {
     }
 }
 
-/// Returns a new cluster's state: without the old members, and at the latest feature level so that
-/// nodes can join. With `fenced`, the old configuration, the new cluster fences those members and
-/// the nodes that the old cluster had fenced. With `None`, it fences no node.
-pub fn inherit(mut state: ClusterState, fenced: Option<&Configuration>) -> ClusterState {
-    let (old, mut roster) = (&state.roster, Roster::without_founders());
-    if let Some(configuration @ Configuration { cluster: Some(cluster), .. }) = fenced {
-        let address = |id| old.members.get(&id).map(|it| it.addresses.grpc.clone());
-        let members = configuration.members().into_iter();
-        let members = members.map(|id| (*cluster, id, address(id).unwrap_or_default()));
-        roster.fenced = members.chain(old.fenced.clone()).take(MEMBERS_MAX).collect();
-    }
-    state.roster = roster.into();
+/// Returns the state of a timeline that begins at `old`: without the old members, and at the latest
+/// feature level so that nodes can join.
+#[doc(hidden)]
+pub fn inherit(mut state: ClusterState, old: &SnapshotMeta, purpose: Purpose) -> ClusterState {
+    state.roster = timeline::begin(&state.roster, old, purpose).into();
     state.upgrade(FeatureLevel::LATEST);
     state
 }

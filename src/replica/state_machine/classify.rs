@@ -12,7 +12,7 @@ pub(super) enum ServingState {
     Available,
     /// Its data has diverged, or it is a learner with too little memory.
     Unfit,
-    /// The split guard refuses clients.
+    /// The timeline refuses clients.
     Suspended,
 }
 

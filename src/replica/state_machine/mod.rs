@@ -19,7 +19,7 @@
 //! | `applier` | the keyspace, unapplied entries, a received snapshot, statistics, audit events |
 //! | `writes` | requests that wait for their log entry, blocked clients, the script queue |
 //! | `reads` | requests that wait for ReadIndex, the lease check or the ordered index of keys |
-//! | `control` | peer reports, digests, operator requests, membership, the split guard |
+//! | `control` | peer reports, digests, operator requests, membership, the timeline |
 //!
 //! They borrow Raft, the log clock, the limits, the outbox and the leader's per-term state from the
 //! replica, as a `ReplicaContext`.
@@ -41,8 +41,6 @@ mod setup;
 mod steps;
 mod writes;
 
-use std::collections::BTreeSet;
-
 use raftkv_raft::{Envelope, Message, Options, Raft, Ready, Recovered, Role};
 use raftkv_storage::keyspace::command::{self, Batch, Position};
 use raftkv_storage::keyspace::dedup::DedupId;
@@ -50,9 +48,7 @@ use raftkv_storage::keyspace::feed::Recorder;
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{Keyspace, View, defragment};
-use raftkv_storage::types::{
-    ClusterId, Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta,
-};
+use raftkv_storage::types::{Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta};
 
 use crate::limits::Limits;
 
@@ -67,10 +63,7 @@ use reads::{PendingRead, Reads};
 use writes::Writes;
 
 pub use applier::{AuditEvent, Done, KeyCounts, Work};
-pub use control::{
-    ArchiveDuty, ArchiveEnd, ArchiveTask, LISTENING_MS, LocalFacts, Origin, Outlook, Restoration,
-    Sighting, SplitGuard, Standing, admits,
-};
+pub use control::{ArchiveDuty, ArchiveEnd, ArchiveTask, LocalFacts, TimelineControl, admits};
 pub use effects::Effects;
 pub use input::Input;
 pub use outbox::{OffloadedReads, Outcome, RequestId};
@@ -188,7 +181,7 @@ impl Replica {
             Input::Unblock(request) => writes.blocked.cancel(request, outbox),
             Input::Administer(request, action) => control.administer(request, action, common),
             Input::ChangeMembers(request, change) => {
-                control.change_members(request, change, common)
+                control.change_members(request, change, common, self.applier.keyspace())
             }
         }
     }
@@ -339,7 +332,7 @@ impl Replica {
         writes.observe(&ready.write, cx.outbox);
         cx.applier.observe(&ready.write, cx.raft, cx.outbox);
         self.control.observe(&ready.write, &self.common.raft, self.applier.keyspace());
-        self.control.split_guard.filter(&mut ready);
+        self.control.timeline.filter(&mut ready);
         ready
     }
 
@@ -536,19 +529,10 @@ impl Replica {
         self.common.raft.note_established();
     }
 
-    /// Passes a received poll to the split guard.
-    pub fn observe_caller(
-        &mut self,
-        id: NodeId,
-        cluster: Option<ClusterId>,
-        fenced: &BTreeSet<ClusterId>,
-    ) {
-        self.control.split_guard.observe_caller(id, cluster, fenced);
-    }
-
-    /// Passes the result of any poll to the split guard.
-    pub fn observe_peer(&mut self, peer: NodeId, sighting: Option<Sighting>) {
-        self.control.split_guard.observe(peer, sighting);
+    /// Passes a poll, or the result of one, to the timeline's guard.
+    #[doc(hidden)]
+    pub fn step_timeline(&mut self, event: crate::timeline::Event) {
+        self.control.step_timeline(event, &self.common, self.applier.keyspace());
     }
 }
 

@@ -12,10 +12,11 @@ use raftkv_storage::types::{Index, NodeId, Payload};
 
 use super::Replica;
 use super::context::Common;
-use super::control::{ArchiveTask, Outlook, SplitGuard, admits};
+use super::control::{ArchiveTask, TimelineControl, admits};
 use super::outbox::RequestId;
 use super::peers::report::Report;
 use super::reads::LeaseReads;
+use crate::timeline::{self, startup::Outlook};
 
 /// The log, the keyspace and the requests.
 impl Replica {
@@ -168,8 +169,14 @@ impl Replica {
         self.control.outlook(&self.common.raft)
     }
 
-    pub fn split_guard(&self) -> &SplitGuard {
-        &self.control.split_guard
+    #[doc(hidden)]
+    pub fn timeline(&self) -> &TimelineControl {
+        &self.control.timeline
+    }
+
+    #[doc(hidden)]
+    pub fn timeline_view(&self) -> timeline::View<'_> {
+        self.control.view(self.raft(), self.keyspace())
     }
 
     /// Returns whether this node's removal is known to be committed. It should then exit.

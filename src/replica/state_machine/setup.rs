@@ -10,10 +10,10 @@ use raftkv_storage::members::Incarnation;
 use raftkv_storage::types::{Index, Term};
 
 use super::Replica;
-use super::control::SplitGuard;
 use super::peers::report::Settings;
 use super::writes::ScriptControl;
 use crate::limits::Limits;
+use crate::timeline::{Start, Stored};
 
 impl Replica {
     /// Replaces the default limits.
@@ -70,9 +70,10 @@ impl Replica {
         self
     }
 
-    /// Turns on the split guard. The caller must then also poll the peers that it awaits.
-    pub fn with_split_guard(mut self, split_guard: SplitGuard) -> Self {
-        self.control.set_split_guard(split_guard, &self.common.raft);
+    /// Turns on the timeline's guard. The caller must then also poll the peers that it awaits.
+    #[doc(hidden)]
+    pub fn with_timeline(mut self, start: Start, stored: Stored) -> Self {
+        self.control.guard_timeline(start, stored, &self.common.raft, self.applier.keyspace());
         self
     }
 

@@ -207,6 +207,7 @@ impl Alarm {
         "no_quorum",
         "out_of_memory",
         "peer_unreachable",
+        "replace_shard_armed",
         "shard_conflict",
         "shard_unreachable",
         "split_cluster",

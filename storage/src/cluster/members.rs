@@ -4,9 +4,11 @@
 //! holds the rest, and only follows the configuration: no quorum depends on it.
 //!
 //! ```text
-//! roster    = kind u8 | [former] | count u16 | member* | count u16 | removed node* | [returns]
-//!             | [fenced]
-//! kind      = 1: is reconfigured; from feature level 7, 2: has a predecessor, 4: is tentative
+//! roster    = kind u8 | [lineage] | [former] | count u16 | member* | count u16 | removed node*
+//!             | [returns] | [fenced]
+//! kind      = 1: is reconfigured; from feature level 7, 2: has a predecessor, 4: is tentative;
+//!             from feature level 8, 8: has a lineage
+//! lineage   = root cluster | parent cluster | index u64 | time u64 | purpose u8
 //! former    = term u64 | index u64 | time u64 | count u16 | member*            the predecessor
 //! returns   = count u16 | (node | incarnation u32)*                            feature level 6
 //! fenced    = (cluster | node | length u16 | gRPC address)+                    feature level 7
@@ -21,6 +23,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::health::Problem;
+use super::timeline::{Lineage, TimelineStatus};
 use crate::encoding::{Fields, put_cluster, put_node};
 use crate::types::{ClusterId, Configuration, EntryId, Index, NodeId, Term};
 
@@ -46,7 +49,7 @@ pub fn parse_site(name: &str) -> Result<Site, &'static str> {
 }
 
 /// The addresses that a node advertises. An empty one is unknown.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct Addresses {
     /// For peers, as `HOST:PORT`.
     pub grpc: String,
@@ -89,7 +92,7 @@ impl Addresses {
 }
 
 /// One member in the roster.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct MemberRecord {
     /// The addresses that it advertised last.
@@ -106,7 +109,7 @@ pub struct MemberRecord {
 }
 
 /// The cluster that a promoted standby site has replaced.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Predecessor {
     /// The last entry of the replaced cluster that the standby site had.
@@ -128,7 +131,7 @@ impl Predecessor {
 }
 
 /// The addresses of the members, and the ids of removed nodes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Roster {
     /// Whether the members may differ from the founders. It is logged before the first change.
@@ -140,6 +143,8 @@ pub struct Roster {
     pub fenced: Vec<(ClusterId, NodeId, String)>,
     /// Present if `raftkv cluster promote-site` has created this cluster.
     pub predecessor: Option<Predecessor>,
+    /// Present if a restore, a recovery or a promotion at feature level 8 has created this cluster.
+    pub lineage: Option<Lineage>,
     /// Oldest first.
     removed: VecDeque<NodeId>,
     /// The incarnation that each id had when it last joined, unless that is zero.
@@ -216,6 +221,10 @@ impl Roster {
 
     pub(crate) fn encode(&self) -> Vec<u8> {
         let mut out = vec![self.is_reconfigured.into()];
+        if let Some(lineage) = &self.lineage {
+            out[0] |= 8;
+            lineage.encode(&mut out);
+        }
         if let Some(Predecessor { last, time_ms, members, is_tentative }) = &self.predecessor {
             out[0] |= 2 | u8::from(*is_tentative) << 2;
             out.extend([last.term, last.index, *time_ms].into_iter().flat_map(u64::to_le_bytes));
@@ -245,6 +254,9 @@ impl Roster {
         let fields = &mut Fields(bytes);
         let kind = fields.u8()?;
         let mut roster = Self { is_reconfigured: kind & 1 != 0, ..Self::default() };
+        if kind & 8 != 0 {
+            roster.lineage = Some(Lineage::decode(fields)?);
+        }
         if kind & 2 != 0 {
             let last = EntryId { term: fields.u64()?, index: fields.u64()? };
             let (time_ms, members, is_tentative) =
@@ -362,6 +374,9 @@ pub struct ClusterStatus {
     /// How often each id has been removed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removals: BTreeMap<String, u32>,
+    /// The cluster's timeline. An older release does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeline: Option<TimelineStatus>,
 }
 
 /// One row of a [`ClusterStatus`].
@@ -453,6 +468,8 @@ mod tests {
         roster.remove("B".parse().unwrap());
         let last = EntryId { term: 1, index: 2 };
         roster.predecessor = Some(Predecessor::new(last, 3, roster.members.clone()));
+        roster.lineage =
+            Some(Lineage::new(ClusterId(3), ClusterId(4), 5, crate::timeline::Purpose::Copy));
         let bytes = roster.encode();
         assert_eq!(Roster::decode(&bytes), Some(roster));
         assert!((0..bytes.len()).all(|end| Roster::decode(&bytes[..end]).is_none()));

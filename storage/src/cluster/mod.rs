@@ -3,5 +3,6 @@
 pub mod health;
 pub mod members;
 pub mod outcome;
+pub mod timeline;
 #[doc(hidden)]
 pub mod verdict;

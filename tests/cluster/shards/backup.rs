@@ -326,7 +326,7 @@ fn trial_restore_neither_replaces_a_shard_nor_enters_its_archive() {
 }
 
 #[test]
-fn old_group_stops_beside_a_deployment_that_was_restored_without_a_fence() {
+fn copy_at_the_address_of_a_lost_shard_neither_stops_nor_joins_the_live_one() {
     let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
     let set = &path(&sharded.all, "set");
     sharded.all.add_node(Host::default(), &[]);
@@ -343,15 +343,14 @@ fn old_group_stops_beside_a_deployment_that_was_restored_without_a_fence() {
         node.set_flags(&["--shards=2", shard, &peers]);
         node.start();
     }
-    old.wait_for_alarm("shard_conflict", true);
-    old.wait_for_blocked_clients(0);
-    for (node, key) in [(&*a, "{b}"), (&*new, "{a}")] {
+    old.wait_for_alarm("split_cluster", true);
+    for (node, key) in [(&*a, "{b}"), (&*new, "{a}"), (&*old, "{a}")] {
         node.wait_for_readiness(true);
         assert_eq!(node.say(&format!("SET {key} 1")), "OK");
     }
-    a.kill();
-    new.wait_for_alarm("shard_unreachable", true);
-    assert_says(&old.say("SET {a} 2"), "has replaced this one");
+    wait_until("the copy to be hidden", || !old.say("GET {b}").contains("MOVED"));
+    assert!(!old.run("CLUSTER SLOTS").mentions(a.resp));
+    old.wait_for_blocked_clients(1);
 }
 
 #[test]
@@ -367,4 +366,5 @@ fn first_shard_is_replaced_while_another_is_down() {
     a.start();
     a.wait_for_readiness(true);
     assert_eq!(a.say("SET {b} 1"), "OK");
+    a.wait_for_alarm("replace_shard_armed", true);
 }

@@ -82,10 +82,11 @@ fn lost_shard_is_replaced_only_on_request_and_its_old_group_stops() {
     new.start();
     new.wait_for_log("the slots overlap");
     assert_eq!(old.say(&format!("SET {key} 1")), "OK");
+    let lost = old.cluster_status().unwrap().cluster.unwrap();
     old.kill();
     new.restart();
     wait_until("a conflict", || new.readiness().is_some_and(|code| code == "shard_conflict"));
-    new.add_flag("--replace-shard");
+    new.add_flag(&format!("--replace-shard-group={lost}"));
     new.restart();
     new.wait_for_readiness(true);
     wait_for_redirect(a, &key, new);

@@ -110,9 +110,9 @@ fn promoted_node_serves_only_with_a_majority_of_its_site() {
     // As after a command that was interrupted, and a node that failed meanwhile.
     assert_says(&propose(first, "B"), r#""changed":true"#);
     first.wait_for_alarm("awaiting_peers", true);
-    first.restart();
-    first.wait_for_alarm("awaiting_peers", true);
     assert_says(&first.say("SET key alone"), "CLUSTERDOWN");
+    first.restart();
+    first.wait_for_log("this node is a standby again");
     second.start();
     confirmed(second, "promote-site", "west");
     confirmed(second, "rejoin-site", "north");

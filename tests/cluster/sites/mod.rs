@@ -5,6 +5,7 @@ mod observe;
 mod runbooks;
 mod shards;
 mod switch;
+mod timelines;
 
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT};
 

@@ -42,6 +42,9 @@ struct Args {
     /// Run the exhaustive search against the bugs in src/raft; one bug prints its counterexample
     #[arg(long, conflicts_with_all = ["quick", "nemesis", "course"])]
     search: bool,
+    /// Run the search of the timelines against its own bugs; one bug prints its counterexample
+    #[arg(long, conflicts_with_all = ["quick", "nemesis", "course", "search"])]
+    timelines: bool,
     /// Number of seeds to search when the recorded seed no longer catches a bug
     #[arg(long, default_value_t = 5000, default_value_if("nemesis", "true", "10"))]
     seeds: u64,
@@ -65,6 +68,7 @@ fn main() -> ExitCode {
 fn run(args: &Args) -> Result<()> {
     let root = root().canonicalize()?;
     let suite = if args.nemesis { Suite::Nemesis } else { Suite::Simulator };
+    let suite = if args.timelines { Suite::Timelines } else { suite };
     let mut all = bug::load_all(&suite.bugs(&root))?;
     if args.search {
         all.retain(|bug| bug.edits.iter().any(|edit| edit.file.starts_with("src/raft/")));
@@ -90,6 +94,9 @@ fn run(args: &Args) -> Result<()> {
         let not_found = std::fs::read_to_string(Suite::Search.bugs(&root).join("not_found.txt"))?;
         selected.retain(|bug| !args.names.is_empty() || not_found.lines().all(|it| it != bug.name));
         return search(&Runner::build(Suite::Search, &root, files, true)?, &selected);
+    }
+    if args.timelines {
+        return search(&Runner::build(suite, &root, files, true)?, &selected);
     }
     eprintln!("building; the first build takes a few minutes");
     let runner = Runner::build(suite, &root, files, !args.quick && !args.nemesis)?;

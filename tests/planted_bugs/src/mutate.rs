@@ -137,7 +137,7 @@ mod tests {
 
     #[test]
     fn every_planted_bug_applies() {
-        for suite in [Suite::Simulator, Suite::Nemesis, Suite::Search] {
+        for suite in [Suite::Simulator, Suite::Nemesis, Suite::Search, Suite::Timelines] {
             let bugs = crate::bug::load_all(&suite.bugs(&crate::root())).unwrap();
             assert!(!all_files(&crate::root(), &bugs).unwrap().is_empty());
         }

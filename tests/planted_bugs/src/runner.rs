@@ -25,6 +25,8 @@ pub(crate) enum Suite {
     Course,
     /// The exhaustive search of Raft, with its small bounds.
     Search,
+    /// The exhaustive search of the timeline rules, with its small bounds.
+    Timelines,
 }
 
 impl Suite {
@@ -34,6 +36,7 @@ impl Suite {
             Self::Simulator | Self::Course => "tests/simulation/bugs",
             Self::Nemesis => "tests/system/nemesis/bugs",
             Self::Search => "src/raft/tests/search/bugs",
+            Self::Timelines => "src/replica/tests/timelines/bugs",
         })
     }
 }
@@ -75,6 +78,7 @@ impl Runner {
             Suite::Nemesis => "system",
             Suite::Course => "raft",
             Suite::Search => "search",
+            Suite::Timelines => "timelines",
         };
         if suite == Suite::Nemesis {
             manifest += &format!("\n[[bin]]\nname = {SERVER:?}\npath = \"src/main.rs\"\n");

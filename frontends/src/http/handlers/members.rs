@@ -249,6 +249,9 @@ struct Promotion {
     /// The node with the longest log. Send the request to the other standby nodes first.
     #[schema(value_type = schema::NodeId)]
     id: String,
+    /// Undo the promotion that has created `cluster`: the receiving node becomes a standby again.
+    #[serde(default)]
+    give_up: bool,
 }
 
 /// Promote a standby site after a disaster
@@ -266,10 +269,15 @@ pub(crate) async fn promote_site(
     Extension(requester): Extension<Requester>,
     request: Request,
 ) -> Result<Response, Failure> {
-    let Promotion { cluster, id } = read(&app, request).await?;
+    let Promotion { cluster, id, give_up } = read(&app, request).await?;
     let candidate = node_id(&id)?;
-    requester.login.audit(&format!("promote-site {candidate}"));
-    let reply = app.backend.admin.promote_site(cluster, candidate).await.map_err(Failure::Store)?;
+    let flag = if give_up { " --give-up" } else { "" };
+    requester.login.audit(&format!("promote-site {candidate}{flag}"));
+    let reply = match give_up {
+        true => app.backend.admin.give_up_promotion(cluster),
+        false => app.backend.admin.promote_site(cluster, candidate),
+    };
+    let reply = reply.await.map_err(Failure::Store)?;
     ok(&MemberChanged { changed: integer_result(reply)? != 0, id })
 }
 

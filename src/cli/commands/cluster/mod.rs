@@ -63,7 +63,14 @@ enum Action {
     SwitchSite(switch_site::SwitchSite),
     /// After the main site is lost, turn a standby site into a new cluster. Writes that had not
     /// reached the standby are lost, and the old site is told to stop serving
-    PromoteSite(disaster::SiteArgs),
+    PromoteSite {
+        #[command(flatten)]
+        site: disaster::SiteArgs,
+        /// Undo the promotion, unless it has fenced the old voters. The site becomes their standby
+        /// again, and its later writes move to DATA_DIR/superseded-*
+        #[arg(long)]
+        give_up: bool,
+    },
     /// After promote-site, make the old main site a standby of the new cluster. The old site's
     /// nodes move their data aside
     RejoinSite(disaster::SiteArgs),
@@ -116,7 +123,12 @@ pub fn run(args: &ClusterArgs) -> anyhow::Result<()> {
             Action::SwitchSite(switch) => {
                 output::finish(args.target.json, switch.run(&args.target, args.shard).await)
             }
-            Action::PromoteSite(site) => Box::pin(site.promote(&args.target, args.shard)).await,
+            Action::PromoteSite { site, give_up: true } => {
+                Box::pin(site.give_up(&args.target, args.shard)).await
+            }
+            Action::PromoteSite { site, .. } => {
+                Box::pin(site.promote(&args.target, args.shard)).await
+            }
             Action::RejoinSite(site) => Box::pin(site.rejoin(&args.target, args.shard)).await,
             Action::Change(change) => {
                 output::finish(args.target.json, change.run(&args.target, args.shard).await)

@@ -8,9 +8,11 @@ use futures_util::future::join_all;
 use raftkv_api_client::responses::is_leader;
 use raftkv_api_client::shards::Deployment;
 use raftkv_api_client::{Endpoint, printable};
+use raftkv_archive::timestamp;
 use raftkv_frontends::http::ShardMember;
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
+use raftkv_storage::timeline::{Purpose, TimelineStatus};
 use raftkv_storage::verdict::Verdict;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
@@ -199,6 +201,20 @@ pub(super) async fn fetch(endpoint: &Endpoint) -> anyhow::Result<ClusterStatus> 
     Ok(status.map_err(|_| endpoint.no_answer(anyhow!("the JSON is not a cluster status")))?)
 }
 
+fn render_timeline(timeline: &TimelineStatus) -> String {
+    let parent = timeline.parent.as_deref().unwrap_or(UNKNOWN);
+    let origin = match timeline.purpose {
+        Purpose::Original => "original".to_owned(),
+        Purpose::Replacement => format!("replacement of its parent {parent}"),
+        Purpose::AutomaticRestore => format!("automatic restore of its parent {parent}"),
+        _ => format!("copy of its parent {parent}"),
+    };
+    let mut text = format!("timeline: {origin}");
+    text.extend(timeline.parent_index.map(|index| format!(" from index {index}")));
+    text.extend(timeline.requested_ms.map(|ms| format!(", requested at {}", timestamp(ms))));
+    format!("{text}, in deployment {}", timeline.deployment)
+}
+
 fn render(status: &ClusterStatus) -> String {
     let mut table = Table::new();
     table.load_style(presets::NOTHING);
@@ -231,6 +247,7 @@ fn render(status: &ClusterStatus) -> String {
         text += &format!(", commit index {index}, feature level {level}");
     }
     text += &render_tolerance(status);
+    text.extend(status.timeline.iter().map(|it| format!("\n{}", printable(&render_timeline(it)))));
     if status.change_in_progress {
         text += "\na membership change is in progress";
     }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raftkv_replica::startup::REMOVED_ADVICE;
+use raftkv_replica::timeline::startup::REMOVED_ADVICE;
 
 use crate::lifecycle::startup::restoration::Restart;
 

@@ -7,8 +7,8 @@ use raftkv_config::{Config, checks};
 use raftkv_frontends::task;
 use raftkv_raft::Replayed;
 use raftkv_replica::persist;
-use raftkv_replica::startup::shards::Data;
-use raftkv_replica::startup::{Decision, Directory, Wait};
+use raftkv_replica::timeline::shards::Data;
+use raftkv_replica::timeline::startup::{Decision, Directory, Wait};
 use raftkv_storage::data_dir::{self, DataDir, Marker};
 use raftkv_storage::log::warn;
 use raftkv_storage::types::ClusterId;
@@ -57,7 +57,7 @@ fn lock(config: &Config, survey: &mut Survey) -> anyhow::Result<DataDir> {
         checks::check_data_dir(config)?;
         Err(advise(error, config))
     })?;
-    promotion::rejoin(path, &mut dir, survey)?;
+    promotion::move_data(path, &mut dir, survey)?;
     let (cluster, is_intact) = (dir.cluster(), dir.has_identity() && dir.check_vote().is_ok());
     let is_new = is_intact && cluster.is_none() && dir.hard_state().term == 0;
     let is_removed = markers::is_removed(path, cluster)?;

@@ -7,8 +7,7 @@ use raftkv_archive::{Replayed, Target};
 use raftkv_config::addresses::{parse_host_port, url_host, with_https};
 use raftkv_config::{ArchiveConfig, Config};
 use raftkv_frontends::backend::Store;
-use raftkv_replica::Outlook;
-use raftkv_replica::startup::{Archive, Decision};
+use raftkv_replica::timeline::startup::{Archive, Decision, Outlook};
 use raftkv_storage::log::{error, warn};
 use tokio::time::{sleep, timeout};
 
@@ -35,6 +34,7 @@ pub(crate) async fn run(
     loop {
         let Some(outlook) = outlooks.borrow().clone() else { return Ok(None) };
         survey.facts.founders = Some(outlook.clone());
+        survey.facts.hear(config.node, &gate.heard.borrow(), None);
         let decision = survey.decide(config)?;
         gate.hold.send_replace(survey.facts.hold());
         if let (Decision::Restore, Some(archive)) = (decision, config.archive()) {

@@ -16,7 +16,7 @@ use raftkv_api_client::{Access, Endpoint, Trust};
 use raftkv_config::Config;
 use raftkv_config::flags::credentials::Credentials;
 use raftkv_frontends::backend::{Admin, Store};
-use raftkv_replica::startup::REMOVED_ADVICE;
+use raftkv_replica::timeline::startup::REMOVED_ADVICE;
 use raftkv_replica::{explain_shortage, holds};
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::log::{error, info, warn};

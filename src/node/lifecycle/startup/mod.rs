@@ -18,9 +18,10 @@ use raftkv_raft::{Options, Replayed};
 use raftkv_replica::event_loop::TICK;
 use raftkv_replica::persist::{self, Writer};
 use raftkv_replica::router::Router;
-use raftkv_replica::startup::shards::Data;
-use raftkv_replica::startup::{Decision, Via};
-use raftkv_replica::{Replica, Settings, SplitGuard};
+use raftkv_replica::timeline::Start;
+use raftkv_replica::timeline::shards::Data;
+use raftkv_replica::timeline::startup::{Decision, Via};
+use raftkv_replica::{Replica, Settings};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::log::{info, warn};
 use raftkv_storage::members::{Addresses, Incarnation};
@@ -79,7 +80,8 @@ pub(crate) async fn load(
         directory::start_over(config, data_dir, cluster).await?;
         bail!(restoration::Restart);
     }
-    if promotion::take_request(&config.data_dir)? {
+    let stage = promotion::take_request(&config.data_dir)?;
+    if stage == Some(promotion::Stage::Recover) {
         drop(data_dir);
         bail!(promotion::promote(config.data_dir.clone()).await);
     }
@@ -128,7 +130,7 @@ pub(crate) async fn load(
     let own = Own {
         addresses: joiner.as_ref().map_or_else(|| advertise::own(config), Joiner::addresses),
         incarnation: if has_joined { markers::incarnation(&config.data_dir, cluster)? } else { 0 },
-        is_joining: joiner.is_some(),
+        start: survey.start(opened.data_dir.cluster(), joiner.is_some(), stage.is_some()),
         marks: restoration::load_markers(config, &opened).await?,
     };
     let (driver, sources, services) = assemble(config, opened, replayed, own, survey, links)?;
@@ -139,7 +141,7 @@ pub(crate) async fn load(
 struct Own {
     addresses: Addresses,
     incarnation: Incarnation,
-    is_joining: bool,
+    start: Start,
     marks: MarkerState,
 }
 
@@ -147,7 +149,7 @@ fn assemble(
     config: &Config,
     opened: persist::Opened,
     replayed: Replayed,
-    Own { addresses, incarnation, is_joining, marks }: Own,
+    Own { addresses, incarnation, start, marks }: Own,
     survey: &mut Survey,
     Links { cluster, shared, requests, reports }: Links,
 ) -> anyhow::Result<(Driver, Sources, Routes)> {
@@ -162,12 +164,12 @@ fn assemble(
             .with_saves(shared.saves.clone());
     let newest = opened.snapshot.zip(replayed.snapshot().cloned());
     let (flags, bootstrap) =
-        (&survey.facts.flags, bootstrap(config, is_joining || survey.has_rejoined));
+        (&survey.facts.flags, bootstrap(config, start.has_join_flag || survey.has_rejoined));
     let mut replica =
         Replica::new(config.node, options, bootstrap, opened.recovered, opened.keyspace, seed())
             .with_stored_log(replayed)
             .with_limits(limits)
-            .with_split_guard(SplitGuard::new(flags.peers.clone(), is_joining, marks.guard))
+            .with_timeline(start, marks.guard)
             .with_incarnation(incarnation)
             .with_founding_guard(flags.needs_all_founders())
             .with_settings(settings(config))

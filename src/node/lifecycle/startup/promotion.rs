@@ -1,14 +1,14 @@
-//! The changes to a data directory when a standby site is promoted. A running node records its part
-//! in a marker file, restarts, and then carries it out.
+//! The changes to a data directory when a standby site is promoted, or a promotion is given up. A
+//! running node records its part in a marker file, restarts, and then carries it out.
 //!
 //! The node with the longest log runs forced recovery. The restart frees its keyspace first, and
-//! lets it answer probes meanwhile. Every other node moves its data aside once the new cluster
-//! lists it.
+//! lets it answer probes meanwhile. Every other node joins once the new cluster lists it. All of
+//! them move their old data aside, so that they can return to it.
 
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use raftkv_frontends::Cluster;
 use raftkv_replica::persist::forced_recovery::ForcedRecovery;
 use raftkv_replica::persist::new_cluster::NewCluster;
 use raftkv_storage::Error;
@@ -22,60 +22,103 @@ use crate::backup::offload::offload;
 use crate::peers::reports::parse_cluster_id;
 use crate::process::clock;
 
-/// An older promotion request is dropped: the node was down, and the main site may be back.
-const REQUEST_AGE_MS_MAX: u64 = 60_000;
+/// An older request is dropped: the node was down, and the main site may be back.
+const REQUEST_AGE_MS_MAX: u64 = 20_000;
 
-/// Makes the next start promote this node's site.
-pub(crate) fn request(dir: &Path) -> Result<Restart, Error> {
-    Marker::Promote.write(dir, Some(&format!("{}\n", clock::wall_ms()))).map(|()| Restart)
+/// The part of a promotion that a start continues with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    Recover,
+    Gather,
 }
 
-/// Returns whether a promotion is due, and deletes the request. Forced recovery is atomic, so a
-/// crash leaves either the new cluster or a standby.
-pub(super) fn take_request(dir: &Path) -> Result<bool, Error> {
-    let Some(text) = Marker::Promote.read(dir)? else { return Ok(false) };
+/// Passes the operator's request to the next start.
+pub(crate) fn request(dir: &Path, stage: Stage) -> Result<Restart, Error> {
+    let suffix = if stage == Stage::Gather { " gather" } else { "" };
+    Marker::Promote.write(dir, Some(&format!("{}{suffix}\n", clock::wall_ms()))).map(|()| Restart)
+}
+
+/// Takes the request from the directory, so that it ends if this process does.
+pub(super) fn take_request(dir: &Path) -> Result<Option<Stage>, Error> {
+    let Some(text) = Marker::Promote.read(dir)? else { return Ok(None) };
     Marker::Promote.write(dir, None)?;
-    Ok(text.trim().parse().is_ok_and(|at_ms| clock::wall_ms().abs_diff(at_ms) < REQUEST_AGE_MS_MAX))
+    let (time, stage) =
+        text.split_once(' ').map_or((text.trim(), Stage::Recover), |it| (it.0, Stage::Gather));
+    let is_recent = time.parse().is_ok_and(|ms| clock::wall_ms().abs_diff(ms) < REQUEST_AGE_MS_MAX);
+    Ok(is_recent.then_some(stage))
 }
 
-/// Runs forced recovery on the closed directory. After a failure the node restarts unchanged.
+/// Runs forced recovery on the closed directory. After a failure the node becomes a standby again.
 pub(super) async fn promote(dir: PathBuf) -> Restart {
+    let path = dir.clone();
     let recover = move || {
-        let mut recovery = ForcedRecovery::prepare(Survivor::open(dir.into(), true)?)?;
+        let mut recovery = ForcedRecovery::prepare(Survivor::open((&path).into(), true)?)?;
         (recovery.fences, recovery.promotes_site) = (true, true);
-        let (last, new) = (recovery.last, NewCluster::draw());
-        recovery.commit(new).map(|_| (last, new))
-    };
-    match offload(recover).await.and_then(|result| Ok(result?)) {
-        Ok((last, new)) => {
-            warn!(cluster = %new.id, %last, "promoted this site from this node's log");
-            tokio::time::sleep(new.start_delay(last)).await;
+        // A copy from another volume could fill this one, and split the longest log in two.
+        let device = |name| path.join(name).metadata().ok().map(|it| it.dev());
+        let mut volumes = ["wal", "snapshots"].into_iter().filter_map(device);
+        recovery.keeps_old_data = volumes.all(|it| Some(it) == device("."));
+        let (old, last, new) = (&recovery.configuration, recovery.last, NewCluster::draw());
+        if recovery.keeps_old_data {
+            request_join(&path, recovery.survivor.cluster, new.id, old.members(), true)?;
         }
-        Err(cause) => error!("cannot promote this site: {cause:#}"),
-    }
-    Restart
+        recovery.commit(new)?;
+        anyhow::Ok((last, new))
+    };
+    let promoting = async {
+        let (last, new) = offload(recover).await??;
+        warn!(cluster = %new.id, %last, "promoted this site from this node's log");
+        tokio::time::sleep(new.start_delay(last)).await;
+        anyhow::Ok(request(&dir, Stage::Gather)?)
+    };
+    promoting.await.inspect_err(|it| error!("cannot promote this site: {it:#}")).unwrap_or(Restart)
 }
 
-/// Makes the next start move this node from `old` to the `successor`, of which `via` is a member.
-pub(crate) fn request_rejoin(
+/// Makes the next start move this node from `old` to `new`, and accept connections from `peers`.
+pub(crate) fn request_join(
     dir: &Path,
-    old: &Cluster,
-    successor: ClusterId,
-    via: NodeId,
+    old: Option<ClusterId>,
+    new: ClusterId,
+    peers: impl IntoIterator<Item = NodeId>,
+    can_return: bool,
 ) -> anyhow::Result<()> {
-    let fenced = old.cluster.context("this node has no cluster to leave")?;
-    let peers = Vec::from_iter(old.members.iter().map(|member| member.id.as_str())).join(" ");
-    Ok(Marker::Successor.write(dir, Some(&format!("{fenced} {successor} {via} {peers}\n")))?)
+    let old = old.context("this node has no cluster to leave")?;
+    let peers = Vec::from_iter(peers.into_iter().map(|id| id.to_string())).join(" ");
+    Marker::Candidate.write(dir, can_return.then(|| format!("{new}\n")).as_deref())?;
+    Ok(Marker::Successor.write(dir, Some(&format!("{old} {new} {peers}\n")))?)
 }
 
-/// Moves the data aside if [`request_rejoin`] has asked for it. The marker file stays, because the
-/// node may restart before it has a log that names its peers.
-pub(super) fn rejoin(path: &Path, dir: &mut DataDir, survey: &mut Survey) -> anyhow::Result<()> {
+/// Makes the next start return this node to the parent. `ids` is the parent and the promoted
+/// cluster; `None` takes both from the `SUCCESSOR` file.
+pub(crate) fn request_return(dir: &Path, ids: Option<[ClusterId; 2]>) -> Result<Restart, Error> {
+    let named = ids.map(|[parent, promoted]| format!("{parent} {promoted}\n"));
+    Marker::Return.write(dir, named.or(Marker::Successor.read(dir)?).as_deref()).map(|()| Restart)
+}
+
+fn parse_ids(text: &str) -> Option<(ClusterId, ClusterId)> {
+    let mut ids = text.split_whitespace().map(parse_cluster_id);
+    ids.next()?.zip(ids.next()?)
+}
+
+/// Moves the data as the marker files ask. `SUCCESSOR` stays, because the node may restart before
+/// it has a log that names its peers.
+pub(super) fn move_data(path: &Path, dir: &mut DataDir, survey: &mut Survey) -> anyhow::Result<()> {
+    if let Some((parent, promoted)) = Marker::Return.read(path)?.as_deref().and_then(parse_ids)
+        && [Some(parent), Some(promoted)].contains(&dir.cluster())
+    {
+        // The shard map of a promotion that has served names owners which no longer exist.
+        if Marker::Candidate.read(path)? != Some(format!("{promoted}\n")) {
+            Marker::Shards.write(path, None)?;
+        }
+        dir.move_back(promoted, parent).context("cannot take back the old cluster's data")?;
+        Marker::Successor.write(path, None)?;
+        Marker::Return.write(path, None)?;
+        warn!(%promoted, cluster = %parent, "gave up the promotion; this node is a standby again");
+    }
+    survey.given_up = Marker::Candidate.read(path)?.and_then(|it| parse_cluster_id(it.trim()));
     let text = Marker::Successor.read(path)?.unwrap_or_default();
-    let mut words = text.split_whitespace();
-    let mut next = || words.next().and_then(parse_cluster_id);
-    let (Some(fenced), Some(cluster)) = (next(), next()) else { return Ok(()) };
-    if dir.cluster() == Some(fenced) {
+    let Some((old, cluster)) = parse_ids(&text) else { return Ok(()) };
+    if dir.cluster() == Some(old) {
         let aside = dir.move_aside(cluster).context(
             "cannot move the fenced cluster's data aside; move the whole data directory away, and \
              start this node empty",
@@ -84,7 +127,7 @@ pub(super) fn rejoin(path: &Path, dir: &mut DataDir, survey: &mut Survey) -> any
     }
     survey.has_rejoined = dir.cluster() == Some(cluster);
     if let Some(tls) = survey.tls.as_ref().filter(|_| survey.has_rejoined) {
-        tls.members.add(words.filter_map(|id| id.parse().ok()));
+        tls.members.add(text.split_whitespace().skip(2).filter_map(|id| id.parse().ok()));
     }
     Ok(())
 }

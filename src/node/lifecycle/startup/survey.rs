@@ -8,12 +8,13 @@ use anyhow::bail;
 use raftkv_api_client::{Endpoint, responses};
 use raftkv_config::{ArchiveConfig, Config};
 use raftkv_frontends::vital::vital;
-use raftkv_replica::LISTENING_MS;
-use raftkv_replica::startup::{
-    Archive, Decision, Directory, Facts, Flags, Seeds, Via, Wait, decide,
+use raftkv_replica::timeline::Start;
+use raftkv_replica::timeline::startup::{
+    Archive, Decision, Directory, Facts, Flags, LISTENING_MS, Seeds, Via, Wait, decide,
 };
 use raftkv_storage::health::NotReady;
 use raftkv_storage::log::{error, warn};
+use raftkv_storage::types::{ClusterId, NodeId};
 use raftkv_tls::node::NodeTls;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
@@ -28,15 +29,16 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(2);
 /// While start-up waits, it logs the reason again after listening for polls for this long.
 const LOG_INTERVAL_MS: u64 = 10 * LISTENING_MS;
-const CALLERS_MAX: usize = 64;
 
 pub(super) type Polls = mpsc::Receiver<ReportEvent>;
 
 pub(crate) struct Survey {
+    node: NodeId,
     pub(super) facts: Facts,
     pub(super) archive: watch::Sender<Archive>,
     /// Whether the node has left a fenced cluster, which its flags still describe, for a new one.
     pub(super) has_rejoined: bool,
+    pub(super) given_up: Option<ClusterId>,
     pub(super) tls: Option<Arc<NodeTls>>,
     /// The HTTP address of the last member that has called.
     caller_url: Option<String>,
@@ -50,13 +52,41 @@ impl Survey {
             is_listed: config.membership().own_grpc.is_some(),
             join: !config.membership().join.is_empty(),
             auto_join: config.membership().auto_join,
-            site: config.membership().site.is_some(),
+            site: config.membership().site,
             repair: config.repair,
             archive_restore: config.archive().is_some_and(|archive| archive.restores),
             shard: config.shards().map(|shards| shards.shard),
         };
         let (facts, archive) = (Facts { flags, ..Facts::default() }, watch::Sender::default());
-        Self { facts, archive, has_rejoined: false, tls, caller_url: None, tasks: JoinSet::new() }
+        Self {
+            node: config.node,
+            facts,
+            archive,
+            has_rejoined: false,
+            given_up: None,
+            tls,
+            caller_url: None,
+            tasks: JoinSet::new(),
+        }
+    }
+
+    /// Returns the facts with which the timeline's guard starts.
+    pub(super) fn start(
+        &self,
+        cluster: Option<ClusterId>,
+        has_join_flag: bool,
+        holds_request: bool,
+    ) -> Start {
+        let Flags { ref peers, site, shard, .. } = self.facts.flags;
+        Start {
+            cluster,
+            named: peers.clone(),
+            has_join_flag,
+            site,
+            shard,
+            holds_request,
+            given_up: self.given_up,
+        }
     }
 
     /// Returns the decision for the present facts. A refusal is an error.
@@ -130,22 +160,11 @@ impl Survey {
         let end = Instant::now() + Duration::from_millis(LISTENING_MS);
         self.tls.iter().for_each(|tls| tls.members.set_discovering(discovers));
         while let Ok(Some(event)) = timeout_at(end, polls.recv()).await {
-            if let ReportEvent::Requested { caller: Some(caller), .. } = event
-                && let Some(cluster) = caller.cluster.filter(|_| caller.is_reconfigured)
-                && let call = (cluster, caller.recipient_incarnation)
-                && !self.facts.callers.contains(&call)
-                && self.facts.callers.len() < CALLERS_MAX
-            {
-                // An empty node cannot tell whether a promotion was abandoned.
-                if caller.is_superseded() || caller.invitation.is_some() {
-                    self.facts.has_fenced_caller = true;
-                    continue;
-                }
-                self.tls.iter().for_each(|tls| tls.members.add([caller.id]));
-                self.caller_url = Some(to_member(caller.id, &caller.addresses).http_url);
-                self.facts.callers.push(call);
-                if !caller.fenced.is_empty() {
-                    self.facts.successor = Some(cluster);
+            if let ReportEvent::Requested { caller: Some(caller), .. } = event {
+                let may_join = self.facts.hear(self.node, &caller.standing, caller.listing());
+                if may_join || self.facts.has_seat {
+                    self.tls.iter().for_each(|tls| tls.members.add([caller.id]));
+                    self.caller_url = Some(to_member(caller.id, &caller.addresses).http_url);
                 }
             }
         }

@@ -7,29 +7,11 @@
 //! - A named node may belong to a cluster that does not list this node, which should then join it.
 //! - The process may have a reason of its own to wait, such as an archive that holds data.
 
-use std::collections::BTreeSet;
-
 use raftkv_raft::{Founding, Raft};
-use raftkv_storage::types::NodeId;
 
 use crate::state_machine::peers::Peers;
 use crate::state_machine::peers::report::Report;
-
-/// How long an empty founder listens for an existing cluster: three poll intervals.
-pub const LISTENING_MS: u64 = 300;
-
-/// The state of the nodes in its flags, as seen by a node without a log.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Outlook {
-    /// It has neither taken part in founding a cluster nor found one.
-    pub is_blank: bool,
-    /// Only a hold can keep these nodes from founding a cluster, and this one has the least id.
-    pub(crate) is_first_founder: bool,
-    /// The nodes whose cluster does not list this node.
-    pub hosts: BTreeSet<NodeId>,
-    /// The nodes that do not answer polls.
-    pub silent: BTreeSet<NodeId>,
-}
+use crate::timeline::startup::{LISTENING_MS, Outlook};
 
 #[derive(Debug)]
 pub(crate) struct FoundingGuard {

@@ -7,7 +7,7 @@
 //! | `membership` | the roster, membership requests and learners that are catching up |
 //! | `incarnation` | removed nodes whose id has joined again |
 //! | `founding` | whether a node without data founds a cluster, or joins one |
-//! | `split_guard` | the peers that a restored cluster needs before it serves |
+//! | `timeline` | whether this cluster may serve, or another has replaced it |
 //! | `archive` | the uploader's duty, the archive's lag, and the log that is kept for it |
 //! | `standby` | the lag of a standby site |
 //! | `backlog` | the age of the entries that the archive or a standby lacks |
@@ -19,8 +19,8 @@ mod founding;
 mod incarnation;
 mod membership;
 mod monitor;
-mod split_guard;
 mod standby;
+mod timeline;
 
 use std::sync::Arc;
 
@@ -37,6 +37,8 @@ use super::context::Common;
 use super::outbox::RequestId;
 use super::peers::report::{HealthReport, Polled, Report};
 use super::writes::Writes;
+use crate::timeline::startup::Outlook;
+use crate::timeline::{Event, Start, State, Stored, View as TimelineView, correct_join};
 
 use admin::Admin;
 use archive::Archiving;
@@ -48,17 +50,15 @@ use standby::StandbyLag;
 
 pub(super) use admin::note_offloaded;
 pub use archive::{ArchiveDuty, ArchiveEnd, ArchiveTask};
-pub use founding::{LISTENING_MS, Outlook};
 pub use incarnation::admits;
 pub use monitor::readiness::LocalFacts;
-pub use split_guard::SplitGuard;
-pub use split_guard::standing::{Origin, Restoration, Sighting, Standing};
+pub use timeline::TimelineControl;
 
 /// This node's knowledge of the cluster, and the pending requests to change it.
 #[derive(Debug)]
 pub(crate) struct Control {
     pub(crate) monitor: Monitor,
-    pub(super) split_guard: SplitGuard,
+    pub(super) timeline: TimelineControl,
     /// `None` if this node has no archive configured.
     pub(super) archiving: Option<Archiving>,
     founding: Option<FoundingGuard>,
@@ -77,11 +77,11 @@ impl Control {
         let mut monitor = Monitor::default();
         monitor.follow_members(&mut common.raft, &mut common.clock);
         let membership = Membership::new(&common.raft, keyspace);
-        let (split_guard, admin) = (SplitGuard::default(), Admin::new(&common.raft));
+        let (timeline, admin) = (TimelineControl::default(), Admin::new(&common.raft));
         let (founding, incarnation) = (None, OwnIncarnation::new(0));
         Self {
             monitor,
-            split_guard,
+            timeline,
             archiving: None,
             founding,
             incarnation,
@@ -126,11 +126,27 @@ impl Control {
         }
     }
 
-    pub(super) fn set_split_guard(&mut self, mut split_guard: SplitGuard, raft: &Raft) {
-        // A peer's poll can arrive before the first tick.
-        split_guard.tick(raft, self.roster(), 0);
-        self.membership.named.clone_from(&split_guard.named);
-        self.split_guard = split_guard;
+    pub(super) fn guard_timeline(
+        &mut self,
+        start: Start,
+        stored: Stored,
+        raft: &Raft,
+        keyspace: &Keyspace,
+    ) {
+        self.membership.named.clone_from(&start.named);
+        self.timeline = TimelineControl::new(start, stored, &self.view(raft, keyspace));
+    }
+
+    pub(super) fn view<'a>(&'a self, raft: &'a Raft, keyspace: &Keyspace) -> TimelineView<'a> {
+        timeline::view(raft, self.roster(), keyspace, &self.monitor)
+    }
+
+    pub(super) fn step_timeline(&mut self, event: Event, common: &Common, keyspace: &Keyspace) {
+        let view = timeline::view(&common.raft, self.membership.roster(), keyspace, &self.monitor);
+        let effects = self.timeline.step(&view, common.clock.monotonic_ms(), event);
+        self.membership.admit(effects.admits);
+        self.membership.confirms_promotion = effects.confirms;
+        self.monitor.set_suspended(self.timeline.is_suspended);
     }
 
     pub(super) fn roster(&self) -> &Arc<Roster> {
@@ -141,7 +157,7 @@ impl Control {
         if self.monitor.diverged_at().is_some() || self.monitor.peers().own_shortage(raft).is_some()
         {
             ServingState::Unfit
-        } else if self.split_guard.is_suspended() {
+        } else if self.timeline.is_suspended {
             ServingState::Suspended
         } else {
             ServingState::Available
@@ -159,10 +175,8 @@ impl Control {
         self.membership.tick(raft, self.monitor.peers());
         let roster = self.membership.roster();
         self.standby.tick(raft, roster, self.monitor.peers(), clock.monotonic_ms());
-        let admissible = self.split_guard.tick(raft, roster, clock.monotonic_ms());
-        self.membership.admit(admissible);
-        self.membership.confirms_promotion = self.split_guard.may_confirm_promotion(raft);
-        self.monitor.set_suspended(self.split_guard.is_suspended());
+        self.step_timeline(Event::Tick, common, applier.keyspace());
+        let Common { raft, clock, .. } = common;
         self.monitor.set_disk_hangs(disk_hangs);
         self.monitor.tick(raft, applier, clock);
         if let Some(archiving) = &mut self.archiving {
@@ -177,7 +191,7 @@ impl Control {
             && self.monitor.is_calm()
             && !self.admin.has_requests()
             && !self.membership.has_requests()
-            && self.split_guard.awaited().is_empty()
+            && self.timeline.guard.awaited().is_empty()
     }
 
     pub(super) fn handle_polled(
@@ -204,7 +218,7 @@ impl Control {
     pub(super) fn archive_task(&self, Common { raft, clock, .. }: &Common) -> Option<ArchiveTask> {
         let clocks_ms = (clock.monotonic_ms(), clock.now_ms());
         let mut task = self.archiving.as_ref()?.task(raft, self.monitor.peers(), clocks_ms);
-        if self.split_guard.state().is_superseded || self.split_guard.invitation().is_some() {
+        if !matches!(self.timeline.guard.state(), State::Empty | State::Serving) {
             task.duty = ArchiveDuty::Standby;
         }
         Some(task)
@@ -237,10 +251,11 @@ impl Control {
         id: RequestId,
         change: MemberRequest,
         common: &mut Common,
+        keyspace: &Keyspace,
     ) {
         self.limits_level = None;
-        let change = split_guard::sites::correct_join(change, &common.raft, self.roster());
-        match self.split_guard.refusal(&change) {
+        let change = correct_join(change, &self.view(&common.raft, keyspace));
+        match self.timeline.guard.refusal(&change) {
             Some(refusal) => common.outbox.respond(id, Ok(vec![refusal])),
             None => self.membership.submit(id, change, &common.clock, &mut common.outbox),
         }
@@ -299,7 +314,7 @@ impl Control {
         let health = HealthReport::new(health, raft).map(Box::new);
         let archived = self.archiving.as_ref().map(Archiving::archived);
         let report = self.monitor.report(raft, applier, self.roster(), clock, *limits);
-        let can_lead = report.can_lead && !self.split_guard.is_polling_standby();
+        let can_lead = report.can_lead && !self.timeline.guard.is_polling_standby();
         Report {
             can_lead,
             health,
@@ -329,7 +344,7 @@ impl Control {
         let mut health = self.monitor.health(raft, keyspace, self.roster(), clock, *limits);
         writes.check(raft, keyspace, self.monitor.peers(), &mut health);
         self.standby.check(raft, self.roster(), clock.monotonic_ms(), &mut health);
-        self.split_guard.check(raft, &mut health);
+        self.timeline.guard.check(&self.view(raft, keyspace), &mut health);
         if let Some(archiving) = &self.archiving {
             archiving.check(clock.monotonic_ms(), &mut health);
         }
@@ -348,6 +363,7 @@ impl Control {
         let users = common.leadership.as_ref().map(|leadership| leadership.users(raft, applier));
         let removals = self.roster().incarnations().into_iter();
         status.removals = removals.map(|(id, count)| (id.to_string(), count)).collect();
+        status.timeline = self.timeline.guard.status(&self.view(raft, applier.keyspace()));
         status.users_revision = users.map(|users| users.revision());
         status
     }

@@ -5,6 +5,7 @@ use raftkv_replica::persist::new_cluster::inherit;
 use raftkv_storage::health::AdminAction;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel};
+use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::NodeId;
 use raftkv_test_replicas::Cluster;
 
@@ -36,7 +37,10 @@ fn upgrade_and_restore_keep_the_default_language_of_the_old_level() {
     for (level, language) in [(6, "none"), (7, "english"), (8, "english")] {
         let (mut cluster, leader) = founded_at(FeatureLevel(level));
         assert_eq!(cluster.replica(leader).health().search_default_language, language);
-        let restored = inherit(cluster.replica(leader).keyspace().cluster().clone(), None);
+        let replica = cluster.replica(leader);
+        let (last, configuration) = (replica.raft().last(), replica.raft().configuration().clone());
+        let old = raftkv_storage::types::SnapshotMeta { last, configuration };
+        let restored = inherit(replica.keyspace().cluster().clone(), &old, Purpose::Copy);
         assert_eq!(restored.settings().get(ClusterSettings::LANGUAGE), language);
         upgrade(&mut cluster, leader);
         assert_eq!(cluster.replica(leader).health().search_default_language, language);

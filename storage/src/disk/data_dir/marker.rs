@@ -35,14 +35,30 @@ pub enum Marker {
     Promote,
     /// The ID of the cluster that fenced this node's old cluster and took the node as a member.
     Successor,
+    /// The node returns to its old cluster if the promotion that it takes part in fails.
+    Candidate,
+    /// The node is restarting to return to its old cluster.
+    Return,
 }
 
 impl Marker {
     /// The markers that are deleted before the data. Without `Tls`, a node that rejoins would
     /// accept plaintext for a time.
-    pub(super) const OF_DATA: [Self; 9] = {
+    pub(super) const OF_DATA: [Self; 11] = {
         use Marker::*;
-        [Diverged, Incarnation, Restored, Seeds, Shards, Successor, Superseded, Token, Users]
+        [
+            Candidate,
+            Diverged,
+            Incarnation,
+            Restored,
+            Return,
+            Seeds,
+            Shards,
+            Successor,
+            Superseded,
+            Token,
+            Users,
+        ]
     };
 
     /// Returns the name of the file.

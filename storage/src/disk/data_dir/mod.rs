@@ -13,11 +13,10 @@
 //!     IDENTITY.new     present while a forced recovery replaces the other files
 //! ```
 
+mod aside;
 mod identity;
 mod marker;
 mod reseed;
-
-use std::io::{ErrorKind, Read};
 
 use crate::log::warn;
 
@@ -25,7 +24,7 @@ use self::identity::{FORMAT, FORMAT_MAX, Identity};
 pub use self::marker::Marker;
 pub use self::reseed::{Survivor, check_unused, create_from_snapshot, discard_interrupted_restore};
 use super::error::Error;
-use super::fs::{Check, FileReader, Guard, Kind, Place};
+use super::fs::{Check, Guard, Place};
 use super::snapshot;
 use super::vote::{FIRST_SEGMENT, UNKNOWN_LEASE_GRANT, VoteFile};
 use crate::types::{ClusterId, HardState, NodeId};
@@ -260,39 +259,6 @@ impl DataDir {
         Marker::Removed.write(&self.place, None)
     }
 
-    /// Moves the data into a subdirectory, and returns its path. The node becomes a recovering
-    /// member of `successor` with an empty log. IDENTITY changes last, so if it is unchanged after
-    /// a crash, repeat the call.
-    #[doc(hidden)]
-    pub fn move_aside(&mut self, successor: ClusterId) -> Result<Place, Error> {
-        let Some(identity @ Identity { cluster: Some(old), .. }) = self.identity else {
-            return Err(Error::refused(&self.place, "belongs to no cluster"));
-        };
-        let (mut name, mark) = (format!("superseded-{old}"), format!("{successor}\n"));
-        // A node leaves a cluster twice if the first promotion is abandoned.
-        while Marker::Successor.read(self.place.join(&name))?.is_some_and(|it| it != mark) {
-            name += "-again";
-        }
-        let aside = self.place.join(name);
-        aside.create_dir()?;
-        Marker::Successor.write(&aside, Some(&mark))?;
-        if !aside.join("IDENTITY").is_present()? {
-            Marker::Superseded.write(&aside, Some(""))?;
-            Marker::Diverged.write(&aside, Marker::Diverged.read(&self.place)?.as_deref())?;
-            VoteFile::create(aside.join("VOTE"), self.hard_state(), self.is_recovering(), 0)?;
-            identity.store(&aside.join("IDENTITY"))?;
-        }
-        for name in ["wal", "snapshots"] {
-            move_files(&self.place.join(name), &aside.join(name))?;
-        }
-        for marker in [Marker::Diverged, Marker::Incarnation, Marker::Superseded] {
-            marker.write(&self.place, None)?;
-        }
-        self.create_vote(HardState::default(), true, self.lease_grant_us())?;
-        self.write(Identity { cluster: Some(successor), ..identity })?;
-        Ok(aside)
-    }
-
     /// Returns the node that owns a directory, which may be in use.
     #[doc(hidden)]
     pub fn owner(place: &Place) -> Result<NodeId, Error> {
@@ -356,39 +322,4 @@ impl DataDir {
         self.identity = Some(identity);
         Ok(())
     }
-}
-
-/// Moves a directory's files. The directory stays, because it may be a mount point or a link.
-fn move_files(from: &Place, to: &Place) -> Result<(), Error> {
-    if !from.is_present()? {
-        return Ok(());
-    }
-    to.create_dir()?;
-    for (name, file) in from.list()? {
-        if file.kind()? == Kind::Directory {
-            continue;
-        }
-        match file.rename(&to.join(&name)) {
-            Err(Error::Io { source, .. }) if source.kind() == ErrorKind::CrossesDevices => {
-                copy(&file, &to.join(&name))?;
-                file.purge()?;
-            }
-            result => result?,
-        }
-    }
-    to.sync_dir()?;
-    from.sync_dir()
-}
-
-/// Copies a file durably, over any partial copy.
-fn copy(from: &Place, to: &Place) -> Result<(), Error> {
-    to.purge()?;
-    let (mut input, output) = (FileReader::new(from.open()?), to.create()?);
-    let (mut buffer, mut offset) = (vec![0; 1 << 20], 0);
-    while let bytes @ 1.. = input.read(&mut buffer).map_err(Error::io("read", from))? {
-        output.write_all_at(&buffer[..bytes], offset).map_err(Error::io("write", to))?;
-        offset += bytes as u64;
-    }
-    output.sync_all().map_err(Error::io("sync", to))?;
-    to.dir().sync_dir()
 }

@@ -202,6 +202,15 @@ impl Survivor {
         self.dir.join("snapshots")
     }
 
+    /// Moves the data aside, as [`DataDir::move_aside`](super::DataDir::move_aside) does.
+    #[doc(hidden)]
+    pub fn move_aside(self, successor: ClusterId) -> Result<Self, Error> {
+        let Self { node, dir, may_write, _lock: lock, .. } = self;
+        drop(lock);
+        super::DataDir::open(&dir, node)?.move_aside(successor)?;
+        Self::open(dir, may_write)
+    }
+
     /// Atomically replaces all state by the snapshot that `fill` writes, which must be newer than
     /// every existing one.
     ///

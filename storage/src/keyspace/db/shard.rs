@@ -16,7 +16,7 @@ use crate::types::ClusterId;
 const SLOTS: u32 = 16_384;
 
 /// One of a deployment's equal slot ranges, divided as by `redis-cli --cluster create`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Shard {
     index: u16,
     count: u16,
@@ -73,7 +73,7 @@ impl fmt::Display for Shard {
 }
 
 /// The replicated record that a keyspace is one shard of a deployment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct ShardRecord {
     /// The shard.

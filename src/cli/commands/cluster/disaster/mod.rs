@@ -3,6 +3,7 @@
 //! Both derive the remaining work from the nodes' states, so they can be interrupted and repeated.
 //! With shards they check all groups before they change the first.
 
+mod give_up;
 mod promote;
 mod rejoin;
 
@@ -28,9 +29,12 @@ pub(super) struct SiteArgs {
     /// The --site of the nodes
     #[arg(value_name = "NAME", value_parser = parse_site)]
     site: Site,
-    /// Make the change; this cannot be undone. Without it, only show what would be done
+    /// Make the change. Without it, only show what would be done, and fail
     #[arg(long)]
     yes: bool,
+    /// Print the plan, change nothing, and succeed
+    #[arg(long, conflicts_with = "yes")]
+    dry_run: bool,
     /// How long to wait for the nodes to copy the data. They continue afterwards
     #[arg(long, value_name = "TIME", default_value = "10m")]
     #[arg(value_parser = time_in(1_000..=86_400_000, 1_000))]
@@ -64,6 +68,11 @@ impl SiteArgs {
         self.finish(target, Box::pin(work), "the main site", advice).await
     }
 
+    pub(super) async fn give_up(self, target: &Target, shard: Option<u16>) -> anyhow::Result<()> {
+        let work = async { give_up::run(self, &target.endpoint()?, shard).await };
+        self.finish(target, Box::pin(work), "a standby", "Repeat this command with --yes").await
+    }
+
     pub(super) async fn rejoin(self, target: &Target, shard: Option<u16>) -> anyhow::Result<()> {
         let work = async { rejoin::run(self, &target.endpoint()?, shard).await };
         self.finish(target, Box::pin(work), "a standby", "Repeat this command with --yes").await
@@ -83,7 +92,7 @@ impl SiteArgs {
         let result = result.unwrap_or_else(|_| Err(unfinished(&format!("timed out {state}"))));
         let is_needed = result.iter().flatten().any(|group| group.is_needed);
         output::finish(target.json, result.map(|groups| self.report(groups, is_needed, role)))?;
-        ensure!(self.yes || !is_needed, "nothing was changed. {advice}");
+        ensure!(self.yes || self.dry_run || !is_needed, "nothing was changed. {advice}");
         Ok(())
     }
 

@@ -1,5 +1,5 @@
-//! `raftkv cluster promote-site`: compares the site's logs, starts the promotion on the node with
-//! the longest, and waits until the others vote. It never calls the lost site.
+//! `raftkv cluster promote-site`: asks the members in all sites, starts the promotion on the site's
+//! node with the longest log, and waits until the others vote.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -8,21 +8,27 @@ use anyhow::{Context, anyhow, bail, ensure};
 use futures_util::future::{join_all, try_join_all};
 use raftkv_api_client::{Endpoint, Error, printable};
 use raftkv_frontends::backend::SiteState;
+use raftkv_replica::timeline::choice::{Asked, Objection, choose_node};
 use raftkv_storage::members::{ClusterStatus, MemberStatus, Site};
+use raftkv_storage::timeline::Phase;
+use raftkv_storage::types::EntryId;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     GroupOutcome, POLL_INTERVAL, SiteArgs, add_log, describe, is_in, is_restarting, list, state_of,
     unfinished, with_shard_context,
 };
 use crate::commands::cluster::scope::Scope;
+use crate::commands::timeline_plan::{ASK_TIMEOUT, Plan};
 use crate::output::CodedError;
 
 /// How long a failing check is retried. Nodes need time to notice a lost site, or to restart.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the command waits while no node loads or copies data.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long the nodes of an interrupted promotion get to become standbys again.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(super) async fn run(
     args: SiteArgs,
@@ -39,6 +45,7 @@ pub(super) async fn run(
     let plans = try_join_all(groups.iter().map(plan)).await;
     let mut plans = plans.with_context(|| format!("cannot promote site {site}"))?;
     if args.yes {
+        plans.iter().filter(|it| !it.has_begun()).for_each(|it| it.plan().announce());
         for (plan, group) in plans.iter_mut().zip(&groups) {
             if let Err(error) = plan.start().await {
                 // The answer was lost, or a concurrent command came first.
@@ -51,7 +58,7 @@ pub(super) async fn run(
             with_shard_context(group, plan.wait().await)?;
         }
     }
-    Ok(plans.iter().zip(groups).map(|(plan, group)| plan.outcome(group)).collect())
+    Ok(plans.iter().zip(groups).map(|(plan, group)| plan.outcome(group, !args.yes)).collect())
 }
 
 /// Repeats a check until it passes, a node refuses the request, or `REFUSAL_TIMEOUT` elapses.
@@ -71,23 +78,47 @@ async fn retry_check<T>(check: impl AsyncFn() -> anyhow::Result<T>) -> anyhow::R
 }
 
 /// A node that has answered.
-struct SiteNode {
-    id: String,
-    endpoint: Endpoint,
-    state: SiteState,
+pub(super) struct SiteNode {
+    pub(super) id: String,
+    pub(super) endpoint: Endpoint,
+    pub(super) state: SiteState,
 }
 
 impl SiteNode {
-    async fn ask(group: &Endpoint, member: &MemberStatus) -> anyhow::Result<Self> {
+    /// Asks a member. Only one that `is_needed` gets the time to load its data.
+    pub(super) async fn ask(
+        group: &Endpoint,
+        member: &MemberStatus,
+        is_needed: bool,
+    ) -> anyhow::Result<Self> {
         let endpoint = group.redirect(&member.addresses.http).context("no HTTP address")?;
-        let state = loaded_state(&endpoint).await?;
+        let state = match is_needed {
+            true => loaded_state(&endpoint).await?,
+            false => timeout(ASK_TIMEOUT, loaded_state(&endpoint)).await??,
+        };
         ensure!(state.view.reported_by == member.id, "another node answers at {endpoint}");
         Ok(Self { id: member.id.clone(), endpoint, state })
+    }
+
+    pub(super) fn parent(&self) -> Option<String> {
+        self.state.view.timeline.as_ref()?.parent.clone()
+    }
+
+    fn is_candidate(&self) -> bool {
+        self.state.view.timeline.as_ref().is_some_and(|it| it.state == Phase::Candidate)
+    }
+
+    /// Returns whether the node is in `cluster`, or in a replacement of it.
+    fn descends_from(&self, cluster: &Option<String>) -> bool {
+        self.state.view.cluster == *cluster
+            || self.state.view.timeline.as_ref().map_or(self.state.promoted_from.is_some(), |it| {
+                cluster.as_ref().is_some_and(|id| it.replaces.contains(id))
+            })
     }
 }
 
 /// Returns a node's state, waiting while it loads: it may have the longest log, or be promoted.
-async fn loaded_state(endpoint: &Endpoint) -> anyhow::Result<SiteState> {
+pub(super) async fn loaded_state(endpoint: &Endpoint) -> anyhow::Result<SiteState> {
     loop {
         match state_of(endpoint).await {
             Err(error) if is_restarting(&error) => {
@@ -124,15 +155,25 @@ struct SitePlan {
     site: Site,
     /// The site's nodes that have answered, the best first. Never empty after [`Self::make`].
     nodes: Vec<SiteNode>,
-    /// The nodes of other standby sites.
-    witnesses: Vec<SiteNode>,
+    /// The nodes of the other sites.
+    others: Vec<SiteNode>,
+    /// A warning for each node whose log is longer than the chosen one.
+    longer: Vec<String>,
     /// A message for each of the site's nodes that has not answered, with the cause.
     missing: Vec<String>,
 }
 
 impl SitePlan {
     async fn make(group: &Endpoint, site: Site) -> anyhow::Result<Self> {
-        let own = loaded_state(group).await?;
+        let (mut own, deadline) = (loaded_state(group).await?, Instant::now() + RETURN_TIMEOUT);
+        // A candidate without a leader is about to get one, or to return to the old cluster.
+        while own.view.timeline.as_ref().is_some_and(|it| it.state == Phase::Candidate)
+            && own.view.leader.is_none()
+            && Instant::now() < deadline
+        {
+            sleep(POLL_INTERVAL).await;
+            own = loaded_state(group).await.unwrap_or(own);
+        }
         let knows_members = own.log.index > 0 || own.view.leader.is_some();
         ensure!(knows_members, "{group} is empty; give another --endpoint");
         let view =
@@ -140,13 +181,16 @@ impl SitePlan {
         let view = view.map_err(|_| group.no_answer(anyhow!("the JSON lists no members")))?;
         let mut plan = Self::survey(group, site, &view).await;
         // The node with the longest log may know other members; if so, ask those instead.
-        let ids = |view: &ClusterStatus| {
-            list(view.members.iter().filter(|it| is_in(site, it)).map(|it| &it.id))
-        };
+        let ids = |view: &ClusterStatus| list(view.members.iter().map(|it| &it.id));
         if let Some(best) = plan.nodes.first().filter(|it| ids(&it.state.view) != ids(&view)) {
             plan = Self::survey(group, site, &best.state.view).await;
         }
-        plan.check(&view).map_err(|reason| CodedError {
+        // The endpoint counts too, even if it has moved from its advertised address.
+        let id = own.view.reported_by.clone();
+        if plan.nodes.iter().chain(&plan.others).all(|node| node.id != id) {
+            plan.others.push(SiteNode { id, endpoint: group.clone(), state: own });
+        }
+        plan.choose(&view).map_err(|reason| CodedError {
             code: "refused".to_owned(),
             message: printable(&reason),
         })?;
@@ -154,25 +198,40 @@ impl SitePlan {
     }
 
     async fn survey(group: &Endpoint, site: Site, view: &ClusterStatus) -> Self {
-        let is_asked = |it: &&MemberStatus| is_in(site, it) || it.standby;
-        let ask = async |member| (member, SiteNode::ask(group, member).await);
-        let (mut nodes, mut witnesses, mut missing) = (Vec::new(), Vec::new(), Vec::new());
-        for (member, answer) in join_all(view.members.iter().filter(is_asked).map(ask)).await {
-            match answer {
-                answer if !is_in(site, member) => witnesses.extend(answer),
-                Ok(node) => nodes.push(node),
-                Err(cause) => missing.push(format!("node {} is missing ({cause:#})", member.id)),
+        let ask = async |it| (it, SiteNode::ask(group, it, is_in(site, it)).await);
+        let deadline = Instant::now() + RETURN_TIMEOUT;
+        loop {
+            let (mut nodes, mut others, mut missing) = (Vec::new(), Vec::new(), Vec::new());
+            for (member, answer) in join_all(view.members.iter().map(ask)).await {
+                match answer {
+                    answer if !is_in(site, member) => others.extend(answer),
+                    Ok(node) => nodes.push(node),
+                    Err(cause) => {
+                        missing.push(format!("node {} is missing ({cause:#})", member.id))
+                    }
+                }
             }
+            // A node that is left over from an earlier promotion has a later term, but is no
+            // standby.
+            nodes.sort_by_key(|SiteNode { state, .. }| {
+                let is_standby = state.view.members.iter().any(|it| it.standby && is_in(site, it));
+                let progress = (is_settled(site, state), has_voters(site, state), is_standby);
+                Reverse((progress, state.unfit.is_none(), state.log.term, state.log.index))
+            });
+            let plan = Self { site, nodes, others, missing, longer: Vec::new() };
+            if !plan.is_returning() || Instant::now() > deadline {
+                return plan;
+            }
+            sleep(POLL_INTERVAL).await;
         }
-        nodes.sort_by_key(|SiteNode { state, .. }| {
-            Reverse((
-                is_settled(site, state),
-                state.unfit.is_none(),
-                state.log.term,
-                state.log.index,
-            ))
-        });
-        Self { site, nodes, witnesses, missing }
+    }
+
+    /// Returns whether nodes are about to return from a promotion whose request has ended.
+    fn is_returning(&self) -> bool {
+        let goes_on = |SiteNode { state, .. }: &SiteNode| {
+            state.serving || state.view.timeline.as_ref().is_some_and(|it| it.holds_request)
+        };
+        self.nodes.iter().any(SiteNode::is_candidate) && !self.nodes.iter().any(goes_on)
     }
 
     fn has_begun(&self) -> bool {
@@ -181,7 +240,8 @@ impl SitePlan {
         })
     }
 
-    fn check(&self, view: &ClusterStatus) -> Result<(), String> {
+    /// Moves the node to promote to the front, or returns the reason against a promotion.
+    fn choose(&mut self, view: &ClusterStatus) -> Result<(), String> {
         if self.nodes.is_empty() && self.missing.is_empty() {
             let sites = list(view.members.iter().flat_map(|it| &it.site));
             return Err(format!("it is unknown (the members' sites: {sites})"));
@@ -189,28 +249,69 @@ impl SitePlan {
         if self.has_begun() {
             return Ok(());
         }
-        self.nodes.iter().chain(&self.witnesses).try_for_each(|it| it.state.check_orphaned())?;
-        if self.nodes.len() <= self.missing.len() {
-            return Err(format!(
+        let parent = self.nodes.first().map_or(view, |best| &best.state.view).cluster.clone();
+        for SiteNode { id, .. } in self.nodes.extract_if(.., |it| !it.descends_from(&parent)) {
+            self.missing.push(format!("node {id} is missing (it is in another cluster)"));
+        }
+        self.others.retain(|node| node.descends_from(&parent));
+        let all = Vec::from_iter(self.nodes.iter().chain(&self.others));
+        let asked = all.iter().enumerate().map(|(at, SiteNode { state, .. })| Asked {
+            is_in_site: at < self.nodes.len(),
+            is_in_parent: state.view.cluster == parent,
+            is_replaced: state.fenced,
+            reaches_voters: state.reaches_voters,
+            is_fit: state.unfit.is_none(),
+            last: EntryId { term: state.log.term, index: state.log.index },
+        });
+        let choice = choose_node(&Vec::from_iter(asked), self.nodes.len() + self.missing.len());
+        let (best, longer) = choice.map_err(|objection| match objection {
+            Objection::Serves(at) | Objection::Replaced(at) => {
+                all[at].state.check_orphaned().err().unwrap_or_default()
+            }
+            Objection::NoMajority if self.missing.is_empty() => "its nodes are in different \
+                clusters, after an earlier promotion; end that with --give-up"
+                .to_owned(),
+            Objection::NoMajority => format!(
                 "no majority of its nodes is reachable: {}; start them, or stop a survivor and \
                  use 'raftkv recover --fence-old-cluster'",
                 self.missing.join(", ")
-            ));
+            ),
+            Objection::NoLog => format!(
+                "no node has a usable log (node {}: {}); see 'raftkv recover'",
+                all[0].id,
+                all[0].state.unfit.as_deref().unwrap_or_default()
+            ),
+        })?;
+        let warn = |at: usize| {
+            let place = if at < self.nodes.len() { "" } else { " of another site" };
+            format!("node {}{place} has a longer log: {}", all[at].id, describe(all[at].state.log))
+        };
+        self.longer = longer.into_iter().map(warn).collect();
+        self.nodes.swap(0, best);
+        Ok(())
+    }
+
+    /// Returns the cluster that the promotion replaces.
+    fn parent(&self) -> Option<String> {
+        match &self.nodes[0] {
+            best if has_voters(self.site, &best.state) => {
+                best.state.promoted_from.and(best.parent())
+            }
+            best => best.state.view.cluster.clone(),
         }
+    }
+
+    fn plan(&self) -> Plan {
         let SiteNode { id, state, .. } = &self.nodes[0];
-        if let Some(other) =
-            self.nodes.iter().find(|it| it.state.view.cluster != state.view.cluster)
-        {
-            return Err(format!(
-                "nodes {id} and {} are in different clusters, as after an interrupted promotion; \
-                 start the node that it chose, or use 'raftkv recover --fence-old-cluster' on a \
-                 copy of the longest log, which may be in DATA_DIR/superseded-*",
-                other.id
-            ));
+        let old = state.view.members.iter().filter(|member| !is_in(self.site, member));
+        let missing = self.missing.iter().map(|it| format!("{it}; it may have later writes"));
+        Plan {
+            parent: self.parent().unwrap_or_default(),
+            source: format!("node {id}"),
+            last: EntryId { term: state.log.term, index: state.log.index },
+            fenced: Some(old.map(|member| member.id.clone()).collect()),
+            warnings: missing.chain(self.longer.iter().cloned()).collect(),
         }
-        state.unfit.as_ref().map_or(Ok(()), |reason| {
-            Err(format!("no node has a usable log (node {id}: {reason}); see 'raftkv recover'"))
-        })
     }
 
     /// Sends the promotion request to the other nodes, and last to the chosen node. The order is by
@@ -221,8 +322,10 @@ impl SitePlan {
         }
         let best = &self.nodes[0];
         let body = json!({ "cluster": best.state.view.cluster, "id": best.id });
-        let mut others = Vec::from_iter(self.nodes[1..].iter().chain(&self.witnesses));
-        others.retain(|node| node.state.view.cluster == best.state.view.cluster);
+        let mut others = Vec::from_iter(self.nodes[1..].iter().chain(&self.others));
+        others.retain(|node| {
+            node.state.view.cluster == best.state.view.cluster && !node.state.fenced
+        });
         others.sort_by_key(|node| &node.id);
         for node in others.into_iter().chain([best]) {
             match node.endpoint.post("/cluster/promote-site", &body).await {
@@ -241,8 +344,7 @@ impl SitePlan {
         loop {
             let states = join_all(self.nodes.iter().map(|node| state_of(&node.endpoint))).await;
             if let Ok(state) = &states[0]
-                && !has_voters(self.site, &best.state)
-                && state.view.cluster == best.state.view.cluster
+                && state.view.cluster == self.parent()
                 && state.candidate.is_none()
             {
                 let id = printable(&best.id);
@@ -272,29 +374,27 @@ impl SitePlan {
         }
     }
 
-    fn outcome(&self, group: Endpoint) -> GroupOutcome {
-        let (best, mut warnings) = (&self.nodes[0], self.missing.clone());
-        let (mut lines, mut nodes) = (Vec::new(), Vec::new());
+    fn outcome(&self, group: Endpoint, shows_plan: bool) -> GroupOutcome {
+        let (best, mut json) = (&self.nodes[0], json!({ "old_cluster": self.parent() }));
+        let old = self.parent().map(|id| format!("old cluster: {id}"));
         if has_voters(self.site, &best.state) {
             let is_needed = !self.nodes.iter().all(|node| is_settled(self.site, &node.state));
-            return GroupOutcome { group, is_needed, lines, warnings, json: json!({}) }
+            let (lines, warnings) = (Vec::from_iter(old), self.missing.clone());
+            return GroupOutcome { group, is_needed, lines, warnings, json }
                 .with_log(best.state.promoted_from);
         }
+        let (mut plan, mut nodes) = (self.plan(), Vec::new());
+        json["plan"] = plan.json();
+        let mut warnings = std::mem::take(&mut plan.warnings);
+        let mut lines = if shows_plan { plan.lines() } else { Vec::new() };
         for SiteNode { id, state, .. } in &self.nodes {
-            lines.push(format!(
-                "node {id}: {}",
-                state.unfit.clone().unwrap_or_else(|| describe(state.log))
-            ));
+            let log = state.unfit.clone().unwrap_or_else(|| describe(state.log));
+            lines.push(format!("node {id}: {log}"));
             nodes.push(add_log(json!({ "id": id, "unfit": state.unfit }), state.log));
         }
-        lines.extend(best.state.view.cluster.iter().map(|id| format!("old cluster: {id}")));
-        lines.push(format!("longest log: node {}", best.id));
-        warnings.iter_mut().for_each(|it| *it += "; it may have later writes");
-        let ahead = self.witnesses.iter().filter(|it| it.state.log > best.state.log);
-        warnings.extend(ahead.map(|it| format!("node {} of another site has a longer log", it.id)));
+        lines.extend(old.into_iter().chain([format!("longest log: node {}", best.id)]));
         warnings.push("later writes are lost, even if they were acknowledged".to_owned());
-        let json =
-            json!({ "node": best.id, "nodes": nodes, "old_cluster": best.state.view.cluster });
+        (json["node"], json["nodes"]) = (json!(best.id), nodes.into());
         GroupOutcome { group, is_needed: true, lines, warnings, json }
             .with_log(Some(best.state.log))
     }

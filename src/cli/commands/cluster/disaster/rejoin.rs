@@ -49,7 +49,7 @@ async fn check(group: &Endpoint, site: Site) -> anyhow::Result<SiteState> {
     ensure!(
         !state.view.members.iter().any(|member| member.voter && is_in(site, member)),
         "it has voters in the cluster at {group}; name the old site, and give --endpoint a node \
-         of the promoted one"
+         of the promoted one, and --shard if only that shard was promoted"
     );
     ensure!(state.reaches_voters, "{group} has no leader; see 'raftkv cluster status'");
     Ok(state)
@@ -63,7 +63,10 @@ async fn rejoin(
     let nodes = Vec::from_iter(state.former.iter().filter(|it| is_in(args.site, it)));
     let (mut added, mut lines, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
     for MemberStatus { id, addresses: Addresses { grpc, http, resp }, .. } in &nodes {
-        if state.view.members.iter().any(|it| it.id == *id || it.addresses.grpc == *grpc) {
+        // A standby that has moved, and so has never been reached, joins again at its new address.
+        let is_placed =
+            |it: &MemberStatus| it.addresses.grpc == *grpc || it.id == *id && it.version.is_some();
+        if state.view.members.iter().any(is_placed) {
             continue;
         }
         if args.yes {
@@ -75,7 +78,11 @@ async fn rejoin(
     }
     if args.yes {
         let late = wait(group, &nodes).await?;
-        let cause = format!("these nodes are members, but not healthy yet: {}", list(&late));
+        let cause = format!(
+            "these nodes are members, but not healthy yet: {}; check that they run, and \
+             can be reached at their addresses",
+            list(&late)
+        );
         match late.len() {
             0 => {}
             count if count == nodes.len() => return Err(unfinished(&cause)),

@@ -29,6 +29,7 @@ use crate::state_machine::context::ReplicaContext;
 use crate::state_machine::outbox::{Outbox, RequestId, not_done};
 use crate::state_machine::peers::Peers;
 use crate::state_machine::writes::Writes;
+use crate::timeline::set_request_time;
 
 use catch_up::CatchUp;
 use plan::{MemberStep, Obstacle, Planner};
@@ -243,7 +244,8 @@ impl Membership {
             && (roster.is_reconfigured || record.founding == record.addresses)
     }
 
-    fn append_roster(&mut self, roster: Roster, writes: &Writes, cx: &mut ReplicaContext<'_>) {
+    fn append_roster(&mut self, mut roster: Roster, writes: &Writes, cx: &mut ReplicaContext<'_>) {
+        set_request_time(&mut roster, cx.raft.snapshot().index);
         if cx.applier.proposal_level().has_roster()
             && roster != **self.roster()
             && let Ok(entry) = writes.propose(roster_entry(&roster, cx.stamp()), cx.raft)

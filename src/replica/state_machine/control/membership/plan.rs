@@ -13,6 +13,7 @@ use crate::state_machine::peers::{Peer, Peers, holds};
 use crate::state_machine::writes::explain_shortage;
 
 /// The action for an accepted request.
+#[allow(clippy::large_enum_variant, reason = "a step is returned, and never stored")]
 pub(super) enum MemberStep {
     /// The cluster is already as requested.
     Nothing,

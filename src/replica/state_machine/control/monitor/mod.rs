@@ -49,7 +49,7 @@ pub(crate) struct Monitor {
     held_votes: SmallMap<NodeId, Envelope>,
     /// Whether a peer has reported that this node was removed.
     is_removed: bool,
-    /// Whether the split guard refuses clients.
+    /// Whether the timeline refuses clients.
     is_suspended: bool,
 }
 

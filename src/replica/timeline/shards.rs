@@ -4,12 +4,16 @@
 //! A group that has claimed its slots needs no other shard, and stops only if the others know
 //! another owner. They accept a new owner only if the operator has asked for that.
 
+use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
+use raftkv_storage::health::Alarm;
 use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::outcome::ShardRefusal::{self, Conflict, Waiting};
-use raftkv_storage::types::{ClusterId, NodeId};
+use raftkv_storage::types::{ClusterId, NodeId, Term};
+
+use super::record::Timeline;
 
 /// The slots whose keys a data directory holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,7 +50,7 @@ impl Data {
 }
 
 /// A group, as one of its nodes describes it.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct GroupInfo {
     /// The shard that the node's flags name.
     pub shard: Shard,
@@ -56,7 +60,7 @@ pub struct GroupInfo {
 }
 
 /// Another shard's answer to a poll.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Hash)]
 pub struct Answer {
     pub party: GroupInfo,
     /// The nodes that its flags list for our shard.
@@ -76,11 +80,13 @@ pub struct Facts {
     pub owner: Option<ShardRecord>,
     /// The answer of each polled shard; `None` if all its nodes were tried, and none answered.
     pub answers: BTreeMap<u16, Option<Answer>>,
-    /// The clusters that `--fence-old-cluster` has named.
-    pub fenced: BTreeSet<ClusterId>,
+    /// This group's timeline, if it is a replacement.
+    pub replacement: Option<Timeline>,
     /// Whether another owner of our shard has run within the last seconds.
     pub is_rival_live: bool,
     pub replace_shard: bool,
+    /// The value of `--replace-shard-group`.
+    pub replaced_group: Option<ClusterId>,
     pub archive_restore: bool,
 }
 
@@ -91,14 +97,15 @@ pub fn decide(facts: &Facts) -> Result<Option<ShardRecord>, ShardRefusal> {
     let cluster = cluster.ok_or_else(|| Waiting("this group has not been founded yet".into()))?;
     let rival = facts.owner.filter(|owner| owner.owner != Some(cluster));
     if let Some(own) = record.filter(|record| record.owner == Some(cluster)) {
-        match rival.filter(|rival| rival.rank() > own.rank()).or(facts.successor(&own)) {
+        match rival.filter(|rival| rival.rank() > own.rank()) {
             // Row 2.
             None => return Ok(None),
             // Row 3.
             Some(rival) if rival.claimed_ms >= own.claimed_ms => {
                 return Err(Conflict(format!(
                     "another group has replaced this one as {shard}; stop these nodes, or after a \
-                     promotion run 'raftkv cluster rejoin-site'"
+                     promotion run 'raftkv cluster rejoin-site'; if that group is lost, run \
+                     'raftkv recover' here, and start with --replace-shard"
                 )));
             }
             Some(_) => {}
@@ -119,13 +126,17 @@ pub fn decide(facts: &Facts) -> Result<Option<ShardRecord>, ShardRefusal> {
             "no node of {other} answers; start it, or check --shard-peers"
         )));
     }
-    if record.is_none() && !(facts.replace_shard && deployment.is_some()) {
+    if record.is_none() && !(facts.is_asked_to_replace(rival.as_ref()) && deployment.is_some()) {
         facts.check_founding(deployment)?;
     }
     // Row 9.
     let mut claim = ShardRecord::new(shard, deployment.unwrap_or(cluster));
     let epoch = record.iter().chain(&rival).map(|it| it.epoch).max().unwrap_or(0);
-    claim.epoch = epoch.saturating_add((rival.is_some() || !facts.fenced.is_empty()).into());
+    claim.epoch = match &facts.replacement {
+        // Rivals must rank the same in the shard map as they do among themselves (rule 6).
+        Some(timeline) => epoch.saturating_add(1).max(timeline.requested_ms),
+        None => epoch.saturating_add(rival.is_some().into()),
+    };
     claim.owner = Some(cluster);
     Ok(Some(claim))
 }
@@ -135,16 +146,30 @@ impl Facts {
         self.answers.values().flatten()
     }
 
-    /// Returns a later owner of our shard, if every shard that answers names one. Those shards were
-    /// then restored together with that owner.
-    fn successor(&self, own: &ShardRecord) -> Option<ShardRecord> {
-        let is_later = |it: &ShardRecord| {
-            it.deployment == own.deployment
-                && it.owner != own.owner
-                && it.epoch >= own.epoch
-                && it.claimed_ms > own.claimed_ms
-        };
-        self.answered().map(|answer| answer.owner.filter(is_later)).reduce(Option::and)?
+    /// Returns whether the flags ask this group to take the shard from `rival` (rule 1).
+    fn is_asked_to_replace(&self, rival: Option<&ShardRecord>) -> bool {
+        match self.replaced_group {
+            Some(group) => rival.is_some_and(|rival| rival.owner == Some(group)),
+            None => self.replace_shard,
+        }
+    }
+
+    /// Returns the alarms of a group that serves.
+    pub fn alarms(&self) -> Vec<Alarm> {
+        let armed = "this group owns its shard, and this node still runs with --replace-shard, so \
+                     it would replace the group again if it started with an empty data directory; \
+                     remove the flag";
+        let is_armed = self.is_asked_to_replace(None);
+        let armed = is_armed.then(|| Alarm::new("replace_shard_armed", None, armed.to_owned()));
+        let split = self.answered().find(|it| it.reaches_owner).map(|Answer { party, .. }| {
+            let message = format!(
+                "the node at the address of {} knows another running owner of this shard, so it \
+                 belongs to a restored copy or to another deployment; stop one of the two",
+                party.shard
+            );
+            Alarm::new("split_cluster", None, message)
+        });
+        armed.into_iter().chain(split).collect()
     }
 
     /// Row 4. Returns the deployment's ID, if any group has one.
@@ -189,14 +214,20 @@ impl Facts {
         // A test restore has `--archive-restore` too, so also require the old owner's address.
         let is_in_place =
             self.own.record.is_some() && self.answered().any(|it| it.is_owner_reinstalled);
-        let is_intended = self.replace_shard || self.archive_restore && is_in_place;
+        let is_intended =
+            self.is_asked_to_replace(Some(rival)) || self.archive_restore && is_in_place;
         let is_live = self.is_rival_live;
-        if rival.owner.is_some_and(|id| self.fenced.contains(&id)) || is_intended && !is_live {
+        let mut ancestors = self.replacement.iter().flat_map(|it| &it.replaces);
+        if ancestors.any(|id| rival.owner == Some(*id)) || is_intended && !is_live {
             return Ok(());
         }
+        let id = rival.owner.map(|id| id.to_string()).unwrap_or_default();
         let advice = match is_live {
             true => "that group still runs: check --shard, or join it with empty data directories",
-            false => "start that group; if it is lost, restore its data, and add --replace-shard",
+            false => &format!(
+                "start that group; if it is lost, restore its data, and add \
+                 --replace-shard-group {id}"
+            ),
         };
         let shard = self.own.shard;
         Err(Conflict(format!("the slots overlap with another group that owns {shard}; {advice}")))
@@ -227,5 +258,67 @@ impl Facts {
             true => Err(Waiting("shard 0 has not claimed its slots yet; see its /readyz".into())),
             false => Ok(()),
         }
+    }
+}
+
+/// The origin of a report about a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ReportSource {
+    /// A node of the group, which this node has polled.
+    Polled,
+    /// A node of the group, which has polled this node. It may run on a copy of the disks.
+    Caller,
+    /// The shard map of a group that owns a shard.
+    Map,
+    /// This node's `SHARDS` file.
+    File,
+}
+
+/// A group that has claimed a shard, or this node's group if it has a shard's data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Claimant {
+    pub record: ShardRecord,
+    pub term: Term,
+    pub has_leader: bool,
+}
+
+impl Claimant {
+    /// Returns whether a report of `new` takes the place of `known` in this group's shard map.
+    ///
+    /// A leftover node has no leader, and so displaces no owner. A node without a leader accepts no
+    /// new owner either: it may be cut off with a promotion that is later given up (rule 4).
+    pub fn accepts(&self, new: &Self, known: Option<&Self>, source: ReportSource) -> bool {
+        use ReportSource::{Caller, File, Map, Polled};
+        if !self.is_in_deployment_of(&new.record) {
+            return false;
+        }
+        let is_credible = matches!(source, Map | File) || new.has_leader;
+        let may_replace = is_credible && (self.has_leader || source == File);
+        let Some(known) = known else {
+            return source != Caller && (may_replace || is_credible && new.record.epoch == 0);
+        };
+        match new.record.rank().cmp(&known.record.rank()) {
+            Ordering::Greater if new.record.epoch > known.record.epoch => may_replace,
+            // The known claim is later in the same epoch, and so comes from a copy. Only the copy
+            // itself gives way.
+            Ordering::Greater => new.record.shard == self.record.shard && source != Caller,
+            Ordering::Equal if source == Polled => {
+                new.term >= known.term || !known.has_leader && is_credible
+            }
+            Ordering::Equal => !known.has_leader && new.has_leader && new.term > known.term,
+            Ordering::Less => false,
+        }
+    }
+
+    fn is_in_deployment_of(&self, other: &ShardRecord) -> bool {
+        (self.record.deployment, self.record.shard.count())
+            == (other.deployment, other.shard.count())
+    }
+
+    /// Returns whether a group with this claim, which answers at an address of this owner, would
+    /// serve other data to the owner's clients (rule 7).
+    pub fn is_displaced_by(&self, claim: &ShardRecord) -> bool {
+        let is_successor = self.is_in_deployment_of(claim) && claim.epoch > self.record.epoch;
+        claim.owner != self.record.owner && !is_successor
     }
 }

@@ -5,7 +5,8 @@ use raftkv_storage::types::ClusterId;
 use raftkv_test_support::random::{Random, seed};
 
 use super::ids;
-use crate::startup::shards::{Answer, Facts, GroupInfo, decide};
+use crate::timeline::shards::{Answer, Facts, GroupInfo, decide};
+use crate::timeline::{Purpose, Timeline};
 
 const NODES: [&str; 4] = ["ABC", "DEF", "GHI", "JKL"];
 
@@ -26,7 +27,8 @@ fn founded(at: usize, shard: Shard) -> Facts {
         own: GroupInfo { shard, cluster, record: None, members: ids(NODES[at]) },
         owner: None,
         answers: [].into(),
-        fenced: [].into(),
+        replacement: None,
+        replaced_group: None,
         is_rival_live: false,
         replace_shard: false,
         archive_restore: false,
@@ -59,7 +61,17 @@ fn decision(words: &str) -> String {
             "original" => facts.owner = Some(record(1, 7, 0, 1)),
             "trial" => facts.owner = Some(record(1, 7, 0, 9)),
             "successor" => facts.owner = Some(record(1, 7, 1, 9)),
-            "fences" => facts.fenced = [ClusterId(7)].into(),
+            "fences" => {
+                facts.replacement = Some(Timeline {
+                    cluster: ClusterId(101),
+                    shard: None,
+                    purpose: Purpose::Replacement,
+                    replaces: vec![ClusterId(7)],
+                    requested_ms: 77,
+                })
+            }
+            "names-7" => facts.replaced_group = Some(ClusterId(7)),
+            "names-8" => facts.replaced_group = Some(ClusterId(8)),
             "replace" => facts.replace_shard = true,
             "archive" => facts.archive_restore = true,
             "count" => last.party.shard = Shard::new(2, 4).unwrap(),
@@ -97,8 +109,10 @@ fn decision_follows_the_table() {
         ("restored lost-rival archive", "--replace-shard"),
         ("restored lost-rival archive in-place", "epoch: 1"),
         ("owner later", "Ok(None)"),
-        ("owner later one-down", "has replaced this one"),
-        ("restored rival fences", "epoch: 1"),
+        ("owner later one-down", "Ok(None)"),
+        ("lost-rival names-7", "epoch: 1"),
+        ("lost-rival names-8", "--replace-shard-group"),
+        ("restored rival fences", "epoch: 77"),
         ("one-down", "no node of shard 2"),
         ("restored all-down", "no node of shard 0"),
         ("restored one-down archive", "epoch: 0"),

@@ -1,12 +1,16 @@
 //! The rows of the start-up table, and a simulation of three nodes that start in every order, with
 //! every mix of directories.
 
+mod guard;
 mod shard_claims;
 mod world;
 
-use raftkv_storage::keyspace::Reply;
+use std::collections::BTreeSet;
 
-use super::*;
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::types::{ClusterId, NodeId};
+
+use super::startup::*;
 use world::{Backup, Disk, Node, World};
 
 fn ids(names: &str) -> BTreeSet<NodeId> {
@@ -24,14 +28,16 @@ fn decision(words: &str) -> String {
             "--auto-join" => facts.flags.auto_join = true,
             "--repair" => facts.flags.repair = true,
             "--restore" => facts.flags.archive_restore = true,
-            "--site" => facts.flags.site = true,
-            "successor" => facts.successor = Some(ClusterId(1)),
+            "--site" => facts.flags.site = "east".parse().ok(),
+            "successor" => facts.serving = Some((Some(1), ClusterId(1))),
+            "serves" => facts.serving = Some((None, ClusterId(1))),
+            "seat" => facts.has_seat = true,
             "new" => facts.directory.is_new = true,
             "member" => facts.directory.cluster = Some(ClusterId(1)),
             "founder" => facts.directory.founders = Some(ids("AB")),
             "removed" => facts.directory.removed = Some(0),
             "lost-log" => facts.directory.has_lost_log = true,
-            "listened" => facts.listened_ms = REPAIR_TIMEOUT_MS,
+            "listened" => facts.listened_ms = u64::MAX,
             "called" => facts.callers.push((ClusterId(1), 0)),
             "fenced" => facts.has_fenced_caller = true,
             "added-again" => facts.callers.push((ClusterId(1), 1)),
@@ -74,7 +80,11 @@ fn decision_follows_the_table() {
         ("--join first-seed lost-log", "Join(Seeds"),
         ("--join first-seed", "Found"),
         ("--join --peers second-seed", "Found"),
-        ("--join called successor", "Join(Seeds"),
+        ("--join called successor", "Join(Caller"),
+        ("--join called serves", "Join(Seeds"),
+        ("--join called serves listened", "Join(Caller"),
+        ("--peers --restore blank first archive seat", "Wait(Held"),
+        ("--join first-seed seat", "Join(Seeds"),
         ("--join --site called", "Join(Seeds"),
         ("--join --site called successor", "Join(Caller"),
         ("--peers new", "Found"),
@@ -178,11 +188,11 @@ fn run(
             clone.start();
             world.nodes.push(clone);
         }
-        is_fenced |= fates[at] == Fate::Recovered;
         for _ in 0..ticks {
             world.tick();
             for (at, value) in &world.served {
                 let cluster = world.nodes[*at].disk.cluster;
+                is_fenced |= cluster != original && fates.contains(&Fate::Recovered);
                 if *value == Reply::Null && has_data {
                     return Some("an empty cluster serves");
                 } else if is_fenced && cluster == original {

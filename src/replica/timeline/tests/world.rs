@@ -1,6 +1,6 @@
 //! A simulated site: real replicas, which start as [`decide`] says, on disks in memory.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::VecDeque;
 use std::path::Path;
 
 use raftkv_raft::{Envelope, Message, Options, Recovered, Role};
@@ -11,11 +11,11 @@ use raftkv_storage::types::{ClusterId, Configuration, HardState, NodeId, Snapsho
 
 use crate::persist::new_cluster::{NewCluster, inherit, skip_gap};
 
-use crate::startup::{Archive, Decision, Directory, Facts, Flags, Seeds, Via, Wait, decide};
-use crate::state_machine::{
-    Input, LISTENING_MS, LocalFacts, Origin, Polled, Replica, RequestId, Restoration, Settings,
-    Sighting, SplitGuard,
+use crate::state_machine::{Input, LocalFacts, Polled, Replica, RequestId, Settings};
+use crate::timeline::startup::{
+    Archive, Decision, Directory, Facts, Flags, LISTENING_MS, Seeds, Via, Wait, decide,
 };
+use crate::timeline::{Event, Move, Origin, Peer, Purpose, Start, Stored};
 
 const TICK_MS: u64 = 100;
 const EPOCH_MS: u64 = 1_800_000_000_000;
@@ -26,7 +26,7 @@ pub(super) struct Disk {
     pub(super) cluster: Option<ClusterId>,
     log: Recovered,
     snapshot: Vec<u8>,
-    guard: Restoration,
+    guard: Stored,
 }
 
 /// A node's applied state.
@@ -50,8 +50,7 @@ impl Disk {
             base: last,
             ..Recovered::default()
         };
-        let guard =
-            Restoration { is_unconfirmed: true, origin: Some(origin), is_superseded: false };
+        let guard = Stored { is_unconfirmed: true, origin: Some(origin), ..Stored::default() };
         Self { cluster, log, snapshot, guard }
     }
 }
@@ -96,7 +95,9 @@ impl Node {
 
     fn run_raft(&mut self, seed: u64) {
         let Self { id, flags, disk, .. } = &*self;
-        let is_joining = flags.join && disk.cluster.is_some();
+        let (cluster, has_join_flag) = (disk.cluster, flags.join && disk.cluster.is_some());
+        let start =
+            Start { cluster, named: flags.peers.clone(), has_join_flag, ..Start::default() };
         let options = Options {
             tick_us: TICK_MS * 1_000,
             election_ticks: 4..8,
@@ -106,7 +107,7 @@ impl Node {
         let founders = Configuration::bootstrap(&flags.peers | &[*id].into());
         let keyspace = load(&disk.snapshot, disk.log.snapshot.as_ref());
         let mut replica = Replica::new(*id, options, founders, disk.log.clone(), keyspace, seed)
-            .with_split_guard(SplitGuard::new(flags.peers.clone(), is_joining, disk.guard))
+            .with_timeline(start, disk.guard)
             .with_incarnation(0)
             .with_founding_guard(flags.needs_all_founders())
             .with_settings(Settings::default());
@@ -150,7 +151,7 @@ impl World {
         let new = NewCluster { id: ClusterId(self.draw().into()), wall_ms: EPOCH_MS + self.now_ms };
         let last = new.first_snapshot(voter, old.last, Path::new("")).unwrap().last;
         let (view, mut snapshot) = (load(bytes, Some(old)).view(), Vec::new());
-        let state = inherit(view.cluster().clone(), fences.then_some(&old.configuration));
+        let state = inherit(view.cluster().clone(), old, Purpose::of_request(fences));
         view.with_cluster(state).write_to(&mut snapshot).unwrap();
         let payload_hash = crc32fast::hash(&snapshot).into();
         Disk::from_origin(Origin { cluster: new.id, voter, last, payload_hash }, snapshot)
@@ -202,14 +203,14 @@ impl World {
         facts.seeds =
             offers.map(|it| Seeds { ids, agree: !it.contains(&false), may_hide_others: false });
         let (id, is_loaded, hold) = (*id, replica.is_some(), facts.hold());
-        let adopted = replica.as_ref().and_then(|replica| replica.split_guard().adopted());
+        let adopted = replica.as_ref().and_then(|replica| replica.timeline().moves);
         let joined = |id| Disk {
             cluster: Some(id),
             log: Recovered { is_recovering: true, ..Recovered::default() },
             ..Disk::default()
         };
         let new = match decide(id, facts) {
-            _ if let Some(origin) = adopted => {
+            _ if let Some(Move::Adopt(origin)) = adopted => {
                 Some(Disk::from_origin(origin, disk.snapshot.clone()))
             }
             Decision::Restore => Some(self.restore(&self.archive.clone().unwrap(), id, false)),
@@ -239,9 +240,9 @@ impl World {
         let (id, addresses, request) = (self.nodes[at].id, self.nodes[at].addresses(), self.draw());
         let replicas = self.nodes[..3].iter_mut().filter_map(|node| node.replica.as_mut());
         let mut leaders = replicas.filter(|it| {
-            it.raft().role() == Role::Leader && !it.split_guard().state().is_superseded
+            it.raft().role() == Role::Leader && !it.timeline().guard.state().is_replaced()
         });
-        let leader = leaders.find(|it| asks_any || !it.split_guard().is_suspended())?;
+        let leader = leaders.find(|it| asks_any || !it.timeline().is_suspended)?;
         let known = leader.raft().committed_configuration();
         if known.members().contains(&id) {
             return known.cluster;
@@ -254,36 +255,38 @@ impl World {
     fn poll(&mut self, from: usize, to: usize) {
         let Ok([caller, peer]) = self.nodes.get_disjoint_mut([from, to]) else { return };
         let Some(replica) = &mut caller.replica else { return };
-        let (cluster, guard) = (caller.disk.cluster, replica.split_guard());
-        let fenced = replica.roster().fenced.iter().filter(|(_, id, _)| *id == peer.id);
-        let fenced: BTreeSet<_> = fenced.map(|(cluster, ..)| *cluster).collect();
-        peer.replica.iter_mut().for_each(|it| it.observe_caller(caller.id, None, &fenced));
-        let is_member = replica.raft().configuration().members().contains(&peer.id);
-        if caller.id == peer.id || !is_member && !guard.awaited().contains(&peer.id) {
+        let (cluster, guard) = (caller.disk.cluster, &replica.timeline().guard);
+        let is_other = caller.id != peer.id;
+        let is_member = is_other && replica.raft().configuration().members().contains(&peer.id);
+        let is_polled = is_member || guard.awaited().contains(&peer.id);
+        if !is_polled && replica.roster().fenced.iter().all(|(_, id, _)| *id != peer.id) {
             return;
         }
         let lister = cluster.filter(|_| is_member && replica.roster().is_reconfigured);
-        let (mut sighting, mut polled) = (None, Polled::Unreachable);
+        let standing = guard.standing_with_seats(&replica.timeline_view());
+        let (mut answer, mut polled) = (None, Polled::Unreachable);
         if let Some(other) = &mut peer.replica {
-            other.observe_caller(caller.id, cluster, guard.fenced());
+            let own = Peer::new(caller.id, cluster, standing);
+            other.step_timeline(Event::Contact { peer: own, lists_us: lister.is_some() });
             lister.inspect(|_| other.note_established());
             let report = other.report_for(caller.id);
-            sighting = Some(Sighting {
-                cluster: peer.disk.cluster,
+            let standing = other.timeline().guard.standing(&other.timeline_view());
+            answer = Some(Peer {
                 members: report.members.clone(),
                 addresses: report.addresses.clone(),
-                standing: Some(other.split_guard().standing(other.raft())),
+                can_vote: !report.is_recovering,
+                ..Peer::new(peer.id, peer.disk.cluster, standing)
             });
             if !differ(cluster, peer.disk.cluster) {
                 polled = Polled::Report(report);
             }
         } else if let Some(facts) = &mut peer.facts {
-            match guard.state().is_superseded {
-                true => facts.has_fenced_caller |= lister.is_some(),
-                false => facts.callers.extend(lister.map(|cluster| (cluster, 0))),
-            }
+            facts.hear(peer.id, &standing, lister.zip(Some(0)));
         }
-        replica.observe_peer(peer.id, sighting);
+        if !is_polled {
+            return;
+        }
+        replica.step_timeline(Event::Polled(peer.id, answer));
         replica.handle(Input::Polled(peer.id, self.now_ms * 1_000, Box::new(polled)));
     }
 
@@ -334,7 +337,7 @@ impl World {
         log.hard_state = write.hard_state.unwrap_or(log.hard_state);
         log.is_recovering = replica.raft().is_recovering();
         disk.cluster = disk.cluster.or(replica.raft().committed_configuration().cluster);
-        disk.guard = replica.split_guard().state();
+        disk.guard = replica.timeline().guard.stored();
         let messages = effects.messages.into_iter().chain(effects.messages_after_sync);
         self.network.extend(messages.map(|envelope| (at, envelope)));
         let reads = effects.outcomes.into_iter().filter(|(id, _)| *id == READ);

@@ -3,21 +3,25 @@
 //!
 //! [`decide`] is pure. The node gathers [`Facts`] and calls it again until it has a log.
 
-pub mod shards;
-
 use std::collections::BTreeSet;
 
 use raftkv_storage::keyspace::slots::Shard;
-use raftkv_storage::members::Incarnation;
+use raftkv_storage::members::{Incarnation, Site};
 use raftkv_storage::types::{ClusterId, NodeId};
 
-use crate::state_machine::{LISTENING_MS, Outlook};
+use super::peer::Standing;
+use super::shards;
 
+/// How long an empty founder listens for an existing cluster: three poll intervals.
+pub const LISTENING_MS: u64 = 300;
 /// How long `--repair` waits for a member, if the flags name none.
 const REPAIR_TIMEOUT_MS: u64 = 3_000;
 /// How long an empty founder with `--site` listens. Its site may have become the standby, and a
 /// poll from another region takes several round trips.
 const SITE_LISTENING_MS: u64 = 6 * LISTENING_MS;
+/// How long the `--join` nodes have to accept a node that a serving cluster lists.
+const SEEDS_TIMEOUT_MS: u64 = 6_000;
+const CALLERS_MAX: usize = 64;
 /// The operator's next step for a removed node.
 pub const REMOVED_ADVICE: &str = "to add it again, start it with an empty --data-dir";
 
@@ -31,8 +35,10 @@ pub struct Facts {
     pub callers: Vec<(ClusterId, Incarnation)>,
     /// Whether a fenced cluster lists this node. It is never joined.
     pub has_fenced_caller: bool,
-    /// A cluster that has polled this node, and that has fenced another cluster.
-    pub successor: Option<ClusterId>,
+    /// The newest caller that serves, with the time of its request if it is a replacement.
+    pub serving: Option<(Option<u64>, ClusterId)>,
+    /// Whether a cluster has called this node as a member of the timeline that it has replaced.
+    pub has_seat: bool,
     /// The `--join` nodes, if all have answered that they are empty. A silent one may hold data.
     pub seeds: Option<Seeds>,
     /// The results of probing the `--grpc-peers`; `None` until Raft runs.
@@ -46,7 +52,7 @@ pub struct Flags {
     pub is_listed: bool,
     pub join: bool,
     pub auto_join: bool,
-    pub site: bool,
+    pub site: Option<Site>,
     pub repair: bool,
     pub archive_restore: bool,
     pub shard: Option<Shard>,
@@ -76,6 +82,19 @@ pub enum Archive {
     RestoreFailed,
 }
 
+/// The state of the nodes in its flags, as seen by a node without a log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Outlook {
+    /// It has neither taken part in founding a cluster nor found one.
+    pub is_blank: bool,
+    /// Only a hold can keep these nodes from founding a cluster, and this one has the least id.
+    pub(crate) is_first_founder: bool,
+    /// The nodes whose cluster does not list this node.
+    pub hosts: BTreeSet<NodeId>,
+    /// The nodes that do not answer polls.
+    pub silent: BTreeSet<NodeId>,
+}
+
 #[derive(Clone, Debug)]
 pub struct Seeds {
     pub ids: BTreeSet<NodeId>,
@@ -87,7 +106,7 @@ pub struct Seeds {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Run Raft in the directory's cluster. The split guard may still refuse clients.
+    /// Run Raft in the directory's cluster. The guard may still refuse clients.
     Serve,
     /// Hold a first election, once Raft's probes have found the other founders empty.
     Found,
@@ -126,7 +145,8 @@ pub fn decide(node: NodeId, facts: &Facts) -> Decision {
     use Decision::{Found, Join, Refuse, Restore, Serve};
     let Facts { flags, directory, .. } = facts;
     let is_ours = |cluster: &ClusterId| directory.cluster.is_none_or(|ours| ours == *cluster);
-    let caller = facts.callers.iter().map(|(cluster, _)| *cluster).find(is_ours);
+    let callers = facts.callers.iter().map(|(cluster, _)| *cluster);
+    let caller = facts.serving.map(|it| it.1).into_iter().chain(callers).find(is_ours);
     let is_alone = flags.peers.is_empty() && !flags.join;
     let found = || facts.hold().map_or(Found, |it| Decision::Wait(Wait::Held(it)));
 
@@ -155,7 +175,8 @@ pub fn decide(node: NodeId, facts: &Facts) -> Decision {
     }
     // Rows 7 and 8. Once Raft runs, rows 9 and later have already been checked.
     if let Some(founders) = &facts.founders {
-        let restores = flags.archive_restore && facts.archive == Archive::HasData;
+        let restores =
+            flags.archive_restore && facts.archive == Archive::HasData && !facts.has_seat;
         return match founders.is_blank && founders.hosts.is_empty() {
             false => Join(Via::Peers),
             true if restores && founders.is_first_founder => Restore,
@@ -169,14 +190,16 @@ pub fn decide(node: NodeId, facts: &Facts) -> Decision {
     });
     let is_founder = |it: &Seeds| !flags.peers.is_empty() || it.ids.first() == Some(&node);
     let listening_ms = match flags.peers.len() {
-        _ if flags.site => SITE_LISTENING_MS,
+        _ if flags.site.is_some() => SITE_LISTENING_MS,
         0 | 1 => LISTENING_MS,
         // No separate wait: the replica listens for a cluster while it probes the peers.
         _ => 0,
     };
     match (caller, seeds) {
-        // The seeds of a promoted site may be lost for good.
-        _ if let Some(cluster) = facts.successor.filter(|_| flags.site) => {
+        // The seeds may be lost for good.
+        _ if let Some((requested_ms, cluster)) = facts.serving
+            && (requested_ms.is_some() || facts.listened_ms >= SEEDS_TIMEOUT_MS) =>
+        {
             Join(Via::Caller(cluster))
         }
         (_, None) if flags.join => Join(Via::Seeds),
@@ -198,14 +221,52 @@ pub fn decide(node: NodeId, facts: &Facts) -> Decision {
 }
 
 impl Facts {
+    /// Takes a poll of node `id`, which has no log (rule 5). `listing` is set if the caller's
+    /// cluster has changed its members and lists the node. Returns whether the node may join that
+    /// cluster.
+    pub fn hear(
+        &mut self,
+        id: NodeId,
+        caller: &Standing,
+        listing: Option<(ClusterId, Incarnation)>,
+    ) -> bool {
+        let Some(listing) = listing else {
+            self.has_seat |=
+                caller.seats_of(id, self.flags.site, self.flags.shard).next().is_some();
+            return false;
+        };
+        // An empty node cannot tell whether a promotion was given up.
+        if caller.state.is_replaced() || caller.invitation.is_some() {
+            self.has_fenced_caller = true;
+            return false;
+        }
+        if let Some(theirs) = caller.timeline.as_ref().filter(|_| caller.is_serving) {
+            let requested_ms = theirs.replaces.first().map(|_| theirs.requested_ms);
+            let is_known = requested_ms.is_some() || !caller.is_assumed;
+            self.serving = self.serving.max(is_known.then_some((requested_ms, listing.0)));
+        }
+        if !self.callers.contains(&listing) && self.callers.len() < CALLERS_MAX {
+            self.callers.push(listing);
+        }
+        self.callers.contains(&listing)
+    }
+
     /// Returns whether this node knows of no cluster that it has belonged to.
     pub fn may_found(&self) -> bool {
-        !self.directory.has_lost_log && self.callers.is_empty() && !self.has_fenced_caller
+        !self.directory.has_lost_log
+            && self.callers.is_empty()
+            && !self.has_fenced_caller
+            && !self.has_seat
     }
 
     /// Returns the reason, if any, why this node must not found a cluster.
     pub fn hold(&self) -> Option<&'static str> {
         Some(match self.archive {
+            _ if self.has_seat => {
+                "this node belonged to a cluster that a running one has replaced; start it with \
+                 --join, or after a promotion run 'raftkv cluster rejoin-site'; for a new \
+                 deployment, choose another --node-id"
+            }
             _ if self.has_fenced_caller => {
                 "a cluster that has been replaced lists this node; start the node with the flags \
                  of the new cluster"
@@ -253,6 +314,3 @@ impl Flags {
         self.auto_join || self.join
     }
 }
-
-#[cfg(test)]
-mod tests;

@@ -1,0 +1,144 @@
+//! The plan that `restore`, `recover` and `promote-site` print before they start a timeline.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raftkv_api_client::{Endpoint, printable};
+use raftkv_frontends::backend::SiteState;
+use raftkv_storage::members::Roster;
+use raftkv_storage::types::{EntryId, SnapshotMeta};
+use serde_json::{Value, json};
+use tokio::runtime::Handle;
+
+use crate::output::{Report, print_note};
+
+/// How long a node outside the new cluster has to answer. It is probably down.
+pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) parent: String,
+    /// The node, backup or archive whose log is used, and the end of that log.
+    pub(super) source: String,
+    pub(super) last: EntryId,
+    /// The nodes that will be told to stop; `None` for a copy.
+    pub(super) fenced: Option<Vec<String>>,
+    pub(super) warnings: Vec<String>,
+}
+
+impl Plan {
+    /// Returns the plan for stored data. For a replacement, it asks the parent's members.
+    pub(super) async fn of(
+        source: String,
+        old: &SnapshotMeta,
+        roster: &Roster,
+        fences: bool,
+    ) -> Self {
+        let parent = old.configuration.cluster.map(|id| id.to_string()).unwrap_or_default();
+        let members = old.configuration.members();
+        let ask = async |id| {
+            let node: Endpoint = roster.members.get(id)?.addresses.http.parse().ok()?;
+            let answer = tokio::time::timeout(ASK_TIMEOUT, node.get("/cluster/site")).await.ok()?;
+            let state: SiteState = match answer {
+                Err(error) if error.is_about_access() => {
+                    return Some(format!("node {id} runs, and may serve or have a longer log"));
+                }
+                answer => serde_json::from_value(answer.ok()?).ok()?,
+            };
+            let is_longer = (state.log.term, state.log.index) > (old.last.term, old.last.index);
+            let is_replaced = |id: &String| {
+                *id == parent || roster.fenced.iter().any(|it| it.0.to_string() == *id)
+            };
+            let is_rival = state.view.cluster.as_ref() != Some(&parent)
+                && state.view.timeline.is_some_and(|it| it.replaces.iter().any(is_replaced));
+            let fact = match (state.serving, is_longer) {
+                _ if is_rival => "is in an earlier replacement, which this one will stop too",
+                _ if state.view.cluster.as_ref() != Some(&parent) => return None,
+                _ if state.fenced => {
+                    "was fenced by an earlier replacement, which this one will stop"
+                }
+                (true, true) => "still serves the old cluster, and has a longer log",
+                (true, false) => "still serves the old cluster",
+                (false, true) => "has a longer log",
+                (false, false) => return None,
+            };
+            Some(format!("node {id} {fact} (term {}, index {})", state.log.term, state.log.index))
+        };
+        let answers = join_all(members.iter().filter(|_| fences).map(ask)).await;
+        let fenced = fences.then(|| members.iter().map(ToString::to_string).collect());
+        let warnings = answers.into_iter().flatten().collect();
+        Self { parent, source, last: old.last, fenced, warnings }
+    }
+
+    pub(super) fn lines(&self) -> Vec<String> {
+        let Self { parent, source, last: EntryId { term, index }, .. } = self;
+        let (action, lost, fenced) = match &self.fenced {
+            Some(nodes) => (
+                format!("replace cluster {parent}"),
+                "all later writes, even if they were acknowledged",
+                format!("the old nodes ({}), once the new cluster serves", nodes.join(", ")),
+            ),
+            None => (
+                format!("copy cluster {parent} into a new deployment"),
+                "all later writes, in the copy only",
+                "no node".to_owned(),
+            ),
+        };
+        let lines = [
+            format!("plan: {action}"),
+            format!("  log used: {source}, up to term {term} and index {index}"),
+            format!("  lost: {lost}"),
+            format!("  fenced: {fenced}"),
+        ];
+        let warnings = self.warnings.iter().map(|warning| format!("warning: {warning}"));
+        lines.into_iter().chain(warnings).map(|line| printable(&line)).collect()
+    }
+
+    pub(super) fn json(&self) -> Value {
+        json!({
+            "purpose": if self.fenced.is_some() { "replacement" } else { "copy" },
+            "parent": self.parent,
+            "source": self.source,
+            "last_term": self.last.term,
+            "last_index": self.last.index,
+            "fenced": self.fenced.as_deref().unwrap_or_default(),
+            "warnings": self.warnings,
+        })
+    }
+
+    /// Prints the plan of a command that is about to act. Standard output is kept for the result.
+    pub(super) fn announce(&self) {
+        print_note(self.lines().join("\n"));
+    }
+}
+
+/// Ends a restore with `--dry-run` at the point where it would begin to write. It is no failure.
+#[derive(Debug, thiserror::Error)]
+#[error("nothing was changed")]
+pub(super) struct DryRun(pub(super) Report);
+
+/// Makes the plans of a restore, on the thread that reads its source.
+#[derive(Clone)]
+pub(super) struct Planner {
+    pub(super) runtime: Handle,
+    pub(super) fences: bool,
+    pub(super) is_dry_run: bool,
+}
+
+impl Planner {
+    /// Announces the plan for each part of the source, or returns them all for `--dry-run`.
+    pub(super) fn propose<'a>(
+        &self,
+        parts: impl IntoIterator<Item = (String, &'a SnapshotMeta, &'a Roster)>,
+    ) -> Result<(), DryRun> {
+        let plans = parts.into_iter().map(|(name, old, it)| Plan::of(name, old, it, self.fences));
+        let plans = self.runtime.block_on(join_all(plans));
+        if self.is_dry_run {
+            let text = Vec::from_iter(plans.iter().flat_map(Plan::lines)).join("\n");
+            let json = json!({ "plans": Vec::from_iter(plans.iter().map(Plan::json)) });
+            return Err(DryRun(Report { text: text + "\nnothing was changed", json }));
+        }
+        plans.iter().for_each(Plan::announce);
+        Ok(())
+    }
+}

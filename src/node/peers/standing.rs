@@ -1,0 +1,108 @@
+//! The wire form of a node's [`Standing`]. Polls and answers also fill the fields of version 0.1.1.
+
+use raftkv_proto::report::v1 as proto;
+use raftkv_replica::timeline::{Origin, Purpose, Seat, Standing, State, Timeline};
+use raftkv_storage::keyspace::slots::Shard;
+use raftkv_storage::types::{ClusterId, EntryId, INDEX_LIMIT, Index};
+
+const STATES: [(State, proto::State); 6] = [
+    (State::Empty, proto::State::Empty),
+    (State::Candidate { holds_request: false }, proto::State::Candidate),
+    (State::Candidate { holds_request: true }, proto::State::CandidateWithRequest),
+    (State::Serving, proto::State::Serving),
+    (State::Replaced { is_witness: false }, proto::State::Replaced),
+    (State::Replaced { is_witness: true }, proto::State::ReplacedWitness),
+];
+
+pub(crate) fn parse_cluster_id(hex: &str) -> Option<ClusterId> {
+    u128::from_str_radix(hex, 16).ok().map(ClusterId)
+}
+
+fn parse_all(ids: &[String]) -> Vec<ClusterId> {
+    ids.iter().filter_map(|id| parse_cluster_id(id)).collect()
+}
+
+pub(super) fn encode(standing: &Standing) -> proto::Standing {
+    let seat = |Seat { id, grpc, site }: &Seat| proto::Seat {
+        node: id.to_string(),
+        grpc_address: grpc.clone(),
+        site: site.map(|site| site.to_string()).unwrap_or_default(),
+    };
+    proto::Standing {
+        serving: standing.is_serving,
+        awaited: standing.awaited.iter().map(ToString::to_string).collect(),
+        origin: standing.origin.map(|origin| proto::Origin {
+            voter: origin.voter.to_string(),
+            last_term: origin.last.term,
+            last_index: origin.last.index,
+            payload_hash: origin.payload_hash.to_be_bytes().into_iter().collect(),
+        }),
+        fenced: standing.fenced().iter().map(ToString::to_string).collect(),
+        chosen: standing.chosen.map(|id| id.to_string()).unwrap_or_default(),
+        state: STATES.iter().find(|it| it.0 == standing.state).map_or(0, |it| it.1.into()),
+        timeline: standing.timeline.as_ref().map(|timeline| proto::Timeline {
+            cluster: timeline.cluster.to_string(),
+            shard: timeline.shard.map_or(0, |shard| shard.index().into()),
+            shards: timeline.shard.map_or(0, |shard| shard.count().into()),
+            purpose: timeline.purpose as u32,
+            replaces: timeline.replaces.iter().map(ToString::to_string).collect(),
+            requested_ms: timeline.requested_ms,
+        }),
+        seats: standing.seats.iter().map(seat).collect(),
+    }
+}
+
+/// Decodes the standing of a node whose log ends at `last`. Malformed parts count as absent.
+pub(super) fn decode(
+    wire: &proto::Standing,
+    invitation: Option<(ClusterId, EntryId)>,
+    cluster: Option<ClusterId>,
+    last: Index,
+) -> Standing {
+    let origin = |wire: &proto::Origin| {
+        let last = EntryId { term: wire.last_term, index: wire.last_index };
+        Some(Origin {
+            cluster: cluster?,
+            voter: wire.voter.parse().ok()?,
+            last: Some(last).filter(|last| last.term.max(last.index) < INDEX_LIMIT)?,
+            payload_hash: u128::from_be_bytes(wire.payload_hash[..].try_into().ok()?),
+        })
+    };
+    let timeline = |wire: &proto::Timeline| {
+        Some(Timeline {
+            cluster: parse_cluster_id(&wire.cluster)?,
+            shard: Shard::new(wire.shard.try_into().ok()?, wire.shards.try_into().ok()?),
+            purpose: Purpose::from_number(wire.purpose).unwrap_or(Purpose::Copy),
+            replaces: parse_all(&wire.replaces),
+            requested_ms: wire.requested_ms,
+        })
+    };
+    let seat = |proto::Seat { node, grpc_address, site }: &proto::Seat| {
+        Some(Seat { id: node.parse().ok()?, grpc: grpc_address.clone(), site: site.parse().ok() })
+    };
+    let mut standing = Standing {
+        is_serving: wire.serving,
+        timeline: wire.timeline.as_ref().and_then(timeline),
+        invitation,
+        seats: wire.seats.iter().filter_map(seat).collect(),
+        awaited: wire.awaited.iter().filter_map(|id| id.parse().ok()).collect(),
+        origin: wire.origin.as_ref().and_then(origin),
+        chosen: parse_cluster_id(&wire.chosen),
+        ..Standing::default()
+    };
+    match STATES.iter().find(|it| it.1 == wire.state()) {
+        Some((state, _)) => standing.state = *state,
+        None => standing.derive(cluster, parse_all(&wire.fenced), last),
+    }
+    standing
+}
+
+pub(super) fn of_poll(wire: &proto::ReportRequest, cluster: Option<ClusterId>) -> Standing {
+    let invitation = wire.invitation.as_ref().and_then(|it| {
+        Some((parse_cluster_id(&it.cluster)?, EntryId { term: it.last_term, index: it.last_index }))
+    });
+    let assumed =
+        proto::Standing { serving: true, fenced: wire.fenced.clone(), ..Default::default() };
+    let standing = decode(wire.standing.as_ref().unwrap_or(&assumed), invitation, cluster, 0);
+    Standing { is_assumed: wire.standing.is_none(), ..standing }
+}

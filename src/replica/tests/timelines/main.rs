@@ -1,0 +1,79 @@
+//! Exhaustive search of the timeline rules (`docs/internals/timelines.md`). It runs the real code
+//! of `src/replica/timeline`, over a model of Raft, the disks and the network.
+//!
+//! A fault or an operator's action costs 1, and the nodes' own steps are free. A fault can follow
+//! any step that changes a node's state or log. The properties are:
+//!
+//! 1. Clusters of one deployment that reach each other do not both keep serving.
+//! 2. Only a requested replacement that serves stops a cluster.
+//! 3. Nothing takes over without a command, and no command hides a longer log.
+//! 4. From every state, the advice leads to one serving cluster, and drops no served data.
+//! 5. A restore from the archive takes the history that was written last, or refuses.
+//! 6. No shard map names an address of another deployment.
+
+#![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
+
+mod operator;
+mod shards;
+mod world;
+
+use std::fmt::Debug;
+
+use raftkv_test_raft::explore::{Model, explore};
+
+use operator::Sites;
+use world::World;
+
+/// The number of nodes in each site, the main site first, and the small and the large bound.
+const LAYOUTS: [(&[usize], [u8; 2]); 5] = [
+    (&[1, 1], [4, 6]),
+    (&[1, 2], [4, 5]),
+    (&[1, 1, 1], [4, 5]),
+    (&[3, 1], [3, 4]),
+    (&[1, 3], [3, 5]),
+];
+const SHARD_BOUNDS: [u8; 2] = [4, 5];
+
+/// Returns a violation of the named property unless the condition holds.
+macro_rules! require {
+    ($condition:expr, $property:literal, $($message:tt)+) => {
+        let holds: bool = $condition;
+        if !holds {
+            return Err(($property, format!($($message)+)));
+        }
+    };
+}
+use require;
+
+fn search<M: Model<Step: Debug>>(name: &str, mut model: M, initial: &M::State, bound: u8) {
+    match explore(&mut model, initial, bound) {
+        Ok(found) => {
+            println!("{name}, bound {bound}: {} states, {} steps", found.states, found.steps)
+        }
+        Err(found) => {
+            let (property, message) = found.violation;
+            println!("# Counterexample of {name}, at cost {}: {property}", found.cost);
+            found.steps.iter().for_each(|step| println!("{step:?}"));
+            println!("VIOLATION of {property}: {message}");
+            panic!("the search has found a violation");
+        }
+    }
+}
+
+fn search_all(size: usize) {
+    search("two shards", shards::Shards, &shards::World::new(), SHARD_BOUNDS[size]);
+    for (sites, bounds) in LAYOUTS {
+        search(&format!("sites {sites:?}"), Sites::default(), &World::new(sites), bounds[size]);
+    }
+}
+
+#[test]
+fn small_bounds_have_no_violation() {
+    search_all(0);
+}
+
+#[test]
+#[ignore = "takes minutes; the full tier runs it"]
+fn large_bounds_have_no_violation() {
+    search_all(1);
+}

@@ -1,0 +1,256 @@
+//! Two shards on four machines. Each group is one node, which runs the real start-up decision of a
+//! shard and the real rules of the shard map. Machine `at` runs shard `at % 2`, and the live
+//! deployment begins on the first two.
+
+use raftkv_replica::timeline::shards::{Answer, Claimant, Facts, GroupInfo, ReportSource, decide};
+use raftkv_replica::timeline::{Purpose, Timeline};
+use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
+use raftkv_storage::types::ClusterId;
+use raftkv_test_raft::explore::{Model, fingerprint};
+
+use crate::require;
+use crate::world::Checked;
+
+/// How the operator has created a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum Origin {
+    /// With an empty directory and no flag: the first group, a mistake or another deployment.
+    Empty,
+    Trial,
+    RestoredWithFence,
+    /// Empty, with `--replace-shard-group` and the ID of the shard's first group.
+    NamedReplacement,
+}
+
+/// An owner in a shard map, with its machine, and whether redirects name that machine.
+type Owner = (Claimant, usize, bool);
+
+#[derive(Clone, Debug, Hash)]
+struct Group {
+    info: GroupInfo,
+    origin: Origin,
+    /// The machine that its flags list for the other shard.
+    peer: usize,
+    is_up: bool,
+    is_cut: bool,
+    serves: bool,
+    map: [Option<Owner>; 2],
+    answer: Option<Answer>,
+}
+
+impl Group {
+    fn claimant(&self) -> Option<Claimant> {
+        Some(Claimant { record: self.info.record?, term: 1, has_leader: true })
+    }
+
+    fn claim(&self) -> Option<Claimant> {
+        self.claimant().filter(|it| it.record.owner == self.info.cluster)
+    }
+
+    fn learn(&mut self, new: Owner, source: ReportSource) -> bool {
+        let (own, index) = (self.claimant(), usize::from(new.0.record.shard.index()));
+        let known = &mut self.map[index];
+        if own.is_some_and(|own| own.accepts(&new.0, known.as_ref().map(|it| &it.0), source)) {
+            *known = Some(new);
+        }
+        known.is_some_and(|it| it.0.record.owner == new.0.record.owner)
+    }
+}
+
+#[derive(Clone, Debug, Default, Hash)]
+pub(crate) struct World {
+    machines: [Option<Group>; 4],
+    backup: [Option<ShardRecord>; 2],
+    origins: Vec<Origin>,
+    claims: u64,
+    is_settled: bool,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Step {
+    Run,
+    CrashOrBoot(usize),
+    CutOrHeal(usize),
+    /// Replaces all data on a machine that is down or unused.
+    Install {
+        at: usize,
+        origin: Origin,
+        peer: usize,
+    },
+}
+
+impl World {
+    pub(crate) fn new() -> Self {
+        let mut world = Self::default();
+        (0..2).for_each(|at| world.install(at, Origin::Empty, 1 - at));
+        while world.advance().unwrap() {}
+        world.backup = [0, 1].map(|at| Some(world.group(at).claim().unwrap().record));
+        world
+    }
+
+    fn group(&mut self, at: usize) -> &mut Group {
+        self.machines[at].as_mut().unwrap()
+    }
+
+    fn install(&mut self, at: usize, origin: Origin, peer: usize) {
+        let is_restored = matches!(origin, Origin::Trial | Origin::RestoredWithFence);
+        let info = GroupInfo {
+            shard: Shard::new(at as u16 % 2, 2).unwrap(),
+            cluster: Some(ClusterId(self.origins.len() as u128)),
+            record: self.backup[at % 2].filter(|_| is_restored),
+            members: [format!("n{at}").parse().unwrap()].into(),
+        };
+        self.origins.push(origin);
+        let (is_cut, serves, map, answer) = Default::default();
+        self.machines[at] =
+            Some(Group { info, origin, peer, is_up: true, is_cut, serves, map, answer });
+    }
+
+    fn reached(&self, from: usize, to: usize) -> Option<&Group> {
+        let online = |at: usize| self.machines[at].as_ref().filter(|it| it.is_up && !it.is_cut);
+        online(from).and(online(to))
+    }
+
+    /// Lets the first group that has anything to learn or to decide do so.
+    fn advance(&mut self) -> Checked<bool> {
+        let before = fingerprint(self);
+        for at in 0..4 {
+            if self.machines[at].as_ref().is_some_and(|group| group.is_up) {
+                self.poll(at);
+                self.decide(at)?;
+                if before != fingerprint(self) {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Polls the known owner of the other shard, and otherwise the machine in the flags.
+    fn poll(&mut self, at: usize) {
+        let (own, other, mut group) = (at % 2, 1 - at % 2, self.group(at).clone());
+        group.answer = None;
+        group.map[other].iter_mut().for_each(|known| known.0.has_leader = false);
+        for to in group.map[other].map(|it| it.1).into_iter().chain([group.peer]) {
+            if self.reached(at, to).is_none() {
+                continue;
+            }
+            let peer = self.group(to);
+            group.claim().inspect(|it| _ = peer.learn((*it, at, true), ReportSource::Caller));
+            if let Some(((known, machine, is_named), claim)) =
+                group.map[other].as_mut().zip(peer.claim())
+            {
+                *is_named &= *machine != to || !known.is_displaced_by(&claim.record);
+            }
+            let is_owner =
+                peer.claim().is_some_and(|it| group.learn((it, to, true), ReportSource::Polled));
+            let rival = peer.map[own].filter(|it| it.0.record.owner != group.info.cluster);
+            group.answer = Some(Answer {
+                party: peer.info.clone(),
+                listed: [format!("n{}", peer.peer).parse().unwrap()].into(),
+                owner: rival.map(|it| it.0.record),
+                reaches_owner: rival.is_some_and(|it| it.0.has_leader),
+                is_owner_reinstalled: rival.is_some_and(|it| it.1 == at),
+            });
+            if is_owner {
+                rival.inspect(|it| _ = group.learn(*it, ReportSource::Map));
+                break;
+            }
+        }
+        group.claim().inspect(|it| _ = group.learn((*it, at, true), ReportSource::Polled));
+        self.machines[at] = Some(group);
+    }
+
+    fn decide(&mut self, at: usize) -> Checked {
+        let (group, first) = (self.machines[at].as_mut().unwrap(), ClusterId(at as u128 % 2));
+        let (cluster, shard) = (group.info.cluster.unwrap(), Some(group.info.shard));
+        let (purpose, requested_ms) = (Purpose::Replacement, 1_000 * cluster.0 as u64);
+        let timeline = Timeline { cluster, shard, purpose, replaces: vec![first], requested_ms };
+        let facts = Facts {
+            own: group.info.clone(),
+            owner: group.map[at % 2].map(|it| it.0.record),
+            answers: [(1 - at as u16 % 2, group.answer.clone())].into(),
+            replacement: (group.origin == Origin::RestoredWithFence).then_some(timeline),
+            is_rival_live: group.answer.as_ref().is_some_and(|it| it.reaches_owner),
+            replace_shard: false,
+            replaced_group: (group.origin == Origin::NamedReplacement).then_some(first),
+            archive_restore: false,
+        };
+        let decision = decide(&facts);
+        let served = std::mem::replace(&mut group.serves, decision == Ok(None));
+        if served && !group.serves && cluster == first {
+            let winner = facts.owner.and_then(|it| it.owner).map(|id| self.origins[id.0 as usize]);
+            let is_requested =
+                matches!(winner, Some(Origin::RestoredWithFence | Origin::NamedReplacement));
+            require!(is_requested, "stopping", "{winner:?} stops the live group on machine {at}");
+        }
+        if let Ok(Some(mut claim)) = decision {
+            let taken = group.answer.as_ref().and_then(|it| it.owner?.owner);
+            let named = facts.replaced_group.or(facts.replacement.map(|_| first));
+            require!(
+                taken.is_none() || taken == named,
+                "request",
+                "machine {at} replaces {taken:?}"
+            );
+            self.claims += 1;
+            claim.claimed_ms = self.claims;
+            group.info.record = Some(claim);
+        }
+        Ok(())
+    }
+
+    fn check(&self) -> Checked {
+        for at in 0..4 {
+            let Some(group) = self.reached(at, at).filter(|group| group.serves) else { continue };
+            let Some((known, machine, is_named)) = group.map[1 - at % 2] else { continue };
+            let Some(peer) = self.reached(at, machine).filter(|peer| peer.serves) else { continue };
+            let is_owner = peer.info.cluster == known.record.owner;
+            require!(is_owner || !is_named, "redirects", "machine {at} names a stranger");
+            // The other shard must not know a replacement of a group that it lets serve.
+            let is_replaced = peer.map[at % 2]
+                .zip(group.claim())
+                .is_some_and(|(theirs, own)| theirs.0.record.epoch > own.record.epoch);
+            require!(!is_owner || !is_replaced, "one cluster", "machine {at} serves a lost shard");
+        }
+        Ok(())
+    }
+}
+
+pub(crate) struct Shards;
+
+impl Model for Shards {
+    type State = World;
+    type Step = Step;
+
+    fn steps(&self, world: &World, budget: u8, steps: &mut Vec<(Step, u8)>) {
+        steps.extend((!world.is_settled).then_some((Step::Run, 0)));
+        for (at, group) in world.machines.iter().enumerate().filter(|_| budget > 0) {
+            if group.is_some() {
+                steps.extend([(Step::CrashOrBoot(at), 1), (Step::CutOrHeal(at), 1)]);
+            }
+            if world.is_settled && group.as_ref().is_none_or(|group| !group.is_up) {
+                use Origin::{Empty, NamedReplacement, RestoredWithFence, Trial};
+                for origin in [Empty, Trial, RestoredWithFence, NamedReplacement] {
+                    steps.extend(
+                        [1, 3].map(|it| (Step::Install { at, origin, peer: it - at % 2 }, 1)),
+                    );
+                }
+            }
+        }
+    }
+
+    fn apply(&mut self, world: &mut World, step: Step) -> Checked {
+        world.is_settled = false;
+        match step {
+            Step::Run => world.is_settled = !world.advance()?,
+            Step::CrashOrBoot(at) => world.group(at).is_up ^= true,
+            Step::CutOrHeal(at) => world.group(at).is_cut ^= true,
+            Step::Install { at, origin, peer } => world.install(at, origin, peer),
+        }
+        if world.is_settled { world.check() } else { Ok(()) }
+    }
+
+    fn fingerprint(&self, world: &World) -> Option<u64> {
+        Some(fingerprint(world))
+    }
+}

@@ -1,0 +1,225 @@
+//! The status and the alarms of a node's timeline. Each alarm names a way out, and none asks the
+//! operator to delete data (rule 9).
+
+use std::collections::BTreeSet;
+
+use raftkv_storage::health::{Alarm, Health, NotReady, Readiness};
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::members::MemberRequest;
+use raftkv_storage::timeline::{Phase, Purpose, TimelineStatus};
+use raftkv_storage::types::{ClusterId, NodeId};
+
+use super::guard::{CONTACT_MS, Guard};
+use super::peer::{Peer, State};
+use super::record::{View, root_of};
+
+/// A problem with the next step. `/readyz` shows the texts to anyone, so they name no address.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
+pub enum Advice {
+    #[error(
+        "a promoted site or a restored cluster has replaced this cluster, which no longer serves, \
+         and may have writes that the new one lacks; run 'raftkv cluster rejoin-site' on a \
+         promoted site, or move this node's data directory aside and join the new cluster; if \
+         that cluster is lost, run 'raftkv recover --fence-old-cluster' here"
+    )]
+    Rejoin,
+    #[error(
+        "a restored or recovered cluster has replaced this one, which no longer serves; move this \
+         node's data directory aside, because it may have writes that the new cluster lacks, and \
+         start the node empty with the new cluster's flags; if that cluster is lost, run 'raftkv \
+         recover --fence-old-cluster' here"
+    )]
+    StartEmpty,
+    #[error(
+        "node {0} serves another timeline of this deployment, and this promoted site has no \
+         quorum; to keep that timeline, run 'raftkv cluster promote-site SITE --give-up' here"
+    )]
+    GiveUp(NodeId),
+    #[error(
+        "node {0} serves another timeline of this deployment, and this cluster has no quorum; to \
+         keep that timeline, move this node's data directory aside, and start it with --join"
+    )]
+    Leave(NodeId),
+    #[error(
+        "node {0} belongs to a replacement of this cluster, which stops this one if it gets a \
+         quorum; to keep this cluster, stop that node and move its data directory aside, or run \
+         'raftkv cluster promote-site SITE --give-up' on it"
+    )]
+    StopLeftover(NodeId),
+    #[error(
+        "node {0} belongs to an earlier replacement of the same cluster, which has lost to this \
+         one, and may have writes that this one lacks; stop it, or after a promotion run 'raftkv \
+         cluster rejoin-site' for its site"
+    )]
+    RejoinRival(NodeId),
+    #[error(
+        "node {0} belongs to an earlier replacement of the same cluster, and has not stopped; \
+         stop or upgrade its nodes"
+    )]
+    StopRival(NodeId),
+    #[error(
+        "node {0} of another cluster lists this node as a member, so the cluster from before the \
+         restore or recovery may be serving too; stop one of the two"
+    )]
+    StopOne(NodeId),
+    #[error(
+        "node {0} is in --grpc-peers, but belongs to another cluster: it has older data, or was \
+         restored or recovered separately; choose the cluster to keep, then stop the nodes of the \
+         other, move their data aside, and start them with empty data directories"
+    )]
+    ChooseCluster(NodeId),
+    #[error(
+        "this promoted site does not serve until a majority of its nodes has copied the data \
+         (missing: {0}), and it has found the old site down; otherwise it becomes a standby \
+         again, and you can repeat 'raftkv cluster promote-site'"
+    )]
+    AwaitSite(String),
+    #[error(
+        "this restored or recovered cluster does not serve until a majority of the nodes in \
+         --grpc-peers has joined it (missing: {0}); start them with the same backup restored, or \
+         with empty data directories; if they are gone for good, restart this node without the \
+         peer flags"
+    )]
+    StartPeers(String),
+    #[error(
+        "this node was restored or recovered, and does not serve alone because --join names other \
+         nodes; to serve its data, restart it without --join; to join those nodes, start it with \
+         an empty data directory"
+    )]
+    DropJoin,
+}
+
+/// The advice about the last contact with another cluster.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Notice {
+    peer: NodeId,
+    advice: Advice,
+    left_ms: u64,
+}
+
+impl Notice {
+    pub(super) fn update(guard: &mut Guard, peer: &Peer, lists_us: bool, view: &View<'_>) {
+        let (id, is_stopped) = (peer.id, peer.standing.state != State::Serving);
+        let advice = match (&guard.timeline, &peer.standing.timeline) {
+            _ if guard.state != State::Serving || guard.is_ours(peer) => None,
+            (Some(ours), Some(theirs)) if theirs.outranks(ours) => {
+                (!is_stopped).then_some(Advice::StopLeftover(id))
+            }
+            (Some(ours), Some(theirs)) if ours.outranks(theirs) && view.leader.is_none() => {
+                let advice =
+                    if view.roster.predecessor.is_some() { Advice::GiveUp } else { Advice::Leave };
+                (peer.standing.is_serving && !peer.standing.is_assumed).then(|| advice(id))
+            }
+            (Some(ours), Some(theirs)) if ours.is_rival_of(theirs) && peer.cluster.is_some() => {
+                // Version 0.1.1 does not stop for a rival.
+                let advice = if is_stopped { Advice::RejoinRival } else { Advice::StopRival };
+                (!peer.standing.state.is_candidate()).then(|| advice(id))
+            }
+            _ if peer.standing.state.is_replaced() => None,
+            // A member that calls from the parent is about to leave it.
+            _ if view.roster.former(id).and(view.roster.members.get(&id)).is_some() => None,
+            (Some(ours), _) if lists_us && ours.purpose != Purpose::Original => {
+                (!guard.start.named.contains(&id)).then_some(Advice::StopOne(id))
+            }
+            _ => return,
+        };
+        match advice {
+            Some(advice) => guard.notice = Some(Self { peer: id, advice, left_ms: CONTACT_MS }),
+            None => drop(guard.notice.take_if(|notice| notice.peer == id)),
+        }
+    }
+
+    pub(super) fn expires(&mut self, elapsed_ms: u64) -> bool {
+        self.left_ms = self.left_ms.saturating_sub(elapsed_ms);
+        self.left_ms == 0
+    }
+}
+
+impl Guard {
+    /// Returns the most urgent problem of this node's timeline.
+    pub fn advice(&self, view: &View<'_>) -> Option<Advice> {
+        let missing = |ids: &BTreeSet<NodeId>| {
+            let names = Vec::from_iter(ids.difference(&view.committed.voters).map(NodeId::as_str));
+            if names.is_empty() { "none".to_owned() } else { names.join(", ") }
+        };
+        let has_site = view.roster.site(view.id).or(self.start.site).is_some();
+        Some(match &self.promotion {
+            _ if self.state.is_replaced() || self.has_witness(view) => {
+                if has_site {
+                    Advice::Rejoin
+                } else {
+                    Advice::StartEmpty
+                }
+            }
+            _ if !self.state.is_candidate() => self.notice.as_ref()?.advice.clone(),
+            Some(promotion) => Advice::AwaitSite(missing(&promotion.site)),
+            None if self.stored.can_return => Advice::AwaitSite(view.id.to_string()),
+            None if self.start.named.is_empty() => Advice::DropJoin,
+            None => Advice::StartPeers(missing(&self.start.named)),
+        })
+    }
+
+    /// Adds the alarms to this node's health.
+    pub(crate) fn check(&self, view: &View<'_>, health: &mut Health) {
+        health.suspended = self.is_suspended(view);
+        let foreign = self.gathering.foreign.iter().copied().map(Advice::ChooseCluster);
+        for advice in self.advice(view).into_iter().chain(foreign) {
+            let message = advice.to_string();
+            health.alarms.push(match advice {
+                Advice::Rejoin | Advice::StartEmpty => {
+                    // Replace the other alarms, whose advice would bring this cluster back.
+                    health.alarms = vec![Alarm::new("superseded", None, message.clone())];
+                    let reason = NotReady::new("superseded", message);
+                    return health.readiness = Some(Readiness::new(Some(reason), false, 0));
+                }
+                Advice::AwaitSite(_) | Advice::StartPeers(_) | Advice::DropJoin => {
+                    Alarm::new("awaiting_peers", None, message)
+                }
+                Advice::GiveUp(id)
+                | Advice::Leave(id)
+                | Advice::StopLeftover(id)
+                | Advice::RejoinRival(id)
+                | Advice::StopRival(id)
+                | Advice::StopOne(id)
+                | Advice::ChooseCluster(id) => Alarm::new("split_cluster", Some(id), message),
+            });
+        }
+    }
+
+    /// Refuses a node that a candidate does not name: it would not wait, and could serve as leader.
+    pub(crate) fn refusal(&self, request: &MemberRequest) -> Option<Reply> {
+        let (MemberRequest::Join { id, .. }, named) = (request, &self.start.named) else {
+            return None;
+        };
+        if self.state.is_replaced() {
+            return Some(Reply::error("TRYAGAIN another cluster has replaced this one; join that"));
+        }
+        (self.stored.is_unconfirmed && !named.is_empty() && !named.contains(id)).then(|| {
+            Reply::error(format!(
+                "TRYAGAIN this restored cluster waits for the nodes in its --grpc-peers, which \
+                 does not name {id}; if they are gone, restart its node without the peer flags"
+            ))
+        })
+    }
+
+    pub(crate) fn status(&self, view: &View<'_>) -> Option<TimelineStatus> {
+        let (timeline, lineage) = (self.timeline.as_ref()?, view.roster.lineage);
+        let mut status = TimelineStatus::default();
+        let root = root_of(timeline.cluster, view.roster);
+        status.deployment = view.claim.map_or(root, |claim| claim.deployment).to_string();
+        status.replaces = timeline.replaces.iter().map(ClusterId::to_string).collect();
+        status.parent =
+            lineage.map(|it| it.parent.to_string()).or(status.replaces.first().cloned());
+        let promoted_at = view.roster.predecessor.as_ref().map(|it| it.last.index);
+        status.parent_index = lineage.map(|it| it.parent_index).or(promoted_at);
+        status.requested_ms = Some(timeline.requested_ms).filter(|ms| *ms > 0);
+        (status.purpose, status.holds_request) = (timeline.purpose, self.holds_request());
+        status.state = match self.state {
+            State::Empty => Phase::Empty,
+            State::Candidate { .. } => Phase::Candidate,
+            State::Serving => Phase::Serving,
+            State::Replaced { .. } => Phase::Replaced,
+        };
+        Some(status)
+    }
+}

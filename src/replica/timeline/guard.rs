@@ -1,0 +1,456 @@
+//! The state machine of a running node. [`Guard::step`] takes the first row that matches:
+//!
+//! | | State | Condition | Next state |
+//! |--:|---|---|---|
+//! | 1 | A promotion's candidate | The request has ended, or a relative serves | In the parent |
+//! | 2 | Not a candidate | A serving timeline outranks this one, or has its seats | Replaced |
+//! | 3 | Replaced | It has a log, and its cluster does not serve without it | Replaced |
+//! | 4 | Any | The timeline is new, and lacks its majority | Candidate |
+//! | 5 | Any | The log is empty | Empty |
+//! | 6 | Any | The voters that are not replaced are no quorum | Replaced |
+//! | 7 | Any | | Serving |
+//!
+//! In row 1, a node that has not kept its old data becomes replaced. In row 3, a node also stays
+//! replaced for as long as it hears the replacement.
+//!
+//! A node with a site also moves its data aside and joins a caller that lists it, in the cases of
+//! `Guard::accepts_invitation`.
+
+use std::collections::BTreeSet;
+
+use raftkv_storage::keyspace::slots::Shard;
+use raftkv_storage::members::{Addresses, Site};
+use raftkv_storage::timeline::Purpose;
+use raftkv_storage::types::{ClusterId, NodeId};
+use raftkv_types::small_map::SmallMap;
+
+use super::advice::Notice;
+use super::candidate::{Gathering, Promotion};
+use super::peer::{Origin, Peer, Standing, State, seats};
+use super::record::{Timeline, View};
+
+/// How long the request for a promotion lasts while no majority of the site takes part.
+const REQUEST_MS: u64 = 25_000;
+/// How long a contact with another node counts as recent.
+pub(super) const CONTACT_MS: u64 = 5_000;
+/// After so long without an event, the process was suspended, and its peers' answers are outdated.
+const SUSPENSION_MS: u64 = 3_000;
+
+/// The facts that are fixed when a node starts.
+#[derive(Clone, Debug, Default, Hash)]
+pub struct Start {
+    /// The data directory's cluster. It is known before the node has a log.
+    pub cluster: Option<ClusterId>,
+    /// The other nodes in `--grpc-peers`.
+    pub named: BTreeSet<NodeId>,
+    pub has_join_flag: bool,
+    pub site: Option<Site>,
+    pub shard: Option<Shard>,
+    /// Whether this start is the one that `promote-site` has caused.
+    pub holds_request: bool,
+    /// The last promotion that this node has left before it served.
+    pub given_up: Option<ClusterId>,
+}
+
+/// The part of the state that must survive a restart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Stored {
+    /// Whether a restored cluster has yet to include a majority of the named nodes.
+    pub is_unconfirmed: bool,
+    /// Absent if the node did not start from that snapshot, or has served without its peers.
+    pub origin: Option<Origin>,
+    /// Whether the node has put its old data aside for a promotion that has not served yet.
+    pub can_return: bool,
+    pub is_replaced: bool,
+}
+
+impl Stored {
+    /// A node cannot return if its log is on a volume of its own. Its peers probably have such
+    /// volumes too, and need time to copy their data aside.
+    fn request_ms(self) -> u64 {
+        if self.can_return { REQUEST_MS } else { 24 * REQUEST_MS }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub enum Event {
+    Tick,
+    /// A poll has arrived, or an answer from a node that is no member. `lists_us` says whether that
+    /// node's cluster has this one as a member.
+    Contact {
+        peer: Peer,
+        lists_us: bool,
+    },
+    /// A poll of a member or of an [awaited](Guard::awaited) node has ended, with its answer.
+    Polled(NodeId, Option<Peer>),
+}
+
+/// A change of cluster. The node restarts for it, and deletes no data that has been served.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Move {
+    /// Take the first snapshot of another restore of the same data.
+    Adopt(Origin),
+    /// Put the data aside, and copy that of `cluster`, which has the member `via`.
+    Join { cluster: ClusterId, via: NodeId, can_return: bool },
+    /// Put the promotion's data aside, and take back that of its parent.
+    Return,
+}
+
+#[derive(Debug, Default)]
+pub struct Effects {
+    pub moves: Option<Move>,
+    /// Whether a leader must log the confirmation of the promotion.
+    pub confirms: bool,
+    /// The nodes that a leader must add as members.
+    pub admits: Vec<(NodeId, Addresses)>,
+}
+
+/// The last poll of each node; `None` if the node did not answer it.
+pub(super) type Answers = SmallMap<NodeId, Option<Peer>>;
+
+/// The state machine of one node. The default awaits no poll, for a replica that is sent none.
+#[derive(Clone, Debug, Default, Hash)]
+pub struct Guard {
+    pub(super) start: Start,
+    pub(super) stored: Stored,
+    pub(super) state: State,
+    /// The time until the current state expires: the request for a promotion, the period as a
+    /// witness, or the wait for a contact with this node's cluster.
+    timer_ms: u64,
+    pub(super) timeline: Option<Timeline>,
+    pub(super) answers: Answers,
+    /// The members whose site may have been promoted while this voter was down.
+    unpolled_standby: BTreeSet<NodeId>,
+    is_serving: bool,
+    pub(super) gathering: Gathering,
+    pub(super) promotion: Option<Promotion>,
+    pub(super) notice: Option<Notice>,
+}
+
+impl Guard {
+    pub fn new(start: Start, stored: Stored, view: &View<'_>) -> Self {
+        let (state, timer_ms) = match start.holds_request {
+            _ if stored.is_replaced => (State::Replaced { is_witness: false }, 0),
+            true => (State::Candidate { holds_request: true }, stored.request_ms()),
+            // A restarted candidate leaves at once. Otherwise its vote could commit a confirmation
+            // that was logged before the crash, and so resume an abandoned promotion.
+            false if view.tentative().is_some() => (State::Empty, 0),
+            false => (State::Empty, CONTACT_MS),
+        };
+        let unpolled_standby = view.configuration.members();
+        let mut guard =
+            Self { start, stored, state, timer_ms, unpolled_standby, ..Self::default() };
+        guard.step(view, 0, Event::Tick);
+        guard
+    }
+
+    /// Handles an event that comes `elapsed_ms` after the last one.
+    pub fn step(&mut self, view: &View<'_>, elapsed_ms: u64, event: Event) -> Effects {
+        self.pass_time(elapsed_ms);
+        let cluster = view.configuration.cluster.or(self.start.cluster);
+        self.timeline = cluster.map(|id| Timeline::of(id, self.start.shard, view));
+        self.promotion = Promotion::of(view);
+        let (peer, lists_us) = match event {
+            Event::Tick => (None, false),
+            Event::Contact { peer, lists_us } => (Some(peer), lists_us),
+            Event::Polled(id, answer) => {
+                self.unpolled_standby.remove(&id);
+                self.answers.insert(id, answer.clone());
+                (answer, false)
+            }
+        };
+        self.unpolled_standby.retain(|id| may_have_taken_over(*id, view));
+        let Self { gathering, start, stored, answers, .. } = self;
+        let mut effects = gathering.step(start, stored, answers, view, elapsed_ms);
+        self.state = self.next_state(peer.as_ref(), view, &mut effects);
+        self.is_serving = self.can_serve(view);
+        self.stored.is_replaced = self.state.is_replaced();
+        self.stored.can_return &= !self.is_serving;
+        effects.confirms = effects.moves.is_none() && self.may_confirm(view);
+        if let Some(peer) = &peer {
+            Notice::update(self, peer, lists_us, view);
+            if let Some(cluster) = peer.cluster.filter(|_| lists_us && !self.is_ours(peer))
+                && self.accepts_invitation(peer, view)
+            {
+                let can_return = peer.standing.state.is_candidate();
+                effects.moves = Some(Move::Join { cluster, via: peer.id, can_return });
+            }
+        }
+        effects
+    }
+
+    fn pass_time(&mut self, elapsed_ms: u64) {
+        if elapsed_ms > SUSPENSION_MS {
+            self.answers.clear();
+        }
+        // A node that waits for a contact could not receive one while it was suspended.
+        let waits = matches!(self.state, State::Empty | State::Candidate { holds_request: false });
+        let counted_ms = if waits { elapsed_ms.min(SUSPENSION_MS) } else { elapsed_ms };
+        self.timer_ms = self.timer_ms.saturating_sub(counted_ms);
+        self.notice.take_if(|notice| notice.expires(elapsed_ms));
+    }
+
+    /// The table.
+    fn next_state(&mut self, peer: Option<&Peer>, view: &View<'_>, effects: &mut Effects) -> State {
+        let (state, replaced) = (self.state, State::Replaced { is_witness: false });
+        let is_promotion =
+            self.promotion.is_some() || view.last.index == 0 && self.stored.can_return;
+        // Row 1.
+        if state.is_candidate() && is_promotion && self.must_give_up(peer) {
+            (self.timer_ms, effects.moves) = (0, self.stored.can_return.then_some(Move::Return));
+            let returning = State::Candidate { holds_request: false };
+            return if self.stored.can_return { returning } else { replaced };
+        }
+        // Row 2.
+        if !state.is_candidate() && peer.is_some_and(|peer| self.yields_to(peer, view)) {
+            self.timer_ms = CONTACT_MS;
+            return State::Replaced { is_witness: true };
+        }
+        // Row 3.
+        if let State::Replaced { is_witness } = state {
+            let is_witness = is_witness && self.timer_ms > 0;
+            if is_witness || view.last.index > 0 && !self.is_left_behind(view) {
+                return State::Replaced { is_witness };
+            }
+        }
+        self.renew_timer(peer, view);
+        // Rows 4 to 7.
+        if is_promotion || self.start.awaits_peers(&self.stored) {
+            State::Candidate { holds_request: self.holds_request() }
+        } else if view.last.index == 0 {
+            State::Empty
+        } else if !view.is_quorum(|id| !self.member(id, |it| it.standing.state.is_replaced())) {
+            replaced
+        } else {
+            State::Serving
+        }
+    }
+
+    pub(super) fn holds_request(&self) -> bool {
+        self.state == State::Candidate { holds_request: true }
+    }
+
+    /// A candidate has not logged the confirmation, and so holds no client's write. It may
+    /// therefore leave at any time: for a cluster that was confirmed without it, that is a lost
+    /// disk.
+    fn must_give_up(&self, peer: Option<&Peer>) -> bool {
+        let peer = peer.filter(|peer| !peer.standing.is_assumed);
+        let has_rival = peer.and_then(Peer::serving).is_some_and(|theirs| self.is_related(theirs));
+        self.timer_ms == 0 || self.holds_request() && has_rival
+    }
+
+    /// Returns whether a replaced node's cluster serves. The node may have missed a change of
+    /// voters.
+    fn is_left_behind(&self, view: &View<'_>) -> bool {
+        let serves = |id| self.member(id, |it| it.standing.is_serving);
+        view.is_quorum(serves)
+            || view.leader.is_some_and(|id| serves(id) && !view.configuration.is_voter(id))
+    }
+
+    fn renew_timer(&mut self, peer: Option<&Peer>, view: &View<'_>) {
+        let is_active = |Peer { standing, .. }: &Peer| {
+            let holds_request = standing.state == State::Candidate { holds_request: true };
+            standing.is_serving || holds_request && !standing.is_assumed
+        };
+        if self.holds_request() {
+            let takes_part = |id| id == view.id || self.member(id, |_| true);
+            if view.leader.is_some()
+                && self.promotion.as_ref().is_some_and(|it| it.is_majority(takes_part))
+            {
+                self.timer_ms = self.stored.request_ms();
+            }
+        } else if matches!(self.state, State::Serving | State::Replaced { .. })
+            || view.leader.is_some_and(|leader| leader != view.id)
+            || peer.is_some_and(|peer| self.is_ours(peer) && is_active(peer))
+        {
+            self.timer_ms = CONTACT_MS;
+        }
+    }
+
+    fn may_confirm(&self, view: &View<'_>) -> bool {
+        let Some(promotion) = self.promotion.as_ref().filter(|_| self.state.is_candidate()) else {
+            return false;
+        };
+        let is_clear = |answer: &Option<Peer>| {
+            !answer.as_ref().and_then(Peer::serving).is_some_and(|it| self.is_related(it))
+        };
+        (self.holds_request() || self.has_member_in(State::Candidate { holds_request: true }, view))
+            && promotion.is_majority(|id| view.committed.voters.contains(&id))
+            && promotion.others.iter().all(|id| self.answers.get(id).is_some_and(is_clear))
+    }
+
+    fn yields_to(&self, peer: &Peer, view: &View<'_>) -> bool {
+        let (Some(ours), Some(theirs)) = (&self.timeline, peer.serving()) else { return false };
+        // A poll of version 0.1.1 does not prove a quorum. If the caller is a standby or was
+        // removed, wait for its answer to our own poll.
+        let is_doubtful = peer.standing.is_assumed
+            && !self.state.is_replaced()
+            && (view.roster.is_removed(peer.id)
+                || view.roster.is_standby(peer.id, view.configuration));
+        theirs.outranks(ours) && !is_doubtful || self.is_founded_by_mistake(peer, view)
+    }
+
+    /// Returns whether this cluster began without an operator's request, on machines that all
+    /// belong to the deployment of `peer` (rule 5).
+    fn is_founded_by_mistake(&self, peer: &Peer, view: &View<'_>) -> bool {
+        let (Some(ours), Some(theirs)) = (&self.timeline, peer.serving()) else { return false };
+        let is_unrequested = match ours.purpose {
+            // It has taken over a shard, with the consent of the other shards.
+            _ if view.claim.is_some_and(|claim| claim.epoch > 0) => false,
+            Purpose::Original => !view.roster.is_reconfigured || !theirs.replaces.is_empty(),
+            purpose => purpose == Purpose::AutomaticRestore,
+        };
+        let has_seat = |id: &NodeId| {
+            view.roster.members.get(id).is_some_and(|member| {
+                let mut seats = peer.standing.seats_of(*id, member.site, self.start.shard);
+                seats.any(|seat| seat.grpc == member.addresses.grpc)
+            })
+        };
+        is_unrequested
+            && theirs.cluster != ours.cluster
+            && view.configuration.voters.iter().all(has_seat)
+    }
+
+    /// Returns whether to join the other cluster of `peer`, which lists this node. A node without a
+    /// site waits for the operator instead.
+    fn accepts_invitation(&self, peer: &Peer, view: &View<'_>) -> bool {
+        let site = view.roster.site(view.id).or(self.start.site);
+        let Some(ours) = self.timeline.as_ref().filter(|_| site.is_some()) else { return false };
+        let is_polled = |id: &NodeId| *id == view.id || self.answers.contains_key(id);
+        match (self.state, peer.standing.invitation) {
+            (State::Empty | State::Serving, Some((parent, last))) => {
+                // In version 0.1.1, every node of a promotion invites the others without end.
+                peer.standing.state == State::Candidate { holds_request: true }
+                    && !(peer.standing.is_assumed && peer.cluster == self.start.given_up)
+                    && parent == ours.cluster
+                    && (view.last <= last || view.is_diverged)
+                    && view.configuration.voters.iter().all(is_polled)
+                    && !self.reaches_voters(view)
+            }
+            // The replacement may be gone, and another timeline of the deployment may serve.
+            (State::Replaced { is_witness }, None) => {
+                let is_related = peer.serving().is_some_and(|theirs| self.is_related(theirs));
+                let is_proven = !peer.standing.is_assumed || self.promotion.is_some();
+                self.yields_to(peer, view) || !is_witness && is_related && is_proven
+            }
+            // The cluster that this node has joined cannot send it a log.
+            (State::Empty, None) => {
+                self.timer_ms == 0
+                    && peer.serving().is_some_and(|it| it.shard == ours.shard)
+                    && !peer.standing.is_assumed
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns whether this cluster serves now. A replacement fences others, so it also needs a
+    /// quorum that answers polls, and the claim to its shard (rule 4).
+    fn can_serve(&self, view: &View<'_>) -> bool {
+        let Some(ours) = self.timeline.as_ref().filter(|_| self.state == State::Serving) else {
+            return false;
+        };
+        let is_proven = || {
+            view.is_quorum(|id| id == view.id || self.member(id, |it| it.can_vote))
+                && view.claim.is_none_or(|claim| claim.owner == Some(ours.cluster))
+        };
+        // A single voter is about to lead.
+        let has_leader = view.leader.is_some() || view.is_quorum(|id| id == view.id);
+        has_leader && !self.has_witness(view) && (ours.replaces.is_empty() || is_proven())
+    }
+
+    /// Returns whether a member hears a serving replacement. Its word pauses this node only for as
+    /// long as that lasts.
+    pub(super) fn has_witness(&self, view: &View<'_>) -> bool {
+        self.has_member_in(State::Replaced { is_witness: true }, view)
+    }
+
+    fn has_member_in(&self, state: State, view: &View<'_>) -> bool {
+        let mut peers = self.answers.values().flatten().filter(|it| it.standing.state == state);
+        peers.any(|it| self.is_ours(it) && view.configuration.members().contains(&it.id))
+    }
+
+    /// Returns whether a node has answered from this cluster, with an answer for which `holds`.
+    fn member(&self, id: NodeId, holds: impl Fn(&Peer) -> bool) -> bool {
+        matches!(self.answers.get(&id), Some(Some(peer)) if self.is_ours(peer) && holds(peer))
+    }
+
+    pub(super) fn is_ours(&self, peer: &Peer) -> bool {
+        self.timeline.as_ref().is_some_and(|ours| peer.cluster == Some(ours.cluster))
+    }
+
+    /// Returns whether another timeline belongs to this node's deployment and shard.
+    pub fn is_related(&self, theirs: &Timeline) -> bool {
+        self.timeline.as_ref().is_some_and(|ours| ours.is_related_to(theirs))
+    }
+
+    /// Returns whether this node hears a leader, or enough voters to elect one.
+    pub fn reaches_voters(&self, view: &View<'_>) -> bool {
+        let can_vote = |id| id == view.id && view.can_vote || self.member(id, |it| it.can_vote);
+        view.leader.is_some() || view.last.index > 0 && view.is_quorum(can_vote)
+    }
+
+    pub fn state(&self) -> State {
+        self.state
+    }
+
+    pub fn stored(&self) -> Stored {
+        self.stored
+    }
+
+    pub fn is_serving(&self) -> bool {
+        self.is_serving
+    }
+
+    /// Returns the nodes to poll in addition to the members.
+    pub fn awaited(&self) -> &BTreeSet<NodeId> {
+        self.promotion.as_ref().map_or(&self.gathering.awaited, |promotion| &promotion.others)
+    }
+
+    pub(crate) fn is_polling_standby(&self) -> bool {
+        !self.unpolled_standby.is_empty()
+    }
+
+    /// Returns whether clients must be refused.
+    pub fn is_suspended(&self, view: &View<'_>) -> bool {
+        !matches!(self.state, State::Empty | State::Serving)
+            || self.gathering.is_paused
+            || self.is_polling_standby()
+            || self.has_witness(view)
+    }
+
+    /// Returns this node's part of an answer.
+    pub fn standing(&self, view: &View<'_>) -> Standing {
+        let parent = self.timeline.as_ref().and_then(|it| it.replaces.first().copied());
+        Standing {
+            state: self.state,
+            is_serving: self.is_serving,
+            timeline: self.timeline.clone(),
+            invitation: parent.zip(view.tentative().map(|it| it.last)),
+            awaited: self.gathering.awaited.clone(),
+            origin: self.stored.origin,
+            chosen: self.gathering.chosen,
+            ..Standing::default()
+        }
+    }
+
+    /// Returns this node's part of a poll. Founders have no seats to defend: they list each other
+    /// in their flags.
+    pub fn standing_with_seats(&self, view: &View<'_>) -> Standing {
+        let has_seats = self.state == State::Serving
+            && view.roster.is_reconfigured
+            && self.timeline.as_ref().is_some_and(|it| it.purpose != Purpose::Copy);
+        Standing { seats: if has_seats { seats(view) } else { Vec::new() }, ..self.standing(view) }
+    }
+}
+
+/// Returns whether a member's site could have been promoted without this voter.
+fn may_have_taken_over(
+    id: NodeId,
+    &View { id: own, configuration, roster, .. }: &View<'_>,
+) -> bool {
+    configuration.is_voter(own)
+        && roster.site(id) != roster.site(own)
+        && (roster.is_standby(id, configuration) || !configuration.outgoing.is_empty())
+        && configuration.members().contains(&id)
+        && roster.members.get(&id).is_some_and(|record| !record.addresses.grpc.is_empty())
+}

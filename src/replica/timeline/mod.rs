@@ -1,0 +1,37 @@
+//! Timelines: decides which cluster is the real one. `docs/internals/timelines.md` has the nine
+//! rules, whose numbers appear in the comments here.
+//!
+//! A *timeline* is the history of one cluster. Founding starts the first one of a deployment, and
+//! each restore, recovery or promotion starts another. All code in this folder is pure. The node,
+//! the command line and the archive collect facts, call it, and carry out its decisions.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `record` | The [`Timeline`] record: how it begins, and which of two timelines wins |
+//! | `peer` | The part of the polls that concerns timelines |
+//! | `guard` | The state machine of a running node, with its table |
+//! | `candidate` | The conditions under which a new timeline begins to serve |
+//! | `advice` | The alarms, each with the command that ends it |
+//! | [`startup`] | Whether a starting node serves, founds a cluster, joins one or waits |
+//! | [`shards`] | Which timeline owns a shard, as the other shards see it |
+//! | [`choice`] | The log from which a command starts a timeline |
+
+mod advice;
+mod candidate;
+pub mod choice;
+mod guard;
+mod peer;
+mod record;
+pub mod shards;
+pub mod startup;
+
+pub use advice::Advice;
+pub(crate) use candidate::correct_join;
+pub use guard::{Effects, Event, Guard, Move, Start, Stored};
+pub use peer::{Origin, Peer, Seat, Standing, State};
+pub use raftkv_storage::timeline::Purpose;
+pub(crate) use record::EPOCH_MS;
+pub use record::{Timeline, View, begin, keep_site, set_request_time};
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,164 @@
+//! The facts about timelines that nodes exchange in their polls and answers, and their mapping to
+//! the fields that version 0.1.1 understands.
+
+use std::collections::BTreeSet;
+
+use raftkv_storage::keyspace::slots::Shard;
+use raftkv_storage::members::{Addresses, Roster, Site};
+use raftkv_storage::timeline::Purpose;
+use raftkv_storage::types::{ClusterId, EntryId, Index, NodeId};
+
+use super::record::{Timeline, View, time_of};
+
+/// The state of a node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum State {
+    /// It has no log.
+    #[default]
+    Empty,
+    /// Its timeline is new, and lacks a majority of its nodes. It neither serves, fences nor
+    /// archives. The process that has received `promote-site` *holds the request*.
+    Candidate { holds_request: bool },
+    /// It serves whenever its cluster has a quorum.
+    Serving,
+    /// It keeps its data, and takes no part in Raft. A *witness* has heard from the serving
+    /// replacement within the last seconds.
+    Replaced { is_witness: bool },
+}
+
+impl State {
+    pub fn is_candidate(self) -> bool {
+        matches!(self, Self::Candidate { .. })
+    }
+
+    pub fn is_replaced(self) -> bool {
+        matches!(self, Self::Replaced { .. })
+    }
+}
+
+/// The first snapshot of a restored or recovered cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub struct Origin {
+    pub cluster: ClusterId,
+    /// The only voter in that snapshot.
+    pub voter: NodeId,
+    /// The snapshot's last entry.
+    pub last: EntryId,
+    /// A hash of the snapshot's payload. All restores of one backup have the same.
+    pub payload_hash: u128,
+}
+
+/// A node ID and address that belong to a deployment, so that no other may be founded there.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Seat {
+    pub id: NodeId,
+    pub grpc: String,
+    /// `None` matches any site.
+    pub site: Option<Site>,
+}
+
+/// Returns the seats of a cluster's present and past voters, and of its ancestors' members.
+pub(super) fn seats(view: &View<'_>) -> Vec<Seat> {
+    let Roster { members, fenced, lineage, .. } = view.roster;
+    let voters = members.iter().filter(|(id, it)| it.has_voted || view.committed.is_voter(**id));
+    let voters = voters.map(|(id, it)| (*id, &it.addresses.grpc, it.site));
+    // After a restore by version 0.1.1, the old machines were free for another deployment.
+    let is_replacement = lineage.is_some_and(|it| it.purpose == Purpose::Replacement);
+    let old = fenced.iter().filter(|(_, id, _)| {
+        view.roster.former(*id).is_some() || is_replacement && view.roster.incarnation(*id) == 0
+    });
+    let old = old.map(|(_, id, grpc)| (*id, grpc, view.roster.former(*id).and_then(|it| it.site)));
+    // Without this node's own seat, another deployment with the same host names matches no list.
+    let own = members.get(&view.id).map(|it| &it.addresses.grpc);
+    let all = voters.chain(old).filter(|(_, grpc, _)| !grpc.is_empty() && Some(*grpc) != own);
+    all.map(|(id, grpc, site)| Seat { id, grpc: grpc.clone(), site }).collect()
+}
+
+/// A node's description of its timeline and state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Standing {
+    pub state: State,
+    /// Whether its cluster has a quorum, and accepts clients, at this moment.
+    pub is_serving: bool,
+    /// Set for a poll of version 0.1.1, which does not say whether the caller has a quorum.
+    pub is_assumed: bool,
+    pub timeline: Option<Timeline>,
+    /// For a promotion's candidate: the parent, and the end of the log that it has taken over.
+    pub invitation: Option<(ClusterId, EntryId)>,
+    /// In a poll, those of the caller's deployment. A replaced node answers with one node of each
+    /// later replacement that has called it, so that rivals meet (rule 6).
+    pub seats: Vec<Seat>,
+    /// The nodes in its `--grpc-peers` that its restored cluster would admit.
+    pub awaited: BTreeSet<NodeId>,
+    pub origin: Option<Origin>,
+    /// The restored cluster that an empty node has chosen.
+    pub chosen: Option<ClusterId>,
+}
+
+impl Standing {
+    /// Returns the clusters to list as fenced. Version 0.1.1 stops if it finds its own there.
+    pub fn fenced(&self) -> &[ClusterId] {
+        match &self.timeline {
+            Some(own) if self.state.is_replaced() => std::slice::from_ref(&own.cluster),
+            Some(own) if self.is_serving => &own.replaces,
+            _ => &[],
+        }
+    }
+
+    /// Derives the state and the timeline of a node of version 0.1.1, whose log ends at `last`.
+    pub fn derive(&mut self, cluster: Option<ClusterId>, mut fenced: Vec<ClusterId>, last: Index) {
+        self.state = match cluster {
+            Some(own) if fenced.contains(&own) => State::Replaced { is_witness: false },
+            _ if self.invitation.is_some() => State::Candidate { holds_request: true },
+            None if fenced.is_empty() => return self.is_serving = false,
+            _ => State::Serving,
+        };
+        self.is_serving &= self.state == State::Serving;
+        fenced.retain(|id| Some(*id) != cluster);
+        self.timeline = Some(Timeline {
+            // Its polls of old members name no cluster.
+            cluster: cluster.unwrap_or(ClusterId(0)),
+            shard: None,
+            purpose: if fenced.is_empty() { Purpose::Original } else { Purpose::Replacement },
+            replaces: fenced,
+            requested_ms: time_of(last),
+        });
+    }
+
+    /// Returns the seats that a node with these flags could have.
+    pub fn seats_of(
+        &self,
+        id: NodeId,
+        site: Option<Site>,
+        shard: Option<Shard>,
+    ) -> impl Iterator<Item = &Seat> {
+        let overlaps = self.timeline.as_ref().is_some_and(|it| it.overlaps(shard));
+        self.seats.iter().filter(move |it| overlaps && it.id == id && it.site.or(site) == site)
+    }
+}
+
+/// Another node of any cluster, as its poll or its answer describes it.
+#[derive(Clone, Debug, Hash)]
+pub struct Peer {
+    pub id: NodeId,
+    pub cluster: Option<ClusterId>,
+    pub standing: Standing,
+    /// Only answers have the remaining fields.
+    pub members: BTreeSet<NodeId>,
+    pub addresses: Addresses,
+    pub can_vote: bool,
+    /// Whether it runs a release so old that it sends no standing.
+    pub lacks_standing: bool,
+}
+
+impl Peer {
+    pub fn new(id: NodeId, cluster: Option<ClusterId>, standing: Standing) -> Self {
+        let (members, addresses) = Default::default();
+        Self { id, cluster, standing, members, addresses, can_vote: false, lacks_standing: false }
+    }
+
+    /// Returns its timeline, if that serves now.
+    pub(super) fn serving(&self) -> Option<&Timeline> {
+        self.standing.timeline.as_ref().filter(|_| self.standing.is_serving)
+    }
+}

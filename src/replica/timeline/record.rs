@@ -1,0 +1,164 @@
+//! The timeline record. The roster stores it, and so the log, snapshots, backups and the archive
+//! all carry it. A roster of version 0.1.1 has no [`Lineage`], and its other fields stand in.
+
+use std::collections::BTreeSet;
+
+use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
+use raftkv_storage::members::{MEMBERS_MAX, Predecessor, Roster};
+use raftkv_storage::timeline::{Lineage, Purpose};
+use raftkv_storage::types::{
+    ClusterId, Configuration, EntryId, Index, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
+};
+
+/// 2025-01-01, in Unix milliseconds. A timeline's first index is the microseconds since then.
+pub(crate) const EPOCH_MS: u64 = 1_735_689_600_000;
+
+/// The state of a node's Raft and log, as far as timelines depend on it.
+#[derive(Clone, Copy, Debug)]
+pub struct View<'a> {
+    pub id: NodeId,
+    pub leader: Option<NodeId>,
+    pub last: EntryId,
+    pub snapshot: EntryId,
+    /// The latest configuration, and the latest committed one.
+    pub configuration: &'a Configuration,
+    pub committed: &'a Configuration,
+    pub roster: &'a Roster,
+    pub claim: Option<ShardRecord>,
+    pub can_vote: bool,
+    pub is_diverged: bool,
+}
+
+impl View<'_> {
+    /// Returns whether the voters for which `counts` holds are a quorum.
+    pub(super) fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
+        let Configuration { voters, outgoing, .. } = self.configuration;
+        [voters, outgoing].into_iter().all(|ids| {
+            ids.is_empty() || ids.iter().filter(|id| counts(**id)).count() * 2 > ids.len()
+        })
+    }
+
+    /// Returns the parent, if this is a promotion that no leader has confirmed yet.
+    pub(super) fn tentative(&self) -> Option<&Predecessor> {
+        self.roster.predecessor.as_ref().filter(|it| it.is_tentative)
+    }
+}
+
+/// The place of one cluster in the history of its deployment.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Timeline {
+    /// It is drawn for one request of an operator, and so identifies that request too.
+    pub cluster: ClusterId,
+    pub shard: Option<Shard>,
+    pub purpose: Purpose,
+    /// The ancestors that must not serve beside it, the newest first.
+    pub replaces: Vec<ClusterId>,
+    /// The time of the request, in Unix milliseconds. Zero for an original.
+    pub requested_ms: u64,
+}
+
+impl Timeline {
+    pub(super) fn of(cluster: ClusterId, shard: Option<Shard>, view: &View<'_>) -> Self {
+        let mut replaces = Vec::from_iter(view.roster.fenced.iter().map(|it| it.0));
+        replaces.dedup();
+        let purpose = match view.roster.lineage {
+            Some(lineage) => lineage.purpose,
+            None if !replaces.is_empty() => Purpose::Replacement,
+            None if view.last.term >= RESTORE_TERM_GAP => Purpose::Copy,
+            None => Purpose::Original,
+        };
+        let requested_ms = match view.roster.lineage {
+            _ if purpose == Purpose::Original => 0,
+            Some(Lineage { requested_ms: logged @ 1.., .. }) => logged,
+            _ => time_of(view.snapshot.index),
+        };
+        Self { cluster, shard, purpose, replaces, requested_ms }
+    }
+
+    /// Returns whether this timeline has a slot of `shard`, where `None` stands for all slots.
+    pub(super) fn overlaps(&self, shard: Option<Shard>) -> bool {
+        let slots = self.shard.map(Shard::slots).zip(shard.map(Shard::slots));
+        slots.is_none_or(|(own, other)| own.start() <= other.end() && other.start() <= own.end())
+    }
+
+    /// Returns whether both replace a common ancestor, and neither descends from the other.
+    pub(super) fn is_rival_of(&self, other: &Self) -> bool {
+        self.cluster != other.cluster
+            && [self.purpose, other.purpose] == [Purpose::Replacement; 2]
+            && self.overlaps(other.shard)
+            && self.replaces.iter().any(|id| other.replaces.contains(id))
+            && !self.replaces.contains(&other.cluster)
+            && !other.replaces.contains(&self.cluster)
+    }
+
+    /// Returns whether `other` must stop while this timeline serves (rules 4 and 6).
+    pub(super) fn outranks(&self, other: &Self) -> bool {
+        let is_later = (self.requested_ms, self.cluster) > (other.requested_ms, other.cluster);
+        self.replaces.contains(&other.cluster) || self.is_rival_of(other) && is_later
+    }
+
+    /// Returns whether these are two timelines of one deployment, of which only one may serve.
+    pub(super) fn is_related_to(&self, other: &Self) -> bool {
+        self.outranks(other) || other.outranks(self)
+    }
+}
+
+/// Returns the first cluster of the deployment to which a cluster with this roster belongs.
+pub(super) fn root_of(cluster: ClusterId, roster: &Roster) -> ClusterId {
+    let logged = roster.lineage.filter(|it| it.purpose != Purpose::Copy).map(|it| it.root);
+    logged.or(roster.fenced.last().map(|it| it.0)).unwrap_or(cluster)
+}
+
+/// Returns the time at which a timeline began, from an index near its start.
+pub(super) fn time_of(index: Index) -> u64 {
+    EPOCH_MS + index / 1_000
+}
+
+/// Returns the first roster of a timeline that leaves the log of `parent`, whose roster is `old`.
+///
+/// It holds no time, so that all restores of one backup have equal snapshots, and can merge.
+pub fn begin(old: &Roster, parent: &SnapshotMeta, purpose: Purpose) -> Roster {
+    let mut roster = Roster::without_founders();
+    let Some(cluster) = parent.configuration.cluster else { return roster };
+    roster.lineage = Some(Lineage::new(root_of(cluster, old), cluster, parent.last.index, purpose));
+    if purpose == Purpose::Replacement {
+        let address = |id| old.members.get(&id).map(|it| it.addresses.grpc.clone());
+        let members = parent.configuration.members().into_iter();
+        let members = members.map(|id| (cluster, id, address(id).unwrap_or_default()));
+        roster.fenced = members.chain(old.fenced.clone()).take(MEMBERS_MAX).collect();
+    } else if purpose == Purpose::AutomaticRestore {
+        // No operator has asked to stop the parent. The requests to stop its ancestors still hold.
+        roster.fenced.clone_from(&old.fenced);
+    }
+    roster
+}
+
+/// Completes the record in a timeline's first roster entry. `first` is the index of its snapshot.
+pub fn set_request_time(roster: &mut Roster, first: Index) {
+    if let Some(lineage) = roster.lineage.as_mut().filter(|it| it.requested_ms == 0) {
+        lineage.requested_ms = time_of(first);
+    }
+}
+
+/// Turns a roster from [`begin`] into that of a promotion of the site of `node`. Returns the other
+/// nodes of that site, which start as learners. `time_ms` is the log time at the parent's end.
+pub fn keep_site(
+    roster: &mut Roster,
+    old: &Roster,
+    parent: &SnapshotMeta,
+    node: NodeId,
+    time_ms: u64,
+) -> BTreeSet<NodeId> {
+    let (ids, mut former) = (parent.configuration.members(), old.members.clone());
+    former.retain(|id, _| ids.contains(id));
+    roster.members.clone_from(&former);
+    roster.members.retain(|_, record| record.site == old.site(node));
+    roster.members.iter_mut().for_each(|(id, record)| record.awaits_promotion = *id != node);
+    for (id, record) in old.predecessor.iter().flat_map(|it| &it.members) {
+        if former.len() < MEMBERS_MAX && !old.is_removed(*id) {
+            former.entry(*id).or_insert_with(|| record.clone());
+        }
+    }
+    roster.predecessor = Some(Predecessor::new(parent.last, time_ms, former));
+    roster.members.keys().copied().filter(|id| *id != node).collect()
+}

@@ -1,0 +1,232 @@
+//! The guard's rules that the search leaves out: peer flags, older releases and suspended
+//! processes.
+
+use raftkv_storage::members::{Addresses, MemberRequest, Roster};
+use raftkv_storage::types::{
+    ClusterId, Configuration, EntryId, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
+};
+
+use super::ids;
+use crate::timeline::candidate::SETTLE_MS;
+use crate::timeline::{
+    Event, Guard, Move, Origin, Peer, Purpose, Standing, Start, Stored, Timeline, View, begin,
+    keep_site,
+};
+
+const OURS: ClusterId = ClusterId(1);
+const THEIRS: ClusterId = ClusterId(2);
+const LAST: EntryId = EntryId { term: RESTORE_TERM_GAP + 1, index: 1 << 40 };
+const UNCONFIRMED: Stored =
+    Stored { is_unconfirmed: true, origin: None, can_return: false, is_replaced: false };
+
+fn id(name: &str) -> NodeId {
+    name.parse().unwrap()
+}
+
+/// The log of node A, which leads a restored cluster.
+struct Log(Configuration, Roster);
+
+impl Log {
+    fn new(voters: &str) -> Self {
+        let members =
+            Configuration { cluster: Some(OURS), ..Configuration::bootstrap(ids(voters)) };
+        Self(members, Roster::without_founders())
+    }
+
+    fn with_standby() -> Self {
+        let mut log = Self::new("A");
+        log.0.learners = ids("C");
+        for (node, site) in [("A", "east"), ("C", "west")] {
+            let record = log.1.members.entry(id(node)).or_default();
+            (record.site, record.addresses.grpc) = (Some(id(site)), format!("{node}:9001"));
+        }
+        log
+    }
+
+    fn view(&self) -> View<'_> {
+        View {
+            id: id("A"),
+            leader: Some(id("A")),
+            last: LAST,
+            snapshot: LAST,
+            configuration: &self.0,
+            committed: &self.0,
+            roster: &self.1,
+            claim: None,
+            can_vote: true,
+            is_diverged: false,
+        }
+    }
+
+    fn start(&self, named: &str, stored: Stored) -> Guard {
+        Guard::new(Start { named: ids(named), ..Start::default() }, stored, &self.view())
+    }
+
+    fn is_suspended_after(&self, guard: &mut Guard, peer: &str, answer: Option<Peer>) -> bool {
+        guard.step(&self.view(), 0, Event::Polled(id(peer), answer));
+        guard.is_suspended(&self.view())
+    }
+}
+
+/// Returns the answer of node C, in another cluster.
+fn foreign(members: &str, standing: Option<Standing>) -> Option<Peer> {
+    let (members, lacks_standing) = (ids(members), standing.is_none());
+    let peer = Peer::new(id("C"), Some(THEIRS), standing.unwrap_or_default());
+    Some(Peer { members, lacks_standing, ..peer })
+}
+
+/// Returns the standing of a node of version 0.1.1 that lists our cluster as fenced.
+fn released(is_serving: bool, is_assumed: bool) -> Standing {
+    let mut standing = Standing { is_serving, is_assumed, ..Standing::default() };
+    standing.derive(Some(THEIRS), vec![OURS], 0);
+    standing
+}
+
+#[test]
+fn only_named_voters_and_removed_nodes_count_toward_the_majority() {
+    for (named, voters, removed, is_candidate) in [
+        ("B", "A", "", true),
+        ("BC", "AXY", "", true),
+        ("BC", "AB", "", false),
+        ("BC", "A", "B", false),
+        ("BCD", "AB", "", true),
+        ("BCDE", "AB", "", true),
+        ("BCDE", "ABE", "", false),
+    ] {
+        let mut log = Log::new(voters);
+        ids(removed).into_iter().for_each(|id| log.1.remove(id));
+        let state = log.start(named, UNCONFIRMED).state();
+        assert_eq!(state.is_candidate(), is_candidate, "{voters} of A{named}");
+    }
+}
+
+#[test]
+fn unnamed_node_joins_only_a_confirmed_cluster() {
+    for (voters, name, is_refused) in [("A", "B", false), ("A", "D", true), ("AB", "D", false)] {
+        let addresses = Addresses::default();
+        let join = MemberRequest::Join { id: id(name), addresses, stays_learner: false };
+        assert_eq!(Log::new(voters).start("BC", UNCONFIRMED).refusal(&join).is_some(), is_refused);
+    }
+}
+
+#[test]
+fn majority_pauses_while_a_named_peer_serves_another_cluster() {
+    let standing = |is_serving| Some(Standing { is_serving, ..Standing::default() });
+    let log = Log::new("AB");
+    let mut guard = log.start("BC", UNCONFIRMED);
+    for (answer, expected) in [
+        (foreign("ABCDE", standing(true)), true),
+        (foreign("ABCDE", standing(false)), false),
+        // An unrelated cluster has reused the id and the address.
+        (foreign("CDE", standing(true)), false),
+        (foreign("ABC", None), false),
+        (foreign("C", None), true),
+        (None, false),
+    ] {
+        assert_eq!(log.is_suspended_after(&mut guard, "C", answer.clone()), expected, "{answer:?}");
+    }
+}
+
+#[test]
+fn minority_that_has_served_asks_its_peers_first_and_becomes_a_candidate() {
+    let log = Log::new("A");
+    let mut guard = log.start("BC", Stored::default());
+    for (peer, answer, expected) in
+        [("B", None, true), ("C", None, false), ("C", foreign("C", None), true), ("C", None, true)]
+    {
+        assert_eq!(log.is_suspended_after(&mut guard, peer, answer), expected);
+    }
+    assert_eq!(guard.stored(), UNCONFIRMED);
+}
+
+/// A restore's index comes from the clock of its machine.
+#[test]
+fn node_with_a_fast_clock_adopts_the_other_restore() {
+    let log = Log::new("A");
+    let own = Origin { cluster: OURS, voter: id("A"), last: LAST, payload_hash: 7 };
+    for (index, is_adopted) in [(LAST.index - 1, true), (LAST.index + 1, false)] {
+        let theirs =
+            Origin { cluster: THEIRS, voter: id("C"), last: EntryId { index, ..LAST }, ..own };
+        let standing = Standing { awaited: ids("A"), origin: Some(theirs), ..Standing::default() };
+        let mut guard = log.start("BC", Stored { origin: Some(own), ..UNCONFIRMED });
+        assert!(log.is_suspended_after(&mut guard, "C", foreign("C", Some(standing))));
+        let moves = guard.step(&log.view(), SETTLE_MS, Event::Tick).moves;
+        assert_eq!(moves, is_adopted.then_some(Move::Adopt(theirs)));
+    }
+}
+
+#[test]
+fn starting_voter_polls_the_standby_and_stops_if_a_released_promotion_serves() {
+    let log = Log::with_standby();
+    for serves in [None, Some(false), Some(true)] {
+        let mut guard = log.start("", Stored::default());
+        assert!(guard.is_suspended(&log.view()));
+        let answer = serves.and_then(|serves| foreign("C", Some(released(serves, false))));
+        assert_eq!(log.is_suspended_after(&mut guard, "C", answer), serves == Some(true));
+    }
+}
+
+#[test]
+fn poll_of_a_released_node_fences_unless_it_may_be_left_over_from_a_promotion() {
+    let mut log = Log::with_standby();
+    log.1.remove(id("D"));
+    for (caller, is_replaced) in [("C", false), ("D", false), ("X", true)] {
+        let (mut guard, peer) =
+            (log.start("", Stored::default()), Peer::new(id(caller), None, released(true, true)));
+        guard.step(&log.view(), 0, Event::Contact { peer, lists_us: false });
+        assert_eq!(guard.stored().is_replaced, is_replaced, "{caller}");
+    }
+}
+
+#[test]
+fn replacement_that_was_suspended_fences_only_after_new_polls() {
+    let mut log = Log::new("AB");
+    log.1.fenced.push((THEIRS, id("X"), String::new()));
+    let (mut guard, view) = (log.start("", Stored::default()), log.view());
+    let voter = Peer { can_vote: true, ..Peer::new(id("B"), Some(OURS), Standing::default()) };
+    for _ in 0..2 {
+        assert_eq!(guard.standing(&view).fenced(), []);
+        guard.step(&view, 0, Event::Polled(voter.id, Some(voter.clone())));
+        assert_eq!(guard.standing(&view).fenced(), [THEIRS]);
+        guard.step(&view, 60_000, Event::Tick);
+    }
+}
+
+#[test]
+fn promotion_gives_way_to_the_answer_of_a_released_node_but_not_to_its_poll() {
+    let Log(members, old) = Log::with_standby();
+    let parent = SnapshotMeta {
+        last: LAST,
+        configuration: Configuration { cluster: Some(THEIRS), ..members },
+    };
+    let mut log = Log(Log::new("A").0, begin(&old, &parent, Purpose::Replacement));
+    keep_site(&mut log.1, &old, &parent, id("A"), 0);
+    let (start, stored) = (
+        Start { holds_request: true, ..Start::default() },
+        Stored { can_return: true, ..Stored::default() },
+    );
+    let mut guard = Guard::new(start, stored, &log.view());
+    for (is_assumed, expected) in [(true, None), (false, Some(Move::Return))] {
+        let mut standing = Standing { is_serving: true, is_assumed, ..Standing::default() };
+        standing.derive(Some(THEIRS), Vec::new(), 0);
+        let contact =
+            Event::Contact { peer: Peer::new(id("C"), Some(THEIRS), standing), lists_us: true };
+        assert_eq!(guard.step(&log.view(), 0, contact).moves, expected);
+    }
+}
+
+#[test]
+fn automatic_restore_keeps_the_deployment_and_its_parents_fences() {
+    let mut log = Log::new("A");
+    let original = Timeline::of(OURS, None, &log.view());
+    let [replacement, automatic] =
+        [(5, Purpose::Replacement), (6, Purpose::AutomaticRestore)].map(|(id, purpose)| {
+            log.1 =
+                begin(&log.1, &SnapshotMeta { last: LAST, configuration: log.0.clone() }, purpose);
+            log.0.cluster = Some(ClusterId(id));
+            Timeline::of(ClusterId(id), None, &log.view())
+        });
+    assert!(automatic.outranks(&original) && !automatic.outranks(&replacement));
+    let status = log.start("", Stored::default()).status(&log.view()).unwrap();
+    assert_eq!(status.deployment, OURS.to_string());
+}

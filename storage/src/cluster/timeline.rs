@@ -1,0 +1,117 @@
+//! The stored and the reported form of a cluster's timeline: its parent, and why it began.
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::encoding::{Fields, put_cluster};
+use crate::types::{ClusterId, Index};
+
+/// The reason for which a timeline began.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Purpose {
+    /// Empty nodes have founded it.
+    #[default]
+    Original = 0,
+    /// It takes the place of its parent, which must stop.
+    Replacement = 1,
+    /// It is a new deployment with its parent's data, and stops no cluster.
+    Copy = 2,
+    /// Empty nodes have restored it, because they run with `--archive-restore`.
+    AutomaticRestore = 3,
+}
+
+impl Purpose {
+    /// Returns the purpose of a restore or a recovery, with or without `--fence-old-cluster`.
+    #[must_use]
+    pub fn of_request(fences: bool) -> Self {
+        if fences { Self::Replacement } else { Self::Copy }
+    }
+
+    /// Returns the purpose with this stored number.
+    #[must_use]
+    pub fn from_number(number: u32) -> Option<Self> {
+        let all = [Self::Original, Self::Replacement, Self::Copy, Self::AutomaticRestore];
+        all.into_iter().find(|purpose| *purpose as u32 == number)
+    }
+}
+
+/// The beginning of a timeline that has a parent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct Lineage {
+    /// The first cluster of the parent's deployment. A copy begins a deployment of its own.
+    pub root: ClusterId,
+    /// The cluster with whose data it began.
+    pub parent: ClusterId,
+    /// The last index of the parent's log that it has.
+    pub parent_index: Index,
+    /// The reason for which it began.
+    pub purpose: Purpose,
+    /// The time of the request in Unix milliseconds; zero until the first leader has logged it.
+    pub requested_ms: u64,
+}
+
+impl Lineage {
+    /// Returns a lineage without a time.
+    #[must_use]
+    pub fn new(root: ClusterId, parent: ClusterId, parent_index: Index, purpose: Purpose) -> Self {
+        Self { root, parent, parent_index, purpose, requested_ms: 0 }
+    }
+
+    pub(super) fn encode(&self, out: &mut Vec<u8>) {
+        put_cluster(out, Some(self.root));
+        put_cluster(out, Some(self.parent));
+        out.extend([self.parent_index, self.requested_ms].into_iter().flat_map(u64::to_le_bytes));
+        out.push(self.purpose as u8);
+    }
+
+    pub(super) fn decode(fields: &mut Fields<'_>) -> Option<Self> {
+        Some(Self {
+            root: fields.cluster()??,
+            parent: fields.cluster()??,
+            parent_index: fields.u64()?,
+            requested_ms: fields.u64()?,
+            purpose: Purpose::from_number(fields.u8()?.into())?,
+        })
+    }
+}
+
+/// A node's state in its timeline.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Phase {
+    /// It has no log yet.
+    #[default]
+    Empty,
+    /// The timeline is new, and waits for a majority of its nodes.
+    Candidate,
+    /// It serves whenever its cluster has a quorum.
+    Serving,
+    /// Another timeline has stopped it.
+    Replaced,
+}
+
+/// A cluster's place in the history of its deployment.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct TimelineStatus {
+    /// The ID that stays the same when a cluster is replaced.
+    pub deployment: String,
+    /// The reason for which the timeline began.
+    pub purpose: Purpose,
+    /// The cluster with whose data it began, if that is known.
+    pub parent: Option<String>,
+    /// The last index of the parent's log that it has, if that is known.
+    pub parent_index: Option<u64>,
+    /// The time of the restore, recovery or promotion, in Unix milliseconds.
+    pub requested_ms: Option<u64>,
+    /// The clusters that it stops.
+    pub replaces: Vec<String>,
+    /// The state of the reporting node.
+    pub state: Phase,
+    /// Whether the reporting node is carrying out `raftkv cluster promote-site`.
+    pub holds_request: bool,
+}

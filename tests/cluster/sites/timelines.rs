@@ -1,0 +1,123 @@
+//! Steps beside the runbook: drills, forgotten machines, rebuilt sites and rival promotions.
+
+use raftkv_storage::timeline::Purpose;
+use raftkv_test_support::process::{
+    Cluster, DEFAULT_TIMEOUT, Node, assert_says, cli, wait_for, wait_until,
+};
+
+/// Starts A in `east`, and a standby node in each of these sites.
+fn deployment(sites: &[&str]) -> Cluster {
+    let mut cluster = Cluster::ready(1, &["--site=east", DEFAULT_TIMEOUT]);
+    for site in sites {
+        let at = cluster.add_joiner(0, &["--learner"]);
+        cluster.nodes[at].remove_flag("--site=east");
+        cluster.nodes[at].add_flag(&format!("--site={site}"));
+        cluster.nodes[at].start();
+        cluster.nodes[at].wait_until_joined();
+    }
+    cluster.put("key", "first");
+    cluster.assert_converged();
+    cluster
+}
+
+fn run(node: &Node, words: &str) -> Result<String, String> {
+    node.cli(&Vec::from_iter(["cluster"].into_iter().chain(words.split(' '))))
+}
+
+fn cluster_of(node: &Node) -> String {
+    wait_for("a cluster id", || node.cluster_status()?.cluster)
+}
+
+#[test]
+fn drill_is_given_up_and_its_forgotten_node_stops_nobody() {
+    let mut cluster = deployment(&["west", "west", "north"]);
+    let [east, first, forgotten, north] = &mut cluster.nodes[..] else { unreachable!() };
+    let old = cluster_of(east);
+    east.kill();
+    let plan = run(first, "promote-site west --dry-run").unwrap();
+    assert_says(&plan, &format!("plan: replace cluster {old}"));
+    for _ in 0..2 {
+        assert_says(
+            &run(first, "promote-site west --yes").unwrap(),
+            &format!("old cluster: {old}"),
+        );
+    }
+    assert_says(&run(first, "status").unwrap(), &format!("replacement of its parent {old}"));
+    north.wait_for_alarm("superseded", true);
+    let drill = cluster_of(first);
+    forgotten.kill();
+    assert_says(&run(first, "promote-site west --give-up --yes").unwrap(), "C is missing");
+    let aside = first.data_dir.join(format!("superseded-{drill}"));
+    assert_says(
+        &cli(&["recover", "--dry-run", "--data-dir", aside.to_str().unwrap()]).unwrap(),
+        &drill,
+    );
+
+    [&mut *forgotten, &mut *east].into_iter().for_each(Node::start);
+    [&*forgotten, &*east].iter().for_each(|node| node.wait_for_alarm("split_cluster", true));
+    east.wait_for_write();
+    run(east, "promote-site west --give-up --yes").unwrap();
+    for node in &cluster.nodes {
+        node.wait_for_readiness(true);
+        assert_eq!((cluster_of(node), node.read("key")), (old.clone(), "first".to_owned()));
+    }
+}
+
+#[test]
+fn rebuilt_site_founds_no_cluster_or_stops_when_it_is_found() {
+    for is_heard_first in [true, false] {
+        let mut cluster = deployment(&["west"]);
+        let [east, west] = &mut cluster.nodes[..] else { unreachable!() };
+        east.wipe();
+        run(west, "promote-site west --yes").unwrap();
+        if is_heard_first {
+            east.start();
+            east.wait_for_alarm("founding_held", true);
+        } else {
+            west.kill();
+            east.start();
+            east.wait_for_write();
+            west.start();
+            east.wait_for_alarm("superseded", true);
+        }
+        west.wait_for_readiness(true);
+        run(west, "rejoin-site east --yes").unwrap();
+        assert_eq!(east.read("key"), "first");
+    }
+}
+
+#[test]
+fn later_of_two_promotions_wins() {
+    let mut cluster = deployment(&["west", "north"]);
+    let [east, west, north] = &mut cluster.nodes[..] else { unreachable!() };
+    let old = cluster_of(east);
+    [east, &mut *north].into_iter().for_each(Node::kill);
+    run(west, "promote-site west --yes").unwrap();
+    west.kill();
+    north.start();
+    run(north, "promote-site north --yes").unwrap();
+    west.start();
+    west.wait_for_alarm("superseded", true);
+    north.wait_for_alarm("split_cluster", true);
+    run(north, "rejoin-site west --yes").unwrap();
+    wait_until("one cluster", || cluster_of(west) == cluster_of(north));
+    north.wait_for_alarm("split_cluster", false);
+    let timeline = north.cluster_status().unwrap().timeline.unwrap();
+    assert_eq!((timeline.purpose, timeline.deployment), (Purpose::Replacement, old));
+}
+
+#[test]
+fn dry_run_of_a_restore_names_the_serving_cluster_and_creates_nothing() {
+    let cluster = deployment(&[]);
+    let [file, dir] = ["backup", "new"].map(|it| cluster.dir().join(it).display().to_string());
+    cluster.nodes[0].cli(&["backup", &file]).unwrap();
+    for (flags, expected) in [
+        (&["--node-id=X"][..], "fenced: no node"),
+        (&["--node-id=X", "--fence-old-cluster"], "node A still serves"),
+        (&["--node-id=X,Y", "--shards=2", "--fence-old-cluster"], "node A still serves"),
+    ] {
+        let words = [&["restore", &file, "--data-dir", &dir, "--dry-run"], flags].concat();
+        assert_says(&cli(&words).unwrap(), expected);
+        assert!(!std::fs::exists(&dir).unwrap());
+    }
+}
