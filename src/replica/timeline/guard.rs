@@ -306,9 +306,13 @@ impl Guard {
                 seats.any(|seat| seat.grpc == member.addresses.grpc)
             })
         };
+        // A caller omits its own seat. It has that of a voter if it answers at the voter's address.
+        let is_taken =
+            |id| matches!(self.answers.get(id), Some(Some(it)) if it.cluster == peer.cluster);
         is_unrequested
+            && view.configuration.voters.iter().any(has_seat)
             && theirs.cluster != ours.cluster
-            && view.configuration.voters.iter().all(has_seat)
+            && view.configuration.voters.iter().all(|id| has_seat(id) || is_taken(id))
     }
 
     /// Returns whether to join the other cluster of `peer`, which lists this node. A node without a
