@@ -77,7 +77,8 @@ impl World {
             server.stall.is_some() && server.process.as_ref().is_some_and(|it| !it.is_writing())
         });
         self.must_commit_after(term, failure, leader);
-        if self.has_small_window() {
+        // Without room for a backlog, the leader refuses most writes during a slow sync.
+        if self.has_small_window() || self.plan.mechanisms.backlog_bytes == Some(0) {
             for server in &mut self.servers {
                 server.sync_delay = server.sync_delay.min(100 * MS);
             }
