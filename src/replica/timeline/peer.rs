@@ -60,7 +60,8 @@ pub struct Seat {
 /// Returns the seats of a cluster's present and past voters, and of its ancestors' members.
 pub(super) fn seats(view: &View<'_>) -> Vec<Seat> {
     let Roster { members, fenced, lineage, .. } = view.roster;
-    let voters = members.iter().filter(|(id, it)| it.has_voted || view.committed.is_voter(**id));
+    let voters =
+        members.iter().filter(|(id, it)| it.has_voted || view.configuration.is_voter(**id));
     let voters = voters.map(|(id, it)| (*id, &it.addresses.grpc, it.site));
     // After a restore by version 0.1.1, the old machines were free for another deployment.
     let is_replacement = lineage.is_some_and(|it| it.purpose == Purpose::Replacement);
