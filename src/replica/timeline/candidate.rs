@@ -85,9 +85,9 @@ impl Start {
 pub(super) struct Gathering {
     /// The named peers that are neither members of the restored cluster nor removed from it.
     pub(super) awaited: BTreeSet<NodeId>,
-    /// Those of them that belong to another cluster, and will not merge with this one.
+    /// The awaited peers that belong to another cluster, and will not merge with this one.
     pub(super) foreign: Vec<NodeId>,
-    /// Whether one of them serves another cluster, or may do so and has not been polled yet.
+    /// Whether an awaited peer serves another cluster, or may do so and has not been polled yet.
     pub(super) is_paused: bool,
     pub(super) chosen: Option<ClusterId>,
     /// The best cluster to adopt, and for how long it has been that.
