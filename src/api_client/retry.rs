@@ -68,6 +68,14 @@ async fn explain(mut error: Error, endpoint: &Endpoint) -> Error {
         }
         Error::Response { code, message, .. } => match ErrorCode::parse(code) {
             Some(ErrorCode::NoLeader) => *message += &format!("; {NO_LEADER_ADVICE}"),
+            // An empty node says that it is loading, and only its probe gives the next step.
+            Some(ErrorCode::Loading)
+                if let Err(Error::Response { message: reason, .. }) =
+                    endpoint.get("/readyz").await
+                    && reason != *message =>
+            {
+                *message = reason;
+            }
             Some(ErrorCode::Loading | ErrorCode::Stopping | ErrorCode::Busy) => {
                 *message += "; retry later, or use another node";
             }

@@ -146,7 +146,8 @@ impl Archive {
         };
         let (url, clusters) = (&*self.store, Vec::from_iter(catalogs.iter().map(describe)));
         Err(Error::Refused(format!(
-            "{url} holds {} clusters; choose one with --cluster ID. {}",
+            "{url} holds {} clusters; choose one with --cluster ID, a flag of 'raftkv restore' \
+             that takes one ID per shard. {}",
             clusters.len(),
             clusters.join(". ")
         )))

@@ -1,6 +1,6 @@
 //! `raftkv recover`: after quorum loss, turns a stopped node into a new one-node cluster.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
 use raftkv_config::sources::environment::unless_empty;
@@ -8,7 +8,7 @@ use raftkv_frontends::task;
 use raftkv_replica::persist::forced_recovery::ForcedRecovery;
 use raftkv_replica::persist::new_cluster::NewCluster;
 use raftkv_storage::Error;
-use raftkv_storage::data_dir::Survivor;
+use raftkv_storage::data_dir::{Marker, Survivor};
 use raftkv_storage::types::SnapshotMeta;
 use serde_json::json;
 
@@ -51,20 +51,20 @@ async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
     let (dir, is_confirmed, mut progress) = (args.data_dir.clone(), args.yes, Progress::start());
     let read = move || ForcedRecovery::prepare(Survivor::open(dir.into(), is_confirmed)?);
     let read = progress.during("reading the snapshot and the log", task::spawn_blocking(read));
-    let mut recovery = read.await?.map_err(advise)?;
+    let mut recovery = read.await?.map_err(|error| advise(error, &args.data_dir))?;
     recovery.fences = args.fence.fence_old_cluster;
     let mut report = describe(&recovery);
     let parent =
         SnapshotMeta { last: recovery.last, configuration: recovery.configuration.clone() };
-    let source = format!("node {}", recovery.survivor.node);
-    let plan = Plan::of(source, &parent, &recovery.view.cluster().roster, recovery.fences).await;
+    let (node, roster) = (recovery.survivor.node, &recovery.view.cluster().roster);
+    let plan = Plan::of(format!("node {node}"), Some(node), &parent, roster, recovery.fences).await;
     report.json["plan"] = plan.json();
     if !is_confirmed {
         report.text += &format!("\n{}", plan.lines().join("\n"));
         return Ok(report);
     }
     plan.announce();
-    let (node, old, new) = (recovery.survivor.node, recovery.last, NewCluster::draw());
+    let (old, new) = (recovery.last, NewCluster::draw());
     let commit = task::spawn_blocking(move || recovery.commit(new));
     let first = progress.during("writing the new snapshot", commit).await?;
     let first = first.context("recovery is incomplete, and safe to repeat")?;
@@ -85,9 +85,15 @@ async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
     Ok(report)
 }
 
-fn advise(error: Error) -> anyhow::Error {
+fn advise(error: Error, dir: &Path) -> anyhow::Error {
     if !error.is_damage() {
         return error.into();
+    }
+    if Marker::Successor.read(dir).is_ok_and(|text| text.is_some()) {
+        return anyhow!(
+            "{error}; this node has left a cluster, whose data is in the subdirectory superseded-*; \
+             start the node, or recover that subdirectory or another survivor"
+        );
     }
     anyhow!("{error}; recover another survivor, or use 'raftkv restore' with a backup")
 }

@@ -4,11 +4,12 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use raftkv_api_client::{Endpoint, printable};
-use raftkv_frontends::backend::SiteState;
+use raftkv_frontends::backend::{LogEnd, SiteState};
 use raftkv_storage::members::Roster;
-use raftkv_storage::types::{EntryId, SnapshotMeta};
+use raftkv_storage::types::{EntryId, NodeId, SnapshotMeta};
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
+use tokio::time::timeout;
 
 use crate::output::{Report, print_note};
 
@@ -27,23 +28,26 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    /// Returns the plan for stored data. For a replacement, it asks the parent's members.
+    /// Returns the plan for stored data. For a replacement, or if the data is a `survivor`'s, it
+    /// asks the parent's members.
     pub(super) async fn of(
         source: String,
+        survivor: Option<NodeId>,
         old: &SnapshotMeta,
         roster: &Roster,
         fences: bool,
     ) -> Self {
         let parent = old.configuration.cluster.map(|id| id.to_string()).unwrap_or_default();
         let members = old.configuration.members();
-        let ask = async |id| {
+        let ask = async |id: &NodeId| {
             let node: Endpoint = roster.members.get(id)?.addresses.http.parse().ok()?;
-            let answer = tokio::time::timeout(ASK_TIMEOUT, node.get("/cluster/site")).await.ok()?;
-            let state: SiteState = match answer {
-                Err(error) if error.is_about_access() => {
+            let state: SiteState = match timeout(ASK_TIMEOUT, node.get("/cluster/site")).await {
+                Ok(Ok(answer)) => serde_json::from_value(answer).ok()?,
+                _ if survivor == Some(*id) => return None,
+                Ok(Err(error)) if error.is_about_access() => {
                     return Some(format!("node {id} runs, and may serve or have a longer log"));
                 }
-                answer => serde_json::from_value(answer.ok()?).ok()?,
+                _ => return Some(format!("node {id} does not answer; it may have later writes")),
             };
             let is_longer = (state.log.term, state.log.index) > (old.last.term, old.last.index);
             let is_replaced = |id: &String| {
@@ -52,21 +56,22 @@ impl Plan {
             let is_rival = state.view.cluster.as_ref() != Some(&parent)
                 && state.view.timeline.is_some_and(|it| it.replaces.iter().any(is_replaced));
             let fact = match (state.serving, is_longer) {
-                _ if is_rival => "is in an earlier replacement, which this one will stop too",
+                _ if is_rival => "is in an earlier replacement",
                 _ if state.view.cluster.as_ref() != Some(&parent) => return None,
-                _ if state.fenced => {
-                    "was fenced by an earlier replacement, which this one will stop"
-                }
+                _ if state.fenced => "was fenced by an earlier replacement",
                 (true, true) => "still serves the old cluster, and has a longer log",
                 (true, false) => "still serves the old cluster",
                 (false, true) => "has a longer log",
                 (false, false) => return None,
             };
-            Some(format!("node {id} {fact} (term {}, index {})", state.log.term, state.log.index))
+            let stops = fences && (is_rival || state.fenced);
+            let effect = if stops { ", which this one will stop" } else { "" };
+            let LogEnd { term, index, .. } = state.log;
+            Some(format!("node {id} {fact}{effect} (term {term}, index {index})"))
         };
-        let answers = join_all(members.iter().filter(|_| fences).map(ask)).await;
+        let asked = members.iter().filter(|_| fences || survivor.is_some());
+        let warnings = join_all(asked.map(ask)).await.into_iter().flatten().collect();
         let fenced = fences.then(|| members.iter().map(ToString::to_string).collect());
-        let warnings = answers.into_iter().flatten().collect();
         Self { parent, source, last: old.last, fenced, warnings }
     }
 
@@ -131,7 +136,8 @@ impl Planner {
         &self,
         parts: impl IntoIterator<Item = (String, &'a SnapshotMeta, &'a Roster)>,
     ) -> Result<(), DryRun> {
-        let plans = parts.into_iter().map(|(name, old, it)| Plan::of(name, old, it, self.fences));
+        let plans =
+            parts.into_iter().map(|(name, old, it)| Plan::of(name, None, old, it, self.fences));
         let plans = self.runtime.block_on(join_all(plans));
         if self.is_dry_run {
             let text = Vec::from_iter(plans.iter().flat_map(Plan::lines)).join("\n");

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raftkv_frontends::Member;
 use raftkv_frontends::sites::Sites;
-use raftkv_replica::timeline::{Seat, Standing};
+use raftkv_replica::timeline::Standing;
 use raftkv_replica::{Input, Polled, Replica};
 use raftkv_storage::log::{error, info, warn};
 use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, Roster};
@@ -17,7 +17,7 @@ use super::cluster::ClusterView;
 use crate::peers::address_book::{AddressBook, Answer};
 use crate::peers::advertise::{from_member, to_member};
 use crate::peers::contacts::{Caller, Contacts};
-use crate::peers::reports::{NodeReport, PollResult, REPLACEMENTS_MAX};
+use crate::peers::reports::{NodeReport, PollResult};
 use crate::shared::NodeShared;
 
 /// The current members and their addresses.
@@ -37,8 +37,6 @@ pub(crate) struct Members {
     /// The members at whose address a node of another deployment has last answered.
     displaced: BTreeSet<NodeId>,
     moved: BTreeMap<NodeId, Addresses>,
-    /// The last caller of each serving replacement of this cluster, by the time of its request.
-    replacements: BTreeMap<u64, Seat>,
     has_logged_second_cluster: bool,
 }
 
@@ -63,7 +61,6 @@ impl Members {
             is_outdated: true,
             displaced: BTreeSet::new(),
             moved: BTreeMap::new(),
-            replacements: BTreeMap::new(),
             has_logged_second_cluster: false,
         }
     }
@@ -217,29 +214,12 @@ impl Members {
         };
         // Founders know each other from their flags.
         let hints = self.book.unlogged().filter(|_| self.own.is_reconfigured).collect();
-        let seats = caller.and_then(|caller| self.introduce(caller, replica)).unwrap_or_default();
-        let standing = replica.timeline().guard.standing(&replica.timeline_view());
+        let guard = &replica.timeline().guard;
+        let seats = caller.map(|caller| guard.rivals_of(&caller.peer())).unwrap_or_default();
+        let standing = guard.standing(&replica.timeline_view());
         let standing = Some(Standing { seats, ..standing });
         let (node, cluster, incarnation) = (self.own.id, self.own.cluster, replica.incarnation());
         NodeReport { node, cluster, incarnation, report, hints, standing }
-    }
-
-    /// Returns the later replacements to a caller that has replaced this cluster too.
-    fn introduce(&mut self, caller: &Caller, replica: &Replica) -> Option<Vec<Seat>> {
-        let (guard, Caller { id, addresses, standing, .. }) = (&replica.timeline().guard, caller);
-        let theirs = standing
-            .timeline
-            .as_ref()
-            .filter(|it| guard.state().is_replaced() && guard.is_related(it))?;
-        if standing.is_serving {
-            let seat = Seat { id: *id, grpc: addresses.grpc.clone(), site: None };
-            self.replacements.insert(theirs.requested_ms, seat);
-        }
-        if self.replacements.len() > REPLACEMENTS_MAX {
-            self.replacements.pop_first();
-        }
-        let later = self.replacements.iter().filter(|(ms, _)| **ms > theirs.requested_ms);
-        Some(later.map(|(_, seat)| seat.clone()).collect())
     }
 
     /// Hides a member from clients while another deployment answers at its address.

@@ -106,7 +106,12 @@ impl Peers {
                 replica.handle(Input::Polled(peer, sent_us, Box::new(polled)));
             }
             ReportEvent::Met(peer) => {
-                replica.step_timeline(Event::Contact { peer: *peer, lists_us: false })
+                replica.step_timeline(Event::Contact { peer: *peer, lists_us: false });
+            }
+            ReportEvent::Shards { facts, reply } => {
+                if let Some(decision) = replica.step_timeline(Event::Shards(facts)) {
+                    let _ = reply.send(decision);
+                }
             }
             ReportEvent::CacheReads(ids) => replica.handle(Input::CacheReads(ids)),
         }
@@ -119,9 +124,6 @@ impl Peers {
     fn note_caller(&mut self, caller: &Caller, replica: &mut Replica) -> Result<(), Fatal> {
         let lists_us = caller.listing().is_some();
         replica.step_timeline(Event::Contact { peer: caller.peer(), lists_us });
-        if replica.raft().is_blank() && !lists_us && !caller.standing.seats.is_empty() {
-            self.shared.founding.heard.send_replace(caller.standing.clone());
-        }
         let before = replica.incarnation();
         self.members.note_caller(caller, replica);
         match (caller.cluster, replica.incarnation()) {

@@ -127,8 +127,8 @@ pub(crate) async fn serve(
     driver.set_loaded();
     users::start(&config, &handle);
     let uploader = driver.archiver().map(|archiver| archiver.start(handle.clone()));
-    let services = start_peer_tasks(&config, &handle, &shared, report_events, services);
-    let services = services.add_service(shards::start(&config, &handle, &shared)?);
+    let services = start_peer_tasks(&config, &handle, &shared, report_events.clone(), services);
+    let services = services.add_service(shards::start(&config, &handle, &shared, report_events)?);
     announce(&config, &handle, &shared.host);
     on_serving(handle.clone(), Bound { grpc: grpc.address, http, resp });
 
@@ -326,6 +326,9 @@ async fn wait_and_drain(
         let old = handle.cluster().borrow().clone();
         let peers = [via].into_iter().chain(old.members.iter().map(|member| member.id));
         promotion::request_join(&config.data_dir, old.cluster, cluster, peers, can_return)?;
+    }
+    if let Some(StopRequest::Move(Move::Return)) = request {
+        warn!("the promotion has not got a majority of its site in time, or another site serves");
     }
     if let Some(StopRequest::Promote | StopRequest::Move(_) | StopRequest::GiveUp(_)) = request {
         warn!("restarting in another timeline of this deployment");

@@ -37,7 +37,11 @@ impl Caller {
 
     pub(crate) fn peer(&self) -> Peer {
         let timeline = self.standing.timeline.as_ref().filter(|_| !self.standing.is_assumed);
-        Peer::new(self.id, self.cluster.or(timeline.map(|it| it.cluster)), self.standing.clone())
+        let cluster = self.cluster.or(timeline.map(|it| it.cluster));
+        Peer {
+            addresses: self.addresses.clone(),
+            ..Peer::new(self.id, cluster, self.standing.clone())
+        }
     }
 }
 

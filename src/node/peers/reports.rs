@@ -10,7 +10,7 @@ use proto::reports_client::ReportsClient;
 use proto::reports_server::{Reports, ReportsServer};
 use raftkv_config::addresses::{parse_host_port, parse_url};
 use raftkv_frontends::task;
-use raftkv_replica::timeline::{Peer, Seat, Standing};
+use raftkv_replica::timeline::{Peer, REPLACEMENTS_MAX, Seat, Standing, shards};
 use raftkv_replica::{Checkpoint, DiskState, HealthReport, Polled, Report};
 use raftkv_storage::health::Problem;
 use raftkv_storage::keyspace::FeatureLevel;
@@ -48,8 +48,6 @@ const FENCE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 const POLL_TIMEOUTS: u32 = 5;
 /// Events that wait for the event loop; further polls wait for capacity.
 pub(crate) const EVENTS_MAX: usize = 64;
-/// The most replacements that a replaced node introduces to each other.
-pub(crate) const REPLACEMENTS_MAX: usize = 4;
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// This many hints of the largest size fit in a message.
 const REPORTED_HINTS_MAX: usize = 16;
@@ -94,6 +92,8 @@ pub(crate) enum ReportEvent {
     Polled { peer: NodeId, address: String, sent_us: u64, result: PollResult },
     /// A node of another cluster has answered at the address of a replaced cluster's member.
     Met(Box<Peer>),
+    /// The other shards' latest answers. The reply is the guard's decision on this group's slots.
+    Shards { facts: Box<shards::Facts>, reply: oneshot::Sender<shards::Decision> },
     /// A peer's clients have read these cache keys.
     CacheReads(Vec<KeyId>),
 }
@@ -196,7 +196,8 @@ impl Poller {
         events: mpsc::Sender<ReportEvent>,
     ) {
         let mut logged = None;
-        loop {
+        // Once the event loop has ended, its last word that the cluster serves is outdated.
+        while !events.is_closed() {
             let Some(mut own) = contacts.borrow().caller.clone() else { return };
             // Without our cluster ID, the poll does not say that the recipient is a member.
             let (ours, is_serving) = (own.cluster.take(), own.standing.is_serving);

@@ -46,6 +46,7 @@ pub(super) fn encode(standing: &Standing) -> proto::Standing {
             shards: timeline.shard.map_or(0, |shard| shard.count().into()),
             purpose: timeline.purpose as u32,
             replaces: timeline.replaces.iter().map(ToString::to_string).collect(),
+            sources: timeline.sources.iter().map(ToString::to_string).collect(),
             requested_ms: timeline.requested_ms,
         }),
         seats: standing.seats.iter().map(seat).collect(),
@@ -74,6 +75,7 @@ pub(super) fn decode(
             shard: Shard::new(wire.shard.try_into().ok()?, wire.shards.try_into().ok()?),
             purpose: Purpose::from_number(wire.purpose).unwrap_or(Purpose::Copy),
             replaces: parse_all(&wire.replaces),
+            sources: parse_all(&wire.sources),
             requested_ms: wire.requested_ms,
         })
     };

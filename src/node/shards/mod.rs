@@ -1,5 +1,5 @@
 //! A node's part in a sharded deployment: it polls the other shards, keeps the shard map in memory
-//! and on disk, and carries out the [shard's start-up decision](raftkv_replica::timeline::shards).
+//! and on disk, and carries out the [decision on its slots](raftkv_replica::timeline::shards).
 
 mod poll;
 mod report;
@@ -15,17 +15,17 @@ use raftkv_frontends::backend::Store;
 use raftkv_frontends::shards::Refusal;
 use raftkv_frontends::vital::vital;
 use raftkv_frontends::{Alarm, Role, task};
-use raftkv_replica::timeline::shards::{Facts, ReportSource, decide};
-use raftkv_replica::timeline::{Purpose, Timeline};
+use raftkv_replica::timeline::shards::{Facts, ReportSource};
 use raftkv_storage::Error;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::slots::{self, Shard, ShardRecord};
 use raftkv_storage::log::{error, info};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::handle::Handle;
+use crate::peers::reports::ReportEvent;
 use crate::shared::NodeShared;
 use report::Report;
 use report::proto::Map;
@@ -46,6 +46,7 @@ pub(crate) fn start(
     config: &Config,
     handle: &Handle,
     shared: &Arc<NodeShared>,
+    events: mpsc::Sender<ReportEvent>,
 ) -> Result<ShardMapServer<poll::ShardService>, Error> {
     let Some((flags, shards)) = config.shards().zip(shared.shards.clone()) else {
         return Ok(ShardMapServer::new(poll::ShardService(None)));
@@ -67,7 +68,7 @@ pub(crate) fn start(
         state.learn(as_down(group), ReportSource::File);
     }
     let (mut tasks, restores) = (JoinSet::new(), config.archive().is_some_and(|it| it.restores));
-    let supervisor = supervise(Arc::clone(&state), handle.clone(), restores);
+    let supervisor = supervise(Arc::clone(&state), handle.clone(), events, restores);
     task::spawn_in(&mut tasks, vital("shard-supervisor", supervisor));
     task::spawn_in(&mut tasks, vital("shard-file", store(Arc::clone(&state))));
     for index in 0..flags.shard.count() {
@@ -81,33 +82,36 @@ pub(crate) fn start(
     Ok(ShardMapServer::new(poll::ShardService(Some(state))))
 }
 
-/// Re-evaluates the shard's start-up decision whenever one of its inputs changes.
-async fn supervise(state: Arc<ShardState>, handle: Handle, archive_restore: bool) {
+/// Asks the timeline's guard about this group's slots whenever one of the facts changes.
+async fn supervise(
+    state: Arc<ShardState>,
+    handle: Handle,
+    events: mpsc::Sender<ReportEvent>,
+    archive_restore: bool,
+) {
     let (mut cluster, mut records) = (handle.cluster(), state.shared.shard_record.subscribe());
     let (mut answers, mut groups) = (state.answers.subscribe(), state.shards.groups.subscribe());
-    let (mut leaderless, mut rival_seen) = (BTreeMap::new(), None);
+    let mut leaderless = BTreeMap::new();
     loop {
         let report = state.report();
         if let Some(group) = report.clone().into_group() {
             state.learn(group, ReportSource::Polled);
         }
-        let answered = answers.borrow_and_update().clone();
-        if answered.values().flatten().any(|answer| answer.reaches_owner) {
-            rival_seen = Some(Instant::now());
-        }
         let facts = Facts {
             own: report.group_info(),
             owner: state.shards.group(report.shard.index()).map(|group| group.record),
-            answers: answered,
-            is_rival_live: rival_seen.is_some_and(|seen| seen.elapsed() < OUTAGE),
-            replacement: replacement(&state),
+            answers: answers.borrow_and_update().clone(),
             replaced_group: state.config.replaced_group,
             replace_shard: state.config.replaces,
             archive_restore,
         };
-        let (claim, refusal) = match decide(&facts) {
-            Ok(claim) => (claim, claim.map(|claim| claim_pending(&claim, handle.feature_level()))),
-            Err(refusal) => (None, Some(refusal)),
+        let (reply, decision) = oneshot::channel();
+        let _ = events.send(ReportEvent::Shards { facts: facts.clone().into(), reply }).await;
+        let (claim, refusal) = match decision.await.ok() {
+            Some(Ok(claim)) => (claim, claim.map(|it| claim_pending(&it, handle.feature_level()))),
+            Some(Err(refusal)) => (None, Some(refusal)),
+            // The node is stopping.
+            None => (None, state.shards.refusal()),
         };
         let (was_serving, shard) = (state.shards.is_serving(), report.shard);
         state.shards.set_refusal(refusal);
@@ -131,17 +135,6 @@ async fn supervise(state: Arc<ShardState>, handle: Handle, archive_restore: bool
             () = sleep(INTERVAL) => {}
         }
     }
-}
-
-fn replacement(state: &ShardState) -> Option<Timeline> {
-    let contacts = state.shared.contacts.borrow();
-    contacts
-        .caller
-        .as_ref()?
-        .standing
-        .timeline
-        .clone()
-        .filter(|it| it.purpose == Purpose::Replacement)
 }
 
 fn claim_pending(claim: &ShardRecord, level: FeatureLevel) -> Refusal {

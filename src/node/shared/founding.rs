@@ -1,7 +1,6 @@
 //! The state that start-up shares with the event loop and the frontends.
 
 use raftkv_raft::Raft;
-use raftkv_replica::timeline::Standing;
 use raftkv_replica::timeline::startup::Outlook;
 use raftkv_storage::health::NotReady;
 use raftkv_storage::log::warn;
@@ -17,8 +16,6 @@ pub(crate) struct Gate {
     pub(crate) offer: watch::Sender<Option<bool>>,
     /// This node's knowledge of the other founders; `None` once it has a log.
     pub(crate) outlook: watch::Sender<Option<Outlook>>,
-    /// The last poll with seats that has arrived since Raft runs without a log.
-    pub(crate) heard: watch::Sender<Standing>,
 }
 
 impl Gate {

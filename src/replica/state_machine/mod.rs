@@ -529,10 +529,14 @@ impl Replica {
         self.common.raft.note_established();
     }
 
-    /// Passes a poll, or the result of one, to the timeline's guard.
+    /// Passes a poll, or the result of one, to the timeline's guard. The answers of the other
+    /// shards yield a decision.
     #[doc(hidden)]
-    pub fn step_timeline(&mut self, event: crate::timeline::Event) {
-        self.control.step_timeline(event, &self.common, self.applier.keyspace());
+    pub fn step_timeline(
+        &mut self,
+        event: crate::timeline::Event,
+    ) -> Option<crate::timeline::shards::Decision> {
+        self.control.step_timeline(event, &self.common, self.applier.keyspace())
     }
 }
 

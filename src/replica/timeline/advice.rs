@@ -217,6 +217,7 @@ impl Guard {
         status.state = match self.state {
             State::Empty => Phase::Empty,
             State::Candidate { .. } => Phase::Candidate,
+            State::Serving if self.ownership.is_lost => Phase::Replaced,
             State::Serving => Phase::Serving,
             State::Replaced { .. } => Phase::Replaced,
         };

@@ -1,17 +1,24 @@
-//! The state machine of a running node. [`Guard::step`] takes the first row that matches:
+//! The state machine of a node. [`Guard::step`] takes the first of rows 1 to 7 that matches. The
+//! rows with a letter then decide what the node does in that state.
 //!
-//! | | State | Condition | Next state |
+//! | | State | Condition | Next state, or action |
 //! |--:|---|---|---|
 //! | 1 | A promotion's candidate | The request has ended, or a relative serves | In the parent |
 //! | 2 | Not a candidate | A serving timeline outranks this one, or has its seats | Replaced |
 //! | 3 | Replaced | It has a log, and its cluster does not serve without it | Replaced |
 //! | 4 | Any | The timeline is new, and lacks its majority | Candidate |
 //! | 5 | Any | The log is empty | Empty |
+//! | 5a | Empty | A cluster that is not replaced lists it | Join the newest |
+//! | 5b | Empty | It has heard of its deployment in another way | Found no cluster |
 //! | 6 | Any | The voters that are not replaced are no quorum | Replaced |
 //! | 7 | Any | | Serving |
+//! | 7a | Serving a shard | A later claim outranks its own | Refuse the slots |
+//! | 7b | Serving a shard | No claim; another owner that it may not replace | Refuse the slots |
+//! | 7c | Serving a shard | No claim | Claim the slots |
 //!
 //! In row 1, a node that has not kept its old data becomes replaced. In row 3, a node also stays
-//! replaced for as long as it hears the replacement.
+//! replaced for as long as it hears the replacement. `candidate` has the conditions of row 4,
+//! `empty` those of rows 5a and 5b, and `shards` those of rows 7a to 7c.
 //!
 //! A node with a site also moves its data aside and joins a caller that lists it, in the cases of
 //! `Guard::accepts_invitation`.
@@ -26,11 +33,16 @@ use raftkv_types::small_map::SmallMap;
 
 use super::advice::Notice;
 use super::candidate::{Gathering, Promotion};
-use super::peer::{Origin, Peer, Standing, State, seats};
+use super::empty::Heard;
+use super::peer::{Origin, Peer, Replacements, Seat, Standing, State, seats};
 use super::record::{Timeline, View};
+use super::shards::{self, Ownership};
 
 /// How long the request for a promotion lasts while no majority of the site takes part.
 const REQUEST_MS: u64 = 25_000;
+const REQUEST_MS_MAX: u64 = 600_000;
+/// The disk syncs that an invited node may need to restart in the new cluster. It makes about 50.
+const SYNCS_PER_MOVE: u64 = 80;
 /// How long a contact with another node counts as recent.
 pub(super) const CONTACT_MS: u64 = 5_000;
 /// After so long without an event, the process was suspended, and its peers' answers are outdated.
@@ -48,6 +60,8 @@ pub struct Start {
     pub shard: Option<Shard>,
     /// Whether this start is the one that `promote-site` has caused.
     pub holds_request: bool,
+    /// If so, the duration of a disk sync.
+    pub sync_ms: u64,
     /// The last promotion that this node has left before it served.
     pub given_up: Option<ClusterId>,
 }
@@ -64,11 +78,13 @@ pub struct Stored {
     pub is_replaced: bool,
 }
 
-impl Stored {
-    /// A node cannot return if its log is on a volume of its own. Its peers probably have such
-    /// volumes too, and need time to copy their data aside.
-    fn request_ms(self) -> u64 {
-        if self.can_return { REQUEST_MS } else { 24 * REQUEST_MS }
+impl Start {
+    /// Returns how long the request for a promotion lasts. The site's other nodes probably have
+    /// disks like this one's, and answer no poll until they have moved their data aside. They must
+    /// copy it if the log is on a volume of its own, which is the case if this node cannot return.
+    fn request_ms(&self, stored: Stored) -> u64 {
+        let needed_ms = REQUEST_MS.saturating_add(self.sync_ms.saturating_mul(SYNCS_PER_MOVE));
+        if stored.can_return { needed_ms.min(REQUEST_MS_MAX) } else { REQUEST_MS_MAX }
     }
 }
 
@@ -83,6 +99,8 @@ pub enum Event {
     },
     /// A poll of a member or of an [awaited](Guard::awaited) node has ended, with its answer.
     Polled(NodeId, Option<Peer>),
+    /// The latest answers of the other shards.
+    Shards(Box<shards::Facts>),
 }
 
 /// A change of cluster. The node restarts for it, and deletes no data that has been served.
@@ -103,6 +121,8 @@ pub struct Effects {
     pub confirms: bool,
     /// The nodes that a leader must add as members.
     pub admits: Vec<(NodeId, Addresses)>,
+    /// The answer to [`Event::Shards`].
+    pub slots: Option<shards::Decision>,
 }
 
 /// The last poll of each node; `None` if the node did not answer it.
@@ -125,13 +145,16 @@ pub struct Guard {
     pub(super) gathering: Gathering,
     pub(super) promotion: Option<Promotion>,
     pub(super) notice: Option<Notice>,
+    pub(crate) heard: Heard,
+    pub(super) ownership: Ownership,
+    replacements: Replacements,
 }
 
 impl Guard {
     pub fn new(start: Start, stored: Stored, view: &View<'_>) -> Self {
         let (state, timer_ms) = match start.holds_request {
             _ if stored.is_replaced => (State::Replaced { is_witness: false }, 0),
-            true => (State::Candidate { holds_request: true }, stored.request_ms()),
+            true => (State::Candidate { holds_request: true }, start.request_ms(stored)),
             // A restarted candidate leaves at once. Otherwise its vote could commit a confirmation
             // that was logged before the crash, and so resume an abandoned promotion.
             false if view.tentative().is_some() => (State::Empty, 0),
@@ -150,8 +173,13 @@ impl Guard {
         let cluster = view.configuration.cluster.or(self.start.cluster);
         self.timeline = cluster.map(|id| Timeline::of(id, self.start.shard, view));
         self.promotion = Promotion::of(view);
+        let mut slots = None;
         let (peer, lists_us) = match event {
             Event::Tick => (None, false),
+            Event::Shards(facts) => {
+                slots = Some(self.ownership.step(&facts, self.timeline.as_ref()));
+                (None, false)
+            }
             Event::Contact { peer, lists_us } => (Some(peer), lists_us),
             Event::Polled(id, answer) => {
                 self.unpolled_standby.remove(&id);
@@ -161,7 +189,8 @@ impl Guard {
         };
         self.unpolled_standby.retain(|id| may_have_taken_over(*id, view));
         let Self { gathering, start, stored, answers, .. } = self;
-        let mut effects = gathering.step(start, stored, answers, view, elapsed_ms);
+        let mut effects =
+            Effects { slots, ..gathering.step(start, stored, answers, view, elapsed_ms) };
         self.state = self.next_state(peer.as_ref(), view, &mut effects);
         self.is_serving = self.can_serve(view);
         self.stored.is_replaced = self.state.is_replaced();
@@ -169,6 +198,17 @@ impl Guard {
         effects.confirms = effects.moves.is_none() && self.may_confirm(view);
         if let Some(peer) = &peer {
             Notice::update(self, peer, lists_us, view);
+            if cluster.is_none() && !lists_us {
+                self.heard.hear(view.id, &self.start, &peer.standing, None);
+            } else if self.introduces(peer) {
+                self.replacements.note(peer);
+            } else if let Some((ours, theirs)) = self.timeline.as_ref().zip(peer.serving())
+                && ours.shard.is_some()
+                && ours.is_rival_of(theirs)
+                && ours.outranks(theirs)
+            {
+                self.ownership.earlier_rival = Some(theirs.cluster);
+            }
             if let Some(cluster) = peer.cluster.filter(|_| lists_us && !self.is_ours(peer))
                 && self.accepts_invitation(peer, view)
             {
@@ -187,6 +227,7 @@ impl Guard {
         let waits = matches!(self.state, State::Empty | State::Candidate { holds_request: false });
         let counted_ms = if waits { elapsed_ms.min(SUSPENSION_MS) } else { elapsed_ms };
         self.timer_ms = self.timer_ms.saturating_sub(counted_ms);
+        self.ownership.pass_time(elapsed_ms);
         self.notice.take_if(|notice| notice.expires(elapsed_ms));
     }
 
@@ -257,7 +298,7 @@ impl Guard {
             if view.leader.is_some()
                 && self.promotion.as_ref().is_some_and(|it| it.is_majority(takes_part))
             {
-                self.timer_ms = self.stored.request_ms();
+                self.timer_ms = self.start.request_ms(self.stored);
             }
         } else if matches!(self.state, State::Serving | State::Replaced { .. })
             || view.leader.is_some_and(|leader| leader != view.id)
@@ -297,8 +338,14 @@ impl Guard {
         let is_unrequested = match ours.purpose {
             // It has taken over a shard, with the consent of the other shards.
             _ if view.claim.is_some_and(|claim| claim.epoch > 0) => false,
+            // A copy never stops its source, even if that returns to the copy's machines.
+            _ if theirs.sources.contains(&ours.cluster) => false,
             Purpose::Original => !view.roster.is_reconfigured || !theirs.replaces.is_empty(),
-            purpose => purpose == Purpose::AutomaticRestore,
+            Purpose::AutomaticRestore => {
+                theirs.purpose != Purpose::Copy
+                    || view.roster.lineage.is_some_and(|it| it.parent == theirs.cluster)
+            }
+            _ => false,
         };
         let has_seat = |id: &NodeId| {
             view.roster.members.get(id).is_some_and(|member| {
@@ -359,7 +406,10 @@ impl Guard {
         };
         // A single voter is about to lead.
         let has_leader = view.leader.is_some() || view.is_quorum(|id| id == view.id);
-        has_leader && !self.has_witness(view) && (ours.replaces.is_empty() || is_proven())
+        has_leader
+            && !self.ownership.is_lost
+            && !self.has_witness(view)
+            && (ours.replaces.is_empty() || is_proven())
     }
 
     /// Returns whether a member hears a serving replacement. Its word pauses this node only for as
@@ -437,12 +487,25 @@ impl Guard {
         }
     }
 
+    fn introduces(&self, caller: &Peer) -> bool {
+        let theirs = caller.standing.timeline.as_ref();
+        self.state.is_replaced() && theirs.is_some_and(|it| self.is_related(it))
+    }
+
+    /// Returns the later replacements to name to a caller that has replaced this cluster too.
+    pub fn rivals_of(&self, caller: &Peer) -> Vec<Seat> {
+        if self.introduces(caller) { self.replacements.later_than(caller) } else { Vec::new() }
+    }
+
     /// Returns this node's part of a poll. Founders have no seats to defend: they list each other
-    /// in their flags.
+    /// in their flags. Neither has a copy that does not know its source.
     pub fn standing_with_seats(&self, view: &View<'_>) -> Standing {
         let has_seats = self.state == State::Serving
             && view.roster.is_reconfigured
-            && self.timeline.as_ref().is_some_and(|it| it.purpose != Purpose::Copy);
+            && self
+                .timeline
+                .as_ref()
+                .is_some_and(|it| it.purpose != Purpose::Copy || !it.sources.is_empty());
         Standing { seats: if has_seats { seats(view) } else { Vec::new() }, ..self.standing(view) }
     }
 }

@@ -9,16 +9,18 @@
 //! |---|---|
 //! | `record` | The [`Timeline`] record: how it begins, and which of two timelines wins |
 //! | `peer` | The part of the polls that concerns timelines |
-//! | `guard` | The state machine of a running node, with its table |
+//! | `guard` | The state machine of a node, with its table |
+//! | `empty` | Which cluster an empty node joins, and whether it may found one |
 //! | `candidate` | The conditions under which a new timeline begins to serve |
 //! | `advice` | The alarms, each with the command that ends it |
-//! | [`startup`] | Whether a starting node serves, founds a cluster, joins one or waits |
+//! | [`startup`] | Whether the flags and the directory let a node start |
 //! | [`shards`] | Which timeline owns a shard, as the other shards see it |
 //! | [`choice`] | The log from which a command starts a timeline |
 
 mod advice;
 mod candidate;
 pub mod choice;
+mod empty;
 mod guard;
 mod peer;
 mod record;
@@ -27,8 +29,9 @@ pub mod startup;
 
 pub use advice::Advice;
 pub(crate) use candidate::correct_join;
+pub use empty::Heard;
 pub use guard::{Effects, Event, Guard, Move, Start, Stored};
-pub use peer::{Origin, Peer, Seat, Standing, State};
+pub use peer::{Origin, Peer, REPLACEMENTS_MAX, Seat, Standing, State};
 pub use raftkv_storage::timeline::Purpose;
 pub(crate) use record::EPOCH_MS;
 pub use record::{Timeline, View, begin, keep_site, set_request_time};

@@ -1,7 +1,7 @@
 //! The facts about timelines that nodes exchange in their polls and answers, and their mapping to
 //! the fields that version 0.1.1 understands.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::members::{Addresses, Roster, Site};
@@ -9,6 +9,9 @@ use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{ClusterId, EntryId, Index, NodeId};
 
 use super::record::{Timeline, View, time_of};
+
+/// The most replacements that a replaced node introduces to each other.
+pub const REPLACEMENTS_MAX: usize = 4;
 
 /// The state of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -122,6 +125,7 @@ impl Standing {
             shard: None,
             purpose: if fenced.is_empty() { Purpose::Original } else { Purpose::Replacement },
             replaces: fenced,
+            sources: Vec::new(),
             requested_ms: time_of(last),
         });
     }
@@ -144,9 +148,9 @@ pub struct Peer {
     pub id: NodeId,
     pub cluster: Option<ClusterId>,
     pub standing: Standing,
+    pub addresses: Addresses,
     /// Only answers have the remaining fields.
     pub members: BTreeSet<NodeId>,
-    pub addresses: Addresses,
     pub can_vote: bool,
     /// Whether it runs a release so old that it sends no standing.
     pub lacks_standing: bool,
@@ -161,5 +165,27 @@ impl Peer {
     /// Returns its timeline, if that serves now.
     pub(super) fn serving(&self) -> Option<&Timeline> {
         self.standing.timeline.as_ref().filter(|_| self.standing.is_serving)
+    }
+}
+
+/// One node of each serving replacement of this cluster, by the time of its request (rule 6).
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Replacements(BTreeMap<u64, Seat>);
+
+impl Replacements {
+    pub(super) fn note(&mut self, peer: &Peer) {
+        if let Some(theirs) = peer.serving().filter(|_| !peer.addresses.grpc.is_empty()) {
+            let seat = Seat { id: peer.id, grpc: peer.addresses.grpc.clone(), site: None };
+            self.0.insert(theirs.requested_ms, seat);
+        }
+        if self.0.len() > REPLACEMENTS_MAX {
+            self.0.pop_first();
+        }
+    }
+
+    pub(super) fn later_than(&self, peer: &Peer) -> Vec<Seat> {
+        let requested_ms = peer.standing.timeline.as_ref().map(|it| it.requested_ms);
+        let later = self.0.iter().filter(|(ms, _)| Some(**ms) > requested_ms);
+        later.map(|(_, seat)| seat.clone()).collect()
     }
 }

@@ -53,6 +53,8 @@ pub struct Timeline {
     pub purpose: Purpose,
     /// The ancestors that must not serve beside it, the newest first.
     pub replaces: Vec<ClusterId>,
+    /// For a copy: its parent, and the first cluster from which its data comes.
+    pub sources: Vec<ClusterId>,
     /// The time of the request, in Unix milliseconds. Zero for an original.
     pub requested_ms: u64,
 }
@@ -72,7 +74,9 @@ impl Timeline {
             Some(Lineage { requested_ms: logged @ 1.., .. }) => logged,
             _ => time_of(view.snapshot.index),
         };
-        Self { cluster, shard, purpose, replaces, requested_ms }
+        let copied = view.roster.lineage.filter(|it| it.purpose == Purpose::Copy);
+        let sources = copied.iter().flat_map(|it| [it.parent, it.root]).collect();
+        Self { cluster, shard, purpose, replaces, sources, requested_ms }
     }
 
     /// Returns whether this timeline has a slot of `shard`, where `None` stands for all slots.
@@ -120,7 +124,9 @@ pub(super) fn time_of(index: Index) -> u64 {
 pub fn begin(old: &Roster, parent: &SnapshotMeta, purpose: Purpose) -> Roster {
     let mut roster = Roster::without_founders();
     let Some(cluster) = parent.configuration.cluster else { return roster };
-    roster.lineage = Some(Lineage::new(root_of(cluster, old), cluster, parent.last.index, purpose));
+    let source = old.lineage.filter(|_| purpose == Purpose::Copy).map(|it| it.root);
+    let root = source.unwrap_or_else(|| root_of(cluster, old));
+    roster.lineage = Some(Lineage::new(root, cluster, parent.last.index, purpose));
     if purpose == Purpose::Replacement {
         let address = |id| old.members.get(&id).map(|it| it.addresses.grpc.clone());
         let members = parent.configuration.members().into_iter();

@@ -1,5 +1,6 @@
-//! The start-up decision of a shard: whether a Raft group serves its slots, claims them, or
-//! refuses. `docs/reference/shards.md` has the table, whose row numbers appear below.
+//! The ownership of a shard: whether a Raft group serves its slots, claims them, or refuses (rows
+//! 7a to 7c of the guard's table). It claims only if its flags agree with those of the other
+//! shards.
 //!
 //! A group that has claimed its slots needs no other shard, and stops only if the others know
 //! another owner. They accept a new owner only if the operator has asked for that.
@@ -11,9 +12,11 @@ use raftkv_storage::health::Alarm;
 use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::outcome::ShardRefusal::{self, Conflict, Waiting};
+use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{ClusterId, NodeId, Term};
 
-use super::record::Timeline;
+use super::guard::CONTACT_MS;
+use super::record::{EPOCH_MS, Timeline};
 
 /// The slots whose keys a data directory holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -33,7 +36,7 @@ impl Data {
         }
     }
 
-    /// Row 1: fails unless the flags describe this data.
+    /// Fails unless the flags describe this data.
     pub fn check(self, flags: Option<Shard>) -> Result<(), String> {
         let stored = match self {
             Self::Of(shard) if flags != Some(shard) => shard.to_string(),
@@ -80,65 +83,89 @@ pub struct Facts {
     pub owner: Option<ShardRecord>,
     /// The answer of each polled shard; `None` if all its nodes were tried, and none answered.
     pub answers: BTreeMap<u16, Option<Answer>>,
-    /// This group's timeline, if it is a replacement.
-    pub replacement: Option<Timeline>,
-    /// Whether another owner of our shard has run within the last seconds.
-    pub is_rival_live: bool,
     pub replace_shard: bool,
     /// The value of `--replace-shard-group`.
     pub replaced_group: Option<ClusterId>,
     pub archive_restore: bool,
 }
 
-/// Returns the record that the leader must log, or `None` if the group serves. `/readyz` shows a
-/// refusal to anyone, so it names no address.
-pub fn decide(facts: &Facts) -> Result<Option<ShardRecord>, ShardRefusal> {
-    let GroupInfo { shard, cluster, record, .. } = facts.own;
-    let cluster = cluster.ok_or_else(|| Waiting("this group has not been founded yet".into()))?;
-    let rival = facts.owner.filter(|owner| owner.owner != Some(cluster));
-    if let Some(own) = record.filter(|record| record.owner == Some(cluster)) {
-        match rival.filter(|rival| rival.rank() > own.rank()) {
-            // Row 2.
-            None => return Ok(None),
-            // Row 3.
-            Some(rival) if rival.claimed_ms >= own.claimed_ms => {
+/// The record that the leader must log, or `None` if the group serves. `/readyz` shows a refusal to
+/// anyone, so it names no address.
+pub type Decision = Result<Option<ShardRecord>, ShardRefusal>;
+
+/// The part of the guard's state that concerns the node's shard.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Ownership {
+    /// Whether a later claim has replaced this group's.
+    pub(super) is_lost: bool,
+    /// The time for which another owner still counts as running. A failover is shorter.
+    rival_ms: u64,
+    /// The last serving rival that this node has met, if that was requested earlier.
+    pub(super) earlier_rival: Option<ClusterId>,
+}
+
+impl Ownership {
+    pub(super) fn pass_time(&mut self, elapsed_ms: u64) {
+        self.rival_ms = self.rival_ms.saturating_sub(elapsed_ms);
+    }
+
+    pub(super) fn step(&mut self, facts: &Facts, timeline: Option<&Timeline>) -> Decision {
+        let GroupInfo { shard, cluster, record, .. } = facts.own;
+        if facts.answered().any(|answer| answer.reaches_owner) {
+            self.rival_ms = CONTACT_MS;
+        }
+        let cluster =
+            cluster.ok_or_else(|| Waiting("this group has not been founded yet".into()))?;
+        let rival = facts.owner.filter(|owner| owner.owner != Some(cluster));
+        if let Some(own) = record.filter(|record| record.owner == Some(cluster)) {
+            let winner = rival.filter(|rival| rival.rank() > own.rank());
+            // Row 7a. If the winner has the earlier claim, this group is a copy, and has no claim.
+            self.is_lost = winner.is_some_and(|it| it.claimed_ms >= own.claimed_ms);
+            if self.is_lost {
                 return Err(Conflict(format!(
                     "another group has replaced this one as {shard}; stop these nodes, or after a \
                      promotion run 'raftkv cluster rejoin-site'; if that group is lost, run \
                      'raftkv recover' here, and start with --replace-shard"
                 )));
+            } else if winner.is_none() {
+                return Ok(None);
             }
-            Some(_) => {}
         }
+        let deployment = facts.check_answers()?;
+        // Row 7b.
+        let replacement = timeline.filter(|it| it.purpose == Purpose::Replacement);
+        let rivals = facts.answered().filter_map(|answer| answer.owner).chain(rival);
+        let rival = rivals.filter(|it| it.owner != Some(cluster)).max_by_key(ShardRecord::rank);
+        if let Some(rival) =
+            rival.filter(|it| !replacement.is_some_and(|ours| self.outranks(ours, it)))
+        {
+            facts.check_request(&rival, self.rival_ms > 0)?;
+        }
+        facts.check_all_answer(record.is_some() || rival.is_some())?;
+        if record.is_none() && !(facts.is_asked_to_replace(rival.as_ref()) && deployment.is_some())
+        {
+            facts.check_founding(deployment)?;
+        }
+        // Row 7c.
+        let mut claim = ShardRecord::new(shard, deployment.unwrap_or(cluster));
+        let epoch = record.iter().chain(&rival).map(|it| it.epoch).max().unwrap_or(0);
+        claim.epoch = match replacement {
+            // Rivals must rank the same in the shard map as they do among themselves (rule 6).
+            Some(timeline) => epoch.saturating_add(1).max(timeline.requested_ms),
+            None => epoch.saturating_add(rival.is_some().into()),
+        };
+        claim.owner = Some(cluster);
+        Ok(Some(claim))
     }
-    let deployment = facts.check_answers()?;
-    let rivals = facts.answered().filter_map(|answer| answer.owner).chain(rival);
-    let rival = rivals.filter(|it| it.owner != Some(cluster)).max_by_key(ShardRecord::rank);
-    rival.iter().try_for_each(|rival| facts.check_replacement(rival))?;
-    // Row 6. A restored or replaced shard need not wait for shards that are down.
-    let may_skip = (record.is_some() || rival.is_some()) && facts.answered().next().is_some();
-    let is_missing = |other: &Shard| match facts.answers.get(&other.index()) {
-        Some(answer) => answer.is_none() && !may_skip,
-        None => *other != shard,
-    };
-    if let Some(other) = shard.all().find(is_missing) {
-        return Err(Waiting(format!(
-            "no node of {other} answers; start it, or check --shard-peers"
-        )));
+
+    /// Returns whether a replacement takes the shard from its owner: from an ancestor (rule 4), or
+    /// from an earlier rival (rule 6). A claim does not name its ancestors, so an earlier
+    /// replacement that this node has not met must be down. The epoch of a replacement is a time.
+    fn outranks(&self, ours: &Timeline, owner: &ShardRecord) -> bool {
+        let is_earlier = ours.requested_ms > owner.epoch.max(owner.claimed_ms);
+        ours.replaces.iter().chain(&self.earlier_rival).any(|id| owner.owner == Some(*id))
+            || owner.epoch >= EPOCH_MS && is_earlier && self.rival_ms == 0
     }
-    if record.is_none() && !(facts.is_asked_to_replace(rival.as_ref()) && deployment.is_some()) {
-        facts.check_founding(deployment)?;
-    }
-    // Row 9.
-    let mut claim = ShardRecord::new(shard, deployment.unwrap_or(cluster));
-    let epoch = record.iter().chain(&rival).map(|it| it.epoch).max().unwrap_or(0);
-    claim.epoch = match &facts.replacement {
-        // Rivals must rank the same in the shard map as they do among themselves (rule 6).
-        Some(timeline) => epoch.saturating_add(1).max(timeline.requested_ms),
-        None => epoch.saturating_add(rival.is_some().into()),
-    };
-    claim.owner = Some(cluster);
-    Ok(Some(claim))
 }
 
 impl Facts {
@@ -172,7 +199,7 @@ impl Facts {
         armed.into_iter().chain(split).collect()
     }
 
-    /// Row 4. Returns the deployment's ID, if any group has one.
+    /// Checks that the groups' flags agree. Returns the deployment's ID, if any group has one.
     fn check_answers(&self) -> Result<Option<ClusterId>, ShardRefusal> {
         let own = &self.own;
         let mut deployment = own.record.map(|record| record.deployment);
@@ -209,16 +236,14 @@ impl Facts {
         Ok(deployment)
     }
 
-    /// Row 5.
-    fn check_replacement(&self, rival: &ShardRecord) -> Result<(), ShardRefusal> {
+    /// Fails unless the flags ask this group to replace `rival`, and that group is down.
+    fn check_request(&self, rival: &ShardRecord, is_live: bool) -> Result<(), ShardRefusal> {
         // A test restore has `--archive-restore` too, so also require the old owner's address.
         let is_in_place =
             self.own.record.is_some() && self.answered().any(|it| it.is_owner_reinstalled);
         let is_intended =
             self.is_asked_to_replace(Some(rival)) || self.archive_restore && is_in_place;
-        let is_live = self.is_rival_live;
-        let mut ancestors = self.replacement.iter().flat_map(|it| &it.replaces);
-        if ancestors.any(|id| rival.owner == Some(*id)) || is_intended && !is_live {
+        if is_intended && !is_live {
             return Ok(());
         }
         let id = rival.owner.map(|id| id.to_string()).unwrap_or_default();
@@ -233,7 +258,19 @@ impl Facts {
         Err(Conflict(format!("the slots overlap with another group that owns {shard}; {advice}")))
     }
 
-    /// Rows 7 and 8. Shard 0 claims first, and its cluster id becomes the deployment's.
+    /// A restored or replaced shard need not wait for all shards that are down.
+    fn check_all_answer(&self, is_replacing: bool) -> Result<(), ShardRefusal> {
+        let may_skip = is_replacing && self.answered().next().is_some();
+        let is_missing = |other: &Shard| match self.answers.get(&other.index()) {
+            Some(answer) => answer.is_none() && !may_skip,
+            None => *other != self.own.shard,
+        };
+        self.own.shard.all().find(is_missing).map_or(Ok(()), |other| {
+            Err(Waiting(format!("no node of {other} answers; start it, or check --shard-peers")))
+        })
+    }
+
+    /// Checks an empty group. Shard 0 claims first, and its cluster id becomes the deployment's.
     fn check_founding(&self, deployment: Option<ClusterId>) -> Result<(), ShardRefusal> {
         let shard = self.own.shard;
         let first = self.answered().map(|it| &it.party).find(|it| it.shard.index() == 0);

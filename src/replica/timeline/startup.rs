@@ -1,7 +1,8 @@
 //! The start-up decision: whether a node serves, founds a cluster, joins one, restores, waits or
 //! refuses to start. `docs/internals/disk-loss.md` has the table, whose row numbers appear below.
 //!
-//! [`decide`] is pure. The node gathers [`Facts`] and calls it again until it has a log.
+//! [`decide`] is pure. The node gathers [`Facts`] and calls it again until it has a log. It weighs
+//! the flags and the directory; the choice between clusters comes from [`Heard`].
 
 use std::collections::BTreeSet;
 
@@ -9,7 +10,7 @@ use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::members::{Incarnation, Site};
 use raftkv_storage::types::{ClusterId, NodeId};
 
-use super::peer::Standing;
+use super::empty::Heard;
 use super::shards;
 
 /// How long an empty founder listens for an existing cluster: three poll intervals.
@@ -19,9 +20,6 @@ const REPAIR_TIMEOUT_MS: u64 = 3_000;
 /// How long an empty founder with `--site` listens. Its site may have become the standby, and a
 /// poll from another region takes several round trips.
 const SITE_LISTENING_MS: u64 = 6 * LISTENING_MS;
-/// How long the `--join` nodes have to accept a node that a serving cluster lists.
-const SEEDS_TIMEOUT_MS: u64 = 6_000;
-const CALLERS_MAX: usize = 64;
 /// The operator's next step for a removed node.
 pub const REMOVED_ADVICE: &str = "to add it again, start it with an empty --data-dir";
 
@@ -31,14 +29,7 @@ pub struct Facts {
     pub directory: Directory,
     pub archive: Archive,
     pub listened_ms: u64,
-    /// The clusters whose polls list this node, with its incarnation there.
-    pub callers: Vec<(ClusterId, Incarnation)>,
-    /// Whether a fenced cluster lists this node. It is never joined.
-    pub has_fenced_caller: bool,
-    /// The newest caller that serves, with the time of its request if it is a replacement.
-    pub serving: Option<(Option<u64>, ClusterId)>,
-    /// Whether a cluster has called this node as a member of the timeline that it has replaced.
-    pub has_seat: bool,
+    pub heard: Heard,
     /// The `--join` nodes, if all have answered that they are empty. A silent one may hold data.
     pub seeds: Option<Seeds>,
     /// The results of probing the `--grpc-peers`; `None` until Raft runs.
@@ -93,6 +84,8 @@ pub struct Outlook {
     pub hosts: BTreeSet<NodeId>,
     /// The nodes that do not answer polls.
     pub silent: BTreeSet<NodeId>,
+    /// The guard's reason against founding a cluster.
+    pub(crate) hold: Option<&'static str>,
 }
 
 #[derive(Clone, Debug)]
@@ -145,15 +138,14 @@ pub fn decide(node: NodeId, facts: &Facts) -> Decision {
     use Decision::{Found, Join, Refuse, Restore, Serve};
     let Facts { flags, directory, .. } = facts;
     let is_ours = |cluster: &ClusterId| directory.cluster.is_none_or(|ours| ours == *cluster);
-    let callers = facts.callers.iter().map(|(cluster, _)| *cluster);
-    let caller = facts.serving.map(|it| it.1).into_iter().chain(callers).find(is_ours);
+    let caller = facts.heard.clusters().find(is_ours);
     let is_alone = flags.peers.is_empty() && !flags.join;
     let found = || facts.hold().map_or(Found, |it| Decision::Wait(Wait::Held(it)));
 
     // Rows 1 to 3. A removed node never asks to join: a supervisor restarts it until it is deleted,
     // which would leave a dead voter. Polls for the old incarnation come from lagging members.
     if let Some(own) = directory.removed {
-        return match facts.callers.iter().find(|(id, theirs)| *theirs > own || !is_ours(id)) {
+        return match facts.heard.callers.iter().find(|(id, theirs)| *theirs > own || !is_ours(id)) {
             _ if !flags.auto_join => {
                 Refuse(format!("node {node} was removed from its cluster; {REMOVED_ADVICE}"))
             }
@@ -175,8 +167,9 @@ pub fn decide(node: NodeId, facts: &Facts) -> Decision {
     }
     // Rows 7 and 8. Once Raft runs, rows 9 and later have already been checked.
     if let Some(founders) = &facts.founders {
-        let restores =
-            flags.archive_restore && facts.archive == Archive::HasData && !facts.has_seat;
+        let restores = flags.archive_restore
+            && facts.archive == Archive::HasData
+            && facts.timeline_hold().is_none();
         return match founders.is_blank && founders.hosts.is_empty() {
             false => Join(Via::Peers),
             true if restores && founders.is_first_founder => Restore,
@@ -196,14 +189,14 @@ pub fn decide(node: NodeId, facts: &Facts) -> Decision {
         _ => 0,
     };
     match (caller, seeds) {
-        // The seeds may be lost for good.
-        _ if let Some((requested_ms, cluster)) = facts.serving
-            && (requested_ms.is_some() || facts.listened_ms >= SEEDS_TIMEOUT_MS) =>
-        {
+        _ if let Some(cluster) = facts.heard.outranking_seeds(facts.listened_ms) => {
             Join(Via::Caller(cluster))
         }
         (_, None) if flags.join => Join(Via::Seeds),
-        // Row 10.
+        // Row 10. A caller without a quorum may be a remnant of the recovered cluster's parent.
+        (Some(_), None) if facts.heard.is_awaited && facts.heard.serving.is_none() && !is_alone => {
+            Join(Via::Peers)
+        }
         (Some(cluster), _) => Join(Via::Caller(cluster)),
         // Row 11.
         (_, Some(it)) if !(it.agree && facts.may_found() && is_founder(it)) => Join(Via::Seeds),
@@ -221,56 +214,20 @@ pub fn decide(node: NodeId, facts: &Facts) -> Decision {
 }
 
 impl Facts {
-    /// Takes a poll of node `id`, which has no log (rule 5). `listing` is set if the caller's
-    /// cluster has changed its members and lists the node. Returns whether the node may join that
-    /// cluster.
-    pub fn hear(
-        &mut self,
-        id: NodeId,
-        caller: &Standing,
-        listing: Option<(ClusterId, Incarnation)>,
-    ) -> bool {
-        let Some(listing) = listing else {
-            self.has_seat |=
-                caller.seats_of(id, self.flags.site, self.flags.shard).next().is_some();
-            return false;
-        };
-        // An empty node cannot tell whether a promotion was given up.
-        if caller.state.is_replaced() || caller.invitation.is_some() {
-            self.has_fenced_caller = true;
-            return false;
-        }
-        if let Some(theirs) = caller.timeline.as_ref().filter(|_| caller.is_serving) {
-            let requested_ms = theirs.replaces.first().map(|_| theirs.requested_ms);
-            let is_known = requested_ms.is_some() || !caller.is_assumed;
-            self.serving = self.serving.max(is_known.then_some((requested_ms, listing.0)));
-        }
-        if !self.callers.contains(&listing) && self.callers.len() < CALLERS_MAX {
-            self.callers.push(listing);
-        }
-        self.callers.contains(&listing)
-    }
-
     /// Returns whether this node knows of no cluster that it has belonged to.
     pub fn may_found(&self) -> bool {
-        !self.directory.has_lost_log
-            && self.callers.is_empty()
-            && !self.has_fenced_caller
-            && !self.has_seat
+        !self.directory.has_lost_log && self.heard.callers.is_empty() && self.heard.hold().is_none()
+    }
+
+    /// Once Raft runs, the guard hears the polls.
+    fn timeline_hold(&self) -> Option<&'static str> {
+        self.heard.hold().or_else(|| self.founders.as_ref()?.hold)
     }
 
     /// Returns the reason, if any, why this node must not found a cluster.
     pub fn hold(&self) -> Option<&'static str> {
         Some(match self.archive {
-            _ if self.has_seat => {
-                "this node belonged to a cluster that a running one has replaced; start it with \
-                 --join, or after a promotion run 'raftkv cluster rejoin-site'; for a new \
-                 deployment, choose another --node-id"
-            }
-            _ if self.has_fenced_caller => {
-                "a cluster that has been replaced lists this node; start the node with the flags \
-                 of the new cluster"
-            }
+            _ if let Some(reason) = self.timeline_hold() => reason,
             Archive::Empty => return None,
             Archive::Unchecked => {
                 "checking whether the archive holds the data of an earlier cluster"

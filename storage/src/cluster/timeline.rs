@@ -41,7 +41,8 @@ impl Purpose {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub struct Lineage {
-    /// The first cluster of the parent's deployment. A copy begins a deployment of its own.
+    /// The first cluster of its deployment. For a copy, which begins a deployment of its own, it is
+    /// the first cluster of the source.
     pub root: ClusterId,
     /// The cluster with whose data it began.
     pub parent: ClusterId,

@@ -56,6 +56,9 @@ fn drill_is_given_up_and_its_forgotten_node_stops_nobody() {
     [&mut *forgotten, &mut *east].into_iter().for_each(Node::start);
     [&*forgotten, &*east].iter().for_each(|node| node.wait_for_alarm("split_cluster", true));
     east.wait_for_write();
+    wait_until("advice that does not bring the drill back", || {
+        run(forgotten, "status").is_err_and(|it| it.contains("there is a second cluster"))
+    });
     run(east, "promote-site west --give-up --yes").unwrap();
     for node in &cluster.nodes {
         node.wait_for_readiness(true);
@@ -120,4 +123,16 @@ fn dry_run_of_a_restore_names_the_serving_cluster_and_creates_nothing() {
         assert_says(&cli(&words).unwrap(), expected);
         assert!(!std::fs::exists(&dir).unwrap());
     }
+}
+
+#[test]
+fn recovery_names_a_longer_log_and_the_silent_members() {
+    let mut cluster = deployment(&["west", "north"]);
+    cluster.nodes[1..].iter_mut().for_each(Node::kill);
+    cluster.put("key", "second");
+    let dir = cluster.nodes[1].data_dir.to_str().unwrap();
+    let plan = cli(&["recover", "--dry-run", "--data-dir", dir]).unwrap();
+    assert_says(&plan, "node A still serves the old cluster, and has a longer log");
+    assert_says(&plan, "node C does not answer");
+    assert!(!plan.contains("node B does not answer"), "{plan}");
 }

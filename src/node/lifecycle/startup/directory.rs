@@ -52,15 +52,21 @@ fn lock(config: &Config, survey: &mut Survey) -> anyhow::Result<DataDir> {
         data_dir::discard_interrupted_restore(&path.into())?;
     }
     let open = if config.repair { DataDir::open_for_repair } else { DataDir::open };
-    let mut dir = open(path, config.node).or_else(|error| {
+    let dir = open(path, config.node).or_else(|error| {
         // Prefer a configuration error, if there is one: it has its own exit status.
         checks::check_data_dir(config)?;
         Err(advise(error, config))
     })?;
-    promotion::move_data(path, &mut dir, survey)?;
+    describe(config, &dir, survey).map(|()| dir)
+}
+
+/// Adds the directory's facts to the survey. Fails if they make the node refuse to start.
+pub(super) fn describe(config: &Config, dir: &DataDir, survey: &mut Survey) -> anyhow::Result<()> {
+    let path = &config.data_dir;
+    promotion::read_markers(path, dir, survey)?;
     let (cluster, is_intact) = (dir.cluster(), dir.has_identity() && dir.check_vote().is_ok());
     let is_new = is_intact && cluster.is_none() && dir.hard_state().term == 0;
-    let is_removed = markers::is_removed(path, cluster)?;
+    let is_removed = survey.data_move.is_none() && markers::is_removed(path, cluster)?;
     if is_new && !is_removed {
         // These marker files describe data that has been deleted.
         Marker::Removed.write(path, None)?;
@@ -70,7 +76,7 @@ fn lock(config: &Config, survey: &mut Survey) -> anyhow::Result<DataDir> {
     let removed = is_removed.then(|| markers::incarnation(path, cluster)).transpose()?;
     let data = shards::stored_shard(path)?.map_or(Data::Empty, Data::Of);
     survey.facts.directory = Directory { cluster, is_new, data, removed, ..Directory::default() };
-    survey.decide(config).map(|_| dir)
+    survey.decide(config).map(drop)
 }
 
 /// Makes a directory without a log part of an existing cluster. The recovery mark comes first:

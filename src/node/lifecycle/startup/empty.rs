@@ -34,7 +34,6 @@ pub(crate) async fn run(
     loop {
         let Some(outlook) = outlooks.borrow().clone() else { return Ok(None) };
         survey.facts.founders = Some(outlook.clone());
-        survey.facts.hear(config.node, &gate.heard.borrow(), None);
         let decision = survey.decide(config)?;
         gate.hold.send_replace(survey.facts.hold());
         if let (Decision::Restore, Some(archive)) = (decision, config.archive()) {

@@ -9,11 +9,11 @@ mod survey;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use anyhow::{Context, bail};
 use raftkv_config::{Config, ReadMode};
-use raftkv_frontends::Cluster;
+use raftkv_frontends::{Cluster, task};
 use raftkv_raft::{Options, Replayed};
 use raftkv_replica::event_loop::TICK;
 use raftkv_replica::persist::{self, Writer};
@@ -74,17 +74,7 @@ pub(crate) async fn load(
 ) -> anyhow::Result<Loaded> {
     let shared = Arc::clone(&links.shared);
     let (gate, polls, supervisor) = (&shared.founding, &mut links.reports, &shared.host.supervisor);
-    if survey.facts.directory.removed.is_some() {
-        let decision = supervisor.joining(survey.wait(config, &[], gate, polls)).await?;
-        let Decision::Join(Via::Caller(cluster)) = decision else { unreachable!("rows 1 to 3") };
-        directory::start_over(config, data_dir, cluster).await?;
-        bail!(restoration::Restart);
-    }
-    let stage = promotion::take_request(&config.data_dir)?;
-    if stage == Some(promotion::Stage::Recover) {
-        drop(data_dir);
-        bail!(promotion::promote(config.data_dir.clone()).await);
-    }
+    let (data_dir, request) = change_directory(config, data_dir, survey, &shared, polls).await?;
     if let Some(archive) = config.archive().filter(|_| data_dir.cluster().is_none()) {
         survey.check_archive(archive);
     }
@@ -130,11 +120,43 @@ pub(crate) async fn load(
     let own = Own {
         addresses: joiner.as_ref().map_or_else(|| advertise::own(config), Joiner::addresses),
         incarnation: if has_joined { markers::incarnation(&config.data_dir, cluster)? } else { 0 },
-        start: survey.start(opened.data_dir.cluster(), joiner.is_some(), stage.is_some()),
+        start: survey.start(opened.data_dir.cluster(), joiner.is_some(), request),
         marks: restoration::load_markers(config, &opened).await?,
     };
     let (driver, sources, services) = assemble(config, opened, replayed, own, survey, links)?;
     Ok(Loaded { driver, sources, services, joiner })
+}
+
+/// Makes any change to the directory that is due; some end with `Restart`. Returns the directory,
+/// and the last argument of [`Survey::start`].
+async fn change_directory(
+    config: &Config,
+    mut data_dir: DataDir,
+    survey: &mut Survey,
+    shared: &NodeShared,
+    polls: &mut survey::Polls,
+) -> anyhow::Result<(DataDir, Option<u64>)> {
+    let path = config.data_dir.clone();
+    if let Some(change) = survey.data_move.take() {
+        let path = path.clone();
+        data_dir =
+            task::spawn_blocking(move || promotion::move_data(&path, data_dir, change)).await??;
+        directory::describe(config, &data_dir, survey)?;
+    }
+    if survey.facts.directory.removed.is_some() {
+        let waiting = survey.wait(config, &[], &shared.founding, polls);
+        let decision = shared.host.supervisor.joining(waiting).await?;
+        let Decision::Join(Via::Caller(cluster)) = decision else { unreachable!("rows 1 to 3") };
+        directory::start_over(config, data_dir, cluster).await?;
+        bail!(restoration::Restart);
+    }
+    let began = Instant::now();
+    let stage = promotion::take_request(&path)?;
+    if stage == Some(promotion::Stage::Recover) {
+        drop(data_dir);
+        bail!(promotion::promote(path).await);
+    }
+    Ok((data_dir, stage.map(|_| began.elapsed().as_millis() as u64)))
 }
 
 /// This node's place in its cluster.

@@ -100,34 +100,59 @@ fn parse_ids(text: &str) -> Option<(ClusterId, ClusterId)> {
     ids.next()?.zip(ids.next()?)
 }
 
-/// Moves the data as the marker files ask. `SUCCESSOR` stays, because the node may restart before
-/// it has a log that names its peers.
-pub(super) fn move_data(path: &Path, dir: &mut DataDir, survey: &mut Survey) -> anyhow::Result<()> {
+/// A change of cluster that the marker files ask for.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum DataMove {
+    Back { parent: ClusterId, promoted: ClusterId },
+    Aside { successor: ClusterId },
+}
+
+/// Reads the marker files into the survey. `SUCCESSOR` stays after a move, because the node may
+/// restart before it has a log that names its peers.
+pub(super) fn read_markers(path: &Path, dir: &DataDir, survey: &mut Survey) -> Result<(), Error> {
     if let Some((parent, promoted)) = Marker::Return.read(path)?.as_deref().and_then(parse_ids)
         && [Some(parent), Some(promoted)].contains(&dir.cluster())
     {
-        // The shard map of a promotion that has served names owners which no longer exist.
-        if Marker::Candidate.read(path)? != Some(format!("{promoted}\n")) {
-            Marker::Shards.write(path, None)?;
-        }
-        dir.move_back(promoted, parent).context("cannot take back the old cluster's data")?;
-        Marker::Successor.write(path, None)?;
-        Marker::Return.write(path, None)?;
-        warn!(%promoted, cluster = %parent, "gave up the promotion; this node is a standby again");
+        survey.data_move = Some(DataMove::Back { parent, promoted });
+        return Ok(());
     }
     survey.given_up = Marker::Candidate.read(path)?.and_then(|it| parse_cluster_id(it.trim()));
     let text = Marker::Successor.read(path)?.unwrap_or_default();
-    let Some((old, cluster)) = parse_ids(&text) else { return Ok(()) };
-    if dir.cluster() == Some(old) {
-        let aside = dir.move_aside(cluster).context(
-            "cannot move the fenced cluster's data aside; move the whole data directory away, and \
-             start this node empty",
-        )?;
-        warn!(%cluster, aside = %aside.display(), "moved the old data aside; joining");
-    }
-    survey.has_rejoined = dir.cluster() == Some(cluster);
-    if let Some(tls) = survey.tls.as_ref().filter(|_| survey.has_rejoined) {
+    let Some((old, successor)) = parse_ids(&text) else { return Ok(()) };
+    survey.has_rejoined = dir.cluster() == Some(successor);
+    if !survey.has_rejoined {
+        survey.data_move = (dir.cluster() == Some(old)).then_some(DataMove::Aside { successor });
+    } else if let Some(tls) = &survey.tls {
         tls.members.add(text.split_whitespace().skip(2).filter_map(|id| id.parse().ok()));
     }
     Ok(())
+}
+
+/// Moves the data. That takes dozens of syncs, during which the node must answer that it is
+/// loading.
+pub(super) fn move_data(
+    path: &Path,
+    mut dir: DataDir,
+    change: DataMove,
+) -> anyhow::Result<DataDir> {
+    match change {
+        DataMove::Back { parent, promoted } => {
+            // The shard map of a promotion that has served names owners which no longer exist.
+            if Marker::Candidate.read(path)? != Some(format!("{promoted}\n")) {
+                Marker::Shards.write(path, None)?;
+            }
+            dir.move_back(promoted, parent).context("cannot take back the old cluster's data")?;
+            Marker::Successor.write(path, None)?;
+            Marker::Return.write(path, None)?;
+            warn!(%promoted, cluster = %parent, "gave up the promotion; this node is a standby again");
+        }
+        DataMove::Aside { successor } => {
+            let aside = dir.move_aside(successor).context(
+                "cannot move the fenced cluster's data aside; move the whole data directory away, \
+                 and start this node empty",
+            )?;
+            warn!(cluster = %successor, aside = %aside.display(), "moved the old data aside; joining");
+        }
+    }
+    Ok(dir)
 }

@@ -20,6 +20,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::promotion::DataMove;
 use crate::backup::offload::offload;
 use crate::peers::advertise::{self, to_member};
 use crate::peers::reports::ReportEvent;
@@ -39,6 +40,7 @@ pub(crate) struct Survey {
     /// Whether the node has left a fenced cluster, which its flags still describe, for a new one.
     pub(super) has_rejoined: bool,
     pub(super) given_up: Option<ClusterId>,
+    pub(super) data_move: Option<DataMove>,
     pub(super) tls: Option<Arc<NodeTls>>,
     /// The HTTP address of the last member that has called.
     caller_url: Option<String>,
@@ -64,18 +66,20 @@ impl Survey {
             archive,
             has_rejoined: false,
             given_up: None,
+            data_move: None,
             tls,
             caller_url: None,
             tasks: JoinSet::new(),
         }
     }
 
-    /// Returns the facts with which the timeline's guard starts.
+    /// Returns the facts with which the timeline's guard starts. If the node holds the request for
+    /// a promotion, `request_sync_ms` is the duration of the sync that deleted its marker file.
     pub(super) fn start(
         &self,
         cluster: Option<ClusterId>,
         has_join_flag: bool,
-        holds_request: bool,
+        request_sync_ms: Option<u64>,
     ) -> Start {
         let Flags { ref peers, site, shard, .. } = self.facts.flags;
         Start {
@@ -84,7 +88,8 @@ impl Survey {
             has_join_flag,
             site,
             shard,
-            holds_request,
+            holds_request: request_sync_ms.is_some(),
+            sync_ms: request_sync_ms.unwrap_or(0),
             given_up: self.given_up,
         }
     }
@@ -118,7 +123,8 @@ impl Survey {
                     {
                         warn!("{wait}");
                     }
-                    self.listen(polls, config.peers.is_empty()).await;
+                    let has_site = config.membership().site.is_some() && wait == Wait::Listening;
+                    self.listen(polls, config.peers.is_empty() || has_site).await;
                 }
                 Decision::Join(Via::Seeds) => {
                     self.explain_join(gate);
@@ -157,15 +163,15 @@ impl Survey {
     /// Listens for polls from clusters that list this node. With `discovers`, any certificate of
     /// the CA is accepted, because a founder's flags do not name the nodes that joined later.
     pub(super) async fn listen(&mut self, polls: &mut Polls, discovers: bool) {
+        let start = self.start(None, false, None);
         let end = Instant::now() + Duration::from_millis(LISTENING_MS);
         self.tls.iter().for_each(|tls| tls.members.set_discovering(discovers));
         while let Ok(Some(event)) = timeout_at(end, polls.recv()).await {
-            if let ReportEvent::Requested { caller: Some(caller), .. } = event {
-                let may_join = self.facts.hear(self.node, &caller.standing, caller.listing());
-                if may_join || self.facts.has_seat {
-                    self.tls.iter().for_each(|tls| tls.members.add([caller.id]));
-                    self.caller_url = Some(to_member(caller.id, &caller.addresses).http_url);
-                }
+            if let ReportEvent::Requested { caller: Some(caller), .. } = event
+                && self.facts.heard.hear(self.node, &start, &caller.standing, caller.listing())
+            {
+                self.tls.iter().for_each(|tls| tls.members.add([caller.id]));
+                self.caller_url = Some(to_member(caller.id, &caller.addresses).http_url);
             }
         }
         self.tls.iter().for_each(|tls| tls.members.set_discovering(false));

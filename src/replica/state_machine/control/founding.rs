@@ -11,6 +11,7 @@ use raftkv_raft::{Founding, Raft};
 
 use crate::state_machine::peers::Peers;
 use crate::state_machine::peers::report::Report;
+use crate::timeline::Heard;
 use crate::timeline::startup::{LISTENING_MS, Outlook};
 
 #[derive(Debug)]
@@ -35,7 +36,10 @@ impl FoundingGuard {
         self.needs_all |= is_held;
     }
 
-    pub(super) fn tick(&mut self, raft: &mut Raft, peers: &Peers) {
+    pub(super) fn tick(&mut self, raft: &mut Raft, peers: &Peers, heard: &Heard) {
+        if raft.is_blank() && heard.hold().is_some() {
+            self.set_held(true);
+        }
         self.listening_ticks = self.listening_ticks.saturating_sub(1);
         let has_host = raft.is_blank() && peers.reports().any(|report| is_host(report, raft));
         let is_held = self.is_held || self.listening_ticks > 0 || has_host;
@@ -43,7 +47,7 @@ impl FoundingGuard {
     }
 
     /// Returns `None` once the node has a log.
-    pub(super) fn outlook(&self, raft: &Raft, peers: &Peers) -> Option<Outlook> {
+    pub(super) fn outlook(&self, raft: &Raft, peers: &Peers, heard: &Heard) -> Option<Outlook> {
         if raft.last().index > 0 {
             return None;
         }
@@ -55,6 +59,7 @@ impl FoundingGuard {
             |it: &Report| it.last.index == 0 && !it.is_recovering && it.members == members;
         Some(Outlook {
             is_blank: raft.is_blank(),
+            hold: heard.hold().filter(|_| raft.is_blank()),
             is_first_founder: raft.is_blank()
                 && self.listening_ticks == 0
                 && others().all(|id| id > raft.id() && reports(id, &is_empty)),

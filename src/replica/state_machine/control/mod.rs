@@ -38,7 +38,7 @@ use super::outbox::RequestId;
 use super::peers::report::{HealthReport, Polled, Report};
 use super::writes::Writes;
 use crate::timeline::startup::Outlook;
-use crate::timeline::{Event, Start, State, Stored, View as TimelineView, correct_join};
+use crate::timeline::{Event, Start, State, Stored, View as TimelineView, correct_join, shards};
 
 use admin::Admin;
 use archive::Archiving;
@@ -98,7 +98,7 @@ impl Control {
     }
 
     pub(super) fn outlook(&self, raft: &Raft) -> Option<Outlook> {
-        self.founding.as_ref()?.outlook(raft, self.monitor.peers())
+        self.founding.as_ref()?.outlook(raft, self.monitor.peers(), &self.timeline.guard.heard)
     }
 
     pub(super) fn set_local_facts(&mut self, facts: LocalFacts) {
@@ -141,12 +141,18 @@ impl Control {
         timeline::view(raft, self.roster(), keyspace, &self.monitor)
     }
 
-    pub(super) fn step_timeline(&mut self, event: Event, common: &Common, keyspace: &Keyspace) {
+    pub(super) fn step_timeline(
+        &mut self,
+        event: Event,
+        common: &Common,
+        keyspace: &Keyspace,
+    ) -> Option<shards::Decision> {
         let view = timeline::view(&common.raft, self.membership.roster(), keyspace, &self.monitor);
         let effects = self.timeline.step(&view, common.clock.monotonic_ms(), event);
         self.membership.admit(effects.admits);
         self.membership.confirms_promotion = effects.confirms;
         self.monitor.set_suspended(self.timeline.is_suspended);
+        effects.slots
     }
 
     pub(super) fn roster(&self) -> &Arc<Roster> {
@@ -170,7 +176,7 @@ impl Control {
         self.monitor.follow_members(raft, clock);
         self.check_incarnation(raft);
         if let Some(founding) = &mut self.founding {
-            founding.tick(raft, self.monitor.peers());
+            founding.tick(raft, self.monitor.peers(), &self.timeline.guard.heard);
         }
         self.membership.tick(raft, self.monitor.peers());
         let roster = self.membership.roster();

@@ -1,15 +1,17 @@
-//! Two shards on four machines. Each group is one node, which runs the real start-up decision of a
-//! shard and the real rules of the shard map. Machine `at` runs shard `at % 2`, and the live
+//! Two shards on four machines. Each group is one node, which runs the real guard
+//! and the real rules of the shard map. Machine `at` runs shard `at % 2`, and the live
 //! deployment begins on the first two.
 
-use raftkv_replica::timeline::shards::{Answer, Claimant, Facts, GroupInfo, ReportSource, decide};
-use raftkv_replica::timeline::{Purpose, Timeline};
+use raftkv_replica::timeline::shards::{
+    Answer, Claimant, Decision, Facts, GroupInfo, ReportSource,
+};
+use raftkv_replica::timeline::{Event, Guard, Start, Stored};
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::types::ClusterId;
 use raftkv_test_raft::explore::{Model, fingerprint};
 
 use crate::require;
-use crate::world::Checked;
+use crate::world::{Checked, Log, view};
 
 /// How the operator has created a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -45,6 +47,20 @@ impl Group {
 
     fn claim(&self) -> Option<Claimant> {
         self.claimant().filter(|it| it.record.owner == self.info.cluster)
+    }
+
+    /// Returns the decision of a guard that has just started, so that no timer runs.
+    fn decide(&self, facts: &Facts, first: ClusterId) -> Decision {
+        let (id, cluster) = (*self.info.members.first().unwrap(), self.info.cluster);
+        let mut log = Log::empty(id);
+        log.first.index = (cluster.unwrap().0 as u64 + 1) << 24;
+        (log.last, log.configuration.cluster) = (log.first, cluster);
+        if self.origin == Origin::RestoredWithFence {
+            log.roster.fenced.push((first, id, String::new()));
+        }
+        let start = Start { cluster, shard: Some(self.info.shard), ..Start::default() };
+        let (view, event) = (view(id, &log, Some(id)), Event::Shards(facts.clone().into()));
+        Guard::new(start, Stored::default(), &view).step(&view, 0, event).slots.unwrap()
     }
 
     fn learn(&mut self, new: Owner, source: ReportSource) -> bool {
@@ -163,20 +179,17 @@ impl World {
 
     fn decide(&mut self, at: usize) -> Checked {
         let (group, first) = (self.machines[at].as_mut().unwrap(), ClusterId(at as u128 % 2));
-        let (cluster, shard) = (group.info.cluster.unwrap(), Some(group.info.shard));
-        let (purpose, requested_ms) = (Purpose::Replacement, 1_000 * cluster.0 as u64);
-        let timeline = Timeline { cluster, shard, purpose, replaces: vec![first], requested_ms };
+        let (cluster, fences) =
+            (group.info.cluster.unwrap(), group.origin == Origin::RestoredWithFence);
         let facts = Facts {
             own: group.info.clone(),
             owner: group.map[at % 2].map(|it| it.0.record),
             answers: [(1 - at as u16 % 2, group.answer.clone())].into(),
-            replacement: (group.origin == Origin::RestoredWithFence).then_some(timeline),
-            is_rival_live: group.answer.as_ref().is_some_and(|it| it.reaches_owner),
             replace_shard: false,
             replaced_group: (group.origin == Origin::NamedReplacement).then_some(first),
             archive_restore: false,
         };
-        let decision = decide(&facts);
+        let decision = group.decide(&facts, first);
         let served = std::mem::replace(&mut group.serves, decision == Ok(None));
         if served && !group.serves && cluster == first {
             let winner = facts.owner.and_then(|it| it.owner).map(|id| self.origins[id.0 as usize]);
@@ -186,12 +199,13 @@ impl World {
         }
         if let Ok(Some(mut claim)) = decision {
             let taken = group.answer.as_ref().and_then(|it| it.owner?.owner);
-            let named = facts.replaced_group.or(facts.replacement.map(|_| first));
-            require!(
-                taken.is_none() || taken == named,
-                "request",
-                "machine {at} replaces {taken:?}"
-            );
+            let is_earlier_rival = |id: ClusterId| {
+                id < cluster && self.origins[id.0 as usize] == Origin::RestoredWithFence
+            };
+            let is_requested = |id| {
+                Some(id) == facts.replaced_group || fences && (id == first || is_earlier_rival(id))
+            };
+            require!(taken.is_none_or(is_requested), "request", "machine {at} replaces {taken:?}");
             self.claims += 1;
             claim.claimed_ms = self.claims;
             group.info.record = Some(claim);

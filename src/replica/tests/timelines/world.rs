@@ -97,7 +97,7 @@ pub(crate) struct World {
     writers: Vec<ClusterId>,
 }
 
-fn view(id: NodeId, log: &Log, leader: Option<NodeId>) -> View<'_> {
+pub(crate) fn view(id: NodeId, log: &Log, leader: Option<NodeId>) -> View<'_> {
     let &Log { first: snapshot, last, ref configuration, ref roster, .. } = log;
     let (committed, can_vote) = (configuration, last.index > 0);
     View {
@@ -384,10 +384,11 @@ impl World {
         let Node { id, site, is_up: true, cluster: None, .. } = self.nodes[at] else { return None };
         let flags =
             Flags { site: Some(site), join: site != self.nodes[0].site, ..Flags::default() };
+        let start = Start { site: Some(site), ..Start::default() };
         let mut facts = Facts { flags, listened_ms: u64::MAX, ..Facts::default() };
         for from in self.all().filter(|it| self.polls(*it, at).is_some() && self.reaches(*it, at)) {
             let (peer, lists) = self.call(from, at);
-            facts.hear(id, &peer.standing, peer.cluster.zip(lists.then_some(0)));
+            facts.heard.hear(id, &start, &peer.standing, peer.cluster.zip(lists.then_some(0)));
         }
         Some(decide(id, &facts))
     }

@@ -230,3 +230,54 @@ fn automatic_restore_keeps_the_deployment_and_its_parents_fences() {
     let status = log.start("", Stored::default()).status(&log.view()).unwrap();
     assert_eq!(status.deployment, OURS.to_string());
 }
+
+#[test]
+fn copy_stops_a_mistaken_cluster_on_its_machines_but_never_its_source() {
+    for (source, is_stopped) in [(ClusterId(3), true), (OURS, false)] {
+        let mut copy = Log::new("ABC");
+        // A copy of a copy.
+        for parent in [source, ClusterId(4)] {
+            copy.0.cluster = Some(parent);
+            let parent = SnapshotMeta { last: LAST, configuration: copy.0.clone() };
+            copy.1 = begin(&copy.1, &parent, Purpose::Copy);
+        }
+        copy.0.cluster = Some(THEIRS);
+        let mut founded = Log(Log::new("A").0, Roster::default());
+        for log in [&mut copy, &mut founded] {
+            log.1.members.entry(id("A")).or_default().addresses.grpc = "A:9001".to_owned();
+        }
+        let view = View { id: id("B"), ..copy.view() };
+        let standing = copy.start("", Stored::default()).standing_with_seats(&view);
+        let view = View { last: EntryId { term: 1, index: 1 }, ..founded.view() };
+        let mut guard = Guard::new(Start::default(), Stored::default(), &view);
+        let peer = Peer::new(id("B"), Some(THEIRS), standing);
+        guard.step(&view, 0, Event::Contact { peer, lists_us: true });
+        assert_eq!(guard.state().is_replaced(), is_stopped);
+    }
+}
+
+#[test]
+fn replaced_node_names_the_later_rival_to_the_earlier_one() {
+    let log = Log::new("A");
+    let mut guard = log.start("", Stored::default());
+    let [earlier, later] = [("X", 5), ("Y", 6)].map(|(name, requested_ms)| {
+        let mut peer = Peer::new(id(name), Some(THEIRS), released(true, false));
+        peer.standing.timeline.as_mut().unwrap().requested_ms = requested_ms;
+        peer.addresses.grpc = format!("{name}:9001");
+        guard.step(&log.view(), 0, Event::Contact { peer: peer.clone(), lists_us: false });
+        peer
+    });
+    assert_eq!(guard.rivals_of(&earlier)[0].grpc, "Y:9001");
+    assert_eq!(guard.rivals_of(&later), []);
+}
+
+#[test]
+fn request_for_a_promotion_lasts_longer_on_a_slow_disk() {
+    let log = Log::new("A");
+    let view = View { leader: None, last: EntryId::default(), ..log.view() };
+    for (sync_ms, moves) in [(1, Some(Move::Return)), (1_000, None)] {
+        let start = Start { holds_request: true, sync_ms, ..Start::default() };
+        let mut guard = Guard::new(start, Stored { can_return: true, ..Stored::default() }, &view);
+        assert_eq!(guard.step(&view, 60_000, Event::Tick).moves, moves);
+    }
+}

@@ -1,12 +1,12 @@
-//! The rows of a shard's start-up table, and a simulation of groups with right and wrong flags.
+//! The decision on a shard's slots, and a simulation of groups with right and wrong flags.
 
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::types::ClusterId;
 use raftkv_test_support::random::{Random, seed};
 
 use super::ids;
-use crate::timeline::shards::{Answer, Facts, GroupInfo, decide};
-use crate::timeline::{Purpose, Timeline};
+use crate::timeline::shards::{Answer, Decision, Facts, GroupInfo, Ownership};
+use crate::timeline::{EPOCH_MS, Purpose, Timeline};
 
 const NODES: [&str; 4] = ["ABC", "DEF", "GHI", "JKL"];
 
@@ -27,9 +27,7 @@ fn founded(at: usize, shard: Shard) -> Facts {
         own: GroupInfo { shard, cluster, record: None, members: ids(NODES[at]) },
         owner: None,
         answers: [].into(),
-        replacement: None,
         replaced_group: None,
-        is_rival_live: false,
         replace_shard: false,
         archive_restore: false,
     }
@@ -47,27 +45,32 @@ fn answer(from: &Facts, listed: usize) -> Answer {
 
 /// Returns the decision of shard 1, after shard 0 has claimed its slots.
 fn decision(words: &str) -> String {
-    let mut facts = founded(1, shard(1));
+    let (mut facts, mut timeline) = (founded(1, shard(1)), None);
     let [mut first, mut last] = [0, 2].map(|at| answer(&founded(at.into(), shard(at)), 1));
     first.party.record = Some(record(0, 100, 0, 1));
+    let mut ownership = Ownership::default();
     for word in words.split(' ') {
         match word {
             "owner" => facts.own.record = Some(record(1, 101, 0, 5)),
             "restored" => facts.own.record = Some(record(1, 7, 0, 1)),
-            "rival" => (first.owner, facts.is_rival_live) = (Some(record(1, 7, 0, 1)), true),
+            "rival" => (first.owner, first.reaches_owner) = (Some(record(1, 7, 0, 1)), true),
             "lost-rival" => first.owner = Some(record(1, 7, 0, 1)),
+            "earlier-request" => first.owner = Some(record(1, 8, EPOCH_MS + 50, EPOCH_MS + 60)),
+            "later-request" => first.owner = Some(record(1, 8, EPOCH_MS + 80, EPOCH_MS + 90)),
+            "met" => ownership.earlier_rival = Some(ClusterId(8)),
             "in-place" => first.is_owner_reinstalled = true,
             "later" => first.owner = Some(record(1, 7, 0, 9)),
             "original" => facts.owner = Some(record(1, 7, 0, 1)),
             "trial" => facts.owner = Some(record(1, 7, 0, 9)),
             "successor" => facts.owner = Some(record(1, 7, 1, 9)),
             "fences" => {
-                facts.replacement = Some(Timeline {
+                timeline = Some(Timeline {
                     cluster: ClusterId(101),
                     shard: None,
                     purpose: Purpose::Replacement,
                     replaces: vec![ClusterId(7)],
-                    requested_ms: 77,
+                    sources: Vec::new(),
+                    requested_ms: EPOCH_MS + 77,
                 })
             }
             "names-7" => facts.replaced_group = Some(ClusterId(7)),
@@ -86,7 +89,11 @@ fn decision(words: &str) -> String {
     }
     facts.answers.insert(0, (!words.contains("all-down")).then_some(first));
     facts.answers.insert(2, (!words.contains("-down")).then_some(last));
-    format!("{:?}", decide(&facts))
+    format!("{:?}", ownership.step(&facts, timeline.as_ref()))
+}
+
+fn decide(facts: &Facts) -> Decision {
+    Ownership::default().step(facts, None)
 }
 
 #[test]
@@ -112,7 +119,12 @@ fn decision_follows_the_table() {
         ("owner later one-down", "Ok(None)"),
         ("lost-rival names-7", "epoch: 1"),
         ("lost-rival names-8", "--replace-shard-group"),
-        ("restored rival fences", "epoch: 77"),
+        ("restored rival fences", "epoch: 1735689600077"),
+        ("restored earlier-request fences", "epoch: 1735689600077"),
+        ("restored rival earlier-request fences", "still runs"),
+        ("restored rival earlier-request fences met", "epoch: 1735689600077"),
+        ("restored earlier-request", "--replace-shard-group"),
+        ("restored later-request fences", "--replace-shard-group"),
         ("one-down", "no node of shard 2"),
         ("restored all-down", "no node of shard 0"),
         ("restored one-down archive", "epoch: 0"),

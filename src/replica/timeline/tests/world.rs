@@ -281,7 +281,7 @@ impl World {
                 polled = Polled::Report(report);
             }
         } else if let Some(facts) = &mut peer.facts {
-            facts.hear(peer.id, &standing, lister.zip(Some(0)));
+            facts.heard.hear(peer.id, &Start::default(), &standing, lister.zip(Some(0)));
         }
         if !is_polled {
             return;

@@ -112,7 +112,13 @@ fn without_quorum(cluster: &ClusterStatus, views: &[ClusterStatus]) -> Finding {
         ""
     };
     let mut title = NOT_SERVING.to_owned();
-    let advice = if silent.len() >= majority {
+    let mut alarms = cluster.members.iter().flat_map(|member| &member.alarms);
+    let is_leftover =
+        |it: &&Problem| it.code == "split_cluster" && it.message.contains("has no quorum");
+    // With a quorum, this cluster could fence the one that serves.
+    let advice = if let Some(split) = alarms.find(is_leftover) {
+        format!("There is no quorum, and there is a second cluster: {}.", split.message)
+    } else if silent.len() >= majority {
         title = format!("Not serving on node {node}.");
         format!(
             "{cause} If node {node} is only cut off, the others may still be serving. Check its \

@@ -444,14 +444,26 @@ pub(crate) fn is_numbered(name: &str, prefix: &str) -> bool {
 pub(crate) fn fill(
     file: &dyn File,
     bytes: usize,
+    is_awaited: &AtomicBool,
     throttle: &mut Throttle,
     stop: &AtomicBool,
 ) -> io::Result<()> {
     file.allocate(bytes as u64)?;
-    erase(file, 0..bytes, CHUNK, || {
-        throttle.pause_after(CHUNK);
-        if stop.load(Ordering::Relaxed) { Err(io::ErrorKind::Interrupted.into()) } else { Ok(()) }
-    })
+    let mut offset = 0;
+    while offset < bytes {
+        // Small steps keep the log's own syncs fast. A log that waits for the file makes none.
+        let step_bytes = if is_awaited.load(Ordering::Relaxed) { 16 * CHUNK } else { CHUNK };
+        let end = (offset + 1).next_multiple_of(step_bytes).min(bytes);
+        erase(file, std::mem::replace(&mut offset, end)..end, step_bytes, || {
+            throttle.pause_after(step_bytes);
+            if stop.load(Ordering::Relaxed) {
+                Err(io::ErrorKind::Interrupted.into())
+            } else {
+                Ok(())
+            }
+        })?;
+    }
+    Ok(())
 }
 
 /// Writes zeros page by page. After every `step_bytes` it waits for write-back and calls

@@ -79,11 +79,13 @@ struct Running {
     made: Receiver<Result<Prepared, Error>>,
     /// Set by each sync of that thread.
     has_synced: Arc<AtomicBool>,
+    is_awaited: Arc<AtomicBool>,
 }
 
 impl Running {
     /// Waits for the file. Its syncs count as this thread's, so a slow disk does not look hung.
     fn join(self) -> Result<Prepared, Error> {
+        self.is_awaited.store(true, Ordering::Relaxed);
         self.thread.unpark();
         loop {
             match self.made.recv_timeout(PROGRESS_INTERVAL) {
@@ -137,7 +139,8 @@ impl Preparer {
         if self.running.is_some() {
             return Ok(());
         }
-        let work = self.work();
+        let is_awaited = Arc::<AtomicBool>::default();
+        let work = Work { is_awaited: Arc::clone(&is_awaited), ..self.work() };
         let (sender, made) = channel();
         let thread = std::thread::Builder::new().name("wal-prepare".into());
         let has_synced = Arc::<AtomicBool>::default();
@@ -147,7 +150,7 @@ impl Preparer {
             sender.send(work.run())
         });
         let thread = thread.map_err(Error::io("start a thread in", &self.dir))?.thread().clone();
-        self.running = Some(Running { thread, made, has_synced });
+        self.running = Some(Running { thread, made, has_synced, is_awaited });
         self.spare.pop_front();
         Ok(())
     }
@@ -281,6 +284,7 @@ impl Preparer {
             new: self.dir.join(NEW),
             ready: self.dir.join(format!("{READY_NAME}{}{SPARE}", self.next)),
             bytes: self.bytes,
+            is_awaited: Arc::new(true.into()),
             throttle: Throttle::new(self.due.clone(), self.bytes as u64),
             stop: Arc::clone(&self.stop),
         }
@@ -304,6 +308,7 @@ struct Work {
     /// Its name when it is finished.
     ready: Place,
     bytes: usize,
+    is_awaited: Arc<AtomicBool>,
     throttle: Throttle,
     stop: Arc<AtomicBool>,
 }
@@ -328,7 +333,7 @@ impl Work {
         let Self { new: place, ready, bytes, stop, .. } = self;
         let begun = open_free(&place, |length| length <= bytes as u64);
         let file = begun.map_or_else(|| place.create(), Ok)?;
-        let made = fs::fill(&*file, bytes, &mut self.throttle, &stop)
+        let made = fs::fill(&*file, bytes, &self.is_awaited, &mut self.throttle, &stop)
             .map_err(Error::io("allocate", &place))
             .and_then(|()| file.sync_all().map_err(Error::io("sync", &place)))
             .and_then(|()| place.rename(&ready));
@@ -379,6 +384,15 @@ mod tests {
             assert_eq!((preparer.spare.len(), left.len()), (kept, kept));
             left.iter().for_each(|(_, file)| file.discard());
         }
+    }
+
+    #[test]
+    fn awaited_segment_takes_few_syncs() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (sender, syncs) = channel();
+        fs::observe_syncs(move || sender.send(()).expect("the test is running"));
+        Preparer::new(&Place::from(dir.path()), 8 << 20).ensure(1).expect("there is free space");
+        assert!((1..8).contains(&syncs.try_iter().count()));
     }
 
     /// Otherwise a node in a restart loop would keep the disk busy creating and removing files.

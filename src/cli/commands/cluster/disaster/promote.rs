@@ -199,7 +199,8 @@ impl SitePlan {
 
     async fn survey(group: &Endpoint, site: Site, view: &ClusterStatus) -> Self {
         let ask = async |it| (it, SiteNode::ask(group, it, is_in(site, it)).await);
-        let deadline = Instant::now() + RETURN_TIMEOUT;
+        // The time for which nodes load their data does not count.
+        let mut waited = Duration::ZERO;
         loop {
             let (mut nodes, mut others, mut missing) = (Vec::new(), Vec::new(), Vec::new());
             for (member, answer) in join_all(view.members.iter().map(ask)).await {
@@ -219,7 +220,8 @@ impl SitePlan {
                 Reverse((progress, state.unfit.is_none(), state.log.term, state.log.index))
             });
             let plan = Self { site, nodes, others, missing, longer: Vec::new() };
-            if !plan.is_returning() || Instant::now() > deadline {
+            waited += POLL_INTERVAL;
+            if !plan.is_returning() || waited > RETURN_TIMEOUT {
                 return plan;
             }
             sleep(POLL_INTERVAL).await;
@@ -354,6 +356,11 @@ impl SitePlan {
             for (node, state) in self.nodes.iter().zip(&states) {
                 match state {
                     Ok(state) if is_settled(self.site, state) => continue,
+                    Ok(state)
+                        if state.view.timeline.as_ref().is_some_and(|it| it.holds_request) =>
+                    {
+                        progress_at = Instant::now()
+                    }
                     Ok(state) if state.log.index == 0 && state.view.leader.is_some() => {
                         progress_at = Instant::now()
                     }
