@@ -18,8 +18,11 @@ fn assert_standby(main: &Node, standby: &Node, sentinels: [u16; 2], site: &str) 
     wait_until("the leader", || main.leads());
     for command in ["CLUSTER SLOTS", "CLUSTER SHARDS"] {
         assert!(!main.run(command).mentions(standby.resp), "{command}");
-        let own = standby.run(command);
-        assert!(own.mentions(main.resp) && own.mentions(standby.resp), "{own:?}");
+        // The standby learns of the leader, and of its own readiness, a moment later.
+        wait_until(command, || {
+            let own = standby.run(command);
+            own.mentions(main.resp) && own.mentions(standby.resp)
+        });
     }
     assert_says(&main.say("CLUSTER INFO"), "cluster_known_nodes:1");
     assert_says(&main.say("INFO replication"), "connected_slaves:0");
