@@ -219,7 +219,9 @@ impl Login {
 
     /// Records whether the store accepted the caller, given the replies to its batch.
     pub(crate) fn note_replies(&self, replies: &[Reply]) {
-        if replies.first().is_some_and(|it| *it != NO_AUTH && *it != TRANSACTION_DENIED) {
+        if !self.is_accepted.load(Ordering::Relaxed)
+            && replies.first().is_some_and(|it| *it != NO_AUTH && *it != TRANSACTION_DENIED)
+        {
             self.is_accepted.store(true, Ordering::Relaxed);
         }
     }

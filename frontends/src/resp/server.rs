@@ -2,7 +2,7 @@
 
 use std::io::{self, Write as _};
 use std::net::SocketAddr;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -91,7 +91,8 @@ impl Server {
                 || Session { login: Login::new(client.peer.parse().ok()), ..Session::default() };
             let session = session.map_or_else(new, |session| *session);
             let connection = Connection::new(&self.shared, &client, session, reader, writer);
-            client.run_until_killed(connection.run()).await
+            // Passed by value, the future would be stored twice.
+            client.run_until_killed(pin!(connection.run())).await
         })
     }
 

@@ -108,6 +108,7 @@ impl Session {
     }
 
     /// Copies the login to the client registry. Needed after every change, for revocation.
+    #[cold]
     pub(super) fn publish_login(&self, shared: &ServerState, client: &Client) {
         // The event loop checks only outdated logins, and may not have reached this one yet.
         shared.enforce_users(client);

@@ -22,6 +22,16 @@ pub fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a
     Box::pin(future)
 }
 
+/// Boxes the future of a hot function's rare branch. Unlike `Box::pin`, this also keeps the future
+/// out of that function's code and stack frame.
+#[cold]
+#[inline(never)]
+pub(crate) fn out_of_line<'a, F: Future + Send + 'a>(
+    create: impl FnOnce() -> F,
+) -> BoxFuture<'a, F::Output> {
+    Box::pin(create())
+}
+
 /// As [`Runtime::block_on`], but the scheduler is optimised even if the caller's crate is not.
 pub fn block_on<T>(runtime: &Runtime, future: impl Future<Output = T>) -> T {
     #[inline(never)]

@@ -25,6 +25,7 @@ pub(super) struct Protocol {
 impl Protocol {
     /// Fails if a connection's first bytes are a TLS ClientHello. The client would otherwise wait
     /// for a handshake, while the server waits for the end of a line.
+    #[cold]
     fn refuse_tls(self, socket: &TcpStream, first: &[u8]) -> io::Result<()> {
         if !matches!(first, [HANDSHAKE_RECORD, 3, 0..=4, _, _, 1, ..]) {
             return Ok(());

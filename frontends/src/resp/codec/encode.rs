@@ -96,6 +96,7 @@ pub enum Step {
 
 impl Encoder {
     /// Encodes a reply at the end of `out`, until `out` holds about `limit` bytes.
+    #[inline]
     pub fn start(
         &mut self,
         reply: Reply,

@@ -18,6 +18,7 @@ use tokio::time::sleep_until;
 
 use super::{Connection, InputBatch, Stop};
 use crate::resp::dispatch::sink::Sink;
+use crate::support::task::out_of_line;
 
 /// The most batches in flight. `max_batch_commands` limits their commands in total.
 const BATCHES_MAX: usize = 32;
@@ -60,6 +61,7 @@ impl Connection<'_> {
 
     /// Dispatches new requests, and starts their batch at the time that the store has asked for. A
     /// batch that cannot start now runs after those in flight have finished.
+    #[inline(never)]
     fn poll_next_batch(&mut self, context: &mut task::Context<'_>) -> Poll<()> {
         self.dispatch_ready();
         if matches!(self.stop, Stop::More) {
@@ -89,7 +91,7 @@ impl Connection<'_> {
     /// Sends the replies of the oldest batch.
     pub(super) async fn reply(&mut self, mut ended: TimedOutcome) -> io::Result<()> {
         if let Err(error) = ended.0 {
-            ended.0 = Err(Box::pin(self.covering_error(error)).await);
+            ended.0 = Err(out_of_line(|| self.covering_error(error)).await);
         }
         let (error, at) = (ended.0.as_ref().err().cloned(), ended.1);
         let input_bytes = self.socket.input().0.len();
@@ -100,7 +102,7 @@ impl Connection<'_> {
             let is_sent = self.dispatcher.send_ready(&mut part.pipeline, &mut self.socket);
             self.has_large_replies = self.socket.is_full();
             if !is_sent {
-                Box::pin(self.execute(&mut part.pipeline)).await?;
+                out_of_line(|| self.execute(&mut part.pipeline)).await?;
             }
             self.socket.consume(std::mem::take(&mut part.bytes));
             self.open.get_or_insert(part);
@@ -118,7 +120,9 @@ impl Connection<'_> {
                 return Ok(());
             }
         }
-        self.socket.flush().await?;
+        if !poll_fn(|context| Poll::Ready(self.socket.try_flush(context))).await {
+            out_of_line(|| self.socket.flush()).await?;
+        }
         self.socket.shrink();
         Ok(())
     }

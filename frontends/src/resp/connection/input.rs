@@ -110,9 +110,11 @@ impl Input {
         // The spare capacity may be far more than one read if a large argument is arriving.
         let read = task::ready!(self.poll_append(context, self.read_bytes))?;
         self.has_grown = read >= self.read_bytes && self.read_bytes < READ_BYTES_MAX;
+        // A short read may be the tail of input that needs the current size to arrive in one read.
+        let is_size_needed = (self.read_bytes / 2..self.read_bytes).contains(&self.buffer.len());
         if read >= self.read_bytes {
             self.read_bytes = (self.read_bytes * 2).min(READ_BYTES_MAX);
-        } else if read < self.read_bytes / 8 {
+        } else if read < self.read_bytes / 8 && !is_size_needed {
             self.read_bytes = (self.read_bytes / 2).max(READ_BYTES_MIN);
         }
         Poll::Ready(Ok(read))
@@ -256,6 +258,7 @@ impl Backlog {
         Some(chunk)
     }
 
+    #[cold]
     fn clear(&mut self) {
         *self = Self::default();
     }

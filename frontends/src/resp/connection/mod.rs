@@ -36,6 +36,7 @@ use super::shared::ServerState;
 use super::shared::registry::Client;
 use crate::backend::Slot;
 use crate::login;
+use crate::support::task::out_of_line;
 
 /// Clients write a long pipeline in pieces. After refusing at least `PIECE_BYTES_MIN` of input, the
 /// connection waits up to `PIECE_TIMEOUT` for another piece.
@@ -126,14 +127,14 @@ impl<'a> Connection<'a> {
                 self.note_input();
             }
             if !self.try_start() {
-                flow = Box::pin(self.drain()).await?;
+                flow = out_of_line(|| self.drain()).await?;
             }
             while !self.in_flight.is_empty() {
                 let outcome = poll_fn(|context| self.poll_in_flight(context)).await;
                 self.reply(outcome).await?;
             }
         }
-        Box::pin(self.close(flow)).await
+        out_of_line(move || self.close(flow)).await
     }
 
     async fn close(mut self, mut flow: Flow) -> io::Result<()> {
@@ -160,7 +161,8 @@ impl<'a> Connection<'a> {
             if deadline <= Instant::now() {
                 return Ok(false);
             }
-            if let Ok(filled) = timeout_at(deadline, Box::pin(self.socket.fill(protocol))).await {
+            let fill = out_of_line(|| timeout_at(deadline, self.socket.fill(protocol)));
+            if let Ok(filled) = fill.await {
                 return filled;
             }
         }
@@ -168,7 +170,7 @@ impl<'a> Connection<'a> {
         let filled = self.socket.fill(protocol).await;
         self.context.client.idle.set_waiting(false);
         if self.socket.may_have_more() {
-            Box::pin(self.socket.fill_more()).await;
+            out_of_line(|| self.socket.fill_more()).await;
         }
         filled
     }

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
-use std::task::Poll;
+use std::task::{self, Poll};
 
 use bytes::{Buf, Bytes, BytesMut};
 use raftkv_storage::keyspace::Reply;
@@ -123,11 +123,31 @@ impl Output {
                 Poll::Ready(_) | Poll::Pending => break,
             }
         }
+        self.queue_from(written);
+        self.try_flush().await;
+    }
+
+    /// Returns whether there are buffered replies that [`Output::write_once`] may write.
+    pub(super) fn fits_one_write(&self) -> bool {
+        self.unsent.bytes() == 0 && (1..=self.quantum_bytes).contains(&self.buffer.len())
+    }
+
+    /// As [`Output::write_or_queue`], but makes a single write and so never yields.
+    #[inline]
+    pub(super) fn write_once(&mut self, context: &mut task::Context<'_>) {
+        let written = Pin::new(&mut self.writer).poll_write(context, &self.buffer);
+        self.queue_from(if let Poll::Ready(Ok(count)) = written { count } else { 0 });
+        let flushed = Pin::new(&mut self.writer).poll_flush(context);
+        self.is_flushed = matches!(flushed, Poll::Ready(Ok(())));
+    }
+
+    /// Empties the buffer, and queues all but its first `written` bytes.
+    #[inline]
+    fn queue_from(&mut self, written: usize) {
         if written < self.buffer.len() {
             self.unsent.push(Bytes::copy_from_slice(&self.buffer[written..]));
         }
         self.buffer.clear();
-        self.try_flush().await;
     }
 
     /// Makes one write from the queue, or flushes the writer if the queue is empty. Cancel safe.
@@ -186,6 +206,7 @@ impl Unsent {
         self.bytes - self.chunks.back().map_or(0, Bytes::len)
     }
 
+    #[cold]
     fn push(&mut self, chunk: Bytes) {
         if !chunk.is_empty() {
             self.bytes += chunk.len();

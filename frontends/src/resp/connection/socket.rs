@@ -14,7 +14,7 @@
 
 use std::future::{pending, poll_fn, ready};
 use std::io;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::{self, Poll};
 
 use bytes::Bytes;
@@ -22,17 +22,18 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::{Pressure, Reservation};
 use raftkv_storage::log::warn;
 use tokio::sync::mpsc;
-use tokio::time::{Duration, Instant, sleep, sleep_until, timeout};
+use tokio::time::{Duration, Instant, Sleep, sleep, sleep_until, timeout};
 
 use super::input::{Input, READ_BYTES_MAX, Reader};
 use super::output::{Output, Writer};
 use crate::resp::codec::encode::{Protocol, Step};
 use crate::resp::codec::scanner::Scanner;
 use crate::resp::dispatch::context::ClientContext;
-use crate::resp::dispatch::sink::Sink;
+use crate::resp::dispatch::sink::{Sink, YIELD_BYTES};
 use crate::resp::shared::buffer_usage::BufferShare;
 use crate::resp::shared::linger::Allowance;
 use crate::resp::shared::mailbox::Frame;
+use crate::support::task::out_of_line;
 
 /// How long a connection may make no progress at the client buffer limit before it is closed.
 const STALL_TIME: Duration = Duration::from_secs(2);
@@ -110,7 +111,7 @@ impl Socket<'_> {
         let ClientContext { shared, client } = self.context;
         let read = loop {
             if self.input.backlog_bytes() > 0 || self.has_overflowed {
-                let moved = self.input.refill_from_backlog(&shared.options).await;
+                let moved = out_of_line(|| self.input.refill_from_backlog(&shared.options)).await;
                 self.maybe_yield(moved).await;
                 return Ok(true);
             }
@@ -119,20 +120,14 @@ impl Socket<'_> {
             }
             let mut coalescing = None;
             if client.has_pushes() {
-                let coalesces = client.mailbox.end().is_some()
-                    && client.mailbox.size().1 < COALESCED_BYTES_MAX
-                    && shared.broker.coalesces_writes();
-                self.send_pushes(protocol).await?;
-                self.flush().await?;
-                self.output.shrink();
+                coalescing = out_of_line(|| self.flush_pushes(protocol)).await?;
                 // The flush may have read ahead.
                 if self.input.backlog_bytes() > 0 || self.has_overflowed {
                     continue;
                 }
-                coalescing = coalesces.then(|| Box::pin(sleep(COALESCING_TIME)));
             }
             if !self.input.is_prepared() {
-                self.input.prepare_read(&shared.options).await;
+                out_of_line(|| self.input.prepare_read(&shared.options)).await;
             }
             let read = poll_fn(|context| match (self.input.poll_read(context), &mut coalescing) {
                 (Poll::Ready(read), _) => Poll::Ready(Some(read)),
@@ -145,13 +140,28 @@ impl Socket<'_> {
         };
         // Pushes from before these requests precede their replies.
         if client.has_pushes() {
-            self.send_pushes(protocol).await?;
+            out_of_line(|| self.send_pushes(protocol)).await?;
         }
         self.context.count_input(read);
-        self.maybe_yield(read).await;
+        self.work_bytes += read;
+        if self.work_bytes >= YIELD_BYTES {
+            out_of_line(|| self.maybe_yield(0)).await;
+        }
         shared.stats.input_peak.record(self.input.capacity());
         // Another thread may have killed the client before it sent these requests.
         Ok(read > 0 && !client.is_killed())
+    }
+
+    /// Writes the queued push messages. Returns a timer if the next ones should be coalesced.
+    async fn flush_pushes(&mut self, protocol: Protocol) -> io::Result<Option<Pin<Box<Sleep>>>> {
+        let ClientContext { shared, client } = self.context;
+        let coalesces = client.mailbox.end().is_some()
+            && client.mailbox.size().1 < COALESCED_BYTES_MAX
+            && shared.broker.coalesces_writes();
+        self.send_pushes(protocol).await?;
+        self.flush().await?;
+        self.output.shrink();
+        Ok(coalesces.then(|| Box::pin(sleep(COALESCING_TIME))))
     }
 
     /// Reads what has arrived while requests are in flight. Returns whether there was anything. An
@@ -407,7 +417,10 @@ impl Sink for Socket<'_> {
             self.context.count_output(self.output.buffered_bytes());
             self.output.write_or_queue().await;
         }
-        if self.output.unsent_bytes() == 0 { Ok(()) } else { self.write_unsent(false).await }
+        if self.output.unsent_bytes() > 0 {
+            out_of_line(|| self.write_unsent(false)).await?;
+        }
+        Ok(())
     }
 
     async fn flush_all(&mut self) -> io::Result<()> {
@@ -439,6 +452,17 @@ impl Sink for Socket<'_> {
 
 /// Writing.
 impl Socket<'_> {
+    /// Flushes replies that take a single write. If it returns false, [`Sink::flush`] must follow.
+    #[inline]
+    pub(super) fn try_flush(&mut self, context: &mut task::Context<'_>) -> bool {
+        if self.context.client.is_killed() || !self.output.fits_one_write() {
+            return false;
+        }
+        self.context.count_output(self.output.buffered_bytes());
+        self.output.write_once(context);
+        self.output.unsent_bytes() == 0
+    }
+
     /// Writes queued replies, and reads ahead while the socket accepts none.
     async fn write_unsent(&mut self, must_finish: bool) -> io::Result<()> {
         let timeout = self.context.shared.options.write_timeout;
@@ -533,6 +557,7 @@ impl Socket<'_> {
     }
 
     /// Drops the backlog and all later input. Commands that have run still get their replies.
+    #[cold]
     pub(super) fn overflow(&mut self) {
         let ClientContext { shared, client } = self.context;
         if !std::mem::replace(&mut self.has_overflowed, true) {

@@ -25,6 +25,7 @@ use crate::resp::session::Session;
 use crate::resp::session::command_queue::CommandQueue;
 use crate::services::metrics::commands::CallStatus;
 use crate::services::metrics::slowlog::Words;
+use crate::support::task::out_of_line;
 
 /// The error that ends a pipeline whose client has left during a blocking command.
 pub(crate) const CLIENT_LEFT: io::ErrorKind = io::ErrorKind::ConnectionAborted;
@@ -145,7 +146,7 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
                 Some(self.block(deferred, words, *timeout_ms, *is_tracked).await?)
             }
             DeferredKind::Info | DeferredKind::Session => {
-                Some(self.run_locally(deferred, words).await)
+                Some(out_of_line(|| self.run_locally(deferred, words)).await)
             }
         };
         (self.session.db, self.session.last_command) = (db, last_command);
@@ -224,7 +225,7 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
         sink.send_invalidations(session.protocol);
         let (call, slot) = (deferred.call.clone(), deferred.slot);
         let call = BlockingCall { words, call, timeout_ms, slot, is_tracked };
-        let reply = blocking::run(*context, session, executor, *sink, call).await?;
+        let reply = out_of_line(|| blocking::run(*context, session, executor, *sink, call)).await?;
         sink.send_invalidations(session.protocol);
         // The later commands were dispatched before the wait; see `Executor::poll_other_threads`.
         context.shared.runtimes.poll_others().await;

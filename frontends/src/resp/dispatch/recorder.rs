@@ -54,6 +54,7 @@ impl HeldLine {
         Self { db, call: Call::new(spec, words) }
     }
 
+    #[cold]
     pub(super) fn show(&self, recorder: Recorder<'_>) {
         let words = self.call.args();
         recorder.show(self.db, Words { spec: self.call.spec, name: words[0], args: &words[1..] });
@@ -137,6 +138,7 @@ impl Recorder<'_> {
         shared.metrics.slowlog.add(words, count, duration, &client.peer, &name);
     }
 
+    #[cold]
     fn log_slow_request(self, Finished { spec, request, .. }: Finished<'_>, duration: Duration) {
         reparse(request, WORDS_MAX, |words, count| {
             if let Some((name, args)) = words.split_first() {

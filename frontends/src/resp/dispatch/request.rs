@@ -58,7 +58,11 @@ pub(super) fn check(
     if is_queued && spec.uses_cursor(args) {
         return Err(Reply::error("ERR cursors are not allowed in a transaction; use LIMIT"));
     }
-    check_limits(call, &shared.options)?;
+    if args.len() >= CONTROL_ARGS_MAX
+        || args.iter().any(|arg| arg.len() > shared.options.max_key_bytes)
+    {
+        check_limits(call, &shared.options)?;
+    }
     if is_queued && spec.is_refused_in_multi() {
         return Err(Reply::error("ERR Command not allowed inside a transaction"));
     }
@@ -79,6 +83,7 @@ pub(super) fn check(
 }
 
 /// Checks the limits that depend on the command: key length and argument count.
+#[cold]
 fn check_limits(call: &Call<'_>, options: &Options) -> Result<(), Reply> {
     let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
     if args.len() >= CONTROL_ARGS_MAX
@@ -92,8 +97,7 @@ fn check_limits(call: &Call<'_>, options: &Options) -> Result<(), Reply> {
     }
     let max_bytes = options.max_key_bytes;
     let is_long = |arg: &&[u8]| arg.len() > max_bytes;
-    // Most commands have no argument that is as long.
-    if args.iter().any(is_long) && spec.keys(args).any(|key| args.get(key).is_some_and(is_long)) {
+    if spec.keys(args).any(|key| args.get(key).is_some_and(is_long)) {
         return Err(Reply::error(format!("ERR key is longer than {max_bytes} bytes")));
     }
     Ok(())

@@ -219,6 +219,7 @@ impl Submitter {
 }
 
 /// Returns the commands that the store has left out, given the result of [`Batch::divisible`].
+#[cold]
 pub(super) fn remainder(copy: Option<Batch>, answered: usize) -> Batch {
     let copy = copy.filter(|batch| (1..batch.len()).contains(&answered));
     let mut rest = copy.expect("the store must reply to each command");

@@ -26,6 +26,7 @@ use crate::resp::session::transaction::Watched;
 use crate::services::metrics::commands::{CallStatus, Timing};
 use crate::services::metrics::slowlog::{Selection, Words};
 use crate::support::large::{self, Replies};
+use crate::support::task::out_of_line;
 
 /// The queued commands of a transaction with the replies of the data commands among them. If it has
 /// aborted or failed, EXEC's whole reply.
@@ -162,9 +163,9 @@ pub(super) async fn reply(
         let started = is_local.then(Instant::now);
         let reply = if let Some(verb) = Verb::of(command) {
             has_confirmations = true;
-            confirm(context, session, sink, verb, args).await?
+            out_of_line(|| confirm(context, session, sink, verb, args)).await?
         } else if is_local {
-            let outcome = commands::run(session, shared, client, spec, args).await;
+            let outcome = out_of_line(|| commands::run(session, shared, client, spec, args)).await;
             stays_open &= !matches!(outcome, Outcome::Close(_));
             let reply = outcome.into_element();
             sink.maybe_yield(reply.bytes()).await;
@@ -181,7 +182,7 @@ pub(super) async fn reply(
     recorder.show(session.db, exec);
     session.in_exec = None;
     if has_confirmations {
-        shared.directory.synced().await;
+        out_of_line(|| shared.directory.synced()).await;
     }
     Ok(stays_open)
 }

@@ -5,6 +5,9 @@ use raftkv_storage::keyspace::command::{Pieces, Spec};
 
 use crate::support::large;
 
+/// The initial capacity for arguments, so that a short transaction allocates it only once.
+const DATA_BYTES_MIN: usize = 128;
+
 #[derive(Debug, Default)]
 pub(crate) struct CommandQueue {
     headers: Vec<CommandHeader>,
@@ -73,7 +76,7 @@ impl CommandQueue {
         self.lengths.extend(args.iter().map(|arg| narrow(arg.len())));
         let bytes: usize = args.iter().map(|arg| arg.len()).sum();
         if bytes > self.data.capacity() - self.data.len() {
-            let additional = bytes.max(self.data.len());
+            let additional = bytes.max(self.data.len()).max(DATA_BYTES_MIN);
             large::grow(&mut self.data, additional).await;
         }
         let mut yielded_at = self.data.len();

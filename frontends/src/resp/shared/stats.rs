@@ -125,8 +125,15 @@ impl Stats {
     }
 
     /// Counts a reply that is an error.
+    #[inline]
     pub(crate) fn note_reply(&self, reply: &Reply) {
-        let Reply::Error(text) = reply else { return };
+        if let Reply::Error(text) = reply {
+            self.note_error(text);
+        }
+    }
+
+    #[cold]
+    fn note_error(&self, text: &[u8]) {
         self.error_replies.add(1);
         let prefix = prefix_of(text);
         let mut errors = self.lock_errors();

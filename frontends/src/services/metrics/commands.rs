@@ -114,6 +114,7 @@ impl CommandStats {
     }
 
     /// Returns the calls of a command or subcommand by its full name, such as `client|id`.
+    #[inline(never)]
     pub(crate) fn get(&self, name: &str) -> Option<&Calls> {
         SLOTS.get(name).map(|slot| &self.slots[*slot])
     }

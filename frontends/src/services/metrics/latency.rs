@@ -83,10 +83,15 @@ impl LatencyMonitor {
     pub(super) fn record(&self, event: LatencyEvent, duration: Duration) {
         let threshold_ms = self.threshold_ms();
         if threshold_ms > 0 && duration >= Duration::from_millis(threshold_ms) {
-            let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-            let sample = Sample { unix_s: unix_s(SystemTime::now()), ms };
-            self.lock().entry(event).or_default().add(sample);
+            self.add_sample(event, duration);
         }
+    }
+
+    #[cold]
+    fn add_sample(&self, event: LatencyEvent, duration: Duration) {
+        let ms = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        let sample = Sample { unix_s: unix_s(SystemTime::now()), ms };
+        self.lock().entry(event).or_default().add(sample);
     }
 
     /// Returns the events that have samples.

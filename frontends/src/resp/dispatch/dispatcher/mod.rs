@@ -298,6 +298,7 @@ impl<'a> Dispatcher<'a> {
         })
     }
 
+    #[inline(never)]
     fn serves_as_follower(&self, call: &Call<'_>) -> bool {
         self.executor.is_serving_follower()
             && follower::serves(self.context, &self.session, call.command.spec, &call.args[1..])

@@ -182,6 +182,7 @@ impl PipelineBatch {
     }
 
     /// Returns whether a command may join the commands that are already in the batch.
+    #[inline(never)]
     pub(super) fn can_add(&self, spec: &'static Spec, args: &[&[u8]]) -> bool {
         let batch = &self.batch;
         let is_full = self.deliveries.saturating_add(spec.deliveries(args))
@@ -287,9 +288,13 @@ impl PipelineBatch {
     /// Shows a command to the MONITOR clients, after the earlier ones of this connection.
     #[inline]
     pub(super) fn show(&mut self, context: ClientContext<'_>, db: DbIndex, call: &Call<'_>) {
-        if !context.shared.metrics.monitors.is_on() {
-            return;
+        if context.shared.metrics.monitors.is_on() {
+            self.show_or_hold(context, db, call);
         }
+    }
+
+    #[cold]
+    fn show_or_hold(&mut self, context: ClientContext<'_>, db: DbIndex, call: &Call<'_>) {
         let (spec, words) = (call.command.resolved, call.args);
         if self.holds_lines {
             self.order.push(ReplySource::Monitor(Box::new(HeldLine::new(db, spec, words))));
