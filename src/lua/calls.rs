@@ -206,6 +206,7 @@ impl<'a, 'h> Calls<'a, 'h> {
     }
 
     /// Reports a limit that Redis lacks, and returns its error; see [`Host::note_limit`].
+    #[cold]
     pub(crate) fn note_limit(&mut self, message: &str) -> Reply {
         let error = Reply::error(format!("ERR {message}"));
         self.host.note_limit(error.clone());
@@ -262,6 +263,7 @@ impl<'a, 'h> Calls<'a, 'h> {
     }
 
     /// The script is a session of its own. Only commands about the node go to the frontend.
+    #[inline(never)]
     fn call_session(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Reply {
         match (spec.name, args) {
             ("select", [db]) => {

@@ -16,12 +16,17 @@ use crate::libraries;
 use crate::sandbox::random::Random;
 use crate::sandbox::{self, read_only};
 use crate::vm::meter::{Deadline, Meter, Scope, killed};
-use crate::vm::stack::{GLOBALS, Handle, REGISTRY, Stack};
+use crate::vm::stack::{GLOBALS, Handle, REGISTRY, Slot, Stack};
 use crate::vm::state::Vm;
 
 /// The registry key of the writable table behind `_G`.
 pub(crate) const GLOBALS_CONTENTS: &str = "globals";
 const ERROR_HANDLER: &str = "error handler";
+// Every call needs these values, so they stay in the base frame, where they cost no lookup.
+const GLOBALS_SLOT: Slot = 1;
+const ERROR_HANDLER_SLOT: Slot = 2;
+/// The strings "KEYS" and "ARGV".
+const INPUT_NAME_SLOTS: [Slot; 2] = [3, 4];
 /// Compiled code and the variables of libraries may keep this fraction of the memory limit.
 const RETAINED_SHARE: usize = 4;
 /// A run that grows the heap by this much is followed by a full collection.
@@ -72,6 +77,7 @@ struct RuntimeState {
 }
 
 impl RuntimeState {
+    #[cold]
     fn new(
         monitor: &Arc<ScriptMonitor>,
         kind: ScriptKind,
@@ -94,6 +100,12 @@ impl RuntimeState {
             stack.set_field(REGISTRY, GLOBALS_CONTENTS);
             stack.define(REGISTRY, ERROR_HANDLER, errors::add_position);
         });
+        let mut base = Stack::base(&mut vm);
+        base.truncate(0);
+        base.push_field(REGISTRY, GLOBALS_CONTENTS);
+        base.push_field(REGISTRY, ERROR_HANDLER);
+        base.push_string("KEYS");
+        base.push_string("ARGV");
         Ok(Self { vm, meter, random, redis_version })
     }
 }
@@ -158,7 +170,7 @@ impl Runtime {
         let own = Deadline::after(self.monitor.time_limit_ms(), Scope::Script);
         let heap_before = meter.heap_bytes();
         self.monitor.begin(RunningScript { kind: self.kind, started: own.since, command });
-        meter.begin(own.since, own.or_earlier(deadline));
+        meter.begin(own, deadline);
         random.reset();
 
         let result = Stack::enter(vm, body);
@@ -188,22 +200,24 @@ impl Runtime {
     ) -> Result<Reply, Failure> {
         let kind = self.kind;
         self.run(deadline, command, |stack| {
-            stack.push_field(REGISTRY, GLOBALS_CONTENTS);
-            stack.push_field(REGISTRY, ERROR_HANDLER);
             stack.push_handle(code);
-            let [globals, handler, function] = [2, 1, 0].map(|depth| stack.top() - depth);
-            for (global, words) in ["KEYS", "ARGV"].into_iter().zip(inputs) {
+            let function = stack.top();
+            for (global, words) in INPUT_NAME_SLOTS.into_iter().zip(inputs) {
+                if kind == ScriptKind::Eval {
+                    stack.push_copy(global);
+                }
                 to_lua::push_array(stack, words, |stack, word| stack.push_string(word));
                 if kind == ScriptKind::Eval {
-                    stack.set_field(globals, global);
+                    stack.set(GLOBALS_SLOT);
                 }
             }
-            let result =
-                stack.provide_calls(&mut calls, |stack| stack.call(function, Some(handler)));
+            let handler = Some(ERROR_HANDLER_SLOT);
+            let result = stack.provide_calls(&mut calls, |stack| stack.call(function, handler));
             // The script may have stored anything in these tables.
-            for global in ["KEYS", "ARGV"] {
+            for global in INPUT_NAME_SLOTS {
+                stack.push_copy(global);
                 stack.push_nil();
-                stack.set_field(globals, global);
+                stack.set(GLOBALS_SLOT);
             }
             let reply = match result {
                 Ok(_) => Ok(from_lua::reply(stack, calls.protocol).unwrap_or(Reply::Null)),

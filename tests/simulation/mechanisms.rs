@@ -53,6 +53,8 @@ cases! {
     QuietHeartbeat,
     MergedRead,
     MergedWrite,
+    /// The effects of several requests formed one log entry.
+    SharedEntry,
     PostponedWrite,
     RejectedWrite,
     HeldMessage,

@@ -86,11 +86,12 @@ impl World {
         else {
             return;
         };
-        let Some(id) = decode(payload).unwrap().1.dedup_id() else { return };
-        let index = tables.sessions.entry(id.session).or_default();
-        *index = entry.id.index.max(*index);
         let logged = tables.logged.entry(entry.id.term).or_default();
-        logged.insert((id.session, id.slot));
+        for id in decode(payload).unwrap().1.dedup_ids().flatten() {
+            let index = tables.sessions.entry(id.session).or_default();
+            *index = entry.id.index.max(*index);
+            logged.insert((id.session, id.slot));
+        }
         if logged.len() > tables.entries as usize {
             logged.clear();
             self.count(Case::LoggedSlotsOverflow);

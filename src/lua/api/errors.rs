@@ -14,11 +14,13 @@ pub(super) fn push_error(stack: &mut Stack<'_>, text: &[u8]) {
     stack.set_field(-2, "err");
 }
 
+#[cold]
 pub(super) fn raise_reply(stack: &mut Stack<'_>, text: &[u8]) -> Raised {
     push_error(stack, text);
     Raised
 }
 
+#[cold]
 pub(crate) fn raise(stack: &mut Stack<'_>, problem: &str) -> Raised {
     raise_reply(stack, format!("ERR {problem}").as_bytes())
 }
@@ -57,6 +59,7 @@ pub(crate) fn add_position(stack: &mut Stack<'_>) -> NativeResult {
 }
 
 /// Returns the reply for the error on top, which ended the script or function `name`.
+#[cold]
 pub(crate) fn script_error(stack: &mut Stack<'_>, name: &[u8]) -> Reply {
     let mut text = message(stack);
     if stack.get(-1) == Value::Table

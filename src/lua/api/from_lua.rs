@@ -48,6 +48,7 @@ impl Converter {
         Ok(reply)
     }
 
+    #[inline(never)]
     fn table(&mut self, stack: &mut Stack<'_>, table: Slot) -> Result<Reply, Stopped> {
         let top = stack.top();
         let scalar = scalar(stack, table);

@@ -5,8 +5,6 @@ pub(crate) mod from_lua;
 mod log;
 pub(crate) mod to_lua;
 
-use std::borrow::Cow;
-
 use raftkv_frontends::resp::encode::Protocol;
 use raftkv_frontends::script_monitor::ScriptKind;
 use raftkv_storage::keyspace::Reply;
@@ -17,6 +15,8 @@ use crate::sandbox::read_only;
 use crate::vm::stack::{Exit, NativeResult, REGISTRY, Slot, Stack, Value};
 use errors::{push_error, raise};
 
+/// A command with up to this many words is listed without an allocation.
+const INLINE_WORDS: usize = 8;
 const REPLICATION_MODES: [(&str, u8); 5] =
     [("REPL_NONE", 0), ("REPL_AOF", 1), ("REPL_SLAVE", 2), ("REPL_REPLICA", 2), ("REPL_ALL", 3)];
 
@@ -92,13 +92,20 @@ fn with_command<T>(
     stack: &Stack<'_>,
     body: impl FnOnce(&[u8], &[&[u8]]) -> T,
 ) -> Result<T, &'static str> {
-    let mut words = Vec::with_capacity(stack.top() as usize);
-    for slot in 1..=stack.top() {
-        words.push(match stack.get(slot) {
-            Value::String(text) => Cow::Borrowed(text),
-            Value::Number(number) => Cow::Owned(number_text(number).into_bytes()),
+    let count = stack.top() as usize;
+    let mut inline = [&[][..]; INLINE_WORDS];
+    let words =
+        if count <= INLINE_WORDS { &mut inline[..count] } else { &mut vec![&[][..]; count] };
+    let mut numbers = Vec::new();
+    for (index, word) in words.iter_mut().enumerate() {
+        match stack.get(index as Slot + 1) {
+            Value::String(text) => *word = text,
+            Value::Number(number) => numbers.push((index, number_text(number))),
             _ => return Err("Lua redis lib command arguments must be strings or integers"),
-        });
+        }
+    }
+    for (index, text) in &numbers {
+        words[*index] = text.as_bytes();
     }
     // The same large string can be passed thousands of times.
     if words.iter().map(|word| word.len()).sum::<usize>() > stack.meter().heap_bytes_max() {
@@ -109,7 +116,7 @@ fn with_command<T>(
     let (name, args) = words
         .split_first()
         .ok_or("Please specify at least one argument for this redis lib call")?;
-    Ok(body(name, &args.iter().map(|arg| &**arg).collect::<Vec<_>>()))
+    Ok(body(name, args))
 }
 
 /// Formats a number as a command argument. Negative zero loses its sign, as in Redis.

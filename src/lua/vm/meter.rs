@@ -54,6 +54,7 @@ impl Deadline {
         Duration::from_millis(self.limit_ms).saturating_sub(now - self.since)
     }
 
+    #[cold]
     fn error(self) -> Aborted {
         let ms = self.limit_ms;
         aborted(&match self.scope {
@@ -75,6 +76,7 @@ fn aborted(reason: &str) -> Aborted {
     Aborted(Reply::error(format!("ERR {reason}; none of its writes were applied")))
 }
 
+#[cold]
 pub(crate) fn killed(kind: ScriptKind) -> Aborted {
     aborted(&format!("Script killed by user with {}", kind.kill_command()))
 }
@@ -83,6 +85,8 @@ pub(crate) fn killed(kind: ScriptKind) -> Aborted {
 struct Run {
     started: Instant,
     deadline: Deadline,
+    /// The time from `started` to the deadline.
+    duration_max: Duration,
     heap_bytes_max: usize,
 }
 
@@ -130,12 +134,16 @@ impl Meter {
         &self.budget
     }
 
-    pub(crate) fn begin(&self, started: Instant, deadline: Deadline) {
+    /// Starts a run at `own.since`. The earlier of the two deadlines applies.
+    pub(crate) fn begin(&self, own: Deadline, outer: Deadline) {
+        let started = own.since;
+        let (limit, left) = (Duration::from_millis(own.limit_ms), outer.remaining(started));
+        let (deadline, duration_max) = if limit <= left { (own, limit) } else { (outer, left) };
         let heap_bytes_max = self.monitor.memory_limit_bytes();
-        self.run.set(Some(Run { started, deadline, heap_bytes_max }));
+        self.run.set(Some(Run { started, deadline, duration_max, heap_bytes_max }));
         self.budget.reset();
         self.budget.set_max_output_bytes(heap_bytes_max);
-        self.check(started);
+        self.check(Duration::ZERO);
     }
 
     pub(crate) fn end(&self) -> Result<(), Aborted> {
@@ -147,10 +155,12 @@ impl Meter {
     }
 
     /// Aborts the run. The first reason is kept.
+    #[cold]
     pub(crate) fn abort(&self, reason: Aborted) {
         self.abort.borrow_mut().get_or_insert(reason);
     }
 
+    #[cold]
     pub(crate) fn abort_for_memory(&self) {
         if !self.is_aborted() {
             let bytes = self.heap_bytes_max();
@@ -165,25 +175,26 @@ impl Meter {
     }
 
     /// Checks the clock and the kill flag. Returns whether the run is aborted.
+    #[inline(never)]
     pub(crate) fn poll(&self) -> bool {
         self.steps_since_poll.set(0);
         self.allocated_since_poll.set(0);
-        if !self.is_aborted() {
-            self.check(Instant::now());
+        if let Some(run) = self.run.get().filter(|_| !self.is_aborted()) {
+            self.check(run.started.elapsed());
         }
         self.is_aborted()
     }
 
-    fn check(&self, now: Instant) {
+    fn check(&self, elapsed: Duration) {
         let Some(run) = self.run.get() else { return };
         let busy_after = Duration::from_millis(self.monitor.busy_threshold_ms());
         if self.monitor.is_killed() {
             self.abort(killed(self.kind));
         } else if self.budget.is_memory_exceeded() {
             self.abort_for_memory();
-        } else if run.deadline.remaining(now).is_zero() {
+        } else if elapsed >= run.duration_max {
             self.abort(run.deadline.error());
-        } else if !busy_after.is_zero() && now - run.started >= busy_after {
+        } else if !busy_after.is_zero() && elapsed >= busy_after {
             self.monitor.set_busy();
         }
     }

@@ -94,12 +94,17 @@ pub(crate) struct Stack<'a> {
 }
 
 impl<'a> Stack<'a> {
+    /// Returns the base frame. Values left on it stay in their slots for the life of the state.
+    pub(crate) fn base(vm: &'a mut Vm) -> Self {
+        Self { thread: vm.shared.main, shared: &vm.shared, capacity: 0 }
+    }
+
     /// Runs `body` on the base frame, and removes what it leaves there.
     pub(crate) fn enter<T>(vm: &'a mut Vm, body: impl FnOnce(&mut Self) -> T) -> T {
-        let mut stack = Self { thread: vm.shared.main, shared: &vm.shared, capacity: 0 };
+        let mut stack = Self::base(vm);
         let base = stack.top();
         stack.reserve(ffi::LUA_MINSTACK);
-        for reference in vm.shared.released.take() {
+        for reference in stack.shared.released.take() {
             unsafe { ffi::luaL_unref(stack.thread, REGISTRY, reference) };
         }
         let result = body(&mut stack);
@@ -265,9 +270,11 @@ impl Stack<'_> {
 
     /// Pops a value and the key below it into a table. An invalid key stores nothing.
     pub(crate) fn set(&mut self, table: Slot) {
-        match self.get(-2) {
-            Value::Nil => self.pop(2),
-            Value::Number(key) if key.is_nan() => self.pop(2),
+        match self.type_of(-2) {
+            ffi::LUA_TNONE | ffi::LUA_TNIL => self.pop(2),
+            ffi::LUA_TNUMBER if unsafe { ffi::lua_tonumber(self.thread, -2) }.is_nan() => {
+                self.pop(2)
+            }
             _ => unsafe { ffi::lua_rawset(self.thread, self.table(table)) },
         }
     }
@@ -414,6 +421,7 @@ impl Stack<'_> {
     }
 
     /// Pushes an error message, prefixed with the position of the calling code.
+    #[cold]
     pub(crate) fn error(&mut self, message: impl AsRef<[u8]>) -> Raised {
         self.reserve(2);
         unsafe { ffi::luaL_where(self.thread, 1) };

@@ -412,9 +412,13 @@ impl Replica {
         let Common { raft, outbox, .. } = &mut self.common;
         self.reads.sync_leader(raft, outbox);
         let leads = raft.role() == Role::Leader;
-        if leads.then(|| raft.term()) == self.common.leader_term() {
-            return;
+        if leads.then(|| raft.term()) != self.common.leader_term() {
+            self.change_leadership(leads);
         }
+    }
+
+    #[cold]
+    fn change_leadership(&mut self, leads: bool) {
         let (cx, writes, _) = &mut self.parts();
         if cx.leadership.take().is_some() {
             // All pending writes are of the old term, because `submit` calls this function first.

@@ -188,6 +188,8 @@ pub mod reshard {
 pub mod script {
     pub use super::db::scripts::{Libraries, ScriptChange, ScriptStore, Sha};
     pub use super::engine::script::host::{Aborted, Host};
+    #[doc(hidden)]
+    pub use super::engine::script::sharing::SharedEntry;
     pub use super::engine::script::speculation::{Evaluated, Interpreter, Speculation};
     pub use super::engine::script::waiters::Waiters;
     pub use super::rdb::functions::{dump_libraries, parse_libraries};

@@ -7,6 +7,7 @@ use raftkv_storage::types::{Entry, EntryId, Payload, Term};
 
 use crate::applications::interpreter::TestInterpreter;
 use crate::check::violation;
+use crate::mechanisms::Case;
 use crate::world::{ServerEvent, World};
 
 /// A job that has run, on its way back to the event loop.
@@ -22,10 +23,12 @@ impl World {
     /// Starts a job. A few take longer than an election.
     pub(super) fn start_scripts(&mut self, at: usize, work: ScriptWork) {
         let Some(process) = &mut self.servers[at].process else { return };
-        let (mut last, mut tips) = (process.replica.raft().last(), Vec::new());
+        let (last, mut tips) = (process.replica.raft().last(), Vec::new());
         let random = &mut self.work_random;
         let done = work.run_inspecting(&mut TestInterpreter, |entry, tip| {
-            if std::mem::replace(&mut last, entry) != entry {
+            // Several requests may share an entry.
+            if entry != last {
+                tips.pop_if(|(previous, _)| *previous == entry);
                 tips.push((entry, tip.view().digest()));
             }
             random.one_in(8)
@@ -67,6 +70,9 @@ impl World {
     pub(super) fn note_serving_pipeline(&mut self, entry: &Entry) {
         let Payload::Command(payload) = &entry.payload else { return };
         let (_, mut commands) = decode(payload).expect("a leader proposes valid entries");
+        if commands.clone().dedup_ids().count() > 1 {
+            self.count(Case::SharedEntry);
+        }
         let mut args = Args::default();
         let mut specs = std::iter::from_fn(|| commands.next(&mut args).ok()?);
         if specs.any(|spec| spec.name == "serve.call") {

@@ -22,6 +22,15 @@ pub(crate) struct PendingWrite {
     pub(crate) served_replies: Vec<Reply>,
     /// The replies of a request with scripts, whose entry holds only its effects.
     pub(crate) script_replies: Option<Vec<Reply>>,
+    /// The later requests whose effects share the entry.
+    pub(crate) parts: Vec<Part>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Part {
+    pub(crate) request: RequestId,
+    pub(crate) origin: u64,
+    pub(crate) replies: Vec<Reply>,
 }
 
 #[derive(Debug)]
@@ -68,7 +77,7 @@ impl Work {
     }
 }
 
-/// Applies an entry, and takes its `write`. Replies are built only if there is one. If the entry
+/// Applies an entry, and takes its `write`. Replies are built only if that lacks them. If the entry
 /// exceeds `cost_max`, this changes nothing and returns `None`.
 #[inline(always)]
 pub(super) fn apply(
@@ -86,11 +95,13 @@ pub(super) fn apply(
     let (read_replies, mut lookups) =
         reads.map(|reads| keyspace.read_counted(reads, clock_ms)).unwrap_or_default();
     let index = entry.id.index;
+    let wants_replies =
+        write.as_ref().is_some_and(|it| it.script_replies.is_none() || !it.served.is_empty());
     let (replies, cost) = match (&entry.payload, cost_max) {
         (Payload::Command(payload), Some(cost_max)) => {
-            keyspace.apply_if_light(index, payload, write.is_some(), cost_max)?
+            keyspace.apply_if_light(index, payload, wants_replies, cost_max)?
         }
-        (Payload::Command(payload), None) if write.is_some() => (keyspace.apply(index, payload), 0),
+        (Payload::Command(payload), None) if wants_replies => (keyspace.apply(index, payload), 0),
         (Payload::Command(payload), None) => {
             keyspace.apply_without_replies(index, payload);
             (Vec::new(), 0)

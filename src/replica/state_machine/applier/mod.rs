@@ -26,7 +26,7 @@ use std::sync::Arc;
 use raftkv_raft::{Raft, Write};
 use raftkv_storage::keyspace::acl::{Users, users_after};
 use raftkv_storage::keyspace::cache::KeyId;
-use raftkv_storage::keyspace::changes::{Change, NOBODY};
+use raftkv_storage::keyspace::changes::{Change, Changes, NOBODY};
 use raftkv_storage::keyspace::command::{Reads, decode};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::pubsub::{Audience, Message, Messages};
@@ -44,7 +44,7 @@ use key_counts::KeyCounter;
 
 pub use audit::AuditEvent;
 pub(super) use audit::audited_user;
-pub(super) use entry::{Applied, PendingWrite};
+pub(super) use entry::{Applied, Part, PendingWrite};
 pub use entry::{Done, Work};
 pub(super) use fork::Fork;
 pub use key_counts::KeyCounts;
@@ -210,8 +210,10 @@ impl Applier {
         limits: &Limits,
     ) -> Option<Applied> {
         self.fork.take_if(|fork| !fork.reflects(entry.id));
-        let origin = self.origin(entry, write.as_ref()).unwrap_or(NOBODY);
-        self.keyspace.changes().attribute(origin);
+        self.keyspace.changes().attribute(write.as_ref().map_or(NOBODY, |it| it.origin));
+        if self.is_observed {
+            attribute(self.keyspace.changes(), entry, write.as_ref(), &self.forwarded_origins);
+        }
         let cost_max = Some(limits.entries_on_loop());
         let applied = entry::apply(&mut self.keyspace, entry, write, clock_ms, cost_max)?;
         self.budget.charge_entry(entry, applied.cost);
@@ -245,19 +247,6 @@ impl Applier {
         self.forwarded_origins.insert(id.slot, (id, origin));
     }
 
-    /// Returns the client of this node that sent an entry's request.
-    fn origin(&self, entry: &Entry, write: Option<&PendingWrite>) -> Option<u64> {
-        match (write, &entry.payload) {
-            (Some(write), _) => Some(write.origin),
-            (None, Payload::Command(payload)) if self.is_observed => {
-                let id = decode(payload).ok()?.1.dedup_id()?;
-                let (own, origin) = *self.forwarded_origins.get(&id.slot)?;
-                ((own.session, own.sequence) == (id.session, id.sequence)).then_some(origin)
-            }
-            _ => None,
-        }
-    }
-
     /// Packs an entry and the keyspace for a worker thread. A read-only copy stays here.
     pub(super) fn offload(
         &mut self,
@@ -267,7 +256,7 @@ impl Applier {
     ) -> Work {
         self.offloaded = Some(entry.clone());
         let mut keyspace = self.keyspace.offload();
-        keyspace.changes().attribute(self.origin(&entry, write.as_ref()).unwrap_or(NOBODY));
+        attribute(keyspace.changes(), &entry, write.as_ref(), &self.forwarded_origins);
         Work { entry, write, clock_ms, keyspace }
     }
 
@@ -383,5 +372,28 @@ impl Applier {
         while let Some(unlinked) = self.keyspace.take_garbage() {
             outbox.discard(unlinked);
         }
+    }
+}
+
+/// Attributes the changes of each request in an entry to the client of this node that has sent it.
+fn attribute(
+    changes: &mut Changes,
+    entry: &Entry,
+    write: Option<&PendingWrite>,
+    forwarded: &BTreeMap<u16, (DedupId, u64)>,
+) {
+    let origin_of = |id: DedupId| {
+        let (own, origin) = *forwarded.get(&id.slot)?;
+        ((own.session, own.sequence) == (id.session, id.sequence)).then_some(origin)
+    };
+    if let Some(write) = write {
+        let later = write.parts.iter().map(|part| part.origin);
+        changes.attribute_parts([write.origin].into_iter().chain(later));
+    } else if let Payload::Command(payload) = &entry.payload
+        && let Ok((_, commands)) = decode(payload)
+    {
+        changes.attribute_parts(
+            commands.dedup_ids().map(|id| id.and_then(origin_of).unwrap_or(NOBODY)),
+        );
     }
 }

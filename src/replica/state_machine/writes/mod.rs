@@ -24,7 +24,7 @@ use raftkv_storage::keyspace::waits::{WaitQueue, is_nothing};
 use raftkv_storage::keyspace::{Keyspace, Reply};
 use raftkv_storage::types::{EntryId, Index};
 
-use super::applier::{Applied, Applier, PendingWrite, audited_user};
+use super::applier::{Applied, Applier, Part, PendingWrite, audited_user};
 use super::build_window::step_elements;
 use super::context::{Common, ReplicaContext};
 use super::outbox::{Outbox, RequestId, not_done};
@@ -34,7 +34,7 @@ use blocked::{BlockedClients, Selection};
 use learners::Learners;
 use memory::{Backpressure, MemoryLimit};
 use pending::PendingWrites;
-use scripts::{ScriptResult, Scripts};
+use scripts::{Queued, ScriptResult, Scripts};
 
 pub(crate) use attempts::AttemptFence;
 pub use memory::explain_shortage;
@@ -177,6 +177,7 @@ impl Writes {
                     served,
                     served_replies: Vec::new(),
                     script_replies: None,
+                    parts: Vec::new(),
                 });
                 cx.applier.note_proposal(entry, user);
                 self.learners.note_entry(entry.index, bytes);
@@ -481,9 +482,17 @@ impl Writes {
         is_last: bool,
         cx: &mut ReplicaContext<'_>,
     ) {
-        let ScriptResult { queued, after, stamp, evaluated, lookups, served } = result;
+        let ScriptResult { queued, after, stamp, evaluated, is_part, lookups, served } = result;
         cx.applier.add_lookups(lookups);
         let (request, replies) = (queued.request, evaluated.replies);
+        if is_part {
+            report_script_position(&queued, &replies, cx);
+            return self.pending.add_to_last(Part {
+                request,
+                origin: queued.batch.origin(),
+                replies,
+            });
+        }
         let Some(mut effects) = evaluated.effects else {
             return self.scripts.await_commit(after.index, request, replies);
         };
@@ -500,11 +509,7 @@ impl Writes {
             cx.applier.fork.take_if(|_| !served.is_empty());
         }
         if self.append_stamped(request, effects, served, stamp, cx) {
-            let is_small =
-                replies.iter().map(Reply::bytes).sum::<usize>() <= PLACED_REPLY_BYTES_MAX;
-            if is_small && !queued.batch.holds_memory() && replies.len() == queued.batch.len() {
-                report_write_position(request, cx);
-            }
+            report_script_position(&queued, &replies, cx);
             self.pending.set_replies_of_last(replies, served_replies);
         }
     }
@@ -523,6 +528,14 @@ impl Writes {
             self.retry_blocked(cx);
             self.submit(request, batch, cx);
         }
+    }
+}
+
+/// Lets a script's client pipeline its next batch, unless the replies hold much memory.
+fn report_script_position(queued: &Queued, replies: &[Reply], cx: &mut ReplicaContext<'_>) {
+    let is_small = replies.iter().map(Reply::bytes).sum::<usize>() <= PLACED_REPLY_BYTES_MAX;
+    if is_small && !queued.batch.holds_memory() && replies.len() == queued.batch.len() {
+        report_write_position(queued.request, cx);
     }
 }
 

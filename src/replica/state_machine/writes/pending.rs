@@ -11,7 +11,7 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::EntryId;
 
-use crate::state_machine::applier::{Applied, PendingWrite};
+use crate::state_machine::applier::{Applied, Part, PendingWrite};
 use crate::state_machine::outbox::{Outbox, not_done};
 
 /// The client requests that this node has proposed and not yet applied.
@@ -31,6 +31,11 @@ impl PendingWrites {
     pub(super) fn set_replies_of_last(&mut self, replies: Vec<Reply>, served: Vec<Reply>) {
         let write = self.queue.back_mut().expect("a write was just proposed");
         (write.script_replies, write.served_replies) = (Some(replies), served);
+    }
+
+    /// Adds a request whose effects are in the entry that was just proposed.
+    pub(super) fn add_to_last(&mut self, part: Part) {
+        self.queue.back_mut().expect("a write was just proposed").parts.push(part);
     }
 
     /// Takes the write that proposed a committed entry, if this node has it.
@@ -86,11 +91,15 @@ pub(super) fn complete(applied: Applied, outbox: &mut Outbox) {
         replies = read_replies;
     }
     outbox.respond(write.request, Ok(write.script_replies.unwrap_or(replies)));
+    for Part { request, replies, .. } in write.parts {
+        outbox.respond(request, Ok(replies));
+    }
 }
 
 /// Ends a write, and the blocked clients that it serves, with an error.
 fn fail(write: PendingWrite, error: &Error, outbox: &mut Outbox) {
-    for request in std::iter::once(write.request).chain(write.served) {
+    let parts = write.parts.iter().map(|part| part.request);
+    for request in std::iter::once(write.request).chain(write.served).chain(parts) {
         outbox.respond(request, Err(error.clone()));
     }
 }

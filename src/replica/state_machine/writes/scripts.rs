@@ -10,6 +10,8 @@
 //! until it ends. Heartbeats, replication and reads continue. Nothing of a job is in the log before
 //! it ends, so a loss of leadership ends its requests as not done.
 //!
+//! A and C share one entry if they write different keys.
+//!
 //! If a job's effects are appended unchanged, the next job reuses its [`Fork`] of the keyspace.
 
 use std::collections::VecDeque;
@@ -20,7 +22,7 @@ use bytes::Bytes;
 use raftkv_raft::Raft;
 use raftkv_storage::keyspace::command::{Args, Batch, EntryHeader, Spec};
 use raftkv_storage::keyspace::memory::{OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
-use raftkv_storage::keyspace::script::{Evaluated, Interpreter, Speculation};
+use raftkv_storage::keyspace::script::{Evaluated, Interpreter, SharedEntry, Speculation};
 use raftkv_storage::keyspace::{Keyspace, Lookups, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{EntryId, Index, NodeId, Payload};
@@ -74,6 +76,7 @@ pub struct ScriptWork {
     last: EntryId,
     requests: Vec<(Queued, EntryHeader)>,
     loan: Loan,
+    has_blocked_clients: bool,
     entry_bytes_max: usize,
 }
 
@@ -100,6 +103,8 @@ pub(super) struct ScriptResult {
     pub(super) after: EntryId,
     pub(super) stamp: EntryHeader,
     pub(super) evaluated: Evaluated,
+    /// Whether its effects are in the entry `after`, which an earlier request has begun.
+    pub(super) is_part: bool,
     pub(super) lookups: Lookups,
     /// The blocked clients that its effects serve.
     pub(super) served: Vec<(RequestId, Reply)>,
@@ -125,27 +130,48 @@ impl ScriptWork {
         interpreter: &mut dyn Interpreter,
         mut should_yield: impl FnMut(EntryId, &Keyspace) -> bool,
     ) -> ScriptsDone {
-        let Self { job, mut speculation, unapplied, last, requests, mut loan, entry_bytes_max } =
-            self;
+        let Self { job, mut speculation, unapplied, last, requests, mut loan, .. } = self;
         for (index, payload) in unapplied {
             speculation.apply(index, payload);
         }
-        let (mut results, mut tip, mut bytes) = (Vec::with_capacity(requests.len()), last, 0);
+        let mut results: Vec<ScriptResult> = Vec::with_capacity(requests.len());
+        let (mut tip, mut bytes, bytes_max) = (last, 0, self.entry_bytes_max);
+        // The last entry, and the position of the result that holds its effects.
+        let (mut entry, mut first) = (SharedEntry::new(bytes_max), 0);
         let mut requests = requests.into_iter();
-        for (queued, stamp) in requests.by_ref() {
-            let (after, batch) = (tip, &queued.batch);
-            let (evaluated, served) =
+        while let Some((queued, stamp)) = requests.next() {
+            let (after, batch, is_last) = (tip, &queued.batch, requests.len() == 0);
+            // An entry that serves blocked clients holds only one request.
+            if !queued.awaited.is_empty() || is_last && self.has_blocked_clients {
+                entry.close();
+            }
+            let next = (tip.index + 1, stamp);
+            let ((mut evaluated, is_part), served) =
                 loan.offer(&queued.awaited, &mut speculation, |speculation| {
-                    speculation.evaluate(batch, tip.index + 1, stamp, entry_bytes_max, interpreter)
+                    speculation.evaluate_shared(batch, next, bytes_max, &mut entry, interpreter)
                 });
-            if let Some(effects) = &evaluated.effects {
-                tip.index += 1;
-                bytes += effects.size();
+            bytes += evaluated.effects.as_ref().map_or(0, Batch::size);
+            if let Some(part) = evaluated.effects.take_if(|_| is_part) {
+                let effects = results[first].evaluated.effects.as_mut();
+                effects.expect("that request has begun the entry").append_part(&part, stamp.seed);
+            } else if let Some(effects) = &evaluated.effects {
+                (tip.index, first) = (tip.index + 1, results.len());
+                if !is_last {
+                    entry.begin(effects);
+                }
             }
             let replies = evaluated.replies.iter().chain(served.iter().map(|(_, reply)| reply));
             bytes += replies.map(Reply::bytes).sum::<usize>();
             let lookups = speculation.take_lookups();
-            results.push(ScriptResult { queued, after, stamp, evaluated, lookups, served });
+            results.push(ScriptResult {
+                queued,
+                after,
+                stamp,
+                evaluated,
+                is_part,
+                lookups,
+                served,
+            });
             if bytes > JOB_BYTES_MAX || should_yield(tip, speculation.tip()) {
                 break;
             }
@@ -267,7 +293,16 @@ impl Scripts {
             None => Box::new(Speculation::new(cx.applier.keyspace())),
         };
         let loan = Loan::new(requests.iter().map(|(queued, _)| &queued.awaited), blocked);
-        Some(ScriptWork { job, speculation, unapplied, last, requests, loan, entry_bytes_max })
+        Some(ScriptWork {
+            job,
+            speculation,
+            unapplied,
+            last,
+            requests,
+            loan,
+            has_blocked_clients: blocked.has_queued(),
+            entry_bytes_max,
+        })
     }
 
     /// Ends the running job and returns its results. An abandoned job has none.

@@ -28,6 +28,7 @@ mod reports;
 mod requests;
 mod scripts;
 mod settings;
+mod shared_entries;
 mod sites;
 mod standby_lag;
 mod steps;

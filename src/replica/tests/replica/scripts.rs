@@ -192,7 +192,11 @@ fn effects_on_a_large_temporary_key_are_offloaded() {
     assert_eq!(cluster.work[&leader].len(), 1);
 }
 
-fn random_batch(generator: &mut Generator, random: &mut Random, databases: usize) -> Batch {
+pub(super) fn random_batch(
+    generator: &mut Generator,
+    random: &mut Random,
+    databases: usize,
+) -> Batch {
     let mut batch = Batch::new();
     for _ in 0..3 {
         let mut words = ["EVAL", "s", "0"].map(Vec::from).to_vec();

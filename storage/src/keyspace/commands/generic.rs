@@ -23,6 +23,8 @@ use crate::keyspace::spec::work::WHOLE;
 use crate::keyspace::values::collection::Collection;
 use crate::keyspace::values::value::Value;
 
+pub(crate) const KEYVERSION: u16 = 83;
+
 pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of([
     Spec::write(64, "del", -2, del)
         .keys_at(1, -1, 1)
@@ -44,7 +46,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
         .key_flags(&["RO"])
         .since("1.0.0")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
-    Spec::read_key(83, "keyversion", 2, keyversion)
+    Spec::read_key(KEYVERSION, "keyversion", 2, keyversion)
         .only_inspects()
         .with(&[F::FAST])
         .key_flags(&["RO"])

@@ -9,7 +9,7 @@ mod bitmaps;
 mod dump;
 mod events;
 mod expire;
-mod generic;
+pub(crate) mod generic;
 mod geo;
 mod hashes;
 mod hyperloglog;

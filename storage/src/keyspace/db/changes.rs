@@ -36,6 +36,8 @@ pub(crate) type Followed = (Option<DbIndex>, Bytes);
 pub struct Changes {
     is_enabled: bool,
     origin: u64,
+    /// The origins of the later requests that share the entry.
+    later_origins: VecDeque<u64>,
     list: Vec<Change>,
     bytes: usize,
     count: u64,
@@ -57,7 +59,20 @@ impl Changes {
 
     /// Sets the client that later changes are attributed to, and returns the previous one.
     pub fn attribute(&mut self, origin: u64) -> u64 {
+        self.later_origins.clear();
         std::mem::replace(&mut self.origin, origin)
+    }
+
+    /// Sets the client of each request in the next entry, in order.
+    #[doc(hidden)]
+    pub fn attribute_parts(&mut self, origins: impl Iterator<Item = u64>) {
+        self.later_origins.clear();
+        self.later_origins.extend(origins);
+        self.begin_part();
+    }
+
+    pub(crate) fn begin_part(&mut self) {
+        self.origin = self.later_origins.pop_front().unwrap_or(NOBODY);
     }
 
     /// Records that any key may have changed.

@@ -153,6 +153,10 @@ impl Database {
         self.tables.next_deadline().map(|(deadline, _)| deadline)
     }
 
+    pub(crate) fn has_due_fields(&self, now: u64) -> bool {
+        self.tables.iter().any(|(_, it)| it.field_deadlines.first().is_some_and(|at| at <= now))
+    }
+
     /// Creates or overwrites a key. Returns its previous state, without the value.
     pub(crate) fn put(&mut self, db: DbIndex, key: &[u8], written: Written<'_>) -> Replaced {
         let table = self.tables.get_mut(db);

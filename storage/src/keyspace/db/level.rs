@@ -93,7 +93,8 @@ features! {
     V7: has_touch_log, omits_long_replies, has_ordered_batches, has_shards, has_sites,
         has_ranked_search, keeps_indexes_in_imports;
     V8: has_default_language, prefers_exact_words, has_normalized_scores, aggregates_like_redis,
-        checks_retries_at_apply, defers_eviction, clamps_dumped_counters, has_lineage;
+        checks_retries_at_apply, defers_eviction, clamps_dumped_counters, has_lineage,
+        has_shared_entries;
 }
 
 impl Default for FeatureLevel {

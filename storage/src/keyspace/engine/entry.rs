@@ -17,6 +17,7 @@
 //! | 413 | elements u32 | The work of the effects, as the leader measured it |
 //! | 414 | [`IdempotencyKey`] | Identifies the request for its client; from feature level 5 |
 //! | 415 | length varint, list | The replies that marker 412 omits; from feature level 7 |
+//! | 1000 | seed u64 | Begins the effects of another request, in database 0; from feature level 8 |
 //!
 //! The decoder accepts any bytes, and allocates nothing for a length that the input does not
 //! contain.
@@ -44,6 +45,7 @@ const EFFECTS: u16 = 412;
 const COST: u16 = 413;
 const IDEMPOTENCY_KEY: u16 = 414;
 const OMITTED: u16 = 415;
+pub(super) const NEXT_PART: u16 = 1000;
 
 pub(super) fn select_marker(db: DbIndex) -> [u8; 3] {
     let [low, high] = SELECT.to_le_bytes();
@@ -65,6 +67,9 @@ pub(super) struct Prelude<'a> {
     /// The elements that the commands visit, if that is many. It only decides which thread applies
     /// the entry, and spares the replicas their own checks.
     pub(super) cost: Option<u32>,
+    /// The random seed of a request that [shares](super::script::sharing) the entry of an earlier
+    /// one. It is only decoded.
+    pub(super) seed: Option<u64>,
 }
 
 impl Prelude<'_> {
@@ -218,18 +223,42 @@ impl<'a> Commands<'a> {
         self.clone().prelude().ok()?.dedup_id
     }
 
+    /// Returns the ID of each request in an entry, from which no command may have been taken.
+    #[doc(hidden)]
+    pub fn dedup_ids(self) -> impl Iterator<Item = Option<DedupId>> {
+        let mut rest = Some(self);
+        std::iter::from_fn(move || {
+            let mut part = rest.take()?;
+            let prelude = part.prelude().ok()?;
+            rest = prelude.effects.and_then(|_| part.split_off_later_parts().ok()?);
+            Some(prelude.dedup_id)
+        })
+    }
+
+    /// Ends these effects where those of another request begin, and returns the rest.
+    pub(super) fn split_off_later_parts(&mut self) -> Result<Option<Self>, DecodeError> {
+        let mut later = self.clone();
+        while later.peek_id() != Some(NEXT_PART) {
+            if later.skip()?.is_none() {
+                return Ok(None);
+            }
+        }
+        self.rest = &self.rest[..self.rest.len() - later.rest.len()];
+        Ok(Some(later))
+    }
+
     /// Takes the markers before the next command.
     #[inline(always)]
     pub(super) fn prelude(&mut self) -> Result<Prelude<'a>, DecodeError> {
         match self.peek_id() {
-            Some(SELECT..=OMITTED) => self.markers(),
+            Some(SELECT..=OMITTED | NEXT_PART) => self.markers(),
             _ => Ok(Prelude::default()),
         }
     }
 
     fn markers(&mut self) -> Result<Prelude<'a>, DecodeError> {
         let mut prelude = Prelude::default();
-        while let Some(marker @ SELECT..=OMITTED) = self.peek_id() {
+        while let Some(marker @ (SELECT..=OMITTED | NEXT_PART)) = self.peek_id() {
             self.array::<2>()?;
             match marker {
                 SELECT => {
@@ -239,6 +268,10 @@ impl<'a> Commands<'a> {
                 DEDUP_ID => {
                     let id = DedupId::decode(&mut self.rest).map_err(|_| DecodeError::Short)?;
                     (prelude.dedup_id, prelude.is_blocking) = (Some(id), self.array()? != [0]);
+                }
+                NEXT_PART => {
+                    (prelude.seed, self.db) =
+                        (Some(u64::from_le_bytes(self.array()?)), DbIndex::ZERO)
                 }
                 EFFECTS => prelude.effects = Some(self.arg()?),
                 OMITTED => prelude.omitted = self.arg()?,

@@ -11,7 +11,7 @@ use super::blocking::serve::BlockedCalls;
 use super::blocking::waits::is_nothing;
 use super::cost::Meter;
 use super::dedup::RequestIds;
-use super::entry::{Commands, DecodeError};
+use super::entry::{Commands, DecodeError, Prelude};
 use super::logged_replies::LoggedReplies;
 use super::memory::{
     Admission, OUT_OF_MEMORY, Quota, TRANSACTION_OUT_OF_MEMORY, has_refused_every_write,
@@ -45,11 +45,40 @@ pub(super) fn entry(
     writer: &mut Writer<'_>,
     mut commands: Commands<'_>,
     wants_replies: bool,
+    is_transaction: bool,
+    mut meter: Option<&mut Meter>,
+) -> Result<Vec<Reply>, DecodeError> {
+    let mut replies = Vec::new();
+    loop {
+        let prelude = commands.prelude()?;
+        let later =
+            if prelude.effects.is_some() { commands.split_off_later_parts()? } else { None };
+        writer.seed = prelude.seed.unwrap_or(writer.seed);
+        let meter = meter.as_deref_mut();
+        let own = request(writer, prelude, commands, wants_replies, is_transaction, meter)?;
+        if replies.is_empty() {
+            replies = own
+        } else {
+            replies.extend(own)
+        }
+        let Some(later) = later else { return Ok(replies) };
+        if let Access::Apply(database) = &mut writer.database {
+            database.recorder.changes.begin_part();
+        }
+        commands = later;
+    }
+}
+
+/// Runs the commands of one request. Only an entry with effects may hold several requests.
+fn request<'a>(
+    writer: &mut Writer<'_>,
+    prelude: Prelude<'a>,
+    mut commands: Commands<'a>,
+    wants_replies: bool,
     mut is_transaction: bool,
     meter: Option<&mut Meter>,
 ) -> Result<Vec<Reply>, DecodeError> {
     let budget = writer.database.cluster().scratch_bytes(WHOLE_BYTES);
-    let prelude = commands.prelude()?;
     let mut ids = RequestIds { dedup_id: prelude.dedup_id, key: prelude.idempotency_key };
     let records_replies = !ids.is_empty() && prelude.effects.is_none();
     writer.usage = usage(writer, records_replies);

@@ -7,8 +7,9 @@ use crate::keyspace::commands::search::manage::BUILD;
 impl Keyspace {
     /// Returns whether a search index is incomplete, and the memory limit lets its build continue.
     #[must_use]
+    #[inline]
     pub fn is_building_index(&self) -> bool {
-        self.reader().next_build().is_some()
+        !self.cluster().indexes.is_empty() && self.reader().next_build().is_some()
     }
 
     /// Returns the number of search indexes, and the bytes that they count toward `maxmemory`.

@@ -1,53 +1,74 @@
 //! Command arguments, with accessors that cannot panic on a missing argument.
 
+/// A command with up to this many arguments is decoded without an allocation.
+const INLINE_ARGS: usize = 6;
+
 /// The arguments of one command, without its name.
 ///
 /// A missing argument reads as empty, so a wrong argument count cannot cause a panic. Code that
 /// runs before the log entry exists uses the functions `at` and `from` on a slice.
 #[derive(Debug, Default)]
-pub struct Args<'a>(Vec<&'a [u8]>);
+pub struct Args<'a> {
+    len: usize,
+    inline: [&'a [u8]; INLINE_ARGS],
+    /// All the arguments, if `inline` is too short for them.
+    spilled: Vec<&'a [u8]>,
+}
 
 impl<'a> Args<'a> {
     /// Returns the number of arguments.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.0.len()
+        self.len
     }
 
     /// Returns whether there are no arguments.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.len == 0
     }
 
     /// Returns the argument at a position, empty if there is none.
     #[must_use]
     pub fn at(&self, position: usize) -> &'a [u8] {
-        at(&self.0, position)
+        at(self.all(), position)
     }
 
     /// Returns the arguments from a position on.
     #[must_use]
     pub fn from(&self, position: usize) -> &[&'a [u8]] {
-        from(&self.0, position)
+        from(self.all(), position)
+    }
+
+    fn all(&self) -> &[&'a [u8]] {
+        self.inline.get(..self.len).unwrap_or(&self.spilled)
     }
 
     pub(crate) fn of(args: &[&'a [u8]]) -> Self {
-        Self(args.to_vec())
+        let spilled = if args.len() > INLINE_ARGS { args.to_vec() } else { Vec::new() };
+        Self { len: args.len(), inline: std::array::from_fn(|index| at(args, index)), spilled }
     }
 
-    /// Clears the list for the next command. Preallocating costs half as much as growing from
-    /// empty.
-    #[inline]
     pub(crate) fn clear(&mut self) {
-        if self.0.capacity() == 0 {
-            self.0 = Vec::with_capacity(8);
-        }
-        self.0.clear();
+        self.len = 0;
     }
 
     pub(crate) fn push(&mut self, arg: &'a [u8]) {
-        self.0.push(arg);
+        match self.inline.get_mut(self.len) {
+            Some(free) => *free = arg,
+            None => self.spill(arg),
+        }
+        self.len += 1;
+    }
+
+    #[inline(never)]
+    fn spill(&mut self, arg: &'a [u8]) {
+        if self.len == INLINE_ARGS {
+            self.spilled.clear();
+            self.spilled.reserve(4 * INLINE_ARGS);
+            self.spilled.extend(self.inline);
+        }
+        self.spilled.push(arg);
     }
 }
 

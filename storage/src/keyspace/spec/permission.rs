@@ -201,6 +201,7 @@ impl User {
         }
     }
 
+    #[inline(never)]
     fn check_prefixes(
         &self,
         prefixes: &Prefixes,

@@ -4,7 +4,7 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Spec, lookup};
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
 
-/// Runs `EVAL s 0 command | command …`, and returns the last reply. `ABORT` kills the script.
+/// Runs `EVAL s COUNT KEY… command | command …`, and returns the last reply. `ABORT` kills it.
 pub struct Steps;
 
 impl Interpreter for Steps {
@@ -14,12 +14,14 @@ impl Interpreter for Steps {
         args: &[&[u8]],
         host: &mut Host<'_>,
     ) -> Result<Reply, Aborted> {
-        args[2..].split(|arg| arg == b"|").try_fold(Reply::Null, |last, words| {
-            match words.first().and_then(|name| lookup(name)) {
+        let keys: usize = str::from_utf8(args[1]).ok().and_then(|it| it.parse().ok()).unwrap_or(0);
+        args[2..].get(keys..).unwrap_or_default().split(|arg| arg == b"|").try_fold(
+            Reply::Null,
+            |last, words| match words.first().and_then(|name| lookup(name)) {
                 Some(spec) => host.call(spec, &words[1..]),
                 None if words == [b"ABORT"] => Err(Aborted(Reply::error("ERR aborted"))),
                 None => Ok(last),
-            }
-        })
+            },
+        )
     }
 }

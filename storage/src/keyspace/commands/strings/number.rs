@@ -37,11 +37,23 @@ fn add(writer: &mut Writer<'_>, key: &[u8], amount: i64) -> Result<Reply, Reply>
         Some(item) => (integer(item.value().as_str()?.as_bytes())?, item.stored_deadline()),
         None => (0, None),
     };
-    let overflow = Reply::error("ERR increment or decrement would overflow");
-    let new = old.checked_add(amount).ok_or(overflow)?;
-    writer.put(key, new.to_string().as_bytes().into(), deadline);
+    let overflow = || Reply::error("ERR increment or decrement would overflow");
+    let new = old.checked_add(amount).ok_or_else(overflow)?;
+    writer.put(key, decimal(new, &mut [0; 20]).into(), deadline);
     writer.notify(EventClasses::STRING, "incrby", key);
     Ok(Reply::Integer(new))
+}
+
+/// Formats an integer without allocating. The buffer fits `i64::MIN`.
+fn decimal(number: i64, buffer: &mut [u8; 20]) -> &[u8] {
+    let (mut rest, mut start) = (number.unsigned_abs(), buffer.len());
+    while rest > 0 || start == buffer.len() {
+        start -= 1;
+        buffer[start] = b'0' + (rest % 10) as u8;
+        rest /= 10;
+    }
+    buffer[start - 1] = b'-';
+    &buffer[start - usize::from(number < 0)..]
 }
 
 pub(super) fn incrbyfloat(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

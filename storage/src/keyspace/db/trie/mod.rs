@@ -374,6 +374,7 @@ fn unshare<T: Clone>(node: &mut Arc<T>) -> &mut T {
 }
 
 /// Distributes the items of a full leaf among the leaves of a new inner node.
+#[cold]
 fn split(items: Vec<Item>, level: u32) -> Node {
     let mut children: [Node; FANOUT] = Default::default();
     let mut items = items.into_iter().peekable();

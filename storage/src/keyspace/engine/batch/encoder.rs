@@ -7,7 +7,7 @@ use crate::keyspace::commands::table::internal;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::engine::blocking::waits::{BlockedCall, Call};
 use crate::keyspace::engine::entry::{
-    Commands, EntryHeader, HEADER_BYTES, Prelude, select_marker, with_header,
+    Commands, EntryHeader, HEADER_BYTES, NEXT_PART, Prelude, select_marker, with_header,
 };
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::varint;
@@ -55,6 +55,12 @@ impl Encoder {
         buffer.extend_from_slice(&spec.id.to_le_bytes());
         varint::put(buffer, args.len());
         buffer
+    }
+
+    pub(super) fn with_entry(capacity: usize) -> Self {
+        let mut encoder = Self { entry: Vec::with_capacity(capacity), ..Self::default() };
+        encoder.begin_entry();
+        encoder
     }
 
     /// Sends all further commands to the log entry, reads too.
@@ -217,6 +223,18 @@ impl Batch {
             self.encoder.encoded_db = selection.1;
         }
         self.encoder.db = selection.0;
+    }
+
+    /// Appends the effects of a later request, which has run with `seed`, to these effects.
+    #[doc(hidden)]
+    pub fn append_part(&mut self, part: &Self, seed: u64) {
+        let Encoder { entry, len, encoded_db, .. } = &mut self.encoder;
+        entry.extend_from_slice(&NEXT_PART.to_le_bytes());
+        entry.extend_from_slice(&seed.to_le_bytes());
+        part.prelude().encode(entry);
+        entry.extend_from_slice(part.written().rest);
+        (*len, *encoded_db) = (*len + part.len(), part.encoder.encoded_db);
+        self.memory.growth = self.memory.growth.max(part.memory.growth);
     }
 
     /// Returns the highest feature level that one of the commands needs.

@@ -25,7 +25,7 @@ impl Markers {
     pub(super) fn prelude(&self) -> Prelude<'_> {
         let Self { dedup_id, idempotency_key, is_blocking, cost, .. } = *self;
         let (effects, omitted) = (self.effects.as_deref(), &self.omitted);
-        Prelude { dedup_id, idempotency_key, is_blocking, effects, omitted, cost }
+        Prelude { dedup_id, idempotency_key, is_blocking, effects, omitted, cost, seed: None }
     }
 }
 
@@ -97,6 +97,10 @@ impl Batch {
     pub(in crate::keyspace::engine) fn set_effects(&mut self, replies: Bytes, omitted: Bytes) {
         let markers = &mut self.extras.get_or_insert_default().markers;
         (markers.effects, markers.omitted) = (Some(replies), omitted);
+    }
+
+    pub(in crate::keyspace::engine) fn prelude(&self) -> Prelude<'_> {
+        self.extras.as_ref().map(|it| it.markers.prelude()).unwrap_or_default()
     }
 
     /// Sets [`Prelude::cost`].

@@ -79,12 +79,16 @@ impl Batch {
         }
         let only_adds = self.memory.growth == Growth::Arguments
             && !(self.may_be_no_op() || spec.copies() || spec.returns_string(args));
-        let (words, rest) = args.first().filter(|_| only_adds)?.as_chunks();
-        let mix = |hash: u64, word: u64| {
-            (hash.rotate_left(26) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15)
-        };
-        let tail = rest.iter().fold(1, |tail, byte| tail << 8 | u64::from(*byte));
-        let hash = words.iter().map(|word| u64::from_le_bytes(*word)).fold(mix(0, tail), mix);
-        NonZeroU32::new((hash >> 32) as u32)
+        NonZeroU32::new(key_hash(args.first().filter(|_| only_adds)?))
     }
+}
+
+/// A fast hash, for finding writes to the same key.
+#[inline]
+pub(in crate::keyspace) fn key_hash(key: &[u8]) -> u32 {
+    let (words, rest) = key.as_chunks();
+    let mix =
+        |hash: u64, word: u64| (hash.rotate_left(26) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let tail = rest.iter().fold(1, |tail, byte| tail << 8 | u64::from(*byte));
+    (words.iter().map(|word| u64::from_le_bytes(*word)).fold(mix(0, tail), mix) >> 32) as u32
 }

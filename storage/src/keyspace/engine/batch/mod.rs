@@ -125,9 +125,9 @@ impl Batch {
     }
 
     /// Returns an empty transaction that logs all its commands, reads too.
-    pub(super) fn for_effects() -> Self {
+    pub(super) fn for_effects(capacity: usize) -> Self {
         let mut effects = Self { is_atomic: true, ..Self::default() };
-        effects.encoder.begin_entry();
+        effects.encoder = Encoder::with_entry(capacity);
         effects
     }
 

@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use crate::keyspace::commands::generic::KEYVERSION;
 use crate::keyspace::commands::internal::serve::CALL;
 use crate::keyspace::commands::scripting::CHANGE_STORE;
 use crate::keyspace::commands::table::by_id;
@@ -23,6 +24,7 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::supervisor::Supervisor;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
+use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::memory::Growth;
 use crate::keyspace::spec::permission::{Denial, IndexPrefixes};
 use crate::keyspace::users::caller::Caller;
@@ -55,6 +57,8 @@ pub struct Host<'a> {
     pub(super) reached_limit: Option<Reply>,
     /// The number of effects that change keys or publish.
     pub(super) writes: usize,
+    /// Whether a reply may depend on the index of the entry.
+    pub(super) has_seen_version: bool,
     /// The elements that the effects visit.
     cost: usize,
     /// The seed of commands that are not recorded.
@@ -66,8 +70,7 @@ pub struct Host<'a> {
 impl<'a> Host<'a> {
     pub(super) fn new(mut writer: Writer<'a>, batch: &'a Batch, effects_bytes_max: usize) -> Self {
         writer.usage.data_before = writer.used_memory();
-        let mut effects = Batch::for_effects();
-        effects.reserve(EFFECTS_BYTES);
+        let effects = Batch::for_effects(EFFECTS_BYTES);
         let (quota, read_seed) = (Quota::of(&writer), !writer.seed);
         Self {
             writer,
@@ -79,6 +82,7 @@ impl<'a> Host<'a> {
             read_bytes_max: None,
             reached_limit: None,
             writes: 0,
+            has_seen_version: false,
             cost: 0,
             read_seed,
             supervisor: None,
@@ -184,6 +188,10 @@ impl<'a> Host<'a> {
         if let Err(error) = self.check(spec, args) {
             return Ok(error);
         }
+        self.has_seen_version |= spec.id == KEYVERSION
+            || spec.flags.contains(Flags::INTERNAL)
+                && spec.id != CHANGE_STORE
+                && !spec.guards_entry;
         let spec = spec.in_effect(args);
         let call = Args::of(args);
         let is_write = spec.is_write() && !spec.guards_entry;

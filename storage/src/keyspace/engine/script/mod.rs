@@ -7,6 +7,7 @@
 
 mod cursor;
 pub(crate) mod host;
+pub(crate) mod sharing;
 pub(crate) mod speculation;
 pub(crate) mod waiters;
 mod watches;

@@ -1,8 +1,9 @@
 //! Speculative execution: evaluates scripts, joined batches and the transactions that may reach a
 //! limit, ahead of the commit index.
 //!
-//! One batch becomes at most one log entry. An aborted script is rolled back by forking again and
-//! replaying the writes before it. A savepoint per script would copy every value that it touches.
+//! One batch becomes at most one log entry, or a [part](super::sharing) of one. An aborted script
+//! is rolled back by forking again and replaying the writes before it. A savepoint per script would
+//! copy every value that it touches.
 //!
 //! The commands of a batch share a timestamp and a reply limit. A pipeline that outgrows either is
 //! evaluated only in part, and its client submits the rest as a new batch ([`Batch::divisible`]).
@@ -13,6 +14,7 @@ use bytes::Bytes;
 
 use super::cursor::Cursor;
 use super::host::{Aborted, Host};
+use super::sharing::SharedEntry;
 use super::waiters::Waiters;
 use crate::keyspace::db::idempotency::KEY_OUT_OF_MEMORY;
 use crate::keyspace::db::lookups::Lookups;
@@ -93,6 +95,10 @@ pub struct Speculation {
     entry_bytes: usize,
     lookups: Lookups,
     waiters: Waiters,
+    /// Whether the replies of the last request may depend on the index of its entry.
+    has_seen_version: bool,
+    /// Whether the last entry has expired hash fields. That gives their hashes its version.
+    has_expired_fields: bool,
 }
 
 impl Speculation {
@@ -107,6 +113,8 @@ impl Speculation {
             entry_bytes: 0,
             lookups: Lookups::default(),
             waiters: Waiters::default(),
+            has_seen_version: false,
+            has_expired_fields: false,
         }
     }
 
@@ -159,6 +167,74 @@ impl Speculation {
 
     /// Evaluates a batch as the entry at `index`. Later batches see its effects.
     pub fn evaluate(
+        &mut self,
+        batch: &Batch,
+        index: Index,
+        header: EntryHeader,
+        entry_bytes_max: usize,
+        interpreter: &mut dyn Interpreter,
+    ) -> Evaluated {
+        let expires_fields = self.tip.database.has_due_fields(self.tip.time_at(header));
+        let evaluated = self.run_request(batch, index, header, entry_bytes_max, interpreter);
+        if let Some(effects) = &evaluated.effects {
+            self.push_entry(index, effects, header);
+            self.has_expired_fields = expires_fields;
+        }
+        evaluated
+    }
+
+    /// As [`Speculation::evaluate`], but adds the effects to the entry before `index` if that is
+    /// possible. The result is then true, and the caller must [append](Batch::append_part) them.
+    #[doc(hidden)]
+    pub fn evaluate_shared(
+        &mut self,
+        batch: &Batch,
+        (index, header): (Index, EntryHeader),
+        entry_bytes_max: usize,
+        entry: &mut SharedEntry,
+        interpreter: &mut dyn Interpreter,
+    ) -> (Evaluated, bool) {
+        if entry.admits(batch) && self.may_extend_entry(header) {
+            let lookups = self.lookups;
+            let evaluated =
+                self.run_request(batch, index - 1, header, entry_bytes_max, interpreter);
+            let Some(effects) = &evaluated.effects else { return (evaluated, false) };
+            if let Some((_, Replayed::Effects(first, _))) = self.entries.last_mut()
+                && entry.add(effects)
+            {
+                first.append_part(effects, header.seed);
+                return (evaluated, true);
+            }
+            // The effects need the next index. A request that has seen the wrong one runs again.
+            entry.give_up();
+            if !self.has_seen_version {
+                self.push_entry(index, effects, header);
+                self.roll_back();
+                return (evaluated, false);
+            }
+            self.lookups = lookups;
+            self.roll_back();
+        }
+        (self.evaluate(batch, index, header, entry_bytes_max, interpreter), false)
+    }
+
+    /// Apply expires keys and advances imports once per entry, but the fork does so for each
+    /// request. The two agree only if there is nothing of that kind to do.
+    fn may_extend_entry(&self, header: EntryHeader) -> bool {
+        let Some((_, Replayed::Effects(_, first))) = self.entries.last() else { return false };
+        EntryHeader { seed: first.seed, ..header } == *first
+            && self.tip.cluster().level.has_shared_entries()
+            && self.tip.cluster().imports.is_empty()
+            && !self.tip.has_deadline_by(self.tip.now)
+            && !self.has_expired_fields
+    }
+
+    fn push_entry(&mut self, index: Index, effects: &Batch, header: EntryHeader) {
+        self.entries.push((index, Replayed::Effects(Box::new(effects.clone()), header)));
+    }
+
+    /// Runs a batch on the tip, but does not keep its effects for rollbacks.
+    fn run_request(
         &mut self,
         batch: &Batch,
         index: Index,
@@ -224,7 +300,6 @@ impl Speculation {
         }
         self.tip.applied = index;
         self.entry_bytes += effects.size();
-        self.entries.push((index, Replayed::Effects(Box::new(effects.clone()), header)));
         Evaluated { effects: Some(effects), replies }
     }
 
@@ -256,7 +331,9 @@ impl Speculation {
         host.writer.lookups = Some(self.lookups);
         host.supervisor = interpreter.supervisor();
         cursor.admit(&host);
+        self.has_seen_version = false;
         while let Err(kept) = cursor.run_steps(&mut host, interpreter) {
+            self.has_seen_version |= host.has_seen_version;
             let (effects, lookups) = (host.effects, host.writer.lookups);
             self.roll_back();
             host = Host::new(self.tip.begin_entry(index, header, &no_payload), batch, bytes_max);
@@ -273,6 +350,7 @@ impl Speculation {
         }
         host.quota.evict_excess(&mut host.writer);
         self.lookups = host.writer.lookups.unwrap_or_default();
+        self.has_seen_version |= host.has_seen_version;
         host.effects
     }
 }
