@@ -46,8 +46,8 @@ const BYTES_PER_SECOND: usize = 32 << 20;
 /// What the disk thread reports to the driver.
 #[derive(Debug)]
 pub(crate) enum Done {
-    /// Writes are durable.
-    Written(Written),
+    /// Writes became durable at this time.
+    Written(Written, Instant),
     /// The disk failed. Nothing that was not reported durable is; the node must stop.
     Failed(Error),
 }
@@ -135,13 +135,12 @@ impl Disk {
         sendable
     }
 
-    /// Takes note that writes were reported. Returns how long the disk took for them.
-    pub(crate) fn written(&mut self, written: &Written) -> Duration {
+    /// Records that writes became durable at `at`. Returns how long the disk took for them.
+    pub(crate) fn written(&mut self, written: &Written, at: Instant) -> Duration {
         self.queue.written(written);
         self.oversized_bytes = self.oversized_bytes.min(self.queue.pending_bytes());
-        let next = self.queue.is_waiting().then(Instant::now);
-        let since = std::mem::replace(&mut self.busy_since, next);
-        since.map_or(Duration::ZERO, |since| since.elapsed())
+        let since = std::mem::replace(&mut self.busy_since, self.queue.is_waiting().then_some(at));
+        since.map_or(Duration::ZERO, |since| at - since)
     }
 
     pub(crate) fn set_committed(&mut self, committed: Index) {
@@ -271,7 +270,7 @@ impl DiskThread {
                         marked = false;
                         self.metrics.record_fsync(finished - started);
                     }
-                    let _ = self.done.send(Done::Written(written));
+                    let _ = self.done.send(Done::Written(written, finished));
                 }
                 Progress::Full(error) => self.wait_for_space(error)?,
             }
@@ -355,7 +354,7 @@ mod tests {
 
     fn written(done: &mut UnboundedReceiver<Done>) -> Written {
         match done.blocking_recv() {
-            Some(Done::Written(written)) => written,
+            Some(Done::Written(written, _)) => written,
             other => panic!("{other:?}"),
         }
     }
@@ -382,7 +381,7 @@ mod tests {
             // Nothing is sendable until the driver has processed the report.
             assert_eq!(disk.write(Write::default(), None, Vec::new()), []);
             let report = written(&mut fixture.done);
-            disk.written(&report);
+            disk.written(&report, Instant::now());
             released.extend(report.promises);
             persisted = report.persisted.or(persisted);
         }

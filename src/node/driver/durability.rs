@@ -40,11 +40,11 @@ impl Durability {
         replica: &mut Replica,
         transport: &Transport,
     ) -> Result<Vec<Envelope>, Fatal> {
-        let written = match done {
-            Done::Written(written) => written,
+        let (written, at) = match done {
+            Done::Written(written, at) => (written, at),
             Done::Failed(error) => return Err(error.into()),
         };
-        let duration = self.disk.written(&written);
+        let duration = self.disk.written(&written, at);
         if written.has_writes() {
             self.shared.group_commit.record_sync(duration);
         }

@@ -17,6 +17,9 @@ pub(super) const EVENTS_MAX: usize = 1024;
 const SOURCES: usize = EventSource::Timer as usize + 1;
 /// A flag in the same word as the ready bits: set while the event loop is waiting.
 const SUSPENDED: u32 = 1 << SOURCES;
+/// Set with `SUSPENDED` if the disk must not wake the loop. Its events are taken with the next
+/// ones.
+const DISK_MUTED: u32 = SUSPENDED << 1;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum EventSource {
@@ -48,7 +51,9 @@ struct SourceWaker(Arc<Signal>, u32);
 
 impl Wake for SourceWaker {
     fn wake(self: Arc<Self>) {
-        if self.0.ready.fetch_or(self.1, Ordering::AcqRel) == SUSPENDED {
+        let before = self.0.ready.fetch_or(self.1, Ordering::AcqRel);
+        let muted = if before & DISK_MUTED == 0 { 0 } else { DISK_MUTED | EventSource::Disk.bit() };
+        if before & !muted == SUSPENDED && self.1 & muted == 0 {
             self.0.task.lock().unwrap_or_else(PoisonError::into_inner).wake_by_ref();
         }
     }
@@ -60,6 +65,7 @@ pub(super) struct Inbox {
     /// One bit for each source that must be polled.
     ready: u32,
     timer: Pin<Box<Sleep>>,
+    pub(super) is_disk_muted: bool,
 }
 
 impl Inbox {
@@ -67,7 +73,13 @@ impl Inbox {
         let signal = Arc::new(Signal { ready: 0.into(), task: Waker::noop().clone().into() });
         let wakers =
             std::array::from_fn(|at| Arc::new(SourceWaker(signal.clone(), 1 << at)).into());
-        Self { signal, wakers, ready: SUSPENDED - 1, timer: Box::pin(sleep_until(now)) }
+        Self {
+            signal,
+            wakers,
+            ready: SUSPENDED - 1,
+            timer: Box::pin(sleep_until(now)),
+            is_disk_muted: false,
+        }
     }
 
     pub(super) fn mark(&mut self, source: EventSource) {
@@ -80,7 +92,7 @@ impl Inbox {
 
     /// Adds the sources that were woken since the last call.
     pub(super) fn refresh(&mut self) {
-        self.ready |= self.signal.ready.swap(0, Ordering::AcqRel) & !SUSPENDED;
+        self.ready |= self.signal.ready.swap(0, Ordering::AcqRel) & (SUSPENDED - 1);
     }
 
     /// Clears a ready source, and returns the context in which to poll it until it is pending.
@@ -124,7 +136,8 @@ impl Inbox {
                 self.mark(EventSource::Timer);
             }
         }
-        let mut was_suspended = false;
+        let (mut was_suspended, flags) =
+            (false, SUSPENDED | if self.is_disk_muted { DISK_MUTED } else { 0 });
         poll_fn(|cx| {
             loop {
                 self.refresh();
@@ -133,7 +146,7 @@ impl Inbox {
                 }
                 let task = &self.signal.task;
                 task.lock().unwrap_or_else(PoisonError::into_inner).clone_from(cx.waker());
-                if self.signal.ready.fetch_or(SUSPENDED, Ordering::AcqRel) == 0 {
+                if self.signal.ready.fetch_or(flags, Ordering::AcqRel) == 0 {
                     was_suspended = true;
                     return Poll::Pending;
                 }
@@ -148,6 +161,22 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn muted_disk_is_seen_with_the_next_event() {
+        let now = Instant::now();
+        let mut inbox = Inbox { ready: 0, is_disk_muted: true, ..Inbox::new(now) };
+        let wakers =
+            [EventSource::Disk, EventSource::Inbound].map(|it| inbox.wakers[it as usize].clone());
+        tokio::spawn(async move {
+            for waker in wakers {
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                waker.wake();
+            }
+        });
+        inbox.wait(now + Duration::from_hours(1), now).await;
+        assert_eq!(inbox.ready, EventSource::Disk.bit() | EventSource::Inbound.bit());
+    }
 
     #[tokio::test]
     async fn polls_only_woken_sources_and_returns_to_a_backlog() {

@@ -240,6 +240,9 @@ impl Driver {
         {
             inbox.mark(EventSource::GroupCommit);
         }
+        // A leader's own sync commits nothing before a follower has answered. While the node is
+        // busy, the next tick is the latest time at which the loop learns of the sync.
+        inbox.is_disk_muted = self.ticker.is_busy() && self.replica.raft().awaits_followers();
         if self.jobs.needs_poll {
             inbox.mark(EventSource::Jobs);
         }

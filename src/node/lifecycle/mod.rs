@@ -2,6 +2,7 @@
 
 pub(crate) mod embedded;
 mod sampler;
+mod scheduling;
 pub(crate) mod startup;
 mod tls_transition;
 mod users;
@@ -215,22 +216,26 @@ impl Drop for StopIoThreads {
 
 /// Runs the event loop until `serving` ends or a fatal error occurs, and closes the log.
 async fn drive<T: Send + 'static>(
-    mut driver: Driver,
+    driver: Driver,
     sources: Sources,
     owns_process: bool,
     serving: impl Future<Output = anyhow::Result<T>> + Send + 'static,
 ) -> anyhow::Result<T> {
     let (stop_driver, driver_stop) = oneshot::channel();
     // A separate task watches for signals, so that the event loop does not poll them on every
-    // request. The event loop is not spawned: as the `block_on` future it is polled after every few
-    // dozen tasks, however many are ready.
+    // request.
     let serving = tokio::spawn(async move {
         let ended = serving.await;
         let _ = stop_driver.send(());
         ended
     });
-    let running = tokio::task::unconstrained(driver.run(sources, driver_stop));
-    let mut ended = match vital("event-loop", running).await {
+    // The driver is boxed, because each poll of a task copies as many bytes as its output has.
+    let mut driver = Box::new(driver);
+    let running = vital("event-loop", async move {
+        (tokio::task::unconstrained(driver.run(sources, driver_stop)).await, driver)
+    });
+    let (result, mut driver) = scheduling::run_promptly(running).await?;
+    let mut ended = match result {
         Ok(()) => serving.await.unwrap_or_else(|error| Err(error.into())),
         Err(fatal) => Err(fatal.into()),
     };

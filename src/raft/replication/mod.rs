@@ -305,6 +305,16 @@ impl Raft {
         }
     }
 
+    /// Returns whether this leader has uncommitted entries, none of which its own sync would
+    /// commit.
+    #[doc(hidden)]
+    pub fn awaits_followers(&self) -> bool {
+        let RoleState::Leader(leader) = &self.role else { return false };
+        let stored = |id| leader.peers.get(&id).map_or(self.log.last().index, |it| it.match_index);
+        self.commit_index < self.log.last().index
+            && quorum_reached(self.configurations.in_force(), stored) <= self.commit_index
+    }
+
     /// The commit rule: commits up to the highest index that a quorum has stored, if the entry
     /// there is of the current term.
     ///

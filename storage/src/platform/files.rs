@@ -26,6 +26,16 @@ pub(crate) struct FileStat {
     pub(crate) bytes: u64,
 }
 
+/// Reports that a file was removed, renamed, replaced or truncated, by the time that the change is
+/// complete. It may also report harmless changes.
+pub(crate) trait ChangeNotifier: std::fmt::Debug + Send {
+    /// Watches a file and the directories above it, until the next change.
+    fn watch(&self, file: &Path) -> io::Result<()>;
+
+    /// Returns whether there was a change since the last call.
+    fn take_changes(&self) -> bool;
+}
+
 /// File operations. The provided methods use only POSIX, and skip the optimisations it lacks.
 pub(crate) trait Files {
     /// Makes a file's contents and length durable.
@@ -46,6 +56,11 @@ pub(crate) trait Files {
     /// Returns whether `msync` flushes the drive's cache. If not, the file must be synced after it.
     fn is_msync_durable(&self) -> bool {
         false
+    }
+
+    /// Returns `None` if the OS cannot report changes to files, or has no resources left for that.
+    fn change_notifier(&self) -> Option<Box<dyn ChangeNotifier>> {
+        None
     }
 
     /// Extends a file to at least `bytes`, and reserves its blocks where that is possible. Callers
@@ -74,6 +89,9 @@ pub(crate) trait Files {
     /// Advises the kernel to start writing a range's dirty pages, and to evict its clean ones.
     /// A length of zero extends to the end of the file.
     fn evict(&self, _file: &File, _offset: u64, _bytes: u64) {}
+
+    /// Makes a mapped range writable in one system call, instead of one page fault for each page.
+    fn prefault(&self, _map: &memmap2::MmapMut, _offset: usize, _bytes: usize) {}
 
     /// Turns the page cache off or on for this handle, where that is possible. Returns whether
     /// offsets, lengths and buffers must now be aligned to [`PAGE`].

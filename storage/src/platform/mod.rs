@@ -15,7 +15,7 @@ mod process;
 use std::sync::LazyLock;
 
 pub use self::files::PAGE;
-pub(crate) use self::files::{FileStat, Files, NOCOW_COPY, no_follow};
+pub(crate) use self::files::{ChangeNotifier, FileStat, Files, NOCOW_COPY, no_follow};
 #[cfg(target_os = "linux")]
 use self::linux::Linux as Native;
 #[cfg(target_os = "macos")]

@@ -7,6 +7,8 @@ use tokio::time::Instant;
 
 /// The most requests in a batch. It keeps an event-loop iteration short enough for heartbeats.
 const BATCH_MAX: usize = 1024;
+/// The fewest clients whose batch may overlap with that of the others.
+const OVERLAP_MIN: usize = 16;
 /// The resolution of the event loop's timer.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 /// The longest wait for clients to return, and for a batch in flight on a fast disk.
@@ -38,6 +40,7 @@ pub(super) struct Gate<T> {
     clients: usize,
     /// Whether the held requests are due at once.
     is_urgent: bool,
+    may_overlap: bool,
     batch: ReleasedBatch,
     /// The average time from a batch's release to its first reply.
     pub(super) latency: Duration,
@@ -58,6 +61,7 @@ impl<T> Gate<T> {
             held: VecDeque::new(),
             clients: 0,
             is_urgent: false,
+            may_overlap: false,
             sample: None,
             batch: ReleasedBatch {
                 number: 0,
@@ -73,6 +77,18 @@ impl<T> Gate<T> {
             retry_at: now,
             backoff: Duration::ZERO,
         }
+    }
+
+    /// Creates a gate that lets many clients form two groups.
+    pub(super) fn overlapping(now: Instant) -> Self {
+        Self { may_overlap: true, ..Self::new(now) }
+    }
+
+    /// Returns whether nearly half of many clients are held, and need not wait for the others.
+    fn has_group(&self) -> bool {
+        self.may_overlap
+            && self.clients >= OVERLAP_MIN
+            && self.clients * 3 >= (self.batch.unanswered + self.missing) * 2
     }
 
     pub(super) fn push(&mut self, request: T, now: Instant) {
@@ -108,7 +124,7 @@ impl<T> Gate<T> {
         self.held.front()?;
         let ReleasedBatch { released_at, unanswered, .. } = self.batch;
         Some(match self.is_waiting {
-            _ if self.is_urgent || self.clients >= BATCH_MAX => released_at,
+            _ if self.is_urgent || self.clients >= BATCH_MAX || self.has_group() => released_at,
             true if unanswered > 0 => released_at + spacing.max(WAIT_MAX),
             false if unanswered > 0 => released_at + spacing,
             true if self.missing > 0 => self.deadline,
@@ -119,19 +135,20 @@ impl<T> Gate<T> {
     /// Starts a batch of the held requests. Yields each with its clients and the batch's number.
     pub(super) fn release(&mut self, now: Instant) -> impl Iterator<Item = ((T, usize), u64)> {
         let (mut count, mut size) = (0, 0);
+        let has_waited = self.is_waiting && !self.has_group();
         while let Some((_, clients)) = self.held.get(count).filter(|_| size < BATCH_MAX) {
             (count, size) = (count + 1, size + clients);
         }
         self.clients -= size;
         self.is_urgent &= self.clients > 0;
         if size > 0 {
-            if self.is_waiting && (self.batch.unanswered > 0 || is_many(self.missing, size)) {
+            if has_waited && (self.batch.unanswered > 0 || is_many(self.missing, size)) {
                 self.back_off(now);
             }
             if now >= self.deadline {
                 self.missing = 0;
             }
-            let (number, is_complete) = (self.batch.number + 1, self.is_waiting);
+            let (number, is_complete) = (self.batch.number + 1, has_waited && self.is_waiting);
             self.batch =
                 ReleasedBatch { number, released_at: now, size, unanswered: size, is_complete };
             self.is_waiting |= now >= self.retry_at;
@@ -270,6 +287,24 @@ mod tests {
         let returns = (0..20).map(|at| if at < 4 { 1 + at } else { 700 + 50 * at }).collect();
         let latencies = Model { latency: 50, spacing: 100, returns, gap: None }.run();
         assert!(percentile(&latencies, 90) <= 105);
+    }
+
+    #[test]
+    fn only_many_clients_of_an_overlapping_gate_form_two_groups() {
+        let now = Instant::now();
+        let (plain, overlapping) = (|| Gate::new(now), || Gate::overlapping(now));
+        for (mut gate, clients, awaited) in
+            [(plain(), 100, 100), (overlapping(), 10, 10), (overlapping(), 100, 40)]
+        {
+            (0..clients).for_each(|_| gate.push((), now));
+            let (_, number) = gate.release(now).last().unwrap();
+            gate.record_replies(number, clients, now);
+            while gate.due_at(STEP).is_none_or(|at| at > now) {
+                gate.push((), now);
+            }
+            assert_eq!(gate.release(now).count(), awaited);
+            assert!(gate.is_waiting);
+        }
     }
 
     #[test]

@@ -14,6 +14,9 @@
 //! load, it stops waiting, and tries again after an exponential backoff. While it does wait, it
 //! allows the batch in flight at least [`WAIT_MAX`].
 //!
+//! Many readers do form two groups, so that the leader serves one during the other's round trip.
+//! For writers, the second sync would cost more than that gains.
+//!
 //! Single commands that wait together are [merged](Merger), and pass all later stages as one
 //! request. Blocking commands and control requests are never held. Nor is a batch whose connection
 //! has an earlier one in flight, because the connection has already waited between the two.
@@ -137,7 +140,7 @@ impl QueueState {
 impl GroupCommit {
     pub(crate) fn new(now: Instant) -> Self {
         Self(Mutex::new(QueueState {
-            reads: Gate::new(now),
+            reads: Gate::overlapping(now),
             writes: Gate::new(now),
             others: Vec::new(),
             sync_time: Duration::ZERO,

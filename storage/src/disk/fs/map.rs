@@ -67,6 +67,9 @@ impl super::Map for Mapped {
     fn store(&mut self, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
         self.prefetch(offset, end);
+        if bytes.len() >= 2 * platform::PAGE {
+            platform::files().prefault(&self.map, offset, bytes.len());
+        }
         self.map[offset..end].copy_from_slice(bytes);
     }
 

@@ -10,7 +10,7 @@ use rustix::fs::{Advice, AtFlags, CWD, FallocateFlags, Mode, OFlags, StatxFlags}
 use rustix::io::Errno;
 
 use super::{Linux, btrfs};
-use crate::platform::files::{FileStat, Files, posix_stat};
+use crate::platform::files::{ChangeNotifier, FileStat, Files, posix_stat};
 
 /// The `fcntl` command, which the `libc` crate does not define.
 const F_SETSIG: libc::c_int = 10;
@@ -22,6 +22,10 @@ impl Files for Linux {
 
     fn is_msync_durable(&self) -> bool {
         true
+    }
+
+    fn change_notifier(&self) -> Option<Box<dyn ChangeNotifier>> {
+        super::changes::open()
     }
 
     fn allocate(&self, file: &File, bytes: u64) -> io::Result<()> {
@@ -66,6 +70,11 @@ impl Files for Linux {
         // The kernel rejects a length that no file can have.
         let length = NonZeroU64::new(bytes).filter(|length| length.get() <= i64::MAX as u64);
         let _ = rustix::fs::fadvise(file, offset, length, Advice::DontNeed);
+    }
+
+    fn prefault(&self, map: &memmap2::MmapMut, offset: usize, bytes: usize) {
+        // Kernels before 5.14 refuse this, and the pages then fault as usual.
+        let _ = map.advise_range(memmap2::Advice::PopulateWrite, offset, bytes);
     }
 
     fn set_direct(&self, file: &File, is_direct: bool) -> bool {

@@ -2,6 +2,7 @@
 
 mod btrfs;
 mod cgroup;
+mod changes;
 mod files;
 mod process;
 
