@@ -238,3 +238,13 @@ fn recovered_survivor_forms_a_new_cluster_that_old_nodes_cannot_reach() {
     assert_ne!(status.cluster.unwrap(), old_id);
     assert_eq!(cluster_id(&cluster.nodes[old_leader]), old_id);
 }
+
+#[test]
+fn first_scheduled_backup_has_the_password_from_the_flags() {
+    let dir = tempfile::tempdir().unwrap();
+    let _old = Cluster::start(3, &["--backup-dir", text(dir.path()), "--requirepass=secret"]);
+    let first = || file_names(dir.path()).into_iter().find(|name| name.ends_with(".backup"));
+    let new = restored(&dir.path().join(wait_for("the first backup", first)));
+    let log_in = || Some(new.nodes[0].say("AUTH secret")).filter(|it| !it.contains("LOADING"));
+    assert_eq!(wait_for("the users", log_in), "OK");
+}

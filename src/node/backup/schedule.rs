@@ -112,6 +112,10 @@ async fn take(backend: &Backend, series: Series, retain: usize) -> anyhow::Resul
         let is_serving = timeout_at(deadline, refusal.wait_for(Option::is_none)).await.is_ok();
         ensure!(is_serving, "this node does not serve its shard");
     }
+    // A new cluster must first log the users from its flags, or a restore would need no password.
+    while !backend.services.access.pending_seeds().is_empty() && Instant::now() < deadline {
+        sleep(START_POLL_INTERVAL).await;
+    }
     let mut chunks = loop {
         match admin.backup(false).await.unwrap_or_else(|error| Err(error.to_string())) {
             Err(_) if Instant::now() < deadline => sleep(START_POLL_INTERVAL).await,
