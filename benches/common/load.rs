@@ -86,6 +86,10 @@ pub(crate) struct Figures {
     pub(crate) generator_share: f64,
     /// Operations that failed. They count in no other figure.
     pub(crate) refused: usize,
+    /// Operations that succeeded, including those of the warm-up.
+    pub(crate) total: f64,
+    /// Raft log entries per operation. Only the headline measures them.
+    pub(crate) log_entries: f64,
 }
 
 /// The CPU times at the start of a measurement.
@@ -217,12 +221,13 @@ async fn run<C: Client>(
         figures = window => figures?,
         Some(ended) = tasks.join_next() => return ended?.and(Err("a client has stopped".into())),
     };
+    let total = generator.acknowledged() as f64;
     generator.stop();
     // Requests in flight count for the latency, or a stall at the end would be missed.
     timeout(ANSWER_DEADLINE, tasks.join_all()).await?.into_iter().collect::<Fallible<()>>()?;
     let [p50_ms, p99_ms, max_ms] =
         [0.5, 0.99, 1.0].map(|at| tally.latencies_ns.borrow().value_at_quantile(at) as f64 / 1e6);
-    Ok(Figures { p50_ms, p99_ms, max_ms, refused: tally.refused.get(), ..figures })
+    Ok(Figures { p50_ms, p99_ms, max_ms, refused: tally.refused.get(), total, ..figures })
 }
 
 async fn drive(

@@ -5,24 +5,37 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use raftkv_test_support::process::redis;
+use raftkv_test_support::process::{program, redis};
 
 use crate::common::Fallible;
 
-/// Describes the hardware, raftkv's version and the date in one sentence.
+/// Describes the hardware, raftkv's build and the date in one sentence.
 pub(crate) fn describe() -> Fallible<String> {
     let kernel = fs::read_to_string("/proc/sys/kernel/osrelease")?;
     let file_system = ["-n", "-o", "FSTYPE", "-T", &std::env::temp_dir().display().to_string()];
     Ok(format!(
-        "{} cores of {}, {:.0} GiB, Linux {}, {}; version {}, {}.",
+        "{} cores of {}, {:.0} GiB, Linux {}, {}; {} of version {}, {}.",
         std::thread::available_parallelism()?,
         field("/proc/cpuinfo", "model name").unwrap_or_else(|_| "an unknown CPU".to_owned()),
         bytes_of("/proc/meminfo", "MemTotal")? / f64::from(1 << 30),
         kernel.trim().split('-').next().unwrap_or_default(),
         output_of(Command::new("findmnt").args(file_system))?,
+        build_name()?,
         env!("CARGO_PKG_VERSION"),
         output_of(Command::new("date").args(["-u", "+%F"]))?,
     ))
+}
+
+fn build_name() -> Fallible<&'static str> {
+    // The profiles `release` and `bench` share a directory, so only cargo's arguments differ.
+    let args =
+        fs::read_to_string(format!("/proc/{}/cmdline", std::os::unix::process::parent_id()))?;
+    Ok(match std::env::var_os("RAFTKV_PROGRAM") {
+        Some(_) => "the build in `RAFTKV_PROGRAM`, with the benchmark",
+        None if program().ends_with("/debug/raftkv") => "a dev build",
+        None if args.split(['\0', '=']).any(|word| word == "release") => "a release build",
+        None => "an LTO build",
+    })
 }
 
 /// Returns the path of the current Redis in `RAFTKV_SERVERS`, or else of the one on the `PATH`.

@@ -34,7 +34,9 @@ pub(crate) enum System {
     OtherBuild,
     /// One Redis with `appendfsync always`
     Redis,
-    /// The same with replicas; clients confirm their writes with `WAITAOF 1 1`
+    /// The same with replicas, for which no write waits
+    RedisReplicated,
+    /// The same, but clients confirm their writes with `WAITAOF 1 1`
     RedisWaitaof,
     /// One Redis without persistence
     RedisMemory,
@@ -85,9 +87,11 @@ impl Peer {
         setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
         let injector = Injector::new(setup.delays)?;
         let raftkv = |program| start_raftkv(setup, program, &injector);
+        // An idle Redis notices the timeout of a WAITAOF only at its next tick.
+        let hz = if system == System::RedisWaitaof { "100" } else { "10" };
         let redis = |mode, appendonly, nodes| {
             let name = format!("Redis {}, {mode}", version_of(&redis_server())?);
-            Fallible::Ok((name, start_redis(appendonly, nodes, &injector)?))
+            Fallible::Ok((name, start_redis(appendonly, hz, nodes, &injector)?))
         };
         let (name, servers) = match system {
             System::Raftkv => ("raftkv".to_owned(), raftkv(None)?),
@@ -97,6 +101,7 @@ impl Peer {
                 ("raftkv, other build".to_owned(), raftkv(Some(program))?)
             }
             System::Redis => redis("appendfsync always", "yes", 1)?,
+            System::RedisReplicated => redis("replicated", "yes", setup.nodes)?,
             System::RedisWaitaof => redis("WAITAOF 1 1", "yes", setup.nodes)?,
             System::RedisMemory => redis("no persistence", "no", 1)?,
             System::Etcd => {
@@ -248,11 +253,9 @@ fn start_raftkv(
 }
 
 /// Starts a primary and its replicas, and waits until they are online.
-fn start_redis(appendonly: &str, nodes: usize, injector: &Injector) -> Fallible<Servers> {
+fn start_redis(appendonly: &str, hz: &str, nodes: usize, injector: &Injector) -> Fallible<Servers> {
     let launch = |more: &[&str]| {
         let flags = ["--appendonly", appendonly, "--appendfsync", "always"];
-        // An idle Redis notices the timeout of a WAITAOF only at its next tick.
-        let hz = if nodes > 1 { "100" } else { "10" };
         let flags = [&flags[..], &["--hz", hz, "--repl-diskless-sync-delay", "0"], more].concat();
         let command = injector.command(redis_server());
         Fallible::Ok(Redis::launch(command, tempfile::tempdir()?, free_port(), &flags))

@@ -17,7 +17,7 @@ use crate::common::report::{Row, print_head};
 
 const SUBSCRIBERS: usize = 100;
 const CHANNEL: &str = "events";
-const PUBLISH: Operation = Operation::write("PUBLISH events {v}");
+pub(super) const PUBLISH: Operation = Operation::write("PUBLISH events {v}");
 const END_MARKER: &str = "end";
 
 pub(crate) fn compare(options: &Options) -> Fallible<()> {

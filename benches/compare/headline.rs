@@ -1,8 +1,10 @@
 //! The manual's table and plot: three nodes against Redis and etcd under the delays of a real
-//! deployment, and against one Redis without added delays.
+//! deployment, and against Redis with two asynchronous replicas without added delays.
 
 use std::fs;
 use std::time::Duration;
+
+use raftkv_test_support::process::FORWARD;
 
 use super::bullmq::BullMq;
 use super::options::Options;
@@ -10,13 +12,14 @@ use super::plot::{self, Curve};
 use super::workloads::{BLPOP, MIXED, TRANSACTION, load_script, request_loads};
 use crate::common::Fallible;
 use crate::common::delays::{Delays, plain_sync_ms};
-use crate::common::load::{Load, fill, measure};
+use crate::common::load::{Figures, Load, fill, measure};
 use crate::common::machine::describe;
 use crate::common::peers::{Peer, Setup, System, THREE_NODES, settle};
 use crate::common::report::{Figure, ROOT, Row, print_head, publish, rounded};
 
 const DELAY: Duration = Duration::from_millis(1);
 const DELAYS: &str = "1 ms round trip, 1 ms per sync";
+const REPLICATED: &str = "Redis with two replicas, `appendfsync always` and no `WAITAOF`";
 /// The plot's loads, as shares of each system's own peak rate.
 const SHARES: [f64; 5] = [0.05, 0.25, 0.5, 0.7, 0.9];
 const PLOT: &str = "performance.svg";
@@ -36,10 +39,14 @@ struct Headline {
 pub(crate) fn compare(options: &Options) -> Fallible<()> {
     let Headline { mut lines, rates, curves, measured_delays } = with_delays(options)?;
     let local = without_delays(options)?;
-    lines.push(section("No added delays; one Redis with `appendfsync always`"));
+    lines.push(section(&format!("No added delays; {REPLICATED}")));
     lines.extend(local.iter().map(rate_line));
+    let scripts = local.iter().filter(|row| row.label.starts_with("Script"));
+    let item = |row: &Row| format!("- {}: {:.2}\n", row.label, row.median(0, |it| it.log_entries));
+    let entries: String = scripts.map(item).collect();
     let text = format!(
         "{HEAD}{}\nMeasured on {} Each figure is the median of {} rounds of {:?}.\n\n\
+         The script is a rate limiter. These are raftkv's log entries per script:\n\n{entries}\n\
          {measured_delays}\n\
          ![Latency against throughput under the added delays]({PLOT})\n",
         lines.concat(),
@@ -60,7 +67,7 @@ pub(crate) fn compare(options: &Options) -> Fallible<()> {
         let ranges = [
             range_line("Redis with two replicas and `WAITAOF 1 1`", &rates, 1),
             range_line("Three etcd nodes", &rates, 2),
-            range_line("One Redis with `appendfsync always`", &local, 1),
+            range_line(REPLICATED, &local, 1),
         ];
         publish("README.md", "compare", &format!("{RANGES_HEAD}{}", ranges.concat()))?;
     }
@@ -126,20 +133,51 @@ fn curves(peers: &[Peer], peak: &Row, load: Load, rounds: u16) -> Fallible<Vec<C
 }
 
 fn without_delays(options: &Options) -> Fallible<Vec<Row>> {
-    let set = options.load();
-    let pipelined = Load { connections: 1, pipeline: 50, ..set };
-    let peers = Peer::start_all(&[System::Raftkv, System::Redis], THREE_NODES)?;
-    peers.iter().try_for_each(|peer| fill(peer, set).and_then(|()| load_script(peer)))?;
-    print_head("No added delays");
-    let [small @ .., large] = request_loads(set);
-    let pipelines = [
-        ("50 MULTI blocks per pipeline", Load { operations: &[TRANSACTION], ..pipelined }),
-        ("50 BLPOPs per pipeline", Load { operations: &[BLPOP], ..pipelined }),
+    let (base, bullmq) = (options.load(), BullMq::install()?);
+    let [small @ .., large] = request_loads(base);
+    let [set, _, get, pipelined_get, _, single_get, script] = small;
+    let pipelined = Load { connections: 1, pipeline: 50, ..base };
+    let more = [
+        ("Script, one client", Load { connections: 1, ..script.1 }),
+        ("Script, 50 clients, one hot key", Load { keys: 1, ..script.1 }),
+        ("SET, 500 clients", Load { connections: 500, ..base }),
+        ("PUBLISH, 50 clients", Load { operations: &[super::fan_out::PUBLISH], ..base }),
+        ("MULTI, 50 blocks per pipeline", Load { operations: &[TRANSACTION], ..pipelined }),
+        ("BLPOP, 50 per pipeline", Load { operations: &[BLPOP], ..pipelined }),
+        large,
     ];
-    let row = |(label, load): (&str, Load)| {
-        Row::measure(label, &peers, options.rounds, |peer| measure(peer, load))
-    };
-    small.into_iter().chain(pipelines).chain([large]).map(row).collect()
+    let variants = [
+        ("", None, [&small[..], &more[..]].concat()),
+        (", lease reads", Some("--read-mode=lease"), vec![get, pipelined_get, single_get]),
+        (", through a follower", Some(FORWARD), vec![set, script]),
+    ];
+    print_head("No added delays");
+    let mut rows = Vec::new();
+    for (suffix, flag, loads) in variants {
+        let setup = Setup { flags: flag.as_slice(), ..THREE_NODES };
+        let mut peers = Peer::start_all(&[System::Raftkv, System::RedisReplicated], setup)?;
+        peers.iter().try_for_each(|peer| fill(peer, base).and_then(|()| load_script(peer)))?;
+        if flag == Some(FORWARD) {
+            peers[0].entry = peers[0].cluster().follower();
+        } else if flag.is_none() {
+            let jobs = |peer: &Peer| bullmq.measure(peer, base.time);
+            rows.push(Row::measure("BullMQ jobs", &peers, options.rounds, jobs)?);
+        }
+        for (label, load) in loads {
+            let measure = |peer: &Peer| measure_with_log_entries(peer, load);
+            rows.push(Row::measure(&format!("{label}{suffix}"), &peers, options.rounds, measure)?);
+        }
+    }
+    // Puts each variant below the same load with the default settings.
+    rows.sort_by(|a, b| a.label.cmp(&b.label));
+    Ok(rows)
+}
+
+fn measure_with_log_entries(peer: &Peer, load: Load) -> Fallible<Figures> {
+    let Some(leader) = peer.nodes().get(peer.leader) else { return measure(peer, load) };
+    let index = || leader.status().and_then(|it| it["commit_index"].as_f64()).ok_or("no /status");
+    let (before, figures) = (index()?, measure(peer, load)?);
+    Ok(Figures { log_entries: (index()? - before) / figures.total, ..figures })
 }
 
 /// Formats a row of the README: the loads with the lowest and the highest rate relative to a peer.

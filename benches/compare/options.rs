@@ -16,13 +16,13 @@ pub(crate) struct Options {
     /// The parts to run
     #[arg(long = "part", value_name = "PART", value_delimiter = ',', default_value = "headline")]
     pub(crate) parts: Vec<Part>,
-    /// Measurements of each system per row; the median is reported
+    /// Measurements of each system per row; the median is reported [3 with `headline`]
     #[arg(long, default_value = "5", default_value_if("smoke", "true", "1"))]
-    #[arg(value_parser = value_parser!(u16).range(1..))]
+    #[arg(default_value_if("parts", "headline", "3"), value_parser = value_parser!(u16).range(1..))]
     pub(crate) rounds: u16,
-    /// Duration of one measurement
+    /// Duration of one measurement [1s with `headline`]
     #[arg(long, default_value = "1500ms", default_value_if("smoke", "true", "200ms"))]
-    #[arg(value_parser = humantime::parse_duration)]
+    #[arg(default_value_if("parts", "headline", "1s"), value_parser = humantime::parse_duration)]
     time: Duration,
     /// Only check that the benchmark runs: one round of 200 ms
     #[arg(long, conflicts_with = "publish")]
@@ -74,7 +74,7 @@ pub(crate) struct Options {
 
 #[derive(Clone, Copy, ValueEnum)]
 pub(crate) enum Part {
-    /// The table and the plot of docs/reference/performance.md; about eight minutes
+    /// The table and the plot of docs/reference/performance.md; about six minutes
     Headline,
     /// Time per command of every family, in pipelines and at two sizes, against Redis
     Commands,
@@ -90,7 +90,7 @@ pub(crate) enum Part {
     Watch,
     /// This build against the one in RAFTKV_OTHER_PROGRAM and Redis; also HTTP and forward mode
     Builds,
-    /// The leader's instructions per request, against Redis; needs valgrind and redis-benchmark
+    /// The leader's instructions and estimated cycles per request, against Redis; needs valgrind
     Instructions,
     /// Four I/O threads against two and one
     IoThreads,

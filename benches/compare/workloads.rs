@@ -52,7 +52,7 @@ pub(crate) fn request_loads(set: Load) -> [(&'static str, Load); 8] {
         ("GET, pipeline of 16", Load { pipeline: 16, ..get }),
         ("SET, one client", Load { connections: 1, ..set }),
         ("GET, one client", Load { connections: 1, ..get }),
-        ("A rate limiter script", Load { operations: &[RATE_LIMITER], keys: 10_000, ..set }),
+        ("Script, 50 clients", Load { operations: &[RATE_LIMITER], keys: 10_000, ..set }),
         // Last, because the snapshots and AOF rewrites that it causes outlast it.
         ("SET of 16 KiB", large),
     ]
