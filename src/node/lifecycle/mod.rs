@@ -168,6 +168,12 @@ fn start_tls(
     let (tls, reloading) = reload::start(config.node, files, host.owns_process)?;
     tls_transition::begin(config, &tls);
     advertise::use_certified_host(config, &tls.current().certificate);
+    if config.membership().site.is_some() && !tls.current().certificate.declares_node {
+        warn!(
+            "the certificate has no URI urn:raftkv:node:ID, so a cluster that is founded here by \
+             mistake would refuse the other site's connections, and could not be fenced"
+        );
+    }
     Ok(Some((tls, reloading)))
 }
 

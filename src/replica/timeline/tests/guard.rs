@@ -257,6 +257,28 @@ fn copy_stops_a_mistaken_cluster_on_its_machines_but_never_its_source() {
 }
 
 #[test]
+fn mistaken_cluster_that_has_grown_stops_unless_the_other_uses_machines_that_it_has_left() {
+    for has_left in [false, true] {
+        let (mut real, mut grown) = (Log::new("BCD"), Log::new("A"));
+        real.0.cluster = Some(THEIRS);
+        for log in [&mut real, &mut grown] {
+            log.1.is_reconfigured = true;
+            let member = log.1.members.entry(id("A")).or_default();
+            (member.addresses.grpc, member.has_voted) = ("A:9001".to_owned(), true);
+        }
+        grown.1.members.entry(id("B")).or_default().has_voted = has_left;
+        let last = EntryId { term: 1, index: 1 };
+        let view = View { id: id("B"), last, ..real.view() };
+        let caller = Guard::new(Start::default(), Stored::default(), &view);
+        let peer = Peer::new(id("B"), Some(THEIRS), caller.standing_with_seats(&view));
+        let view = View { last, ..grown.view() };
+        let mut guard = Guard::new(Start::default(), Stored::default(), &view);
+        guard.step(&view, 0, Event::Contact { peer, lists_us: true });
+        assert_eq!(guard.state().is_replaced(), !has_left);
+    }
+}
+
+#[test]
 fn replaced_node_names_the_later_rival_to_the_earlier_one() {
     let log = Log::new("A");
     let mut guard = log.start("", Stored::default());
