@@ -53,7 +53,7 @@ pub use services::{access, metrics, script_monitor};
 #[doc(hidden)]
 pub use {
     backend::barrier,
-    cluster::{availability, shards, sites},
+    cluster::{availability, shards, sites, successor},
     raftkv_storage::verdict,
     resp::script_syntax,
     services::{console, subscriptions, watchers},

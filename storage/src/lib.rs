@@ -47,9 +47,9 @@ pub mod log;
 pub mod platform;
 pub mod types;
 
-#[doc(hidden)]
-pub use cluster::verdict;
 pub use cluster::{health, members, outcome, timeline};
+#[doc(hidden)]
+pub use cluster::{reshard, verdict};
 #[doc(hidden)]
 pub use disk::background;
 pub use disk::error::Error;

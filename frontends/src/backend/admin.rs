@@ -6,6 +6,7 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::{Caller, Change};
 use raftkv_storage::keyspace::rdb_file::ExportOptions;
 use raftkv_storage::members::{ClusterStatus, MemberRequest};
+use raftkv_storage::reshard::Request;
 use raftkv_storage::types::NodeId;
 use tokio::sync::mpsc;
 
@@ -103,6 +104,12 @@ pub trait Admin: Send + Sync + 'static {
     #[doc(hidden)]
     fn change_sharded_users(&self, _change: Change, _caller: Caller) -> Pending<'_, Reply> {
         Box::pin(async { Ok(Reply::error("ERR this store has no shards")) })
+    }
+
+    /// Runs a request of `raftkv cluster reshard`. A single error reply is a refusal.
+    #[doc(hidden)]
+    fn reshard<'a>(&'a self, _request: Request, _chunk: &'a [u8]) -> Pending<'a, Vec<Reply>> {
+        Box::pin(async { Ok(vec![Reply::error("this store cannot be resharded")]) })
     }
 
     /// Starts a backup. Unless `allows_stale`, it has every write acknowledged before the call.

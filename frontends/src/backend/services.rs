@@ -12,6 +12,7 @@ use super::command_request::CommandRequest;
 use crate::cluster::availability::Availability;
 use crate::cluster::shards::Shards;
 use crate::cluster::sites::Sites;
+use crate::cluster::successor::Successor;
 use crate::services::access::{Access, AclLog};
 use crate::services::console::Tunnel;
 use crate::services::metrics::Metrics;
@@ -48,6 +49,8 @@ pub struct Services {
     #[doc(hidden)]
     pub shards: Option<Arc<Shards>>,
     #[doc(hidden)]
+    pub successor: Arc<Successor>,
+    #[doc(hidden)]
     pub sites: watch::Sender<Sites>,
     #[doc(hidden)]
     pub availability: watch::Sender<Availability>,
@@ -69,6 +72,7 @@ impl Services {
             io_threads: 0,
             has_strict_slots: false,
             shards: None,
+            successor: Arc::default(),
             sites: watch::Sender::default(),
             availability: watch::Sender::default(),
         }

@@ -129,4 +129,7 @@ pub trait Observer: fmt::Debug + Send + Sync {
 
     /// Reports that another group has taken over this node's shard.
     fn slots_lost(&self) {}
+
+    /// Reports that a resharding has moved all keys to another deployment.
+    fn slots_moved(&self) {}
 }

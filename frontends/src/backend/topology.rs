@@ -188,6 +188,21 @@ impl<'a> Topology<'a> {
         view.master().is_some().then_some(view)
     }
 
+    /// Returns the groups to which a resharding has moved all slots. Their node IDs may equal this
+    /// node's, so they are seen from a node of another name.
+    pub(crate) fn successors(&self) -> Option<Vec<GroupView>> {
+        let groups = self.services.successor.groups()?;
+        let (count, name) = (groups.len() as u16, format!("old.{:.28}", self.local.node.as_str()));
+        let node = name.parse().ok()?;
+        let view = |(at, group)| GroupView {
+            cluster: Cluster { node, ..group },
+            slots: Shard::new(at, count).map_or(0..=16_383, Shard::slots),
+            unfit: BTreeSet::new(),
+            has_master: true,
+        };
+        Some((0..).zip(groups).map(view).collect())
+    }
+
     /// Returns this node's group, if only another shard has named its leader.
     pub(crate) fn own_with_reported_leader(&self) -> Option<GroupView> {
         self.has_lost_leader().then(|| self.own()).filter(|own| own.leader().is_some())

@@ -7,6 +7,8 @@ pub mod shards;
 #[doc(hidden)]
 pub mod sites;
 pub(crate) mod status;
+#[doc(hidden)]
+pub mod successor;
 
 use std::net::IpAddr;
 

@@ -205,6 +205,10 @@ impl App {
 
     /// Converts a store error. A redirect repeats `uri` at the leader.
     pub(super) fn failure(&self, error: Error, uri: &Uri) -> Failure {
+        let may_move = error != Error::Unknown && !uri.path().starts_with("/cluster/");
+        if let Some(moved) = shards::moved(&self.backend.services, 0, uri).filter(|_| may_move) {
+            return moved;
+        }
         let cluster = self.backend.cluster();
         if error == Error::NoLeader
             && let Some(own) =

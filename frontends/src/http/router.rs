@@ -60,6 +60,7 @@ const ROUTES: &[Route] = &[
     ("/cluster/promote", Needs::Admin, || post(members::promote)),
     ("/cluster/transfer-leader", Needs::Admin, || post(members::transfer_leader)),
     ("/cluster/switch-site", Needs::Admin, || post(members::switch_site)),
+    ("/cluster/reshard", Needs::Admin, || post(handlers::reshard::execute)),
     ("/cluster/site", Needs::Command("cluster", &[b"nodes"]), || get(members::site)),
     ("/cluster/promote-site", Needs::LocalAdmin, || post(members::promote_site)),
     ("/ui/api/session", Needs::Login, || get(handlers::console::session)),

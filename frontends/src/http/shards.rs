@@ -7,6 +7,7 @@ use raftkv_storage::keyspace::slots::{KeySlots, slot_of};
 use super::message::error::Failure;
 use super::message::params;
 use crate::backend::{Services, topology};
+use crate::cluster::Member;
 use crate::cluster::shards::{Refusal, Shards};
 
 /// Checks the `shard` parameter of a route that covers only this node's shard. An unsharded cluster
@@ -40,9 +41,9 @@ pub(super) fn check_shard(
 /// Fails if another shard has the key.
 #[inline]
 pub(super) fn check_key(services: &Services, key: &[u8], uri: &Uri) -> Result<(), Failure> {
-    match services.shards {
-        Some(_) => check_slots(services, KeySlots::One(slot_of(key)), uri),
-        None => Ok(()),
+    match services.has_strict_slots || services.shards.is_some() {
+        true => check_slots(services, KeySlots::One(slot_of(key)), uri),
+        false => Ok(()),
     }
 }
 
@@ -54,6 +55,7 @@ pub(super) fn check_slots(services: &Services, slots: KeySlots, uri: &Uri) -> Re
                            hash tag, as in {user:1}:name and {user:1}:email";
             Err(Failure::Invalid("cross_slot", message.to_owned()))
         }
+        (KeySlots::One(slot), _) if let Some(moved) = moved(services, slot, uri) => Err(moved),
         (KeySlots::One(slot), Some(shards)) if !shards.owns(slot) => {
             // After a conflict between groups, this node's shard map may be wrong.
             if matches!(shards.refusal(), Some(Refusal::Conflict(_))) {
@@ -75,6 +77,17 @@ pub(super) fn check_serving(services: &Services) -> Result<(), Failure> {
         Some(Refusal::Conflict(reason)) => ("shard_conflict", reason),
     };
     Err(Failure::Command(StatusCode::SERVICE_UNAVAILABLE, code, reason))
+}
+
+/// Returns the redirect to another deployment, if a resharding has moved the keys there.
+pub(super) fn moved(services: &Services, slot: u16, uri: &Uri) -> Option<Failure> {
+    let Member { id: leader, http_url: http, .. } = services.successor.contact(slot)?;
+    // The same shard number would select other keys there.
+    if uri.query().is_some_and(|it| it.split('&').any(|it| it.starts_with("shard="))) {
+        return Some(Failure::Refused(format!("the shards have changed; see {http}/shards")));
+    }
+    let location = format!("{http}{}", uri.path_and_query().map_or("/", |path| path.as_str()));
+    Some(Failure::NotLeader { leader, http, location })
 }
 
 /// Redirects a request for another shard.

@@ -19,7 +19,9 @@ async fn the_description_has_exactly_the_public_routes_and_methods() {
     let mut served = BTreeSet::new();
     // The importer's and the console's routes are not a stable interface.
     let paths = raftkv_frontends::http::paths();
-    for path in paths.filter(|path| *path != "/import" && !path.starts_with("/ui/")) {
+    for path in paths
+        .filter(|path| !["/import", "/cluster/reshard"].contains(path) && !path.starts_with("/ui/"))
+    {
         let path = path.replace("/kv/", "/kv/{key}");
         let refusal = server.ask(request("PATCH", &path.replace(['{', '}'], ""), &[], "")).await;
         let allowed = refusal.lines().find_map(|line| line.strip_prefix("allow: ")).unwrap();

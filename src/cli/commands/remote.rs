@@ -51,7 +51,7 @@ pub(crate) struct Target {
 
 /// The addresses in one `--endpoint`. There is at least one.
 #[derive(Clone, Debug)]
-struct Endpoints(Vec<Endpoint>);
+pub(crate) struct Endpoints(Vec<Endpoint>);
 
 impl FromStr for Endpoints {
     type Err = String;
@@ -77,6 +77,11 @@ impl Target {
         let scheme = if self.tls_ca_cert_file.is_some() { "https" } else { "http" };
         let local = format!("{scheme}://{address}").parse().ok()?;
         self.endpoint.is_empty().then(|| Self { endpoint: vec![local], ..self.clone() })
+    }
+
+    /// Returns these flags with other addresses.
+    pub(crate) fn at(&self, nodes: &Endpoints) -> Self {
+        Self { endpoint: vec![nodes.clone()], ..self.clone() }
     }
 
     /// Returns the node to call. If `--endpoint` has several, this blocks to probe them.

@@ -1,4 +1,4 @@
-//! Client of the import routes of one Raft group. It follows redirects and retries through a
+//! Client of one Raft group, for imports and resharding. It follows redirects and retries through a
 //! failover, so every request that it is given must be safe to repeat.
 
 use std::fs::File;
@@ -31,7 +31,7 @@ pub(super) struct Description {
     cache: Option<Cache>,
 }
 
-pub(super) struct Group {
+pub(crate) struct Group {
     pub(super) retries_forever: bool,
     /// The declared cache, as the group has last reported it.
     pub(super) cache: Option<Cache>,
@@ -40,14 +40,25 @@ pub(super) struct Group {
     connection: Connection,
 }
 
+impl Clone for Group {
+    fn clone(&self) -> Self {
+        self.at(self.endpoint().clone())
+    }
+}
+
 impl Group {
-    pub(super) fn new(endpoint: Endpoint) -> Self {
+    pub(crate) fn new(endpoint: Endpoint) -> Self {
         let connection = Connection::new(endpoint.clone());
         Self { retries_forever: false, cache: None, endpoints: vec![endpoint], connection }
     }
 
+    /// Returns a client with a connection of its own, which calls `node` first.
+    pub(crate) fn at(&self, node: Endpoint) -> Self {
+        Self { endpoints: self.endpoints.clone(), ..Self::new(node) }
+    }
+
     /// Returns the node that was called last.
-    pub(super) fn endpoint(&self) -> &Endpoint {
+    pub(crate) fn endpoint(&self) -> &Endpoint {
         &self.connection.endpoint
     }
 
@@ -72,12 +83,14 @@ impl Group {
     }
 
     /// Fetches the group's member list, to fail over to if the current node fails.
-    pub(super) async fn find_members(&mut self) {
+    pub(crate) async fn find_members(&mut self) -> Option<ClusterStatus> {
         let node = &self.connection.endpoint;
-        let status = node.get("/cluster/status").await.map(ClusterStatus::deserialize);
-        let Ok(Ok(ClusterStatus { members, .. })) = status else { return };
+        let status = node.get("/cluster/status").await.ok()?;
+        let status = ClusterStatus::deserialize(status).ok()?;
         self.endpoints.truncate(1);
-        self.endpoints.extend(members.iter().filter_map(|it| node.redirect(&it.addresses.http)));
+        self.endpoints
+            .extend(status.members.iter().filter_map(|it| node.redirect(&it.addresses.http)));
+        Some(status)
     }
 
     /// Runs an encoded batch, and returns its replies.
@@ -86,7 +99,7 @@ impl Group {
         reply_codec::decode(&body).context("the reply is malformed")
     }
 
-    pub(super) async fn post(
+    pub(crate) async fn post(
         &mut self,
         path: &str,
         media_type: &'static str,

@@ -23,7 +23,7 @@ mod cache;
 pub(crate) mod cluster;
 mod copy;
 mod follow;
-mod group;
+pub(crate) mod group;
 mod identity;
 pub(crate) mod input;
 mod inventory;

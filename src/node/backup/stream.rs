@@ -95,6 +95,9 @@ impl Streams {
         }
         Ok(frozen.await?.map_err(str::to_owned).and_then(|state| {
             let (origin, view) = *state;
+            if view.cluster().is_closed() && !allows_stale {
+                return Err("because of a resharding, another deployment has the data".to_owned());
+            }
             encode(content, Origin { is_stale: allows_stale, ..origin }, view, slot)
                 .map_err(|error| format!("cannot start the encoder thread: {error}"))
         }))

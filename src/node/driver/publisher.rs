@@ -10,10 +10,12 @@ use raftkv_replica::timeline::shards::Data;
 use raftkv_replica::{Effects, Replica};
 use raftkv_storage::keyspace::acl::{IndexPrefixes, Version};
 use raftkv_storage::keyspace::slots::ShardRecord;
+use raftkv_storage::reshard::Phase;
 use raftkv_storage::types::Index;
 
 use super::fatal::Fatal;
 use crate::shared::NodeShared;
+use crate::switch;
 
 /// Tracks the state that was last published to the frontends.
 #[derive(Debug)]
@@ -25,6 +27,7 @@ pub(super) struct Publisher {
     source: Option<Version>,
     indexes: IndexPrefixes,
     shard: Option<ShardRecord>,
+    reshard: Option<(u64, Phase)>,
 }
 
 impl Publisher {
@@ -42,6 +45,7 @@ impl Publisher {
         shared.shard_record.send_replace(shard);
         let mut publisher = Self {
             shard,
+            reshard: None,
             applied: 0,
             revision: 0,
             source: None,
@@ -106,9 +110,14 @@ impl Publisher {
             shared.access.set_applied_term(term);
         }
         shared.set_feature_level(replica.keyspace().cluster().level);
-        let (recorder, applied) = replica.feed();
-        shared.watchers.publish(recorder, applied);
-        self.applied = applied;
+        if let Some(record) = &replica.keyspace().cluster().reshard
+            && self.reshard.replace((record.id, record.phase)) != self.reshard
+        {
+            switch::publish(record, shared);
+        }
+        let (recorder, revision) = replica.feed();
+        shared.watchers.publish(recorder, revision);
+        self.applied = replica.applied();
     }
 
     fn publish_users(&mut self, replica: &Replica, shared: &NodeShared) {

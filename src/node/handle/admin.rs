@@ -2,6 +2,7 @@
 //!
 //! They are rare, so each is a single call on a new connection that bypasses the router.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use proto::admin_client::AdminClient;
@@ -86,7 +87,7 @@ pub(crate) type Server = AdminServer<AdminService>;
 type CallResult<T = AdminResponse> = Result<Response<T>, Status>;
 
 /// The leader's side. Its store must not forward, or two nodes could forward to each other.
-pub(crate) struct AdminService(pub(super) Backend);
+pub(crate) struct AdminService(pub(super) Backend, pub(super) Arc<NodeShared>);
 
 impl AdminService {
     fn check_cluster(&self, cluster: &str) -> Result<(), Status> {
@@ -125,6 +126,11 @@ impl Admin for AdminService {
         }
         let status = self.0.admin.cluster_status().await.map_err(|error| encode_error(&error))?;
         status_response(responses::encode_cluster(&status))
+    }
+
+    async fn get_resharding(&self, _: Request<StatusRequest>) -> CallResult<StatusResponse> {
+        let status = self.0.admin.cluster_status().await.map_err(|error| encode_error(&error))?;
+        status_response(serde_json::to_string(&(status, self.1.reshard.borrow().as_deref())))
     }
 
     async fn inspect(&self, request: Request<StatusRequest>) -> CallResult<StatusResponse> {

@@ -5,6 +5,7 @@ mod blocking;
 mod inspect;
 mod members;
 mod promotion;
+mod reshard;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -26,8 +27,9 @@ use raftkv_storage::keyspace::rdb_file::ExportOptions;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::members::{ClusterStatus, MemberRequest};
+use raftkv_storage::reshard::Request as ReshardRequest;
 use raftkv_storage::types::NodeId;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 
 use crate::backup::archive::Source;
@@ -61,6 +63,7 @@ pub(crate) struct Handle {
     shared: Arc<NodeShared>,
     inspector: Arc<Inspector>,
     consent: Arc<promotion::Consent>,
+    encoder: Arc<Mutex<Option<reshard::Encoder>>>,
     /// Whether operator requests are passed to the leader.
     forwards: bool,
 }
@@ -81,6 +84,7 @@ impl Handle {
             shared,
             inspector: Arc::default(),
             consent: Arc::default(),
+            encoder: Arc::default(),
             forwards: true,
         };
         (handle, receiver)
@@ -88,7 +92,8 @@ impl Handle {
 
     /// Returns the gRPC service that executes the operator requests of followers.
     pub(crate) fn admin_service(&self) -> admin::Server {
-        admin::Server::new(admin::AdminService(Self { forwards: false, ..self.clone() }.into()))
+        let backend = Self { forwards: false, ..self.clone() }.into();
+        admin::Server::new(admin::AdminService(backend, Arc::clone(&self.shared)))
     }
 
     /// Returns the links for calling other shards; `None` on an unsharded node.
@@ -456,6 +461,10 @@ impl Admin for Handle {
                 None => Ok(Reply::error("ERR this cluster has no shards")),
             }
         })
+    }
+
+    fn reshard<'a>(&'a self, request: ReshardRequest, chunk: &'a [u8]) -> Pending<'a, Vec<Reply>> {
+        Box::pin(reshard::run(self, request, chunk))
     }
 
     fn backup(&self, allows_stale: bool) -> Pending<'_, Download> {

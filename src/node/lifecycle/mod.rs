@@ -38,7 +38,7 @@ use crate::process::host::Host;
 use crate::requests::request::Control;
 use crate::servers::{Servers, listen};
 use crate::shared::{NodeShared, StopRequest};
-use crate::{shards, spanning};
+use crate::{shards, spanning, switch};
 
 /// How long a former leader keeps redirecting clients before it exits. Many clients look for the
 /// leader only after a redirect; after a disconnect, some wait ten seconds for their next refresh.
@@ -268,7 +268,7 @@ async fn drive<T: Send + 'static>(
 fn start_peer_tasks(
     config: &Config,
     handle: &Handle,
-    shared: &NodeShared,
+    shared: &Arc<NodeShared>,
     report_events: mpsc::Sender<reports::ReportEvent>,
     services: Routes,
 ) -> Routes {
@@ -291,6 +291,13 @@ fn start_peer_tasks(
             }
         });
     }
+    let (store, state) = (handle.clone(), Arc::clone(shared));
+    task::spawn(vital("reshard", async move {
+        tokio::select! {
+            () = switch::run(&store, &state) => {}
+            () = store.closed() => {}
+        }
+    }));
     let traffic = Traffic::Streams(Timeouts::from_election_ms(config.election_timeout_ms));
     let (tls, network) = (shared.tls.clone(), Arc::clone(&shared.host.network));
     let connector =

@@ -21,6 +21,7 @@ use raftkv_frontends::script_monitor::{DEFAULT_TIME_LIMIT_MS, ScriptMonitor};
 use raftkv_frontends::shards::Shards;
 use raftkv_frontends::sites::Sites;
 use raftkv_frontends::subscriptions::Directory;
+use raftkv_frontends::successor::Successor;
 use raftkv_frontends::watchers::Watchers;
 use raftkv_frontends::{Observer, Routing, SessionCalls};
 use raftkv_replica::limits::Limits;
@@ -30,6 +31,7 @@ use raftkv_storage::health::Alarm;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::memory::WorkingMemory;
 use raftkv_storage::keyspace::slots::ShardRecord;
+use raftkv_storage::reshard::Record;
 use raftkv_storage::types::{ClusterId, NodeId};
 use raftkv_tls::node::NodeTls;
 use raftkv_transport::connection::connector::{Connector, Traffic};
@@ -65,11 +67,14 @@ pub(crate) struct NodeShared {
     pub(crate) host: Arc<Host>,
     pub(crate) routing: Routing,
     pub(crate) has_sentinel: bool,
-    has_strict_slots: bool,
+    pub(crate) has_strict_slots: bool,
     pub(crate) shards: Option<Arc<Shards>>,
     /// The applied shard record.
     pub(crate) shard_record: watch::Sender<Option<ShardRecord>>,
     pub(crate) shard_alarms: watch::Sender<Vec<Alarm>>,
+    /// The applied resharding record, as of its last change of phase.
+    pub(crate) reshard: watch::Sender<Option<Arc<Record>>>,
+    pub(crate) successor: Arc<Successor>,
     pub(crate) limits: Limits,
     pub(crate) working_memory: Arc<WorkingMemory>,
     pub(crate) group_commit: GroupCommit,
@@ -129,6 +134,8 @@ impl NodeShared {
             shards: config.shards().map(|it| Shards::new(it.shard).into()),
             shard_record: watch::Sender::default(),
             shard_alarms: watch::Sender::default(),
+            reshard: watch::Sender::default(),
+            successor: Arc::default(),
             limits,
             tls,
             subscriptions: Arc::default(),
@@ -165,6 +172,7 @@ impl NodeShared {
         services.has_sentinel = self.has_sentinel;
         services.has_strict_slots = self.has_strict_slots;
         services.shards.clone_from(&self.shards);
+        services.successor = Arc::clone(&self.successor);
         services.sites = self.sites.clone();
         services.availability = self.availability.clone();
         services.io_threads = self.io_threads.len();

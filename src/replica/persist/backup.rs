@@ -157,7 +157,8 @@ impl Backup {
         fences: bool,
     ) -> Result<EntryId, Error> {
         let Self { summary: Summary { origin, keys, mut preamble }, name, reader } = self;
-        let meta = new.first_snapshot(node, origin.meta.last, &name)?;
+        let old = new_cluster::take_version_offset(&mut preamble.cluster, origin.meta.last);
+        let meta = new.first_snapshot(node, old, &name)?;
         preamble.cluster =
             new_cluster::inherit(preamble.cluster, &origin.meta, Purpose::of_request(fences));
         // The keys are validated as they pass, and copied without being encoded again.

@@ -83,9 +83,10 @@ impl ForcedRecovery {
     pub fn commit(self, new: NewCluster) -> Result<EntryId, Error> {
         let dir = self.survivor.snapshot_dir();
         let old = EntryId { term: self.current_term, ..self.last };
-        let mut meta = new.first_snapshot(self.survivor.node, old, &dir)?;
-        let parent = SnapshotMeta { last: self.last, configuration: self.configuration };
         let (mut state, mut survivor) = (self.view.cluster().clone(), self.survivor);
+        let old = new_cluster::take_version_offset(&mut state, old);
+        let mut meta = new.first_snapshot(survivor.node, old, &dir)?;
+        let parent = SnapshotMeta { last: self.last, configuration: self.configuration };
         let purpose = Purpose::of_request(self.fences);
         if self.promotes_site {
             // The feature level stays, because other nodes of the site may run an older release.

@@ -16,6 +16,7 @@ use raftkv_storage::data_dir::Marker;
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::{ClusterState, FeatureLevel, Keyspace, View};
 use raftkv_storage::log::warn;
+use raftkv_storage::reshard::Phase;
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, INDEX_LIMIT, Index, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
 };
@@ -88,7 +89,9 @@ impl NewCluster {
         old: EntryId,
         view: View,
     ) -> Result<EntryId, Error> {
-        let (meta, state) = (self.first_snapshot(node, old, dir)?, view.cluster().clone());
+        let mut state = view.cluster().clone();
+        let meta = self.first_snapshot(node, take_version_offset(&mut state, old), dir)?;
+        let view = view.with_cluster(state.clone());
         data_dir::create_from_snapshot(dir, node, &meta, |mut output| {
             view.write_to(&mut output).map_err(Error::reading(dir))
         })?;
@@ -130,7 +133,14 @@ impl NewCluster {
 pub fn inherit(mut state: ClusterState, old: &SnapshotMeta, purpose: Purpose) -> ClusterState {
     state.roster = timeline::begin(&state.roster, old, purpose).into();
     state.upgrade(FeatureLevel::LATEST);
+    // A copy takes no part in its source's resharding. With incomplete data it must not serve.
+    state.reshard.take_if(|it| purpose == Purpose::Copy && it.phase != Phase::Loading);
     state
+}
+
+/// Returns `old` with its revision as its index. A log that starts above that needs no offset.
+pub(super) fn take_version_offset(state: &mut ClusterState, old: EntryId) -> EntryId {
+    EntryId { index: old.index.saturating_add(std::mem::take(&mut state.version_offset)), ..old }
 }
 
 /// Writes the USERS marker if the cluster has ACL users. A failure is only logged, because the

@@ -54,6 +54,10 @@ impl ReplicaContext<'_> {
         self.applier.applied(self.raft)
     }
 
+    pub(super) fn is_paused(&self) -> bool {
+        self.leadership.as_ref().is_some_and(|it| it.is_paused(self.raft, self.applier))
+    }
+
     /// Returns the header for the next batch. Each call draws a random seed.
     pub(super) fn stamp(&mut self) -> EntryHeader {
         self.clock.stamp(*self.limits)

@@ -9,7 +9,8 @@ use raftkv_raft::Raft;
 use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::cache::Evictor;
 use raftkv_storage::keyspace::dedup::DedupId;
-use raftkv_storage::types::{EntryId, Index, Term};
+use raftkv_storage::keyspace::reshard;
+use raftkv_storage::types::{Entry, EntryId, Index, Payload, Term};
 
 use super::applier::Applier;
 use super::build_window::BuildWindow;
@@ -20,7 +21,9 @@ pub(super) struct Leadership {
     pub(super) term: Term,
     /// The last index of the log at the start of the term.
     pub(super) inherited_index: Index,
-    /// The users at that index, if the unapplied entries change them.
+    /// Clients are paused until this entry, a resharding step, is applied.
+    pub(super) last_step: Index,
+    /// The users at the inherited index, if the unapplied entries change them.
     inherited_users: Option<Users>,
     /// The latest default `maxmemory` in the log, applied or not.
     pub(super) logged_maxmemory: Option<u64>,
@@ -39,6 +42,7 @@ impl Leadership {
     /// Inspects the log of a node that has just become the leader.
     pub(super) fn new(raft: &Raft, applier: &Applier) -> Self {
         Self {
+            last_step: last_step(raft, applier),
             term: raft.term(),
             inherited_index: raft.last().index,
             inherited_users: applier.logged_users(raft),
@@ -50,6 +54,13 @@ impl Leadership {
             has_logged_cache_flags: false,
             forwarded: BTreeMap::new(),
         }
+    }
+
+    /// Returns whether a resharding has [paused](super::pause) this group, or is about to.
+    #[inline]
+    pub(super) fn is_paused(&self, raft: &Raft, applier: &Applier) -> bool {
+        applier.keyspace().cluster().is_closed()
+            || self.last_step > 0 && self.last_step > applier.applied(raft)
     }
 
     pub(super) fn note_logged(&mut self, id: DedupId, entries_max: usize) {
@@ -77,6 +88,12 @@ impl Leadership {
             _ => applier.users(),
         }
     }
+}
+
+/// Returns the index of the last unapplied resharding step, or zero.
+pub(super) fn last_step(raft: &Raft, applier: &Applier) -> Index {
+    let is_step = |it: &&Entry| matches!(&it.payload, Payload::Command(it) if reshard::is_step(it));
+    applier.unapplied(raft).filter(is_step).last().map_or(0, |it| it.id.index)
 }
 
 /// The estimated memory growth of unapplied entries. Used at feature level 1, and with a cache.

@@ -34,6 +34,7 @@ mod effects;
 mod input;
 mod leadership;
 mod outbox;
+mod pause;
 mod peers;
 mod queries;
 mod reads;
@@ -47,7 +48,7 @@ use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::feed::Recorder;
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
-use raftkv_storage::keyspace::{Keyspace, View, defragment};
+use raftkv_storage::keyspace::{Keyspace, View, defragment, reshard};
 use raftkv_storage::types::{Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta};
 
 use crate::limits::Limits;
@@ -59,6 +60,7 @@ use context::{Common, ReplicaContext};
 use control::Control;
 use leadership::Leadership;
 use outbox::Outbox;
+use pause::Pause;
 use reads::{PendingRead, Reads};
 use writes::Writes;
 
@@ -82,6 +84,7 @@ pub struct Replica {
     applier: Applier,
     writes: Writes,
     reads: Reads,
+    pause: Pause,
     pub(crate) control: Control,
     is_script_thread_idle: bool,
     pub(crate) rejected_entry: Option<EntryId>,
@@ -112,6 +115,7 @@ impl Replica {
             applier: Applier::new(keyspace, &common.raft),
             writes: Writes::new(&common.raft),
             reads: Reads::default(),
+            pause: Pause::default(),
             control,
             common,
             is_script_thread_idle: false,
@@ -219,6 +223,11 @@ impl Replica {
     pub fn submit(&mut self, request: RequestId, mut batch: Batch) -> bool {
         // Leadership may be won and lost within one iteration. A request in between must still end.
         self.sync_leadership();
+        if self.is_pausing() && !batch.is_empty() && !reshard::is_control(&batch) {
+            let has_writes = batch.has_writes();
+            self.pause.hold(request, batch);
+            return has_writes;
+        }
         let service = self.control.service(&self.common.raft);
         let (cx, writes, reads) = &mut self.parts();
         writes.retry_blocked(cx);
@@ -255,6 +264,11 @@ impl Replica {
         false
     }
 
+    #[inline]
+    fn is_pausing(&mut self) -> bool {
+        self.pause.is_active() || self.parts().0.is_paused()
+    }
+
     /// Submits a blocking command. If it finds nothing, the client stays blocked until data
     /// arrives or until [`Input::Unblock`].
     pub fn wait(&mut self, request: RequestId, call: Call, origin: u64) {
@@ -287,12 +301,12 @@ impl Replica {
         self.applier.set_observed(is_wanted);
     }
 
-    /// Returns the recorded events, and the index up to which they are complete. Pass them to
+    /// Returns the recorded events, and the revision up to which they are complete. Pass them to
     /// [`Feed::publish`](raftkv_storage::keyspace::feed::Feed::publish) after every iteration.
     /// They are not moved into [`Effects`], so that their buffer is reused.
     pub fn feed(&mut self) -> (&mut Recorder, Index) {
-        let applied = self.applied();
-        (self.applier.keyspace_mut().feed(), applied)
+        let revision = self.applied() + self.keyspace().cluster().version_offset;
+        (self.applier.keyspace_mut().feed(), revision)
     }
 
     /// Returns the wall-clock time at which an iteration is due even without an event: zero if work
@@ -323,6 +337,12 @@ impl Replica {
         }
         let (cx, writes, _) = &mut self.parts();
         writes.release_held(cx);
+        if self.is_pausing() {
+            let cx = &mut self.common.context(&mut self.applier, self.control.monitor.peers());
+            for (request, batch) in self.pause.advance(&mut self.writes, cx) {
+                self.submit(request, batch);
+            }
+        }
         self.control.advance(&mut self.writes, &mut self.common, &mut self.applier);
         let (cx, writes, _) = &mut self.parts();
         writes.advance(cx);
@@ -465,6 +485,9 @@ impl Replica {
     fn finish_entry(&mut self, mut applied: Applied) {
         self.applier.record(&mut applied, self.common.leader_term());
         self.control.monitor.note_applied(self.applier.keyspace(), &self.common.clock);
+        if self.pause.is_active() {
+            self.common.outbox.request_iteration();
+        }
         self.writes.complete(applied, &mut self.common);
     }
 }

@@ -16,6 +16,7 @@
 //! | [`startup`] | Whether the flags and the directory let a node start |
 //! | [`shards`] | Which timeline owns a shard, as the other shards see it |
 //! | [`choice`] | The log from which a command starts a timeline |
+//! | [`switch`] | Which deployment serves during an online resharding |
 
 mod advice;
 mod candidate;
@@ -26,6 +27,7 @@ mod peer;
 mod record;
 pub mod shards;
 pub mod startup;
+pub mod switch;
 
 pub use advice::Advice;
 pub(crate) use candidate::correct_join;

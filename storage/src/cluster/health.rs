@@ -208,6 +208,8 @@ impl Alarm {
         "out_of_memory",
         "peer_unreachable",
         "replace_shard_armed",
+        "resharded",
+        "resharding",
         "shard_conflict",
         "shard_unreachable",
         "split_cluster",

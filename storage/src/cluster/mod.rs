@@ -3,6 +3,8 @@
 pub mod health;
 pub mod members;
 pub mod outcome;
+#[doc(hidden)]
+pub mod reshard;
 pub mod timeline;
 #[doc(hidden)]
 pub mod verdict;

@@ -178,10 +178,13 @@ pub mod rdb_file {
     pub use super::rdb::part::{Limits, Part};
 }
 
-/// Offline resharding.
+/// Resharding, offline and online.
 #[doc(hidden)]
 pub mod reshard {
-    pub use super::engine::reshard::{Resharding, ShardBuilder};
+    pub use super::engine::reshard::offline::{Resharding, ShardBuilder};
+    pub use super::engine::reshard::online::{
+        Chunks, Sent, describe, is_control, is_step, load, owner, step,
+    };
 }
 
 /// Script execution with effects replication, and the store of script sources.

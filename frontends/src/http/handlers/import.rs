@@ -20,14 +20,14 @@ use crate::http::shards;
 
 /// Returns the largest body. Every node accepts a log entry of this size, and the budget for HTTP
 /// bodies has space for it.
-fn body_bytes_max(app: &App) -> usize {
+pub(super) fn body_bytes_max(app: &App) -> usize {
     let options = &app.options;
     let budget = options.max_buffered_bytes.max(options.max_body_bytes());
     options.max_value_bytes.saturating_add(7 << 20).min(budget)
 }
 
 /// Fails unless the request names this node's shard, and the node serves it.
-fn check_shard(app: &App, uri: &Uri) -> Result<(), Failure> {
+pub(super) fn check_shard(app: &App, uri: &Uri) -> Result<(), Failure> {
     let [shard] = params::query(uri, ["shard"])?;
     shards::check_shard(&app.backend.services, shard.as_deref(), uri)?;
     shards::check_serving(&app.backend.services)

@@ -12,6 +12,7 @@ pub(super) mod import;
 pub(super) mod kv;
 pub(super) mod members;
 pub(super) mod metrics;
+pub(super) mod reshard;
 pub(super) mod shard_map;
 pub(super) mod status;
 pub(super) mod txn;

@@ -123,6 +123,7 @@ async fn start(
 ) -> Result<Response, Failure> {
     let (filter, after) = parse(&app, uri, headers)?;
     shards::check_serving(&app.backend.services)?;
+    shards::moved(&app.backend.services, 0, uri).map_or(Ok(()), Err)?;
     let unsupported = || Failure::Refused("this store has no change feed".into());
     let watchers = app.backend.services.watchers.clone().ok_or_else(unsupported)?;
     let slot = WatcherSlot::take(&app)?;

@@ -11,7 +11,7 @@ use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::RESTORE_TERM_GAP;
 use tokio::time::sleep;
 
-use crate::backend::barrier;
+use crate::backend::{Services, barrier};
 use crate::http::app::App;
 use crate::services::watchers::Watchers;
 use crate::support::task;
@@ -41,7 +41,8 @@ pub(super) async fn catch_up(app: &App) -> Result<(), Error> {
 /// Returns whether this restored or sharded node is refusing clients. Its read barriers still
 /// succeed, but another cluster may be taking the writes, so a watch would miss them.
 async fn is_suspended(app: &App) -> bool {
-    if app.backend.services.shards.as_ref().is_some_and(|shards| !shards.is_serving()) {
+    let Services { shards, successor, .. } = &app.backend.services;
+    if shards.iter().any(|shards| !shards.is_serving()) || successor.contact(0).is_some() {
         return true;
     }
     let is_restored = app.backend.cluster().term >= RESTORE_TERM_GAP;

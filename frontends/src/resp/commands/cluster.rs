@@ -38,6 +38,9 @@ pub(super) fn seen_by(shared: &ServerState, client: &Client) -> Cluster {
 
 /// Returns all groups in slot order, with an error for each that is not known yet.
 fn groups(shared: &ServerState, topology: &Topology<'_>) -> Vec<Result<GroupView, Reply>> {
+    if let Some(groups) = topology.successors() {
+        return groups.into_iter().map(Ok).collect();
+    }
     let Some(shards) = &shared.backend.services.shards else { return vec![Ok(topology.own())] };
     let view = |shard| match shard == shards.own {
         true => Ok(topology.own()),
@@ -103,7 +106,7 @@ async fn describe(
     subcommand: &str,
     args: &[&[u8]],
 ) -> Result<Reply, Reply> {
-    if let Some(obstacle) = topology.obstacle() {
+    if let Some(obstacle) = topology.obstacle().filter(|_| topology.successors().is_none()) {
         return Err(ask_another_node(&obstacle));
     }
     let groups = groups(shared, topology).into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -112,7 +115,10 @@ async fn describe(
     }
     Ok(match subcommand {
         "slots" => Reply::Array(groups.iter().filter_map(slot_range).collect()),
-        "nodes" => Reply::Verbatim(groups.iter().map(all_nodes).collect::<String>().into()),
+        "nodes" => {
+            let lines = groups.iter().map(all_nodes).chain(moved_node_line(topology));
+            Reply::Verbatim(lines.collect::<String>().into())
+        }
         "shards" => {
             let status = shared.backend.admin.status(false).await.ok().map(|node| node.status);
             let own_slots = topology.own().slots;
@@ -202,6 +208,14 @@ fn all_nodes(group: &GroupView) -> String {
     let Some(master) = group.master() else { return String::new() };
     let members = std::iter::once(master).chain(group.replicas_of(master.id));
     members.map(|member| nodes_line(group, master, member) + "\n").collect()
+}
+
+/// Lists a node whose slots have moved as a master without slots. Some clients need `myself`.
+fn moved_node_line(topology: &Topology<'_>) -> Option<String> {
+    let (id, own) = (node_id(topology.successors()?.first()?.cluster.node), topology.own().cluster);
+    let Member { resp_host, resp_port, .. } = own.member(own.node)?;
+    let bus = u32::from(*resp_port) + BUS_OFFSET;
+    Some(format!("{id} {resp_host}:{resp_port}@{bus} myself,master - 0 0 0 connected\n"))
 }
 
 /// Returns a node's line in CLUSTER NODES, without its end.

@@ -154,6 +154,11 @@ impl ServerState {
 
     /// Returns the reply for a store error. A standalone node never redirects.
     pub(super) fn error_reply(&self, error: &Error, cluster: &Cluster, slot: u16) -> Reply {
+        if let Some(node) = self.backend.services.successor.contact(slot)
+            && *error != Error::Unknown
+        {
+            return errors::moved(slot, &node);
+        }
         let topology = || Topology::new(&self.backend.services, cluster);
         let slot = self.own_slot(slot);
         let is_down = match error {

@@ -113,6 +113,12 @@ impl Observer for Notifier {
         self.clients.all().iter().for_each(|client| client.kill());
     }
 
+    /// The other connections stay open, so that no reply is lost. They get MOVED.
+    fn slots_moved(&self) {
+        self.tracking.changed(&[Change { key: None, origin: NOBODY }]);
+        self.broker.disconnect_all("the keys have moved to another deployment");
+    }
+
     fn users_changed(&self) {
         let Some(in_force) = self.access.in_force() else { return };
         self.clients.all().iter().for_each(|client| self.enforce_users(client, &in_force));

@@ -2,6 +2,7 @@
 
 mod disaster;
 mod plan;
+mod reshard;
 mod scope;
 mod set_members;
 mod status;
@@ -74,6 +75,9 @@ enum Action {
     /// After promote-site, make the old main site a standby of the new cluster. The old site's
     /// nodes move their data aside
     RejoinSite(disaster::SiteArgs),
+    /// Move the data into an empty deployment with another number of shards, while clients keep
+    /// working. The old nodes then redirect to the new ones. The command is safe to repeat
+    Reshard(reshard::Reshard),
     #[command(flatten)]
     Change(Change),
 }
@@ -130,6 +134,10 @@ pub fn run(args: &ClusterArgs) -> anyhow::Result<()> {
                 Box::pin(site.promote(&args.target, args.shard)).await
             }
             Action::RejoinSite(site) => Box::pin(site.rejoin(&args.target, args.shard)).await,
+            Action::Reshard(ref reshard) => {
+                anyhow::ensure!(args.shard.is_none(), "--shard: resharding moves all shards");
+                reshard.run(&args.target).await
+            }
             Action::Change(change) => {
                 output::finish(args.target.json, change.run(&args.target, args.shard).await)
             }

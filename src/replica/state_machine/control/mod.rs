@@ -29,6 +29,8 @@ use raftkv_storage::health::{AdminAction, Health};
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Keyspace, View};
 use raftkv_storage::members::{ClusterStatus, Incarnation, MemberRequest, Roster, Seconds};
+use raftkv_storage::reshard::Phase;
+use raftkv_storage::timeline::Phase as TimelinePhase;
 use raftkv_storage::types::{Entry, NodeId, Payload};
 
 use super::applier::Applier;
@@ -38,7 +40,9 @@ use super::outbox::RequestId;
 use super::peers::report::{HealthReport, Polled, Report};
 use super::writes::Writes;
 use crate::timeline::startup::Outlook;
-use crate::timeline::{Event, Start, State, Stored, View as TimelineView, correct_join, shards};
+use crate::timeline::{
+    Event, Start, State, Stored, View as TimelineView, correct_join, shards, switch,
+};
 
 use admin::Admin;
 use archive::Archiving;
@@ -350,6 +354,7 @@ impl Control {
         let mut health = self.monitor.health(raft, keyspace, self.roster(), clock, *limits);
         writes.check(raft, keyspace, self.monitor.peers(), &mut health);
         self.standby.check(raft, self.roster(), clock.monotonic_ms(), &mut health);
+        health.alarms.extend(keyspace.cluster().reshard.as_deref().and_then(switch::alarm));
         self.timeline.guard.check(&self.view(raft, keyspace), &mut health);
         if let Some(archiving) = &self.archiving {
             archiving.check(clock.monotonic_ms(), &mut health);
@@ -370,6 +375,9 @@ impl Control {
         let removals = self.roster().incarnations().into_iter();
         status.removals = removals.map(|(id, count)| (id.to_string(), count)).collect();
         status.timeline = self.timeline.guard.status(&self.view(raft, applier.keyspace()));
+        if applier.keyspace().cluster().reshard.iter().any(|it| it.phase == Phase::Moved) {
+            status.timeline.iter_mut().for_each(|it| it.state = TimelinePhase::Replaced);
+        }
         status.users_revision = users.map(|users| users.revision());
         status
     }

@@ -234,6 +234,11 @@ impl Reads {
             if queued.after > applied {
                 let place = self.behind_writes.partition_point(|it| it.after <= queued.after);
                 self.behind_writes.insert(place, queued);
+            } else if cx.leadership.is_none()
+                && cx.applier.keyspace().cluster().is_closed()
+                && !matches!(&queued.read, PendingRead::ReadOnly(barrier) if barrier.is_empty())
+            {
+                cx.outbox.redirect(queued.request, cx.raft.leader());
             } else {
                 let replies = execute(queued.request, &mut queued.read, writes, cx);
                 self.finish(queued.request, queued.read, replies, writes, cx);

@@ -21,12 +21,13 @@ use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, Position, time_entry};
 use raftkv_storage::keyspace::waits::{WaitQueue, is_nothing};
-use raftkv_storage::keyspace::{Keyspace, Reply};
-use raftkv_storage::types::{EntryId, Index};
+use raftkv_storage::keyspace::{Keyspace, Reply, reshard};
+use raftkv_storage::types::{EntryId, Index, NodeId};
 
 use super::applier::{Applied, Applier, Part, PendingWrite, audited_user};
 use super::build_window::step_elements;
 use super::context::{Common, ReplicaContext};
+use super::leadership::last_step;
 use super::outbox::{Outbox, RequestId, not_done};
 use super::peers::Peers;
 
@@ -108,7 +109,9 @@ impl Writes {
             self.submit_script(request, batch, cx);
             return true;
         }
-        if self.scripts.holds_writes() || self.backpressure.holds_writes {
+        let is_control = reshard::is_control(&batch);
+        let waits = self.scripts.holds_writes() || self.backpressure.holds_writes;
+        if !self.can_propose() || (waits || cx.is_paused()) && !is_control {
             self.scripts.hold(request, batch);
             return true;
         }
@@ -132,6 +135,9 @@ impl Writes {
         let served = self.blocked.attach(&mut batch, cx.entry_bytes_max());
         let (dedup_id, is_small) = (batch.dedup_id(), !batch.holds_memory());
         let is_appended = self.append(request, batch, served, cx);
+        if let Some(leadership) = cx.leadership.as_mut().filter(|_| is_control) {
+            leadership.last_step = last_step(cx.raft, cx.applier);
+        }
         match (cx.leadership.as_mut().filter(|_| is_appended), dedup_id) {
             (Some(leadership), Some(id)) => {
                 leadership.note_logged(id, cx.limits.forwarding_entries())
@@ -278,7 +284,10 @@ impl Writes {
     /// Returns the wall-clock time at which [`Writes::advance`] has something to propose.
     pub(super) fn wake_at_ms(&self, common: &Common, applier: &Applier) -> Option<u64> {
         let leadership = common.leadership.as_ref().filter(|_| self.can_propose())?;
-        if self.blocked.has_ready() && !applier.is_offloaded() {
+        if self.blocked.has_ready()
+            && !applier.is_offloaded()
+            && !leadership.is_paused(&common.raft, applier)
+        {
             return Some(0);
         }
         if common.raft.is_transferring() {
@@ -342,8 +351,13 @@ impl Writes {
     /// Ends the requests that relied on this node's leadership.
     pub(super) fn step_down(&mut self, cx: &mut ReplicaContext<'_>) {
         self.pending.abandon_uncommitted(cx.raft, cx.outbox);
-        self.blocked.redirect_queued(cx.raft.leader(), cx.outbox);
-        self.scripts.redirect_all(cx.raft.leader(), cx.outbox);
+        self.redirect_waiting(cx.raft.leader(), cx.outbox);
+    }
+
+    /// Ends the requests that have no log entry, as not done.
+    pub(super) fn redirect_waiting(&mut self, leader: Option<NodeId>, outbox: &mut Outbox) {
+        self.blocked.redirect_queued(leader, outbox);
+        self.scripts.redirect_all(leader, outbox);
     }
 }
 
@@ -353,7 +367,7 @@ impl Writes {
     /// end of this iteration.
     fn can_retry(&self, cx: &ReplicaContext<'_>) -> bool {
         let leads = cx.leadership.is_some() && cx.raft.role() == Role::Leader;
-        leads && !cx.applier.is_offloaded() && self.can_propose()
+        leads && !cx.applier.is_offloaded() && self.can_propose() && !cx.is_paused()
     }
 
     /// Retries the blocked clients that may claim an idle stream entry.
@@ -523,6 +537,7 @@ impl Writes {
     pub(super) fn release_held(&mut self, cx: &mut ReplicaContext<'_>) {
         self.backpressure.update(cx);
         while !self.backpressure.holds_writes
+            && !cx.is_paused()
             && let Some((request, batch)) = self.scripts.release_write()
         {
             self.retry_blocked(cx);

@@ -268,7 +268,7 @@ impl Scripts {
     ) -> Option<ScriptWork> {
         self.has_thread = true;
         let must_wait = awaits_eviction || self.is_running() || cx.raft.is_transferring();
-        if self.queue.is_empty() || must_wait {
+        if self.queue.is_empty() || must_wait || cx.is_paused() {
             let idle_from_ms = self.last_job_ended_ms + FORK_IDLE_MS;
             cx.applier.fork.take_if(|_| cx.clock.monotonic_ms() >= idle_from_ms);
             return None;

@@ -19,6 +19,8 @@
 //! tag 22   = touched keys                                see `touches`
 //! tag 23   = settings that flags can set                 see `settings`
 //! tag 24   = shard record                                see `shard`
+//! tag 25   = resharding record, as JSON                  see `cluster::reshard`
+//! tag 26   = version offset u64                          absent if zero
 //! ```
 //!
 //! An unknown tag is an error: a replica that skipped a section would diverge.
@@ -37,6 +39,7 @@ use super::settings::{ClusterSettings, StoredSettings};
 use super::shard::ShardRecord;
 use super::touches::{Touch, Touches};
 use crate::cluster::members::Roster;
+use crate::cluster::reshard::Record;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::encoding::{
     corrupt, invalid, read_array, read_bytes, read_u64, write_bytes,
@@ -44,7 +47,7 @@ use crate::keyspace::primitives::encoding::{
 use crate::keyspace::primitives::event_classes::{EventClasses, EventSetting, SubkeyChannels};
 use crate::keyspace::search::catalog::Catalog;
 use crate::keyspace::users::table::Users;
-use crate::types::Index;
+use crate::types::{INDEX_LIMIT, Index};
 
 const END: u8 = 0;
 const LEVEL: u8 = 1;
@@ -65,6 +68,8 @@ const INDEXES: u8 = 21;
 const TOUCHES: u8 = 22;
 const SETTINGS: u8 = 23;
 const SHARD: u8 = 24;
+const RESHARD: u8 = 25;
+const VERSION_OFFSET: u8 = 26;
 
 /// Cluster-wide state that only log entries change. FLUSHALL drops only its search indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -89,6 +94,12 @@ pub struct ClusterState {
     pub clock_offset_ms: i64,
     /// The shard whose slots this keyspace holds. `None` if the deployment is not sharded.
     pub shard: Option<ShardRecord>,
+    #[doc(hidden)]
+    pub reshard: Option<Arc<Record>>,
+    /// Key versions and revisions are log indexes plus this. It is zero except in the target of an
+    /// online resharding, whose short log must continue the versions of its sources.
+    #[doc(hidden)]
+    pub version_offset: Index,
     /// The index of each database's last SWAPDB, or zero. It is part of WATCH versions.
     pub(crate) swapped_at: [Index; DbIndex::COUNT as usize],
     /// The rest of `notify-keyspace-events`.
@@ -107,6 +118,17 @@ impl ClusterState {
     #[must_use]
     pub fn maxmemory(&self) -> u64 {
         self.configured_maxmemory.unwrap_or(self.default_maxmemory)
+    }
+
+    /// Returns whether a resharding keeps this group from serving clients.
+    #[doc(hidden)]
+    #[inline]
+    pub fn is_closed(&self) -> bool {
+        self.reshard.as_ref().is_some_and(|record| !record.phase.serves())
+    }
+
+    pub(crate) fn has_no_definitions(&self) -> bool {
+        self.scripts.libraries().is_empty() && self.indexes.iter().next().is_none()
     }
 
     /// Raises the feature level of a cluster that has been in use. One that skips level 7 has never
@@ -196,7 +218,7 @@ impl ClusterState {
     }
 
     /// Writes the sections. The digest omits recorded replies and touched keys. It also omits
-    /// the roster and the shard record, so that a restored cluster has the digest of its backup.
+    /// the roster and the state of shards, so that a restored cluster has the digest of its backup.
     pub(crate) fn write_to(&self, output: &mut impl Write, is_snapshot: bool) -> io::Result<()> {
         write_section(LEVEL, &self.level.0.to_le_bytes(), output)?;
         if self.default_maxmemory > 0 {
@@ -235,6 +257,12 @@ impl ClusterState {
         }
         if let Some(shard) = self.shard.filter(|_| is_snapshot) {
             write_section(SHARD, &shard.encode(), output)?;
+        }
+        if let Some(record) = self.reshard.as_deref().filter(|_| is_snapshot) {
+            write_section(RESHARD, &serde_json::to_vec(record)?, output)?;
+        }
+        if is_snapshot && self.version_offset > 0 {
+            write_section(VERSION_OFFSET, &self.version_offset.to_le_bytes(), output)?;
         }
         output.write_all(&[END])
     }
@@ -290,6 +318,8 @@ impl ClusterState {
                     let record = ShardRecord::decode(std::mem::take(section));
                     state.shard = Some(record.ok_or_else(|| corrupt("malformed shard record"))?);
                 }
+                RESHARD => state.reshard = Some(Arc::new(serde_json::from_reader(&mut *section)?)),
+                VERSION_OFFSET => state.version_offset = read_u64(section)? % INDEX_LIMIT,
                 _ => return Err(invalid(format!("unknown cluster state section {tag}"))),
             }
             if !section.is_empty() {

@@ -280,6 +280,16 @@ impl IdempotencyTable {
         Ok(output)
     }
 
+    /// Encodes the records that are new since `old`, an earlier clone of this table.
+    pub(crate) fn encode_since(&self, old: &Self) -> io::Result<Vec<u8>> {
+        let mut added = Self { offset_ms: self.offset_ms, ..Self::default() };
+        self.records.diff(&old.records, &mut |name, _| {
+            self.get(name).inspect(|record| added.insert(name, record));
+            Ok(())
+        })?;
+        added.encode(true)
+    }
+
     pub(crate) fn decode(input: &mut &[u8]) -> io::Result<Self> {
         let mut table = Self { offset_ms: read_u64(input)?.cast_signed(), ..Self::default() };
         let mut previous = None;

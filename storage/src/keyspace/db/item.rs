@@ -57,6 +57,11 @@ impl Item {
         self.version() ^ self.record.bytes().last().map_or(0, |byte| u64::from(*byte))
     }
 
+    /// Returns whether both share one record, which then cannot change.
+    pub(super) fn is_same(&self, other: &Self) -> bool {
+        self.record.is_same(&other.record)
+    }
+
     pub(crate) fn key(&self) -> &[u8] {
         &self.record.bytes()[..self.record.ends().0]
     }

@@ -30,7 +30,7 @@ impl FeatureLevel {
     pub const V6: Self = Self(6);
     /// Adds the log of touched keys for WATCH, effects that omit long replies, and eviction.
     pub const V7: Self = Self(7);
-    /// Adds the eviction policy and the default language of search indexes.
+    /// Adds the eviction policy, the default language of search indexes, and online resharding.
     pub const V8: Self = Self(8);
     /// The highest level that this build can apply.
     pub const LATEST: Self = Self::V8;

@@ -160,6 +160,10 @@ impl Record {
         self.head().tag.form()
     }
 
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        self.head == other.head
+    }
+
     /// Returns the index of the entry that wrote the value.
     pub(crate) fn version(&self) -> Index {
         self.head().tag.version()

@@ -149,6 +149,11 @@ pub(crate) struct StoredSettings {
 }
 
 impl StoredSettings {
+    /// Takes the values of another cluster, as if CONFIG SET had set them here.
+    pub(crate) fn with_values_of(self, other: Self) -> Self {
+        Self { flags: self.flags, ..other }
+    }
+
     /// Applies the flags that have changed. Removing a flag does not undo a CONFIG SET.
     pub(crate) fn follow_flags(&mut self, new: ClusterSettings) {
         fn replaces<T: PartialEq>([value, old, new]: [BTreeSet<T>; 3]) -> bool {

@@ -131,7 +131,11 @@ pub(crate) fn fields(item: &Item) -> Written<'_> {
 }
 
 /// Writes all fields of an item except its value.
-fn write_head(key: &[u8], item: &Written<'_>, output: &mut impl Write) -> io::Result<()> {
+pub(crate) fn write_head(
+    key: &[u8],
+    item: &Written<'_>,
+    output: &mut impl Write,
+) -> io::Result<()> {
     output.write_all(&[item.value.type_tag(), u8::from(item.deadline.is_some())])?;
     output.write_all(&item.version.to_le_bytes())?;
     if let Some(deadline) = item.deadline {
@@ -178,21 +182,7 @@ pub(crate) fn read_keys(
             db = next.ok_or_else(|| corrupt(format!("unexpected database number {number}")))?;
             (tag, last) = (first_tag, None);
         }
-        let [has_deadline] = read_array(input)?;
-        let version = read_u64(input)?;
-        if version >= INDEX_LIMIT {
-            return Err(corrupt(format!("key version {version} is out of range")));
-        }
-        let deadline = match has_deadline {
-            0 => None,
-            1 => match Deadline::from_bits(read_u64(input)?) {
-                deadline if deadline.ms() == 0 => return Err(corrupt("expiry timestamp is zero")),
-                deadline => Some(deadline),
-            },
-            other => return Err(corrupt(format!("invalid expiry flag {other}"))),
-        };
-        let key = read_bytes(input, usize::MAX)?;
-        let value = Owned::read_from(tag, input)?;
+        let (key, value, version, deadline) = read_item(tag, input)?;
         let place = Some((hash::position(&key), key));
         if place <= last {
             return Err(corrupt("keys out of order"));
@@ -207,6 +197,30 @@ pub(crate) fn read_keys(
         return Err(corrupt(format!("found {count} keys, expected {announced}")));
     }
     Ok(count)
+}
+
+/// Decodes an item after its type: its key, value, version and deadline.
+#[inline]
+pub(crate) fn read_item(
+    tag: u8,
+    input: &mut impl Read,
+) -> io::Result<(Vec<u8>, Owned, Index, Option<Deadline>)> {
+    let [has_deadline] = read_array(input)?;
+    let version = read_u64(input)?;
+    if version >= INDEX_LIMIT {
+        return Err(corrupt(format!("key version {version} is out of range")));
+    }
+    let deadline = match has_deadline {
+        0 => None,
+        1 => match Deadline::from_bits(read_u64(input)?) {
+            deadline if deadline.ms() == 0 => return Err(corrupt("expiry timestamp is zero")),
+            deadline => Some(deadline),
+        },
+        other => return Err(corrupt(format!("invalid expiry flag {other}"))),
+    };
+    let key = read_bytes(input, usize::MAX)?;
+    let value = Owned::read_from(tag, input)?;
+    Ok((key, value, version, deadline))
 }
 
 /// The sum of the hashes of the cluster state and of each unexpired key. The layout in memory does

@@ -47,8 +47,10 @@ pub struct Writer<'a> {
     pub(crate) value_bytes_max: usize,
     /// The log entry that contains all arguments. Empty in a dry run or a script.
     pub(crate) payload: &'a Bytes,
-    /// The index of the entry.
+    /// The revision of the entry, which becomes the version of the keys that it writes.
     pub(crate) index: Index,
+    /// The same without the version offset.
+    pub(crate) log_index: Index,
     pub(crate) usage: Usage,
     /// The hits and misses so far. `None` if no client of this node waits for the commands.
     pub(crate) lookups: Option<Lookups>,

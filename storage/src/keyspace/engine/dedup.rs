@@ -101,7 +101,7 @@ pub(super) fn record(
     if !ids.is_empty()
         && let Some(database) = writer.database.change()
     {
-        ids.record(database.cluster_mut(), (writer.index, writer.now), replies());
+        ids.record(database.cluster_mut(), (writer.log_index, writer.now), replies());
     }
 }
 

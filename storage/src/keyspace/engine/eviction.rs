@@ -115,7 +115,7 @@ impl Evictor {
         self.keys += keys.len();
         self.entries.push_back((index, keys, bytes));
         self.bytes += bytes;
-        let [target, version] = [target, keyspace.applied].map(|number| number.to_string());
+        let [target, version] = [target, keyspace.revision()].map(|number| number.to_string());
         Some(Batch::of_id(EVICT, &[target.as_bytes(), version.as_bytes(), &ids]))
     }
 

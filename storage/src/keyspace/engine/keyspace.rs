@@ -149,10 +149,11 @@ impl Keyspace {
     /// Advances log time to an entry, and returns the writer for its commands.
     pub(super) fn begin_entry<'a>(
         &'a mut self,
-        index: Index,
+        log_index: Index,
         header: EntryHeader,
         payload: &'a Bytes,
     ) -> Writer<'a> {
+        let index = log_index + self.cluster().version_offset;
         self.now = self.time_at(header);
         self.database.recorder.feed.begin_entry(index, self.now);
         if !self.advance_imports() {
@@ -170,6 +171,7 @@ impl Keyspace {
             lookups: None,
             import: Scope::default(),
             index,
+            log_index,
         }
     }
 
@@ -256,7 +258,17 @@ impl Keyspace {
     }
 
     pub(super) fn reader(&self) -> Reader<'_> {
-        Reader::new(self.database.tables(), self.cluster(), DbIndex::ZERO, self.now, self.applied)
+        Reader::new(
+            self.database.tables(),
+            self.cluster(),
+            DbIndex::ZERO,
+            self.now,
+            self.revision(),
+        )
+    }
+
+    pub(super) fn revision(&self) -> Index {
+        self.applied + self.cluster().version_offset
     }
 
     /// Offloads the keyspace: returns a writable copy, to apply an entry on a worker thread. `self`
@@ -289,7 +301,7 @@ impl Keyspace {
     /// Starts recording the change feed, from the next entry on. At most `capacity` bytes of events
     /// are held until they are published; zero turns recording off.
     pub fn record_feed(&mut self, capacity: usize) {
-        self.database.recorder.feed = Recorder::new(capacity, Position::end_of(self.applied));
+        self.database.recorder.feed = Recorder::new(capacity, Position::end_of(self.revision()));
     }
 
     /// Returns the recorder of the change feed.

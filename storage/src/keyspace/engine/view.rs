@@ -47,7 +47,7 @@ impl View {
 
     fn reader(&self) -> Reader<'_> {
         let Snapshot { tables, cluster, now, applied } = &self.state;
-        Reader::new(tables, cluster, DbIndex::ZERO, *now, *applied)
+        Reader::new(tables, cluster, DbIndex::ZERO, *now, applied + cluster.version_offset)
     }
 
     /// Returns the replicated state beside the keys.

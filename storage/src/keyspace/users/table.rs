@@ -368,7 +368,17 @@ impl Users {
         if base != self.base() {
             return Err(Reply::error("TRYAGAIN the users have changed since the copy was made"));
         }
-        let mut next = Self { revision: self.revision, ..Self::decode(table).ok_or(SYNTAX)? };
+        Ok(self.replaced_by(Self::decode(table).ok_or(SYNTAX)?))
+    }
+
+    /// Takes the users of another deployment. This one's flags still count as applied.
+    pub(crate) fn with_accounts_of(&self, other: &Self) -> Self {
+        let (fingerprints, source) = (self.fingerprints.clone(), self.source);
+        self.replaced_by(Self { fingerprints, source, ..other.clone() })
+    }
+
+    fn replaced_by(&self, table: Self) -> Self {
+        let mut next = Self { revision: self.revision, ..table };
         for (name, account) in &mut next.accounts {
             let (known, account) = (self.account(name), Arc::make_mut(account));
             account.revision = known.map_or(0, |known| known.revision);
@@ -378,7 +388,7 @@ impl Users {
         }
         let unchanged = Self { source: next.source, ..self.clone() };
         next.revision += u64::from(next != unchanged);
-        Ok(next)
+        next
     }
 }
 

@@ -51,6 +51,16 @@ impl Dispatcher<'_> {
         if slots == KeySlots::Several {
             return Err(CROSS_SLOT);
         }
+        let slot = match (slots, kind) {
+            (KeySlots::One(slot), _) => Some(slot),
+            (_, CallKind::Subscription(_, true)) => Some(errors::NO_KEY_SLOT),
+            _ => None,
+        };
+        if let Some(slot) = slot
+            && let Some(node) = self.context.shared.backend.services.successor.contact(slot)
+        {
+            return Err(errors::moved(slot, &node));
+        }
         if let Some(shards) = &self.context.shared.backend.services.shards
             && !matches!(slots, KeySlots::One(slot) if shards.serves(slot))
         {

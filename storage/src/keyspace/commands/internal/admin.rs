@@ -48,6 +48,8 @@ pub(crate) const SPECS: &[Spec] = &[
         .with(&[F::INTERNAL])
         .gated(|_| FeatureLevel::V3),
     super::shard::SPEC,
+    super::reshard::STEP,
+    super::reshard::LOAD,
 ];
 
 pub(crate) fn argument<T: std::str::FromStr>(args: &Args<'_>) -> Option<T> {

@@ -9,6 +9,7 @@ mod import_queries;
 pub(crate) mod listing;
 pub(super) mod locks;
 pub(crate) mod part;
+pub(crate) mod reshard;
 pub(crate) mod serve;
 pub(crate) mod shard;
 pub(crate) mod sizes;

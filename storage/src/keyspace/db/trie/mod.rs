@@ -14,6 +14,7 @@
 //! Results depend only on the items and their order, never on the shape of the trie.
 
 mod cache;
+mod diff;
 pub(crate) mod prefetch;
 mod relocate;
 mod subtract;

@@ -8,11 +8,12 @@
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use super::view::View;
+use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::database::Database;
 use crate::keyspace::db::item::Written;
 use crate::keyspace::db::shard::ShardRecord;
 use crate::keyspace::db::snapshot::{Preamble, Snapshot, fields, read_keys};
+use crate::keyspace::engine::view::View;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::hash_slot::slot_of;
 
@@ -26,7 +27,7 @@ impl Resharding {
     pub fn new(mut first: Preamble) -> Self {
         let state = &mut first.cluster;
         (state.dedup, state.imports, state.idempotency) = Default::default();
-        (state.touches, state.swapped_at) = Default::default();
+        (state.touches, state.swapped_at, state.reshard) = Default::default();
         Self(first)
     }
 
@@ -38,6 +39,7 @@ impl Resharding {
     pub fn include(&mut self, source: &Preamble) -> Result<(), String> {
         let own = &mut self.0;
         own.applied = own.applied.max(source.applied);
+        own.cluster.version_offset = own.cluster.version_offset.max(source.cluster.version_offset);
         if source.time_ms < own.time_ms {
             own.time_ms = source.time_ms;
             own.cluster.clock_offset_ms = source.cluster.clock_offset_ms;
@@ -114,16 +116,19 @@ impl ShardBuilder {
     /// The name of the data that a shard cannot hold, and the way to remove it.
     pub fn finish(self) -> Result<View, String> {
         let Preamble { time_ms: now, applied, cluster } = self.preamble;
-        if let Some(db) = self.other_db.map(DbIndex::get) {
-            return Err(format!(
-                "database {db} has keys, and shards have only database 0; move or delete them"
-            ));
-        }
-        if let Some((_, index)) = cluster.indexes.iter().next() {
-            let name = index.definition.name().escape_ascii();
-            return Err(format!("shards cannot have the search index {name}; run FT.DROPINDEX"));
-        }
+        obstacle(self.other_db.map(DbIndex::get), &cluster).map_or(Ok(()), Err)?;
         let tables = self.database.tables().clone();
         Ok(View { state: Snapshot { tables, cluster, now, applied }, changed: 0 })
     }
+}
+
+/// Names the data that shards cannot hold. `other_db` is a database above 0 that has keys.
+pub(super) fn obstacle(other_db: Option<u8>, state: &ClusterState) -> Option<String> {
+    if let Some(db) = other_db {
+        return Some(format!(
+            "database {db} has keys, and shards have only database 0; move or delete them"
+        ));
+    }
+    let name = state.indexes.iter().next()?.1.definition.name().escape_ascii();
+    Some(format!("shards cannot have the search index {name}; run FT.DROPINDEX"))
 }

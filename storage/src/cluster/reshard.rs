@@ -1,0 +1,153 @@
+//! Online resharding: the replicated record of an attempt, its steps, and the requests of
+//! `raftkv cluster reshard`. `docs/internals/resharding.md` describes the protocol.
+//!
+//! The log and snapshots store [`Step`] and [`Record`] as JSON, so their field names are a format.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::members::{Addresses, ClusterStatus, MemberStatus};
+
+/// A group's part in an attempt. A source goes through the first three, a target the next three.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Phase {
+    Copying,
+    Paused,
+    Moved,
+    Loading,
+    Loaded,
+    Active,
+    Aborted,
+}
+
+impl Phase {
+    pub fn serves(self) -> bool {
+        matches!(self, Self::Copying | Self::Active | Self::Aborted)
+    }
+
+    pub fn is_committed(self) -> bool {
+        matches!(self, Self::Moved | Self::Active)
+    }
+
+    pub fn is_decided(self) -> bool {
+        self.is_committed() || self == Self::Aborted
+    }
+}
+
+/// The addresses of a Raft group.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Group {
+    pub cluster: String,
+    /// The leader comes first, and then the other members to which clients may be sent.
+    pub members: Vec<(String, Addresses)>,
+    /// The number of those members.
+    pub offered: usize,
+}
+
+impl From<ClusterStatus> for Group {
+    fn from(ClusterStatus { cluster, leader, mut members, .. }: ClusterStatus) -> Self {
+        let is_hidden = |it: &MemberStatus| it.standby || it.health == MemberStatus::UNREACHABLE;
+        members.sort_by_key(|it| (is_hidden(it), leader.as_ref() != Some(&it.id), !it.voter));
+        let offered = members.partition_point(|it| !is_hidden(it));
+        let members = members.into_iter().map(|it| (it.id, it.addresses)).collect();
+        Self { cluster: cluster.unwrap_or_default(), members, offered }
+    }
+}
+
+/// The chunks that a target has received from one source.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Progress {
+    pub received: u64,
+    /// The chunks from this one on hold the beginning of a large value.
+    pub decoded: u64,
+    pub is_complete: bool,
+}
+
+/// The last attempt in which a group has taken part.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Record {
+    /// The attempt's number. A later attempt has a higher one.
+    pub id: u64,
+    pub phase: Phase,
+    /// The first source. Its log decides whether the attempt commits.
+    pub coordinator: Group,
+    /// How long the pause may last. Only the coordinator has it.
+    pub pause_ms: Option<u64>,
+    /// The groups of the other deployment, in the order of their slots.
+    pub others: Vec<Group>,
+    pub progress: BTreeMap<u16, Progress>,
+}
+
+/// A log entry that changes the record of the attempt with this number. It may be repeated.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Step {
+    Begin(Box<Record>),
+    Pause(u64),
+    Commit(u64),
+    Abort(u64),
+}
+
+pub const ENDED: &str = "the attempt was given up, or its pause took longer than --max-pause";
+
+impl Step {
+    /// Returns the next record, or the reason why the step is refused.
+    pub fn apply(&self, stored: Option<&Record>) -> Result<Record, &'static str> {
+        use Phase::{Aborted, Active, Copying, Loaded, Loading, Moved, Paused};
+        let id = match (self, stored) {
+            (Self::Begin(new), Some(old)) if old.id >= new.id => new.id,
+            (Self::Begin(new), None | Some(Record { phase: Active | Aborted, .. })) => {
+                return Ok(Record::clone(new));
+            }
+            (Self::Begin(_), _) => return Err("this group takes part in another resharding"),
+            (Self::Pause(id) | Self::Commit(id) | Self::Abort(id), _) => *id,
+        };
+        let stored = stored.filter(|it| it.id == id).ok_or(ENDED)?;
+        let phase = match (self, stored.phase) {
+            (Self::Abort(_), Moved | Active) => return Err("the switch has been committed"),
+            (Self::Abort(_), _) => Aborted,
+            (_, Aborted) => return Err(ENDED),
+            (Self::Commit(_), Loading) => return Err("this group lacks a part of the data"),
+            (Self::Commit(_), Loaded) => Active,
+            // A source that was restored from older data can lack the pause.
+            (Self::Commit(_), Copying | Paused) => Moved,
+            (Self::Pause(_), Copying) => Paused,
+            (_, unchanged) => unchanged,
+        };
+        Ok(Record { phase, ..stored.clone() })
+    }
+}
+
+/// The first line of the body of `POST /cluster/reshard`.
+#[derive(Debug, Serialize, Deserialize)]
+pub enum Request {
+    /// Returns the [`Facts`] as JSON, with the sizes for this number of new shards.
+    Describe(u16),
+    Step(Step),
+    /// Returns one chunk for each target, and then 1 if the round has ended, or else 0. The pulls
+    /// of an attempt go to one node, and are numbered from zero.
+    Pull {
+        id: u64,
+        number: u64,
+    },
+    /// Logs the chunk that follows the line.
+    Load,
+}
+
+/// A node's facts for the plan.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct Facts {
+    pub record: Option<Record>,
+    pub keys: usize,
+    pub is_empty: bool,
+    /// The bytes of data that each new shard would get from this group.
+    pub bytes: Vec<u64>,
+    /// The digest of each function library.
+    pub libraries: BTreeMap<String, u64>,
+    /// Why the node cannot be part of a source.
+    pub obstacle: Option<String>,
+    pub default_maxmemory: u64,
+    pub configured_maxmemory: Option<u64>,
+    /// The later of log time and the wall clock.
+    pub time_ms: u64,
+}
