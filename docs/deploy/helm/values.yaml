@@ -5,8 +5,13 @@ replicas: 3
 
 # The number of shards, from 1 to 32, each with `replicas` nodes in a StatefulSet NAME-s0, NAME-s1 and so
 # on. With more than one, applications need a Redis Cluster client that reaches the pods. It cannot be
-# changed later. The limit keeps the generated certificates within one Secret.
+# changed later; docs/operate/reshard.md moves the data to another release. The limit keeps the
+# generated certificates within one Secret.
 shards: 1
+
+# Makes an unsharded release behave like a shard, with --routing redirect and --strict-slots. Applications
+# then need a Redis Cluster client. Set it to reshard from or to this release.
+clusterMode: false
 
 # The name of the StatefulSet and the client Service, at most 30 characters. The default is derived
 # from the release's name. It cannot be changed later, because node IDs contain it.

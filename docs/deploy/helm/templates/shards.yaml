@@ -5,7 +5,7 @@
 {{- $live = "1" }}
 {{- end }}
 {{- if ne $live $wanted }}
-{{- fail (printf "shards cannot change from %s to %s; set shards=%s, or restore a backup into a new release" $live $wanted $live) }}
+{{- fail (printf "shards cannot change from %s to %s; set shards=%s, or move the data into a new release, as in docs/operate/reshard.md" $live $wanted $live) }}
 {{- end }}
 {{- if include "raftkv.shards" . }}
 apiVersion: v1

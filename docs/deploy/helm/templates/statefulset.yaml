@@ -100,7 +100,11 @@ spec:
               value: "true"
             {{- end }}
             - name: RAFTKV_ROUTING
-              value: {{ if .shard }}redirect{{ else }}forward{{ end }}
+              value: {{ if or .shard .Values.clusterMode }}redirect{{ else }}forward{{ end }}
+            {{- if and .Values.clusterMode (not .shard) }}
+            - name: RAFTKV_STRICT_SLOTS
+              value: "true"
+            {{- end }}
             {{- if .shard }}
             - name: RAFTKV_SHARDS
               value: {{ include "raftkv.shards" . | quote }}
