@@ -20,7 +20,7 @@ use std::process::ExitCode;
 
 use raftkv_test_support::command_line::{self, Parser};
 
-use applications::{shards, tls};
+use applications::{reshard, shards, tls};
 use language::Language;
 
 /// The client that the short form runs.
@@ -31,7 +31,9 @@ fn clients() -> impl Iterator<Item = (&'static str, Language)> {
     let libraries = libraries::ALL.iter().map(|client| (client.name, client.library.language));
     let applications = applications::ALL.iter().map(|client| (client.name, client.language));
     let tls = tls::LIBRARIES.iter().map(|library| (tls::NAME, library.language));
-    libraries.chain(applications).chain([(shards::NAME, Language::JavaScript)]).chain(tls)
+    let shards = [(shards::NAME, Language::JavaScript)];
+    let reshard = reshard::LANGUAGES.map(|language| (reshard::NAME, language));
+    libraries.chain(applications).chain(shards).chain(reshard).chain(tls)
 }
 
 #[derive(Default)]
@@ -132,7 +134,8 @@ fn test_libraries(arguments: &Arguments) -> Vec<String> {
 
 fn test_applications(arguments: &Arguments) -> Vec<String> {
     let wanted: Vec<_> = applications::ALL.iter().filter(|one| arguments.wants(one.name)).collect();
-    if !wanted.is_empty() || arguments.wants(shards::NAME) || arguments.wants(tls::NAME) {
+    let others = [shards::NAME, reshard::NAME, tls::NAME];
+    if !wanted.is_empty() || others.iter().any(|name| arguments.wants(name)) {
         println!("\n{}", applications::TABLE_HEAD);
     }
     let mut failures = Vec::new();
@@ -150,6 +153,9 @@ fn test_applications(arguments: &Arguments) -> Vec<String> {
     }
     if arguments.wants(shards::NAME) {
         failures.extend(failure_of(shards::NAME, || shards::run(arguments.kills)));
+    }
+    if arguments.wants(reshard::NAME) {
+        failures.extend(failure_of(reshard::NAME, reshard::run));
     }
     failures
 }

@@ -8,7 +8,9 @@
 //! within some jobs. Every job must run exactly once and return its result. No library may raise or
 //! log an error, except that Sentinel clients lose their connection to the killed node.
 
+mod counters;
 mod journal;
+pub(super) mod reshard;
 pub(super) mod shards;
 pub(super) mod tls;
 
