@@ -21,6 +21,7 @@ mod compare {
     pub(crate) mod instructions;
     pub(crate) mod options;
     pub(crate) mod plot;
+    pub(crate) mod reshard;
     pub(crate) mod shards;
     pub(crate) mod sites;
     pub(crate) mod sweep;
@@ -34,8 +35,8 @@ use crate::common::Fallible;
 use crate::common::machine::describe;
 use crate::compare::options::{Options, Part};
 use crate::compare::{
-    cache, commands, documents, etcd, fan_out, headline, instructions, shards, sites, sweep,
-    variants,
+    cache, commands, documents, etcd, fan_out, headline, instructions, reshard, shards, sites,
+    sweep, variants,
 };
 
 fn main() -> Fallible<()> {
@@ -58,6 +59,7 @@ fn main() -> Fallible<()> {
         Part::Archive => variants::archive(options),
         Part::Cache => cache::compare(options),
         Part::Shards => shards::compare(options),
+        Part::Reshard => reshard::compare(options),
         Part::Sites => sites::compare(options),
         Part::Sweep => sweep::compare(options),
     })

@@ -33,10 +33,13 @@ pub(crate) struct Options {
     /// Nodes in `commands` [default: 1] and `sweep` [default: 3]
     #[arg(long, value_parser = value_parser!(u8).range(1..=7))]
     pub(crate) nodes: Option<u8>,
-    /// Numbers of keys in `cache`, `listing`, `shards` and `sweep`
+    /// Numbers of keys in `cache`, `listing`, `shards`, `reshard` and `sweep`
     #[arg(long, value_delimiter = ',', default_value = "100000")]
     #[arg(value_parser = value_parser!(u64).range(1..))]
     pub(crate) keys: Vec<u64>,
+    /// Numbers of fields of a hash that keeps changing in `reshard`; each adds a row
+    #[arg(long, value_delimiter = ',', value_parser = value_parser!(u64).range(1..))]
+    pub(crate) fields: Vec<u64>,
     /// Passed by cargo
     #[arg(long, hide = true)]
     bench: bool,
@@ -106,6 +109,8 @@ pub(crate) enum Part {
     Cache,
     /// Three shards against one group: data, idle traffic and instructions; needs valgrind
     Shards,
+    /// Resharding under writes: the clients' pause, the total time and the command's memory
+    Reshard,
     /// A standby site 80 ms away: write latency against none, its lag, and the pause of a switch
     Sites,
     /// SET, GET and both, with the systems and parameters below
