@@ -335,19 +335,19 @@ impl Guard {
     /// belong to the deployment of `peer` (rule 5).
     fn is_founded_by_mistake(&self, peer: &Peer, view: &View<'_>) -> bool {
         let (Some(ours), Some(theirs)) = (&self.timeline, peer.serving()) else { return false };
-        let has_left = |id| {
-            let has_voted = view.roster.members.get(&id).is_some_and(|it| it.has_voted);
-            let is_voter = view.configuration.is_voter(id);
-            view.roster.is_removed(id) || if is_voter { id == peer.id } else { has_voted }
+        let is_known = |id| {
+            let is_member = view.configuration.members().contains(&id);
+            view.roster.is_removed(id)
+                || is_member && (id == peer.id || !view.configuration.is_voter(id))
         };
         let is_unrequested = match ours.purpose {
             // It has taken over a shard, with the consent of the other shards.
             _ if view.claim.is_some_and(|claim| claim.epoch > 0) => false,
             // A copy never stops its source, even if that returns to the copy's machines.
             _ if theirs.sources.contains(&ours.cluster) => false,
-            // If the peer's cluster uses machines that this one has left, it may be the mistake.
+            // If the peer's cluster also votes on other machines of this one, it may be the mistake.
             Purpose::Original if view.roster.is_reconfigured && theirs.replaces.is_empty() => {
-                !peer.standing.seats.iter().map(|it| it.id).chain([peer.id]).any(has_left)
+                !peer.standing.seats.iter().map(|it| it.id).chain([peer.id]).any(is_known)
             }
             Purpose::Original => true,
             Purpose::AutomaticRestore => {

@@ -257,8 +257,8 @@ fn copy_stops_a_mistaken_cluster_on_its_machines_but_never_its_source() {
 }
 
 #[test]
-fn mistaken_cluster_that_has_grown_stops_unless_the_other_uses_machines_that_it_has_left() {
-    for has_left in [false, true] {
+fn mistaken_cluster_that_has_grown_stops_unless_the_other_votes_on_its_standby() {
+    for has_standby in [false, true] {
         let (mut real, mut grown) = (Log::new("BCD"), Log::new("A"));
         real.0.cluster = Some(THEIRS);
         for log in [&mut real, &mut grown] {
@@ -266,7 +266,7 @@ fn mistaken_cluster_that_has_grown_stops_unless_the_other_uses_machines_that_it_
             let member = log.1.members.entry(id("A")).or_default();
             (member.addresses.grpc, member.has_voted) = ("A:9001".to_owned(), true);
         }
-        grown.1.members.entry(id("B")).or_default().has_voted = has_left;
+        grown.0.learners.extend(has_standby.then(|| id("B")));
         let last = EntryId { term: 1, index: 1 };
         let view = View { id: id("B"), last, ..real.view() };
         let caller = Guard::new(Start::default(), Stored::default(), &view);
@@ -274,7 +274,7 @@ fn mistaken_cluster_that_has_grown_stops_unless_the_other_uses_machines_that_it_
         let view = View { last, ..grown.view() };
         let mut guard = Guard::new(Start::default(), Stored::default(), &view);
         guard.step(&view, 0, Event::Contact { peer, lists_us: true });
-        assert_eq!(guard.state().is_replaced(), !has_left);
+        assert_eq!(guard.state().is_replaced(), !has_standby);
     }
 }
 
