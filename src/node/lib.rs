@@ -25,7 +25,6 @@ mod servers;
 mod shards;
 mod shared;
 mod spanning;
-mod switch;
 
 pub use lifecycle::embedded::{Node, NodeError, StoreHandle};
 pub use lifecycle::startup::restoration::Restart;

@@ -130,6 +130,6 @@ pub trait Observer: fmt::Debug + Send + Sync {
     /// Reports that another group has taken over this node's shard.
     fn slots_lost(&self) {}
 
-    /// Reports that a resharding has moved all keys to another deployment.
-    fn slots_moved(&self) {}
+    /// Reports that a resharding has paused this node, or has moved its keys away.
+    fn slots_closed(&self, _have_moved: bool) {}
 }

@@ -208,6 +208,8 @@ impl App {
         let may_move = error != Error::Unknown && !uri.path().starts_with("/cluster/");
         if let Some(moved) = shards::moved(&self.backend.services, 0, uri).filter(|_| may_move) {
             return moved;
+        } else if let Some(reason) = self.backend.services.successor.explain(&error) {
+            return Failure::Busy(reason);
         }
         let cluster = self.backend.cluster();
         if error == Error::NoLeader

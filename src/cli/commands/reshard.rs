@@ -168,6 +168,7 @@ impl<'a> Restore<'a> {
                 backup.verify_checksums().map_err(advise)?;
             }
             summary::warn_if_stale(&found);
+            summary::check_complete(&found.preamble.cluster)?;
             if reshards {
                 let all = resharding.get_or_insert_with(|| Resharding::new(found.preamble.clone()));
                 all.include(&found.preamble).map_err(|reason| cannot_reshard(&reason))?;

@@ -209,6 +209,7 @@ async fn from_backup(args: &RestoreArgs, access: &Access) -> anyhow::Result<Rest
         let backup = Backup::open(name, input).map_err(summary::advise)?;
         let (source, new) = (backup.summary().clone(), NewCluster::draw());
         refuse_shard(&source.preamble.cluster)?;
+        summary::check_complete(&source.preamble.cluster)?;
         data_dir::check_unused(&dir)?;
         let roster = &*source.preamble.cluster.roster;
         planner.propose([(name.display().to_string(), &source.origin.meta, roster)])?;
@@ -230,6 +231,7 @@ async fn from_archive(args: RestoreArgs, access: Access) -> anyhow::Result<Resto
     transfer::until_signal(move |stop| {
         let replayed = args.target.replay(&args.file, &access, stop)?;
         refuse_shard(replayed.keyspace.cluster())?;
+        summary::check_complete(replayed.keyspace.cluster())?;
         let roster = &*replayed.keyspace.cluster().roster;
         planner.propose([(args.file.to_string(), &replayed.meta, roster)])?;
         let (view, old) = (replayed.keyspace.view(), replayed.meta.last);

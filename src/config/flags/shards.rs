@@ -14,8 +14,8 @@ const PEERS: &str = "--shard-peers";
 
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ShardArgs {
-    /// Number of shards in the deployment (1 to 256), the same on all nodes. Only a backup and a
-    /// restore change it [default: 1]
+    /// Number of shards in the deployment (1 to 256), the same on all nodes. To change it,
+    /// see 'raftkv cluster reshard' [default: 1]
     #[arg(long, env = unless_empty("RAFTKV_SHARDS"), value_name = "N")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=i64::from(Shard::COUNT_MAX)))]
     shards: Option<u16>,

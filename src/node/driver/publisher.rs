@@ -15,7 +15,7 @@ use raftkv_storage::types::Index;
 
 use super::fatal::Fatal;
 use crate::shared::NodeShared;
-use crate::switch;
+use crate::spanning::switch;
 
 /// Tracks the state that was last published to the frontends.
 #[derive(Debug)]

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 use super::Handle;
 use crate::backup::archive::Source;
 use crate::process::clock;
-use crate::switch::Poller;
+use crate::spanning::switch::Poller;
 
 /// The encoder keeps the old versions of changed keys, so it ends if the command stops pulling.
 const PULL_TIMEOUT: Duration = Duration::from_secs(90);
@@ -68,9 +68,11 @@ async fn describe(node: &Handle, groups: usize) -> Result<Vec<Reply>, Error> {
     let (view, shared) = (current_view(node).await?, &node.shared);
     let facts = task::spawn_blocking(move || reshard::describe(&view, groups));
     let mut facts = facts.await.map_err(|_| BUSY)?;
+    facts.forwards = shared.routing == Routing::Forward;
+    facts.value_bytes_max = shared.limits.value_bytes();
     let flags = [
         (!shared.has_strict_slots, "restart every node with --strict-slots first"),
-        (shared.routing == Routing::Forward, "shards cannot use --routing forward"),
+        (facts.forwards, "shards cannot use --routing forward"),
         (shared.has_sentinel, "shards cannot use Sentinel; remove --sentinel-port"),
     ];
     let broken = flags.iter().filter(|it| it.0).map(|it| it.1.to_owned()).chain(facts.obstacle);

@@ -38,7 +38,7 @@ use crate::process::host::Host;
 use crate::requests::request::Control;
 use crate::servers::{Servers, listen};
 use crate::shared::{NodeShared, StopRequest};
-use crate::{shards, spanning, switch};
+use crate::{shards, spanning};
 
 /// How long a former leader keeps redirecting clients before it exits. Many clients look for the
 /// leader only after a redirect; after a disconnect, some wait ten seconds for their next refresh.
@@ -294,7 +294,7 @@ fn start_peer_tasks(
     let (store, state) = (handle.clone(), Arc::clone(shared));
     task::spawn(vital("reshard", async move {
         tokio::select! {
-            () = switch::run(&store, &state) => {}
+            () = spanning::switch::run(&store, &state) => {}
             () = store.closed() => {}
         }
     }));

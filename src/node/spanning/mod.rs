@@ -1,9 +1,11 @@
-//! The features that span shards: one set of users, and PUBLISH (`proto/spanning.proto`).
+//! The features that span shards: one set of users, PUBLISH (`proto/spanning.proto`), and the
+//! switch of a resharding.
 
 mod change;
 mod copy;
 mod links;
 mod relay;
+pub(crate) mod switch;
 
 use std::sync::Arc;
 

@@ -83,17 +83,15 @@ pub fn settle(records: &[Option<Record>], sources: usize) -> Vec<(usize, Step)> 
 
 /// Returns the alarm of a group that has this record.
 pub(crate) fn alarm(record: &Record) -> Option<Alarm> {
-    let state = match record.phase {
+    let (code, message) = match record.phase {
         Phase::Active | Phase::Aborted => return None,
-        Phase::Moved => {
-            let message = "the data has moved to another deployment, to which this node redirects; \
-                           give the clients the new addresses, then stop the old nodes";
-            return Some(Alarm::new("resharded", None, message.to_owned()));
-        }
-        Phase::Copying => "is being copied to another deployment",
-        Phase::Loading => "is receiving another deployment's data, and refuses clients",
-        Phase::Paused | Phase::Loaded => "is paused until the first old shard decides the switch",
+        Phase::Moved => ("resharded", "the data has moved, and this node redirects to it"),
+        Phase::Copying => ("resharding", "this group is being copied to another deployment"),
+        _ => ("awaiting_switch", "this group serves no clients until a resharding has ended"),
     };
-    let advice = "if 'raftkv cluster reshard' has ended, repeat it, or run it with --give-up";
-    Some(Alarm::new("resharding", None, format!("this group {state}; {advice}")))
+    let advice = match record.phase {
+        Phase::Moved => "give the clients the new addresses, then stop the old nodes",
+        _ => "if 'raftkv cluster reshard' has stopped, repeat it, or add --give-up to it",
+    };
+    Some(Alarm::new(code, None, format!("{message}; {advice}")))
 }

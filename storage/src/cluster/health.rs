@@ -185,6 +185,7 @@ impl Alarm {
         "archive_gap",
         "archive_lagging",
         "awaiting_peers",
+        "awaiting_switch",
         "backup_failed",
         "cache_flags_mismatch",
         "certificate_expiry",

@@ -26,6 +26,10 @@ impl Phase {
         matches!(self, Self::Copying | Self::Active | Self::Aborted)
     }
 
+    pub fn is_loading(self) -> bool {
+        matches!(self, Self::Loading | Self::Loaded)
+    }
+
     pub fn is_committed(self) -> bool {
         matches!(self, Self::Moved | Self::Active)
     }
@@ -95,6 +99,9 @@ impl Step {
     pub fn apply(&self, stored: Option<&Record>) -> Result<Record, &'static str> {
         use Phase::{Aborted, Active, Copying, Loaded, Loading, Moved, Paused};
         let id = match (self, stored) {
+            (Self::Begin(new), _) if !matches!(new.phase, Copying | Loading) => {
+                return Err("an attempt must begin in its first phase");
+            }
             (Self::Begin(new), Some(old)) if old.id >= new.id => new.id,
             (Self::Begin(new), None | Some(Record { phase: Active | Aborted, .. })) => {
                 return Ok(Record::clone(new));
@@ -146,6 +153,9 @@ pub struct Facts {
     pub libraries: BTreeMap<String, u64>,
     /// Why the node cannot be part of a source.
     pub obstacle: Option<String>,
+    pub forwards: bool,
+    pub has_password: bool,
+    pub value_bytes_max: u32,
     pub default_maxmemory: u64,
     pub configured_maxmemory: Option<u64>,
     /// The later of log time and the wall clock.

@@ -78,7 +78,7 @@ impl Pki {
     }
 
     /// Returns the settings of a client that trusts this CA.
-    pub(super) fn client(&self, identity: Identity<'_>) -> Arc<ClientConfig> {
+    pub(crate) fn client(&self, identity: Identity<'_>) -> Arc<ClientConfig> {
         let certificates = |path| CertificateDer::pem_file_iter(path).unwrap().map(Result::unwrap);
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates(self.path("ca.pem")));
@@ -104,7 +104,7 @@ impl Pki {
     }
 
     /// Runs a tool against a node's HTTPS port.
-    pub(super) fn cli(&self, node: &Node, args: &[&str]) -> Result<String, String> {
+    pub(crate) fn cli(&self, node: &Node, args: &[&str]) -> Result<String, String> {
         let (ca, endpoint) = (self.path("ca.pem"), format!("127.0.0.1:{}", node.http));
         cli(&[&["--cacert", &ca, "--endpoint", &endpoint], args].concat())
     }

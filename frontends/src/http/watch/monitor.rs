@@ -5,6 +5,7 @@
 //! hears the leader but does not keep up with it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use raftkv_storage::outcome::{Error, Unavailable};
@@ -42,7 +43,9 @@ pub(super) async fn catch_up(app: &App) -> Result<(), Error> {
 /// succeed, but another cluster may be taking the writes, so a watch would miss them.
 async fn is_suspended(app: &App) -> bool {
     let Services { shards, successor, .. } = &app.backend.services;
-    if shards.iter().any(|shards| !shards.is_serving()) || successor.contact(0).is_some() {
+    if shards.iter().any(|shards| !shards.is_serving())
+        || successor.is_closed.load(Ordering::Relaxed)
+    {
         return true;
     }
     let is_restored = app.backend.cluster().term >= RESTORE_TERM_GAP;

@@ -143,7 +143,7 @@ impl Transaction {
             return error;
         }
         *self = Self::default();
-        if error == CROSS_SLOT {
+        if error == CROSS_SLOT || matches!(&error, Reply::Error(it) if it.starts_with(b"MOVED ")) {
             return error;
         }
         let Reply::Error(text) = &error else { return error };

@@ -158,6 +158,8 @@ impl ServerState {
             && *error != Error::Unknown
         {
             return errors::moved(slot, &node);
+        } else if let Some(reason) = self.backend.services.successor.explain(error) {
+            return Reply::error(format!("TRYAGAIN {reason}"));
         }
         let topology = || Topology::new(&self.backend.services, cluster);
         let slot = self.own_slot(slot);

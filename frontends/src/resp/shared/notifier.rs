@@ -114,9 +114,11 @@ impl Observer for Notifier {
     }
 
     /// The other connections stay open, so that no reply is lost. They get MOVED.
-    fn slots_moved(&self) {
+    fn slots_closed(&self, have_moved: bool) {
         self.tracking.changed(&[Change { key: None, origin: NOBODY }]);
-        self.broker.disconnect_all("the keys have moved to another deployment");
+        if have_moved {
+            self.broker.disconnect_all("the keys have moved to another deployment");
+        }
     }
 
     fn users_changed(&self) {

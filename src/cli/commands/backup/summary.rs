@@ -7,6 +7,8 @@ use raftkv_archive as archive;
 use raftkv_archive::timestamp;
 use raftkv_replica::persist::backup::{FORMAT, Summary};
 use raftkv_storage::keyspace::ClusterState;
+use raftkv_storage::keyspace::ClusterState;
+use raftkv_storage::reshard::Phase;
 use raftkv_storage::types::NodeId;
 use serde_json::{Value, json};
 
@@ -99,4 +101,16 @@ pub fn advise(error: raftkv_storage::Error) -> anyhow::Error {
     anyhow::anyhow!(
         "{error}; the file is damaged, truncated or not from 'raftkv backup': use an intact backup"
     )
+}
+
+/// Refuses the data of a resharding's target that was still loading, and warns of a source's.
+pub(crate) fn check_complete(state: &ClusterState) -> anyhow::Result<()> {
+    if state.reshard.as_ref().is_some_and(|it| it.phase == Phase::Loading) {
+        anyhow::bail!(
+            "this data is from the middle of a resharding; use that of the old deployment"
+        );
+    } else if state.is_closed() {
+        print_note("warning: a resharding has closed this cluster; only a copy of it will serve");
+    }
+    Ok(())
 }

@@ -10,11 +10,13 @@
 //! 4. From every state, the advice leads to one serving cluster, and drops no served data.
 //! 5. A restore from the archive takes the history that was written last, or refuses.
 //! 6. No shard map names an address of another deployment.
+//! 7. In a resharding, no slot has two serving owners, no write is lost, and no pause lasts.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod operator;
 mod shards;
+mod switch;
 mod world;
 
 use std::fmt::Debug;
@@ -32,6 +34,8 @@ const LAYOUTS: [(&[usize], [u8; 2]); 5] = [
     (&[3, 1], [3, 4]),
     (&[1, 3], [3, 5]),
 ];
+/// The numbers of old and of new shards, and the bounds.
+const SWITCHES: [(usize, usize, [u8; 2]); 3] = [(2, 1, [4, 5]), (1, 3, [3, 4]), (3, 2, [2, 3])];
 const SHARD_BOUNDS: [u8; 2] = [4, 5];
 
 /// Returns a violation of the named property unless the condition holds.
@@ -61,6 +65,10 @@ fn search<M: Model<Step: Debug>>(name: &str, mut model: M, initial: &M::State, b
 }
 
 fn search_all(size: usize) {
+    for (old, new, bounds) in SWITCHES {
+        let name = format!("switch from {old} to {new}");
+        search(&name, switch::Switch, &switch::World::new(old, new), bounds[size] + 1);
+    }
     search("two shards", shards::Shards, &shards::World::new(), SHARD_BOUNDS[size]);
     for (sites, bounds) in LAYOUTS {
         search(&format!("sites {sites:?}"), Sites::default(), &World::new(sites), bounds[size]);

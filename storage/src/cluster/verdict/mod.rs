@@ -178,6 +178,10 @@ fn serving(cluster: &ClusterStatus, troubles: &[String]) -> Finding {
         let advice = "The data exceeds maxmemory; delete keys, or raise the limit.";
         return (Tone::Error, "Serving only reads and deletes.".to_owned(), advice.to_owned());
     }
+    let mut alarms = cluster.members.iter().flat_map(|member| &member.alarms);
+    if let Some(alarm) = alarms.find(|it| ["resharded", "awaiting_switch"].contains(&&*it.code)) {
+        return (Tone::Error, NOT_SERVING.to_owned(), format!("Resharding: {}.", alarm.message));
+    }
     let count = voters(cluster, |_| true).len();
     let expected = count.saturating_sub(1) / 2;
     let (tone, advice) = if let Some(trouble) = troubles.first() {

@@ -149,9 +149,9 @@ pub(crate) struct StoredSettings {
 }
 
 impl StoredSettings {
-    /// Takes the values of another cluster, as if CONFIG SET had set them here.
+    /// Takes the values of another cluster that has any, as if CONFIG SET had set them here.
     pub(crate) fn with_values_of(self, other: Self) -> Self {
-        Self { flags: self.flags, ..other }
+        if other == Self::default() { self } else { Self { flags: self.flags, ..other } }
     }
 
     /// Applies the flags that have changed. Removing a flag does not undo a CONFIG SET.

@@ -51,15 +51,18 @@ impl Dispatcher<'_> {
         if slots == KeySlots::Several {
             return Err(CROSS_SLOT);
         }
-        let slot = match (slots, kind) {
-            (KeySlots::One(slot), _) => Some(slot),
-            (_, CallKind::Subscription(_, true)) => Some(errors::NO_KEY_SLOT),
-            _ => None,
-        };
-        if let Some(slot) = slot
-            && let Some(node) = self.context.shared.backend.services.successor.contact(slot)
-        {
-            return Err(errors::moved(slot, &node));
+        let slot = if let KeySlots::One(slot) = slots { slot } else { errors::NO_KEY_SLOT };
+        if let Some(node) = self.context.shared.backend.services.successor.contact(slot) {
+            if slots != KeySlots::None || matches!(kind, CallKind::Subscription(_, true)) {
+                return Err(errors::moved(slot, &node));
+            } else if kind == CallKind::Data
+                && !spec.takes_keys()
+                && !spec.flags.contains(Flags::PUBSUB)
+            {
+                // After a redirect, a command such as FLUSHALL would cover other slots.
+                let reason = "the slots have moved to another deployment; see CLUSTER SLOTS";
+                return Err(errors::not_serving(&Refusal::Conflict(reason.to_owned())));
+            }
         }
         if let Some(shards) = &self.context.shared.backend.services.shards
             && !matches!(slots, KeySlots::One(slot) if shards.serves(slot))

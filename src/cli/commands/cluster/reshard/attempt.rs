@@ -10,7 +10,7 @@ use hyper::{Method, StatusCode};
 use raftkv_api_client::{Connection, Error};
 use raftkv_replica::timeline::switch::{Party, STAGES, Stage};
 use raftkv_storage::keyspace::{Reply, reply_codec};
-use raftkv_storage::reshard::{ENDED, Phase, Record, Request, Step};
+use raftkv_storage::reshard::{Phase, Record, Request, Step};
 use tokio::time::{sleep, timeout};
 
 use super::{MEDIA_TYPE, PATH, Participant};
@@ -46,10 +46,9 @@ pub(super) async fn run(
             Err(error) => error,
         };
         let abort = async |it: &mut Participant| it.call(Request::Step(Step::Abort(id)), &[]).await;
-        if let Err(cause) = abort(&mut groups[0]).await
-            && cause.root_cause().to_string() != ENDED
-        {
-            let unknown = "the switch may be committed; repeat the command to finish";
+        if let Err(cause) = abort(&mut groups[0]).await {
+            let unknown =
+                "the outcome is unknown, or another command has taken over; repeat this one";
             return Err(error.context(format!("{unknown} ({cause:#})")));
         }
         // A group that misses this step asks the coordinator.
@@ -97,7 +96,7 @@ impl Attempt {
         };
         let mut pipes = Vec::from_iter(groups[..sources].iter().map(|group| {
             // Prefer a follower: the copy then costs the leader nothing, and survives its failure.
-            let node = group.nodes().into_iter().cycle().nth(1 + failures);
+            let node = group.nodes(group.addresses.offered).into_iter().cycle().nth(1 + failures);
             let source = Connection::new(node.unwrap_or_else(|| group.client.endpoint().clone()));
             Pipe { source, pulls: 0, targets: groups[sources..].to_vec() }
         }));

@@ -10,7 +10,7 @@ use raftkv_api_client::{Endpoint, shards};
 use raftkv_config::flags::units::time_in;
 use raftkv_replica::timeline::switch;
 use raftkv_storage::keyspace::{Reply, reply_codec};
-use raftkv_storage::reshard::{self, Facts, Record, Request};
+use raftkv_storage::reshard::{self, Facts, Phase, Record, Request};
 use serde_json::json;
 
 use crate::commands::remote::{Endpoints, Target};
@@ -19,6 +19,8 @@ use crate::output::{self, Report, print_note};
 
 const PATH: &str = "/cluster/reshard";
 const MEDIA_TYPE: &str = "application/octet-stream";
+const WAY_BACK: &str = "reshard again to undo it. If the new deployment is lost, take a backup \
+                        here with --stale, and restore that without --fence-old-cluster";
 const NEXT_STEP: &str = "The old nodes now redirect to the new ones. Give all clients the new \
                          addresses, then stop the old nodes";
 
@@ -72,9 +74,9 @@ impl Participant {
         Ok(())
     }
 
-    /// Returns the members that serve, the leader first.
-    fn nodes(&self) -> Vec<Endpoint> {
-        let members = self.addresses.members.iter().take(self.addresses.offered);
+    /// Returns the first members, in the order of [`reshard::Group`].
+    fn nodes(&self, count: usize) -> Vec<Endpoint> {
+        let members = self.addresses.members.iter().take(count);
         members.filter_map(|(_, at)| self.client.endpoint().redirect(&at.http)).collect()
     }
 
@@ -107,6 +109,32 @@ impl Reshard {
         Ok(())
     }
 
+    /// Returns whether an earlier attempt has committed. Fails if the command must not end it.
+    fn has_moved(&self, records: &[Option<Record>], sources: usize) -> anyhow::Result<bool> {
+        let (old, new) = records.split_at(sources);
+        let open = old.iter().flatten().filter(|it| !it.phase.is_decided() || !it.phase.serves());
+        let Some(last) = open.max_by_key(|it| it.id) else { return Ok(false) };
+        ensure!(
+            !last.phase.is_loading(),
+            "--endpoint must name the old deployment, not the new one"
+        );
+        let phase =
+            |it: &Option<Record>| it.as_ref().filter(|it| it.id == last.id).map(|it| it.phase);
+        let is_moved = records.iter().filter_map(phase).any(Phase::is_committed);
+        let is_target = !new.is_empty() && new.iter().all(|it| phase(it).is_some());
+        if old[0].as_ref().is_none_or(|it| it.id < last.id) {
+            let cause = "old shard 0 was restored from before the resharding";
+            ensure!(!is_moved, "{cause}, which has completed; stop that shard now");
+            ensure!(
+                is_target,
+                "{cause}; --to must name the new deployment, which may be in charge"
+            );
+        }
+        ensure!(!(is_moved && self.give_up), "the switch is committed; {WAY_BACK}");
+        ensure!(!is_moved || is_target, "the old deployment has already moved, but not to --to");
+        Ok(is_moved)
+    }
+
     /// Returns the result and true, or the plan and false.
     async fn report(&self, target: &Target) -> anyhow::Result<(Report, bool)> {
         let mut groups = Participant::discover("old", &target.endpoint()?).await?;
@@ -121,16 +149,17 @@ impl Reshard {
         }
         let records = read_records(&mut groups).await?;
         let unsettled = switch::settle(&records, sources);
-        let own = records[0].as_ref().filter(|it| it.pause_ms.is_some());
-        let is_commit =
-            |it: &Record| own.is_some_and(|own| own.id == it.id) && it.phase.is_committed();
-        let moved = own.filter(|_| records.iter().flatten().any(is_commit));
-        if let Some(moved) = moved {
-            ensure!(!self.give_up, "the switch is committed; only another resharding undoes it");
-            let is_target = records[sources].as_ref().is_some_and(|it| it.id == moved.id);
-            ensure!(is_target, "the old deployment has already moved, but not to --to");
+        let (is_needed, is_moved) = (!unsettled.is_empty(), self.has_moved(&records, sources)?);
+        for (at, record) in records.iter().enumerate() {
+            let is_foreign = record.iter().any(|it| it.phase.is_loading())
+                && unsettled.iter().all(|it| it.0 != at);
+            ensure!(
+                !is_foreign,
+                "{} is the target of a resharding that --endpoint does not know; give that up, or \
+                 start the new nodes with empty data directories",
+                groups[at].name
+            );
         }
-        let (is_needed, is_moved) = (!unsettled.is_empty(), moved.is_some());
         let report = |text: &str, changed| Report {
             text: text.to_owned(),
             json: json!({ "moved": is_moved, "changed": changed }),

@@ -30,7 +30,7 @@ pub(super) async fn make(
     let mut libraries = BTreeMap::new();
     for (group, facts) in old.iter().zip(&facts) {
         // Each node has its own flags.
-        for node in group.nodes() {
+        for node in group.nodes(usize::MAX) {
             let mut member = Participant { client: group.client.at(node.clone()), ..group.clone() };
             if let Some(reason) = member.facts(0).await?.obstacle {
                 bail!("cannot reshard {} ({node}): {}", group.name, printable(&reason));
@@ -47,8 +47,17 @@ pub(super) async fn make(
         let (own, name) = (group.facts(0).await?, &group.name);
         if unsettled.iter().all(|it| it.0 != sources + at) {
             let is_free = own.record.is_none_or(|it| it.phase.is_decided() && it.phase.serves());
+            ensure!(is_free, "{name} is not empty: it is the source of another resharding");
             ensure!(own.is_empty, "{name} is not empty: it has keys, functions or search indexes");
-            ensure!(is_free, "{name} has moved, or takes part in another resharding");
+        }
+        ensure!(!own.forwards, "{name} has --routing forward, which cluster clients cannot use");
+        let keeps_password = facts[0].has_password || !own.has_password;
+        ensure!(
+            keeps_password,
+            "{name} would lose its password; set one in the old deployment too"
+        );
+        if own.value_bytes_max < facts[0].value_bytes_max {
+            text += &format!("  warning: {name} has a lower --max-value-bytes\n");
         }
         let bytes: u64 = facts.iter().filter_map(|it| it.bytes.get(at)).sum();
         let inherited = [own.default_maxmemory, facts[0].configured_maxmemory.unwrap_or(0)];
@@ -59,9 +68,12 @@ pub(super) async fn make(
         text += &format!("  {name} ({}) gets {bytes} bytes\n", group.client.endpoint());
     }
     text += &format!(
-        "  lost: nothing; clients wait for at most {pause_ms} ms\n  fenced: all old nodes, which \
-         then redirect to the new ones"
+        "  users and settings: those of the old deployment\n  lost: nothing; clients wait for at \
+         most {pause_ms} ms\n  fenced: all old nodes, which then redirect to the new ones"
     );
+    if !unsettled.is_empty() {
+        text += "\n  an unfinished attempt is cancelled first";
+    }
     let json = json!({ "changed": false, "keys": keys, "from": sources, "to": targets });
     Ok(Report { text, json })
 }

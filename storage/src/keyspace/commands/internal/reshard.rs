@@ -47,10 +47,10 @@ fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let database = writer.database.change().ok_or(Reply::Null)?;
     let stored = database.cluster().reshard.as_deref();
     let next = step.apply(stored).map_err(Reply::error)?;
-    let was_target = stored.is_some_and(|it| matches!(it.phase, Phase::Loading | Phase::Loaded));
+    let was_target = stored.is_some_and(|it| it.phase.is_loading());
     let is_empty = database.tables().keys() == 0 && database.cluster().has_no_definitions();
     match (was_target, next.phase) {
-        (false, Phase::Loading | Phase::Loaded) if !is_empty => {
+        (false, Phase::Loading) if !is_empty => {
             return Err(Reply::error("the target is not empty"));
         }
         (true, Phase::Aborted) => {
@@ -59,7 +59,7 @@ fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
             (state.scripts, state.idempotency) = Default::default();
         }
         // A watch must not resume here from a revision of a source.
-        (true, Phase::Active) => database.recorder.feed.reset(DB),
+        (true, Phase::Active) => database.recorder.feed.restart(),
         _ => {}
     }
     database.cluster_mut().reshard = Some(next.into());
@@ -79,7 +79,7 @@ fn load(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 fn load_chunk(database: &mut Database, now: &mut u64, mut input: &[u8]) -> io::Result<()> {
     let (id, source) = (read_u64(&mut input)?, u16::from_le_bytes(read_array(&mut input)?));
     let (number, is_partial) = (read_u64(&mut input)?, read_array(&mut input)? == [1]);
-    let is_open = |it: &&Record| it.id == id && matches!(it.phase, Phase::Loading | Phase::Loaded);
+    let is_open = |it: &&Record| it.id == id && it.phase.is_loading();
     let stored = database.cluster().reshard.as_deref().filter(is_open);
     let mut record = stored.ok_or_else(|| invalid(ENDED))?.clone();
     let progress = record.progress.entry(source).or_default();
@@ -153,7 +153,10 @@ fn adopt(database: &mut Database, is_first: bool, source: &Preamble) -> io::Resu
         if theirs.users.revision() > 0 {
             own.users = own.users.with_accounts_of(&theirs.users).into();
         }
-        own.configured_maxmemory = own.configured_maxmemory.or(theirs.configured_maxmemory);
+        let fits =
+            |limit: &u64| own.default_maxmemory == 0 || (1..=own.default_maxmemory).contains(limit);
+        own.configured_maxmemory =
+            own.configured_maxmemory.or(theirs.configured_maxmemory.filter(fits));
         own.notified_events = theirs.notified_events;
         own.subkey_channels = theirs.subkey_channels;
         let settings = own.stored_settings().with_values_of(theirs.stored_settings());

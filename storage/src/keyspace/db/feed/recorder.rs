@@ -78,6 +78,11 @@ impl Recorder {
         self.begin_command();
     }
 
+    /// Drops the history up to the end of the current entry.
+    pub(crate) fn restart(&mut self) {
+        *self = Self::new(self.capacity(), Position::end_of(self.next.revision));
+    }
+
     pub(crate) fn begin_command(&mut self) {
         self.is_in_command = false;
     }

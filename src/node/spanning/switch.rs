@@ -2,6 +2,7 @@
 //! too long, learns the [decision](switch), and then tracks the leaders to which it redirects.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -35,7 +36,10 @@ pub(crate) fn publish(record: &Arc<Record>, shared: &NodeShared) {
     }
     if record.phase == Phase::Moved {
         shared.successor.set(record.others.iter().filter_map(to_cluster).collect());
-        shared.observer.get().inspect(|observer| observer.slots_moved());
+    }
+    shared.successor.is_closed.store(!record.phase.serves(), Ordering::Relaxed);
+    if let Some(observer) = shared.observer.get().filter(|_| !record.phase.serves()) {
+        observer.slots_closed(record.phase == Phase::Moved);
     }
     shared.reshard.send_replace(Some(Arc::clone(record)));
 }
@@ -74,9 +78,8 @@ async fn decide(own: &Record, store: &dyn Store, shared: &NodeShared) {
             sleep(INTERVAL).await;
         }
     };
-    // The coordinator asks a target, in case it was restored or promoted without its own decision.
-    let mut poller = Poller::new(own.pause_ms.and(own.others.first()).unwrap_or(&own.coordinator));
-    let learn = async {
+    let learn = async |group| {
+        let mut poller = Poller::new(group);
         loop {
             sleep(INTERVAL).await;
             if store.cluster().borrow().role == Role::Leader
@@ -87,7 +90,9 @@ async fn decide(own: &Record, store: &dyn Store, shared: &NodeShared) {
             }
         }
     };
-    tokio::join!(expire, learn);
+    // A source also asks a target, in case the coordinator is down or has lost its decision.
+    let target = own.others.first().filter(|_| !own.phase.is_loading());
+    tokio::join!(expire, join_all(target.into_iter().chain([&own.coordinator]).map(&learn)));
 }
 
 /// Keeps the redirects current, also if the successor is resharded in turn. Never returns.
