@@ -180,7 +180,7 @@ impl Connection {
 impl World {
     pub(crate) fn open_connections(&mut self) {
         let count = match self.plan.focus {
-            Some(Focus::SharedConnections) => OPEN_CONNECTIONS,
+            Some(Focus::SharedConnections | Focus::Resharding) => OPEN_CONNECTIONS,
             Some(Focus::SmallTables) => 3 * OPEN_CONNECTIONS,
             _ => 0,
         };

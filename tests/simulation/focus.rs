@@ -36,6 +36,8 @@ pub(crate) enum Focus {
     SiteSwitch,
     /// The tables behind forwarding overflow (`small_tables.rs`).
     SmallTables,
+    /// Online reshardings pause the group, and are aborted (`resharding.rs`).
+    Resharding,
 }
 
 impl Focus {
@@ -52,6 +54,7 @@ impl Focus {
             _ if matches!(seed % 200, 118 | 178) => Some(Self::Eviction),
             _ if seed % 100 == 47 => Some(Self::SiteSwitch),
             _ if matches!(seed % 100, 29 | 54 | 74 | 79) => Some(Self::SmallTables),
+            _ if matches!(seed % 100, 83 | 87) => Some(Self::Resharding),
             _ => None,
         }
     }
@@ -75,6 +78,10 @@ impl Focus {
             Self::SmallTables => (
                 &[F::HandOver, F::IsolateNode, F::BreakStream],
                 &[F::Drop, F::IsolateLeader, F::Clog, F::PauseLeader, F::Kill, F::Reorder],
+            ),
+            Self::Resharding => (
+                &[F::HandOver, F::IsolateLeader],
+                &[F::Drop, F::LeaderPowerLoss, F::PauseLeader, F::Kill, F::ManySnapshots],
             ),
             Self::HiddenCosts => (&[F::HandOver], &[F::Kill, F::ManySnapshots]),
             Self::Eviction => (
@@ -168,6 +175,7 @@ impl Plan {
             Focus::Eviction => plan.with_eviction(random.coin()),
             Focus::SiteSwitch => plan.with_sites(&mut random),
             Focus::SmallTables => plan.with_small_tables(),
+            Focus::Resharding => plan.with_resharding(&mut random),
             Focus::MinorityReads => plan.with_minority_reads(),
             Focus::SharedConnections => plan.with_shared_connections(),
         }
@@ -186,6 +194,20 @@ impl Plan {
             // Bursts of entries apply quickly, and do not each cause a snapshot.
             entries_on_loop: 16 << 10,
             snapshot_bytes: 50_000,
+            ..self.with_shared_connections()
+        }
+    }
+
+    fn with_resharding(self, random: &mut Random) -> Self {
+        Self {
+            applications: Some(Applications {
+                forwards: random.one_in(3),
+                scripts_per_mille: random.pick(&[0, 200]),
+            }),
+            leases: random.pick(&[Leases::None, Leases::All]),
+            clients: 3,
+            workers: [Work::Queues, Work::Transactions, Work::Retrier].repeat(2),
+            value_bytes: self.value_bytes.min(100),
             ..self.with_shared_connections()
         }
     }

@@ -73,6 +73,12 @@ cases! {
     LoggedSlotsOverflow,
     /// A write ended as unknown, because the deduplication table had dropped sessions.
     SessionsOverflow,
+    /// A resharding closed the group, and the same leader opened it again.
+    Pause,
+    /// The leader of a later term opened it again.
+    InheritedPause,
+    /// The group began as the target of a resharding.
+    VersionOffset,
 }
 
 pub(crate) type Cases = BTreeMap<Case, u64>;

@@ -90,7 +90,7 @@ impl World {
     }
 
     /// Hands a leader a request whose outcome nobody waits for.
-    fn ask_leader(&mut self, ask: impl FnOnce(&mut Replica, RequestId)) -> bool {
+    pub(crate) fn ask_leader(&mut self, ask: impl FnOnce(&mut Replica, RequestId)) -> bool {
         let mut awake = self.servers.iter_mut().filter(|server| server.paused_until <= self.now);
         let leader = awake.find(|server| server.leads()).and_then(|server| server.process.as_mut());
         let Some(process) = leader else { return false };

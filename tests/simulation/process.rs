@@ -440,6 +440,7 @@ impl World {
         }
         if !write.is_empty() {
             self.checks.logs.writes(name, write, leads);
+            self.resharding.iter_mut().for_each(|it| it.note_entries(&write.entries));
         }
         for entry in write.entries.iter().filter(|entry| leads == Some(entry.id.term)) {
             self.check_proposal(name, entry);

@@ -42,6 +42,7 @@ usage: cargo test --test simulation -- [OPTIONS]
   --membership          skip the seeds without membership changes
   --focused             skip the seeds that do not aim at a rare situation
   --sites               skip the seeds without switches of sites
+  --resharding          skip the seeds without online resharding
   --no-shrink           report a failure without minimising it
   --seed N              run one seed and print its trace
   --quiet               with --seed, omit the trace
@@ -68,6 +69,7 @@ struct Arguments {
     only_membership: bool,
     only_focused: bool,
     only_sites: bool,
+    only_resharding: bool,
     quiet: bool,
     /// Whether to run the corruption sweep.
     corruption: bool,
@@ -114,6 +116,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--membership" => arguments.only_membership = true,
             "--focused" => arguments.only_focused = true,
             "--sites" => (arguments.only_focused, arguments.only_sites) = (true, true),
+            "--resharding" => (arguments.only_focused, arguments.only_resharding) = (true, true),
             "--quiet" => arguments.quiet = true,
             "--no-shrink" => arguments.no_shrink = true,
             "--list-faults" => {
@@ -312,6 +315,7 @@ fn play_in_parallel(
             && (!arguments.only_membership || plan.changes_members)
             && (!arguments.only_focused || plan.focus.is_some())
             && (!arguments.only_sites || plan.has_sites())
+            && (!arguments.only_resharding || plan.reshards())
     };
     let plans = (arguments.first..).map(|seed| plan_of(seed, arguments)).filter(is_selected);
     let mut plans = plans.take(usize::try_from(arguments.seeds).unwrap_or(usize::MAX));

@@ -35,6 +35,7 @@ mod plan;
 mod process;
 mod queue;
 mod requests;
+mod resharding;
 mod runner;
 mod server;
 mod small_tables;

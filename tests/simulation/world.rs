@@ -35,6 +35,7 @@ use crate::plan::{Fault, MS, Plan, SECOND};
 use crate::process::{FinishedJob, Process};
 use crate::queue::Queue;
 use crate::requests::Request;
+use crate::resharding::Resharding;
 use crate::server::Server;
 use crate::small_tables::SmallTables;
 use crate::trace::Trace;
@@ -66,6 +67,8 @@ pub(crate) enum Event {
     /// The end of all faults.
     Mend,
     Membership(Step),
+    /// The next step of an online resharding.
+    Reshard,
 }
 
 #[derive(Debug)]
@@ -184,6 +187,7 @@ pub(crate) struct World {
     pub(crate) held_frames: HeldFrames,
     pub(crate) held_messages: HeldMessages,
     pub(crate) small_tables: Option<SmallTables>,
+    pub(crate) resharding: Option<Resharding>,
     pub(crate) cases: Cases,
     pub(crate) coverage: Coverage,
 }
@@ -240,6 +244,7 @@ impl World {
             held_frames: HeldFrames::new(plan.seed),
             held_messages: HeldMessages::new(plan.seed),
             small_tables: SmallTables::draw(&plan),
+            resharding: Resharding::draw(&plan),
             cases: Cases::new(),
             clients_pause_until: 0,
             coverage: Coverage::default(),
@@ -283,6 +288,7 @@ impl World {
         self.must_agree();
         self.must_expire();
         self.must_archive();
+        self.check_pauses();
         self.checks.ttls.check(&self.plan, &self.checks.logs);
         Summary { partial_failure, ..self.finish() }
     }
@@ -292,6 +298,7 @@ impl World {
             let delay = self.random.below_u64(50 * MS) + self.start_delay();
             self.at(delay, Event::Start(at));
         }
+        self.start_resharding();
         for at in 0..self.clients.len() {
             let delay = self.random.below_u64(500 * MS);
             self.at(delay, Event::Think(at));
@@ -326,6 +333,7 @@ impl World {
             Event::End(effect) => self.end_fault(effect),
             Event::Mend => self.mend(),
             Event::Membership(step) => self.membership_step(step),
+            Event::Reshard => self.continue_resharding(),
         }
     }
 

@@ -44,6 +44,7 @@ mod patterns;
 mod rdb;
 mod replies;
 mod reshard;
+mod reshard_online;
 mod search;
 mod serve;
 mod sets;

@@ -265,7 +265,7 @@ impl World {
         let view = process.replica.view();
         for blocked in process.blocked.values_mut() {
             let Some(liveness) = &mut blocked.liveness else { continue };
-            let keys = blocked.keys.iter().filter(|_| leads);
+            let keys = blocked.keys.iter().filter(|_| leads && !view.cluster().is_closed());
             let there = keys.filter_map(|key| queues::there_is(&view, key)).collect();
             liveness.sees(there, applied, last);
         }

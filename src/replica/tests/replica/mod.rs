@@ -26,6 +26,7 @@ mod own_limits;
 mod readiness;
 mod reports;
 mod requests;
+mod resharding;
 mod scripts;
 mod settings;
 mod shared_entries;
