@@ -7,7 +7,6 @@ use raftkv_archive as archive;
 use raftkv_archive::timestamp;
 use raftkv_replica::persist::backup::{FORMAT, Summary};
 use raftkv_storage::keyspace::ClusterState;
-use raftkv_storage::keyspace::ClusterState;
 use raftkv_storage::reshard::Phase;
 use raftkv_storage::types::NodeId;
 use serde_json::{Value, json};
