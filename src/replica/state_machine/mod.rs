@@ -225,7 +225,7 @@ impl Replica {
         self.sync_leadership();
         if self.is_pausing() && !batch.is_empty() && !reshard::is_control(&batch) {
             let has_writes = batch.has_writes();
-            self.pause.hold(request, batch);
+            self.pause.hold((request, batch, self.common.clock.monotonic_ms()));
             return has_writes;
         }
         let service = self.control.service(&self.common.raft);
@@ -339,7 +339,7 @@ impl Replica {
         writes.release_held(cx);
         if self.is_pausing() {
             let cx = &mut self.common.context(&mut self.applier, self.control.monitor.peers());
-            for (request, batch) in self.pause.advance(&mut self.writes, cx) {
+            for (request, batch, _) in self.pause.advance(&mut self.writes, cx) {
                 self.submit(request, batch);
             }
         }

@@ -12,13 +12,17 @@ use super::context::ReplicaContext;
 use super::outbox::RequestId;
 use super::writes::Writes;
 
-/// After so long, requests are refused as not executed. Their own timeout would say "unknown".
-const HOLD_MS: u64 = 7_000;
+/// A request that has waited so long is refused as not executed. Many clients time out after two
+/// to five seconds and then resend, so that a write which was still held would run twice.
+const HOLD_MS: u64 = 1_800;
+
+/// A request, with the monotonic time of its arrival.
+type Held = (RequestId, Batch, u64);
 
 #[derive(Debug, Default)]
 pub(super) struct Pause {
     since_ms: Option<u64>,
-    held: Vec<(RequestId, Batch)>,
+    held: Vec<Held>,
 }
 
 impl Pause {
@@ -27,8 +31,8 @@ impl Pause {
         self.since_ms.is_some() || !self.held.is_empty()
     }
 
-    pub(super) fn hold(&mut self, request: RequestId, batch: Batch) {
-        self.held.push((request, batch));
+    pub(super) fn hold(&mut self, request: Held) {
+        self.held.push(request);
     }
 
     /// Refuses the requests if waiting is useless. Returns them once the pause has ended.
@@ -37,18 +41,19 @@ impl Pause {
         &mut self,
         writes: &mut Writes,
         cx: &mut ReplicaContext<'_>,
-    ) -> Vec<(RequestId, Batch)> {
+    ) -> Vec<Held> {
         if !cx.is_paused() {
             return std::mem::take(self).held;
         }
         let (now_ms, record) = (cx.clock.monotonic_ms(), &cx.applier.keyspace().cluster().reshard);
         let has_no_data = record.iter().any(|it| matches!(it.phase, Phase::Moved | Phase::Loading));
-        self.since_ms = self.since_ms.or(Some(now_ms)).filter(|_| !has_no_data);
-        if self.since_ms.is_none_or(|since_ms| now_ms >= since_ms + HOLD_MS) {
+        let is_over = |since_ms| has_no_data || now_ms >= since_ms + HOLD_MS;
+        if is_over(*self.since_ms.get_or_insert(now_ms)) {
             writes.redirect_waiting(None, cx.outbox);
-            for (request, _) in self.held.drain(..) {
-                cx.outbox.respond(request, Err(Error::Unavailable(Unavailable::Busy)));
-            }
+        }
+        self.since_ms.take_if(|_| has_no_data);
+        for (request, ..) in self.held.drain(..self.held.partition_point(|it| is_over(it.2))) {
+            cx.outbox.respond(request, Err(Error::Unavailable(Unavailable::Busy)));
         }
         Vec::new()
     }

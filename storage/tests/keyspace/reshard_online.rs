@@ -470,6 +470,20 @@ fn change_feed_continues_a_listing_of_the_target_but_not_of_the_source() {
     }
 }
 
+/// A paused source logs entries that expire keys, and its watchers see their revisions.
+#[test]
+fn revisions_continue_above_those_of_a_source_after_its_last_round() {
+    let mut attempt = Attempt::new(1, 1);
+    attempt.pause();
+    attempt.copy(&mut Random(seed()));
+    (0..100).for_each(|_| attempt.sources[0].pass(1));
+    let [old, new] = [&mut attempt.sources[0], &mut attempt.targets[0]].map(|db| {
+        assert_eq!(step(db, &Step::Commit(1)), "OK");
+        listing(&db.keyspace.view()).1
+    });
+    assert!(new > old, "the revision falls from {old} to {new}");
+}
+
 #[test]
 fn eviction_takes_copied_keys_and_spares_rewritten_ones() {
     let mut db = with_offset("MSET c:copied 1 c:rewritten 1 lock 1");

@@ -56,8 +56,9 @@ fn data_and_clients_move_from_one_group_to_three_and_back() {
     assert_says(&worker.receive().unwrap().to_string(), &address(&second, "jobs"));
     assert!(subscriber.receive().is_err());
     assert!(transaction.say("EXEC").trim_start_matches(['-', '!']).starts_with("MOVED"));
+    assert_says(&old.say("PUBLISH news 1"), &format!("MOVED {} ", old.say("CLUSTER KEYSLOT news")));
     assert_says(&old.say("FLUSHALL"), "have moved");
-    for line in ["GET lock", "SUBSCRIBE news", "PUBLISH news 1", "EVAL return 0"] {
+    for line in ["GET lock", "SUBSCRIBE news", "EVAL return 0"] {
         assert_says(&old.say(line), "MOVED");
     }
     assert_says(&old.say("CLUSTER SLOTS"), &second.all.nodes[2].resp.to_string());
@@ -110,6 +111,11 @@ fn unsuitable_sources_and_targets_are_refused_by_name() {
     assert_says(&reshard(&old, &new, &["--password=secret"]).unwrap_err(), "lose its password");
 }
 
+/// Repeats a command while a pause refuses it, as cluster clients do.
+fn retry(deployment: &Sharded, shard: u16, line: &str) -> String {
+    wait_for(line, || Some(deployment.resp(shard).say(line)).filter(|it| !it.contains("TRYAGAIN")))
+}
+
 /// Sends the first requests of the command, from two shards to one group, and then dies.
 fn run_partly(old: &Sharded, new: &Sharded, id: u64, pause_ms: u64, count: usize) {
     let nodes = Vec::from_iter(old.all.nodes.iter().chain(&new.all.nodes));
@@ -148,7 +154,7 @@ fn nodes_finish_or_cancel_the_switch_after_the_command_has_died() {
     let increment = format!("INCR {}", old.key(1));
     for count in 1..=7 {
         run_partly(&old, &new, count as u64, 300, count);
-        assert_eq!(old.resp(1).say(&increment), count.to_string());
+        assert_eq!(retry(&old, 1, &increment), count.to_string());
         if count <= 3 {
             old.all.nodes[0].wait_for_alarm("resharding", true);
             old.all.nodes[1].cli(&["cluster", "reshard", "--give-up", "--yes"]).unwrap();
@@ -164,8 +170,8 @@ fn nodes_finish_or_cancel_the_switch_after_the_command_has_died() {
     new.all.kill_all();
     old.start_all();
     new.start_all();
-    assert_says(&old.resp(1).say(&increment), "MOVED");
-    assert_eq!(new.resp(0).say(&increment), "8");
+    assert_says(&retry(&old, 1, &increment), "MOVED");
+    assert_eq!(retry(&new, 0, &increment), "8");
 }
 
 #[test]

@@ -68,6 +68,9 @@ pub(super) async fn run(
             describe(shared, &topology, subcommand, args).await.unwrap_or_else(|error| error)
         }
         "info" => Reply::Verbatim(info(shared, &topology).into()),
+        "myid" if let Some([new, ..]) = topology.successors().as_deref() => {
+            Reply::bulk(node_id(new.cluster.node))
+        }
         "myid" => Reply::bulk(node_id(cluster.node)),
         "myshardid" => Reply::bulk(shard_id(&cluster)),
         "keyslot" => Reply::Integer(errors::slot(args[0]).into()),

@@ -537,8 +537,7 @@ impl Writes {
     pub(super) fn release_held(&mut self, cx: &mut ReplicaContext<'_>) {
         self.backpressure.update(cx);
         while !self.backpressure.holds_writes
-            && !cx.is_paused()
-            && let Some((request, batch)) = self.scripts.release_write()
+            && let Some((request, batch)) = self.scripts.release_write(cx)
         {
             self.retry_blocked(cx);
             self.submit(request, batch, cx);

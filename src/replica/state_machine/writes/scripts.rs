@@ -22,6 +22,7 @@ use bytes::Bytes;
 use raftkv_raft::Raft;
 use raftkv_storage::keyspace::command::{Args, Batch, EntryHeader, Spec};
 use raftkv_storage::keyspace::memory::{OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
+use raftkv_storage::keyspace::reshard::is_control;
 use raftkv_storage::keyspace::script::{Evaluated, Interpreter, SharedEntry, Speculation};
 use raftkv_storage::keyspace::{Keyspace, Lookups, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
@@ -222,9 +223,10 @@ impl Scripts {
         self.held_writes.push_back((request, batch));
     }
 
-    /// Takes the oldest held write, if it may be proposed now.
-    pub(super) fn release_write(&mut self) -> Option<(RequestId, Batch)> {
-        if self.holds_writes() { None } else { self.held_writes.pop_front() }
+    /// Takes the oldest held write that may be proposed now.
+    pub(super) fn release_write(&mut self, cx: &ReplicaContext<'_>) -> Option<(RequestId, Batch)> {
+        let at = self.held_writes.iter().position(|it| !cx.is_paused() || is_control(&it.1))?;
+        if self.holds_writes() { None } else { self.held_writes.remove(at) }
     }
 
     pub(super) fn submit(

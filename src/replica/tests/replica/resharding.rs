@@ -136,15 +136,16 @@ fn commit_ends_held_and_later_requests_as_not_done() {
 }
 
 #[test]
-fn held_requests_end_as_not_done_after_seven_seconds() {
-    let (mut cluster, leader, mut requests) = paused();
-    cluster.tick(660);
-    // The script that was queued before the pause has a timeout of its own.
-    let script = requests.remove(1);
+fn each_held_request_ends_as_not_done_before_its_client_times_out() {
+    let (mut cluster, leader, requests) = paused();
+    cluster.tick(140);
     assert_held(&mut cluster, leader, &requests);
     cluster.tick(20);
-    requests.push(script);
     assert_not_done(&cluster, &requests);
+    let retries = submit_each_kind(&mut cluster, leader);
+    assert_held(&mut cluster, leader, &retries);
+    cluster.tick(190);
+    assert_not_done(&cluster, &retries);
     run_step(&mut cluster, leader, &ABORT);
     assert_held(&mut cluster, leader, &[]);
     assert_eq!(cluster.run(leader, "INCR n; RPUSH q a; LLEN q"), Ok(vec![Integer(1); 3]));
@@ -222,6 +223,20 @@ fn pause_follows_the_effects_of_a_running_script() {
     assert_eq!(cluster.outcome(script), Some(&Ok(vec![Integer(1)])));
     run_step(&mut cluster, leader, &COMMIT);
     assert_not_done(&cluster, &later);
+}
+
+#[test]
+fn abort_that_waits_for_a_script_is_not_held_by_the_pause() {
+    let (mut cluster, leader) = source();
+    cluster.submit(leader, "EVAL s 0 INCR n");
+    let job = cluster.start_scripts(leader).unwrap();
+    submit_step(&mut cluster, leader, &PAUSE);
+    let write = cluster.submit(leader, "INCR n");
+    let abort = submit_step(&mut cluster, leader, &ABORT);
+    cluster.replica(leader).finish_scripts(job.run(&mut Steps, || false));
+    cluster.tick(10);
+    assert_eq!(cluster.outcome(abort), Some(&Ok(vec![Reply::Ok])));
+    assert_eq!(cluster.outcome(write), Some(&Ok(vec![Integer(2)])));
 }
 
 #[test]

@@ -51,14 +51,16 @@ impl Dispatcher<'_> {
         if slots == KeySlots::Several {
             return Err(CROSS_SLOT);
         }
-        let slot = if let KeySlots::One(slot) = slots { slot } else { errors::NO_KEY_SLOT };
-        if let Some(node) = self.context.shared.backend.services.successor.contact(slot) {
-            if slots != KeySlots::None || matches!(kind, CallKind::Subscription(_, true)) {
+        let successor = &self.context.shared.backend.services.successor;
+        if successor.contact(0).is_some() {
+            // Some clients choose the node for PUBLISH and SUBSCRIBE by the slot of the channel.
+            let has_channel = matches!(kind, CallKind::Subscription(_, true) | CallKind::Data)
+                && spec.flags.contains(Flags::PUBSUB);
+            let channel = args.first().filter(|_| has_channel).map(|it| slot_of(it));
+            let slot = if let KeySlots::One(slot) = slots { Some(slot) } else { channel };
+            if let Some((slot, node)) = slot.and_then(|it| Some((it, successor.contact(it)?))) {
                 return Err(errors::moved(slot, &node));
-            } else if kind == CallKind::Data
-                && !spec.takes_keys()
-                && !spec.flags.contains(Flags::PUBSUB)
-            {
+            } else if kind == CallKind::Data && !spec.takes_keys() {
                 // After a redirect, a command such as FLUSHALL would cover other slots.
                 let reason = "the slots have moved to another deployment; see CLUSTER SLOTS";
                 return Err(errors::not_serving(&Refusal::Conflict(reason.to_owned())));

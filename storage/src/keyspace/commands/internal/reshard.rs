@@ -27,6 +27,7 @@ use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
+use crate::types::INDEX_LIMIT;
 
 pub(crate) const STEP: Spec =
     Spec::write(434, "reshard.step", 2, step).with(&[F::INTERNAL]).gated(|_| FeatureLevel::V8);
@@ -41,6 +42,10 @@ pub(crate) const IDEMPOTENCY: u8 = 252;
 pub(crate) const REMOVED: u8 = 253;
 pub(crate) const COMPLETE: u8 = 254;
 const DB: DbIndex = DbIndex::ZERO;
+/// A paused source still logs the expiry of keys, and its watches can see those revisions.
+const REVISION_GAP: u64 = 1 << 20;
+/// No source gets this far. The limit keeps a damaged chunk from using up all versions.
+const OFFSET_MAX: u64 = INDEX_LIMIT / 16 * 15;
 
 fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let step: Step = serde_json::from_slice(args.at(0)).map_err(|_| SYNTAX)?;
@@ -147,7 +152,7 @@ fn apply_changes(
 /// Takes over a source's state. As in a restore, the users and settings are the first source's.
 fn adopt(database: &mut Database, is_first: bool, source: &Preamble) -> io::Result<()> {
     let (own, theirs) = (database.cluster_mut(), &source.cluster);
-    own.version_offset = own.version_offset.max(source.applied);
+    own.version_offset = own.version_offset.max(source.applied + REVISION_GAP).min(OFFSET_MAX);
     own.scripts.merge(&theirs.scripts).map_err(invalid)?;
     if is_first {
         if theirs.users.revision() > 0 {
