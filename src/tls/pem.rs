@@ -1,10 +1,8 @@
 //! PEM files: certificate chains, CA bundles and private keys. Errors name the flag and the file.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use raftkv_frontends::text::{decode_lines, shown_path};
+use raftkv_frontends::text::{decode_lines, read_at_most, shown_path};
 use raftkv_frontends::tls::explain;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
@@ -30,12 +28,9 @@ pub struct PemFile {
 
 impl PemFile {
     pub fn read(flag: &'static str, path: &Path) -> anyhow::Result<Self> {
-        let mut bytes = Vec::new();
-        File::open(path)
-            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
-            .map_err(|error| {
-                PemError(flag, format!("cannot read {}: {error}", shown_path(path)))
-            })?;
+        let bytes = read_at_most(path, FILE_BYTES_MAX + 1).map_err(|error| {
+            PemError(flag, format!("cannot read {}: {error}", shown_path(path)))
+        })?;
         let mut file = Self { flag, path: path.to_owned(), bytes: Vec::new() };
         if bytes.len() as u64 > FILE_BYTES_MAX {
             return Err(file.error(format!("it is larger than {FILE_BYTES_MAX} bytes")));

@@ -1,14 +1,13 @@
 //! Encryption keys: the key file, and the wrapping of each object's own key.
 
 use std::fmt;
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
-use raftkv_frontends::text::decode_lines;
+use raftkv_frontends::text::{decode_lines, read_at_most};
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -44,9 +43,7 @@ impl Keys {
         if words.any(|word| decode(word).is_some()) && !path.exists() {
             return Err("expected the path of a file, not the key itself".to_owned());
         }
-        let mut bytes = Vec::new();
-        File::open(path)
-            .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        let bytes = read_at_most(path, FILE_BYTES_MAX + 1)
             .map_err(|error| format!("cannot read {}: {error}", path.display()))?;
         Self::parse(&bytes).map_err(|reason| {
             format!("{}: {reason}; create a key with 'openssl rand -hex 32'", path.display())

@@ -2,13 +2,11 @@
 //!
 //! A flag or its `RAFTKV_` variable overrides the standard `AWS_` variables.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use clap::builder::{FalseyValueParser, OsStringValueParser, TypedValueParser};
 use raftkv_archive::{Access, Credentials, Keys, Location, S3Settings};
-use raftkv_frontends::text::{decode_lines, shown_path};
+use raftkv_frontends::text::{decode_lines, read_at_most, shown_path};
 use reqwest::Url;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
@@ -228,9 +226,6 @@ fn read_authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, String>
 }
 
 fn read_file(path: &Path) -> Result<Vec<u8>, String> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
-        .map_err(|error| format!("cannot read {}: {error}", shown_path(path)))?;
-    Ok(bytes)
+    read_at_most(path, FILE_BYTES_MAX)
+        .map_err(|error| format!("cannot read {}: {error}", shown_path(path)))
 }

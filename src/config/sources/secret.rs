@@ -4,13 +4,11 @@
 use std::cmp::Reverse;
 use std::ffi::OsStr;
 use std::fmt;
-use std::fs::File;
-use std::io::Read;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use raftkv_frontends::text::{decode, shown_path};
+use raftkv_frontends::text::{decode, read_at_most, shown_path};
 
 use crate::error::{ConfigError, invalid};
 
@@ -34,9 +32,7 @@ impl Secret {
 
     /// Reads a text file, without the white space around the password.
     fn read(path: &Path) -> Result<Self, String> {
-        let mut bytes = Vec::new();
-        File::open(path)
-            .and_then(|file| file.take(FILE_BYTES_MAX as u64 + 1).read_to_end(&mut bytes))
+        let bytes = read_at_most(path, FILE_BYTES_MAX as u64 + 1)
             .map_err(|error| format!("cannot read {}: {error}", shown_path(path)))?;
         if bytes.len() > FILE_BYTES_MAX {
             return Err(format!("{} is larger than {FILE_BYTES_MAX} bytes", path.display()));

@@ -1,20 +1,16 @@
 //! Reads the node token, which a backup needs from a node that has no quorum.
 
-use std::fs::File;
-use std::io::Read;
 use std::path::Path;
 
 use anyhow::{Context, ensure};
 use raftkv_api_client::Endpoint;
 use raftkv_frontends::access::{TOKEN_FILE, token_port};
-use raftkv_frontends::text::{decode, shown_path};
+use raftkv_frontends::text::{decode, read_at_most, shown_path};
 
 const BYTES_MAX: u64 = 256;
 
 pub(super) fn read(path: &Path) -> anyhow::Result<String> {
-    let mut bytes = Vec::new();
-    File::open(path)
-        .and_then(|file| file.take(BYTES_MAX).read_to_end(&mut bytes))
+    let bytes = read_at_most(path, BYTES_MAX)
         .with_context(|| format!("cannot read {}", shown_path(path)))?;
     let text = String::from_utf8_lossy(&decode(&bytes)).into_owned();
     let token = text.trim();
