@@ -13,6 +13,7 @@ use crate::keyspace::primitives::reply::{Reply, wrong_arity};
 use crate::keyspace::spec::args::{Args, at};
 use crate::keyspace::values::json::array::Array;
 use crate::keyspace::values::json::parse::parse_within;
+use crate::keyspace::values::json::path::from_start;
 use crate::keyspace::values::json::text::to_text;
 use crate::keyspace::values::json::value::Json;
 
@@ -20,10 +21,6 @@ const NOT_AN_ARRAY: &str = "not an array";
 
 fn is_array(value: &Json) -> bool {
     matches!(value, Json::Array(_))
-}
-
-fn from_start(index: i64, array: &Array) -> i64 {
-    if index < 0 { index + array.len() as i64 } else { index }
 }
 
 /// Returns the position of the element that is nearest to an index.

@@ -11,6 +11,7 @@ mod select;
 
 use filter::Condition;
 use select::Walk;
+pub(crate) use select::from_start;
 
 use super::error::JsonError;
 use super::limits::{Budget, PATH_BYTES_MAX};

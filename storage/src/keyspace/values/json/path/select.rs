@@ -109,7 +109,7 @@ impl<'a, 'b> Walk<'a, 'b> {
     }
 }
 
-pub(super) fn from_start(index: i64, array: &Array) -> i64 {
+pub(crate) fn from_start(index: i64, array: &Array) -> i64 {
     if index < 0 { index + array.len() as i64 } else { index }
 }
 
