@@ -18,14 +18,8 @@ struct Pause {
 }
 
 /// Holds batches back while a pause is active.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct PauseGate(watch::Sender<Option<Pause>>);
-
-impl Default for PauseGate {
-    fn default() -> Self {
-        Self(watch::Sender::new(None))
-    }
-}
 
 impl PauseGate {
     /// Returns the number of clients that are held back.

@@ -96,9 +96,7 @@ impl<'a> Input<'a> {
     }
 
     pub(super) fn bytes(&mut self, count: usize) -> Result<&'a [u8], Reply> {
-        let (bytes, rest) = self.rest.split_at_checked(count).ok_or_else(bad_data)?;
-        self.rest = rest;
-        Ok(bytes)
+        self.rest.split_off(..count).ok_or_else(bad_data)
     }
 
     /// Takes `N` bytes as an array.

@@ -16,12 +16,10 @@ pub(super) fn unpack(mut packed: &[u8], length: usize) -> Option<Vec<u8>> {
         return None;
     }
     let mut unpacked: Vec<u8> = Vec::with_capacity(length);
-    while let Some((control, rest)) = packed.split_first() {
-        packed = rest;
+    while let Some(control) = packed.split_off_first() {
         let high = usize::from(control & 0x1f);
         if *control < 0x20 {
-            let (literal, rest) = packed.split_at_checked(high + 1)?;
-            packed = rest;
+            let literal = packed.split_off(..high + 1)?;
             unpacked.extend_from_slice(literal);
         } else {
             let mut count = usize::from(control >> 5) + 2;
