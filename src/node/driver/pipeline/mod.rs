@@ -11,7 +11,6 @@
 //! with all others. After group commit, a request that needs much working memory waits for it.
 
 mod blocked;
-mod capacity;
 mod followers;
 mod forwarding;
 mod memory_queue;
@@ -24,7 +23,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_frontends::Error;
+use raftkv_frontends::{Error, Unavailable};
 use raftkv_replica::event_loop::{Admission, Capacity};
 use raftkv_replica::{Effects, Replica};
 use raftkv_storage::types::NodeId;
@@ -37,7 +36,6 @@ use crate::disk::snapshots::Snapshots;
 use crate::requests::group_commit::BatchId;
 use crate::requests::request::{BlockingRequest, Control, Request};
 use crate::shared::NodeShared;
-use capacity::{check_blocking_write, disk_capacity};
 use followers::FollowerProgress;
 pub(crate) use forwarding::Forwarding;
 use memory_queue::MemoryQueue;
@@ -62,8 +60,28 @@ impl PipelineContext<'_> {
         Capacity::of(self.replica, || self.disk_capacity())
     }
 
+    /// Returns the capacity of the disk for more writes, which is the input of admission control.
     fn disk_capacity(&self) -> Capacity {
-        disk_capacity(self.replica, self.disk, self.snapshots)
+        let log_bytes = self.replica.raft().bytes_above_snapshot();
+        if self.disk.is_full() {
+            Capacity::Exhausted(Unavailable::NoSpace)
+        } else if self.snapshots.is_stuck(log_bytes) {
+            Capacity::Exhausted(Unavailable::Overloaded)
+        } else if self.disk.is_behind() || !self.snapshots.lets_grow(log_bytes) {
+            Capacity::Throttled
+        } else {
+            Capacity::Available
+        }
+    }
+
+    /// Checks a blocking write, such as BLPOP. Its entry is small, so only the hard limits apply.
+    fn check_blocking_write(&self) -> Result<(), Unavailable> {
+        let is_overdue = || self.snapshots.is_overdue(self.replica.raft().bytes_above_snapshot());
+        match self.capacity() {
+            Capacity::Exhausted(reason) => Err(reason),
+            Capacity::Throttled if is_overdue() => Err(Unavailable::Overloaded),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -293,13 +311,12 @@ impl RequestPipeline {
 
     fn admit_blocking(&mut self, request: BlockingRequest, context: &mut PipelineContext<'_>) {
         let BlockingRequest { call, origin, client, .. } = request;
-        let PipelineContext { replica, disk, snapshots, .. } = context;
         if call.call.spec.is_write()
-            && let Err(reason) = check_blocking_write(replica, disk, snapshots)
+            && let Err(reason) = context.check_blocking_write()
         {
             return client.reply.send(Err(Error::Unavailable(reason)));
         }
-        self.pending.submit_blocking(replica, call, origin, client);
+        self.pending.submit_blocking(context.replica, call, origin, client);
     }
 }
 
