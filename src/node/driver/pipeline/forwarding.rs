@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::{Followers, Routing};
-use raftkv_replica::limits::Limits;
 use raftkv_replica::router::{Frame, JobId, Output, Router};
 use raftkv_replica::{Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
+use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::types::NodeId;
 use raftkv_transport::forward::{Downstream, Event, Offer, Streams};
 use rustc_hash::FxHashMap;
@@ -21,9 +20,10 @@ use super::followers::RelayedProgress;
 use super::offers::{Grant, Offers, Waiting};
 use super::pending::Submission;
 use super::replies::Replies;
-use crate::requests::group_commit::{BatchId, GroupCommit};
+use crate::requests::group_commit::BatchId;
 use crate::requests::request::{BlockedClient, BlockingRequest, Request, Ticket};
 use crate::requests::responder::Responder;
+use crate::shared::NodeShared;
 
 /// A batch of a local client, while the router has it.
 #[derive(Debug)]
@@ -40,8 +40,7 @@ struct RoutedBatch {
 pub(crate) struct Forwarding {
     router: Router,
     streams: Streams,
-    routing: Routing,
-    limits: Limits,
+    shared: Arc<NodeShared>,
     last_id: u64,
     batches: FxHashMap<RequestId, RoutedBatch>,
     blocked: BlockedClients,
@@ -54,21 +53,15 @@ pub(crate) struct Forwarding {
 
 /// Requests of local clients.
 impl Forwarding {
-    pub(crate) fn new(
-        mut router: Router,
-        streams: Streams,
-        routing: Routing,
-        limits: Limits,
-    ) -> Self {
-        if routing == Routing::Forward {
+    pub(crate) fn new(mut router: Router, streams: Streams, shared: Arc<NodeShared>) -> Self {
+        if shared.routing == Routing::Forward {
             router.keep_link_open();
         }
         let (finished, outcomes) = mpsc::unbounded_channel();
         Self {
             router,
             streams,
-            routing,
-            limits,
+            shared,
             last_id: 0,
             batches: FxHashMap::default(),
             blocked: BlockedClients::default(),
@@ -81,7 +74,7 @@ impl Forwarding {
 
     /// Returns whether the node is in forward mode.
     pub(super) fn routes_all(&self) -> bool {
-        self.routing == Routing::Forward
+        self.shared.routing == Routing::Forward
     }
 
     /// In forward mode, returns the time since a leader last answered the router.
@@ -97,7 +90,8 @@ impl Forwarding {
         // Any replica answers these two by itself. At level 1, `maxmemory 0` is a local setting.
         // Below level 6 the leader may run a release that ends the link on a larger request.
         let level = replica.keyspace().cluster().level;
-        let limits = if !level.has_automatic_limits() { self.limits.base() } else { self.limits };
+        let limits = self.shared.limits;
+        let limits = if !level.has_automatic_limits() { limits.base() } else { limits };
         let is_too_large = batch.has_writes() && batch.size() > limits.entry_bytes();
         let is_local_setting = !level.has_cluster_state()
             && AdminEntry::of_batch(batch) == Some(AdminEntry::SetMaxmemory(Some(0)));
@@ -152,13 +146,7 @@ impl Forwarding {
 
 /// Events for the router.
 impl Forwarding {
-    pub(super) fn handle_event(
-        &mut self,
-        peer: NodeId,
-        event: Event,
-        replica: &mut Replica,
-        budget: &Arc<WorkingMemory>,
-    ) {
+    pub(super) fn handle_event(&mut self, peer: NodeId, event: Event, replica: &mut Replica) {
         if !self.streams.observe(peer, &event) {
             return;
         }
@@ -175,7 +163,7 @@ impl Forwarding {
                             self.router.handle_from_leader(peer, Frame { link, sequence, message });
                         }
                         Downstream::Offer(message) => {
-                            self.handle_offer(peer, Frame { link, sequence, message }, budget);
+                            self.handle_offer(peer, Frame { link, sequence, message });
                         }
                     }
                 }
@@ -198,20 +186,20 @@ impl Forwarding {
         }
     }
 
-    fn handle_offer(&mut self, leader: NodeId, offer: Frame<Offer>, budget: &Arc<WorkingMemory>) {
+    fn handle_offer(&mut self, leader: NodeId, offer: Frame<Offer>) {
         let Frame { link, sequence, message: Offer { tag, .. } } = offer;
         self.router.handle_offer(leader, &Frame { link, sequence, message: tag });
         let own = self.batches.get(&tag.request).and_then(|batch| batch.reservation.clone());
-        let reservation = own.unwrap_or_else(|| Reservation::new(budget));
+        let reservation = own.unwrap_or_else(|| Reservation::new(&self.shared.working_memory));
         // Release the reserved estimate: waiting for memory while holding it could deadlock.
         if self.router.awaits(leader, tag) {
             reservation.hold(&[]);
         }
-        self.decide(Waiting { leader, offer, reservation, since: None }, budget, Duration::MAX);
+        self.decide(Waiting { leader, offer, reservation, since: None }, Duration::MAX);
     }
 
     /// Fetches offered replies, discards them, or lets them wait.
-    fn decide(&mut self, mut waiting: Waiting, budget: &WorkingMemory, timeout: Duration) {
+    fn decide(&mut self, mut waiting: Waiting, timeout: Duration) {
         let (leader, tag) = (waiting.leader, waiting.offer.message.tag);
         if !self.router.awaits(leader, tag) {
             return self.streams.decide(leader, waiting.offer, None);
@@ -219,7 +207,7 @@ impl Forwarding {
         let grant = match self.batches.get(&tag.request).map(|batch| &batch.reply) {
             Some(reply) if reply.is_closed() => Grant::Never,
             Some(reply) if !reply.is_awaited() => Grant::Later,
-            _ => self.offers.reserve(&mut waiting, budget, timeout),
+            _ => self.offers.reserve(&mut waiting, &self.shared.working_memory, timeout),
         };
         match grant {
             Grant::Now => self.streams.decide(leader, waiting.offer, Some(waiting.reservation)),
@@ -236,14 +224,9 @@ impl Forwarding {
         self.offers.lacks_memory
     }
 
-    pub(super) fn tick(
-        &mut self,
-        replica: &mut Replica,
-        request_timeout: Duration,
-        budget: &WorkingMemory,
-    ) {
+    pub(super) fn tick(&mut self, replica: &mut Replica, request_timeout: Duration) {
         for waiting in self.offers.take_all() {
-            self.decide(waiting, budget, request_timeout);
+            self.decide(waiting, request_timeout);
         }
         if !self.progress.has_subscribers() {
             self.router.unwatch_progress();
@@ -280,9 +263,9 @@ impl Forwarding {
     }
 
     /// Answers all local clients, at shutdown.
-    pub(super) fn stop(&mut self, group_commit: &GroupCommit, replies: &mut Replies, now: Instant) {
+    pub(super) fn stop(&mut self, replies: &mut Replies, now: Instant) {
         self.router.stop();
-        while self.next_local_job(group_commit, replies, now).is_some() {}
+        while self.next_local_job(replies, now).is_some() {}
     }
 }
 
@@ -301,14 +284,13 @@ impl Forwarding {
     /// already passed group commit, which the jobs of peers enter here.
     pub(super) fn next_local_job(
         &mut self,
-        group_commit: &GroupCommit,
         replies: &mut Replies,
         now: Instant,
     ) -> Option<Request> {
         while let Some(output) = self.router.next_output() {
             match self.perform(output, replies) {
                 Some((job, request)) if job.peer().is_none() => return Some(request),
-                Some((_, request)) => group_commit.push(request, now),
+                Some((_, request)) => self.shared.group_commit.push(request, now),
                 None => {}
             }
         }
@@ -316,8 +298,8 @@ impl Forwarding {
     }
 
     /// Sends the frames of this iteration.
-    pub(super) fn flush(&mut self, budget: &Arc<WorkingMemory>) {
-        self.streams.flush(self.limits, budget);
+    pub(super) fn flush(&mut self) {
+        self.streams.flush(self.shared.limits, &self.shared.working_memory);
     }
 
     /// Performs an effect, or converts a job to a request.

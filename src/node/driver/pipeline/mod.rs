@@ -140,7 +140,7 @@ impl RequestPipeline {
         (peer, event): (NodeId, forward::Event),
         replica: &mut Replica,
     ) {
-        self.forwarding.handle_event(peer, event, replica, &self.shared.working_memory);
+        self.forwarding.handle_event(peer, event, replica);
         self.memory.yield_to_replies(self.forwarding.lacks_memory());
     }
 
@@ -155,7 +155,7 @@ impl RequestPipeline {
         self.shared.working_memory.set_limit(self.shared.limits.working_memory_bytes(data_bytes));
         self.memory.expire(context.now, request_timeout);
         self.pending.expire(context.now, request_timeout);
-        self.forwarding.tick(context.replica, request_timeout, &self.shared.working_memory);
+        self.forwarding.tick(context.replica, request_timeout);
         self.memory.yield_to_replies(self.forwarding.lacks_memory());
     }
 
@@ -236,7 +236,7 @@ impl RequestPipeline {
             self.forwarding.early_replies().for_each(|it| observer.reply_overtakes_changes(it));
         }
         self.drain_router(context);
-        self.forwarding.flush(&self.shared.working_memory);
+        self.forwarding.flush();
         self.replies.flush(context.now);
     }
 
@@ -244,18 +244,14 @@ impl RequestPipeline {
     pub(super) fn stop(&mut self, now: Instant) {
         self.memory.reject_all();
         self.admission.reject_all();
-        self.forwarding.stop(&self.shared.group_commit, &mut self.replies, now);
+        self.forwarding.stop(&mut self.replies, now);
         self.replies.flush(now);
         self.shared.group_commit.close();
     }
 
     fn drain_router(&mut self, context: &mut PipelineContext<'_>) {
         while self.forwarding.has_output()
-            && let Some(job) = self.forwarding.next_local_job(
-                &self.shared.group_commit,
-                &mut self.replies,
-                context.now,
-            )
+            && let Some(job) = self.forwarding.next_local_job(&mut self.replies, context.now)
         {
             self.dispatch(job, BatchId::None, context);
             self.needs_iteration = true;

@@ -230,7 +230,7 @@ fn assemble(
     let (streams, forwarded) = transport.forwarding();
     let services = Routes::new(transport.service()).add_service(streams.service());
     let router = Router::new(seed(), &replica, limits);
-    let forwarding = Forwarding::new(router, streams, shared.routing, limits);
+    let forwarding = Forwarding::new(router, streams, Arc::clone(&shared));
     let cluster = ClusterView::new(cluster, transport.clone());
     let book = AddressBook::new(advertise::from_flags(config));
     let members = Members::new(config.node, addresses, book);
