@@ -146,7 +146,7 @@ impl Driver {
         Self {
             publisher: Publisher::new(&mut replica, &shared),
             jobs: Jobs::new(log, &shared, &mut replica),
-            heap: Heap::new(&shared, now),
+            heap: Heap::new(Arc::clone(&shared), now),
             telemetry: Telemetry::new(Arc::clone(&shared.metrics)),
             pipeline: RequestPipeline::new(forwarding, Arc::clone(&shared), now),
             transfer: LeadershipTransfer::default(),

@@ -6,12 +6,10 @@ mod schedule;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::task;
 use raftkv_replica::Replica;
 use raftkv_storage::health::Alarm;
 use raftkv_storage::keyspace::defragment::{Cursor, Progress};
-use raftkv_storage::keyspace::memory::WorkingMemory;
 use raftkv_storage::log::debug;
 use raftkv_storage::platform;
 use raftkv_storage::platform::allocator;
@@ -34,11 +32,7 @@ const CLEAR_PERCENT: u64 = 85;
 
 #[derive(Debug)]
 pub(super) struct Heap {
-    /// The heap of an embedded node is mostly that of its program, so it is not supervised.
-    is_enabled: bool,
-    node_bytes: u64,
-    working_memory: Arc<WorkingMemory>,
-    metrics: Arc<Metrics>,
+    shared: Arc<NodeShared>,
     schedule: Schedule,
     sample: Sample,
     sampled_at: Instant,
@@ -49,14 +43,10 @@ pub(super) struct Heap {
 }
 
 impl Heap {
-    pub(super) fn new(shared: &NodeShared, now: Instant) -> Self {
-        let node_bytes = shared.limits.node_memory_bytes();
+    pub(super) fn new(shared: Arc<NodeShared>, now: Instant) -> Self {
         Self {
-            is_enabled: shared.host.owns_process,
-            node_bytes,
-            working_memory: Arc::clone(&shared.working_memory),
-            metrics: Arc::clone(&shared.metrics),
-            schedule: Schedule::new(node_bytes, now),
+            schedule: Schedule::new(shared.limits.node_memory_bytes(), now),
+            shared,
             sample: Sample::default(),
             sampled_at: now,
             pass: None,
@@ -68,12 +58,13 @@ impl Heap {
     pub(super) fn tick(&mut self, replica: &mut Replica, is_busy: bool, now: Instant) {
         self.is_unchanged &= !is_busy;
         let interval = if self.is_unchanged { IDLE_SAMPLE_INTERVAL } else { SAMPLE_INTERVAL };
-        if self.is_enabled && now - self.sampled_at >= interval {
+        // The heap of an embedded node is mostly that of its program, so it is not supervised.
+        if self.shared.host.owns_process && now - self.sampled_at >= interval {
             self.sampled_at = now;
             self.take_sample(replica, now);
         }
-        self.metrics.record_dataset_bytes(replica.keyspace().used_memory());
-        self.metrics.defragmenting.set(self.pass.is_some().into());
+        self.shared.metrics.record_dataset_bytes(replica.keyspace().used_memory());
+        self.shared.metrics.defragmenting.set(self.pass.is_some().into());
         let Some(cursor) = &mut self.pass else { return };
         let slice = if self.schedule.is_urgent(self.sample) { URGENT_SLICE } else { SLICE };
         let mut progress = replica.defragment(cursor, STEP_BYTES);
@@ -97,7 +88,7 @@ impl Heap {
                 "high memory use: the process uses more than {CLEAR_PERCENT}% of the node's {} \
                  bytes, and may be killed; delete keys, lower maxmemory, or give the node more \
                  memory (--node-memory)",
-                self.node_bytes
+                self.shared.limits.node_memory_bytes()
             );
             Alarm::new("memory_high", None, message)
         })
@@ -105,13 +96,13 @@ impl Heap {
 
     fn take_sample(&mut self, replica: &Replica, now: Instant) {
         let Some(heap) = platform::process().heap_memory() else { return };
-        let buffers = replica.raft().log_bytes_in_memory() + self.working_memory.used();
+        let buffers = replica.raft().log_bytes_in_memory() + self.shared.working_memory.used();
         let (data, applied) = (replica.keyspace().used_memory(), replica.keyspace().applied());
         self.is_unchanged = (heap, applied) == (self.sample.heap, self.sample.applied);
         self.sample = Sample { heap, data, buffers: buffers as u64, applied };
         let percent = if self.is_high { CLEAR_PERCENT } else { RAISE_PERCENT };
-        self.is_high = heap >= self.node_bytes / 100 * percent;
-        self.working_memory.set_node_full(self.is_high);
+        self.is_high = heap >= self.shared.limits.node_memory_bytes() / 100 * percent;
+        self.shared.working_memory.set_node_full(self.is_high);
         match self.schedule.observe(self.sample, now) {
             Some(Action::Purge) => purge(),
             Some(Action::BeginPass) => {
