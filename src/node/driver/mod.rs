@@ -236,7 +236,7 @@ impl Driver {
         }
         let held = self.pipeline.wake_at(self.now).filter(|_| !self.transfer.is_active());
         if let Some(cx) = &mut inbox.take(EventSource::GroupCommit)
-            && pin!(self.shared.group_commit.changed()).poll(cx).is_ready()
+            && self.shared.group_commit.changed(cx).is_ready()
         {
             inbox.mark(EventSource::GroupCommit);
         }

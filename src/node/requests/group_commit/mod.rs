@@ -24,9 +24,8 @@
 mod gate;
 
 use std::collections::VecDeque;
-use std::future::poll_fn;
 use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::task::{Poll, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use raftkv_frontends::backend::Slot;
@@ -202,24 +201,21 @@ impl GroupCommit {
     }
 
     /// Returns when the next batch is due. The event loop must look again by then, or when
-    /// [`GroupCommit::changed`] completes.
+    /// [`GroupCommit::changed`] is ready.
     pub(crate) fn arm(&self, now: Instant) -> Option<Instant> {
         let mut state = self.lock();
         (state.armed, state.is_signalled) = (state.due_at(now), false);
         state.armed
     }
 
-    /// Waits until the result of [`GroupCommit::arm`] is outdated. Cancel-safe.
-    pub(crate) async fn changed(&self) {
-        poll_fn(|context| {
-            let mut state = self.lock();
-            if state.is_signalled {
-                return Poll::Ready(());
-            }
-            state.waker = Some(context.waker().clone());
-            Poll::Pending
-        })
-        .await;
+    /// Is ready once the result of [`GroupCommit::arm`] is outdated.
+    pub(crate) fn changed(&self, context: &Context<'_>) -> Poll<()> {
+        let mut state = self.lock();
+        if state.is_signalled {
+            return Poll::Ready(());
+        }
+        state.waker = Some(context.waker().clone());
+        Poll::Pending
     }
 
     pub(crate) fn is_due(&self, now: Instant) -> bool {
