@@ -501,7 +501,7 @@ impl Driver {
         let mut node = self.status();
         if with_digest {
             let view = self.replica.view();
-            self.jobs.workers.read(reply, oneshot::Sender::poll_closed, move |reply| {
+            self.jobs.workers.read(reply, oneshot::Sender::poll_closed, move |reply, _slot| {
                 node.status.digest = Some(view.digest());
                 let _ = reply.send(node);
             });

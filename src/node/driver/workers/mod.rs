@@ -46,15 +46,6 @@ impl Workers {
     /// Runs `read` once a slot is free, unless the client disconnects first.
     pub(super) fn read<R: Send + 'static>(
         &self,
-        reply: R,
-        poll_closed: fn(&mut R, &mut Context<'_>) -> Poll<()>,
-        read: impl FnOnce(R) + Send + 'static,
-    ) {
-        self.read_in_slot(reply, poll_closed, |reply, _slot| read(reply));
-    }
-
-    fn read_in_slot<R: Send + 'static>(
-        &self,
         mut reply: R,
         poll_closed: fn(&mut R, &mut Context<'_>) -> Poll<()>,
         read: impl FnOnce(R, OwnedSemaphorePermit) + Send + 'static,
@@ -78,7 +69,7 @@ impl Workers {
         reservation: Option<Reservation>,
     ) {
         let (metrics, pool) = (Arc::clone(&self.metrics), self.reads.clone());
-        self.read_in_slot(reply, Responder::poll_closed, move |reply, slot| {
+        self.read(reply, Responder::poll_closed, move |reply, slot| {
             let share = TimeShare::new(pool, slot, reply, reservation);
             let (replies, lookups) =
                 offloaded.view.read_supervised(&offloaded.reads, offloaded.clock_ms, &share);
