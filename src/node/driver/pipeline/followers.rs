@@ -7,14 +7,10 @@ use raftkv_replica::router::Progress;
 use tokio::sync::{oneshot, watch};
 
 /// Publishes each follower's match index and liveness.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct FollowerProgress(watch::Sender<Vec<Follower>>);
 
 impl FollowerProgress {
-    pub(super) fn new() -> Self {
-        Self(watch::Sender::new(Vec::new()))
-    }
-
     /// Adds a subscriber, which starts with the current progress.
     pub(super) fn subscribe(&self, raft: &Raft) -> Followers {
         let followers = self.0.subscribe();
@@ -33,11 +29,7 @@ impl FollowerProgress {
             match_index: peer.match_index,
         };
         let now: Vec<_> = peers.values().map(follower).collect();
-        self.0.send_if_modified(|known| {
-            let has_changed = *known != now;
-            *known = now;
-            has_changed
-        });
+        self.0.send_if_modified(|known| std::mem::replace(known, now) != *known);
     }
 }
 

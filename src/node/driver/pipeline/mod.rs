@@ -112,7 +112,7 @@ impl RequestPipeline {
             forwarding,
             admission: Admission::new(now),
             pending: PendingRequests::default(),
-            followers: FollowerProgress::new(),
+            followers: FollowerProgress::default(),
             batch: VecDeque::new(),
             controls: VecDeque::new(),
             needs_iteration: false,
