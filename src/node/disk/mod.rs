@@ -43,14 +43,9 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(3);
 /// longer.
 const BYTES_PER_SECOND: usize = 32 << 20;
 
-/// What the disk thread reports to the driver.
-#[derive(Debug)]
-pub(crate) enum Done {
-    /// Writes became durable at this time.
-    Written(Written, Instant),
-    /// The disk failed. Nothing that was not reported durable is; the node must stop.
-    Failed(Error),
-}
+/// The disk thread's report to the driver: writes, and the time at which they became durable. After
+/// an error, only the writes reported earlier are durable, and the node must stop.
+pub(crate) type Done = Result<(Written, Instant), Error>;
 
 /// The driver's end of the disk thread.
 #[derive(Debug)]
@@ -216,17 +211,13 @@ struct DiskThread {
 
 impl DiskThread {
     fn run(mut self) -> bool {
-        self.write_until_closed().map_or_else(
-            |error| {
-                // A removed directory is the cause of any I/O error that follows it.
-                let removed = self.writer.data_dir().check_files(Check::Periodic).err();
-                let error = removed.unwrap_or(error);
-                error!(%error, "the disk failed");
-                let _ = self.done.send(Done::Failed(error));
-                false
-            },
-            |()| true,
-        )
+        let Err(error) = self.write_until_closed() else { return true };
+        // A removed directory is the cause of any I/O error that follows it.
+        let removed = self.writer.data_dir().check_files(Check::Periodic).err();
+        let error = removed.unwrap_or(error);
+        error!(%error, "the disk failed");
+        let _ = self.done.send(Err(error));
+        false
     }
 
     fn write_until_closed(&mut self) -> Result<(), Error> {
@@ -270,7 +261,7 @@ impl DiskThread {
                         marked = false;
                         self.metrics.record_fsync(finished - started);
                     }
-                    let _ = self.done.send(Done::Written(written, finished));
+                    let _ = self.done.send(Ok((written, finished)));
                 }
                 Progress::Full(error) => self.wait_for_space(error)?,
             }
@@ -354,7 +345,7 @@ mod tests {
 
     fn written(done: &mut UnboundedReceiver<Done>) -> Written {
         match done.blocking_recv() {
-            Some(Done::Written(written, _)) => written,
+            Some(Ok((written, _))) => written,
             other => panic!("{other:?}"),
         }
     }
@@ -437,7 +428,7 @@ mod tests {
         let id = EntryId { term: 1, index: 1 };
         let entries = vec![Entry { id, payload: too_large }];
         fixture.disk.write(Write { entries, ..Write::default() }, None, vec![ack(1)]);
-        assert!(matches!(fixture.done.blocking_recv(), Some(Done::Failed(_))));
+        assert!(matches!(fixture.done.blocking_recv(), Some(Err(_))));
         assert_eq!(fixture.disk.write(Write::default(), None, vec![ack(2)]), []);
         assert!(fixture.done.blocking_recv().is_none(), "the thread has ended");
         assert!(!fixture.disk.close(), "the queued write is not durable");

@@ -40,10 +40,7 @@ impl Durability {
         replica: &mut Replica,
         transport: &Transport,
     ) -> Result<Vec<Envelope>, Fatal> {
-        let (written, at) = match done {
-            Done::Written(written, at) => (written, at),
-            Done::Failed(error) => return Err(error.into()),
-        };
+        let (written, at) = done?;
         let duration = self.disk.written(&written, at);
         if written.has_writes() {
             self.shared.group_commit.record_sync(duration);
