@@ -99,14 +99,18 @@ impl Drop for Snapshots {
 
 impl Snapshots {
     /// Creates what takes a snapshot after `log_bytes` of log. `last` is the newest one there is.
-    /// Results go to `taken`.
+    /// Results go to `taken`. It also serves the requests made through `saves`.
     pub(crate) fn new(
         dir: Place,
         log_bytes: usize,
         limits: Limits,
         last: Option<&Place>,
         taken: mpsc::UnboundedSender<Taken>,
+        saves: Saves,
     ) -> Self {
+        if let Some(last) = last {
+            saves.set_time_from(last);
+        }
         let (last_bytes, newest) = (last.map_or(0, file_bytes), last.cloned());
         let (in_progress, not_before) = (false, Instant::now());
         let (due, log_bytes_base) = (Schedule::default(), limits.log_bytes());
@@ -129,18 +133,9 @@ impl Snapshots {
             not_before,
             taken,
             newest,
-            saves: Saves::new(),
+            saves,
             shrinkage: Shrinkage::new(last_bytes),
         }
-    }
-
-    /// Serves the requests made through `saves`.
-    pub(crate) fn with_saves(mut self, saves: Saves) -> Self {
-        if let Some(newest) = &self.newest {
-            saves.set_time_from(newest);
-        }
-        self.saves = saves;
-        self
     }
 
     /// Records the current size of the data.
@@ -367,7 +362,8 @@ mod tests {
 
     fn snapshots() -> Snapshots {
         let (taken, _) = mpsc::unbounded_channel();
-        Snapshots::new(Place::from(Path::new("/nowhere")), 0, Limits::default(), None, taken)
+        let dir = Place::from(Path::new("/nowhere"));
+        Snapshots::new(dir, 0, Limits::default(), None, taken, Saves::new())
     }
 
     #[test]

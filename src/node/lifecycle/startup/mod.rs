@@ -181,9 +181,9 @@ fn assemble(
     let (done_sender, done) = mpsc::unbounded_channel();
     let (taken_sender, taken) = mpsc::unbounded_channel();
     let (limits, last) = (config.limits, opened.snapshot.as_ref());
+    let (dir, saves) = (snapshot_dir.clone(), shared.saves.clone());
     let snapshots =
-        Snapshots::new(snapshot_dir.clone(), config.snapshot_log_bytes, limits, last, taken_sender)
-            .with_saves(shared.saves.clone());
+        Snapshots::new(dir, config.snapshot_log_bytes, limits, last, taken_sender, saves);
     let newest = opened.snapshot.zip(replayed.snapshot().cloned());
     let (flags, bootstrap) =
         (&survey.facts.flags, bootstrap(config, start.has_join_flag || survey.has_rejoined));
