@@ -67,7 +67,7 @@ use heap::Heap;
 use inbox::{EVENTS_MAX, EventSource, Inbox};
 use jobs::Jobs;
 pub(crate) use members::Members;
-pub(crate) use monitor::Monitor;
+use monitor::Monitor;
 pub(crate) use named_peers::NamedPeers;
 pub(crate) use peers::Peers;
 pub(crate) use pipeline::Forwarding;
@@ -139,7 +139,6 @@ impl Driver {
         log: Reader,
         peers: Peers,
         forwarding: Forwarding,
-        monitor: Monitor,
         shared: Arc<NodeShared>,
     ) -> Self {
         let now = Instant::now();
@@ -150,12 +149,12 @@ impl Driver {
             telemetry: Telemetry::new(Arc::clone(&shared.metrics)),
             pipeline: RequestPipeline::new(forwarding, Arc::clone(&shared), now),
             transfer: LeadershipTransfer::default(),
+            monitor: Monitor::new(replica.raft(), now),
             ticker: Ticker::new(now),
             effects: None,
             replica,
             durability,
             peers,
-            monitor,
             shared,
             now,
             wall_ms: 0,

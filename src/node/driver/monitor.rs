@@ -18,7 +18,7 @@ const ALARM_INTERVAL: Duration = Duration::from_millis(100);
 const NOT_READY_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
-pub(crate) struct Monitor {
+pub(super) struct Monitor {
     alarms: Vec<Alarm>,
     alarms_due: Instant,
     /// The code of the reason against readiness, and since when it has held.
@@ -35,11 +35,10 @@ pub(crate) struct Monitor {
 }
 
 impl Monitor {
-    pub(crate) fn new(raft: &Raft) -> Self {
-        let (alarms, alarms_due) = (Vec::new(), Instant::now());
+    pub(super) fn new(raft: &Raft, now: Instant) -> Self {
         Self {
-            alarms,
-            alarms_due,
+            alarms: Vec::new(),
+            alarms_due: now,
             not_ready: None,
             logged_not_ready: None,
             was_recovering: false,

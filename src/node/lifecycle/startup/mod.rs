@@ -35,7 +35,7 @@ use crate::disk::Disk;
 use crate::disk::markers::{self, MarkerState};
 use crate::disk::snapshots::Snapshots;
 use crate::driver::{
-    ClusterView, Driver, Durability, Forwarding, Members, Monitor, NamedPeers, Peers, Sources,
+    ClusterView, Driver, Durability, Forwarding, Members, NamedPeers, Peers, Sources,
 };
 use crate::peers::address_book::AddressBook;
 use crate::peers::advertise;
@@ -237,8 +237,7 @@ fn assemble(
     let named = NamedPeers::new(config.peers.clone(), marks.follow(config.data_dir.clone()));
     let peers = Peers::new(transport, cluster, members, named, Arc::clone(&shared));
     let durability = Durability::new(disk, snapshots, archiver, Arc::clone(&shared));
-    let monitor = Monitor::new(replica.raft());
-    let driver = Driver::new(replica, durability, log_reader, peers, forwarding, monitor, shared);
+    let driver = Driver::new(replica, durability, log_reader, peers, forwarding, shared);
     let sources = Sources { requests, inbound, forwarded, reports, done, taken };
     Ok((driver, sources, services))
 }
