@@ -22,7 +22,7 @@ use raftkv_storage::fs::{DirectReader, Place};
 use raftkv_storage::log::{debug, info, warn};
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -70,8 +70,8 @@ struct PeerLink {
     connector: Connector,
     stream: Mutex<AppendStream>,
     sent: Mutex<Sent>,
-    /// Notified when a message waits for the stream to be opened.
-    wanted: Notify,
+    /// Passes the queue of a new stream to the task that opens it.
+    wanted: mpsc::UnboundedSender<mpsc::Receiver<Request>>,
     votes: Arc<Semaphore>,
     /// The latest call for a vote, as opposed to a pre-vote.
     vote_call: Mutex<Option<AbortHandle>>,
@@ -89,8 +89,7 @@ struct PeerLink {
 enum AppendStream {
     /// There is no stream. The next message opens one.
     Closed,
-    /// Messages are queued until the stream opens.
-    Wanted(mpsc::Sender<Request>, mpsc::Receiver<Request>),
+    /// Messages are queued, also while the stream is still connecting.
     Open(mpsc::Sender<Request>),
     /// The stream broke. Messages are dropped until the backoff ends.
     Broken,
@@ -100,12 +99,13 @@ impl Peer {
     /// Starts the task that keeps the stream open, until the transport ends or retires the peer.
     pub(crate) fn start(id: NodeId, endpoint: Endpoint, shared: &Arc<TransportState>) -> Self {
         let _context = shared.runtime.enter();
+        let (wanted, queues) = mpsc::unbounded_channel();
         let link = Arc::new(PeerLink {
             id,
             connector: shared.connector(id, endpoint),
             stream: Mutex::new(AppendStream::Closed),
             sent: Mutex::default(),
-            wanted: Notify::new(),
+            wanted,
             votes: Arc::new(Semaphore::new(VOTE_CALLS_MAX)),
             vote_call: Mutex::default(),
             votes_missed: AtomicU32::new(0),
@@ -117,7 +117,7 @@ impl Peer {
         let (peer, shared) = (Self(Arc::clone(&link)), Arc::downgrade(shared));
         task::spawn(vital("replication", async move {
             tokio::select! {
-                () = link.keep_stream(shared.clone()) => {}
+                () = link.keep_stream(shared.clone(), queues) => {}
                 () = link.linger(shared) => {}
             }
         }));
@@ -144,10 +144,10 @@ impl Peer {
         let mut stream = self.0.stream();
         if let AppendStream::Closed = *stream {
             let (sender, receiver) = mpsc::channel(STREAM_MESSAGES_MAX);
-            *stream = AppendStream::Wanted(sender, receiver);
-            self.0.wanted.notify_one();
+            *stream = AppendStream::Open(sender);
+            let _ = self.0.wanted.send(receiver);
         }
-        if let AppendStream::Wanted(sender, _) | AppendStream::Open(sender) = &*stream {
+        if let AppendStream::Open(sender) = &*stream {
             // Raft retransmits a dropped message.
             let _ = sender.try_send(request);
         }
@@ -253,11 +253,13 @@ pub(crate) fn fail_snapshot(shared: &TransportState, to: NodeId) {
 
 impl PeerLink {
     /// Opens the stream whenever a message waits, until the transport is dropped.
-    async fn keep_stream(self: &Arc<Self>, shared: Weak<TransportState>) {
+    async fn keep_stream(
+        self: &Arc<Self>,
+        shared: Weak<TransportState>,
+        mut queues: mpsc::UnboundedReceiver<mpsc::Receiver<Request>>,
+    ) {
         let mut backoff = *BACKOFF.start();
-        loop {
-            self.wanted.notified().await;
-            let Some(messages) = self.open() else { continue };
+        while let Some(messages) = queues.recv().await {
             let Some(shared) = shared.upgrade() else { return };
             // Run the stream in its own task, so that a response does not wake the `select!` below.
             let (link, state, mut task) = (Arc::clone(self), Arc::clone(&shared), JoinSet::new());
@@ -337,21 +339,6 @@ impl PeerLink {
 
     fn stream(&self) -> MutexGuard<'_, AppendStream> {
         self.stream.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Marks the stream as open and returns its queue, if a message waits.
-    fn open(&self) -> Option<mpsc::Receiver<Request>> {
-        let mut stream = self.stream();
-        match std::mem::replace(&mut *stream, AppendStream::Closed) {
-            AppendStream::Wanted(sender, messages) => {
-                *stream = AppendStream::Open(sender);
-                Some(messages)
-            }
-            other => {
-                *stream = other;
-                None
-            }
-        }
     }
 
     /// Opens the stream and delivers the responses until it breaks.
