@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use proto::raft_server::{Raft, RaftServer};
 use raftkv_frontends::task;
-use raftkv_raft::{Envelope, Message};
+use raftkv_raft::Message;
 use raftkv_replica::persist::ReceivedSnapshot;
 use raftkv_storage::background::{Schedule, Throttle};
 use raftkv_storage::log::{debug, error, info};
@@ -286,9 +286,7 @@ impl Service {
             if !done {
                 return Ok(None);
             }
-            let message = Message::InstallSnapshot { meta };
-            let envelope =
-                Envelope { from: header.from, to: header.to, term: header.term, message };
+            let envelope = header.envelope(Message::InstallSnapshot { meta });
             // Decoding is not throttled: the leader can no longer signal urgency. The permit
             // stays with the snapshot even if the call is cancelled.
             ReceivedSnapshot::finish(file, envelope, permit).map(Some)

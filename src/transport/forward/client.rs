@@ -20,7 +20,7 @@ use super::fetch::{self, Decision};
 use super::packets::{self, PACKET_BYTES_MAX, PACKETS_QUEUED, Reader};
 use crate::connection::connector::Connector;
 use crate::shared::{TransportState, stopping};
-use crate::wire::{self, Header};
+use crate::wire::Header;
 
 /// The size limit of a response. A leader of an older release sends large replies without an offer.
 const RESPONSE_BYTES_MAX: usize = u32::MAX as usize;
@@ -48,8 +48,8 @@ impl Client {
         let connector = endpoint.map(|endpoint| shared.connector(peer, endpoint));
         let header = Header { cluster: shared.cluster(), from: shared.node, to: peer, term: 0 };
         let reply_bytes_max = reply_bytes_max(limits) as u64;
-        let mut first = Packet { header: header.encode(), reply_bytes_max, ..Packet::default() };
-        wire::stamp(&mut first.header, shared.incarnation());
+        let header = header.stamped(shared.incarnation());
+        let first = Packet { header, reply_bytes_max, ..Packet::default() };
         task::spawn(vital("forwarding-client", async move {
             let event = match run(peer, connector, first, queued, decided, &events).await {
                 Ok(()) => Event::Unreachable,

@@ -4,7 +4,7 @@
 //! a forwarded request could wait for the leader's working memory while it holds the follower's.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use raftkv_frontends::task;
 use raftkv_replica::router::{Frame, ToFollower};
@@ -13,6 +13,7 @@ use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
 use raftkv_storage::types::NodeId;
 
 use super::events::{Downstream, Offer};
+use crate::connection::responses::lock;
 
 /// Replies up to this size, plus `SENT_BYTES_PER_COMMAND` for each command, are sent without an
 /// offer. They are too small to need a reservation of working memory.
@@ -66,7 +67,7 @@ impl Offered {
         frame.message = Downstream::Offer(offer);
         let (share, transfer) = (Reservation::new(&self.budget), Reservation::new(working_memory));
         share.hold(&replies);
-        let mut kept = self.lock();
+        let mut kept = lock(&self.kept);
         kept.insert((to, frame.link, frame.sequence), Kept { replies, bytes, share, transfer });
         while self.budget.used() > bytes_max
             && let owners = kept.iter().filter(|(_, it)| !it.share.is_empty())
@@ -78,19 +79,15 @@ impl Offered {
 
     /// Takes replies, which then count as working memory. Returns `None` if they were dropped.
     pub(super) fn take(&self, key: Key) -> Option<(Vec<Reply>, Reservation)> {
-        let Kept { replies, transfer, .. } = self.lock().remove(&key)?;
+        let Kept { replies, transfer, .. } = lock(&self.kept).remove(&key)?;
         transfer.hold(&replies);
         Some((replies, transfer))
     }
 
     pub(super) fn clear(&self, to: NodeId) {
-        let mut kept = self.lock();
+        let mut kept = lock(&self.kept);
         let dropped = kept.extract_if(.., |key, _| key.0 == to).map(|(_, it)| it.replies);
         dropped.for_each(free);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Kept>> {
-        self.kept.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

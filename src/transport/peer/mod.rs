@@ -7,9 +7,10 @@
 mod codec;
 mod sent;
 
+use std::convert::Infallible;
 use std::io::Read;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -135,13 +136,13 @@ impl Peer {
 
     /// Returns the record of the entries that the stream has carried.
     pub(crate) fn sent(&self) -> MutexGuard<'_, Sent> {
-        self.0.sent()
+        lock(&self.0.sent)
     }
 
     /// Queues a message, and opens the stream if it is closed. Drops the message if the stream is
     /// full or broken.
     pub(crate) fn send_append(&self, request: Request) {
-        let mut stream = self.0.stream();
+        let mut stream = lock(&self.0.stream);
         if let AppendStream::Closed = *stream {
             let (sender, receiver) = mpsc::channel(STREAM_MESSAGES_MAX);
             *stream = AppendStream::Open(sender);
@@ -278,7 +279,7 @@ impl PeerLink {
                 // for the process to exit.
                 () = shared.inbound.closed() => return,
             };
-            *self.stream() = AppendStream::Broken;
+            *lock(&self.stream) = AppendStream::Broken;
             self.connector.note_failure();
             if *self.is_retired.borrow() {
                 // Raft has been told, and may be using another link to this peer by now.
@@ -295,8 +296,8 @@ impl PeerLink {
                 backoff = *BACKOFF.start();
             }
             tokio::time::sleep(backoff).await;
-            *self.sent() = Sent::default();
-            *self.stream() = AppendStream::Closed;
+            *lock(&self.sent) = Sent::default();
+            *lock(&self.stream) = AppendStream::Closed;
             backoff = (backoff * 2).min(*BACKOFF.end());
         }
     }
@@ -333,21 +334,13 @@ impl PeerLink {
         }
     }
 
-    fn sent(&self) -> MutexGuard<'_, Sent> {
-        self.sent.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn stream(&self) -> MutexGuard<'_, AppendStream> {
-        self.stream.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Opens the stream and delivers the responses until it breaks.
     async fn run_stream(
         &self,
         shared: &TransportState,
         messages: mpsc::Receiver<Request>,
         has_answered: &mut bool,
-    ) -> Result<Never, Status> {
+    ) -> Result<Infallible, Status> {
         let mut client = Grpc::new(self.connector.channel())
             .max_decoding_message_size(shared.message_bytes_max)
             .max_encoding_message_size(shared.message_bytes_max);
@@ -362,7 +355,7 @@ impl PeerLink {
             // Treat a message type from a newer release as lost.
             let Some(((header, sender), message)) = answer else { continue };
             if matches!(message, Message::AppendEntriesRejected { .. }) {
-                *self.sent() = Sent::default();
+                *lock(&self.sent) = Sent::default();
             }
             *has_answered = true;
             self.note_reachable();
@@ -431,9 +424,6 @@ impl Urgency {
 fn is_late(log_growth: usize, sent: u64, length: u64) -> bool {
     log_growth as u128 * u128::from(length) > u128::from(sent) * LOG_GROWTH_MAX as u128
 }
-
-/// The success type of a function that returns only on error.
-enum Never {}
 
 /// Reads a snapshot file into messages. A closed receiver is not an error here: the gRPC call
 /// reports the cause.
