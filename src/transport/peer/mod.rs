@@ -170,13 +170,9 @@ impl Peer {
             let mut client = RaftClient::new(link.connector.channel());
             let answer =
                 tokio::time::timeout(shared.timeouts.call(), client.request_vote(request)).await;
-            match &answer {
-                Ok(Ok(_)) => link.note_reachable(),
-                Ok(Err(status)) => link.note_missed_vote(status),
-                Err(_) => link.note_missed_vote(&Status::unavailable("vote request timed out")),
-            }
             match answer {
                 Ok(Ok(response)) => {
+                    link.note_reachable();
                     let sender = wire::incarnation(response.get_ref().header.as_ref());
                     match wire::decode_request_vote_response(response.into_inner()) {
                         Ok(decoded) => shared.deliver_from(link.id, sender, decoded).await,
@@ -186,10 +182,12 @@ impl Peer {
                     }
                 }
                 Ok(Err(status)) => {
+                    link.note_missed_vote(&status);
                     link.connector.note_failure();
                     link.report(&shared, &status).await;
                 }
                 Err(_) => {
+                    link.note_missed_vote(&Status::unavailable("vote request timed out"));
                     link.connector.note_timeout();
                     debug!(peer = %link.id, "vote request timed out");
                 }
