@@ -7,6 +7,7 @@ use raftkv_frontends::resp::encode::Protocol;
 use raftkv_storage::keyspace::{Reply, Scalar, reply_codec};
 
 use super::errors::{error_reply, one_line};
+use crate::libraries::truncate;
 use crate::vm::stack::{Slot, Stack, Value};
 
 /// Leaves one level for the array of EXEC, and one for the encoding of a [`Scalar`].
@@ -115,9 +116,4 @@ fn scalar(stack: &mut Stack<'_>, table: Slot) -> Option<Reply> {
     let format = std::array::from_fn(|index| format.get(index).copied().unwrap_or(b' '));
     let Value::String(text) = stack.push_field(-2, "string") else { return None };
     Some(Scalar::Verbatim(format, text.to_vec().into()).into())
-}
-
-/// Drops the fraction. As in Redis on x86-64, a number out of range becomes the smallest integer.
-fn truncate(number: f64) -> i64 {
-    if number < i64::MAX as f64 { number as i64 } else { i64::MIN }
 }

@@ -13,6 +13,7 @@ mod structs;
 use mlua::Lua;
 
 use self::native::Library;
+pub(crate) use self::native::truncate;
 use crate::budget::Budget;
 
 /// Defines the globals `cjson`, `cmsgpack`, `struct` and `bit`, and replaces the pattern matching
