@@ -10,6 +10,20 @@ pub(crate) fn start() -> anyhow::Result<tokio::runtime::Runtime> {
     runtime.context("cannot start the async runtime")
 }
 
+/// Returns a future that resolves once SIGTERM or SIGINT has arrived after this call.
+pub(crate) fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
+    let mut terminate =
+        signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
+    let mut interrupt =
+        signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
+    Ok(async move {
+        tokio::select! {
+            _ = terminate.recv() => {}
+            _ = interrupt.recv() => {}
+        }
+    })
+}
+
 /// Handlers for the signals that would end the process before it has cleaned up.
 pub(crate) struct Signals([Signal; 2]);
 

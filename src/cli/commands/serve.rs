@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures_util::future::OptionFuture;
 use raftkv_config::ServeArgs;
 use raftkv_config::sources::environment;
 use raftkv_frontends::{task, vital};
@@ -12,12 +13,12 @@ use raftkv_node::{Host, Restart, Stop};
 use raftkv_storage::log::{info, warn};
 use raftkv_storage::platform;
 use tokio::signal::unix::{SignalKind, signal};
-use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::stdin;
 use crate::log;
 use crate::restart::{self, SignalThread, without_signals};
+use crate::runtime::stop_signal;
 
 /// Runs a node until SIGTERM or SIGINT. With `--check`, only checks its configuration.
 pub fn run(args: ServeArgs) -> anyhow::Result<()> {
@@ -60,7 +61,7 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
         let stop = async move {
             tokio::select! {
                 () = signalled => Stop::Alone,
-                () = ended(stdin_end) => Stop::WithOthers,
+                Some(_) = OptionFuture::from(stdin_end) => Stop::WithOthers,
             }
         };
         let result = node::run_on(host, config, Box::pin(stop)).await;
@@ -75,20 +76,6 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
     result
 }
 
-/// Returns a future that resolves once SIGTERM or SIGINT has arrived after this call.
-fn stop_signal() -> anyhow::Result<impl Future<Output = ()>> {
-    let mut terminate =
-        signal(SignalKind::terminate()).context("cannot install the SIGTERM handler")?;
-    let mut interrupt =
-        signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
-    Ok(async move {
-        tokio::select! {
-            _ = terminate.recv() => {}
-            _ = interrupt.recv() => {}
-        }
-    })
-}
-
 /// Handles SIGHUP so that it does not kill the node. The TLS reloader has its own listener.
 fn survive_hangups(has_tls: bool) -> anyhow::Result<()> {
     let mut hangups = signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")?;
@@ -99,11 +86,4 @@ fn survive_hangups(has_tls: bool) -> anyhow::Result<()> {
         }
     });
     Ok(())
-}
-
-async fn ended(stdin: Option<oneshot::Receiver<()>>) {
-    match stdin {
-        Some(stdin) => drop(stdin.await),
-        None => std::future::pending().await,
-    }
 }

@@ -150,7 +150,9 @@ fn send_timer_and_signals(sender: mpsc::Sender<DevEvent>) {
         reminder.send(DevEvent::SlowStart).await
     });
     tokio::spawn(async move {
-        if wait_for_signal().await.is_err() || sender.send(DevEvent::Interrupted).await.is_err() {
+        let Ok(signalled) = crate::runtime::stop_signal() else { return };
+        signalled.await;
+        if sender.send(DevEvent::Interrupted).await.is_err() {
             return;
         }
         // A second Ctrl-C skips the graceful stop. Duplicates of the first signal are ignored.
@@ -159,16 +161,6 @@ fn send_timer_and_signals(sender: mpsc::Sender<DevEvent>) {
             let _ = sender.send(DevEvent::Interrupted).await;
         }
     });
-}
-
-async fn wait_for_signal() -> std::io::Result<()> {
-    use tokio::signal::unix::{SignalKind, signal};
-
-    let mut terminate = signal(SignalKind::terminate())?;
-    tokio::select! {
-        result = tokio::signal::ctrl_c() => result,
-        _ = terminate.recv() => Ok(()),
-    }
 }
 
 /// Binds a shard's console port. `taken` has the nodes' ports, which are not bound yet.
