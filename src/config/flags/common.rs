@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::ClusterSettings;
 use raftkv_storage::keyspace::cache::CacheScope;
 
 use super::archive::ArchiveConfig;
-use super::memory::{MemoryArgs, ScriptArgs, io_threads_max};
+use super::memory::{MemoryArgs, ScriptArgs};
 use super::security::Security;
 use super::users::UsersArgs;
 use crate::error::{ConfigError, invalid};
@@ -107,7 +107,7 @@ impl CommonArgs {
         security: Security,
         limits: Limits,
     ) -> ClientConfig {
-        let io_threads = self.io_threads(1, io_threads_max(limits.flags().node_memory));
+        let io_threads = self.io_threads(1, limits.flags().node_memory);
         let settings =
             self.settings().try_fold(ClusterSettings::default(), |all, (flag, value)| {
                 all.with(flag.trim_start_matches('-'), value.as_bytes())
@@ -138,7 +138,7 @@ impl CommonArgs {
             RoutingFlag::Forward => "forward",
         };
         let mut flags = vec![("--routing", routing.to_owned())];
-        let io_threads = self.io_threads(nodes, self.memory.io_threads_for(nodes));
+        let io_threads = self.io_threads(nodes, self.memory.share_for(nodes));
         flags.push(("--io-threads", io_threads.to_string()));
         if let Some(first) = self.sentinel_port {
             flags.push(("--sentinel-port", (first + at).to_string()));
@@ -166,7 +166,9 @@ impl CommonArgs {
 
     /// Returns the I/O threads of each of `nodes` that share this process' cores. By default, half
     /// of the cores are left for the Raft thread, the disk thread and the workers.
-    fn io_threads(&self, nodes: u8, default_max: usize) -> usize {
+    fn io_threads(&self, nodes: u8, node_memory: Option<u64>) -> usize {
+        // One thread per 128 MiB, because each has its own allocator heap, and at most eight.
+        let default_max = node_memory.map_or(8, |memory| (memory / (128 << 20)).min(8) as usize);
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let default = (cores / usize::from(nodes) / 2).min(default_max).max(1);
         self.io_threads.map_or(default, usize::from)

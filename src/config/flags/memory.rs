@@ -46,14 +46,9 @@ impl MemoryArgs {
     }
 
     /// Returns the memory of each of several nodes that share this process' memory, if known.
-    fn share_for(self, nodes: u8) -> Option<u64> {
+    pub(super) fn share_for(self, nodes: u8) -> Option<u64> {
         let share = || Some((system::shared_memory()? / u64::from(nodes)).max(NODE_MEMORY_MIN));
         self.node_memory.or_else(share)
-    }
-
-    /// Returns the most I/O threads that each of those nodes starts by default.
-    pub(crate) fn io_threads_for(self, nodes: u8) -> usize {
-        io_threads_max(self.share_for(nodes))
     }
 
     pub(crate) fn flags_for(self, nodes: u8) -> impl Iterator<Item = (&'static str, String)> {
@@ -82,12 +77,6 @@ pub(crate) struct ScriptArgs {
     script_memory_limit: Option<u64>,
 }
 
-impl Default for ScriptArgs {
-    fn default() -> Self {
-        Self { script_time_limit_ms: DEFAULT_TIME_LIMIT_MS, script_memory_limit: None }
-    }
-}
-
 impl ScriptArgs {
     /// Returns the flags that give another process the same limits.
     pub(crate) fn flags(self) -> impl Iterator<Item = (&'static str, String)> {
@@ -98,11 +87,6 @@ impl ScriptArgs {
 }
 
 const NODE_MEMORY_MIN: u64 = 64 << 20;
-
-/// Allows one I/O thread per 128 MiB, because each has its own allocator heap, and at most eight.
-pub(super) fn io_threads_max(node_memory: Option<u64>) -> usize {
-    node_memory.map_or(8, |memory| (memory / (128 << 20)).min(8) as usize)
-}
 
 fn node_size(text: &str) -> Result<u64, &'static str> {
     Some(size(text)?).filter(|bytes| *bytes >= NODE_MEMORY_MIN).ok_or("must be at least 64mb")
