@@ -153,13 +153,11 @@ impl ServeArgs {
             check_distinct("--grpc-peers", grpc.iter())?;
         }
         let own_entry = grpc.get(&self.node_id).map(host_port);
-        let (membership, backups) =
-            (self.operations.membership(own_entry, &security)?, self.operations.backups()?);
-        let own_grpc = [(self.node_id, (self.host.clone(), self.grpc_port))];
-        check_distinct(
-            "--grpc-peers",
-            peers.iter().chain(own_grpc.iter().map(|(id, at)| (id, at))),
-        )?;
+        let membership = self.operations.membership(own_entry, &security)?;
+        let shard = membership.shards.as_ref().map(|config| config.shard);
+        let backups = self.operations.backups(shard)?;
+        let own_grpc = (self.host.clone(), self.grpc_port);
+        check_distinct("--grpc-peers", peers.iter().chain([(&self.node_id, &own_grpc)]))?;
         let mut members = self.members(&grpc, resp)?;
         for member in &mut members {
             member.http_url = with_https(&member.http_url, security.requires_tls());
@@ -184,7 +182,7 @@ impl ServeArgs {
                 resp_port_is_automatic,
                 membership,
                 backups,
-                self.operations.archive.check(self.operations.shard()?)?,
+                self.operations.archive.check(shard)?,
                 security,
                 limits,
             ),

@@ -134,17 +134,16 @@ impl OperationsArgs {
         })
     }
 
-    pub(crate) fn shard(&self) -> Result<Option<Shard>, ConfigError> {
-        Ok(self.shards.check()?.map(|config| config.shard))
-    }
-
-    pub(crate) fn backups(&self) -> Result<Option<BackupSchedule>, ConfigError> {
+    pub(crate) fn backups(
+        &self,
+        shard: Option<Shard>,
+    ) -> Result<Option<BackupSchedule>, ConfigError> {
         let reason = "needs --backup-dir, without which no backups are taken";
         match &self.backup_dir {
             Some(dir) => {
                 let location =
                     Location::parse(dir.as_os_str()).map_err(|it| invalid("--backup-dir", it))?;
-                let (dir, location) = match self.shard()?.map(Group::path_of) {
+                let (dir, location) = match shard.map(Group::path_of) {
                     Some(path) => (dir.join(&path), location.join(&path)),
                     None => (dir.clone(), location),
                 };
