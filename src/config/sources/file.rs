@@ -6,8 +6,6 @@
 //! Any line may hold a secret, so an error quotes only the value of a known key that is not secret.
 
 use std::error::Error;
-use std::fs::File;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
@@ -15,7 +13,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::builder::PossibleValue;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
-use raftkv_frontends::text::decode_lines;
+use raftkv_frontends::text::{decode_lines, read_at_most};
 use toml::de::{DeTable, DeValue};
 
 use super::environment::unless_empty;
@@ -144,8 +142,7 @@ fn refuse_redis_conf(command: &Command, path: &Path, text: &str) -> anyhow::Resu
 }
 
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {
-    let mut bytes = Vec::new();
-    File::open(path)?.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    let bytes = read_at_most(path, FILE_BYTES_MAX + 1)?;
     ensure!(bytes.len() as u64 <= FILE_BYTES_MAX, "it is larger than {FILE_BYTES_MAX} bytes");
     Ok(decode_lines(&bytes))
 }
