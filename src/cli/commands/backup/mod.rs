@@ -76,11 +76,8 @@ fn with_name(location: Location, argument: &Path, access: &Access) -> anyhow::Re
             created.with_context(|| format!("cannot create {}", dir.display()))?;
             dir.join(name).into()
         }
-        Location::S3 { bucket, prefix } if prefix.is_empty() => {
-            Location::S3 { bucket: bucket.clone(), prefix: name }
-        }
-        Location::S3 { bucket, prefix } if has_slash || has_archive() => {
-            Location::S3 { bucket: bucket.clone(), prefix: format!("{prefix}/{name}") }
+        Location::S3 { prefix, .. } if prefix.is_empty() || has_slash || has_archive() => {
+            location.join(&name)
         }
         _ => location,
     })
