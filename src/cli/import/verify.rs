@@ -210,7 +210,8 @@ pub(super) fn compare(
         }
     }
     let mut comparison = Comparison { source: source.name.clone(), ..Comparison::default() };
-    let mut surplus = Surplus { import: tolerance.others_than, keys: Vec::new(), bytes: 0 };
+    // Collect the keys that are only in the cluster, to ask for their origin in few requests.
+    let (mut surplus, mut surplus_bytes) = (Vec::new(), 0);
     for file in partitions.0 {
         for ((db, key), sides) in read_partition(file).context(NoTemporarySpace)? {
             match (sides, DbIndex::new(db)) {
@@ -226,52 +227,22 @@ pub(super) fn compare(
                 {
                     comparison.evicted += 1;
                 }
-                ([None, _], Some(db)) => surplus.add(db, key, cluster, &mut comparison)?,
+                ([None, _], Some(db)) => {
+                    surplus_bytes += KEY_OVERHEAD_BYTES + key.len();
+                    surplus.push((db, key));
+                    if surplus_bytes > SURPLUS_BYTES {
+                        surplus_bytes = 0;
+                        comparison.add_surplus(std::mem::take(&mut surplus), cluster, tolerance)?;
+                    }
+                }
                 ([None, _], None) if tolerance.other_libraries => {}
                 _ => comparison.add(db, key, difference(sides, has_relative_ttls)),
             }
         }
     }
-    surplus.classify(cluster, &mut comparison)?;
+    comparison.add_surplus(surplus, cluster, tolerance)?;
     comparison.findings = inventory.compare(cluster, &exported);
     Ok(comparison)
-}
-
-/// Collects keys that are only in the cluster, to ask for their origin in few requests.
-struct Surplus {
-    import: Option<u64>,
-    keys: Vec<(DbIndex, Vec<u8>)>,
-    bytes: usize,
-}
-
-impl Surplus {
-    fn add(
-        &mut self,
-        db: DbIndex,
-        key: Vec<u8>,
-        cluster: &mut Cluster,
-        comparison: &mut Comparison,
-    ) -> anyhow::Result<()> {
-        self.bytes += KEY_OVERHEAD_BYTES + key.len();
-        self.keys.push((db, key));
-        if self.bytes > SURPLUS_BYTES { self.classify(cluster, comparison) } else { Ok(()) }
-    }
-
-    fn classify(
-        &mut self,
-        cluster: &mut Cluster,
-        comparison: &mut Comparison,
-    ) -> anyhow::Result<()> {
-        let imported = are_imported(&self.keys, cluster, self.import)?;
-        for ((db, key), is_imported) in self.keys.drain(..).zip(imported) {
-            match is_imported {
-                true => comparison.add(db.get().into(), key, Some(ONLY_IN_CLUSTER)),
-                false => comparison.others += 1,
-            }
-        }
-        self.bytes = 0;
-        Ok(())
-    }
 }
 
 /// Returns for each key whether the import may have written it. Without an import, all count.
@@ -299,6 +270,23 @@ impl Comparison {
             self.listed_bytes += key.len() + 2 * size_of::<Difference>();
             self.listed.push(Difference { db, key, problem });
         }
+    }
+
+    /// Adds keys that are only in the cluster. Those that the import may have written differ.
+    fn add_surplus(
+        &mut self,
+        keys: Vec<(DbIndex, Vec<u8>)>,
+        cluster: &mut Cluster,
+        tolerance: Tolerance,
+    ) -> anyhow::Result<()> {
+        let imported = are_imported(&keys, cluster, tolerance.others_than)?;
+        for ((db, key), is_imported) in keys.into_iter().zip(imported) {
+            match is_imported {
+                true => self.add(db.get().into(), key, Some(ONLY_IN_CLUSTER)),
+                false => self.others += 1,
+            }
+        }
+        Ok(())
     }
 
     /// Lists the differences on standard error. The error for any is a [`CodedError`].
