@@ -18,7 +18,6 @@ mod server;
 mod spool;
 mod topology;
 
-use std::fmt;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Mutex, PoisonError};
@@ -55,12 +54,6 @@ pub(crate) struct Source {
 pub(super) struct Snapshot {
     pub(super) input: Input,
     pub(super) ids: Vec<String>,
-}
-
-impl fmt::Display for Source {
-    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&self.name)
-    }
 }
 
 /// Runs `work` for each item on a thread of its own, and returns the results in order.
@@ -136,8 +129,9 @@ impl Source {
         if falls_back {
             self.scans.store(true, SeqCst);
             print_note(format_args!(
-                "{self} refuses PSYNC ({}), so it is read with SCAN and DUMP. If PSYNC has another \
+                "{} refuses PSYNC ({}), so it is read with SCAN and DUMP. If PSYNC has another \
                  name there, give it in --source-psync-command",
+                self.name,
                 error.root_cause()
             ));
         }
@@ -208,7 +202,8 @@ impl Source {
     fn check_slots(&self, before: &Layout, now: &Layout) -> anyhow::Result<()> {
         ensure!(
             !now.is_resharding && now.slot_map() == before.slot_map(),
-            "{self} is moving slots between its shards; it can be copied once that has ended"
+            "{} is moving slots between its shards; it can be copied once that has ended",
+            self.name
         );
         Ok(())
     }
