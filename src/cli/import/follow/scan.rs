@@ -182,8 +182,6 @@ impl Scanner<'_> {
         } else {
             (self.equal, self.failures) =
                 (None, (began, if is_unchanged { failures + 1 } else { 1 }));
-        }
-        if comparison.count > 0 {
             self.withdraw("a comparison has found differences");
         }
         // Very many differences take several passes, and each repairs all that it lists.
