@@ -73,6 +73,14 @@ fn create_index(
     cluster.command(db, "FT.CREATE", args)
 }
 
+fn print_creation(name: &str, reply: Result<Value, String>) {
+    print_note(match reply {
+        Ok(_) => format!("created: {name}"),
+        Err(error) if error.contains("already exists") => format!("kept: {name}"),
+        Err(error) => format!("warning: cannot create the {name}: {error}"),
+    });
+}
+
 fn unnamed_indexes(limits: Limits) -> String {
     let advice = limits.shards.map_or("create them again with FT.CREATE", |_| NO_SEARCH);
     format!("any search indexes of the source, which FT._LIST names there; {advice}")
@@ -165,21 +173,10 @@ impl Inventory {
         let definitions = self.indexes.values().filter_map(|bytes| Definition::decode(bytes));
         for Definition { db, aliases, args } in definitions {
             let (db, index) = (db.into(), describe_index(db.into(), args[0]));
-            let aliases = aliases.iter().map(|alias| {
+            print_creation(&index, create_index(cluster, db, &args)?);
+            for alias in aliases {
                 let name = format!("alias {:?} of {index}", String::from_utf8_lossy(alias));
-                (name, "FT.ALIASADD", vec![*alias, args[0]])
-            });
-            let creation = (index.clone(), "FT.CREATE", args.clone());
-            for (name, command, args) in std::iter::once(creation).chain(aliases) {
-                let reply = match command {
-                    "FT.CREATE" => create_index(cluster, db, &args)?,
-                    _ => cluster.command(db, command, &args)?,
-                };
-                print_note(match reply {
-                    Ok(_) => format!("created: {name}"),
-                    Err(error) if error.contains("already exists") => format!("kept: {name}"),
-                    Err(error) => format!("warning: cannot create the {name}: {error}"),
-                });
+                print_creation(&name, cluster.command(db, "FT.ALIASADD", &[alias, args[0]])?);
             }
         }
         Ok(())
