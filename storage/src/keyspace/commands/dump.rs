@@ -99,34 +99,26 @@ impl RestoreOptions {
         let mut options = Self::default();
         let (mut has_idle_time, mut has_frequency) = (false, false);
         let mut args = from(args, 3);
-        while let [name, rest @ ..] = args {
-            let taken = match (upper(name, &mut [0; 16]), rest) {
-                (b"REPLACE", _) => {
-                    options.replace = true;
-                    0
-                }
-                (b"ABSTTL", _) => {
-                    options.is_absolute = true;
-                    0
-                }
-                (b"IDLETIME", [seconds, ..]) if !has_frequency => {
-                    if integer(seconds)? < 0 {
+        while let Some(name) = args.split_off_first() {
+            let mut value = || args.split_off_first().copied().ok_or(SYNTAX);
+            match upper(name, &mut [0; 16]) {
+                b"REPLACE" => options.replace = true,
+                b"ABSTTL" => options.is_absolute = true,
+                b"IDLETIME" if !has_frequency => {
+                    if integer(value()?)? < 0 {
                         return Err(Reply::error("ERR Invalid IDLETIME value, must be >= 0"));
                     }
                     has_idle_time = true;
-                    1
                 }
-                (b"FREQ", [frequency, ..]) if !has_idle_time => {
-                    if !(0..=255).contains(&integer(frequency)?) {
+                b"FREQ" if !has_idle_time => {
+                    if !(0..=255).contains(&integer(value()?)?) {
                         let text = "ERR Invalid FREQ value, must be >= 0 and <= 255";
                         return Err(Reply::error(text));
                     }
                     has_frequency = true;
-                    1
                 }
                 _ => return Err(SYNTAX),
-            };
-            args = from(rest, taken);
+            }
         }
         Ok(options)
     }

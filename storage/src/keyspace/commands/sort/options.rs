@@ -42,40 +42,25 @@ impl<'a> SortOptions<'a> {
     fn read(args: &[&'a [u8]], may_store: bool) -> Result<Self, Reply> {
         let mut options = Self::default();
         let mut args = from(args, 1);
-        while let [name, rest @ ..] = args {
-            let taken = match (upper(name, &mut [0; 16]), rest) {
-                (b"ASC", _) => {
-                    options.is_descending = false;
-                    0
-                }
-                (b"DESC", _) => {
-                    options.is_descending = true;
-                    0
-                }
-                (b"ALPHA", _) => {
-                    options.is_alpha = true;
-                    0
-                }
-                (b"LIMIT", [start, count, ..]) => {
+        while let Some(name) = args.split_off_first() {
+            let mut value = || args.split_off_first().copied().ok_or(SYNTAX);
+            match upper(name, &mut [0; 16]) {
+                b"ASC" => options.is_descending = false,
+                b"DESC" => options.is_descending = true,
+                b"ALPHA" => options.is_alpha = true,
+                b"LIMIT" => {
+                    let (start, count) = (value()?, value()?);
                     options.limit = Some((integer(start)?, integer(count)?));
-                    2
                 }
-                (b"STORE", [destination, ..]) if may_store => {
-                    options.store = Some(destination);
-                    1
-                }
-                (b"BY", [pattern, ..]) => {
+                b"STORE" if may_store => options.store = Some(value()?),
+                b"BY" => {
+                    let pattern = value()?;
                     options.by = Some(pattern);
                     options.is_unsorted |= !until_nul(pattern).contains(&b'*');
-                    1
                 }
-                (b"GET", [pattern, ..]) => {
-                    options.gets.push(pattern);
-                    1
-                }
+                b"GET" => options.gets.push(value()?),
                 _ => return Err(SYNTAX),
-            };
-            args = from(rest, taken);
+            }
         }
         Ok(options)
     }

@@ -8,7 +8,7 @@ use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::number::{self, integer, parse_i64};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
-use crate::keyspace::spec::args::{Args, from, upper};
+use crate::keyspace::spec::args::{Args, upper};
 use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::id::{self, Id};
@@ -41,43 +41,30 @@ impl<'s, 'a> ReadArgs<'s, 'a> {
             keys: &[],
             ids: &[],
         };
-        let mut place = 0;
+        let mut words = args.iter();
         while call.keys.is_empty() {
-            let option = args.get(place).ok_or(SYNTAX)?;
-            place += 1 + match (upper(option, &mut [0; 16]), from(args, place + 1)) {
-                (b"BLOCK", [text, ..]) => {
-                    call.block_ms = Some(timeout(text)?);
-                    1
-                }
-                (b"COUNT", [text, ..]) => {
-                    let count = usize::try_from(integer(text)?).ok().filter(|count| *count > 0);
+            let (option, rest) = (words.next().ok_or(SYNTAX)?, words.as_slice());
+            let mut value = || words.next().copied().ok_or(SYNTAX);
+            match (upper(option, &mut [0; 16]), rest) {
+                (b"BLOCK", _) => call.block_ms = Some(timeout(value()?)?),
+                (b"COUNT", _) => {
+                    let count = usize::try_from(integer(value()?)?).ok().filter(|count| *count > 0);
                     call.count = count.unwrap_or(usize::MAX);
-                    1
                 }
                 (b"STREAMS", streams @ [_, ..]) => {
                     if !streams.len().is_multiple_of(2) {
                         return Err(unbalanced(in_group, is_v4));
                     }
                     (call.keys, call.ids) = streams.split_at(streams.len() / 2);
-                    streams.len()
                 }
                 (b"GROUP", [_, _, ..]) if !in_group => return Err(only_in_group("GROUP")),
-                (b"GROUP", [group, consumer, ..]) => {
-                    call.group = Some([group, consumer]);
-                    2
-                }
+                (b"GROUP", _) => call.group = Some([value()?, value()?]),
                 (b"CLAIM", [_, ..]) if is_v4 && !in_group => return Err(only_in_group("CLAIM")),
-                (b"CLAIM", [text, ..]) if is_v4 => {
-                    call.min_idle_ms = Some(min_idle(text)?);
-                    1
-                }
+                (b"CLAIM", _) if is_v4 => call.min_idle_ms = Some(min_idle(value()?)?),
                 (b"NOACK", _) if !in_group => return Err(only_in_group("NOACK")),
-                (b"NOACK", _) => {
-                    call.is_acknowledged = true;
-                    0
-                }
+                (b"NOACK", _) => call.is_acknowledged = true,
                 _ => return Err(SYNTAX),
-            };
+            }
         }
         if in_group && call.group.is_none() {
             return Err(Reply::error("ERR Missing GROUP option for XREADGROUP"));
