@@ -23,9 +23,8 @@ use crate::keyspace::spec::keys::{Begin, Find, KeySpec};
 use crate::keyspace::spec::work::WHOLE;
 use crate::keyspace::values::zset::Zset;
 use format::{coordinates, distance_text};
-use search::{
-    georadius, georadius_ro, georadiusbymember, georadiusbymember_ro, geosearch, geosearchstore,
-};
+use search::GeoSyntax::{Search, SearchStore};
+use search::{MEMBER, MEMBER_RO, RADIUS, RADIUS_RO, query_or_store, show};
 
 pub(super) const SPECS: &[Spec] = &Family::new("geo", &[F::CAT_GEO]).of([
     Spec::write_key(376, "geoadd", -5, geoadd)
@@ -38,41 +37,41 @@ pub(super) const SPECS: &[Spec] = &Family::new("geo", &[F::CAT_GEO]).of([
     Spec::read_key(379, "geopos", -2, geopos)
         .demand(Demand::PerArgument(16 + 3 * PART))
         .since("3.2.0"),
-    Spec::write_key(380, "georadius", -6, georadius)
+    Spec::write_key(380, "georadius", -6, |it, args| query_or_store(it, args, RADIUS))
         .stores_result()
         .key_flags(&["RO access"])
         .more_keys(&[destination_after("STORE", 6), destination_after("STOREDIST", 6)])
         .exact_keys(|args| source_and_destinations(args, 5))
-        .scratch(search::radius_cost)
+        .scratch(|reader, args| search::cost(reader, args, RADIUS))
         .reads_as(381, |args| source_and_destinations(args, 5).len() == 1)
         .since("3.2.0"),
-    Spec::read_key(381, "georadius_ro", -6, georadius_ro)
-        .demand(search::GEORADIUS_RO)
+    Spec::read_key(381, "georadius_ro", -6, |reader, args| show(reader, args, RADIUS_RO))
+        .demand(Demand::Checked(|reader, args| search::read_cost(reader, args, RADIUS_RO)))
         .since("3.2.10")
         .work(WHOLE),
-    Spec::write_key(382, "georadiusbymember", -5, georadiusbymember)
+    Spec::write_key(382, "georadiusbymember", -5, |it, args| query_or_store(it, args, MEMBER))
         .stores_result()
         .key_flags(&["RO access"])
         .more_keys(&[destination_after("STORE", 5), destination_after("STOREDIST", 5)])
         .exact_keys(|args| source_and_destinations(args, 4))
-        .scratch(search::by_member_cost)
+        .scratch(|reader, args| search::cost(reader, args, MEMBER))
         .reads_as(383, |args| source_and_destinations(args, 4).len() == 1)
         .since("3.2.0"),
-    Spec::read_key(383, "georadiusbymember_ro", -5, georadiusbymember_ro)
-        .demand(search::GEORADIUSBYMEMBER_RO)
+    Spec::read_key(383, "georadiusbymember_ro", -5, |reader, args| show(reader, args, MEMBER_RO))
+        .demand(Demand::Checked(|reader, args| search::read_cost(reader, args, MEMBER_RO)))
         .since("3.2.10")
         .work(WHOLE),
-    Spec::read_key(384, "geosearch", -7, geosearch)
-        .demand(search::GEOSEARCH)
+    Spec::read_key(384, "geosearch", -7, |reader, args| show(reader, args, Search))
+        .demand(Demand::Checked(|reader, args| search::read_cost(reader, args, Search)))
         .since("6.2.0")
         .gated(|args| search::required_level(from(args, 1)))
         .work(WHOLE),
-    Spec::write(385, "geosearchstore", -8, geosearchstore)
+    Spec::write(385, "geosearchstore", -8, |it, args| query_or_store(it, args, SearchStore))
         .limited_if(|_| true)
         .stores_result()
         .keys_at(1, 2, 1)
         .key_flags(&["OW update", "RO access"])
-        .scratch(search::store_cost)
+        .scratch(|reader, args| search::cost(reader, args, SearchStore))
         .gated_before_log(|args| search::required_level(from(args, 2)))
         .since("6.2.0"),
 ]);

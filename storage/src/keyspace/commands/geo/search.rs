@@ -17,14 +17,13 @@ use crate::keyspace::primitives::geohash::{Point, point, unit};
 use crate::keyspace::primitives::number::integer;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};
-use crate::keyspace::spec::demand::Demand;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::zset::Zset;
 
 /// The argument syntax of a search command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum GeoSyntax {
+pub(super) enum GeoSyntax {
     /// A key, a point and a radius, and optionally STORE.
     Radius { may_store: bool },
     /// A key, a member, a radius.
@@ -34,6 +33,11 @@ enum GeoSyntax {
     /// A destination and a key, followed by options.
     SearchStore,
 }
+
+pub(super) const RADIUS: GeoSyntax = GeoSyntax::Radius { may_store: true };
+pub(super) const RADIUS_RO: GeoSyntax = GeoSyntax::Radius { may_store: false };
+pub(super) const MEMBER: GeoSyntax = GeoSyntax::ByMember { may_store: true };
+pub(super) const MEMBER_RO: GeoSyntax = GeoSyntax::ByMember { may_store: false };
 
 /// A parsed search, with its reply options.
 #[derive(Debug)]
@@ -359,7 +363,7 @@ fn search(zset: &Zset, area: &Area, enough: usize) -> Vec<GeoMatch> {
     found
 }
 
-fn show(reader: &Reader<'_>, args: &Args<'_>, form: GeoSyntax) -> Result<Reply, Reply> {
+pub(super) fn show(reader: &Reader<'_>, args: &Args<'_>, form: GeoSyntax) -> Result<Reply, Reply> {
     let (request, _) = GeoQuery::parse(reader, args.from(0), form)?;
     if request.read_cost(request.zset.map_or(0, Zset::len)) > reader.memory_left {
         reader.check_memory(request.read_cost(request.candidates().unwrap_or(0)))?;
@@ -369,7 +373,7 @@ fn show(reader: &Reader<'_>, args: &Args<'_>, form: GeoSyntax) -> Result<Reply, 
 }
 
 /// Returns the matches, or stores them with their geohash or distance as the score.
-fn query_or_store(
+pub(super) fn query_or_store(
     writer: &mut Writer<'_>,
     args: &Args<'_>,
     form: GeoSyntax,
@@ -388,59 +392,15 @@ fn query_or_store(
     Ok(events::store(writer, EventClasses::ZSET, event, destination, zset))
 }
 
-pub(super) fn georadius(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    query_or_store(writer, args, GeoSyntax::Radius { may_store: true })
-}
-
-pub(super) fn georadius_ro(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, GeoSyntax::Radius { may_store: false })
-}
-
-pub(super) fn georadiusbymember(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    query_or_store(writer, args, GeoSyntax::ByMember { may_store: true })
-}
-
-pub(super) fn georadiusbymember_ro(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, GeoSyntax::ByMember { may_store: false })
-}
-
-pub(super) fn geosearch(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, GeoSyntax::Search)
-}
-
-pub(super) fn geosearchstore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    query_or_store(writer, args, GeoSyntax::SearchStore)
-}
-
 /// Estimates the working memory of a search from the members in the cells that it visits.
-fn cost(reader: &Reader<'_>, args: &[&[u8]], form: GeoSyntax) -> Option<usize> {
+pub(super) fn cost(reader: &Reader<'_>, args: &[&[u8]], form: GeoSyntax) -> Option<usize> {
     let (request, _) = GeoQuery::parse(reader, args, form).ok()?;
     let key = args.get(usize::from(form == GeoSyntax::SearchStore))?;
     reader.sorting(key, request.candidates()?)
 }
 
-// The working memory of each read.
-pub(super) const GEOSEARCH: Demand =
-    Demand::Checked(|reader, args| read_cost(reader, args, GeoSyntax::Search));
-pub(super) const GEORADIUS_RO: Demand =
-    Demand::Checked(|reader, args| read_cost(reader, args, GeoSyntax::Radius { may_store: false }));
-pub(super) const GEORADIUSBYMEMBER_RO: Demand = Demand::Checked(|reader, args| {
-    read_cost(reader, args, GeoSyntax::ByMember { may_store: false })
-});
-
-fn read_cost(reader: &Reader<'_>, args: &[&[u8]], form: GeoSyntax) -> Option<usize> {
+/// Estimates the working memory of a read.
+pub(super) fn read_cost(reader: &Reader<'_>, args: &[&[u8]], form: GeoSyntax) -> Option<usize> {
     let (request, _) = GeoQuery::parse(reader, args, form).ok()?;
     Some(request.read_cost(request.candidates()?))
-}
-
-pub(super) fn radius_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    cost(reader, args, GeoSyntax::Radius { may_store: true })
-}
-
-pub(super) fn by_member_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    cost(reader, args, GeoSyntax::ByMember { may_store: true })
-}
-
-pub(super) fn store_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
-    cost(reader, args, GeoSyntax::SearchStore)
 }

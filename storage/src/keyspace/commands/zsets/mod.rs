@@ -32,8 +32,8 @@ use combine::{
 };
 use pop::{Many, bzmpop, bzpopmax, bzpopmin, check_bzpop, zmpop, zpopmax, zpopmin};
 use query::{
-    check_zrangestore, zrange, zrangebylex, zrangebyscore, zrangestore, zrevrange, zrevrangebylex,
-    zrevrangebyscore,
+    BY_LEX, BY_SCORE, REV_BY_LEX, REV_BY_RANK, REV_BY_SCORE, ZRANGE, check_zrangestore, show,
+    zrangestore,
 };
 use range::{By, Range};
 
@@ -120,17 +120,17 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .since("5.0.0")
         .validated_by(|args| pop_count(args).map(drop)),
     Spec::read_key(273, "zrandmember", -2, zrandmember).draws().since("6.2.0"),
-    Spec::read_key(274, "zrange", -4, zrange)
-        .demand(query::ZRANGE)
-        .walks(query::ZRANGE_WORK)
+    Spec::read_key(274, "zrange", -4, |reader, args| show(reader, args, ZRANGE))
+        .demand(Demand::Checked(|reader, args| query::cost(reader, args, ZRANGE)))
+        .walks(|reader, args| query::work(reader, args, ZRANGE))
         .since("1.2.0"),
-    Spec::read_key(275, "zrangebylex", -4, zrangebylex)
-        .demand(query::ZRANGEBYLEX)
-        .walks(query::ZRANGEBYLEX_WORK)
+    Spec::read_key(275, "zrangebylex", -4, |reader, args| show(reader, args, BY_LEX))
+        .demand(Demand::Checked(|reader, args| query::cost(reader, args, BY_LEX)))
+        .walks(|reader, args| query::work(reader, args, BY_LEX))
         .since("2.8.9"),
-    Spec::read_key(276, "zrangebyscore", -4, zrangebyscore)
-        .demand(query::ZRANGEBYSCORE)
-        .walks(query::ZRANGEBYSCORE_WORK)
+    Spec::read_key(276, "zrangebyscore", -4, |reader, args| show(reader, args, BY_SCORE))
+        .demand(Demand::Checked(|reader, args| query::cost(reader, args, BY_SCORE)))
+        .walks(|reader, args| query::work(reader, args, BY_SCORE))
         .since("1.0.5"),
     Spec::write(277, "zrangestore", -5, zrangestore)
         .stores_result()
@@ -143,7 +143,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
     Spec::write_key(279, "zrem", -3, zrem).removes().with(&[F::FAST]).since("1.2.0"),
     Spec::write_key(280, "zremrangebylex", 4, zremrangebylex)
         .removes()
-        .walks(query::ZRANGEBYLEX_WORK)
+        .walks(|reader, args| query::work(reader, args, BY_LEX))
         .since("2.8.9")
         .validated_by(|args| Range::parse(By::Name, at(args, 1), at(args, 2)).map(drop)),
     Spec::write_key(281, "zremrangebyrank", 4, zremrangebyrank)
@@ -153,20 +153,20 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .validated_by(|args| Range::parse(By::Rank, at(args, 1), at(args, 2)).map(drop)),
     Spec::write_key(282, "zremrangebyscore", 4, zremrangebyscore)
         .removes()
-        .walks(query::ZRANGEBYSCORE_WORK)
+        .walks(|reader, args| query::work(reader, args, BY_SCORE))
         .since("1.2.0")
         .validated_by(|args| Range::parse(By::Score, at(args, 1), at(args, 2)).map(drop)),
-    Spec::read_key(283, "zrevrange", -4, zrevrange)
-        .demand(query::ZREVRANGE)
+    Spec::read_key(283, "zrevrange", -4, |reader, args| show(reader, args, REV_BY_RANK))
+        .demand(Demand::Checked(|reader, args| query::cost(reader, args, REV_BY_RANK)))
         .work(number::between)
         .since("1.2.0"),
-    Spec::read_key(284, "zrevrangebylex", -4, zrevrangebylex)
-        .demand(query::ZREVRANGEBYLEX)
-        .walks(query::ZREVRANGEBYLEX_WORK)
+    Spec::read_key(284, "zrevrangebylex", -4, |reader, args| show(reader, args, REV_BY_LEX))
+        .demand(Demand::Checked(|reader, args| query::cost(reader, args, REV_BY_LEX)))
+        .walks(|reader, args| query::work(reader, args, REV_BY_LEX))
         .since("2.8.9"),
-    Spec::read_key(285, "zrevrangebyscore", -4, zrevrangebyscore)
-        .demand(query::ZREVRANGEBYSCORE)
-        .walks(query::ZREVRANGEBYSCORE_WORK)
+    Spec::read_key(285, "zrevrangebyscore", -4, |reader, args| show(reader, args, REV_BY_SCORE))
+        .demand(Demand::Checked(|reader, args| query::cost(reader, args, REV_BY_SCORE)))
+        .walks(|reader, args| query::work(reader, args, REV_BY_SCORE))
         .since("2.2.0"),
     Spec::read_key(286, "zrevrank", -3, zrevrank).with(&[F::FAST]).since("2.0.0").gated(rank_level),
     Spec::read_key(287, "zscan", -3, zscan)

@@ -11,20 +11,26 @@ use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};
-use crate::keyspace::spec::demand::Demand;
-use crate::keyspace::spec::work::{BYTES_PER_ELEMENT, ElementCount};
+use crate::keyspace::spec::work::BYTES_PER_ELEMENT;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::zset::{Member, Zset};
 
 /// The options that a command's name implies. The arguments may set the others.
-#[derive(Clone, Copy, Default)]
-struct RangeForm {
+#[derive(Clone, Copy)]
+pub(super) struct RangeForm {
     by: Option<By>,
     is_back: Option<bool>,
     /// Whether the result is stored, and so always has scores.
     is_store: bool,
 }
+
+pub(super) const ZRANGE: RangeForm = RangeForm { by: None, is_back: None, is_store: false };
+pub(super) const REV_BY_RANK: RangeForm = RangeForm::settled(By::Rank, true);
+pub(super) const BY_SCORE: RangeForm = RangeForm::settled(By::Score, false);
+pub(super) const REV_BY_SCORE: RangeForm = RangeForm::settled(By::Score, true);
+pub(super) const BY_LEX: RangeForm = RangeForm::settled(By::Name, false);
+pub(super) const REV_BY_LEX: RangeForm = RangeForm::settled(By::Name, true);
 
 impl RangeForm {
     const fn settled(by: By, is_back: bool) -> Self {
@@ -104,45 +110,8 @@ impl<'a> RangeQuery<'a> {
     }
 }
 
-pub(super) fn zrange(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, RangeForm::default())
-}
-
-pub(super) fn zrevrange(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, RangeForm::settled(By::Rank, true))
-}
-
-pub(super) fn zrangebyscore(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, RangeForm::settled(By::Score, false))
-}
-
-pub(super) fn zrevrangebyscore(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, RangeForm::settled(By::Score, true))
-}
-
-pub(super) fn zrangebylex(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, RangeForm::settled(By::Name, false))
-}
-
-pub(super) fn zrevrangebylex(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    show(reader, args, RangeForm::settled(By::Name, true))
-}
-
-// The working memory of each range command.
-pub(super) const ZRANGE: Demand =
-    Demand::Checked(|reader, args| cost(reader, args, RangeForm::default()));
-pub(super) const ZREVRANGE: Demand =
-    Demand::Checked(|reader, args| cost(reader, args, RangeForm::settled(By::Rank, true)));
-pub(super) const ZRANGEBYSCORE: Demand =
-    Demand::Checked(|reader, args| cost(reader, args, RangeForm::settled(By::Score, false)));
-pub(super) const ZREVRANGEBYSCORE: Demand =
-    Demand::Checked(|reader, args| cost(reader, args, RangeForm::settled(By::Score, true)));
-pub(super) const ZRANGEBYLEX: Demand =
-    Demand::Checked(|reader, args| cost(reader, args, RangeForm::settled(By::Name, false)));
-pub(super) const ZREVRANGEBYLEX: Demand =
-    Demand::Checked(|reader, args| cost(reader, args, RangeForm::settled(By::Name, true)));
-
-fn cost(reader: &Reader<'_>, args: &[&[u8]], form: RangeForm) -> Option<usize> {
+/// Estimates the working memory of a range command.
+pub(super) fn cost(reader: &Reader<'_>, args: &[&[u8]], form: RangeForm) -> Option<usize> {
     // For a small set, a bound is good enough and saves the search.
     const FEW: usize = 128;
     let zset = reader.kind::<Zset>(at(args, 0)).ok()??;
@@ -153,26 +122,14 @@ fn cost(reader: &Reader<'_>, args: &[&[u8]], form: RangeForm) -> Option<usize> {
     Some(request.cost(request.places(zset).len()))
 }
 
-// The work of each range command.
-pub(super) const ZRANGE_WORK: ElementCount =
-    |reader, args| work(reader, args, RangeForm::default());
-pub(super) const ZRANGEBYSCORE_WORK: ElementCount =
-    |reader, args| work(reader, args, RangeForm::settled(By::Score, false));
-pub(super) const ZREVRANGEBYSCORE_WORK: ElementCount =
-    |reader, args| work(reader, args, RangeForm::settled(By::Score, true));
-pub(super) const ZRANGEBYLEX_WORK: ElementCount =
-    |reader, args| work(reader, args, RangeForm::settled(By::Name, false));
-pub(super) const ZREVRANGEBYLEX_WORK: ElementCount =
-    |reader, args| work(reader, args, RangeForm::settled(By::Name, true));
-
 /// Counts the members in range. In a set of long members, each counts several times.
-fn work(reader: &Reader<'_>, args: &[&[u8]], form: RangeForm) -> Option<usize> {
+pub(super) fn work(reader: &Reader<'_>, args: &[&[u8]], form: RangeForm) -> Option<usize> {
     let zset = reader.kind::<Zset>(at(args, 0)).ok()??;
     let weight = zset.footprint().checked_div(zset.len())? / BYTES_PER_ELEMENT;
     Some(RangeQuery::parse(args, form).ok()?.places(zset).len() * weight.max(1))
 }
 
-fn show(reader: &Reader<'_>, args: &Args<'_>, form: RangeForm) -> Result<Reply, Reply> {
+pub(super) fn show(reader: &Reader<'_>, args: &Args<'_>, form: RangeForm) -> Result<Reply, Reply> {
     let request = RangeQuery::parse(args.from(0), form)?;
     let Some(zset) = reader.kind::<Zset>(args.at(0))? else { return Ok(Reply::Array(Vec::new())) };
     let places = request.places(zset);
@@ -201,7 +158,7 @@ pub(super) fn pair(member: &Member<'_>, sharer: &mut Sharer) -> (Reply, Reply) {
 
 /// Reads the arguments of ZRANGESTORE.
 fn to_be_stored<'a>(args: &[&'a [u8]]) -> Result<RangeQuery<'a>, Reply> {
-    RangeQuery::parse(from(args, 1), RangeForm { is_store: true, ..RangeForm::default() })
+    RangeQuery::parse(from(args, 1), RangeForm { is_store: true, ..ZRANGE })
 }
 
 /// Validates the arguments of ZRANGESTORE.
