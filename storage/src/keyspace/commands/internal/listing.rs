@@ -3,8 +3,7 @@
 //! With the [ordered index](crate::keyspace::db::ordered), a page costs O(log n + page). Without
 //! it, the command scans all keys and gives the same reply.
 
-use std::cmp::Ordering;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 
 use super::http::{map, shown};
 use super::tree::{self, TreeOptions};
@@ -95,34 +94,14 @@ fn ranges<'a>(prefix: &'a [u8], patterns: &[&'a [u8]]) -> Vec<&'a [u8]> {
 
 /// Returns the `count` items with the smallest keys, in order.
 fn smallest<'a>(items: impl Iterator<Item = &'a Item>, count: usize) -> Vec<&'a Item> {
-    let mut heap = BinaryHeap::with_capacity(count + 1);
+    let mut kept = BTreeMap::new();
     for item in items {
-        heap.push(ByKey(item));
-        if heap.len() > count {
-            heap.pop();
+        if kept.len() < count || kept.last_key_value().is_some_and(|(last, _)| item.key() < *last) {
+            kept.insert(item.key(), item);
+        }
+        if kept.len() > count {
+            kept.pop_last();
         }
     }
-    heap.into_sorted_vec().into_iter().map(|ByKey(item)| item).collect()
-}
-
-struct ByKey<'a>(&'a Item);
-
-impl PartialEq for ByKey<'_> {
-    fn eq(&self, other: &Self) -> bool {
-        self.0.key() == other.0.key()
-    }
-}
-
-impl Eq for ByKey<'_> {}
-
-impl PartialOrd for ByKey<'_> {
-    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for ByKey<'_> {
-    fn cmp(&self, other: &Self) -> Ordering {
-        self.0.key().cmp(other.0.key())
-    }
+    kept.into_values().collect()
 }
