@@ -1,5 +1,7 @@
 //! Integer argument parsing that accepts exactly the same texts as Redis.
 
+use std::ops::Range;
+
 use super::reply::{NOT_AN_INTEGER, Reply, SYNTAX, until_nul};
 
 /// Parses a canonical signed integer: no plus sign, leading zeros, spaces or minus zero.
@@ -73,13 +75,23 @@ pub(crate) fn reply(number: impl TryInto<i64>) -> Reply {
 /// Returns the size of the index range in the second and third arguments, for a value of `len`
 /// elements. Returns `len` if they are not integers.
 pub(crate) fn between(args: &[&[u8]], len: usize) -> usize {
-    let all = i64::try_from(len).unwrap_or(i64::MAX);
-    let index = |place: usize| {
-        let index = args.get(place).and_then(|text| parse_i64(text))?;
-        Some(if index < 0 { index.saturating_add(all) } else { index })
-    };
-    let (Some(start), Some(end)) = (index(1), index(2)) else { return len };
-    usize::try_from(end.min(all - 1).saturating_sub(start.max(0)).saturating_add(1)).unwrap_or(0)
+    let index = |place: usize| parse_i64(args.get(place)?);
+    index(1).zip(index(2)).map_or(len, |ends| places(ends, len).len())
+}
+
+/// Converts an inclusive start and stop to a range. Negative indexes count from the end.
+pub(crate) fn places((first, last): (i64, i64), length: usize) -> Range<usize> {
+    let start = from_start(first, length).max(0);
+    let end = from_start(last, length).saturating_add(1);
+    let start = usize::try_from(start).unwrap_or(usize::MAX);
+    let end = usize::try_from(end).unwrap_or(0).min(length);
+    if start < end { start..end } else { 0..0 }
+}
+
+/// Converts an index to an offset from the start, which is negative if it is out of range.
+pub(crate) fn from_start(index: i64, length: usize) -> i64 {
+    let length = i64::try_from(length).unwrap_or(i64::MAX);
+    if index < 0 { index + length } else { index }
 }
 
 /// Parses `key [count]`, as for SPOP and ZPOPMIN. Without a count, they pop a single member.

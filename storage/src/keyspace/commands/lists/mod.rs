@@ -4,15 +4,13 @@ mod moves;
 mod pops;
 mod search;
 
-use std::ops::Range;
-
 use super::events;
 use crate::keyspace::commands::timeout::check_timeout;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
-use crate::keyspace::primitives::number::{self, integer};
+use crate::keyspace::primitives::number::{self, from_start, integer, places};
 use crate::keyspace::primitives::reply::{NO_SUCH_KEY, Reply};
 use crate::keyspace::spec::args::{Args, at};
 use crate::keyspace::spec::command::{ANY, BlocksOn, Spec};
@@ -204,22 +202,7 @@ fn range(args: &[&[u8]]) -> Result<(i64, i64), Reply> {
     Ok((integer(at(args, 1))?, integer(at(args, 2))?))
 }
 
-/// Converts an inclusive start and stop to a range. Negative indexes count from the end.
-fn places((first, last): (i64, i64), length: usize) -> Range<usize> {
-    let start = from_start(first, length).max(0);
-    let end = from_start(last, length).saturating_add(1);
-    let start = usize::try_from(start).unwrap_or(usize::MAX);
-    let end = usize::try_from(end).unwrap_or(0).min(length);
-    if start < end { start..end } else { 0..0 }
-}
-
 /// Converts an index to a position, if it is in range.
 fn place(index: i64, length: usize) -> Option<usize> {
     usize::try_from(from_start(index, length)).ok().filter(|place| *place < length)
-}
-
-/// Converts an index to an offset from the start, which is negative if it is out of range.
-fn from_start(index: i64, length: usize) -> i64 {
-    let length = i64::try_from(length).unwrap_or(i64::MAX);
-    if index < 0 { index + length } else { index }
 }

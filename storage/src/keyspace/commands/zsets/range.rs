@@ -5,7 +5,7 @@
 use std::ops::Range as Places;
 
 use crate::keyspace::primitives::float::double;
-use crate::keyspace::primitives::number::integer;
+use crate::keyspace::primitives::number::{self, integer};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::zset::Zset;
@@ -69,7 +69,7 @@ impl<'a> Range<'a> {
         match self {
             &Self::Rank(start, stop) => {
                 let len = zset.len();
-                let ranks = ranks(start, stop, len);
+                let ranks = number::places((start, stop), len);
                 if is_back { len - ranks.end..len - ranks.start } else { ranks }
             }
             Self::Score(min, max) => {
@@ -80,17 +80,6 @@ impl<'a> Range<'a> {
             Self::Name(min, max) => names(zset, *min, *max, is_back),
         }
     }
-}
-
-/// Returns the ranks of a range whose ends may count from the end.
-fn ranks(start: i64, stop: i64, len: usize) -> Places<usize> {
-    let from_start = |rank: i64| {
-        let rank = if rank < 0 { rank.saturating_add_unsigned(len as u64) } else { rank };
-        usize::try_from(rank).ok()
-    };
-    let start = from_start(start).unwrap_or(0);
-    let end = from_start(stop).map_or(0, |stop| stop.saturating_add(1).min(len));
-    if start < end { start..end } else { 0..0 }
 }
 
 /// A lexicographic range is undefined if the scores differ, but Redis still gives a repeatable
