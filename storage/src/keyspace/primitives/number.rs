@@ -94,6 +94,17 @@ pub(crate) fn from_start(index: i64, length: usize) -> i64 {
     if index < 0 { index + length } else { index }
 }
 
+/// Parses `[COUNT count]`, the last arguments of LMPOP and ZMPOP.
+pub(crate) fn count_option(options: &[&[u8]]) -> Result<usize, Reply> {
+    let (count, rest) = match options {
+        [word, count, rest @ ..] if word.eq_ignore_ascii_case(b"count") => {
+            (natural(count, 1, "ERR count should be greater than 0")?, rest)
+        }
+        rest => (1, rest),
+    };
+    if rest.is_empty() { Ok(count) } else { Err(SYNTAX) }
+}
+
 /// Parses `key [count]`, as for SPOP and ZPOPMIN. Without a count, they pop a single member.
 pub(crate) fn pop_count(args: &[&[u8]]) -> Result<Option<usize>, Reply> {
     match args {

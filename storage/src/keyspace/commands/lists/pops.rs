@@ -8,7 +8,7 @@ use crate::keyspace::commands::timeout::check_timeout;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
-use crate::keyspace::primitives::number::{NOT_A_COUNT, natural};
+use crate::keyspace::primitives::number::{NOT_A_COUNT, count_option, natural};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX, wrong_arity};
 use crate::keyspace::spec::args::{Args, at, from};
 use crate::keyspace::spec::keys::counted;
@@ -67,14 +67,7 @@ impl<'s, 'a> FirstOf<'s, 'a> {
     pub(super) fn parse(args: &'s [&'a [u8]]) -> Result<Self, Reply> {
         let (keys, rest) = counted(args)?;
         let [end, options @ ..] = rest else { return Err(SYNTAX) };
-        let end = End::parse(end)?;
-        let (count, rest) = match options {
-            [word, count, rest @ ..] if word.eq_ignore_ascii_case(b"count") => {
-                (natural(count, 1, "ERR count should be greater than 0")?, rest)
-            }
-            rest => (1, rest),
-        };
-        if rest.is_empty() { Ok(Self { keys, end, count }) } else { Err(SYNTAX) }
+        Ok(Self { keys, end: End::parse(end)?, count: count_option(options)? })
     }
 
     /// Pops from the first existing list, and returns its key and the elements.

@@ -6,7 +6,7 @@ use crate::keyspace::commands::timeout::check_timeout;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::event_classes::EventClasses;
-use crate::keyspace::primitives::number::{natural, pop_count};
+use crate::keyspace::primitives::number::{count_option, pop_count};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};
 use crate::keyspace::spec::keys::counted;
@@ -132,18 +132,7 @@ impl<'s, 'a> Many<'s, 'a> {
             b"MAX" => PopEnd::Max,
             _ => return Err(SYNTAX),
         };
-        let count = match from(rest, 1) {
-            [] => 1,
-            [option, count, more @ ..] if option.eq_ignore_ascii_case(b"count") => {
-                let count = natural(count, 1, "ERR count should be greater than 0")?;
-                if !more.is_empty() {
-                    return Err(SYNTAX);
-                }
-                count
-            }
-            _ => return Err(SYNTAX),
-        };
-        Ok(Self { keys, end, count })
+        Ok(Self { keys, end, count: count_option(from(rest, 1))? })
     }
 
     /// Parses BZMPOP: a timeout, which is validated last, and then the arguments of ZMPOP.
