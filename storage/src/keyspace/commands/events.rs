@@ -19,7 +19,7 @@ pub(super) fn delete(writer: &mut Writer<'_>, key: &[u8]) -> Option<Item> {
     Some(item)
 }
 
-/// The deadline of a string that is being written.
+/// The deadline of a string or hash field that is being written.
 #[derive(Clone, Copy)]
 pub(super) enum Expiry {
     Keep,

@@ -3,8 +3,9 @@
 //! A relative TTL counts from log time. A deadline that has already passed deletes the field at
 //! once. As in Redis, all commands but HSETEX check the key's type before their arguments.
 
-use super::options::{self, Expiry, FieldCommand, FieldOptions};
+use super::options::{self, FieldCommand, FieldOptions};
 use super::{FieldPart, notify_deleted, published_deletions};
+use crate::keyspace::commands::events::Expiry;
 use crate::keyspace::commands::expire::{Ttl, Unit};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
@@ -206,11 +207,7 @@ fn hgetex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let FieldOptions { fields: names, expiry, .. } =
         FieldOptions::parse(FieldCommand::Hgetex, args.from(1), writer)?;
     let mut values: Vec<Reply> = names.iter().map(|it| super::value_or_null(hash, it)).collect();
-    let new = match expiry.unwrap_or(Expiry::Keep) {
-        Expiry::Keep => return Ok(Reply::Array(values)),
-        Expiry::Clear => None,
-        Expiry::At(deadline) => Some(deadline),
-    };
+    let Some(Expiry::Replace(new)) = expiry else { return Ok(Reply::Array(values)) };
     let outcomes = change_deadlines(writer, key, names, new, |_| true)?;
     for (value, outcome) in values.iter_mut().zip(outcomes) {
         // A repeated name finds no field if its first occurrence has deleted it.
@@ -256,14 +253,14 @@ fn hsetex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     {
         return Ok(Reply::Integer(0));
     }
-    let expiry = options.expiry.unwrap_or(Expiry::Clear);
-    let has_passed = matches!(expiry, Expiry::At(deadline) if deadline.ms() <= writer.expiry_time);
+    let expiry = options.expiry.unwrap_or(Expiry::Replace(None));
+    let has_passed =
+        matches!(expiry, Expiry::Replace(Some(deadline)) if deadline.ms() <= writer.expiry_time);
     writer.edit(key, |hash: &mut Hash| {
         for [name, value] in pairs {
             match expiry {
                 Expiry::Keep => hash.set_keeping_deadline(name, value),
-                Expiry::Clear => hash.set(name, value),
-                Expiry::At(deadline) => hash.set_with_deadline(name, value, Some(deadline)),
+                Expiry::Replace(deadline) => hash.set_with_deadline(name, value, deadline),
             };
             if has_passed {
                 hash.remove(name);
@@ -279,7 +276,7 @@ fn hsetex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     writer.notify_hash("hset", key, names.clone());
     if has_passed {
         notify_deleted_by_deadline(writer, key, names);
-    } else if let Expiry::At(_) = expiry {
+    } else if let Expiry::Replace(Some(_)) = expiry {
         writer.notify_hash("hexpire", key, names);
     }
     Ok(Reply::Integer(1))

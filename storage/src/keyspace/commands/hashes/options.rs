@@ -3,6 +3,7 @@
 //! Redis has three parsers for them, with different errors. Two allow options on either side of
 //! the fields. Valkey's additional options are accepted too.
 
+use crate::keyspace::commands::events::Expiry;
 use crate::keyspace::commands::expire::{Condition, Ttl, Unit, instant, invalid_expire};
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::deadline::Deadline;
@@ -93,14 +94,6 @@ pub(super) enum FieldCommand {
     Hsetex,
 }
 
-/// What a command does to the deadline of a field.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Expiry {
-    Keep,
-    Clear,
-    At(Deadline),
-}
-
 /// The arguments of HGETEX and HSETEX after the key.
 #[derive(Default)]
 pub(super) struct FieldOptions<'s, 'a> {
@@ -147,9 +140,9 @@ impl<'s, 'a> FieldOptions<'s, 'a> {
                     let amount = amount.ok_or(Reply::error("ERR missing expire time"))?;
                     let unit = if option[0] == b'E' { Unit::Seconds } else { Unit::Milliseconds };
                     let ttl = Ttl { unit, is_absolute: option.ends_with(b"AT"), amount };
-                    options.expiry = Some(Expiry::At(deadline(ttl, writer, name)?));
+                    options.expiry = Some(Expiry::Replace(Some(deadline(ttl, writer, name)?)));
                 }
-                b"PERSIST" if !is_set => options.expiry = Some(Expiry::Clear),
+                b"PERSIST" if !is_set => options.expiry = Some(Expiry::Replace(None)),
                 b"KEEPTTL" if is_set => options.expiry = Some(Expiry::Keep),
                 b"FNX" | b"FXX" if is_set => {
                     if options.if_fields_exist.replace(option == b"FXX").is_some() {
