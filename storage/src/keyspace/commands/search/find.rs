@@ -155,7 +155,7 @@ impl<'a> Search<'_, 'a> {
         None
     }
 
-    fn rank(&self, query: &Query, order: Order, key: &[u8]) -> Rank<'a> {
+    fn rank(&self, query: &Query, order: Order, key: &[u8]) -> Rank<SortValue<'a>> {
         let value = self.finder.load(key).and_then(|source| match order.by {
             Property::Distance(at) => {
                 let distance = self.finder.distance(source, &query.distances[at].1)?;

@@ -8,14 +8,14 @@ use crate::keyspace::search::terms;
 
 /// The place of a result in the requested order. A result without a value comes last.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Rank<'a> {
-    Ascending(SortValue<'a>),
-    Descending(Reverse<SortValue<'a>>),
+pub(super) enum Rank<T> {
+    Ascending(T),
+    Descending(Reverse<T>),
     Missing,
 }
 
-impl<'a> Rank<'a> {
-    pub(super) fn of(value: SortValue<'a>, is_descending: bool) -> Self {
+impl<T> Rank<T> {
+    pub(super) fn of(value: T, is_descending: bool) -> Self {
         if is_descending { Self::Descending(Reverse(value)) } else { Self::Ascending(value) }
     }
 }

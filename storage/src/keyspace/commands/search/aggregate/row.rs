@@ -3,11 +3,11 @@
 //! A row holds only computed values. It reads the others from its document when they are needed.
 
 use std::cell::{Cell, OnceCell};
-use std::cmp::Reverse;
 use std::rc::Rc;
 
 use crate::keyspace::commands::search::documents::Finder;
 use crate::keyspace::commands::search::estimate::HIT_BYTES;
+use crate::keyspace::commands::search::rank::Rank;
 use crate::keyspace::commands::search::reply::key_value;
 use crate::keyspace::commands::search::request::Returned;
 use crate::keyspace::primitives::float::double;
@@ -63,12 +63,7 @@ pub(super) struct SortKey {
 }
 
 /// A row's value for one [`SortKey`], wrapped so that it compares in the requested order.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum RowRank<'a> {
-    Ascending(Value<'a>),
-    Descending(Reverse<Value<'a>>),
-    Last,
-}
+pub(super) type RowRank<'a> = Rank<Value<'a>>;
 
 pub(super) struct Row<'a> {
     /// Empty after GROUPBY.
@@ -188,9 +183,8 @@ impl<'a> Aggregation<'a> {
             bytes += value.bytes();
             self.charge(0, bytes)?;
             places.push(match value {
-                Value::Null => RowRank::Last,
-                _ if *is_descending => RowRank::Descending(Reverse(value)),
-                _ => RowRank::Ascending(value),
+                Value::Null => Rank::Missing,
+                _ => Rank::of(value, *is_descending),
             });
         }
         Ok((places, bytes))
