@@ -8,8 +8,12 @@ use std::io;
 
 use super::crc64::{self, Digest};
 use super::encoding::{put_length, put_string};
+use super::functions::LIBRARY;
 use super::stream;
-use super::value::{DOCUMENT_MODULE_ID, MODULE, MODULE_END, MODULE_STRING};
+use super::value::{
+    DOCUMENT_MODULE_ID, FIELD_DEADLINE_MAX, HASH, HASH_WITH_DEADLINES, LIST, MODULE, MODULE_END,
+    MODULE_STRING, SET, STRING, ZSET,
+};
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::snapshot::{Preamble, Snapshot, read_keys};
 use crate::keyspace::primitives::db_index::DbIndex;
@@ -23,23 +27,13 @@ use crate::keyspace::values::value::Value;
 
 const CHUNK_BYTES: usize = 128 << 10;
 
-const STRING: u8 = 0;
-const LIST: u8 = 1;
-const SET: u8 = 2;
-const HASH: u8 = 4;
-const ZSET: u8 = 5;
 const VALKEY_HASH_WITH_DEADLINES: u8 = 22;
-const REDIS_HASH_WITH_DEADLINES: u8 = 24;
 
-const LIBRARY: u8 = 245;
-const AUX: u8 = 250;
-const TABLE_SIZES: u8 = 251;
-const DEADLINE_MS: u8 = 252;
-const SELECT: u8 = 254;
-const END: u8 = 255;
-
-/// Redis refuses a file with a later field deadline.
-const REDIS_FIELD_DEADLINE_MAX: u64 = (1 << 48) - 1;
+pub(super) const AUX: u8 = 250;
+pub(super) const TABLE_SIZES: u8 = 251;
+pub(super) const DEADLINE_MS: u8 = 252;
+pub(super) const SELECT: u8 = 254;
+pub(super) const END: u8 = 255;
 
 /// The server that is to load a file. Without field TTLs, both get the same file, of version 10.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -318,12 +312,12 @@ impl<'a> File<'a> {
     fn hash(&mut self, key: &[u8], hash: &Hash) -> io::Result<()> {
         let earliest = earliest_deadline(hash, self.now);
         let format = earliest.map(|_| self.options.format);
-        let earliest = earliest.unwrap_or(0).min(REDIS_FIELD_DEADLINE_MAX);
+        let earliest = earliest.unwrap_or(0).min(FIELD_DEADLINE_MAX);
         match format {
             None => self.key(HASH, key)?,
             Some(Format::Valkey) => self.key(VALKEY_HASH_WITH_DEADLINES, key)?,
             Some(Format::Redis) => {
-                self.key(REDIS_HASH_WITH_DEADLINES, key)?;
+                self.key(HASH_WITH_DEADLINES, key)?;
                 self.buffer.extend(earliest.to_le_bytes());
             }
         }
@@ -331,7 +325,7 @@ impl<'a> File<'a> {
         self.length(fields.len());
         for field in fields.iter() {
             if format == Some(Format::Redis) {
-                let relative = |deadline: u64| deadline.min(REDIS_FIELD_DEADLINE_MAX) - earliest;
+                let relative = |deadline: u64| deadline.min(FIELD_DEADLINE_MAX) - earliest;
                 put_length(&mut self.buffer, field.deadline().map_or(0, |it| relative(it) + 1));
             }
             self.string(field.name())?;

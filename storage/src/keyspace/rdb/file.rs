@@ -16,6 +16,7 @@ use super::decode::foreign::{self, KEY_METADATA};
 use super::decode::source::{Fault, Skipped, Source};
 use super::decode::types::{Dialect, Encoding, REDIS_VERSION_MAX, VALKEY_VERSION};
 use super::decode::{Bounds, Decoder, Refusal, Step};
+use super::export::{AUX, DEADLINE_MS, END, SELECT, TABLE_SIZES};
 use super::functions::LIBRARY;
 use super::part::{KEY_BYTES_MAX, Limits, OVERHEAD_BYTES, Part};
 use super::payload::PAYLOAD_BYTES_MAX;
@@ -30,12 +31,7 @@ const PREVIEW_LIBRARY: u8 = 246;
 const MODULE_AUX: u8 = 247;
 const IDLE_TIME: u8 = 248;
 const FREQUENCY: u8 = 249;
-pub(super) const AUX: u8 = 250;
-const TABLE_SIZES: u8 = 251;
-const DEADLINE_MS: u8 = 252;
 const DEADLINE_SECONDS: u8 = 253;
-const SELECT: u8 = 254;
-pub(super) const END: u8 = 255;
 
 /// The reader holds a listpack, intset, library or auxiliary field of up to this size.
 pub(super) const BLOCK_BYTES_MAX: usize = 64 << 20;

@@ -8,7 +8,8 @@ use std::{fmt, io};
 
 use super::crc64::{self, Digest};
 use super::decode::source::{Fault, Source};
-use super::file::{AUX, BLOCK_BYTES_MAX, END};
+use super::export::{AUX, END};
+use super::file::BLOCK_BYTES_MAX;
 use super::functions::LIBRARY;
 
 const HEADER_BYTES: usize = 9;

@@ -33,6 +33,7 @@ use crate::keyspace::values::set::{Member, Set};
 use crate::keyspace::values::value::Value;
 
 pub(super) const STRING: u8 = 0;
+pub(super) const LIST: u8 = 1;
 pub(super) const SET: u8 = 2;
 pub(super) const HASH: u8 = 4;
 pub(super) const ZSET: u8 = 5;

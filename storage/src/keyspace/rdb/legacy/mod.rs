@@ -9,7 +9,9 @@ use bytes::Bytes;
 use super::encoding::{Input, bad_data};
 use super::intset::Intset;
 use super::listpack::{Entry, Listpack, Packed};
-use super::value::{HASH, INTSET, LIST_OF_NODES, NODE_ELEMENT, NODE_LISTPACK, SET, STRING, ZSET};
+use super::value::{
+    HASH, INTSET, LIST, LIST_OF_NODES, NODE_ELEMENT, NODE_LISTPACK, SET, STRING, ZSET,
+};
 use super::ziplist::{Ziplist, Zipmap};
 use crate::keyspace::db::scratch::{self, SORTED};
 use crate::keyspace::primitives::float::double;
@@ -23,7 +25,6 @@ use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::value::Owned;
 use crate::keyspace::values::zset::{self, Zset};
 
-const LIST: u8 = 1;
 const ZSET_OF_TEXTS: u8 = 3;
 const HASH_ZIPMAP: u8 = 9;
 const LIST_ZIPLIST: u8 = 10;
