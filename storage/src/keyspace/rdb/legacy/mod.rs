@@ -6,6 +6,7 @@ mod stream;
 
 use bytes::Bytes;
 
+use super::decode::types::StreamForm;
 use super::encoding::{Input, bad_data};
 use super::intset::Intset;
 use super::listpack::{Entry, Listpack, Packed};
@@ -21,7 +22,6 @@ use crate::keyspace::values::content::Content;
 use crate::keyspace::values::hash::Hash;
 use crate::keyspace::values::list::List;
 use crate::keyspace::values::set::Set;
-use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::value::Owned;
 use crate::keyspace::values::zset::{self, Zset};
 
@@ -31,8 +31,10 @@ const LIST_ZIPLIST: u8 = 10;
 const ZSET_ZIPLIST: u8 = 12;
 const HASH_ZIPLIST: u8 = 13;
 const LIST_OF_ZIPLISTS: u8 = 14;
+const STREAM: u8 = 15;
 const HASH_LISTPACK: u8 = 16;
 const ZSET_LISTPACK: u8 = 17;
+const STREAM_WITH_COUNTERS: u8 = 19;
 
 /// Reads the type and the value.
 pub(crate) fn read(input: &mut Input<'_>) -> Result<Owned, Reply> {
@@ -66,10 +68,9 @@ pub(crate) fn read(input: &mut Input<'_>) -> Result<Owned, Reply> {
         ZSET_LISTPACK => {
             not_empty(zset_of_pairs(Listpack::unpadded(&input.string()?)?, input.budget)?)?
         }
-        number => match stream::Form::of(number) {
-            Some(form) => stream::read(input, form).map(Stream::into_collection)?,
-            None => return Err(bad_data()),
-        },
+        STREAM => stream::read(input, StreamForm::Original)?.into_collection(),
+        STREAM_WITH_COUNTERS => stream::read(input, StreamForm::Counters)?.into_collection(),
+        _ => return Err(bad_data()),
     };
     Ok(Owned::Collection(collection))
 }

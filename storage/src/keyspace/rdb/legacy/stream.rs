@@ -4,37 +4,16 @@ use std::collections::BTreeMap;
 
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::rdb::decode::node::{NodeDecoder, NodeEntry};
+use crate::keyspace::rdb::decode::types::StreamForm;
 use crate::keyspace::rdb::encoding::{Input, bad_data};
 use crate::keyspace::rdb::listpack::Listpack;
-use crate::keyspace::rdb::stream::{RDB_TYPE, UNKNOWN};
+use crate::keyspace::rdb::stream::UNKNOWN;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::group::{Delivery, Group};
 use crate::keyspace::values::stream::id::Id;
 
-const OLDER_RDB_TYPE: u8 = 15;
-
-/// A stream encoding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Form {
-    /// The encoding of Redis 7.0.
-    Whole,
-    /// The encoding of Redis 5.0, without the counters of removed entries.
-    Older,
-}
-
-impl Form {
-    /// Returns the form of a type, if it is a stream.
-    pub(super) fn of(rdb_type: u8) -> Option<Self> {
-        match rdb_type {
-            RDB_TYPE => Some(Self::Whole),
-            OLDER_RDB_TYPE => Some(Self::Older),
-            _ => None,
-        }
-    }
-}
-
-pub(super) fn read(input: &mut Input<'_>, form: Form) -> Result<Stream, Reply> {
+pub(super) fn read(input: &mut Input<'_>, form: StreamForm) -> Result<Stream, Reply> {
     let mut stream = Stream::default();
     for _ in 0..input.length()? {
         let id = input.string()?;
@@ -47,7 +26,7 @@ pub(super) fn read(input: &mut Input<'_>, form: Form) -> Result<Stream, Reply> {
     let is_whole = count == stream.len() as u64 && last_id >= stream.last_id;
     stream.last_id = last_id;
     stream.entries_added = count;
-    if form == Form::Whole {
+    if form >= StreamForm::Counters {
         // The first ID is that of the first entry.
         read_id(input)?;
         stream.max_deleted_id = read_id(input)?;
@@ -101,11 +80,11 @@ fn read_node(
     }
 }
 
-fn read_group(input: &mut Input<'_>, form: Form, stream: &Stream) -> Result<Group, Reply> {
+fn read_group(input: &mut Input<'_>, form: StreamForm, stream: &Stream) -> Result<Group, Reply> {
     let last_id = read_id(input)?;
     let entries_read = match form {
-        Form::Whole => Some(input.length()?.cast_signed()).filter(|read| *read != UNKNOWN),
-        Form::Older => stream.history().count_to(last_id),
+        StreamForm::Original => stream.history().count_to(last_id),
+        _ => Some(input.length()?.cast_signed()).filter(|read| *read != UNKNOWN),
     };
     if entries_read.is_some_and(i64::is_negative) {
         return Err(bad_data());
