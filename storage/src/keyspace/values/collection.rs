@@ -79,6 +79,18 @@ impl Collection {
         digester.finish()
     }
 
+    /// Returns the type tag in snapshots. Tag 0 ends the keys, and tag 1 is a string.
+    pub(crate) fn type_tag(&self) -> u8 {
+        match self {
+            Self::Hash(_) => Hash::TAG,
+            Self::List(_) => List::TAG,
+            Self::Set(_) => Set::TAG,
+            Self::Zset(_) => Zset::TAG,
+            Self::Stream(_) => Stream::TAG,
+            Self::Document(_) => Document::TAG,
+        }
+    }
+
     /// Reads a value of a type from a snapshot.
     pub(crate) fn read_from(tag: u8, input: &mut dyn Read) -> io::Result<Self> {
         match tag {

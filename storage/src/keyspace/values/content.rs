@@ -8,9 +8,6 @@ pub(crate) trait Content: fmt::Debug {
     /// Returns the type name, as TYPE reports it.
     fn type_name(&self) -> &'static str;
 
-    /// Returns the type tag in snapshots. Tag 0 ends the keys, and tag 1 is a string.
-    fn type_tag(&self) -> u8;
-
     /// Returns the encoding, as OBJECT ENCODING reports it.
     fn encoding(&self) -> &'static str;
 

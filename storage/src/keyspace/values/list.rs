@@ -195,10 +195,6 @@ impl Content for List {
         "list"
     }
 
-    fn type_tag(&self) -> u8 {
-        Self::TAG
-    }
-
     fn encoding(&self) -> &'static str {
         "quicklist"
     }

@@ -268,10 +268,6 @@ impl Content for Set {
         "set"
     }
 
-    fn type_tag(&self) -> u8 {
-        Self::TAG
-    }
-
     fn encoding(&self) -> &'static str {
         match self.encoding {
             SetEncoding::Intset => "intset",

@@ -162,7 +162,7 @@ impl Value<'_> {
     pub(crate) fn type_tag(self) -> u8 {
         match self {
             Self::Str(_) => TAG_STRING,
-            Self::Collection(collection) => collection.content().type_tag(),
+            Self::Collection(collection) => collection.type_tag(),
         }
     }
 

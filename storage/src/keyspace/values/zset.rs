@@ -333,10 +333,6 @@ impl Content for Zset {
         "zset"
     }
 
-    fn type_tag(&self) -> u8 {
-        Self::TAG
-    }
-
     fn encoding(&self) -> &'static str {
         if self.by_member.is_some() { "skiplist" } else { "listpack" }
     }

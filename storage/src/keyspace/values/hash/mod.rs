@@ -241,10 +241,6 @@ impl Content for Hash {
         "hash"
     }
 
-    fn type_tag(&self) -> u8 {
-        Self::TAG
-    }
-
     fn encoding(&self) -> &'static str {
         match self.encoding {
             HashEncoding::Listed => "listpack",

@@ -75,10 +75,6 @@ impl Content for Document {
         Self::TYPE_NAME
     }
 
-    fn type_tag(&self) -> u8 {
-        Self::TAG
-    }
-
     fn encoding(&self) -> &'static str {
         "raw"
     }

@@ -320,10 +320,6 @@ impl Content for Stream {
         "stream"
     }
 
-    fn type_tag(&self) -> u8 {
-        Self::TAG
-    }
-
     fn encoding(&self) -> &'static str {
         "stream"
     }
