@@ -120,24 +120,14 @@ impl Json {
         [old.split_off(start), new.split_off(start)]
     }
 
-    /// Changes the child at a position, which must exist.
-    pub(crate) fn edit_child<R>(
-        &mut self,
-        position: usize,
-        change: impl FnOnce(&mut Self) -> R,
-    ) -> R {
-        match self {
-            Self::Array(array) => array.edit(position, change),
-            Self::Object(object) => object.edit(position, change),
-            _ => unreachable!("a scalar has no children"),
-        }
-    }
-
     /// Changes the descendant at a location that a path has selected.
     pub(crate) fn edit_at(&mut self, location: &[u32], change: &mut dyn FnMut(&mut Self)) {
-        match location {
-            [] => change(self),
-            [first, rest @ ..] => self.edit_child(*first as usize, |it| it.edit_at(rest, change)),
+        let [first, rest @ ..] = location else { return change(self) };
+        let descend = |child: &mut Self| child.edit_at(rest, change);
+        match self {
+            Self::Array(array) => array.edit(*first as usize, descend),
+            Self::Object(object) => object.edit(*first as usize, descend),
+            _ => unreachable!("a scalar has no children"),
         }
     }
 
