@@ -1,6 +1,6 @@
 //! `f64` parsing with the syntax of C's `strtod`, for scores, weights and coordinates.
 
-use super::{digits, half_even};
+use super::{digits, half_even, split_sign};
 use crate::keyspace::primitives::reply::until_nul;
 
 /// The bits of a significand.
@@ -44,11 +44,7 @@ fn read_string(text: &[u8]) -> Option<(f64, bool)> {
 
 /// Parses a whole text. Also returns whether the number is within the range of `f64`.
 fn read(text: &[u8]) -> Option<(f64, bool)> {
-    let (is_negative, unsigned) = match text {
-        [b'-', unsigned @ ..] => (true, unsigned),
-        [b'+', unsigned @ ..] => (false, unsigned),
-        unsigned => (false, unsigned),
-    };
+    let (is_negative, unsigned) = split_sign(text);
     let (number, is_in_range) = match unsigned {
         _ if unsigned.eq_ignore_ascii_case(b"inf") => (f64::INFINITY, true),
         _ if unsigned.eq_ignore_ascii_case(b"infinity") => (f64::INFINITY, true),

@@ -61,11 +61,7 @@ impl Extended {
         if text.len() > TEXT_BYTES_MAX {
             return None;
         }
-        let (is_negative, digits) = match text {
-            [b'-', digits @ ..] => (true, digits),
-            [b'+', digits @ ..] => (false, digits),
-            digits => (false, digits),
-        };
+        let (is_negative, digits) = split_sign(text);
         if digits.eq_ignore_ascii_case(b"inf") || digits.eq_ignore_ascii_case(b"infinity") {
             return Some(Self::Infinite);
         }
@@ -202,13 +198,18 @@ fn digits(text: &[u8], base: u32, marker: u8) -> Option<Digits> {
     (count > 0).then_some(found)
 }
 
+/// Returns whether a number has a minus sign, and its text without the sign.
+fn split_sign(text: &[u8]) -> (bool, &[u8]) {
+    match text {
+        [b'-', unsigned @ ..] => (true, unsigned),
+        [b'+', unsigned @ ..] | unsigned => (false, unsigned),
+    }
+}
+
 /// Parses an exponent, saturating on overflow.
 fn exponent(text: &[u8]) -> Option<i64> {
-    let (sign, digits) = match text {
-        [b'-', digits @ ..] => (-1, digits),
-        [b'+', digits @ ..] => (1, digits),
-        digits => (1, digits),
-    };
+    let (is_negative, digits) = split_sign(text);
+    let sign = if is_negative { -1 } else { 1 };
     if digits.is_empty() || !digits.iter().all(u8::is_ascii_digit) {
         return None;
     }
@@ -280,10 +281,7 @@ impl std::fmt::Display for Extended {
         if let shift @ ..128 = exponent.unsigned_abs() {
             whole = u128::from(significand) >> shift;
             let rest = u128::from(significand) - (whole << shift);
-            let scaled = rest * FRACTION_ONE;
-            fraction = scaled >> shift;
-            let (lost, half) = (scaled - (fraction << shift), 1u128 << (shift - 1));
-            fraction += u128::from(lost > half || (lost == half && fraction & 1 == 1));
+            fraction = half_even(rest * FRACTION_ONE, shift.cast_signed());
             whole += fraction / FRACTION_ONE;
             fraction %= FRACTION_ONE;
         }
