@@ -113,7 +113,8 @@ impl Phases {
         ActiveRequest(self.clone())
     }
 
-    fn count(&self) -> usize {
+    /// Returns the number of phase changes, which is zero before the first request.
+    pub(crate) fn count(&self) -> usize {
         self.0.begun.load(Ordering::Relaxed)
     }
 

@@ -9,7 +9,6 @@ use std::future::poll_fn;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use axum::body::Body;
@@ -232,10 +231,8 @@ async fn serve_requests(
     let (head, stall) = (options.header_timeout, options.write_timeout);
     let guard = Guard::new(stream, head, stall, phases.clone());
     let service_phases = phases.clone();
-    let has_request = Arc::new(AtomicBool::new(false));
-    let mut silence = pin!(silence(Arc::clone(&routes), Arc::clone(&has_request)));
+    let mut silence = pin!(silence(Arc::clone(&routes), phases.clone()));
     let service = service_fn(move |mut request: Request<Incoming>| {
-        has_request.store(true, Ordering::Relaxed);
         if let Some(peer) = peer {
             request.extensions_mut().insert(peer);
         }
@@ -290,10 +287,10 @@ async fn serve_requests(
 }
 
 /// Resolves if a node has users, and a new connection sends no request within the login timeout.
-async fn silence(routes: Arc<Routes>, has_request: Arc<AtomicBool>) {
+async fn silence(routes: Arc<Routes>, phases: Phases) {
     sleep(LOGIN_TIMEOUT).await;
     let has_users = matches!(&*routes, Routes::Node(service) if service.has_users());
-    if has_request.load(Ordering::Relaxed) || !has_users {
+    if phases.count() > 0 || !has_users {
         std::future::pending().await
     }
 }
