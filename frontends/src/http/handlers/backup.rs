@@ -1,17 +1,14 @@
 //! `GET /backup` and `GET /export`: stream a backup or an RDB file from this node.
 
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Poll, ready};
 use std::time::SystemTime;
 
-use axum::body::{Body, HttpBody};
 use axum::extract::{Extension, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
-use hyper::body::Frame;
 use raftkv_storage::keyspace::rdb_file::{ExportOptions, Format};
 use tokio::sync::mpsc;
 
@@ -97,6 +94,8 @@ pub(crate) async fn export(
     respond(&app, &requester, started, None)
 }
 
+/// Streams a file. An incomplete one ends with an error, so that any HTTP client sees a failed
+/// transfer. A backup records its completion in `backup_metrics`.
 fn respond(
     app: &App,
     requester: &Requester,
@@ -105,34 +104,18 @@ fn respond(
 ) -> Result<Response, Failure> {
     // The node may have caught up meanwhile, and the file has everything that it has applied.
     requester.reauthorize(&app.access, Needs::AllData)?;
-    let body = Body::new(FileBody { chunks: started.map_err(Failure::Refused)?, backup_metrics });
-    Ok(response::with_type(StatusCode::OK, body, "application/octet-stream"))
-}
-
-/// An incomplete file ends with an error, so that any HTTP client sees a failed transfer.
-struct FileBody {
-    chunks: mpsc::Receiver<Bytes>,
-    /// Where a backup records its completion.
-    backup_metrics: Option<Arc<Metrics>>,
-}
-
-impl HttpBody for FileBody {
-    type Data = Bytes;
-    type Error = io::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        Poll::Ready(match ready!(self.chunks.poll_recv(context)) {
+    let mut chunks = started.map_err(Failure::Refused)?;
+    let body = response::streamed(move |context| {
+        Poll::Ready(match ready!(chunks.poll_recv(context)) {
             Some(chunk) if chunk.is_empty() => {
-                if let Some(metrics) = &self.backup_metrics {
+                if let Some(metrics) = &backup_metrics {
                     metrics.last_backup_s.set_time(SystemTime::now());
                 }
                 None
             }
-            Some(chunk) => Some(Ok(Frame::data(chunk))),
+            Some(chunk) => Some(Ok(chunk)),
             None => Some(Err(io::Error::other("the transfer was aborted"))),
         })
-    }
+    });
+    Ok(response::with_type(StatusCode::OK, body, "application/octet-stream"))
 }

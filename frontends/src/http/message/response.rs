@@ -1,6 +1,6 @@
 //! Response building blocks: content types, common headers, and binary data in JSON.
 
-use std::convert::Infallible;
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -38,24 +38,26 @@ pub(crate) fn with_type(status: StatusCode, body: Body, form: &'static str) -> R
     response
 }
 
-/// Returns a body that consists of the chunks that `poll` yields.
+/// Returns a body that consists of the chunks that `poll` yields. An error aborts the response.
 pub(crate) fn streamed(
-    poll: impl FnMut(&mut Context<'_>) -> Poll<Option<Bytes>> + Send + Unpin + 'static,
+    poll: impl FnMut(&mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> + Send + Unpin + 'static,
 ) -> Body {
     Body::new(Streamed(poll))
 }
 
 struct Streamed<F>(F);
 
-impl<F: FnMut(&mut Context<'_>) -> Poll<Option<Bytes>> + Unpin> HttpBody for Streamed<F> {
+impl<F: FnMut(&mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> + Unpin> HttpBody
+    for Streamed<F>
+{
     type Data = Bytes;
-    type Error = Infallible;
+    type Error = io::Error;
 
     fn poll_frame(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        (self.get_mut().0)(context).map(|chunk| chunk.map(|chunk| Ok(Frame::data(chunk))))
+    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
+        (self.get_mut().0)(context).map_ok(Frame::data)
     }
 }
 

@@ -34,7 +34,9 @@ impl Events {
         let (sender, mut receiver) = mpsc::unbounded_channel();
         let events =
             Self { sender, window: Arc::default(), output: Vec::new(), is_within_event: false };
-        (events, response::streamed(move |context| receiver.poll_recv(context)))
+        let body =
+            response::streamed(move |context| receiver.poll_recv(context).map(|it| it.map(Ok)));
+        (events, body)
     }
 
     /// Resolves when the body is dropped.

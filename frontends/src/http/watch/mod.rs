@@ -144,9 +144,10 @@ async fn start(
         }
         return Err(Failure::Invalid("future_revision", message));
     }
-    let stream = EventStream::open(Arc::clone(&app), Arc::clone(&watchers), permission, after)?;
+    let mut stream = EventStream::open(Arc::clone(&app), Arc::clone(&watchers), permission, after)?;
     monitor::start(app, watchers);
-    let mut response = event_stream(Body::new(stream));
+    let body = response::streamed(move |context| stream.poll_chunk(context.waker()));
+    let mut response = event_stream(body);
     response.extensions_mut().insert(slot);
     Ok(response)
 }

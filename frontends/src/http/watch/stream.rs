@@ -2,13 +2,10 @@
 
 use std::io;
 use std::ops::ControlFlow;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Poll, Waker};
 
-use axum::body::HttpBody;
 use bytes::Bytes;
-use hyper::body::Frame;
 use raftkv_storage::keyspace::feed::{Feed, Gone, Position, WatcherId};
 
 use super::encode::{self, LargeValue, PIECE_BYTES};
@@ -70,6 +67,27 @@ impl EventStream {
             Err(failure) if stream.last_id == after => Err(failure),
             _ => Ok(stream),
         }
+    }
+
+    /// Polls for the next chunk of the response body.
+    pub(super) fn poll_chunk(&mut self, waker: &Waker) -> Poll<Option<io::Result<Bytes>>> {
+        if self.is_ended {
+            return Poll::Ready(None);
+        }
+        let is_writable = self.window.is_open(waker);
+        if let Err(failure) = self.fill(waker, is_writable) {
+            // The client discards an incomplete event only if nothing follows it.
+            if self.large.is_some() {
+                return Poll::Ready(Some(Err(io::Error::other("a watch ended within an event"))));
+            }
+            encode::end(&failure, &mut self.output);
+            self.is_ended = true;
+        }
+        if self.output.is_empty() {
+            return Poll::Pending;
+        }
+        let output = std::mem::take(&mut self.output);
+        Poll::Ready(Some(Ok(self.window.track(output))))
     }
 
     /// Encodes the next events. Returns whether the watcher is idle.
@@ -145,34 +163,6 @@ fn describe(gone: Gone, feed: &Feed) -> Failure {
         }
     };
     Failure::RevisionGone(format!("{reason}: list the keys again, and watch from that revision"))
-}
-
-impl HttpBody for EventStream {
-    type Data = Bytes;
-    type Error = io::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<io::Result<Frame<Bytes>>>> {
-        if self.is_ended {
-            return Poll::Ready(None);
-        }
-        let is_writable = self.window.is_open(context.waker());
-        if let Err(failure) = self.fill(context.waker(), is_writable) {
-            // The client discards an incomplete event only if nothing follows it.
-            if self.large.is_some() {
-                return Poll::Ready(Some(Err(io::Error::other("a watch ended within an event"))));
-            }
-            encode::end(&failure, &mut self.output);
-            self.is_ended = true;
-        }
-        if self.output.is_empty() {
-            return Poll::Pending;
-        }
-        let output = std::mem::take(&mut self.output);
-        Poll::Ready(Some(Ok(Frame::data(self.window.track(output)))))
-    }
 }
 
 impl Drop for EventStream {
