@@ -12,7 +12,6 @@ use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
 use hyper::body::Frame;
 use serde::ser::SerializeMap;
-use serde::{Serialize, Serializer};
 use serde_json::json;
 
 /// Standard base64; the padding at the end may be missing when read.
@@ -75,15 +74,9 @@ pub(crate) fn bytes_entry<M: SerializeMap>(
 ) -> Result<(), M::Error> {
     match std::str::from_utf8(bytes) {
         Ok(text) => map.serialize_entry(names[0], text),
-        Err(_) => map.serialize_entry(names[1], &Text(Base64Display::new(bytes, &BASE64))),
-    }
-}
-
-/// Serialises base64 as a JSON string without an intermediate buffer.
-struct Text<'a>(Base64Display<'a, 'a, GeneralPurpose>);
-
-impl Serialize for Text<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.collect_str(&self.0)
+        // Serde writes format arguments as a string, without an intermediate buffer.
+        Err(_) => {
+            map.serialize_entry(names[1], &format_args!("{}", Base64Display::new(bytes, &BASE64)))
+        }
     }
 }
