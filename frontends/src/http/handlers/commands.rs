@@ -1,14 +1,12 @@
-//! Keyspace adapter: builds the batches for HTTP requests and decodes their replies.
+//! Keyspace adapter: decodes the replies to the batches of HTTP requests.
 
 use bytes::Bytes;
-use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
 use raftkv_storage::keyspace::{Reply, http};
 use raftkv_storage::types::Index;
 
 use crate::http::idempotency;
 use crate::http::message::error::Failure;
-pub(super) use http::{Condition, Found, Versions, delete_if, get, put_if};
 
 /// The result of a conditional write.
 #[derive(Debug)]
@@ -23,21 +21,11 @@ pub(super) enum Outcome<T> {
 #[derive(Debug)]
 pub(super) struct Listed {
     /// Keys with their values.
-    pub(super) items: Vec<Found>,
+    pub(super) items: Vec<http::Found>,
     /// The key that follows, if one does.
     pub(super) next: Option<Bytes>,
     /// The index of the last entry that the page reflects.
     pub(super) revision: Index,
-}
-
-/// Asks for up to `limit` keys after `after` that have the prefix and match one of the patterns.
-pub(super) fn list(prefix: &[u8], after: Option<&[u8]>, limit: u64, patterns: &[&[u8]]) -> Batch {
-    http::list_matching(
-        prefix,
-        after,
-        usize::try_from(limit).unwrap_or(http::PAGE_ITEMS_MAX),
-        patterns,
-    )
 }
 
 /// Returns the version that was written.
@@ -49,7 +37,7 @@ pub(super) fn read_put(replies: &[Reply]) -> Result<Outcome<Index>, Failure> {
 }
 
 /// Decodes the reply to a read of one key.
-pub(super) fn read_get(replies: &[Reply]) -> Result<Option<Found>, Failure> {
+pub(super) fn read_get(replies: &[Reply]) -> Result<Option<http::Found>, Failure> {
     http::found(one(replies)?).ok_or(UNEXPECTED_REPLY)
 }
 

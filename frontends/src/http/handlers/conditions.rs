@@ -7,9 +7,10 @@
 
 use axum::http::HeaderMap;
 use axum::http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
+use raftkv_storage::keyspace::http::{Condition, Versions};
 use raftkv_storage::types::Index;
 
-use super::commands::{Condition, Outcome, Versions};
+use super::commands::Outcome;
 use crate::http::message::error::Failure;
 use crate::http::message::params::number;
 

@@ -103,7 +103,7 @@ pub(crate) async fn put(
             let bytes = value.len();
             let encode = move || match is_document {
                 true => Ok(http::put_document(&key, path.as_deref(), &value, ttl_ms, &versions)),
-                false => Ok(commands::put_if(&key, &value, ttl_ms, &versions)),
+                false => Ok(http::put_if(&key, &value, ttl_ms, &versions)),
             };
             let batch = body::offload_if_large(bytes, &app.budget, encode).await?;
             let replies = app.execute(requester, db, keyed(batch, idempotency), uri).await?;
@@ -208,7 +208,7 @@ pub(crate) async fn get(
     let conditions = Preconditions::parse(headers)?;
     let mut replies = Vec::new();
     if path.is_none() {
-        replies = app.execute(requester, db, commands::get(&key), uri).await?;
+        replies = app.execute(requester, db, http::get(&key), uri).await?;
     }
     // A document takes a second read, because it needs another permission and working memory.
     if path.is_some() || replies.iter().any(http::is_document) {
@@ -266,7 +266,7 @@ pub(crate) async fn delete(
     let conditions = Preconditions::parse_for_write(&head.headers)?;
     let idempotency = Idempotency::of(app, requester, &head, &[]).await?;
     let attempt = |versions| {
-        let batch = keyed(commands::delete_if(&key, &versions), idempotency);
+        let batch = keyed(http::delete_if(&key, &versions), idempotency);
         async move { commands::read_delete(&app.execute(requester, db, batch, uri).await?) }
     };
     let deleted = conditions.write(idempotency.is_some(), attempt).await?;
@@ -314,10 +314,10 @@ pub(crate) async fn list(
     if readable.is_empty() {
         requester.authorize(&app.access, |_| Err(Denial::Command("get")))?;
     }
-    let batch = commands::list(&prefix, after.as_deref(), limit, &readable);
+    let batch = http::list_matching(&prefix, after.as_deref(), limit as usize, &readable);
     let reply = app.execute(&requester, db, batch, &uri).await?;
     let listed = commands::read_list(&reply)?;
-    let of_item = |found: &commands::Found| {
+    let of_item = |found: &http::Found| {
         ITEM_BYTES + found.key.len() + found.value.as_ref().map_or(0, Bytes::len)
     };
     let bytes = listed.items.iter().map(of_item).sum();

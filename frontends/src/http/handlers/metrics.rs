@@ -14,7 +14,7 @@ use crate::backend::readiness;
 use crate::http::access::auth::Requester;
 use crate::http::app::App;
 use crate::http::message::response;
-use crate::services::metrics::exposition::{CONTENT_TYPE, Readiness, Scrape};
+use crate::services::metrics::exposition::{CONTENT_TYPE, Readiness, Scrape, encode};
 
 /// How long the event loop may take to answer. It holds requests for up to a second during a
 /// leadership transfer.
@@ -33,7 +33,7 @@ pub(crate) async fn metrics(
     // The router admits an anonymous scrape only while the node cannot check credentials.
     if requester.caller().is_err() {
         let readiness = Readiness { cluster: backend.cluster(), is_ready: false };
-        return response::with_type(StatusCode::OK, Body::from(readiness.encode()), CONTENT_TYPE);
+        return response::with_type(StatusCode::OK, Body::from(encode(readiness)), CONTENT_TYPE);
     }
     let node = timeout(LOOP_TIMEOUT, backend.status()).await;
     let node = node.unwrap_or_else(|_| backend.partial_status());
@@ -43,5 +43,5 @@ pub(crate) async fn metrics(
     });
     let watchers = backend.services.watchers.as_ref().map_or(0, |watchers| watchers.count());
     let scrape = Scrape { metrics: Arc::clone(metrics), node, is_ready, watchers };
-    response::with_type(StatusCode::OK, Body::from(scrape.encode()), CONTENT_TYPE)
+    response::with_type(StatusCode::OK, Body::from(encode(scrape)), CONTENT_TYPE)
 }

@@ -120,11 +120,6 @@ impl<'a> Peer<'a> {
     }
 }
 
-/// Returns the leader, if it is known and can be found.
-fn leader(cluster: &Cluster) -> Option<&Member> {
-    cluster.leader.and_then(|id| cluster.member(id))
-}
-
 /// Get the node's status
 #[utoipa::path(
     get, path = "/status", tag = "node", operation_id = "get_status",
@@ -160,7 +155,7 @@ pub(crate) async fn status(
         git_commit: crate::support::commit::get(),
         role: cluster.role.as_str(),
         term: cluster.term,
-        leader: leader(&cluster).map(Leader::new),
+        leader: cluster.leader.and_then(|id| cluster.member(id)).map(Leader::new),
         loading: cluster.loading,
         recovering: node.recovering,
         read_mode: if node.lease.is_some() { "lease" } else { "read-index" },

@@ -246,11 +246,6 @@ fn describe_redirect(
     (StatusCode::CONFLICT, code, message.into())
 }
 
-fn describe_store(error: &Error, message: String) -> (StatusCode, &'static str, Cow<'static, str>) {
-    let (status, code) = store_status(error);
-    (status, code, message.into())
-}
-
 /// Returns the error code and message for a request that hyper has rejected.
 fn describe_rejected(status: StatusCode, reason: &str) -> (&'static str, Cow<'static, str>) {
     match status {
@@ -310,9 +305,9 @@ struct Leader<'a> {
     http: &'a str,
 }
 
-fn store_status(error: &Error) -> (StatusCode, &'static str) {
+fn describe_store(error: &Error, message: String) -> (StatusCode, &'static str, Cow<'static, str>) {
     use StatusCode as S;
-    match error {
+    let (status, code) = match error {
         // Redirects are handled earlier, so this leader's address is unknown.
         Error::NoLeader | Error::NotLeader { .. } => (S::SERVICE_UNAVAILABLE, "no_leader"),
         Error::Unknown => (S::GATEWAY_TIMEOUT, "unknown_outcome"),
@@ -322,7 +317,8 @@ fn store_status(error: &Error) -> (StatusCode, &'static str) {
         Error::Unavailable(Unavailable::Overloaded) => (S::SERVICE_UNAVAILABLE, "overloaded"),
         Error::Unavailable(Unavailable::NoSpace) => (S::INSUFFICIENT_STORAGE, "no_space"),
         Error::Unavailable(Unavailable::TooLarge) => (S::PAYLOAD_TOO_LARGE, "too_large"),
-    }
+    };
+    (status, code, message.into())
 }
 
 impl Failure {

@@ -40,10 +40,6 @@ pub(crate) struct Readiness {
 }
 
 impl Readiness {
-    pub(crate) fn encode(self) -> String {
-        encode(self)
-    }
-
     fn write(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
         out.flag("loading", "Whether the node is loading its data.", self.cluster.loading)?;
         out.flag("ready", "Whether the node can serve, forward or redirect.", self.is_ready)?;
@@ -57,7 +53,7 @@ impl Collector for Readiness {
     }
 }
 
-fn encode(collector: impl Collector) -> String {
+pub(crate) fn encode(collector: impl Collector) -> String {
     let (mut registry, mut encoded) = (Registry::with_prefix("raftkv"), String::new());
     registry.register_collector(Box::new(collector));
     text::encode_registry(&mut encoded, &registry).expect("writing to a String cannot fail");
@@ -65,10 +61,6 @@ fn encode(collector: impl Collector) -> String {
 }
 
 impl Scrape {
-    pub(crate) fn encode(self) -> String {
-        encode(self)
-    }
-
     fn node(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
         let (metrics, cluster) = (&self.metrics, &self.node.cluster);
         let labels = [("version", env!("CARGO_PKG_VERSION")), ("node", cluster.node.as_str())];
