@@ -17,6 +17,7 @@ use super::access::auth::Requester;
 use super::app::App;
 use super::message::error::Failure;
 use super::message::params::Form;
+use crate::backend::command_request::RetryKey;
 
 const HEADER: &str = "idempotency-key";
 const KEY_BYTES_MAX: usize = 255;
@@ -48,11 +49,16 @@ impl Idempotency {
         }
         Ok(Some(Self(IdempotencyKey { id, part: 0, fingerprint: finish(*request) })))
     }
+}
 
-    /// Marks a complete batch. `part` is the position of its first command in the request.
-    pub(super) fn attach(&self, batch: &mut Batch, part: usize) {
+impl RetryKey for Idempotency {
+    fn attach(&self, batch: &mut Batch, part: usize) {
         let part = part.try_into().unwrap_or(u32::MAX);
         batch.set_idempotency_key(IdempotencyKey { part, ..self.0 });
+    }
+
+    fn is_refusal(&self, replies: &[Reply]) -> bool {
+        check(replies).is_err()
     }
 }
 

@@ -18,6 +18,7 @@ use raftkv_storage::types::Index;
 use super::commands::{self, Listed};
 use super::conditions::Preconditions;
 use super::documents;
+use crate::backend::command_request::RetryKey;
 use crate::http::access::auth::Requester;
 use crate::http::app::App;
 use crate::http::idempotency::Idempotency;

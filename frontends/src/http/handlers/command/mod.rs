@@ -15,7 +15,7 @@ use std::sync::Arc;
 use axum::extract::{Extension, Request, State};
 use axum::http::request::Parts;
 use axum::response::Response;
-use raftkv_storage::keyspace::command::{Batch, lookup};
+use raftkv_storage::keyspace::command::lookup;
 use raftkv_storage::keyspace::{DbIndex, Reply};
 use serde::Serialize;
 use tokio::sync::mpsc;
@@ -24,10 +24,10 @@ use json::Json;
 use parse::Parsed;
 use results::{Dialect, Results};
 
-use crate::backend::command_request::{CommandRequest, Commands, Purpose, RetryKey};
+use crate::backend::command_request::{CommandRequest, Commands, Purpose};
 use crate::http::access::auth::Requester;
 use crate::http::app::App;
-use crate::http::idempotency::{self, Idempotency};
+use crate::http::idempotency::Idempotency;
 use crate::http::message::body::Received;
 use crate::http::message::error::Failure;
 use crate::http::message::params::Form;
@@ -169,15 +169,5 @@ impl Dialect for Native {
 
     fn error_entry(&self, failure: &Failure) -> Vec<u8> {
         failure.text().1
-    }
-}
-
-impl RetryKey for Idempotency {
-    fn attach(&self, batch: &mut Batch, part: usize) {
-        Idempotency::attach(self, batch, part);
-    }
-
-    fn is_refusal(&self, replies: &[Reply]) -> bool {
-        idempotency::check(replies).is_err()
     }
 }
