@@ -2,7 +2,7 @@
 
 use raftkv_storage::keyspace::Reply;
 
-use super::codec::inline;
+use super::codec::{inline, scanner};
 
 /// In the order of FUNCTION LIST. `allow-stale` has no effect, because scripts run on the leader.
 /// The last two matter only with strict slots.
@@ -126,9 +126,7 @@ pub fn split_inputs<'a>(
     rest: &'a [&'a [u8]],
     malformed: &'static str,
 ) -> Result<Inputs<'a>, Reply> {
-    let is_canonical = matches!(numkeys, b"0" | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..]);
-    let count = str::from_utf8(numkeys).ok().and_then(|text| text.parse::<i64>().ok());
-    let count = count.filter(|_| is_canonical).ok_or(Reply::error(malformed))?;
+    let count = scanner::integer(numkeys).ok_or(Reply::error(malformed))?;
     let count =
         usize::try_from(count).map_err(|_| Reply::error("ERR Number of keys can't be negative"))?;
     let inputs = rest.split_at_checked(count).map(Inputs::from);

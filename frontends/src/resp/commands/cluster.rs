@@ -14,6 +14,7 @@ use raftkv_storage::types::NodeId;
 
 use super::failover;
 use super::help::help;
+use super::outcome::integer;
 use super::slot_stats::Selection;
 use crate::backend::topology::{GroupView, Obstacle, Topology};
 use crate::cluster::availability::Hold;
@@ -280,10 +281,7 @@ fn shard_node(
         (Reply::bulk("ip"), Reply::bulk(&member.resp_host)),
         (Reply::bulk("endpoint"), Reply::bulk(&member.resp_host)),
         (Reply::bulk("role"), Reply::bulk(role)),
-        (
-            Reply::bulk("replication-offset"),
-            Reply::Integer(i64::try_from(offset).unwrap_or(i64::MAX)),
-        ),
+        (Reply::bulk("replication-offset"), integer(offset)),
         (Reply::bulk("health"), Reply::bulk(health)),
     ])
 }

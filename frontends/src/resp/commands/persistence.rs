@@ -6,7 +6,7 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::log::info;
 use raftkv_storage::outcome::Error;
 
-use super::outcome::Outcome;
+use super::outcome::{Outcome, integer};
 use crate::resp::errors;
 use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
@@ -30,9 +30,7 @@ pub(super) async fn save_in_background(shared: &ServerState, args: &[&[u8]]) -> 
 }
 
 pub(super) fn last_save(shared: &ServerState) -> Reply {
-    Reply::Integer(
-        i64::try_from(shared.backend.admin.save_status().last_save_s).unwrap_or(i64::MAX),
-    )
+    integer(shared.backend.admin.save_status().last_save_s)
 }
 
 /// `SHUTDOWN [NOSAVE | SAVE] [NOW] [FORCE] [ABORT]`. As in Redis, success has no reply.

@@ -292,9 +292,8 @@ impl<'a> Session<'a> {
         let [channels, patterns] =
             [TopicKind::Channel, TopicKind::Pattern].map(|it| self.subscriber.count(it));
         self.client.info().subscriptions = [channels, patterns, 0];
-        let kind = if self.state.protocol == Protocol::Resp3 { b'>' } else { b'*' };
         for elements in messages {
-            encode::length(kind, elements.len(), &mut self.output);
+            encode::length(self.state.protocol.push_marker(), elements.len(), &mut self.output);
             for element in elements {
                 encode::encode(element, self.state.protocol, &mut self.output);
             }

@@ -21,7 +21,6 @@ use bytes::{Bytes, BytesMut};
 use parking_lot::{Mutex, MutexGuard};
 use raftkv_storage::keyspace::changes::{Change, NOBODY};
 use raftkv_storage::keyspace::command::{Flags, Spec};
-use tokio::runtime::Handle;
 
 use super::in_flight::{Due, InFlight, Timing};
 use super::push;
@@ -436,10 +435,8 @@ impl TrackingTable {
         (self.items, self.bytes) = (0, 0);
         let keys = std::mem::take(&mut self.keys);
         // Freeing a million keys would stall the event loop.
-        if keys.len() > DROPPED_KEYS_MAX
-            && let Ok(runtime) = Handle::try_current()
-        {
-            runtime.spawn_blocking(move || drop(keys));
+        if keys.len() > DROPPED_KEYS_MAX {
+            large::free(keys);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -14,7 +14,7 @@ use raftkv_storage::keyspace::acl::{
 use raftkv_storage::log::warn;
 
 use super::dialects::parse_rules;
-use crate::support::text::{decode_lines, shown_path};
+use crate::support::text::{decode_lines, read_at_most, shown_path};
 
 const FILE_BYTES_MAX: u64 = 32 << 20;
 const SHOWN_BYTES_MAX: usize = 100;
@@ -39,9 +39,8 @@ pub(crate) fn line(name: &[u8], user: &User) -> Vec<u8> {
 
 pub(super) fn read(path: &Path, check: NameCheck) -> Result<Definitions, FileError> {
     let failed = |reason| FileError { path: path.to_owned(), reason };
-    let mut text = Vec::new();
-    let read = File::open(path).and_then(|it| it.take(FILE_BYTES_MAX + 1).read_to_end(&mut text));
-    if read.map_err(|error| failed(error.to_string()))? as u64 > FILE_BYTES_MAX {
+    let text = read_at_most(path, FILE_BYTES_MAX + 1).map_err(|error| failed(error.to_string()))?;
+    if text.len() as u64 > FILE_BYTES_MAX {
         return Err(failed(format!("larger than {FILE_BYTES_MAX} bytes")));
     }
     parse(&text, check).map_err(failed)

@@ -9,6 +9,7 @@ use raftkv_storage::keyspace::command::{self as table, Spec};
 use raftkv_storage::keyspace::glob;
 use raftkv_storage::keyspace::reply::TOO_MANY_STEPS;
 
+use super::classify;
 use super::help::help;
 use crate::resp::errors;
 
@@ -86,14 +87,10 @@ fn list(options: &[&[u8]], is_served: fn(&str) -> bool) -> Reply {
 
 /// Lists the keys of a call. `show` formats a key and its flags.
 fn with_keys(call: &[&[u8]], show: impl Fn(&[u8], &'static str) -> Reply) -> Reply {
-    let Some((resolved, args)) = call.split_first().and_then(|(name, args)| {
-        let spec = table::lookup(name)?;
-        let resolved = match args.first().filter(|_| !spec.subcommands.is_empty()) {
-            Some(name) => spec.subcommand(name)?,
-            None => spec,
-        };
-        Some((resolved, args))
-    }) else {
+    let Some((resolved, args)) = call
+        .split_first()
+        .and_then(|(name, args)| Some((classify::resolve(table::lookup(name)?, args)?, args)))
+    else {
         return Reply::error("ERR Invalid command specified");
     };
     if !resolved.takes_keys() {
