@@ -10,7 +10,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use tokio::time::{Instant, sleep_until};
 
 use super::monitor::{Monitor, View};
-use super::subscriber::{Push, Subscriber, TopicKind};
+use super::subscriber::{Push, Subscriber};
 use super::topology::Topology;
 use super::{discovery, events};
 use crate::login::freshness::Freshness;
@@ -23,6 +23,7 @@ use crate::resp::shared::ServerState;
 use crate::resp::shared::registry::Client;
 use crate::resp::{errors, session};
 use crate::services::access::Event;
+use crate::services::subscriptions::Topic;
 
 /// The commands that this port has in common with the Redis port.
 const COMMANDS: &str = "acl auth client command hello info ping psubscribe punsubscribe quit role subscribe \
@@ -89,10 +90,10 @@ impl<'a> Session<'a> {
             ("subscribe" | "psubscribe" | "sentinel" | "client" | "auth", [])
             | ("role", [_, ..])
             | ("ping", [_, _, ..]) => errors::wrong_arity(&name),
-            ("subscribe", _) => return self.subscribe(TopicKind::Channel, args),
-            ("psubscribe", _) => return self.subscribe(TopicKind::Pattern, args),
-            ("unsubscribe", _) => return self.unsubscribe(TopicKind::Channel, args),
-            ("punsubscribe", _) => return self.unsubscribe(TopicKind::Pattern, args),
+            ("subscribe", _) => return self.subscribe(Topic::Channel, args),
+            ("psubscribe", _) => return self.subscribe(Topic::Pattern, args),
+            ("unsubscribe", _) => return self.unsubscribe(Topic::Channel, args),
+            ("punsubscribe", _) => return self.unsubscribe(Topic::Pattern, args),
             ("quit", _) => return self.close_with(Reply::Ok),
             ("ping", _) if is_restricted => {
                 Reply::Array(vec![Reply::bulk("pong"), Reply::bulk(args.concat())])
@@ -217,7 +218,7 @@ impl<'a> Session<'a> {
         self.is_closing = true;
     }
 
-    fn subscribe(&mut self, kind: TopicKind, names: &[&[u8]]) {
+    fn subscribe(&mut self, kind: Topic, names: &[&[u8]]) {
         if !self.subscriber.is_subscribed() && !std::mem::take(&mut self.has_queried) {
             self.announced = self.view.topology();
         }
@@ -227,7 +228,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    fn unsubscribe(&mut self, kind: TopicKind, names: &[&[u8]]) {
+    fn unsubscribe(&mut self, kind: Topic, names: &[&[u8]]) {
         let confirmations = self.subscriber.unsubscribe(kind, names);
         self.push(confirmations);
     }
@@ -289,9 +290,7 @@ impl<'a> Session<'a> {
     }
 
     fn push(&mut self, messages: Vec<Push>) {
-        let [channels, patterns] =
-            [TopicKind::Channel, TopicKind::Pattern].map(|it| self.subscriber.count(it));
-        self.client.info().subscriptions = [channels, patterns, 0];
+        self.client.info().subscriptions = Topic::ALL.map(|it| self.subscriber.count(it));
         for elements in messages {
             encode::length(self.state.protocol.push_marker(), elements.len(), &mut self.output);
             for element in elements {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use raftkv_storage::keyspace::{Reply, glob};
 
 use super::events::SentinelEvent;
+use crate::services::subscriptions::Topic;
 
 /// Redis Sentinel has about fifty channels, and the longest name has less than 40 bytes.
 const SUBSCRIPTIONS_MAX: usize = 128;
@@ -13,15 +14,9 @@ const NAME_BYTES_MAX: usize = 128;
 /// The elements of a pub/sub message.
 pub(super) type Push = Vec<Reply>;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum TopicKind {
-    Channel,
-    Pattern,
-}
-
 #[derive(Debug, Default)]
 pub(super) struct Subscriber {
-    subscriptions: BTreeSet<(TopicKind, Vec<u8>)>,
+    subscriptions: BTreeSet<(Topic, Vec<u8>)>,
 }
 
 impl Subscriber {
@@ -29,16 +24,12 @@ impl Subscriber {
         !self.subscriptions.is_empty()
     }
 
-    pub(super) fn count(&self, kind: TopicKind) -> usize {
+    pub(super) fn count(&self, kind: Topic) -> usize {
         self.subscriptions.iter().filter(|(of, _)| *of == kind).count()
     }
 
     /// Subscribes to all names, or to none if that would exceed a limit.
-    pub(super) fn subscribe(
-        &mut self,
-        kind: TopicKind,
-        names: &[&[u8]],
-    ) -> Result<Vec<Push>, Reply> {
+    pub(super) fn subscribe(&mut self, kind: Topic, names: &[&[u8]]) -> Result<Vec<Push>, Reply> {
         let wanted = names.iter().map(|name| (kind, name.to_vec())).collect();
         if self.subscriptions.union(&wanted).count() > SUBSCRIPTIONS_MAX
             || names.iter().any(|name| name.len() > NAME_BYTES_MAX)
@@ -56,7 +47,7 @@ impl Subscriber {
     }
 
     /// Unsubscribes from the names, or from all of this kind if none is given.
-    pub(super) fn unsubscribe(&mut self, kind: TopicKind, names: &[&[u8]]) -> Vec<Push> {
+    pub(super) fn unsubscribe(&mut self, kind: Topic, names: &[&[u8]]) -> Vec<Push> {
         let ending: Vec<_> = match names {
             [] => self.subscriptions.iter().filter(|(of, _)| *of == kind).cloned().collect(),
             names => names.iter().map(|name| (kind, name.to_vec())).collect(),
@@ -64,7 +55,7 @@ impl Subscriber {
         if ending.is_empty() {
             return vec![self.confirmation(kind, "unsubscribe", Reply::Null)];
         }
-        let remove = |subscription: (TopicKind, Vec<u8>)| {
+        let remove = |subscription: (Topic, Vec<u8>)| {
             self.subscriptions.remove(&subscription);
             self.confirmation(kind, "unsubscribe", Reply::bulk(subscription.1))
         };
@@ -77,8 +68,8 @@ impl Subscriber {
         let mut steps = glob::STEPS_MAX;
         self.subscriptions.iter().filter_map(move |(kind, name)| {
             let parts: &[&[u8]] = match kind {
-                TopicKind::Channel if name == channel => &[b"message", channel, text],
-                TopicKind::Pattern if glob::matches(name, channel, &mut steps) => {
+                Topic::Channel if name == channel => &[b"message", channel, text],
+                Topic::Pattern if glob::matches(name, channel, &mut steps) => {
                     &[b"pmessage", name, channel, text]
                 }
                 _ => return None,
@@ -87,8 +78,8 @@ impl Subscriber {
         })
     }
 
-    fn confirmation(&self, kind: TopicKind, verb: &str, name: Reply) -> Push {
-        let prefix = if kind == TopicKind::Pattern { "p" } else { "" };
+    fn confirmation(&self, kind: Topic, verb: &str, name: Reply) -> Push {
+        let prefix = if kind == Topic::Pattern { "p" } else { "" };
         let count = Reply::Integer(self.subscriptions.len() as i64);
         vec![Reply::bulk(format!("{prefix}{verb}")), name, count]
     }
