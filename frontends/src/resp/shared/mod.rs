@@ -108,23 +108,14 @@ impl ServerState {
         let tracking = Arc::new(Tracking::new(Arc::clone(&clients)));
         let Services { access, metrics, scripts, subscriptions: directory, .. } =
             backend.services.clone();
-        let (routing, io_threads) = (backend.store.routing(), backend.services.io_threads);
-        let has_strict_slots = backend.services.has_strict_slots;
+        let routing = backend.store.routing();
         Self {
             rediscovery: backend.services.has_sentinel.then(|| {
                 Demotion::new(Arc::clone(&clients), backend.services.availability.subscribe())
             }),
+            parameters: Parameters::new(&options, port, routing, &backend.services),
             backend,
             routing,
-            parameters: Parameters::new(
-                &options,
-                port,
-                routing,
-                io_threads,
-                &scripts,
-                access.file_path(),
-                has_strict_slots,
-            ),
             monitors: Arc::new(Monitors::new(&metrics, &access)),
             access,
             broker: Arc::new(Broker::new(Arc::clone(&directory), Arc::clone(&runtimes), &options)),

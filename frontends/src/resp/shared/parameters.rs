@@ -1,7 +1,6 @@
 //! CONFIG parameter table: names, aliases, current values, and validation as in Redis.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use raftkv_storage::keyspace::cache::CacheScope;
@@ -12,11 +11,10 @@ use raftkv_storage::keyspace::{ClusterSettings, Reply, glob};
 
 use super::mailbox::OutputLimit;
 use super::tracking::KEYS_MAX;
-use crate::backend::Routing;
+use crate::backend::{Routing, Services};
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::options::Options;
-use crate::services::script_monitor::ScriptMonitor;
 
 /// The most bytes of the `save` parameter, which is stored only for CONFIG GET.
 const SAVE_BYTES_MAX: usize = 1024;
@@ -335,15 +333,8 @@ struct Parameter {
 }
 
 impl Parameters {
-    pub(crate) fn new(
-        options: &Options,
-        port: u16,
-        routing: Routing,
-        io_threads: usize,
-        scripts: &ScriptMonitor,
-        acl_file: Option<&Path>,
-        has_strict_slots: bool,
-    ) -> Self {
+    pub(crate) fn new(options: &Options, port: u16, routing: Routing, services: &Services) -> Self {
+        let (scripts, acl_file) = (&services.scripts, services.access.file_path());
         let settable = |(name, value, kind): &Row| {
             (*name, Parameter { value: (*value).to_owned(), kind: Some(*kind) })
         };
@@ -365,10 +356,10 @@ impl Parameters {
         }));
         let defaults = [
             ("aclfile", acl_file.map(|path| path.display().to_string()).unwrap_or_default()),
-            ("io-threads", io_threads.max(1).to_string()),
+            ("io-threads", services.io_threads.max(1).to_string()),
             (TRACKING, KEYS_MAX.to_string()),
             ("cluster-enabled", if routing == Routing::Forward { "no" } else { "yes" }.to_owned()),
-            ("databases", if has_strict_slots { "1" } else { "16" }.to_owned()),
+            ("databases", if services.has_strict_slots { "1" } else { "16" }.to_owned()),
             (OUTPUT_LIMIT, show_output_limits(CLIENT_CLASSES.map(|(_, default)| default))),
             (BUSY_THRESHOLD, scripts.busy_threshold_ms().to_string()),
             (SCRIPT_TIME, scripts.time_limit_ms().to_string()),
