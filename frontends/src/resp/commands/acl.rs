@@ -88,7 +88,7 @@ impl Acl<'_> {
         let in_force = self.shared.access.in_force();
         in_force
             .map(|it| it.users)
-            .ok_or_else(|| self.failed(Error::Unavailable(Unavailable::Loading)))
+            .ok_or_else(|| self.shared.keyless_error(&Error::Unavailable(Unavailable::Loading)))
     }
 
     /// `CONFIG SET requirepass`.
@@ -168,7 +168,9 @@ impl Acl<'_> {
     ) -> Result<T, Reply> {
         let access = Arc::clone(&self.shared.access);
         let done = task::spawn_blocking(move || work(&access)).await;
-        let done = done.map_err(|_| self.failed(Error::Unknown))?.ok_or(Reply::error(NO_FILE))?;
+        let done = done
+            .map_err(|_| self.shared.keyless_error(&Error::Unknown))?
+            .ok_or(Reply::error(NO_FILE))?;
         done.map_err(|error| Reply::error(format!("ERR {error}")))
     }
 
@@ -176,7 +178,7 @@ impl Acl<'_> {
     async fn prepare(self) -> Result<(), Reply> {
         let ServerState { backend, access, .. } = self.shared;
         let passed = barrier::pass(backend, self.client, barrier::DEADLINE).await;
-        passed.map_err(|error| self.failed(error))?;
+        passed.map_err(|error| self.shared.keyless_error(&error))?;
         backend.store.feature_level().require(FeatureLevel::V3)?;
         // With shards, the node commits the users from flags itself, because a new shard 0 may
         // first have to inherit the old users.
@@ -216,14 +218,10 @@ impl Acl<'_> {
     }
 
     fn result(self, outcome: Result<Reply, Error>) -> Result<Reply, Reply> {
-        match outcome.map_err(|error| self.failed(error))? {
+        match outcome.map_err(|error| self.shared.keyless_error(&error))? {
             error @ Reply::Error(_) => Err(error),
             reply => Ok(reply),
         }
-    }
-
-    fn failed(self, error: Error) -> Reply {
-        self.shared.error_reply(&error, &self.shared.backend.cluster(), errors::NO_KEY_SLOT)
     }
 }
 

@@ -115,10 +115,6 @@ async fn replicate(acl: Acl<'_>, mut batch: Batch) -> Result<Reply, Error> {
     Ok(shared.backend.store.execute(batch).await?.pop().unwrap_or(Reply::Ok))
 }
 
-fn error_reply(shared: &ServerState, error: &Error) -> Reply {
-    shared.error_reply(error, &shared.backend.cluster(), errors::NO_KEY_SLOT)
-}
-
 /// Replicates changed settings, in the batch that `build` creates. Setting a parameter to its
 /// current value succeeds at any feature level.
 async fn set_replicated(
@@ -127,7 +123,7 @@ async fn set_replicated(
     build: impl Fn(&[(&'static str, String)]) -> Batch,
 ) -> Result<(), Reply> {
     let Acl { shared, client, .. } = acl;
-    let failed = |error| error_reply(shared, &error);
+    let failed = |error| shared.keyless_error(&error);
     barrier::pass(&shared.backend, client, barrier::DEADLINE).await.map_err(failed)?;
     let health = shared.backend.admin.health().await.map_err(failed)?;
     let Some(now) = health.map(replicated_settings) else { return Ok(()) };
@@ -161,7 +157,7 @@ async fn set_maxmemory(acl: Acl<'_>, bytes: Option<u64>) -> Result<(), Reply> {
         (Ok(_), Some(health)) if !FeatureLevel(health.feature_level).has_cluster_state() => Ok(()),
         (Ok(error @ Reply::Error(_)), _) => Err(error),
         (Ok(_), _) | (Err(Error::NotLeader { .. } | Error::NoLeader), Some(_)) => Ok(()),
-        (Err(error), _) => Err(error_reply(shared, &error)),
+        (Err(error), _) => Err(shared.keyless_error(&error)),
     }
 }
 

@@ -15,7 +15,6 @@ use super::sink::{REQUEST_COST_BYTES, Sink};
 use crate::login::freshness::{Freshness, LONG_TIMEOUT};
 use crate::resp::commands::classify::{self, Command};
 use crate::resp::commands::client;
-use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::session::call_kind::CallKind;
 use crate::services::access::Event;
@@ -93,7 +92,8 @@ impl<'a> Gate<'a> {
             {
                 self.confirm(session).await?;
             } else if !self.is_synced && !self.is_open() && !session.login.has_node_token {
-                self.sync(session, Freshness::IfPossible).await.map_err(|it| self.reply(&it))?;
+                let synced = self.sync(session, Freshness::IfPossible).await;
+                synced.map_err(|it| shared.keyless_error(&it))?;
             }
         }
         let context = if session.transaction.queued().is_some() { "multi" } else { "toplevel" };
@@ -123,7 +123,7 @@ impl<'a> Gate<'a> {
             );
             self.confirmation = Some(self.sync(session, Freshness::Required).await);
         }
-        self.confirmation.clone().unwrap_or(Ok(())).map_err(|error| self.reply(&error))
+        self.confirmation.clone().unwrap_or(Ok(())).map_err(|error| shared.keyless_error(&error))
     }
 
     async fn sync(&mut self, session: &mut Session, freshness: Freshness) -> Result<(), Error> {
@@ -132,11 +132,6 @@ impl<'a> Gate<'a> {
         session.publish_login(shared, client);
         self.is_synced |= synced.is_ok();
         synced
-    }
-
-    fn reply(&self, error: &Error) -> Reply {
-        let shared = self.context.shared;
-        shared.error_reply(error, &shared.backend.cluster(), errors::NO_KEY_SLOT)
     }
 
     /// Checks the queued commands again at EXEC, because the user may have changed.

@@ -170,6 +170,11 @@ impl ServerState {
         }
     }
 
+    /// Returns the reply for a store error of a command that has no key.
+    pub(super) fn keyless_error(&self, error: &Error) -> Reply {
+        self.error_reply(error, &self.backend.cluster(), errors::NO_KEY_SLOT)
+    }
+
     /// Returns the slot for a redirect within the group. Clients update their slot map from MOVED,
     /// so the redirect of a keyless command must not name another shard's slot.
     pub(super) fn own_slot(&self, slot: u16) -> u16 {
