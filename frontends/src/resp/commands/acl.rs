@@ -300,11 +300,15 @@ fn generate_password(bits: Option<i64>) -> Result<Reply, Reply> {
              positive number up to {GENPASS_BITS_MAX}"
         )));
     }
-    let mut digits = vec![0; (bits as usize).div_ceil(4)];
+    random_hex((bits as usize).div_ceil(4)).map(Reply::bulk)
+}
+
+pub(super) fn random_hex(length: usize) -> Result<Vec<u8>, Reply> {
+    let mut digits = vec![0; length];
     let filled = SystemRandom::new().fill(&mut digits);
     filled.map_err(|_| Reply::error("ERR the operating system provides no random bytes"))?;
     digits.iter_mut().for_each(|digit| *digit = b"0123456789abcdef"[usize::from(*digit & 15)]);
-    Ok(Reply::bulk(digits))
+    Ok(digits)
 }
 
 fn dry_run(

@@ -15,8 +15,8 @@ use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::{Denial, NO_AUTH};
 use raftkv_storage::keyspace::command::Spec;
-use ring::rand::{SecureRandom, SystemRandom};
 
+use super::acl::random_hex;
 use super::client::describe;
 use super::outcome::Outcome;
 use crate::resp::errors;
@@ -83,7 +83,8 @@ pub(super) async fn sync(
         return Err(errors::not_serving(&refusal));
     }
     session.login.audit("export");
-    let mark = reads_to_mark.then(mark).transpose()?;
+    // The mark ends the transfer. It is random, so that no value can contain it.
+    let mark = reads_to_mark.then(|| random_hex(MARK_BYTES).map(Bytes::from)).transpose()?;
     let started = shared.backend.admin.export(options, !reads_to_mark).await;
     let started = started.map_err(|error| {
         errors::reply(&error, &shared.backend.cluster(), shared.own_slot(errors::NO_KEY_SLOT))
@@ -110,12 +111,4 @@ fn authorize(
     };
     shared.access.log.record(Event::denied(caller, &denial, "toplevel"), describe(shared, client));
     Err(denial.reply())
-}
-
-/// Returns the bytes that end the transfer. They are random, so that no value can contain them.
-fn mark() -> Result<Bytes, Reply> {
-    let mut mark = [0; MARK_BYTES];
-    let filled = SystemRandom::new().fill(&mut mark);
-    filled.map_err(|_| Reply::error("ERR the operating system provides no random bytes"))?;
-    Ok(mark.iter().map(|byte| b"0123456789abcdef"[usize::from(byte & 15)]).collect())
 }
