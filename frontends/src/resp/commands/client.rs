@@ -310,7 +310,7 @@ fn flags(info: &ClientInfo, tracking: &Option<Mode>) -> String {
     let letters = letter(info.is_monitor, "O").to_owned()
         + letter(info.is_subscribed(), "P")
         + letter(info.queued.is_some(), "x")
-        + letter(info.is_blocked, "b")
+        + letter(info.blocked_keys.is_some(), "b")
         + &caching::letters(tracking)
         + letter(info.is_readonly, "r")
         + letter(info.is_no_touch, "T");

@@ -117,8 +117,7 @@ pub(crate) struct ClientInfo {
     pub(crate) queued: Option<usize>,
     /// Keys that are watched.
     pub(crate) watched: usize,
-    /// Whether the client is in a blocking command.
-    pub(crate) is_blocked: bool,
+    /// Set while the client is in a blocking command.
     pub(crate) blocked_keys: Option<BlockedKeys>,
     /// The pending CLIENT UNBLOCK for that command.
     unblock: Option<Unblock>,
@@ -161,7 +160,6 @@ impl Default for ClientInfo {
             protocol: Protocol::default(),
             queued: None,
             watched: 0,
-            is_blocked: false,
             blocked_keys: None,
             unblock: None,
             is_readonly: false,
@@ -239,17 +237,17 @@ impl Client {
     /// Records the start or the end of a block. An unblock request never outlives its block.
     pub(crate) fn set_blocked(&self, keys: Option<BlockedKeys>) {
         let mut info = self.info();
-        (info.is_blocked, info.blocked_keys, info.unblock) = (keys.is_some(), keys, None);
+        (info.blocked_keys, info.unblock) = (keys, None);
     }
 
     /// Interrupts the client's blocking command, and returns whether there was one.
     pub(crate) fn unblock(&self, how: Unblock) -> bool {
         let mut info = self.info();
-        if info.is_blocked {
+        if info.blocked_keys.is_some() {
             info.unblock = Some(how);
             self.signal(&self.is_notified);
         }
-        info.is_blocked
+        info.blocked_keys.is_some()
     }
 
     /// Takes the pending unblock request, if any.

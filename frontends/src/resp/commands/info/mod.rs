@@ -191,7 +191,7 @@ fn clients(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
          client_recent_max_output_buffer:{}\r\n",
         clients.len(),
         sources.shared.options.max_connections,
-        count(|info| info.is_blocked) + sources.shared.pause.waiting(),
+        count(|info| info.blocked_keys.is_some()) + sources.shared.pause.waiting(),
         sources.shared.tracking.sizes().clients,
         count(ClientInfo::is_subscribed),
         count(|info| info.watched > 0),
