@@ -85,15 +85,10 @@ async fn count_followers(
     let enough = |followers: &Vec<Follower>| {
         timeout.is_none() || count(followers) >= wanted.min(followers.len() as i64)
     };
-    let stopping = async {
-        if !client.is_stopping() {
-            client.asked_to_stop().await;
-        }
-    };
     // In every case the reply is the current count.
     tokio::select! {
         _ = timeout_at(deadline, followers.wait_for(enough)) => {}
-        () = stopping => {}
+        () = client.asked_to_stop() => {}
     }
     count(&followers.borrow())
 }
