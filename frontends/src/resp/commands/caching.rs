@@ -28,27 +28,19 @@ pub(super) fn tracking(
     shared: &ServerState,
     client: &Client,
     args: &[&[u8]],
-) -> Reply {
+) -> Result<(), Reply> {
     let (switch, options) = (args[0], &args[1..]);
-    let requested = match TrackingOptions::read(shared, options) {
-        Ok(requested) => requested,
-        Err(error) => return error,
-    };
+    let requested = TrackingOptions::read(shared, options)?;
     if switch.eq_ignore_ascii_case(b"on") {
-        match mode(shared.tracking.mode(client.id), &requested) {
-            Ok(mode) => {
-                session.caching.enable(&mode);
-                shared.tracking.start(client.id, mode);
-                Reply::Ok
-            }
-            Err(error) => error,
-        }
+        let mode = mode(shared.tracking.mode(client.id), &requested)?;
+        session.caching.enable(&mode);
+        shared.tracking.start(client.id, mode);
     } else if switch.eq_ignore_ascii_case(b"off") {
         stop(session, shared, client);
-        Reply::Ok
     } else {
-        errors::syntax()
+        return Err(errors::syntax());
     }
+    Ok(())
 }
 
 /// The parsed options of CLIENT TRACKING, not yet checked for conflicts.

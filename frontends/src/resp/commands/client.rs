@@ -57,7 +57,7 @@ pub(in crate::resp) fn run(
         "capa" => Reply::Ok,
         "getredir" => Reply::Integer(caching::redirect(&shared.tracking.mode(client.id))),
         "trackinginfo" => caching::info(session, shared, client),
-        "tracking" => caching::tracking(session, shared, client, args),
+        "tracking" => caching::tracking(session, shared, client, args).err().unwrap_or(Reply::Ok),
         "caching" => caching::caching(session, shared, client, args[0]),
         "unblock" => match (scanner::integer(args[0]), &args[1..]) {
             (_, [_, _, ..]) => Reply::unknown_subcommand_or_arity("client", typed),
