@@ -39,6 +39,11 @@ impl Protocol {
     pub(crate) fn push_marker(self) -> u8 {
         if self == Self::Resp3 { b'>' } else { b'*' }
     }
+
+    /// Returns the number by which HELLO selects the protocol.
+    pub(crate) fn version(self) -> i64 {
+        if self == Self::Resp3 { 3 } else { 2 }
+    }
 }
 
 /// Values of at least this size are written without a copy.

@@ -9,7 +9,6 @@ use super::caching;
 use super::client_filter::Filter;
 use super::help::help;
 use super::outcome::Outcome;
-use crate::resp::codec::encode::Protocol;
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::session::{ReplyMode, Session};
@@ -223,10 +222,7 @@ pub(crate) fn describe(shared: &ServerState, client: &Client) -> String {
     let now = Instant::now();
     let age = now.saturating_duration_since(client.since).as_secs();
     let idle = now.saturating_duration_since(info.last_active).as_secs();
-    let resp = match info.protocol {
-        Protocol::Resp2 => 2,
-        Protocol::Resp3 => 3,
-    };
+    let resp = info.protocol.version();
     let multi = info.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
     let (db, [sub, psub, ssub]) = (info.db, info.subscriptions);
     let (messages, bytes) = client.mailbox.size();

@@ -149,15 +149,11 @@ async fn greeting(shared: &ServerState, client: &Client, protocol: Protocol) -> 
     let redis_version = super::version::current(&shared.backend).await;
     let role =
         if info::is_primary(shared, &shared.backend.cluster()) { "master" } else { "replica" };
-    let version = match protocol {
-        Protocol::Resp2 => 2,
-        Protocol::Resp3 => 3,
-    };
     let id = i64::try_from(client.id).unwrap_or(i64::MAX);
     Reply::Map(vec![
         (Reply::bulk("server"), Reply::bulk("redis")),
         (Reply::bulk("version"), Reply::bulk(redis_version)),
-        (Reply::bulk("proto"), Reply::Integer(version)),
+        (Reply::bulk("proto"), Reply::Integer(protocol.version())),
         (Reply::bulk("id"), Reply::Integer(id)),
         (Reply::bulk("mode"), Reply::bulk(info::mode_name(shared))),
         (Reply::bulk("role"), Reply::bulk(role)),

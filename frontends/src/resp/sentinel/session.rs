@@ -246,7 +246,7 @@ impl<'a> Session<'a> {
         let fields = [
             ("server", Reply::bulk("redis")),
             ("version", Reply::bulk(version::text(FeatureLevel::LATEST))),
-            ("proto", Reply::Integer(if self.state.protocol == Protocol::Resp3 { 3 } else { 2 })),
+            ("proto", Reply::Integer(self.state.protocol.version())),
             ("id", Reply::Integer(self.client.id.cast_signed())),
             ("mode", Reply::bulk("sentinel")),
             ("modules", Reply::Array(Vec::new())),
