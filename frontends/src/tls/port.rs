@@ -1,6 +1,5 @@
 //! The start of a connection: tells TLS from plaintext, and explains a mismatch to the client.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::io::BufReader;
@@ -8,7 +7,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use super::acceptor::Acceptor;
-use super::errors::{explain_io, log_failure};
+use super::errors::explain_io;
 use super::stream::{HANDSHAKE_RECORD, Protocol, Stream};
 use crate::support::accept::linger;
 
@@ -62,7 +61,7 @@ impl Port {
             // A connection pool opens connections long before it uses them.
             Ok(Ok(1..)) | Err(_) if tls.allows_plaintext() => return Some(Stream::plain(socket)),
             Ok(Ok(1..)) => {
-                self.log(address, "plaintext was sent to a TLS port");
+                self.protocol.log_refusal(address, "plaintext was sent to a TLS port");
                 let reply = (self.protocol.encode_error)("this port requires TLS, not plaintext");
                 linger(socket, reply.as_bytes(), LINGER_BYTES).await;
                 return None;
@@ -77,19 +76,11 @@ impl Port {
                 let cause = explain_io(&error).unwrap_or_else(|| {
                     format!("the client gave up ({error}); it may not accept our certificate")
                 });
-                self.log(address, &format!("the TLS handshake failed: {cause}"));
+                self.protocol.log_refusal(address, &format!("the TLS handshake failed: {cause}"));
                 linger(socket, &[], LINGER_BYTES).await;
             }
-            Err(_) => self.log(address, "the TLS handshake timed out"),
+            Err(_) => self.protocol.log_refusal(address, "the TLS handshake timed out"),
         }
         None
-    }
-
-    fn log(&self, address: SocketAddr, cause: &str) {
-        log_failure(
-            &format!("refused a connection to the {} port", self.protocol.name),
-            address,
-            cause,
-        );
     }
 }

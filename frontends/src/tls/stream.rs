@@ -1,6 +1,7 @@
 //! A TCP connection with or without TLS.
 
 use std::io::{self, ErrorKind, IoSlice};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -31,10 +32,13 @@ impl Protocol {
             return Ok(());
         }
         let cause = "TLS was sent to a plaintext port; this node has no --tls-cert-file";
-        let what = format!("refused a connection to the {} port", self.name);
-        log_failure(&what, socket.peer_addr()?, cause);
+        self.log_refusal(socket.peer_addr()?, cause);
         let _ = socket.try_write((self.encode_error)(cause).as_bytes());
         Err(io::Error::new(ErrorKind::ConnectionAborted, cause))
+    }
+
+    pub(super) fn log_refusal(self, address: SocketAddr, cause: &str) {
+        log_failure(&format!("refused a connection to the {} port", self.name), address, cause);
     }
 }
 
