@@ -61,13 +61,13 @@ impl Input {
     }
 
     pub(super) fn backlog_bytes(&self) -> usize {
-        self.backlog.bytes()
+        self.backlog.bytes
     }
 
     /// Returns the bytes that count against the client buffer limit.
     pub(super) fn held_bytes(&self) -> usize {
         let arguments = self.scanner.arguments().len() * ARGUMENT_BYTES;
-        self.buffer.capacity() + arguments + self.backlog.bytes()
+        self.buffer.capacity() + arguments + self.backlog.bytes
     }
 
     /// Reserves capacity for the next read. Growing a large buffer yields, and cancelling that
@@ -96,7 +96,7 @@ impl Input {
     /// Appends input after the requests in flight, until the buffer holds `READ_BYTES_MAX`.
     pub(super) fn poll_more(&mut self, context: &mut task::Context<'_>) -> Poll<io::Result<usize>> {
         let length = self.buffer.len();
-        if length >= READ_BYTES_MAX || self.backlog.bytes() > 0 {
+        if length >= READ_BYTES_MAX || self.backlog.bytes > 0 {
             return Poll::Pending;
         }
         if length == self.buffer.capacity() {
@@ -187,7 +187,7 @@ impl Input {
         } else {
             self.buffer.clear();
         }
-        if self.backlog.bytes() == 0 && !self.backlog.chunks.is_empty() {
+        if self.backlog.bytes == 0 && !self.backlog.chunks.is_empty() {
             self.backlog.clear();
         }
     }
@@ -232,10 +232,6 @@ struct Backlog {
 }
 
 impl Backlog {
-    fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     /// Appends one read and returns its length, zero at the end of the stream. Cancel safe.
     async fn read_from(&mut self, reader: &mut Reader) -> io::Result<usize> {
         if self.chunks.back().is_none_or(|last| last.len() == last.capacity()) {

@@ -64,7 +64,7 @@ impl Output {
 
     /// Returns the queued bytes. Any that the writer holds count as one.
     pub(super) fn unsent_bytes(&self) -> usize {
-        self.unsent.bytes() + usize::from(!self.is_flushed)
+        self.unsent.bytes + usize::from(!self.is_flushed)
     }
 
     /// Returns the bytes that count against the client buffer limit.
@@ -111,7 +111,7 @@ impl Output {
     /// Empties the buffer: writes as much as the socket accepts now, and queues the remainder.
     pub(super) async fn write_or_queue(&mut self) {
         let mut written = 0;
-        while self.unsent.bytes() == 0 && written < self.buffer.len() {
+        while self.unsent.bytes == 0 && written < self.buffer.len() {
             if written > 0 {
                 tokio::task::yield_now().await;
             }
@@ -129,7 +129,7 @@ impl Output {
 
     /// Returns whether there are buffered replies that [`Output::write_once`] may write.
     pub(super) fn fits_one_write(&self) -> bool {
-        self.unsent.bytes() == 0 && (1..=self.quantum_bytes).contains(&self.buffer.len())
+        self.unsent.bytes == 0 && (1..=self.quantum_bytes).contains(&self.buffer.len())
     }
 
     /// As [`Output::write_or_queue`], but makes a single write and so never yields.
@@ -152,7 +152,7 @@ impl Output {
 
     /// Makes one write from the queue, or flushes the writer if the queue is empty. Cancel safe.
     pub(super) async fn write_queued(&mut self) -> io::Result<()> {
-        if self.unsent.bytes() == 0 {
+        if self.unsent.bytes == 0 {
             self.writer.flush().await?;
             self.is_flushed = true;
             return Ok(());
@@ -196,10 +196,6 @@ struct Unsent {
 }
 
 impl Unsent {
-    fn bytes(&self) -> usize {
-        self.bytes
-    }
-
     /// Returns the bytes that count against the client buffer limit. The newest chunk does not: it
     /// is one output buffer or one value, which any slow reader may hold.
     fn held_bytes(&self) -> usize {

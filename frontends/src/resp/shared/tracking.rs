@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::{Bytes, BytesMut};
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use raftkv_storage::keyspace::changes::{Change, NOBODY};
 use raftkv_storage::keyspace::command::{Flags, Spec};
 
@@ -119,11 +119,11 @@ impl Tracking {
 
     /// Returns a client's options, if its tracking is on.
     pub(crate) fn mode(&self, client: u64) -> Option<Mode> {
-        self.lock().clients.get(&client).map(|tracker| tracker.mode.clone())
+        self.table.lock().clients.get(&client).map(|tracker| tracker.mode.clone())
     }
 
     pub(crate) fn sizes(&self) -> TableSizes {
-        let table = self.lock();
+        let table = self.table.lock();
         TableSizes {
             clients: table.clients.len(),
             keys: table.keys.len(),
@@ -134,7 +134,7 @@ impl Tracking {
 
     /// Turns tracking on for a client, or changes its options.
     pub(crate) fn start(&self, client: u64, mode: Mode) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         for prefix in &mode.prefixes {
             table.prefixes.entry(prefix.clone()).or_default().insert(client);
         }
@@ -147,7 +147,7 @@ impl Tracking {
         if !self.is_watching() {
             return;
         }
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         let Some(mut tracker) = table.clients.remove(&client) else { return };
         self.send_due(client, &mut tracker, Due::AfterReplies);
         for prefix in &tracker.mode.prefixes {
@@ -187,7 +187,7 @@ impl Tracking {
         is_tracked: bool,
         keys: impl Iterator<Item = &'a [u8]>,
     ) {
-        let table = &mut *self.lock();
+        let table = &mut *self.table.lock();
         let keys = keys.map(|key| (key, is_tracked && table.track(client, key)));
         let keys: Vec<_> = keys.collect();
         if let Some(Tracker { mode, in_flight }) = table.clients.get_mut(&client) {
@@ -206,7 +206,7 @@ impl Tracking {
 
     /// Registers the destination key of the blocking move that has just begun.
     pub(crate) fn expect_move(&self, client: u64, destination: &[u8]) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         if let Some(in_flight) = table.clients.get_mut(&client).and_then(|it| it.in_flight.as_mut())
         {
             in_flight.destination = Some(Bytes::copy_from_slice(destination));
@@ -215,14 +215,14 @@ impl Tracking {
 
     /// Queues the invalidations that are due at a point between a client's replies.
     pub(crate) fn release(&self, client: u64, point: Due) {
-        if let Some(tracker) = self.lock().clients.get_mut(&client) {
+        if let Some(tracker) = self.table.lock().clients.get_mut(&client) {
             self.send_due(client, tracker, point);
         }
     }
 
     /// Queues the invalidations that have waited for a client's replies, which are now written.
     pub(crate) fn finish(&self, client: u64) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         let Some(tracker) = table.clients.get_mut(&client) else { return };
         self.send_due(client, tracker, Due::AfterReplies);
         let in_flight = tracker.in_flight.take();
@@ -234,16 +234,12 @@ impl Tracking {
 
     /// Sets the limit on tracked keys; zero means no limit.
     pub(crate) fn set_keys_max(&self, keys_max: usize) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         table.keys_max = if keys_max == 0 { usize::MAX } else { keys_max };
         if table.is_over(EVICTED_KEYS_MAX) {
             self.invalidate_all(&mut table);
         }
         self.evict(&mut table, 0);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, TrackingTable> {
-        self.table.lock()
     }
 
     /// Invalidates keys until the table is at most `excess_keys` over its limit.
@@ -370,7 +366,7 @@ impl Observer for Tracking {
     }
 
     fn changed(&self, changes: &[Change]) {
-        let mut table = self.lock();
+        let mut table = self.table.lock();
         let mut broadcast = BTreeMap::<Bytes, Changed<'_>>::new();
         for Change { key, origin } in changes {
             let Some(key) = key else {
@@ -386,7 +382,7 @@ impl Observer for Tracking {
     }
 
     fn reply_overtakes_changes(&self, client: u64) {
-        if let Some(tracker) = self.lock().clients.get_mut(&client) {
+        if let Some(tracker) = self.table.lock().clients.get_mut(&client) {
             // Another client may have made those changes.
             self.notify(client, tracker, &push::everything(), [(None, u64::MAX)]);
         }
@@ -507,13 +503,13 @@ mod tests {
             [1, 2].into_iter().for_each(|client| tracking.finish(client));
         }
         let check = |keys: usize, items: usize| {
-            let table = tracking.lock();
+            let table = tracking.table.lock();
             let names: usize = table.keys.keys().map(|key| key.len() + KEY_COST_BYTES).sum();
             assert_eq!((table.keys.len(), table.items, table.bytes), (keys, items, names));
             assert_eq!(table.items, table.keys.values().map(Vec::len).sum::<usize>());
         };
         check(3, 6);
-        let left: Vec<Bytes> = tracking.lock().keys.keys().cloned().collect();
+        let left: Vec<Bytes> = tracking.table.lock().keys.keys().cloned().collect();
         // Client 2 gets no invalidation for its own change, and stays registered for the next one.
         tracking.changed(&[Change { key: Some(left[0].clone()), origin: 2 }]);
         check(3, 5);

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use raftkv_storage::keyspace::pubsub::{Audience, ChannelKind};
 use raftkv_storage::types::NodeId;
 use tokio::sync::Notify;
@@ -70,25 +70,25 @@ impl Directory {
 
     /// Sets the members that do not vote.
     pub fn set_learners(&self, learners: BTreeSet<NodeId>) {
-        self.lock().learners = learners;
+        self.state.lock().learners = learners;
         self.acknowledged.notify_waiters();
     }
 
     /// Waits until the connected voters know all local changes so far, for at most 250 ms. A voter
     /// that misses the deadline is not waited for again until it responds promptly.
     pub async fn synced(&self) {
-        let version = self.lock().version;
+        let version = self.state.lock().version;
         let all_acknowledged = async {
             loop {
                 let acknowledged = self.acknowledged.notified();
-                if self.lock().awaited(version).next().is_none() {
+                if self.state.lock().awaited(version).next().is_none() {
                     return;
                 }
                 acknowledged.await;
             }
         };
         if tokio::time::timeout(SYNC_TIMEOUT, all_acknowledged).await.is_err() {
-            self.lock().awaited(version).for_each(|outbox| outbox.is_lagging = true);
+            self.state.lock().awaited(version).for_each(|outbox| outbox.is_lagging = true);
             self.acknowledged.notify_waiters();
         }
     }
@@ -96,13 +96,13 @@ impl Directory {
     /// Returns the number of subscribers to exactly this name.
     #[must_use]
     pub fn count(&self, scope: Scope, topic: Topic, name: &[u8]) -> usize {
-        self.lock().count(scope, topic, name)
+        self.state.lock().count(scope, topic, name)
     }
 
     /// Returns the names that have subscribers, sorted and without duplicates.
     #[must_use]
     pub fn names(&self, scope: Scope, topic: Topic) -> Vec<Bytes> {
-        let state = self.lock();
+        let state = self.state.lock();
         let counts = state.tables(scope).flat_map(|table| table.iter(topic));
         let mut names: Vec<_> = counts.map(|count| count.name).collect();
         drop(state);
@@ -115,8 +115,8 @@ impl Directory {
     #[must_use]
     pub fn pattern_count(&self, scope: Scope) -> usize {
         match scope {
-            Scope::Local => self.lock().local.len(Topic::Pattern),
-            Scope::Cluster => self.lock().patterns.len(),
+            Scope::Local => self.state.lock().local.len(Topic::Pattern),
+            Scope::Cluster => self.state.lock().patterns.len(),
         }
     }
 
@@ -133,7 +133,7 @@ impl Directory {
     }
 
     fn add_feed(self: &Arc<Self>, peer: Option<NodeId>) -> Feed {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let id = state.next_id();
         state.outboxes.insert(id, Outbox::new(peer));
         Feed { directory: Arc::clone(self), id, sent_version: 0, sent_at: Instant::now() }
@@ -142,14 +142,14 @@ impl Directory {
     /// Starts receiving a peer's counts, replacing any earlier mirror of that peer.
     #[must_use]
     pub fn mirror(self: &Arc<Self>, peer: NodeId) -> Mirror {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let id = state.next_id();
         state.peers.entry(peer).or_default().0 = id;
         Mirror { directory: Arc::clone(self), peer, id }
     }
 
     fn adjust(&self, topic: Topic, name: &[u8], change: i32) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let subscribers = state.local.get(topic, name).saturating_add_signed(change);
         let count = Count { topic, name: Bytes::copy_from_slice(name), subscribers };
         let DirectoryState { local, patterns, outboxes, version, .. } = &mut *state;
@@ -160,10 +160,6 @@ impl Directory {
         drop(state);
         self.changed.notify_waiters();
     }
-
-    fn lock(&self) -> MutexGuard<'_, DirectoryState> {
-        self.state.lock()
-    }
 }
 
 impl Audience for Directory {
@@ -172,11 +168,11 @@ impl Audience for Directory {
     }
 
     fn matching_steps(&self, channel: &[u8]) -> usize {
-        self.lock().patterns.steps(channel)
+        self.state.lock().patterns.steps(channel)
     }
 
     fn receivers(&self, kind: ChannelKind, channel: &[u8]) -> usize {
-        let state = self.lock();
+        let state = self.state.lock();
         let by_name = state.count(Scope::Cluster, kind.into(), channel);
         match kind {
             ChannelKind::Plain => by_name + state.patterns.subscribers(channel),
@@ -241,7 +237,7 @@ impl Feed {
 
     /// Records that the peer has applied the last update.
     pub fn acknowledge(&self) {
-        if let Some(outbox) = self.directory.lock().outboxes.get_mut(&self.id) {
+        if let Some(outbox) = self.directory.state.lock().outboxes.get_mut(&self.id) {
             outbox.acknowledged = self.sent_version;
             // A change can wait for two round trips: the one in progress, and its own.
             outbox.is_lagging &= self.sent_at.elapsed() > SYNC_TIMEOUT / 2;
@@ -250,14 +246,14 @@ impl Feed {
     }
 
     fn take(&self) -> Option<(Update, u64)> {
-        let DirectoryState { local, outboxes, version, .. } = &mut *self.directory.lock();
+        let DirectoryState { local, outboxes, version, .. } = &mut *self.directory.state.lock();
         Some((outboxes.get_mut(&self.id)?.take(local)?, *version))
     }
 }
 
 impl Drop for Feed {
     fn drop(&mut self) {
-        self.directory.lock().outboxes.remove(&self.id);
+        self.directory.state.lock().outboxes.remove(&self.id);
         self.directory.acknowledged.notify_waiters();
     }
 }
@@ -284,7 +280,7 @@ pub struct Mirror {
 impl Mirror {
     /// Applies an update from the peer's [`Feed`].
     pub fn apply(&self, update: &Update) -> Result<(), MirrorError> {
-        let DirectoryState { peers, patterns, .. } = &mut *self.directory.lock();
+        let DirectoryState { peers, patterns, .. } = &mut *self.directory.state.lock();
         let owned = peers.get_mut(&self.peer).filter(|(id, _)| *id == self.id);
         let (_, table) = owned.ok_or(MirrorError::Replaced)?;
         if update.is_reset {

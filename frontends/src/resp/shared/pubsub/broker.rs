@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::log::warn;
 use tokio::sync::Notify;
@@ -78,7 +78,7 @@ impl Broker {
 
     /// Gives access to the subscriptions. No message is delivered meanwhile.
     pub(crate) fn with_table<T>(&self, access: impl FnOnce(&mut Table) -> T) -> T {
-        let table = &mut self.lock().table;
+        let table = &mut self.state.lock().table;
         let result = access(table);
         self.count_subscribers(table);
         result
@@ -89,7 +89,7 @@ impl Broker {
         if messages.has_gap {
             return self.disconnect_all("messages were skipped by a snapshot or an overflow");
         }
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.fanout.backlog_bytes() > self.backlog_bytes_max {
             drop(state);
             return self.disconnect_all("messages arrive faster than this node can deliver them");
@@ -101,7 +101,7 @@ impl Broker {
 
     /// Closes a connection, if it is still open, and ends its subscriptions.
     pub(crate) fn leave(&self, client: &Client) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         client.drop_subscriber();
         if state.table.remove_any(client.id) {
             state.departed.push(client.id);
@@ -111,7 +111,7 @@ impl Broker {
 
     /// Closes every subscriber, which is how a client learns that it may have missed messages.
     pub(crate) fn disconnect_all(&self, reason: &str) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let subscribers = state.table.clients().filter(|client| client.drop_subscriber()).count();
         if subscribers > 0 {
             warn!(subscribers, "closing all subscribers: {reason}");
@@ -125,23 +125,23 @@ impl Broker {
         loop {
             self.has_work.notified().await;
             let ahead_bytes = {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 self.run_slice(&mut state);
                 state.ahead_bytes
             };
             tokio::task::yield_now().await;
             self.runtimes.poll_others().await;
-            self.lock().ahead_bytes -= ahead_bytes;
+            self.state.lock().ahead_bytes -= ahead_bytes;
         }
     }
 
     /// Waits until all messages accepted so far have left the backlog.
     pub(crate) async fn caught_up(&self) {
-        let target = self.lock().received;
+        let target = self.state.lock().received;
         let delivered = |state: &BrokerState| state.received - state.fanout.backlog_len() as u64;
         loop {
             let progressed = self.progressed.notified();
-            if delivered(&self.lock()) >= target {
+            if delivered(&self.state.lock()) >= target {
                 return;
             }
             progressed.await;
@@ -171,16 +171,16 @@ impl Broker {
     }
 
     pub(crate) fn set_limit(&self, limit: OutputLimit) {
-        self.lock().fanout.limit = limit;
+        self.state.lock().fanout.limit = limit;
     }
 
     /// Returns how many slow subscribers were disconnected.
     pub(crate) fn disconnections(&self) -> usize {
-        self.lock().fanout.disconnections.load(Ordering::Relaxed)
+        self.state.lock().fanout.disconnections.load(Ordering::Relaxed)
     }
 
     pub(crate) fn reset_stats(&self) {
-        self.lock().fanout.disconnections.store(0, Ordering::Relaxed);
+        self.state.lock().fanout.disconnections.store(0, Ordering::Relaxed);
     }
 
     fn run_slice(
@@ -207,10 +207,6 @@ impl Broker {
 
     fn count_subscribers(&self, table: &Table) {
         self.subscribers.store(table.clients().len(), Ordering::Relaxed);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, BrokerState> {
-        self.state.lock()
     }
 }
 
