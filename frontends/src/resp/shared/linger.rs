@@ -3,8 +3,7 @@
 //! Closing a socket with unread input resets the connection, and a client that is still sending
 //! would never see its error. So its input is discarded first, within a server-wide rate limit.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-
+use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
 
 use crate::support::rate_limit::RateLimiter;
@@ -42,15 +41,12 @@ impl Allowance {
         self.time
     }
 
-    fn limiter(&self) -> MutexGuard<'_, RateLimiter> {
-        self.limiter.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn is_spent(&self) -> bool {
-        self.limiter().wait(Instant::now()).is_some()
+        self.limiter.lock().wait(Instant::now()).is_some()
     }
 
     pub(crate) fn spend(&self, bytes: usize) {
-        let _ = self.limiter().record(u32::try_from(bytes).unwrap_or(u32::MAX), Instant::now());
+        let _ =
+            self.limiter.lock().record(u32::try_from(bytes).unwrap_or(u32::MAX), Instant::now());
     }
 }

@@ -1,8 +1,8 @@
 //! CONFIG parameter table: names, aliases, current values, and validation as in Redis.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use parking_lot::Mutex;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::memory::parse_size;
 use raftkv_storage::keyspace::pubsub::EventSetting;
@@ -375,13 +375,13 @@ impl Parameters {
 
     /// Returns a copy that other connections cannot change.
     pub(crate) fn snapshot(&self) -> Self {
-        Self(Mutex::new(self.lock().clone()))
+        Self(Mutex::new(self.0.lock().clone()))
     }
 
     /// CONFIG GET: returns each matching parameter once. An exact name is echoed as the client
     /// spelled it.
     pub(crate) fn get(&self, asked: &[&[u8]]) -> Reply {
-        let (all, mut steps) = (self.lock(), glob::STEPS_MAX);
+        let (all, mut steps) = (self.0.lock(), glob::STEPS_MAX);
         let mut shown: BTreeMap<&str, &[u8]> = BTreeMap::new();
         for wanted in asked {
             if is_pattern(wanted) {
@@ -403,7 +403,7 @@ impl Parameters {
 
     /// Validates the arguments of CONFIG SET: as in Redis, all names before any value.
     pub(crate) fn validate(&self, args: &[&[u8]]) -> Result<Vec<(&'static str, String)>, Reply> {
-        let all = self.lock();
+        let all = self.0.lock();
         let (pairs, rest) = args.as_chunks::<2>();
         if !rest.is_empty() {
             return Err(errors::syntax());
@@ -440,7 +440,7 @@ impl Parameters {
     /// Stores validated values under their names and aliases. `apply` sees each under the lock, so
     /// that concurrent changes take effect in the order in which they are stored.
     pub(crate) fn store(&self, changes: Vec<(&'static str, String)>, apply: impl Fn(&str, &str)) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         for (name, mut value) in changes {
             let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, of)| of);
             apply(name, &value);
@@ -459,18 +459,14 @@ impl Parameters {
 
     /// Returns the percentiles that INFO shows.
     pub(crate) fn percentiles(&self) -> Vec<f64> {
-        self.lock()[PERCENTILES].value.split(' ').filter_map(|word| word.parse().ok()).collect()
+        self.0.lock()[PERCENTILES].value.split(' ').filter_map(|word| word.parse().ok()).collect()
     }
 
     /// Records the store's current `maxmemory`, and makes the parameter settable.
     pub(crate) fn show_maxmemory(&self, bytes: u64) {
         let parameter =
             Parameter { value: bytes.to_string(), kind: Some(ValueKind::MemoryOrDefault) };
-        self.lock().insert(MAXMEMORY, parameter);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Names> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().insert(MAXMEMORY, parameter);
     }
 }
 
