@@ -21,7 +21,7 @@ use std::time::Duration;
 use axum::body::{Body, HttpBody};
 use axum::http::StatusCode;
 use bytes::Bytes;
-use http_body_util::BodyExt;
+use hyper::body::{Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
@@ -132,20 +132,43 @@ impl Phases {
     }
 }
 
-impl ActiveRequest {
-    /// Returns a response body that ends the request when hyper has consumed and dropped it.
-    pub(crate) fn end_with(self, body: Body) -> impl HttpBody<Data = Bytes, Error = axum::Error> {
-        // The closure only owns the request. Unlike `map_frame`, `map_err` keeps the body's length.
-        body.map_err(move |error| {
-            let _active = &self;
-            error
-        })
-    }
-}
-
 impl Drop for ActiveRequest {
     fn drop(&mut self) {
         self.0.0.begun.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// A response body that ends the active request when hyper has consumed and dropped it.
+#[derive(Debug)]
+pub(crate) struct ResponseBody {
+    body: Body,
+    _active: ActiveRequest,
+}
+
+impl ResponseBody {
+    /// Ties `active` to the lifetime of `body`.
+    pub(crate) fn new(body: Body, active: ActiveRequest) -> Self {
+        Self { body, _active: active }
+    }
+}
+
+impl HttpBody for ResponseBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        Pin::new(&mut self.body).poll_frame(context)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
     }
 }
 

@@ -25,7 +25,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use guard::{End, Guard, Phases, Stream};
+use guard::{End, Guard, Phases, ResponseBody, Stream};
 
 use super::console::playground::{self, Playground};
 use super::message::error::Failure;
@@ -247,7 +247,7 @@ async fn serve_requests(
             if let Some(slot) = response.extensions_mut().remove() {
                 slots.lock().unwrap_or_else(PoisonError::into_inner).become_watcher(slot);
             }
-            Ok::<_, Infallible>(response.map(|body| active.end_with(body)))
+            Ok::<_, Infallible>(response.map(|body| ResponseBody::new(body, active)))
         })
     });
     let mut connection = Builder::new()
