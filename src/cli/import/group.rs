@@ -118,12 +118,15 @@ impl Group {
             })
         };
         let (name, mut others) = (self.name(), self.endpoints.iter().cycle());
-        let next = |error: &Error, _: &Endpoint, leader: Option<Endpoint>| {
+        let next = |error: &Error, failed: &Endpoint, leader: Option<Endpoint>| {
             if error.is_refusal() || !self.retries_forever && started.elapsed() > RETRY_TIMEOUT {
                 return None;
             }
             progress.update(format_args!("waiting for {name}: {error}"));
-            leader.or_else(|| others.next().cloned())
+            // A node that hangs costs a whole timeout, and it can be in the list twice.
+            let mut others = others.by_ref().take(self.endpoints.len());
+            let is_other = |it: &&Endpoint| it.to_string() != failed.to_string();
+            leader.or_else(|| Some(others.find(is_other).unwrap_or(failed).clone()))
         };
         let (body, connection) =
             retry_with(&mut self.connection.endpoint, RETRY_INTERVAL, call, next).await?;
@@ -139,5 +142,28 @@ impl Group {
             file.write_all(&chunk)?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn another_node_is_tried_after_a_failure() {
+        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let (failing, other) = (bind().await, bind().await);
+        let at = |node: &TcpListener| node.local_addr().unwrap().to_string().parse().unwrap();
+        let mut group = Group::new(at(&failing));
+        group.endpoints.extend([at(&failing), at(&other)]);
+        let mut failures = 0;
+        tokio::select! {
+            _ = group.post("/", "text/plain", Vec::new()) => panic!("the call has ended"),
+            () = async { while failing.accept().await.is_ok() { failures += 1 } } => {}
+            _ = other.accept() => {}
+        }
+        assert_eq!(failures, 1);
     }
 }

@@ -108,13 +108,19 @@ impl Attempt {
                     self.bytes.get() >> 20
                 ));
                 paused_at = Instant::now();
+            } else if (stage, party) == (Stage::Commit, Party::Others) {
+                // These connections have followed the targets' leaders during the copy.
+                groups[sources..].swap_with_slice(&mut pipes[0].targets);
             }
+
             let pipes = pipes.iter_mut().map(Some).chain(std::iter::repeat_with(|| None));
             let parts = groups.iter_mut().zip(pipes).enumerate();
             let parts = parts.filter(|(at, _)| party.includes(*at, sources));
             try_join_all(parts.map(async |(at, (group, pipe))| {
                 let step = match stage {
-                    Stage::CatchUp => return self.catch_up(pipe.expect("it is a source")).await,
+                    Stage::CatchUp => {
+                        return self.catch_up(group, pipe.expect("it is a source")).await;
+                    }
                     Stage::LastRound => return self.round(pipe.expect("it is a source")).await,
                     Stage::Begin => Step::Begin(record(at).into()),
                     Stage::Pause => Step::Pause(self.id),
@@ -128,11 +134,13 @@ impl Attempt {
     }
 
     /// Copies rounds until those of all sources are as short as they will get.
-    async fn catch_up(&self, pipe: &mut Pipe) -> anyhow::Result<()> {
+    async fn catch_up(&self, source: &mut Participant, pipe: &mut Pipe) -> anyhow::Result<()> {
         let (mut shortest, mut stalled, mut is_behind) = (Duration::MAX, 0, true);
         while self.behind.get() > 0 {
             let began = Instant::now();
             self.round(pipe).await?;
+            // This replaces a connection to a node that hangs, which would delay the switch.
+            source.facts(0).await?;
             let took = began.elapsed();
             let (is_shorter, fits) =
                 (took < shortest / 4 * 3, took.as_millis() < self.pause_ms.into());
