@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use raftkv_storage::keyspace::reshard::owner;
+use raftkv_storage::outcome::{Error, Unavailable};
 
 use crate::cluster::{Cluster, Member};
-use crate::{Error, Unavailable};
 
 #[derive(Debug, Default)]
 pub struct Successor {

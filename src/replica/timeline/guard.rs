@@ -345,7 +345,7 @@ impl Guard {
             _ if view.claim.is_some_and(|claim| claim.epoch > 0) => false,
             // A copy never stops its source, even if that returns to the copy's machines.
             _ if theirs.sources.contains(&ours.cluster) => false,
-            // If the peer's cluster also votes on other machines of this one, it may be the mistake.
+            // If the peer's cluster votes on other machines of this one, it may be the mistake.
             Purpose::Original if view.roster.is_reconfigured && theirs.replaces.is_empty() => {
                 !peer.standing.seats.iter().map(|it| it.id).chain([peer.id]).any(is_known)
             }
