@@ -145,7 +145,7 @@ impl FlagPage {
                 "{} `{}`\n\n{}.\n\n```text\n{}\n```\n\n```sh\n{}\n```\n\n",
                 "#".repeat(level),
                 full_name(command),
-                command.get_about().unwrap(),
+                command.get_long_about().or(command.get_about()).unwrap(),
                 command.clone().render_usage(),
                 examples(command),
             );

@@ -46,10 +46,11 @@ enum Action {
         #[arg(long)]
         check: bool,
     },
-    /// Change the cluster's members to the given list. New nodes join as learners. After they have
-    /// become voters, the command removes the members that are not in the list, but keeps read
-    /// replicas. If all listed nodes are in one site, it also keeps the members of the other sites.
-    /// The command is safe to repeat
+    /// Change the cluster's members to the given list. The command is safe to repeat.
+    ///
+    /// New nodes join as learners. After they have become voters, the command removes the members
+    /// that are not in the list, but keeps read replicas. If all listed nodes are in one site, it
+    /// also keeps the members of the other sites
     SetMembers {
         /// All wanted members, as in --grpc-peers
         #[arg(value_name = "ID=HOST:PORT,…", value_parser = set_members::Wanted::parse)]
