@@ -25,7 +25,7 @@ const PICKY: &[(&str, &str)] = &[
         "SET a 1",
         "SETBIT a 1 1; EXPIRE a 1000; EXPIREAT a 9000; MSETEX 1 a 2; BITFIELD a SET u8 0 1; \
          BITOP NOT b a; DELIFEQ a 1; GETDEL a; SETEX a 100 1; SETRANGE a 1 1; MOVE a 1; \
-         SWAPDB 0 1; PSETEX a 100000 1; INCRBY a 2",
+         SWAPDB 0 1; PSETEX a 100000 1; INCRBY a 2; DECRBY a 2",
     ),
     ("DEL c", "PFADD c x"),
     ("PFADD c x", "PFDEBUG TODENSE c"),
@@ -105,6 +105,9 @@ const QUIET: &[&str] = &[
     "ft.build",
     "cache.configure",
     "cache.flags",
+    // A target serves no client, so no client tracks its keys.
+    "reshard.step",
+    "reshard.load",
 ];
 
 /// Returns the client-visible state of a key, which is empty if the key does not exist.
