@@ -79,6 +79,20 @@ fn garbage_and_compiled_scripts_do_not_accumulate() {
 }
 
 #[test]
+fn repeated_script_leaks_no_lua_memory() {
+    let mut leader = Leader::new();
+    // Each series spans several cycles of the garbage collector.
+    let peaks = [(); 3].map(|()| {
+        let sizes = (0..3_000).map(|_| {
+            leader.speculate(&["EVAL", "return redis.call('incr', KEYS[1])", "1", "x"]);
+            leader.monitor.stats().eval_heap_bytes
+        });
+        sizes.max().unwrap()
+    });
+    assert!((1..peaks[0] + 3_000).contains(&peaks[2]), "{peaks:?}");
+}
+
+#[test]
 fn too_many_writes_abort_the_script() {
     let script = "while 1 do redis.pcall('set', 'k', ('x'):rep(1e5)) end";
     assert_aborted(&mut Leader::new(), script, "log entry limit");
