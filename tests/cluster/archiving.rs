@@ -10,6 +10,7 @@ use std::time::Duration;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::load::{Load, Mix};
+use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, Node, assert_says, cli, wait_for, wait_until,
 };
@@ -116,6 +117,34 @@ fn restores_have_the_live_digests_after_failovers_outages_and_the_loss_of_all_di
     });
     before.check_keys(&store.restored());
     assert_eq!(store.bases().len(), 1, "no failover or outage left a gap");
+}
+
+#[test]
+fn resharding_waits_until_the_archive_and_the_standby_know_of_it() {
+    let (store, new) = (Store::new(), Sharded::ready(2, 1, &[]));
+    let flags = ["--strict-slots", "--archive", &store.url, "--archive-restore"];
+    let mut old = Cluster::stopped(1, &flags);
+    old.nodes[0].add_flag("--site=east");
+    old.start_all();
+    old.join(0, &["--site=west", "--learner"]);
+    old.run("SET lock mine");
+    wait_until_archived(&old.nodes[0]);
+    store.set_working(false);
+    old.nodes[1].kill();
+    let to = new.all.nodes[0].endpoint();
+    let reshard = ["cluster", "reshard", "--yes", "--max-pause=1m", "--to", &to];
+    assert_says(&old.nodes[0].cli(&reshard).unwrap_err(), "site west, the archive");
+    assert_eq!(old.nodes[0].say("GET lock"), "mine");
+
+    store.set_working(true);
+    old.nodes[1].start();
+    wait_until_archived(&old.nodes[0]);
+    old.nodes[0].cli(&reshard).unwrap();
+    old.kill_all();
+    old.nodes[0].wipe();
+    old.nodes[0].start();
+    old.nodes[0].wait_for_alarm("resharded", true);
+    assert_says(&old.nodes[0].say("GET lock"), "MOVED");
 }
 
 #[test]

@@ -160,4 +160,7 @@ pub struct Facts {
     pub configured_maxmemory: Option<u64>,
     /// The later of log time and the wall clock.
     pub time_ms: u64,
+    pub applied: u64,
+    /// The end of the archive, if the node has one.
+    pub archived: Option<u64>,
 }

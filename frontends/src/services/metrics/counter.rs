@@ -51,7 +51,8 @@ impl Gauge {
         self.set(unix_s(time));
     }
 
-    pub(crate) fn get(&self) -> Option<u64> {
+    /// Returns the value, if one has been set.
+    pub fn get(&self) -> Option<u64> {
         self.0.load(Relaxed).checked_sub(1)
     }
 }

@@ -2,12 +2,13 @@
 //! targets. It holds one batch of chunks per source, whatever the size of the data.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
 use futures_util::future::{join_all, try_join_all};
 use hyper::{Method, StatusCode};
-use raftkv_api_client::{Connection, Error};
+use raftkv_api_client::{Connection, Error, printable};
 use raftkv_replica::timeline::switch::{Party, STAGES, Stage};
 use raftkv_storage::keyspace::{Reply, reply_codec};
 use raftkv_storage::reshard::{Phase, Record, Request, Step};
@@ -24,6 +25,7 @@ const SHORT_ROUND: Duration = Duration::from_millis(200);
 const STALLED_ROUNDS_MAX: usize = 8;
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
+const COPIES_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Debug, thiserror::Error)]
 #[error("the node from which the keys were read has failed")]
@@ -42,7 +44,14 @@ pub(super) async fn run(
         let (progress, bytes) = (Progress::start().into(), Cell::new(0));
         let attempt = Attempt { id, pause_ms, behind: sources.into(), progress, bytes };
         let error = match attempt.run(groups, sources, failures).await {
-            Ok(pause) => return Ok(pause.as_millis()),
+            Ok(pause) => {
+                if let Err(error) =
+                    try_join_all(groups[..sources].iter_mut().map(await_copies)).await
+                {
+                    print_note(format_args!("warning: keep the old nodes running: {error:#}"));
+                }
+                return Ok(pause.as_millis());
+            }
             Err(error) => error,
         };
         let abort = async |it: &mut Participant| it.call(Request::Step(Step::Abort(id)), &[]).await;
@@ -59,6 +68,32 @@ pub(super) async fn run(
         }
         print_note(format_args!("{error:#}; starting again"));
         try_join_all(groups.iter_mut().map(Participant::refresh)).await?;
+    }
+}
+
+/// Waits until a source's archive and standby sites have its record. A cluster that is restored or
+/// promoted from them then redirects, instead of serving beside the new deployment.
+async fn await_copies(source: &mut Participant) -> anyhow::Result<()> {
+    let (index, began) = (source.facts(0).await?.applied, Instant::now());
+    loop {
+        let mut lacking = BTreeMap::<_, i32>::new();
+        if source.facts(0).await?.archived.is_some_and(|end| end < index) {
+            lacking.insert("the archive".to_owned(), 1);
+        }
+        let status = source.status().await?;
+        // A promotion takes the longest log among a majority of its site.
+        for member in status.members.into_iter().filter(|it| it.standby) {
+            let has_it = member.lag.is_some_and(|lag| index + lag <= status.commit_index);
+            let site = format!("site {}", member.site.unwrap_or_default());
+            *lacking.entry(site).or_default() += if has_it { -1 } else { 1 };
+        }
+        let names = Vec::from_iter(lacking.iter().filter(|it| *it.1 > 0).map(|it| printable(it.0)));
+        if names.is_empty() {
+            return Ok(());
+        }
+        let (name, names) = (&source.name, names.join(", "));
+        ensure!(began.elapsed() < COPIES_TIMEOUT, "the log of {name} has not reached {names}");
+        sleep(SHORT_ROUND).await;
     }
 }
 
@@ -135,6 +170,7 @@ impl Attempt {
 
     /// Copies rounds until those of all sources are as short as they will get.
     async fn catch_up(&self, source: &mut Participant, pipe: &mut Pipe) -> anyhow::Result<()> {
+        await_copies(source).await?;
         let (mut shortest, mut stalled, mut is_behind) = (Duration::MAX, 0, true);
         while self.behind.get() > 0 {
             let began = Instant::now();

@@ -10,6 +10,7 @@ use raftkv_api_client::{Endpoint, shards};
 use raftkv_config::flags::units::time_in;
 use raftkv_replica::timeline::switch;
 use raftkv_storage::keyspace::{Reply, reply_codec};
+use raftkv_storage::members::ClusterStatus;
 use raftkv_storage::reshard::{self, Facts, Phase, Record, Request};
 use serde_json::json;
 
@@ -68,10 +69,19 @@ impl Participant {
     /// Reads the members, once the group has a leader.
     async fn refresh(&mut self) -> anyhow::Result<()> {
         self.client.find_members().await;
-        self.facts(0).await?;
-        let status = self.client.find_members().await;
-        self.addresses = status.with_context(|| format!("{} does not answer", self.name))?.into();
+        self.addresses = self.status().await?.into();
         Ok(())
+    }
+
+    async fn status(&mut self) -> anyhow::Result<ClusterStatus> {
+        // The second try follows a failover between the two calls.
+        for _ in 0..2 {
+            self.facts(0).await?;
+            if let Some(status) = self.client.find_members().await {
+                return Ok(status);
+            }
+        }
+        bail!("{} does not answer", self.name)
     }
 
     /// Returns the first members, in the order of [`reshard::Group`].

@@ -74,6 +74,7 @@ pub fn describe(view: &View, groups: usize) -> Facts {
         default_maxmemory: state.default_maxmemory,
         configured_maxmemory: state.configured_maxmemory,
         time_ms: view.state.now,
+        applied: view.applied(),
         has_password: !state.users.is_open(),
         ..Facts::default()
     }
