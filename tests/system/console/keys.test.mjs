@@ -172,7 +172,7 @@ test("the arrow keys walk the tree, and the back button returns to a key", async
   const page = await cluster.open(t, `${cluster.url("B")}/ui#keys?db=4&key=user:1001`);
   await tabTo(page.getByRole("button", { name: "cache:" }));
   await page.keyboard.press("ArrowRight");
-  await see(page, "version");
+  await page.getByRole("link", { name: "cache:version" }).waitFor();
   for (const key of ["ArrowDown", "ArrowDown", "Enter"]) await page.keyboard.press(key);
   assert.equal(await page.getByLabel("Value").inputValue(), "7");
   await page.goBack();
