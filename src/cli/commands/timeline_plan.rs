@@ -41,7 +41,12 @@ impl Plan {
         let members = old.configuration.members();
         let ask = async |id: &NodeId| {
             let node: Endpoint = roster.members.get(id)?.addresses.http.parse().ok()?;
-            let state: SiteState = match timeout(ASK_TIMEOUT, node.get("/cluster/site")).await {
+            // Without the CA, a call to a TLS node fails even before it connects.
+            let call = async {
+                node.connect().await.map(drop)?;
+                node.get("/cluster/site").await
+            };
+            let state: SiteState = match timeout(ASK_TIMEOUT, call).await {
                 Ok(Ok(answer)) => serde_json::from_value(answer).ok()?,
                 _ if survivor == Some(*id) => return None,
                 Ok(Err(error)) if error.is_about_access() => {
@@ -146,5 +151,27 @@ impl Planner {
         }
         plans.iter().for_each(Plan::announce);
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftkv_storage::types::Configuration;
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn tls_member_counts_as_running_only_if_it_listens() {
+        let (id, socket) = ("A".parse().unwrap(), TcpSocket::new_v4().unwrap());
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let (mut roster, configuration) = (Roster::default(), Configuration::bootstrap([id]));
+        let url = format!("https://{}", socket.local_addr().unwrap());
+        roster.members.entry(id).or_default().addresses.http = url;
+        let old = SnapshotMeta { last: EntryId::default(), configuration };
+        let warn = async || Plan::of(String::new(), None, &old, &roster, true).await.warnings;
+        assert_eq!(warn().await, ["node A does not answer; it may have later writes"]);
+        let _listener = socket.listen(1).unwrap();
+        assert_eq!(warn().await, ["node A runs, and may serve or have a longer log"]);
     }
 }
