@@ -33,7 +33,7 @@ use sandbox::Sandbox;
 
 type Case = (&'static str, fn(&Sandbox));
 
-const CASES: [Case; 11] = [
+const CASES: [Case; 12] = [
     ("crates", |_| crates::check()),
     ("packages", packages::run),
     ("compose", compose::run),
@@ -44,6 +44,7 @@ const CASES: [Case; 11] = [
     ("archive", kubernetes::archive::run),
     ("options", kubernetes::options::run),
     ("shards", kubernetes::shards::run),
+    ("reshard", kubernetes::shards::reshard),
     ("sites", kubernetes::sites::run),
 ];
 

@@ -1,4 +1,4 @@
-//! A sharded release: installation, redirects, scaling, a changed count, backup and restore.
+//! A sharded release: installation, redirects, scaling, resharding, backup and restore.
 
 use raftkv_test_support::process::{assert_says, wait_until};
 
@@ -25,6 +25,19 @@ pub(in crate::deploy) fn run(sandbox: &Sandbox) {
         shell.follow("restore shards");
         wait_for_voters(shell, 6);
         call_each_shard(&client, "GET KEY", "saved");
+    });
+}
+
+pub(in crate::deploy) fn reshard(sandbox: &Sandbox) {
+    with_cluster(sandbox, |shell| {
+        shell.follow("install");
+        let client = shell.client_of_release();
+        call_each_shard(&client, "SET KEY moved", "OK");
+        assert_says(&shell.follow("reshard"), "resharded");
+        call_each_shard(&client, "GET KEY", "moved");
+        shell.run("helm uninstall raftkv; kubectl get secrets raftkv-password raftkv-ca");
+        let read = || client.redis("raftkv-new:7001", "-c GET a");
+        wait_until("the new release", || read().is_ok_and(|it| it == "moved"));
     });
 }
 
