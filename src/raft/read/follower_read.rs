@@ -188,9 +188,12 @@ impl Raft {
             let is_replicating = progress.is_receiving();
             let is_caught_up = progress.match_index.max(progress.received_index) >= *index;
             let is_sent = request.is_consecutive && progress.next_index > *index;
-            let is_due = is_caught_up || is_sent || !is_replicating;
+            let has_entries = is_caught_up || is_sent;
+            // A fenced follower acknowledges nothing until it has this response.
+            let is_silent = !progress.is_recently_active(&self.options);
+            let is_due = has_entries || !is_replicating || is_silent;
             if is_due {
-                let index = if is_replicating { *index } else { 0 };
+                let index = if is_replicating && has_entries { *index } else { 0 };
                 answers.push((request.follower, request.nonce, index));
             }
             !is_due

@@ -1,10 +1,11 @@
 //! The fence after a disk loss: a server acknowledges nothing until it knows the current term.
 
-use raftkv_raft::{Message, Options, Raft, Recovered};
+use raftkv_raft::{Envelope, Message, Options, Raft, Recovered};
 use raftkv_test_raft::id;
 
 use crate::server::{
-    disk, heartbeat, leader, pre_vote_response, receive, receive_in, run, sent_to, start, voters,
+    acknowledge, disk, heartbeat, leader, pre_vote_response, propose, receive, receive_in, run,
+    sent_to, start, voters,
 };
 
 fn fenced() -> Raft {
@@ -71,5 +72,29 @@ fn two_processes_with_one_id_cause_a_bounded_number_of_recoveries_per_tick() {
         }
         assert_eq!(raft.last().index - last, 4, "each recovery appends one no-op");
         run(&mut raft, 1, &[]);
+    }
+}
+
+#[test]
+fn leader_answers_a_fenced_follower_that_seems_to_receive_entries() {
+    for has_lost_messages in [false, true] {
+        let mut raft = leader(Options::default(), voters(3));
+        propose(&mut raft);
+        propose(&mut raft);
+        acknowledge(&mut raft, "n2", 12);
+        let sent = run(&mut raft, Options::default().heartbeat_ticks, &["n2"]);
+        let Message::Heartbeat { round, .. } = sent[0].message else { panic!("{sent:?}") };
+        receive(&mut raft, "n3", Message::HeartbeatResponse { round, last: 11, pledge_us: 0 });
+        if has_lost_messages {
+            raft.report_unreachable(id("n3"));
+        }
+        // From here on n3 is fenced, and answers neither heartbeats nor entries.
+        let sent = receive(&mut raft, "n3", Message::RequestReadIndex { nonce: 7 });
+        let Message::Heartbeat { round, .. } = sent[0].message else { panic!("{sent:?}") };
+        let confirmation = Message::HeartbeatResponse { round, last: 12, pledge_us: 0 };
+        let refusal = Message::RequestReadIndexResponse { nonce: 7, index: 0 };
+        let refuses = |sent: Vec<Envelope>| sent.iter().any(|it| it.message == refusal);
+        assert!(!refuses(receive(&mut raft, "n2", confirmation)));
+        assert!(refuses(run(&mut raft, Options::default().election_ticks.start, &["n2"])));
     }
 }
