@@ -174,9 +174,11 @@ impl World {
         let detection = if failure == PartialFailure::HungLeader { HUNG } else { SECOND };
         let (sync, round_trip) = (slowest + self.plan.sync.end, 2 * self.plan.latency.end);
         let rounds = if self.has_small_window() { self.backlog() } else { 0 };
+        // The leader may have to read each round's entries back from its slow disk.
+        let log_read = if self.plan.stored_log.is_some() { sync } else { 0 };
         let outage = ELECTIONS_MAX * (self.plan.election() + round_trip)
             + SYNCS_MAX * sync
-            + rounds * (sync + round_trip);
+            + rounds * (log_read + sync + round_trip);
         if failure == PartialFailure::OneWayLink && self.load_prevents_transfer() {
             self.clients_pause_until = self.now + detection + ELECTIONS_MAX * self.plan.election();
         }
