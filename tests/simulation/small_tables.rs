@@ -25,8 +25,6 @@ pub(crate) struct SmallTables {
     random: Random,
     entries: u32,
     next_burst_at: u64,
-    /// The highest index at which each session has proposed an entry.
-    sessions: BTreeMap<u64, Index>,
     /// The sessions and slots that the leader of each term has logged since its table was empty.
     logged: BTreeMap<Term, BTreeSet<(u64, u16)>>,
 }
@@ -35,18 +33,17 @@ impl SmallTables {
     pub(crate) fn draw(plan: &Plan) -> Option<Self> {
         let mut random = Random::for_part(plan.seed, "small tables");
         let entries = random.pick(&[2, 3, 4, 8, 16]);
-        let (sessions, logged) = Default::default();
-        let tables = Self { random, entries, next_burst_at: 0, sessions, logged };
+        let tables = Self { random, entries, next_burst_at: 0, logged: BTreeMap::new() };
         (plan.focus == Some(Focus::SmallTables)).then_some(tables)
-    }
-
-    /// Returns whether a write that arrived at commit index `committed` may have lost its record.
-    pub(crate) fn may_forget(&self, committed: Index) -> bool {
-        self.sessions.values().filter(|index| **index > committed).count() >= SESSIONS_MIN
     }
 }
 
 impl World {
+    /// Returns whether a write that arrived at commit index `committed` may have lost its record.
+    pub(crate) fn may_forget(&self, committed: Index) -> bool {
+        self.sessions.values().filter(|index| **index > committed).count() >= SESSIONS_MIN
+    }
+
     pub(crate) fn limits(&self) -> Limits {
         let limits = Limits::default().with_entries_on_loop(self.plan.entries_on_loop);
         self.small_tables.as_ref().map_or(limits, |it| limits.with_forwarding_entries(it.entries))
@@ -82,16 +79,15 @@ impl World {
 
     /// Notes the session and the slot of a new entry.
     pub(crate) fn note_session(&mut self, entry: &Entry) {
-        let (Some(tables), Payload::Command(payload)) = (&mut self.small_tables, &entry.payload)
-        else {
-            return;
-        };
-        let logged = tables.logged.entry(entry.id.term).or_default();
-        for id in decode(payload).unwrap().1.dedup_ids().flatten() {
-            let index = tables.sessions.entry(id.session).or_default();
+        let Payload::Command(payload) = &entry.payload else { return };
+        let ids = Vec::from_iter(decode(payload).unwrap().1.dedup_ids().flatten());
+        for id in &ids {
+            let index = self.sessions.entry(id.session).or_default();
             *index = entry.id.index.max(*index);
-            logged.insert((id.session, id.slot));
         }
+        let Some(tables) = &mut self.small_tables else { return };
+        let logged = tables.logged.entry(entry.id.term).or_default();
+        logged.extend(ids.iter().map(|id| (id.session, id.slot)));
         if logged.len() > tables.entries as usize {
             logged.clear();
             self.count(Case::LoggedSlotsOverflow);

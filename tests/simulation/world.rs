@@ -187,6 +187,8 @@ pub(crate) struct World {
     pub(crate) held_frames: HeldFrames,
     pub(crate) held_messages: HeldMessages,
     pub(crate) small_tables: Option<SmallTables>,
+    /// The highest index at which each forwarding session has proposed an entry.
+    pub(crate) sessions: BTreeMap<u64, u64>,
     pub(crate) resharding: Option<Resharding>,
     pub(crate) cases: Cases,
     pub(crate) coverage: Coverage,
@@ -244,6 +246,7 @@ impl World {
             held_frames: HeldFrames::new(plan.seed),
             held_messages: HeldMessages::new(plan.seed),
             small_tables: SmallTables::draw(&plan),
+            sessions: BTreeMap::new(),
             resharding: Resharding::draw(&plan),
             cases: Cases::new(),
             clients_pause_until: 0,

@@ -181,12 +181,9 @@ impl World {
         let forwarding = self.servers[at].process.as_mut().unwrap().forwarding.as_mut().unwrap();
         let routed = forwarding.requests.remove(&request).expect("replies: answered twice");
         let is_protected = forwarding.ticks < routed.protected_until;
-        let tables = self.small_tables.as_ref();
-        let is_refused_by_router = tables.is_some() && routed.arrived_at == self.now;
+        let is_refused_by_router = self.small_tables.is_some() && routed.arrived_at == self.now;
         match &outcome {
-            Err(Error::Unknown)
-                if is_protected && tables.is_some_and(|it| it.may_forget(routed.committed)) =>
-            {
+            Err(Error::Unknown) if is_protected && self.may_forget(routed.committed) => {
                 self.count(Case::SessionsOverflow)
             }
             Err(error @ (Error::Unknown | Error::NoLeader | Error::NotLeader { .. }))
