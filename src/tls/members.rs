@@ -2,7 +2,7 @@
 //!
 //! A certificate that does not declare a node may be an application's, with a name that only looks
 //! like a node id. It counts as a peer's only if the id is known here: from the flags, the log, the
-//! `--join` nodes or another peer's report.
+//! `--join` nodes, another peer's report, or a login as an administrator.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -14,12 +14,20 @@ use raftkv_storage::types::NodeId;
 #[derive(Debug, Default)]
 pub struct KnownMembers(RwLock<MemberIds>);
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct MemberIds {
     ids: BTreeSet<NodeId>,
     /// The roster at start-up, for the nodes that were removed before.
     roster: Arc<Roster>,
     is_discovering: bool,
+    own_credentials: Vec<Vec<u8>>,
+}
+
+impl std::fmt::Debug for MemberIds {
+    /// Omits the credentials.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.ids.fmt(f)
+    }
 }
 
 impl KnownMembers {
@@ -34,6 +42,15 @@ impl KnownMembers {
     /// Counts every id as known, while a node without a log waits for a call from its cluster.
     pub fn set_discovering(&self, is_discovering: bool) {
         self.write().is_discovering = is_discovering;
+    }
+
+    /// Sets each `USER:PASSWORD` with which this node makes itself known to other clusters.
+    pub fn set_own_credentials(&self, credentials: Vec<Vec<u8>>) {
+        self.write().own_credentials = credentials;
+    }
+
+    pub fn own_credentials(&self) -> Vec<Vec<u8>> {
+        self.read().own_credentials.clone()
     }
 
     pub fn contains(&self, id: NodeId) -> bool {

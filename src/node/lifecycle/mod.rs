@@ -33,7 +33,7 @@ use startup::{Joiner, Links, Loaded, Survey, directory, empty, promotion, restor
 use crate::disk::markers;
 use crate::driver::{Driver, Sources};
 use crate::handle::Handle;
-use crate::peers::{advertise, recency, reports, subscriptions};
+use crate::peers::{advertise, login, recency, reports, subscriptions};
 use crate::process::host::Host;
 use crate::requests::request::Control;
 use crate::servers::{Servers, listen};
@@ -144,7 +144,7 @@ pub(crate) async fn serve(
             result
         };
         tokio::select! {
-            error = grpc.serve(services) => Err(error),
+            error = grpc.serve(services, &handle, &shared) => Err(error),
             result = stopping => result,
         }
     };
@@ -168,12 +168,7 @@ fn start_tls(
     let (tls, reloading) = reload::start(config.node, files, host.owns_process)?;
     tls_transition::begin(config, &tls);
     advertise::use_certified_host(config, &tls.current().certificate);
-    if config.membership().site.is_some() && !tls.current().certificate.declares_node {
-        warn!(
-            "the certificate has no URI urn:raftkv:node:ID, so a cluster that is founded here by \
-             mistake would refuse the other site's connections, and could not be fenced"
-        );
-    }
+    tls.members.set_own_credentials(login::credentials(config));
     Ok(Some((tls, reloading)))
 }
 

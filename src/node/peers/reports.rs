@@ -274,7 +274,11 @@ impl Poller {
                 let is_old = tokio::time::timeout(self.timeout, serves_raft(&connector)).await;
                 Err(if is_old == Ok(true) { Polled::Unsupported.into() } else { unreachable() })
             }
-            _ => Err(unreachable()),
+            Ok(Err(_)) => {
+                connector.log_in();
+                Err(unreachable())
+            }
+            Err(_) => Err(unreachable()),
         };
         let is_peer = result.as_ref().is_ok_and(|answer| {
             let clusters = answer.cluster.zip(ours);
