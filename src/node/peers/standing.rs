@@ -48,6 +48,8 @@ pub(super) fn encode(standing: &Standing) -> proto::Standing {
             replaces: timeline.replaces.iter().map(ToString::to_string).collect(),
             sources: timeline.sources.iter().map(ToString::to_string).collect(),
             requested_ms: timeline.requested_ms,
+            moved_from: timeline.moved_from.iter().map(ToString::to_string).collect(),
+            continues: timeline.continues.iter().map(ToString::to_string).collect(),
         }),
         seats: standing.seats.iter().map(seat).collect(),
     }
@@ -77,6 +79,8 @@ pub(super) fn decode(
             replaces: parse_all(&wire.replaces),
             sources: parse_all(&wire.sources),
             requested_ms: wire.requested_ms,
+            moved_from: parse_all(&wire.moved_from),
+            continues: parse_all(&wire.continues),
         })
     };
     let seat = |proto::Seat { node, grpc_address, site }: &proto::Seat| {

@@ -8,7 +8,7 @@ use raftkv_storage::members::{Addresses, Roster, Site};
 use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{ClusterId, EntryId, Index, NodeId};
 
-use super::record::{Timeline, View, time_of};
+use super::record::{Timeline, View, overlap, time_of};
 
 /// The most replacements that a replaced node introduces to each other.
 pub const REPLACEMENTS_MAX: usize = 4;
@@ -126,6 +126,8 @@ impl Standing {
             purpose: if fenced.is_empty() { Purpose::Original } else { Purpose::Replacement },
             replaces: fenced,
             sources: Vec::new(),
+            moved_from: Vec::new(),
+            continues: Vec::new(),
             requested_ms: time_of(last),
         });
     }
@@ -137,7 +139,7 @@ impl Standing {
         site: Option<Site>,
         shard: Option<Shard>,
     ) -> impl Iterator<Item = &Seat> {
-        let overlaps = self.timeline.as_ref().is_some_and(|it| it.overlaps(shard));
+        let overlaps = self.timeline.as_ref().is_some_and(|it| overlap(it.shard, shard));
         self.seats.iter().filter(move |it| overlaps && it.id == id && it.site.or(site) == site)
     }
 }

@@ -5,10 +5,13 @@ use std::collections::BTreeSet;
 
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::members::{MEMBERS_MAX, Predecessor, Roster};
+use raftkv_storage::reshard::{Phase, Record};
 use raftkv_storage::timeline::{Lineage, Purpose};
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, Index, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
 };
+
+use super::switch;
 
 /// 2025-01-01, in Unix milliseconds. A timeline's first index is the microseconds since then.
 pub(crate) const EPOCH_MS: u64 = 1_735_689_600_000;
@@ -25,6 +28,7 @@ pub struct View<'a> {
     pub committed: &'a Configuration,
     pub roster: &'a Roster,
     pub claim: Option<ShardRecord>,
+    pub reshard: Option<&'a Record>,
     pub can_vote: bool,
     pub is_diverged: bool,
 }
@@ -55,8 +59,12 @@ pub struct Timeline {
     pub replaces: Vec<ClusterId>,
     /// For a copy: its parent, and the first cluster from which its data comes.
     pub sources: Vec<ClusterId>,
-    /// The time of the request, in Unix milliseconds. Zero for an original.
+    /// The time of the request, in Unix milliseconds. Zero for an original without a resharding.
     pub requested_ms: u64,
+    /// The clusters from which a resharding has moved the data here.
+    pub moved_from: Vec<ClusterId>,
+    /// The ancestors in whose place it accepts clients, unless a resharding prevents that.
+    pub continues: Vec<ClusterId>,
 }
 
 impl Timeline {
@@ -76,21 +84,29 @@ impl Timeline {
         };
         let copied = view.roster.lineage.filter(|it| it.purpose == Purpose::Copy);
         let sources = copied.iter().flat_map(|it| [it.parent, it.root]).collect();
-        Self { cluster, shard, purpose, replaces, sources, requested_ms }
-    }
-
-    /// Returns whether this timeline has a slot of `shard`, where `None` stands for all slots.
-    pub(super) fn overlaps(&self, shard: Option<Shard>) -> bool {
-        let slots = self.shard.map(Shard::slots).zip(shard.map(Shard::slots));
-        slots.is_none_or(|(own, other)| own.start() <= other.end() && other.start() <= own.end())
+        let target = view.reshard.filter(|it| it.phase == Phase::Active);
+        let moved_from = switch::counterparts(target, shard).iter().map(|it| it.0).collect();
+        // The number of an attempt is its time in microseconds.
+        let requested_ms = requested_ms.max(target.map_or(0, |it| it.id / 1_000));
+        // An automatic restore continues its parent once it has cancelled the parent's attempt.
+        let resumed =
+            view.roster.lineage.filter(|_| view.reshard.is_some_and(|it| it.is_inherited));
+        let is_open = view.reshard.is_none_or(|it| it.phase.is_decided() && it.phase.serves());
+        let ancestors = replaces.iter().copied().chain(resumed.map(|it| it.parent));
+        let continues = ancestors.filter(|_| is_open).collect();
+        Self { cluster, shard, purpose, replaces, sources, requested_ms, moved_from, continues }
     }
 
     /// Returns whether both replace a common ancestor, and neither descends from the other.
     pub(super) fn is_rival_of(&self, other: &Self) -> bool {
+        let meet = |ours: &[_], theirs: &[_]| ours.iter().any(|id| theirs.contains(id));
+        let are_replacements = [self.purpose, other.purpose] == [Purpose::Replacement; 2];
+        let share_ancestor = are_replacements && meet(&self.replaces, &other.replaces)
+            || meet(&self.moved_from, &other.continues)
+            || meet(&self.continues, &other.moved_from);
         self.cluster != other.cluster
-            && [self.purpose, other.purpose] == [Purpose::Replacement; 2]
-            && self.overlaps(other.shard)
-            && self.replaces.iter().any(|id| other.replaces.contains(id))
+            && share_ancestor
+            && overlap(self.shard, other.shard)
             && !self.replaces.contains(&other.cluster)
             && !other.replaces.contains(&self.cluster)
     }
@@ -105,6 +121,12 @@ impl Timeline {
     pub(super) fn is_related_to(&self, other: &Self) -> bool {
         self.outranks(other) || other.outranks(self)
     }
+}
+
+/// Returns whether two shards have a slot in common, where `None` stands for all slots.
+pub(super) fn overlap(own: Option<Shard>, other: Option<Shard>) -> bool {
+    let slots = own.map(Shard::slots).zip(other.map(Shard::slots));
+    slots.is_none_or(|(own, other)| own.start() <= other.end() && other.start() <= own.end())
 }
 
 /// Returns the first cluster of the deployment to which a cluster with this roster belongs.

@@ -3,8 +3,15 @@
 //! A source pauses before it sends its last changes, and a target serves only after the commit.
 //! Each group takes the decision that the coordinator has logged, so no slot has two owners.
 
+use std::sync::Arc;
+
 use raftkv_storage::health::Alarm;
+use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::reshard::{Phase, Record, Step};
+use raftkv_storage::timeline::Purpose;
+use raftkv_storage::types::{ClusterId, NodeId};
+
+use super::record::overlap;
 
 /// The groups that take part in a stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +59,8 @@ pub const STAGES: [(Stage, Party); 8] = [
 
 /// Returns the step that a group takes by itself, and the milliseconds until then.
 pub fn timeout(own: &Record) -> Option<(Step, u64)> {
-    own.pause_ms.filter(|_| own.phase == Phase::Paused).map(|ms| (Step::Abort(own.id), ms))
+    let expires = own.phase == Phase::Paused && !own.is_inherited;
+    own.pause_ms.filter(|_| expires).map(|ms| (Step::Abort(own.id), ms))
 }
 
 /// Returns the decision that another group's record shows. Decisions are final, so the record may
@@ -64,6 +72,56 @@ pub fn learn(own: &Record, theirs: &Record) -> Option<Step> {
         phase if phase == Phase::Aborted || theirs.id > own.id => Some(Step::Abort(own.id)),
         phase => phase.is_committed().then_some(Step::Commit(own.id)),
     }
+}
+
+/// Adapts the record for a new timeline. A source pauses, because its parent may have committed
+/// since. A copy takes no part in the resharding, but must not serve incomplete data.
+pub fn inherit(record: &mut Option<Arc<Record>>, purpose: Purpose) {
+    record.take_if(|it| purpose == Purpose::Copy && it.phase != Phase::Loading);
+    if let Some(own @ Record { phase: Phase::Copying | Phase::Paused, .. }) =
+        record.as_mut().map(Arc::make_mut)
+    {
+        (own.phase, own.is_inherited) = (Phase::Paused, true);
+    }
+}
+
+/// Returns the step of a restored coordinator, given a target's record after a read barrier. The
+/// lost coordinator cannot have committed if that target lacks a part of the data.
+pub fn resume(own: &Record, target: Option<&Record>) -> Option<Step> {
+    let lacks_data =
+        target.is_none_or(|it| it.id < own.id || it.id == own.id && it.phase == Phase::Loading);
+    (own.is_inherited && own.pause_ms.is_some() && lacks_data).then_some(Step::Abort(own.id))
+}
+
+/// Returns the step of a coordinator that a restored source of attempt `id` polls. That source has
+/// paused without the coordinator, so no timeout would end its pause.
+pub fn release(own: &Record, id: u64) -> Option<Step> {
+    (own.id == id && own.pause_ms.is_some() && own.phase == Phase::Copying)
+        .then_some(Step::Abort(id))
+}
+
+/// Returns the other deployment's nodes for this group's slots, if a rival may serve there.
+pub fn counterparts(
+    own: Option<&Record>,
+    shard: Option<Shard>,
+) -> Vec<(ClusterId, NodeId, String)> {
+    let has_rivals =
+        |it: &&Record| it.phase == Phase::Active || it.is_inherited && it.phase.serves();
+    let groups = own.filter(has_rivals).map_or(&[][..], |it| &it.others);
+    let shared = groups
+        .iter()
+        .zip(0..)
+        .filter(|(_, at)| overlap(Shard::new(*at, groups.len() as u16), shard));
+    let nodes = shared.flat_map(|(group, _)| {
+        group.members.iter().filter_map(|(id, at)| {
+            Some((
+                ClusterId(u128::from_str_radix(&group.cluster, 16).ok()?),
+                id.parse().ok()?,
+                at.grpc.clone(),
+            ))
+        })
+    });
+    nodes.collect()
 }
 
 /// Returns the steps with which a command ends earlier attempts, each with its group. They must
@@ -91,6 +149,10 @@ pub(crate) fn alarm(record: &Record) -> Option<Alarm> {
     };
     let advice = match record.phase {
         Phase::Moved => "give the clients the new addresses, then stop the old nodes",
+        _ if record.is_inherited => {
+            "its data is from during that resharding, whose outcome it has not learnt; repeat \
+             'raftkv cluster reshard', or add --give-up to it if the new deployment is lost"
+        }
         _ => "if 'raftkv cluster reshard' has stopped, repeat it, or add --give-up to it",
     };
     Some(Alarm::new(code, None, format!("{message}; {advice}")))

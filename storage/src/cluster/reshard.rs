@@ -81,6 +81,9 @@ pub struct Record {
     /// The groups of the other deployment, in the order of their slots.
     pub others: Vec<Group>,
     pub progress: BTreeMap<u16, Progress>,
+    /// Whether a source has the record from a restore or a promotion, and so may lack later steps.
+    #[serde(default)]
+    pub is_inherited: bool,
 }
 
 /// A log entry that changes the record of the attempt with this number. It may be repeated.
@@ -116,7 +119,6 @@ impl Step {
             (_, Aborted) => return Err(ENDED),
             (Self::Commit(_), Loading) => return Err("this group lacks a part of the data"),
             (Self::Commit(_), Loaded) => Active,
-            // A source that was restored from older data can lack the pause.
             (Self::Commit(_), Copying | Paused) => Moved,
             (Self::Pause(_), Copying) => Paused,
             (_, unchanged) => unchanged,
@@ -161,6 +163,4 @@ pub struct Facts {
     /// The later of log time and the wall clock.
     pub time_ms: u64,
     pub applied: u64,
-    /// The end of the archive, if the node has one.
-    pub archived: Option<u64>,
 }

@@ -55,6 +55,7 @@ impl Log {
             claim: None,
             can_vote: true,
             is_diverged: false,
+            reshard: None,
         }
     }
 

@@ -44,14 +44,7 @@ pub(super) async fn run(
         let (progress, bytes) = (Progress::start().into(), Cell::new(0));
         let attempt = Attempt { id, pause_ms, behind: sources.into(), progress, bytes };
         let error = match attempt.run(groups, sources, failures).await {
-            Ok(pause) => {
-                if let Err(error) =
-                    try_join_all(groups[..sources].iter_mut().map(await_copies)).await
-                {
-                    print_note(format_args!("warning: keep the old nodes running: {error:#}"));
-                }
-                return Ok(pause.as_millis());
-            }
+            Ok(pause) => return Ok(pause.as_millis()),
             Err(error) => error,
         };
         let abort = async |it: &mut Participant| it.call(Request::Step(Step::Abort(id)), &[]).await;
@@ -72,15 +65,15 @@ pub(super) async fn run(
 }
 
 /// Waits until a source's archive and standby sites have its record. A cluster that is restored or
-/// promoted from them then redirects, instead of serving beside the new deployment.
+/// promoted from them then asks for the decision before it serves.
 async fn await_copies(source: &mut Participant) -> anyhow::Result<()> {
     let (index, began) = (source.facts(0).await?.applied, Instant::now());
     loop {
-        let mut lacking = BTreeMap::<_, i32>::new();
-        if source.facts(0).await?.archived.is_some_and(|end| end < index) {
+        let (status, mut lacking) = (source.status().await?, BTreeMap::<_, i32>::new());
+        if status.archived_index.is_some_and(|end| end < index) {
             lacking.insert("the archive".to_owned(), 1);
         }
-        let status = source.status().await?;
+
         // A promotion takes the longest log among a majority of its site.
         for member in status.members.into_iter().filter(|it| it.standby) {
             let has_it = member.lag.is_some_and(|lag| index + lag <= status.commit_index);
@@ -128,6 +121,7 @@ impl Attempt {
             pause_ms: (at == 0).then_some(self.pause_ms),
             others: if at < sources { &all[sources..] } else { &all[..sources] }.to_vec(),
             progress: Default::default(),
+            is_inherited: false,
         };
         let mut pipes = Vec::from_iter(groups[..sources].iter().map(|group| {
             // Prefer a follower: the copy then costs the leader nothing, and survives its failure.
