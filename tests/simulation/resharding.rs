@@ -134,7 +134,17 @@ fn begin(id: u64, phase: Phase) -> Step {
     let (coordinator, pause_ms, progress) = Default::default();
     let others = vec![Group::default()];
     Step::Begin(
-        Record { id, phase, coordinator, pause_ms, others, progress, is_inherited: false }.into(),
+        Record {
+            id,
+            phase,
+            coordinator,
+            pause_ms,
+            others,
+            progress,
+            is_inherited: false,
+            ancestry: Default::default(),
+        }
+        .into(),
     )
 }
 

@@ -323,8 +323,8 @@ impl Login {
     }
 }
 
-/// Returns whether a caller of the gRPC port is an administrator, either without a login or with
-/// these `USER:PASSWORD`. With `needs_quorum`, a quorum must confirm this node's users.
+/// Returns whether a caller of the gRPC port is an administrator, given `credentials` of the form
+/// `USER:PASSWORD`, or none. With `needs_quorum`, a quorum must confirm this node's users.
 pub async fn log_in_node(
     access: &Access,
     backend: &Backend,

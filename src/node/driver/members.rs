@@ -90,7 +90,8 @@ impl Members {
             let (incarnations, mut fenced) =
                 (self.roster.incarnations(), self.roster.fenced.clone());
             let shard = self.own.standing.timeline.as_ref().and_then(|it| it.shard);
-            fenced.extend(switch::counterparts(replica.timeline_view().reshard, shard));
+            let record = replica.timeline_view().reshard;
+            fenced.extend(record.iter().flat_map(|it| switch::counterparts(it, shard)));
             fenced.retain(|_| !self.own.standing.state.is_candidate());
             let contacts = Contacts { caller, routes, incarnations, fenced };
             transport.set_peers(contacts.endpoints());

@@ -7,6 +7,7 @@ pub(crate) mod startup;
 mod tls_transition;
 mod users;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,10 +34,10 @@ use startup::{Joiner, Links, Loaded, Survey, directory, empty, promotion, restor
 use crate::disk::markers;
 use crate::driver::{Driver, Sources};
 use crate::handle::Handle;
-use crate::peers::{advertise, login, recency, reports, subscriptions};
+use crate::peers::{advertise, recency, reports, subscriptions};
 use crate::process::host::Host;
 use crate::requests::request::Control;
-use crate::servers::{Servers, listen};
+use crate::servers::{Servers, listen, login};
 use crate::shared::{NodeShared, StopRequest};
 use crate::{shards, spanning};
 
@@ -168,7 +169,7 @@ fn start_tls(
     let (tls, reloading) = reload::start(config.node, files, host.owns_process)?;
     tls_transition::begin(config, &tls);
     advertise::use_certified_host(config, &tls.current().certificate);
-    tls.members.set_own_credentials(login::credentials(config));
+    login::configure(config, &tls);
     Ok(Some((tls, reloading)))
 }
 
@@ -338,6 +339,8 @@ async fn wait_and_drain(
     if let Some(StopRequest::Move(Move::Join { cluster, via, can_return })) = request {
         let old = handle.cluster().borrow().clone();
         let peers = [via].into_iter().chain(old.members.iter().map(|member| member.id));
+        let peers =
+            BTreeSet::from_iter(peers.chain(shared.tls.iter().flat_map(|tls| tls.members.ids())));
         promotion::request_join(&config.data_dir, old.cluster, cluster, peers, can_return)?;
     }
     if let Some(StopRequest::Move(Move::Return)) = request {

@@ -6,7 +6,6 @@
 pub(crate) mod address_book;
 pub(crate) mod advertise;
 pub(crate) mod contacts;
-pub(crate) mod login;
 pub(crate) mod recency;
 pub(crate) mod reports;
 mod standing;

@@ -30,9 +30,9 @@ use tonic::{Code, Request, Response, Status};
 
 use super::contacts::{Caller, Contacts, endpoint, spawn_per_peer};
 use super::standing;
-pub(crate) use super::standing::parse_cluster_id;
 use crate::process::clock;
 pub(super) use raftkv_proto::report::v1 as proto;
+pub(crate) use raftkv_replica::timeline::parse_cluster_id;
 
 /// The wait between two polls of one peer.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -206,11 +206,9 @@ impl Poller {
             let fences = own.standing.timeline.iter().any(|it| it.replaces.contains(&cluster));
             own.standing.seats.retain(|_| fences);
             let request = proto::ReportRequest { steady: true, ..encode_caller(own, self.peer) };
-            let answer = self.poll(&address, request.clone()).await.ok().map(|it| it.peer());
-            let old = answer.iter().filter(|it| it.cluster == Some(cluster));
-            for Seat { id, grpc, .. } in
-                old.flat_map(|it| &it.standing.seats).take(REPLACEMENTS_MAX)
-            {
+            let mut answer = self.poll(&address, request.clone()).await.ok().map(|it| it.peer());
+            let rivals = answer.as_mut().map(|it| std::mem::take(&mut it.standing.seats));
+            for Seat { id, grpc, .. } in rivals.iter().flatten().take(REPLACEMENTS_MAX) {
                 let (tls, network) = (self.tls.clone(), Arc::default());
                 let mut rival =
                     Self { peer: *id, tls, network, timeout: FENCE_INTERVAL, connector: None };

@@ -20,13 +20,12 @@ use tonic::Status;
 use tonic::service::Routes;
 use tower::{ServiceExt, service_fn};
 
-use super::listen;
+use super::{listen, login};
 use crate::handle::Handle;
-use crate::peers::login;
 use crate::peers::reports::{self, ReportEvent};
 use crate::shared::NodeShared;
 
-/// So many logins are checked at once, and as many can wait. A caller repeats one that is dropped.
+/// The limit on concurrent checks of logins, and on waiting logins. Callers repeat a dropped login.
 const LOGINS_MAX: usize = 16;
 
 /// The running server. Dropping it closes the listener.

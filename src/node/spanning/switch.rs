@@ -79,25 +79,27 @@ async fn decide(own: &Record, store: &dyn Store, shared: &NodeShared) {
         }
     };
     let learn = async |group: &Group| {
-        let mut poller = Poller::new(group);
+        let (mut poller, is_target) = (Poller::new(group), *group != own.coordinator);
         loop {
             sleep(INTERVAL).await;
             if store.cluster().borrow().role == Role::Leader
                 && let Ok(theirs) = poller.poll(own, shared).await
-                && let resumed =
-                    switch::resume(own, theirs.as_ref()).filter(|_| *group != own.coordinator)
+                && let may_resume = (is_target && poller.group.cluster == group.cluster)
+                && let resumed = switch::resume(own, theirs.as_ref()).filter(|_| may_resume)
                 && let Some(step) = resumed.or_else(|| switch::learn(own, &theirs?))
             {
                 let _ = store.execute(reshard::step(&step)).await;
             }
         }
     };
-    // A source also asks a target, in case the coordinator is down or has lost its decision.
-    let target = own.others.first().filter(|_| !own.phase.is_loading());
-    tokio::join!(expire, join_all(target.into_iter().chain([&own.coordinator]).map(&learn)));
+    // A source also asks a target, in case the coordinator is down. A restored one asks them all.
+    let count = if own.is_inherited { usize::MAX } else { (!own.phase.is_loading()).into() };
+    let asked = own.others.iter().take(count).chain([&own.coordinator]);
+    tokio::join!(expire, join_all(asked.map(&learn)));
 }
 
-/// Brings the record up to date for a restored source, which has `inherited` that attempt.
+/// Prepares the answer to a poll. If the caller is a restored source, `inherited` is its attempt: a
+/// coordinator may then abort that, and another undecided node passes a read barrier.
 pub(crate) async fn prepare_answer(
     inherited: u64,
     store: &dyn Store,
@@ -192,6 +194,11 @@ impl Poller {
         if status.leader.is_some() {
             (self.group, self.connector) = (status.into(), Some(connector));
             trust(&self.group, shared);
+        } else {
+            ensure!(
+                !own.is_inherited || record.iter().any(|it| it.phase.is_committed()),
+                "it has no leader"
+            );
         }
         Ok(record)
     }

@@ -16,7 +16,6 @@ use raftkv_storage::data_dir::Marker;
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::{ClusterState, FeatureLevel, Keyspace, View};
 use raftkv_storage::log::warn;
-
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, INDEX_LIMIT, Index, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
 };

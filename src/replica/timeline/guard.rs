@@ -418,7 +418,7 @@ impl Guard {
         has_leader
             && !self.ownership.is_lost
             && !self.has_witness(view)
-            && (ours.replaces.is_empty() && ours.moved_from.is_empty() || is_proven())
+            && (ours.replaces.is_empty() && ours.ancestors.is_empty() || is_proven())
     }
 
     /// Returns whether a member hears a serving replacement. Its word pauses this node only for as
@@ -499,17 +499,17 @@ impl Guard {
     /// Returns whether an earlier standing is current, provided that the roster has not changed.
     #[inline]
     pub fn still_has(&self, standing: &Standing) -> bool {
-        let key = |it: &Timeline| (it.moved_from.len(), it.continues.len());
+        let key = |it: &Timeline| it.rank_ms;
         (self.state, self.is_serving) == (standing.state, standing.is_serving)
             && self.timeline.as_ref().map(key) == standing.timeline.as_ref().map(key)
     }
 
     fn introduces(&self, caller: &Peer) -> bool {
-        let both = self.timeline.as_ref().zip(caller.standing.timeline.as_ref());
-        self.state.is_replaced()
-            && both.is_some_and(|(ours, it)| {
-                ours.is_related_to(it) || it.moved_from.contains(&ours.cluster)
-            })
+        self.timeline.as_ref().zip(caller.standing.timeline.as_ref()).is_some_and(|(ours, it)| {
+            (self.state.is_replaced() || ours.rank_ms.is_none())
+                && !self.is_ours(caller)
+                && (ours.is_related_to(it) || ours.shares_ancestry(it))
+        })
     }
 
     /// Returns the later replacements to name to a caller that has replaced this cluster too.

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::members::{MEMBERS_MAX, Predecessor, Roster};
-use raftkv_storage::reshard::{Phase, Record};
+use raftkv_storage::reshard::Record;
 use raftkv_storage::timeline::{Lineage, Purpose};
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, Index, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
@@ -57,14 +57,16 @@ pub struct Timeline {
     pub purpose: Purpose,
     /// The ancestors that must not serve beside it, the newest first.
     pub replaces: Vec<ClusterId>,
-    /// For a copy: its parent, and the first cluster from which its data comes.
+    /// For a copy: its parent, and the first cluster from which its data comes. For the target of a
+    /// resharding: the clusters that redirect to it.
     pub sources: Vec<ClusterId>,
-    /// The time of the request, in Unix milliseconds. Zero for an original without a resharding.
+    /// The time of the request, in Unix milliseconds. Zero for an original.
     pub requested_ms: u64,
-    /// The clusters from which a resharding has moved the data here.
-    pub moved_from: Vec<ClusterId>,
-    /// The ancestors in whose place it accepts clients, unless a resharding prevents that.
-    pub continues: Vec<ClusterId>,
+    /// Its ancestors through an automatic restore, the parent first, and through reshardings.
+    pub ancestors: Vec<ClusterId>,
+    /// The time of the last request of an operator that has led to this timeline. `None` while a
+    /// resharding keeps it from serving, and for version 0.1.1.
+    pub rank_ms: Option<u64>,
 }
 
 impl Timeline {
@@ -83,44 +85,68 @@ impl Timeline {
             _ => time_of(view.snapshot.index),
         };
         let copied = view.roster.lineage.filter(|it| it.purpose == Purpose::Copy);
-        let sources = copied.iter().flat_map(|it| [it.parent, it.root]).collect();
-        let target = view.reshard.filter(|it| it.phase == Phase::Active);
-        let moved_from = switch::counterparts(target, shard).iter().map(|it| it.0).collect();
-        // The number of an attempt is its time in microseconds.
-        let requested_ms = requested_ms.max(target.map_or(0, |it| it.id / 1_000));
-        // An automatic restore continues its parent once it has cancelled the parent's attempt.
-        let resumed =
-            view.roster.lineage.filter(|_| view.reshard.is_some_and(|it| it.is_inherited));
-        let is_open = view.reshard.is_none_or(|it| it.phase.is_decided() && it.phase.serves());
-        let ancestors = replaces.iter().copied().chain(resumed.map(|it| it.parent));
-        let continues = ancestors.filter(|_| is_open).collect();
-        Self { cluster, shard, purpose, replaces, sources, requested_ms, moved_from, continues }
+        let mut sources = Vec::from_iter(copied.iter().flat_map(|it| [it.parent, it.root]));
+        let automatic = view.roster.lineage.filter(|_| purpose == Purpose::AutomaticRestore);
+        let mut ancestors = Vec::from_iter(automatic.iter().flat_map(|it| [it.parent, it.root]));
+        let mut rank_ms = automatic.map_or(requested_ms, |it| it.inherited_ms);
+        if let Some(moved) = switch::moved(view.reshard) {
+            sources.extend(moved.sources.iter().filter_map(|id| parse_cluster_id(id)));
+            ancestors.extend(moved.nodes.iter().filter_map(|it| parse_cluster_id(&it[0])));
+            ancestors.dedup();
+            // The number of an attempt is its time in microseconds.
+            rank_ms = rank_ms.max(moved.attempt.unwrap_or(0) / 1_000);
+        }
+        let rank_ms = view.reshard.is_none_or(|it| it.phase.serves()).then_some(rank_ms);
+        Self { cluster, shard, purpose, replaces, sources, requested_ms, ancestors, rank_ms }
     }
 
     /// Returns whether both replace a common ancestor, and neither descends from the other.
     pub(super) fn is_rival_of(&self, other: &Self) -> bool {
-        let meet = |ours: &[_], theirs: &[_]| ours.iter().any(|id| theirs.contains(id));
-        let are_replacements = [self.purpose, other.purpose] == [Purpose::Replacement; 2];
-        let share_ancestor = are_replacements && meet(&self.replaces, &other.replaces)
-            || meet(&self.moved_from, &other.continues)
-            || meet(&self.continues, &other.moved_from);
+        let share_parent = [self.purpose, other.purpose] == [Purpose::Replacement; 2]
+            && self.replaces.iter().any(|id| other.replaces.contains(id));
+        // Automatic restores of one cluster have equal ranks, and are no rivals.
+        let is_ranked = self.rank_ms.zip(other.rank_ms).is_some_and(|(own, other)| own != other);
+        let descends = |it: &Self, from: &Self| {
+            it.replaces.contains(&from.cluster)
+                || it.sources.contains(&from.cluster)
+                || it.purpose == Purpose::AutomaticRestore
+                    && it.ancestors.first() == Some(&from.cluster)
+        };
         self.cluster != other.cluster
-            && share_ancestor
+            && (share_parent || is_ranked && self.shares_ancestry(other))
             && overlap(self.shard, other.shard)
-            && !self.replaces.contains(&other.cluster)
-            && !other.replaces.contains(&self.cluster)
+            && !descends(self, other)
+            && !descends(other, self)
+    }
+
+    /// Returns whether a resharding or an automatic restore links the two to a common cluster.
+    pub(super) fn shares_ancestry(&self, other: &Self) -> bool {
+        let has = |it: &Self, id| {
+            it.cluster == id || it.replaces.contains(&id) || it.ancestors.contains(&id)
+        };
+        self.ancestors.iter().any(|id| has(other, *id))
+            || other.ancestors.iter().any(|id| has(self, *id))
+    }
+
+    /// Returns the key by which rivals are ordered.
+    pub(super) fn order(&self) -> (u64, ClusterId) {
+        (self.rank_ms.unwrap_or(self.requested_ms), self.cluster)
     }
 
     /// Returns whether `other` must stop while this timeline serves (rules 4 and 6).
     pub(super) fn outranks(&self, other: &Self) -> bool {
-        let is_later = (self.requested_ms, self.cluster) > (other.requested_ms, other.cluster);
-        self.replaces.contains(&other.cluster) || self.is_rival_of(other) && is_later
+        self.replaces.contains(&other.cluster)
+            || self.is_rival_of(other) && self.order() > other.order()
     }
 
     /// Returns whether these are two timelines of one deployment, of which only one may serve.
     pub(super) fn is_related_to(&self, other: &Self) -> bool {
         self.outranks(other) || other.outranks(self)
     }
+}
+
+pub fn parse_cluster_id(hex: &str) -> Option<ClusterId> {
+    u128::from_str_radix(hex, 16).ok().map(ClusterId)
 }
 
 /// Returns whether two shards have a slot in common, where `None` stands for all slots.
@@ -148,7 +174,7 @@ pub fn begin(old: &Roster, parent: &SnapshotMeta, purpose: Purpose) -> Roster {
     let Some(cluster) = parent.configuration.cluster else { return roster };
     let source = old.lineage.filter(|_| purpose == Purpose::Copy).map(|it| it.root);
     let root = source.unwrap_or_else(|| root_of(cluster, old));
-    roster.lineage = Some(Lineage::new(root, cluster, parent.last.index, purpose));
+    let lineage = roster.lineage.insert(Lineage::new(root, cluster, parent.last.index, purpose));
     if purpose == Purpose::Replacement {
         let address = |id| old.members.get(&id).map(|it| it.addresses.grpc.clone());
         let members = parent.configuration.members().into_iter();
@@ -157,6 +183,9 @@ pub fn begin(old: &Roster, parent: &SnapshotMeta, purpose: Purpose) -> Roster {
     } else if purpose == Purpose::AutomaticRestore {
         // No operator has asked to stop the parent. The requests to stop its ancestors still hold.
         roster.fenced.clone_from(&old.fenced);
+        lineage.inherited_ms = old
+            .lineage
+            .map_or(0, |it| if it.purpose == purpose { it.inherited_ms } else { it.requested_ms });
     }
     roster
 }

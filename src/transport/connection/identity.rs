@@ -46,7 +46,10 @@ impl Identity {
     pub fn check_sender(&self, id: NodeId) -> Result<(), Status> {
         let Some((certificate, tls)) = &self.0 else { return Ok(()) };
         certificate.check_node(id).map_err(Status::permission_denied)?;
-        if certificate.declares_node || tls.members.contains(id) {
+        if certificate.declares_node
+            || tls.members.contains(id)
+            || tls.members.has_login(certificate)
+        {
             return Ok(());
         }
         Err(Status::permission_denied(format!("{id} is not a member of this cluster")))

@@ -49,6 +49,13 @@ pub struct Group {
     pub offered: usize,
 }
 
+impl Group {
+    /// Returns the members in the form of [`Ancestry::nodes`].
+    pub fn nodes(&self) -> impl Iterator<Item = [String; 3]> {
+        self.members.iter().map(|(id, at)| [&self.cluster, id, &at.grpc].map(String::clone))
+    }
+}
+
 impl From<ClusterStatus> for Group {
     fn from(ClusterStatus { cluster, leader, mut members, .. }: ClusterStatus) -> Self {
         let is_hidden = |it: &MemberStatus| it.standby || it.health == MemberStatus::UNREACHABLE;
@@ -84,6 +91,20 @@ pub struct Record {
     /// Whether a source has the record from a restore or a promotion, and so may lack later steps.
     #[serde(default)]
     pub is_inherited: bool,
+    #[serde(default)]
+    pub ancestry: Ancestry,
+}
+
+/// Where a target's data comes from. The records of later attempts keep it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Ancestry {
+    /// The attempt that has moved the data here. Without one, the other fields do not count.
+    pub attempt: Option<u64>,
+    /// The clusters that reshardings have moved it from, and which now redirect.
+    pub sources: Vec<String>,
+    /// The cluster, node ID and gRPC address of each member of those, and of the clusters that they
+    /// have replaced.
+    pub nodes: Vec<[String; 3]>,
 }
 
 /// A log entry that changes the record of the attempt with this number. It may be repeated.
@@ -107,7 +128,9 @@ impl Step {
             }
             (Self::Begin(new), Some(old)) if old.id >= new.id => new.id,
             (Self::Begin(new), None | Some(Record { phase: Active | Aborted, .. })) => {
-                return Ok(Record::clone(new));
+                let ancestry =
+                    stored.filter(|_| new.phase == Copying).unwrap_or(new).ancestry.clone();
+                return Ok(Record { ancestry, ..Record::clone(new) });
             }
             (Self::Begin(_), _) => return Err("this group takes part in another resharding"),
             (Self::Pause(id) | Self::Commit(id) | Self::Abort(id), _) => *id,
@@ -123,7 +146,11 @@ impl Step {
             (Self::Pause(_), Copying) => Paused,
             (_, unchanged) => unchanged,
         };
-        Ok(Record { phase, ..stored.clone() })
+        let mut next = Record { phase, ..stored.clone() };
+        if phase == Active {
+            next.ancestry.attempt = Some(id);
+        }
+        Ok(next)
     }
 }
 
@@ -147,6 +174,8 @@ pub enum Request {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Facts {
     pub record: Option<Record>,
+    /// The members of the clusters that this group has replaced, as in [`Ancestry::nodes`].
+    pub replaced: Vec<[String; 3]>,
     pub keys: usize,
     pub is_empty: bool,
     /// The bytes of data that each new shard would get from this group.

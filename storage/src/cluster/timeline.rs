@@ -52,13 +52,15 @@ pub struct Lineage {
     pub purpose: Purpose,
     /// The time of the request in Unix milliseconds; zero until the first leader has logged it.
     pub requested_ms: u64,
+    /// For an automatic restore: the time of the last request of an operator among its ancestors.
+    pub inherited_ms: u64,
 }
 
 impl Lineage {
     /// Returns a lineage without a time.
     #[must_use]
     pub fn new(root: ClusterId, parent: ClusterId, parent_index: Index, purpose: Purpose) -> Self {
-        Self { root, parent, parent_index, purpose, requested_ms: 0 }
+        Self { root, parent, parent_index, purpose, requested_ms: 0, inherited_ms: 0 }
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
@@ -66,16 +68,24 @@ impl Lineage {
         put_cluster(out, Some(self.parent));
         out.extend([self.parent_index, self.requested_ms].into_iter().flat_map(u64::to_le_bytes));
         out.push(self.purpose as u8);
+        if self.purpose == Purpose::AutomaticRestore {
+            out.extend(self.inherited_ms.to_le_bytes());
+        }
     }
 
     pub(super) fn decode(fields: &mut Fields<'_>) -> Option<Self> {
-        Some(Self {
+        let mut lineage = Self {
             root: fields.cluster()??,
             parent: fields.cluster()??,
             parent_index: fields.u64()?,
             requested_ms: fields.u64()?,
             purpose: Purpose::from_number(fields.u8()?.into())?,
-        })
+            inherited_ms: 0,
+        };
+        if lineage.purpose == Purpose::AutomaticRestore {
+            lineage.inherited_ms = fields.u64()?;
+        }
+        Some(lineage)
     }
 }
 

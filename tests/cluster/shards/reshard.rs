@@ -137,6 +137,7 @@ fn run_partly(old: &Sharded, new: &Sharded, id: u64, pause_ms: u64, count: usize
             others: if at < 2 { &groups[2..] } else { &groups[..2] }.to_vec(),
             progress: Default::default(),
             is_inherited: false,
+            ancestry: Default::default(),
         };
         (at, Request::Step(Step::Begin(record.into())))
     };
@@ -240,11 +241,36 @@ fn replacement_from_before_the_resharding_fences_the_new_deployment() {
         let (mut old, new) = (Sharded::ready(1, 1, &[STRICT]), Sharded::ready(2, 1, &[]));
         let (saved, mut spare) = (back_up(&old.all.nodes[0]), Sharded::stopped(1, 1, &[]));
         reshard(&old, &new, &["--yes"]).unwrap();
+        let plan = [
+            "restore",
+            &saved,
+            "--node-id=A",
+            "--data-dir",
+            &format!("{saved}.new"),
+            "--fence-old-cluster",
+            "--dry-run",
+        ];
+        assert_says(&cli(&plan).unwrap(), "resharded deployment, which this one may stop");
         let restored = &mut if is_in_place { &mut old } else { &mut spare }.all.nodes[0];
         replace(restored, &saved, &[]);
         new.all.nodes.iter().for_each(|node| node.wait_for_alarm("superseded", true));
         restored.wait_for_write();
     }
+}
+
+#[test]
+fn new_deployment_fences_the_clusters_that_its_source_had_replaced() {
+    let (mut lost, new) = (Sharded::ready(1, 1, &[]), Sharded::ready(2, 1, &[]));
+    let mut old = Sharded::stopped(1, 1, &[STRICT]);
+    let saved = back_up(&lost.all.nodes[0]);
+    lost.kill(0);
+    replace(&mut old.all.nodes[0], &saved, &[]);
+    old.all.nodes[0].wait_for_write();
+    reshard(&old, &new, &["--yes"]).unwrap();
+    old.kill(0);
+    lost.all.nodes[0].start();
+    lost.all.nodes[0].wait_for_alarm("superseded", true);
+    assert_eq!(retry(&new, 0, &format!("INCR {}", new.key(0))), "1");
 }
 
 #[test]

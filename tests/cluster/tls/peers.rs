@@ -178,24 +178,26 @@ fn promoted_site_without_node_uris_logs_in_to_fence_a_rebuilt_site() {
     };
     let mut cluster = Cluster::stopped(1, &["--requirepass=secret"]);
     cluster.nodes[0].add_flag("--site=east");
-    cluster.add_joiner(0, &["--site=west", "--learner"]);
+    for _ in 0..3 {
+        cluster.add_joiner(0, &["--site=west", "--learner"]);
+    }
     for node in &mut cluster.nodes {
         pki.issue(&node.id, &node.id, "ca", "subjectAltName=IP:127.0.0.1");
         pki.configure(node);
         node.start();
         run(node, "status");
     }
-    let [east, west] = &mut cluster.nodes[..] else { unreachable!() };
+    let [east, west @ ..] = &mut cluster.nodes[..] else { unreachable!() };
     east.wipe();
-    run(west, "promote-site west --yes");
-    west.kill();
+    run(&west[0], "promote-site west --yes");
+    west.iter_mut().for_each(Node::kill);
     east.start();
     run(east, "status");
-    west.start();
+    west.iter_mut().for_each(Node::start);
     east.wait_for_log("has replaced this cluster");
     // A fenced node has no quorum, and must still accept the login.
     east.restart();
-    run(west, "rejoin-site east --yes");
+    run(&west[0], "rejoin-site east --yes");
 }
 
 #[needs("openssl")]
@@ -215,6 +217,8 @@ async fn only_an_administrator_can_log_in_as_a_node() {
         ("both", "app:its", false),
         ("server", "default:secret", false),
         ("both", "default:secret", true),
+        // Another certificate with the same name has not logged in.
+        ("server", "", false),
     ] {
         let mut stream = pki.connect(node.grpc, Some((&pki, name))).unwrap();
         write!(stream, "raftkv node login, v1\r\n\0{credentials}").unwrap();
@@ -225,4 +229,9 @@ async fn only_an_administrator_can_log_in_as_a_node() {
         let status = call(node.grpc, tls, "/raftkv.report.v1.Reports/GetReport").await;
         assert_eq!(status.is_some(), is_accepted, "{name} with {credentials}");
     }
+    let mut admin = pki.resp(node.resp, Some((&pki, "both"))).unwrap();
+    admin.call(&["AUTH", "secret"]).unwrap();
+    admin.call(&["ACL", "SETUSER", "default", "resetpass", ">new"]).unwrap();
+    let tls = Some(pki.client(Some((&pki, "both"))));
+    assert_eq!(call(node.grpc, tls, "/raftkv.report.v1.Reports/GetReport").await, None);
 }

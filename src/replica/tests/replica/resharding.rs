@@ -35,8 +35,17 @@ fn begin(phase: Phase) -> Step {
     let (coordinator, pause_ms, progress) = Default::default();
     let others = vec![Group::default()];
     Step::Begin(
-        Record { id: 1, phase, coordinator, pause_ms, others, progress, is_inherited: false }
-            .into(),
+        Record {
+            id: 1,
+            phase,
+            coordinator,
+            pause_ms,
+            others,
+            progress,
+            is_inherited: false,
+            ancestry: Default::default(),
+        }
+        .into(),
     )
 }
 

@@ -118,8 +118,16 @@ impl World {
         let phase = if at < self.sources { Phase::Copying } else { Phase::Loading };
         let ((coordinator, others, progress), pause_ms) =
             (Default::default(), (at == 0).then_some(1));
-        let record =
-            Record { id, phase, coordinator, pause_ms, others, progress, is_inherited: false };
+        let record = Record {
+            id,
+            phase,
+            coordinator,
+            pause_ms,
+            others,
+            progress,
+            is_inherited: false,
+            ancestry: Default::default(),
+        };
         match stage {
             Stage::Begin => Some(reshard::Step::Begin(record.into())),
             Stage::Pause => Some(reshard::Step::Pause(id)),
@@ -160,8 +168,10 @@ impl World {
 
     fn poll(&self, at: usize) -> Option<reshard::Step> {
         let own = self.groups[at].record.as_ref().filter(|it| !it.phase.is_decided())?;
-        let mut asked = (at < self.sources).then_some(self.sources).into_iter().chain([0]);
-        let resumed = resume(own, self.groups[self.sources].record.as_ref());
+        let count = if own.is_inherited { usize::MAX } else { (at < self.sources).into() };
+        let mut asked = (self.sources..self.groups.len()).take(count).chain([0]);
+        let resumed =
+            self.groups[self.sources..].iter().find_map(|it| resume(own, it.record.as_ref()));
         resumed.or_else(|| asked.find_map(|other| learn(own, self.groups[other].record.as_ref()?)))
     }
 

@@ -61,9 +61,10 @@ pub fn describe(view: &View, groups: usize) -> Facts {
         bytes[owner(slot_of(item.key()), groups)] += item.footprint() as u128;
     }
     let (sampled, total) = (bytes.iter().sum::<u128>().max(1), u128::from(view.used_memory()));
-    let libraries = state.scripts.libraries().iter();
+    let (libraries, fenced) = (state.scripts.libraries().iter(), state.roster.fenced.iter());
     Facts {
         record: state.reshard.as_deref().cloned(),
+        replaced: fenced.map(|it| [it.0.to_string(), it.1.to_string(), it.2.clone()]).collect(),
         keys: view.len(),
         is_empty: view.is_empty() && state.has_no_definitions(),
         bytes: bytes.into_iter().map(|it| (it * total / sampled) as u64).collect(),
