@@ -344,7 +344,7 @@ impl Guard {
             // It has taken over a shard, with the consent of the other shards.
             _ if view.claim.is_some_and(|claim| claim.epoch > 0) => false,
             // A copy never stops its source, even if that returns to the copy's machines.
-            _ if theirs.sources.contains(&ours.cluster) => false,
+            _ if theirs.purpose == Purpose::Copy && theirs.sources.contains(&ours.cluster) => false,
             // If the peer's cluster votes on other machines of this one, it may be the mistake.
             Purpose::Original if view.roster.is_reconfigured && theirs.replaces.is_empty() => {
                 !peer.standing.seats.iter().map(|it| it.id).chain([peer.id]).any(is_known)

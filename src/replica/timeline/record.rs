@@ -57,12 +57,12 @@ pub struct Timeline {
     pub purpose: Purpose,
     /// The ancestors that must not serve beside it, the newest first.
     pub replaces: Vec<ClusterId>,
-    /// For a copy: its parent, and the first cluster from which its data comes. For the target of a
-    /// resharding: the clusters that redirect to it.
+    /// The parent and the first ancestor of a copy or an automatic restore, and the ancestors that a
+    /// resharding has not replaced. They are no rivals of this timeline.
     pub sources: Vec<ClusterId>,
     /// The time of the request, in Unix milliseconds. Zero for an original.
     pub requested_ms: u64,
-    /// Its ancestors through an automatic restore, the parent first, and through reshardings.
+    /// Its ancestors through reshardings.
     pub ancestors: Vec<ClusterId>,
     /// The time of the last request of an operator that has led to this timeline. `None` while a
     /// resharding keeps it from serving, and for version 0.1.1.
@@ -84,17 +84,16 @@ impl Timeline {
             Some(Lineage { requested_ms: logged @ 1.., .. }) => logged,
             _ => time_of(view.snapshot.index),
         };
-        let copied = view.roster.lineage.filter(|it| it.purpose == Purpose::Copy);
-        let mut sources = Vec::from_iter(copied.iter().flat_map(|it| [it.parent, it.root]));
-        let automatic = view.roster.lineage.filter(|_| purpose == Purpose::AutomaticRestore);
-        let mut ancestors = Vec::from_iter(automatic.iter().flat_map(|it| [it.parent, it.root]));
-        let mut rank_ms = automatic.map_or(requested_ms, |it| it.inherited_ms);
+        let unfenced = view.roster.lineage.filter(|it| it.purpose != Purpose::Replacement);
+        let mut sources = Vec::from_iter(unfenced.iter().flat_map(|it| [it.parent, it.root]));
+        let automatic = unfenced.filter(|_| purpose == Purpose::AutomaticRestore);
+        let (mut ancestors, mut rank_ms) =
+            (Vec::new(), automatic.map_or(requested_ms, |it| it.inherited_ms));
         if let Some(moved) = switch::moved(view.reshard) {
             sources.extend(moved.sources.iter().filter_map(|id| parse_cluster_id(id)));
             ancestors.extend(moved.nodes.iter().filter_map(|it| parse_cluster_id(&it[0])));
             ancestors.dedup();
-            // The number of an attempt is its time in microseconds.
-            rank_ms = rank_ms.max(moved.attempt.unwrap_or(0) / 1_000);
+            rank_ms = rank_ms.max(moved.rank_ms());
         }
         let rank_ms = view.reshard.is_none_or(|it| it.phase.serves()).then_some(rank_ms);
         Self { cluster, shard, purpose, replaces, sources, requested_ms, ancestors, rank_ms }
@@ -106,23 +105,24 @@ impl Timeline {
             && self.replaces.iter().any(|id| other.replaces.contains(id));
         // Automatic restores of one cluster have equal ranks, and are no rivals.
         let is_ranked = self.rank_ms.zip(other.rank_ms).is_some_and(|(own, other)| own != other);
-        let descends = |it: &Self, from: &Self| {
-            it.replaces.contains(&from.cluster)
-                || it.sources.contains(&from.cluster)
-                || it.purpose == Purpose::AutomaticRestore
-                    && it.ancestors.first() == Some(&from.cluster)
-        };
         self.cluster != other.cluster
             && (share_parent || is_ranked && self.shares_ancestry(other))
             && overlap(self.shard, other.shard)
-            && !descends(self, other)
-            && !descends(other, self)
+            && !self.descends_from(other.cluster)
+            && !other.descends_from(self.cluster)
     }
 
-    /// Returns whether a resharding or an automatic restore links the two to a common cluster.
+    fn descends_from(&self, id: ClusterId) -> bool {
+        [&self.replaces, &self.sources, &self.ancestors].iter().any(|ids| ids.contains(&id))
+    }
+
+    /// Returns whether a resharding links the two to a common cluster.
     pub(super) fn shares_ancestry(&self, other: &Self) -> bool {
+        // A copy begins a deployment of its own.
         let has = |it: &Self, id| {
-            it.cluster == id || it.replaces.contains(&id) || it.ancestors.contains(&id)
+            it.cluster == id
+                || it.ancestors.contains(&id)
+                || it.purpose != Purpose::Copy && it.descends_from(id)
         };
         self.ancestors.iter().any(|id| has(other, *id))
             || other.ancestors.iter().any(|id| has(self, *id))
@@ -136,6 +136,7 @@ impl Timeline {
     /// Returns whether `other` must stop while this timeline serves (rules 4 and 6).
     pub(super) fn outranks(&self, other: &Self) -> bool {
         self.replaces.contains(&other.cluster)
+            || self.ancestors.contains(&other.cluster) && !self.sources.contains(&other.cluster)
             || self.is_rival_of(other) && self.order() > other.order()
     }
 
@@ -183,9 +184,7 @@ pub fn begin(old: &Roster, parent: &SnapshotMeta, purpose: Purpose) -> Roster {
     } else if purpose == Purpose::AutomaticRestore {
         // No operator has asked to stop the parent. The requests to stop its ancestors still hold.
         roster.fenced.clone_from(&old.fenced);
-        lineage.inherited_ms = old
-            .lineage
-            .map_or(0, |it| if it.purpose == purpose { it.inherited_ms } else { it.requested_ms });
+        lineage.inherited_ms = old.lineage.map_or(0, |it| it.last_request_ms());
     }
     roster
 }

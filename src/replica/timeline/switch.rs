@@ -117,10 +117,19 @@ pub fn ancestry(groups: &[Group], sources: &[Facts], at: usize) -> Ancestry {
     let Some(target) = at.checked_sub(sources.len()) else { return all };
     let shard = Shard::new(target as u16, (groups.len() - sources.len()) as u16);
     for from in overlapping(sources.len(), shard) {
-        let earlier = moved(sources[from].record.as_ref()).cloned().unwrap_or_default();
+        let Facts { record, replaced, restored_from, last_request_ms, .. } = &sources[from];
+        let earlier = moved(record.as_ref()).cloned().unwrap_or_default();
+        if !restored_from.is_empty() || earlier.inherited_ms.is_some() {
+            let rank_ms = earlier.rank_ms().max(*last_request_ms);
+            all.inherited_ms = Some(rank_ms.min(all.inherited_ms.unwrap_or(u64::MAX)));
+        }
+        for id in restored_from.iter().filter(|id| replaced.iter().all(|it| it[0] != **id)) {
+            all.sources.push(id.clone());
+            all.nodes.push([id.clone(), String::new(), String::new()]);
+        }
         all.sources.extend(earlier.sources.into_iter().chain([groups[from].cluster.clone()]));
         all.nodes.splice(..0, groups[from].nodes());
-        all.nodes.extend(sources[from].replaced.iter().cloned().chain(earlier.nodes));
+        all.nodes.extend(replaced.iter().cloned().chain(earlier.nodes));
     }
     let (mut nodes, mut clusters) = (BTreeSet::new(), BTreeSet::new());
     all.nodes.retain(|it| nodes.len() < ANCESTOR_NODES_MAX && nodes.insert(it.clone()));

@@ -100,11 +100,20 @@ pub struct Record {
 pub struct Ancestry {
     /// The attempt that has moved the data here. Without one, the other fields do not count.
     pub attempt: Option<u64>,
-    /// The clusters that reshardings have moved it from, and which now redirect.
+    /// Set if the data has passed through an automatic restore, which may be a trial beside its
+    /// parent. The target then keeps this rank of its sources, so that it cannot stop that parent.
+    pub inherited_ms: Option<u64>,
+    /// The ancestors that it never stops: those that redirect, and those of automatic restores.
     pub sources: Vec<String>,
-    /// The cluster, node ID and gRPC address of each member of those, and of the clusters that they
-    /// have replaced.
+    /// The cluster, node ID and gRPC address of each member of its ancestors, as far as known.
     pub nodes: Vec<[String; 3]>,
+}
+
+impl Ancestry {
+    /// Returns the time that orders the target among rivals. An attempt's number is its time in µs.
+    pub fn rank_ms(&self) -> u64 {
+        self.inherited_ms.unwrap_or(self.attempt.unwrap_or(0) / 1_000)
+    }
 }
 
 /// A log entry that changes the record of the attempt with this number. It may be repeated.
@@ -176,6 +185,9 @@ pub struct Facts {
     pub record: Option<Record>,
     /// The members of the clusters that this group has replaced, as in [`Ancestry::nodes`].
     pub replaced: Vec<[String; 3]>,
+    /// For an automatic restore: its parent, and the first cluster of its deployment.
+    pub restored_from: Vec<String>,
+    pub last_request_ms: u64,
     pub keys: usize,
     pub is_empty: bool,
     /// The bytes of data that each new shard would get from this group.

@@ -2,7 +2,7 @@
 //! processes.
 
 use raftkv_storage::members::{Addresses, MemberRequest, Roster};
-use raftkv_storage::reshard::{Ancestry, Group, Phase, Record};
+use raftkv_storage::reshard::{Ancestry, Facts, Group, Phase, Record};
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
 };
@@ -11,7 +11,7 @@ use super::ids;
 use crate::timeline::candidate::SETTLE_MS;
 use crate::timeline::{
     Event, Guard, Move, Origin, Peer, Purpose, Standing, Start, Stored, Timeline, View, begin,
-    keep_site,
+    keep_site, switch,
 };
 
 const OURS: ClusterId = ClusterId(1);
@@ -315,6 +315,7 @@ fn target_of_a_resharding_and_an_open_replacement_of_its_source_are_rivals() {
     };
     let ancestry = Ancestry {
         attempt: Some(5_000),
+        inherited_ms: None,
         sources: vec![OURS.to_string()],
         nodes: source.nodes().collect(),
     };
@@ -361,6 +362,47 @@ fn automatic_restores_keep_the_rank_of_the_last_request() {
     let lagging_parent =
         Timeline { rank_ms: Some(0), ..Timeline::of(OURS, None, &Log::new("A").view()) };
     assert!(!Timeline::of(THEIRS, None, &log.view()).outranks(&lagging_parent));
+}
+
+#[test]
+fn target_fences_replaced_ancestors_but_not_the_cluster_that_its_source_has_copied() {
+    let (lost, log) = (ClusterId(3), Log::new("A"));
+    let source = Group { cluster: "4".into(), members: vec![Default::default()], offered: 1 };
+    let facts = Facts {
+        replaced: vec![[lost.to_string(), "A".into(), "A:9001".into()]],
+        restored_from: vec!["5".into(), lost.to_string()],
+        last_request_ms: 7,
+        ..Facts::default()
+    };
+    let ancestry = switch::ancestry(&[source.clone(), source.clone()], &[facts], 1);
+    let record = Record {
+        id: 9_000,
+        phase: Phase::Active,
+        coordinator: source,
+        pause_ms: None,
+        others: Vec::new(),
+        progress: Default::default(),
+        is_inherited: false,
+        ancestry: Ancestry { attempt: Some(9_000), ..ancestry },
+    };
+    let target = Timeline::of(
+        THEIRS,
+        None,
+        &View { reshard: Some(&record), last: EntryId::default(), ..log.view() },
+    );
+    for (case, cluster, replaces, rank_ms, expected) in [
+        ("an ancestor with a fast clock", lost, vec![], 99, (true, false)),
+        ("the live cluster, two automatic restores ago", OURS, vec![lost], 7, (false, false)),
+        ("a later replacement of the parent", OURS, vec![ClusterId(5)], 8, (false, true)),
+    ] {
+        let other = Timeline {
+            purpose: Purpose::Replacement,
+            replaces,
+            rank_ms: Some(rank_ms),
+            ..Timeline::of(cluster, None, &log.view())
+        };
+        assert_eq!((target.outranks(&other), other.outranks(&target)), expected, "{case}");
+    }
 }
 
 #[test]
