@@ -7,7 +7,6 @@ pub(crate) mod startup;
 mod tls_transition;
 mod users;
 
-use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +36,7 @@ use crate::handle::Handle;
 use crate::peers::{advertise, recency, reports, subscriptions};
 use crate::process::host::Host;
 use crate::requests::request::Control;
-use crate::servers::{Servers, listen, login};
+use crate::servers::{Servers, listen};
 use crate::shared::{NodeShared, StopRequest};
 use crate::{shards, spanning};
 
@@ -145,7 +144,7 @@ pub(crate) async fn serve(
             result
         };
         tokio::select! {
-            error = grpc.serve(services, &handle, &shared) => Err(error),
+            error = grpc.serve(services) => Err(error),
             result = stopping => result,
         }
     };
@@ -169,7 +168,12 @@ fn start_tls(
     let (tls, reloading) = reload::start(config.node, files, host.owns_process)?;
     tls_transition::begin(config, &tls);
     advertise::use_certified_host(config, &tls.current().certificate);
-    login::configure(config, &tls);
+    if config.membership().site.is_some() && !tls.current().certificate.declares_node {
+        warn!(
+            "the certificate has no URI urn:raftkv:node:ID, so a cluster that is founded here by \
+             mistake would refuse the other site's connections, and could not be fenced"
+        );
+    }
     Ok(Some((tls, reloading)))
 }
 
@@ -339,8 +343,6 @@ async fn wait_and_drain(
     if let Some(StopRequest::Move(Move::Join { cluster, via, can_return })) = request {
         let old = handle.cluster().borrow().clone();
         let peers = [via].into_iter().chain(old.members.iter().map(|member| member.id));
-        let peers =
-            BTreeSet::from_iter(peers.chain(shared.tls.iter().flat_map(|tls| tls.members.ids())));
         promotion::request_join(&config.data_dir, old.cluster, cluster, peers, can_return)?;
     }
     if let Some(StopRequest::Move(Move::Return)) = request {
