@@ -54,6 +54,7 @@ pub use services::{access, metrics, script_monitor};
 pub use {
     backend::barrier,
     cluster::{availability, shards, sites, successor},
+    login::log_in_node,
     raftkv_storage::verdict,
     resp::script_syntax,
     services::{console, subscriptions, watchers},

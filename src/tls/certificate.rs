@@ -16,6 +16,7 @@ pub(crate) const NODE_URI_PREFIX: &str = "urn:raftkv:node:";
 /// The fields of a certificate. Parsing verifies nothing.
 #[derive(Clone, Debug)]
 pub struct Certificate {
+    pub(crate) der: Vec<u8>,
     nodes: Vec<NodeId>,
     /// Whether `nodes` are from URIs, so that the CA has meant them as node ids.
     pub declares_node: bool,
@@ -53,6 +54,7 @@ impl Certificate {
         let mut nodes: Vec<NodeId> = names.iter().filter_map(|name| name.parse().ok()).collect();
         nodes.dedup();
         Ok(Self {
+            der: der.to_vec(),
             nodes,
             declares_node,
             hosts,

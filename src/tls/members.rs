@@ -2,7 +2,8 @@
 //!
 //! A certificate that does not declare a node may be an application's, with a name that only looks
 //! like a node id. It counts as a peer's only if the id is known here: from the flags, the log, the
-//! `--join` nodes or another peer's report.
+//! `--join` nodes or another peer's report. A login as an administrator admits one certificate,
+//! and not its names, which an application's certificate may share.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
@@ -10,16 +11,27 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use raftkv_storage::members::Roster;
 use raftkv_storage::types::NodeId;
 
+use crate::certificate::Certificate;
+
 /// Ids are never forgotten: a removed node must be able to connect to learn of its removal.
 #[derive(Debug, Default)]
 pub struct KnownMembers(RwLock<MemberIds>);
 
-#[derive(Debug, Default)]
+#[derive(Default)]
 struct MemberIds {
     ids: BTreeSet<NodeId>,
     /// The roster at start-up, for the nodes that were removed before.
     roster: Arc<Roster>,
     is_discovering: bool,
+    logged_in: BTreeSet<Vec<u8>>,
+    own_credentials: Vec<Vec<u8>>,
+}
+
+impl std::fmt::Debug for MemberIds {
+    /// Omits the credentials.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.ids.fmt(f)
+    }
 }
 
 impl KnownMembers {
@@ -34,6 +46,32 @@ impl KnownMembers {
     /// Counts every id as known, while a node without a log waits for a call from its cluster.
     pub fn set_discovering(&self, is_discovering: bool) {
         self.write().is_discovering = is_discovering;
+    }
+
+    /// Sets each `USER:PASSWORD` with which this node makes itself known to other clusters.
+    pub fn set_own_credentials(&self, credentials: Vec<Vec<u8>>) {
+        self.write().own_credentials = credentials;
+    }
+
+    pub fn own_credentials(&self) -> Vec<Vec<u8>> {
+        self.read().own_credentials.clone()
+    }
+
+    pub fn add_login(&self, certificate: &Certificate) {
+        self.write().logged_in.insert(certificate.der.clone());
+    }
+
+    pub fn has_login(&self, certificate: &Certificate) -> bool {
+        self.read().logged_in.contains(&certificate.der)
+    }
+
+    /// Makes all callers log in again, because the users have changed.
+    pub fn clear_logins(&self) {
+        self.write().logged_in.clear();
+    }
+
+    pub fn ids(&self) -> BTreeSet<NodeId> {
+        self.read().ids.clone()
     }
 
     pub fn contains(&self, id: NodeId) -> bool {

@@ -148,6 +148,16 @@ fn resharding_waits_until_the_archive_and_the_standby_know_of_it() {
 }
 
 #[test]
+fn leader_reports_an_archive_that_only_another_member_has() {
+    let (store, mut cluster) = (Store::new(), Cluster::ready(1, &[]));
+    assert_eq!(cluster.nodes[0].cluster_status().unwrap().archived_index, None);
+    cluster.join(0, &["--learner", "--archive", &store.url]);
+    wait_for("its progress", || {
+        cluster.nodes[0].cluster_status()?.archived_index.filter(|it| *it > 0)
+    });
+}
+
+#[test]
 fn log_is_kept_through_an_outage_and_a_restart() {
     let store = Store::new();
     let mut cluster = store.cluster(1, &[]);

@@ -133,7 +133,19 @@ fn attempt(replica: &Replica) -> Option<(u64, Phase)> {
 fn begin(id: u64, phase: Phase) -> Step {
     let (coordinator, pause_ms, progress) = Default::default();
     let others = vec![Group::default()];
-    Step::Begin(Record { id, phase, coordinator, pause_ms, others, progress }.into())
+    Step::Begin(
+        Record {
+            id,
+            phase,
+            coordinator,
+            pause_ms,
+            others,
+            progress,
+            is_inherited: false,
+            ancestry: Default::default(),
+        }
+        .into(),
+    )
 }
 
 /// Returns the only chunk of a paused source that has a long log and no keys.

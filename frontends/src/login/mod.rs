@@ -323,6 +323,35 @@ impl Login {
     }
 }
 
+/// Returns whether a caller of the gRPC port is an administrator, given `credentials` of the form
+/// `USER:PASSWORD`, or none. With `needs_quorum`, a quorum must confirm this node's users.
+pub async fn log_in_node(
+    access: &Access,
+    backend: &Backend,
+    address: SocketAddr,
+    credentials: &[u8],
+    needs_quorum: bool,
+) -> bool {
+    if needs_quorum && freshness::confirm(access, backend, Duration::ZERO).await.is_err() {
+        return false;
+    }
+    let mut login = Login::new(Some(address));
+    login.refresh(access);
+    let is_admin = |it: &Login| it.caller().is_some_and(|it| it.user().authorize_admin().is_ok());
+    if let Some(at) = credentials.iter().position(|byte| *byte == b':')
+        && !is_admin(&login)
+    {
+        let sent =
+            Credentials::Password { user: &credentials[..at], password: &credentials[at + 1..] };
+        let _ =
+            login.authenticate(access, backend, sent, || format!("addr={address} cmd=grpc")).await;
+    }
+    if is_admin(&login) {
+        login.audit("log in as a node");
+    }
+    is_admin(&login)
+}
+
 /// Waits briefly while the node is locked.
 pub(crate) async fn wait_until_unlocked(access: &Access) {
     if access.is_locked() {

@@ -6,6 +6,7 @@ use futures_util::future::join_all;
 use raftkv_api_client::{Endpoint, printable};
 use raftkv_frontends::backend::{LogEnd, SiteState};
 use raftkv_storage::members::Roster;
+use raftkv_storage::timeline::Phase;
 use raftkv_storage::types::{EntryId, NodeId, SnapshotMeta};
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
@@ -58,19 +59,25 @@ impl Plan {
             let is_replaced = |id: &String| {
                 *id == parent || roster.fenced.iter().any(|it| it.0.to_string() == *id)
             };
+            let has_moved = state.view.timeline.iter().any(|it| it.state == Phase::Replaced);
             let is_rival = state.view.cluster.as_ref() != Some(&parent)
                 && state.view.timeline.is_some_and(|it| it.replaces.iter().any(is_replaced));
             let fact = match (state.serving, is_longer) {
                 _ if is_rival => "is in an earlier replacement",
                 _ if state.view.cluster.as_ref() != Some(&parent) => return None,
                 _ if state.fenced => "was fenced by an earlier replacement",
+                _ if has_moved => "has passed its slots to a new owner or a resharded deployment",
                 (true, true) => "still serves the old cluster, and has a longer log",
                 (true, false) => "still serves the old cluster",
                 (false, true) => "has a longer log",
                 (false, false) => return None,
             };
             let stops = fences && (is_rival || state.fenced);
-            let effect = if stops { ", which this one will stop" } else { "" };
+            let effect = match () {
+                () if stops => ", which this one will stop",
+                () if fences && has_moved => ", which this one may stop",
+                () => "",
+            };
             let LogEnd { term, index, .. } = state.log;
             Some(format!("node {id} {fact}{effect} (term {term}, index {index})"))
         };
@@ -86,7 +93,11 @@ impl Plan {
             Some(nodes) => (
                 format!("replace cluster {parent}"),
                 "all later writes, even if they were acknowledged",
-                format!("the old nodes ({}), once the new cluster serves", nodes.join(", ")),
+                format!(
+                    "the old nodes ({}), once the new cluster serves; also any deployment into \
+                     which they were later resharded",
+                    nodes.join(", ")
+                ),
             ),
             None => (
                 format!("copy cluster {parent} into a new deployment"),

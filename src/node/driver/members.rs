@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raftkv_frontends::Member;
 use raftkv_frontends::sites::Sites;
-use raftkv_replica::timeline::Standing;
+use raftkv_replica::timeline::{Standing, switch};
 use raftkv_replica::{Input, Polled, Replica};
 use raftkv_storage::log::{error, info, warn};
 use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, Roster};
@@ -78,8 +78,7 @@ impl Members {
         let is_current = Arc::ptr_eq(&self.roster, replica.roster())
             && (self.leader, self.own.cluster) == (replica.raft().leader(), view.identity())
             && self.own.incarnation == replica.claimed_incarnation()
-            && self.own.standing.state == replica.timeline().guard.state()
-            && self.own.standing.is_serving == replica.timeline().guard.is_serving()
+            && replica.timeline().guard.still_has(&self.own.standing)
             && (is_same_log || self.configuration == *replica.raft().configuration());
         if std::mem::take(&mut self.is_outdated) || !is_current {
             replica.handle(Input::Advertise(self.own.addresses.clone()));
@@ -90,6 +89,9 @@ impl Members {
             let (caller, routes) = (Some(self.own.clone()), self.book.routes());
             let (incarnations, mut fenced) =
                 (self.roster.incarnations(), self.roster.fenced.clone());
+            let shard = self.own.standing.timeline.as_ref().and_then(|it| it.shard);
+            let record = replica.timeline_view().reshard;
+            fenced.extend(record.iter().flat_map(|it| switch::counterparts(it, shard)));
             fenced.retain(|_| !self.own.standing.state.is_candidate());
             let contacts = Contacts { caller, routes, incarnations, fenced };
             transport.set_peers(contacts.endpoints());

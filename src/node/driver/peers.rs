@@ -123,6 +123,10 @@ impl Peers {
     /// with an empty log, so it delays no request.
     fn note_caller(&mut self, caller: &Caller, replica: &mut Replica) -> Result<(), Fatal> {
         let lists_us = caller.listing().is_some();
+        if let Some(tls) = self.shared.tls.as_ref().filter(|_| lists_us) {
+            // If this node joins the caller's cluster, any of those voters may send it the log.
+            tls.members.add(caller.standing.seats.iter().map(|seat| seat.id));
+        }
         replica.step_timeline(Event::Contact { peer: caller.peer(), lists_us });
         let before = replica.incarnation();
         self.members.note_caller(caller, replica);

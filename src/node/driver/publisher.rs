@@ -132,6 +132,7 @@ impl Publisher {
         }
         shared.access.set_change_term(replica.raft().term());
         shared.access.set_applied(Arc::clone(users));
+        shared.tls.iter().for_each(|tls| tls.members.clear_logins());
         if let Some(observer) = shared.observer.get() {
             observer.users_changed();
         }

@@ -22,6 +22,7 @@ use tonic::{Code, Request, Response, Status};
 
 use crate::peers::reports::checked_addresses;
 use crate::shared::NodeShared;
+use crate::spanning::switch;
 
 /// The deadline for connecting, and for the reply to a ping during a call.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -128,7 +129,12 @@ impl Admin for AdminService {
         status_response(responses::encode_cluster(&status))
     }
 
-    async fn get_resharding(&self, _: Request<StatusRequest>) -> CallResult<StatusResponse> {
+    async fn get_resharding(
+        &self,
+        request: Request<proto::ReshardingRequest>,
+    ) -> CallResult<StatusResponse> {
+        let prepared = switch::prepare_answer(request.get_ref().inherited, &*self.0.store, &self.1);
+        prepared.await.map_err(|error| encode_error(&error))?;
         let status = self.0.admin.cluster_status().await.map_err(|error| encode_error(&error))?;
         status_response(serde_json::to_string(&(status, self.1.reshard.borrow().as_deref())))
     }

@@ -69,7 +69,6 @@ async fn describe(node: &Handle, groups: usize) -> Result<Vec<Reply>, Error> {
     let facts = task::spawn_blocking(move || reshard::describe(&view, groups));
     let mut facts = facts.await.map_err(|_| BUSY)?;
     facts.forwards = shared.routing == Routing::Forward;
-    facts.archived = shared.metrics.archived_index.get();
     facts.value_bytes_max = shared.limits.value_bytes();
     let flags = [
         (!shared.has_strict_slots, "restart every node with --strict-slots first"),

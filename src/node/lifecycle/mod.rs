@@ -7,6 +7,7 @@ pub(crate) mod startup;
 mod tls_transition;
 mod users;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -36,7 +37,7 @@ use crate::handle::Handle;
 use crate::peers::{advertise, recency, reports, subscriptions};
 use crate::process::host::Host;
 use crate::requests::request::Control;
-use crate::servers::{Servers, listen};
+use crate::servers::{Servers, listen, login};
 use crate::shared::{NodeShared, StopRequest};
 use crate::{shards, spanning};
 
@@ -144,7 +145,7 @@ pub(crate) async fn serve(
             result
         };
         tokio::select! {
-            error = grpc.serve(services) => Err(error),
+            error = grpc.serve(services, &handle, &shared) => Err(error),
             result = stopping => result,
         }
     };
@@ -168,12 +169,7 @@ fn start_tls(
     let (tls, reloading) = reload::start(config.node, files, host.owns_process)?;
     tls_transition::begin(config, &tls);
     advertise::use_certified_host(config, &tls.current().certificate);
-    if config.membership().site.is_some() && !tls.current().certificate.declares_node {
-        warn!(
-            "the certificate has no URI urn:raftkv:node:ID, so a cluster that is founded here by \
-             mistake would refuse the other site's connections, and could not be fenced"
-        );
-    }
+    login::configure(config, &tls);
     Ok(Some((tls, reloading)))
 }
 
@@ -343,6 +339,8 @@ async fn wait_and_drain(
     if let Some(StopRequest::Move(Move::Join { cluster, via, can_return })) = request {
         let old = handle.cluster().borrow().clone();
         let peers = [via].into_iter().chain(old.members.iter().map(|member| member.id));
+        let peers =
+            BTreeSet::from_iter(peers.chain(shared.tls.iter().flat_map(|tls| tls.members.ids())));
         promotion::request_join(&config.data_dir, old.cluster, cluster, peers, can_return)?;
     }
     if let Some(StopRequest::Move(Move::Return)) = request {

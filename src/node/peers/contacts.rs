@@ -52,7 +52,7 @@ pub(crate) struct Contacts {
     pub(crate) routes: SmallMap<NodeId, Route>,
     /// The roster's incarnations, unless zero.
     pub(crate) incarnations: BTreeMap<NodeId, Incarnation>,
-    /// The members of fenced clusters, with their addresses.
+    /// The members of fenced clusters, and of a resharding's other side, with their addresses.
     pub(crate) fenced: Vec<(ClusterId, NodeId, String)>,
 }
 

@@ -30,9 +30,9 @@ use tonic::{Code, Request, Response, Status};
 
 use super::contacts::{Caller, Contacts, endpoint, spawn_per_peer};
 use super::standing;
-pub(crate) use super::standing::parse_cluster_id;
 use crate::process::clock;
 pub(super) use raftkv_proto::report::v1 as proto;
+pub(crate) use raftkv_replica::timeline::parse_cluster_id;
 
 /// The wait between two polls of one peer.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -120,18 +120,18 @@ pub(crate) async fn fence(
     tls: Option<Arc<NodeTls>>,
     events: mpsc::Sender<ReportEvent>,
 ) {
-    // The list is fixed when a cluster is created.
-    let fenced = contacts.wait_for(|it| !it.fenced.is_empty()).await.map(|it| it.fenced.clone());
-    let mut tasks = JoinSet::new();
-    for (cluster, peer, address) in fenced.unwrap_or_default() {
-        let (tls, network) = (tls.clone(), Arc::default());
-        let poller = Poller { peer, tls, network, timeout: FENCE_TIMEOUT, connector: None };
-        task::spawn_in(
-            &mut tasks,
-            poller.fence(cluster, address, contacts.clone(), events.clone()),
-        );
+    loop {
+        let (fenced, mut tasks) = (contacts.borrow().fenced.clone(), JoinSet::new());
+        for (cluster, peer, address) in fenced.clone() {
+            let (tls, network) = (tls.clone(), Arc::default());
+            let poller = Poller { peer, tls, network, timeout: FENCE_TIMEOUT, connector: None };
+            let polling = poller.fence(cluster, address, contacts.clone(), events.clone());
+            task::spawn_in(&mut tasks, polling);
+        }
+        if contacts.wait_for(|it| it.fenced != fenced).await.is_err() {
+            return;
+        }
     }
-    while contacts.changed().await.is_ok() {}
 }
 
 /// Sleeps, and does so again if the process was suspended meanwhile. The event loop then has the
@@ -202,12 +202,13 @@ impl Poller {
             // Without our cluster ID, the poll does not say that the recipient is a member.
             let (ours, is_serving) = (own.cluster.take(), own.standing.is_serving);
             let is_replaced = own.standing.state.is_replaced();
+            // After a resharding, the poll only looks for rivals. Those machines may be reused.
+            let fences = own.standing.timeline.iter().any(|it| it.replaces.contains(&cluster));
+            own.standing.seats.retain(|_| fences);
             let request = proto::ReportRequest { steady: true, ..encode_caller(own, self.peer) };
-            let answer = self.poll(&address, request.clone()).await.ok().map(|it| it.peer());
-            let old = answer.iter().filter(|it| it.cluster == Some(cluster));
-            for Seat { id, grpc, .. } in
-                old.flat_map(|it| &it.standing.seats).take(REPLACEMENTS_MAX)
-            {
+            let mut answer = self.poll(&address, request.clone()).await.ok().map(|it| it.peer());
+            let rivals = answer.as_mut().map(|it| std::mem::take(&mut it.standing.seats));
+            for Seat { id, grpc, .. } in rivals.iter().flatten().take(REPLACEMENTS_MAX) {
                 let (tls, network) = (self.tls.clone(), Arc::default());
                 let mut rival =
                     Self { peer: *id, tls, network, timeout: FENCE_INTERVAL, connector: None };
@@ -222,10 +223,10 @@ impl Poller {
                 Some(it) if it.standing.state.is_replaced() => "has stopped serving",
                 Some(_) => "has not stopped; if it runs an older release, stop it",
             };
-            if is_serving && logged.replace(state) != Some(state) {
+            if fences && is_serving && logged.replace(state) != Some(state) {
                 info!(%cluster, peer = %self.peer, address, "a node of the old cluster {state}");
             }
-            let is_settled = answer.is_some() && is_serving || is_replaced;
+            let is_settled = answer.is_some() && is_serving || is_replaced || !fences;
             if let Some(peer) = answer.filter(|it| it.cluster != ours) {
                 let _ = events.send(ReportEvent::Met(peer.into())).await;
             }
@@ -274,7 +275,11 @@ impl Poller {
                 let is_old = tokio::time::timeout(self.timeout, serves_raft(&connector)).await;
                 Err(if is_old == Ok(true) { Polled::Unsupported.into() } else { unreachable() })
             }
-            _ => Err(unreachable()),
+            Ok(Err(_)) => {
+                connector.log_in();
+                Err(unreachable())
+            }
+            Err(_) => Err(unreachable()),
         };
         let is_peer = result.as_ref().is_ok_and(|answer| {
             let clusters = answer.cluster.zip(ours);

@@ -1,7 +1,9 @@
 //! The wire form of a node's [`Standing`]. Polls and answers also fill the fields of version 0.1.1.
 
 use raftkv_proto::report::v1 as proto;
-use raftkv_replica::timeline::{Origin, Purpose, Seat, Standing, State, Timeline};
+use raftkv_replica::timeline::{
+    Origin, Purpose, Seat, Standing, State, Timeline, parse_cluster_id,
+};
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::types::{ClusterId, EntryId, INDEX_LIMIT, Index};
 
@@ -13,10 +15,6 @@ const STATES: [(State, proto::State); 6] = [
     (State::Replaced { is_witness: false }, proto::State::Replaced),
     (State::Replaced { is_witness: true }, proto::State::ReplacedWitness),
 ];
-
-pub(crate) fn parse_cluster_id(hex: &str) -> Option<ClusterId> {
-    u128::from_str_radix(hex, 16).ok().map(ClusterId)
-}
 
 fn parse_all(ids: &[String]) -> Vec<ClusterId> {
     ids.iter().filter_map(|id| parse_cluster_id(id)).collect()
@@ -48,6 +46,8 @@ pub(super) fn encode(standing: &Standing) -> proto::Standing {
             replaces: timeline.replaces.iter().map(ToString::to_string).collect(),
             sources: timeline.sources.iter().map(ToString::to_string).collect(),
             requested_ms: timeline.requested_ms,
+            ancestors: timeline.ancestors.iter().map(ToString::to_string).collect(),
+            rank_ms: timeline.rank_ms,
         }),
         seats: standing.seats.iter().map(seat).collect(),
     }
@@ -77,6 +77,8 @@ pub(super) fn decode(
             replaces: parse_all(&wire.replaces),
             sources: parse_all(&wire.sources),
             requested_ms: wire.requested_ms,
+            ancestors: parse_all(&wire.ancestors),
+            rank_ms: wire.rank_ms,
         })
     };
     let seat = |proto::Seat { node, grpc_address, site }: &proto::Seat| {

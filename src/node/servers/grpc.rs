@@ -5,25 +5,34 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::anyhow;
+use futures_util::StreamExt;
 use raftkv_config::Config;
 use raftkv_storage::log::info;
 use raftkv_tls::node::NodeTls;
 use raftkv_transport::Timeouts;
 use raftkv_transport::connection::listener;
+use raftkv_transport::connection::login::Login;
 use raftkv_transport::connection::network::Network;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
+use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::service::Routes;
 use tower::{ServiceExt, service_fn};
 
-use super::listen;
+use super::{listen, login};
+use crate::handle::Handle;
 use crate::peers::reports::{self, ReportEvent};
+use crate::shared::NodeShared;
+
+/// The limit on concurrent checks of logins, and on waiting logins. Callers repeat a dropped login.
+const LOGINS_MAX: usize = 16;
 
 /// The running server. Dropping it closes the listener.
 pub(crate) struct GrpcServer {
     pub(crate) address: SocketAddr,
     services: watch::Sender<Option<Routes>>,
+    logins: ReceiverStream<Login>,
     task: JoinSet<anyhow::Error>,
 }
 
@@ -60,13 +69,24 @@ impl GrpcServer {
         let routes = early.fallback_service(when_loaded).into();
         let mut task = JoinSet::new();
         let shards = config.shards().map_or(0, |shards| shards.peers.len());
-        task.spawn(listener::serve_grpc(listener, tls, routes, timeouts, shards));
-        Ok(Self { address, services, task })
+        let (received, logins) = mpsc::channel(LOGINS_MAX);
+        task.spawn(listener::serve_grpc(listener, tls, routes, received, timeouts, shards));
+        Ok(Self { address, services, logins: logins.into(), task })
     }
 
     /// Adds the remaining services. Returns only if the server fails.
-    pub(crate) async fn serve(&mut self, services: Routes) -> anyhow::Error {
+    pub(crate) async fn serve(
+        &mut self,
+        services: Routes,
+        handle: &Handle,
+        shared: &NodeShared,
+    ) -> anyhow::Error {
         self.services.send_replace(Some(services.prepare()));
+        let backend = handle.clone().into();
+        // This ends when the listener does.
+        (&mut self.logins)
+            .for_each_concurrent(LOGINS_MAX, |it| login::check(it, &backend, shared))
+            .await;
         let ended = self.task.join_next().await.and_then(Result::ok);
         let error = ended.unwrap_or_else(|| anyhow!("its task panicked"));
         error.context("the gRPC server stopped unexpectedly")

@@ -3,6 +3,7 @@
 mod connections;
 pub(crate) mod grpc;
 pub(crate) mod listen;
+pub(crate) mod login;
 
 use std::time::Duration;
 

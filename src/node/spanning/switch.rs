@@ -8,8 +8,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use raftkv_frontends::backend::Store;
-use raftkv_frontends::{Cluster, Member, Role};
-use raftkv_proto::admin::v1::StatusRequest;
+use raftkv_frontends::{Cluster, Error, Member, Role, barrier};
+use raftkv_proto::admin::v1::ReshardingRequest;
 use raftkv_proto::admin::v1::admin_client::AdminClient;
 use raftkv_replica::timeline::switch;
 use raftkv_storage::keyspace::reshard;
@@ -78,21 +78,43 @@ async fn decide(own: &Record, store: &dyn Store, shared: &NodeShared) {
             sleep(INTERVAL).await;
         }
     };
-    let learn = async |group| {
-        let mut poller = Poller::new(group);
+    let learn = async |group: &Group| {
+        let (mut poller, is_target) = (Poller::new(group), *group != own.coordinator);
         loop {
             sleep(INTERVAL).await;
             if store.cluster().borrow().role == Role::Leader
-                && let Ok(Some(theirs)) = poller.poll(own, shared).await
-                && let Some(step) = switch::learn(own, &theirs)
+                && let Ok(theirs) = poller.poll(own, shared).await
+                && let may_resume = (is_target && poller.group.cluster == group.cluster)
+                && let resumed = switch::resume(own, theirs.as_ref()).filter(|_| may_resume)
+                && let Some(step) = resumed.or_else(|| switch::learn(own, &theirs?))
             {
                 let _ = store.execute(reshard::step(&step)).await;
             }
         }
     };
-    // A source also asks a target, in case the coordinator is down or has lost its decision.
-    let target = own.others.first().filter(|_| !own.phase.is_loading());
-    tokio::join!(expire, join_all(target.into_iter().chain([&own.coordinator]).map(&learn)));
+    // A source also asks a target, in case the coordinator is down. A restored one asks them all.
+    let count = if own.is_inherited { usize::MAX } else { (!own.phase.is_loading()).into() };
+    let asked = own.others.iter().take(count).chain([&own.coordinator]);
+    tokio::join!(expire, join_all(asked.map(&learn)));
+}
+
+/// Prepares the answer to a poll. If the caller is a restored source, `inherited` is its attempt: a
+/// coordinator may then abort that, and another undecided node passes a read barrier.
+pub(crate) async fn prepare_answer(
+    inherited: u64,
+    store: &dyn Store,
+    shared: &NodeShared,
+) -> Result<(), Error> {
+    let own = shared.reshard.borrow().clone();
+    match own.as_ref().and_then(|own| switch::release(own, inherited)) {
+        Some(step) => store.execute(reshard::step(&step)).await.map(drop),
+        None if inherited == 0
+            || own.is_some_and(|it| it.id == inherited && it.phase.is_decided()) =>
+        {
+            Ok(())
+        }
+        None => barrier::attempt(store).await,
+    }
 }
 
 /// Keeps the redirects current, also if the successor is resharded in turn. Never returns.
@@ -158,7 +180,10 @@ impl Poller {
         let connector = self.connector.take().or_else(|| self.connect(shared));
         let connector = connector.context("a member has no address")?;
         let mut client = AdminClient::new(connector.channel());
-        let answer = timeout(TIMEOUT, client.get_resharding(StatusRequest::default())).await??;
+        let inherited = if own.is_inherited { own.id } else { 0 };
+        let answer =
+            timeout(TIMEOUT, client.get_resharding(ReshardingRequest { inherited })).await?;
+        let answer = answer.inspect_err(|_| connector.log_in())?;
         let (status, record): (ClusterStatus, Option<Record>) =
             serde_json::from_str(&answer.into_inner().json)?;
         // A replacement of the group has another cluster ID, but keeps the record.
@@ -169,6 +194,11 @@ impl Poller {
         if status.leader.is_some() {
             (self.group, self.connector) = (status.into(), Some(connector));
             trust(&self.group, shared);
+        } else {
+            ensure!(
+                !own.is_inherited || record.iter().any(|it| it.phase.is_committed()),
+                "it has no leader"
+            );
         }
         Ok(record)
     }

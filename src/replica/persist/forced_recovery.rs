@@ -100,6 +100,7 @@ impl ForcedRecovery {
                 self.time_ms,
             );
             state.roster = roster.into();
+            timeline::switch::inherit(&mut state.reshard, purpose);
         } else {
             state = new_cluster::inherit(state, &parent, purpose);
         }

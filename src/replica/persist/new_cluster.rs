@@ -16,7 +16,6 @@ use raftkv_storage::data_dir::Marker;
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::{ClusterState, FeatureLevel, Keyspace, View};
 use raftkv_storage::log::warn;
-use raftkv_storage::reshard::Phase;
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, INDEX_LIMIT, Index, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
 };
@@ -133,8 +132,7 @@ impl NewCluster {
 pub fn inherit(mut state: ClusterState, old: &SnapshotMeta, purpose: Purpose) -> ClusterState {
     state.roster = timeline::begin(&state.roster, old, purpose).into();
     state.upgrade(FeatureLevel::LATEST);
-    // A copy takes no part in its source's resharding. With incomplete data it must not serve.
-    state.reshard.take_if(|it| purpose == Purpose::Copy && it.phase != Phase::Loading);
+    timeline::switch::inherit(&mut state.reshard, purpose);
     state
 }
 

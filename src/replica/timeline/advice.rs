@@ -47,9 +47,9 @@ pub enum Advice {
     )]
     StopLeftover(NodeId),
     #[error(
-        "node {0} belongs to an earlier replacement of the same cluster, which has lost to this \
-         one, and may have writes that this one lacks; stop it, or after a promotion run 'raftkv \
-         cluster rejoin-site' for its site"
+        "node {0} belongs to an earlier replacement or resharding of the same cluster, which has \
+         lost to this one, and may have writes that this one lacks; stop it, or after a promotion \
+         run 'raftkv cluster rejoin-site' for its site"
     )]
     RejoinRival(NodeId),
     #[error(

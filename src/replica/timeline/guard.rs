@@ -344,7 +344,7 @@ impl Guard {
             // It has taken over a shard, with the consent of the other shards.
             _ if view.claim.is_some_and(|claim| claim.epoch > 0) => false,
             // A copy never stops its source, even if that returns to the copy's machines.
-            _ if theirs.sources.contains(&ours.cluster) => false,
+            _ if theirs.purpose == Purpose::Copy && theirs.sources.contains(&ours.cluster) => false,
             // If the peer's cluster votes on other machines of this one, it may be the mistake.
             Purpose::Original if view.roster.is_reconfigured && theirs.replaces.is_empty() => {
                 !peer.standing.seats.iter().map(|it| it.id).chain([peer.id]).any(is_known)
@@ -418,7 +418,7 @@ impl Guard {
         has_leader
             && !self.ownership.is_lost
             && !self.has_witness(view)
-            && (ours.replaces.is_empty() || is_proven())
+            && (ours.replaces.is_empty() && ours.ancestors.is_empty() || is_proven())
     }
 
     /// Returns whether a member hears a serving replacement. Its word pauses this node only for as
@@ -496,9 +496,20 @@ impl Guard {
         }
     }
 
+    /// Returns whether an earlier standing is current, provided that the roster has not changed.
+    #[inline]
+    pub fn still_has(&self, standing: &Standing) -> bool {
+        let key = |it: &Timeline| it.rank_ms;
+        (self.state, self.is_serving) == (standing.state, standing.is_serving)
+            && self.timeline.as_ref().map(key) == standing.timeline.as_ref().map(key)
+    }
+
     fn introduces(&self, caller: &Peer) -> bool {
-        let theirs = caller.standing.timeline.as_ref();
-        self.state.is_replaced() && theirs.is_some_and(|it| self.is_related(it))
+        self.timeline.as_ref().zip(caller.standing.timeline.as_ref()).is_some_and(|(ours, it)| {
+            (self.state.is_replaced() || ours.rank_ms.is_none())
+                && !self.is_ours(caller)
+                && (ours.is_related_to(it) || ours.shares_ancestry(it))
+        })
     }
 
     /// Returns the later replacements to name to a caller that has replaced this cluster too.

@@ -8,10 +8,12 @@ use raftkv_storage::members::{Addresses, Roster, Site};
 use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{ClusterId, EntryId, Index, NodeId};
 
-use super::record::{Timeline, View, time_of};
+use super::record::{Timeline, View, overlap, time_of};
 
-/// The most replacements that a replaced node introduces to each other.
+/// The most rivals that a replaced node names in one answer.
 pub const REPLACEMENTS_MAX: usize = 4;
+/// The most that it remembers. Each new shard of a resharding is one.
+const KNOWN_REPLACEMENTS_MAX: usize = 256;
 
 /// The state of a node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -126,6 +128,8 @@ impl Standing {
             purpose: if fenced.is_empty() { Purpose::Original } else { Purpose::Replacement },
             replaces: fenced,
             sources: Vec::new(),
+            ancestors: Vec::new(),
+            rank_ms: None,
             requested_ms: time_of(last),
         });
     }
@@ -137,7 +141,7 @@ impl Standing {
         site: Option<Site>,
         shard: Option<Shard>,
     ) -> impl Iterator<Item = &Seat> {
-        let overlaps = self.timeline.as_ref().is_some_and(|it| it.overlaps(shard));
+        let overlaps = self.timeline.as_ref().is_some_and(|it| overlap(it.shard, shard));
         self.seats.iter().filter(move |it| overlaps && it.id == id && it.site.or(site) == site)
     }
 }
@@ -170,22 +174,26 @@ impl Peer {
 
 /// One node of each serving replacement of this cluster, by the time of its request (rule 6).
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Replacements(BTreeMap<u64, Seat>);
+pub(super) struct Replacements(BTreeMap<(u64, ClusterId), (Option<Shard>, Seat)>);
 
 impl Replacements {
     pub(super) fn note(&mut self, peer: &Peer) {
         if let Some(theirs) = peer.serving().filter(|_| !peer.addresses.grpc.is_empty()) {
             let seat = Seat { id: peer.id, grpc: peer.addresses.grpc.clone(), site: None };
-            self.0.insert(theirs.requested_ms, seat);
+            self.0.insert(theirs.order(), (theirs.shard, seat));
         }
-        if self.0.len() > REPLACEMENTS_MAX {
+        if self.0.len() > KNOWN_REPLACEMENTS_MAX {
             self.0.pop_first();
         }
     }
 
     pub(super) fn later_than(&self, peer: &Peer) -> Vec<Seat> {
-        let requested_ms = peer.standing.timeline.as_ref().map(|it| it.requested_ms);
-        let later = self.0.iter().filter(|(ms, _)| Some(**ms) > requested_ms);
-        later.map(|(_, seat)| seat.clone()).collect()
+        let Some(theirs) = &peer.standing.timeline else { return Vec::new() };
+        let later = self
+            .0
+            .iter()
+            .rev()
+            .filter(|(order, it)| **order > theirs.order() && overlap(it.0, theirs.shard));
+        later.map(|(_, it)| it.1.clone()).take(REPLACEMENTS_MAX).collect()
     }
 }

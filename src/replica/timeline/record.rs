@@ -5,10 +5,13 @@ use std::collections::BTreeSet;
 
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::members::{MEMBERS_MAX, Predecessor, Roster};
+use raftkv_storage::reshard::Record;
 use raftkv_storage::timeline::{Lineage, Purpose};
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, Index, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
 };
+
+use super::switch;
 
 /// 2025-01-01, in Unix milliseconds. A timeline's first index is the microseconds since then.
 pub(crate) const EPOCH_MS: u64 = 1_735_689_600_000;
@@ -25,6 +28,7 @@ pub struct View<'a> {
     pub committed: &'a Configuration,
     pub roster: &'a Roster,
     pub claim: Option<ShardRecord>,
+    pub reshard: Option<&'a Record>,
     pub can_vote: bool,
     pub is_diverged: bool,
 }
@@ -53,10 +57,16 @@ pub struct Timeline {
     pub purpose: Purpose,
     /// The ancestors that must not serve beside it, the newest first.
     pub replaces: Vec<ClusterId>,
-    /// For a copy: its parent, and the first cluster from which its data comes.
+    /// The parent and the first ancestor of a copy or an automatic restore, and the ancestors that a
+    /// resharding has not replaced. They are no rivals of this timeline.
     pub sources: Vec<ClusterId>,
     /// The time of the request, in Unix milliseconds. Zero for an original.
     pub requested_ms: u64,
+    /// Its ancestors through reshardings.
+    pub ancestors: Vec<ClusterId>,
+    /// The time of the last request of an operator that has led to this timeline. `None` while a
+    /// resharding keeps it from serving, and for version 0.1.1.
+    pub rank_ms: Option<u64>,
 }
 
 impl Timeline {
@@ -74,37 +84,76 @@ impl Timeline {
             Some(Lineage { requested_ms: logged @ 1.., .. }) => logged,
             _ => time_of(view.snapshot.index),
         };
-        let copied = view.roster.lineage.filter(|it| it.purpose == Purpose::Copy);
-        let sources = copied.iter().flat_map(|it| [it.parent, it.root]).collect();
-        Self { cluster, shard, purpose, replaces, sources, requested_ms }
-    }
-
-    /// Returns whether this timeline has a slot of `shard`, where `None` stands for all slots.
-    pub(super) fn overlaps(&self, shard: Option<Shard>) -> bool {
-        let slots = self.shard.map(Shard::slots).zip(shard.map(Shard::slots));
-        slots.is_none_or(|(own, other)| own.start() <= other.end() && other.start() <= own.end())
+        let unfenced = view.roster.lineage.filter(|it| it.purpose != Purpose::Replacement);
+        let mut sources = Vec::from_iter(unfenced.iter().flat_map(|it| [it.parent, it.root]));
+        let automatic = unfenced.filter(|_| purpose == Purpose::AutomaticRestore);
+        let (mut ancestors, mut rank_ms) =
+            (Vec::new(), automatic.map_or(requested_ms, |it| it.inherited_ms));
+        if let Some(moved) = switch::moved(view.reshard) {
+            sources.extend(moved.sources.iter().filter_map(|id| parse_cluster_id(id)));
+            ancestors.extend(moved.nodes.iter().filter_map(|it| parse_cluster_id(&it[0])));
+            ancestors.dedup();
+            rank_ms = rank_ms.max(moved.rank_ms());
+        }
+        let rank_ms = view.reshard.is_none_or(|it| it.phase.serves()).then_some(rank_ms);
+        Self { cluster, shard, purpose, replaces, sources, requested_ms, ancestors, rank_ms }
     }
 
     /// Returns whether both replace a common ancestor, and neither descends from the other.
     pub(super) fn is_rival_of(&self, other: &Self) -> bool {
+        let share_parent = [self.purpose, other.purpose] == [Purpose::Replacement; 2]
+            && self.replaces.iter().any(|id| other.replaces.contains(id));
+        // Automatic restores of one cluster have equal ranks, and are no rivals.
+        let is_ranked = self.rank_ms.zip(other.rank_ms).is_some_and(|(own, other)| own != other);
         self.cluster != other.cluster
-            && [self.purpose, other.purpose] == [Purpose::Replacement; 2]
-            && self.overlaps(other.shard)
-            && self.replaces.iter().any(|id| other.replaces.contains(id))
-            && !self.replaces.contains(&other.cluster)
-            && !other.replaces.contains(&self.cluster)
+            && (share_parent || is_ranked && self.shares_ancestry(other))
+            && overlap(self.shard, other.shard)
+            && !self.descends_from(other.cluster)
+            && !other.descends_from(self.cluster)
+    }
+
+    fn descends_from(&self, id: ClusterId) -> bool {
+        [&self.replaces, &self.sources, &self.ancestors].iter().any(|ids| ids.contains(&id))
+    }
+
+    /// Returns whether a resharding links the two to a common cluster.
+    pub(super) fn shares_ancestry(&self, other: &Self) -> bool {
+        // A copy begins a deployment of its own.
+        let has = |it: &Self, id| {
+            it.cluster == id
+                || it.ancestors.contains(&id)
+                || it.purpose != Purpose::Copy && it.descends_from(id)
+        };
+        self.ancestors.iter().any(|id| has(other, *id))
+            || other.ancestors.iter().any(|id| has(self, *id))
+    }
+
+    /// Returns the key by which rivals are ordered.
+    pub(super) fn order(&self) -> (u64, ClusterId) {
+        (self.rank_ms.unwrap_or(self.requested_ms), self.cluster)
     }
 
     /// Returns whether `other` must stop while this timeline serves (rules 4 and 6).
     pub(super) fn outranks(&self, other: &Self) -> bool {
-        let is_later = (self.requested_ms, self.cluster) > (other.requested_ms, other.cluster);
-        self.replaces.contains(&other.cluster) || self.is_rival_of(other) && is_later
+        self.replaces.contains(&other.cluster)
+            || self.ancestors.contains(&other.cluster) && !self.sources.contains(&other.cluster)
+            || self.is_rival_of(other) && self.order() > other.order()
     }
 
     /// Returns whether these are two timelines of one deployment, of which only one may serve.
     pub(super) fn is_related_to(&self, other: &Self) -> bool {
         self.outranks(other) || other.outranks(self)
     }
+}
+
+pub fn parse_cluster_id(hex: &str) -> Option<ClusterId> {
+    u128::from_str_radix(hex, 16).ok().map(ClusterId)
+}
+
+/// Returns whether two shards have a slot in common, where `None` stands for all slots.
+pub(super) fn overlap(own: Option<Shard>, other: Option<Shard>) -> bool {
+    let slots = own.map(Shard::slots).zip(other.map(Shard::slots));
+    slots.is_none_or(|(own, other)| own.start() <= other.end() && other.start() <= own.end())
 }
 
 /// Returns the first cluster of the deployment to which a cluster with this roster belongs.
@@ -126,7 +175,7 @@ pub fn begin(old: &Roster, parent: &SnapshotMeta, purpose: Purpose) -> Roster {
     let Some(cluster) = parent.configuration.cluster else { return roster };
     let source = old.lineage.filter(|_| purpose == Purpose::Copy).map(|it| it.root);
     let root = source.unwrap_or_else(|| root_of(cluster, old));
-    roster.lineage = Some(Lineage::new(root, cluster, parent.last.index, purpose));
+    let lineage = roster.lineage.insert(Lineage::new(root, cluster, parent.last.index, purpose));
     if purpose == Purpose::Replacement {
         let address = |id| old.members.get(&id).map(|it| it.addresses.grpc.clone());
         let members = parent.configuration.members().into_iter();
@@ -135,6 +184,7 @@ pub fn begin(old: &Roster, parent: &SnapshotMeta, purpose: Purpose) -> Roster {
     } else if purpose == Purpose::AutomaticRestore {
         // No operator has asked to stop the parent. The requests to stop its ancestors still hold.
         roster.fenced.clone_from(&old.fenced);
+        lineage.inherited_ms = old.lineage.map_or(0, |it| it.last_request_ms());
     }
     roster
 }

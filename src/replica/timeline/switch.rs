@@ -3,8 +3,19 @@
 //! A source pauses before it sends its last changes, and a target serves only after the commit.
 //! Each group takes the decision that the coordinator has logged, so no slot has two owners.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use raftkv_storage::health::Alarm;
-use raftkv_storage::reshard::{Phase, Record, Step};
+use raftkv_storage::keyspace::slots::Shard;
+use raftkv_storage::reshard::{Ancestry, Facts, Group, Phase, Record, Step};
+use raftkv_storage::timeline::Purpose;
+use raftkv_storage::types::{ClusterId, NodeId};
+
+use super::record::{overlap, parse_cluster_id};
+
+/// The most nodes of earlier clusters that a target keeps polling.
+const ANCESTOR_NODES_MAX: usize = 512;
 
 /// The groups that take part in a stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,18 +63,96 @@ pub const STAGES: [(Stage, Party); 8] = [
 
 /// Returns the step that a group takes by itself, and the milliseconds until then.
 pub fn timeout(own: &Record) -> Option<(Step, u64)> {
-    own.pause_ms.filter(|_| own.phase == Phase::Paused).map(|ms| (Step::Abort(own.id), ms))
+    let expires = own.phase == Phase::Paused && !own.is_inherited;
+    own.pause_ms.filter(|_| expires).map(|ms| (Step::Abort(own.id), ms))
 }
 
 /// Returns the decision that another group's record shows. Decisions are final, so the record may
 /// come from a node that lags.
 pub fn learn(own: &Record, theirs: &Record) -> Option<Step> {
     match theirs.phase {
+        _ if theirs.ancestry.attempt == Some(own.id) => Some(Step::Commit(own.id)),
         _ if theirs.coordinator.cluster != own.coordinator.cluster || theirs.id < own.id => None,
         // A coordinator that has committed begins no further attempt.
         phase if phase == Phase::Aborted || theirs.id > own.id => Some(Step::Abort(own.id)),
         phase => phase.is_committed().then_some(Step::Commit(own.id)),
     }
+}
+
+/// Adapts the record for a new timeline. A source pauses, because its parent may have committed
+/// since. A copy takes no part in the resharding, but must not serve incomplete data.
+pub fn inherit(record: &mut Option<Arc<Record>>, purpose: Purpose) {
+    record.take_if(|it| purpose == Purpose::Copy && it.phase != Phase::Loading);
+    if let Some(own @ Record { phase: Phase::Copying | Phase::Paused, .. }) =
+        record.as_mut().map(Arc::make_mut)
+    {
+        (own.phase, own.is_inherited) = (Phase::Paused, true);
+    }
+}
+
+/// Returns the step of a restored coordinator, given a target's record after a read barrier. The
+/// lost coordinator cannot have committed if that target lacks a part of the data. The target must
+/// still be the cluster with which the attempt began.
+pub fn resume(own: &Record, target: Option<&Record>) -> Option<Step> {
+    let lacks_data =
+        target.is_none_or(|it| it.id < own.id || it.id == own.id && it.phase == Phase::Loading);
+    (own.is_inherited && own.pause_ms.is_some() && lacks_data).then_some(Step::Abort(own.id))
+}
+
+/// Returns the step of a coordinator that a restored source of attempt `id` polls. That source has
+/// paused without the coordinator, so no timeout would end its pause.
+pub fn release(own: &Record, id: u64) -> Option<Step> {
+    (own.id == id && own.pause_ms.is_some() && own.phase == Phase::Copying)
+        .then_some(Step::Abort(id))
+}
+
+/// Returns the positions, among `count` groups, of those that have a slot of `shard`.
+fn overlapping(count: usize, shard: Option<Shard>) -> impl Iterator<Item = usize> {
+    (0..count).filter(move |at| overlap(Shard::new(*at as u16, count as u16), shard))
+}
+
+/// Returns the ancestry with which group `at` begins an attempt. The `sources` come first.
+pub fn ancestry(groups: &[Group], sources: &[Facts], at: usize) -> Ancestry {
+    let mut all = Ancestry::default();
+    let Some(target) = at.checked_sub(sources.len()) else { return all };
+    let shard = Shard::new(target as u16, (groups.len() - sources.len()) as u16);
+    for from in overlapping(sources.len(), shard) {
+        let Facts { record, replaced, restored_from, last_request_ms, .. } = &sources[from];
+        let earlier = moved(record.as_ref()).cloned().unwrap_or_default();
+        if !restored_from.is_empty() || earlier.inherited_ms.is_some() {
+            let rank_ms = earlier.rank_ms().max(*last_request_ms);
+            all.inherited_ms = Some(rank_ms.min(all.inherited_ms.unwrap_or(u64::MAX)));
+        }
+        for id in restored_from.iter().filter(|id| replaced.iter().all(|it| it[0] != **id)) {
+            all.sources.push(id.clone());
+            all.nodes.push([id.clone(), String::new(), String::new()]);
+        }
+        all.sources.extend(earlier.sources.into_iter().chain([groups[from].cluster.clone()]));
+        all.nodes.splice(..0, groups[from].nodes());
+        all.nodes.extend(replaced.iter().cloned().chain(earlier.nodes));
+    }
+    let (mut nodes, mut clusters) = (BTreeSet::new(), BTreeSet::new());
+    all.nodes.retain(|it| nodes.len() < ANCESTOR_NODES_MAX && nodes.insert(it.clone()));
+    all.sources.retain(|id| nodes.iter().any(|it| it[0] == *id) && clusters.insert(id.clone()));
+    all
+}
+
+/// Returns the ancestry of a group into which a resharding has moved data.
+pub(super) fn moved(own: Option<&Record>) -> Option<&Ancestry> {
+    own.map(|it| &it.ancestry).filter(|it| it.attempt.is_some())
+}
+
+/// Returns the nodes to poll for rivals: a target's ancestors, and the targets of an attempt that a
+/// restored source has cancelled.
+pub fn counterparts(own: &Record, shard: Option<Shard>) -> Vec<(ClusterId, NodeId, String)> {
+    let targets = if own.is_inherited && own.phase.serves() { own.others.len() } else { 0 };
+    let nodes = overlapping(targets, shard).flat_map(|at| own.others[at].nodes());
+    let nodes = nodes.chain(moved(Some(own)).into_iter().flat_map(|it| it.nodes.clone()));
+    nodes
+        .filter_map(|[cluster, id, grpc]| {
+            Some((parse_cluster_id(&cluster)?, id.parse().ok()?, grpc))
+        })
+        .collect()
 }
 
 /// Returns the steps with which a command ends earlier attempts, each with its group. They must
@@ -91,6 +180,10 @@ pub(crate) fn alarm(record: &Record) -> Option<Alarm> {
     };
     let advice = match record.phase {
         Phase::Moved => "give the clients the new addresses, then stop the old nodes",
+        _ if record.is_inherited => {
+            "it was restored or promoted, and does not know whether the switch was made; repeat \
+             'raftkv cluster reshard', or add --give-up to it if the new deployment is lost"
+        }
         _ => "if 'raftkv cluster reshard' has stopped, repeat it, or add --give-up to it",
     };
     Some(Alarm::new(code, None, format!("{message}; {advice}")))

@@ -14,6 +14,7 @@ use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
 use raftkv_config::resolver::resolve;
+use raftkv_frontends::task;
 use raftkv_frontends::tls::{Stream, explain_io, log_failure};
 use raftkv_storage::types::NodeId;
 use raftkv_tls::certificate::Certificate;
@@ -27,10 +28,13 @@ use tonic::{ConnectError, Status};
 use tower::util::BoxCloneService;
 use tower::{BoxError, ServiceExt, service_fn};
 
+use super::login;
 use super::network::Network;
 use super::responses::lock;
 use super::socket::Socket;
 use super::timeouts::Timeouts;
+
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The use of a connection, which decides its settings.
 #[derive(Clone, Copy, Debug)]
@@ -121,6 +125,24 @@ impl Connector {
         if let Some(address) = *lock(&self.dialer.connected) {
             self.dialer.network.record_answer(self.dialer.peer, address, is_peer);
         }
+    }
+
+    /// Sends a [login](super::login) in the background, if the peer may have refused the last
+    /// connection because it does not know this node.
+    pub fn log_in(&self) {
+        let is_needed = |tls: &&Arc<NodeTls>| {
+            !tls.current().certificate.declares_node && lock(&self.dialer.connected).is_some()
+        };
+        let Some(tls) = self.dialer.tls.as_ref().filter(is_needed).cloned() else { return };
+        let (dialer, uri, timeout) =
+            (self.dialer.clone(), self.endpoint.uri().clone(), self.connect_timeout());
+        let logins = async move {
+            for credentials in tls.members.own_credentials() {
+                let Ok(stream) = dialer.clone().connect(uri.clone(), timeout).await else { return };
+                let _ = login::send(stream, &credentials).await;
+            }
+        };
+        task::spawn(async { _ = tokio::time::timeout(LOGIN_TIMEOUT, logins).await });
     }
 
     fn connect_timeout(&self) -> Duration {

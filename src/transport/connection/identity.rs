@@ -9,10 +9,10 @@ use tonic::{Request, Status};
 
 /// The nodes as which a connection may speak. One without TLS may speak as any node.
 #[derive(Clone, Debug, Default)]
-pub struct Identity(Option<(Arc<Certificate>, Arc<NodeTls>)>);
+pub struct Identity(pub(super) Option<(Arc<Certificate>, Arc<NodeTls>)>);
 
 impl Identity {
-    /// Returns the identity in a verified certificate, unless it is not a peer's.
+    /// Returns the identity in a verified certificate, unless that is clearly an application's.
     pub(crate) fn from_certificate(der: &[u8], tls: &Arc<NodeTls>) -> Result<Self, String> {
         let certificate = Certificate::parse(der)?;
         // This CA marks its nodes, so a certificate without any mark is an application's.
@@ -21,9 +21,7 @@ impl Identity {
         {
             return Err("the certificate has neither a node URI nor the usage serverAuth".into());
         }
-        let identity = Self(Some((Arc::new(certificate), Arc::clone(tls))));
-        identity.check_peer().map_err(|status| status.message().to_owned())?;
-        Ok(identity)
+        Ok(Self(Some((Arc::new(certificate), Arc::clone(tls)))))
     }
 
     /// Returns the identity that the listener has attached to a request.
@@ -48,7 +46,10 @@ impl Identity {
     pub fn check_sender(&self, id: NodeId) -> Result<(), Status> {
         let Some((certificate, tls)) = &self.0 else { return Ok(()) };
         certificate.check_node(id).map_err(Status::permission_denied)?;
-        if certificate.declares_node || tls.members.contains(id) {
+        if certificate.declares_node
+            || tls.members.contains(id)
+            || tls.members.has_login(certificate)
+        {
             return Ok(());
         }
         Err(Status::permission_denied(format!("{id} is not a member of this cluster")))

@@ -5,6 +5,7 @@ pub(crate) mod empty_reports;
 pub mod identity;
 pub(crate) mod incoming;
 pub mod listener;
+pub mod login;
 pub mod network;
 mod ranking;
 pub(crate) mod responses;

@@ -377,6 +377,9 @@ pub struct ClusterStatus {
     /// The cluster's timeline. An older release does not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline: Option<TimelineStatus>,
+    /// The highest index that the log archive can restore, if any member has an archive.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archived_index: Option<u64>,
 }
 
 /// One row of a [`ClusterStatus`].

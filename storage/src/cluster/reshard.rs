@@ -49,6 +49,13 @@ pub struct Group {
     pub offered: usize,
 }
 
+impl Group {
+    /// Returns the members in the form of [`Ancestry::nodes`].
+    pub fn nodes(&self) -> impl Iterator<Item = [String; 3]> {
+        self.members.iter().map(|(id, at)| [&self.cluster, id, &at.grpc].map(String::clone))
+    }
+}
+
 impl From<ClusterStatus> for Group {
     fn from(ClusterStatus { cluster, leader, mut members, .. }: ClusterStatus) -> Self {
         let is_hidden = |it: &MemberStatus| it.standby || it.health == MemberStatus::UNREACHABLE;
@@ -81,6 +88,32 @@ pub struct Record {
     /// The groups of the other deployment, in the order of their slots.
     pub others: Vec<Group>,
     pub progress: BTreeMap<u16, Progress>,
+    /// Whether a source has the record from a restore or a promotion, and so may lack later steps.
+    #[serde(default)]
+    pub is_inherited: bool,
+    #[serde(default)]
+    pub ancestry: Ancestry,
+}
+
+/// Where a target's data comes from. The records of later attempts keep it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct Ancestry {
+    /// The attempt that has moved the data here. Without one, the other fields do not count.
+    pub attempt: Option<u64>,
+    /// Set if the data has passed through an automatic restore, which may be a trial beside its
+    /// parent. The target then keeps this rank of its sources, so that it cannot stop that parent.
+    pub inherited_ms: Option<u64>,
+    /// The ancestors that it never stops: those that redirect, and those of automatic restores.
+    pub sources: Vec<String>,
+    /// The cluster, node ID and gRPC address of each member of its ancestors, as far as known.
+    pub nodes: Vec<[String; 3]>,
+}
+
+impl Ancestry {
+    /// Returns the time that orders the target among rivals. An attempt's number is its time in µs.
+    pub fn rank_ms(&self) -> u64 {
+        self.inherited_ms.unwrap_or(self.attempt.unwrap_or(0) / 1_000)
+    }
 }
 
 /// A log entry that changes the record of the attempt with this number. It may be repeated.
@@ -104,7 +137,9 @@ impl Step {
             }
             (Self::Begin(new), Some(old)) if old.id >= new.id => new.id,
             (Self::Begin(new), None | Some(Record { phase: Active | Aborted, .. })) => {
-                return Ok(Record::clone(new));
+                let ancestry =
+                    stored.filter(|_| new.phase == Copying).unwrap_or(new).ancestry.clone();
+                return Ok(Record { ancestry, ..Record::clone(new) });
             }
             (Self::Begin(_), _) => return Err("this group takes part in another resharding"),
             (Self::Pause(id) | Self::Commit(id) | Self::Abort(id), _) => *id,
@@ -116,12 +151,15 @@ impl Step {
             (_, Aborted) => return Err(ENDED),
             (Self::Commit(_), Loading) => return Err("this group lacks a part of the data"),
             (Self::Commit(_), Loaded) => Active,
-            // A source that was restored from older data can lack the pause.
             (Self::Commit(_), Copying | Paused) => Moved,
             (Self::Pause(_), Copying) => Paused,
             (_, unchanged) => unchanged,
         };
-        Ok(Record { phase, ..stored.clone() })
+        let mut next = Record { phase, ..stored.clone() };
+        if phase == Active {
+            next.ancestry.attempt = Some(id);
+        }
+        Ok(next)
     }
 }
 
@@ -145,6 +183,11 @@ pub enum Request {
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Facts {
     pub record: Option<Record>,
+    /// The members of the clusters that this group has replaced, as in [`Ancestry::nodes`].
+    pub replaced: Vec<[String; 3]>,
+    /// For an automatic restore: its parent, and the first cluster of its deployment.
+    pub restored_from: Vec<String>,
+    pub last_request_ms: u64,
     pub keys: usize,
     pub is_empty: bool,
     /// The bytes of data that each new shard would get from this group.
@@ -161,6 +204,4 @@ pub struct Facts {
     /// The later of log time and the wall clock.
     pub time_ms: u64,
     pub applied: u64,
-    /// The end of the archive, if the node has one.
-    pub archived: Option<u64>,
 }

@@ -52,30 +52,46 @@ pub struct Lineage {
     pub purpose: Purpose,
     /// The time of the request in Unix milliseconds; zero until the first leader has logged it.
     pub requested_ms: u64,
+    /// For an automatic restore: the time of the last request of an operator among its ancestors.
+    pub inherited_ms: u64,
 }
+
+/// Set in the stored purpose if `inherited_ms` follows.
+const HAS_INHERITED: u8 = 0x80;
 
 impl Lineage {
     /// Returns a lineage without a time.
     #[must_use]
     pub fn new(root: ClusterId, parent: ClusterId, parent_index: Index, purpose: Purpose) -> Self {
-        Self { root, parent, parent_index, purpose, requested_ms: 0 }
+        Self { root, parent, parent_index, purpose, requested_ms: 0, inherited_ms: 0 }
+    }
+
+    /// Returns the time of the last request of an operator that has led to this timeline.
+    #[must_use]
+    pub fn last_request_ms(&self) -> u64 {
+        if self.purpose == Purpose::AutomaticRestore {
+            self.inherited_ms
+        } else {
+            self.requested_ms
+        }
     }
 
     pub(super) fn encode(&self, out: &mut Vec<u8>) {
         put_cluster(out, Some(self.root));
         put_cluster(out, Some(self.parent));
         out.extend([self.parent_index, self.requested_ms].into_iter().flat_map(u64::to_le_bytes));
-        out.push(self.purpose as u8);
+        out.push(self.purpose as u8 | if self.inherited_ms > 0 { HAS_INHERITED } else { 0 });
+        if self.inherited_ms > 0 {
+            out.extend(self.inherited_ms.to_le_bytes());
+        }
     }
 
     pub(super) fn decode(fields: &mut Fields<'_>) -> Option<Self> {
-        Some(Self {
-            root: fields.cluster()??,
-            parent: fields.cluster()??,
-            parent_index: fields.u64()?,
-            requested_ms: fields.u64()?,
-            purpose: Purpose::from_number(fields.u8()?.into())?,
-        })
+        let (root, parent) = (fields.cluster()??, fields.cluster()??);
+        let (parent_index, requested_ms, kind) = (fields.u64()?, fields.u64()?, fields.u8()?);
+        let purpose = Purpose::from_number((kind & !HAS_INHERITED).into())?;
+        let inherited_ms = if kind & HAS_INHERITED == 0 { 0 } else { fields.u64()? };
+        Some(Self { root, parent, parent_index, purpose, requested_ms, inherited_ms })
     }
 }
 

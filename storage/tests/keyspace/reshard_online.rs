@@ -50,7 +50,16 @@ fn succeed(db: &mut Db, batch: Batch) {
 fn begin(id: u64, phase: Phase, others: usize) -> Batch {
     let (coordinator, pause_ms, progress) = Default::default();
     let others = vec![Group::default(); others];
-    let record = Record { id, phase, coordinator, pause_ms, others, progress };
+    let record = Record {
+        id,
+        phase,
+        coordinator,
+        pause_ms,
+        others,
+        progress,
+        is_inherited: false,
+        ancestry: Default::default(),
+    };
     reshard::step(&Step::Begin(record.into()))
 }
 

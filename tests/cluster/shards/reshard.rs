@@ -4,7 +4,7 @@ use raftkv_storage::keyspace::{Reply, reply_codec};
 use raftkv_storage::reshard::{Group, Phase, Record, Request, Step};
 use raftkv_test_support::process::client::{http, http_get};
 use raftkv_test_support::process::sharded::Sharded;
-use raftkv_test_support::process::{Node, Port, assert_says, wait_for, wait_until};
+use raftkv_test_support::process::{Node, Port, assert_says, cli, wait_for, wait_until};
 use serde_json::Value;
 
 use crate::runbooks::Shell;
@@ -136,6 +136,8 @@ fn run_partly(old: &Sharded, new: &Sharded, id: u64, pause_ms: u64, count: usize
             pause_ms: (at == 0).then_some(pause_ms),
             others: if at < 2 { &groups[2..] } else { &groups[..2] }.to_vec(),
             progress: Default::default(),
+            is_inherited: false,
+            ancestry: Default::default(),
         };
         (at, Request::Step(Step::Begin(record.into())))
     };
@@ -189,6 +191,86 @@ fn groups_stay_paused_without_the_coordinator_and_a_repeated_command_finishes() 
     old.start_all();
     reshard(&old, &new, &["--yes"]).unwrap();
     assert_eq!(new.resp(0).say(&increment), "2");
+}
+
+fn back_up(node: &Node) -> String {
+    let file = node.data_dir.with_extension("backup").display().to_string();
+    node.cli(&["backup", &file]).unwrap();
+    file
+}
+
+fn replace(node: &mut Node, backup: &str, flags: &[&str]) {
+    node.wipe();
+    let dir = node.data_dir.to_str().unwrap();
+    let args = ["restore", backup, "--node-id", &node.id, "--data-dir", dir, "--fence-old-cluster"];
+    cli(&[&args, flags].concat()).unwrap();
+    node.start();
+}
+
+#[test]
+fn source_that_is_restored_during_the_copy_serves_only_after_the_decision() {
+    let (mut old, mut new) = (Sharded::ready(2, 1, &[]), Sharded::ready(1, 1, &[]));
+    let increment = format!("INCR {}", old.key(0));
+    for (id, shard) in [(1, 1), (2, 0)] {
+        run_partly(&old, &new, id, 60_000, 3);
+        let saved = back_up(&old.all.nodes[0]);
+        replace(&mut old.all.nodes[shard], &saved, &[&format!("--shard={shard}")]);
+        wait_until("the end of the attempt", || new.resp(0).say("DBSIZE") == "0");
+        wait_until("both shards", || (0..2).all(|at| old.resp(at).say("DBSIZE") == "0"));
+        std::fs::remove_dir_all(saved).unwrap();
+    }
+    run_partly(&old, &new, 3, 60_000, 3);
+    let saved = back_up(&old.all.nodes[0]);
+    run_partly(&old, &new, 3, 60_000, 8);
+    assert_eq!(retry(&new, 0, &increment), "1");
+    new.kill(0);
+    replace(&mut old.all.nodes[0], &saved, &["--shard=0"]);
+    wait_until("a refusal", || {
+        let reply = old.resp(0).say(&increment);
+        assert_ne!(reply, "1");
+        reply.contains("waits for the switch")
+    });
+    new.start_all();
+    old.all.nodes[0].wait_for_alarm("resharded", true);
+    assert_eq!(retry(&new, 0, &increment), "2");
+}
+
+#[test]
+fn replacement_from_before_the_resharding_fences_the_new_deployment() {
+    for is_in_place in [true, false] {
+        let (mut old, new) = (Sharded::ready(1, 1, &[STRICT]), Sharded::ready(2, 1, &[]));
+        let (saved, mut spare) = (back_up(&old.all.nodes[0]), Sharded::stopped(1, 1, &[]));
+        reshard(&old, &new, &["--yes"]).unwrap();
+        let plan = [
+            "restore",
+            &saved,
+            "--node-id=A",
+            "--data-dir",
+            &format!("{saved}.new"),
+            "--fence-old-cluster",
+            "--dry-run",
+        ];
+        assert_says(&cli(&plan).unwrap(), "resharded deployment, which this one may stop");
+        let restored = &mut if is_in_place { &mut old } else { &mut spare }.all.nodes[0];
+        replace(restored, &saved, &[]);
+        new.all.nodes.iter().for_each(|node| node.wait_for_alarm("superseded", true));
+        restored.wait_for_write();
+    }
+}
+
+#[test]
+fn new_deployment_fences_the_clusters_that_its_source_had_replaced() {
+    let (mut lost, new) = (Sharded::ready(1, 1, &[]), Sharded::ready(2, 1, &[]));
+    let mut old = Sharded::stopped(1, 1, &[STRICT]);
+    let saved = back_up(&lost.all.nodes[0]);
+    lost.kill(0);
+    replace(&mut old.all.nodes[0], &saved, &[]);
+    old.all.nodes[0].wait_for_write();
+    reshard(&old, &new, &["--yes"]).unwrap();
+    old.kill(0);
+    lost.all.nodes[0].start();
+    lost.all.nodes[0].wait_for_alarm("superseded", true);
+    assert_eq!(retry(&new, 0, &format!("INCR {}", new.key(0))), "1");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! Mutual TLS between nodes: every gRPC call refuses callers that are not the peer they claim.
 
+use std::io::{Read, Write};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use raftkv_test_support::needs;
-use raftkv_test_support::process::{Cluster, FORWARD, Host, Port, TIMEOUT, wait_for};
+use raftkv_test_support::process::{Cluster, FORWARD, Host, Node, Port, TIMEOUT, wait_for};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
@@ -165,4 +166,72 @@ fn unlisted_node_with_an_openssl_certificate_and_a_password_joins_through_its_pe
     }
     let transfer = ["cluster", "transfer-leader", "B", "--password=secret"];
     wait_for("B to vote", || pki.cli(&cluster.nodes[0], &transfer).ok());
+}
+
+#[needs("openssl")]
+#[test]
+fn promoted_site_without_node_uris_logs_in_to_fence_a_rebuilt_site() {
+    let pki = Pki::new("--client app");
+    let run = |node: &Node, words: &str| {
+        let words = format!("cluster {words} --password=secret");
+        wait_for(&words, || pki.cli(node, &Vec::from_iter(words.split(' '))).ok())
+    };
+    let mut cluster = Cluster::stopped(1, &["--requirepass=secret"]);
+    cluster.nodes[0].add_flag("--site=east");
+    for _ in 0..3 {
+        cluster.add_joiner(0, &["--site=west", "--learner"]);
+    }
+    for node in &mut cluster.nodes {
+        pki.issue(&node.id, &node.id, "ca", "subjectAltName=IP:127.0.0.1");
+        pki.configure(node);
+        node.start();
+        run(node, "status");
+    }
+    let [east, west @ ..] = &mut cluster.nodes[..] else { unreachable!() };
+    east.wipe();
+    run(&west[0], "promote-site west --yes");
+    west.iter_mut().for_each(Node::kill);
+    east.start();
+    run(east, "status");
+    west.iter_mut().for_each(Node::start);
+    east.wait_for_log("has replaced this cluster");
+    // A fenced node has no quorum, and must still accept the login.
+    east.restart();
+    run(&west[0], "rejoin-site east --yes");
+}
+
+#[needs("openssl")]
+#[tokio::test]
+async fn only_an_administrator_can_log_in_as_a_node() {
+    let pki = Pki::new("A");
+    pki.issue("both", "C", "ca", "extendedKeyUsage=serverAuth,clientAuth");
+    pki.issue("server", "C", "ca", "extendedKeyUsage=serverAuth");
+    pki.write("users", "user default on >secret +@all\nuser app on >its +@all -@admin\n");
+    let users = format!("--aclfile={}", pki.path("users"));
+    let cluster = start(&pki, 1, &[&users, "--tls-auth-clients=yes"]);
+    let node = &cluster.nodes[0];
+    node.wait_for_log("serving");
+    for (name, credentials, is_accepted) in [
+        ("both", "", false),
+        ("both", "default:wrong", false),
+        ("both", "app:its", false),
+        ("server", "default:secret", false),
+        ("both", "default:secret", true),
+        // Another certificate with the same name has not logged in.
+        ("server", "", false),
+    ] {
+        let mut stream = pki.connect(node.grpc, Some((&pki, name))).unwrap();
+        write!(stream, "raftkv node login, v1\r\n\0{credentials}").unwrap();
+        stream.conn.send_close_notify();
+        // The node closes the connection once it has decided.
+        let _ = stream.read(&mut [0]);
+        let tls = Some(pki.client(Some((&pki, name))));
+        let status = call(node.grpc, tls, "/raftkv.report.v1.Reports/GetReport").await;
+        assert_eq!(status.is_some(), is_accepted, "{name} with {credentials}");
+    }
+    let mut admin = pki.resp(node.resp, Some((&pki, "both"))).unwrap();
+    admin.call(&["AUTH", "secret"]).unwrap();
+    admin.call(&["ACL", "SETUSER", "default", "resetpass", ">new"]).unwrap();
+    let tls = Some(pki.client(Some((&pki, "both"))));
+    assert_eq!(call(node.grpc, tls, "/raftkv.report.v1.Reports/GetReport").await, None);
 }

@@ -141,7 +141,7 @@ impl Control {
         self.timeline = TimelineControl::new(start, stored, &self.view(raft, keyspace));
     }
 
-    pub(super) fn view<'a>(&'a self, raft: &'a Raft, keyspace: &Keyspace) -> TimelineView<'a> {
+    pub(super) fn view<'a>(&'a self, raft: &'a Raft, keyspace: &'a Keyspace) -> TimelineView<'a> {
         timeline::view(raft, self.roster(), keyspace, &self.monitor)
     }
 
@@ -378,6 +378,8 @@ impl Control {
         if applier.keyspace().cluster().reshard.iter().any(|it| it.phase == Phase::Moved) {
             status.timeline.iter_mut().for_each(|it| it.state = TimelinePhase::Replaced);
         }
+        let reports = self.monitor.peers().reports().chain([own]);
+        status.archived_index = reports.filter_map(|report| report.archived).max();
         status.users_revision = users.map(|users| users.revision());
         status
     }

@@ -10,7 +10,7 @@ use crate::timeline::{Effects, Event, Guard, Move, Start, Stored, View};
 pub(super) fn view<'a>(
     raft: &'a Raft,
     roster: &'a Roster,
-    keyspace: &Keyspace,
+    keyspace: &'a Keyspace,
     monitor: &Monitor,
 ) -> View<'a> {
     View {
@@ -22,6 +22,7 @@ pub(super) fn view<'a>(
         committed: raft.committed_configuration(),
         roster,
         claim: keyspace.cluster().shard,
+        reshard: keyspace.cluster().reshard.as_deref(),
         can_vote: !raft.is_recovering(),
         is_diverged: monitor.diverged_at().is_some(),
     }

@@ -34,7 +34,19 @@ const LONG_LOG: Index = 1 << 40;
 fn begin(phase: Phase) -> Step {
     let (coordinator, pause_ms, progress) = Default::default();
     let others = vec![Group::default()];
-    Step::Begin(Record { id: 1, phase, coordinator, pause_ms, others, progress }.into())
+    Step::Begin(
+        Record {
+            id: 1,
+            phase,
+            coordinator,
+            pause_ms,
+            others,
+            progress,
+            is_inherited: false,
+            ancestry: Default::default(),
+        }
+        .into(),
+    )
 }
 
 fn submit_step(cluster: &mut Cluster, leader: NodeId, step: &Step) -> RequestId {

@@ -2,8 +2,12 @@
 //!
 //! Any step can be delayed for ever, which stands for a crash or a partition of its command or its
 //! group. A request whose reply was lost can arrive again at any time. Commands run concurrently.
+//! A source can be restored with an earlier record, which takes longer than any request lives.
 
-use raftkv_replica::timeline::switch::{STAGES, Stage, learn, settle, timeout};
+use raftkv_replica::timeline::Purpose;
+use raftkv_replica::timeline::switch::{
+    STAGES, Stage, inherit, learn, release, resume, settle, timeout,
+};
 use raftkv_storage::reshard::{self, Phase, Record};
 use raftkv_test_raft::explore::{Model, fingerprint};
 
@@ -60,6 +64,10 @@ pub(crate) enum Step {
     Timeout,
     /// With `true`, the answer is outdated by the time that the group acts on it.
     Poll(usize, bool),
+    /// Replaces a source by a restore from the beginning of its attempt.
+    Restore(usize),
+    /// A restored source polls the coordinator.
+    Release,
 }
 
 impl World {
@@ -110,7 +118,16 @@ impl World {
         let phase = if at < self.sources { Phase::Copying } else { Phase::Loading };
         let ((coordinator, others, progress), pause_ms) =
             (Default::default(), (at == 0).then_some(1));
-        let record = Record { id, phase, coordinator, pause_ms, others, progress };
+        let record = Record {
+            id,
+            phase,
+            coordinator,
+            pause_ms,
+            others,
+            progress,
+            is_inherited: false,
+            ancestry: Default::default(),
+        };
         match stage {
             Stage::Begin => Some(reshard::Step::Begin(record.into())),
             Stage::Pause => Some(reshard::Step::Pause(id)),
@@ -151,8 +168,27 @@ impl World {
 
     fn poll(&self, at: usize) -> Option<reshard::Step> {
         let own = self.groups[at].record.as_ref().filter(|it| !it.phase.is_decided())?;
-        let mut asked = (at < self.sources).then_some(self.sources).into_iter().chain([0]);
-        asked.find_map(|other| learn(own, self.groups[other].record.as_ref()?))
+        let count = if own.is_inherited { usize::MAX } else { (at < self.sources).into() };
+        let mut asked = (self.sources..self.groups.len()).take(count).chain([0]);
+        let resumed =
+            self.groups[self.sources..].iter().find_map(|it| resume(own, it.record.as_ref()));
+        resumed.or_else(|| asked.find_map(|other| learn(own, self.groups[other].record.as_ref()?)))
+    }
+
+    fn release(&self) -> Option<reshard::Step> {
+        let mut records = self.groups.iter().flat_map(|it| &it.record).filter(|it| it.is_inherited);
+        records.find_map(|it| release(self.groups[0].record.as_ref()?, it.id))
+    }
+
+    fn restore(&mut self, at: usize) {
+        let record = &mut self.groups[at].record;
+        let mut old = record
+            .take()
+            .map(|it| Record { phase: Phase::Copying, is_inherited: false, ..it }.into());
+        inherit(&mut old, Purpose::Replacement);
+        *record = old.as_deref().cloned();
+        self.commands.fill(Command::Ended);
+        self.delayed.clear();
     }
 
     fn expire(&mut self) {
@@ -175,6 +211,14 @@ impl World {
         }
         let mut later = self.clone();
         later.expire();
+        later.release().inspect(|step| _ = later.log(0, step));
+        // The decision can be lost with the coordinator. Its alarm then asks for the command.
+        let records = Vec::from_iter(later.groups.iter().map(|it| it.record.clone()));
+        if records[0].iter().any(|it| it.is_inherited)
+            && later.groups[self.sources].phase() == Some(Phase::Loaded)
+        {
+            settle(&records, self.sources).iter().for_each(|(at, step)| _ = later.log(*at, step));
+        }
         for at in 0..later.groups.len() {
             later.poll(at).inspect(|step| _ = later.log(at, step));
         }
@@ -214,6 +258,9 @@ impl Model for Switch {
         for at in (0..world.groups.len()).filter(|at| world.poll(*at).is_some()) {
             all.extend([(Step::Poll(at, false), 0), (Step::Poll(at, true), 1)]);
         }
+        let restorable = (0..world.sources).filter(|at| world.groups[*at].record.is_some());
+        all.extend(restorable.map(|at| (Step::Restore(at), 1)));
+        all.extend(world.release().map(|_| (Step::Release, 0)));
         // The search does not remember states without budget, and free steps have many orders.
         steps.extend(all.into_iter().filter(|(_, cost)| *cost < budget));
     }
@@ -241,6 +288,8 @@ impl Model for Switch {
             }
             Step::Write(at) => world.groups[at].writes += 1,
             Step::Timeout => world.expire(),
+            Step::Restore(at) => world.restore(at),
+            Step::Release => _ = world.log(0, &world.release().unwrap()),
             Step::Poll(at, true) => world.delayed.push((at, world.poll(at).unwrap())),
             Step::Poll(at, false) => _ = world.log(at, &world.poll(at).unwrap()),
         }

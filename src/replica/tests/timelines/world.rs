@@ -111,6 +111,7 @@ pub(crate) fn view(id: NodeId, log: &Log, leader: Option<NodeId>) -> View<'_> {
         claim: None,
         can_vote,
         is_diverged: false,
+        reshard: None,
     }
 }
 

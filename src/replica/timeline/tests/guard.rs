@@ -2,6 +2,7 @@
 //! processes.
 
 use raftkv_storage::members::{Addresses, MemberRequest, Roster};
+use raftkv_storage::reshard::{Ancestry, Facts, Group, Phase, Record};
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
 };
@@ -10,7 +11,7 @@ use super::ids;
 use crate::timeline::candidate::SETTLE_MS;
 use crate::timeline::{
     Event, Guard, Move, Origin, Peer, Purpose, Standing, Start, Stored, Timeline, View, begin,
-    keep_site,
+    keep_site, switch,
 };
 
 const OURS: ClusterId = ClusterId(1);
@@ -55,6 +56,7 @@ impl Log {
             claim: None,
             can_vote: true,
             is_diverged: false,
+            reshard: None,
         }
     }
 
@@ -291,6 +293,116 @@ fn replaced_node_names_the_later_rival_to_the_earlier_one() {
     });
     assert_eq!(guard.rivals_of(&earlier)[0].grpc, "Y:9001");
     assert_eq!(guard.rivals_of(&later), []);
+}
+
+#[test]
+fn target_of_a_resharding_and_an_open_replacement_of_its_source_are_rivals() {
+    use Purpose::{AutomaticRestore, Copy, Replacement};
+    let source = Group {
+        cluster: OURS.to_string(),
+        members: vec![("A".into(), Addresses::default())],
+        offered: 1,
+    };
+    let record = |phase, is_inherited| Record {
+        id: 5_000,
+        phase,
+        coordinator: source.clone(),
+        pause_ms: None,
+        others: vec![source.clone()],
+        progress: Default::default(),
+        is_inherited,
+        ancestry: Ancestry::default(),
+    };
+    let ancestry = Ancestry {
+        attempt: Some(5_000),
+        inherited_ms: None,
+        sources: vec![OURS.to_string()],
+        nodes: source.nodes().collect(),
+    };
+    let (empty, active) = (Log::new("A"), Record { ancestry, ..record(Phase::Active, false) });
+    let view = View { reshard: Some(&active), last: EntryId::default(), ..empty.view() };
+    let target = Timeline::of(THEIRS, None, &view);
+    assert!(!target.is_related_to(&Timeline::of(OURS, None, &empty.view())));
+    // The last value says whether the restored cluster wins, and whether the target does.
+    for (purpose, phase, requested_ms, expected) in [
+        (Replacement, None, 6, (true, false)),
+        (Replacement, None, 4, (false, true)),
+        (Replacement, Some(Phase::Paused), 6, (false, false)),
+        (Replacement, Some(Phase::Moved), 6, (false, false)),
+        (Copy, None, 6, (false, false)),
+        (AutomaticRestore, None, 6, (false, true)),
+        (AutomaticRestore, Some(Phase::Aborted), 6, (false, true)),
+    ] {
+        let parent = SnapshotMeta { last: LAST, configuration: empty.0.clone() };
+        let mut log = Log(empty.0.clone(), begin(&empty.1, &parent, purpose));
+        log.1.lineage.as_mut().unwrap().requested_ms = requested_ms;
+        let inherited = phase.map(|phase| record(phase, true));
+        let restored =
+            Timeline::of(ClusterId(3), None, &View { reshard: inherited.as_ref(), ..log.view() });
+        assert_eq!(
+            (restored.outranks(&target), target.outranks(&restored)),
+            expected,
+            "{purpose:?} in {phase:?}"
+        );
+    }
+}
+
+#[test]
+fn automatic_restores_keep_the_rank_of_the_last_request() {
+    let mut log = Log::new("A");
+    let parent = SnapshotMeta { last: LAST, configuration: log.0.clone() };
+    for (purpose, requested_ms) in
+        [(Purpose::Replacement, 5), (Purpose::AutomaticRestore, 6), (Purpose::AutomaticRestore, 7)]
+    {
+        log.1 = begin(&log.1, &parent, purpose);
+        log.1.lineage.as_mut().unwrap().requested_ms = requested_ms;
+        assert_eq!(Timeline::of(THEIRS, None, &log.view()).rank_ms, Some(5));
+    }
+    log.1.fenced.clear();
+    let lagging_parent =
+        Timeline { rank_ms: Some(0), ..Timeline::of(OURS, None, &Log::new("A").view()) };
+    assert!(!Timeline::of(THEIRS, None, &log.view()).outranks(&lagging_parent));
+}
+
+#[test]
+fn target_fences_replaced_ancestors_but_not_the_cluster_that_its_source_has_copied() {
+    let (lost, log) = (ClusterId(3), Log::new("A"));
+    let source = Group { cluster: "4".into(), members: vec![Default::default()], offered: 1 };
+    let facts = Facts {
+        replaced: vec![[lost.to_string(), "A".into(), "A:9001".into()]],
+        restored_from: vec!["5".into(), lost.to_string()],
+        last_request_ms: 7,
+        ..Facts::default()
+    };
+    let ancestry = switch::ancestry(&[source.clone(), source.clone()], &[facts], 1);
+    let record = Record {
+        id: 9_000,
+        phase: Phase::Active,
+        coordinator: source,
+        pause_ms: None,
+        others: Vec::new(),
+        progress: Default::default(),
+        is_inherited: false,
+        ancestry: Ancestry { attempt: Some(9_000), ..ancestry },
+    };
+    let target = Timeline::of(
+        THEIRS,
+        None,
+        &View { reshard: Some(&record), last: EntryId::default(), ..log.view() },
+    );
+    for (case, cluster, replaces, rank_ms, expected) in [
+        ("an ancestor with a fast clock", lost, vec![], 99, (true, false)),
+        ("the live cluster, two automatic restores ago", OURS, vec![lost], 7, (false, false)),
+        ("a later replacement of the parent", OURS, vec![ClusterId(5)], 8, (false, true)),
+    ] {
+        let other = Timeline {
+            purpose: Purpose::Replacement,
+            replaces,
+            rank_ms: Some(rank_ms),
+            ..Timeline::of(cluster, None, &log.view())
+        };
+        assert_eq!((target.outranks(&other), other.outranks(&target)), expected, "{case}");
+    }
 }
 
 #[test]

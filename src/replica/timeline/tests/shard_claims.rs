@@ -70,6 +70,8 @@ fn decision(words: &str) -> String {
                     purpose: Purpose::Replacement,
                     replaces: vec![ClusterId(7)],
                     sources: Vec::new(),
+                    ancestors: Vec::new(),
+                    rank_ms: None,
                     requested_ms: EPOCH_MS + 77,
                 })
             }

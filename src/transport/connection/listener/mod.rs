@@ -33,6 +33,7 @@ use tonic::transport::server::Connected;
 
 use super::identity::Identity;
 use super::incoming::BulkBytes;
+use super::login::{self, Login};
 use super::socket::Socket;
 use super::timeouts::Timeouts;
 use frames::Frames;
@@ -62,11 +63,12 @@ pub async fn serve_grpc(
     listener: TcpListener,
     tls: Option<Arc<NodeTls>>,
     services: Routes,
+    logins: mpsc::Sender<Login>,
     timeouts: Timeouts,
     shards: usize,
 ) -> anyhow::Error {
     let (sender, connections) = mpsc::channel(1);
-    let accepting = accept(listener, tls, sender, timeouts, shards);
+    let accepting = accept(listener, tls, sender, logins, timeouts, shards);
     let serving = Server::builder()
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
@@ -103,6 +105,7 @@ async fn accept(
     listener: TcpListener,
     tls: Option<Arc<NodeTls>>,
     sender: mpsc::Sender<io::Result<Connection>>,
+    logins: mpsc::Sender<Login>,
     timeouts: Timeouts,
     shards: usize,
 ) {
@@ -111,10 +114,10 @@ async fn accept(
         let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, _)) => {
-                let (sender, tls) = (sender.clone(), tls.clone());
+                let (sender, tls, logins) = (sender.clone(), tls.clone(), logins.clone());
                 task::spawn(async move {
-                    let connection =
-                        tokio::time::timeout(timeouts.stall(), check(stream, tls, slot, timeouts));
+                    let connection = check(stream, tls, &logins, slot, timeouts);
+                    let connection = tokio::time::timeout(timeouts.stall(), connection);
                     if let Ok(Ok(Some(connection))) = connection.await {
                         let _ = sender.send(Ok(connection)).await;
                     }
@@ -132,6 +135,7 @@ async fn accept(
 async fn check(
     stream: TcpStream,
     tls: Option<Arc<NodeTls>>,
+    logins: &mpsc::Sender<Login>,
     slot: OwnedSemaphorePermit,
     timeouts: Timeouts,
 ) -> io::Result<Option<Connection>> {
@@ -141,13 +145,20 @@ async fn check(
     let Some(mut stream) = port.with_read_ahead(READ_AHEAD_BYTES).open(stream).await else {
         return Ok(None);
     };
+    let log = |cause: &str| log_failure("refused a connection to the gRPC port", address, cause);
     // The handshake requires a certificate, so only plaintext has none.
     let identity = match stream.certificate().zip(tls.as_ref()) {
         Some((certificate, tls)) => Identity::from_certificate(certificate, tls)
-            .inspect_err(|it| log_failure("refused a connection to the gRPC port", address, it))
+            .inspect_err(|cause| log(cause))
             .map_err(io::Error::other)?,
         None => Identity::default(),
     };
+    if let (Err(refusal), Some((certificate, _))) = (identity.check_peer(), &identity.0) {
+        log(refusal.message());
+        return login::receive(stream, address, Arc::clone(certificate), logins)
+            .await
+            .map(|()| None);
+    }
     let mut begin = [0; PREFACE.len()];
     stream.read_exact(&mut begin).await?;
     let connection = Connection {
@@ -324,8 +335,9 @@ mod tests {
         let slot = Arc::new(Semaphore::new(1)).acquire_owned().await.expect("one is free");
         peer.write_all(PREFACE).await?;
         peer.write_all(&sent).await?;
-        let connection =
-            check(stream, None, slot, Timeouts::default()).await?.expect("the preface is valid");
+        let connection = check(stream, None, &mpsc::channel(1).0, slot, Timeouts::default())
+            .await?
+            .expect("the preface is valid");
         Ok((peer, connection))
     }
 

@@ -307,12 +307,22 @@ impl SitePlan {
         let SiteNode { id, state, .. } = &self.nodes[0];
         let old = state.view.members.iter().filter(|member| !is_in(self.site, member));
         let missing = self.missing.iter().map(|it| format!("{it}; it may have later writes"));
+        let mut alarms = state.view.members.iter().flat_map(|it| &it.alarms);
+        let resharding = alarms.find_map(|it| match it.code.as_str() {
+            "resharded" => Some("this cluster was resharded, so the site will only redirect"),
+            "resharding" | "awaiting_switch" => Some(
+                "a resharding is under way, and the site serves only once that has ended; see the \
+                 alarm awaiting_switch in 'raftkv cluster status'",
+            ),
+            _ => None,
+        });
+        let resharding = resharding.map(str::to_owned);
         Plan {
             parent: self.parent().unwrap_or_default(),
             source: format!("node {id}"),
             last: EntryId { term: state.log.term, index: state.log.index },
             fenced: Some(old.map(|member| member.id.clone()).collect()),
-            warnings: missing.chain(self.longer.iter().cloned()).collect(),
+            warnings: missing.chain(self.longer.iter().cloned()).chain(resharding).collect(),
         }
     }
 

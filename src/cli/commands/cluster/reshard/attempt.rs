@@ -9,7 +9,7 @@ use anyhow::{Context, ensure};
 use futures_util::future::{join_all, try_join_all};
 use hyper::{Method, StatusCode};
 use raftkv_api_client::{Connection, Error, printable};
-use raftkv_replica::timeline::switch::{Party, STAGES, Stage};
+use raftkv_replica::timeline::switch::{Party, STAGES, Stage, ancestry};
 use raftkv_storage::keyspace::{Reply, reply_codec};
 use raftkv_storage::reshard::{Phase, Record, Request, Step};
 use tokio::time::{sleep, timeout};
@@ -40,18 +40,15 @@ pub(super) async fn run(
 ) -> anyhow::Result<u128> {
     let mut failures = 0;
     loop {
-        id = (id + 1).max(UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64);
+        // The number orders rivals, so it is the cluster's time. Its last digits differ between
+        // concurrent commands.
+        let digits = u64::from(UNIX_EPOCH.elapsed().unwrap_or_default().subsec_micros() % 1_000);
+        id = (id + 1)
+            .max(groups[0].facts(0).await?.time_ms.saturating_mul(1_000).saturating_add(digits));
         let (progress, bytes) = (Progress::start().into(), Cell::new(0));
         let attempt = Attempt { id, pause_ms, behind: sources.into(), progress, bytes };
         let error = match attempt.run(groups, sources, failures).await {
-            Ok(pause) => {
-                if let Err(error) =
-                    try_join_all(groups[..sources].iter_mut().map(await_copies)).await
-                {
-                    print_note(format_args!("warning: keep the old nodes running: {error:#}"));
-                }
-                return Ok(pause.as_millis());
-            }
+            Ok(pause) => return Ok(pause.as_millis()),
             Err(error) => error,
         };
         let abort = async |it: &mut Participant| it.call(Request::Step(Step::Abort(id)), &[]).await;
@@ -72,15 +69,14 @@ pub(super) async fn run(
 }
 
 /// Waits until a source's archive and standby sites have its record. A cluster that is restored or
-/// promoted from them then redirects, instead of serving beside the new deployment.
+/// promoted from them then asks for the decision before it serves.
 async fn await_copies(source: &mut Participant) -> anyhow::Result<()> {
     let (index, began) = (source.facts(0).await?.applied, Instant::now());
     loop {
-        let mut lacking = BTreeMap::<_, i32>::new();
-        if source.facts(0).await?.archived.is_some_and(|end| end < index) {
+        let (status, mut lacking) = (source.status().await?, BTreeMap::<_, i32>::new());
+        if status.archived_index.is_some_and(|end| end < index) {
             lacking.insert("the archive".to_owned(), 1);
         }
-        let status = source.status().await?;
         // A promotion takes the longest log among a majority of its site.
         for member in status.members.into_iter().filter(|it| it.standby) {
             let has_it = member.lag.is_some_and(|lag| index + lag <= status.commit_index);
@@ -121,6 +117,7 @@ impl Attempt {
         failures: usize,
     ) -> anyhow::Result<Duration> {
         let all = Vec::from_iter(groups.iter().map(|it| it.addresses.clone()));
+        let facts = try_join_all(groups[..sources].iter_mut().map(|it| it.facts(0))).await?;
         let record = |at: usize| Record {
             id: self.id,
             phase: if at < sources { Phase::Copying } else { Phase::Loading },
@@ -128,6 +125,8 @@ impl Attempt {
             pause_ms: (at == 0).then_some(self.pause_ms),
             others: if at < sources { &all[sources..] } else { &all[..sources] }.to_vec(),
             progress: Default::default(),
+            is_inherited: false,
+            ancestry: ancestry(&all, &facts, at),
         };
         let mut pipes = Vec::from_iter(groups[..sources].iter().map(|group| {
             // Prefer a follower: the copy then costs the leader nothing, and survives its failure.

@@ -22,6 +22,9 @@ const PATH: &str = "/cluster/reshard";
 const MEDIA_TYPE: &str = "application/octet-stream";
 const WAY_BACK: &str = "reshard again to undo it. If the new deployment is lost, take a backup \
                         here with --stale, and restore that without --fence-old-cluster";
+const UNKNOWN_OUTCOME: &str = "plan: end the resharding, and let the old deployment serve\n  \
+    warning: the switch may have been made before the restore or the promotion; the old \
+    deployment then lacks the new one's writes, and one of the two is fenced when they meet";
 const NEXT_STEP: &str = "The old nodes now redirect to the new ones. Give all clients the new \
                          addresses, then stop the old nodes";
 
@@ -176,6 +179,13 @@ impl Reshard {
         };
         let plan = match self.give_up {
             _ if is_moved => report("plan: tell the remaining groups of the switch", false),
+            true if records
+                .iter()
+                .flatten()
+                .any(|it| it.is_inherited && !it.phase.is_decided()) =>
+            {
+                report(UNKNOWN_OUTCOME, false)
+            }
             true => report("plan: end the resharding, and empty the new deployment", false),
             false => plan::make(&mut groups, sources, &unsettled, self.max_pause).await?,
         };

@@ -1,0 +1,57 @@
+//! The login by which a node without a node URI in its certificate proves that it is a node.
+//!
+//! A cluster accepts such a certificate only from its own members. A replacement must nevertheless
+//! reach the clusters that it fences, so it sends the credentials with which it could join them.
+//!
+//! A login is a TLS connection of its own, which carries `GREETING` in place of the HTTP/2 preface,
+//! and then `USER:PASSWORD`. It has no reply. Older releases close the connection.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use raftkv_frontends::tls::Stream;
+use raftkv_tls::certificate::Certificate;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::{mpsc, oneshot};
+
+const GREETING: &[u8; 24] = b"raftkv node login, v1\r\n\0";
+const CREDENTIALS_BYTES_MAX: u64 = 64 << 10;
+
+/// A received login. Dropping it closes its connection.
+#[allow(missing_debug_implementations, reason = "it holds a password")]
+pub struct Login {
+    pub address: SocketAddr,
+    pub certificate: Arc<Certificate>,
+    /// Empty if the caller has no password.
+    pub credentials: Vec<u8>,
+    _open: oneshot::Sender<()>,
+}
+
+pub(super) async fn send(mut stream: Stream, credentials: &[u8]) -> io::Result<()> {
+    // The dialer can fall back to plaintext, which needs no login and would expose the password.
+    if stream.certificate().is_some() {
+        stream.write_all(&[GREETING, credentials].concat()).await?;
+        stream.shutdown().await?;
+        stream.read_u8().await?;
+    }
+    Ok(())
+}
+
+/// Passes on the login that a connection carries, if any, and waits until it has been checked.
+pub(super) async fn receive(
+    mut stream: Stream,
+    address: SocketAddr,
+    certificate: Arc<Certificate>,
+    logins: &mpsc::Sender<Login>,
+) -> io::Result<()> {
+    let (mut greeting, mut credentials) = ([0; GREETING.len()], Vec::new());
+    stream.read_exact(&mut greeting).await?;
+    if greeting == *GREETING {
+        (&mut stream).take(CREDENTIALS_BYTES_MAX).read_to_end(&mut credentials).await?;
+        let (_open, closed) = oneshot::channel();
+        drop(logins.try_send(Login { address, certificate, credentials, _open }));
+        let _ = closed.await;
+    }
+    Ok(())
+}
