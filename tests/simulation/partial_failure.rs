@@ -199,7 +199,7 @@ impl World {
             self.run_until(self.now + 50 * MS);
         }
         // The leader rightly stays while no follower can lead. It must yield once the load ends.
-        if is_waiting(self) && self.servers[faulty].leads() && self.plan.entries_on_loop <= 2 {
+        if is_waiting(self) && self.servers[faulty].leads() && self.plan.entries_on_loop <= 4 {
             limit += detection + outage;
             self.clients_pause_until = limit;
         }
