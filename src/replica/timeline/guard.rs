@@ -276,8 +276,18 @@ impl Guard {
     /// disk.
     fn must_give_up(&self, peer: Option<&Peer>) -> bool {
         let peer = peer.filter(|peer| !peer.standing.is_assumed);
-        let has_rival = peer.and_then(Peer::serving).is_some_and(|theirs| self.is_related(theirs));
-        self.timer_ms == 0 || self.holds_request() && has_rival
+        self.timer_ms == 0 || self.holds_request() && self.prevents_promotion(peer)
+    }
+
+    /// Returns whether `peer` serves an ancestor or a rival. An earlier rival does not count if it
+    /// is an automatic restore, because no operator has chosen its data.
+    fn prevents_promotion(&self, peer: Option<&Peer>) -> bool {
+        let both = self.timeline.as_ref().zip(peer.and_then(Peer::serving));
+        both.is_some_and(|(ours, theirs)| {
+            let is_unrequested =
+                theirs.purpose == Purpose::AutomaticRestore && ours.is_rival_of(theirs);
+            theirs.outranks(ours) || ours.outranks(theirs) && !is_unrequested
+        })
     }
 
     /// Returns whether a replaced node's cluster serves. The node may have missed a change of
@@ -312,9 +322,7 @@ impl Guard {
         let Some(promotion) = self.promotion.as_ref().filter(|_| self.state.is_candidate()) else {
             return false;
         };
-        let is_clear = |answer: &Option<Peer>| {
-            !answer.as_ref().and_then(Peer::serving).is_some_and(|it| self.is_related(it))
-        };
+        let is_clear = |answer: &Option<Peer>| !self.prevents_promotion(answer.as_ref());
         (self.holds_request() || self.has_member_in(State::Candidate { holds_request: true }, view))
             && promotion.is_majority(|id| view.committed.voters.contains(&id))
             && promotion.others.iter().all(|id| self.answers.get(id).is_some_and(is_clear))
@@ -368,6 +376,7 @@ impl Guard {
         is_unrequested
             && view.configuration.voters.iter().any(has_seat)
             && theirs.cluster != ours.cluster
+            && !ours.outranks(theirs)
             && view.configuration.voters.iter().all(|id| has_seat(id) || is_taken(id))
     }
 

@@ -57,8 +57,8 @@ pub struct Timeline {
     pub purpose: Purpose,
     /// The ancestors that must not serve beside it, the newest first.
     pub replaces: Vec<ClusterId>,
-    /// The parent and the first ancestor of a copy or an automatic restore, and the ancestors that a
-    /// resharding has not replaced. They are no rivals of this timeline.
+    /// The parent and the first ancestor of a copy or an automatic restore, and the ancestors that
+    /// a resharding has not replaced. They are no rivals of this timeline.
     pub sources: Vec<ClusterId>,
     /// The time of the request, in Unix milliseconds. Zero for an original.
     pub requested_ms: u64,
@@ -93,7 +93,7 @@ impl Timeline {
             sources.extend(moved.sources.iter().filter_map(|id| parse_cluster_id(id)));
             ancestors.extend(moved.nodes.iter().filter_map(|it| parse_cluster_id(&it[0])));
             ancestors.dedup();
-            rank_ms = rank_ms.max(moved.rank_ms());
+            rank_ms = switch::rank_ms(moved, rank_ms);
         }
         let rank_ms = view.reshard.is_none_or(|it| it.phase.serves()).then_some(rank_ms);
         Self { cluster, shard, purpose, replaces, sources, requested_ms, ancestors, rank_ms }
@@ -101,12 +101,14 @@ impl Timeline {
 
     /// Returns whether both replace a common ancestor, and neither descends from the other.
     pub(super) fn is_rival_of(&self, other: &Self) -> bool {
-        let share_parent = [self.purpose, other.purpose] == [Purpose::Replacement; 2]
+        let are_requested = [self.purpose, other.purpose] == [Purpose::Replacement; 2];
+        // An automatic restore has its parent's rank, and may be a trial beside that parent.
+        let ranks = self.rank_ms.zip(other.rank_ms).filter(|(a, b)| a != b || are_requested);
+        // That rank is zero if version 0.1.1 has created the parent.
+        let share_parent = (are_requested || ranks.is_some_and(|(a, b)| a.min(b) > 0))
             && self.replaces.iter().any(|id| other.replaces.contains(id));
-        // Automatic restores of one cluster have equal ranks, and are no rivals.
-        let is_ranked = self.rank_ms.zip(other.rank_ms).is_some_and(|(own, other)| own != other);
         self.cluster != other.cluster
-            && (share_parent || is_ranked && self.shares_ancestry(other))
+            && (share_parent || ranks.is_some() && self.shares_ancestry(other))
             && overlap(self.shard, other.shard)
             && !self.descends_from(other.cluster)
             && !other.descends_from(self.cluster)

@@ -111,8 +111,46 @@ fn overlapping(count: usize, shard: Option<Shard>) -> impl Iterator<Item = usize
     (0..count).filter(move |at| overlap(Shard::new(*at as u16, count as u16), shard))
 }
 
-/// Returns the ancestry with which group `at` begins an attempt. The `sources` come first.
-pub fn ancestry(groups: &[Group], sources: &[Facts], at: usize) -> Ancestry {
+/// Returns the time that orders a target among its rivals. `request_ms` is the time of the last
+/// restore or promotion that an operator has requested for it, or zero.
+pub(super) fn rank_ms(moved: &Ancestry, request_ms: u64) -> u64 {
+    let moved_ms = moved.inherited_ms.unwrap_or(moved.attempt.unwrap_or(0) / 1_000);
+    if request_ms == 0 { moved_ms } else { after(moved_ms, request_ms) }
+}
+
+/// Returns the time of a request that follows another, even if its clock is behind. The remainder
+/// keeps two such requests apart.
+fn after(earlier_ms: u64, clock_ms: u64) -> u64 {
+    if clock_ms > earlier_ms { clock_ms } else { earlier_ms.saturating_add(1 + clock_ms % 1_000) }
+}
+
+/// Returns the number of the attempt after `last`. It is a time in microseconds, which follows all
+/// requests that have led to the sources. `random` separates concurrent commands.
+pub fn next_attempt(last: u64, sources: &[Facts], random: u64) -> u64 {
+    let ranks = sources.iter().map(|it| {
+        moved(it.record.as_ref())
+            .map_or(it.last_request_ms, |moved| rank_ms(moved, it.last_request_ms))
+    });
+    let time_ms = after(ranks.max().unwrap_or(0), sources[0].time_ms);
+    (last + 1).max(time_ms.saturating_mul(1_000).saturating_add(random % 1_000))
+}
+
+/// Returns the record with which group `at` begins attempt `id`. The `sources` come first.
+pub fn first_record(id: u64, pause_ms: u64, all: &[Group], sources: &[Facts], at: usize) -> Record {
+    let (old, new) = all.split_at(sources.len());
+    Record {
+        id,
+        phase: if at < old.len() { Phase::Copying } else { Phase::Loading },
+        coordinator: old[0].clone(),
+        pause_ms: (at == 0).then_some(pause_ms),
+        others: if at < old.len() { new } else { old }.to_vec(),
+        progress: Default::default(),
+        is_inherited: false,
+        ancestry: ancestry(all, sources, at),
+    }
+}
+
+fn ancestry(groups: &[Group], sources: &[Facts], at: usize) -> Ancestry {
     let mut all = Ancestry::default();
     let Some(target) = at.checked_sub(sources.len()) else { return all };
     let shard = Shard::new(target as u16, (groups.len() - sources.len()) as u16);
@@ -120,7 +158,7 @@ pub fn ancestry(groups: &[Group], sources: &[Facts], at: usize) -> Ancestry {
         let Facts { record, replaced, restored_from, last_request_ms, .. } = &sources[from];
         let earlier = moved(record.as_ref()).cloned().unwrap_or_default();
         if !restored_from.is_empty() || earlier.inherited_ms.is_some() {
-            let rank_ms = earlier.rank_ms().max(*last_request_ms);
+            let rank_ms = rank_ms(&earlier, *last_request_ms);
             all.inherited_ms = Some(rank_ms.min(all.inherited_ms.unwrap_or(u64::MAX)));
         }
         for id in restored_from.iter().filter(|id| replaced.iter().all(|it| it[0] != **id)) {

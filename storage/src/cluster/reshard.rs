@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::members::{Addresses, ClusterStatus, MemberStatus};
+use super::members::{Addresses, ClusterStatus, MemberStatus, Roster};
+use super::timeline::Purpose;
 
 /// A group's part in an attempt. A source goes through the first three, a target the next three.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -109,13 +110,6 @@ pub struct Ancestry {
     pub nodes: Vec<[String; 3]>,
 }
 
-impl Ancestry {
-    /// Returns the time that orders the target among rivals. An attempt's number is its time in µs.
-    pub fn rank_ms(&self) -> u64 {
-        self.inherited_ms.unwrap_or(self.attempt.unwrap_or(0) / 1_000)
-    }
-}
-
 /// A log entry that changes the record of the attempt with this number. It may be repeated.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Step {
@@ -126,6 +120,8 @@ pub enum Step {
 }
 
 pub const ENDED: &str = "the attempt was given up, or its pause took longer than --max-pause";
+const INCOMPLETE: &str = "this group lacks a part of the data; take a backup of the old deployment \
+                          with --stale, and restore that without --fence-old-cluster";
 
 impl Step {
     /// Returns the next record, or the reason why the step is refused.
@@ -149,7 +145,7 @@ impl Step {
             (Self::Abort(_), Moved | Active) => return Err("the switch has been committed"),
             (Self::Abort(_), _) => Aborted,
             (_, Aborted) => return Err(ENDED),
-            (Self::Commit(_), Loading) => return Err("this group lacks a part of the data"),
+            (Self::Commit(_), Loading) => return Err(INCOMPLETE),
             (Self::Commit(_), Loaded) => Active,
             (Self::Commit(_), Copying | Paused) => Moved,
             (Self::Pause(_), Copying) => Paused,
@@ -204,4 +200,20 @@ pub struct Facts {
     /// The later of log time and the wall clock.
     pub time_ms: u64,
     pub applied: u64,
+}
+
+impl Facts {
+    /// Returns the facts about a group's ancestry.
+    pub fn of(Roster { fenced, lineage, .. }: &Roster, record: Option<&Record>) -> Self {
+        let replaced = fenced.iter().map(|it| [it.0.to_string(), it.1.to_string(), it.2.clone()]);
+        let automatic = lineage.iter().filter(|it| it.purpose == Purpose::AutomaticRestore);
+        let restored_from = automatic.flat_map(|it| [it.parent, it.root]);
+        Self {
+            record: record.cloned(),
+            replaced: replaced.collect(),
+            restored_from: restored_from.map(|id| id.to_string()).collect(),
+            last_request_ms: lineage.map_or(0, |it| it.last_request_ms()),
+            ..Self::default()
+        }
+    }
 }

@@ -285,7 +285,7 @@ fn missing_chunk_prevents_the_commit_until_it_arrives() {
     let target = &mut attempt.targets[0];
     for (at, chunk) in chunks.iter().enumerate() {
         chunks[at + 1..].iter().for_each(|it| assert_eq!(load(target, it), "a chunk is missing"));
-        assert_eq!(step(target, &Step::Commit(1)), "this group lacks a part of the data");
+        assert!(step(target, &Step::Commit(1)).starts_with("this group lacks a part of the data"));
         assert_eq!(load(target, chunk), "OK");
     }
     assert_eq!(step(target, &Step::Commit(1)), "OK");
@@ -300,7 +300,7 @@ fn commit_needs_the_last_round_of_every_source() {
     step(&mut attempt.sources[0], &Step::Pause(1));
     attempt.copy(&mut Random(seed()));
     let refusal = step(&mut attempt.targets[0], &Step::Commit(1));
-    assert_eq!(refusal, "this group lacks a part of the data");
+    assert!(refusal.starts_with("this group lacks a part of the data"));
 }
 
 #[test]

@@ -14,6 +14,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
+mod ancestry;
 mod operator;
 mod shards;
 mod switch;
@@ -37,6 +38,7 @@ const LAYOUTS: [(&[usize], [u8; 2]); 5] = [
 /// The numbers of old and of new shards, and the bounds.
 const SWITCHES: [(usize, usize, [u8; 2]); 3] = [(2, 1, [4, 5]), (1, 3, [3, 4]), (3, 2, [2, 3])];
 const SHARD_BOUNDS: [u8; 2] = [4, 5];
+const ANCESTRY_BOUNDS: [u8; 2] = [4, 5];
 
 /// Returns a violation of the named property unless the condition holds.
 macro_rules! require {
@@ -65,6 +67,10 @@ fn search<M: Model<Step: Debug>>(name: &str, mut model: M, initial: &M::State, b
 }
 
 fn search_all(size: usize) {
+    for (name, has_wrong_clocks) in [("ancestry", false), ("ancestry with wrong clocks", true)] {
+        let model = ancestry::Ancestry { has_wrong_clocks };
+        search(name, model, &ancestry::founder(), ANCESTRY_BOUNDS[size]);
+    }
     for (old, new, bounds) in SWITCHES {
         let name = format!("switch from {old} to {new}");
         search(&name, switch::Switch, &switch::World::new(old, new), bounds[size] + 1);

@@ -2,7 +2,7 @@
 //! processes.
 
 use raftkv_storage::members::{Addresses, MemberRequest, Roster};
-use raftkv_storage::reshard::{Ancestry, Facts, Group, Phase, Record};
+use raftkv_storage::reshard::{Ancestry, Group, Phase, Record};
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
 };
@@ -10,8 +10,8 @@ use raftkv_storage::types::{
 use super::ids;
 use crate::timeline::candidate::SETTLE_MS;
 use crate::timeline::{
-    Event, Guard, Move, Origin, Peer, Purpose, Standing, Start, Stored, Timeline, View, begin,
-    keep_site, switch,
+    Event, Guard, Move, Origin, Peer, Purpose, Seat, Standing, Start, Stored, Timeline, View,
+    begin, keep_site,
 };
 
 const OURS: ClusterId = ClusterId(1);
@@ -365,43 +365,44 @@ fn automatic_restores_keep_the_rank_of_the_last_request() {
 }
 
 #[test]
-fn target_fences_replaced_ancestors_but_not_the_cluster_that_its_source_has_copied() {
-    let (lost, log) = (ClusterId(3), Log::new("A"));
-    let source = Group { cluster: "4".into(), members: vec![Default::default()], offered: 1 };
-    let facts = Facts {
-        replaced: vec![[lost.to_string(), "A".into(), "A:9001".into()]],
-        restored_from: vec!["5".into(), lost.to_string()],
-        last_request_ms: 7,
-        ..Facts::default()
-    };
-    let ancestry = switch::ancestry(&[source.clone(), source.clone()], &[facts], 1);
-    let record = Record {
-        id: 9_000,
-        phase: Phase::Active,
-        coordinator: source,
-        pause_ms: None,
-        others: Vec::new(),
-        progress: Default::default(),
-        is_inherited: false,
-        ancestry: Ancestry { attempt: Some(9_000), ..ancestry },
-    };
-    let target = Timeline::of(
-        THEIRS,
-        None,
-        &View { reshard: Some(&record), last: EntryId::default(), ..log.view() },
-    );
-    for (case, cluster, replaces, rank_ms, expected) in [
-        ("an ancestor with a fast clock", lost, vec![], 99, (true, false)),
-        ("the live cluster, two automatic restores ago", OURS, vec![lost], 7, (false, false)),
-        ("a later replacement of the parent", OURS, vec![ClusterId(5)], 8, (false, true)),
+fn automatic_restore_of_an_earlier_request_does_not_end_a_promotion() {
+    let mut log = Log::with_standby();
+    let (old, parent) = (log.1.clone(), SnapshotMeta { last: LAST, configuration: log.0.clone() });
+    (log.0.cluster, log.1) = (Some(ClusterId(3)), begin(&old, &parent, Purpose::Replacement));
+    log.0.learners = keep_site(&mut log.1, &old, &parent, id("A"), 0);
+    for (purpose, rank_ms, expected) in [
+        (Purpose::AutomaticRestore, 1, None),
+        (Purpose::AutomaticRestore, u64::MAX, Some(Move::Return)),
+        (Purpose::Replacement, 1, Some(Move::Return)),
     ] {
-        let other = Timeline {
-            purpose: Purpose::Replacement,
-            replaces,
-            rank_ms: Some(rank_ms),
-            ..Timeline::of(cluster, None, &log.view())
-        };
-        assert_eq!((target.outranks(&other), other.outranks(&target)), expected, "{case}");
+        let start = Start { holds_request: true, ..Start::default() };
+        let mut guard =
+            Guard::new(start, Stored { can_return: true, ..Stored::default() }, &log.view());
+        let rival =
+            Timeline { purpose, rank_ms: Some(rank_ms), ..Timeline::of(THEIRS, None, &log.view()) };
+        let standing = Standing { is_serving: true, timeline: Some(rival), ..Standing::default() };
+        let answer = Event::Polled(id("C"), foreign("C", Some(standing)));
+        assert_eq!(guard.step(&log.view(), 0, answer).moves, expected, "{purpose:?} at {rank_ms}");
+    }
+}
+
+#[test]
+fn automatic_restore_on_the_seats_of_an_earlier_rival_keeps_serving() {
+    let mut log = Log::with_standby();
+    let parent = SnapshotMeta { last: LAST, configuration: log.0.clone() };
+    log.1.lineage = begin(&log.1, &parent, Purpose::AutomaticRestore).lineage;
+    log.1.lineage.as_mut().unwrap().inherited_ms = 5;
+    log.1.fenced = vec![(ClusterId(3), id("B"), String::new())];
+    // With the same rank, the caller is the cluster whose archive was restored by mistake.
+    for (rank_ms, is_replaced) in [(4, false), (5, true)] {
+        let (purpose, sources, rank_ms) = (Purpose::Replacement, Vec::new(), Some(rank_ms));
+        let timeline =
+            Some(Timeline { purpose, sources, rank_ms, ..Timeline::of(THEIRS, None, &log.view()) });
+        let seats = vec![Seat { id: id("A"), grpc: "A:9001".into(), site: None }];
+        let standing = Standing { is_serving: true, timeline, seats, ..Standing::default() };
+        let mut guard = log.start("", Stored::default());
+        guard.step(&log.view(), 0, Event::Polled(id("C"), foreign("C", Some(standing))));
+        assert_eq!(guard.state().is_replaced(), is_replaced);
     }
 }
 

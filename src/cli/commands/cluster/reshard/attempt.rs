@@ -9,9 +9,9 @@ use anyhow::{Context, ensure};
 use futures_util::future::{join_all, try_join_all};
 use hyper::{Method, StatusCode};
 use raftkv_api_client::{Connection, Error, printable};
-use raftkv_replica::timeline::switch::{Party, STAGES, Stage, ancestry};
+use raftkv_replica::timeline::switch::{Party, STAGES, Stage, first_record, next_attempt};
 use raftkv_storage::keyspace::{Reply, reply_codec};
-use raftkv_storage::reshard::{Phase, Record, Request, Step};
+use raftkv_storage::reshard::{Facts, Request, Step};
 use tokio::time::{sleep, timeout};
 
 use super::{MEDIA_TYPE, PATH, Participant};
@@ -40,14 +40,11 @@ pub(super) async fn run(
 ) -> anyhow::Result<u128> {
     let mut failures = 0;
     loop {
-        // The number orders rivals, so it is the cluster's time. Its last digits differ between
-        // concurrent commands.
-        let digits = u64::from(UNIX_EPOCH.elapsed().unwrap_or_default().subsec_micros() % 1_000);
-        id = (id + 1)
-            .max(groups[0].facts(0).await?.time_ms.saturating_mul(1_000).saturating_add(digits));
+        let facts = try_join_all(groups[..sources].iter_mut().map(|it| it.facts(0))).await?;
+        id = next_attempt(id, &facts, UNIX_EPOCH.elapsed()?.subsec_micros().into());
         let (progress, bytes) = (Progress::start().into(), Cell::new(0));
         let attempt = Attempt { id, pause_ms, behind: sources.into(), progress, bytes };
-        let error = match attempt.run(groups, sources, failures).await {
+        let error = match attempt.run(groups, &facts, failures).await {
             Ok(pause) => return Ok(pause.as_millis()),
             Err(error) => error,
         };
@@ -113,21 +110,12 @@ impl Attempt {
     async fn run(
         &self,
         groups: &mut [Participant],
-        sources: usize,
+        facts: &[Facts],
         failures: usize,
     ) -> anyhow::Result<Duration> {
         let all = Vec::from_iter(groups.iter().map(|it| it.addresses.clone()));
-        let facts = try_join_all(groups[..sources].iter_mut().map(|it| it.facts(0))).await?;
-        let record = |at: usize| Record {
-            id: self.id,
-            phase: if at < sources { Phase::Copying } else { Phase::Loading },
-            coordinator: all[0].clone(),
-            pause_ms: (at == 0).then_some(self.pause_ms),
-            others: if at < sources { &all[sources..] } else { &all[..sources] }.to_vec(),
-            progress: Default::default(),
-            is_inherited: false,
-            ancestry: ancestry(&all, &facts, at),
-        };
+        let sources = facts.len();
+        let record = |at| first_record(self.id, self.pause_ms, &all, facts, at);
         let mut pipes = Vec::from_iter(groups[..sources].iter().map(|group| {
             // Prefer a follower: the copy then costs the leader nothing, and survives its failure.
             let node = group.nodes(group.addresses.offered).into_iter().cycle().nth(1 + failures);

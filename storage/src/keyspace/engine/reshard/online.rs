@@ -6,7 +6,6 @@ use std::ops::RangeInclusive;
 
 use super::offline::obstacle;
 use crate::cluster::reshard::{ENDED, Facts, Phase, Record, Step};
-use crate::cluster::timeline::Purpose;
 use crate::keyspace::commands::internal::reshard::{
     COMPLETE, IDEMPOTENCY, LOAD, REMOVED, STATE, STEP,
 };
@@ -62,16 +61,8 @@ pub fn describe(view: &View, groups: usize) -> Facts {
         bytes[owner(slot_of(item.key()), groups)] += item.footprint() as u128;
     }
     let (sampled, total) = (bytes.iter().sum::<u128>().max(1), u128::from(view.used_memory()));
-    let (libraries, fenced) = (state.scripts.libraries().iter(), state.roster.fenced.iter());
-    let automatic =
-        state.roster.lineage.iter().filter(|it| it.purpose == Purpose::AutomaticRestore);
+    let libraries = state.scripts.libraries().iter();
     Facts {
-        record: state.reshard.as_deref().cloned(),
-        replaced: fenced.map(|it| [it.0.to_string(), it.1.to_string(), it.2.clone()]).collect(),
-        restored_from: automatic
-            .flat_map(|it| [it.parent.to_string(), it.root.to_string()])
-            .collect(),
-        last_request_ms: state.roster.lineage.map_or(0, |it| it.last_request_ms()),
         keys: view.len(),
         is_empty: view.is_empty() && state.has_no_definitions(),
         bytes: bytes.into_iter().map(|it| (it * total / sampled) as u64).collect(),
@@ -84,7 +75,7 @@ pub fn describe(view: &View, groups: usize) -> Facts {
         time_ms: view.state.now,
         applied: view.applied(),
         has_password: !state.users.is_open(),
-        ..Facts::default()
+        ..Facts::of(&state.roster, state.reshard.as_deref())
     }
 }
 
