@@ -1,10 +1,12 @@
 //! Point-in-time recovery: loads a base, and applies the log to it as a starting node does.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use raftkv_replica::persist::backup::Backup;
-use raftkv_replica::persist::new_cluster::NewCluster;
+use raftkv_replica::persist::new_cluster::{NewCluster, inherit};
 use raftkv_replica::persist::state::State;
+use raftkv_replica::timeline::{Purpose, note_addresses};
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::types::{ClusterId, Entry, EntryId, Index, NodeId, SnapshotMeta};
@@ -47,13 +49,21 @@ impl Replayed {
         node: NodeId,
         new: NewCluster,
     ) -> Result<EntryId, raftkv_storage::Error> {
-        new.create(
-            dir,
-            node,
-            &self.meta,
-            self.keyspace.view(),
-            raftkv_storage::timeline::Purpose::AutomaticRestore,
-        )
+        self.create_directory_at(dir, node, new, &[])
+    }
+
+    /// As [`Replayed::create_directory`], for a cluster whose nodes have these gRPC addresses.
+    pub fn create_directory_at(
+        self,
+        dir: &Place,
+        node: NodeId,
+        new: NewCluster,
+        addresses: &[String],
+    ) -> Result<EntryId, raftkv_storage::Error> {
+        let view = self.keyspace.view();
+        let mut state = inherit(view.cluster().clone(), &self.meta, Purpose::AutomaticRestore);
+        note_addresses(Arc::make_mut(&mut state.roster), &view.cluster().roster, addresses);
+        new.create_with(dir, node, self.meta.last, view.with_cluster(state))
     }
 }
 

@@ -406,6 +406,60 @@ fn empty_nodes_wait_beside_an_archive_until_they_are_told_to_restore() {
     assert_eq!(store.restored().run("GET key").text(), Some("newer"));
 }
 
+/// Replaces the cluster of a single node, on the same machine.
+fn recover(node: &mut Node) {
+    node.kill();
+    let dir = node.data_dir.to_str().unwrap();
+    cli(&["recover", "--data-dir", dir, "--fence-old-cluster", "--yes"]).unwrap();
+    node.start();
+    node.wait_for_write();
+}
+
+#[test]
+fn automatic_restore_passes_on_the_replaced_clusters_only_on_the_same_machine() {
+    for (is_in_place, replaced) in [(true, 2), (false, 1)] {
+        let store = Store::new();
+        let flags = ["--archive", &store.url, "--archive-restore"];
+        let (mut live, mut trial) = (Cluster::ready(1, &flags), Cluster::stopped(1, &flags));
+        recover(&mut live.nodes[0]);
+        wait_until_archived(&live.nodes[0]);
+        let node = &mut if is_in_place { &mut live } else { &mut trial }.nodes[0];
+        if is_in_place {
+            node.wipe();
+        }
+        node.start();
+        node.wait_for_write();
+        recover(node);
+        assert_eq!(node.cluster_status().unwrap().timeline.unwrap().replaces.len(), replaced);
+        live.nodes[0].wait_for_write();
+    }
+}
+
+#[test]
+fn promotion_names_and_fences_a_main_site_that_was_restored_automatically_and_has_grown() {
+    let store = Store::new();
+    let mut cluster = Cluster::stopped(1, &["--archive", &store.url, "--archive-restore"]);
+    cluster.nodes[0].add_flag("--site=east");
+    cluster.start_all();
+    cluster.join(0, &["--site=west", "--learner"]);
+    cluster.nodes[1].wait_for_readiness(true);
+    wait_until_archived(&cluster.nodes[0]);
+    cluster.kill_all();
+    cluster.nodes[0].wipe();
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_for_write();
+    cluster.join(0, &["--site=east"]);
+    wait_until("a second voter", || {
+        cluster.nodes[0].cluster_status().unwrap().members.iter().filter(|it| it.voter).count() == 2
+    });
+    cluster.nodes[1].start();
+    let promote = |flag| cluster.nodes[1].cli(&["cluster", "promote-site", "west", "--json", flag]);
+    assert_says(&wait_for("the plan", || promote("--dry-run").ok()), "serves another timeline");
+    promote("--yes").unwrap();
+    cluster.nodes[2].wait_for_alarm("superseded", true);
+    cluster.nodes[1].wait_for_write();
+}
+
 #[test]
 fn key_file_encrypts_the_archive_and_scheduled_backups() {
     let store = Store::new();

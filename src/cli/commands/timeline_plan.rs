@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use raftkv_api_client::{Endpoint, printable};
 use raftkv_frontends::backend::{LogEnd, SiteState};
 use raftkv_storage::members::Roster;
-use raftkv_storage::timeline::Phase;
+use raftkv_storage::timeline::{Phase, Purpose};
 use raftkv_storage::types::{EntryId, NodeId, SnapshotMeta};
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
@@ -56,12 +56,15 @@ impl Plan {
                 _ => return Some(format!("node {id} does not answer; it may have later writes")),
             };
             let is_longer = (state.log.term, state.log.index) > (old.last.term, old.last.index);
-            let is_replaced = |id: &String| {
-                *id == parent || roster.fenced.iter().any(|it| it.0.to_string() == *id)
-            };
+            let is_replaced =
+                |id: &String| *id == parent || roster.ancestors().any(|it| it.to_string() == *id);
             let has_moved = state.view.timeline.iter().any(|it| it.state == Phase::Replaced);
             let is_rival = state.view.cluster.as_ref() != Some(&parent)
-                && state.view.timeline.is_some_and(|it| it.replaces.iter().any(is_replaced));
+                && state.view.timeline.is_some_and(|it| {
+                    let mut ancestors =
+                        it.replaces.iter().chain(&it.parent).chain([&it.deployment]);
+                    it.purpose != Purpose::Copy && it.parent.is_some() && ancestors.any(is_replaced)
+                });
             let fact = match (state.serving, is_longer) {
                 _ if is_rival => "is in an earlier replacement",
                 _ if state.view.cluster.as_ref() != Some(&parent) => return None,

@@ -188,7 +188,7 @@ async fn finish(
     config: Config,
     replayed: Option<Box<Replayed>>,
 ) -> anyhow::Result<Option<StopRequest>> {
-    let (waits_if_removed, dir) = (config.membership().auto_join, config.data_dir);
+    let (waits_if_removed, dir) = (config.membership().auto_join, config.data_dir.clone());
     match request {
         Some(StopRequest::Move(Move::Adopt(origin))) => {
             bail!(restoration::adopt(dir, origin).await?)
@@ -198,7 +198,7 @@ async fn finish(
         Some(StopRequest::GiveUp(ids)) => bail!(promotion::request_return(&dir, Some(ids))?),
         Some(StopRequest::Move(Move::Join { .. })) => bail!(restoration::Restart),
         _ if let Some(state) = replayed => {
-            bail!(restoration::restore(dir, config.node, *state).await?)
+            bail!(restoration::restore(dir, &config, *state).await?)
         }
         Some(StopRequest::Removed { .. }) if waits_if_removed => bail!(restoration::Restart),
         _ => {}

@@ -44,6 +44,8 @@ const FENCE_INTERVAL: Duration = Duration::from_secs(1);
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval while that member does not answer. A node that starts empty listens for longer.
 const FENCE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// The backoff between failed logins grows up to this many polls.
+const LOGIN_POLLS_MAX: u64 = 64;
 /// A poll may take this many election timeouts, with the time to connect.
 const POLL_TIMEOUTS: u32 = 5;
 /// Events that wait for the event loop; further polls wait for capacity.
@@ -109,7 +111,7 @@ pub(crate) fn start_polling(
     let timeout = election_timeout * POLL_TIMEOUTS;
     spawn_per_peer("report-poller", contacts.clone(), move |peer, _| {
         let network = Arc::clone(&network);
-        let poller = Poller { peer, tls: tls.clone(), network, timeout, connector: None };
+        let poller = Poller::new(peer, tls.clone(), network, timeout);
         poller.run(contacts.clone(), is_steady.clone(), events.clone())
     });
 }
@@ -123,8 +125,7 @@ pub(crate) async fn fence(
     loop {
         let (fenced, mut tasks) = (contacts.borrow().fenced.clone(), JoinSet::new());
         for (cluster, peer, address) in fenced.clone() {
-            let (tls, network) = (tls.clone(), Arc::default());
-            let poller = Poller { peer, tls, network, timeout: FENCE_TIMEOUT, connector: None };
+            let poller = Poller::new(peer, tls.clone(), Arc::default(), FENCE_TIMEOUT);
             let polling = poller.fence(cluster, address, contacts.clone(), events.clone());
             task::spawn_in(&mut tasks, polling);
         }
@@ -151,6 +152,8 @@ struct Poller {
     timeout: Duration,
     /// Present if the peer has answered the last poll.
     connector: Option<Connector>,
+    /// The consecutive polls that the peer may have refused for lack of a login.
+    refusals: u64,
 }
 
 impl Drop for Poller {
@@ -160,6 +163,15 @@ impl Drop for Poller {
 }
 
 impl Poller {
+    fn new(
+        peer: NodeId,
+        tls: Option<Arc<NodeTls>>,
+        network: Arc<Network>,
+        timeout: Duration,
+    ) -> Self {
+        Self { peer, tls, network, timeout, connector: None, refusals: 0 }
+    }
+
     async fn run(
         mut self,
         contacts: watch::Receiver<Contacts>,
@@ -209,9 +221,7 @@ impl Poller {
             let mut answer = self.poll(&address, request.clone()).await.ok().map(|it| it.peer());
             let rivals = answer.as_mut().map(|it| std::mem::take(&mut it.standing.seats));
             for Seat { id, grpc, .. } in rivals.iter().flatten().take(REPLACEMENTS_MAX) {
-                let (tls, network) = (self.tls.clone(), Arc::default());
-                let mut rival =
-                    Self { peer: *id, tls, network, timeout: FENCE_INTERVAL, connector: None };
+                let mut rival = Self::new(*id, self.tls.clone(), Arc::default(), FENCE_INTERVAL);
                 let request = proto::ReportRequest { recipient: id.to_string(), ..request.clone() };
                 if let Ok(answer) = rival.poll(grpc, request).await {
                     let _ = events.send(ReportEvent::Met(answer.peer().into())).await;
@@ -269,17 +279,22 @@ impl Poller {
         let mut client =
             ReportsClient::new(connector.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let ours = parse_cluster_id(&request.cluster);
+        let refusals = std::mem::take(&mut self.refusals);
         let result = match tokio::time::timeout(self.timeout, client.get_report(request)).await {
             Ok(Ok(report)) => decode(report.get_ref()).map(Box::new).ok_or_else(unreachable),
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
                 let is_old = tokio::time::timeout(self.timeout, serves_raft(&connector)).await;
                 Err(if is_old == Ok(true) { Polled::Unsupported.into() } else { unreachable() })
             }
-            Ok(Err(_)) => {
-                connector.log_in();
+            Ok(Err(_)) if connector.needs_login() => {
+                if refusals.is_multiple_of((refusals / 8).next_power_of_two().min(LOGIN_POLLS_MAX))
+                {
+                    connector.log_in();
+                }
+                self.refusals = refusals + 1;
                 Err(unreachable())
             }
-            Err(_) => Err(unreachable()),
+            _ => Err(unreachable()),
         };
         let is_peer = result.as_ref().is_ok_and(|answer| {
             let clusters = answer.cluster.zip(ours);

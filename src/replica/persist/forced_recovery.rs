@@ -99,8 +99,8 @@ impl ForcedRecovery {
                 survivor.node,
                 self.time_ms,
             );
+            timeline::switch::inherit(&mut state.reshard, &state.roster, purpose);
             state.roster = roster.into();
-            timeline::switch::inherit(&mut state.reshard, purpose);
         } else {
             state = new_cluster::inherit(state, &parent, purpose);
         }

@@ -130,9 +130,9 @@ impl NewCluster {
 /// feature level so that nodes can join.
 #[doc(hidden)]
 pub fn inherit(mut state: ClusterState, old: &SnapshotMeta, purpose: Purpose) -> ClusterState {
+    timeline::switch::inherit(&mut state.reshard, &state.roster, purpose);
     state.roster = timeline::begin(&state.roster, old, purpose).into();
     state.upgrade(FeatureLevel::LATEST);
-    timeline::switch::inherit(&mut state.reshard, purpose);
     state
 }
 

@@ -87,6 +87,12 @@ pub enum Advice {
          an empty data directory"
     )]
     DropJoin,
+    #[error(
+        "node {0} of a replaced cluster lists this empty node, which therefore founds and restores \
+         no cluster; start this node with --join, or stop that node, and start this one again \
+         with an empty data directory"
+    )]
+    StopReplaced(NodeId),
 }
 
 /// The advice about the last contact with another cluster.
@@ -101,6 +107,9 @@ impl Notice {
     pub(super) fn update(guard: &mut Guard, peer: &Peer, lists_us: bool, view: &View<'_>) {
         let (id, is_stopped) = (peer.id, peer.standing.state != State::Serving);
         let advice = match (&guard.timeline, &peer.standing.timeline) {
+            (None, _) if lists_us && peer.standing.state.is_replaced() => {
+                Some(Advice::StopReplaced(id))
+            }
             _ if guard.state != State::Serving || guard.is_ours(peer) => None,
             (Some(ours), Some(theirs)) if theirs.outranks(ours) => {
                 (!is_stopped).then_some(Advice::StopLeftover(id))
@@ -181,6 +190,7 @@ impl Guard {
                 | Advice::RejoinRival(id)
                 | Advice::StopRival(id)
                 | Advice::StopOne(id)
+                | Advice::StopReplaced(id)
                 | Advice::ChooseCluster(id) => Alarm::new("split_cluster", Some(id), message),
             });
         }

@@ -427,7 +427,8 @@ impl Guard {
         has_leader
             && !self.ownership.is_lost
             && !self.has_witness(view)
-            && (ours.replaces.is_empty() && ours.ancestors.is_empty() || is_proven())
+            && (ours.replaces.is_empty() && (ours.ancestors.is_empty() || ours.order().0 == 0)
+                || is_proven())
     }
 
     /// Returns whether a member hears a serving replacement. Its word pauses this node only for as

@@ -36,7 +36,9 @@ pub use guard::{Effects, Event, Guard, Move, Start, Stored};
 pub use peer::{Origin, Peer, REPLACEMENTS_MAX, Seat, Standing, State};
 pub use raftkv_storage::timeline::Purpose;
 pub(crate) use record::EPOCH_MS;
-pub use record::{Timeline, View, begin, keep_site, parse_cluster_id, set_request_time};
+pub use record::{
+    Timeline, View, begin, keep_site, note_addresses, parse_cluster_id, set_request_time,
+};
 
 #[cfg(test)]
 mod tests;

@@ -174,13 +174,13 @@ impl Peer {
 
 /// One node of each serving replacement of this cluster, by the time of its request (rule 6).
 #[derive(Clone, Debug, Default, Hash)]
-pub(super) struct Replacements(BTreeMap<(u64, ClusterId), (Option<Shard>, Seat)>);
+pub(super) struct Replacements(BTreeMap<(u64, ClusterId), (Timeline, Seat)>);
 
 impl Replacements {
     pub(super) fn note(&mut self, peer: &Peer) {
         if let Some(theirs) = peer.serving().filter(|_| !peer.addresses.grpc.is_empty()) {
             let seat = Seat { id: peer.id, grpc: peer.addresses.grpc.clone(), site: None };
-            self.0.insert(theirs.order(), (theirs.shard, seat));
+            self.0.insert(theirs.order(), (theirs.clone(), seat));
         }
         if self.0.len() > KNOWN_REPLACEMENTS_MAX {
             self.0.pop_first();
@@ -189,11 +189,7 @@ impl Replacements {
 
     pub(super) fn later_than(&self, peer: &Peer) -> Vec<Seat> {
         let Some(theirs) = &peer.standing.timeline else { return Vec::new() };
-        let later = self
-            .0
-            .iter()
-            .rev()
-            .filter(|(order, it)| **order > theirs.order() && overlap(it.0, theirs.shard));
-        later.map(|(_, it)| it.1.clone()).take(REPLACEMENTS_MAX).collect()
+        let later = self.0.values().rev().filter(|it| it.0.outranks(theirs));
+        later.map(|it| it.1.clone()).take(REPLACEMENTS_MAX).collect()
     }
 }

@@ -57,12 +57,12 @@ pub struct Timeline {
     pub purpose: Purpose,
     /// The ancestors that must not serve beside it, the newest first.
     pub replaces: Vec<ClusterId>,
-    /// The parent and the first ancestor of a copy or an automatic restore, and the ancestors that
-    /// a resharding has not replaced. They are no rivals of this timeline.
+    /// The ancestors that it never stops: the parent of an automatic restore, the parent and the
+    /// first ancestor of a copy, and the sources of a resharding.
     pub sources: Vec<ClusterId>,
     /// The time of the request, in Unix milliseconds. Zero for an original.
     pub requested_ms: u64,
-    /// Its ancestors through reshardings.
+    /// Its known ancestors within the deployment, also through reshardings.
     pub ancestors: Vec<ClusterId>,
     /// The time of the last request of an operator that has led to this timeline. `None` while a
     /// resharding keeps it from serving, and for version 0.1.1.
@@ -85,49 +85,49 @@ impl Timeline {
             _ => time_of(view.snapshot.index),
         };
         let unfenced = view.roster.lineage.filter(|it| it.purpose != Purpose::Replacement);
-        let mut sources = Vec::from_iter(unfenced.iter().flat_map(|it| [it.parent, it.root]));
+        let mut sources = Vec::from_iter(unfenced.map(|it| it.parent));
+        sources.extend(unfenced.filter(|_| purpose == Purpose::Copy).map(|it| it.root));
         let automatic = unfenced.filter(|_| purpose == Purpose::AutomaticRestore);
-        let (mut ancestors, mut rank_ms) =
-            (Vec::new(), automatic.map_or(requested_ms, |it| it.inherited_ms));
+        let mut rank_ms = automatic.map_or(requested_ms, |it| it.inherited_ms);
+        let mut ancestors = Vec::from_iter(view.roster.ancestors());
+        ancestors.dedup();
         if let Some(moved) = switch::moved(view.reshard) {
             sources.extend(moved.sources.iter().filter_map(|id| parse_cluster_id(id)));
-            ancestors.extend(moved.nodes.iter().filter_map(|it| parse_cluster_id(&it[0])));
-            ancestors.dedup();
+            ancestors.extend(moved.clusters.iter().filter_map(|id| parse_cluster_id(id)));
             rank_ms = switch::rank_ms(moved, rank_ms);
         }
         let rank_ms = view.reshard.is_none_or(|it| it.phase.serves()).then_some(rank_ms);
         Self { cluster, shard, purpose, replaces, sources, requested_ms, ancestors, rank_ms }
     }
 
-    /// Returns whether both replace a common ancestor, and neither descends from the other.
+    /// Returns whether different requests have led from a common ancestor to the two, and neither
+    /// descends from the other.
     pub(super) fn is_rival_of(&self, other: &Self) -> bool {
-        let are_requested = [self.purpose, other.purpose] == [Purpose::Replacement; 2];
-        // An automatic restore has its parent's rank, and may be a trial beside that parent.
-        let ranks = self.rank_ms.zip(other.rank_ms).filter(|(a, b)| a != b || are_requested);
-        // That rank is zero if version 0.1.1 has created the parent.
-        let share_parent = (are_requested || ranks.is_some_and(|(a, b)| a.min(b) > 0))
+        // Two replacements of one cluster are rivals even while they have no rank.
+        let share_parent = [self.purpose, other.purpose] == [Purpose::Replacement; 2]
             && self.replaces.iter().any(|id| other.replaces.contains(id));
         self.cluster != other.cluster
-            && (share_parent || ranks.is_some() && self.shares_ancestry(other))
+            && (share_parent || self.has_other_request(other) && self.shares_ancestry(other))
             && overlap(self.shard, other.shard)
             && !self.descends_from(other.cluster)
             && !other.descends_from(self.cluster)
+    }
+
+    /// Returns whether both can serve, and their last requests differ. An automatic restore is no
+    /// request, and has its parent's rank.
+    fn has_other_request(&self, other: &Self) -> bool {
+        let are_requested = ![self.purpose, other.purpose].contains(&Purpose::AutomaticRestore);
+        self.rank_ms.zip(other.rank_ms).is_some_and(|(a, b)| a != b || are_requested)
     }
 
     fn descends_from(&self, id: ClusterId) -> bool {
         [&self.replaces, &self.sources, &self.ancestors].iter().any(|ids| ids.contains(&id))
     }
 
-    /// Returns whether a resharding links the two to a common cluster.
+    /// Returns whether the two belong to one deployment, or a resharding links their deployments.
     pub(super) fn shares_ancestry(&self, other: &Self) -> bool {
-        // A copy begins a deployment of its own.
-        let has = |it: &Self, id| {
-            it.cluster == id
-                || it.ancestors.contains(&id)
-                || it.purpose != Purpose::Copy && it.descends_from(id)
-        };
-        self.ancestors.iter().any(|id| has(other, *id))
-            || other.ancestors.iter().any(|id| has(self, *id))
+        let mut ours = self.ancestors.iter().chain([&self.cluster]);
+        ours.any(|id| *id == other.cluster || other.ancestors.contains(id))
     }
 
     /// Returns the key by which rivals are ordered.
@@ -138,7 +138,9 @@ impl Timeline {
     /// Returns whether `other` must stop while this timeline serves (rules 4 and 6).
     pub(super) fn outranks(&self, other: &Self) -> bool {
         self.replaces.contains(&other.cluster)
-            || self.ancestors.contains(&other.cluster) && !self.sources.contains(&other.cluster)
+            || self.ancestors.contains(&other.cluster)
+                && !self.sources.contains(&other.cluster)
+                && self.has_other_request(other)
             || self.is_rival_of(other) && self.order() > other.order()
     }
 
@@ -160,8 +162,7 @@ pub(super) fn overlap(own: Option<Shard>, other: Option<Shard>) -> bool {
 
 /// Returns the first cluster of the deployment to which a cluster with this roster belongs.
 pub(super) fn root_of(cluster: ClusterId, roster: &Roster) -> ClusterId {
-    let logged = roster.lineage.filter(|it| it.purpose != Purpose::Copy).map(|it| it.root);
-    logged.or(roster.fenced.last().map(|it| it.0)).unwrap_or(cluster)
+    roster.ancestors().last().unwrap_or(cluster)
 }
 
 /// Returns the time at which a timeline began, from an index near its start.
@@ -178,17 +179,29 @@ pub fn begin(old: &Roster, parent: &SnapshotMeta, purpose: Purpose) -> Roster {
     let source = old.lineage.filter(|_| purpose == Purpose::Copy).map(|it| it.root);
     let root = source.unwrap_or_else(|| root_of(cluster, old));
     let lineage = roster.lineage.insert(Lineage::new(root, cluster, parent.last.index, purpose));
+    // The live cluster may run at these addresses. A drill on a trial must not reach it.
+    let earlier = old.fenced.iter().filter(|_| !old.may_be_trial()).cloned();
     if purpose == Purpose::Replacement {
         let address = |id| old.members.get(&id).map(|it| it.addresses.grpc.clone());
         let members = parent.configuration.members().into_iter();
         let members = members.map(|id| (cluster, id, address(id).unwrap_or_default()));
-        roster.fenced = members.chain(old.fenced.clone()).take(MEMBERS_MAX).collect();
+        roster.fenced = members.chain(earlier).take(MEMBERS_MAX).collect();
     } else if purpose == Purpose::AutomaticRestore {
         // No operator has asked to stop the parent. The requests to stop its ancestors still hold.
-        roster.fenced.clone_from(&old.fenced);
-        lineage.inherited_ms = old.lineage.map_or(0, |it| it.last_request_ms());
+        roster.fenced = earlier.collect();
+        let is_original = parent.last.term < RESTORE_TERM_GAP;
+        let derived_ms = if is_original { 0 } else { time_of(parent.last.index) };
+        lineage.inherited_ms = old.lineage.map_or(derived_ms, |it| it.last_request_ms());
     }
     roster
+}
+
+/// Marks an automatic restore as a possible trial, unless one of its nodes has the gRPC address of
+/// a member of its parent, whose roster is `old`.
+pub fn note_addresses(roster: &mut Roster, old: &Roster, addresses: &[String]) {
+    let mut known = old.members.values().map(|it| &it.addresses.grpc);
+    let is_in_place = known.any(|grpc| !grpc.is_empty() && addresses.contains(grpc));
+    roster.lineage.iter_mut().for_each(|it| it.may_be_trial = !is_in_place);
 }
 
 /// Completes the record in a timeline's first roster entry. `first` is the index of its snapshot.

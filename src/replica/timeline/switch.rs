@@ -8,14 +8,15 @@ use std::sync::Arc;
 
 use raftkv_storage::health::Alarm;
 use raftkv_storage::keyspace::slots::Shard;
+use raftkv_storage::members::Roster;
 use raftkv_storage::reshard::{Ancestry, Facts, Group, Phase, Record, Step};
 use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{ClusterId, NodeId};
 
 use super::record::{overlap, parse_cluster_id};
 
-/// The most nodes of earlier clusters that a target keeps polling.
-const ANCESTOR_NODES_MAX: usize = 512;
+/// The most earlier clusters that a target remembers, and the most of their nodes that it polls.
+const ANCESTORS_MAX: usize = 512;
 
 /// The groups that take part in a stage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,8 +82,11 @@ pub fn learn(own: &Record, theirs: &Record) -> Option<Step> {
 
 /// Adapts the record for a new timeline. A source pauses, because its parent may have committed
 /// since. A copy takes no part in the resharding, but must not serve incomplete data.
-pub fn inherit(record: &mut Option<Arc<Record>>, purpose: Purpose) {
+pub fn inherit(record: &mut Option<Arc<Record>>, parent: &Roster, purpose: Purpose) {
     record.take_if(|it| purpose == Purpose::Copy && it.phase != Phase::Loading);
+    if let Some(own) = record.as_mut().filter(|_| parent.may_be_trial()) {
+        Arc::make_mut(own).ancestry.nodes.clear();
+    }
     if let Some(own @ Record { phase: Phase::Copying | Phase::Paused, .. }) =
         record.as_mut().map(Arc::make_mut)
     {
@@ -114,7 +118,7 @@ fn overlapping(count: usize, shard: Option<Shard>) -> impl Iterator<Item = usize
 /// Returns the time that orders a target among its rivals. `request_ms` is the time of the last
 /// restore or promotion that an operator has requested for it, or zero.
 pub(super) fn rank_ms(moved: &Ancestry, request_ms: u64) -> u64 {
-    let moved_ms = moved.inherited_ms.unwrap_or(moved.attempt.unwrap_or(0) / 1_000);
+    let moved_ms = moved.attempt.unwrap_or(0) / 1_000;
     if request_ms == 0 { moved_ms } else { after(moved_ms, request_ms) }
 }
 
@@ -155,24 +159,24 @@ fn ancestry(groups: &[Group], sources: &[Facts], at: usize) -> Ancestry {
     let Some(target) = at.checked_sub(sources.len()) else { return all };
     let shard = Shard::new(target as u16, (groups.len() - sources.len()) as u16);
     for from in overlapping(sources.len(), shard) {
-        let Facts { record, replaced, restored_from, last_request_ms, .. } = &sources[from];
+        let Facts { record, replaced, ancestors, may_be_trial, .. } = &sources[from];
         let earlier = moved(record.as_ref()).cloned().unwrap_or_default();
-        if !restored_from.is_empty() || earlier.inherited_ms.is_some() {
-            let rank_ms = rank_ms(&earlier, *last_request_ms);
-            all.inherited_ms = Some(rank_ms.min(all.inherited_ms.unwrap_or(u64::MAX)));
-        }
-        for id in restored_from.iter().filter(|id| replaced.iter().all(|it| it[0] != **id)) {
-            all.sources.push(id.clone());
-            all.nodes.push([id.clone(), String::new(), String::new()]);
-        }
-        all.sources.extend(earlier.sources.into_iter().chain([groups[from].cluster.clone()]));
+        let source = [groups[from].cluster.clone()];
+        all.clusters.extend([&earlier.clusters[..], ancestors, &source].concat());
+        all.sources.splice(..0, source);
+        all.sources.extend(earlier.sources);
         all.nodes.splice(..0, groups[from].nodes());
-        all.nodes.extend(replaced.iter().cloned().chain(earlier.nodes));
+        all.nodes.extend(replaced.iter().cloned().chain(earlier.nodes).filter(|_| !may_be_trial));
     }
-    let (mut nodes, mut clusters) = (BTreeSet::new(), BTreeSet::new());
-    all.nodes.retain(|it| nodes.len() < ANCESTOR_NODES_MAX && nodes.insert(it.clone()));
-    all.sources.retain(|id| nodes.iter().any(|it| it[0] == *id) && clusters.insert(id.clone()));
+    keep_distinct(&mut all.clusters);
+    keep_distinct(&mut all.sources);
+    keep_distinct(&mut all.nodes);
     all
+}
+
+fn keep_distinct<T: Clone + Ord>(items: &mut Vec<T>) {
+    let mut seen = BTreeSet::new();
+    items.retain(|it| seen.len() < ANCESTORS_MAX && seen.insert(it.clone()));
 }
 
 /// Returns the ancestry of a group into which a resharding has moved data.

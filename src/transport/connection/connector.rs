@@ -127,13 +127,16 @@ impl Connector {
         }
     }
 
-    /// Sends a [login](super::login) in the background, if the peer may have refused the last
-    /// connection because it does not know this node.
+    /// Returns whether the peer may have refused the last connection because it does not know this
+    /// node.
+    pub fn needs_login(&self) -> bool {
+        self.dialer.tls.as_ref().is_some_and(|tls| !tls.current().certificate.declares_node)
+            && lock(&self.dialer.connected).is_some()
+    }
+
+    /// Sends a [login](super::login) in the background, if one is needed.
     pub fn log_in(&self) {
-        let is_needed = |tls: &&Arc<NodeTls>| {
-            !tls.current().certificate.declares_node && lock(&self.dialer.connected).is_some()
-        };
-        let Some(tls) = self.dialer.tls.as_ref().filter(is_needed).cloned() else { return };
+        let Some(tls) = self.dialer.tls.clone().filter(|_| self.needs_login()) else { return };
         let (dialer, uri, timeout) =
             (self.dialer.clone(), self.endpoint.uri().clone(), self.connect_timeout());
         let logins = async move {

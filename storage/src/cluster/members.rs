@@ -8,7 +8,8 @@
 //!             | [returns] | [fenced]
 //! kind      = 1: is reconfigured; from feature level 7, 2: has a predecessor, 4: is tentative;
 //!             from feature level 8, 8: has a lineage
-//! lineage   = root cluster | parent cluster | index u64 | time u64 | purpose u8
+//! lineage   = root cluster | parent cluster | index u64 | time u64 | purpose u8 | [time u64]
+//!             purpose has the flags 0x40: may be a trial, 0x80: an inherited time follows
 //! former    = term u64 | index u64 | time u64 | count u16 | member*            the predecessor
 //! returns   = count u16 | (node | incarnation u32)*                            feature level 6
 //! fenced    = (cluster | node | length u16 | gRPC address)+                    feature level 7
@@ -23,7 +24,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::health::Problem;
-use super::timeline::{Lineage, TimelineStatus};
+use super::timeline::{Lineage, Purpose, TimelineStatus};
 use crate::encoding::{Fields, put_cluster, put_node};
 use crate::types::{ClusterId, Configuration, EntryId, Index, NodeId, Term};
 
@@ -207,6 +208,18 @@ impl Roster {
     #[must_use]
     pub fn incarnation(&self, id: NodeId) -> Incarnation {
         self.returns.get(&id).map_or(0, |last| *last).saturating_add(self.is_removed(id).into())
+    }
+
+    /// Returns the known ancestors within this cluster's deployment. The first cluster comes last.
+    pub fn ancestors(&self) -> impl Iterator<Item = ClusterId> {
+        let root = self.lineage.filter(|it| it.purpose != Purpose::Copy).map(|it| it.root);
+        self.fenced.iter().map(|it| it.0).chain(root)
+    }
+
+    /// Returns [`Lineage::may_be_trial`].
+    #[must_use]
+    pub fn may_be_trial(&self) -> bool {
+        self.lineage.is_some_and(|it| it.may_be_trial)
     }
 
     /// Returns each [`Roster::incarnation`] that is not zero.
@@ -471,8 +484,8 @@ mod tests {
         roster.remove("B".parse().unwrap());
         let last = EntryId { term: 1, index: 2 };
         roster.predecessor = Some(Predecessor::new(last, 3, roster.members.clone()));
-        roster.lineage =
-            Some(Lineage::new(ClusterId(3), ClusterId(4), 5, crate::timeline::Purpose::Copy));
+        let lineage = Lineage::new(ClusterId(3), ClusterId(4), 5, Purpose::AutomaticRestore);
+        roster.lineage = Some(Lineage { inherited_ms: 6, may_be_trial: true, ..lineage });
         let bytes = roster.encode();
         assert_eq!(Roster::decode(&bytes), Some(roster));
         assert!((0..bytes.len()).all(|end| Roster::decode(&bytes[..end]).is_none()));

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 
 use super::members::{Addresses, ClusterStatus, MemberStatus, Roster};
-use super::timeline::Purpose;
 
 /// A group's part in an attempt. A source goes through the first three, a target the next three.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -101,10 +100,9 @@ pub struct Record {
 pub struct Ancestry {
     /// The attempt that has moved the data here. Without one, the other fields do not count.
     pub attempt: Option<u64>,
-    /// Set if the data has passed through an automatic restore, which may be a trial beside its
-    /// parent. The target then keeps this rank of its sources, so that it cannot stop that parent.
-    pub inherited_ms: Option<u64>,
-    /// The ancestors that it never stops: those that redirect, and those of automatic restores.
+    /// The IDs of its ancestors.
+    pub clusters: Vec<String>,
+    /// The ancestors that redirect to it, and that it therefore never stops.
     pub sources: Vec<String>,
     /// The cluster, node ID and gRPC address of each member of its ancestors, as far as known.
     pub nodes: Vec<[String; 3]>,
@@ -181,8 +179,8 @@ pub struct Facts {
     pub record: Option<Record>,
     /// The members of the clusters that this group has replaced, as in [`Ancestry::nodes`].
     pub replaced: Vec<[String; 3]>,
-    /// For an automatic restore: its parent, and the first cluster of its deployment.
-    pub restored_from: Vec<String>,
+    pub ancestors: Vec<String>,
+    pub may_be_trial: bool,
     pub last_request_ms: u64,
     pub keys: usize,
     pub is_empty: bool,
@@ -204,15 +202,14 @@ pub struct Facts {
 
 impl Facts {
     /// Returns the facts about a group's ancestry.
-    pub fn of(Roster { fenced, lineage, .. }: &Roster, record: Option<&Record>) -> Self {
-        let replaced = fenced.iter().map(|it| [it.0.to_string(), it.1.to_string(), it.2.clone()]);
-        let automatic = lineage.iter().filter(|it| it.purpose == Purpose::AutomaticRestore);
-        let restored_from = automatic.flat_map(|it| [it.parent, it.root]);
+    pub fn of(roster: &Roster, record: Option<&Record>) -> Self {
+        let fenced = roster.fenced.iter();
         Self {
             record: record.cloned(),
-            replaced: replaced.collect(),
-            restored_from: restored_from.map(|id| id.to_string()).collect(),
-            last_request_ms: lineage.map_or(0, |it| it.last_request_ms()),
+            replaced: fenced.map(|it| [it.0.to_string(), it.1.to_string(), it.2.clone()]).collect(),
+            ancestors: roster.ancestors().map(|id| id.to_string()).collect(),
+            may_be_trial: roster.may_be_trial(),
+            last_request_ms: roster.lineage.map_or(0, |it| it.last_request_ms()),
             ..Self::default()
         }
     }

@@ -12,7 +12,6 @@ use raftkv_replica::persist::{Opened, adoption};
 use raftkv_replica::timeline::Origin;
 use raftkv_storage::data_dir::{DataDir, Marker};
 use raftkv_storage::log::warn;
-use raftkv_storage::types::NodeId;
 
 use crate::disk::markers::MarkerState;
 
@@ -53,14 +52,16 @@ pub(super) async fn load_markers(config: &Config, opened: &Opened) -> anyhow::Re
 /// Replaces the closed, empty directory by a state from the archive.
 pub(crate) async fn restore(
     dir: PathBuf,
-    node: NodeId,
+    config: &Config,
     state: Replayed,
 ) -> anyhow::Result<Restart> {
     let (old, source, new) = (state.meta.last, state.cluster, NewCluster::draw());
+    let (node, own) = (config.node, crate::peers::advertise::own(config).grpc);
+    let addresses = Vec::from_iter(config.peers.values().cloned().chain([own]));
     let create = move || {
         DataDir::open(&dir, node)?.discard()?;
         Marker::Tls.write(&dir, None)?;
-        state.create_directory(&dir.into(), node, new)
+        state.create_directory_at(&dir.into(), node, new, &addresses)
     };
     task::spawn_blocking(create).await?.context("cannot store the restored archive")?;
     warn!(%source, index = old.index, cluster = %new.id, "restored the archive");

@@ -19,6 +19,8 @@ use crate::world::{Checked, Log, view};
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
     Restore(usize, Purpose),
+    /// An automatic restore on other machines than those of its parent.
+    Try(usize),
     Split(usize),
     Merge([usize; 2]),
 }
@@ -34,8 +36,8 @@ pub(crate) struct Cluster {
     /// The true ancestors of each half of the slots, from the first cluster to this one. The list
     /// is empty for a half that it does not hold.
     lines: [Vec<usize>; 2],
-    /// Whether it or an ancestor is an automatic restore, which keeps an earlier request's rank.
-    was_restored_automatically: bool,
+    /// The last cluster that an operator has requested, among itself and its ancestors.
+    request: usize,
     /// The time that its key versions show. A restore starts above it, whatever its clock says.
     versions_ms: u64,
     /// Its guard before any contact, and its poll.
@@ -55,7 +57,6 @@ impl Cluster {
             line.push(at);
             line.retain(|_| shard.is_none() || shard == Shard::new(half, 2));
         }
-        let was_restored_automatically = parents.clone().any(|it| it.was_restored_automatically);
         let versions_ms = parents.map(|it| it.versions_ms).max().unwrap_or(0);
         Self {
             id,
@@ -64,7 +65,7 @@ impl Cluster {
             record: None,
             moved: None,
             lines,
-            was_restored_automatically,
+            request: at,
             versions_ms,
             cache: OnceCell::new(),
         }
@@ -136,6 +137,7 @@ impl Model for Ancestry {
         for at in (0..family.len()).filter(|_| budget > 0) {
             let purposes = [Purpose::Replacement, Purpose::Copy, Purpose::AutomaticRestore];
             steps.extend(purposes.map(|purpose| (Step::Restore(at, purpose), 1)));
+            steps.push((Step::Try(at), 1));
             steps.extend(holds(at, None).then_some((Step::Split(at), 1)));
             for other in (0..family.len()).filter(|it| holds(*it, Shard::new(1, 2))) {
                 let can_merge = holds(at, Shard::new(0, 2))
@@ -152,6 +154,11 @@ impl Model for Ancestry {
         let now_ms = now_ms + [0, 0, 2, 7, 19, 43, 97, 211, 439, 883][known];
         match step {
             Step::Restore(at, purpose) => restore(family, at, purpose, now_ms),
+            Step::Try(at) => {
+                restore(family, at, Purpose::AutomaticRestore, now_ms);
+                let (old, new) = (family[at].log.roster.clone(), Rc::make_mut(&mut family[known]));
+                timeline::note_addresses(&mut new.log.roster, &old, &[new.id.to_string()]);
+            }
             Step::Split(at) => reshard(family, &[at], now_ms),
             Step::Merge(pair) => reshard(family, &pair, now_ms),
         }
@@ -165,7 +172,9 @@ impl Model for Ancestry {
     }
 
     fn fingerprint(&self, family: &Family) -> Option<u64> {
-        Some(fingerprint(&Vec::from_iter(family.iter().map(|it| (&it.lines, it.purpose())))))
+        Some(fingerprint(&Vec::from_iter(
+            family.iter().map(|it| (&it.lines, &it.log.roster.lineage)),
+        )))
     }
 }
 
@@ -180,14 +189,16 @@ fn deployment(family: &Family, at: usize, half: usize) -> (usize, bool) {
 fn restore(family: &mut Family, at: usize, purpose: Purpose, now_ms: u64) {
     let Cluster { shard, log, record, .. } = Cluster::clone(&family[at]);
     let mut new = Cluster::new(family, shard, &[at]);
-    new.was_restored_automatically |= purpose == Purpose::AutomaticRestore;
+    if purpose == Purpose::AutomaticRestore {
+        new.request = family[at].request;
+    }
     new.versions_ms = now_ms.max(new.versions_ms + now_ms % 1_000 + 1);
     let parent = SnapshotMeta { last: log.last, configuration: log.configuration };
     new.log.roster = timeline::begin(&log.roster, &parent, purpose);
     new.log.roster.lineage.as_mut().unwrap().requested_ms = new.versions_ms;
     new.log.record(new.id, new.id);
     let mut record = record.map(Into::into);
-    switch::inherit(&mut record, purpose);
+    switch::inherit(&mut record, &log.roster, purpose);
     family.push(Cluster { record: record.as_deref().cloned(), ..new }.into());
 }
 
@@ -224,35 +235,47 @@ impl Ancestry {
     /// Checks whether `one` stops `other`, against the clusters on the paths from their last common
     /// ancestor to each of them.
     fn check(&self, family: &Family, one: &Cluster, other: &Cluster) -> Checked {
-        use Purpose::{AutomaticRestore, Copy, Replacement};
         let has = |path: &[usize], purpose| path.iter().any(|at| family[*at].purpose() == purpose);
-        let (mut may_stop, mut is_conflict) = (false, false);
+        let is_trial = |at: &usize| family[*at].log.roster.may_be_trial();
+        let is_later =
+            one.request > other.request || self.has_wrong_clocks && one.request < other.request;
+        let (mut may_stop, mut is_conflict, mut must_meet, mut may_poll) =
+            (false, false, false, false);
         for halves in [(0, 0), (0, 1), (1, 0), (1, 1)] {
             let (ours, theirs) = (&one.lines[halves.0], &other.lines[halves.1]);
             let common = ours.iter().zip(theirs).take_while(|(a, b)| a == b).count();
             let (ours, theirs) = (&ours[common..], &theirs[common..]);
-            if common == 0 || ours.is_empty() || has(ours, Copy) || has(theirs, Copy) {
+            if common == 0
+                || ours.is_empty()
+                || has(ours, Purpose::Copy)
+                || has(theirs, Purpose::Copy)
+            {
                 continue;
             }
-            // An automatic restore may be a trial beside its parent.
-            let is_trial = |path: &[usize]| has(&path[..path.len().min(1)], AutomaticRestore);
-            let is_later = ours.last() > theirs.last();
-            may_stop |= self.has_wrong_clocks && !theirs.is_empty();
-            may_stop |= (!is_trial(ours) || has(ours, Replacement))
-                && (is_later || other.was_restored_automatically);
-            is_conflict |= halves.0 == halves.1 && !is_trial(ours) && !is_trial(theirs);
+            may_stop |= is_later;
+            may_poll |= !ours[..ours.len() - 1].iter().any(is_trial);
+            is_conflict |= halves.0 == halves.1 && one.request != other.request;
+            // An automatic restore does not poll its parent's addresses.
+            must_meet |= halves.0 == halves.1
+                && [ours, theirs].iter().all(|path| {
+                    !has(&path[..path.len().min(1)], Purpose::AutomaticRestore)
+                        && !path.iter().any(is_trial)
+                });
         }
         let (a, b, stops) = (one.id, other.id, one.stops(other));
         let overlaps = one.shard.zip(other.shard).is_none_or(|(ours, theirs)| ours == theirs);
-        // After a merge and a split, a shard also knows the replaced owners of other slots.
-        require!(may_stop && (overlaps || one.polls(other)) || !stops, "stopping", "{a} stops {b}");
+        // After a merge and a split, a shard also descends from the former owners of other slots.
+        let is_merge = |at: &usize| family[*at].record.iter().any(|it| it.others.len() > 1);
+        let has_merged = one.shard.is_some() && one.lines.iter().flatten().any(is_merge);
+        require!(may_stop && (overlaps || has_merged) || !stops, "stopping", "{a} stops {b}");
+        require!(may_poll || has_merged || !one.polls(other), "stopping", "{a} polls {b}");
         require!(!(stops && other.stops(one)), "stopping", "{a} and {b} stop each other");
+        let mut between = family.iter().filter(|it| one.polls(it) && other.polls(it));
+        let meets = between.any(|it| !it.hears(&[one, other]).rivals_of(&other.peer()).is_empty());
+        require!(stops || !meets, "stopping", "{b} is sent to {a}, which may be a trial");
         if is_conflict && one.moved.is_none() && other.moved.is_none() && !other.stops(one) {
             require!(stops, "one cluster", "{a} and {b} both serve");
-            let mut between = family.iter().filter(|it| one.polls(it) && other.polls(it));
-            let meets = one.polls(other)
-                || between.any(|it| !it.hears(&[one, other]).rivals_of(&other.peer()).is_empty());
-            require!(meets, "one cluster", "no old node introduces {a} to {b}");
+            require!(meets || one.polls(other) || !must_meet, "one cluster", "{a} never meets {b}");
         }
         Ok(())
     }

@@ -10,8 +10,8 @@ use raftkv_storage::types::{
 use super::ids;
 use crate::timeline::candidate::SETTLE_MS;
 use crate::timeline::{
-    Event, Guard, Move, Origin, Peer, Purpose, Seat, Standing, Start, Stored, Timeline, View,
-    begin, keep_site,
+    Advice, Event, Guard, Move, Origin, Peer, Purpose, Seat, Standing, Start, State, Stored,
+    Timeline, View, begin, keep_site,
 };
 
 const OURS: ClusterId = ClusterId(1);
@@ -315,7 +315,7 @@ fn target_of_a_resharding_and_an_open_replacement_of_its_source_are_rivals() {
     };
     let ancestry = Ancestry {
         attempt: Some(5_000),
-        inherited_ms: None,
+        clusters: vec![OURS.to_string()],
         sources: vec![OURS.to_string()],
         nodes: source.nodes().collect(),
     };
@@ -404,6 +404,27 @@ fn automatic_restore_on_the_seats_of_an_earlier_rival_keeps_serving() {
         guard.step(&log.view(), 0, Event::Polled(id("C"), foreign("C", Some(standing))));
         assert_eq!(guard.state().is_replaced(), is_replaced);
     }
+}
+
+#[test]
+fn automatic_restore_of_a_released_replacement_keeps_its_rank() {
+    let mut log = Log::new("A");
+    log.1.fenced = vec![(ClusterId(3), id("B"), String::new())];
+    let released = Timeline::of(OURS, None, &log.view());
+    let parent = SnapshotMeta { last: LAST, configuration: log.0.clone() };
+    log.1 = begin(&log.1, &parent, Purpose::AutomaticRestore);
+    assert_eq!(Timeline::of(THEIRS, None, &log.view()).rank_ms, released.rank_ms);
+}
+
+#[test]
+fn empty_node_names_the_replaced_node_that_lists_it() {
+    let log = Log(Configuration::bootstrap(ids("A")), Roster::default());
+    let view = View { last: EntryId::default(), ..log.view() };
+    let mut guard = Guard::new(Start::default(), Stored::default(), &view);
+    let standing = Standing { state: State::Replaced { is_witness: false }, ..Standing::default() };
+    let peer = foreign("AC", Some(standing)).unwrap();
+    guard.step(&view, 0, Event::Contact { peer, lists_us: true });
+    assert_eq!(guard.advice(&view), Some(Advice::StopReplaced(id("C"))));
 }
 
 #[test]

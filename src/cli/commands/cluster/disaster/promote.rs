@@ -10,7 +10,7 @@ use raftkv_api_client::{Endpoint, Error, printable};
 use raftkv_frontends::backend::SiteState;
 use raftkv_replica::timeline::choice::{Asked, Objection, choose_node};
 use raftkv_storage::members::{ClusterStatus, MemberStatus, Site};
-use raftkv_storage::timeline::Phase;
+use raftkv_storage::timeline::{Phase, Purpose};
 use raftkv_storage::types::EntryId;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -157,7 +157,7 @@ struct SitePlan {
     nodes: Vec<SiteNode>,
     /// The nodes of the other sites.
     others: Vec<SiteNode>,
-    /// A warning for each node whose log is longer than the chosen one.
+    /// A warning for each node that has writes which the chosen log lacks.
     longer: Vec<String>,
     /// A message for each of the site's nodes that has not answered, with the cause.
     missing: Vec<String>,
@@ -255,7 +255,19 @@ impl SitePlan {
         for SiteNode { id, .. } in self.nodes.extract_if(.., |it| !it.descends_from(&parent)) {
             self.missing.push(format!("node {id} is missing (it is in another cluster)"));
         }
-        self.others.retain(|node| node.descends_from(&parent));
+        // The main site may have been rebuilt from the archive.
+        for node in self.others.extract_if(.., |node| !node.descends_from(&parent)) {
+            let SiteNode { id, state: SiteState { view: theirs, serving, .. }, .. } = node;
+            let both = theirs.timeline.zip(view.timeline.as_ref()).filter(|_| serving);
+            let fact = format!("node {id} serves another timeline of this deployment");
+            match both.filter(|(a, b)| a.deployment == b.deployment).map(|it| it.0.purpose) {
+                Some(Purpose::Replacement) => return Err(format!("{fact}; stop it first")),
+                Some(Purpose::AutomaticRestore) => {
+                    self.longer.push(format!("{fact}, whose writes will be lost"))
+                }
+                _ => {}
+            }
+        }
         let all = Vec::from_iter(self.nodes.iter().chain(&self.others));
         let asked = all.iter().enumerate().map(|(at, SiteNode { state, .. })| Asked {
             is_in_site: at < self.nodes.len(),
@@ -288,7 +300,7 @@ impl SitePlan {
             let place = if at < self.nodes.len() { "" } else { " of another site" };
             format!("node {}{place} has a longer log: {}", all[at].id, describe(all[at].state.log))
         };
-        self.longer = longer.into_iter().map(warn).collect();
+        self.longer.extend(longer.into_iter().map(warn));
         self.nodes.swap(0, best);
         Ok(())
     }
