@@ -422,7 +422,19 @@ fn automatic_restore_passes_on_the_replaced_clusters_only_on_the_same_machine() 
         let flags = ["--archive", &store.url, "--archive-restore"];
         let (mut live, mut trial) = (Cluster::ready(1, &flags), Cluster::stopped(1, &flags));
         recover(&mut live.nodes[0]);
-        wait_until_archived(&live.nodes[0]);
+        let dir = trial.nodes[0].data_dir.to_str().unwrap();
+        let plan = [
+            "restore",
+            &store.url,
+            "--node-id=A",
+            "--data-dir",
+            dir,
+            "--fence-old-cluster",
+            "--dry-run",
+        ];
+        wait_until("the node's address in the archive", || {
+            cli(&plan).is_ok_and(|it| it.contains("still serves"))
+        });
         let node = &mut if is_in_place { &mut live } else { &mut trial }.nodes[0];
         if is_in_place {
             node.wipe();

@@ -286,7 +286,8 @@ fn replaced_node_names_the_later_rival_to_the_earlier_one() {
     let mut guard = log.start("", Stored::default());
     let [earlier, later] = [("X", 5), ("Y", 6)].map(|(name, requested_ms)| {
         let mut peer = Peer::new(id(name), Some(THEIRS), released(true, false));
-        peer.standing.timeline.as_mut().unwrap().requested_ms = requested_ms;
+        let timeline = peer.standing.timeline.as_mut().unwrap();
+        (timeline.cluster, timeline.requested_ms) = (ClusterId(requested_ms.into()), requested_ms);
         peer.addresses.grpc = format!("{name}:9001");
         guard.step(&log.view(), 0, Event::Contact { peer: peer.clone(), lists_us: false });
         peer
@@ -333,7 +334,7 @@ fn target_of_a_resharding_and_an_open_replacement_of_its_source_are_rivals() {
         (AutomaticRestore, None, 6, (false, true)),
         (AutomaticRestore, Some(Phase::Aborted), 6, (false, true)),
     ] {
-        let parent = SnapshotMeta { last: LAST, configuration: empty.0.clone() };
+        let parent = SnapshotMeta { last: EntryId::default(), configuration: empty.0.clone() };
         let mut log = Log(empty.0.clone(), begin(&empty.1, &parent, purpose));
         log.1.lineage.as_mut().unwrap().requested_ms = requested_ms;
         let inherited = phase.map(|phase| record(phase, true));
@@ -392,6 +393,7 @@ fn automatic_restore_on_the_seats_of_an_earlier_rival_keeps_serving() {
     let parent = SnapshotMeta { last: LAST, configuration: log.0.clone() };
     log.1.lineage = begin(&log.1, &parent, Purpose::AutomaticRestore).lineage;
     log.1.lineage.as_mut().unwrap().inherited_ms = 5;
+    log.0.cluster = Some(ClusterId(4));
     log.1.fenced = vec![(ClusterId(3), id("B"), String::new())];
     // With the same rank, the caller is the cluster whose archive was restored by mistake.
     for (rank_ms, is_replaced) in [(4, false), (5, true)] {
