@@ -134,7 +134,7 @@ impl Connector {
             && lock(&self.dialer.connected).is_some()
     }
 
-    /// Sends a [login](super::login) in the background, if one is needed.
+    /// Sends a [login] in the background, if one is needed.
     pub fn log_in(&self) {
         let Some(tls) = self.dialer.tls.clone().filter(|_| self.needs_login()) else { return };
         let (dialer, uri, timeout) =
