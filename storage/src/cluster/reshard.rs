@@ -118,8 +118,9 @@ pub enum Step {
 }
 
 pub const ENDED: &str = "the attempt was given up, or its pause took longer than --max-pause";
-const INCOMPLETE: &str = "this group lacks a part of the data; take a backup of the old deployment \
-                          with --stale, and restore that without --fence-old-cluster";
+const INCOMPLETE: &str = "this group lacks a part of the data; to go back, and lose all writes \
+                          since the switch, back up the old deployment with --stale, stop both \
+                          deployments, and restore that backup without --fence-old-cluster";
 
 impl Step {
     /// Returns the next record, or the reason why the step is refused.
