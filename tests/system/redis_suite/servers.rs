@@ -49,6 +49,8 @@ fn start_cluster(is_forwarded: bool, acl_file: &str) -> (Cluster, u16) {
         true => (3, vec![FORWARD], "follower"),
         false => (1, vec![DEFAULT_TIMEOUT], "leader"),
     };
+    // Redis aborts no script, and one in its tests can exceed our default limit on a busy machine.
+    flags.push("--script-time-limit-ms=120000");
     if !acl_file.is_empty() {
         flags.extend(["--aclfile", acl_file]);
     }
