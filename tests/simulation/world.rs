@@ -423,7 +423,7 @@ impl World {
             client.retired = true;
         }
         let limit = self.now + 60 * self.plan.election() + 30 * SECOND + self.catch_up_time();
-        self.run_while(limit, "the servers did not converge", |world| !world.agree());
+        self.must_converge(limit, "the servers did not converge");
         let clients = self.clients.len();
         self.clients.push(Client::reader(&self.plan, clients, self.now));
         self.at(self.now, Event::Think(clients));
@@ -438,7 +438,7 @@ impl World {
         });
         // Meanwhile a key may have died, which is an entry like any other.
         let limit = limit + 30 * SECOND;
-        self.run_while(limit, "the servers have diverged", |world| !world.agree());
+        self.must_converge(limit, "the servers have diverged");
         for at in 0..self.servers.len() {
             self.compare(at);
         }
@@ -452,6 +452,18 @@ impl World {
             self.checks.counters.ends(key, value);
         }
         self.check_work();
+    }
+
+    /// Waits until all members agree. A spare may still replace a wiped server: the leader drops
+    /// that server's messages until a poll has given it its incarnation.
+    fn must_converge(&mut self, limit: u64, what: &str) {
+        let has_replaced = |world: &Self| world.plan.reuses_ids && world.has_removed_server();
+        while !self.agree() {
+            self.run_while(limit, what, |world| !world.agree() && !has_replaced(world));
+            if has_replaced(self) {
+                self.must_settle_members();
+            }
+        }
     }
 
     /// A key dies in its time though nobody asks for anything.

@@ -153,6 +153,11 @@ impl World {
         !server.node.must_join && (is_absent || has_log && self.is_superseded(at))
     }
 
+    /// Returns whether a removed server has not been decommissioned yet.
+    pub(crate) fn has_removed_server(&self) -> bool {
+        self.present().any(|at| self.is_removed(at))
+    }
+
     /// Returns whether the removal of a server's incarnation is committed.
     fn is_superseded(&self, at: usize) -> bool {
         let removals = self.checks.members.removals(self.names[at], &self.checks.logs);
