@@ -9,7 +9,7 @@ pub mod certificate;
 pub mod client;
 mod expiry;
 pub mod issue;
-pub(crate) mod members;
+pub mod members;
 pub mod node;
 pub mod pem;
 pub mod reload;

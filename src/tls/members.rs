@@ -5,13 +5,18 @@
 //! `--join` nodes or another peer's report. A login as an administrator admits one certificate,
 //! and not its names, which an application's certificate may share.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::{Duration, Instant};
 
 use raftkv_storage::members::Roster;
 use raftkv_storage::types::NodeId;
 
 use crate::certificate::Certificate;
+
+const LOGIN_BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// A series of refusals has ended if no call has been refused for this long.
+const REFUSAL_GAP_MAX: Duration = Duration::from_secs(10);
 
 /// Ids are never forgotten: a removed node must be able to connect to learn of its removal.
 #[derive(Debug, Default)]
@@ -25,6 +30,14 @@ struct MemberIds {
     is_discovering: bool,
     logged_in: BTreeSet<Vec<u8>>,
     own_credentials: Vec<Vec<u8>>,
+    refusals: BTreeMap<String, Refusals>,
+}
+
+/// The consecutive calls of this node that one address has refused.
+struct Refusals {
+    first: Instant,
+    last: Instant,
+    login_due: Instant,
 }
 
 impl std::fmt::Debug for MemberIds {
@@ -55,6 +68,25 @@ impl KnownMembers {
 
     pub fn own_credentials(&self) -> Vec<Vec<u8>> {
         self.read().own_credentials.clone()
+    }
+
+    /// Records a refused call, and returns whether to log in at that address now. The backoff is an
+    /// eighth of the time for which the address has refused all calls.
+    pub fn note_refusal(&self, address: String, now: Instant) -> bool {
+        let all = &mut self.write().refusals;
+        all.retain(|_, it| now - it.last < REFUSAL_GAP_MAX);
+        let series =
+            all.entry(address).or_insert(Refusals { first: now, last: now, login_due: now });
+        series.last = now;
+        let is_due = series.login_due <= now;
+        if is_due {
+            series.login_due = now + LOGIN_BACKOFF_MAX.min((now - series.first) / 8);
+        }
+        is_due
+    }
+
+    pub fn clear_refusals(&self, address: &str) {
+        self.write().refusals.remove(address);
     }
 
     pub fn add_login(&self, certificate: &Certificate) {

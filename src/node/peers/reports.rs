@@ -44,8 +44,6 @@ const FENCE_INTERVAL: Duration = Duration::from_secs(1);
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval while that member does not answer. A node that starts empty listens for longer.
 const FENCE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// The backoff between failed logins grows up to this many polls.
-const LOGIN_POLLS_MAX: u64 = 64;
 /// A poll may take this many election timeouts, with the time to connect.
 const POLL_TIMEOUTS: u32 = 5;
 /// Events that wait for the event loop; further polls wait for capacity.
@@ -152,8 +150,6 @@ struct Poller {
     timeout: Duration,
     /// Present if the peer has answered the last poll.
     connector: Option<Connector>,
-    /// The consecutive polls that the peer may have refused for lack of a login.
-    refusals: u64,
 }
 
 impl Drop for Poller {
@@ -169,7 +165,7 @@ impl Poller {
         network: Arc<Network>,
         timeout: Duration,
     ) -> Self {
-        Self { peer, tls, network, timeout, connector: None, refusals: 0 }
+        Self { peer, tls, network, timeout, connector: None }
     }
 
     async fn run(
@@ -279,22 +275,17 @@ impl Poller {
         let mut client =
             ReportsClient::new(connector.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let ours = parse_cluster_id(&request.cluster);
-        let refusals = std::mem::take(&mut self.refusals);
         let result = match tokio::time::timeout(self.timeout, client.get_report(request)).await {
             Ok(Ok(report)) => decode(report.get_ref()).map(Box::new).ok_or_else(unreachable),
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
                 let is_old = tokio::time::timeout(self.timeout, serves_raft(&connector)).await;
                 Err(if is_old == Ok(true) { Polled::Unsupported.into() } else { unreachable() })
             }
-            Ok(Err(_)) if connector.needs_login() => {
-                if refusals.is_multiple_of((refusals / 8).next_power_of_two().min(LOGIN_POLLS_MAX))
-                {
-                    connector.log_in();
-                }
-                self.refusals = refusals + 1;
+            Ok(Err(_)) => {
+                connector.log_in();
                 Err(unreachable())
             }
-            _ => Err(unreachable()),
+            Err(_) => Err(unreachable()),
         };
         let is_peer = result.as_ref().is_ok_and(|answer| {
             let clusters = answer.cluster.zip(ours);

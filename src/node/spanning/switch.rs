@@ -191,6 +191,7 @@ impl Poller {
         let is_group = status.cluster.iter().chain(replaced).any(|id| *id == self.group.cluster)
             || record.as_ref().is_some_and(|it| it.id == own.id);
         ensure!(is_group, "another deployment answers there");
+        connector.record_answer(true);
         if status.leader.is_some() {
             (self.group, self.connector) = (status.into(), Some(connector));
             trust(&self.group, shared);

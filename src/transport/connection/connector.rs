@@ -122,21 +122,26 @@ impl Connector {
     /// Records whether the peer has answered on the last connection. Later connections of all
     /// connectors prefer an IP address at which it has.
     pub fn record_answer(&self, is_peer: bool) {
+        if let Some(tls) = self.login_tls().filter(|_| is_peer) {
+            tls.members.clear_refusals(&self.endpoint.uri().to_string());
+        }
         if let Some(address) = *lock(&self.dialer.connected) {
             self.dialer.network.record_answer(self.dialer.peer, address, is_peer);
         }
     }
 
-    /// Returns whether the peer may have refused the last connection because it does not know this
-    /// node.
-    pub fn needs_login(&self) -> bool {
-        self.dialer.tls.as_ref().is_some_and(|tls| !tls.current().certificate.declares_node)
-            && lock(&self.dialer.connected).is_some()
+    /// Returns the TLS settings if the peer was reached, and may need a login from this node.
+    fn login_tls(&self) -> Option<&Arc<NodeTls>> {
+        let tls = self.dialer.tls.as_ref().filter(|tls| !tls.current().certificate.declares_node);
+        tls.filter(|_| lock(&self.dialer.connected).is_some())
     }
 
-    /// Sends a [login] in the background, if one is needed.
+    /// Sends a [login] in the background after a failed call, if one is needed and due.
     pub fn log_in(&self) {
-        let Some(tls) = self.dialer.tls.clone().filter(|_| self.needs_login()) else { return };
+        let Some(tls) = self.login_tls().cloned() else { return };
+        if !tls.members.note_refusal(self.endpoint.uri().to_string(), Instant::now().into_std()) {
+            return;
+        }
         let (dialer, uri, timeout) =
             (self.dialer.clone(), self.endpoint.uri().clone(), self.connect_timeout());
         let logins = async move {

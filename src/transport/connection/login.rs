@@ -55,3 +55,27 @@ pub(super) async fn receive(
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::{Duration, Instant};
+
+    use raftkv_tls::members::KnownMembers;
+
+    #[test]
+    fn logins_back_off_until_the_refusals_end() {
+        let (members, start) = (KnownMembers::default(), Instant::now());
+        let is_due = |address: &str, second| {
+            members.note_refusal(address.into(), start + Duration::from_secs(second))
+        };
+        for address in ["answers", "is silent"] {
+            let logins = Vec::from_iter((0..1_000).filter(|second| is_due(address, *second)));
+            assert_eq!(logins[..3], [0, 1, 2]);
+            assert_eq!(logins.windows(2).map(|it| it[1] - it[0]).max(), Some(60));
+            assert!(!is_due(address, 999));
+        }
+        members.clear_refusals("answers");
+        assert!(is_due("answers", 999));
+        assert!(is_due("is silent", 1_010) && is_due("is silent", 1_011));
+    }
+}
