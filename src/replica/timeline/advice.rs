@@ -95,6 +95,18 @@ pub enum Advice {
     StopReplaced(NodeId),
 }
 
+impl Advice {
+    /// Returns the alarm about another cluster of this deployment that writes to the same archive.
+    pub fn of_shared_archive(other: ClusterId) -> Alarm {
+        let message = format!(
+            "cluster {other} of this deployment also writes to the archive, so both clusters may \
+             be serving; choose the cluster to keep, then stop the nodes of the other, and move \
+             their data aside"
+        );
+        Alarm::new("split_cluster", None, message)
+    }
+}
+
 /// The advice about the last contact with another cluster.
 #[derive(Clone, Debug, Hash)]
 pub(super) struct Notice {

@@ -37,7 +37,7 @@ pub use peer::{Origin, Peer, REPLACEMENTS_MAX, Seat, Standing, State};
 pub use raftkv_storage::timeline::Purpose;
 pub(crate) use record::EPOCH_MS;
 pub use record::{
-    Timeline, View, begin, keep_site, note_addresses, parse_cluster_id, set_request_time,
+    Timeline, View, begin, keep_site, note_addresses, parse_cluster_id, root_of, set_request_time,
 };
 
 #[cfg(test)]

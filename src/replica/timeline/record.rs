@@ -62,7 +62,7 @@ pub struct Timeline {
     pub sources: Vec<ClusterId>,
     /// The time of the request, in Unix milliseconds. Zero for an original.
     pub requested_ms: u64,
-    /// Its known ancestors within the deployment, also through reshardings.
+    /// Its known ancestors back to the last possible trial, also through reshardings.
     pub ancestors: Vec<ClusterId>,
     /// The time of the last request of an operator that has led to this timeline. `None` while a
     /// resharding keeps it from serving, and for version 0.1.1.
@@ -161,8 +161,9 @@ pub(super) fn overlap(own: Option<Shard>, other: Option<Shard>) -> bool {
 }
 
 /// Returns the first cluster of the deployment to which a cluster with this roster belongs.
-pub(super) fn root_of(cluster: ClusterId, roster: &Roster) -> ClusterId {
-    roster.ancestors().last().unwrap_or(cluster)
+pub fn root_of(cluster: ClusterId, roster: &Roster) -> ClusterId {
+    let root = roster.lineage.filter(|it| it.purpose != Purpose::Copy).map(|it| it.root);
+    root.or(roster.ancestors().last()).unwrap_or(cluster)
 }
 
 /// Returns the time at which a timeline began, from an index near its start.
@@ -179,7 +180,10 @@ pub fn begin(old: &Roster, parent: &SnapshotMeta, purpose: Purpose) -> Roster {
     let source = old.lineage.filter(|_| purpose == Purpose::Copy).map(|it| it.root);
     let root = source.unwrap_or_else(|| root_of(cluster, old));
     let lineage = roster.lineage.insert(Lineage::new(root, cluster, parent.last.index, purpose));
-    // The live cluster may run at these addresses. A drill on a trial must not reach it.
+    // A drill on a trial must not stop the live cluster, so its ancestry begins with the trial.
+    let trial =
+        if old.may_be_trial() { Some(cluster) } else { old.lineage.and_then(|it| it.trial) };
+    lineage.trial = trial.filter(|_| purpose != Purpose::Copy);
     let earlier = old.fenced.iter().filter(|_| !old.may_be_trial()).cloned();
     if purpose == Purpose::Replacement {
         let address = |id| old.members.get(&id).map(|it| it.addresses.grpc.clone());
@@ -191,7 +195,9 @@ pub fn begin(old: &Roster, parent: &SnapshotMeta, purpose: Purpose) -> Roster {
         roster.fenced = earlier.collect();
         let is_original = parent.last.term < RESTORE_TERM_GAP;
         let derived_ms = if is_original { 0 } else { time_of(parent.last.index) };
-        lineage.inherited_ms = old.lineage.map_or(derived_ms, |it| it.last_request_ms());
+        // The archive may end before the parent's first leader has logged the time of the request.
+        let logged = old.lineage.filter(|it| it.requested_ms > 0 || it.purpose == purpose);
+        lineage.inherited_ms = logged.map_or(derived_ms, |it| it.last_request_ms());
     }
     roster
 }

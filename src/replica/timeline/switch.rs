@@ -85,7 +85,8 @@ pub fn learn(own: &Record, theirs: &Record) -> Option<Step> {
 pub fn inherit(record: &mut Option<Arc<Record>>, parent: &Roster, purpose: Purpose) {
     record.take_if(|it| purpose == Purpose::Copy && it.phase != Phase::Loading);
     if let Some(own) = record.as_mut().filter(|_| parent.may_be_trial()) {
-        Arc::make_mut(own).ancestry.nodes.clear();
+        let Ancestry { clusters, nodes, .. } = &mut Arc::make_mut(own).ancestry;
+        (*clusters, *nodes) = Default::default();
     }
     if let Some(own @ Record { phase: Phase::Copying | Phase::Paused, .. }) =
         record.as_mut().map(Arc::make_mut)
@@ -162,11 +163,14 @@ fn ancestry(groups: &[Group], sources: &[Facts], at: usize) -> Ancestry {
         let Facts { record, replaced, ancestors, may_be_trial, .. } = &sources[from];
         let earlier = moved(record.as_ref()).cloned().unwrap_or_default();
         let source = [groups[from].cluster.clone()];
-        all.clusters.extend([&earlier.clusters[..], ancestors, &source].concat());
+        if !may_be_trial {
+            all.clusters.extend(earlier.clusters.iter().chain(ancestors).cloned());
+            all.nodes.extend(replaced.iter().cloned().chain(earlier.nodes));
+        }
+        all.clusters.extend(source.clone());
         all.sources.splice(..0, source);
         all.sources.extend(earlier.sources);
         all.nodes.splice(..0, groups[from].nodes());
-        all.nodes.extend(replaced.iter().cloned().chain(earlier.nodes).filter(|_| !may_be_trial));
     }
     keep_distinct(&mut all.clusters);
     keep_distinct(&mut all.sources);

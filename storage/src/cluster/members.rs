@@ -210,10 +210,11 @@ impl Roster {
         self.returns.get(&id).map_or(0, |last| *last).saturating_add(self.is_removed(id).into())
     }
 
-    /// Returns the known ancestors within this cluster's deployment. The first cluster comes last.
+    /// Returns the known ancestors within this cluster's deployment, back to the last possible
+    /// trial. The earliest comes last.
     pub fn ancestors(&self) -> impl Iterator<Item = ClusterId> {
-        let root = self.lineage.filter(|it| it.purpose != Purpose::Copy).map(|it| it.root);
-        self.fenced.iter().map(|it| it.0).chain(root)
+        let lineage = self.lineage.filter(|it| it.purpose != Purpose::Copy);
+        self.fenced.iter().map(|it| it.0).chain(lineage.map(|it| it.trial.unwrap_or(it.root)))
     }
 
     /// Returns [`Lineage::may_be_trial`].
@@ -485,7 +486,12 @@ mod tests {
         let last = EntryId { term: 1, index: 2 };
         roster.predecessor = Some(Predecessor::new(last, 3, roster.members.clone()));
         let lineage = Lineage::new(ClusterId(3), ClusterId(4), 5, Purpose::AutomaticRestore);
-        roster.lineage = Some(Lineage { inherited_ms: 6, may_be_trial: true, ..lineage });
+        roster.lineage = Some(Lineage {
+            inherited_ms: 6,
+            may_be_trial: true,
+            trial: Some(ClusterId(7)),
+            ..lineage
+        });
         let bytes = roster.encode();
         assert_eq!(Roster::decode(&bytes), Some(roster));
         assert!((0..bytes.len()).all(|end| Roster::decode(&bytes[..end]).is_none()));

@@ -117,7 +117,8 @@ pub enum Step {
     Abort(u64),
 }
 
-pub const ENDED: &str = "the attempt was given up, or its pause took longer than --max-pause";
+pub const ENDED: &str = "the attempt was given up, its pause took longer than --max-pause, or an \
+                         old shard was restored or promoted";
 const INCOMPLETE: &str = "this group lacks a part of the data; to go back, and lose all writes \
                           since the switch, back up the old deployment with --stale, stop both \
                           deployments, and restore that backup without --fence-old-cluster";

@@ -56,18 +56,31 @@ pub struct Lineage {
     pub inherited_ms: u64,
     /// Whether it is an automatic restore on other addresses than those of its parent.
     pub may_be_trial: bool,
+    /// The last of its ancestors that may have been a trial. It fences no cluster before that one.
+    pub trial: Option<ClusterId>,
 }
 
 /// Set in the stored purpose if `inherited_ms` follows.
 const HAS_INHERITED: u8 = 0x80;
 const MAY_BE_TRIAL: u8 = 0x40;
+/// Set if `trial` follows.
+const HAS_TRIAL: u8 = 0x20;
 
 impl Lineage {
     /// Returns a lineage without a time.
     #[must_use]
     pub fn new(root: ClusterId, parent: ClusterId, parent_index: Index, purpose: Purpose) -> Self {
-        let (requested_ms, inherited_ms, may_be_trial) = Default::default();
-        Self { root, parent, parent_index, purpose, requested_ms, inherited_ms, may_be_trial }
+        let (requested_ms, inherited_ms, may_be_trial, trial) = Default::default();
+        Self {
+            root,
+            parent,
+            parent_index,
+            purpose,
+            requested_ms,
+            inherited_ms,
+            may_be_trial,
+            trial,
+        }
     }
 
     /// Returns the time of the last request of an operator that has led to this timeline.
@@ -85,19 +98,34 @@ impl Lineage {
         put_cluster(out, Some(self.parent));
         out.extend([self.parent_index, self.requested_ms].into_iter().flat_map(u64::to_le_bytes));
         let kind = self.purpose as u8 | if self.may_be_trial { MAY_BE_TRIAL } else { 0 };
+        let kind = kind | if self.trial.is_some() { HAS_TRIAL } else { 0 };
         out.push(kind | if self.inherited_ms > 0 { HAS_INHERITED } else { 0 });
         if self.inherited_ms > 0 {
             out.extend(self.inherited_ms.to_le_bytes());
+        }
+        if self.trial.is_some() {
+            put_cluster(out, self.trial);
         }
     }
 
     pub(super) fn decode(fields: &mut Fields<'_>) -> Option<Self> {
         let (root, parent) = (fields.cluster()??, fields.cluster()??);
         let (parent_index, requested_ms, kind) = (fields.u64()?, fields.u64()?, fields.u8()?);
-        let purpose = Purpose::from_number((kind & !(HAS_INHERITED | MAY_BE_TRIAL)).into())?;
+        let purpose =
+            Purpose::from_number((kind & !(HAS_INHERITED | MAY_BE_TRIAL | HAS_TRIAL)).into())?;
         let inherited_ms = if kind & HAS_INHERITED == 0 { 0 } else { fields.u64()? };
         let may_be_trial = kind & MAY_BE_TRIAL != 0;
-        Some(Self { root, parent, parent_index, purpose, requested_ms, inherited_ms, may_be_trial })
+        let trial = if kind & HAS_TRIAL == 0 { None } else { Some(fields.cluster()??) };
+        Some(Self {
+            root,
+            parent,
+            parent_index,
+            purpose,
+            requested_ms,
+            inherited_ms,
+            may_be_trial,
+            trial,
+        })
     }
 }
 

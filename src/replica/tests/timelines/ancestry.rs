@@ -237,6 +237,10 @@ impl Ancestry {
     fn check(&self, family: &Family, one: &Cluster, other: &Cluster) -> Checked {
         let has = |path: &[usize], purpose| path.iter().any(|at| family[*at].purpose() == purpose);
         let is_trial = |at: &usize| family[*at].log.roster.may_be_trial();
+        // After a merge and a split, a shard also descends from the former owners of other slots.
+        let is_merge = |at: &usize| family[*at].record.iter().any(|it| it.others.len() > 1);
+        let has_merged =
+            |it: &Cluster| it.shard.is_some() && it.lines.iter().flatten().any(is_merge);
         let is_later =
             one.request > other.request || self.has_wrong_clocks && one.request < other.request;
         let (mut may_stop, mut is_conflict, mut must_meet, mut may_poll) =
@@ -252,8 +256,12 @@ impl Ancestry {
             {
                 continue;
             }
+            if [ours, theirs].iter().any(|path| path.iter().rev().skip(1).any(is_trial)) {
+                may_stop |= is_later && (has_merged(one) || has_merged(other));
+                continue;
+            }
             may_stop |= is_later;
-            may_poll |= !ours[..ours.len() - 1].iter().any(is_trial);
+            may_poll = true;
             is_conflict |= halves.0 == halves.1 && one.request != other.request;
             // An automatic restore does not poll its parent's addresses.
             must_meet |= halves.0 == halves.1
@@ -264,11 +272,8 @@ impl Ancestry {
         }
         let (a, b, stops) = (one.id, other.id, one.stops(other));
         let overlaps = one.shard.zip(other.shard).is_none_or(|(ours, theirs)| ours == theirs);
-        // After a merge and a split, a shard also descends from the former owners of other slots.
-        let is_merge = |at: &usize| family[*at].record.iter().any(|it| it.others.len() > 1);
-        let has_merged = one.shard.is_some() && one.lines.iter().flatten().any(is_merge);
-        require!(may_stop && (overlaps || has_merged) || !stops, "stopping", "{a} stops {b}");
-        require!(may_poll || has_merged || !one.polls(other), "stopping", "{a} polls {b}");
+        require!(may_stop && (overlaps || has_merged(one)) || !stops, "stopping", "{a} stops {b}");
+        require!(may_poll || has_merged(one) || !one.polls(other), "stopping", "{a} polls {b}");
         require!(!(stops && other.stops(one)), "stopping", "{a} and {b} stop each other");
         let mut between = family.iter().filter(|it| one.polls(it) && other.polls(it));
         let meets = between.any(|it| !it.hears(&[one, other]).rivals_of(&other.peer()).is_empty());

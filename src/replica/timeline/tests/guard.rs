@@ -419,6 +419,16 @@ fn automatic_restore_of_a_released_replacement_keeps_its_rank() {
 }
 
 #[test]
+fn automatic_restore_keeps_the_rank_of_a_request_whose_time_is_not_logged_yet() {
+    let mut log = Log::new("A");
+    let parent = SnapshotMeta { last: LAST, configuration: log.0.clone() };
+    log.1 = begin(&log.1, &parent, Purpose::Replacement);
+    let replacement = Timeline::of(OURS, None, &log.view());
+    log.1 = begin(&log.1, &parent, Purpose::AutomaticRestore);
+    assert_eq!(Timeline::of(THEIRS, None, &log.view()).rank_ms, replacement.rank_ms);
+}
+
+#[test]
 fn empty_node_names_the_replaced_node_that_lists_it() {
     let log = Log(Configuration::bootstrap(ids("A")), Roster::default());
     let view = View { last: EntryId::default(), ..log.view() };
