@@ -4,9 +4,11 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};
 use std::fmt;
 use std::io::{self, Read, Write};
+use std::sync::Arc;
 
 use raftkv_replica::persist::backup::{self, Backup, Origin};
 use raftkv_storage::keyspace::View;
+use raftkv_storage::members::Roster;
 use raftkv_storage::types::{ClusterId, Index};
 
 use crate::error::Error;
@@ -173,6 +175,11 @@ impl Folder {
             Err(error) if error.is_about_object() => Ok(false),
             other => other.map(|()| true),
         }
+    }
+
+    /// Returns the roster in a base, if that can be read.
+    pub(crate) fn roster(&self, base: Base) -> Option<Arc<Roster>> {
+        self.read_base(base, |it| Ok(Arc::clone(&it.summary().preamble.cluster.roster))).ok()
     }
 
     pub(crate) fn read_base<T>(

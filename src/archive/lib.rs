@@ -35,6 +35,7 @@ pub use log::evidence::LocalLog;
 pub use log::survey::{Survey, Verdict};
 pub use log::writer::LogWriter;
 pub use maintenance::audit::Verified;
+pub use maintenance::relatives::Relatives;
 pub use maintenance::retention::Pruned;
 pub use maintenance::scrub::{ScrubCost, ScrubProgress};
 pub use objects::container::{MAGIC, Packer};
@@ -112,13 +113,7 @@ impl Archive {
         let mut catalogs = self.catalogs(cluster)?;
         let (newest, older) = catalogs.split_last().expect("there is at least one catalog");
         let is_fenced = |id| {
-            let read = |base| {
-                newest
-                    .folder()
-                    .read_base(base, |it| Ok(Arc::clone(&it.summary().preamble.cluster.roster)))
-                    .ok()
-            };
-            let roster = newest.bases().last().copied().and_then(read);
+            let roster = newest.bases().last().and_then(|base| newest.folder().roster(*base));
             roster.is_some_and(|it| it.fenced.iter().any(|(cluster, ..)| *cluster == id))
         };
         let is_successor = older.iter().all(|it| {

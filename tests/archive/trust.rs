@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use raftkv::archive::Target::End;
 use raftkv::archive::{Archive, LocalLog, ScrubProgress, Verdict};
+use raftkv_archive::Relatives;
+use raftkv_replica::timeline::{Purpose, begin};
 use raftkv_storage::types::{EntryId, Index};
 use raftkv_test_support::process::assert_says;
 
@@ -32,6 +34,34 @@ fn cloned(last: Index) -> (FaultyStore, History, History) {
     copy.grow_to(last);
     copy.clock_ms += 1;
     (store, original, copy)
+}
+
+#[test]
+fn only_a_cluster_of_the_deployment_that_keeps_writing_is_reported() {
+    for (purpose, is_related) in
+        [(Purpose::AutomaticRestore, true), (Purpose::Replacement, true), (Purpose::Copy, false)]
+    {
+        let archive = Archive::in_store(Arc::new(FaultyStore::default()), keys(1));
+        let mut pair = [7, 8].map(|id| History::new(&archive, id));
+        pair[0].put_bases(&[1]);
+        // A base at the first feature level has no roster.
+        pair[1].grow_to(25);
+        let (origin, view) = pair[1].origin(25);
+        let mut state = view.cluster().clone();
+        state.roster = begin(&state.roster, &pair[0].origin(1).0.meta, purpose).into();
+        pair[1].folder.put_base(&origin, view.with_cluster(state), 0).unwrap();
+        for (own, other) in [(0, 1), (1, 0)] {
+            let mut relatives = Relatives::default();
+            let reports = [true, true, false, true, true, true, false].map(|writes| {
+                if writes {
+                    let index = pair[other].run("INCR count");
+                    pair[other].put_log(index..=index, 1);
+                }
+                relatives.check(&archive, &pair[own].folder).unwrap() == [pair[other].folder.id()]
+            });
+            assert_eq!(reports, [false, false, false, false, is_related, is_related, false]);
+        }
+    }
 }
 
 #[test]

@@ -91,6 +91,8 @@ pub(super) struct Status {
     pub(super) damage: Option<String>,
     /// When to take the base that repairs the damage.
     pub(super) repair_due: Option<Instant>,
+    /// The other clusters of this deployment that write to the archive.
+    pub(super) relatives: Vec<ClusterId>,
     /// The start and the latest cause of each activity's failure.
     failures: [Option<(Instant, String)>; 4],
 }

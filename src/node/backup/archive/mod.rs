@@ -9,12 +9,14 @@
 //! | `ownership` | Decides between this cluster and a copy that has the same folder |
 //! | `bases` | Takes periodic and requested bases, and applies the retention |
 //! | `scrub` | Finds lost and damaged objects |
+//! | `relatives` | Finds other clusters of this deployment that write to the archive |
 //! | `link` | The state that these share with the event loop; blocking calls and their failures |
 
 mod bases;
 mod link;
 mod log;
 mod ownership;
+mod relatives;
 mod scrub;
 
 use std::sync::Arc;
@@ -27,6 +29,7 @@ use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::vital::vital;
 use raftkv_frontends::{Alarm, task};
 use raftkv_replica::Replica;
+use raftkv_replica::timeline::Advice;
 use raftkv_storage::log::warn;
 use raftkv_storage::types::Index;
 use raftkv_storage::wal::Reader;
@@ -83,6 +86,7 @@ impl Archiver {
         // Transfers keep retrying during an outage of the store, so the uploader sees no failure.
         let outage = self.config.access.outage().filter(|_| alarms.is_empty());
         alarms.extend(outage.map(|cause| Alarm::new("archive_failed", None, cause.to_string())));
+        alarms.extend(self.link.status().relatives.first().copied().map(Advice::of_shared_archive));
         alarms
     }
 
@@ -98,6 +102,7 @@ impl Archiver {
                     () = log::run(&cx, reader, stopped) => {}
                     never = bases::run(&cx) => never,
                     never = scrub::run(&cx) => never,
+                    never = relatives::run(&cx) => never,
                 }
             }),
         );

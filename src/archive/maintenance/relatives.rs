@@ -1,0 +1,53 @@
+//! Finds other clusters of one deployment that write to the same archive. They serve, although no
+//! poll may connect them to this cluster.
+
+use std::collections::BTreeMap;
+
+use raftkv_replica::timeline::root_of;
+use raftkv_storage::types::ClusterId;
+
+use crate::Archive;
+use crate::error::Error;
+use crate::folder::{Chunks, Folder};
+use crate::objects::names::{Chunk, parse_cluster};
+
+/// The other clusters' folders, as the previous check found them.
+#[derive(Clone, Debug, Default)]
+pub struct Relatives(BTreeMap<ClusterId, Seen>);
+
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    last: Option<Chunk>,
+    has_grown: bool,
+    /// `None` until the bases of both clusters have been read.
+    is_related: Option<bool>,
+}
+
+impl Relatives {
+    /// Returns the relatives of `own` whose log has grown in each of the last two intervals between
+    /// checks. One interval proves nothing: a fenced cluster still uploads its last entries.
+    pub fn check(&mut self, archive: &Archive, own: &Folder) -> Result<Vec<ClusterId>, Error> {
+        let (names, mut writing) = (archive.store.list().wait()?.folders, Vec::new());
+        for id in names.iter().filter_map(|name| parse_cluster(name)).filter(|id| *id != own.id) {
+            if self.0.get(&id).is_some_and(|seen| seen.is_related == Some(false)) {
+                continue;
+            }
+            let folder = archive.cluster(id);
+            let newest = Vec::from_iter(folder.groups()?.pop());
+            let last = Chunks::new(&folder, newest).last().transpose()?;
+            let seen =
+                self.0.entry(id).or_insert(Seen { last, has_grown: false, is_related: None });
+            let has_grown = last > seen.last;
+            if has_grown && seen.has_grown {
+                seen.is_related = seen.is_related.or_else(|| Some(root(&folder)? == root(own)?));
+                writing.extend((seen.is_related == Some(true)).then_some(id));
+            }
+            (seen.last, seen.has_grown) = (last, has_grown);
+        }
+        Ok(writing)
+    }
+}
+
+fn root(folder: &Folder) -> Option<ClusterId> {
+    Some(root_of(folder.id, &*folder.roster(folder.bases().ok()?.pop()?)?))
+}
