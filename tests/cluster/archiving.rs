@@ -448,6 +448,22 @@ fn automatic_restore_passes_on_the_replaced_clusters_only_on_the_same_machine() 
 }
 
 #[test]
+#[ignore = "heavy"]
+fn automatic_restore_and_its_idle_parent_report_each_other() {
+    let store = Store::new();
+    let flags = ["--archive", &store.url, "--archive-restore"];
+    let parent = Cluster::ready(1, &flags);
+    wait_until_archived(&parent.nodes[0]);
+    let restored = Cluster::ready(1, &flags);
+    // The alarm needs three checks of the archive.
+    std::thread::sleep(std::time::Duration::from_secs(45));
+    for node in [&parent.nodes[0], &restored.nodes[0]] {
+        node.wait_for_alarm("split_cluster", true);
+        node.wait_for_write();
+    }
+}
+
+#[test]
 fn promotion_names_and_fences_a_main_site_that_was_restored_automatically_and_has_grown() {
     let store = Store::new();
     let mut cluster = Cluster::stopped(1, &["--archive", &store.url, "--archive-restore"]);
@@ -470,6 +486,24 @@ fn promotion_names_and_fences_a_main_site_that_was_restored_automatically_and_ha
     promote("--yes").unwrap();
     cluster.nodes[2].wait_for_alarm("superseded", true);
     cluster.nodes[1].wait_for_write();
+    cluster.nodes[0].wait_for_alarm("superseded", true);
+    assert_says(&promote("--give-up").unwrap_err(), "has fenced the voter");
+}
+
+#[test]
+fn promotion_refuses_beside_a_main_site_that_was_recovered_without_fencing() {
+    let mut cluster = Cluster::stopped(1, &[]);
+    cluster.nodes[0].add_flag("--site=east");
+    cluster.start_all();
+    cluster.join(0, &["--site=west", "--learner"]);
+    cluster.nodes[1].wait_for_readiness(true);
+    let main = &mut cluster.nodes[0];
+    main.kill();
+    cli(&["recover", "--data-dir", main.data_dir.to_str().unwrap(), "--yes"]).unwrap();
+    main.start();
+    main.wait_for_write();
+    let refusal = cluster.nodes[1].cli(&["cluster", "promote-site", "west", "--yes"]).unwrap_err();
+    assert_says(&refusal, "would not fence");
 }
 
 #[test]

@@ -4,7 +4,9 @@
 use anyhow::{Context, bail, ensure};
 use futures_util::future::{join_all, try_join_all};
 use raftkv_api_client::Endpoint;
+use raftkv_frontends::backend::SiteState;
 use raftkv_storage::members::Site;
+use raftkv_storage::timeline::Purpose;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -61,7 +63,7 @@ async fn plan(group: &Endpoint, site: Site) -> anyhow::Result<(GroupOutcome, Vec
     let old = former.filter(|it| !is_in(site, it)).map(|it| SiteNode::ask(group, it, false));
     let old = Vec::from_iter(join_all(old).await.into_iter().flatten());
     for SiteNode { id, state, .. } in old.iter().filter(|it| it.state.fenced) {
-        if nodes.iter().any(|it| it.state.serving && it.parent() == state.view.cluster)
+        if nodes.iter().any(|it| it.state.serving && is_main_site(state, it))
             && state.view.members.iter().any(|it| it.id == *id && it.voter)
         {
             bail!(
@@ -78,6 +80,18 @@ async fn plan(group: &Endpoint, site: Site) -> anyhow::Result<(GroupOutcome, Vec
     let json = json!({ "nodes": Vec::from_iter(nodes.iter().map(|node| &node.id)) });
     let is_needed = !nodes.is_empty();
     Ok((GroupOutcome { group: group.clone(), is_needed, lines, warnings, json }, nodes))
+}
+
+/// Returns whether `old` is in the parent of a promoted node, or in an automatic restore that had
+/// taken the parent's place.
+fn is_main_site(old: &SiteState, promoted: &SiteNode) -> bool {
+    let both = old.view.timeline.as_ref().zip(promoted.state.view.timeline.as_ref());
+    promoted.parent() == old.view.cluster
+        || both.is_some_and(|(theirs, ours)| {
+            theirs.purpose == Purpose::AutomaticRestore
+                && theirs.deployment == ours.deployment
+                && old.view.cluster.iter().all(|id| !ours.replaces.contains(id))
+        })
 }
 
 /// Repeats the request until the node has restarted in another cluster.

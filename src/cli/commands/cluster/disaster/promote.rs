@@ -10,7 +10,7 @@ use raftkv_api_client::{Endpoint, Error, printable};
 use raftkv_frontends::backend::SiteState;
 use raftkv_replica::timeline::choice::{Asked, Objection, choose_node};
 use raftkv_storage::members::{ClusterStatus, MemberStatus, Site};
-use raftkv_storage::timeline::{Phase, Purpose};
+use raftkv_storage::timeline::{Phase, Purpose, TimelineStatus};
 use raftkv_storage::types::EntryId;
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout};
@@ -255,16 +255,27 @@ impl SitePlan {
         for SiteNode { id, .. } in self.nodes.extract_if(.., |it| !it.descends_from(&parent)) {
             self.missing.push(format!("node {id} is missing (it is in another cluster)"));
         }
-        // The main site may have been rebuilt from the archive.
+        // The main site may have been recovered, or rebuilt from the archive.
         for node in self.others.extract_if(.., |node| !node.descends_from(&parent)) {
             let SiteNode { id, state: SiteState { view: theirs, serving, .. }, .. } = node;
             let both = theirs.timeline.zip(view.timeline.as_ref()).filter(|_| serving);
+            let is_copy = |it: &TimelineStatus| it.purpose == Purpose::Copy && it.parent == parent;
+            if both.as_ref().is_some_and(|it| is_copy(&it.0)) {
+                return Err(format!(
+                    "node {id} serves a recovered or restored copy of this cluster, which a \
+                     promotion would not fence; stop it first"
+                ));
+            }
+            let is_foreign = both.is_some();
             let fact = format!("node {id} serves another timeline of this deployment");
             match both.filter(|(a, b)| a.deployment == b.deployment).map(|it| it.0.purpose) {
                 Some(Purpose::Replacement) => return Err(format!("{fact}; stop it first")),
                 Some(Purpose::AutomaticRestore) => {
                     self.longer.push(format!("{fact}, whose writes will be lost"))
                 }
+                _ if is_foreign => self
+                    .longer
+                    .push(format!("node {id} serves another cluster, which may not be fenced")),
                 _ => {}
             }
         }
