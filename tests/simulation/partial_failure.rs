@@ -146,6 +146,12 @@ impl World {
         let others = (0..self.servers.len()).filter(|at| *at != leader);
         match failure {
             F::SlowDisks | F::UnevenDisks | F::SlowDisksAndRestart => {
+                // If a round trip can exceed the minimum election timeout, check-quorum deposes new
+                // leaders by chance, and the number of slow elections has no bound.
+                let timeout = self.plan.tick * u64::from(self.plan.options.election_ticks.start);
+                if 2 * self.network.latency.end > timeout {
+                    self.network.latency = timeout / 20..timeout / 5;
+                }
                 let common = random.pick(&[200 * MS, SECOND, 2 * SECOND]);
                 for server in &mut self.servers {
                     let own = random.pick(&[0, 100 * MS, 500 * MS, 2 * SECOND]);
