@@ -114,7 +114,7 @@ impl Archive {
         let (newest, older) = catalogs.split_last().expect("there is at least one catalog");
         let is_fenced = |id| {
             let roster = newest.bases().last().and_then(|base| newest.folder().roster(*base));
-            roster.is_some_and(|it| it.fenced.iter().any(|(cluster, ..)| *cluster == id))
+            roster.is_some_and(|it| it.replaced().any(|cluster| cluster == id))
         };
         let is_successor = older.iter().all(|it| {
             supersedes(newest.lifetime_ms(), it.lifetime_ms(), || is_fenced(it.folder().id))

@@ -1,12 +1,11 @@
 //! Point-in-time recovery: loads a base, and applies the log to it as a starting node does.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use raftkv_replica::persist::backup::Backup;
 use raftkv_replica::persist::new_cluster::{NewCluster, inherit};
 use raftkv_replica::persist::state::State;
-use raftkv_replica::timeline::{Purpose, note_addresses};
+use raftkv_replica::timeline::Purpose;
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::types::{ClusterId, Entry, EntryId, Index, NodeId, SnapshotMeta};
@@ -38,6 +37,8 @@ pub struct Replayed {
     pub base: Base,
     /// Damage that other objects made up for.
     pub warnings: Vec<String>,
+    /// The purpose of the timeline that [`Replayed::create_directory`] begins.
+    pub purpose: Purpose,
 }
 
 impl Replayed {
@@ -49,20 +50,8 @@ impl Replayed {
         node: NodeId,
         new: NewCluster,
     ) -> Result<EntryId, raftkv_storage::Error> {
-        self.create_directory_at(dir, node, new, &[])
-    }
-
-    /// As [`Replayed::create_directory`], for a cluster whose nodes have these gRPC addresses.
-    pub fn create_directory_at(
-        self,
-        dir: &Place,
-        node: NodeId,
-        new: NewCluster,
-        addresses: &[String],
-    ) -> Result<EntryId, raftkv_storage::Error> {
         let view = self.keyspace.view();
-        let mut state = inherit(view.cluster().clone(), &self.meta, Purpose::AutomaticRestore);
-        note_addresses(Arc::make_mut(&mut state.roster), &view.cluster().roster, addresses);
+        let state = inherit(view.cluster().clone(), &self.meta, self.purpose);
         new.create_with(dir, node, self.meta.last, view.with_cluster(state))
     }
 }
@@ -122,7 +111,8 @@ impl Catalog {
         }
         let meta = state.meta().expect("a base has a configuration");
         let warnings = damage.iter().map(|it| format!("{it}; other objects were used")).collect();
-        Ok(Replayed { keyspace: state.keyspace, meta, cluster: self.folder().id(), base, warnings })
+        let (cluster, purpose) = (self.folder().id(), Purpose::AutomaticRestore);
+        Ok(Replayed { keyspace: state.keyspace, meta, cluster, base, warnings, purpose })
     }
 
     /// Loads the newest readable base from which the target can be reached. Also returns the errors

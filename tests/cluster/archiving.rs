@@ -20,13 +20,13 @@ use tempfile::TempDir;
 use crate::metrics::scrape;
 
 /// An archive behind a symbolic link, which stands for a mount that can fail.
-struct Store {
+pub(crate) struct Store {
     root: TempDir,
-    url: String,
+    pub(crate) url: String,
 }
 
 impl Store {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("objects")).unwrap();
         fs::write(root.path().join("file"), "").unwrap();
@@ -69,7 +69,7 @@ impl Store {
 }
 
 /// Waits until the node knows that all its committed entries are archived.
-fn wait_until_archived(node: &Node) {
+pub(crate) fn wait_until_archived(node: &Node) {
     let committed = node.number("commit_index") as f64;
     wait_until("the archive to catch up", || {
         scrape(node).get("archived_index") >= Some(&committed)
@@ -404,63 +404,6 @@ fn empty_nodes_wait_beside_an_archive_until_they_are_told_to_restore() {
     cluster.kill_all();
     drop(cluster);
     assert_eq!(store.restored().run("GET key").text(), Some("newer"));
-}
-
-/// Replaces the cluster of a single node, on the same machine.
-fn recover(node: &mut Node) {
-    node.kill();
-    let dir = node.data_dir.to_str().unwrap();
-    cli(&["recover", "--data-dir", dir, "--fence-old-cluster", "--yes"]).unwrap();
-    node.start();
-    node.wait_for_write();
-}
-
-#[test]
-fn automatic_restore_passes_on_the_replaced_clusters_only_on_the_same_machine() {
-    for (is_in_place, replaced) in [(true, 2), (false, 1)] {
-        let store = Store::new();
-        let flags = ["--archive", &store.url, "--archive-restore"];
-        let (mut live, mut trial) = (Cluster::ready(1, &flags), Cluster::stopped(1, &flags));
-        recover(&mut live.nodes[0]);
-        let dir = trial.nodes[0].data_dir.to_str().unwrap();
-        let plan = [
-            "restore",
-            &store.url,
-            "--node-id=A",
-            "--data-dir",
-            dir,
-            "--fence-old-cluster",
-            "--dry-run",
-        ];
-        wait_until("the node's address in the archive", || {
-            cli(&plan).is_ok_and(|it| it.contains("still serves"))
-        });
-        let node = &mut if is_in_place { &mut live } else { &mut trial }.nodes[0];
-        if is_in_place {
-            node.wipe();
-        }
-        node.start();
-        node.wait_for_write();
-        recover(node);
-        assert_eq!(node.cluster_status().unwrap().timeline.unwrap().replaces.len(), replaced);
-        live.nodes[0].wait_for_write();
-    }
-}
-
-#[test]
-#[ignore = "heavy"]
-fn automatic_restore_and_its_idle_parent_report_each_other() {
-    let store = Store::new();
-    let flags = ["--archive", &store.url, "--archive-restore"];
-    let parent = Cluster::ready(1, &flags);
-    wait_until_archived(&parent.nodes[0]);
-    let restored = Cluster::ready(1, &flags);
-    // The alarm needs three checks of the archive.
-    std::thread::sleep(std::time::Duration::from_secs(45));
-    for node in [&parent.nodes[0], &restored.nodes[0]] {
-        node.wait_for_alarm("split_cluster", true);
-        node.wait_for_write();
-    }
 }
 
 #[test]

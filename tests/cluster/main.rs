@@ -10,6 +10,7 @@ mod addresses;
 mod admin_commands;
 mod archiving;
 mod audit;
+mod automatic_restore;
 mod backup;
 mod bad_input;
 mod browsers;

@@ -28,6 +28,14 @@ pub(super) struct Plan {
     pub(super) warnings: Vec<String>,
 }
 
+/// Returns the warning for the replacement of an automatic restore, whose `parent` may be live.
+pub(super) fn also_fences(parent: &str) -> String {
+    format!(
+        "the old cluster was restored automatically from cluster {parent}, which will be fenced \
+         too if it still runs"
+    )
+}
+
 impl Plan {
     /// Returns the plan for stored data. For a replacement, or if the data is a `survivor`'s, it
     /// asks the parent's members.
@@ -85,7 +93,9 @@ impl Plan {
             Some(format!("node {id} {fact}{effect} (term {term}, index {index})"))
         };
         let asked = members.iter().filter(|_| fences || survivor.is_some());
-        let warnings = join_all(asked.map(ask)).await.into_iter().flatten().collect();
+        let mut warnings = Vec::from_iter(join_all(asked.map(ask)).await.into_iter().flatten());
+        let watched = roster.watched().first().filter(|_| fences);
+        warnings.extend(watched.map(|it| also_fences(&it.0.to_string())));
         let fenced = fences.then(|| members.iter().map(ToString::to_string).collect());
         Self { parent, source, last: old.last, fenced, warnings }
     }

@@ -44,6 +44,8 @@ const FENCE_INTERVAL: Duration = Duration::from_secs(1);
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval while that member does not answer. A node that starts empty listens for longer.
 const FENCE_RETRY_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the members of an archived cluster have to answer. They are probably down.
+const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A poll may take this many election timeouts, with the time to connect.
 const POLL_TIMEOUTS: u32 = 5;
 /// Events that wait for the event loop; further polls wait for capacity.
@@ -133,6 +135,19 @@ pub(crate) async fn fence(
     }
 }
 
+/// Polls a node of another cluster without naming the caller, so that the poll changes nothing.
+pub(crate) async fn ask(peer: NodeId, grpc: &str, tls: Option<Arc<NodeTls>>) -> Option<NodeReport> {
+    let mut poller = Poller::new(peer, tls, Arc::default(), ASK_TIMEOUT);
+    let request = proto::ReportRequest { steady: true, ..Default::default() };
+    let mut answer = poller.poll(grpc, request.clone()).await;
+    // A refused poll starts a login.
+    if answer.is_err() && poller.tls.is_some() {
+        tokio::time::sleep(FENCE_INTERVAL).await;
+        answer = poller.poll(grpc, request).await;
+    }
+    answer.ok().map(|it| *it)
+}
+
 /// Sleeps, and does so again if the process was suspended meanwhile. The event loop then has the
 /// time to withdraw its statement that the cluster serves.
 async fn rest(duration: Duration) {
@@ -210,7 +225,7 @@ impl Poller {
             // Without our cluster ID, the poll does not say that the recipient is a member.
             let (ours, is_serving) = (own.cluster.take(), own.standing.is_serving);
             let is_replaced = own.standing.state.is_replaced();
-            // After a resharding, the poll only looks for rivals. Those machines may be reused.
+            // The old machines of a resharding or of an automatic restore may be reused.
             let fences = own.standing.timeline.iter().any(|it| it.replaces.contains(&cluster));
             own.standing.seats.retain(|_| fences);
             let request = proto::ReportRequest { steady: true, ..encode_caller(own, self.peer) };

@@ -99,7 +99,7 @@ impl ForcedRecovery {
                 survivor.node,
                 self.time_ms,
             );
-            timeline::switch::inherit(&mut state.reshard, &state.roster, purpose);
+            timeline::switch::inherit(&mut state.reshard, purpose);
             state.roster = roster.into();
         } else {
             state = new_cluster::inherit(state, &parent, purpose);

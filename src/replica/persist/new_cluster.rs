@@ -130,8 +130,13 @@ impl NewCluster {
 /// feature level so that nodes can join.
 #[doc(hidden)]
 pub fn inherit(mut state: ClusterState, old: &SnapshotMeta, purpose: Purpose) -> ClusterState {
-    timeline::switch::inherit(&mut state.reshard, &state.roster, purpose);
-    state.roster = timeline::begin(&state.roster, old, purpose).into();
+    timeline::switch::inherit(&mut state.reshard, purpose);
+    let mut roster = timeline::begin(&state.roster, old, purpose);
+    if let Some(lineage) = roster.lineage.as_mut().filter(|_| purpose == Purpose::AutomaticRestore)
+    {
+        lineage.parent_epoch = state.shard.map_or(0, |claim| claim.epoch);
+    }
+    state.roster = roster.into();
     state.upgrade(FeatureLevel::LATEST);
     state
 }

@@ -93,9 +93,20 @@ pub enum Advice {
          with an empty data directory"
     )]
     StopReplaced(NodeId),
+    #[error(
+        "this cluster was restored automatically, and pauses while node {0} serves its parent or \
+         another restore; to keep this cluster, stop the other one within an hour, and move its \
+         data aside; to keep the other, do that here"
+    )]
+    StopParent(NodeId),
 }
 
 impl Advice {
+    /// The reason why an automatic restore does not begin.
+    pub const PARENT_RUNS: &str = "the archived cluster or a replacement of it still runs, so this \
+        node waits with the restore; start it with --join, stop that cluster, or run 'raftkv \
+        restore' for a separate copy";
+
     /// Returns the alarm about another cluster of this deployment that writes to the same archive.
     pub fn of_shared_archive(other: ClusterId) -> Alarm {
         let message = format!(
@@ -172,6 +183,7 @@ impl Guard {
                     Advice::StartEmpty
                 }
             }
+            _ if let Some(id) = self.pause.cause => Advice::StopParent(id),
             _ if !self.state.is_candidate() => self.notice.as_ref()?.advice.clone(),
             Some(promotion) => Advice::AwaitSite(missing(&promotion.site)),
             None if self.stored.can_return => Advice::AwaitSite(view.id.to_string()),
@@ -195,6 +207,11 @@ impl Guard {
                 }
                 Advice::AwaitSite(_) | Advice::StartPeers(_) | Advice::DropJoin => {
                     Alarm::new("awaiting_peers", None, message)
+                }
+                Advice::StopParent(id) => {
+                    let reason = NotReady::new("awaiting_peers", message.clone());
+                    health.readiness = Some(Readiness::new(Some(reason), false, 0));
+                    Alarm::new("split_cluster", Some(id), message)
                 }
                 Advice::GiveUp(id)
                 | Advice::Leave(id)

@@ -15,10 +15,11 @@
 //! | 7a | Serving a shard | A later claim outranks its own | Refuse the slots |
 //! | 7b | Serving a shard | No claim; another owner that it may not replace | Refuse the slots |
 //! | 7c | Serving a shard | No claim | Claim the slots |
+//! | 7d | Serving an automatic restore | Its parent serves | Pause; Replaced after an hour |
 //!
 //! In row 1, a node that has not kept its old data becomes replaced. In row 3, a node also stays
 //! replaced for as long as it hears the replacement. `candidate` has the conditions of row 4,
-//! `empty` those of rows 5a and 5b, and `shards` those of rows 7a to 7c.
+//! `empty` those of rows 5a and 5b, `shards` those of rows 7a to 7c, and `automatic` those of 7d.
 //!
 //! A node with a site also moves its data aside and joins a caller that lists it, in the cases of
 //! `Guard::accepts_invitation`.
@@ -32,6 +33,7 @@ use raftkv_storage::types::{ClusterId, NodeId};
 use raftkv_types::small_map::SmallMap;
 
 use super::advice::Notice;
+use super::automatic::Pause;
 use super::candidate::{Gathering, Promotion};
 use super::empty::Heard;
 use super::peer::{Origin, Peer, Replacements, Seat, Standing, State, seats};
@@ -147,6 +149,7 @@ pub struct Guard {
     pub(super) notice: Option<Notice>,
     pub(crate) heard: Heard,
     pub(super) ownership: Ownership,
+    pub(super) pause: Pause,
     replacements: Replacements,
 }
 
@@ -161,8 +164,9 @@ impl Guard {
             false => (State::Empty, CONTACT_MS),
         };
         let unpolled_standby = view.configuration.members();
+        let pause = Pause::at_start(view.roster);
         let mut guard =
-            Self { start, stored, state, timer_ms, unpolled_standby, ..Self::default() };
+            Self { start, stored, state, timer_ms, unpolled_standby, pause, ..Self::default() };
         guard.step(view, 0, Event::Tick);
         guard
     }
@@ -188,6 +192,9 @@ impl Guard {
             }
         };
         self.unpolled_standby.retain(|id| may_have_taken_over(*id, view));
+        if let Some((ours, peer)) = self.timeline.as_ref().zip(peer.as_ref()) {
+            self.pause.hear(ours, peer, view);
+        }
         let Self { gathering, start, stored, answers, .. } = self;
         let mut effects =
             Effects { slots, ..gathering.step(start, stored, answers, view, elapsed_ms) };
@@ -228,6 +235,7 @@ impl Guard {
         let counted_ms = if waits { elapsed_ms.min(SUSPENSION_MS) } else { elapsed_ms };
         self.timer_ms = self.timer_ms.saturating_sub(counted_ms);
         self.ownership.pass_time(elapsed_ms);
+        self.pause.pass_time(elapsed_ms.min(SUSPENSION_MS));
         self.notice.take_if(|notice| notice.expires(elapsed_ms));
     }
 
@@ -242,8 +250,9 @@ impl Guard {
             let returning = State::Candidate { holds_request: false };
             return if self.stored.can_return { returning } else { replaced };
         }
-        // Row 2.
-        if !state.is_candidate() && peer.is_some_and(|peer| self.yields_to(peer, view)) {
+        // Row 2, and the end of row 7d.
+        let must_stop = self.pause.is_final() || peer.is_some_and(|it| self.yields_to(it, view));
+        if !state.is_candidate() && must_stop {
             self.timer_ms = CONTACT_MS;
             return State::Replaced { is_witness: true };
         }
@@ -426,8 +435,9 @@ impl Guard {
         let has_leader = view.leader.is_some() || view.is_quorum(|id| id == view.id);
         has_leader
             && !self.ownership.is_lost
+            && !self.pause.is_active()
             && !self.has_witness(view)
-            && (ours.replaces.is_empty() && (ours.ancestors.is_empty() || ours.order().0 == 0)
+            && (view.roster.fenced.is_empty() && (ours.ancestors.is_empty() || ours.order().0 == 0)
                 || is_proven())
     }
 
@@ -487,6 +497,7 @@ impl Guard {
     pub fn is_suspended(&self, view: &View<'_>) -> bool {
         !matches!(self.state, State::Empty | State::Serving)
             || self.gathering.is_paused
+            || self.pause.is_active()
             || self.is_polling_standby()
             || self.has_witness(view)
     }

@@ -13,12 +13,14 @@
 //! | `empty` | Which cluster an empty node joins, and whether it may found one |
 //! | `candidate` | The conditions under which a new timeline begins to serve |
 //! | `advice` | The alarms, each with the command that ends it |
+//! | [`automatic`] | When `--archive-restore` waits for its parent |
 //! | [`startup`] | Whether the flags and the directory let a node start |
 //! | [`shards`] | Which timeline owns a shard, as the other shards see it |
 //! | [`choice`] | The log from which a command starts a timeline |
 //! | [`switch`] | Which deployment serves during an online resharding |
 
 mod advice;
+pub mod automatic;
 mod candidate;
 pub mod choice;
 mod empty;
@@ -36,9 +38,7 @@ pub use guard::{Effects, Event, Guard, Move, Start, Stored};
 pub use peer::{Origin, Peer, REPLACEMENTS_MAX, Seat, Standing, State};
 pub use raftkv_storage::timeline::Purpose;
 pub(crate) use record::EPOCH_MS;
-pub use record::{
-    Timeline, View, begin, keep_site, note_addresses, parse_cluster_id, root_of, set_request_time,
-};
+pub use record::{Timeline, View, begin, keep_site, parse_cluster_id, root_of, set_request_time};
 
 #[cfg(test)]
 mod tests;

@@ -36,16 +36,19 @@ pub struct View<'a> {
 impl View<'_> {
     /// Returns whether the voters for which `counts` holds are a quorum.
     pub(super) fn is_quorum(&self, counts: impl Fn(NodeId) -> bool) -> bool {
-        let Configuration { voters, outgoing, .. } = self.configuration;
-        [voters, outgoing].into_iter().all(|ids| {
-            ids.is_empty() || ids.iter().filter(|id| counts(**id)).count() * 2 > ids.len()
-        })
+        is_quorum(self.configuration, counts)
     }
 
     /// Returns the parent, if this is a promotion that no leader has confirmed yet.
     pub(super) fn tentative(&self) -> Option<&Predecessor> {
         self.roster.predecessor.as_ref().filter(|it| it.is_tentative)
     }
+}
+
+pub(super) fn is_quorum(members: &Configuration, counts: impl Fn(NodeId) -> bool) -> bool {
+    [&members.voters, &members.outgoing]
+        .into_iter()
+        .all(|ids| ids.is_empty() || ids.iter().filter(|id| counts(**id)).count() * 2 > ids.len())
 }
 
 /// The place of one cluster in the history of its deployment.
@@ -57,12 +60,12 @@ pub struct Timeline {
     pub purpose: Purpose,
     /// The ancestors that must not serve beside it, the newest first.
     pub replaces: Vec<ClusterId>,
-    /// The ancestors that it never stops: the parent of an automatic restore, the parent and the
-    /// first ancestor of a copy, and the sources of a resharding.
+    /// The ancestors that it never stops: those that an automatic restore watches, the parent and
+    /// the first ancestor of a copy, and the sources of a resharding.
     pub sources: Vec<ClusterId>,
     /// The time of the request, in Unix milliseconds. Zero for an original.
     pub requested_ms: u64,
-    /// Its known ancestors back to the last possible trial, also through reshardings.
+    /// Its known ancestors, also through reshardings.
     pub ancestors: Vec<ClusterId>,
     /// The time of the last request of an operator that has led to this timeline. `None` while a
     /// resharding keeps it from serving, and for version 0.1.1.
@@ -71,7 +74,7 @@ pub struct Timeline {
 
 impl Timeline {
     pub(super) fn of(cluster: ClusterId, shard: Option<Shard>, view: &View<'_>) -> Self {
-        let mut replaces = Vec::from_iter(view.roster.fenced.iter().map(|it| it.0));
+        let mut replaces = Vec::from_iter(view.roster.replaced());
         replaces.dedup();
         let purpose = match view.roster.lineage {
             Some(lineage) => lineage.purpose,
@@ -84,10 +87,11 @@ impl Timeline {
             Some(Lineage { requested_ms: logged @ 1.., .. }) => logged,
             _ => time_of(view.snapshot.index),
         };
-        let unfenced = view.roster.lineage.filter(|it| it.purpose != Purpose::Replacement);
-        let mut sources = Vec::from_iter(unfenced.map(|it| it.parent));
-        sources.extend(unfenced.filter(|_| purpose == Purpose::Copy).map(|it| it.root));
-        let automatic = unfenced.filter(|_| purpose == Purpose::AutomaticRestore);
+        let lineage_of = |wanted| view.roster.lineage.filter(|_| purpose == wanted);
+        let mut sources = Vec::from_iter(view.roster.watched().iter().map(|it| it.0));
+        sources.dedup();
+        sources.extend(lineage_of(Purpose::Copy).iter().flat_map(|it| [it.parent, it.root]));
+        let automatic = lineage_of(Purpose::AutomaticRestore);
         let mut rank_ms = automatic.map_or(requested_ms, |it| it.inherited_ms);
         let mut ancestors = Vec::from_iter(view.roster.ancestors());
         ancestors.dedup();
@@ -180,19 +184,16 @@ pub fn begin(old: &Roster, parent: &SnapshotMeta, purpose: Purpose) -> Roster {
     let source = old.lineage.filter(|_| purpose == Purpose::Copy).map(|it| it.root);
     let root = source.unwrap_or_else(|| root_of(cluster, old));
     let lineage = roster.lineage.insert(Lineage::new(root, cluster, parent.last.index, purpose));
-    // A drill on a trial must not stop the live cluster, so its ancestry begins with the trial.
-    let trial =
-        if old.may_be_trial() { Some(cluster) } else { old.lineage.and_then(|it| it.trial) };
-    lineage.trial = trial.filter(|_| purpose != Purpose::Copy);
-    let earlier = old.fenced.iter().filter(|_| !old.may_be_trial()).cloned();
-    if purpose == Purpose::Replacement {
-        let address = |id| old.members.get(&id).map(|it| it.addresses.grpc.clone());
-        let members = parent.configuration.members().into_iter();
-        let members = members.map(|id| (cluster, id, address(id).unwrap_or_default()));
-        roster.fenced = members.chain(earlier).take(MEMBERS_MAX).collect();
-    } else if purpose == Purpose::AutomaticRestore {
+    if purpose == Purpose::Copy {
+        return roster;
+    }
+    let address = |id| old.members.get(&id).map(|it| it.addresses.grpc.clone());
+    let members = parent.configuration.members();
+    let listed = members.iter().map(|id| (cluster, *id, address(*id).unwrap_or_default()));
+    roster.fenced = listed.chain(old.fenced.iter().cloned()).take(MEMBERS_MAX).collect();
+    if purpose == Purpose::AutomaticRestore {
         // No operator has asked to stop the parent. The requests to stop its ancestors still hold.
-        roster.fenced = earlier.collect();
+        lineage.watched = (members.len() + old.watched().len()).min(MEMBERS_MAX) as u8;
         let is_original = parent.last.term < RESTORE_TERM_GAP;
         let derived_ms = if is_original { 0 } else { time_of(parent.last.index) };
         // The archive may end before the parent's first leader has logged the time of the request.
@@ -200,14 +201,6 @@ pub fn begin(old: &Roster, parent: &SnapshotMeta, purpose: Purpose) -> Roster {
         lineage.inherited_ms = logged.map_or(derived_ms, |it| it.last_request_ms());
     }
     roster
-}
-
-/// Marks an automatic restore as a possible trial, unless one of its nodes has the gRPC address of
-/// a member of its parent, whose roster is `old`.
-pub fn note_addresses(roster: &mut Roster, old: &Roster, addresses: &[String]) {
-    let mut known = old.members.values().map(|it| &it.addresses.grpc);
-    let is_in_place = known.any(|grpc| !grpc.is_empty() && addresses.contains(grpc));
-    roster.lineage.iter_mut().for_each(|it| it.may_be_trial = !is_in_place);
 }
 
 /// Completes the record in a timeline's first roster entry. `first` is the index of its snapshot.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use raftkv_storage::health::Alarm;
 use raftkv_storage::keyspace::slots::Shard;
-use raftkv_storage::members::Roster;
 use raftkv_storage::reshard::{Ancestry, Facts, Group, Phase, Record, Step};
 use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{ClusterId, NodeId};
@@ -82,12 +81,8 @@ pub fn learn(own: &Record, theirs: &Record) -> Option<Step> {
 
 /// Adapts the record for a new timeline. A source pauses, because its parent may have committed
 /// since. A copy takes no part in the resharding, but must not serve incomplete data.
-pub fn inherit(record: &mut Option<Arc<Record>>, parent: &Roster, purpose: Purpose) {
+pub fn inherit(record: &mut Option<Arc<Record>>, purpose: Purpose) {
     record.take_if(|it| purpose == Purpose::Copy && it.phase != Phase::Loading);
-    if let Some(own) = record.as_mut().filter(|_| parent.may_be_trial()) {
-        let Ancestry { clusters, nodes, .. } = &mut Arc::make_mut(own).ancestry;
-        (*clusters, *nodes) = Default::default();
-    }
     if let Some(own @ Record { phase: Phase::Copying | Phase::Paused, .. }) =
         record.as_mut().map(Arc::make_mut)
     {
@@ -160,13 +155,11 @@ fn ancestry(groups: &[Group], sources: &[Facts], at: usize) -> Ancestry {
     let Some(target) = at.checked_sub(sources.len()) else { return all };
     let shard = Shard::new(target as u16, (groups.len() - sources.len()) as u16);
     for from in overlapping(sources.len(), shard) {
-        let Facts { record, replaced, ancestors, may_be_trial, .. } = &sources[from];
+        let Facts { record, replaced, ancestors, .. } = &sources[from];
         let earlier = moved(record.as_ref()).cloned().unwrap_or_default();
         let source = [groups[from].cluster.clone()];
-        if !may_be_trial {
-            all.clusters.extend(earlier.clusters.iter().chain(ancestors).cloned());
-            all.nodes.extend(replaced.iter().cloned().chain(earlier.nodes));
-        }
+        all.clusters.extend(earlier.clusters.iter().chain(ancestors).cloned());
+        all.nodes.extend(replaced.iter().cloned().chain(earlier.nodes));
         all.clusters.extend(source.clone());
         all.sources.splice(..0, source);
         all.sources.extend(earlier.sources);

@@ -140,7 +140,7 @@ pub struct Roster {
     /// The members by id.
     pub members: BTreeMap<NodeId, MemberRecord>,
     /// The members of the clusters that this one has replaced, with their gRPC addresses. They are
-    /// told to stop serving.
+    /// told to stop serving, except for the [watched](Self::watched) ones at the start of the list.
     pub fenced: Vec<(ClusterId, NodeId, String)>,
     /// Present if `raftkv cluster promote-site` has created this cluster.
     pub predecessor: Option<Predecessor>,
@@ -210,17 +210,22 @@ impl Roster {
         self.returns.get(&id).map_or(0, |last| *last).saturating_add(self.is_removed(id).into())
     }
 
-    /// Returns the known ancestors within this cluster's deployment, back to the last possible
-    /// trial. The earliest comes last.
+    /// Returns the known ancestors within this cluster's deployment. The earliest comes last.
     pub fn ancestors(&self) -> impl Iterator<Item = ClusterId> {
         let lineage = self.lineage.filter(|it| it.purpose != Purpose::Copy);
-        self.fenced.iter().map(|it| it.0).chain(lineage.map(|it| it.trial.unwrap_or(it.root)))
+        self.fenced.iter().map(|it| it.0).chain(lineage.map(|it| it.root))
     }
 
-    /// Returns [`Lineage::may_be_trial`].
+    /// Returns the members of the ancestors that no operator has asked to stop, because only
+    /// automatic restores have followed them. This cluster pauses while one of them serves.
     #[must_use]
-    pub fn may_be_trial(&self) -> bool {
-        self.lineage.is_some_and(|it| it.may_be_trial)
+    pub fn watched(&self) -> &[(ClusterId, NodeId, String)] {
+        &self.fenced[..self.lineage.map_or(0, |it| self.fenced.len().min(it.watched.into()))]
+    }
+
+    /// Returns the cluster of each old member that must stop serving.
+    pub fn replaced(&self) -> impl Iterator<Item = ClusterId> {
+        self.fenced[self.watched().len()..].iter().map(|it| it.0)
     }
 
     /// Returns each [`Roster::incarnation`] that is not zero.
@@ -486,12 +491,7 @@ mod tests {
         let last = EntryId { term: 1, index: 2 };
         roster.predecessor = Some(Predecessor::new(last, 3, roster.members.clone()));
         let lineage = Lineage::new(ClusterId(3), ClusterId(4), 5, Purpose::AutomaticRestore);
-        roster.lineage = Some(Lineage {
-            inherited_ms: 6,
-            may_be_trial: true,
-            trial: Some(ClusterId(7)),
-            ..lineage
-        });
+        roster.lineage = Some(Lineage { inherited_ms: 6, parent_epoch: 7, watched: 8, ..lineage });
         let bytes = roster.encode();
         assert_eq!(Roster::decode(&bytes), Some(roster));
         assert!((0..bytes.len()).all(|end| Roster::decode(&bytes[..end]).is_none()));

@@ -182,7 +182,8 @@ pub struct Facts {
     /// The members of the clusters that this group has replaced, as in [`Ancestry::nodes`].
     pub replaced: Vec<[String; 3]>,
     pub ancestors: Vec<String>,
-    pub may_be_trial: bool,
+    /// The parent, if the group is an automatic restore.
+    pub watched: Option<String>,
     pub last_request_ms: u64,
     pub keys: usize,
     pub is_empty: bool,
@@ -210,7 +211,7 @@ impl Facts {
             record: record.cloned(),
             replaced: fenced.map(|it| [it.0.to_string(), it.1.to_string(), it.2.clone()]).collect(),
             ancestors: roster.ancestors().map(|id| id.to_string()).collect(),
-            may_be_trial: roster.may_be_trial(),
+            watched: roster.watched().first().map(|it| it.0.to_string()),
             last_request_ms: roster.lineage.map_or(0, |it| it.last_request_ms()),
             ..Self::default()
         }

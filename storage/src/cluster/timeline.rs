@@ -54,23 +54,17 @@ pub struct Lineage {
     pub requested_ms: u64,
     /// For an automatic restore: the time of the last request of an operator among its ancestors.
     pub inherited_ms: u64,
-    /// Whether it is an automatic restore on other addresses than those of its parent.
-    pub may_be_trial: bool,
-    /// The last of its ancestors that may have been a trial. It fences no cluster before that one.
-    pub trial: Option<ClusterId>,
+    /// For an automatic restore: the epoch of the parent's claim to its shard.
+    pub parent_epoch: u64,
+    /// For an automatic restore: the length of [`crate::members::Roster::watched`].
+    pub watched: u8,
 }
-
-/// Set in the stored purpose if `inherited_ms` follows.
-const HAS_INHERITED: u8 = 0x80;
-const MAY_BE_TRIAL: u8 = 0x40;
-/// Set if `trial` follows.
-const HAS_TRIAL: u8 = 0x20;
 
 impl Lineage {
     /// Returns a lineage without a time.
     #[must_use]
     pub fn new(root: ClusterId, parent: ClusterId, parent_index: Index, purpose: Purpose) -> Self {
-        let (requested_ms, inherited_ms, may_be_trial, trial) = Default::default();
+        let (requested_ms, inherited_ms, parent_epoch, watched) = Default::default();
         Self {
             root,
             parent,
@@ -78,8 +72,8 @@ impl Lineage {
             purpose,
             requested_ms,
             inherited_ms,
-            may_be_trial,
-            trial,
+            parent_epoch,
+            watched,
         }
     }
 
@@ -97,35 +91,25 @@ impl Lineage {
         put_cluster(out, Some(self.root));
         put_cluster(out, Some(self.parent));
         out.extend([self.parent_index, self.requested_ms].into_iter().flat_map(u64::to_le_bytes));
-        let kind = self.purpose as u8 | if self.may_be_trial { MAY_BE_TRIAL } else { 0 };
-        let kind = kind | if self.trial.is_some() { HAS_TRIAL } else { 0 };
-        out.push(kind | if self.inherited_ms > 0 { HAS_INHERITED } else { 0 });
-        if self.inherited_ms > 0 {
-            out.extend(self.inherited_ms.to_le_bytes());
-        }
-        if self.trial.is_some() {
-            put_cluster(out, self.trial);
+        out.push(self.purpose as u8);
+        if self.purpose == Purpose::AutomaticRestore {
+            out.extend(
+                [self.inherited_ms, self.parent_epoch].into_iter().flat_map(u64::to_le_bytes),
+            );
+            out.push(self.watched);
         }
     }
 
     pub(super) fn decode(fields: &mut Fields<'_>) -> Option<Self> {
         let (root, parent) = (fields.cluster()??, fields.cluster()??);
-        let (parent_index, requested_ms, kind) = (fields.u64()?, fields.u64()?, fields.u8()?);
-        let purpose =
-            Purpose::from_number((kind & !(HAS_INHERITED | MAY_BE_TRIAL | HAS_TRIAL)).into())?;
-        let inherited_ms = if kind & HAS_INHERITED == 0 { 0 } else { fields.u64()? };
-        let may_be_trial = kind & MAY_BE_TRIAL != 0;
-        let trial = if kind & HAS_TRIAL == 0 { None } else { Some(fields.cluster()??) };
-        Some(Self {
-            root,
-            parent,
-            parent_index,
-            purpose,
-            requested_ms,
-            inherited_ms,
-            may_be_trial,
-            trial,
-        })
+        let (parent_index, requested_ms) = (fields.u64()?, fields.u64()?);
+        let purpose = Purpose::from_number(fields.u8()?.into())?;
+        let mut lineage = Self { requested_ms, ..Self::new(root, parent, parent_index, purpose) };
+        if purpose == Purpose::AutomaticRestore {
+            (lineage.inherited_ms, lineage.parent_epoch) = (fields.u64()?, fields.u64()?);
+            lineage.watched = fields.u8()?;
+        }
+        Some(lineage)
     }
 }
 

@@ -1,19 +1,17 @@
 //! Carries out the start-up decision while Raft runs without a log.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_archive::{Replayed, Target};
+use raftkv_archive::Replayed;
+use raftkv_config::Config;
 use raftkv_config::addresses::{parse_host_port, url_host, with_https};
-use raftkv_config::{ArchiveConfig, Config};
 use raftkv_frontends::backend::Store;
 use raftkv_replica::timeline::startup::{Archive, Decision, Outlook};
-use raftkv_storage::log::{error, warn};
+use raftkv_storage::log::error;
 use tokio::time::{sleep, timeout};
 
 use super::join::Joiner;
 use super::survey::Survey;
-use crate::backup::offload::offload;
 use crate::handle::Handle;
 use crate::shared::NodeShared;
 
@@ -42,7 +40,7 @@ pub(crate) async fn run(
                 return Ok(replayed);
             }
             let result = tokio::select! {
-                result = replay(archive) => result,
+                result = super::archive::prepare(archive, shared) => result,
                 _ = outlooks.wait_for(|it| !it.as_ref().is_some_and(|it| it.is_blank)) => continue,
             };
             if let Err(cause) = result.map(|state| replayed = Some(state)) {
@@ -63,18 +61,6 @@ pub(crate) async fn run(
         }
         let _ = timeout(INTERVAL, listings.changed()).await;
     }
-}
-
-/// Replays the archive in memory, until the future is dropped.
-async fn replay(config: &ArchiveConfig) -> anyhow::Result<Replayed> {
-    warn!(location = %config.location, "all nodes are empty; restoring the archive");
-    let (archive, waiter) = (config.clone(), Arc::new(()));
-    let waiting = Arc::downgrade(&waiter);
-    let replay =
-        move || archive.newest_catalog()?.replay(Target::End, &mut |_| waiting.strong_count() > 0);
-    let replayed = offload(replay).await??;
-    replayed.warnings.iter().for_each(|warning| warn!("{warning}"));
-    Ok(replayed)
 }
 
 /// Returns the HTTP addresses of the peers that may have a cluster without this node.

@@ -1,5 +1,6 @@
 //! The I/O of the start-up decision: loads the data directory, and assembles the event loop.
 
+mod archive;
 pub(crate) mod directory;
 pub(crate) mod empty;
 mod join;

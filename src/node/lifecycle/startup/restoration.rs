@@ -56,12 +56,11 @@ pub(crate) async fn restore(
     state: Replayed,
 ) -> anyhow::Result<Restart> {
     let (old, source, new) = (state.meta.last, state.cluster, NewCluster::draw());
-    let (node, own) = (config.node, crate::peers::advertise::own(config).grpc);
-    let addresses = Vec::from_iter(config.peers.values().cloned().chain([own]));
+    let node = config.node;
     let create = move || {
         DataDir::open(&dir, node)?.discard()?;
         Marker::Tls.write(&dir, None)?;
-        state.create_directory_at(&dir.into(), node, new, &addresses)
+        state.create_directory(&dir.into(), node, new)
     };
     task::spawn_blocking(create).await?.context("cannot store the restored archive")?;
     warn!(%source, index = old.index, cluster = %new.id, "restored the archive");

@@ -1,7 +1,7 @@
 //! All family trees that restores and reshardings can create, and which of two relatives stops.
 //!
-//! Each cluster is one node at an address of its own. Any cluster can be the parent of a restore,
-//! with its data from before it was resharded. A sharded deployment has two shards.
+//! Each cluster is one node. Any cluster can be the parent of a restore, with its data from before
+//! it was resharded. A sharded deployment has two shards.
 
 use std::cell::OnceCell;
 use std::rc::Rc;
@@ -19,8 +19,8 @@ use crate::world::{Checked, Log, view};
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
     Restore(usize, Purpose),
-    /// An automatic restore on other machines than those of its parent.
-    Try(usize),
+    /// An automatic restore at its parent's address.
+    Reinstall(usize),
     Split(usize),
     Merge([usize; 2]),
 }
@@ -97,7 +97,9 @@ impl Cluster {
     fn start(&self) -> &(Guard, Peer) {
         self.cache.get_or_init(|| {
             let start = Start { shard: self.shard, ..Start::default() };
-            let guard = Guard::new(start, Stored::default(), &self.view());
+            let mut guard = Guard::new(start, Stored::default(), &self.view());
+            // Its first polls get no answer.
+            guard.step(&self.view(), 2_000, Event::Tick);
             let standing = guard.standing(&self.view());
             let addresses = self.log.roster.members[&self.id].addresses.clone();
             (
@@ -110,6 +112,11 @@ impl Cluster {
     fn polls(&self, other: &Self) -> bool {
         let moved = self.record.iter().flat_map(|it| switch::counterparts(it, self.shard));
         moved.chain(self.log.roster.fenced.clone()).any(|it| it.1 == other.id)
+    }
+
+    fn pauses_for(&self, other: &Self) -> bool {
+        let guard = self.hears(&[other]);
+        guard.is_suspended(&self.view()) && !guard.state().is_replaced()
     }
 
     fn stops(&self, other: &Self) -> bool {
@@ -137,7 +144,7 @@ impl Model for Ancestry {
         for at in (0..family.len()).filter(|_| budget > 0) {
             let purposes = [Purpose::Replacement, Purpose::Copy, Purpose::AutomaticRestore];
             steps.extend(purposes.map(|purpose| (Step::Restore(at, purpose), 1)));
-            steps.push((Step::Try(at), 1));
+            steps.push((Step::Reinstall(at), 1));
             steps.extend(holds(at, None).then_some((Step::Split(at), 1)));
             for other in (0..family.len()).filter(|it| holds(*it, Shard::new(1, 2))) {
                 let can_merge = holds(at, Shard::new(0, 2))
@@ -154,10 +161,11 @@ impl Model for Ancestry {
         let now_ms = now_ms + [0, 0, 2, 7, 19, 43, 97, 211, 439, 883][known];
         match step {
             Step::Restore(at, purpose) => restore(family, at, purpose, now_ms),
-            Step::Try(at) => {
+            Step::Reinstall(at) => {
                 restore(family, at, Purpose::AutomaticRestore, now_ms);
-                let (old, new) = (family[at].log.roster.clone(), Rc::make_mut(&mut family[known]));
-                timeline::note_addresses(&mut new.log.roster, &old, &[new.id.to_string()]);
+                let old = family[at].log.roster.members[&family[at].id].clone();
+                let new = Rc::make_mut(&mut family[known]);
+                new.log.roster.members.insert(new.id, old);
             }
             Step::Split(at) => reshard(family, &[at], now_ms),
             Step::Merge(pair) => reshard(family, &pair, now_ms),
@@ -172,9 +180,7 @@ impl Model for Ancestry {
     }
 
     fn fingerprint(&self, family: &Family) -> Option<u64> {
-        Some(fingerprint(&Vec::from_iter(
-            family.iter().map(|it| (&it.lines, &it.log.roster.lineage)),
-        )))
+        Some(fingerprint(&Vec::from_iter(family.iter().map(|it| (&it.lines, &it.log.roster)))))
     }
 }
 
@@ -198,7 +204,7 @@ fn restore(family: &mut Family, at: usize, purpose: Purpose, now_ms: u64) {
     new.log.roster.lineage.as_mut().unwrap().requested_ms = new.versions_ms;
     new.log.record(new.id, new.id);
     let mut record = record.map(Into::into);
-    switch::inherit(&mut record, &log.roster, purpose);
+    switch::inherit(&mut record, purpose);
     family.push(Cluster { record: record.as_deref().cloned(), ..new }.into());
 }
 
@@ -236,14 +242,13 @@ impl Ancestry {
     /// ancestor to each of them.
     fn check(&self, family: &Family, one: &Cluster, other: &Cluster) -> Checked {
         let has = |path: &[usize], purpose| path.iter().any(|at| family[*at].purpose() == purpose);
-        let is_trial = |at: &usize| family[*at].log.roster.may_be_trial();
         // After a merge and a split, a shard also descends from the former owners of other slots.
         let is_merge = |at: &usize| family[*at].record.iter().any(|it| it.others.len() > 1);
         let has_merged =
             |it: &Cluster| it.shard.is_some() && it.lines.iter().flatten().any(is_merge);
         let is_later =
             one.request > other.request || self.has_wrong_clocks && one.request < other.request;
-        let (mut may_stop, mut is_conflict, mut must_meet, mut may_poll) =
+        let (mut may_stop, mut is_conflict, mut is_descendant, mut may_poll) =
             (false, false, false, false);
         for halves in [(0, 0), (0, 1), (1, 0), (1, 1)] {
             let (ours, theirs) = (&one.lines[halves.0], &other.lines[halves.1]);
@@ -256,19 +261,10 @@ impl Ancestry {
             {
                 continue;
             }
-            if [ours, theirs].iter().any(|path| path.iter().rev().skip(1).any(is_trial)) {
-                may_stop |= is_later && (has_merged(one) || has_merged(other));
-                continue;
-            }
             may_stop |= is_later;
             may_poll = true;
-            is_conflict |= halves.0 == halves.1 && one.request != other.request;
-            // An automatic restore does not poll its parent's addresses.
-            must_meet |= halves.0 == halves.1
-                && [ours, theirs].iter().all(|path| {
-                    !has(&path[..path.len().min(1)], Purpose::AutomaticRestore)
-                        && !path.iter().any(is_trial)
-                });
+            is_conflict |= halves.0 == halves.1;
+            is_descendant |= theirs.is_empty();
         }
         let (a, b, stops) = (one.id, other.id, one.stops(other));
         let overlaps = one.shard.zip(other.shard).is_none_or(|(ours, theirs)| ours == theirs);
@@ -277,10 +273,19 @@ impl Ancestry {
         require!(!(stops && other.stops(one)), "stopping", "{a} and {b} stop each other");
         let mut between = family.iter().filter(|it| one.polls(it) && other.polls(it));
         let meets = between.any(|it| !it.hears(&[one, other]).rivals_of(&other.peer()).is_empty());
-        require!(stops || !meets, "stopping", "{b} is sent to {a}, which may be a trial");
-        if is_conflict && one.moved.is_none() && other.moved.is_none() && !other.stops(one) {
+        require!(stops || !meets, "stopping", "{b} is sent to {a}, which does not stop it");
+        let (is_tie, pauses) = (one.request == other.request, one.pauses_for(other));
+        require!(!pauses || is_tie && is_conflict, "stopping", "{a} pauses for {b}");
+        require!(!(pauses && other.pauses_for(one)), "stopping", "{a} and {b} both pause");
+        if !is_conflict || one.moved.is_some() || other.moved.is_some() {
+            return Ok(());
+        }
+        if is_tie {
+            require!(pauses || other.pauses_for(one), "one cluster", "{a} and {b} both serve");
+            require!(one.polls(other) || !is_descendant, "one cluster", "{a} never meets {b}");
+        } else if !other.stops(one) {
             require!(stops, "one cluster", "{a} and {b} both serve");
-            require!(meets || one.polls(other) || !must_meet, "one cluster", "{a} never meets {b}");
+            require!(meets || one.polls(other), "one cluster", "{a} never meets {b}");
         }
         Ok(())
     }

@@ -5,7 +5,8 @@
 //! any step that changes a node's state or log. The properties are:
 //!
 //! 1. Clusters of one deployment that reach each other do not both keep serving.
-//! 2. Only a requested replacement that serves stops a cluster.
+//! 2. Only a requested replacement that serves stops a cluster. An automatic restore also gives
+//!    way to its parent.
 //! 3. Nothing takes over without a command, and no command hides a longer log.
 //! 4. From every state, the advice leads to one serving cluster, and drops no served data.
 //! 5. A restore from the archive takes the history that was written last, or refuses.

@@ -185,7 +185,7 @@ impl World {
         let mut old = record
             .take()
             .map(|it| Record { phase: Phase::Copying, is_inherited: false, ..it }.into());
-        inherit(&mut old, &Default::default(), Purpose::Replacement);
+        inherit(&mut old, Purpose::Replacement);
         *record = old.as_deref().cloned();
         self.commands.fill(Command::Ended);
         self.delayed.clear();

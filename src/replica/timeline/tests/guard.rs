@@ -14,27 +14,27 @@ use crate::timeline::{
     Timeline, View, begin, keep_site,
 };
 
-const OURS: ClusterId = ClusterId(1);
+pub(super) const OURS: ClusterId = ClusterId(1);
 const THEIRS: ClusterId = ClusterId(2);
-const LAST: EntryId = EntryId { term: RESTORE_TERM_GAP + 1, index: 1 << 40 };
+pub(super) const LAST: EntryId = EntryId { term: RESTORE_TERM_GAP + 1, index: 1 << 40 };
 const UNCONFIRMED: Stored =
     Stored { is_unconfirmed: true, origin: None, can_return: false, is_replaced: false };
 
-fn id(name: &str) -> NodeId {
+pub(super) fn id(name: &str) -> NodeId {
     name.parse().unwrap()
 }
 
 /// The log of node A, which leads a restored cluster.
-struct Log(Configuration, Roster);
+pub(super) struct Log(pub(super) Configuration, pub(super) Roster);
 
 impl Log {
-    fn new(voters: &str) -> Self {
+    pub(super) fn new(voters: &str) -> Self {
         let members =
             Configuration { cluster: Some(OURS), ..Configuration::bootstrap(ids(voters)) };
         Self(members, Roster::without_founders())
     }
 
-    fn with_standby() -> Self {
+    pub(super) fn with_standby() -> Self {
         let mut log = Self::new("A");
         log.0.learners = ids("C");
         for (node, site) in [("A", "east"), ("C", "west")] {
@@ -44,7 +44,7 @@ impl Log {
         log
     }
 
-    fn view(&self) -> View<'_> {
+    pub(super) fn view(&self) -> View<'_> {
         View {
             id: id("A"),
             leader: Some(id("A")),
@@ -60,7 +60,7 @@ impl Log {
         }
     }
 
-    fn start(&self, named: &str, stored: Stored) -> Guard {
+    pub(super) fn start(&self, named: &str, stored: Stored) -> Guard {
         Guard::new(Start { named: ids(named), ..Start::default() }, stored, &self.view())
     }
 
@@ -359,7 +359,7 @@ fn automatic_restores_keep_the_rank_of_the_last_request() {
         log.1.lineage.as_mut().unwrap().requested_ms = requested_ms;
         assert_eq!(Timeline::of(THEIRS, None, &log.view()).rank_ms, Some(5));
     }
-    log.1.fenced.clear();
+    log.1.fenced.truncate(log.1.watched().len());
     let lagging_parent =
         Timeline { rank_ms: Some(0), ..Timeline::of(OURS, None, &Log::new("A").view()) };
     assert!(!Timeline::of(THEIRS, None, &log.view()).outranks(&lagging_parent));

@@ -1,6 +1,7 @@
 //! The rows of the start-up table, and a simulation of three nodes that start in every order, with
 //! every mix of directories.
 
+mod automatic;
 mod guard;
 mod shard_claims;
 mod world;

@@ -55,8 +55,13 @@ pub const DEFAULT_TIMEOUT: &str = "(default election timeout)";
 pub const FORWARD: &str = "--routing=forward";
 
 /// Waits until `probe` returns something, and fails with `what` when it takes too long.
-pub fn wait_for<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + TIMEOUT;
+pub fn wait_for<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
+    wait_within(TIMEOUT, what, probe)
+}
+
+/// Like [`wait_for`], with another timeout.
+pub fn wait_within<T>(timeout: Duration, what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
+    let deadline = Instant::now() + timeout;
     loop {
         if let Some(value) = probe() {
             return value;

@@ -20,7 +20,7 @@ use super::{
     unfinished, with_shard_context,
 };
 use crate::commands::cluster::scope::Scope;
-use crate::commands::timeline_plan::{ASK_TIMEOUT, Plan};
+use crate::commands::timeline_plan::{ASK_TIMEOUT, Plan, also_fences};
 use crate::output::CodedError;
 
 /// How long a failing check is retried. Nodes need time to notice a lost site, or to restart.
@@ -339,13 +339,16 @@ impl SitePlan {
             ),
             _ => None,
         });
-        let resharding = resharding.map(str::to_owned);
+        let restored =
+            state.view.timeline.iter().filter(|it| it.purpose == Purpose::AutomaticRestore);
+        let ancestor = restored.filter_map(|it| it.parent.as_deref()).map(also_fences);
+        let notes = ancestor.chain(resharding.map(str::to_owned));
         Plan {
             parent: self.parent().unwrap_or_default(),
             source: format!("node {id}"),
             last: EntryId { term: state.log.term, index: state.log.index },
             fenced: Some(old.map(|member| member.id.clone()).collect()),
-            warnings: missing.chain(self.longer.iter().cloned()).chain(resharding).collect(),
+            warnings: missing.chain(self.longer.iter().cloned()).chain(notes).collect(),
         }
     }
 

@@ -10,6 +10,7 @@ use raftkv_storage::reshard::Step;
 use serde_json::json;
 
 use super::Participant;
+use crate::commands::timeline_plan::also_fences;
 use crate::output::Report;
 
 /// Deadlines are copied as they are, so a target whose clock is ahead would expire locks early.
@@ -43,6 +44,9 @@ pub(super) async fn make(
     }
     let keys: usize = facts.iter().map(|it| it.keys).sum();
     let mut text = format!("plan: move {keys} keys, from {sources} to {targets} shards\n");
+    for parent in facts.iter().flat_map(|it| &it.watched) {
+        text += &format!("  warning: {}\n", printable(&also_fences(parent)));
+    }
     for (at, group) in new.iter_mut().enumerate() {
         let (own, name) = (group.facts(0).await?, &group.name);
         if unsettled.iter().all(|it| it.0 != sources + at) {
