@@ -37,9 +37,9 @@ fn cloned(last: Index) -> (FaultyStore, History, History) {
 }
 
 #[test]
-fn only_a_cluster_of_the_deployment_that_keeps_writing_is_reported() {
+fn only_a_cluster_with_the_same_origin_that_keeps_writing_is_reported() {
     for (purpose, is_related) in
-        [(Purpose::AutomaticRestore, true), (Purpose::Replacement, true), (Purpose::Copy, false)]
+        [(Purpose::AutomaticRestore, true), (Purpose::Copy, true), (Purpose::Replacement, false)]
     {
         let archive = Archive::in_store(Arc::new(FaultyStore::default()), keys(1));
         let mut pair = [7, 8].map(|id| History::new(&archive, id));
@@ -48,7 +48,8 @@ fn only_a_cluster_of_the_deployment_that_keeps_writing_is_reported() {
         pair[1].grow_to(25);
         let (origin, view) = pair[1].origin(25);
         let mut state = view.cluster().clone();
-        state.roster = begin(&state.roster, &pair[0].origin(1).0.meta, purpose).into();
+        let parent = pair[usize::from(!is_related)].origin(1).0.meta;
+        state.roster = begin(&state.roster, &parent, purpose).into();
         pair[1].folder.put_base(&origin, view.with_cluster(state), 0).unwrap();
         for (own, other) in [(0, 1), (1, 0)] {
             let mut relatives = Relatives::default();
@@ -59,7 +60,7 @@ fn only_a_cluster_of_the_deployment_that_keeps_writing_is_reported() {
                 }
                 relatives.check(&archive, &pair[own].folder).unwrap() == [pair[other].folder.id()]
             });
-            assert_eq!(reports, [false, false, false, false, is_related, is_related, false]);
+            assert_eq!(reports, [false, false, false, is_related, is_related, is_related, false]);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use raftkv_storage::timeline::Purpose;
 use raftkv_test_support::process::{
-    Cluster, Node, TIMEOUT, assert_says, cli, free_port, wait_within,
+    Cluster, Node, TIMEOUT, assert_says, cli, free_port, wait_until, wait_within,
 };
 
 use crate::archiving::{Store, wait_until_archived};
@@ -28,12 +28,32 @@ fn parent(store: &Store) -> Cluster {
 fn restore_waits_while_its_parent_serves_and_then_has_its_last_writes() {
     let store = Store::new();
     let (mut old, new) = (parent(&store), Cluster::start(1, &flags(&store)));
-    new.nodes[0].wait_for_log("waits with the restore");
+    new.nodes[0].wait_for_log("does not restore the archive yet");
     new.nodes[0].wait_for_alarm("founding_held", true);
     set_archived(&old.nodes[0], "late");
     old.kill_all();
     new.nodes[0].wait_for_write();
     assert_eq!(new.nodes[0].say("GET key"), "late");
+}
+
+#[test]
+#[ignore = "heavy"]
+fn restore_that_has_waited_for_a_founder_reads_the_archive_again() {
+    let store = Store::new();
+    let old = &mut parent(&store).nodes[0];
+    let mut new = Cluster::start(3, &flags(&store));
+    new.nodes[0].wait_for_log("does not restore the archive yet");
+    let waits = |node: &Node| node.status().unwrap().to_string().contains("still runs");
+    wait_until("the wait", || waits(&new.nodes[0]));
+    new.nodes[2].kill();
+    old.kill();
+    wait_until("the end of the wait", || !waits(&new.nodes[0]));
+    old.start();
+    old.wait_for_write();
+    set_archived(old, "late");
+    old.kill();
+    new.nodes[2].start();
+    assert_eq!(new.run("GET key").text(), Some("late"));
 }
 
 #[test]
@@ -48,6 +68,7 @@ fn restore_pauses_beside_its_returned_parent_and_its_replacement_fences_that() {
     new.wait_for_alarm("split_cluster", true);
     assert_eq!(new.readiness().unwrap(), "awaiting_peers");
     assert_says(&new.say("SET key twice"), "CLUSTERDOWN");
+    old.wait_for_alarm("split_cluster", true);
     old.wait_for_write();
     old.kill();
     new.wait_for_write();

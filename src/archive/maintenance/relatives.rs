@@ -1,4 +1,4 @@
-//! Finds other clusters of one deployment that write to the same archive. They serve, although no
+//! Finds the clusters with a common origin that write to the same archive. They serve, although no
 //! poll may connect them to this cluster.
 
 use std::collections::BTreeMap;
@@ -24,8 +24,8 @@ struct Seen {
 }
 
 impl Relatives {
-    /// Returns the relatives of `own` whose log has grown in each of the last two intervals between
-    /// checks. One interval proves nothing: a fenced cluster still uploads its last entries.
+    /// Returns the relatives of `own` whose log has grown since the last check, and once before.
+    /// One interval proves nothing: a fenced cluster still uploads its last entries.
     pub fn check(&mut self, archive: &Archive, own: &Folder) -> Result<Vec<ClusterId>, Error> {
         let (names, mut writing) = (archive.store.list().wait()?.folders, Vec::new());
         for id in names.iter().filter_map(|name| parse_cluster(name)).filter(|id| *id != own.id) {
@@ -42,12 +42,14 @@ impl Relatives {
                 seen.is_related = seen.is_related.or_else(|| Some(root(&folder)? == root(own)?));
                 writing.extend((seen.is_related == Some(true)).then_some(id));
             }
-            (seen.last, seen.has_grown) = (last, has_grown);
+            (seen.last, seen.has_grown) = (last, seen.has_grown || has_grown);
         }
         Ok(writing)
     }
 }
 
+/// Returns the first cluster of the deployment, or of the source of a copy.
 fn root(folder: &Folder) -> Option<ClusterId> {
-    Some(root_of(folder.id, &*folder.roster(folder.bases().ok()?.pop()?)?))
+    let roster = folder.roster(folder.bases().ok()?.pop()?)?;
+    Some(roster.lineage.map_or_else(|| root_of(folder.id, &roster), |it| it.root))
 }

@@ -10,7 +10,7 @@ use proto::reports_client::ReportsClient;
 use proto::reports_server::{Reports, ReportsServer};
 use raftkv_config::addresses::{parse_host_port, parse_url};
 use raftkv_frontends::task;
-use raftkv_replica::timeline::{Peer, REPLACEMENTS_MAX, Seat, Standing, shards};
+use raftkv_replica::timeline::{Peer, Purpose, REPLACEMENTS_MAX, Seat, Standing, shards};
 use raftkv_replica::{Checkpoint, DiskState, HealthReport, Polled, Report};
 use raftkv_storage::health::Problem;
 use raftkv_storage::keyspace::FeatureLevel;
@@ -228,6 +228,8 @@ impl Poller {
             // The old machines of a resharding or of an automatic restore may be reused.
             let fences = own.standing.timeline.iter().any(|it| it.replaces.contains(&cluster));
             own.standing.seats.retain(|_| fences);
+            let watches =
+                own.standing.timeline.iter().any(|it| it.purpose == Purpose::AutomaticRestore);
             let request = proto::ReportRequest { steady: true, ..encode_caller(own, self.peer) };
             let mut answer = self.poll(&address, request.clone()).await.ok().map(|it| it.peer());
             let rivals = answer.as_mut().map(|it| std::mem::take(&mut it.standing.seats));
@@ -247,7 +249,8 @@ impl Poller {
             if fences && is_serving && logged.replace(state) != Some(state) {
                 info!(%cluster, peer = %self.peer, address, "a node of the old cluster {state}");
             }
-            let is_settled = answer.is_some() && is_serving || is_replaced || !fences;
+            let is_settled =
+                answer.is_some() && (is_serving || !fences) || is_replaced || !(fences || watches);
             if let Some(peer) = answer.filter(|it| it.cluster != ours) {
                 let _ = events.send(ReportEvent::Met(peer.into())).await;
             }
@@ -351,7 +354,8 @@ impl Reports for ReportService {
             }
         }
         // A fencing poll applies to every node of the fenced cluster, whichever recipient it names.
-        let is_fence = request.cluster.is_empty() && !request.fenced.is_empty();
+        let has_timeline = request.standing.as_ref().is_some_and(|it| it.timeline.is_some());
+        let is_fence = request.cluster.is_empty() && (has_timeline || !request.fenced.is_empty());
         let caller =
             decode_caller(&request).filter(|_| is_fence || request.recipient == self.node.as_str());
         let ((reply, report), is_steady) = (oneshot::channel(), request.steady);

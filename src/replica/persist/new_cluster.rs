@@ -132,10 +132,7 @@ impl NewCluster {
 pub fn inherit(mut state: ClusterState, old: &SnapshotMeta, purpose: Purpose) -> ClusterState {
     timeline::switch::inherit(&mut state.reshard, purpose);
     let mut roster = timeline::begin(&state.roster, old, purpose);
-    if let Some(lineage) = roster.lineage.as_mut().filter(|_| purpose == Purpose::AutomaticRestore)
-    {
-        lineage.parent_epoch = state.shard.map_or(0, |claim| claim.epoch);
-    }
+    timeline::automatic::note_claim(&mut roster, &state.roster, state.shard);
     state.roster = roster.into();
     state.upgrade(FeatureLevel::LATEST);
     state

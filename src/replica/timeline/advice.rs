@@ -24,10 +24,10 @@ pub enum Advice {
     )]
     Rejoin,
     #[error(
-        "a restored or recovered cluster has replaced this one, which no longer serves; move this \
-         node's data directory aside, because it may have writes that the new cluster lacks, and \
-         start the node empty with the new cluster's flags; if that cluster is lost, run 'raftkv \
-         recover --fence-old-cluster' here"
+        "another cluster of this deployment has replaced this one, which no longer serves; move \
+         this node's data directory aside, because it may have writes that the other cluster \
+         lacks, and start the node empty with that cluster's flags; if that cluster is lost, run \
+         'raftkv recover --fence-old-cluster' here"
     )]
     StartEmpty,
     #[error(
@@ -94,25 +94,31 @@ pub enum Advice {
     )]
     StopReplaced(NodeId),
     #[error(
-        "this cluster was restored automatically, and pauses while node {0} serves its parent or \
-         another restore; to keep this cluster, stop the other one within an hour, and move its \
-         data aside; to keep the other, do that here"
+        "this cluster was restored automatically, and pauses while the earlier cluster {1} serves \
+         (its node {0} answers); stop the cluster that you do not want, and move its data \
+         directories and its archive folder aside; after an hour, this cluster is fenced"
     )]
-    StopParent(NodeId),
+    StopParent(NodeId, ClusterId),
+    #[error(
+        "cluster {1} (node {0}) was restored automatically from this cluster's archive, and may \
+         have writes that this one lacks; a promotion would fence it; stop the cluster that you \
+         do not want, and move its data directories and its archive folder aside"
+    )]
+    StopRestored(NodeId, ClusterId),
 }
 
 impl Advice {
     /// The reason why an automatic restore does not begin.
     pub const PARENT_RUNS: &str = "the archived cluster or a replacement of it still runs, so this \
-        node waits with the restore; start it with --join, stop that cluster, or run 'raftkv \
-        restore' for a separate copy";
+        node does not restore the archive yet; start it with --join, stop that cluster, or run \
+        'raftkv restore' for a separate copy";
 
     /// Returns the alarm about another cluster of this deployment that writes to the same archive.
     pub fn of_shared_archive(other: ClusterId) -> Alarm {
         let message = format!(
-            "cluster {other} of this deployment also writes to the archive, so both clusters may \
-             be serving; choose the cluster to keep, then stop the nodes of the other, and move \
-             their data aside"
+            "cluster {other} has the same origin as this one, and also writes to the archive, so \
+             both may be serving; give a copy its own archive, or else stop the cluster that you \
+             do not want, and move its data directories and its archive folder aside"
         );
         Alarm::new("split_cluster", None, message)
     }
@@ -148,6 +154,13 @@ impl Notice {
                 (!peer.standing.state.is_candidate()).then(|| advice(id))
             }
             _ if peer.standing.state.is_replaced() => None,
+            (Some(ours), Some(theirs))
+                if theirs.purpose == Purpose::AutomaticRestore
+                    && theirs.sources.contains(&ours.cluster)
+                    && ours.rank_ms.is_some() =>
+            {
+                Some(Advice::StopRestored(id, theirs.cluster))
+            }
             // A member that calls from the parent is about to leave it.
             _ if view.roster.former(id).and(view.roster.members.get(&id)).is_some() => None,
             (Some(ours), _) if lists_us && ours.purpose != Purpose::Original => {
@@ -183,7 +196,7 @@ impl Guard {
                     Advice::StartEmpty
                 }
             }
-            _ if let Some(id) = self.pause.cause => Advice::StopParent(id),
+            _ if let Some((id, cluster)) = self.pause.cause => Advice::StopParent(id, cluster),
             _ if !self.state.is_candidate() => self.notice.as_ref()?.advice.clone(),
             Some(promotion) => Advice::AwaitSite(missing(&promotion.site)),
             None if self.stored.can_return => Advice::AwaitSite(view.id.to_string()),
@@ -208,9 +221,11 @@ impl Guard {
                 Advice::AwaitSite(_) | Advice::StartPeers(_) | Advice::DropJoin => {
                     Alarm::new("awaiting_peers", None, message)
                 }
-                Advice::StopParent(id) => {
+                Advice::StopParent(id, _) => {
                     let reason = NotReady::new("awaiting_peers", message.clone());
-                    health.readiness = Some(Readiness::new(Some(reason), false, 0));
+                    if let Some(readiness) = &mut health.readiness {
+                        readiness.not_ready = Some(reason);
+                    }
                     Alarm::new("split_cluster", Some(id), message)
                 }
                 Advice::GiveUp(id)
@@ -219,6 +234,7 @@ impl Guard {
                 | Advice::RejoinRival(id)
                 | Advice::StopRival(id)
                 | Advice::StopOne(id)
+                | Advice::StopRestored(id, _)
                 | Advice::StopReplaced(id)
                 | Advice::ChooseCluster(id) => Alarm::new("split_cluster", Some(id), message),
             });

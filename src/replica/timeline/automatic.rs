@@ -1,21 +1,22 @@
 //! The limits of `--archive-restore`. No operator has asked such a timeline to stop its parent, so
 //! it waits instead: before it begins ([`Inquiry`]), and whenever the parent returns ([`Pause`]).
 
-use raftkv_storage::keyspace::slots::Shard;
+use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::members::Roster;
 use raftkv_storage::timeline::Purpose;
-use raftkv_storage::types::{Configuration, NodeId};
+use raftkv_storage::types::{ClusterId, Configuration, NodeId};
 
 use super::guard::CONTACT_MS;
-use super::peer::Peer;
+use super::peer::{Peer, State};
 use super::record::{Timeline, View, is_quorum, overlap};
 
-/// How long a deployment that has answered must be silent before its archive is restored.
-const SILENCE_MS: u64 = 10_000;
+/// How long a deployment must be silent before its archive is restored. A serving cluster stores an
+/// idle marker every 10 s.
+const SILENCE_MS: u64 = 15_000;
 /// A serving cluster stores at least two idle markers in its archive in this time.
 const TWO_MARKERS_MS: u64 = 20_000;
 /// How long a starting node waits for the first answers of its parent.
-const FIRST_POLL_MS: u64 = 1_500;
+const FIRST_POLL_MS: u64 = 2_000;
 /// After this time the parent counts as the operator's choice, and the restored cluster is fenced.
 /// Otherwise a forgotten restore would take over with old data at the parent's next outage.
 const PAUSE_MS_MAX: u64 = 3_600_000;
@@ -23,58 +24,90 @@ const PAUSE_MS_MAX: u64 = 3_600_000;
 /// The result of asking the members of an archived cluster, and those of its ancestors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Finding {
-    Lost,
+    /// So many of the parent's machines answer without its data that it can have no quorum.
+    Wiped,
+    /// The deployment is down, or cut off.
+    Silent,
     ParentServes,
     /// The parent can elect a leader, or another timeline of the deployment serves.
     Running,
 }
 
 impl Finding {
-    /// `roster` is the first roster of the planned timeline.
+    /// `roster` is the first roster of the planned timeline. Each of its old nodes has an answer.
     pub fn of(
         parent: &Configuration,
         roster: &Roster,
         shard: Option<Shard>,
-        answers: &[Peer],
+        answers: &[Option<Peer>],
     ) -> Self {
-        let members = answers.iter().filter(|it| it.cluster == parent.cluster);
+        let is_wiped = |id| {
+            roster.fenced.iter().zip(answers).any(|((cluster, node, _), answer)| {
+                (Some(*cluster), *node) == (parent.cluster, id)
+                    && answer.as_ref().is_some_and(|it| it.cluster != parent.cluster)
+            })
+        };
+        let members = answers.iter().flatten().filter(|it| it.cluster == parent.cluster);
         let is_relative = |it: &Timeline| {
             it.replaces.iter().any(|id| Some(*id) == parent.cluster)
                 || roster.ancestors().any(|id| id == it.cluster || it.ancestors.contains(&id))
         };
-        let mut serving = answers.iter().filter_map(Peer::serving);
+        let mut serving = answers.iter().flatten().filter_map(Peer::serving);
         if members.clone().any(|it| it.standing.is_serving) {
             Self::ParentServes
         } else if is_quorum(parent, |id| members.clone().any(|it| it.id == id && it.can_vote))
+            || members.clone().any(|it| it.standing.state == State::Replaced { is_witness: true })
             || serving.any(|it| is_relative(it) && overlap(it.shard, shard))
         {
             Self::Running
+        } else if is_quorum(parent, |id| !is_wiped(id)) {
+            Self::Silent
         } else {
-            Self::Lost
+            Self::Wiped
         }
     }
 }
 
-/// The wait of an empty node that has found the archived deployment running (rule 2).
-#[derive(Debug, Default)]
+/// The wait of an empty node until the archived deployment has stopped (rule 2).
+#[derive(Debug)]
 pub struct Inquiry {
-    /// The last finding, and the time since which it has been the same.
-    last: Option<(Finding, u64)>,
+    /// The age of the archive's end at time zero. `None` after any sign that the deployment runs.
+    age_ms: Option<u64>,
+    has_grown: bool,
+    /// The time of the last such sign.
+    active_ms: u64,
+    /// The time since which the parent has served.
+    serving_ms: Option<u64>,
 }
 
 impl Inquiry {
+    pub fn new(age_ms: u64) -> Self {
+        Self { age_ms: Some(age_ms), has_grown: false, active_ms: 0, serving_ms: None }
+    }
+
+    /// Returns whether the next step depends on the archive. Stores charge for each listing.
+    pub fn needs_listing(&self, finding: Finding) -> bool {
+        !self.has_grown || matches!(finding, Finding::Wiped | Finding::Silent)
+    }
+
+    pub fn has_found_running(&self) -> bool {
+        self.age_ms.is_none()
+    }
+
     /// Returns the purpose with which to restore, once the wait is over. An archive that does not
     /// grow while its cluster serves is a separate copy, and so begins a separate deployment.
-    pub fn step(&mut self, now_ms: u64, finding: Finding, has_grown: bool) -> Option<Purpose> {
-        self.last.take_if(|it| it.0 != finding);
-        let lasted_ms = now_ms - self.last.get_or_insert((finding, now_ms)).1;
-        match finding {
-            Finding::Lost if lasted_ms >= SILENCE_MS => Some(Purpose::AutomaticRestore),
-            Finding::ParentServes if !has_grown && lasted_ms >= TWO_MARKERS_MS => {
-                Some(Purpose::Copy)
-            }
-            _ => None,
+    pub fn step(&mut self, now_ms: u64, finding: Finding, grows: bool) -> Option<Purpose> {
+        self.has_grown |= grows;
+        if grows || matches!(finding, Finding::ParentServes | Finding::Running) {
+            (self.age_ms, self.active_ms) = (None, now_ms);
         }
+        let may_be_copy = finding == Finding::ParentServes && !self.has_grown;
+        self.serving_ms = may_be_copy.then(|| self.serving_ms.unwrap_or(now_ms));
+        let silent_ms = self.age_ms.unwrap_or(0).saturating_add(now_ms - self.active_ms);
+        if silent_ms >= SILENCE_MS || finding == Finding::Wiped && !self.has_found_running() {
+            return Some(Purpose::AutomaticRestore);
+        }
+        (now_ms - self.serving_ms? >= TWO_MARKERS_MS).then_some(Purpose::Copy)
     }
 }
 
@@ -82,7 +115,7 @@ impl Inquiry {
 #[derive(Clone, Debug, Default, Hash)]
 pub(super) struct Pause {
     /// The serving node that has caused it. `None` during the first polls.
-    pub(super) cause: Option<NodeId>,
+    pub(super) cause: Option<(NodeId, ClusterId)>,
     left_ms: u64,
     lasted_ms: u64,
 }
@@ -90,7 +123,9 @@ pub(super) struct Pause {
 impl Pause {
     /// A parent cannot run at addresses that this cluster's members have taken.
     pub(super) fn at_start(roster: &Roster) -> Self {
-        let is_free = |grpc: &String| !grpc.is_empty() && !addresses(roster).any(|it| it == grpc);
+        let is_free = |grpc: &String| {
+            !grpc.is_empty() && roster.members.values().all(|it| it.addresses.grpc != *grpc)
+        };
         let may_run = roster.watched().iter().any(|it| is_free(&it.2));
         Self { left_ms: if may_run { FIRST_POLL_MS } else { 0 }, ..Self::default() }
     }
@@ -104,8 +139,11 @@ impl Pause {
     }
 
     pub(super) fn hear(&mut self, ours: &Timeline, peer: &Peer, view: &View<'_>) {
-        if has_precedence(peer, ours, view) {
-            (self.cause, self.left_ms) = (Some(peer.id), CONTACT_MS);
+        // A poll of version 0.1.1 does not prove a quorum, but its answer does.
+        if let Some(theirs) = peer.serving().filter(|_| !peer.standing.is_assumed)
+            && has_precedence(theirs, ours, view)
+        {
+            (self.cause, self.left_ms) = (Some((peer.id, theirs.cluster)), CONTACT_MS);
         }
     }
 
@@ -118,28 +156,38 @@ impl Pause {
     }
 }
 
-fn addresses(roster: &Roster) -> impl Iterator<Item = &String> {
-    roster.members.values().map(|it| &it.addresses.grpc)
+/// Orders the timelines that share their last request: ancestors first, then the earlier restore.
+fn has_precedence(theirs: &Timeline, ours: &Timeline, view: &View<'_>) -> bool {
+    let is_watched = |id: &ClusterId| view.roster.watched().iter().any(|it| it.0 == *id);
+    if is_watched(&theirs.cluster) {
+        return displaced(view.roster, view.claim) != Some(theirs.cluster);
+    }
+    match theirs.rank_ms {
+        // A replacement that runs version 0.1.1 has no rank, and so cannot fence this cluster.
+        None => theirs.replaces.iter().any(is_watched) && overlap(ours.shard, theirs.shard),
+        rank => {
+            (theirs.purpose, rank) == (Purpose::AutomaticRestore, ours.rank_ms)
+                && theirs.cluster != ours.cluster
+                && theirs.sources.iter().any(is_watched)
+                && !theirs.sources.contains(&ours.cluster)
+                && (theirs.requested_ms, theirs.cluster) < (ours.requested_ms, ours.cluster)
+        }
+    }
 }
 
-/// Orders the timelines that share their last request. An ancestor comes first, then a restore on
-/// the machines of a common ancestor, and then the earlier restore.
-fn has_precedence(peer: &Peer, ours: &Timeline, view: &View<'_>) -> bool {
-    let lineage = view.roster.lineage.filter(|it| it.purpose == Purpose::AutomaticRestore);
-    let Some((theirs, lineage)) = peer.serving().zip(lineage) else { return false };
-    let watched = view.roster.watched();
-    if watched.iter().any(|it| it.0 == theirs.cluster) {
-        // If the other shards have given its slots to this group, they stop the parent.
-        let has_taken_over = view.claim.is_some_and(|it| it.epoch > lineage.parent_epoch);
-        return !(has_taken_over && theirs.cluster == lineage.parent);
-    }
-    let common = watched.iter().filter(|it| theirs.sources.contains(&it.0));
-    let is_new = |grpc: &String| grpc.is_empty() || common.clone().all(|it| it.2 != *grpc);
-    theirs.purpose == Purpose::AutomaticRestore
-        && theirs.cluster != ours.cluster
-        && common.clone().next().is_some()
-        && theirs.rank_ms.is_some_and(|rank| ours.rank_ms == Some(rank))
-        && !theirs.sources.contains(&ours.cluster)
-        && (is_new(&peer.addresses.grpc), theirs.requested_ms, theirs.cluster)
-            < (addresses(view.roster).all(is_new), ours.requested_ms, ours.cluster)
+/// Returns the parent of an automatic restore to which the other shards have given the parent's
+/// slots. Those shards stop the parent, so it has no precedence.
+fn displaced(roster: &Roster, claim: Option<ShardRecord>) -> Option<ClusterId> {
+    let lineage = roster.lineage.filter(|it| it.purpose == Purpose::AutomaticRestore)?;
+    (claim?.epoch > lineage.parent_epoch).then_some(lineage.parent)
+}
+
+/// Completes the first roster of an automatic restore, given its parent's roster and claim.
+pub(crate) fn note_claim(roster: &mut Roster, old: &Roster, claim: Option<ShardRecord>) {
+    let lineage = roster.lineage.as_mut().filter(|it| it.purpose == Purpose::AutomaticRestore);
+    let Some(lineage) = lineage else { return };
+    lineage.parent_epoch = claim.map_or(0, |it| it.epoch);
+    let is_displaced = |it: &mut (ClusterId, _, _)| Some(it.0) == displaced(old, claim);
+    let watched = ..usize::from(lineage.watched);
+    lineage.watched -= roster.fenced.extract_if(watched, is_displaced).count() as u8;
 }

@@ -190,10 +190,13 @@ pub fn begin(old: &Roster, parent: &SnapshotMeta, purpose: Purpose) -> Roster {
     let address = |id| old.members.get(&id).map(|it| it.addresses.grpc.clone());
     let members = parent.configuration.members();
     let listed = members.iter().map(|id| (cluster, *id, address(*id).unwrap_or_default()));
-    roster.fenced = listed.chain(old.fenced.iter().cloned()).take(MEMBERS_MAX).collect();
+    // A long series of automatic restores must leave room for the clusters that were replaced.
+    let (watched, replaced) = old.fenced.split_at(old.watched().len());
+    let kept = watched.len().min(MEMBERS_MAX / 2);
+    roster.fenced = listed.chain([&watched[..kept], replaced].concat()).take(MEMBERS_MAX).collect();
     if purpose == Purpose::AutomaticRestore {
         // No operator has asked to stop the parent. The requests to stop its ancestors still hold.
-        lineage.watched = (members.len() + old.watched().len()).min(MEMBERS_MAX) as u8;
+        lineage.watched = (members.len() + kept).min(MEMBERS_MAX) as u8;
         let is_original = parent.last.term < RESTORE_TERM_GAP;
         let derived_ms = if is_original { 0 } else { time_of(parent.last.index) };
         // The archive may end before the parent's first leader has logged the time of the request.

@@ -1,17 +1,15 @@
 //! Prepares an automatic restore: replays the archive, and asks whether its cluster still runs.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::join_all;
-use raftkv_archive::{Replayed, Target};
+use raftkv_archive::{Catalog, Replayed, Target};
 use raftkv_config::ArchiveConfig;
 use raftkv_replica::timeline::automatic::{Finding, Inquiry};
-use raftkv_replica::timeline::{Advice, Purpose, begin};
-use raftkv_storage::keyspace::slots::Shard;
+use raftkv_replica::timeline::{Advice, begin};
 use raftkv_storage::log::warn;
-use raftkv_storage::members::Roster;
-use raftkv_storage::types::{ClusterId, Configuration};
+use raftkv_storage::types::ClusterId;
 use tokio::time::{Instant, sleep};
 
 use crate::backup::offload::offload;
@@ -20,16 +18,8 @@ use crate::shared::NodeShared;
 
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The archived cluster.
-struct Parent {
-    cluster: ClusterId,
-    members: Configuration,
-    /// The first roster of its restore, which lists the nodes to ask.
-    roster: Roster,
-    shard: Option<Shard>,
-    /// The time at which its archive ended before the replay.
-    end_ms: u64,
-}
+/// The newest cluster in the archive, and the time of its last object.
+type End = (ClusterId, u64);
 
 /// Returns the state to restore. Waits for as long as the archived deployment runs.
 pub(super) async fn prepare(
@@ -37,79 +27,81 @@ pub(super) async fn prepare(
     shared: &NodeShared,
 ) -> anyhow::Result<Replayed> {
     loop {
-        let (mut state, end_ms) = replay(config).await?;
-        let parent = Parent {
-            cluster: state.cluster,
-            members: state.meta.configuration.clone(),
-            roster: begin(&state.keyspace.cluster().roster, &state.meta, state.purpose),
-            shard: state.keyspace.cluster().shard.map(|claim| claim.shard),
-            end_ms,
-        };
-        let (finding, answers) = ask(&parent, shared).await;
-        for NodeReport { node, cluster, report, .. } in answers {
-            if cluster == Some(state.cluster) && report.last > state.meta.last {
-                warn!(peer = %node, last = %report.last, "an old node has unarchived entries");
-            }
-        }
-        if finding == Finding::Lost {
+        let (state, end) = replay(config).await?;
+        if let Some(state) = wait(state, end, config, shared).await? {
             return Ok(state);
         }
-        warn!(cluster = %state.cluster, "{}", Advice::PARENT_RUNS);
-        let hold = shared.founding.hold.send_replace(Some(Advice::PARENT_RUNS));
-        state.purpose = wait(&parent, config, shared).await?;
-        shared.founding.hold.send_replace(hold);
-        if state.purpose == Purpose::Copy {
-            warn!("the archived cluster does not write to this archive; restoring a separate copy");
-            return Ok(state);
-        }
-        // The next replay includes the writes that the parent has archived during the wait.
     }
 }
 
+/// Returns the state once it may be restored, or `None` if it is outdated by then.
 async fn wait(
-    parent: &Parent,
+    state: Replayed,
+    mut end: End,
     config: &ArchiveConfig,
     shared: &NodeShared,
-) -> anyhow::Result<Purpose> {
-    let (began, mut inquiry, mut has_grown) = (Instant::now(), Inquiry::default(), false);
-    loop {
-        let (mut finding, answers) = ask(parent, shared).await;
-        // An archive also stops growing if its cluster cannot write to it.
-        let mut alarms = answers.iter().flat_map(|it| &it.report.health).flat_map(|it| &it.alarms);
-        if finding == Finding::ParentServes
-            && alarms.any(|it| matches!(&*it.code, "archive_failed" | "archive_lagging"))
-        {
-            finding = Finding::Running;
-        }
-        let folder = config.archive.cluster(parent.cluster);
-        has_grown =
-            has_grown || offload(move || folder.catalog()).await??.lifetime_ms().1 > parent.end_ms;
+) -> anyhow::Result<Option<Replayed>> {
+    let (cluster, parent) = (state.cluster, state.meta.clone());
+    let roster = begin(&state.keyspace.cluster().roster, &parent, state.purpose);
+    let shard = state.keyspace.cluster().shard.map(|claim| claim.shard);
+    let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    let mut inquiry = Inquiry::new((now.as_millis() as u64).saturating_sub(end.1));
+    let (began, mut state) = (Instant::now(), Some(state));
+    while end.0 == cluster {
         let now_ms = began.elapsed().as_millis() as u64;
-        if let Some(purpose) = inquiry.step(now_ms, finding, has_grown) {
-            return Ok(purpose);
+        let polls = roster.fenced.iter().map(|it| reports::ask(it.1, &it.2, shared.tls.clone()));
+        let answers = join_all(polls).await;
+        let peers = Vec::from_iter(answers.iter().map(|it| it.as_ref().map(NodeReport::peer)));
+        let mut members = answers.into_iter().flatten().filter(|it| it.cluster == Some(cluster));
+        let finding = match Finding::of(&parent.configuration, &roster, shard, &peers) {
+            Finding::ParentServes if members.any(|it| cannot_archive(&it)) => Finding::Running,
+            finding => finding,
+        };
+        let (before, archive) = (end, config.clone());
+        if inquiry.needs_listing(finding) {
+            end = end_of(&offload(move || archive.newest_catalog()).await??);
+        }
+        if let Some(outdated) = state.take_if(|_| end != before) {
+            offload(move || drop(outdated)).await?;
+        }
+        if let Some(purpose) = inquiry.step(now_ms, finding, end != before) {
+            let Some(mut state) = state else { break };
+            state.purpose = purpose;
+            for NodeReport { node, report, .. } in members.filter(|it| it.report.last > parent.last)
+            {
+                warn!(peer = %node, last = %report.last, "an old node has unarchived entries");
+            }
+            return Ok(Some(state));
+        }
+        let hold = Some(Advice::PARENT_RUNS);
+        if inquiry.has_found_running() && shared.founding.hold.send_replace(hold) != hold {
+            warn!(%cluster, "{}", Advice::PARENT_RUNS);
         }
         sleep(ASK_INTERVAL).await;
     }
+    Ok(None)
 }
 
-async fn ask(parent: &Parent, shared: &NodeShared) -> (Finding, Vec<NodeReport>) {
-    let Parent { members, roster, shard, .. } = parent;
-    let polls =
-        roster.fenced.iter().map(|(_, id, grpc)| reports::ask(*id, grpc, shared.tls.clone()));
-    let answers = Vec::from_iter(join_all(polls).await.into_iter().flatten());
-    let peers = Vec::from_iter(answers.iter().map(NodeReport::peer));
-    (Finding::of(members, roster, *shard, &peers), answers)
+/// The archive of such a node stops growing although it is no separate copy.
+fn cannot_archive(answer: &NodeReport) -> bool {
+    let mut alarms = answer.report.health.iter().flat_map(|it| &it.alarms);
+    alarms.any(|it| matches!(&*it.code, "archive_failed" | "archive_lagging"))
 }
 
-/// Replays the archive in memory, until the future is dropped. Also returns the time of its end.
-async fn replay(config: &ArchiveConfig) -> anyhow::Result<(Replayed, u64)> {
-    warn!(location = %config.location, "all nodes are empty; restoring the archive");
+fn end_of(catalog: &Catalog) -> End {
+    (catalog.folder().id(), catalog.lifetime_ms().1)
+}
+
+/// Replays the archive in memory, until the future is dropped.
+async fn replay(config: &ArchiveConfig) -> anyhow::Result<(Replayed, End)> {
+    let location = &config.location;
+    warn!(%location, "all nodes are empty; restoring the archive if its cluster has stopped");
     let (archive, waiter) = (config.clone(), Arc::new(()));
     let waiting = Arc::downgrade(&waiter);
     let replay = move || {
         let catalog = archive.newest_catalog()?;
         let state = catalog.replay(Target::End, &mut |_| waiting.strong_count() > 0);
-        state.map(|state| (state, catalog.lifetime_ms().1))
+        state.map(|state| (state, end_of(&catalog)))
     };
     let replayed = offload(replay).await??;
     replayed.0.warnings.iter().for_each(|warning| warn!("{warning}"));

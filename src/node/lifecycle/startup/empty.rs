@@ -51,7 +51,8 @@ pub(crate) async fn run(
             }
             continue;
         }
-        replayed.take_if(|_| !outlook.is_blank);
+        // The archive may grow before the founders agree again.
+        replayed = None;
         let local = handle.cluster().borrow().clone();
         if local.leader.is_none()
             && joiner.set_endpoints(&join_urls(config, &outlook, &local, shared)).is_ok()

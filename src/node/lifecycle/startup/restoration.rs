@@ -56,14 +56,14 @@ pub(crate) async fn restore(
     state: Replayed,
 ) -> anyhow::Result<Restart> {
     let (old, source, new) = (state.meta.last, state.cluster, NewCluster::draw());
-    let node = config.node;
+    let (node, purpose) = (config.node, state.purpose);
     let create = move || {
         DataDir::open(&dir, node)?.discard()?;
         Marker::Tls.write(&dir, None)?;
         state.create_directory(&dir.into(), node, new)
     };
     task::spawn_blocking(create).await?.context("cannot store the restored archive")?;
-    warn!(%source, index = old.index, cluster = %new.id, "restored the archive");
+    warn!(%source, index = old.index, cluster = %new.id, ?purpose, "restored the archive");
     tokio::time::sleep(new.start_delay(old)).await;
     Ok(Restart)
 }

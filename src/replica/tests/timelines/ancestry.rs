@@ -19,8 +19,6 @@ use crate::world::{Checked, Log, view};
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Step {
     Restore(usize, Purpose),
-    /// An automatic restore at its parent's address.
-    Reinstall(usize),
     Split(usize),
     Merge([usize; 2]),
 }
@@ -144,7 +142,6 @@ impl Model for Ancestry {
         for at in (0..family.len()).filter(|_| budget > 0) {
             let purposes = [Purpose::Replacement, Purpose::Copy, Purpose::AutomaticRestore];
             steps.extend(purposes.map(|purpose| (Step::Restore(at, purpose), 1)));
-            steps.push((Step::Reinstall(at), 1));
             steps.extend(holds(at, None).then_some((Step::Split(at), 1)));
             for other in (0..family.len()).filter(|it| holds(*it, Shard::new(1, 2))) {
                 let can_merge = holds(at, Shard::new(0, 2))
@@ -161,12 +158,6 @@ impl Model for Ancestry {
         let now_ms = now_ms + [0, 0, 2, 7, 19, 43, 97, 211, 439, 883][known];
         match step {
             Step::Restore(at, purpose) => restore(family, at, purpose, now_ms),
-            Step::Reinstall(at) => {
-                restore(family, at, Purpose::AutomaticRestore, now_ms);
-                let old = family[at].log.roster.members[&family[at].id].clone();
-                let new = Rc::make_mut(&mut family[known]);
-                new.log.roster.members.insert(new.id, old);
-            }
             Step::Split(at) => reshard(family, &[at], now_ms),
             Step::Merge(pair) => reshard(family, &pair, now_ms),
         }
@@ -180,7 +171,9 @@ impl Model for Ancestry {
     }
 
     fn fingerprint(&self, family: &Family) -> Option<u64> {
-        Some(fingerprint(&Vec::from_iter(family.iter().map(|it| (&it.lines, &it.log.roster)))))
+        Some(fingerprint(&Vec::from_iter(
+            family.iter().map(|it| (&it.lines, &it.log.roster.lineage)),
+        )))
     }
 }
 

@@ -4,8 +4,8 @@ use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::types::{ClusterId, SnapshotMeta};
 
 use super::guard::{LAST, Log, OURS, id};
-use crate::timeline::automatic::{Finding, Inquiry};
-use crate::timeline::{Event, Guard, Peer, Purpose, Stored, View, begin};
+use crate::timeline::automatic::{Finding, Inquiry, note_claim};
+use crate::timeline::{Event, Guard, Peer, Purpose, Standing, State, Stored, View, begin};
 
 fn child(parent: &Log, purpose: Purpose) -> Log {
     let meta = SnapshotMeta { last: LAST, configuration: parent.0.clone() };
@@ -29,39 +29,74 @@ fn deployment_runs_if_its_voters_have_a_quorum_or_a_relative_serves() {
     let parent = Log::new("ABC");
     let voter =
         |name| Peer { can_vote: true, ..Peer::new(id(name), Some(OURS), Default::default()) };
+    let empty = |name| Peer { cluster: None, ..voter(name) };
+    let mut witness = voter("A");
+    witness.standing.state = State::Replaced { is_witness: true };
     let mut other_shard = answer(&child(&parent, Purpose::Replacement));
     other_shard.standing.timeline.as_mut().unwrap().shard = Shard::new(1, 2);
     for (answers, expected) in [
-        (vec![], Finding::Lost),
-        (vec![voter("A"), voter("D")], Finding::Lost),
+        (vec![], Finding::Silent),
+        (vec![empty("A")], Finding::Silent),
+        (vec![empty("A"), empty("B")], Finding::Wiped),
+        (vec![witness], Finding::Running),
+        (vec![voter("A"), voter("D")], Finding::Silent),
         (vec![voter("A"), voter("B")], Finding::Running),
         (vec![answer(&parent)], Finding::ParentServes),
         (vec![answer(&child(&parent, Purpose::Replacement))], Finding::Running),
         (vec![answer(&child(&parent, Purpose::AutomaticRestore))], Finding::Running),
-        (vec![answer(&child(&parent, Purpose::Copy))], Finding::Lost),
-        (vec![other_shard], Finding::Lost),
+        (vec![answer(&child(&parent, Purpose::Copy))], Finding::Silent),
+        (vec![other_shard], Finding::Silent),
     ] {
         let roster = child(&parent, Purpose::AutomaticRestore).1;
+        let answers = Vec::from_iter(answers.into_iter().map(Some));
         let found = Finding::of(&parent.0, &roster, Shard::new(0, 2), &answers);
         assert_eq!(found, expected, "{answers:?}");
     }
 }
 
 #[test]
-fn wait_ends_only_after_an_uninterrupted_finding() {
-    for (finding, has_grown, expected) in [
-        (Finding::Lost, true, Some((16, Purpose::AutomaticRestore))),
-        (Finding::ParentServes, false, Some((26, Purpose::Copy))),
-        (Finding::ParentServes, true, None),
-        (Finding::Running, false, None),
+fn wait_ends_once_the_nodes_and_the_archive_have_been_silent() {
+    use Finding::{ParentServes, Running, Silent, Wiped};
+    use Purpose::{AutomaticRestore, Copy};
+    // The archive's age, the usual finding, the finding and the growth in second 5, and the end.
+    for (age, usual, fifth, expected) in [
+        (0, Wiped, (Wiped, false), Some((0, AutomaticRestore))),
+        (60, Silent, (Silent, false), Some((0, AutomaticRestore))),
+        (3, Silent, (Silent, false), Some((12, AutomaticRestore))),
+        (3, Silent, (Silent, true), Some((20, AutomaticRestore))),
+        (3, Silent, (ParentServes, false), Some((20, AutomaticRestore))),
+        (60, ParentServes, (Running, false), Some((26, Copy))),
+        (60, ParentServes, (ParentServes, true), None),
+        (60, Running, (Wiped, false), None),
     ] {
-        let mut inquiry = Inquiry::default();
+        let mut inquiry = Inquiry::new(age * 1_000);
         let end = (0..100).find_map(|second| {
-            let finding = if second == 5 { Finding::Running } else { finding };
-            Some((second, inquiry.step(second * 1_000, finding, has_grown)?))
+            let (finding, grows) = if second == 5 { fifth } else { (usual, false) };
+            Some((second, inquiry.step(second * 1_000, finding, grows)?))
         });
-        assert_eq!(end, expected);
+        assert_eq!(end, expected, "{usual:?} and {fifth:?}");
     }
+}
+
+#[test]
+fn answer_of_a_released_parent_or_its_replacement_pauses_but_a_poll_does_not() {
+    let log = child(&Log::new("A"), Purpose::AutomaticRestore);
+    for (cluster, fenced) in [(OURS, vec![]), (ClusterId(5), vec![OURS])] {
+        for is_assumed in [false, true] {
+            let mut standing = Standing { is_serving: true, is_assumed, ..Standing::default() };
+            standing.derive(Some(cluster), fenced.clone(), 1);
+            let mut guard = log.start("", Stored::default());
+            hear(&mut guard, &log.view(), &Peer::new(id("B"), Some(cluster), standing), 1);
+            assert_eq!(guard.is_suspended(&log.view()), !is_assumed);
+        }
+    }
+}
+
+#[test]
+fn many_restores_keep_the_replaced_clusters() {
+    let first = child(&Log::new("A"), Purpose::Replacement);
+    let last = (0..100).fold(first, |log, _| child(&log, Purpose::AutomaticRestore));
+    assert_eq!(Vec::from_iter(last.1.replaced()), [OURS]);
 }
 
 #[test]
@@ -92,5 +127,9 @@ fn group_that_has_taken_over_a_shard_does_not_pause_for_the_old_owner() {
         let mut guard = log.start("", Stored::default());
         hear(&mut guard, &view, &answer(&parent), 1);
         assert_eq!(guard.is_suspended(&view), pauses);
+        let mut next = child(&log, Purpose::AutomaticRestore).1;
+        note_claim(&mut next, &log.1, Some(claim));
+        assert_eq!(next.watched().iter().any(|it| it.0 == OURS), pauses);
+        assert_eq!(next.replaced().count(), 0);
     }
 }

@@ -94,8 +94,8 @@ fn superseded(cluster: &ClusterStatus) -> Option<Finding> {
     let MemberStatus { id, site, .. } = cluster.members.iter().find(|it| has(it, "superseded"))?;
     let rejoin = if site.is_some() { " or run 'raftkv cluster rejoin-site' there" } else { "" };
     let advice = format!(
-        "Node {id} belongs to a cluster that a newer one has replaced. Send clients to the new \
-         cluster, and stop the old nodes{rejoin}."
+        "Node {id} belongs to a cluster that another one has replaced. Send clients to that \
+         cluster, and stop the replaced nodes{rejoin}."
     );
     Some((Tone::Error, "Superseded.".to_owned(), advice))
 }

@@ -331,6 +331,7 @@ impl SitePlan {
         let old = state.view.members.iter().filter(|member| !is_in(self.site, member));
         let missing = self.missing.iter().map(|it| format!("{it}; it may have later writes"));
         let mut alarms = state.view.members.iter().flat_map(|it| &it.alarms);
+        let split = alarms.clone().find(|it| it.code == "split_cluster");
         let resharding = alarms.find_map(|it| match it.code.as_str() {
             "resharded" => Some("this cluster was resharded, so the site will only redirect"),
             "resharding" | "awaiting_switch" => Some(
@@ -342,7 +343,8 @@ impl SitePlan {
         let restored =
             state.view.timeline.iter().filter(|it| it.purpose == Purpose::AutomaticRestore);
         let ancestor = restored.filter_map(|it| it.parent.as_deref()).map(also_fences);
-        let notes = ancestor.chain(resharding.map(str::to_owned));
+        let notes =
+            ancestor.chain(split.map(|it| it.message.clone())).chain(resharding.map(str::to_owned));
         Plan {
             parent: self.parent().unwrap_or_default(),
             source: format!("node {id}"),
