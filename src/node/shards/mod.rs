@@ -1,6 +1,7 @@
 //! A node's part in a sharded deployment: it polls the other shards, keeps the shard map in memory
 //! and on disk, and carries out the [decision on its slots](raftkv_replica::timeline::shards).
 
+mod former;
 mod poll;
 mod report;
 mod state;
@@ -63,7 +64,9 @@ pub(crate) fn start(
         stored: stored.filter(|record| record.owner == cluster.borrow().cluster),
         cluster,
         answers: watch::Sender::default(),
+        former: watch::Sender::default(),
     });
+    state.former.send_modify(|former| former.merge(&map));
     for group in report::groups(&map) {
         state.learn(as_down(group), ReportSource::File);
     }
@@ -71,6 +74,7 @@ pub(crate) fn start(
     let supervisor = supervise(Arc::clone(&state), handle.clone(), events, restores);
     task::spawn_in(&mut tasks, vital("shard-supervisor", supervisor));
     task::spawn_in(&mut tasks, vital("shard-file", store(Arc::clone(&state))));
+    task::spawn_in(&mut tasks, vital("shard-former-owners", former::run(Arc::clone(&state))));
     for index in 0..flags.shard.count() {
         task::spawn_in(&mut tasks, vital("shard-poller", poll::run(Arc::clone(&state), index)));
     }
@@ -160,6 +164,7 @@ fn alarms(state: &ShardState, since: &mut BTreeMap<u16, Instant>) -> Vec<Alarm> 
 /// Keeps the `SHARDS` file current.
 async fn store(state: Arc<ShardState>) {
     let (mut groups, mut stored) = (state.shards.groups.subscribe(), Map::default());
+    let mut formers = state.former.subscribe();
     // Clear the volatile fields, so that only a new owner, member or leader rewrites the file.
     let node = state.cluster.borrow().node;
     let lasting = |group| {
@@ -170,7 +175,9 @@ async fn store(state: Arc<ShardState>) {
     loop {
         let owners =
             groups.borrow_and_update().values().map(|it| lasting((**it).clone())).collect();
-        let map = Map { own: state.report().into_group().map(lasting), owners, listed: Vec::new() };
+        let former = formers.borrow_and_update().encode(0..state.config.shard.count());
+        let own = state.report().into_group().map(lasting);
+        let map = Map { own, owners, listed: Vec::new(), former };
         if map.own.is_some() && map != stored {
             let dir = state.shared.data_dir.clone();
             match task::spawn_blocking(move || report::store(&map, &dir).map(|()| map)).await {
@@ -183,6 +190,9 @@ async fn store(state: Arc<ShardState>) {
                 Err(_) => {}
             }
         }
-        let _ = groups.changed().await;
+        tokio::select! {
+            _ = groups.changed() => {}
+            _ = formers.changed() => {}
+        }
     }
 }

@@ -29,7 +29,7 @@ use crate::peers::contacts::endpoint;
 const HOLD: Duration = Duration::from_secs(2);
 /// Replaces `HOLD` on a node without a leader. Also the pause after polling all nodes of a shard.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-const TIMEOUT: Duration = Duration::from_secs(4);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(4);
 /// How long a node may take to name the leader before the next node is polled as well.
 const HEAD_START: Duration = Duration::from_millis(200);
 
@@ -244,7 +244,8 @@ impl Poller {
         let (mut seen, mut reached, mut led) = (None, Reached::Nobody, None);
         let mut following = None;
         while self.covers(id) && !state.shared.host.network.is_cut(id) {
-            let poll = Poll { caller: Some(state.report().encode()), seen, wanted: state.wanted() };
+            let (caller, wanted) = (Some(state.report().encode()), state.wanted());
+            let poll = Poll { caller, seen, wanted, wants_former: true };
             let result = tokio::select! {
                 result = timeout(TIMEOUT, client.poll_map(poll)) => result,
                 // Reports are ignored until this node knows its deployment, so poll again then.
@@ -328,6 +329,9 @@ fn handle_map(state: &ShardState, index: u16, report: &Report, map: &Map) -> Rea
         groups(map).partition(|it| it.record.shard == own && it.record.owner == cluster);
     if is_owner && source == ReportSource::Polled {
         state.set_report_of_own(index, ours.pop());
+        if !map.former.is_empty() {
+            state.former.send_modify(|former| former.merge(map));
+        }
     }
     for group in others.iter().filter(|_| is_owner) {
         state.learn(group.clone(), ReportSource::Map);
@@ -381,7 +385,7 @@ impl ShardMap for ShardService {
         let began = Instant::now();
         loop {
             let has_leader = cluster.borrow_and_update().leader.is_some();
-            let map = answer(state, &caller, &poll.wanted);
+            let map = answer(state, &caller, &poll);
             if poll.seen != Some(checksum(&map)) {
                 return Ok(Response::new(map));
             }
@@ -398,13 +402,16 @@ impl ShardMap for ShardService {
     }
 }
 
-fn answer(state: &ShardState, caller: &Report, wanted: &[u32]) -> Map {
+fn answer(state: &ShardState, caller: &Report, poll: &Poll) -> Map {
     let index = caller.shard.index();
     let rival = state.shards.group(index).filter(|it| it.record.owner != caller.cluster.cluster);
-    let wanted = wanted.iter().filter_map(|index| state.shards.group((*index).try_into().ok()?));
+    let wanted =
+        poll.wanted.iter().filter_map(|index| state.shards.group((*index).try_into().ok()?));
     let listed = state.config.peers.get(usize::from(index)).into_iter().flatten();
+    let former = state.former.borrow().encode(poll.wants_former.then_some(index));
     Map {
         own: Some(state.report().encode()),
+        former,
         owners: wanted.chain(rival).map(|group| Report::of(&group).encode()).collect(),
         listed: listed.map(|(id, _)| id.to_string()).collect(),
     }

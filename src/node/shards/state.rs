@@ -12,6 +12,7 @@ use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
 use tokio::sync::watch;
 
+use super::former::FormerOwners;
 use super::report::Report;
 use crate::peers::advertise::to_member;
 use crate::shared::NodeShared;
@@ -26,6 +27,7 @@ pub(super) struct ShardState {
     /// This group's claim from the `SHARDS` file, used until an election lets the log be applied.
     pub(super) stored: Option<ShardRecord>,
     pub(super) answers: watch::Sender<BTreeMap<u16, Option<Answer>>>,
+    pub(super) former: watch::Sender<FormerOwners>,
 }
 
 impl ShardState {
@@ -81,6 +83,10 @@ impl ShardState {
                 keep_known_fields(&mut group.cluster, &known.cluster);
             }
             self.shared.tls.iter().for_each(|tls| tls.members.add(group.grpc.keys().copied()));
+            // A replacement timeline has a time as its epoch, and fences its parent itself.
+            if let Some(known) = known.filter(|it| record.epoch.abs_diff(it.record.epoch) == 1) {
+                self.former.send_modify(|former| former.add(as_down(known.clone())));
+            }
             let is_changed = known != Some(&group);
             groups.insert(index, group.into());
             is_changed

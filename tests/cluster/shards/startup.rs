@@ -98,6 +98,28 @@ fn lost_shard_is_replaced_only_on_request_and_its_old_group_stops() {
 }
 
 #[test]
+fn new_owner_stops_the_old_group_while_the_other_shards_are_down() {
+    let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
+    let (key, first) =
+        (sharded.key(1), format!("--shard-peers=0:A=127.0.0.1:{}", sharded.all.nodes[0].grpc));
+    sharded.all.add_node(Host::default(), &["--shards=2", "--shard=1", &first, "--replace-shard"]);
+    let [a, old, new] = &mut sharded.all.nodes[..] else { unreachable!() };
+    wait_for_redirect(a, &key, old);
+    old.kill();
+    new.start();
+    let port = String::from_iter(format!(":{}", old.grpc).bytes().map(|it| format!("{it:02x}")));
+    wait_until("the old address on disk", || {
+        std::fs::read_to_string(new.data_dir.join("SHARDS")).is_ok_and(|it| it.contains(&port))
+    });
+    a.kill();
+    new.restart();
+    old.start();
+    old.wait_for_log("has replaced this one");
+    assert_says(&old.say(&format!("GET {key}")), "CLUSTERDOWN");
+    assert_eq!(new.say(&format!("SET {key} 2")), "OK");
+}
+
+#[test]
 fn restarted_and_new_nodes_know_a_shard_that_is_down() {
     let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
     let (keys, peers) = ([sharded.key(0), sharded.key(1)], sharded.peers_flag());
