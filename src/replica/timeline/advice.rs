@@ -110,8 +110,8 @@ pub enum Advice {
 impl Advice {
     /// The reason why an automatic restore does not begin.
     pub const PARENT_RUNS: &str = "the archived cluster or a replacement of it still runs, so this \
-        node does not restore the archive yet; start it with --join, stop that cluster, or run \
-        'raftkv restore' for a separate copy";
+        node does not restore the archive yet; start it with --join, stop that cluster and \
+        restart this node, or run 'raftkv restore' for a separate copy";
 
     /// Returns the alarm about another cluster of this deployment that writes to the same archive.
     pub fn of_shared_archive(other: ClusterId) -> Alarm {

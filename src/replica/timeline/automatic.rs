@@ -31,6 +31,8 @@ pub enum Finding {
     ParentServes,
     /// The parent can elect a leader, or another timeline of the deployment serves.
     Running,
+    /// A member of the parent hears the replacement that has fenced it.
+    Replaced,
 }
 
 impl Finding {
@@ -55,8 +57,12 @@ impl Finding {
         let mut serving = answers.iter().flatten().filter_map(Peer::serving);
         if members.clone().any(|it| it.standing.is_serving) {
             Self::ParentServes
+        } else if members
+            .clone()
+            .any(|it| it.standing.state == State::Replaced { is_witness: true })
+        {
+            Self::Replaced
         } else if is_quorum(parent, |id| members.clone().any(|it| it.id == id && it.can_vote))
-            || members.clone().any(|it| it.standing.state == State::Replaced { is_witness: true })
             || serving.any(|it| is_relative(it) && overlap(it.shard, shard))
         {
             Self::Running
@@ -74,6 +80,8 @@ pub struct Inquiry {
     /// The age of the archive's end at time zero. `None` after any sign that the deployment runs.
     age_ms: Option<u64>,
     has_grown: bool,
+    /// The replacement may go on serving after the old nodes are gone (rule 5).
+    is_replaced: bool,
     /// The time of the last such sign.
     active_ms: u64,
     /// The time since which the parent has served.
@@ -82,7 +90,13 @@ pub struct Inquiry {
 
 impl Inquiry {
     pub fn new(age_ms: u64) -> Self {
-        Self { age_ms: Some(age_ms), has_grown: false, active_ms: 0, serving_ms: None }
+        Self {
+            age_ms: Some(age_ms),
+            has_grown: false,
+            is_replaced: false,
+            active_ms: 0,
+            serving_ms: None,
+        }
     }
 
     /// Returns whether the next step depends on the archive. Stores charge for each listing.
@@ -98,7 +112,9 @@ impl Inquiry {
     /// grow while its cluster serves is a separate copy, and so begins a separate deployment.
     pub fn step(&mut self, now_ms: u64, finding: Finding, grows: bool) -> Option<Purpose> {
         self.has_grown |= grows;
-        if grows || matches!(finding, Finding::ParentServes | Finding::Running) {
+        self.is_replaced |= finding == Finding::Replaced;
+        if grows || self.is_replaced || matches!(finding, Finding::ParentServes | Finding::Running)
+        {
             (self.age_ms, self.active_ms) = (None, now_ms);
         }
         let may_be_copy = finding == Finding::ParentServes && !self.has_grown;

@@ -38,7 +38,7 @@ fn deployment_runs_if_its_voters_have_a_quorum_or_a_relative_serves() {
         (vec![], Finding::Silent),
         (vec![empty("A")], Finding::Silent),
         (vec![empty("A"), empty("B")], Finding::Wiped),
-        (vec![witness], Finding::Running),
+        (vec![witness], Finding::Replaced),
         (vec![voter("A"), voter("D")], Finding::Silent),
         (vec![voter("A"), voter("B")], Finding::Running),
         (vec![answer(&parent)], Finding::ParentServes),
@@ -68,6 +68,7 @@ fn wait_ends_once_the_nodes_and_the_archive_have_been_silent() {
         (60, ParentServes, (Running, false), Some((26, Copy))),
         (60, ParentServes, (ParentServes, true), None),
         (60, Running, (Wiped, false), None),
+        (3, Silent, (Finding::Replaced, false), None),
     ] {
         let mut inquiry = Inquiry::new(age * 1_000);
         let end = (0..100).find_map(|second| {
