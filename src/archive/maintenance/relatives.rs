@@ -39,7 +39,10 @@ impl Relatives {
                 self.0.entry(id).or_insert(Seen { last, has_grown: false, is_related: None });
             let has_grown = last > seen.last;
             if has_grown && seen.has_grown {
-                seen.is_related = seen.is_related.or_else(|| Some(root(&folder)? == root(own)?));
+                seen.is_related = seen.is_related.or_else(|| {
+                    let ours = roots(own)?;
+                    Some(roots(&folder)?.iter().any(|id| ours.contains(id)))
+                });
                 writing.extend((seen.is_related == Some(true)).then_some(id));
             }
             (seen.last, seen.has_grown) = (last, seen.has_grown || has_grown);
@@ -48,8 +51,8 @@ impl Relatives {
     }
 }
 
-/// Returns the first cluster of the deployment, or of the source of a copy.
-fn root(folder: &Folder) -> Option<ClusterId> {
+/// Returns the first cluster of the deployment, and that of the source of a copy.
+fn roots(folder: &Folder) -> Option<[ClusterId; 2]> {
     let roster = folder.roster(folder.bases().ok()?.pop()?)?;
-    Some(roster.lineage.map_or_else(|| root_of(folder.id, &roster), |it| it.root))
+    Some([root_of(folder.id, &roster), roster.lineage.map_or(folder.id, |it| it.root)])
 }

@@ -15,7 +15,7 @@ use super::INTERVAL;
 use super::poll::TIMEOUT;
 use super::report::proto::shard_map_client::ShardMapClient;
 use super::report::proto::{self, Poll};
-use super::report::{Report, own_report};
+use super::report::{Report, groups, own_report};
 use super::state::ShardState;
 use crate::peers::contacts::endpoint;
 
@@ -35,9 +35,9 @@ impl FormerOwners {
         }
     }
 
-    pub(super) fn merge(&mut self, map: &proto::Map) {
+    pub(super) fn merge(&mut self, map: &proto::Map, shards: u16) {
         let groups = map.former.iter().filter_map(|it| Report::decode(it)?.into_group());
-        groups.for_each(|group| self.add(group));
+        groups.filter(|it| it.record.shard.count() == shards).for_each(|group| self.add(group));
     }
 
     fn of(&self, index: u16) -> impl Iterator<Item = &Group> {
@@ -61,19 +61,31 @@ pub(super) async fn run(state: Arc<ShardState>) {
     }
 }
 
-/// The first poll carries no claim, because another group may have taken over the address.
+/// The first poll carries no claim. Its answer must come from the former owner, and name the other
+/// owners that this node knows. Otherwise this node may be in a copy of a live deployment.
 async fn tell(state: &ShardState, former: ShardRecord, id: NodeId, grpc: &str) -> Option<()> {
-    if state.report().grpc.values().any(|own| own == grpc) {
+    let timeline = state.shared.contacts.borrow().caller.as_ref()?.standing.timeline.clone()?;
+    let own = state.report();
+    if timeline.replaces.contains(&former.owner?) || own.grpc.values().any(|it| it == grpc) {
         return None;
     }
     let (at, tls) = (endpoint(grpc)?, state.shared.tls.clone());
     let connector = Connector::new(id, at, tls, Arc::default(), Traffic::Calls(TIMEOUT));
     let mut client = ShardMapClient::new(connector.new_channel());
-    let poll = |own: Report| Poll { caller: Some(own.encode()), ..Poll::default() };
-    let answer = client.poll_map(poll(Report { record: None, ..state.report() })).await;
-    let theirs = own_report(answer.inspect_err(|_| connector.log_in()).ok()?.get_ref())?;
-    if theirs.cluster.cluster == former.owner && state.shards.is_serving() {
-        client.poll_map(poll(state.report())).await.ok()?;
+    let poll = |own: Report, wanted| Poll { caller: Some(own.encode()), wanted, ..Poll::default() };
+    let all = Vec::from_iter(0..own.shard.count().into());
+    let answer = client.poll_map(poll(Report { record: None, ..own }, all)).await;
+    let map = answer.inspect_err(|_| connector.log_in()).ok()?.into_inner();
+    let agrees = groups(&map).filter(|it| it.record.shard != former.shard).all(
+        |Group { record, .. }| {
+            state
+                .shards
+                .group(record.shard.index())
+                .is_some_and(|it| it.record.owner == record.owner)
+        },
+    );
+    if own_report(&map)?.cluster.cluster == former.owner && agrees && state.shards.is_serving() {
+        client.poll_map(poll(state.report(), Vec::new())).await.ok()?;
     }
     Some(())
 }

@@ -66,7 +66,7 @@ pub(crate) fn start(
         answers: watch::Sender::default(),
         former: watch::Sender::default(),
     });
-    state.former.send_modify(|former| former.merge(&map));
+    state.former.send_modify(|former| former.merge(&map, flags.shard.count()));
     for group in report::groups(&map) {
         state.learn(as_down(group), ReportSource::File);
     }

@@ -330,7 +330,7 @@ fn handle_map(state: &ShardState, index: u16, report: &Report, map: &Map) -> Rea
     if is_owner && source == ReportSource::Polled {
         state.set_report_of_own(index, ours.pop());
         if !map.former.is_empty() {
-            state.former.send_modify(|former| former.merge(map));
+            state.former.send_modify(|former| former.merge(map, own.count()));
         }
     }
     for group in others.iter().filter(|_| is_owner) {

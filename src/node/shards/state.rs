@@ -73,6 +73,8 @@ impl ShardState {
         let has_leader = self.cluster.borrow().leader.is_some();
         let own = self.record().map(|record| Claimant { record, term: 0, has_leader });
         let Some(own) = own else { return false };
+        let is_other_owner =
+            own.record.shard != record.shard && own.record.owner == self.cluster.borrow().cluster;
         self.shards.groups.send_if_modified(|groups| {
             let known = groups.get(&index).map(Arc::as_ref);
             if !own.accepts(&claimant(&group), known.map(claimant).as_ref(), source) {
@@ -83,8 +85,9 @@ impl ShardState {
                 keep_known_fields(&mut group.cluster, &known.cluster);
             }
             self.shared.tls.iter().for_each(|tls| tls.members.add(group.grpc.keys().copied()));
-            // A replacement timeline has a time as its epoch, and fences its parent itself.
-            if let Some(known) = known.filter(|it| record.epoch.abs_diff(it.record.epoch) == 1) {
+            // A recovered copy has the live deployment's map, so only another owner's word counts.
+            if let Some(known) = known.filter(|it| is_other_owner && record.epoch > it.record.epoch)
+            {
                 self.former.send_modify(|former| former.add(as_down(known.clone())));
             }
             let is_changed = known != Some(&group);

@@ -157,7 +157,8 @@ impl Notice {
             (Some(ours), Some(theirs))
                 if theirs.purpose == Purpose::AutomaticRestore
                     && theirs.sources.contains(&ours.cluster)
-                    && ours.rank_ms.is_some() =>
+                    && ours.rank_ms.is_some()
+                    && !guard.ownership.is_lost =>
             {
                 Some(Advice::StopRestored(id, theirs.cluster))
             }

@@ -15,6 +15,8 @@ use super::record::{Timeline, View, is_quorum, overlap};
 const SILENCE_MS: u64 = 15_000;
 /// A serving cluster stores at least two idle markers in its archive in this time.
 const TWO_MARKERS_MS: u64 = 20_000;
+/// The age of an archive is the difference between two machines' clocks, and may be this wrong.
+const CLOCK_ERROR_MS: u64 = 60_000;
 /// How long a starting node waits for the first answers of its parent.
 const FIRST_POLL_MS: u64 = 2_000;
 /// After this time the parent counts as the operator's choice, and the restored cluster is fenced.
@@ -82,7 +84,7 @@ pub struct Inquiry {
     has_grown: bool,
     /// The replacement may go on serving after the old nodes are gone (rule 5).
     is_replaced: bool,
-    /// The time of the last such sign.
+    /// The time of the last sign that the deployment runs.
     active_ms: u64,
     /// The time since which the parent has served.
     serving_ms: Option<u64>,
@@ -91,7 +93,7 @@ pub struct Inquiry {
 impl Inquiry {
     pub fn new(age_ms: u64) -> Self {
         Self {
-            age_ms: Some(age_ms),
+            age_ms: Some(age_ms.saturating_sub(CLOCK_ERROR_MS)),
             has_grown: false,
             is_replaced: false,
             active_ms: 0,

@@ -12,6 +12,7 @@ use raftkv_storage::log::warn;
 use raftkv_storage::types::ClusterId;
 use tokio::time::{Instant, sleep};
 
+use super::empty::RESTORE_RETRY_INTERVAL;
 use crate::backup::offload::offload;
 use crate::peers::reports::{self, NodeReport};
 use crate::shared::NodeShared;
@@ -26,18 +27,21 @@ pub(super) async fn prepare(
     config: &ArchiveConfig,
     shared: &NodeShared,
 ) -> anyhow::Result<Replayed> {
+    let mut silent = None;
     loop {
         let (state, end) = replay(config).await?;
-        if let Some(state) = wait(state, end, config, shared).await? {
+        if let Some(state) = wait(state, end, &mut silent, config, shared).await? {
             return Ok(state);
         }
     }
 }
 
-/// Returns the state once it may be restored, or `None` if it is outdated by then.
+/// Returns the state once it may be restored, or `None` if it is outdated by then. `silent` is the
+/// end at which a wait has seen the archive stop.
 async fn wait(
     state: Replayed,
     mut end: End,
+    silent: &mut Option<End>,
     config: &ArchiveConfig,
     shared: &NodeShared,
 ) -> anyhow::Result<Option<Replayed>> {
@@ -45,7 +49,8 @@ async fn wait(
     let roster = begin(&state.keyspace.cluster().roster, &parent, state.purpose);
     let shard = state.keyspace.cluster().shard.map(|claim| claim.shard);
     let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    let mut inquiry = Inquiry::new((now.as_millis() as u64).saturating_sub(end.1));
+    let age_ms = (now.as_millis() as u64).saturating_sub(end.1);
+    let mut inquiry = Inquiry::new(if *silent == Some(end) { u64::MAX } else { age_ms });
     let (began, mut state) = (Instant::now(), Some(state));
     while end.0 == cluster {
         let now_ms = began.elapsed().as_millis() as u64;
@@ -59,12 +64,21 @@ async fn wait(
         };
         let (before, archive) = (end, config.clone());
         if inquiry.needs_listing(finding) {
-            end = end_of(&offload(move || archive.newest_catalog()).await??);
+            match offload(move || archive.newest_catalog()).await? {
+                Ok(catalog) => end = end_of(&catalog),
+                // A new inquiry would forget what this one has found.
+                Err(error) => {
+                    warn!(%error, "cannot check the archive; retrying");
+                    sleep(RESTORE_RETRY_INTERVAL).await;
+                    continue;
+                }
+            }
         }
         if let Some(outdated) = state.take_if(|_| end != before) {
             offload(move || drop(outdated)).await?;
         }
         if let Some(purpose) = inquiry.step(now_ms, finding, end != before) {
+            *silent = Some(end);
             let Some(mut state) = state else { break };
             state.purpose = purpose;
             for NodeReport { node, report, .. } in members.filter(|it| it.report.last > parent.last)

@@ -16,7 +16,7 @@ use crate::handle::Handle;
 use crate::shared::NodeShared;
 
 const INTERVAL: Duration = Duration::from_millis(250);
-const RESTORE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const RESTORE_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs until the node has a log or has been accepted, or returns the state that it must restore.
 /// Fails if the cluster refuses it.

@@ -61,8 +61,8 @@ fn wait_ends_once_the_nodes_and_the_archive_have_been_silent() {
     // The archive's age, the usual finding, the finding and the growth in second 5, and the end.
     for (age, usual, fifth, expected) in [
         (0, Wiped, (Wiped, false), Some((0, AutomaticRestore))),
-        (60, Silent, (Silent, false), Some((0, AutomaticRestore))),
-        (3, Silent, (Silent, false), Some((12, AutomaticRestore))),
+        (90, Silent, (Silent, false), Some((0, AutomaticRestore))),
+        (30, Silent, (Silent, false), Some((15, AutomaticRestore))),
         (3, Silent, (Silent, true), Some((20, AutomaticRestore))),
         (3, Silent, (ParentServes, false), Some((20, AutomaticRestore))),
         (60, ParentServes, (Running, false), Some((26, Copy))),
