@@ -47,8 +47,12 @@ fn only_a_proven_loss_of_data_leads_to_recover() {
         (vec![cut_off, of_a(["no_leader", "down", "down"])], "Not serving.", "A majority runs"),
         (vec![of_a(["no_leader", "recovering", "down"])], "Not serving.", "Node B"),
         (vec![of_a(["no_leader", "recovering", "recovering"])], "Not serving.", "raftkv recover"),
-        (vec![of_a(["superseded", "recovering", "recovering"])], "Superseded.", "new cluster"),
-        (vec![of_a(["superseded", "down", "down"])], "Superseded.", "new cluster"),
+        (
+            vec![of_a(["superseded", "recovering", "recovering"])],
+            "Superseded.",
+            "stop the replaced nodes",
+        ),
+        (vec![of_a(["superseded", "down", "down"])], "Superseded.", "stop the replaced nodes"),
     ] {
         let verdict = Verdict::of(views).unwrap();
         let all = json!(verdict).to_string();

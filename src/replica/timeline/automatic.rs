@@ -1,5 +1,5 @@
 //! The limits of `--archive-restore`. No operator has asked such a timeline to stop its parent, so
-//! it waits instead: before it begins ([`Inquiry`]), and whenever the parent returns ([`Pause`]).
+//! it waits instead: before it begins ([`Inquiry`]), and whenever the parent returns (`Pause`).
 
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::members::Roster;
@@ -181,8 +181,8 @@ fn has_precedence(theirs: &Timeline, ours: &Timeline, view: &View<'_>) -> bool {
         return displaced(view.roster, view.claim) != Some(theirs.cluster);
     }
     match theirs.rank_ms {
-        // A replacement that runs version 0.1.1 has no rank, and so cannot fence this cluster.
-        None => theirs.replaces.iter().any(is_watched) && overlap(ours.shard, theirs.shard),
+        // A replacement that runs version 0.1.1 sends no ancestry, and cannot fence this cluster.
+        None => theirs.ancestors.is_empty() && theirs.replaces.iter().any(is_watched),
         rank => {
             (theirs.purpose, rank) == (Purpose::AutomaticRestore, ours.rank_ms)
                 && theirs.cluster != ours.cluster

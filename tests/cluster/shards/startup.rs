@@ -107,6 +107,7 @@ fn new_owner_stops_the_old_group_while_the_other_shards_are_down() {
     wait_for_redirect(a, &key, old);
     old.kill();
     new.start();
+    new.wait_for_readiness(true);
     let port = String::from_iter(format!(":{}", old.grpc).bytes().map(|it| format!("{it:02x}")));
     wait_until("the old address on disk", || {
         std::fs::read_to_string(new.data_dir.join("SHARDS")).is_ok_and(|it| it.contains(&port))
