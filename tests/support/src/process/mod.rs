@@ -18,6 +18,7 @@ pub mod seaweed;
 pub mod sharded;
 pub mod shim;
 pub mod sites;
+mod wait;
 
 use std::borrow::BorrowMut;
 use std::collections::BTreeSet;
@@ -37,6 +38,7 @@ use shim::Shim;
 pub use admin::{cli, refusal};
 pub use permit::Permit;
 pub use ports::free_port;
+pub use wait::{wait_for, wait_until, wait_within};
 
 /// Timeout for any single wait, long enough for a machine that is busy with other tests.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
@@ -53,28 +55,6 @@ pub const DEFAULT_TIMEOUT: &str = "(default election timeout)";
 
 /// The flag with which any node serves any request.
 pub const FORWARD: &str = "--routing=forward";
-
-/// Waits until `probe` returns something, and fails with `what` when it takes too long.
-pub fn wait_for<T>(what: &str, probe: impl FnMut() -> Option<T>) -> T {
-    wait_within(TIMEOUT, what, probe)
-}
-
-/// Like [`wait_for`], with another timeout.
-pub fn wait_within<T>(timeout: Duration, what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    let deadline = Instant::now() + timeout;
-    loop {
-        if let Some(value) = probe() {
-            return value;
-        }
-        assert!(Instant::now() < deadline, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(10));
-    }
-}
-
-/// Like [`wait_for`], for a condition without a value.
-pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
-    wait_for(what, || holds().then_some(()));
-}
 
 #[track_caller]
 pub fn assert_says(text: &str, expected: &str) {
