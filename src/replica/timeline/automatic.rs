@@ -1,6 +1,8 @@
 //! The limits of `--archive-restore`. No operator has asked such a timeline to stop its parent, so
 //! it waits instead: before it begins ([`Inquiry`]), and whenever the parent returns (`Pause`).
 
+use std::ops::Range;
+
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::members::Roster;
 use raftkv_storage::timeline::Purpose;
@@ -112,20 +114,33 @@ impl Inquiry {
 
     /// Returns the purpose with which to restore, once the wait is over. An archive that does not
     /// grow while its cluster serves is a separate copy, and so begins a separate deployment.
-    pub fn step(&mut self, now_ms: u64, finding: Finding, grows: bool) -> Option<Purpose> {
+    ///
+    /// `round_ms` spans the polls and the listing, which may be slow, so only the time between
+    /// rounds counts. `grows` is `None` if the listing has failed.
+    pub fn step(
+        &mut self,
+        round_ms: Range<u64>,
+        finding: Finding,
+        grows: Option<bool>,
+    ) -> Option<Purpose> {
+        let (is_listed, grows) = (grows.is_some(), grows == Some(true));
         self.has_grown |= grows;
         self.is_replaced |= finding == Finding::Replaced;
         if grows || self.is_replaced || matches!(finding, Finding::ParentServes | Finding::Running)
         {
-            (self.age_ms, self.active_ms) = (None, now_ms);
+            (self.age_ms, self.active_ms) = (None, round_ms.end);
         }
         let may_be_copy = finding == Finding::ParentServes && !self.has_grown;
-        self.serving_ms = may_be_copy.then(|| self.serving_ms.unwrap_or(now_ms));
-        let silent_ms = self.age_ms.unwrap_or(0).saturating_add(now_ms - self.active_ms);
+        self.serving_ms = may_be_copy.then(|| self.serving_ms.unwrap_or(round_ms.end));
+        if !is_listed {
+            return None;
+        }
+        let since = |time_ms| round_ms.start.saturating_sub(time_ms);
+        let silent_ms = self.age_ms.unwrap_or(0).saturating_add(since(self.active_ms));
         if silent_ms >= SILENCE_MS || finding == Finding::Wiped && !self.has_found_running() {
             return Some(Purpose::AutomaticRestore);
         }
-        (now_ms - self.serving_ms? >= TWO_MARKERS_MS).then_some(Purpose::Copy)
+        (since(self.serving_ms?) >= TWO_MARKERS_MS).then_some(Purpose::Copy)
     }
 }
 

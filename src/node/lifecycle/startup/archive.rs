@@ -52,8 +52,9 @@ async fn wait(
     let age_ms = (now.as_millis() as u64).saturating_sub(end.1);
     let mut inquiry = Inquiry::new(if *silent == Some(end) { u64::MAX } else { age_ms });
     let (began, mut state) = (Instant::now(), Some(state));
+    let now_ms = || began.elapsed().as_millis() as u64;
     while end.0 == cluster {
-        let now_ms = began.elapsed().as_millis() as u64;
+        let asked_ms = now_ms();
         let polls = roster.fenced.iter().map(|it| reports::ask(it.1, &it.2, shared.tls.clone()));
         let answers = join_all(polls).await;
         let peers = Vec::from_iter(answers.iter().map(|it| it.as_ref().map(NodeReport::peer)));
@@ -66,9 +67,9 @@ async fn wait(
         if inquiry.needs_listing(finding) {
             match offload(move || archive.newest_catalog()).await? {
                 Ok(catalog) => end = end_of(&catalog),
-                // A new inquiry would forget what this one has found.
                 Err(error) => {
                     warn!(%error, "cannot check the archive; retrying");
+                    inquiry.step(asked_ms..now_ms(), finding, None);
                     sleep(RESTORE_RETRY_INTERVAL).await;
                     continue;
                 }
@@ -77,7 +78,7 @@ async fn wait(
         if let Some(outdated) = state.take_if(|_| end != before) {
             offload(move || drop(outdated)).await?;
         }
-        if let Some(purpose) = inquiry.step(now_ms, finding, end != before) {
+        if let Some(purpose) = inquiry.step(asked_ms..now_ms(), finding, Some(end != before)) {
             *silent = Some(end);
             let Some(mut state) = state else { break };
             state.purpose = purpose;

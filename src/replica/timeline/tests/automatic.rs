@@ -73,9 +73,21 @@ fn wait_ends_once_the_nodes_and_the_archive_have_been_silent() {
         let mut inquiry = Inquiry::new(age * 1_000);
         let end = (0..100).find_map(|second| {
             let (finding, grows) = if second == 5 { fifth } else { (usual, false) };
-            Some((second, inquiry.step(second * 1_000, finding, grows)?))
+            Some((second, inquiry.step(second * 1_000..second * 1_000, finding, Some(grows))?))
         });
         assert_eq!(end, expected, "{usual:?} and {fifth:?}");
+    }
+}
+
+#[test]
+fn slow_or_failed_listing_does_not_shorten_the_wait() {
+    use Finding::{ParentServes, Silent};
+    for (finding, end_ms) in [(Silent, 45_000), (ParentServes, 50_000)] {
+        let mut inquiry = Inquiry::new(u64::MAX);
+        assert_eq!(inquiry.step(0..30_000, ParentServes, None), None);
+        assert_eq!(inquiry.step(end_ms - 1..end_ms, finding, Some(false)), None);
+        assert_eq!(inquiry.step(end_ms..end_ms, finding, None), None);
+        assert!(inquiry.step(end_ms..end_ms, finding, Some(false)).is_some());
     }
 }
 
