@@ -25,7 +25,7 @@ use raftkv_transport::connection::network::Network;
 use raftkv_transport::wire::proto::RequestVoteRequest;
 use raftkv_transport::wire::proto::raft_client::RaftClient;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::JoinSet;
+use tokio::task::{JoinHandle, JoinSet};
 use tonic::{Code, Request, Response, Status};
 
 use super::contacts::{Caller, Contacts, endpoint, spawn_per_peer};
@@ -140,9 +140,8 @@ pub(crate) async fn ask(peer: NodeId, grpc: &str, tls: Option<Arc<NodeTls>>) -> 
     let mut poller = Poller::new(peer, tls, Arc::default(), ASK_TIMEOUT);
     let request = proto::ReportRequest { steady: true, ..Default::default() };
     let mut answer = poller.poll(grpc, request.clone()).await;
-    // A refused poll starts a login.
-    if answer.is_err() && poller.tls.is_some() {
-        tokio::time::sleep(FENCE_INTERVAL).await;
+    if let Some(login) = poller.login.take() {
+        let _ = login.await;
         answer = poller.poll(grpc, request).await;
     }
     answer.ok().map(|it| *it)
@@ -165,6 +164,8 @@ struct Poller {
     timeout: Duration,
     /// Present if the peer has answered the last poll.
     connector: Option<Connector>,
+    /// The login that the last refused poll has started.
+    login: Option<JoinHandle<()>>,
 }
 
 impl Drop for Poller {
@@ -180,7 +181,7 @@ impl Poller {
         network: Arc<Network>,
         timeout: Duration,
     ) -> Self {
-        Self { peer, tls, network, timeout, connector: None }
+        Self { peer, tls, network, timeout, connector: None, login: None }
     }
 
     async fn run(
@@ -300,7 +301,7 @@ impl Poller {
                 Err(if is_old == Ok(true) { Polled::Unsupported.into() } else { unreachable() })
             }
             Ok(Err(_)) => {
-                connector.log_in();
+                self.login = connector.log_in();
                 Err(unreachable())
             }
             Err(_) => Err(unreachable()),

@@ -64,12 +64,9 @@ pub(crate) fn start(
         stored: stored.filter(|record| record.owner == cluster.borrow().cluster),
         cluster,
         answers: watch::Sender::default(),
-        former: watch::Sender::default(),
+        history: watch::Sender::default(),
     });
-    state.former.send_modify(|former| former.merge(&map, flags.shard.count()));
-    for group in report::groups(&map) {
-        state.learn(as_down(group), ReportSource::File);
-    }
+    state.load(map);
     let (mut tasks, restores) = (JoinSet::new(), config.archive().is_some_and(|it| it.restores));
     let supervisor = supervise(Arc::clone(&state), handle.clone(), events, restores);
     task::spawn_in(&mut tasks, vital("shard-supervisor", supervisor));
@@ -164,7 +161,7 @@ fn alarms(state: &ShardState, since: &mut BTreeMap<u16, Instant>) -> Vec<Alarm> 
 /// Keeps the `SHARDS` file current.
 async fn store(state: Arc<ShardState>) {
     let (mut groups, mut stored) = (state.shards.groups.subscribe(), Map::default());
-    let mut formers = state.former.subscribe();
+    let mut known = state.history.subscribe();
     // Clear the volatile fields, so that only a new owner, member or leader rewrites the file.
     let node = state.cluster.borrow().node;
     let lasting = |group| {
@@ -175,9 +172,10 @@ async fn store(state: Arc<ShardState>) {
     loop {
         let owners =
             groups.borrow_and_update().values().map(|it| lasting((**it).clone())).collect();
-        let former = formers.borrow_and_update().encode(0..state.config.shard.count());
+        let shards = 0..state.config.shard.count();
+        let history = report::encode_history(&known.borrow_and_update(), shards);
         let own = state.report().into_group().map(lasting);
-        let map = Map { own, owners, listed: Vec::new(), former };
+        let map = Map { own, owners, listed: Vec::new(), history };
         if map.own.is_some() && map != stored {
             let dir = state.shared.data_dir.clone();
             match task::spawn_blocking(move || report::store(&map, &dir).map(|()| map)).await {
@@ -192,7 +190,7 @@ async fn store(state: Arc<ShardState>) {
         }
         tokio::select! {
             _ = groups.changed() => {}
-            _ = formers.changed() => {}
+            _ = known.changed() => {}
         }
     }
 }

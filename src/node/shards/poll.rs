@@ -21,7 +21,7 @@ use tonic::{Code, Request, Response, Status};
 use super::report::proto::shard_map_client::ShardMapClient;
 use super::report::proto::shard_map_server::ShardMap;
 use super::report::proto::{Map, Poll};
-use super::report::{Report, checksum, groups, own_report};
+use super::report::{Report, as_owner, checksum, encode_history, groups, history, own_report};
 use super::state::ShardState;
 use crate::peers::contacts::endpoint;
 
@@ -245,7 +245,7 @@ impl Poller {
         let mut following = None;
         while self.covers(id) && !state.shared.host.network.is_cut(id) {
             let (caller, wanted) = (Some(state.report().encode()), state.wanted());
-            let poll = Poll { caller, seen, wanted, wants_former: true };
+            let poll = Poll { caller, seen, wanted, wants_history: true };
             let result = tokio::select! {
                 result = timeout(TIMEOUT, client.poll_map(poll)) => result,
                 // Reports are ignored until this node knows its deployment, so poll again then.
@@ -329,10 +329,11 @@ fn handle_map(state: &ShardState, index: u16, report: &Report, map: &Map) -> Rea
         groups(map).partition(|it| it.record.shard == own && it.record.owner == cluster);
     if is_owner && source == ReportSource::Polled {
         state.set_report_of_own(index, ours.pop());
-        if !map.former.is_empty() {
-            state.former.send_modify(|former| former.merge(map, own.count()));
-        }
     }
+    let polled = state.shards.group(index).filter(|_| is_owner).map(|it| as_owner(&it));
+    let rival = others.iter().map(|it| it.record).find(|it| it.shard == own);
+    let info = state.report().group_info();
+    state.history.send_if_modified(|it| it.hear(&info, polled, rival, history(map)));
     for group in others.iter().filter(|_| is_owner) {
         state.learn(group.clone(), ReportSource::Map);
     }
@@ -351,7 +352,12 @@ fn handle_map(state: &ShardState, index: u16, report: &Report, map: &Map) -> Rea
         };
         state.answers.send_modify(|answers| drop(answers.insert(index, Some(answer))));
     }
-    match state.shards.group(index).filter(|_| is_owner) {
+    // The answer may have named the group's successor.
+    match state
+        .shards
+        .group(index)
+        .filter(|it| is_owner && it.record.owner == report.cluster.cluster)
+    {
         Some(known) if known.cluster.term > report.cluster.term => Reached::Outdated,
         Some(_) => Reached::Owner,
         None => Reached::Stranger,
@@ -403,16 +409,23 @@ impl ShardMap for ShardService {
 }
 
 fn answer(state: &ShardState, caller: &Report, poll: &Poll) -> Map {
-    let index = caller.shard.index();
-    let rival = state.shards.group(index).filter(|it| it.record.owner != caller.cluster.cluster);
-    let wanted =
-        poll.wanted.iter().filter_map(|index| state.shards.group((*index).try_into().ok()?));
+    let (own, index) = (state.report(), caller.shard.index());
+    // A replaced group names its successor, of which the caller may have heard from nobody else.
+    let rivals = [caller, &own].into_iter().filter_map(|party| {
+        state
+            .shards
+            .group(party.shard.index())
+            .filter(|it| it.record.owner != party.cluster.cluster)
+    });
+    let wanted = poll.wanted.iter().filter_map(|index| u16::try_from(*index).ok());
+    let owners = wanted.clone().filter_map(|index| state.shards.group(index)).chain(rivals);
+    let shards = wanted.chain([index, own.shard.index()]).filter(|_| poll.wants_history);
+    let history = encode_history(&state.history.borrow(), shards);
     let listed = state.config.peers.get(usize::from(index)).into_iter().flatten();
-    let former = state.former.borrow().encode(poll.wants_former.then_some(index));
     Map {
-        own: Some(state.report().encode()),
-        former,
-        owners: wanted.chain(rival).map(|group| Report::of(&group).encode()).collect(),
+        own: Some(own.encode()),
+        owners: owners.map(|group| Report::of(&group).encode()).collect(),
         listed: listed.map(|(id, _)| id.to_string()).collect(),
+        history,
     }
 }

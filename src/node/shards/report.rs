@@ -7,6 +7,7 @@ use prost::Message;
 use raftkv_frontends::shards::Group;
 use raftkv_frontends::sites::Sites;
 use raftkv_frontends::{Cluster, Member, Role};
+use raftkv_replica::timeline::owners::{Owner, Owners};
 use raftkv_replica::timeline::shards::GroupInfo;
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::Marker;
@@ -104,6 +105,38 @@ pub(super) fn own_report(map: &proto::Map) -> Option<Report> {
 
 pub(super) fn groups(map: &proto::Map) -> impl Iterator<Item = Group> {
     map.owners.iter().filter_map(|owner| Report::decode(owner)?.into_group())
+}
+
+pub(super) fn as_owner(group: &Group) -> Owner {
+    Owner { record: group.record, term: group.cluster.term, grpc: group.grpc.clone() }
+}
+
+pub(super) fn history(map: &proto::Map) -> Vec<Owner> {
+    let node =
+        |it: &proto::Member| Some((it.id.parse().ok()?, checked_addresses(&it.grpc, "", "").grpc));
+    let owner = |wire: &proto::Report| {
+        let grpc = wire.members.iter().take(MEMBERS_MAX).filter_map(node).collect();
+        Some(Owner { record: ShardRecord::decode(&wire.record)?, term: wire.term, grpc })
+    };
+    map.history.iter().filter_map(owner).collect()
+}
+
+pub(super) fn encode_history(
+    owners: &Owners,
+    shards: impl Iterator<Item = u16>,
+) -> Vec<proto::Report> {
+    let member = |(id, grpc): (&NodeId, &String)| proto::Member {
+        id: id.to_string(),
+        grpc: grpc.clone(),
+        ..Default::default()
+    };
+    let report = |owner: &Owner| proto::Report {
+        record: owner.record.encode().into(),
+        term: owner.term,
+        members: owner.grpc.iter().map(member).collect(),
+        ..Default::default()
+    };
+    shards.flat_map(|index| owners.of(index)).map(report).collect()
 }
 
 pub(super) fn checksum(map: &proto::Map) -> u32 {

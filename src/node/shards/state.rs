@@ -6,14 +6,15 @@ use std::sync::Arc;
 use raftkv_config::ShardConfig;
 use raftkv_frontends::Cluster;
 use raftkv_frontends::shards::{Group, Shards};
+use raftkv_replica::timeline::Timeline;
+use raftkv_replica::timeline::owners::{Owners, inherits_addresses};
 use raftkv_replica::timeline::shards::{Answer, Claimant, ReportSource};
 use raftkv_storage::keyspace::slots::ShardRecord;
 use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
 use tokio::sync::watch;
 
-use super::former::FormerOwners;
-use super::report::Report;
+use super::report::{self, Report, proto};
 use crate::peers::advertise::to_member;
 use crate::shared::NodeShared;
 
@@ -27,14 +28,36 @@ pub(super) struct ShardState {
     /// This group's claim from the `SHARDS` file, used until an election lets the log be applied.
     pub(super) stored: Option<ShardRecord>,
     pub(super) answers: watch::Sender<BTreeMap<u16, Option<Answer>>>,
-    pub(super) former: watch::Sender<FormerOwners>,
+    pub(super) history: watch::Sender<Owners>,
 }
 
 impl ShardState {
+    /// Takes over the shard map and the history from the `SHARDS` file.
+    pub(super) fn load(&self, mut file: proto::Map) {
+        let writer = report::own_report(&file).and_then(|own| own.cluster.cluster);
+        if self.timeline().is_some_and(|ours| !inherits_addresses(&ours, writer)) {
+            file.history.clear();
+            for member in file.owners.iter_mut().flat_map(|it| &mut it.members) {
+                (member.grpc, member.http, member.resp) = Default::default();
+                self.shared.tls.iter().for_each(|tls| tls.members.add(member.id.parse().ok()));
+            }
+        }
+        // A file of version 0.1.1 has only the present owners.
+        let present = report::groups(&file).map(|it| report::as_owner(&it));
+        self.history.send_replace(Owners::new(report::history(&file).into_iter().chain(present)));
+        for group in report::groups(&file) {
+            self.learn(as_down(group), ReportSource::File);
+        }
+    }
+
     pub(super) fn record(&self) -> Option<ShardRecord> {
         let applied = *self.shared.shard_record.borrow();
         let Some(stored) = self.stored else { return applied };
         applied.filter(|it| it.owner == stored.owner && it.epoch > stored.epoch).or(Some(stored))
+    }
+
+    pub(super) fn timeline(&self) -> Option<Timeline> {
+        self.shared.contacts.borrow().caller.as_ref()?.standing.timeline.clone()
     }
 
     pub(super) fn report(&self) -> Report {
@@ -73,11 +96,13 @@ impl ShardState {
         let has_leader = self.cluster.borrow().leader.is_some();
         let own = self.record().map(|record| Claimant { record, term: 0, has_leader });
         let Some(own) = own else { return false };
-        let is_other_owner =
-            own.record.shard != record.shard && own.record.owner == self.cluster.borrow().cluster;
         self.shards.groups.send_if_modified(|groups| {
             let known = groups.get(&index).map(Arc::as_ref);
-            if !own.accepts(&claimant(&group), known.map(claimant).as_ref(), source) {
+            // A recovered copy begins with the claims alone.
+            let adds_addresses = known.is_some_and(|it| it.record == record && it.grpc.is_empty());
+            if !adds_addresses
+                && !own.accepts(&claimant(&group), known.map(claimant).as_ref(), source)
+            {
                 return false;
             }
             if let Some(known) = known.filter(|known| known.record == record) {
@@ -85,11 +110,6 @@ impl ShardState {
                 keep_known_fields(&mut group.cluster, &known.cluster);
             }
             self.shared.tls.iter().for_each(|tls| tls.members.add(group.grpc.keys().copied()));
-            // A recovered copy has the live deployment's map, so only another owner's word counts.
-            if let Some(known) = known.filter(|it| is_other_owner && record.epoch > it.record.epoch)
-            {
-                self.former.send_modify(|former| former.add(as_down(known.clone())));
-            }
             let is_changed = known != Some(&group);
             groups.insert(index, group.into());
             is_changed

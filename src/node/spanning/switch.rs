@@ -183,7 +183,7 @@ impl Poller {
         let inherited = if own.is_inherited { own.id } else { 0 };
         let answer =
             timeout(TIMEOUT, client.get_resharding(ReshardingRequest { inherited })).await?;
-        let answer = answer.inspect_err(|_| connector.log_in())?;
+        let answer = answer.inspect_err(|_| _ = connector.log_in())?;
         let (status, record): (ClusterStatus, Option<Record>) =
             serde_json::from_str(&answer.into_inner().json)?;
         // A replacement of the group has another cluster ID, but keeps the record.

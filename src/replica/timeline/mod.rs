@@ -16,6 +16,7 @@
 //! | [`automatic`] | When `--archive-restore` waits for its parent |
 //! | [`startup`] | Whether the flags and the directory let a node start |
 //! | [`shards`] | Which timeline owns a shard, as the other shards see it |
+//! | [`owners`] | Which former owners of a shard its new owner stops |
 //! | [`choice`] | The log from which a command starts a timeline |
 //! | [`switch`] | Which deployment serves during an online resharding |
 
@@ -25,6 +26,7 @@ mod candidate;
 pub mod choice;
 mod empty;
 mod guard;
+pub mod owners;
 mod peer;
 mod record;
 pub mod shards;

@@ -22,6 +22,7 @@ use raftkv_tls::client;
 use raftkv_tls::node::NodeTls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{ConnectError, Status};
@@ -137,10 +138,11 @@ impl Connector {
     }
 
     /// Sends a [login] in the background after a failed call, if one is needed and due.
-    pub fn log_in(&self) {
-        let Some(tls) = self.login_tls().cloned() else { return };
+    /// The returned task ends when the peer has checked it.
+    pub fn log_in(&self) -> Option<JoinHandle<()>> {
+        let tls = self.login_tls().cloned()?;
         if !tls.members.note_refusal(self.endpoint.uri().to_string(), Instant::now().into_std()) {
-            return;
+            return None;
         }
         let (dialer, uri, timeout) =
             (self.dialer.clone(), self.endpoint.uri().clone(), self.connect_timeout());
@@ -150,7 +152,7 @@ impl Connector {
                 let _ = login::send(stream, &credentials).await;
             }
         };
-        task::spawn(async { _ = tokio::time::timeout(LOGIN_TIMEOUT, logins).await });
+        Some(task::spawn(async { _ = tokio::time::timeout(LOGIN_TIMEOUT, logins).await }))
     }
 
     fn connect_timeout(&self) -> Duration {

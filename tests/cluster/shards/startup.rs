@@ -1,11 +1,21 @@
 //! Shards: wrong flags, lost groups, and the shard map while a shard is down.
 
 use raftkv_test_support::process::sharded::Sharded;
-use raftkv_test_support::process::{DEFAULT_TIMEOUT, Host, Node, assert_says, refusal, wait_until};
+use raftkv_test_support::process::{
+    DEFAULT_TIMEOUT, Host, Node, assert_says, cli, free_port, refusal, wait_until,
+};
 
 fn wait_for_redirect(from: &Node, key: &str, to: &Node) {
     let is_redirected = || from.say(&format!("GET {key}")).ends_with(&format!(":{}", to.resp));
     wait_until("a redirect", is_redirected);
+}
+
+/// Waits until the `SHARDS` file of `node` has the gRPC port of `other`.
+fn wait_for_stored_address(node: &Node, other: &Node) {
+    let port = String::from_iter(format!(":{}", other.grpc).bytes().map(|it| format!("{it:02x}")));
+    wait_until("the address on disk", || {
+        std::fs::read_to_string(node.data_dir.join("SHARDS")).is_ok_and(|it| it.contains(&port))
+    });
 }
 
 #[test]
@@ -108,16 +118,54 @@ fn new_owner_stops_the_old_group_while_the_other_shards_are_down() {
     old.kill();
     new.start();
     new.wait_for_readiness(true);
-    let port = String::from_iter(format!(":{}", old.grpc).bytes().map(|it| format!("{it:02x}")));
-    wait_until("the old address on disk", || {
-        std::fs::read_to_string(new.data_dir.join("SHARDS")).is_ok_and(|it| it.contains(&port))
-    });
+    wait_for_stored_address(new, old);
     a.kill();
     new.restart();
     old.start();
     old.wait_for_log("has replaced this one");
     assert_says(&old.say(&format!("GET {key}")), "CLUSTERDOWN");
     assert_eq!(new.say(&format!("SET {key} 2")), "OK");
+}
+
+#[test]
+fn old_groups_stop_after_every_shard_was_replaced() {
+    let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
+    let (keys, cluster) = ([sharded.key(0), sharded.key(1)], &mut sharded.all);
+    for (shard, key) in keys.iter().enumerate() {
+        let (old, peer) = (&cluster.nodes[shard], &cluster.nodes[shard + 1]);
+        wait_for_redirect(peer, key, old);
+        let peers = format!("--shard-peers={}:{}=127.0.0.1:{}", 1 - shard, peer.id, peer.grpc);
+        let flags = ["--shards=2", &format!("--shard={shard}"), &peers, "--replace-shard"];
+        let new = cluster.add_node(Host::default(), &flags);
+        cluster.nodes[shard].kill();
+        cluster.nodes[new].start();
+        wait_for_stored_address(&cluster.nodes[new], &cluster.nodes[shard]);
+    }
+    for (shard, key) in keys.iter().enumerate() {
+        cluster.nodes[shard].start();
+        cluster.nodes[shard].wait_for_log("has replaced this one");
+        assert_eq!(cluster.nodes[shard + 2].say(&format!("SET {key} 2")), "OK");
+    }
+}
+
+#[test]
+fn recovered_copy_sends_no_client_to_a_shard_that_was_not_copied() {
+    let mut sharded = Sharded::ready(3, 1, &[DEFAULT_TIMEOUT]);
+    let (key, cluster) = (sharded.key(2), &mut sharded.all);
+    wait_for_stored_address(&cluster.nodes[0], &cluster.nodes[2]);
+    cluster.kill_all();
+    let [a, b, live] = &mut cluster.nodes[..] else { unreachable!() };
+    let ports = [("0:A", a.grpc), ("1:B", b.grpc), ("2:C", free_port())];
+    let peers = ports.map(|(node, port)| format!("{node}=127.0.0.1:{port}")).join(",");
+    for (shard, copy) in [&mut *a, b].into_iter().enumerate() {
+        cli(&["recover", "--yes", "--data-dir", copy.data_dir.to_str().unwrap()]).unwrap();
+        let (shard, peers) = (format!("--shard={shard}"), format!("--shard-peers={peers}"));
+        copy.set_flags(&["--shards=3", &shard, &peers, "--replace-shard"]);
+        copy.start();
+    }
+    a.wait_for_readiness(true);
+    assert!(!a.say("CLUSTER NODES").contains(&format!(":{}@", live.resp)));
+    assert_says(&a.say(&format!("GET {key}")), "does not know the nodes of shard 2");
 }
 
 #[test]

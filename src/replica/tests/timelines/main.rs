@@ -77,6 +77,7 @@ fn search_all(size: usize) {
         search(&name, switch::Switch, &switch::World::new(old, new), bounds[size] + 1);
     }
     search("two shards", shards::Shards, &shards::World::new(), SHARD_BOUNDS[size]);
+    search("isolated shards", shards::Shards, &shards::World::isolated(), SHARD_BOUNDS[size] - 1);
     for (sites, bounds) in LAYOUTS {
         search(&format!("sites {sites:?}"), Sites::default(), &World::new(sites), bounds[size]);
     }

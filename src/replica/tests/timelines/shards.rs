@@ -2,10 +2,13 @@
 //! and the real rules of the shard map. Machine `at` runs shard `at % 2`, and the live
 //! deployment begins on the first two.
 
+use std::sync::LazyLock;
+
+use raftkv_replica::timeline::owners::{self, Owners};
 use raftkv_replica::timeline::shards::{
     Answer, Claimant, Decision, Facts, GroupInfo, ReportSource,
 };
-use raftkv_replica::timeline::{Event, Guard, Start, Stored};
+use raftkv_replica::timeline::{Event, Guard, Purpose, Start, Stored, Timeline};
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::types::ClusterId;
 use raftkv_test_raft::explore::{Model, fingerprint};
@@ -22,10 +25,14 @@ pub(crate) enum Origin {
     RestoredWithFence,
     /// Empty, with `--replace-shard-group` and the ID of the shard's first group.
     NamedReplacement,
+    /// With that flag too, but recovered from a copy of the first group's directory.
+    Recovered,
 }
 
 /// An owner in a shard map, with its machine, and whether redirects name that machine.
 type Owner = (Claimant, usize, bool);
+/// The machine of an owner without addresses.
+const UNKNOWN: usize = usize::MAX;
 
 #[derive(Clone, Debug, Hash)]
 struct Group {
@@ -38,6 +45,10 @@ struct Group {
     serves: bool,
     map: [Option<Owner>; 2],
     answer: Option<Answer>,
+    history: Owners,
+
+    /// For the checks: the former and present owners of which it could know, as bits by cluster ID.
+    could_know: u32,
 }
 
 impl Group {
@@ -49,18 +60,33 @@ impl Group {
         self.claimant().filter(|it| it.record.owner == self.info.cluster)
     }
 
-    /// Returns the decision of a guard that has just started, so that no timer runs.
-    fn decide(&self, facts: &Facts, first: ClusterId) -> Decision {
+    /// Returns the ID of its shard's first group.
+    fn first(&self) -> ClusterId {
+        ClusterId(self.info.shard.index().into())
+    }
+
+    fn bit(&self) -> u32 {
+        1 << self.info.cluster.unwrap().0
+    }
+
+    fn history(&self) -> Vec<owners::Owner> {
+        (0..2).flat_map(|shard| self.history.of(shard)).cloned().collect()
+    }
+
+    /// Returns the timeline and the decision of a guard that has just started, so that no timer
+    /// runs.
+    fn step(&self, event: Event) -> (Option<Timeline>, Option<Decision>) {
         let (id, cluster) = (*self.info.members.first().unwrap(), self.info.cluster);
         let mut log = Log::empty(id);
         log.first.index = (cluster.unwrap().0 as u64 + 1) << 24;
         (log.last, log.configuration.cluster) = (log.first, cluster);
         if self.origin == Origin::RestoredWithFence {
-            log.roster.fenced.push((first, id, String::new()));
+            log.roster.fenced.push((self.first(), id, String::new()));
         }
         let start = Start { cluster, shard: Some(self.info.shard), ..Start::default() };
-        let (view, event) = (view(id, &log, Some(id)), Event::Shards(facts.clone().into()));
-        Guard::new(start, Stored::default(), &view).step(&view, 0, event).slots.unwrap()
+        let view = view(id, &log, Some(id));
+        let mut guard = Guard::new(start, Stored::default(), &view);
+        (guard.standing(&view).timeline, guard.step(&view, 0, event).slots)
     }
 
     fn learn(&mut self, new: Owner, source: ReportSource) -> bool {
@@ -76,9 +102,12 @@ impl Group {
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct World {
     machines: [Option<Group>; 4],
-    backup: [Option<ShardRecord>; 2],
+
     origins: Vec<Origin>,
     claims: u64,
+    /// Whether the flags have led to a poll between a later group and a first one. Until then, the
+    /// later groups are a separate rehearsal.
+    is_linked: bool,
     is_settled: bool,
 }
 
@@ -95,12 +124,22 @@ pub(crate) enum Step {
     },
 }
 
+/// The state from which all backups and copies are taken.
+static FOUNDED: LazyLock<World> = LazyLock::new(World::new);
+
 impl World {
     pub(crate) fn new() -> Self {
         let mut world = Self::default();
         (0..2).for_each(|at| world.install(at, Origin::Empty, 1 - at));
         while world.advance().unwrap() {}
-        world.backup = [0, 1].map(|at| Some(world.group(at).claim().unwrap().record));
+
+        world
+    }
+
+    /// Returns the state in which both of the first groups are cut off.
+    pub(crate) fn isolated() -> Self {
+        let mut world = Self::new();
+        (0..2).for_each(|at| world.group(at).is_cut = true);
         world
     }
 
@@ -109,21 +148,37 @@ impl World {
     }
 
     fn install(&mut self, at: usize, origin: Origin, peer: usize) {
-        let is_restored = matches!(origin, Origin::Trial | Origin::RestoredWithFence);
+        let is_empty = matches!(origin, Origin::Empty | Origin::NamedReplacement);
+        let source = (!is_empty).then(|| FOUNDED.machines[at % 2].as_ref().unwrap());
         let info = GroupInfo {
             shard: Shard::new(at as u16 % 2, 2).unwrap(),
             cluster: Some(ClusterId(self.origins.len() as u128)),
-            record: self.backup[at % 2].filter(|_| is_restored),
+            record: source.and_then(|it| it.info.record),
             members: [format!("n{at}").parse().unwrap()].into(),
         };
         self.origins.push(origin);
-        let (is_cut, serves, map, answer) = Default::default();
-        self.machines[at] =
-            Some(Group { info, origin, peer, is_up: true, is_cut, serves, map, answer });
+        let (is_cut, serves, map, answer, history, could_know) = Default::default();
+        let is_up = true;
+        let mut group =
+            Group { info, origin, peer, is_up, is_cut, serves, map, answer, history, could_know };
+        if let Some(source) = source.filter(|_| origin == Origin::Recovered) {
+            let ours = Timeline { purpose: Purpose::Copy, ..group.step(Event::Tick).0.unwrap() };
+            let inherits = owners::inherits_addresses(&ours, source.info.cluster);
+            group.history = Owners::new(source.history().into_iter().filter(|_| inherits));
+            for (owner, machine, _) in source.map.into_iter().flatten() {
+                let owner = Claimant { has_leader: false, term: 0, ..owner };
+                group.learn(
+                    (owner, if inherits { machine } else { UNKNOWN }, inherits),
+                    ReportSource::File,
+                );
+            }
+        }
+        self.machines[at] = Some(group);
     }
 
     fn reached(&self, from: usize, to: usize) -> Option<&Group> {
-        let online = |at: usize| self.machines[at].as_ref().filter(|it| it.is_up && !it.is_cut);
+        let online =
+            |at: usize| self.machines.get(at)?.as_ref().filter(|it| it.is_up && !it.is_cut);
         online(from).and(online(to))
     }
 
@@ -134,6 +189,7 @@ impl World {
             if self.machines[at].as_ref().is_some_and(|group| group.is_up) {
                 self.poll(at);
                 self.decide(at)?;
+                self.tell_former_owners(at);
                 if before != fingerprint(self) {
                     return Ok(true);
                 }
@@ -151,6 +207,8 @@ impl World {
             if self.reached(at, to).is_none() {
                 continue;
             }
+            let is_first = |it: &Group| it.info.cluster == Some(it.first());
+            self.is_linked |= to == group.peer && is_first(&group) != is_first(self.group(to));
             let peer = self.group(to);
             group.claim().inspect(|it| _ = peer.learn((*it, at, true), ReportSource::Caller));
             if let Some(((known, machine, is_named), claim)) =
@@ -168,13 +226,38 @@ impl World {
                 reaches_owner: rival.is_some_and(|it| it.0.has_leader),
                 is_owner_reinstalled: rival.is_some_and(|it| it.1 == at),
             });
+            let grpc = peer.info.members.iter().map(|id| (*id, to.to_string())).collect();
+            let polled = is_owner.then(|| owners::Owner {
+                record: peer.info.record.unwrap(),
+                term: 1,
+                grpc,
+            });
+            group.history.hear(&group.info, polled, rival.map(|it| it.0.record), peer.history());
             if is_owner {
-                rival.inspect(|it| _ = group.learn(*it, ReportSource::Map));
+                let successor = peer.map[other].filter(|it| it.0.record.owner != peer.info.cluster);
+                for owner in rival.into_iter().chain(successor) {
+                    group.learn(owner, ReportSource::Map);
+                }
+                if group.serves && rival.is_none() {
+                    group.could_know |= peer.could_know | peer.bit();
+                }
                 break;
             }
         }
         group.claim().inspect(|it| _ = group.learn((*it, at, true), ReportSource::Polled));
         self.machines[at] = Some(group);
+    }
+
+    /// The model has no health polls, so these polls also stand for the fencing of a parent.
+    fn tell_former_owners(&mut self, at: usize) {
+        let group = self.group(at);
+        let Some(claim) = group.claim().filter(|_| group.serves) else { return };
+        for (former, _, address) in group.history.replaced_by(&claim.record) {
+            let to = address.parse().unwrap();
+            if self.reached(at, to).is_some_and(|it| it.info.cluster == Some(former)) {
+                self.group(to).learn((claim, at, true), ReportSource::Caller);
+            }
+        }
     }
 
     fn decide(&mut self, at: usize) -> Checked {
@@ -186,19 +269,24 @@ impl World {
             owner: group.map[at % 2].map(|it| it.0.record),
             answers: [(1 - at as u16 % 2, group.answer.clone())].into(),
             replace_shard: false,
-            replaced_group: (group.origin == Origin::NamedReplacement).then_some(first),
+            replaced_group: matches!(group.origin, Origin::NamedReplacement | Origin::Recovered)
+                .then_some(first),
             archive_restore: false,
         };
-        let decision = group.decide(&facts, first);
+        let decision = group.step(Event::Shards(facts.clone().into())).1.unwrap();
         let served = std::mem::replace(&mut group.serves, decision == Ok(None));
         if served && !group.serves && cluster == first {
             let winner = facts.owner.and_then(|it| it.owner).map(|id| self.origins[id.0 as usize]);
             let is_requested =
-                matches!(winner, Some(Origin::RestoredWithFence | Origin::NamedReplacement));
+                self.is_linked && !matches!(winner, None | Some(Origin::Empty | Origin::Trial));
             require!(is_requested, "stopping", "{winner:?} stops the live group on machine {at}");
         }
         if let Ok(Some(mut claim)) = decision {
-            let taken = group.answer.as_ref().and_then(|it| it.owner?.owner);
+            // The other shard may take a trial for the owner. Then only the real owner counts.
+            let is_copy =
+                |it: &ShardRecord| facts.owner.is_some_and(|ours| ours.rank() > it.rank());
+            let theirs = group.answer.as_ref().and_then(|it| it.owner).filter(|it| !is_copy(it));
+            let taken = theirs.or(facts.owner).and_then(|it| it.owner).filter(|id| *id != cluster);
             let is_earlier_rival = |id: ClusterId| {
                 id < cluster && self.origins[id.0 as usize] == Origin::RestoredWithFence
             };
@@ -216,9 +304,20 @@ impl World {
     fn check(&self) -> Checked {
         for at in 0..4 {
             let Some(group) = self.reached(at, at).filter(|group| group.serves) else { continue };
+            if let Some(old) = self.reached(at, at ^ 2).filter(|old| old.serves) {
+                let epoch = |it: &Group| it.info.record.unwrap().epoch;
+                let is_replaced = group.could_know & old.bit() != 0 && epoch(old) < epoch(group);
+                require!(!is_replaced, "one cluster", "machine {at} lets a former owner serve");
+            }
             let Some((known, machine, is_named)) = group.map[1 - at % 2] else { continue };
-            let Some(peer) = self.reached(at, machine).filter(|peer| peer.serves) else { continue };
+            let Some(peer) = self.reached(at, machine) else { continue };
             let is_owner = peer.info.cluster == known.record.owner;
+            let has_successor =
+                peer.map[1 - at % 2].is_some_and(|it| it.0.record.epoch > known.record.epoch);
+            require!(!is_owner || !has_successor, "redirects", "machine {at} names a former owner");
+            if !peer.serves {
+                continue;
+            }
             require!(is_owner || !is_named, "redirects", "machine {at} names a stranger");
             // The other shard must not know a replacement of a group that it lets serve.
             let is_replaced = peer.map[at % 2]
@@ -243,8 +342,8 @@ impl Model for Shards {
                 steps.extend([(Step::CrashOrBoot(at), 1), (Step::CutOrHeal(at), 1)]);
             }
             if world.is_settled && group.as_ref().is_none_or(|group| !group.is_up) {
-                use Origin::{Empty, NamedReplacement, RestoredWithFence, Trial};
-                for origin in [Empty, Trial, RestoredWithFence, NamedReplacement] {
+                use Origin::{Empty, NamedReplacement, Recovered, RestoredWithFence, Trial};
+                for origin in [Empty, Trial, RestoredWithFence, NamedReplacement, Recovered] {
                     steps.extend(
                         [1, 3].map(|it| (Step::Install { at, origin, peer: it - at % 2 }, 1)),
                     );

@@ -3,6 +3,7 @@
 
 mod automatic;
 mod guard;
+mod owners;
 mod shard_claims;
 mod world;
 

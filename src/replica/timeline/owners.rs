@@ -1,0 +1,95 @@
+//! The history of each shard's owners, with their addresses.
+//!
+//! A former owner normally learns of its replacement from the other shards, but those may be down
+//! or replaced too. The new owner therefore polls it (rule 4). A group that `--replace-shard` has
+//! started has no old node in its roster, and gets the addresses from the other shards' histories.
+
+use std::collections::BTreeMap;
+
+use raftkv_storage::keyspace::slots::ShardRecord;
+use raftkv_storage::timeline::Purpose;
+use raftkv_storage::types::{ClusterId, NodeId, Term};
+
+use super::record::Timeline;
+use super::shards::GroupInfo;
+
+/// The present owner, and eight former ones.
+const OWNERS_PER_SHARD_MAX: usize = 9;
+
+/// Returns whether a node may use the addresses in the shard map and the history that the group
+/// `writer` has stored. A recovered copy may be a rehearsal, which must neither poll the live
+/// groups nor send clients to them (rules 4 and 7).
+pub fn inherits_addresses(ours: &Timeline, writer: Option<ClusterId>) -> bool {
+    ours.purpose != Purpose::Copy || writer == Some(ours.cluster)
+}
+
+/// A group that has claimed a shard.
+#[derive(Clone, Debug, Hash)]
+pub struct Owner {
+    pub record: ShardRecord,
+    /// A term in which the group had these addresses.
+    pub term: Term,
+    pub grpc: BTreeMap<NodeId, String>,
+}
+
+/// The latest owners, by shard and epoch.
+#[derive(Clone, Debug, Default, Hash)]
+pub struct Owners(BTreeMap<u16, BTreeMap<(u64, Option<ClusterId>), Owner>>);
+
+impl Owners {
+    pub fn new(stored: impl IntoIterator<Item = Owner>) -> Self {
+        let mut owners = Self::default();
+        stored.into_iter().for_each(|owner| _ = owners.add(owner, false));
+        owners
+    }
+
+    /// Records an answer to a poll, and returns whether that has changed anything. `polled` is the
+    /// answering group, if this node's map names it. `rival` is the owner that the answer names for
+    /// this group's shard, if that is another group.
+    pub fn hear(
+        &mut self,
+        own: &GroupInfo,
+        polled: Option<Owner>,
+        rival: Option<ShardRecord>,
+        mut history: Vec<Owner>,
+    ) -> bool {
+        let Some(claim) = own.record.filter(|it| it.owner == own.cluster) else { return false };
+        // A node without a leader still names the owner that this group has replaced.
+        if !rival.map_or(polled.is_some(), |rival| rival.epoch < claim.epoch) {
+            return false;
+        }
+        history.retain(|Owner { record, .. }| {
+            (record.deployment, record.shard.count()) == (claim.deployment, claim.shard.count())
+                && (polled.is_some() || record.shard == claim.shard)
+        });
+        let is_changed = polled.is_some_and(|owner| self.add(owner, true));
+        history.into_iter().fold(is_changed, |any, owner| self.add(owner, false) | any)
+    }
+
+    /// Keeps the addresses of the latest term. Within a term, the group's own answer counts.
+    fn add(&mut self, new: Owner, is_polled: bool) -> bool {
+        let owners = self.0.entry(new.record.shard.index()).or_default();
+        let key = (new.record.epoch, new.record.owner);
+        let is_newer = owners.get(&key).is_none_or(|known| {
+            new.term > known.term || is_polled && new.term == known.term && new.grpc != known.grpc
+        });
+        if is_newer {
+            owners.insert(key, new);
+        }
+        if owners.len() > OWNERS_PER_SHARD_MAX {
+            owners.pop_first();
+        }
+        is_newer
+    }
+
+    pub fn of(&self, shard: u16) -> impl Iterator<Item = &Owner> {
+        self.0.get(&shard).into_iter().flat_map(BTreeMap::values)
+    }
+
+    /// Returns the nodes that a serving owner must tell of its claim, each with its cluster.
+    pub fn replaced_by(&self, claim: &ShardRecord) -> Vec<(ClusterId, NodeId, String)> {
+        let former = self.of(claim.shard.index()).filter(|it| it.record.epoch < claim.epoch);
+        let nodes = former.flat_map(|it| it.grpc.iter().map(|node| (it.record.owner, node)));
+        nodes.filter_map(|(cluster, (id, grpc))| Some((cluster?, *id, grpc.clone()))).collect()
+    }
+}

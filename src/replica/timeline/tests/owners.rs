@@ -1,0 +1,58 @@
+//! The history of a shard's owners, in the cases that need more than one node in a group.
+
+use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
+use raftkv_storage::types::ClusterId;
+
+use super::guard::{OURS, id};
+use crate::timeline::owners::{Owner, Owners};
+use crate::timeline::shards::GroupInfo;
+
+fn claim(epoch: u64) -> ShardRecord {
+    let mut record = ShardRecord::new(Shard::new(0, 2).unwrap(), OURS);
+    (record.epoch, record.owner) = (epoch, Some(ClusterId(epoch.into())));
+    record
+}
+
+fn owner(epoch: u64, term: u64, grpc: &str) -> Owner {
+    Owner { record: claim(epoch), term, grpc: [(id("A"), grpc.to_owned())].into() }
+}
+
+fn group(record: ShardRecord) -> GroupInfo {
+    GroupInfo {
+        shard: record.shard,
+        cluster: record.owner,
+        record: Some(record),
+        members: [].into(),
+    }
+}
+
+fn polled_by(owners: &Owners, epoch: u64) -> Vec<String> {
+    owners.replaced_by(&claim(epoch)).into_iter().map(|it| it.2).collect()
+}
+
+#[test]
+fn node_outside_the_map_is_believed_only_if_it_names_a_replaced_owner() {
+    for (rival, expected) in [(Some(0), 1), (Some(1), 0), (None, 0)] {
+        let mut owners = Owners::default();
+        owners.hear(&group(claim(1)), None, rival.map(claim), vec![owner(0, 1, "old")]);
+        assert_eq!(polled_by(&owners, 1).len(), expected, "{rival:?}");
+    }
+}
+
+#[test]
+fn latest_addresses_of_a_group_are_kept() {
+    let mut owners =
+        Owners::new([owner(0, 1, "first"), owner(0, 3, "third"), owner(0, 2, "second")]);
+    assert_eq!(polled_by(&owners, 1), ["third"]);
+    for (term, is_changed) in [(2, false), (3, true), (3, false)] {
+        let (polled, history) = (Some(owner(0, term, "moved")), vec![owner(0, 3, "third")]);
+        assert_eq!(owners.hear(&group(claim(1)), polled, None, history), is_changed);
+    }
+    assert_eq!(polled_by(&owners, 1), ["moved"]);
+}
+
+#[test]
+fn owner_polls_the_last_eight_before_it() {
+    let owners = Owners::new((0..=10).map(|epoch| owner(epoch, 1, &epoch.to_string())));
+    assert_eq!(polled_by(&owners, 10).concat(), "23456789");
+}
