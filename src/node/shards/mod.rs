@@ -27,6 +27,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::handle::Handle;
 use crate::peers::reports::ReportEvent;
+use crate::process::clock;
 use crate::shared::NodeShared;
 use report::Report;
 use report::proto::Map;
@@ -105,6 +106,7 @@ async fn supervise(
             replaced_group: state.config.replaced_group,
             replace_shard: state.config.replaces,
             archive_restore,
+            wall_ms: clock::wall_ms(),
         };
         let (reply, decision) = oneshot::channel();
         let _ = events.send(ReportEvent::Shards { facts: facts.clone().into(), reply }).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftkv_frontends::shards::Group;
 use raftkv_frontends::vital::vital;
 use raftkv_frontends::{Cluster, task};
-use raftkv_replica::timeline::shards::{Answer, ReportSource};
+use raftkv_replica::timeline::shards::{Answer, ReportSource, is_in_copy};
 use raftkv_storage::log::debug;
 use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
@@ -237,7 +237,8 @@ impl Poller {
     async fn follow(&self, id: NodeId, address: &str) -> Reached {
         let (state, index) = (&*self.state, self.index);
         let Some(at) = endpoint(address) else { return Reached::Nobody };
-        let mut client = ShardMapClient::new(state.shared.connector(id, at, TIMEOUT).new_channel());
+        let connector = state.shared.connector(id, at, TIMEOUT);
+        let mut client = ShardMapClient::new(connector.new_channel());
         let mut records = state.shared.shard_record.subscribe();
         let is_own = index == state.config.shard.index();
         let leader = |group: Arc<Group>| Some((group.record, group.cluster.leader?));
@@ -264,6 +265,8 @@ impl Poller {
                     debug!(shard = index, peer = %id, ?failure, "a poll has failed");
                     if matches!(failure, Ok(Err(it)) if it.code() == Code::FailedPrecondition) {
                         state.hide_displaced(index, id, None);
+                    } else if reached == Reached::Nobody {
+                        connector.log_in();
                     }
                     self.progress().send_modify(|it| it.has_leader = false);
                     break;
@@ -273,7 +276,8 @@ impl Poller {
                 Some(report) if seen.replace(checksum(&map)) != seen => {
                     let Cluster { node, leader, members, .. } = &report.cluster;
                     if let Some(group) = report.clone().into_group() {
-                        state.hide_displaced(index, id, Some(group.record));
+                        let claim = Some(group.record).filter(|_| !is_copy(state, &group, &map));
+                        state.hide_displaced(index, id, claim);
                     }
                     // A node that has lost its leader must not hide the one that a far node sees.
                     if leader.is_some()
@@ -319,11 +323,18 @@ fn poll_targets(state: &ShardState, index: u16) -> Vec<PollTarget> {
     nodes
 }
 
+/// Returns whether `group`, which has answered with `map`, is a stranger in a copied deployment.
+fn is_copy(state: &ShardState, group: &Group, map: &Map) -> bool {
+    let known = state.shards.group(group.record.shard.index());
+    known.is_some_and(|it| it.record.owner != group.record.owner)
+        && groups(map).any(|it| is_in_copy(&state.report().group_info(), &it.record))
+}
+
 fn handle_map(state: &ShardState, index: u16, report: &Report, map: &Map) -> Reached {
     let own = state.config.shard;
     let source = if index == own.index() { ReportSource::Caller } else { ReportSource::Polled };
     let group = report.clone().into_group().filter(|_| report.shard.index() == index);
-    let is_owner = group.is_some_and(|group| state.learn(group, source));
+    let is_owner = group.is_some_and(|it| !is_copy(state, &it, map) && state.learn(it, source));
     let cluster = state.cluster.borrow().cluster;
     let (mut ours, others): (Vec<_>, Vec<_>) =
         groups(map).partition(|it| it.record.shard == own && it.record.owner == cluster);

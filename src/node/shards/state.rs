@@ -7,7 +7,7 @@ use raftkv_config::ShardConfig;
 use raftkv_frontends::Cluster;
 use raftkv_frontends::shards::{Group, Shards};
 use raftkv_replica::timeline::Timeline;
-use raftkv_replica::timeline::owners::{Owners, inherits_addresses};
+use raftkv_replica::timeline::owners::{Inheritance, Owners};
 use raftkv_replica::timeline::shards::{Answer, Claimant, ReportSource};
 use raftkv_storage::keyspace::slots::ShardRecord;
 use raftkv_storage::members::Site;
@@ -35,12 +35,17 @@ impl ShardState {
     /// Takes over the shard map and the history from the `SHARDS` file.
     pub(super) fn load(&self, mut file: proto::Map) {
         let writer = report::own_report(&file).and_then(|own| own.cluster.cluster);
-        if self.timeline().is_some_and(|ours| !inherits_addresses(&ours, writer)) {
-            file.history.clear();
-            for member in file.owners.iter_mut().flat_map(|it| &mut it.members) {
-                (member.grpc, member.http, member.resp) = Default::default();
-                self.shared.tls.iter().for_each(|tls| tls.members.add(member.id.parse().ok()));
+        let is_replacing = self.config.replaces || self.config.replaced_group.is_some();
+        match self.timeline().zip(writer).map(|it| Inheritance::of(&it.0, it.1, is_replacing)) {
+            Some(Inheritance::Nothing) => return,
+            Some(Inheritance::Map) => {
+                file.history.clear();
+                for member in file.owners.iter_mut().flat_map(|it| &mut it.members) {
+                    member.grpc.clear();
+                    self.shared.tls.iter().for_each(|tls| tls.members.add(member.id.parse().ok()));
+                }
             }
+            Some(Inheritance::All) | None => {}
         }
         // A file of version 0.1.1 has only the present owners.
         let present = report::groups(&file).map(|it| report::as_owner(&it));
@@ -98,7 +103,7 @@ impl ShardState {
         let Some(own) = own else { return false };
         self.shards.groups.send_if_modified(|groups| {
             let known = groups.get(&index).map(Arc::as_ref);
-            // A recovered copy begins with the claims alone.
+            // A recovered copy begins without the gRPC addresses.
             let adds_addresses = known.is_some_and(|it| it.record == record && it.grpc.is_empty());
             if !adds_addresses
                 && !own.accepts(&claimant(&group), known.map(claimant).as_ref(), source)

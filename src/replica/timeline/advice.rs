@@ -78,7 +78,7 @@ pub enum Advice {
         "this restored or recovered cluster does not serve until a majority of the nodes in \
          --grpc-peers has joined it (missing: {0}); start them with the same backup restored, or \
          with empty data directories; if they are gone for good, restart this node without the \
-         peer flags"
+         peer flags, or with the new nodes in --shard-peers"
     )]
     StartPeers(String),
     #[error(
@@ -253,7 +253,8 @@ impl Guard {
         (self.stored.is_unconfirmed && !named.is_empty() && !named.contains(id)).then(|| {
             Reply::error(format!(
                 "TRYAGAIN this restored cluster waits for the nodes in its --grpc-peers, which \
-                 does not name {id}; if they are gone, restart its node without the peer flags"
+                 does not name {id}; if they are gone, restart its node without the peer flags, \
+                 or with the new nodes in --shard-peers"
             ))
         })
     }

@@ -16,11 +16,28 @@ use super::shards::GroupInfo;
 /// The present owner, and eight former ones.
 const OWNERS_PER_SHARD_MAX: usize = 9;
 
-/// Returns whether a node may use the addresses in the shard map and the history that the group
-/// `writer` has stored. A recovered copy may be a rehearsal, which must neither poll the live
-/// groups nor send clients to them (rules 4 and 7).
-pub fn inherits_addresses(ours: &Timeline, writer: Option<ClusterId>) -> bool {
-    ours.purpose != Purpose::Copy || writer == Some(ours.cluster)
+/// The part of its stored shard map and history that a starting node uses.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Inheritance {
+    All,
+    /// The map without its gRPC addresses. A copy that is asked to replace its source must outrank
+    /// that group's claim. Its flags decide which groups hear of that.
+    Map,
+    /// A rehearsal must neither poll the live groups nor send clients to them (rules 4 and 7).
+    Nothing,
+}
+
+impl Inheritance {
+    /// `writer` is the group that has stored them, and `is_replacing` comes from the node's flags.
+    pub fn of(ours: &Timeline, writer: ClusterId, is_replacing: bool) -> Self {
+        // A node that has just joined a promoted site has no roster, and so looks like an original.
+        let is_heir = ours.replaces.contains(&writer) || ours.purpose == Purpose::Original;
+        match (writer == ours.cluster || is_heir, is_replacing) {
+            (true, _) => Self::All,
+            (false, true) => Self::Map,
+            (false, false) => Self::Nothing,
+        }
+    }
 }
 
 /// A group that has claimed a shard.
@@ -88,7 +105,9 @@ impl Owners {
 
     /// Returns the nodes that a serving owner must tell of its claim, each with its cluster.
     pub fn replaced_by(&self, claim: &ShardRecord) -> Vec<(ClusterId, NodeId, String)> {
-        let former = self.of(claim.shard.index()).filter(|it| it.record.epoch < claim.epoch);
+        let former = self
+            .of(claim.shard.index())
+            .filter(|it| it.record.epoch < claim.epoch && it.record.owner != claim.owner);
         let nodes = former.flat_map(|it| it.grpc.iter().map(|node| (it.record.owner, node)));
         nodes.filter_map(|(cluster, (id, grpc))| Some((cluster?, *id, grpc.clone()))).collect()
     }

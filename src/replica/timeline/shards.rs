@@ -87,6 +87,7 @@ pub struct Facts {
     /// The value of `--replace-shard-group`.
     pub replaced_group: Option<ClusterId>,
     pub archive_restore: bool,
+    pub wall_ms: u64,
 }
 
 /// The record that the leader must log, or `None` if the group serves. `/readyz` shows a refusal to
@@ -152,7 +153,11 @@ impl Ownership {
         claim.epoch = match replacement {
             // Rivals must rank the same in the shard map as they do among themselves (rule 6).
             Some(timeline) => epoch.saturating_add(1).max(timeline.requested_ms),
-            None => epoch.saturating_add(rival.is_some().into()),
+            None if rival.is_none() => epoch,
+            // Two groups that do not know of each other must not get one epoch. The unit is seconds
+            // at first, because `outranks` takes a time in milliseconds for a replacement's.
+            None if epoch < EPOCH_MS => (epoch + 1).max(facts.wall_ms / 1_000),
+            None => epoch.saturating_add(1).max(facts.wall_ms),
         };
         claim.owner = Some(cluster);
         Ok(Some(claim))
@@ -296,6 +301,16 @@ impl Facts {
             false => Ok(()),
         }
     }
+}
+
+/// Returns whether a group that names `rival` as the owner of our shard is in a copy of this
+/// deployment. Such a group displaces no owner, whatever its epoch (rule 4).
+pub fn is_in_copy(own: &GroupInfo, rival: &ShardRecord) -> bool {
+    own.record.is_some_and(|it| {
+        it.owner == own.cluster
+            && (it.shard, it.epoch) == (rival.shard, rival.epoch)
+            && it.rank() > rival.rank()
+    })
 }
 
 /// The origin of a report about a group.

@@ -1,8 +1,10 @@
 //! Shards: wrong flags, lost groups, and the shard map while a shard is down.
 
+use std::process::Command;
+
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{
-    DEFAULT_TIMEOUT, Host, Node, assert_says, cli, free_port, refusal, wait_until,
+    DEFAULT_TIMEOUT, Host, Node, assert_says, cli, free_port, refusal, run_to_end, wait_until,
 };
 
 fn wait_for_redirect(from: &Node, key: &str, to: &Node) {
@@ -148,24 +150,61 @@ fn old_groups_stop_after_every_shard_was_replaced() {
     }
 }
 
+fn recover(node: &Node) {
+    cli(&["recover", "--yes", "--data-dir", node.data_dir.to_str().unwrap()]).unwrap();
+}
+
 #[test]
-fn recovered_copy_sends_no_client_to_a_shard_that_was_not_copied() {
+fn recovered_shards_list_a_shard_that_is_down() {
     let mut sharded = Sharded::ready(3, 1, &[DEFAULT_TIMEOUT]);
     let (key, cluster) = (sharded.key(2), &mut sharded.all);
     wait_for_stored_address(&cluster.nodes[0], &cluster.nodes[2]);
     cluster.kill_all();
-    let [a, b, live] = &mut cluster.nodes[..] else { unreachable!() };
-    let ports = [("0:A", a.grpc), ("1:B", b.grpc), ("2:C", free_port())];
-    let peers = ports.map(|(node, port)| format!("{node}=127.0.0.1:{port}")).join(",");
-    for (shard, copy) in [&mut *a, b].into_iter().enumerate() {
-        cli(&["recover", "--yes", "--data-dir", copy.data_dir.to_str().unwrap()]).unwrap();
-        let (shard, peers) = (format!("--shard={shard}"), format!("--shard-peers={peers}"));
-        copy.set_flags(&["--shards=3", &shard, &peers, "--replace-shard"]);
-        copy.start();
+    for node in &mut cluster.nodes[..2] {
+        recover(node);
+        node.add_flag("--replace-shard");
+        node.start();
     }
-    a.wait_for_readiness(true);
-    assert!(!a.say("CLUSTER NODES").contains(&format!(":{}@", live.resp)));
-    assert_says(&a.say(&format!("GET {key}")), "does not know the nodes of shard 2");
+    wait_for_redirect(&cluster.nodes[0], &key, &cluster.nodes[2]);
+}
+
+#[test]
+fn rehearsed_replacement_at_a_live_address_displaces_no_owner() {
+    let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
+    let (key, cluster) = (sharded.key(1), &mut sharded.all);
+    wait_for_stored_address(&cluster.nodes[0], &cluster.nodes[1]);
+    cluster.kill_all();
+    // The copy of A gets a port of its own, but the copy of B runs at the live B's address.
+    let live_port = std::mem::replace(&mut cluster.nodes[0].grpc, free_port());
+    sharded.connect(&[DEFAULT_TIMEOUT]);
+    let cluster = &mut sharded.all;
+    let live = Vec::from_iter(cluster.nodes.iter().map(|it| it.data_dir.with_extension("live")));
+    for (node, live) in cluster.nodes.iter_mut().zip(&live) {
+        assert!(
+            run_to_end(Command::new("cp").arg("-r").args([&node.data_dir, live])).status.success()
+        );
+        recover(node);
+        node.start();
+    }
+    let [a, b] = &mut cluster.nodes[..] else { unreachable!() };
+    wait_for_redirect(a, &key, b);
+    b.wipe();
+    b.add_flag("--replace-shard");
+    b.start();
+    wait_for_stored_address(b, a);
+    a.grpc = live_port;
+    sharded.connect(&[DEFAULT_TIMEOUT]);
+    let [a, b] = &mut sharded.all.nodes[..] else { unreachable!() };
+    let start_live = |node: &mut Node, live| {
+        node.wipe();
+        std::fs::rename(live, &node.data_dir).unwrap();
+        node.start();
+    };
+    start_live(a, &live[0]);
+    wait_until("a refusal", || a.say(&format!("GET {key}")).contains("does not know the nodes"));
+    start_live(b, &live[1]);
+    wait_for_redirect(a, &key, b);
+    wait_until("a write", || b.say(&format!("SET {key} 1")) == "OK");
 }
 
 #[test]

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use raftkv_test_support::needs;
+use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{Cluster, FORWARD, Host, Node, Port, TIMEOUT, wait_for};
 use rustls::ClientConfig;
 use tokio::net::TcpStream;
@@ -198,6 +199,27 @@ fn promoted_site_without_node_uris_logs_in_to_fence_a_rebuilt_site() {
     // A fenced node has no quorum, and must still accept the login.
     east.restart();
     run(&west[0], "rejoin-site east --yes");
+}
+
+#[needs("openssl")]
+#[test]
+fn new_group_without_node_uris_logs_in_to_replace_a_shard() {
+    let (pki, password) = (Pki::new("--client app"), "--requirepass=secret");
+    let cluster = &mut Sharded::stopped(2, 1, &[password]).all;
+    let first = format!("--shard-peers=0:A=127.0.0.1:{}", cluster.nodes[0].grpc);
+    let flags = ["--shards=2", "--shard=1", &first, "--replace-shard", password];
+    cluster.add_node(Host::default(), &flags);
+    for node in &mut cluster.nodes {
+        pki.issue(&node.id, &node.id, "ca", "subjectAltName=IP:127.0.0.1");
+        pki.configure(node);
+    }
+    let [a, old, new] = &mut cluster.nodes[..] else { unreachable!() };
+    a.start();
+    old.start();
+    old.wait_for_log("this group owns");
+    old.kill();
+    new.start();
+    new.wait_for_log("this group owns");
 }
 
 #[needs("openssl")]

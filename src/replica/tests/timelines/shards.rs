@@ -4,9 +4,9 @@
 
 use std::sync::LazyLock;
 
-use raftkv_replica::timeline::owners::{self, Owners};
+use raftkv_replica::timeline::owners::{self, Inheritance, Owners};
 use raftkv_replica::timeline::shards::{
-    Answer, Claimant, Decision, Facts, GroupInfo, ReportSource,
+    Answer, Claimant, Decision, Facts, GroupInfo, ReportSource, is_in_copy,
 };
 use raftkv_replica::timeline::{Event, Guard, Purpose, Start, Stored, Timeline};
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
@@ -21,6 +21,7 @@ use crate::world::{Checked, Log, view};
 pub(crate) enum Origin {
     /// With an empty directory and no flag: the first group, a mistake or another deployment.
     Empty,
+    /// Restored or recovered without a flag.
     Trial,
     RestoredWithFence,
     /// Empty, with `--replace-shard-group` and the ID of the shard's first group.
@@ -163,7 +164,7 @@ impl World {
             Group { info, origin, peer, is_up, is_cut, serves, map, answer, history, could_know };
         if let Some(source) = source.filter(|_| origin == Origin::Recovered) {
             let ours = Timeline { purpose: Purpose::Copy, ..group.step(Event::Tick).0.unwrap() };
-            let inherits = owners::inherits_addresses(&ours, source.info.cluster);
+            let inherits = Inheritance::of(&ours, group.first(), true) == Inheritance::All;
             group.history = Owners::new(source.history().into_iter().filter(|_| inherits));
             for (owner, machine, _) in source.map.into_iter().flatten() {
                 let owner = Claimant { has_leader: false, term: 0, ..owner };
@@ -211,14 +212,16 @@ impl World {
             self.is_linked |= to == group.peer && is_first(&group) != is_first(self.group(to));
             let peer = self.group(to);
             group.claim().inspect(|it| _ = peer.learn((*it, at, true), ReportSource::Caller));
+            let rival = peer.map[own].filter(|it| it.0.record.owner != group.info.cluster);
+            let is_copy = group.map[other].is_some_and(|it| it.0.record.owner != peer.info.cluster)
+                && rival.is_some_and(|it| is_in_copy(&group.info, &it.0.record));
             if let Some(((known, machine, is_named), claim)) =
                 group.map[other].as_mut().zip(peer.claim())
             {
-                *is_named &= *machine != to || !known.is_displaced_by(&claim.record);
+                *is_named &= *machine != to || !(is_copy || known.is_displaced_by(&claim.record));
             }
-            let is_owner =
-                peer.claim().is_some_and(|it| group.learn((it, to, true), ReportSource::Polled));
-            let rival = peer.map[own].filter(|it| it.0.record.owner != group.info.cluster);
+            let is_owner = !is_copy
+                && peer.claim().is_some_and(|it| group.learn((it, to, true), ReportSource::Polled));
             group.answer = Some(Answer {
                 party: peer.info.clone(),
                 listed: [format!("n{}", peer.peer).parse().unwrap()].into(),
@@ -272,6 +275,7 @@ impl World {
             replaced_group: matches!(group.origin, Origin::NamedReplacement | Origin::Recovered)
                 .then_some(first),
             archive_restore: false,
+            wall_ms: self.claims * 1_000,
         };
         let decision = group.step(Event::Shards(facts.clone().into())).1.unwrap();
         let served = std::mem::replace(&mut group.serves, decision == Ok(None));

@@ -30,6 +30,7 @@ fn founded(at: usize, shard: Shard) -> Facts {
         replaced_group: None,
         replace_shard: false,
         archive_restore: false,
+        wall_ms: 0,
     }
 }
 
@@ -78,6 +79,7 @@ fn decision(words: &str) -> String {
             "names-7" => facts.replaced_group = Some(ClusterId(7)),
             "names-8" => facts.replaced_group = Some(ClusterId(8)),
             "replace" => facts.replace_shard = true,
+            "clock" => facts.wall_ms = EPOCH_MS + 5_000,
             "archive" => facts.archive_restore = true,
             "count" => last.party.shard = Shard::new(2, 4).unwrap(),
             "twice" => last.party.shard = shard(1),
@@ -120,6 +122,9 @@ fn decision_follows_the_table() {
         ("owner later", "Ok(None)"),
         ("owner later one-down", "Ok(None)"),
         ("lost-rival names-7", "epoch: 1"),
+        ("lost-rival names-7 clock", "epoch: 1735689605,"),
+        ("earlier-request replace clock", "epoch: 1735689605000,"),
+        ("restored replace clock", "epoch: 0,"),
         ("lost-rival names-8", "--replace-shard-group"),
         ("restored rival fences", "epoch: 1735689600077"),
         ("restored earlier-request fences", "epoch: 1735689600077"),
