@@ -353,6 +353,13 @@ fn handle_map(state: &ShardState, index: u16, report: &Report, map: &Map) -> Rea
     if source == ReportSource::Polled && (is_owner || !state.shards.group(index).is_some_and(runs))
     {
         let owner = others.into_iter().find(|group| group.record.shard == own);
+        if let Some(rival) = &owner {
+            let named = state.config.replaced_group;
+            let is_replacing = named.map_or(state.config.replaces, |_| named == rival.record.owner);
+            state
+                .history
+                .send_if_modified(|it| it.note_rival(&info, as_owner(rival), is_replacing));
+        }
         let is_ours = |(id, address)| state.report().grpc.get(id) == Some(address);
         let answer = Answer {
             party: report.group_info(),
@@ -364,11 +371,8 @@ fn handle_map(state: &ShardState, index: u16, report: &Report, map: &Map) -> Rea
         state.answers.send_modify(|answers| drop(answers.insert(index, Some(answer))));
     }
     // The answer may have named the group's successor.
-    match state
-        .shards
-        .group(index)
-        .filter(|it| is_owner && it.record.owner == report.cluster.cluster)
-    {
+    let known = state.shards.group(index).filter(|it| it.record.owner == report.cluster.cluster);
+    match known.filter(|_| is_owner) {
         Some(known) if known.cluster.term > report.cluster.term => Reached::Outdated,
         Some(_) => Reached::Owner,
         None => Reached::Stranger,
@@ -423,10 +427,8 @@ fn answer(state: &ShardState, caller: &Report, poll: &Poll) -> Map {
     let (own, index) = (state.report(), caller.shard.index());
     // A replaced group names its successor, of which the caller may have heard from nobody else.
     let rivals = [caller, &own].into_iter().filter_map(|party| {
-        state
-            .shards
-            .group(party.shard.index())
-            .filter(|it| it.record.owner != party.cluster.cluster)
+        let owner = state.shards.group(party.shard.index());
+        owner.filter(|it| it.record.owner != party.cluster.cluster)
     });
     let wanted = poll.wanted.iter().filter_map(|index| u16::try_from(*index).ok());
     let owners = wanted.clone().filter_map(|index| state.shards.group(index)).chain(rivals);

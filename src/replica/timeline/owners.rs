@@ -83,6 +83,13 @@ impl Owners {
         history.into_iter().fold(is_changed, |any, owner| self.add(owner, false) | any)
     }
 
+    /// Records the owner that an answer names for this group's shard, if this group is about to
+    /// replace it at the request of its flags. A shard that runs version 0.1.1 sends no history.
+    pub fn note_rival(&mut self, own: &GroupInfo, rival: Owner, is_replacing: bool) -> bool {
+        let has_claim = own.record.is_some_and(|it| it.owner == own.cluster);
+        is_replacing && !has_claim && self.add(rival, false)
+    }
+
     /// Keeps the addresses of the latest term. Within a term, the group's own answer counts.
     fn add(&mut self, new: Owner, is_polled: bool) -> bool {
         let owners = self.0.entry(new.record.shard.index()).or_default();

@@ -21,7 +21,7 @@ const MIX: Mix =
     Mix { resp: 2, http: 1, pipeline: 4, ballast: 0, pause: Duration::from_millis(10) };
 
 /// Returns the program of a released commit.
-fn release(commit: &str) -> String {
+pub(crate) fn release(commit: &str) -> String {
     let directory = std::env::var("RAFTKV_RELEASED");
     format!("{}/raftkv-{commit}", directory.expect("set RAFTKV_RELEASED=$(.ci/build-released)"))
 }

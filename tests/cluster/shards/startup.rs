@@ -4,7 +4,8 @@ use std::process::Command;
 
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{
-    DEFAULT_TIMEOUT, Host, Node, assert_says, cli, free_port, refusal, run_to_end, wait_until,
+    DEFAULT_TIMEOUT, Host, Node, assert_says, cli, free_port, program, refusal, run_to_end,
+    wait_until,
 };
 
 fn wait_for_redirect(from: &Node, key: &str, to: &Node) {
@@ -111,7 +112,19 @@ fn lost_shard_is_replaced_only_on_request_and_its_old_group_stops() {
 
 #[test]
 fn new_owner_stops_the_old_group_while_the_other_shards_are_down() {
-    let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
+    new_owner_stops_the_old_group(&program());
+}
+
+#[test]
+#[ignore = "needs RAFTKV_RELEASED"]
+fn upgraded_owner_stops_an_old_group_of_the_latest_release() {
+    new_owner_stops_the_old_group(&crate::deployment::upgrade::release("5b10e3d0"));
+}
+
+fn new_owner_stops_the_old_group(first_program: &str) {
+    let mut sharded = Sharded::stopped(2, 1, &[DEFAULT_TIMEOUT]);
+    sharded.all.nodes.iter_mut().for_each(|node| node.program = first_program.into());
+    sharded.start_all();
     let (key, first) =
         (sharded.key(1), format!("--shard-peers=0:A=127.0.0.1:{}", sharded.all.nodes[0].grpc));
     sharded.all.add_node(Host::default(), &["--shards=2", "--shard=1", &first, "--replace-shard"]);

@@ -66,6 +66,10 @@ impl Group {
         ClusterId(self.info.shard.index().into())
     }
 
+    fn replaced_group(&self) -> Option<ClusterId> {
+        matches!(self.origin, Origin::NamedReplacement | Origin::Recovered).then(|| self.first())
+    }
+
     fn bit(&self) -> u32 {
         1 << self.info.cluster.unwrap().0
     }
@@ -236,6 +240,17 @@ impl World {
                 grpc,
             });
             group.history.hear(&group.info, polled, rival.map(|it| it.0.record), peer.history());
+            if let Some((Claimant { record, term, .. }, machine, _)) =
+                rival.filter(|it| it.1 != UNKNOWN)
+            {
+                let grpc = [(format!("n{machine}").parse().unwrap(), machine.to_string())].into();
+                let is_replacing = group.replaced_group() == record.owner;
+                group.history.note_rival(
+                    &group.info,
+                    owners::Owner { record, term, grpc },
+                    is_replacing,
+                );
+            }
             if is_owner {
                 let successor = peer.map[other].filter(|it| it.0.record.owner != peer.info.cluster);
                 for owner in rival.into_iter().chain(successor) {
@@ -272,8 +287,7 @@ impl World {
             owner: group.map[at % 2].map(|it| it.0.record),
             answers: [(1 - at as u16 % 2, group.answer.clone())].into(),
             replace_shard: false,
-            replaced_group: matches!(group.origin, Origin::NamedReplacement | Origin::Recovered)
-                .then_some(first),
+            replaced_group: group.replaced_group(),
             archive_restore: false,
             wall_ms: self.claims * 1_000,
         };
