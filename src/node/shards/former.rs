@@ -44,7 +44,9 @@ async fn tell(state: &ShardState, former: ClusterId, id: NodeId, grpc: &str) -> 
     let poll = |own: Report| Poll { caller: Some(own.encode()), ..Poll::default() };
     let answer = client.poll_map(poll(Report { record: None, ..own })).await;
     let map = answer.inspect_err(|_| _ = connector.log_in()).ok()?.into_inner();
-    if own_report(&map)?.cluster.cluster == Some(former) && state.shards.is_serving() {
+    // An empty group accepts clients only once it has the users.
+    let serves = state.shards.is_serving() && !state.shared.access.is_locked();
+    if own_report(&map)?.cluster.cluster == Some(former) && serves {
         client.poll_map(poll(state.report())).await.ok()?;
     }
     Some(())

@@ -225,7 +225,7 @@ fn access_settings(config: &Config) -> access::Settings {
         || config.join_credentials().is_some();
     settings.authority = match config.shards() {
         Some(shards) if shards.shard.index() > 0 => Authority::Copied,
-        Some(shards) if shards.replaces => Authority::Inherited,
+        Some(shards) if shards.replaces || shards.replaced_group.is_some() => Authority::Inherited,
         _ => Authority::Own,
     };
     settings

@@ -2,7 +2,7 @@
 //!
 //! A copy is a linearizable read of shard 0 followed by a compare-and-swap, so any member may make
 //! one at any time. Leaders poll, which also covers seeds, restores and shards that were down. An
-//! empty replacement of shard 0 first copies the users in the other direction.
+//! empty replacement first copies the users from any other shard, because shard 0 may be lost.
 
 use std::time::Duration;
 
@@ -47,11 +47,17 @@ impl Copier {
             let is_leader = cluster.borrow().role == Role::Leader;
             let is_serving = links.shards.is_serving();
             let has_table = access.applied().is_initialized();
+            let is_replacement = links.shared.shard_record.borrow().is_some_and(|it| it.epoch > 0);
             let result = match links.decides_users() {
                 true if !links.must_inherit_users() => return,
                 _ if !is_serving => Ok(()),
                 true => Box::pin(inherit(links, attempt)).await,
-                false if is_leader => self.refresh(links).await,
+                false if is_leader => match self.refresh(links).await {
+                    Err(_) if is_replacement && !has_table => {
+                        Box::pin(inherit(links, attempt)).await
+                    }
+                    result => result,
+                },
                 false => Ok(()),
             };
             let interval = if is_leader && is_serving && result.is_ok() {
@@ -115,7 +121,7 @@ async fn copy(links: &Links, connection: &mut (Recipient, Client)) -> Result<(),
     replace(links, &own, table).await
 }
 
-/// On an empty replacement of shard 0, adopts the newest user table among the other shards.
+/// On an empty replacement, adopts the newest user table among the other shards.
 async fn inherit(links: &Links, attempt: usize) -> Result<(), Status> {
     let ask = |shard| {
         let links = links.clone();
@@ -129,8 +135,11 @@ async fn inherit(links: &Links, attempt: usize) -> Result<(), Status> {
     }
     let copies: Vec<_> = results.into_iter().collect::<Result<_, _>>()?;
     let newest = copies.into_iter().flatten().map(|(users, _)| users).max_by_key(rank);
-    let table = newest.unwrap_or_default().to_wire(links.users_version());
-    replace(links, &Users::default(), table).await?;
+    let (own, users) = (Users::default(), newest.unwrap_or_default());
+    let version = if links.decides_users() { links.users_version() } else { users.source() };
+    let table =
+        users.to_wire(Some(version.ok_or_else(|| refused("no other shard has the users"))?));
+    replace(links, &own, table).await?;
     info!("took over the users from the other shards");
     Ok(())
 }

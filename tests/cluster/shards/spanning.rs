@@ -108,15 +108,18 @@ fn node_with_a_password_flag_is_not_opened_by_shard_0() {
 
 #[test]
 fn empty_replacement_of_shard_0_inherits_the_users() {
-    for flags in [&[][..], &["--requirepass=first"]] {
+    for (flags, is_named) in [(&[][..], false), (&[], true), (&["--requirepass=first"], false)] {
         let mut sharded = Sharded::ready(2, 1, flags);
         let [a, b] = &mut sharded.all.nodes[..] else { unreachable!() };
+        let lost = is_named.then(|| a.cluster_status().unwrap().cluster.unwrap());
         let mut admin = log_in(b, "default first");
         assert_eq!([admin.say(ADD_APP), admin.say("CONFIG SET requirepass new")], ["OK"; 2]);
         a.wipe();
         a.start();
         wait_until("a conflict", || a.readiness().is_some_and(|code| code == "shard_conflict"));
-        a.add_flag("--replace-shard");
+        a.add_flag(
+            &lost.map_or("--replace-shard".into(), |id| format!("--replace-shard-group={id}")),
+        );
         a.restart();
         assert_eq!(log_in(a, "app pw").say("ACL SETUSER app >other"), "OK");
         for node in [a, b] {
@@ -124,6 +127,23 @@ fn empty_replacement_of_shard_0_inherits_the_users() {
             assert_eq!([node.say("AUTH new"), node.say("AUTH app other")], ["OK"; 2]);
         }
     }
+}
+
+#[test]
+fn empty_replacement_gets_the_users_while_shard_0_is_down() {
+    let mut sharded = Sharded::ready(3, 1, &[PASSWORD]);
+    let key = sharded.key(1);
+    let [a, b, _] = &mut sharded.all.nodes[..] else { unreachable!() };
+    assert_eq!(log_in(a, "secret").say(ADD_APP), "OK");
+    a.kill();
+    b.wipe();
+    b.add_flag("--replace-shard");
+    b.start();
+    assert_eq!(log_in(b, "app pw").say(&format!("SET {key} 1")), "OK");
+    assert_says(&b.say("DBSIZE"), "NOAUTH");
+    a.start();
+    wait_until("a change", || log_in(a, "secret").say("ACL SETUSER app off") == "OK");
+    assert_says(&b.say("AUTH app pw"), "WRONGPASS");
 }
 
 #[test]
