@@ -67,7 +67,7 @@ pub(crate) fn start(
         answers: watch::Sender::default(),
         history: watch::Sender::default(),
     });
-    state.load(map);
+    state.load(&map);
     let (mut tasks, restores) = (JoinSet::new(), config.archive().is_some_and(|it| it.restores));
     let supervisor = supervise(Arc::clone(&state), handle.clone(), events, restores);
     task::spawn_in(&mut tasks, vital("shard-supervisor", supervisor));
@@ -103,15 +103,15 @@ async fn supervise(
             own: report.group_info(),
             owner: state.shards.group(report.shard.index()).map(|group| group.record),
             answers: answers.borrow_and_update().clone(),
-            replaced_group: state.config.replaced_group,
-            replace_shard: state.config.replaces,
+            takeover: state.takeover(),
             archive_restore,
             wall_ms: clock::wall_ms(),
         };
         let (reply, decision) = oneshot::channel();
         let _ = events.send(ReportEvent::Shards { facts: facts.clone().into(), reply }).await;
-        let (claim, refusal) = match decision.await.ok() {
-            Some(Ok(claim)) => (claim, claim.map(|it| claim_pending(&it, handle.feature_level()))),
+        let (decision, level) = (decision.await.ok(), handle.feature_level());
+        let (claim, refusal) = match decision {
+            Some(Ok(claim)) => (claim, claim.map(|it| claim_pending(&it, level))),
             Some(Err(refusal)) => (None, Some(refusal)),
             // The node is stopping.
             None => (None, state.shards.refusal()),
@@ -126,7 +126,12 @@ async fn supervise(
         let mut alarms = alarms(&state, &mut leaderless);
         alarms.extend(facts.alarms().into_iter().filter(|_| state.shards.is_serving()));
         state.shared.shard_alarms.send_replace(alarms);
-        if let Some(claim) = claim.filter(|_| report.cluster.role == Role::Leader) {
+        if let Some(mut claim) =
+            claim.filter(|_| report.cluster.role == Role::Leader && level.has_shards())
+        {
+            if !level.has_lineage() {
+                claim.founded_ms = 0;
+            }
             // Ignore the result: a successful claim appears in the applied shard record.
             let _ = handle.execute(slots::claim(&claim)).await;
         }

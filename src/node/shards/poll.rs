@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftkv_frontends::shards::Group;
 use raftkv_frontends::vital::vital;
 use raftkv_frontends::{Cluster, task};
-use raftkv_replica::timeline::shards::{Answer, ReportSource, is_in_copy};
+use raftkv_replica::timeline::shards::{Answer, ReportSource, Takeover, is_in_copy};
 use raftkv_storage::log::debug;
 use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
@@ -284,7 +284,8 @@ impl Poller {
                         || self.distance == Distance::Far
                         || !self.far.borrow().has_leader
                     {
-                        reached = handle_map(state, index, &report, &map);
+                        let is_first_round = self.near.borrow().reached.is_none();
+                        reached = handle_map(state, index, &report, &map, is_first_round);
                     }
                     let has_leader = !is_own && leader.is_some() && reached == Reached::Owner;
                     self.progress().send_modify(|it| it.has_leader = has_leader);
@@ -326,11 +327,17 @@ fn poll_targets(state: &ShardState, index: u16) -> Vec<PollTarget> {
 /// Returns whether `group`, which has answered with `map`, is a stranger in a copied deployment.
 fn is_copy(state: &ShardState, group: &Group, map: &Map) -> bool {
     let known = state.shards.group(group.record.shard.index());
-    known.is_some_and(|it| it.record.owner != group.record.owner)
+    known.is_none_or(|it| it.record.owner != group.record.owner)
         && groups(map).any(|it| is_in_copy(&state.report().group_info(), &it.record))
 }
 
-fn handle_map(state: &ShardState, index: u16, report: &Report, map: &Map) -> Reached {
+fn handle_map(
+    state: &ShardState,
+    index: u16,
+    report: &Report,
+    map: &Map,
+    is_first_round: bool,
+) -> Reached {
     let own = state.config.shard;
     let source = if index == own.index() { ReportSource::Caller } else { ReportSource::Polled };
     let group = report.clone().into_group().filter(|_| report.shard.index() == index);
@@ -348,17 +355,17 @@ fn handle_map(state: &ShardState, index: u16, report: &Report, map: &Map) -> Rea
     for group in others.iter().filter(|_| is_owner) {
         state.learn(group.clone(), ReportSource::Map);
     }
-    // An old address may now belong to a test restore; ignore it while the real owner is live.
-    let runs = |owner: Arc<Group>| owner.cluster.members.iter().any(|member| member.live);
-    if source == ReportSource::Polled && (is_owner || !state.shards.group(index).is_some_and(runs))
+    // An old address may now belong to a test restore; ignore it while the real owner is live. A
+    // group that is about to take over asks the real owner first.
+    let is_untried = is_first_round && state.takeover() != Takeover::Nobody;
+    let may_run = |it: Arc<Group>| is_untried || it.cluster.members.iter().any(|it| it.live);
+    if source == ReportSource::Polled
+        && (is_owner || !state.shards.group(index).is_some_and(may_run))
     {
         let owner = others.into_iter().find(|group| group.record.shard == own);
         if let Some(rival) = &owner {
-            let named = state.config.replaced_group;
-            let is_replacing = named.map_or(state.config.replaces, |_| named == rival.record.owner);
-            state
-                .history
-                .send_if_modified(|it| it.note_rival(&info, as_owner(rival), is_replacing));
+            let (rival, takeover) = (as_owner(rival), state.takeover());
+            state.history.send_if_modified(|it| it.note_rival(&info, rival, takeover));
         }
         let is_ours = |(id, address)| state.report().grpc.get(id) == Some(address);
         let answer = Answer {
@@ -435,10 +442,14 @@ fn answer(state: &ShardState, caller: &Report, poll: &Poll) -> Map {
     let shards = wanted.chain([index, own.shard.index()]).filter(|_| poll.wants_history);
     let history = encode_history(&state.history.borrow(), shards);
     let listed = state.config.peers.get(usize::from(index)).into_iter().flatten();
-    Map {
+    let mut map = Map {
         own: Some(own.encode()),
         owners: owners.map(|group| Report::of(&group).encode()).collect(),
         listed: listed.map(|(id, _)| id.to_string()).collect(),
         history,
+    };
+    if !poll.wants_history {
+        map.own.iter_mut().chain(&mut map.owners).for_each(|it| it.founded_ms = 0);
     }
+    map
 }

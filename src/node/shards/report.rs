@@ -58,6 +58,8 @@ impl Report {
             let (Addresses { grpc, http, resp }, unfit) = (at, unfit.contains(&member.id));
             proto::Member { id, grpc, http, resp, live, site, standby, unfit }
         };
+        let mut record = *record;
+        let founded_ms = record.as_mut().map_or(0, |it| std::mem::take(&mut it.founded_ms));
         proto::Report {
             node: cluster.node.to_string(),
             shard: shard.index().into(),
@@ -68,6 +70,7 @@ impl Report {
             leader: name(cluster.leader),
             last_leader: name(cluster.last_leader),
             members: cluster.members.iter().map(member).collect(),
+            founded_ms,
         }
     }
 
@@ -94,7 +97,8 @@ impl Report {
             members: members.into_values().collect(),
         };
         let shard = Shard::new(wire.shard.try_into().ok()?, wire.shards.try_into().ok()?)?;
-        let record = ShardRecord::decode(&wire.record);
+        let mut record = ShardRecord::decode(&wire.record);
+        record.iter_mut().for_each(|it| it.founded_ms = wire.founded_ms);
         Some(Self { shard, record, cluster, grpc, sites, unfit })
     }
 }

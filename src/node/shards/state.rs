@@ -7,8 +7,8 @@ use raftkv_config::ShardConfig;
 use raftkv_frontends::Cluster;
 use raftkv_frontends::shards::{Group, Shards};
 use raftkv_replica::timeline::Timeline;
-use raftkv_replica::timeline::owners::{Inheritance, Owners};
-use raftkv_replica::timeline::shards::{Answer, Claimant, ReportSource};
+use raftkv_replica::timeline::owners::{Owners, inherits};
+use raftkv_replica::timeline::shards::{Answer, Claimant, ReportSource, Takeover};
 use raftkv_storage::keyspace::slots::ShardRecord;
 use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
@@ -33,26 +33,26 @@ pub(super) struct ShardState {
 
 impl ShardState {
     /// Takes over the shard map and the history from the `SHARDS` file.
-    pub(super) fn load(&self, mut file: proto::Map) {
-        let writer = report::own_report(&file).and_then(|own| own.cluster.cluster);
-        let is_replacing = self.config.replaces || self.config.replaced_group.is_some();
-        match self.timeline().zip(writer).map(|it| Inheritance::of(&it.0, it.1, is_replacing)) {
-            Some(Inheritance::Nothing) => return,
-            Some(Inheritance::Map) => {
-                file.history.clear();
-                for member in file.owners.iter_mut().flat_map(|it| &mut it.members) {
-                    member.grpc.clear();
-                    self.shared.tls.iter().for_each(|tls| tls.members.add(member.id.parse().ok()));
-                }
-            }
-            Some(Inheritance::All) | None => {}
+    pub(super) fn load(&self, file: &proto::Map) {
+        let writer = report::own_report(file).and_then(|own| own.cluster.cluster);
+        let owner =
+            report::groups(file).map(|it| it.record).find(|it| it.shard == self.config.shard);
+        if let Some((ours, writer)) = self.timeline().zip(writer)
+            && !inherits(&ours, writer, owner.as_ref(), self.takeover())
+        {
+            return;
         }
         // A file of version 0.1.1 has only the present owners.
-        let present = report::groups(&file).map(|it| report::as_owner(&it));
-        self.history.send_replace(Owners::new(report::history(&file).into_iter().chain(present)));
-        for group in report::groups(&file) {
+        let present = report::groups(file).map(|it| report::as_owner(&it));
+        self.history.send_replace(Owners::new(report::history(file).into_iter().chain(present)));
+        for group in report::groups(file) {
             self.learn(as_down(group), ReportSource::File);
         }
+    }
+
+    pub(super) fn takeover(&self) -> Takeover {
+        let unnamed = if self.config.replaces { Takeover::AnyOwner } else { Takeover::Nobody };
+        self.config.replaced_group.map_or(unnamed, Takeover::Group)
     }
 
     pub(super) fn record(&self) -> Option<ShardRecord> {
@@ -103,14 +103,12 @@ impl ShardState {
         let Some(own) = own else { return false };
         self.shards.groups.send_if_modified(|groups| {
             let known = groups.get(&index).map(Arc::as_ref);
-            // A recovered copy begins without the gRPC addresses.
-            let adds_addresses = known.is_some_and(|it| it.record == record && it.grpc.is_empty());
-            if !adds_addresses
-                && !own.accepts(&claimant(&group), known.map(claimant).as_ref(), source)
-            {
+            if !own.accepts(&claimant(&group), known.map(claimant).as_ref(), source) {
                 return false;
             }
-            if let Some(known) = known.filter(|known| known.record == record) {
+            if let Some(known) = known.filter(|known| known.record.rank() == record.rank()) {
+                // Version 0.1.1 relays a claim without this field.
+                group.record.founded_ms = record.founded_ms.max(known.record.founded_ms);
                 keep_known_sites(&mut group, known);
                 keep_known_fields(&mut group.cluster, &known.cluster);
             }

@@ -16,6 +16,7 @@
 //! | [`automatic`] | When `--archive-restore` waits for its parent |
 //! | [`startup`] | Whether the flags and the directory let a node start |
 //! | [`shards`] | Which timeline owns a shard, as the other shards see it |
+//! | `succession` | Whether a claim to a shard comes from a copy of the deployment |
 //! | [`owners`] | Which former owners of a shard its new owner stops |
 //! | [`choice`] | The log from which a command starts a timeline |
 //! | [`switch`] | Which deployment serves during an online resharding |
@@ -31,6 +32,7 @@ mod peer;
 mod record;
 pub mod shards;
 pub mod startup;
+mod succession;
 pub mod switch;
 
 pub use advice::Advice;

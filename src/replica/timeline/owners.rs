@@ -11,33 +11,24 @@ use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{ClusterId, NodeId, Term};
 
 use super::record::Timeline;
-use super::shards::GroupInfo;
+use super::shards::{GroupInfo, Takeover};
+use super::succession::is_same_succession;
 
 /// The present owner, and eight former ones.
 const OWNERS_PER_SHARD_MAX: usize = 9;
 
-/// The part of its stored shard map and history that a starting node uses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Inheritance {
-    All,
-    /// The map without its gRPC addresses. A copy that is asked to replace its source must outrank
-    /// that group's claim. Its flags decide which groups hear of that.
-    Map,
-    /// A rehearsal must neither poll the live groups nor send clients to them (rules 4 and 7).
-    Nothing,
-}
-
-impl Inheritance {
-    /// `writer` is the group that has stored them, and `is_replacing` comes from the node's flags.
-    pub fn of(ours: &Timeline, writer: ClusterId, is_replacing: bool) -> Self {
-        // A node that has just joined a promoted site has no roster, and so looks like an original.
-        let is_heir = ours.replaces.contains(&writer) || ours.purpose == Purpose::Original;
-        match (writer == ours.cluster || is_heir, is_replacing) {
-            (true, _) => Self::All,
-            (false, true) => Self::Map,
-            (false, false) => Self::Nothing,
-        }
-    }
+/// Returns whether a starting node uses the shard map and the history that the group `writer` has
+/// stored. A recovered copy must neither poll the live groups nor send clients to them (rules 4 and
+/// 7), unless its flags ask it to replace `owner`, which is the owner of its shard in that map.
+pub fn inherits(
+    ours: &Timeline,
+    writer: ClusterId,
+    owner: Option<&ShardRecord>,
+    takeover: Takeover,
+) -> bool {
+    // A node that has just joined a promoted site has no roster, and so looks like an original.
+    let is_heir = ours.replaces.contains(&writer) || ours.purpose == Purpose::Original;
+    writer == ours.cluster || is_heir || takeover.covers(owner)
 }
 
 /// A group that has claimed a shard.
@@ -72,7 +63,9 @@ impl Owners {
     ) -> bool {
         let Some(claim) = own.record.filter(|it| it.owner == own.cluster) else { return false };
         // A node without a leader still names the owner that this group has replaced.
-        if !rival.map_or(polled.is_some(), |rival| rival.epoch < claim.epoch) {
+        let is_replaced =
+            |it: ShardRecord| it.epoch < claim.epoch && is_same_succession(&it, &claim);
+        if !rival.map_or(polled.is_some(), is_replaced) {
             return false;
         }
         history.retain(|Owner { record, .. }| {
@@ -85,9 +78,9 @@ impl Owners {
 
     /// Records the owner that an answer names for this group's shard, if this group is about to
     /// replace it at the request of its flags. A shard that runs version 0.1.1 sends no history.
-    pub fn note_rival(&mut self, own: &GroupInfo, rival: Owner, is_replacing: bool) -> bool {
+    pub fn note_rival(&mut self, own: &GroupInfo, rival: Owner, takeover: Takeover) -> bool {
         let has_claim = own.record.is_some_and(|it| it.owner == own.cluster);
-        is_replacing && !has_claim && self.add(rival, false)
+        takeover.covers(Some(&rival.record)) && !has_claim && self.add(rival, false)
     }
 
     /// Keeps the addresses of the latest term. Within a term, the group's own answer counts.

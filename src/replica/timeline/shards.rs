@@ -17,6 +17,7 @@ use raftkv_storage::types::{ClusterId, NodeId, Term};
 
 use super::guard::CONTACT_MS;
 use super::record::{EPOCH_MS, Timeline};
+use super::succession::{self, compare, is_copy_of, is_same_succession};
 
 /// The slots whose keys a data directory holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -76,6 +77,25 @@ pub struct Answer {
     pub is_owner_reinstalled: bool,
 }
 
+/// The owner that a node's flags ask its group to replace (rule 1).
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Takeover {
+    Nobody,
+    /// `--replace-shard`.
+    AnyOwner,
+    /// `--replace-shard-group`.
+    Group(ClusterId),
+}
+
+impl Takeover {
+    pub fn covers(self, owner: Option<&ShardRecord>) -> bool {
+        match self {
+            Self::Group(group) => owner.is_some_and(|it| it.owner == Some(group)),
+            _ => self == Self::AnyOwner,
+        }
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct Facts {
     pub own: GroupInfo,
@@ -83,9 +103,7 @@ pub struct Facts {
     pub owner: Option<ShardRecord>,
     /// The answer of each polled shard; `None` if all its nodes were tried, and none answered.
     pub answers: BTreeMap<u16, Option<Answer>>,
-    pub replace_shard: bool,
-    /// The value of `--replace-shard-group`.
-    pub replaced_group: Option<ClusterId>,
+    pub takeover: Takeover,
     pub archive_restore: bool,
     pub wall_ms: u64,
 }
@@ -119,7 +137,7 @@ impl Ownership {
             cluster.ok_or_else(|| Waiting("this group has not been founded yet".into()))?;
         let rival = facts.owner.filter(|owner| owner.owner != Some(cluster));
         if let Some(own) = record.filter(|record| record.owner == Some(cluster)) {
-            let winner = rival.filter(|rival| rival.rank() > own.rank());
+            let winner = rival.filter(|rival| compare(rival, &own).is_gt());
             // Row 7a. If the winner has the earlier claim, this group is a copy, and has no claim.
             self.is_lost = winner.is_some_and(|it| it.claimed_ms >= own.claimed_ms);
             if self.is_lost {
@@ -136,38 +154,44 @@ impl Ownership {
         // Row 7b.
         let replacement = timeline.filter(|it| it.purpose == Purpose::Replacement);
         let rivals = facts.answered().filter_map(|answer| answer.owner).chain(rival);
-        let rival = rivals.filter(|it| it.owner != Some(cluster)).max_by_key(ShardRecord::rank);
+        let rivals = Vec::from_iter(rivals.filter(|it| it.owner != Some(cluster)));
+        let rival = rivals.iter().copied().max_by(compare);
+        facts.check_succession(rival)?;
         if let Some(rival) =
-            rival.filter(|it| !replacement.is_some_and(|ours| self.outranks(ours, it)))
+            rival.filter(|it| !replacement.is_some_and(|ours| self.outranks(ours, record, it)))
         {
             facts.check_request(&rival, self.rival_ms > 0)?;
         }
         facts.check_all_answer(record.is_some() || rival.is_some())?;
-        if record.is_none() && !(facts.is_asked_to_replace(rival.as_ref()) && deployment.is_some())
-        {
+        if record.is_none() && !(facts.takeover.covers(rival.as_ref()) && deployment.is_some()) {
             facts.check_founding(deployment)?;
         }
         // Row 7c.
         let mut claim = ShardRecord::new(shard, deployment.unwrap_or(cluster));
-        let epoch = record.iter().chain(&rival).map(|it| it.epoch).max().unwrap_or(0);
+        let epoch = record.iter().chain(&rivals).map(|it| it.epoch).max().unwrap_or(0);
         claim.epoch = match replacement {
             // Rivals must rank the same in the shard map as they do among themselves (rule 6).
             Some(timeline) => epoch.saturating_add(1).max(timeline.requested_ms),
             None if rival.is_none() => epoch,
-            // Two groups that do not know of each other must not get one epoch. The unit is seconds
-            // at first, because `outranks` takes a time in milliseconds for a replacement's.
-            None if epoch < EPOCH_MS => (epoch + 1).max(facts.wall_ms / 1_000),
-            None => epoch.saturating_add(1).max(facts.wall_ms),
+            None if facts.takeover.covers(rival.as_ref()) => {
+                epoch.saturating_add(1).max(facts.wall_ms)
+            }
+            // An automatic restore is no request, and must not outrank one.
+            None => epoch.saturating_add(1),
         };
         claim.owner = Some(cluster);
+        let is_copy = timeline.is_some_and(|it| it.purpose == Purpose::Copy);
+        claim.founded_ms =
+            succession::of_new_claim(claim.epoch, record, rival, is_copy, facts.wall_ms);
         Ok(Some(claim))
     }
 
     /// Returns whether a replacement takes the shard from its owner: from an ancestor (rule 4), or
     /// from an earlier rival (rule 6). A claim does not name its ancestors, so an earlier
-    /// replacement that this node has not met must be down. The epoch of a replacement is a time.
-    fn outranks(&self, ours: &Timeline, owner: &ShardRecord) -> bool {
-        let is_earlier = ours.requested_ms > owner.epoch.max(owner.claimed_ms);
+    /// replacement that this node has not met must be down. The epoch of a request is a time.
+    fn outranks(&self, ours: &Timeline, data: Option<ShardRecord>, owner: &ShardRecord) -> bool {
+        let is_earlier = ours.requested_ms > owner.epoch.max(owner.claimed_ms)
+            && data.is_none_or(|it| is_same_succession(&it, owner));
         ours.replaces.iter().chain(&self.earlier_rival).any(|id| owner.owner == Some(*id))
             || owner.epoch >= EPOCH_MS && is_earlier && self.rival_ms == 0
     }
@@ -178,20 +202,12 @@ impl Facts {
         self.answers.values().flatten()
     }
 
-    /// Returns whether the flags ask this group to take the shard from `rival` (rule 1).
-    fn is_asked_to_replace(&self, rival: Option<&ShardRecord>) -> bool {
-        match self.replaced_group {
-            Some(group) => rival.is_some_and(|rival| rival.owner == Some(group)),
-            None => self.replace_shard,
-        }
-    }
-
     /// Returns the alarms of a group that serves.
     pub fn alarms(&self) -> Vec<Alarm> {
         let armed = "this group owns its shard, and this node still runs with --replace-shard, so \
                      it would replace the group again if it started with an empty data directory; \
                      remove the flag";
-        let is_armed = self.is_asked_to_replace(None);
+        let is_armed = self.takeover == Takeover::AnyOwner;
         let armed = is_armed.then(|| Alarm::new("replace_shard_armed", None, armed.to_owned()));
         let split = self.answered().find(|it| it.reaches_owner).map(|Answer { party, .. }| {
             let message = format!(
@@ -241,13 +257,25 @@ impl Facts {
         Ok(deployment)
     }
 
+    /// Fails if the answering shards would not accept a successor of `rival`, because they are a
+    /// copy. In that case `rival` comes from a shard map that is older than the copy.
+    fn check_succession(&self, rival: Option<ShardRecord>) -> Result<(), ShardRefusal> {
+        let named = self.answered().filter_map(|it| it.owner).max_by(compare);
+        let copy = named.zip(rival).filter(|(named, rival)| is_copy_of(named, rival));
+        let Some(id) = copy.and_then(|(named, _)| named.owner) else { return Ok(()) };
+        Err(Conflict(format!(
+            "the shards that answer are a later copy of this group's deployment; check \
+             --shard-peers, or to join them, run 'raftkv recover' without --fence-old-cluster, and \
+             start with --replace-shard-group {id}"
+        )))
+    }
+
     /// Fails unless the flags ask this group to replace `rival`, and that group is down.
     fn check_request(&self, rival: &ShardRecord, is_live: bool) -> Result<(), ShardRefusal> {
         // A test restore has `--archive-restore` too, so also require the old owner's address.
         let is_in_place =
             self.own.record.is_some() && self.answered().any(|it| it.is_owner_reinstalled);
-        let is_intended =
-            self.is_asked_to_replace(Some(rival)) || self.archive_restore && is_in_place;
+        let is_intended = self.takeover.covers(Some(rival)) || self.archive_restore && is_in_place;
         if is_intended && !is_live {
             return Ok(());
         }
@@ -304,12 +332,14 @@ impl Facts {
 }
 
 /// Returns whether a group that names `rival` as the owner of our shard is in a copy of this
-/// deployment. Such a group displaces no owner, whatever its epoch (rule 4).
+/// deployment. Such a group does not enter the shard map, even if that has no owner yet (rule 7).
 pub fn is_in_copy(own: &GroupInfo, rival: &ShardRecord) -> bool {
     own.record.is_some_and(|it| {
+        // An automatic restore of all shards keeps their successions and their epochs.
+        let is_later_twin = it.epoch == rival.epoch && compare(&it, rival).is_gt();
         it.owner == own.cluster
-            && (it.shard, it.epoch) == (rival.shard, rival.epoch)
-            && it.rank() > rival.rank()
+            && it.shard == rival.shard
+            && (is_later_twin || is_copy_of(rival, &it))
     })
 }
 
@@ -349,10 +379,11 @@ impl Claimant {
         let Some(known) = known else {
             return source != Caller && (may_replace || is_credible && new.record.epoch == 0);
         };
-        match new.record.rank().cmp(&known.record.rank()) {
-            Ordering::Greater if new.record.epoch > known.record.epoch => may_replace,
-            // The known claim is later in the same epoch, and so comes from a copy. Only the copy
-            // itself gives way.
+        // A copy that has joined its source's deployment learns the owners from the other shards.
+        let is_heir = source == Map || is_same_succession(&new.record, &known.record);
+        match compare(&new.record, &known.record) {
+            Ordering::Greater if is_heir && new.record.epoch > known.record.epoch => may_replace,
+            // The known claim comes from a copy. Only the copy itself gives way.
             Ordering::Greater => new.record.shard == self.record.shard && source != Caller,
             Ordering::Equal if source == Polled => {
                 new.term >= known.term || !known.has_leader && is_credible
@@ -370,7 +401,9 @@ impl Claimant {
     /// Returns whether a group with this claim, which answers at an address of this owner, would
     /// serve other data to the owner's clients (rule 7).
     pub fn is_displaced_by(&self, claim: &ShardRecord) -> bool {
-        let is_successor = self.is_in_deployment_of(claim) && claim.epoch > self.record.epoch;
+        let is_successor = self.is_in_deployment_of(claim)
+            && claim.epoch > self.record.epoch
+            && is_same_succession(claim, &self.record);
         claim.owner != self.record.owner && !is_successor
     }
 }

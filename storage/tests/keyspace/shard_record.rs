@@ -1,7 +1,8 @@
 //! The division of the slots, and a group's claim to a shard.
 
-use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord, claim};
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::types::ClusterId;
 
 use crate::keyspace_support::Db;
@@ -18,6 +19,19 @@ fn every_slot_has_one_owner() {
             next = last + 1;
         }
         assert_eq!(next, 16_384);
+    }
+}
+
+#[test]
+fn claim_names_its_succession_only_from_level_8() {
+    let mut record = ShardRecord::new(Shard::new(0, 2).unwrap(), ClusterId(1));
+    assert_eq!(record.encode().len(), 52);
+    record.founded_ms = 7;
+    for (level, expected) in [(FeatureLevel::V7, None), (FeatureLevel::V8, Some(7))] {
+        let mut db = Db::new();
+        db.execute(AdminEntry::Upgrade(level).batch());
+        db.execute(claim(&record));
+        assert_eq!(db.keyspace.cluster().shard.map(|it| it.founded_ms), expected);
     }
 }
 

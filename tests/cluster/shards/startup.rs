@@ -1,5 +1,6 @@
 //! Shards: wrong flags, lost groups, and the shard map while a shard is down.
 
+use std::path::Path;
 use std::process::Command;
 
 use raftkv_test_support::process::sharded::Sharded;
@@ -7,6 +8,8 @@ use raftkv_test_support::process::{
     DEFAULT_TIMEOUT, Host, Node, assert_says, cli, free_port, program, refusal, run_to_end,
     wait_until,
 };
+
+use super::tools::get;
 
 fn wait_for_redirect(from: &Node, key: &str, to: &Node) {
     let is_redirected = || from.say(&format!("GET {key}")).ends_with(&format!(":{}", to.resp));
@@ -154,6 +157,7 @@ fn old_groups_stop_after_every_shard_was_replaced() {
         let new = cluster.add_node(Host::default(), &flags);
         cluster.nodes[shard].kill();
         cluster.nodes[new].start();
+        cluster.nodes[new].wait_for_readiness(true);
         wait_for_stored_address(&cluster.nodes[new], &cluster.nodes[shard]);
     }
     for (shard, key) in keys.iter().enumerate() {
@@ -161,6 +165,10 @@ fn old_groups_stop_after_every_shard_was_replaced() {
         cluster.nodes[shard].wait_for_log("has replaced this one");
         assert_eq!(cluster.nodes[shard + 2].say(&format!("SET {key} 2")), "OK");
     }
+}
+
+fn copy_directory(from: &Path, to: &Path) {
+    assert!(run_to_end(Command::new("cp").arg("-rT").args([from, to])).status.success());
 }
 
 fn recover(node: &Node) {
@@ -182,6 +190,40 @@ fn recovered_shards_list_a_shard_that_is_down() {
 }
 
 #[test]
+fn recovered_replacement_finds_a_shard_whose_listed_address_is_outdated() {
+    let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
+    let key = sharded.key(1);
+    let [a, b] = &mut sharded.all.nodes[..] else { unreachable!() };
+    wait_for_stored_address(b, a);
+    b.kill();
+    recover(b);
+    b.grpc = free_port();
+    let peers = format!("--shard-peers=0:A=127.0.0.1:{}", free_port());
+    b.set_flags(&["--shards=2", "--shard=1", &peers, "--replace-shard"]);
+    b.start();
+    wait_until("a write", || b.say(&format!("SET {key} 1")) == "OK");
+}
+
+#[test]
+fn recovered_replacement_asks_the_live_shards_before_it_believes_a_copy() {
+    let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
+    let (key, mut copy) = (sharded.key(1), Sharded::stopped(2, 1, &[DEFAULT_TIMEOUT]));
+    wait_for_stored_address(&sharded.all.nodes[1], &sharded.all.nodes[0]);
+    sharded.all.kill_all();
+    for (live, copy) in sharded.all.nodes.iter().zip(&copy.all.nodes) {
+        copy_directory(&live.data_dir, &copy.data_dir);
+        recover(copy);
+    }
+    sharded.start_all();
+    let map = || get(sharded.all.nodes[0].http, "/shards");
+    wait_until("A to reach B", || map()["shards"][1]["leader"] == "B");
+    copy.all.nodes[1].add_flag("--replace-shard");
+    copy.all.start_all();
+    copy.all.nodes[1].wait_for_log("that group still runs");
+    assert_eq!(sharded.resp(1).say(&format!("SET {key} 1")), "OK");
+}
+
+#[test]
 fn rehearsed_replacement_at_a_live_address_displaces_no_owner() {
     let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
     let (key, cluster) = (sharded.key(1), &mut sharded.all);
@@ -193,17 +235,19 @@ fn rehearsed_replacement_at_a_live_address_displaces_no_owner() {
     let cluster = &mut sharded.all;
     let live = Vec::from_iter(cluster.nodes.iter().map(|it| it.data_dir.with_extension("live")));
     for (node, live) in cluster.nodes.iter_mut().zip(&live) {
-        assert!(
-            run_to_end(Command::new("cp").arg("-r").args([&node.data_dir, live])).status.success()
-        );
+        copy_directory(&node.data_dir, live);
         recover(node);
         node.start();
     }
     let [a, b] = &mut cluster.nodes[..] else { unreachable!() };
-    wait_for_redirect(a, &key, b);
-    b.wipe();
-    b.add_flag("--replace-shard");
-    b.start();
+    a.wait_for_readiness(true);
+    b.wait_for_readiness(true);
+    for node in [&mut *a, &mut *b] {
+        node.wipe();
+        node.add_flag("--replace-shard");
+        node.start();
+        node.wait_for_readiness(true);
+    }
     wait_for_stored_address(b, a);
     a.grpc = live_port;
     sharded.connect(&[DEFAULT_TIMEOUT]);
@@ -213,7 +257,12 @@ fn rehearsed_replacement_at_a_live_address_displaces_no_owner() {
         std::fs::rename(live, &node.data_dir).unwrap();
         node.start();
     };
+    // The copy of B is silent at first, so that the refusal below can only be due to its answer.
+    b.pause();
     start_live(a, &live[0]);
+    a.wait_for_readiness(true);
+    wait_for_redirect(a, &key, b);
+    b.resume();
     wait_until("a refusal", || a.say(&format!("GET {key}")).contains("does not know the nodes"));
     start_live(b, &live[1]);
     wait_for_redirect(a, &key, b);

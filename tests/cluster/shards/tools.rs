@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use crate::dev::{Dev, port_range};
 
-fn get(port: u16, path: &str) -> Value {
+pub(super) fn get(port: u16, path: &str) -> Value {
     serde_json::from_slice(&http_get(port, path).unwrap().1).unwrap()
 }
 

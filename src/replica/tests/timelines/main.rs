@@ -78,6 +78,7 @@ fn search_all(size: usize) {
     }
     search("two shards", shards::Shards, &shards::World::new(), SHARD_BOUNDS[size]);
     search("isolated shards", shards::Shards, &shards::World::isolated(), SHARD_BOUNDS[size] - 1);
+    search("rehearsed shards", shards::Shards, &shards::World::rehearsing(), SHARD_BOUNDS[size]);
     for (sites, bounds) in LAYOUTS {
         search(&format!("sites {sites:?}"), Sites::default(), &World::new(sites), bounds[size]);
     }

@@ -2,15 +2,16 @@
 //! and the real rules of the shard map. Machine `at` runs shard `at % 2`, and the live
 //! deployment begins on the first two.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use raftkv_replica::timeline::owners::{self, Inheritance, Owners};
+use raftkv_replica::timeline::owners::{self, Owners, inherits};
 use raftkv_replica::timeline::shards::{
-    Answer, Claimant, Decision, Facts, GroupInfo, ReportSource, is_in_copy,
+    Answer, Claimant, Decision, Facts, GroupInfo, ReportSource, Takeover, is_in_copy,
 };
-use raftkv_replica::timeline::{Event, Guard, Purpose, Start, Stored, Timeline};
-use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
-use raftkv_storage::types::ClusterId;
+use raftkv_replica::timeline::{Event, Guard, Start, Stored, Timeline};
+use raftkv_storage::keyspace::slots::Shard;
+use raftkv_storage::types::{ClusterId, RESTORE_TERM_GAP};
 use raftkv_test_raft::explore::{Model, fingerprint};
 
 use crate::require;
@@ -24,21 +25,22 @@ pub(crate) enum Origin {
     /// Restored or recovered without a flag.
     Trial,
     RestoredWithFence,
-    /// Empty, with `--replace-shard-group` and the ID of the shard's first group.
+    /// Empty, with `--replace-shard-group` and the ID of the owner that its peer knows.
     NamedReplacement,
-    /// With that flag too, but recovered from a copy of the first group's directory.
+    /// Recovered from a copy of the first group's directory, with a flag that names that group.
     Recovered,
 }
 
 /// An owner in a shard map, with its machine, and whether redirects name that machine.
 type Owner = (Claimant, usize, bool);
-/// The machine of an owner without addresses.
-const UNKNOWN: usize = usize::MAX;
+/// The time at which a timeline with the first index 0 would have begun.
+const START_MS: u64 = 1_735_689_600_000;
 
 #[derive(Clone, Debug, Hash)]
 struct Group {
     info: GroupInfo,
     origin: Origin,
+    takeover: Takeover,
     /// The machine that its flags list for the other shard.
     peer: usize,
     is_up: bool,
@@ -47,7 +49,6 @@ struct Group {
     map: [Option<Owner>; 2],
     answer: Option<Answer>,
     history: Owners,
-
     /// For the checks: the former and present owners of which it could know, as bits by cluster ID.
     could_know: u32,
 }
@@ -66,10 +67,6 @@ impl Group {
         ClusterId(self.info.shard.index().into())
     }
 
-    fn replaced_group(&self) -> Option<ClusterId> {
-        matches!(self.origin, Origin::NamedReplacement | Origin::Recovered).then(|| self.first())
-    }
-
     fn bit(&self) -> u32 {
         1 << self.info.cluster.unwrap().0
     }
@@ -84,6 +81,9 @@ impl Group {
         let (id, cluster) = (*self.info.members.first().unwrap(), self.info.cluster);
         let mut log = Log::empty(id);
         log.first.index = (cluster.unwrap().0 as u64 + 1) << 24;
+        if matches!(self.origin, Origin::Trial | Origin::Recovered) {
+            log.first.term = RESTORE_TERM_GAP;
+        }
         (log.last, log.configuration.cluster) = (log.first, cluster);
         if self.origin == Origin::RestoredWithFence {
             log.roster.fenced.push((self.first(), id, String::new()));
@@ -107,9 +107,10 @@ impl Group {
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct World {
     machines: [Option<Group>; 4],
-
-    origins: Vec<Origin>,
-    claims: u64,
+    /// For the checks, by cluster ID: the first owner in the chain that the group has replaced.
+    founders: Vec<ClusterId>,
+    /// The epoch of each group that has claimed.
+    claims: BTreeMap<ClusterId, u64>,
     /// Whether the flags have led to a poll between a later group and a first one. Until then, the
     /// later groups are a separate rehearsal.
     is_linked: bool,
@@ -137,7 +138,14 @@ impl World {
         let mut world = Self::default();
         (0..2).for_each(|at| world.install(at, Origin::Empty, 1 - at));
         while world.advance().unwrap() {}
+        world
+    }
 
+    /// Returns the state in which a trial of both shards runs, partly on the lost machine 1.
+    pub(crate) fn rehearsing() -> Self {
+        let mut world = Self::new();
+        (1..3).for_each(|at| world.install(at, Origin::Trial, 3 - at));
+        while world.advance().unwrap() {}
         world
     }
 
@@ -157,25 +165,46 @@ impl World {
         let source = (!is_empty).then(|| FOUNDED.machines[at % 2].as_ref().unwrap());
         let info = GroupInfo {
             shard: Shard::new(at as u16 % 2, 2).unwrap(),
-            cluster: Some(ClusterId(self.origins.len() as u128)),
+            cluster: Some(ClusterId(self.founders.len() as u128)),
             record: source.and_then(|it| it.info.record),
             members: [format!("n{at}").parse().unwrap()].into(),
         };
-        self.origins.push(origin);
         let (is_cut, serves, map, answer, history, could_know) = Default::default();
-        let is_up = true;
-        let mut group =
-            Group { info, origin, peer, is_up, is_cut, serves, map, answer, history, could_know };
-        if let Some(source) = source.filter(|_| origin == Origin::Recovered) {
-            let ours = Timeline { purpose: Purpose::Copy, ..group.step(Event::Tick).0.unwrap() };
-            let inherits = Inheritance::of(&ours, group.first(), true) == Inheritance::All;
-            group.history = Owners::new(source.history().into_iter().filter(|_| inherits));
+        let first = ClusterId(at as u128 % 2);
+        let advised = self.machines[peer].as_ref().and_then(|it| it.map[at % 2]?.0.record.owner);
+        let takeover = match origin {
+            Origin::NamedReplacement => Takeover::Group(advised.unwrap_or(first)),
+            Origin::Recovered => Takeover::Group(first),
+            _ => Takeover::Nobody,
+        };
+        let is_requested = matches!(origin, Origin::RestoredWithFence | Origin::Recovered);
+        self.founders.push(if is_requested { first } else { info.cluster.unwrap() });
+        self.is_linked |= origin == Origin::Recovered;
+        let mut group = Group {
+            info,
+            origin,
+            takeover,
+            peer,
+            is_up: true,
+            is_cut,
+            serves,
+            map,
+            answer,
+            history,
+            could_know,
+        };
+        if let Some(source) = source.filter(|_| origin != Origin::RestoredWithFence)
+            && inherits(
+                &group.step(Event::Tick).0.unwrap(),
+                first,
+                source.info.record.as_ref(),
+                takeover,
+            )
+        {
+            group.history = source.history.clone();
             for (owner, machine, _) in source.map.into_iter().flatten() {
                 let owner = Claimant { has_leader: false, term: 0, ..owner };
-                group.learn(
-                    (owner, if inherits { machine } else { UNKNOWN }, inherits),
-                    ReportSource::File,
-                );
+                group.learn((owner, machine, true), ReportSource::File);
             }
         }
         self.machines[at] = Some(group);
@@ -217,7 +246,7 @@ impl World {
             let peer = self.group(to);
             group.claim().inspect(|it| _ = peer.learn((*it, at, true), ReportSource::Caller));
             let rival = peer.map[own].filter(|it| it.0.record.owner != group.info.cluster);
-            let is_copy = group.map[other].is_some_and(|it| it.0.record.owner != peer.info.cluster)
+            let is_copy = group.map[other].is_none_or(|it| it.0.record.owner != peer.info.cluster)
                 && rival.is_some_and(|it| is_in_copy(&group.info, &it.0.record));
             if let Some(((known, machine, is_named), claim)) =
                 group.map[other].as_mut().zip(peer.claim())
@@ -240,16 +269,10 @@ impl World {
                 grpc,
             });
             group.history.hear(&group.info, polled, rival.map(|it| it.0.record), peer.history());
-            if let Some((Claimant { record, term, .. }, machine, _)) =
-                rival.filter(|it| it.1 != UNKNOWN)
-            {
+            if let Some((Claimant { record, term, .. }, machine, _)) = rival {
                 let grpc = [(format!("n{machine}").parse().unwrap(), machine.to_string())].into();
-                let is_replacing = group.replaced_group() == record.owner;
-                group.history.note_rival(
-                    &group.info,
-                    owners::Owner { record, term, grpc },
-                    is_replacing,
-                );
+                let rival = owners::Owner { record, term, grpc };
+                group.history.note_rival(&group.info, rival, group.takeover);
             }
             if is_owner {
                 let successor = peer.map[other].filter(|it| it.0.record.owner != peer.info.cluster);
@@ -286,40 +309,48 @@ impl World {
             own: group.info.clone(),
             owner: group.map[at % 2].map(|it| it.0.record),
             answers: [(1 - at as u16 % 2, group.answer.clone())].into(),
-            replace_shard: false,
-            replaced_group: group.replaced_group(),
+            takeover: group.takeover,
             archive_restore: false,
-            wall_ms: self.claims * 1_000,
+            wall_ms: START_MS
+                + ((self.founders.len() << 24) / 1_000 + self.claims.len()) as u64
+                + 1,
         };
         let decision = group.step(Event::Shards(facts.clone().into())).1.unwrap();
         let served = std::mem::replace(&mut group.serves, decision == Ok(None));
-        if served && !group.serves && cluster == first {
-            let winner = facts.owner.and_then(|it| it.owner).map(|id| self.origins[id.0 as usize]);
+        let founder = |id: ClusterId| self.founders[id.0 as usize];
+        if served && !group.serves && founder(cluster) == first {
+            let winner = facts.owner.and_then(|it| it.owner);
             let is_requested =
-                self.is_linked && !matches!(winner, None | Some(Origin::Empty | Origin::Trial));
+                winner.map(founder) == Some(first) && (self.is_linked || cluster != first);
             require!(is_requested, "stopping", "{winner:?} stops the live group on machine {at}");
         }
         if let Ok(Some(mut claim)) = decision {
-            // The other shard may take a trial for the owner. Then only the real owner counts.
-            let is_copy =
-                |it: &ShardRecord| facts.owner.is_some_and(|ours| ours.rank() > it.rank());
-            let theirs = group.answer.as_ref().and_then(|it| it.owner).filter(|it| !is_copy(it));
-            let taken = theirs.or(facts.owner).and_then(|it| it.owner).filter(|id| *id != cluster);
-            let is_earlier_rival = |id: ClusterId| {
-                id < cluster && self.origins[id.0 as usize] == Origin::RestoredWithFence
-            };
+            // A claim may outrank several owners. The request must concern the oldest succession.
+            let known = group.answer.iter().filter_map(|it| it.owner).chain(facts.owner);
+            let known = known.filter_map(|it| it.owner).filter(|id| *id != cluster);
+            let taken = known.max_by_key(|id| (founder(*id) == first, self.claims.get(id)));
             let is_requested = |id| {
-                Some(id) == facts.replaced_group || fences && (id == first || is_earlier_rival(id))
+                facts.takeover == Takeover::Group(id)
+                    || fences && founder(id) == first && id < cluster
             };
             require!(taken.is_none_or(is_requested), "request", "machine {at} replaces {taken:?}");
-            self.claims += 1;
-            claim.claimed_ms = self.claims;
+            let named = group.answer.as_ref().and_then(|it| it.owner?.owner);
+            let is_acceptable = named.is_none_or(|id| Some(founder(id)) == taken.map(founder));
+            require!(is_acceptable, "one cluster", "machine {at} claims beside {named:?}");
+            self.founders[cluster.0 as usize] = founder(taken.unwrap_or(cluster));
+            self.claims.insert(cluster, claim.epoch);
+            claim.claimed_ms = facts.wall_ms;
             group.info.record = Some(claim);
         }
         Ok(())
     }
 
     fn check(&self) -> Checked {
+        for group in self.machines.iter().flatten().filter(|it| it.origin == Origin::Trial) {
+            let is_apart =
+                group.map.iter().flatten().all(|it| it.0.record.owner > Some(ClusterId(1)));
+            require!(self.is_linked || is_apart, "redirects", "a trial names a live group");
+        }
         for at in 0..4 {
             let Some(group) = self.reached(at, at).filter(|group| group.serves) else { continue };
             if let Some(old) = self.reached(at, at ^ 2).filter(|old| old.serves) {
@@ -328,6 +359,9 @@ impl World {
                 require!(!is_replaced, "one cluster", "machine {at} lets a former owner serve");
             }
             let Some((known, machine, is_named)) = group.map[1 - at % 2] else { continue };
+            let is_live = |id: ClusterId| self.founders[id.0 as usize].0 < 2;
+            let (own, named) = (group.info.cluster.unwrap(), known.record.owner.unwrap());
+            require!(own.0 >= 2 || is_live(named), "redirects", "machine {at} names a copy");
             let Some(peer) = self.reached(at, machine) else { continue };
             let is_owner = peer.info.cluster == known.record.owner;
             let has_successor =

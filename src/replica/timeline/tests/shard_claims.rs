@@ -5,7 +5,7 @@ use raftkv_storage::types::ClusterId;
 use raftkv_test_support::random::{Random, seed};
 
 use super::ids;
-use crate::timeline::shards::{Answer, Decision, Facts, GroupInfo, Ownership};
+use crate::timeline::shards::{Answer, Decision, Facts, GroupInfo, Ownership, Takeover};
 use crate::timeline::{EPOCH_MS, Purpose, Timeline};
 
 const NODES: [&str; 4] = ["ABC", "DEF", "GHI", "JKL"];
@@ -27,8 +27,7 @@ fn founded(at: usize, shard: Shard) -> Facts {
         own: GroupInfo { shard, cluster, record: None, members: ids(NODES[at]) },
         owner: None,
         answers: [].into(),
-        replaced_group: None,
-        replace_shard: false,
+        takeover: Takeover::Nobody,
         archive_restore: false,
         wall_ms: 0,
     }
@@ -58,6 +57,10 @@ fn decision(words: &str) -> String {
             "lost-rival" => first.owner = Some(record(1, 7, 0, 1)),
             "earlier-request" => first.owner = Some(record(1, 8, EPOCH_MS + 50, EPOCH_MS + 60)),
             "later-request" => first.owner = Some(record(1, 8, EPOCH_MS + 80, EPOCH_MS + 90)),
+            "restored-successor" => facts.own.record = Some(record(1, 7, 3, 4)),
+            "in-copy" => first.owner.as_mut().unwrap().founded_ms = 9,
+            "source" => last.owner = Some(record(1, 7, 0, 1)),
+            "unclaimed" => facts.own.record = Some(ShardRecord::new(shard(1), ClusterId(100))),
             "met" => ownership.earlier_rival = Some(ClusterId(8)),
             "in-place" => first.is_owner_reinstalled = true,
             "later" => first.owner = Some(record(1, 7, 0, 9)),
@@ -76,9 +79,10 @@ fn decision(words: &str) -> String {
                     requested_ms: EPOCH_MS + 77,
                 })
             }
-            "names-7" => facts.replaced_group = Some(ClusterId(7)),
-            "names-8" => facts.replaced_group = Some(ClusterId(8)),
-            "replace" => facts.replace_shard = true,
+            "copy" => timeline.as_mut().unwrap().purpose = Purpose::Copy,
+            "names-7" => facts.takeover = Takeover::Group(ClusterId(7)),
+            "names-8" => facts.takeover = Takeover::Group(ClusterId(8)),
+            "replace" => facts.takeover = Takeover::AnyOwner,
             "clock" => facts.wall_ms = EPOCH_MS + 5_000,
             "archive" => facts.archive_restore = true,
             "count" => last.party.shard = Shard::new(2, 4).unwrap(),
@@ -122,7 +126,20 @@ fn decision_follows_the_table() {
         ("owner later", "Ok(None)"),
         ("owner later one-down", "Ok(None)"),
         ("lost-rival names-7", "epoch: 1"),
-        ("lost-rival names-7 clock", "epoch: 1735689605,"),
+        ("lost-rival names-7 clock", "epoch: 1735689605000, claimed_ms: 0, founded_ms: 1 "),
+        ("restored lost-rival archive in-place clock", "epoch: 1,"),
+        ("restored fences", "founded_ms: 1 "),
+        ("restored fences copy", "founded_ms: 0 "),
+        (
+            "restored-successor fences copy clock",
+            "epoch: 3, claimed_ms: 0, founded_ms: 1735689605000",
+        ),
+        ("restored-successor fences copy", "founded_ms: 5 "),
+        ("restored earlier-request in-copy fences", "--replace-shard-group"),
+        ("unclaimed fences clock", "founded_ms: 1735689605000"),
+        ("earlier-request in-copy original names-7", "a later copy"),
+        ("earlier-request in-copy source names-8", "slots overlap"),
+        ("earlier-request in-copy source names-7", "600051, claimed_ms: 0, founded_ms: 1 "),
         ("earlier-request replace clock", "epoch: 1735689605000,"),
         ("restored replace clock", "epoch: 0,"),
         ("lost-rival names-8", "--replace-shard-group"),

@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! record = index u16 | count u16 | deployment u128 | owner u128 | epoch u64 | claimed at u64
+//!          [ | founded at u64 ]
 //! ```
 //!
-//! Integers are little-endian, and an owner of zero is none.
+//! Integers are little-endian, and an owner of zero is none. The last field needs feature level 8,
+//! and is omitted if it is zero.
 
 use std::cmp::Reverse;
 use std::fmt;
@@ -86,16 +88,19 @@ pub struct ShardRecord {
     pub epoch: u64,
     /// The log time of the claim.
     pub claimed_ms: u64,
+    /// The time of the first claim in this succession of owners. A copy of a deployment begins its
+    /// own succession. Zero in a first claim with epoch 0, and if the time is unknown.
+    pub founded_ms: u64,
 }
 
 impl ShardRecord {
     /// Returns the record of data that no group has claimed.
     #[must_use]
     pub fn new(shard: Shard, deployment: ClusterId) -> Self {
-        Self { shard, deployment, owner: None, epoch: 0, claimed_ms: 0 }
+        Self { shard, deployment, owner: None, epoch: 0, claimed_ms: 0, founded_ms: 0 }
     }
 
-    /// Orders the claims to one shard: the highest epoch wins, and within it the first claim.
+    /// Orders the claims of one succession: the highest epoch wins, and within it the first claim.
     #[must_use]
     pub fn rank(&self) -> impl Ord + Copy + use<> {
         (self.epoch, Reverse(self.claimed_ms), self.owner)
@@ -107,7 +112,8 @@ impl ShardRecord {
         let shard = [self.shard.index, self.shard.count].map(u16::to_le_bytes);
         let ids = [self.deployment.0, self.owner.map_or(0, |id| id.0)].map(u128::to_le_bytes);
         let claim = [self.epoch, self.claimed_ms].map(u64::to_le_bytes);
-        [shard.concat(), ids.concat(), claim.concat()].concat()
+        let founded = Vec::from_iter((self.founded_ms > 0).then(|| self.founded_ms.to_le_bytes()));
+        [shard.concat(), ids.concat(), claim.concat(), founded.concat()].concat()
     }
 
     /// Decodes the output of [`ShardRecord::encode`]. Returns `None` for malformed input.
@@ -119,6 +125,8 @@ impl ShardRecord {
         let mut id = || read_array(input).ok().map(u128::from_le_bytes).map(ClusterId);
         let (deployment, owner) = (id()?, Some(id()?).filter(|id| id.0 != 0));
         let (epoch, claimed_ms) = (read_u64(input).ok()?, read_u64(input).ok()?);
-        input.is_empty().then_some(Self { shard, deployment, owner, epoch, claimed_ms })
+        let founded_ms =
+            if input.is_empty() { 0 } else { read_u64(input).ok().filter(|it| *it > 0)? };
+        input.is_empty().then_some(Self { shard, deployment, owner, epoch, claimed_ms, founded_ms })
     }
 }

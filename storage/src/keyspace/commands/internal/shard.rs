@@ -11,7 +11,10 @@ use crate::keyspace::spec::flags::Flags as F;
 pub(crate) const CLAIM: u16 = 433;
 pub(crate) const SPEC: Spec = Spec::write(CLAIM, "cluster.claim-shard", 2, claim)
     .with(&[F::INTERNAL])
-    .gated(|_| FeatureLevel::V7);
+    .gated(|args| match args.first().and_then(|it| ShardRecord::decode(it)) {
+        Some(ShardRecord { founded_ms: 1.., .. }) => FeatureLevel::V8,
+        _ => FeatureLevel::V7,
+    });
 
 /// Only an empty keyspace becomes a shard, and a shard never changes its slots.
 fn claim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
