@@ -117,6 +117,13 @@ async fn supervise(
             None => (None, state.shards.refusal()),
         };
         let (was_serving, shard) = (state.shards.is_serving(), report.shard);
+        // The alarm is logged only when it is raised, but its advice can change afterwards.
+        if let (Some(Refusal::Conflict(old)), Some(Refusal::Conflict(new))) =
+            (state.shards.refusal(), &refusal)
+            && old != *new
+        {
+            error!(alarm = "shard_conflict", "{new}");
+        }
         state.shards.set_refusal(refusal);
         match (was_serving, state.shards.is_serving(), state.shared.observer.get()) {
             (false, true, _) => info!(slots = ?shard.slots(), "this group owns {shard}"),

@@ -370,6 +370,7 @@ fn handle_map(
         let is_ours = |(id, address)| state.report().grpc.get(id) == Some(address);
         let answer = Answer {
             party: report.group_info(),
+            is_shard_mapped: state.shards.group(index).is_some(),
             listed: map.listed.iter().filter_map(|id| id.parse().ok()).collect(),
             reaches_owner: owner.iter().flat_map(|it| &it.cluster.members).any(|it| it.live),
             is_owner_reinstalled: owner.iter().flat_map(|it| &it.grpc).any(is_ours),

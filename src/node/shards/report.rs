@@ -125,6 +125,11 @@ pub(super) fn history(map: &proto::Map) -> Vec<Owner> {
     map.history.iter().filter_map(owner).collect()
 }
 
+/// Returns the history and the present owners. A map of version 0.1.1 has only the latter.
+pub(super) fn all_owners(map: &proto::Map) -> Vec<Owner> {
+    history(map).into_iter().chain(groups(map).map(|it| as_owner(&it))).collect()
+}
+
 pub(super) fn encode_history(
     owners: &Owners,
     shards: impl Iterator<Item = u16>,

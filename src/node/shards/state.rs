@@ -42,9 +42,7 @@ impl ShardState {
         {
             return;
         }
-        // A file of version 0.1.1 has only the present owners.
-        let present = report::groups(file).map(|it| report::as_owner(&it));
-        self.history.send_replace(Owners::new(report::history(file).into_iter().chain(present)));
+        self.history.send_replace(Owners::new(report::all_owners(file)));
         for group in report::groups(file) {
             self.learn(as_down(group), ReportSource::File);
         }

@@ -3,6 +3,7 @@
 //! A former owner normally learns of its replacement from the other shards, but those may be down
 //! or replaced too. The new owner therefore polls it (rule 4). A group that `--replace-shard` has
 //! started has no old node in its roster, and gets the addresses from the other shards' histories.
+//! If all shards were restored, only the former owners know the groups that began after the backup.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use raftkv_storage::types::{ClusterId, NodeId, Term};
 
 use super::record::Timeline;
 use super::shards::{GroupInfo, Takeover};
-use super::succession::is_same_succession;
+use super::succession::succeeds;
 
 /// The present owner, and eight former ones.
 const OWNERS_PER_SHARD_MAX: usize = 9;
@@ -63,17 +64,20 @@ impl Owners {
     ) -> bool {
         let Some(claim) = own.record.filter(|it| it.owner == own.cluster) else { return false };
         // A node without a leader still names the owner that this group has replaced.
-        let is_replaced =
-            |it: ShardRecord| it.epoch < claim.epoch && is_same_succession(&it, &claim);
-        if !rival.map_or(polled.is_some(), is_replaced) {
+        if !rival.map_or(polled.is_some(), |rival| succeeds(&claim, &rival)) {
             return false;
         }
+        history.retain(|it| polled.is_some() || it.record.shard == claim.shard);
+        polled.is_some_and(|owner| self.add(owner, true)) | self.merge(&claim, history)
+    }
+
+    /// Adds the owners that another group knows, if they are in the deployment of `claim`. Returns
+    /// whether that has changed anything.
+    pub fn merge(&mut self, claim: &ShardRecord, mut history: Vec<Owner>) -> bool {
         history.retain(|Owner { record, .. }| {
             (record.deployment, record.shard.count()) == (claim.deployment, claim.shard.count())
-                && (polled.is_some() || record.shard == claim.shard)
         });
-        let is_changed = polled.is_some_and(|owner| self.add(owner, true));
-        history.into_iter().fold(is_changed, |any, owner| self.add(owner, false) | any)
+        history.into_iter().fold(false, |any, owner| self.add(owner, false) | any)
     }
 
     /// Records the owner that an answer names for this group's shard, if this group is about to
@@ -107,7 +111,7 @@ impl Owners {
     pub fn replaced_by(&self, claim: &ShardRecord) -> Vec<(ClusterId, NodeId, String)> {
         let former = self
             .of(claim.shard.index())
-            .filter(|it| it.record.epoch < claim.epoch && it.record.owner != claim.owner);
+            .filter(|it| succeeds(claim, &it.record) && it.record.owner != claim.owner);
         let nodes = former.flat_map(|it| it.grpc.iter().map(|node| (it.record.owner, node)));
         nodes.filter_map(|(cluster, (id, grpc))| Some((cluster?, *id, grpc.clone()))).collect()
     }

@@ -17,7 +17,7 @@ use raftkv_storage::types::{ClusterId, NodeId, Term};
 
 use super::guard::CONTACT_MS;
 use super::record::{EPOCH_MS, Timeline};
-use super::succession::{self, compare, is_copy_of, is_same_succession};
+use super::succession::{self, compare, is_copy_of, is_same_succession, succeeds};
 
 /// The slots whose keys a data directory holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,6 +67,8 @@ pub struct GroupInfo {
 #[derive(Clone, Debug, Hash)]
 pub struct Answer {
     pub party: GroupInfo,
+    /// Whether this node's map has any owner for the party's shard.
+    pub is_shard_mapped: bool,
     /// The nodes that its flags list for our shard.
     pub listed: BTreeSet<NodeId>,
     /// The owner that it knows for our shard, if that is another group.
@@ -156,7 +158,9 @@ impl Ownership {
         let rivals = facts.answered().filter_map(|answer| answer.owner).chain(rival);
         let rivals = Vec::from_iter(rivals.filter(|it| it.owner != Some(cluster)));
         let rival = rivals.iter().copied().max_by(compare);
-        facts.check_succession(rival)?;
+        if let Some(advice) = rival.and_then(|it| advise_on_copy(facts.answered(), &it)) {
+            return Err(Conflict(advice));
+        }
         if let Some(rival) =
             rival.filter(|it| !replacement.is_some_and(|ours| self.outranks(ours, record, it)))
         {
@@ -217,6 +221,10 @@ impl Facts {
             );
             Alarm::new("split_cluster", None, message)
         });
+        // This group has claimed its slots while the only shards that knew their owner were down.
+        let unmapped = self.answered().filter(|it| !it.is_shard_mapped);
+        let advice = self.own.record.and_then(|own| advise_on_copy(unmapped, &own));
+        let split = advice.map(|it| Alarm::new("split_cluster", None, it)).or(split);
         armed.into_iter().chain(split).collect()
     }
 
@@ -257,19 +265,6 @@ impl Facts {
         Ok(deployment)
     }
 
-    /// Fails if the answering shards would not accept a successor of `rival`, because they are a
-    /// copy. In that case `rival` comes from a shard map that is older than the copy.
-    fn check_succession(&self, rival: Option<ShardRecord>) -> Result<(), ShardRefusal> {
-        let named = self.answered().filter_map(|it| it.owner).max_by(compare);
-        let copy = named.zip(rival).filter(|(named, rival)| is_copy_of(named, rival));
-        let Some(id) = copy.and_then(|(named, _)| named.owner) else { return Ok(()) };
-        Err(Conflict(format!(
-            "the shards that answer are a later copy of this group's deployment; check \
-             --shard-peers, or to join them, run 'raftkv recover' without --fence-old-cluster, and \
-             start with --replace-shard-group {id}"
-        )))
-    }
-
     /// Fails unless the flags ask this group to replace `rival`, and that group is down.
     fn check_request(&self, rival: &ShardRecord, is_live: bool) -> Result<(), ShardRefusal> {
         // A test restore has `--archive-restore` too, so also require the old owner's address.
@@ -281,7 +276,10 @@ impl Facts {
         }
         let id = rival.owner.map(|id| id.to_string()).unwrap_or_default();
         let advice = match is_live {
-            true => "that group still runs: check --shard, or join it with empty data directories",
+            true => {
+                "that group still runs: check --shard, or join it with empty data directories; if \
+                 it has lost its quorum, recover one of its nodes, or stop them all, standbys too"
+            }
             false => &format!(
                 "start that group; if it is lost, restore its data, and add \
                  --replace-shard-group {id}"
@@ -329,6 +327,21 @@ impl Facts {
             false => Ok(()),
         }
     }
+}
+
+/// Returns advice if these shards are a later copy, and so accept no claim in the succession of
+/// `claim`. That happens if this group's data is older than the copy.
+fn advise_on_copy<'a>(
+    answers: impl Iterator<Item = &'a Answer>,
+    claim: &ShardRecord,
+) -> Option<String> {
+    let named = answers.filter_map(|it| it.owner).max_by(compare);
+    let id = named.filter(|it| is_copy_of(it, claim))?.owner?;
+    Some(format!(
+        "another shard belongs to a later copy of this group's deployment; check --shard-peers, or \
+         to join that copy, run 'raftkv recover' here without --fence-old-cluster, and start with \
+         --replace-shard-group {id}"
+    ))
 }
 
 /// Returns whether a group that names `rival` as the owner of our shard is in a copy of this
@@ -401,9 +414,7 @@ impl Claimant {
     /// Returns whether a group with this claim, which answers at an address of this owner, would
     /// serve other data to the owner's clients (rule 7).
     pub fn is_displaced_by(&self, claim: &ShardRecord) -> bool {
-        let is_successor = self.is_in_deployment_of(claim)
-            && claim.epoch > self.record.epoch
-            && is_same_succession(claim, &self.record);
+        let is_successor = self.is_in_deployment_of(claim) && succeeds(claim, &self.record);
         claim.owner != self.record.owner && !is_successor
     }
 }

@@ -45,6 +45,11 @@ pub(super) fn is_same_succession(one: &ShardRecord, other: &ShardRecord) -> bool
     !is_copy_of(one, other) && !is_copy_of(other, one)
 }
 
+/// Returns whether `claim` comes after `former` in one succession.
+pub(super) fn succeeds(claim: &ShardRecord, former: &ShardRecord) -> bool {
+    claim.epoch > former.epoch && is_same_succession(claim, former)
+}
+
 /// Orders two claims to one shard. A source outranks its copy, whatever their epochs.
 pub(super) fn compare(one: &ShardRecord, other: &ShardRecord) -> Ordering {
     (is_copy_of(other, one), one.rank()).cmp(&(is_copy_of(one, other), other.rank()))

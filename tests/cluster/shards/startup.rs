@@ -167,6 +167,30 @@ fn old_groups_stop_after_every_shard_was_replaced() {
     }
 }
 
+#[test]
+fn restore_of_all_shards_stops_a_replacement_that_began_after_the_backup() {
+    let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
+    let backup = sharded.all.dir().join("backup");
+    let backup = backup.to_str().unwrap();
+    let [a, b] = &mut sharded.all.nodes[..] else { unreachable!() };
+    a.cli(&["backup", backup]).unwrap();
+    b.wipe();
+    b.grpc = free_port();
+    let peers = format!("--shard-peers=0:A=127.0.0.1:{}", a.grpc);
+    b.set_flags(&["--shards=2", "--shard=1", &peers, "--replace-shard"]);
+    b.start();
+    b.wait_for_readiness(true);
+    wait_for_stored_address(a, b);
+    let mut restored = Sharded::stopped(2, 1, &[DEFAULT_TIMEOUT]);
+    for (node, shard) in restored.all.nodes.iter().zip(["--shard=0", "--shard=1"]) {
+        let dir = node.data_dir.to_str().unwrap();
+        let id = format!("--node-id={}", node.id);
+        cli(&["restore", backup, &id, shard, "--data-dir", dir, "--fence-old-cluster"]).unwrap();
+    }
+    restored.start_all();
+    b.wait_for_log("has replaced this one");
+}
+
 fn copy_directory(from: &Path, to: &Path) {
     assert!(run_to_end(Command::new("cp").arg("-rT").args([from, to])).status.success());
 }

@@ -111,7 +111,7 @@ pub(crate) struct World {
     founders: Vec<ClusterId>,
     /// The epoch of each group that has claimed.
     claims: BTreeMap<ClusterId, u64>,
-    /// Whether the flags have led to a poll between a later group and a first one. Until then, the
+    /// Whether a flag has led to a poll between a later group and a first one. Until then, the
     /// later groups are a separate rehearsal.
     is_linked: bool,
     is_settled: bool,
@@ -257,6 +257,7 @@ impl World {
                 && peer.claim().is_some_and(|it| group.learn((it, to, true), ReportSource::Polled));
             group.answer = Some(Answer {
                 party: peer.info.clone(),
+                is_shard_mapped: group.map[other].is_some(),
                 listed: [format!("n{}", peer.peer).parse().unwrap()].into(),
                 owner: rival.map(|it| it.0.record),
                 reaches_owner: rival.is_some_and(|it| it.0.has_leader),
@@ -293,11 +294,18 @@ impl World {
     fn tell_former_owners(&mut self, at: usize) {
         let group = self.group(at);
         let Some(claim) = group.claim().filter(|_| group.serves) else { return };
-        for (former, _, address) in group.history.replaced_by(&claim.record) {
-            let to = address.parse().unwrap();
-            if self.reached(at, to).is_some_and(|it| it.info.cluster == Some(former)) {
-                self.group(to).learn((claim, at, true), ReportSource::Caller);
-            }
+        let former = group.history.replaced_by(&claim.record).into_iter();
+        let parent = (group.origin == Origin::RestoredWithFence).then(|| (group.first(), at % 2));
+        for (former, to) in former.map(|it| (it.0, it.2.parse().unwrap())).chain(parent) {
+            let Some(old) = self.reached(at, to).filter(|it| it.info.cluster == Some(former))
+            else {
+                continue;
+            };
+            let (history, could_know) = (old.history(), old.could_know);
+            self.is_linked |= parent.is_some();
+            self.group(at).history.merge(&claim.record, history);
+            self.group(at).could_know |= could_know;
+            self.group(to).learn((claim, at, true), ReportSource::Caller);
         }
     }
 
@@ -319,7 +327,7 @@ impl World {
         let served = std::mem::replace(&mut group.serves, decision == Ok(None));
         let founder = |id: ClusterId| self.founders[id.0 as usize];
         if served && !group.serves && founder(cluster) == first {
-            let winner = facts.owner.and_then(|it| it.owner);
+            let winner = facts.owner.and_then(|it| it.owner).filter(|id| *id != cluster);
             let is_requested =
                 winner.map(founder) == Some(first) && (self.is_linked || cluster != first);
             require!(is_requested, "stopping", "{winner:?} stops the live group on machine {at}");
@@ -345,6 +353,12 @@ impl World {
         Ok(())
     }
 
+    /// Returns whether the owner of `new` has replaced that of `old`, and not merely a copy of it.
+    fn succeeds(&self, new: &Claimant, old: &Claimant) -> bool {
+        let founder = |it: &Claimant| self.founders[it.record.owner.unwrap().0 as usize];
+        founder(new) == founder(old) && new.record.epoch > old.record.epoch
+    }
+
     fn check(&self) -> Checked {
         for group in self.machines.iter().flatten().filter(|it| it.origin == Origin::Trial) {
             let is_apart =
@@ -354,8 +368,8 @@ impl World {
         for at in 0..4 {
             let Some(group) = self.reached(at, at).filter(|group| group.serves) else { continue };
             if let Some(old) = self.reached(at, at ^ 2).filter(|old| old.serves) {
-                let epoch = |it: &Group| it.info.record.unwrap().epoch;
-                let is_replaced = group.could_know & old.bit() != 0 && epoch(old) < epoch(group);
+                let is_replaced = group.could_know & old.bit() != 0
+                    && self.succeeds(&group.claim().unwrap(), &old.claim().unwrap());
                 require!(!is_replaced, "one cluster", "machine {at} lets a former owner serve");
             }
             let Some((known, machine, is_named)) = group.map[1 - at % 2] else { continue };
@@ -374,7 +388,7 @@ impl World {
             // The other shard must not know a replacement of a group that it lets serve.
             let is_replaced = peer.map[at % 2]
                 .zip(group.claim())
-                .is_some_and(|(theirs, own)| theirs.0.record.epoch > own.record.epoch);
+                .is_some_and(|(theirs, own)| self.succeeds(&theirs.0, &own));
             require!(!is_owner || !is_replaced, "one cluster", "machine {at} serves a lost shard");
         }
         Ok(())

@@ -36,6 +36,7 @@ fn founded(at: usize, shard: Shard) -> Facts {
 fn answer(from: &Facts, listed: usize) -> Answer {
     Answer {
         party: from.own.clone(),
+        is_shard_mapped: false,
         listed: ids(NODES[listed]),
         owner: None,
         reaches_owner: false,
@@ -159,6 +160,21 @@ fn decision_follows_the_table() {
         ("new", "epoch: 0"),
     ] {
         assert!(decision(words).contains(expected), "{words}: {}", decision(words));
+    }
+}
+
+#[test]
+fn serving_group_is_advised_to_join_a_copy_only_if_it_lacks_that_shard() {
+    let mut facts = founded(1, shard(1));
+    facts.own.record = Some(record(1, 101, 0, 5));
+    for is_shard_mapped in [false, true] {
+        let owner = Some(record(1, 7, 0, 9));
+        facts
+            .answers
+            .insert(2, Some(Answer { owner, is_shard_mapped, ..answer(&founded(2, shard(2)), 1) }));
+        let flag = format!("--replace-shard-group {}", ClusterId(7));
+        assert_eq!(format!("{:?}", facts.alarms()).contains(&flag), !is_shard_mapped);
+        assert_eq!(decide(&facts), Ok(None));
     }
 }
 
