@@ -16,7 +16,8 @@ use raftkv_frontends::backend::Store;
 use raftkv_frontends::shards::Refusal;
 use raftkv_frontends::vital::vital;
 use raftkv_frontends::{Alarm, Role, task};
-use raftkv_replica::timeline::shards::{Facts, ReportSource};
+use raftkv_replica::timeline::map::ReportSource;
+use raftkv_replica::timeline::shards::Facts;
 use raftkv_storage::Error;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::slots::{self, Shard, ShardRecord};
@@ -99,10 +100,12 @@ async fn supervise(
         if let Some(group) = report.clone().into_group() {
             state.learn(group, ReportSource::Polled);
         }
+        // The map must be at least as recent as the answers.
+        let latest = answers.borrow_and_update().clone();
         let facts = Facts {
             own: report.group_info(),
-            owner: state.shards.group(report.shard.index()).map(|group| group.record),
-            answers: answers.borrow_and_update().clone(),
+            owners: groups.borrow().iter().map(|(index, it)| (*index, it.record)).collect(),
+            answers: latest,
             takeover: state.takeover(),
             archive_restore,
             wall_ms: clock::wall_ms(),

@@ -7,7 +7,8 @@ use std::time::Duration;
 use raftkv_frontends::shards::Group;
 use raftkv_frontends::vital::vital;
 use raftkv_frontends::{Cluster, task};
-use raftkv_replica::timeline::shards::{Answer, ReportSource, Takeover, is_in_copy};
+use raftkv_replica::timeline::map::{Exchange, ReportSource};
+use raftkv_replica::timeline::shards::GroupInfo;
 use raftkv_storage::log::debug;
 use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
@@ -21,7 +22,7 @@ use tonic::{Code, Request, Response, Status};
 use super::report::proto::shard_map_client::ShardMapClient;
 use super::report::proto::shard_map_server::ShardMap;
 use super::report::proto::{Map, Poll};
-use super::report::{Report, as_owner, checksum, encode_history, groups, history, own_report};
+use super::report::{Report, checksum, encode_history, groups, history, own_report};
 use super::state::ShardState;
 use crate::peers::contacts::endpoint;
 
@@ -232,6 +233,24 @@ impl Poller {
         }
     }
 
+    fn exchange(&self, report: &Report, map: &Map) -> Exchange<&ShardState> {
+        let ours = self.state.report();
+        let own = ours.group_info();
+        let is_first_round = self.near.borrow().reached.is_none();
+        Exchange {
+            own_grpc: ours.grpc,
+            takeover: self.state.takeover(),
+            shard: self.index,
+            is_first_round,
+            party: report.group_info(),
+            group: report.clone().into_group().filter(|_| report.shard.index() == self.index),
+            owners: groups(map).filter(|it| !is_report_of(it, &own)).collect(),
+            history: history(map),
+            listed: map.listed.iter().filter_map(|id| id.parse().ok()).collect(),
+            own,
+        }
+    }
+
     /// Polls one node repeatedly, until a poll fails or the node stops confirming the known leader.
     /// A follower is preferred: it is less busy, and reports a hung leader's successor at once.
     async fn follow(&self, id: NodeId, address: &str) -> Reached {
@@ -275,8 +294,9 @@ impl Poller {
             match own_report(&map) {
                 Some(report) if seen.replace(checksum(&map)) != seen => {
                     let Cluster { node, leader, members, .. } = &report.cluster;
+                    let exchange = self.exchange(&report, &map);
                     if let Some(group) = report.clone().into_group() {
-                        let claim = Some(group.record).filter(|_| !is_copy(state, &group, &map));
+                        let claim = Some(group.record).filter(|_| !exchange.is_from_copy(&state));
                         state.hide_displaced(index, id, claim);
                     }
                     // A node that has lost its leader must not hide the one that a far node sees.
@@ -284,8 +304,7 @@ impl Poller {
                         || self.distance == Distance::Far
                         || !self.far.borrow().has_leader
                     {
-                        let is_first_round = self.near.borrow().reached.is_none();
-                        reached = handle_map(state, index, &report, &map, is_first_round);
+                        reached = handle_map(state, exchange, &report, &map);
                     }
                     let has_leader = !is_own && leader.is_some() && reached == Reached::Owner;
                     self.progress().send_modify(|it| it.has_leader = has_leader);
@@ -324,58 +343,22 @@ fn poll_targets(state: &ShardState, index: u16) -> Vec<PollTarget> {
     nodes
 }
 
-/// Returns whether `group`, which has answered with `map`, is a stranger in a copied deployment.
-fn is_copy(state: &ShardState, group: &Group, map: &Map) -> bool {
-    let known = state.shards.group(group.record.shard.index());
-    known.is_none_or(|it| it.record.owner != group.record.owner)
-        && groups(map).any(|it| is_in_copy(&state.report().group_info(), &it.record))
+fn is_report_of(group: &Group, own: &GroupInfo) -> bool {
+    group.record.shard == own.shard && group.record.owner == own.cluster
 }
 
-fn handle_map(
-    state: &ShardState,
-    index: u16,
+fn handle_map<'a>(
+    mut state: &'a ShardState,
+    exchange: Exchange<&'a ShardState>,
     report: &Report,
     map: &Map,
-    is_first_round: bool,
 ) -> Reached {
-    let own = state.config.shard;
-    let source = if index == own.index() { ReportSource::Caller } else { ReportSource::Polled };
-    let group = report.clone().into_group().filter(|_| report.shard.index() == index);
-    let is_owner = group.is_some_and(|it| !is_copy(state, &it, map) && state.learn(it, source));
-    let cluster = state.cluster.borrow().cluster;
-    let (mut ours, others): (Vec<_>, Vec<_>) =
-        groups(map).partition(|it| it.record.shard == own && it.record.owner == cluster);
-    if is_owner && source == ReportSource::Polled {
-        state.set_report_of_own(index, ours.pop());
-    }
-    let polled = state.shards.group(index).filter(|_| is_owner).map(|it| as_owner(&it));
-    let rival = others.iter().map(|it| it.record).find(|it| it.shard == own);
-    let info = state.report().group_info();
-    state.history.send_if_modified(|it| it.hear(&info, polled, rival, history(map)));
-    for group in others.iter().filter(|_| is_owner) {
-        state.learn(group.clone(), ReportSource::Map);
-    }
-    // An old address may now belong to a test restore; ignore it while the real owner is live. A
-    // group that is about to take over asks the real owner first.
-    let is_untried = is_first_round && state.takeover() != Takeover::Nobody;
-    let may_run = |it: Arc<Group>| is_untried || it.cluster.members.iter().any(|it| it.live);
-    if source == ReportSource::Polled
-        && (is_owner || !state.shards.group(index).is_some_and(may_run))
-    {
-        let owner = others.into_iter().find(|group| group.record.shard == own);
-        if let Some(rival) = &owner {
-            let (rival, takeover) = (as_owner(rival), state.takeover());
-            state.history.send_if_modified(|it| it.note_rival(&info, rival, takeover));
+    let (index, own) = (exchange.shard, exchange.own.clone());
+    let (is_owner, answer) = exchange.apply(&mut state);
+    if let Some(answer) = answer {
+        if is_owner {
+            state.set_report_of_own(index, groups(map).find(|it| is_report_of(it, &own)));
         }
-        let is_ours = |(id, address)| state.report().grpc.get(id) == Some(address);
-        let answer = Answer {
-            party: report.group_info(),
-            is_shard_mapped: state.shards.group(index).is_some(),
-            listed: map.listed.iter().filter_map(|id| id.parse().ok()).collect(),
-            reaches_owner: owner.iter().flat_map(|it| &it.cluster.members).any(|it| it.live),
-            is_owner_reinstalled: owner.iter().flat_map(|it| &it.grpc).any(is_ours),
-            owner: owner.map(|group| group.record),
-        };
         state.answers.send_modify(|answers| drop(answers.insert(index, Some(answer))));
     }
     // The answer may have named the group's successor.

@@ -7,8 +7,9 @@ use raftkv_config::ShardConfig;
 use raftkv_frontends::Cluster;
 use raftkv_frontends::shards::{Group, Shards};
 use raftkv_replica::timeline::Timeline;
-use raftkv_replica::timeline::owners::{Owners, inherits};
-use raftkv_replica::timeline::shards::{Answer, Claimant, ReportSource, Takeover};
+use raftkv_replica::timeline::map::{Claimant, ReportSource, ShardMap};
+use raftkv_replica::timeline::owners::{Owner, Owners, inherits};
+use raftkv_replica::timeline::shards::{Answer, Takeover};
 use raftkv_storage::keyspace::slots::ShardRecord;
 use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
@@ -151,6 +152,34 @@ impl ShardState {
             let down = Arc::new(as_down(Group::clone(known)));
             std::mem::replace(known, Arc::clone(&down)) != down
         });
+    }
+}
+
+impl ShardMap for &ShardState {
+    type Group = Group;
+
+    fn as_owner(group: &Group) -> Owner {
+        report::as_owner(group)
+    }
+
+    fn is_live(group: &Group) -> bool {
+        group.cluster.members.iter().any(|it| it.live)
+    }
+
+    fn has_leader(group: &Group) -> bool {
+        group.cluster.leader.is_some()
+    }
+
+    fn owner(&self, shard: u16) -> Option<Group> {
+        self.shards.group(shard).map(Arc::unwrap_or_clone)
+    }
+
+    fn merge(&mut self, group: Group, source: ReportSource) -> bool {
+        self.learn(group, source)
+    }
+
+    fn update_history(&mut self, update: impl FnOnce(&mut Owners) -> bool) {
+        self.history.send_if_modified(update);
     }
 }
 

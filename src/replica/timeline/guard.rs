@@ -16,10 +16,11 @@
 //! | 7b | Serving a shard | No claim; another owner that it may not replace | Refuse the slots |
 //! | 7c | Serving a shard | No claim | Claim the slots |
 //! | 7d | Serving an automatic restore | Its parent serves | Pause; Replaced after an hour |
+//! | 7e | Serving a shard | A shard that was down names a serving owner | Refuse the slots |
 //!
 //! In row 1, a node that has not kept its old data becomes replaced. In row 3, a node also stays
 //! replaced for as long as it hears the replacement. `candidate` has the conditions of row 4,
-//! `empty` those of rows 5a and 5b, `shards` those of rows 7a to 7c, and `automatic` those of 7d.
+//! `empty` those of rows 5a and 5b, `automatic` those of 7d, and `shards` those of the others.
 //!
 //! A node with a site also moves its data aside and joins a caller that lists it, in the cases of
 //! `Guard::accepts_invitation`.
@@ -435,6 +436,7 @@ impl Guard {
         let has_leader = view.leader.is_some() || view.is_quorum(|id| id == view.id);
         has_leader
             && !self.ownership.is_lost
+            && self.ownership.pause.is_none()
             && !self.pause.is_active()
             && !self.has_witness(view)
             && (view.roster.fenced.is_empty() && (ours.ancestors.is_empty() || ours.order().0 == 0)

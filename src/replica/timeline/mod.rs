@@ -16,6 +16,7 @@
 //! | [`automatic`] | When `--archive-restore` waits for its parent |
 //! | [`startup`] | Whether the flags and the directory let a node start |
 //! | [`shards`] | Which timeline owns a shard, as the other shards see it |
+//! | [`map`] | Which groups a node takes for the owners of the shards |
 //! | `succession` | Whether a claim to a shard comes from a copy of the deployment |
 //! | [`owners`] | Which former owners of a shard its new owner stops |
 //! | [`choice`] | The log from which a command starts a timeline |
@@ -27,6 +28,7 @@ mod candidate;
 pub mod choice;
 mod empty;
 mod guard;
+pub mod map;
 pub mod owners;
 mod peer;
 mod record;

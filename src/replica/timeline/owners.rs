@@ -62,7 +62,7 @@ impl Owners {
         rival: Option<ShardRecord>,
         mut history: Vec<Owner>,
     ) -> bool {
-        let Some(claim) = own.record.filter(|it| it.owner == own.cluster) else { return false };
+        let Some(claim) = own.claim() else { return false };
         // A node without a leader still names the owner that this group has replaced.
         if !rival.map_or(polled.is_some(), |rival| succeeds(&claim, &rival)) {
             return false;
@@ -83,8 +83,7 @@ impl Owners {
     /// Records the owner that an answer names for this group's shard, if this group is about to
     /// replace it at the request of its flags. A shard that runs version 0.1.1 sends no history.
     pub fn note_rival(&mut self, own: &GroupInfo, rival: Owner, takeover: Takeover) -> bool {
-        let has_claim = own.record.is_some_and(|it| it.owner == own.cluster);
-        takeover.covers(Some(&rival.record)) && !has_claim && self.add(rival, false)
+        takeover.covers(Some(&rival.record)) && own.claim().is_none() && self.add(rival, false)
     }
 
     /// Keeps the addresses of the latest term. Within a term, the group's own answer counts.

@@ -1,11 +1,10 @@
 //! The ownership of a shard: whether a Raft group serves its slots, claims them, or refuses (rows
-//! 7a to 7c of the guard's table). It claims only if its flags agree with those of the other
+//! 7a to 7c and 7e of the guard's table). It claims only if its flags agree with those of the other
 //! shards.
 //!
 //! A group that has claimed its slots needs no other shard, and stops only if the others know
 //! another owner. They accept a new owner only if the operator has asked for that.
 
-use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_storage::health::Alarm;
@@ -13,11 +12,11 @@ use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::outcome::ShardRefusal::{self, Conflict, Waiting};
 use raftkv_storage::timeline::Purpose;
-use raftkv_storage::types::{ClusterId, NodeId, Term};
+use raftkv_storage::types::{ClusterId, NodeId};
 
 use super::guard::CONTACT_MS;
 use super::record::{EPOCH_MS, Timeline};
-use super::succession::{self, compare, is_copy_of, is_same_succession, succeeds};
+use super::succession::{self, compare, is_copy_of, is_same_succession};
 
 /// The slots whose keys a data directory holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,18 +62,24 @@ pub struct GroupInfo {
     pub members: BTreeSet<NodeId>,
 }
 
+impl GroupInfo {
+    /// Returns the record if it is this group's own claim, and not part of restored data.
+    pub fn claim(&self) -> Option<ShardRecord> {
+        self.record.filter(|it| it.owner.is_some() && it.owner == self.cluster)
+    }
+}
+
 /// Another shard's answer to a poll.
 #[derive(Clone, Debug, Hash)]
 pub struct Answer {
     pub party: GroupInfo,
-    /// Whether this node's map has any owner for the party's shard.
-    pub is_shard_mapped: bool,
     /// The nodes that its flags list for our shard.
     pub listed: BTreeSet<NodeId>,
     /// The owner that it knows for our shard, if that is another group.
     pub owner: Option<ShardRecord>,
     /// Whether the answering shard can reach a node of `owner`.
     pub reaches_owner: bool,
+    pub owner_has_leader: bool,
     /// Whether one of our nodes has the same id and address as a node of `owner`.
     pub is_owner_reinstalled: bool,
 }
@@ -101,8 +106,8 @@ impl Takeover {
 #[derive(Clone, Debug)]
 pub struct Facts {
     pub own: GroupInfo,
-    /// The owner of our shard in this node's map.
-    pub owner: Option<ShardRecord>,
+    /// The owners in this node's map.
+    pub owners: BTreeMap<u16, ShardRecord>,
     /// The answer of each polled shard; `None` if all its nodes were tried, and none answered.
     pub answers: BTreeMap<u16, Option<Answer>>,
     pub takeover: Takeover,
@@ -121,13 +126,26 @@ pub(super) struct Ownership {
     pub(super) is_lost: bool,
     /// The time for which another owner still counts as running. A failover is shorter.
     rival_ms: u64,
+    pub(super) pause: Option<Pause>,
     /// The last serving rival that this node has met, if that was requested earlier.
     pub(super) earlier_rival: Option<ClusterId>,
+}
+
+/// The refusal of row 7e: `party` has named `owner`. It outlasts a failover in either group.
+#[derive(Clone, Debug, Hash)]
+pub(super) struct Pause {
+    left_ms: u64,
+    owner: ClusterId,
+    party: GroupInfo,
 }
 
 impl Ownership {
     pub(super) fn pass_time(&mut self, elapsed_ms: u64) {
         self.rival_ms = self.rival_ms.saturating_sub(elapsed_ms);
+        self.pause = self
+            .pause
+            .take()
+            .and_then(|it| Some(Pause { left_ms: it.left_ms.checked_sub(elapsed_ms)?, ..it }));
     }
 
     pub(super) fn step(&mut self, facts: &Facts, timeline: Option<&Timeline>) -> Decision {
@@ -137,8 +155,9 @@ impl Ownership {
         }
         let cluster =
             cluster.ok_or_else(|| Waiting("this group has not been founded yet".into()))?;
-        let rival = facts.owner.filter(|owner| owner.owner != Some(cluster));
-        if let Some(own) = record.filter(|record| record.owner == Some(cluster)) {
+        let rival =
+            facts.owners.get(&shard.index()).copied().filter(|it| it.owner != Some(cluster));
+        if let Some(own) = facts.own.claim() {
             let winner = rival.filter(|rival| compare(rival, &own).is_gt());
             // Row 7a. If the winner has the earlier claim, this group is a copy, and has no claim.
             self.is_lost = winner.is_some_and(|it| it.claimed_ms >= own.claimed_ms);
@@ -149,7 +168,7 @@ impl Ownership {
                      'raftkv recover' here, and start with --replace-shard"
                 )));
             } else if winner.is_none() {
-                return Ok(None);
+                return self.check_late_shards(facts, &own).map(|()| None);
             }
         }
         let deployment = facts.check_answers()?;
@@ -190,6 +209,26 @@ impl Ownership {
         Ok(Some(claim))
     }
 
+    /// Row 7e. A shard that was down during this group's claim may name a serving owner in a copy.
+    /// Only the operator knows whether that copy is the production or a trial, so this group
+    /// refuses, as it would have if the shard had answered in time.
+    fn check_late_shards(&mut self, facts: &Facts, own: &ShardRecord) -> Result<(), ShardRefusal> {
+        let mut peers =
+            facts.answered().filter(|it| it.owner_has_leader && facts.may_be_peer(&it.party));
+        let found = peers.find_map(|it| {
+            let owner = it.owner.filter(|it| succession::is_copy_before_request(it, own))?.owner?;
+            Some(Pause { left_ms: CONTACT_MS, owner, party: it.party.clone() })
+        });
+        self.pause = found.or(self.pause.take().filter(|it| facts.may_be_peer(&it.party)));
+        self.pause.as_ref().map_or(Ok(()), |Pause { owner, party, .. }| {
+            Err(Conflict(format!(
+                "{} sends this shard's clients to the group {owner}, which serves in a copy of \
+                 this deployment; stop that group or this one, or correct --shard-peers",
+                party.shard
+            )))
+        })
+    }
+
     /// Returns whether a replacement takes the shard from its owner: from an ancestor (rule 4), or
     /// from an earlier rival (rule 6). A claim does not name its ancestors, so an earlier
     /// replacement that this node has not met must be down. The epoch of a request is a time.
@@ -204,6 +243,11 @@ impl Ownership {
 impl Facts {
     fn answered(&self) -> impl Iterator<Item = &Answer> {
         self.answers.values().flatten()
+    }
+
+    /// Returns whether this node knows no other owner of the party's shard.
+    fn may_be_peer(&self, party: &GroupInfo) -> bool {
+        self.owners.get(&party.shard.index()).is_none_or(|it| it.owner == party.cluster)
     }
 
     /// Returns the alarms of a group that serves.
@@ -222,7 +266,8 @@ impl Facts {
             Alarm::new("split_cluster", None, message)
         });
         // This group has claimed its slots while the only shards that knew their owner were down.
-        let unmapped = self.answered().filter(|it| !it.is_shard_mapped);
+        let unmapped =
+            self.answered().filter(|it| !self.owners.contains_key(&it.party.shard.index()));
         let advice = self.own.record.and_then(|own| advise_on_copy(unmapped, &own));
         let split = advice.map(|it| Alarm::new("split_cluster", None, it)).or(split);
         armed.into_iter().chain(split).collect()
@@ -342,79 +387,4 @@ fn advise_on_copy<'a>(
          to join that copy, run 'raftkv recover' here without --fence-old-cluster, and start with \
          --replace-shard-group {id}"
     ))
-}
-
-/// Returns whether a group that names `rival` as the owner of our shard is in a copy of this
-/// deployment. Such a group does not enter the shard map, even if that has no owner yet (rule 7).
-pub fn is_in_copy(own: &GroupInfo, rival: &ShardRecord) -> bool {
-    own.record.is_some_and(|it| {
-        // An automatic restore of all shards keeps their successions and their epochs.
-        let is_later_twin = it.epoch == rival.epoch && compare(&it, rival).is_gt();
-        it.owner == own.cluster
-            && it.shard == rival.shard
-            && (is_later_twin || is_copy_of(rival, &it))
-    })
-}
-
-/// The origin of a report about a group.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ReportSource {
-    /// A node of the group, which this node has polled.
-    Polled,
-    /// A node of the group, which has polled this node. It may run on a copy of the disks.
-    Caller,
-    /// The shard map of a group that owns a shard.
-    Map,
-    /// This node's `SHARDS` file.
-    File,
-}
-
-/// A group that has claimed a shard, or this node's group if it has a shard's data.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Claimant {
-    pub record: ShardRecord,
-    pub term: Term,
-    pub has_leader: bool,
-}
-
-impl Claimant {
-    /// Returns whether a report of `new` takes the place of `known` in this group's shard map.
-    ///
-    /// A leftover node has no leader, and so displaces no owner. A node without a leader accepts no
-    /// new owner either: it may be cut off with a promotion that is later given up (rule 4).
-    pub fn accepts(&self, new: &Self, known: Option<&Self>, source: ReportSource) -> bool {
-        use ReportSource::{Caller, File, Map, Polled};
-        if !self.is_in_deployment_of(&new.record) {
-            return false;
-        }
-        let is_credible = matches!(source, Map | File) || new.has_leader;
-        let may_replace = is_credible && (self.has_leader || source == File);
-        let Some(known) = known else {
-            return source != Caller && (may_replace || is_credible && new.record.epoch == 0);
-        };
-        // A copy that has joined its source's deployment learns the owners from the other shards.
-        let is_heir = source == Map || is_same_succession(&new.record, &known.record);
-        match compare(&new.record, &known.record) {
-            Ordering::Greater if is_heir && new.record.epoch > known.record.epoch => may_replace,
-            // The known claim comes from a copy. Only the copy itself gives way.
-            Ordering::Greater => new.record.shard == self.record.shard && source != Caller,
-            Ordering::Equal if source == Polled => {
-                new.term >= known.term || !known.has_leader && is_credible
-            }
-            Ordering::Equal => !known.has_leader && new.has_leader && new.term > known.term,
-            Ordering::Less => false,
-        }
-    }
-
-    fn is_in_deployment_of(&self, other: &ShardRecord) -> bool {
-        (self.record.deployment, self.record.shard.count())
-            == (other.deployment, other.shard.count())
-    }
-
-    /// Returns whether a group with this claim, which answers at an address of this owner, would
-    /// serve other data to the owner's clients (rule 7).
-    pub fn is_displaced_by(&self, claim: &ShardRecord) -> bool {
-        let is_successor = self.is_in_deployment_of(claim) && succeeds(claim, &self.record);
-        claim.owner != self.record.owner && !is_successor
-    }
 }

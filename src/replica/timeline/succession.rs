@@ -8,13 +8,22 @@ use std::cmp::Ordering;
 
 use raftkv_storage::keyspace::slots::ShardRecord;
 
-/// Returns the time of the succession's first claim, which identifies the succession. It is unknown
-/// after a replacement below feature level 8, and if a node of version 0.1.1 has relayed the claim.
-fn founded_ms(claim: &ShardRecord) -> Option<u64> {
+/// Set in `founded_ms` if the succession began at that time or earlier.
+const OR_EARLIER: u64 = 1 << 63;
+
+/// Returns the time of the succession's first claim, which identifies the succession. Only an upper
+/// bound is known after a replacement below feature level 8, and if a node of version 0.1.1 has
+/// relayed the claim.
+fn founded_ms(claim: &ShardRecord) -> u64 {
     match claim.founded_ms {
-        0 => (claim.epoch == 0).then_some(claim.claimed_ms),
-        known => Some(known),
+        0 if claim.epoch == 0 => claim.claimed_ms,
+        0 => claim.claimed_ms | OR_EARLIER,
+        stored => stored,
     }
+}
+
+fn founded_by_ms(claim: &ShardRecord) -> u64 {
+    founded_ms(claim) & !OR_EARLIER
 }
 
 /// Returns the value of `founded_ms` for a claim with `epoch`, which takes the shard from `rival`.
@@ -27,9 +36,9 @@ pub(super) fn of_new_claim(
     wall_ms: u64,
 ) -> u64 {
     match rival.or(data.filter(|it| !is_copy && it.owner.is_some())) {
-        Some(previous) => founded_ms(&previous).unwrap_or(0),
+        Some(previous) => founded_ms(&previous),
         None => data.filter(|_| epoch > 0).map_or(0, |source| {
-            wall_ms.max(source.claimed_ms.max(source.founded_ms).saturating_add(1))
+            wall_ms.max(source.claimed_ms.max(founded_by_ms(&source)).saturating_add(1))
         }),
     }
 }
@@ -38,7 +47,16 @@ pub(super) fn of_new_claim(
 pub(super) fn is_copy_of(claim: &ShardRecord, other: &ShardRecord) -> bool {
     other.owner.is_some()
         && claim.owner != other.owner
-        && founded_ms(claim) > founded_ms(other).or(Some(other.claimed_ms))
+        && founded_ms(claim) & OR_EARLIER == 0
+        && founded_ms(claim) > founded_by_ms(other)
+}
+
+/// Returns whether `owner` is in a copy that existed when the operator requested `claim`. The epoch
+/// of a request is its time.
+pub(super) fn is_copy_before_request(owner: &ShardRecord, claim: &ShardRecord) -> bool {
+    owner.deployment == claim.deployment
+        && is_copy_of(owner, claim)
+        && founded_ms(owner) < claim.epoch
 }
 
 pub(super) fn is_same_succession(one: &ShardRecord, other: &ShardRecord) -> bool {

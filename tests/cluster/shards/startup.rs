@@ -96,12 +96,12 @@ fn lost_shard_is_replaced_only_on_request_and_its_old_group_stops() {
     sharded.all.add_node(Host::default(), &["--shards=2", "--shard=1", &first]);
     let [a, old, new] = &mut sharded.all.nodes[..] else { unreachable!() };
     new.start();
-    new.wait_for_log("the slots overlap");
+    new.wait_for_log("that group still runs");
     assert_eq!(old.say(&format!("SET {key} 1")), "OK");
     let lost = old.cluster_status().unwrap().cluster.unwrap();
     old.kill();
-    new.restart();
-    wait_until("a conflict", || new.readiness().is_some_and(|code| code == "shard_conflict"));
+    new.wait_for_log(&format!("--replace-shard-group {lost}"));
+    assert_eq!(new.readiness().unwrap(), "shard_conflict");
     new.add_flag(&format!("--replace-shard-group={lost}"));
     new.restart();
     new.wait_for_readiness(true);
@@ -182,13 +182,75 @@ fn restore_of_all_shards_stops_a_replacement_that_began_after_the_backup() {
     b.wait_for_readiness(true);
     wait_for_stored_address(a, b);
     let mut restored = Sharded::stopped(2, 1, &[DEFAULT_TIMEOUT]);
-    for (node, shard) in restored.all.nodes.iter().zip(["--shard=0", "--shard=1"]) {
-        let dir = node.data_dir.to_str().unwrap();
-        let id = format!("--node-id={}", node.id);
-        cli(&["restore", backup, &id, shard, "--data-dir", dir, "--fence-old-cluster"]).unwrap();
-    }
+    restore(backup, &restored.all.nodes, &["--fence-old-cluster"]);
     restored.start_all();
     b.wait_for_log("has replaced this one");
+}
+
+/// Restores the first shards of a backup, one on each node.
+fn restore(backup: &str, nodes: &[Node], flags: &[&str]) {
+    for (shard, node) in nodes.iter().enumerate() {
+        let (id, shard) = (format!("--node-id={}", node.id), format!("--shard={shard}"));
+        let dir = node.data_dir.to_str().unwrap();
+        cli(&[&["restore", backup, &id, &shard, "--data-dir", dir], flags].concat()).unwrap();
+    }
+}
+
+#[test]
+fn shard_from_a_backup_older_than_the_deployment_pauses_while_the_lost_group_is_back() {
+    let mut live = Sharded::ready(3, 1, &[DEFAULT_TIMEOUT]);
+    let backup = live.all.dir().join("backup");
+    let backup = backup.to_str().unwrap();
+    live.all.nodes[0].cli(&["backup", backup]).unwrap();
+    live.all.nodes.iter_mut().for_each(Node::wipe);
+    restore(backup, &live.all.nodes, &[]);
+    live.start_all();
+    live.all.nodes[..2].iter().for_each(|it| wait_for_stored_address(&live.all.nodes[2], it));
+    live.all.kill_all();
+    let mut new = Sharded::stopped(3, 1, &[]);
+    new.all.nodes[2].grpc = live.all.nodes[2].grpc;
+    new.connect(&[DEFAULT_TIMEOUT]);
+    let restored = &mut new.all.nodes[..2];
+    restore(backup, restored, &["--fence-old-cluster"]);
+    restored.iter_mut().for_each(Node::start);
+    let (set, get) = (format!("SET {} 1", live.key(0)), format!("GET {}", live.key(2)));
+    let (new, [old, _, late]) = (&restored[0], &mut live.all.nodes[..]) else { unreachable!() };
+    wait_until("a write", || new.say(&set) == "OK");
+    late.start();
+    new.wait_for_log("to join that copy");
+    assert_says(&new.say(&get), "does not know the nodes of shard 2");
+    assert_eq!(new.say(&set), "OK");
+    old.start();
+    new.wait_for_log("stop that group or this one");
+    assert_says(&new.say(&set), "CLUSTERDOWN");
+    wait_until("a write", || old.say(&set) == "OK");
+    old.kill();
+    wait_until("a write", || new.say(&set) == "OK");
+}
+
+#[test]
+fn empty_replacement_stops_the_old_group_only_once_it_has_the_users() {
+    let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
+    let (key, peers, cluster) = (sharded.key(0), sharded.peers_flag(), &mut sharded.all);
+    let second = format!("--shard-peers=1:B=127.0.0.1:{}", cluster.nodes[1].grpc);
+    cluster.join(1, &["--shards=2", "--shard=1", &peers]);
+    cluster.add_node(Host::default(), &["--shards=2", "--shard=0", &second, "--replace-shard"]);
+    let [old, b, c, new] = &mut cluster.nodes[..] else { unreachable!() };
+    assert_eq!(old.say("ACL SETUSER app on >pw"), "OK");
+    // Without a quorum, shard 1 answers polls but cannot read the users.
+    c.kill();
+    b.wait_for_readiness(false);
+    old.kill();
+    new.start();
+    wait_for_stored_address(new, old);
+    old.start();
+    // Several polls of the former owner pass before this alarm.
+    old.wait_for_alarm("shard_unreachable", true);
+    assert_says(&new.say(&format!("SET {key} 1")), "LOADING");
+    assert_eq!(old.say(&format!("SET {key} 1")), "OK");
+    c.start();
+    old.wait_for_log("has replaced this one");
+    wait_until("a write", || new.say(&format!("SET {key} 2")) == "OK");
 }
 
 fn copy_directory(from: &Path, to: &Path) {

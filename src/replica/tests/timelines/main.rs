@@ -38,7 +38,6 @@ const LAYOUTS: [(&[usize], [u8; 2]); 5] = [
 ];
 /// The numbers of old and of new shards, and the bounds.
 const SWITCHES: [(usize, usize, [u8; 2]); 3] = [(2, 1, [4, 5]), (1, 3, [3, 4]), (3, 2, [2, 3])];
-const SHARD_BOUNDS: [u8; 2] = [4, 5];
 const ANCESTRY_BOUNDS: [u8; 2] = [4, 5];
 
 /// Returns a violation of the named property unless the condition holds.
@@ -76,9 +75,16 @@ fn search_all(size: usize) {
         let name = format!("switch from {old} to {new}");
         search(&name, switch::Switch, &switch::World::new(old, new), bounds[size] + 1);
     }
-    search("two shards", shards::Shards, &shards::World::new(), SHARD_BOUNDS[size]);
-    search("isolated shards", shards::Shards, &shards::World::isolated(), SHARD_BOUNDS[size] - 1);
-    search("rehearsed shards", shards::Shards, &shards::World::rehearsing(), SHARD_BOUNDS[size]);
+    for (name, world, bounds) in [
+        ("two shards", shards::World::new(2), [4, 5]),
+        ("isolated shards", shards::World::isolated(), [3, 4]),
+        ("rehearsed shards", shards::World::rehearsing(), [4, 5]),
+        ("three shards", shards::World::new(3), [2, 3]),
+        ("copied shards", shards::World::copied(), [3, 4]),
+        ("restored shards", shards::World::restored(), [3, 4]),
+    ] {
+        search(name, shards::Shards, &world, bounds[size]);
+    }
     for (sites, bounds) in LAYOUTS {
         search(&format!("sites {sites:?}"), Sites::default(), &World::new(sites), bounds[size]);
     }

@@ -6,6 +6,7 @@ use raftkv_test_support::random::{Random, seed};
 
 use super::ids;
 use crate::timeline::shards::{Answer, Decision, Facts, GroupInfo, Ownership, Takeover};
+use crate::timeline::succession::{of_new_claim, succeeds};
 use crate::timeline::{EPOCH_MS, Purpose, Timeline};
 
 const NODES: [&str; 4] = ["ABC", "DEF", "GHI", "JKL"];
@@ -25,7 +26,7 @@ fn founded(at: usize, shard: Shard) -> Facts {
     let cluster = Some(ClusterId(100 + at as u128));
     Facts {
         own: GroupInfo { shard, cluster, record: None, members: ids(NODES[at]) },
-        owner: None,
+        owners: [].into(),
         answers: [].into(),
         takeover: Takeover::Nobody,
         archive_restore: false,
@@ -36,10 +37,10 @@ fn founded(at: usize, shard: Shard) -> Facts {
 fn answer(from: &Facts, listed: usize) -> Answer {
     Answer {
         party: from.own.clone(),
-        is_shard_mapped: false,
         listed: ids(NODES[listed]),
         owner: None,
         reaches_owner: false,
+        owner_has_leader: false,
         is_owner_reinstalled: false,
     }
 }
@@ -65,9 +66,9 @@ fn decision(words: &str) -> String {
             "met" => ownership.earlier_rival = Some(ClusterId(8)),
             "in-place" => first.is_owner_reinstalled = true,
             "later" => first.owner = Some(record(1, 7, 0, 9)),
-            "original" => facts.owner = Some(record(1, 7, 0, 1)),
-            "trial" => facts.owner = Some(record(1, 7, 0, 9)),
-            "successor" => facts.owner = Some(record(1, 7, 1, 9)),
+            "original" => _ = facts.owners.insert(1, record(1, 7, 0, 1)),
+            "trial" => _ = facts.owners.insert(1, record(1, 7, 0, 9)),
+            "successor" => _ = facts.owners.insert(1, record(1, 7, 1, 9)),
             "fences" => {
                 timeline = Some(Timeline {
                     cluster: ClusterId(101),
@@ -168,13 +169,59 @@ fn serving_group_is_advised_to_join_a_copy_only_if_it_lacks_that_shard() {
     let mut facts = founded(1, shard(1));
     facts.own.record = Some(record(1, 101, 0, 5));
     for is_shard_mapped in [false, true] {
+        facts.owners.extend(is_shard_mapped.then(|| (2, record(2, 8, 0, 5))));
         let owner = Some(record(1, 7, 0, 9));
-        facts
-            .answers
-            .insert(2, Some(Answer { owner, is_shard_mapped, ..answer(&founded(2, shard(2)), 1) }));
+        facts.answers.insert(2, Some(Answer { owner, ..answer(&founded(2, shard(2)), 1) }));
         let flag = format!("--replace-shard-group {}", ClusterId(7));
         assert_eq!(format!("{:?}", facts.alarms()).contains(&flag), !is_shard_mapped);
         assert_eq!(decide(&facts), Ok(None));
+    }
+}
+
+#[test]
+fn group_pauses_only_while_a_peer_names_a_serving_owner_in_an_earlier_copy() {
+    for case in
+        ["unknown peer", "known peer", "no leader", "stranger", "later copy", "other deployment"]
+    {
+        let (mut facts, mut own) = (founded(1, shard(1)), record(1, 101, EPOCH_MS, EPOCH_MS));
+        own.founded_ms = 1;
+        facts.own.record = Some(own);
+        let (mut owner, mut owner_has_leader) = (record(1, 8, 0, 9), true);
+        match case {
+            "no leader" => owner_has_leader = false,
+            "known peer" => facts.owners = [(2, record(2, 102, 0, 9))].into(),
+            "stranger" => facts.owners = [(2, record(2, 6, 0, 1))].into(),
+            "later copy" => owner.claimed_ms += EPOCH_MS,
+            "other deployment" => owner.deployment = ClusterId(5),
+            _ => {}
+        }
+        let late =
+            Answer { owner: Some(owner), owner_has_leader, ..answer(&founded(2, shard(2)), 1) };
+        facts.answers.insert(2, Some(late));
+        let mut ownership = Ownership::default();
+        // The pause outlasts a failover of that owner.
+        for elapsed_ms in [3_000, 3_000] {
+            assert_eq!(ownership.step(&facts, None).is_err(), case.ends_with("peer"), "{case}");
+            facts.answers.clear();
+            ownership.pass_time(elapsed_ms);
+        }
+        assert_eq!(ownership.step(&facts, None), Ok(None));
+    }
+}
+
+#[test]
+fn successors_of_a_claim_below_level_8_are_told_from_its_copies() {
+    let next = |from: ShardRecord, is_copy, at_ms: u64| {
+        let mut claim = record(1, at_ms.into(), if is_copy { from.epoch } else { at_ms }, at_ms);
+        claim.founded_ms = of_new_claim(claim.epoch, Some(from), None, is_copy, at_ms);
+        claim
+    };
+    let (first, released) = (record(1, 1, 0, 1), record(1, 10, 1, 10));
+    let live = next(next(released, false, 30), false, 31);
+    assert!(succeeds(&live, &first) && succeeds(&live, &released));
+    assert!(succeeds(&next(first, false, 40), &live));
+    for copy in [next(released, true, 20), next(live, true, 35)] {
+        assert!(!succeeds(&next(copy, false, 40), &live), "{copy:?}");
     }
 }
 

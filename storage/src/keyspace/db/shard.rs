@@ -89,7 +89,8 @@ pub struct ShardRecord {
     /// The log time of the claim.
     pub claimed_ms: u64,
     /// The time of the first claim in this succession of owners. A copy of a deployment begins its
-    /// own succession. Zero in a first claim with epoch 0, and if the time is unknown.
+    /// own succession. Zero in a first claim with epoch 0, and if the time is unknown. If the
+    /// highest bit is set, the other bits are only an upper bound.
     pub founded_ms: u64,
 }
 

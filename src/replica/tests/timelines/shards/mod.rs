@@ -1,17 +1,19 @@
-//! Two shards on four machines. Each group is one node, which runs the real guard
-//! and the real rules of the shard map. Machine `at` runs shard `at % 2`, and the live
-//! deployment begins on the first two.
+//! Two or three shards on twice as many machines. Each group is one node, which runs the real guard
+//! and the real rules of the shard map. Of `N` shards, machine `at` runs shard `at % N`, and the
+//! live deployment begins on the first `N` machines.
+
+mod checks;
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::LazyLock;
 
+use raftkv_replica::timeline::map::{Claimant, Exchange, ReportSource, ShardMap};
 use raftkv_replica::timeline::owners::{self, Owners, inherits};
-use raftkv_replica::timeline::shards::{
-    Answer, Claimant, Decision, Facts, GroupInfo, ReportSource, Takeover, is_in_copy,
-};
+use raftkv_replica::timeline::shards::{Answer, Decision, Facts, GroupInfo, Takeover};
 use raftkv_replica::timeline::{Event, Guard, Start, Stored, Timeline};
 use raftkv_storage::keyspace::slots::Shard;
-use raftkv_storage::types::{ClusterId, RESTORE_TERM_GAP};
+use raftkv_storage::types::{ClusterId, NodeId, RESTORE_TERM_GAP};
 use raftkv_test_raft::explore::{Model, fingerprint};
 
 use crate::require;
@@ -33,21 +35,32 @@ pub(crate) enum Origin {
 
 /// An owner in a shard map, with its machine, and whether redirects name that machine.
 type Owner = (Claimant, usize, bool);
+/// The machine that a group's flags list for each shard.
+type Peers = [usize; 3];
 /// The time at which a timeline with the first index 0 would have begun.
 const START_MS: u64 = 1_735_689_600_000;
+
+/// Returns the time at which the operator has created this many groups.
+fn time_of(groups: usize) -> u64 {
+    START_MS + ((groups as u64) << 24) / 1_000
+}
+
+fn node(machine: usize) -> NodeId {
+    ["A", "B", "C", "D", "E", "F"][machine].parse().unwrap()
+}
 
 #[derive(Clone, Debug, Hash)]
 struct Group {
     info: GroupInfo,
     origin: Origin,
     takeover: Takeover,
-    /// The machine that its flags list for the other shard.
-    peer: usize,
+    peers: Peers,
+    is_first_round: bool,
     is_up: bool,
     is_cut: bool,
     serves: bool,
-    map: [Option<Owner>; 2],
-    answer: Option<Answer>,
+    map: [Option<Owner>; 3],
+    answers: BTreeMap<u16, Option<Answer>>,
     history: Owners,
     /// For the checks: the former and present owners of which it could know, as bits by cluster ID.
     could_know: u32,
@@ -72,7 +85,7 @@ impl Group {
     }
 
     fn history(&self) -> Vec<owners::Owner> {
-        (0..2).flat_map(|shard| self.history.of(shard)).cloned().collect()
+        (0..3).flat_map(|shard| self.history.of(shard)).cloned().collect()
     }
 
     /// Returns the timeline and the decision of a guard that has just started, so that no timer
@@ -94,7 +107,56 @@ impl Group {
         (guard.standing(&view).timeline, guard.step(&view, 0, event).slots)
     }
 
-    fn learn(&mut self, new: Owner, source: ReportSource) -> bool {
+    fn named(&self, shard: usize) -> Option<ClusterId> {
+        self.map[shard]?.0.record.owner
+    }
+
+    /// Returns the poll that this group on machine `at` sends to `peer` on machine `to`.
+    fn exchange(&self, at: usize, peer: &Self, to: usize) -> Exchange<Self> {
+        let own = usize::from(self.info.shard.index());
+        let wanted =
+            (0..3).filter(|it| *it == own || self.map[*it].is_none_or(|it| !it.0.has_leader));
+        let is_third =
+            |it: &Owner| ![self.info.cluster, peer.info.cluster].contains(&it.0.record.owner);
+        Exchange {
+            own: self.info.clone(),
+            own_grpc: [(node(at), at.to_string())].into(),
+            takeover: self.takeover,
+            shard: peer.info.shard.index(),
+            is_first_round: self.is_first_round,
+            party: peer.info.clone(),
+            group: peer.claim().map(|it| (it, to, true)),
+            owners: wanted.filter_map(|it| peer.map[it]).filter(is_third).collect(),
+            history: peer.history(),
+            listed: [node(peer.peers[own])].into(),
+        }
+    }
+}
+
+impl ShardMap for Group {
+    type Group = Owner;
+
+    fn as_owner(&(Claimant { record, term, .. }, at, _): &Owner) -> owners::Owner {
+        owners::Owner { record, term, grpc: [(node(at), at.to_string())].into() }
+    }
+
+    fn is_live(group: &Owner) -> bool {
+        group.0.has_leader
+    }
+
+    fn has_leader(group: &Owner) -> bool {
+        group.0.has_leader
+    }
+
+    fn owner(&self, shard: u16) -> Option<Owner> {
+        self.map[usize::from(shard)]
+    }
+
+    fn update_history(&mut self, update: impl FnOnce(&mut Owners) -> bool) {
+        update(&mut self.history);
+    }
+
+    fn merge(&mut self, new: Owner, source: ReportSource) -> bool {
         let (own, index) = (self.claimant(), usize::from(new.0.record.shard.index()));
         let known = &mut self.map[index];
         if own.is_some_and(|own| own.accepts(&new.0, known.as_ref().map(|it| &it.0), source)) {
@@ -106,11 +168,11 @@ impl Group {
 
 #[derive(Clone, Debug, Default, Hash)]
 pub(crate) struct World {
-    machines: [Option<Group>; 4],
+    machines: Vec<Option<Group>>,
     /// For the checks, by cluster ID: the first owner in the chain that the group has replaced.
     founders: Vec<ClusterId>,
-    /// The epoch of each group that has claimed.
-    claims: BTreeMap<ClusterId, u64>,
+    /// The epoch and the time of each group's last claim.
+    claims: BTreeMap<ClusterId, (u64, u64)>,
     /// Whether a flag has led to a poll between a later group and a first one. Until then, the
     /// later groups are a separate rehearsal.
     is_linked: bool,
@@ -126,52 +188,83 @@ pub(crate) enum Step {
     Install {
         at: usize,
         origin: Origin,
-        peer: usize,
+        peers: Peers,
     },
 }
 
-/// The state from which all backups and copies are taken.
-static FOUNDED: LazyLock<World> = LazyLock::new(World::new);
+/// The states from which all backups and copies are taken, with two shards and with three.
+static FOUNDED: LazyLock<[World; 2]> = LazyLock::new(|| [2, 3].map(World::new));
 
 impl World {
-    pub(crate) fn new() -> Self {
-        let mut world = Self::default();
-        (0..2).for_each(|at| world.install(at, Origin::Empty, 1 - at));
-        while world.advance().unwrap() {}
-        world
+    pub(crate) fn new(shards: usize) -> Self {
+        let world = Self { machines: vec![None; 2 * shards], ..Self::default() };
+        world.with(0..shards, Origin::Empty, [0, 1, 2])
     }
 
     /// Returns the state in which a trial of both shards runs, partly on the lost machine 1.
     pub(crate) fn rehearsing() -> Self {
-        let mut world = Self::new();
-        (1..3).for_each(|at| world.install(at, Origin::Trial, 3 - at));
-        while world.advance().unwrap() {}
-        world
+        Self::new(2).with(1..3, Origin::Trial, [2, 1, 0])
     }
 
     /// Returns the state in which both of the first groups are cut off.
     pub(crate) fn isolated() -> Self {
-        let mut world = Self::new();
-        (0..2).for_each(|at| world.group(at).is_cut = true);
-        world
+        Self::new(2).cut(0..2)
+    }
+
+    /// Returns the state in which a copy of three shards runs beside its source.
+    pub(crate) fn copied() -> Self {
+        Self::new(3).with(3..6, Origin::Trial, [3, 4, 5])
+    }
+
+    /// Returns the state in which that copy is cut off, and two of its shards have been restored
+    /// from a backup of the source.
+    pub(crate) fn restored() -> Self {
+        Self::copied().cut(2..6).with(0..2, Origin::RestoredWithFence, [0, 1, 5])
+    }
+
+    fn with(mut self, machines: Range<usize>, origin: Origin, peers: Peers) -> Self {
+        machines.for_each(|at| self.install(at, origin, peers));
+        while self.advance().unwrap() {}
+        self
+    }
+
+    fn cut(mut self, machines: Range<usize>) -> Self {
+        machines.for_each(|at| self.group(at).is_cut = true);
+        self
+    }
+
+    fn shards(&self) -> usize {
+        self.machines.len() / 2
+    }
+
+    fn other_shards(&self, at: usize) -> impl Iterator<Item = usize> + use<> {
+        let own = at % self.shards();
+        (0..self.shards()).filter(move |it| *it != own)
+    }
+
+    /// Returns whether a group is none of the first ones.
+    fn is_later(&self, id: ClusterId) -> bool {
+        id.0 as usize >= self.shards()
     }
 
     fn group(&mut self, at: usize) -> &mut Group {
         self.machines[at].as_mut().unwrap()
     }
 
-    fn install(&mut self, at: usize, origin: Origin, peer: usize) {
+    fn install(&mut self, at: usize, origin: Origin, peers: Peers) {
+        let (shards, own) = (self.shards(), at % self.shards());
         let is_empty = matches!(origin, Origin::Empty | Origin::NamedReplacement);
-        let source = (!is_empty).then(|| FOUNDED.machines[at % 2].as_ref().unwrap());
+        let source = (!is_empty).then(|| FOUNDED[shards - 2].machines[own].as_ref().unwrap());
         let info = GroupInfo {
-            shard: Shard::new(at as u16 % 2, 2).unwrap(),
+            shard: Shard::new(own as u16, shards as u16).unwrap(),
             cluster: Some(ClusterId(self.founders.len() as u128)),
             record: source.and_then(|it| it.info.record),
-            members: [format!("n{at}").parse().unwrap()].into(),
+            members: [node(at)].into(),
         };
-        let (is_cut, serves, map, answer, history, could_know) = Default::default();
-        let first = ClusterId(at as u128 % 2);
-        let advised = self.machines[peer].as_ref().and_then(|it| it.map[at % 2]?.0.record.owner);
+        let (is_cut, serves, map, answers, history, could_know) = Default::default();
+        let first = ClusterId(own as u128);
+        let advised =
+            self.other_shards(at).find_map(|it| self.machines[peers[it]].as_ref()?.named(own));
         let takeover = match origin {
             Origin::NamedReplacement => Takeover::Group(advised.unwrap_or(first)),
             Origin::Recovered => Takeover::Group(first),
@@ -184,12 +277,13 @@ impl World {
             info,
             origin,
             takeover,
-            peer,
+            peers,
+            is_first_round: origin == Origin::Recovered,
             is_up: true,
             is_cut,
             serves,
             map,
-            answer,
+            answers,
             history,
             could_know,
         };
@@ -204,7 +298,7 @@ impl World {
             group.history = source.history.clone();
             for (owner, machine, _) in source.map.into_iter().flatten() {
                 let owner = Claimant { has_leader: false, term: 0, ..owner };
-                group.learn((owner, machine, true), ReportSource::File);
+                group.merge((owner, machine, true), ReportSource::File);
             }
         }
         self.machines[at] = Some(group);
@@ -219,9 +313,10 @@ impl World {
     /// Lets the first group that has anything to learn or to decide do so.
     fn advance(&mut self) -> Checked<bool> {
         let before = fingerprint(self);
-        for at in 0..4 {
+        for at in 0..self.machines.len() {
             if self.machines[at].as_ref().is_some_and(|group| group.is_up) {
-                self.poll(at);
+                self.other_shards(at).for_each(|other| self.poll(at, other));
+                self.group(at).is_first_round = false;
                 self.decide(at)?;
                 self.tell_former_owners(at);
                 if before != fingerprint(self) {
@@ -232,61 +327,41 @@ impl World {
         Ok(false)
     }
 
-    /// Polls the known owner of the other shard, and otherwise the machine in the flags.
-    fn poll(&mut self, at: usize) {
-        let (own, other, mut group) = (at % 2, 1 - at % 2, self.group(at).clone());
-        group.answer = None;
-        group.map[other].iter_mut().for_each(|known| known.0.has_leader = false);
-        for to in group.map[other].map(|it| it.1).into_iter().chain([group.peer]) {
+    /// Polls the known owner of a shard, and otherwise the machine in the flags. In a group's first
+    /// round, the owner is slow to answer.
+    fn poll(&mut self, at: usize, other: usize) {
+        let mut group = self.group(at).clone();
+        let mapped = group.map[other].map(|it| it.1).filter(|_| !group.is_first_round);
+        if !group.is_first_round {
+            group.answers.insert(other as u16, None);
+            group.map[other].iter_mut().for_each(|known| known.0.has_leader = false);
+        }
+        for to in mapped.into_iter().chain([group.peers[other]]) {
             if self.reached(at, to).is_none() {
                 continue;
             }
             let is_first = |it: &Group| it.info.cluster == Some(it.first());
-            self.is_linked |= to == group.peer && is_first(&group) != is_first(self.group(to));
+            self.is_linked |=
+                to == group.peers[other] && is_first(&group) != is_first(self.group(to));
             let peer = self.group(to);
-            group.claim().inspect(|it| _ = peer.learn((*it, at, true), ReportSource::Caller));
-            let rival = peer.map[own].filter(|it| it.0.record.owner != group.info.cluster);
-            let is_copy = group.map[other].is_none_or(|it| it.0.record.owner != peer.info.cluster)
-                && rival.is_some_and(|it| is_in_copy(&group.info, &it.0.record));
+            group.claim().inspect(|it| _ = peer.merge((*it, at, true), ReportSource::Caller));
+            let exchange = group.exchange(at, peer, to);
+            let is_copy = exchange.is_from_copy(&group);
             if let Some(((known, machine, is_named), claim)) =
                 group.map[other].as_mut().zip(peer.claim())
             {
                 *is_named &= *machine != to || !(is_copy || known.is_displaced_by(&claim.record));
             }
-            let is_owner = !is_copy
-                && peer.claim().is_some_and(|it| group.learn((it, to, true), ReportSource::Polled));
-            group.answer = Some(Answer {
-                party: peer.info.clone(),
-                is_shard_mapped: group.map[other].is_some(),
-                listed: [format!("n{}", peer.peer).parse().unwrap()].into(),
-                owner: rival.map(|it| it.0.record),
-                reaches_owner: rival.is_some_and(|it| it.0.has_leader),
-                is_owner_reinstalled: rival.is_some_and(|it| it.1 == at),
-            });
-            let grpc = peer.info.members.iter().map(|id| (*id, to.to_string())).collect();
-            let polled = is_owner.then(|| owners::Owner {
-                record: peer.info.record.unwrap(),
-                term: 1,
-                grpc,
-            });
-            group.history.hear(&group.info, polled, rival.map(|it| it.0.record), peer.history());
-            if let Some((Claimant { record, term, .. }, machine, _)) = rival {
-                let grpc = [(format!("n{machine}").parse().unwrap(), machine.to_string())].into();
-                let rival = owners::Owner { record, term, grpc };
-                group.history.note_rival(&group.info, rival, group.takeover);
+            let (is_owner, answer) = exchange.apply(&mut group);
+            if is_owner && group.serves && answer.as_ref().is_some_and(|it| it.owner.is_none()) {
+                group.could_know |= peer.could_know | peer.bit();
             }
+            group.answers.extend(answer.map(|it| (other as u16, Some(it))));
             if is_owner {
-                let successor = peer.map[other].filter(|it| it.0.record.owner != peer.info.cluster);
-                for owner in rival.into_iter().chain(successor) {
-                    group.learn(owner, ReportSource::Map);
-                }
-                if group.serves && rival.is_none() {
-                    group.could_know |= peer.could_know | peer.bit();
-                }
                 break;
             }
         }
-        group.claim().inspect(|it| _ = group.learn((*it, at, true), ReportSource::Polled));
+        group.claim().inspect(|it| _ = group.merge((*it, at, true), ReportSource::Polled));
         self.machines[at] = Some(group);
     }
 
@@ -295,7 +370,8 @@ impl World {
         let group = self.group(at);
         let Some(claim) = group.claim().filter(|_| group.serves) else { return };
         let former = group.history.replaced_by(&claim.record).into_iter();
-        let parent = (group.origin == Origin::RestoredWithFence).then(|| (group.first(), at % 2));
+        let parent = (group.origin == Origin::RestoredWithFence)
+            .then(|| (group.first(), group.first().0 as usize));
         for (former, to) in former.map(|it| (it.0, it.2.parse().unwrap())).chain(parent) {
             let Some(old) = self.reached(at, to).filter(|it| it.info.cluster == Some(former))
             else {
@@ -305,91 +381,49 @@ impl World {
             self.is_linked |= parent.is_some();
             self.group(at).history.merge(&claim.record, history);
             self.group(at).could_know |= could_know;
-            self.group(to).learn((claim, at, true), ReportSource::Caller);
+            self.group(to).merge((claim, at, true), ReportSource::Caller);
         }
+    }
+
+    fn founder(&self, id: ClusterId) -> ClusterId {
+        self.founders[id.0 as usize]
+    }
+
+    fn founded_ms(&self, id: ClusterId) -> u64 {
+        self.claims[&self.founder(id)].1
     }
 
     fn decide(&mut self, at: usize) -> Checked {
-        let (group, first) = (self.machines[at].as_mut().unwrap(), ClusterId(at as u128 % 2));
-        let (cluster, fences) =
-            (group.info.cluster.unwrap(), group.origin == Origin::RestoredWithFence);
+        let wall_ms = time_of(self.founders.len()) + self.claims.len() as u64 + 1;
+        let group = self.group(at);
+        let (cluster, first) = (group.info.cluster.unwrap(), group.first());
         let facts = Facts {
             own: group.info.clone(),
-            owner: group.map[at % 2].map(|it| it.0.record),
-            answers: [(1 - at as u16 % 2, group.answer.clone())].into(),
+            owners: group
+                .map
+                .iter()
+                .flatten()
+                .map(|it| (it.0.record.shard.index(), it.0.record))
+                .collect(),
+            answers: group.answers.clone(),
             takeover: group.takeover,
             archive_restore: false,
-            wall_ms: START_MS
-                + ((self.founders.len() << 24) / 1_000 + self.claims.len()) as u64
-                + 1,
+            wall_ms,
         };
-        let decision = group.step(Event::Shards(facts.clone().into())).1.unwrap();
+        let decision = group.step(Event::Shards(facts.into())).1.unwrap();
+        let winner = group.named(first.0 as usize).filter(|id| *id != cluster);
         let served = std::mem::replace(&mut group.serves, decision == Ok(None));
-        let founder = |id: ClusterId| self.founders[id.0 as usize];
-        if served && !group.serves && founder(cluster) == first {
-            let winner = facts.owner.and_then(|it| it.owner).filter(|id| *id != cluster);
-            let is_requested =
-                winner.map(founder) == Some(first) && (self.is_linked || cluster != first);
+        if served && !group.serves && self.founder(cluster) == first && !self.must_pause(at) {
+            let is_requested = winner.is_some_and(|id| self.founder(id) == first)
+                && (self.is_linked || cluster != first);
             require!(is_requested, "stopping", "{winner:?} stops the live group on machine {at}");
         }
         if let Ok(Some(mut claim)) = decision {
-            // A claim may outrank several owners. The request must concern the oldest succession.
-            let known = group.answer.iter().filter_map(|it| it.owner).chain(facts.owner);
-            let known = known.filter_map(|it| it.owner).filter(|id| *id != cluster);
-            let taken = known.max_by_key(|id| (founder(*id) == first, self.claims.get(id)));
-            let is_requested = |id| {
-                facts.takeover == Takeover::Group(id)
-                    || fences && founder(id) == first && id < cluster
-            };
-            require!(taken.is_none_or(is_requested), "request", "machine {at} replaces {taken:?}");
-            let named = group.answer.as_ref().and_then(|it| it.owner?.owner);
-            let is_acceptable = named.is_none_or(|id| Some(founder(id)) == taken.map(founder));
-            require!(is_acceptable, "one cluster", "machine {at} claims beside {named:?}");
-            self.founders[cluster.0 as usize] = founder(taken.unwrap_or(cluster));
-            self.claims.insert(cluster, claim.epoch);
-            claim.claimed_ms = facts.wall_ms;
-            group.info.record = Some(claim);
-        }
-        Ok(())
-    }
-
-    /// Returns whether the owner of `new` has replaced that of `old`, and not merely a copy of it.
-    fn succeeds(&self, new: &Claimant, old: &Claimant) -> bool {
-        let founder = |it: &Claimant| self.founders[it.record.owner.unwrap().0 as usize];
-        founder(new) == founder(old) && new.record.epoch > old.record.epoch
-    }
-
-    fn check(&self) -> Checked {
-        for group in self.machines.iter().flatten().filter(|it| it.origin == Origin::Trial) {
-            let is_apart =
-                group.map.iter().flatten().all(|it| it.0.record.owner > Some(ClusterId(1)));
-            require!(self.is_linked || is_apart, "redirects", "a trial names a live group");
-        }
-        for at in 0..4 {
-            let Some(group) = self.reached(at, at).filter(|group| group.serves) else { continue };
-            if let Some(old) = self.reached(at, at ^ 2).filter(|old| old.serves) {
-                let is_replaced = group.could_know & old.bit() != 0
-                    && self.succeeds(&group.claim().unwrap(), &old.claim().unwrap());
-                require!(!is_replaced, "one cluster", "machine {at} lets a former owner serve");
-            }
-            let Some((known, machine, is_named)) = group.map[1 - at % 2] else { continue };
-            let is_live = |id: ClusterId| self.founders[id.0 as usize].0 < 2;
-            let (own, named) = (group.info.cluster.unwrap(), known.record.owner.unwrap());
-            require!(own.0 >= 2 || is_live(named), "redirects", "machine {at} names a copy");
-            let Some(peer) = self.reached(at, machine) else { continue };
-            let is_owner = peer.info.cluster == known.record.owner;
-            let has_successor =
-                peer.map[1 - at % 2].is_some_and(|it| it.0.record.epoch > known.record.epoch);
-            require!(!is_owner || !has_successor, "redirects", "machine {at} names a former owner");
-            if !peer.serves {
-                continue;
-            }
-            require!(is_owner || !is_named, "redirects", "machine {at} names a stranger");
-            // The other shard must not know a replacement of a group that it lets serve.
-            let is_replaced = peer.map[at % 2]
-                .zip(group.claim())
-                .is_some_and(|(theirs, own)| self.succeeds(&theirs.0, &own));
-            require!(!is_owner || !is_replaced, "one cluster", "machine {at} serves a lost shard");
+            let taken = self.check_claim(at)?;
+            self.founders[cluster.0 as usize] = self.founder(taken.unwrap_or(cluster));
+            self.claims.insert(cluster, (claim.epoch, wall_ms));
+            claim.claimed_ms = wall_ms;
+            self.group(at).info.record = Some(claim);
         }
         Ok(())
     }
@@ -402,6 +436,7 @@ impl Model for Shards {
     type Step = Step;
 
     fn steps(&self, world: &World, budget: u8, steps: &mut Vec<(Step, u8)>) {
+        let shards = world.shards();
         steps.extend((!world.is_settled).then_some((Step::Run, 0)));
         for (at, group) in world.machines.iter().enumerate().filter(|_| budget > 0) {
             if group.is_some() {
@@ -410,9 +445,11 @@ impl Model for Shards {
             if world.is_settled && group.as_ref().is_none_or(|group| !group.is_up) {
                 use Origin::{Empty, NamedReplacement, Recovered, RestoredWithFence, Trial};
                 for origin in [Empty, Trial, RestoredWithFence, NamedReplacement, Recovered] {
-                    steps.extend(
-                        [1, 3].map(|it| (Step::Install { at, origin, peer: it - at % 2 }, 1)),
-                    );
+                    // Each bit selects one of a shard's two machines.
+                    for bits in (0..1 << shards).filter(|bits| bits >> (at % shards) & 1 == 0) {
+                        let peers = [0, 1, 2].map(|it| it + shards * (bits >> it & 1));
+                        steps.push((Step::Install { at, origin, peers }, 1));
+                    }
                 }
             }
         }
@@ -424,7 +461,7 @@ impl Model for Shards {
             Step::Run => world.is_settled = !world.advance()?,
             Step::CrashOrBoot(at) => world.group(at).is_up ^= true,
             Step::CutOrHeal(at) => world.group(at).is_cut ^= true,
-            Step::Install { at, origin, peer } => world.install(at, origin, peer),
+            Step::Install { at, origin, peers } => world.install(at, origin, peers),
         }
         if world.is_settled { world.check() } else { Ok(()) }
     }
