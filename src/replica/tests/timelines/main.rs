@@ -75,19 +75,17 @@ fn search_all(size: usize) {
         let name = format!("switch from {old} to {new}");
         search(&name, switch::Switch, &switch::World::new(old, new), bounds[size] + 1);
     }
-    for (name, world, bounds) in [
-        ("two shards", shards::World::new(2), [4, 5]),
-        ("isolated shards", shards::World::isolated(), [3, 4]),
-        ("rehearsed shards", shards::World::rehearsing(), [4, 5]),
-        ("three shards", shards::World::new(3), [2, 3]),
-        ("copied shards", shards::World::copied(), [3, 4]),
-        ("restored shards", shards::World::restored(), [3, 4]),
-    ] {
-        search(name, shards::Shards, &world, bounds[size]);
-    }
     for (sites, bounds) in LAYOUTS {
         search(&format!("sites {sites:?}"), Sites::default(), &World::new(sites), bounds[size]);
     }
+    let search_shards =
+        |name, world, bounds: [u8; 2]| search(name, shards::Shards, &world, bounds[size]);
+    search_shards("two shards", shards::World::new(2), [4, 5]);
+    search_shards("isolated shards", shards::World::isolated(), [3, 4]);
+    search_shards("rehearsed shards", shards::World::rehearsing(), [4, 5]);
+    search_shards("three shards", shards::World::new(3), [2, 3]);
+    search_shards("copied shards", shards::World::copied(), [3, 4]);
+    search_shards("restored shards", shards::World::restored(), [3, 4]);
 }
 
 #[test]
