@@ -111,7 +111,10 @@ impl Shards {
             None => {
                 let groups = self.groups.borrow();
                 let unknown = self.own.all().find(|it| !groups.contains_key(&it.index()))?;
-                format!("this node knows no owner of {unknown} yet; see /readyz of that shard")
+                format!(
+                    "this node knows no owner of {unknown} yet, although its own slots accept \
+                     commands; see /readyz of that shard, and check --shard-peers"
+                )
             }
         };
         Some(NotReady::new("awaiting_shards", message))

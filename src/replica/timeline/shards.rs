@@ -222,8 +222,9 @@ impl Ownership {
         self.pause = found.or(self.pause.take().filter(|it| facts.may_be_peer(&it.party)));
         self.pause.as_ref().map_or(Ok(()), |Pause { owner, party, .. }| {
             Err(Conflict(format!(
-                "{} sends this shard's clients to the group {owner}, which serves in a copy of \
-                 this deployment; stop that group or this one, or correct --shard-peers",
+                "{} sends this shard's clients to the running group {owner}, which has other data; \
+                 'raftkv cluster status' on that shard lists its nodes; stop that group or this \
+                 one, whichever has the writes that you can discard",
                 party.shard
             )))
         })
@@ -384,7 +385,8 @@ fn advise_on_copy<'a>(
     let id = named.filter(|it| is_copy_of(it, claim))?.owner?;
     Some(format!(
         "another shard belongs to a later copy of this group's deployment; check --shard-peers, or \
-         to join that copy, run 'raftkv recover' here without --fence-old-cluster, and start with \
-         --replace-shard-group {id}"
+         to join that copy, first stop all nodes of every shard with this message; then run \
+         'raftkv recover' on the last leader without --fence-old-cluster, give the other nodes \
+         empty directories, and start with --replace-shard-group {id}"
     ))
 }
