@@ -110,8 +110,11 @@ impl World {
             return Ok(());
         };
         // A new peer's own flags may have led it to a copy of this group. But a group that has
-        // joined the first groups takes no older copy for a peer.
-        let has_joined = (0..3).filter_map(|it| group.named(it)).any(|id| !self.is_later(id));
+        // joined a third shard's first group takes no older copy for a peer.
+        let third = self.other_shards(at).find(|it| *it != machine % self.shards());
+        let has_joined = third.and_then(|it| self.machines[it].as_ref()).is_some_and(|it| {
+            it.info.cluster == Some(it.first()) && it.named(own) == Some(cluster)
+        });
         let is_older_copy = is_copy
             && self.claims[&other].1.max(known.record.claimed_ms) < time_of(cluster.0 as usize + 1);
         let is_agreed =
