@@ -164,7 +164,8 @@ fn without_leader(cluster: &ClusterStatus) -> Option<Finding> {
             if alarms.any(|alarm| alarm.code == "no_leader") { Tone::Error } else { Tone::Warn };
         return Some((tone, NOT_SERVING.to_owned(), advice));
     }
-    let reason = match reason {
+    // A group that has only missed another shard's owner serves its own slots.
+    let reason = match reason.filter(|it| !it.message.starts_with("this node knows no owner")) {
         Some(reason) => &reason.message,
         None if member.is_none_or(is_unreachable) => "it is unreachable; wait for an election",
         None => return None,
