@@ -67,6 +67,7 @@ pub(crate) fn start(
         cluster,
         answers: watch::Sender::default(),
         history: watch::Sender::default(),
+        serving_contenders: watch::Sender::default(),
     });
     state.load(&map);
     let (mut tasks, restores) = (JoinSet::new(), config.archive().is_some_and(|it| it.restores));
@@ -94,7 +95,7 @@ async fn supervise(
 ) {
     let (mut cluster, mut records) = (handle.cluster(), state.shared.shard_record.subscribe());
     let (mut answers, mut groups) = (state.answers.subscribe(), state.shards.groups.subscribe());
-    let mut leaderless = BTreeMap::new();
+    let (mut serving, mut leaderless) = (state.serving_contenders.subscribe(), BTreeMap::new());
     loop {
         let report = state.report();
         if let Some(group) = report.clone().into_group() {
@@ -102,10 +103,13 @@ async fn supervise(
         }
         // The map must be at least as recent as the answers.
         let latest = answers.borrow_and_update().clone();
+        let contenders = state.contenders().iter().filter_map(|it| it.record.owner).collect();
         let facts = Facts {
             own: report.group_info(),
             owners: groups.borrow().iter().map(|(index, it)| (*index, it.record)).collect(),
             answers: latest,
+            contenders,
+            serving_contenders: serving.borrow_and_update().clone(),
             takeover: state.takeover(),
             archive_restore,
             wall_ms: clock::wall_ms(),
@@ -150,6 +154,7 @@ async fn supervise(
             Ok(()) = records.changed() => {}
             Ok(()) = answers.changed() => {}
             Ok(()) = groups.changed() => {}
+            Ok(()) = serving.changed() => {}
             () = sleep(INTERVAL) => {}
         }
     }
@@ -192,7 +197,8 @@ async fn store(state: Arc<ShardState>) {
         let shards = 0..state.config.shard.count();
         let history = report::encode_history(&known.borrow_and_update(), shards);
         let own = state.report().into_group().map(lasting);
-        let map = Map { own, owners, listed: Vec::new(), history };
+        let agreeing = known.borrow().agreeing.iter().copied().map(u32::from).collect();
+        let map = Map { own, owners, listed: Vec::new(), history, agreeing };
         if map.own.is_some() && map != stored {
             let dir = state.shared.data_dir.clone();
             match task::spawn_blocking(move || report::store(&map, &dir).map(|()| map)).await {

@@ -431,6 +431,7 @@ fn answer(state: &ShardState, caller: &Report, poll: &Poll) -> Map {
         owners: owners.map(|group| Report::of(&group).encode()).collect(),
         listed: listed.map(|(id, _)| id.to_string()).collect(),
         history,
+        agreeing: Vec::new(),
     };
     if !poll.wants_history {
         map.own.iter_mut().chain(&mut map.owners).for_each(|it| it.founded_ms = 0);

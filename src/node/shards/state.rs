@@ -1,6 +1,6 @@
 //! A node's knowledge of the deployment, and the changes to its shard map.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raftkv_config::ShardConfig;
@@ -12,7 +12,7 @@ use raftkv_replica::timeline::owners::{Owner, Owners, inherits};
 use raftkv_replica::timeline::shards::{Answer, Takeover};
 use raftkv_storage::keyspace::slots::ShardRecord;
 use raftkv_storage::members::Site;
-use raftkv_storage::types::NodeId;
+use raftkv_storage::types::{ClusterId, NodeId};
 use tokio::sync::watch;
 
 use super::report::{self, Report, proto};
@@ -30,6 +30,7 @@ pub(super) struct ShardState {
     pub(super) stored: Option<ShardRecord>,
     pub(super) answers: watch::Sender<BTreeMap<u16, Option<Answer>>>,
     pub(super) history: watch::Sender<Owners>,
+    pub(super) serving_contenders: watch::Sender<Option<BTreeSet<ClusterId>>>,
 }
 
 impl ShardState {
@@ -43,7 +44,9 @@ impl ShardState {
         {
             return;
         }
-        self.history.send_replace(Owners::new(report::all_owners(file)));
+        let mut history = Owners::new(report::all_owners(file));
+        history.agreeing.extend(file.agreeing.iter().filter_map(|it| u16::try_from(*it).ok()));
+        self.history.send_replace(history);
         for group in report::groups(file) {
             self.learn(as_down(group), ReportSource::File);
         }
@@ -58,6 +61,11 @@ impl ShardState {
         let applied = *self.shared.shard_record.borrow();
         let Some(stored) = self.stored else { return applied };
         applied.filter(|it| it.owner == stored.owner && it.epoch > stored.epoch).or(Some(stored))
+    }
+
+    pub(super) fn contenders(&self) -> Vec<Owner> {
+        let Some(claim) = self.record() else { return Vec::new() };
+        self.history.borrow().contenders(&claim).cloned().collect()
     }
 
     pub(super) fn timeline(&self) -> Option<Timeline> {

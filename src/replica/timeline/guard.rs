@@ -16,7 +16,7 @@
 //! | 7b | Serving a shard | No claim; another owner that it may not replace | Refuse the slots |
 //! | 7c | Serving a shard | No claim | Claim the slots |
 //! | 7d | Serving an automatic restore | Its parent serves | Pause; Replaced after an hour |
-//! | 7e | Serving a shard | A peer names a serving owner in a copy | Refuse the slots |
+//! | 7e | Serving a shard | A peer has named an owner in a copy, which serves | Refuse the slots |
 //!
 //! In row 1, a node that has not kept its old data becomes replaced. In row 3, a node also stays
 //! replaced for as long as it hears the replacement. `candidate` has the conditions of row 4,

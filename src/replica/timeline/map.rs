@@ -98,7 +98,11 @@ impl<M: ShardMap> Exchange<M> {
             owner_has_leader: named.as_ref().is_some_and(M::has_leader),
             is_owner_reinstalled: rival.iter().flat_map(|it| &it.grpc).any(is_ours),
         };
-        if let Some(rival) = rival {
+        if let Some(claim) = self.own.claim()
+            && (is_owner || map.owner(self.shard).is_none())
+        {
+            map.update_history(|it| it.note_dispute(&claim, self.shard, is_owner, rival));
+        } else if let Some(rival) = rival {
             map.update_history(|it| it.note_rival(&self.own, rival, self.takeover));
         }
         // A group that is refused because of a copy must not claim while that copy restarts.

@@ -4,16 +4,18 @@
 //! or replaced too. The new owner therefore polls it (rule 4). A group that `--replace-shard` has
 //! started has no old node in its roster, and gets the addresses from the other shards' histories.
 //! If all shards were restored, only the former owners know the groups that began after the backup.
+//!
+//! The history also has the owners in a copy that another shard has named, for row 7e.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use raftkv_storage::keyspace::slots::ShardRecord;
+use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{ClusterId, NodeId, Term};
 
 use super::record::Timeline;
 use super::shards::{GroupInfo, Takeover};
-use super::succession::succeeds;
+use super::succession::{is_copy_before_request, succeeds};
 
 /// The present owner, and eight former ones.
 const OWNERS_PER_SHARD_MAX: usize = 9;
@@ -41,9 +43,20 @@ pub struct Owner {
     pub grpc: BTreeMap<NodeId, String>,
 }
 
-/// The latest owners, by shard and epoch.
+impl Owner {
+    /// Returns the group's nodes, each with its cluster and its gRPC address.
+    pub fn nodes(&self) -> impl Iterator<Item = (ClusterId, NodeId, String)> {
+        self.grpc.iter().filter_map(|(id, grpc)| Some((self.record.owner?, *id, grpc.clone())))
+    }
+}
+
 #[derive(Clone, Debug, Default, Hash)]
-pub struct Owners(BTreeMap<u16, BTreeMap<(u64, Option<ClusterId>), Owner>>);
+pub struct Owners {
+    /// The latest owners, by shard and epoch.
+    latest: BTreeMap<u16, BTreeMap<(u64, Option<ClusterId>), Owner>>,
+    /// The shards whose owner, in its last answer, has not disputed this group's claim.
+    pub agreeing: BTreeSet<u16>,
+}
 
 impl Owners {
     pub fn new(stored: impl IntoIterator<Item = Owner>) -> Self {
@@ -86,9 +99,24 @@ impl Owners {
         takeover.covers(Some(&rival.record)) && own.claim().is_none() && self.add(rival, false)
     }
 
+    /// Records whether the only group that this node knows for `shard` disputes `claim`, by naming a
+    /// `rival` in an earlier copy. Returns whether that has changed anything.
+    pub(super) fn note_dispute(
+        &mut self,
+        claim: &ShardRecord,
+        shard: u16,
+        is_owner: bool,
+        rival: Option<Owner>,
+    ) -> bool {
+        match rival.filter(|it| is_copy_before_request(&it.record, claim)) {
+            Some(rival) => self.agreeing.remove(&shard) | self.add(rival, false),
+            None => is_owner && self.agreeing.insert(shard),
+        }
+    }
+
     /// Keeps the addresses of the latest term. Within a term, the group's own answer counts.
     fn add(&mut self, new: Owner, is_polled: bool) -> bool {
-        let owners = self.0.entry(new.record.shard.index()).or_default();
+        let owners = self.latest.entry(new.record.shard.index()).or_default();
         let key = (new.record.epoch, new.record.owner);
         let is_newer = owners.get(&key).is_none_or(|known| {
             new.term > known.term || is_polled && new.term == known.term && new.grpc != known.grpc
@@ -103,15 +131,21 @@ impl Owners {
     }
 
     pub fn of(&self, shard: u16) -> impl Iterator<Item = &Owner> {
-        self.0.get(&shard).into_iter().flat_map(BTreeMap::values)
+        self.latest.get(&shard).into_iter().flat_map(BTreeMap::values)
     }
 
-    /// Returns the nodes that a serving owner must tell of its claim, each with its cluster.
-    pub fn replaced_by(&self, claim: &ShardRecord) -> Vec<(ClusterId, NodeId, String)> {
-        let former = self
-            .of(claim.shard.index())
-            .filter(|it| succeeds(claim, &it.record) && it.record.owner != claim.owner);
-        let nodes = former.flat_map(|it| it.grpc.iter().map(|node| (it.record.owner, node)));
-        nodes.filter_map(|(cluster, (id, grpc))| Some((cluster?, *id, grpc.clone()))).collect()
+    /// Returns the groups that a serving owner must tell of its claim.
+    pub fn replaced_by(&self, claim: &ShardRecord) -> impl Iterator<Item = &Owner> {
+        self.of(claim.shard.index())
+            .filter(|it| succeeds(claim, &it.record) && it.record.owner != claim.owner)
+    }
+
+    /// Returns the owners in earlier copies, beside which the owner of `claim` must not serve. Once
+    /// all other shards agree with the claim, those copies are separate deployments.
+    pub fn contenders(&self, claim: &ShardRecord) -> impl Iterator<Item = &Owner> {
+        let agrees = |it: Shard| it == claim.shard || self.agreeing.contains(&it.index());
+        self.of(claim.shard.index()).filter(move |it| {
+            is_copy_before_request(&it.record, claim) && !claim.shard.all().all(agrees)
+        })
     }
 }

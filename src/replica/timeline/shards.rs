@@ -110,6 +110,10 @@ pub struct Facts {
     pub owners: BTreeMap<u16, ShardRecord>,
     /// The answer of each polled shard; `None` if all its nodes were tried, and none answered.
     pub answers: BTreeMap<u16, Option<Answer>>,
+    /// The [owners in earlier copies](super::owners::Owners::contenders).
+    pub contenders: Vec<ClusterId>,
+    /// Those that this node's own polls have found serving; `None` until the first polls have ended.
+    pub serving_contenders: Option<BTreeSet<ClusterId>>,
     pub takeover: Takeover,
     pub archive_restore: bool,
     pub wall_ms: u64,
@@ -126,26 +130,16 @@ pub(super) struct Ownership {
     pub(super) is_lost: bool,
     /// The time for which another owner still counts as running. A failover is shorter.
     rival_ms: u64,
-    pub(super) pause: Option<Pause>,
+    /// The contender that pauses this group, and the time for which it still counts as serving.
+    pub(super) pause: Option<(ClusterId, u64)>,
     /// The last serving rival that this node has met, if that was requested earlier.
     pub(super) earlier_rival: Option<ClusterId>,
-}
-
-/// The refusal of row 7e: `party` has named `owner`. It outlasts a failover in either group.
-#[derive(Clone, Debug, Hash)]
-pub(super) struct Pause {
-    left_ms: u64,
-    owner: ClusterId,
-    party: GroupInfo,
 }
 
 impl Ownership {
     pub(super) fn pass_time(&mut self, elapsed_ms: u64) {
         self.rival_ms = self.rival_ms.saturating_sub(elapsed_ms);
-        self.pause = self
-            .pause
-            .take()
-            .and_then(|it| Some(Pause { left_ms: it.left_ms.checked_sub(elapsed_ms)?, ..it }));
+        self.pause = self.pause.and_then(|(id, ms)| Some((id, ms.checked_sub(elapsed_ms)?)));
     }
 
     pub(super) fn step(&mut self, facts: &Facts, timeline: Option<&Timeline>) -> Decision {
@@ -168,7 +162,7 @@ impl Ownership {
                      'raftkv recover' here, and start with --replace-shard"
                 )));
             } else if winner.is_none() {
-                return self.check_late_shards(facts, &own).map(|()| None);
+                return self.check_contenders(facts).map(|()| None);
             }
         }
         let deployment = facts.check_answers()?;
@@ -209,25 +203,27 @@ impl Ownership {
         Ok(Some(claim))
     }
 
-    /// Row 7e. A shard that was down during this group's claim may name a serving owner in a copy.
-    /// Only the operator knows whether that copy is the production or a trial, so this group
-    /// refuses, as it would have if the shard had answered in time.
-    fn check_late_shards(&mut self, facts: &Facts, own: &ShardRecord) -> Result<(), ShardRefusal> {
-        let mut peers =
-            facts.answered().filter(|it| it.owner_has_leader && facts.may_be_peer(&it.party));
-        let found = peers.find_map(|it| {
-            let owner = it.owner.filter(|it| succession::is_copy_before_request(it, own))?.owner?;
-            Some(Pause { left_ms: CONTACT_MS, owner, party: it.party.clone() })
-        });
-        self.pause = found.or(self.pause.take().filter(|it| facts.may_be_peer(&it.party)));
-        self.pause.as_ref().map_or(Ok(()), |Pause { owner, party, .. }| {
-            Err(Conflict(format!(
-                "{} sends this shard's clients to the running group {owner}, which has other data; \
-                 'raftkv cluster status' on that shard lists its nodes; stop that group or this \
-                 one, whichever has the writes that you can discard",
-                party.shard
-            )))
-        })
+    /// Row 7e. After this group's claim, another shard has named an owner in an earlier copy. Only
+    /// the operator knows whether that copy is the production or a trial, so this group refuses
+    /// while this node or another shard finds that owner serving.
+    fn check_contenders(&mut self, facts: &Facts) -> Result<(), ShardRefusal> {
+        let reported = facts.answered().filter(|it| it.owner_has_leader);
+        let reported = reported.filter_map(|it| it.owner?.owner);
+        let serving = facts.serving_contenders.iter().flatten().copied().chain(reported);
+        let mut causes = serving.map(|id| (id, CONTACT_MS)).chain(self.pause);
+        self.pause = causes.find(|(id, _)| facts.contenders.contains(id));
+        match (self.pause, facts.contenders.first()) {
+            (Some((id, _)), _) => Err(Conflict(format!(
+                "another shard has named the running group {id} as the owner of {}, and that group \
+                 has other data; this node's log lists its addresses; stop that group or this one, \
+                 whichever has the writes that you can discard",
+                facts.own.shard
+            ))),
+            (None, Some(id)) if facts.serving_contenders.is_none() => {
+                Err(Waiting(format!("this node is checking whether the group {id} runs; wait")))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether a replacement takes the shard from its owner: from an ancestor (rule 4), or
@@ -244,11 +240,6 @@ impl Ownership {
 impl Facts {
     fn answered(&self) -> impl Iterator<Item = &Answer> {
         self.answers.values().flatten()
-    }
-
-    /// Returns whether this node knows no other owner of the party's shard.
-    fn may_be_peer(&self, party: &GroupInfo) -> bool {
-        self.owners.get(&party.shard.index()).is_none_or(|it| it.owner == party.cluster)
     }
 
     /// Returns the alarms of a group that serves.

@@ -210,22 +210,45 @@ fn shard_from_a_backup_older_than_the_deployment_pauses_while_the_lost_group_is_
     let mut new = Sharded::stopped(3, 1, &[]);
     new.all.nodes[2].grpc = live.all.nodes[2].grpc;
     new.connect(&[DEFAULT_TIMEOUT]);
-    let restored = &mut new.all.nodes[..2];
-    restore(backup, restored, &["--fence-old-cluster"]);
-    restored.iter_mut().for_each(Node::start);
+    restore(backup, &new.all.nodes, &["--fence-old-cluster"]);
+    new.all.nodes[..2].iter_mut().for_each(Node::start);
     let (set, get) = (format!("SET {} 1", live.key(0)), format!("GET {}", live.key(2)));
-    let (new, [old, _, late]) = (&restored[0], &mut live.all.nodes[..]) else { unreachable!() };
+    let [new, _, third] = &mut new.all.nodes[..] else { unreachable!() };
+    let [old, _, late] = &mut live.all.nodes[..] else { unreachable!() };
     wait_until("a write", || new.say(&set) == "OK");
     late.start();
     new.wait_for_log("to join that copy");
     assert_says(&new.say(&get), "does not know the nodes of shard 2");
     assert_eq!(new.say(&set), "OK");
+    let status = || new.cli(&["cluster", "status", "--shard=0"]).unwrap_or_default();
+    wait_until("the verdict", || status().contains("Serving. Node A is not ready"));
+    wait_for_stored_address(new, old);
+    late.kill();
     old.start();
     new.wait_for_log("stop that group or this one");
     assert_says(&new.say(&set), "CLUSTERDOWN");
+    new.wait_for_log(&format!("address=\"127.0.0.1:{}", old.grpc));
     wait_until("a write", || old.say(&set) == "OK");
+    new.kill();
+    new.start();
+    wait_until("the refusal", || {
+        let reply = new.say(&set);
+        assert_ne!(reply, "OK");
+        reply.contains("stop that group or this one")
+    });
     old.kill();
     wait_until("a write", || new.say(&set) == "OK");
+    // With all its shards, the restored deployment is a separate one, even after a restart.
+    third.start();
+    wait_until("the agreeing shards 1 and 2 on disk", || {
+        std::fs::read_to_string(new.data_dir.join("SHARDS")).is_ok_and(|it| it.ends_with("0102\n"))
+    });
+    third.kill();
+    new.kill();
+    for node in [old, new] {
+        node.start();
+        wait_until("a write", || node.say(&set) == "OK");
+    }
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn group(record: ShardRecord) -> GroupInfo {
 }
 
 fn polled_by(owners: &Owners, epoch: u64) -> Vec<String> {
-    owners.replaced_by(&claim(epoch)).into_iter().map(|it| it.2).collect()
+    owners.replaced_by(&claim(epoch)).flat_map(Owner::nodes).map(|it| it.2).collect()
 }
 
 #[test]
@@ -55,4 +55,19 @@ fn latest_addresses_of_a_group_are_kept() {
 fn owner_polls_the_last_eight_before_it() {
     let owners = Owners::new((0..=10).map(|epoch| owner(epoch, 1, &epoch.to_string())));
     assert_eq!(polled_by(&owners, 10).concat(), "23456789");
+}
+
+#[test]
+fn owner_in_an_earlier_copy_is_a_contender_until_all_shards_agree() {
+    for (deployment, copied_ms, expected) in [(OURS, 9, 1), (OURS, 21, 0), (ClusterId(99), 9, 0)] {
+        let (mut owners, mut own, mut copy) = (Owners::default(), claim(20), owner(0, 1, "copy"));
+        (own.founded_ms, copy.record.deployment, copy.record.claimed_ms) =
+            (1, deployment, copied_ms);
+        for (is_owner, names_copy, is_disputed) in
+            [(false, true, true), (false, false, true), (true, false, false), (true, true, true)]
+        {
+            owners.note_dispute(&own, 1, is_owner, names_copy.then(|| copy.clone()));
+            assert_eq!(owners.contenders(&own).count(), if is_disputed { expected } else { 0 });
+        }
+    }
 }

@@ -28,6 +28,8 @@ fn founded(at: usize, shard: Shard) -> Facts {
         own: GroupInfo { shard, cluster, record: None, members: ids(NODES[at]) },
         owners: [].into(),
         answers: [].into(),
+        contenders: Vec::new(),
+        serving_contenders: None,
         takeover: Takeover::Nobody,
         archive_restore: false,
         wall_ms: 0,
@@ -179,30 +181,25 @@ fn serving_group_is_advised_to_join_a_copy_only_if_it_lacks_that_shard() {
 }
 
 #[test]
-fn group_pauses_only_while_a_peer_names_a_serving_owner_in_an_earlier_copy() {
-    for case in
-        ["unknown peer", "known peer", "no leader", "stranger", "later copy", "other deployment"]
-    {
-        let (mut facts, mut own) = (founded(1, shard(1)), record(1, 101, EPOCH_MS, EPOCH_MS));
-        own.founded_ms = 1;
-        facts.own.record = Some(own);
-        let (mut owner, mut owner_has_leader) = (record(1, 8, 0, 9), true);
-        match case {
-            "no leader" => owner_has_leader = false,
-            "known peer" => facts.owners = [(2, record(2, 102, 0, 9))].into(),
-            "stranger" => facts.owners = [(2, record(2, 6, 0, 1))].into(),
-            "later copy" => owner.claimed_ms += EPOCH_MS,
-            "other deployment" => owner.deployment = ClusterId(5),
-            _ => {}
-        }
-        let late =
-            Answer { owner: Some(owner), owner_has_leader, ..answer(&founded(2, shard(2)), 1) };
-        facts.answers.insert(2, Some(late));
-        let mut ownership = Ownership::default();
-        // The pause outlasts a failover of that owner.
+fn group_pauses_only_while_a_contender_serves() {
+    let (contender, other) = (ClusterId(8), ClusterId(9));
+    for (polled, reported, owner_has_leader, pauses) in [
+        (contender, other, false, true),
+        (other, contender, true, true),
+        (other, contender, false, false),
+        (other, other, true, false),
+    ] {
+        let (mut facts, mut ownership) = (founded(1, shard(1)), Ownership::default());
+        (facts.own.record, facts.contenders) = (Some(record(1, 101, 1, 20)), vec![contender]);
+        assert!(format!("{:?}", decide(&facts)).contains("checking whether"));
+        let owner = Some(record(1, reported.0, 0, 9));
+        let late = Answer { owner, owner_has_leader, ..answer(&founded(2, shard(2)), 1) };
+        (facts.answers, facts.serving_contenders) =
+            ([(2, Some(late))].into(), Some([polled].into()));
+        // The pause outlasts a failover of the contender.
         for elapsed_ms in [3_000, 3_000] {
-            assert_eq!(ownership.step(&facts, None).is_err(), case.ends_with("peer"), "{case}");
-            facts.answers.clear();
+            assert_eq!(ownership.step(&facts, None).is_err(), pauses, "{facts:?}");
+            (facts.answers, facts.serving_contenders) = ([].into(), Some([].into()));
             ownership.pass_time(elapsed_ms);
         }
         assert_eq!(ownership.step(&facts, None), Ok(None));

@@ -6,27 +6,31 @@ use raftkv_replica::timeline::map::Claimant;
 use raftkv_replica::timeline::shards::Takeover;
 use raftkv_storage::types::ClusterId;
 
-use super::{Group, Origin, World, time_of};
+use super::{Group, Opinion, Origin, World, time_of};
 use crate::require;
 use crate::world::Checked;
 
 impl World {
-    /// Returns whether one of a group's peers reaches another owner of the group's shard, in a copy
-    /// from before the group's request. The flags name the peer only if the map names none.
-    pub(super) fn must_pause(&self, at: usize) -> bool {
-        let group = self.machines[at].as_ref().unwrap();
+    /// Returns whether `owner` is in a copy that began before the request for `group`.
+    pub(super) fn is_in_earlier_copy(&self, owner: ClusterId, group: &Group) -> bool {
         let cluster = group.info.cluster.unwrap();
-        let before_request = self.founded_ms(cluster) + 1..self.claims[&cluster].0;
-        let peer = |shard: usize| match group.map[shard] {
-            Some((known, to, _)) => {
-                self.reached(at, to).filter(|it| it.info.cluster == known.record.owner)
-            }
-            None => self.reached(at, group.peers[shard]),
-        };
-        let mut named = self.other_shards(at).filter_map(|it| peer(it)?.map[at % self.shards()]);
-        named.any(|(it, ..)| {
-            it.has_leader && before_request.contains(&self.founded_ms(it.record.owner.unwrap()))
-        })
+        (self.founded_ms(cluster) + 1..self.claims[&cluster].0).contains(&self.founded_ms(owner))
+    }
+
+    /// Returns the group on the other machine of a shard, if the group on machine `at` reaches it.
+    fn twin(&self, at: usize) -> Option<&Group> {
+        self.reached(at, (at + self.shards()) % self.machines.len())
+    }
+
+    /// The exception to property 2: a group may pause for a running owner in an earlier copy, but
+    /// not if all other shards agree with it.
+    pub(super) fn may_pause(&self, at: usize) -> bool {
+        let group = self.machines[at].as_ref().unwrap();
+        let reported = group.answers.values().flatten().filter(|it| it.owner_has_leader);
+        let reached = self.twin(at).and_then(|it| it.info.claim());
+        let mut running = reported.filter_map(|it| it.owner).chain(reached);
+        self.other_shards(at).any(|it| group.opinions[it] != Opinion::Agrees)
+            && running.any(|it| self.is_in_earlier_copy(it.owner.unwrap(), group))
     }
 
     /// Checks that a group may log a claim, and returns the owner that it replaces.
@@ -38,7 +42,10 @@ impl World {
         // A claim may outrank several owners. The request must concern the oldest succession.
         let known = named.iter().copied().chain(group.named(own)).filter(|id| *id != cluster);
         let rank = |id: &ClusterId| (Reverse(self.founded_ms(*id)), self.claims[id]);
-        let Some(taken) = known.max_by_key(rank) else { return Ok(None) };
+        let Some(taken) = known.max_by_key(rank) else {
+            require!(!group.has_met_copy, "request", "machine {at} claims while its peer is down");
+            return Ok(None);
+        };
         let is_requested = match group.origin {
             Origin::RestoredWithFence => self.founder(taken) == group.first() && taken < cluster,
             _ => group.takeover == Takeover::Group(taken),
@@ -78,14 +85,14 @@ impl World {
         }
         for at in 0..2 * shards {
             let Some(group) = self.reached(at, at).filter(|group| group.serves) else { continue };
-            if let Some(old) =
-                self.reached(at, (at + shards) % (2 * shards)).filter(|old| old.serves)
-            {
+            if let Some(old) = self.twin(at).filter(|old| old.serves) {
                 let is_replaced = group.could_know & old.bit() != 0
                     && self.succeeds(&group.claim().unwrap(), &old.claim().unwrap());
                 require!(!is_replaced, "one cluster", "machine {at} lets a former owner serve");
+                let is_named =
+                    group.opinions.contains(&Opinion::NamesCopy(old.info.cluster.unwrap()));
+                require!(!is_named, "one cluster", "machine {at} serves beside a peer's owner");
             }
-            require!(!self.must_pause(at), "one cluster", "machine {at} ignores a late shard");
             self.other_shards(at).try_for_each(|other| self.check_map(at, group, other))?;
         }
         Ok(())

@@ -4,7 +4,7 @@
 
 mod checks;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::LazyLock;
 
@@ -49,6 +49,15 @@ fn node(machine: usize) -> NodeId {
     ["A", "B", "C", "D", "E", "F"][machine].parse().unwrap()
 }
 
+/// What the only group that is known for another shard has said about a group's own shard.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Opinion {
+    Unknown,
+    Agrees,
+    /// It names this owner, in a copy from before the group's request.
+    NamesCopy(ClusterId),
+}
+
 #[derive(Clone, Debug, Hash)]
 struct Group {
     info: GroupInfo,
@@ -64,6 +73,10 @@ struct Group {
     history: Owners,
     /// For the checks: the former and present owners of which it could know, as bits by cluster ID.
     could_know: u32,
+    /// For the checks: the last answer of each other shard since this group's claim.
+    opinions: [Opinion; 3],
+    /// For the checks: whether a shard of a later copy has named another owner before the claim.
+    has_met_copy: bool,
 }
 
 impl Group {
@@ -286,6 +299,8 @@ impl World {
             answers,
             history,
             could_know,
+            opinions: [Opinion::Unknown; 3],
+            has_met_copy: false,
         };
         if let Some(source) = source.filter(|_| origin != Origin::RestoredWithFence)
             && inherits(
@@ -353,8 +368,22 @@ impl World {
                 *is_named &= *machine != to || !(is_copy || known.is_displaced_by(&claim.record));
             }
             let (is_owner, answer) = exchange.apply(&mut group);
+            let deployments = [peer.info.claim(), group.info.record].map(|it| Some(it?.deployment));
+            group.has_met_copy |= is_copy
+                && answer.is_some()
+                && group.claim().is_none()
+                && deployments[0] == deployments[1];
             if is_owner && group.serves && answer.as_ref().is_some_and(|it| it.owner.is_none()) {
                 group.could_know |= peer.could_know | peer.bit();
+            }
+            if group.claim().is_some() && (is_owner || group.map[other].is_none()) {
+                match answer.as_ref().and_then(|it| it.owner?.owner) {
+                    Some(id) if self.is_in_earlier_copy(id, &group) => {
+                        group.opinions[other] = Opinion::NamesCopy(id)
+                    }
+                    _ if is_owner => group.opinions[other] = Opinion::Agrees,
+                    _ => {}
+                }
             }
             group.answers.extend(answer.map(|it| (other as u16, Some(it))));
             if is_owner {
@@ -369,10 +398,11 @@ impl World {
     fn tell_former_owners(&mut self, at: usize) {
         let group = self.group(at);
         let Some(claim) = group.claim().filter(|_| group.serves) else { return };
-        let former = group.history.replaced_by(&claim.record).into_iter();
+        let former = group.history.replaced_by(&claim.record).flat_map(owners::Owner::nodes);
+        let former = Vec::from_iter(former.map(|it| (it.0, it.2.parse().unwrap())));
         let parent = (group.origin == Origin::RestoredWithFence)
             .then(|| (group.first(), group.first().0 as usize));
-        for (former, to) in former.map(|it| (it.0, it.2.parse().unwrap())).chain(parent) {
+        for (former, to) in former.into_iter().chain(parent) {
             let Some(old) = self.reached(at, to).filter(|it| it.info.cluster == Some(former))
             else {
                 continue;
@@ -385,6 +415,22 @@ impl World {
         }
     }
 
+    /// Returns a group's contenders, and those of them that it finds serving.
+    fn poll_contenders(&mut self, at: usize) -> (Vec<ClusterId>, BTreeSet<ClusterId>) {
+        let (own, mut serving) = (at % self.shards(), BTreeSet::new());
+        let group = self.group(at);
+        let Some(claim) = group.info.record else { return Default::default() };
+        let nodes = Vec::from_iter(group.history.contenders(&claim).flat_map(owners::Owner::nodes));
+        for (id, _, to) in &nodes {
+            let other = self.reached(at, to.parse().unwrap());
+            let Some(other) = other.filter(|it| it.info.cluster == Some(*id)) else { continue };
+            serving.extend(other.named(own).is_none_or(|it| it == *id).then_some(*id));
+            let history = other.history();
+            self.group(at).history.merge(&claim, history);
+        }
+        (nodes.iter().map(|it| it.0).collect(), serving)
+    }
+
     fn founder(&self, id: ClusterId) -> ClusterId {
         self.founders[id.0 as usize]
     }
@@ -395,6 +441,7 @@ impl World {
 
     fn decide(&mut self, at: usize) -> Checked {
         let wall_ms = time_of(self.founders.len()) + self.claims.len() as u64 + 1;
+        let (contenders, serving) = self.poll_contenders(at);
         let group = self.group(at);
         let (cluster, first) = (group.info.cluster.unwrap(), group.first());
         let facts = Facts {
@@ -406,6 +453,8 @@ impl World {
                 .map(|it| (it.0.record.shard.index(), it.0.record))
                 .collect(),
             answers: group.answers.clone(),
+            contenders,
+            serving_contenders: Some(serving),
             takeover: group.takeover,
             archive_restore: false,
             wall_ms,
@@ -413,7 +462,7 @@ impl World {
         let decision = group.step(Event::Shards(facts.into())).1.unwrap();
         let winner = group.named(first.0 as usize).filter(|id| *id != cluster);
         let served = std::mem::replace(&mut group.serves, decision == Ok(None));
-        if served && !group.serves && self.founder(cluster) == first && !self.must_pause(at) {
+        if served && !group.serves && self.founder(cluster) == first && !self.may_pause(at) {
             let is_requested = winner.is_some_and(|id| self.founder(id) == first)
                 && (self.is_linked || cluster != first);
             require!(is_requested, "stopping", "{winner:?} stops the live group on machine {at}");
