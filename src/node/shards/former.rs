@@ -16,7 +16,7 @@ use super::INTERVAL;
 use super::poll::TIMEOUT;
 use super::report::proto::shard_map_client::ShardMapClient;
 use super::report::proto::{Map, Poll};
-use super::report::{Report, all_owners, groups, own_report};
+use super::report::{Report, all_owners, as_owner, groups, own_report};
 use super::state::ShardState;
 use crate::peers::contacts::endpoint;
 
@@ -66,7 +66,10 @@ async fn watch_contenders(state: &ShardState) {
         }
         let calls = Vec::from_iter(nodes.iter().map(|it| timeout(TIMEOUT, check(state, it))));
         let serving = Some(join_all(calls).await.into_iter().flatten().flatten().collect());
-        if *state.serving_contenders.borrow() != serving {
+        // An answer may have named a successor, which the next round must poll first.
+        let is_polled = |node: Target| nodes.iter().any(|it| it.0 == node.0);
+        let is_complete = state.contenders().iter().flat_map(Owner::nodes).all(is_polled);
+        if is_complete && *state.serving_contenders.borrow() != serving {
             state.serving_contenders.send_replace(serving);
         }
         logged = nodes;
@@ -77,10 +80,12 @@ async fn watch_contenders(state: &ShardState) {
 /// Returns a contender's ID if its node knows a leader and no successor.
 async fn check(state: &ShardState, node: &Target) -> Option<ClusterId> {
     let (map, claim) = (ask(state, node).await?.1, state.record()?);
-    state.history.send_if_modified(|it| it.merge(&claim, all_owners(&map)));
+    let group = own_report(&map)?.into_group()?;
+    let polled = (group.cluster.leader == Some(node.1)).then(|| as_owner(&group));
+    state.history.send_if_modified(|it| it.hear_contender(&claim, polled, all_owners(&map)));
     let is_replaced =
         groups(&map).any(|it| it.record.shard == claim.shard && it.record.owner != Some(node.0));
-    if is_replaced || own_report(&map)?.cluster.leader.is_none() {
+    if is_replaced || group.cluster.leader.is_none() {
         return None;
     }
     // The round may still wait for a silent node.

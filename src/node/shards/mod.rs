@@ -106,7 +106,7 @@ async fn supervise(
         let contenders = state.contenders().iter().filter_map(|it| it.record.owner).collect();
         let facts = Facts {
             own: report.group_info(),
-            owners: groups.borrow().iter().map(|(index, it)| (*index, it.record)).collect(),
+            owners: state.owners(),
             answers: latest,
             contenders,
             serving_contenders: serving.borrow_and_update().clone(),
@@ -197,8 +197,8 @@ async fn store(state: Arc<ShardState>) {
         let shards = 0..state.config.shard.count();
         let history = report::encode_history(&known.borrow_and_update(), shards);
         let own = state.report().into_group().map(lasting);
-        let agreeing = known.borrow().agreeing.iter().copied().map(u32::from).collect();
-        let map = Map { own, owners, listed: Vec::new(), history, agreeing };
+        let disputing = report::encode_disputing(&known.borrow());
+        let map = Map { own, owners, listed: Vec::new(), history, disputing };
         if map.own.is_some() && map != stored {
             let dir = state.shared.data_dir.clone();
             match task::spawn_blocking(move || report::store(&map, &dir).map(|()| map)).await {

@@ -22,7 +22,9 @@ use tonic::{Code, Request, Response, Status};
 use super::report::proto::shard_map_client::ShardMapClient;
 use super::report::proto::shard_map_server::ShardMap;
 use super::report::proto::{Map, Poll};
-use super::report::{Report, checksum, encode_history, groups, history, own_report};
+use super::report::{
+    Report, checksum, disputing, encode_disputing, encode_history, groups, history, own_report,
+};
 use super::state::ShardState;
 use crate::peers::contacts::endpoint;
 
@@ -246,6 +248,7 @@ impl Poller {
             group: report.clone().into_group().filter(|_| report.shard.index() == self.index),
             owners: groups(map).filter(|it| !is_report_of(it, &own)).collect(),
             history: history(map),
+            disputing: disputing(map).collect(),
             listed: map.listed.iter().filter_map(|id| id.parse().ok()).collect(),
             own,
         }
@@ -431,10 +434,12 @@ fn answer(state: &ShardState, caller: &Report, poll: &Poll) -> Map {
         owners: owners.map(|group| Report::of(&group).encode()).collect(),
         listed: listed.map(|(id, _)| id.to_string()).collect(),
         history,
-        agreeing: Vec::new(),
+        disputing: Vec::new(),
     };
     if !poll.wants_history {
         map.own.iter_mut().chain(&mut map.owners).for_each(|it| it.founded_ms = 0);
+    } else if caller.cluster.cluster == own.cluster.cluster {
+        map.disputing = encode_disputing(&state.history.borrow());
     }
     map
 }

@@ -148,6 +148,14 @@ pub(super) fn encode_history(
     shards.flat_map(|index| owners.of(index)).map(report).collect()
 }
 
+pub(super) fn disputing(map: &proto::Map) -> impl Iterator<Item = ShardRecord> {
+    map.disputing.iter().filter_map(|it| ShardRecord::decode(it))
+}
+
+pub(super) fn encode_disputing(owners: &Owners) -> Vec<bytes::Bytes> {
+    owners.disputing.values().map(|it| it.encode().into()).collect()
+}
+
 pub(super) fn checksum(map: &proto::Map) -> u32 {
     crc32fast::hash(&map.encode_to_vec())
 }

@@ -45,7 +45,7 @@ impl ShardState {
             return;
         }
         let mut history = Owners::new(report::all_owners(file));
-        history.agreeing.extend(file.agreeing.iter().filter_map(|it| u16::try_from(*it).ok()));
+        report::disputing(file).for_each(|it| _ = history.add_disputing(it));
         self.history.send_replace(history);
         for group in report::groups(file) {
             self.learn(as_down(group), ReportSource::File);
@@ -63,9 +63,14 @@ impl ShardState {
         applied.filter(|it| it.owner == stored.owner && it.epoch > stored.epoch).or(Some(stored))
     }
 
+    pub(super) fn owners(&self) -> BTreeMap<u16, ShardRecord> {
+        self.shards.groups.borrow().iter().map(|(index, it)| (*index, it.record)).collect()
+    }
+
     pub(super) fn contenders(&self) -> Vec<Owner> {
         let Some(claim) = self.record() else { return Vec::new() };
-        self.history.borrow().contenders(&claim).cloned().collect()
+        let owners = self.owners();
+        self.history.borrow().contenders(&claim, &owners)
     }
 
     pub(super) fn timeline(&self) -> Option<Timeline> {

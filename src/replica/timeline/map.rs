@@ -43,6 +43,8 @@ pub struct Exchange<M: ShardMap> {
     /// The owners that the party names, except for this node's group.
     pub owners: Vec<M::Group>,
     pub history: Vec<Owner>,
+    /// The groups that dispute our claim, if the party is in this node's group.
+    pub disputing: Vec<ShardRecord>,
     /// The nodes that the party's flags list for our shard.
     pub listed: BTreeSet<NodeId>,
 }
@@ -82,6 +84,13 @@ impl<M: ShardMap> Exchange<M> {
         for group in self.owners.into_iter().filter(|_| is_owner) {
             map.merge(group, ReportSource::Map);
         }
+        // This node may have missed the answer of a shard that is down now.
+        for party in self.disputing {
+            let mapped = map.owner(party.shard.index()).filter(|it| !M::has_leader(it));
+            if mapped.is_some_and(|it| M::as_owner(&it).record.owner == party.owner) {
+                map.update_history(|it| it.add_disputing(party));
+            }
+        }
         // An old address may now belong to a test restore; ignore it while the real owner is live.
         // A group that is about to take over asks the real owner first.
         let is_untried = self.is_first_round && self.takeover != Takeover::Nobody;
@@ -101,7 +110,7 @@ impl<M: ShardMap> Exchange<M> {
         if let Some(claim) = self.own.claim()
             && (is_owner || map.owner(self.shard).is_none())
         {
-            map.update_history(|it| it.note_dispute(&claim, self.shard, is_owner, rival));
+            map.update_history(|it| it.note_dispute(&claim, &answer.party, rival));
         } else if let Some(rival) = rival {
             map.update_history(|it| it.note_rival(&self.own, rival, self.takeover));
         }

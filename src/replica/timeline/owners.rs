@@ -7,18 +7,19 @@
 //!
 //! The history also has the owners in a copy that another shard has named, for row 7e.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
-use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
+use raftkv_storage::keyspace::slots::ShardRecord;
 use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{ClusterId, NodeId, Term};
 
 use super::record::Timeline;
 use super::shards::{GroupInfo, Takeover};
-use super::succession::{is_copy_before_request, succeeds};
+use super::succession::{is_copy_before_request, is_same_succession, succeeds};
 
 /// The present owner, and eight former ones.
-const OWNERS_PER_SHARD_MAX: usize = 9;
+const OWNERS_PER_SUCCESSION_MAX: usize = 9;
+const OWNERS_PER_SHARD_MAX: usize = 4 * OWNERS_PER_SUCCESSION_MAX;
 
 /// Returns whether a starting node uses the shard map and the history that the group `writer` has
 /// stored. A recovered copy must neither poll the live groups nor send clients to them (rules 4 and
@@ -54,8 +55,8 @@ impl Owner {
 pub struct Owners {
     /// The latest owners, by shard and epoch.
     latest: BTreeMap<u16, BTreeMap<(u64, Option<ClusterId>), Owner>>,
-    /// The shards whose owner, in its last answer, has not disputed this group's claim.
-    pub agreeing: BTreeSet<u16>,
+    /// The claims of the other shards' groups whose last answer has named a contender.
+    pub disputing: BTreeMap<u16, ShardRecord>,
 }
 
 impl Owners {
@@ -99,32 +100,60 @@ impl Owners {
         takeover.covers(Some(&rival.record)) && own.claim().is_none() && self.add(rival, false)
     }
 
-    /// Records whether the only group that this node knows for `shard` disputes `claim`, by naming a
-    /// `rival` in an earlier copy. Returns whether that has changed anything.
+    /// Records whether `party`, the only group that this node knows for its shard, disputes `claim`
+    /// by naming a `rival` in an earlier copy. Returns whether that has changed anything.
     pub(super) fn note_dispute(
         &mut self,
         claim: &ShardRecord,
-        shard: u16,
-        is_owner: bool,
+        party: &GroupInfo,
         rival: Option<Owner>,
     ) -> bool {
+        let shard = party.shard.index();
         match rival.filter(|it| is_copy_before_request(&it.record, claim)) {
-            Some(rival) => self.agreeing.remove(&shard) | self.add(rival, false),
-            None => is_owner && self.agreeing.insert(shard),
+            Some(rival) => {
+                party.claim().is_some_and(|it| self.add_disputing(it)) | self.add(rival, false)
+            }
+            None => {
+                self.is_disputing(shard, party.cluster) && self.disputing.remove(&shard).is_some()
+            }
         }
+    }
+
+    /// Records that `party` has named a contender. Returns whether that has changed anything.
+    pub fn add_disputing(&mut self, party: ShardRecord) -> bool {
+        self.disputing.insert(party.shard.index(), party) != Some(party)
+    }
+
+    fn is_disputing(&self, shard: u16, group: Option<ClusterId>) -> bool {
+        self.disputing.get(&shard).is_some_and(|it| it.owner == group)
+    }
+
+    /// Records a contender's successors, and its addresses if its leader has answered. Returns
+    /// whether that has changed anything.
+    pub fn hear_contender(
+        &mut self,
+        claim: &ShardRecord,
+        polled: Option<Owner>,
+        mut history: Vec<Owner>,
+    ) -> bool {
+        history.retain(|it| it.record.shard == claim.shard);
+        polled.is_some_and(|owner| self.add(owner, true)) | self.merge(claim, history)
     }
 
     /// Keeps the addresses of the latest term. Within a term, the group's own answer counts.
     fn add(&mut self, new: Owner, is_polled: bool) -> bool {
         let owners = self.latest.entry(new.record.shard.index()).or_default();
-        let key = (new.record.epoch, new.record.owner);
+        let (record, key) = (new.record, (new.record.epoch, new.record.owner));
         let is_newer = owners.get(&key).is_none_or(|known| {
             new.term > known.term || is_polled && new.term == known.term && new.grpc != known.grpc
         });
         if is_newer {
             owners.insert(key, new);
         }
-        if owners.len() > OWNERS_PER_SHARD_MAX {
+        let mut succession = owners.iter().filter(|it| is_same_succession(&it.1.record, &record));
+        if let Some((&oldest, _)) = succession.nth_back(OWNERS_PER_SUCCESSION_MAX) {
+            owners.remove(&oldest);
+        } else if owners.len() > OWNERS_PER_SHARD_MAX {
             owners.pop_first();
         }
         is_newer
@@ -141,11 +170,12 @@ impl Owners {
     }
 
     /// Returns the owners in earlier copies, beside which the owner of `claim` must not serve. Once
-    /// all other shards agree with the claim, those copies are separate deployments.
-    pub fn contenders(&self, claim: &ShardRecord) -> impl Iterator<Item = &Owner> {
-        let agrees = |it: Shard| it == claim.shard || self.agreeing.contains(&it.index());
-        self.of(claim.shard.index()).filter(move |it| {
-            is_copy_before_request(&it.record, claim) && !claim.shard.all().all(agrees)
-        })
+    /// `map` has an agreeing owner of every other shard, those copies are separate deployments.
+    pub fn contenders(&self, claim: &ShardRecord, map: &BTreeMap<u16, ShardRecord>) -> Vec<Owner> {
+        let agrees =
+            |shard: u16| map.get(&shard).is_some_and(|it| !self.is_disputing(shard, it.owner));
+        let is_settled = claim.shard.all().all(|it| it == claim.shard || agrees(it.index()));
+        let owners = self.of(claim.shard.index()).filter(|_| !is_settled);
+        owners.filter(|it| is_copy_before_request(&it.record, claim)).cloned().collect()
     }
 }

@@ -196,8 +196,9 @@ fn restore(backup: &str, nodes: &[Node], flags: &[&str]) {
     }
 }
 
-#[test]
-fn shard_from_a_backup_older_than_the_deployment_pauses_while_the_lost_group_is_back() {
+/// Returns a stopped deployment that is a copy, and a restore from a backup of its source. Two of
+/// the restored shards serve; the third is stopped, and has the gRPC address of the copy's.
+fn restore_older_than_the_deployment() -> (Sharded, Sharded) {
     let mut live = Sharded::ready(3, 1, &[DEFAULT_TIMEOUT]);
     let backup = live.all.dir().join("backup");
     let backup = backup.to_str().unwrap();
@@ -212,10 +213,49 @@ fn shard_from_a_backup_older_than_the_deployment_pauses_while_the_lost_group_is_
     new.connect(&[DEFAULT_TIMEOUT]);
     restore(backup, &new.all.nodes, &["--fence-old-cluster"]);
     new.all.nodes[..2].iter_mut().for_each(Node::start);
+    for (node, shard) in new.all.nodes.iter().zip(0..2) {
+        wait_until("a write", || node.say(&format!("SET {} 1", live.key(shard))) == "OK");
+    }
+    (live, new)
+}
+
+fn assert_pauses_after_restart(node: &mut Node, write: &str) {
+    node.kill();
+    node.start();
+    wait_until("the refusal", || {
+        let reply = node.say(write);
+        assert_ne!(reply, "OK");
+        reply.contains("stop that group or this one")
+    });
+}
+
+#[test]
+fn all_members_pause_for_the_owner_that_a_mapped_shard_has_named() {
+    let (mut live, mut new) = restore_older_than_the_deployment();
+    let (set, peers) = (format!("SET {} 1", live.key(0)), new.peers_flag());
+    let [old, _, late] = &mut live.all.nodes[..] else { unreachable!() };
+    // Without its map, the late shard names no owner at first.
+    std::fs::remove_file(late.data_dir.join("SHARDS")).unwrap();
+    late.start();
+    wait_for_stored_address(&new.all.nodes[0], late);
+    new.all.join(0, &["--shards=3", "--shard=0", &peers]);
+    let [first, _, _, absent] = &mut new.all.nodes[..] else { unreachable!() };
+    wait_for_stored_address(absent, late);
+    absent.kill();
+    old.start();
+    wait_for_stored_address(first, old);
+    late.kill();
+    assert_pauses_after_restart(first, &set);
+    absent.start();
+    absent.wait_for_log("stop that group or this one");
+}
+
+#[test]
+fn shard_from_a_backup_older_than_the_deployment_pauses_while_the_lost_group_is_back() {
+    let (mut live, mut new) = restore_older_than_the_deployment();
     let (set, get) = (format!("SET {} 1", live.key(0)), format!("GET {}", live.key(2)));
     let [new, _, third] = &mut new.all.nodes[..] else { unreachable!() };
     let [old, _, late] = &mut live.all.nodes[..] else { unreachable!() };
-    wait_until("a write", || new.say(&set) == "OK");
     late.start();
     new.wait_for_log("to join that copy");
     assert_says(&new.say(&get), "does not know the nodes of shard 2");
@@ -229,20 +269,12 @@ fn shard_from_a_backup_older_than_the_deployment_pauses_while_the_lost_group_is_
     assert_says(&new.say(&set), "CLUSTERDOWN");
     new.wait_for_log(&format!("address=\"127.0.0.1:{}", old.grpc));
     wait_until("a write", || old.say(&set) == "OK");
-    new.kill();
-    new.start();
-    wait_until("the refusal", || {
-        let reply = new.say(&set);
-        assert_ne!(reply, "OK");
-        reply.contains("stop that group or this one")
-    });
+    assert_pauses_after_restart(new, &set);
     old.kill();
     wait_until("a write", || new.say(&set) == "OK");
     // With all its shards, the restored deployment is a separate one, even after a restart.
     third.start();
-    wait_until("the agreeing shards 1 and 2 on disk", || {
-        std::fs::read_to_string(new.data_dir.join("SHARDS")).is_ok_and(|it| it.ends_with("0102\n"))
-    });
+    wait_for_stored_address(new, third);
     third.kill();
     new.kill();
     for node in [old, new] {

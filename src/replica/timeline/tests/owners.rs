@@ -59,15 +59,28 @@ fn owner_polls_the_last_eight_before_it() {
 
 #[test]
 fn owner_in_an_earlier_copy_is_a_contender_until_all_shards_agree() {
+    let [late, other] = [30, 31].map(|epoch| {
+        let mut record = claim(epoch);
+        record.shard = Shard::new(1, 2).unwrap();
+        record
+    });
+    let ours = |epoch| {
+        let mut owner = owner(epoch, 1, "ours");
+        owner.record.founded_ms = 1;
+        owner
+    };
     for (deployment, copied_ms, expected) in [(OURS, 9, 1), (OURS, 21, 0), (ClusterId(99), 9, 0)] {
-        let (mut owners, mut own, mut copy) = (Owners::default(), claim(20), owner(0, 1, "copy"));
-        (own.founded_ms, copy.record.deployment, copy.record.claimed_ms) =
-            (1, deployment, copied_ms);
-        for (is_owner, names_copy, is_disputed) in
-            [(false, true, true), (false, false, true), (true, false, false), (true, true, true)]
-        {
-            owners.note_dispute(&own, 1, is_owner, names_copy.then(|| copy.clone()));
-            assert_eq!(owners.contenders(&own).count(), if is_disputed { expected } else { 0 });
+        // The history of this group's own succession is full.
+        let (mut owners, own) = (Owners::new((1..=20).map(ours)), ours(20).record);
+        let mut copy = owner(0, 1, "copy");
+        (copy.record.deployment, copy.record.claimed_ms) = (deployment, copied_ms);
+        for (rival, is_disputed) in [(Some(copy), true), (None, false)] {
+            owners.note_dispute(&own, &group(late), rival);
+            let count = |mapped: Option<ShardRecord>| {
+                owners.contenders(&own, &mapped.map(|it| (1, it)).into_iter().collect()).len()
+            };
+            let counts = [None, Some(late), Some(other)].map(count);
+            assert_eq!(counts, [expected, if is_disputed { expected } else { 0 }, 0]);
         }
     }
 }

@@ -6,7 +6,7 @@ use raftkv_replica::timeline::map::Claimant;
 use raftkv_replica::timeline::shards::Takeover;
 use raftkv_storage::types::ClusterId;
 
-use super::{Group, Opinion, Origin, World, time_of};
+use super::{Group, Origin, World, time_of};
 use crate::require;
 use crate::world::Checked;
 
@@ -29,7 +29,7 @@ impl World {
         let reported = group.answers.values().flatten().filter(|it| it.owner_has_leader);
         let reached = self.twin(at).and_then(|it| it.info.claim());
         let mut running = reported.filter_map(|it| it.owner).chain(reached);
-        self.other_shards(at).any(|it| group.opinions[it] != Opinion::Agrees)
+        self.other_shards(at).any(|it| group.map[it].is_none() || group.contender(it).is_some())
             && running.any(|it| self.is_in_earlier_copy(it.owner.unwrap(), group))
     }
 
@@ -89,8 +89,7 @@ impl World {
                 let is_replaced = group.could_know & old.bit() != 0
                     && self.succeeds(&group.claim().unwrap(), &old.claim().unwrap());
                 require!(!is_replaced, "one cluster", "machine {at} lets a former owner serve");
-                let is_named =
-                    group.opinions.contains(&Opinion::NamesCopy(old.info.cluster.unwrap()));
+                let is_named = (0..shards).any(|it| group.contender(it) == old.info.cluster);
                 require!(!is_named, "one cluster", "machine {at} serves beside a peer's owner");
             }
             self.other_shards(at).try_for_each(|other| self.check_map(at, group, other))?;

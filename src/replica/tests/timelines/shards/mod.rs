@@ -12,7 +12,7 @@ use raftkv_replica::timeline::map::{Claimant, Exchange, ReportSource, ShardMap};
 use raftkv_replica::timeline::owners::{self, Owners, inherits};
 use raftkv_replica::timeline::shards::{Answer, Decision, Facts, GroupInfo, Takeover};
 use raftkv_replica::timeline::{Event, Guard, Start, Stored, Timeline};
-use raftkv_storage::keyspace::slots::Shard;
+use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::types::{ClusterId, NodeId, RESTORE_TERM_GAP};
 use raftkv_test_raft::explore::{Model, fingerprint};
 
@@ -49,15 +49,6 @@ fn node(machine: usize) -> NodeId {
     ["A", "B", "C", "D", "E", "F"][machine].parse().unwrap()
 }
 
-/// What the only group that is known for another shard has said about a group's own shard.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Opinion {
-    Unknown,
-    Agrees,
-    /// It names this owner, in a copy from before the group's request.
-    NamesCopy(ClusterId),
-}
-
 #[derive(Clone, Debug, Hash)]
 struct Group {
     info: GroupInfo,
@@ -73,8 +64,8 @@ struct Group {
     history: Owners,
     /// For the checks: the former and present owners of which it could know, as bits by cluster ID.
     could_know: u32,
-    /// For the checks: the last answer of each other shard since this group's claim.
-    opinions: [Opinion; 3],
+    /// For the checks, by shard: a group that has named an owner in a copy, and that owner.
+    disputes: [Option<(ClusterId, ClusterId)>; 3],
     /// For the checks: whether a shard of a later copy has named another owner before the claim.
     has_met_copy: bool,
 }
@@ -120,6 +111,16 @@ impl Group {
         (guard.standing(&view).timeline, guard.step(&view, 0, event).slots)
     }
 
+    fn owners(&self) -> BTreeMap<u16, ShardRecord> {
+        self.map.iter().flatten().map(|it| (it.0.record.shard.index(), it.0.record)).collect()
+    }
+
+    /// Returns the owner in an earlier copy that the only known group of `shard` has named.
+    fn contender(&self, shard: usize) -> Option<ClusterId> {
+        let (party, owner) = self.disputes[shard]?;
+        self.named(shard).is_none_or(|it| it == party).then_some(owner)
+    }
+
     fn named(&self, shard: usize) -> Option<ClusterId> {
         self.map[shard]?.0.record.owner
     }
@@ -141,6 +142,7 @@ impl Group {
             group: peer.claim().map(|it| (it, to, true)),
             owners: wanted.filter_map(|it| peer.map[it]).filter(is_third).collect(),
             history: peer.history(),
+            disputing: Vec::new(),
             listed: [node(peer.peers[own])].into(),
         }
     }
@@ -299,7 +301,7 @@ impl World {
             answers,
             history,
             could_know,
-            opinions: [Opinion::Unknown; 3],
+            disputes: [None; 3],
             has_met_copy: false,
         };
         if let Some(source) = source.filter(|_| origin != Origin::RestoredWithFence)
@@ -376,14 +378,14 @@ impl World {
             if is_owner && group.serves && answer.as_ref().is_some_and(|it| it.owner.is_none()) {
                 group.could_know |= peer.could_know | peer.bit();
             }
-            if group.claim().is_some() && (is_owner || group.map[other].is_none()) {
-                match answer.as_ref().and_then(|it| it.owner?.owner) {
-                    Some(id) if self.is_in_earlier_copy(id, &group) => {
-                        group.opinions[other] = Opinion::NamesCopy(id)
-                    }
-                    _ if is_owner => group.opinions[other] = Opinion::Agrees,
-                    _ => {}
-                }
+            if let Some(party) = peer.claim().and(peer.info.cluster)
+                && group.claim().is_some()
+                && (is_owner || group.map[other].is_none())
+            {
+                let named = answer.as_ref().and_then(|it| it.owner?.owner);
+                let new =
+                    named.filter(|id| self.is_in_earlier_copy(*id, &group)).map(|id| (party, id));
+                group.disputes[other] = new.or(group.disputes[other].filter(|it| it.0 != party));
             }
             group.answers.extend(answer.map(|it| (other as u16, Some(it))));
             if is_owner {
@@ -420,13 +422,15 @@ impl World {
         let (own, mut serving) = (at % self.shards(), BTreeSet::new());
         let group = self.group(at);
         let Some(claim) = group.info.record else { return Default::default() };
-        let nodes = Vec::from_iter(group.history.contenders(&claim).flat_map(owners::Owner::nodes));
+        let nodes = Vec::from_iter(
+            group.history.contenders(&claim, &group.owners()).iter().flat_map(owners::Owner::nodes),
+        );
         for (id, _, to) in &nodes {
             let other = self.reached(at, to.parse().unwrap());
             let Some(other) = other.filter(|it| it.info.cluster == Some(*id)) else { continue };
             serving.extend(other.named(own).is_none_or(|it| it == *id).then_some(*id));
             let history = other.history();
-            self.group(at).history.merge(&claim, history);
+            self.group(at).history.hear_contender(&claim, None, history);
         }
         (nodes.iter().map(|it| it.0).collect(), serving)
     }
@@ -446,12 +450,7 @@ impl World {
         let (cluster, first) = (group.info.cluster.unwrap(), group.first());
         let facts = Facts {
             own: group.info.clone(),
-            owners: group
-                .map
-                .iter()
-                .flatten()
-                .map(|it| (it.0.record.shard.index(), it.0.record))
-                .collect(),
+            owners: group.owners(),
             answers: group.answers.clone(),
             contenders,
             serving_contenders: Some(serving),

@@ -197,7 +197,10 @@ impl Readiness {
         if !quorum.exists {
             return Some(Reason::NoQuorum(outages::explain_no_quorum(quorum)));
         }
-        if let Some(hold) = &self.facts.shard_hold {
+        // A group that awaits another shard may serve its own slots, but not with a stalled log.
+        if let Some(hold) = &self.facts.shard_hold
+            && !(hold.code == "awaiting_shards" && self.progress.is_commit_stalled(inputs))
+        {
             return Some(Reason::Shard(hold.code, hold.message.clone()));
         }
         let of_leader = inputs.leader_health().and_then(HealthReport::code);
