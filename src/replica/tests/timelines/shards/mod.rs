@@ -231,10 +231,10 @@ impl World {
         Self::new(3).with(3..6, Origin::Trial, [3, 4, 5])
     }
 
-    /// Returns the state in which that copy is cut off, and two of its shards have been restored
-    /// from a backup of the source.
+    /// Returns the state in which shards 1 and 2 of that copy are cut off, and shards 0 and 1 have
+    /// been restored from a backup of the source.
     pub(crate) fn restored() -> Self {
-        Self::copied().cut(2..6).with(0..2, Origin::RestoredWithFence, [0, 1, 5])
+        Self::copied().cut(2..3).cut(4..6).with(0..2, Origin::RestoredWithFence, [0, 1, 5])
     }
 
     fn with(mut self, machines: Range<usize>, origin: Origin, peers: Peers) -> Self {
@@ -461,7 +461,9 @@ impl World {
         let decision = group.step(Event::Shards(facts.into())).1.unwrap();
         let winner = group.named(first.0 as usize).filter(|id| *id != cluster);
         let served = std::mem::replace(&mut group.serves, decision == Ok(None));
-        if served && !group.serves && self.founder(cluster) == first && !self.may_pause(at) {
+        if !group.serves && group.claim().is_some() && winner.is_none() {
+            require!(self.may_pause(at), "stopping", "machine {at} pauses without a dispute");
+        } else if served && !group.serves && self.founder(cluster) == first && !self.may_pause(at) {
             let is_requested = winner.is_some_and(|id| self.founder(id) == first)
                 && (self.is_linked || cluster != first);
             require!(is_requested, "stopping", "{winner:?} stops the live group on machine {at}");
