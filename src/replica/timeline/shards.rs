@@ -112,7 +112,7 @@ pub struct Facts {
     pub answers: BTreeMap<u16, Option<Answer>>,
     /// The [owners in earlier copies](super::owners::Owners::contenders).
     pub contenders: Vec<ClusterId>,
-    /// Those that this node's polls have found serving; `None` until the first polls have ended.
+    /// The contenders that this node has found serving; `None` until its first polls have ended.
     pub serving_contenders: Option<BTreeSet<ClusterId>>,
     pub takeover: Takeover,
     pub archive_restore: bool,
