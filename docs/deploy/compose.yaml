@@ -4,7 +4,7 @@
 name: raftkv
 
 x-container: &container
-  image: raftkv:0.1.2
+  image: raftkv:0.1.3
   # The service "setup" builds the image.
   pull_policy: never
   read_only: true
