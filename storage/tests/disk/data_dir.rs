@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt;
 
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::{DataDir, Marker};
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::types::{ClusterId, HardState};
 use raftkv_test_support::disk::{SimDisk, Survival};
 
@@ -253,7 +254,7 @@ fn other_formats_are_upgraded_or_refused() {
     assert_eq!(data.segment(), 7);
     assert_eq!(std::fs::read_to_string(&path).unwrap(), today);
     drop(data);
-    for format in ["format 1", "format 11"] {
+    for format in ["format 1", &format!("format {}", FeatureLevel::LATEST.0 + 3)] {
         std::fs::write(&path, of_format(format)).unwrap();
         let refused = DataDir::open_for_repair(dir.path(), node("A")).unwrap_err().to_string();
         assert!(refused.contains("written by another version"), "{refused}");
@@ -264,7 +265,7 @@ fn other_formats_are_upgraded_or_refused() {
 fn format_rises_with_the_feature_level_and_is_never_lowered() {
     let dir = directory();
     let path = dir.path().join("IDENTITY");
-    let says = |format| std::fs::read_to_string(&path).unwrap().contains(format);
+    let says = |format: &str| std::fs::read_to_string(&path).unwrap().contains(format);
     let mut data = DataDir::open(dir.path(), node("A")).unwrap();
     data.record_feature_level(1).unwrap();
     assert!(says("format 3"));
@@ -275,18 +276,10 @@ fn format_rises_with_the_feature_level_and_is_never_lowered() {
     data.record_feature_level(1).unwrap();
     data.record_identity(Some(ClusterId(7))).unwrap();
     assert!(says("format 4") && data.feature_level() == 2);
-    data.record_feature_level(3).unwrap();
-    assert!(says("format 5") && data.feature_level() == 3);
-    data.record_feature_level(4).unwrap();
-    assert!(says("format 6") && data.feature_level() == 4);
-    data.record_feature_level(5).unwrap();
-    assert!(says("format 7") && data.feature_level() == 5);
-    data.record_feature_level(6).unwrap();
-    assert!(says("format 8") && data.feature_level() == 6);
-    data.record_feature_level(7).unwrap();
-    assert!(says("format 9") && data.feature_level() == 7);
-    data.record_feature_level(8).unwrap();
-    assert!(says("format 10") && data.feature_level() == 8);
+    for level in 3..=FeatureLevel::LATEST.0 {
+        data.record_feature_level(level).unwrap();
+        assert!(says(&format!("format {}", level + 2)) && data.feature_level() == level);
+    }
     drop(data);
     std::fs::write(&path, "damaged").unwrap();
     let mut data = DataDir::open_for_repair(dir.path(), node("A")).unwrap();
