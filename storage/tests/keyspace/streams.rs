@@ -1,11 +1,12 @@
 //! Stream commands: exact replies, and comparison with redis-server.
 
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::test_each;
 
-use crate::common::script;
+use crate::common::{at_level, restart, script};
 use crate::generators::streams::{KEYS, SHAPES, fill};
 use crate::keyspace_support::redis::Pair;
-use crate::keyspace_support::{Db, Random};
+use crate::keyspace_support::{Db, Random, seed};
 
 #[test]
 fn entries_come_in_the_order_of_their_ids() {
@@ -258,4 +259,66 @@ fn approximate_trimming_matches_redis(server: &str) {
         };
         shape.split(' ').map(|text| word(text, random).into_bytes()).collect()
     });
+}
+
+#[test]
+fn approximate_trimming_keeps_few_large_entries_from_level_9() {
+    for (level, length) in [(FeatureLevel::V8, "50"), (FeatureLevel::V9, "10")] {
+        let mut db = at_level(level);
+        for _ in 0..50 {
+            db.run(&format!("XADD s MAXLEN ~ 10 * f {}", "x".repeat(8000)));
+        }
+        assert_eq!(db.run("XLEN s"), length);
+    }
+}
+
+/// Returns an XADD or an approximate trim. IDs, names and values cover the listpack encodings.
+fn add_or_trim(last_ms: &mut usize, random: &mut Random) -> String {
+    let (length, limit) = (random.below(150), random.below(120));
+    let trim = match random.below(40) {
+        0 => return format!("XTRIM s MAXLEN ~ {length} LIMIT {limit}"),
+        1 => return format!("XTRIM s MINID ~ {}", last_ms.saturating_sub(length * 10_000)),
+        2..20 => "MAXLEN ~ 100 ",
+        _ => "",
+    };
+    *last_ms += random.pick(&[0, 0, 1, 200, 40_000]);
+    let mut line = format!("XADD s {trim}{last_ms}-*");
+    for _ in 0..random.pick(&[1, 2, 2, 2, 3]) {
+        let value = match random.below(200) {
+            0 => "x".repeat(1 + random.below(6000)),
+            1..40 => "x".repeat(1 + random.below(140)),
+            _ => (random.next().cast_signed() >> random.below(64)).to_string(),
+        };
+        line += &format!(" {} {value}", random.pick(&["event", "event", "event", "7"]));
+    }
+    line
+}
+
+#[test_each("redis-8.8")]
+fn approximate_trimming_by_size_matches_redis(server: &str) {
+    let (mut pair, mut random, mut last_ms) = (Pair::start(server), Random(seed()), 1);
+    for _ in 0..10_000 {
+        pair.check_line(&add_or_trim(&mut last_ms, &mut random));
+        pair.check_line("XLEN s");
+    }
+}
+
+#[test]
+fn approximate_trimming_is_the_same_after_a_snapshot() {
+    let (mut running, mut restarted) = (Db::upgraded(), Db::upgraded());
+    let (mut random, mut last_ms) = (Random(seed()), 1);
+    for _ in 0..3000 {
+        let line = match random.below(100) {
+            0 => "XTRIM s MAXLEN 110".to_owned(),
+            1 => "XTRIM s MAXLEN ~ 90 LIMIT 40 ACKED".to_owned(),
+            2..5 => {
+                let first = running.run("XRANGE s - + COUNT 1");
+                format!("XDEL s {}", first.split('"').nth(1).unwrap_or("1"))
+            }
+            _ => add_or_trim(&mut last_ms, &mut random),
+        };
+        restart(&mut restarted);
+        assert_eq!(running.run(&line), restarted.run(&line));
+        assert_eq!(running.run("XLEN s"), restarted.run("XLEN s"), "{line}");
+    }
 }

@@ -149,7 +149,13 @@ impl<'a> AddOptions<'a> {
         };
         let approximate_limit = self.is_approximate.then_some(most);
         let references = self.references.unwrap_or_default();
-        Ok(self.retain.map(|retain| Trim { retain, approximate_limit, references }))
+        let limits_node_bytes = self.syntax.level.trims_streams_by_size();
+        Ok(self.retain.map(|retain| Trim {
+            retain,
+            approximate_limit,
+            references,
+            limits_node_bytes,
+        }))
     }
 }
 

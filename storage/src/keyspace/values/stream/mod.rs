@@ -18,6 +18,7 @@ pub(crate) mod group;
 pub(crate) mod history;
 pub(crate) mod id;
 mod idle;
+mod nodes;
 pub(crate) mod producers;
 pub(crate) mod search;
 #[cfg(test)]
@@ -41,6 +42,7 @@ use crate::keyspace::values::relocation::{self, Relocation};
 use group::Group;
 use history::History;
 use id::{ID_BYTES, Id};
+use nodes::NodeSize;
 use producers::Producers;
 use search::{place, places};
 use trim::{References, Retain, Trim};
@@ -67,6 +69,9 @@ struct Groups {
     by_name: CowMap<Bytes, Group>,
     /// The counted bytes of all groups and their names.
     footprint: usize,
+    /// A cache, so that each XADD with `~` measures only one more entry. Every removal resets it.
+    /// As a field of [`Stream`], it would enlarge the values of all collection types.
+    first_node: NodeSize,
 }
 
 /// Mutable access to a group. Its footprint is added back to the stream's on drop.
@@ -138,6 +143,7 @@ impl Stream {
         let place = place(&self.entries, id);
         if let Ok(place) = place {
             self.entries.remove(place);
+            self.set_first_node(NodeSize::default());
             self.max_deleted_id = self.max_deleted_id.max(id);
         }
         place.is_ok()
@@ -146,7 +152,13 @@ impl Stream {
     /// Removes entries from the beginning, and returns how many.
     pub(crate) fn trim(&mut self, trim: &Trim) -> usize {
         let before = |id| place(&self.entries, id).unwrap_or_else(|place| place);
-        let count = trim.count(self.entries.len(), before);
+        let (len, mut first_node) = (self.entries.len(), self.groups.first_node);
+        let boundary = |end| nodes::last_boundary(&self.entries, end, &mut first_node);
+        let count = match trim.limits_node_bytes {
+            true => trim.count_by_nodes(len, before, boundary),
+            false => trim.count(len, before),
+        };
+        self.set_first_node(if count == 0 { first_node } else { NodeSize::default() });
         match trim.references {
             References::Keep => {}
             References::Delete => {
@@ -157,6 +169,12 @@ impl Stream {
         }
         self.entries.remove_range(0..count);
         count
+    }
+
+    fn set_first_node(&mut self, size: NodeSize) {
+        if self.groups.first_node != size {
+            Arc::make_mut(&mut self.groups).first_node = size;
+        }
     }
 
     /// Removes the oldest `count` entries that no group needs, and returns how many it found.
