@@ -164,7 +164,8 @@ impl World {
     /// Waits until all servers know that the archive has caught up, and checks its entries.
     pub(crate) fn must_archive(&mut self) {
         let committed = self.checks.logs.committed();
-        let limit = self.now + 60 * self.plan.election() + 30 * SECOND + committed * 500 * MS;
+        let entries = committed - self.plan.log_start().index;
+        let limit = self.now + 60 * self.plan.election() + 30 * SECOND + entries * 500 * MS;
         self.run_while(limit, "the archive does not catch up", |world| {
             let replicas = world.servers.iter().filter_map(|server| server.replica());
             replicas.filter_map(Replica::archive_task).any(|task| task.archived < committed)

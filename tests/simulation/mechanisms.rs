@@ -9,7 +9,7 @@ use crate::plan::{Fault, MS, Plan, SECOND};
 use crate::world::World;
 
 /// These seeds use none of the mechanisms, because planted bugs depend on their exact runs.
-const PLAIN_SEEDS: &[u64] = &[
+pub(crate) const PLAIN_SEEDS: &[u64] = &[
     1, 2, 3, 4, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 19, 20, 22, 23, 24, 25, 27, 31, 33, 34, 36,
     37, 39, 43, 45, 46, 47, 48, 49, 50, 51, 60, 61, 66, 70, 75, 76, 80, 81, 85, 88, 90, 97, 106,
     110, 112, 116, 118, 128, 130, 135, 138, 141, 152, 162, 177, 178, 194, 217, 226, 259, 349, 356,
@@ -79,6 +79,8 @@ cases! {
     InheritedPause,
     /// The group began as the target of a resharding.
     VersionOffset,
+    /// The run began with the data of an old cluster.
+    OldCluster,
 }
 
 pub(crate) type Cases = BTreeMap<Case, u64>;

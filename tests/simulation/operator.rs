@@ -23,7 +23,7 @@ const AHEAD_MS_MAX: u64 = 1_050;
 pub(crate) fn settings(plan: &Plan, at: usize) -> Settings {
     let mut settings = Settings::default();
     if plan.faults.contains(&Fault::RollingUpgrade) {
-        settings.supported_level = FeatureLevel::V1;
+        settings.supported_level = plan.first_level();
     }
     if plan.faults.contains(&Fault::Priorities) {
         settings.priority = Random::for_part(plan.seed, &format!("priority {at}")).pick(&[0, 1, 2]);

@@ -43,6 +43,7 @@ usage: cargo test --test simulation -- [OPTIONS]
   --focused             skip the seeds that do not aim at a rare situation
   --sites               skip the seeds without switches of sites
   --resharding          skip the seeds without online resharding
+  --old-clusters        skip the seeds that begin with empty disks
   --no-shrink           report a failure without minimising it
   --seed N              run one seed and print its trace
   --quiet               with --seed, omit the trace
@@ -70,6 +71,7 @@ struct Arguments {
     only_focused: bool,
     only_sites: bool,
     only_resharding: bool,
+    only_old_clusters: bool,
     quiet: bool,
     /// Whether to run the corruption sweep.
     corruption: bool,
@@ -117,6 +119,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--focused" => arguments.only_focused = true,
             "--sites" => (arguments.only_focused, arguments.only_sites) = (true, true),
             "--resharding" => (arguments.only_focused, arguments.only_resharding) = (true, true),
+            "--old-clusters" => arguments.only_old_clusters = true,
             "--quiet" => arguments.quiet = true,
             "--no-shrink" => arguments.no_shrink = true,
             "--list-faults" => {
@@ -316,6 +319,7 @@ fn play_in_parallel(
             && (!arguments.only_focused || plan.focus.is_some())
             && (!arguments.only_sites || plan.has_sites())
             && (!arguments.only_resharding || plan.reshards())
+            && (!arguments.only_old_clusters || plan.is_old_cluster())
     };
     let plans = (arguments.first..).map(|seed| plan_of(seed, arguments)).filter(is_selected);
     let mut plans = plans.take(usize::try_from(arguments.seeds).unwrap_or(usize::MAX));
@@ -379,7 +383,8 @@ fn conclude(total: &Total, started: Instant, arguments: &Arguments) -> ExitCode 
     println!("\nserved through {:?}", total.partial_failures);
     println!("exercised {:?}", total.cases);
     // Enough runs for each kind to have come up.
-    let expects_all = total.runs >= ALL_KINDS_AFTER && !arguments.only_focused;
+    let expects_all =
+        total.runs >= ALL_KINDS_AFTER && !arguments.only_focused && !arguments.only_old_clusters;
     let missing: Vec<_> =
         Fault::ALL.iter().filter(|kind| !total.faults.contains_key(kind)).collect();
     if expects_all && !missing.is_empty() && arguments.without.is_empty() {

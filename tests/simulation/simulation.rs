@@ -29,6 +29,7 @@ mod leases;
 mod mechanisms;
 mod membership;
 mod network;
+mod old_cluster;
 mod operator;
 mod partial_failure;
 mod plan;

@@ -297,6 +297,7 @@ impl World {
     }
 
     fn start_all(&mut self) {
+        self.restore_old_cluster();
         for at in 0..self.servers.len() {
             let delay = self.random.below_u64(50 * MS) + self.start_delay();
             self.at(delay, Event::Start(at));
@@ -412,6 +413,7 @@ impl World {
     fn catch_up_time(&self) -> u64 {
         let processes = self.servers.iter().filter_map(|server| server.process.as_ref());
         let entries = processes.map(|process| process.replica.applied()).max().unwrap_or(0);
+        let entries = entries.saturating_sub(self.plan.log_start().index);
         let per_entry = 2 * (self.plan.latency.end + self.plan.sync.end);
         if self.plan.stored_log.is_some() { entries * per_entry } else { 0 }
     }

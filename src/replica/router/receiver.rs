@@ -237,7 +237,7 @@ impl Receiver {
 
 /// Returns whether an earlier leader than this node may have logged an attempt at a request.
 fn predates_term(id: DedupId, replica: &Replica) -> bool {
-    replica.inherited_index().is_some_and(|index| id.sequence < DedupId::sequences_at(index).start)
+    replica.inherited_index().is_some_and(|index| id.preceding_index() < index)
 }
 
 /// Replaces the large replies that exceed a budget. Replies share stored values, but sending copies

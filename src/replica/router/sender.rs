@@ -298,8 +298,9 @@ impl Sender {
     fn assign_dedup_id(&mut self, id: RequestId, replica: &mut Replica) -> bool {
         let request = self.requests.get_mut(&id).expect("a queued request exists");
         if !request.is_idempotent() {
-            let committed = replica.raft().committed();
-            request.dedup_id = self.slots.acquire(request.is_blocking(), committed);
+            let (committed, level) =
+                (replica.raft().committed(), replica.keyspace().cluster().level);
+            request.dedup_id = self.slots.acquire(request.is_blocking(), committed, level);
             if let Some(dedup_id) = request.dedup_id {
                 replica.set_forwarded_origin(dedup_id, request.origin);
             }

@@ -5,6 +5,7 @@
 
 use std::ops::{Range, RangeInclusive};
 
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::types::Index;
 
@@ -39,17 +40,17 @@ impl Slots {
     }
 
     /// Returns the ID of a new request, or `None` if its pool is exhausted.
-    pub(super) fn acquire(&mut self, is_blocking: bool, committed: Index) -> Option<DedupId> {
+    pub(super) fn acquire(
+        &mut self,
+        is_blocking: bool,
+        committed: Index,
+        level: FeatureLevel,
+    ) -> Option<DedupId> {
         let pool = self.pool(is_blocking);
         let slot = pool.freed.pop().or_else(|| pool.unused.next())?;
-        let sequences = DedupId::sequences_at(committed);
-        self.sequence = (self.sequence + 1).max(sequences.start);
-        // Start a new session if a million requests, such as read-only scripts, have used up the
-        // sequence numbers of this commit index.
-        if !sequences.contains(&self.sequence) {
-            (self.session, self.sequence) = (self.session.wrapping_add(1), sequences.start);
-        }
-        Some(DedupId { session: self.session, slot, sequence: self.sequence, attempt: 0 })
+        let id = DedupId { slot, ..self.latest().next_at(committed, level) };
+        (self.session, self.sequence) = (id.session, id.sequence);
+        Some(id)
     }
 
     /// Returns an ID with the session and the sequence number of the latest request.
@@ -73,29 +74,47 @@ impl Slots {
 
 #[cfg(test)]
 mod tests {
+    use raftkv_storage::types::INDEX_LIMIT;
+
     use super::*;
     use crate::state_machine::AttemptFence;
 
     #[test]
     fn waiting_attempt_of_an_earlier_session_is_refused_in_a_new_term() {
         let (mut slots, mut fence) = (Slots::new(1, 3), AttemptFence::default());
-        let waiting = slots.acquire(false, 5);
+        let waiting = slots.acquire(false, 5, FeatureLevel::LATEST);
         slots.sequence = DedupId::sequences_at(5).end;
-        slots.acquire(false, 5);
+        slots.acquire(false, 5, FeatureLevel::LATEST);
         fence.rebuild(2, slots.retired(), [slots.latest()].into_iter());
         assert!(!fence.admit(waiting, 2));
-        assert!(fence.admit(slots.acquire(false, 5), 2));
+        assert!(fence.admit(slots.acquire(false, 5, FeatureLevel::LATEST), 2));
     }
 
     #[test]
     fn sequence_number_never_names_an_uncommitted_index() {
-        let (mut slots, sequences) = (Slots::new(1, 1), DedupId::sequences_at(5));
-        let mut last = (0, 0);
-        for _ in sequences.start..=sequences.end {
-            let id = slots.acquire(false, 5).unwrap();
-            assert!(sequences.contains(&id.sequence) && (id.session, id.sequence) > last);
-            last = (id.session, id.sequence);
-            slots.release(id);
+        let (mut slots, mut last) = (Slots::new(1, 1), (0, 0));
+        for index in [5, (8 << 43) - 1] {
+            for _ in 0..=DedupId::sequences_at(0).end {
+                let id = slots.acquire(false, index, FeatureLevel::LATEST).unwrap();
+                assert!(id.preceding_index() == index && (id.session, id.sequence) > last);
+                last = (id.session, id.sequence);
+                slots.release(id);
+            }
+        }
+    }
+
+    #[test]
+    fn index_of_a_restored_log_is_clamped_at_level_8_and_exact_after_the_upgrade() {
+        let mut slots = Slots::new(1_000, 10);
+        let mut last = slots.acquire(false, 1 << 43, FeatureLevel::V8).unwrap();
+        assert_eq!((last.session, last.sequence), (1_000, ((1 << 43) - 1) << 20));
+        for index in [1 << 43, (7 << 43) - 1, 7 << 43, (7 << 43) + 1, INDEX_LIMIT - 1] {
+            let id = slots.acquire(false, index, FeatureLevel::V9).unwrap();
+            assert_eq!(id.preceding_index(), index);
+            let has_wrapped = index >> 43 != last.preceding_index() >> 43;
+            assert_eq!(slots.retired().contains(&last.session), has_wrapped);
+            assert!(has_wrapped || id.sequence > last.sequence);
+            last = id;
         }
     }
 }

@@ -54,6 +54,11 @@ impl Members {
         }
     }
 
+    /// Notes the configuration of the snapshot with which all servers start.
+    pub(crate) fn start_at(&mut self, last: EntryId, configuration: Configuration) {
+        self.configurations.insert(last, Rc::new(configuration));
+    }
+
     pub(crate) fn all(&self) -> impl Iterator<Item = &Rc<Configuration>> {
         self.configurations.values()
     }

@@ -88,7 +88,7 @@ impl Ttls {
         if !plan.keeps_clock_majority && rates.iter().any(|fault| plan.faults.contains(fault)) {
             return;
         }
-        let mut locks = Locks::default();
+        let mut locks = Locks { keyspace: plan.first_keyspace(), ..Locks::default() };
         for (id, proposal) in self.proposals.iter().filter(|(id, _)| logs.is_committed(**id)) {
             locks.apply(*id, proposal);
         }

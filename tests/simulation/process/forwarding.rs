@@ -102,8 +102,9 @@ impl World {
         let process = self.servers[at].process.as_mut().unwrap();
         let Forwarding { router, requests, ticks } = process.forwarding.as_mut().unwrap();
         let replica = &mut process.replica;
-        let can_retry =
-            !batch.has_writes() || replica.keyspace().cluster().level >= FeatureLevel::V3;
+        // Below level 9, the full table of an old cluster cannot prove that a retry is new.
+        let level = if self.plan.is_old_cluster() { FeatureLevel::V9 } else { FeatureLevel::V3 };
+        let can_retry = !batch.has_writes() || replica.keyspace().cluster().level >= level;
         // A successor may end at the deadline of its predecessor.
         let is_protected = can_retry && batch.predecessor().is_none();
         let protected_until = if is_protected { *ticks + DEADLINE / self.plan.tick } else { 0 };

@@ -15,6 +15,14 @@
 //! The least recently used sessions are dropped too, so a missing record does not prove that a
 //! request is new. Its sequence number contains a log index that precedes all its attempts. While
 //! the table has a session that was last used at or before that index, no later record was dropped.
+//!
+//! A sequence number holds only 43 bits of that index, and a restored log starts above 2^43. From
+//! feature level 9, the session holds the other bits. Below that level, the index is clamped.
+//!
+//! ```text
+//! sequence = has wrapped, 1 bit | low 43 bits of the index | counter, 20 bits
+//! session  = random, 55 bits | high 9 bits of the index, if the sequence number has wrapped
+//! ```
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -30,13 +38,19 @@ use crate::keyspace::primitives::encoding::{
 };
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::reply_codec;
-use crate::types::Index;
+use crate::types::{INDEX_LIMIT, Index};
 
 /// Beyond this number, the least recently used session is dropped. It is twice the member limit.
 const SESSIONS_MAX: usize = 128;
 const SESSIONS_MAX_BELOW_LEVEL_8: usize = 32;
 /// The low bits of a sequence number, which count the requests that have the same log index.
 const COUNTER_BITS: u32 = 20;
+/// Marks a sequence number whose log index is at least [`INDEXES_PER_WRAP`].
+const HAS_WRAPPED: u64 = 1 << 63;
+/// The number of log indexes that a sequence number alone can name.
+const INDEXES_PER_WRAP: Index = HAS_WRAPPED >> COUNTER_BITS;
+/// An upper bound on how often a log index wraps. The session, modulo this number, is the count.
+const WRAPS: u64 = INDEX_LIMIT / INDEXES_PER_WRAP;
 /// Beyond this many bytes, the oldest replies are dropped.
 pub(crate) const REPLY_BYTES_MAX: usize = 32 << 20;
 /// The slots that are copied together when a snapshot shares the table.
@@ -65,11 +79,39 @@ impl DedupId {
     pub const BYTES: usize = 22;
 
     /// Returns the sequence numbers for new requests of a node that knows `index` to be committed.
-    /// A lower number is safe, but a retry with it is more likely to end as unknown.
+    /// A lower number is safe, but a retry with it is more likely to end as unknown. An index of
+    /// 2^43 or more is clamped; [`DedupId::next_at`] has no such limit.
     #[must_use]
     pub fn sequences_at(index: Index) -> Range<u64> {
-        let index = index.min(u64::MAX >> (COUNTER_BITS + 1));
+        let index = index.min(INDEXES_PER_WRAP - 1);
         index << COUNTER_BITS..(index + 1) << COUNTER_BITS
+    }
+
+    /// Returns the ID of a node's next request, with the same slot. The node knows `index` to be
+    /// committed, and has applied the feature level `level`.
+    #[must_use]
+    pub fn next_at(self, index: Index, level: FeatureLevel) -> Self {
+        let wraps = if level.has_wrapping_sequences() { index / INDEXES_PER_WRAP } else { 0 };
+        let (flag, session_step) = if wraps > 0 { (HAS_WRAPPED, WRAPS) } else { (0, 1) };
+        let start = flag | Self::sequences_at(index - wraps * INDEXES_PER_WRAP).start;
+        // Sessions only grow, so that the earlier sessions of a process form a range.
+        let session = self.session.wrapping_add(wraps.wrapping_sub(self.session) % session_step);
+        let first = Self { session, slot: self.slot, sequence: start, attempt: 0 };
+        if session != self.session || self.sequence < start {
+            first
+        } else if self.sequence - start < (1 << COUNTER_BITS) - 1 {
+            Self { sequence: self.sequence + 1, ..first }
+        } else {
+            // A million requests, such as read-only scripts, have used up the counter.
+            Self { session: session.wrapping_add(session_step), ..first }
+        }
+    }
+
+    /// Returns a log index that was committed before the request's first attempt.
+    #[must_use]
+    pub fn preceding_index(self) -> Index {
+        let wraps = if self.sequence >= HAS_WRAPPED { self.session % WRAPS } else { 0 };
+        wraps * INDEXES_PER_WRAP + (self.sequence >> COUNTER_BITS) % INDEXES_PER_WRAP
     }
 
     /// Appends the fields in order, little-endian.
@@ -144,7 +186,7 @@ impl DedupTable {
         // The table may have dropped sessions before level 8 enlarged it.
         self.sessions.len() >= SESSIONS_MAX_BELOW_LEVEL_8
             && self.last_of_slot(id).is_none()
-            && self.sessions.values().all(|session| session.last_used > id.sequence >> COUNTER_BITS)
+            && self.sessions.values().all(|session| session.last_used > id.preceding_index())
     }
 
     fn last_of_slot(&self, id: DedupId) -> Option<&SlotRecord> {

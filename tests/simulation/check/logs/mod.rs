@@ -63,6 +63,11 @@ impl Log {
 }
 
 impl Logs {
+    /// Notes that all logs begin after a snapshot that ends at `last`.
+    pub(crate) fn start_at(&mut self, last: EntryId) {
+        self.committed.insert(last.index, last.term);
+    }
+
     /// A server hands out what is to be written, and now leads in this term, or does not.
     pub(crate) fn writes(&mut self, node: NodeId, write: &Write, leads: Option<Term>) {
         let log = self.servers.entry(node).or_default();
