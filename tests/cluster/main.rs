@@ -16,6 +16,7 @@ mod bad_input;
 mod browsers;
 mod bulk;
 mod cache;
+mod client_ids;
 mod config_file;
 mod console;
 mod deployment;

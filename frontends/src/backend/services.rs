@@ -46,6 +46,8 @@ pub struct Services {
     pub io_threads: usize,
     /// Whether Redis Cluster's rules for slots and databases apply. Shards imply it.
     pub has_strict_slots: bool,
+    /// Whether client IDs start at a random number instead of 1, so that they differ between nodes.
+    pub has_random_client_ids: bool,
     #[doc(hidden)]
     pub shards: Option<Arc<Shards>>,
     #[doc(hidden)]
@@ -71,6 +73,7 @@ impl Services {
             has_sentinel: false,
             io_threads: 0,
             has_strict_slots: false,
+            has_random_client_ids: false,
             shards: None,
             successor: Arc::default(),
             sites: watch::Sender::default(),

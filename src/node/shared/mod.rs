@@ -171,6 +171,7 @@ impl NodeShared {
         services.dispatcher = Arc::clone(&self.session_calls) as _;
         services.has_sentinel = self.has_sentinel;
         services.has_strict_slots = self.has_strict_slots;
+        services.has_random_client_ids = true;
         services.shards.clone_from(&self.shards);
         services.successor = Arc::clone(&self.successor);
         services.sites = self.sites.clone();

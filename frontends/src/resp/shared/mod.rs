@@ -104,7 +104,8 @@ impl ServerState {
 
     /// Creates the state without observing the store's changes, as the Sentinel port needs it.
     pub(super) fn without_observer(backend: Backend, options: Options, port: u16) -> Self {
-        let (clients, runtimes) = (Arc::<Registry>::default(), Arc::<Runtimes>::default());
+        let clients = Arc::new(Registry::new(backend.services.has_random_client_ids));
+        let runtimes = Arc::<Runtimes>::default();
         let tracking = Arc::new(Tracking::new(Arc::clone(&clients)));
         let Services { access, metrics, scripts, subscriptions: directory, .. } =
             backend.services.clone();

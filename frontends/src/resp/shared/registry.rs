@@ -3,7 +3,9 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
+use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -22,6 +24,10 @@ use crate::resp::codec::encode::Protocol;
 use crate::services::metrics::Counter;
 use crate::services::subscriptions::Topic;
 
+/// The range in which random client IDs start. It lies above the IDs of older releases, which count
+/// from 1. It leaves room for 10^13 connections within 14 digits, which Lua still prints exactly.
+const FIRST_IDS: Range<u64> = 10_000_000_000_000..90_000_000_000_000;
+
 /// All clients, by their id.
 #[derive(Debug, Default)]
 pub(crate) struct Registry {
@@ -31,6 +37,14 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
+    /// Creates an empty registry. Behind a load balancer, a command such as CLIENT KILL can name
+    /// the ID of another node or process. With a random first ID, it then finds no client here.
+    pub(crate) fn new(has_random_ids: bool) -> Self {
+        let offset = RandomState::new().hash_one(()) % (FIRST_IDS.end - FIRST_IDS.start);
+        let last_id = if has_random_ids { FIRST_IDS.start + offset } else { 0 };
+        Self { last_id: last_id.into(), ..Self::default() }
+    }
+
     /// Registers a new connection and assigns its ID.
     pub(crate) fn register(&self, peer: String, local: String) -> Arc<Client> {
         let id = self.last_id.fetch_add(1, Ordering::Relaxed) + 1;
