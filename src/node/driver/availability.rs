@@ -1,8 +1,13 @@
 //! Publishes which members can serve clients, from this node's readiness and its peers' reports.
+//!
+//! A member is *unfit*, and not offered to clients as a replica, until it reports that it is ready.
+//! It has to report that again after any loss of contact, because it may have restarted.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raftkv_frontends::availability::Hold;
+use raftkv_frontends::{Cluster, Member};
 use raftkv_raft::Role;
 use raftkv_replica::Replica;
 use raftkv_storage::types::NodeId;
@@ -11,30 +16,79 @@ use tokio::time::Instant;
 
 use crate::shared::NodeShared;
 
-/// How long a member must be unable to serve reads before it counts as unfit. Followers are behind
-/// for a moment after an election, which is just when clients fetch the list of replicas.
+/// How long a fit member may be impaired before it counts as unfit. Followers are behind for a
+/// moment after an election, which is just when clients fetch the list of replicas.
 const UNFIT_DELAY: Duration = Duration::from_secs(2);
 
-/// The members that cannot serve reads, and from when each of them counts as unfit.
+/// A member's ability to serve reads, according to its latest report.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Condition {
+    Ready,
+    Leaderless,
+    /// It waits for other nodes, and its report does not say whether it has loaded the data.
+    Waiting,
+    /// It cannot serve reads now, but that often ends within [`UNFIT_DELAY`].
+    Impaired,
+    /// It is unreachable, refuses reads or lacks the data.
+    Unable,
+}
+
+impl Condition {
+    /// Classifies a not-ready code.
+    fn of_code(code: &str) -> Self {
+        match code {
+            "removed" | "stopping" | "superseded" | "diverged" | "learner_too_small"
+            | "recovering" | "loading" | "awaiting_shards" => Self::Unable,
+            "catching_up" | "awaiting_peers" | "shard_conflict" | "disk_hung" | "disk_full"
+            | "disk_overloaded" => Self::Impaired,
+            "no_leader" => Self::Leaderless,
+            _ => Self::Waiting,
+        }
+    }
+}
+
+/// Decides which members are unfit.
 #[derive(Debug, Default)]
-pub(super) struct UnfitMembers(SmallMap<NodeId, Instant>);
+pub(super) struct UnfitMembers {
+    /// The fit members, each with the last time at which it was not impaired.
+    fit: SmallMap<NodeId, Instant>,
+    /// The peers whose latest report may come from an earlier process.
+    reconnecting: BTreeSet<NodeId>,
+}
 
 impl UnfitMembers {
+    pub(super) fn note_reconnecting(&mut self, peer: NodeId) {
+        self.fit.remove(&peer);
+        self.reconnecting.insert(peer);
+    }
+
+    pub(super) fn note_polled(&mut self, peer: NodeId) {
+        self.reconnecting.remove(&peer);
+    }
+
     /// Publishes the unfit members. `own` is this node's not-ready code, if it is not ready.
     pub(super) fn publish(
         &mut self,
         replica: &Replica,
+        cluster: &Cluster,
         own: Option<&str>,
         shared: &NodeShared,
         now: Instant,
     ) {
-        let codes = replica.unready_peers().chain(own.map(|code| (replica.raft().id(), code)));
-        let before = std::mem::take(&mut self.0);
-        self.0.extend(codes.filter_map(|(id, code)| {
-            let from = now + delay_until_unfit(code)?;
-            Some((id, before.get(&id).map_or(from, |known| from.min(*known))))
-        }));
-        let unfit = self.0.iter().filter(|(_, from)| **from <= now).map(|(id, _)| *id).collect();
+        self.reconnecting.retain(|id| cluster.member(*id).is_some());
+        let condition = |&Member { id, live, .. }: &Member| {
+            let code = if id == cluster.node {
+                own
+            } else if live && replica.reaches(id) && !self.reconnecting.contains(&id) {
+                replica.unready_peers().find_map(|(peer, code)| (peer == id).then_some(code))
+            } else {
+                // Clients see the last leader as the master until another one is elected.
+                return (Some(id) != cluster.last_leader).then_some((id, Condition::Unable));
+            };
+            Some((id, code.map_or(Condition::Ready, Condition::of_code)))
+        };
+        let members = Vec::from_iter(cluster.members.iter().filter_map(condition));
+        let unfit = self.update(&members, cluster.leader.is_some(), now);
         let is_broken = replica.raft().role() != Role::Leader && own.is_some_and(strands_clients);
         shared.availability.send_if_modified(|known| {
             let is_changed = known.unfit != unfit || known.is_broken != is_broken;
@@ -42,6 +96,48 @@ impl UnfitMembers {
             is_changed
         });
     }
+
+    /// Takes the members' conditions, and returns the unfit members.
+    fn update(
+        &mut self,
+        members: &[(NodeId, Condition)],
+        has_leader: bool,
+        now: Instant,
+    ) -> BTreeSet<NodeId> {
+        let count = |wanted| members.iter().filter(|(_, condition)| *condition == wanted).count();
+        // Nodes that elect a leader together count as fit, so that the first clients learn of all.
+        let is_electing =
+            !has_leader && count(Condition::Ready) == 0 && count(Condition::Leaderless) > 1;
+        let (before, mut unfit) = (std::mem::take(&mut self.fit), BTreeSet::new());
+        for &(id, condition) in members {
+            let was_fit = before.get(&id).copied();
+            let fit_at = match condition {
+                Condition::Ready => Some(now),
+                Condition::Leaderless if is_electing => Some(now),
+                Condition::Leaderless | Condition::Waiting => was_fit.map(|_| now),
+                Condition::Impaired => was_fit.filter(|at| now < *at + UNFIT_DELAY),
+                Condition::Unable => None,
+            };
+            match fit_at {
+                Some(at) => _ = self.fit.insert(id, at),
+                // Without a leader, clients need a running node that they can ask for the next map.
+                None if !has_leader && condition == Condition::Leaderless => {}
+                None => _ = unfit.insert(id),
+            }
+        }
+        unfit
+    }
+}
+
+/// Marks as unfit the `members` that clients have not seen in `published`. Call this before
+/// publishing the members, or the new ones would be offered until the next periodic check.
+pub(super) fn withhold_new_members(published: &Cluster, members: &[Member], shared: &NodeShared) {
+    let is_new = |id: &NodeId| published.loading || published.member(*id).is_none();
+    shared.availability.send_if_modified(|known| {
+        let count = known.unfit.len();
+        known.unfit.extend(members.iter().map(|member| member.id).filter(is_new));
+        known.unfit.len() > count
+    });
 }
 
 /// Publishes whether the timeline refuses clients, temporarily or permanently.
@@ -52,19 +148,47 @@ pub(super) fn publish_hold(replica: &Replica, shared: &NodeShared) {
     shared.availability.send_if_modified(|known| std::mem::replace(&mut known.hold, hold) != hold);
 }
 
-/// Returns how long a member may have this not-ready code before it is unfit; `None` for no limit.
-fn delay_until_unfit(code: &str) -> Option<Duration> {
-    match code {
-        "removed" | "stopping" | "superseded" | "diverged" | "learner_too_small" => {
-            Some(Duration::ZERO)
-        }
-        "recovering" | "catching_up" | "loading" | "awaiting_peers" | "shard_conflict"
-        | "disk_hung" | "disk_full" | "disk_overloaded" => Some(UNFIT_DELAY),
-        _ => None,
-    }
-}
-
 /// Returns whether a follower with this readiness code fails clients that another node would serve.
 fn strands_clients(code: &str) -> bool {
     matches!(code, "diverged" | "learner_too_small" | "disk_hung" | "leader_unreachable")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Condition::{Impaired, Leaderless, Ready, Unable, Waiting};
+    use super::*;
+
+    /// Plays one step per second. A step has the conditions of this node and of a peer, and whether
+    /// the peer must then be offered.
+    #[track_caller]
+    fn check(steps: &[(Condition, Condition, bool)]) {
+        let (mut members, mut now) = (UnfitMembers::default(), Instant::now());
+        let [node, peer] = ["A", "B"].map(|id| id.parse().unwrap());
+        for (step, &(own, theirs, is_offered)) in steps.iter().enumerate() {
+            let unfit = members.update(&[(node, own), (peer, theirs)], own != Leaderless, now);
+            assert_eq!(!unfit.contains(&peer), is_offered, "step {step} of {steps:?}");
+            now += Duration::from_secs(1);
+        }
+    }
+
+    #[test]
+    fn new_or_returning_member_is_unfit_until_it_is_ready() {
+        for starting in [Leaderless, Waiting, Impaired, Unable] {
+            let run = [(Ready, starting, false), (Ready, Ready, true), (Ready, Unable, false)];
+            check(&run.repeat(2));
+        }
+    }
+
+    #[test]
+    fn member_stays_fit_through_an_election_but_not_through_a_lasting_lag() {
+        for first in [(Ready, Ready, true), (Leaderless, Leaderless, true)] {
+            check(&[
+                first,
+                (Ready, Leaderless, true),
+                (Ready, Waiting, true),
+                (Ready, Impaired, true),
+                (Ready, Impaired, false),
+            ]);
+        }
+    }
 }

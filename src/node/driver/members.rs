@@ -13,6 +13,7 @@ use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, Roster};
 use raftkv_storage::types::{ClusterId, Configuration, EntryId, NodeId};
 use raftkv_transport::Transport;
 
+use super::availability::withhold_new_members;
 use super::cluster::ClusterView;
 use crate::peers::address_book::{AddressBook, Answer};
 use crate::peers::advertise::{from_member, to_member};
@@ -101,7 +102,9 @@ impl Members {
             shared.subscriptions.set_learners(learners - outgoing);
             let sites = self.sites();
             shared.sites.send_if_modified(|known| std::mem::replace(known, sites) != *known);
-            view.set_members(replica.raft(), self.for_clients());
+            let (published, members) = (Arc::clone(&view.current()), self.for_clients());
+            withhold_new_members(&published, &members, shared);
+            view.set_members(replica.raft(), members);
         }
         !is_current
     }

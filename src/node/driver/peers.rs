@@ -71,7 +71,8 @@ impl Peers {
         self.shared.founding.publish(replica.outlook(), replica.raft());
         self.removal.tick(replica, &self.shared, now);
         self.follow_timeline(replica);
-        self.unfit.publish(replica, not_ready, &self.shared, now);
+        let cluster = Arc::clone(&self.cluster.current());
+        self.unfit.publish(replica, &cluster, not_ready, &self.shared, now);
         self.named.tick(replica, self.cluster.identity(), &self.shared);
         self.transport.set_log_bytes(replica.raft().total_log_bytes());
         self.transport.set_has_replicating_quorum(replica.raft().has_replicating_quorum());
@@ -94,7 +95,9 @@ impl Peers {
                 answer.report.can_lead &= !is_stopping;
                 let _ = reply.send(answer);
             }
+            ReportEvent::Reconnecting(peer) => self.unfit.note_reconnecting(peer),
             ReportEvent::Polled { peer, address, sent_us, result } => {
+                self.unfit.note_polled(peer);
                 result.iter().for_each(|it| self.members.check_deployment(peer, it, replica));
                 let mut answer = result.as_ref().ok().map(|answer| answer.peer());
                 // Another node's answer does not count for the peer, but it is a contact.

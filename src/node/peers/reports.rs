@@ -3,9 +3,11 @@
 //!
 //! Polls use a connection of their own, so that a clock sample never queues behind log entries.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use proto::reports_client::ReportsClient;
 use proto::reports_server::{Reports, ReportsServer};
 use raftkv_config::addresses::{parse_host_port, parse_url};
@@ -92,6 +94,9 @@ pub(crate) enum ReportEvent {
     Requested { caller: Option<Box<Caller>>, is_steady: bool, reply: oneshot::Sender<NodeReport> },
     /// A poll that began at monotonic time `sent_us` has ended.
     Polled { peer: NodeId, address: String, sent_us: u64, result: PollResult },
+    /// The poll in progress has found its connection closed, so the peer may have restarted. A peer
+    /// that is loading its data accepts the new connection, but does not answer yet.
+    Reconnecting(NodeId),
     /// A node of another cluster has answered at the address of a replaced cluster's member.
     Met(Box<Peer>),
     /// The other shards' latest answers. The reply is the guard's decision on this group's slots.
@@ -195,7 +200,8 @@ impl Poller {
             let next = self.next_request(&contacts.borrow());
             if let Some((address, request)) = next {
                 let (peer, sent_us) = (self.peer, clock::now_us());
-                let result = self.poll(&address, proto::ReportRequest { steady, ..request }).await;
+                let request = proto::ReportRequest { steady, ..request };
+                let result = self.poll_member(&address, request, &events).await;
                 self.trust_members(&contacts.borrow(), &result);
                 let _ = events.send(ReportEvent::Polled { peer, address, sent_us, result }).await;
             }
@@ -208,6 +214,25 @@ impl Poller {
             } else {
                 rest(POLL_INTERVAL).await;
             }
+        }
+    }
+
+    /// Polls once, and tells the event loop if that needs a new connection.
+    async fn poll_member(
+        &mut self,
+        address: &str,
+        request: proto::ReportRequest,
+        events: &mpsc::Sender<ReportEvent>,
+    ) -> PollResult {
+        let (peer, dial) = (self.peer, self.connector.as_ref().map(Connector::next_dial));
+        let mut poll = pin!(self.poll(address, request));
+        tokio::select! {
+            biased;
+            Some(()) = OptionFuture::from(dial) => {
+                let _ = events.send(ReportEvent::Reconnecting(peer)).await;
+                poll.await
+            }
+            result = &mut poll => result,
         }
     }
 

@@ -216,6 +216,11 @@ impl Replica {
             && !(self.common.leadership.is_some() && self.keyspace().is_building_index())
     }
 
+    /// Returns whether a peer has answered this node's latest poll.
+    pub fn reaches(&self, peer: NodeId) -> bool {
+        self.control.monitor.peers().get(peer).is_some_and(|peer| peer.is_reachable())
+    }
+
     /// Returns the reachable peers that are not ready, each with the code of its reason.
     pub fn unready_peers(&self) -> impl Iterator<Item = (NodeId, &str)> {
         let peers = self.control.monitor.peers();

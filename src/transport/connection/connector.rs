@@ -22,6 +22,7 @@ use raftkv_tls::client;
 use raftkv_tls::node::NodeTls;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::sync::Notify;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tonic::transport::{Channel, Endpoint};
@@ -64,7 +65,8 @@ impl Connector {
         network: Arc<Network>,
         traffic: Traffic,
     ) -> Self {
-        let dialer = Dialer { peer, tls, network, connected: Arc::default() };
+        let dialer =
+            Dialer { peer, tls, network, connected: Arc::default(), dialing: Arc::default() };
         Self { endpoint, traffic, dialer, shared: Mutex::default() }
     }
 
@@ -99,6 +101,11 @@ impl Connector {
     /// Returns the shared channel. A call in progress keeps the channel on which it began.
     pub fn channel(&self) -> Channel {
         lock(&self.shared).get_or_insert_with(|| (self.new_channel(), Instant::now())).0.clone()
+    }
+
+    /// Returns a future that is ready once this connector begins to open its next connection.
+    pub fn next_dial(&self) -> impl Future<Output = ()> + use<> {
+        Arc::clone(&self.dialer.dialing).notified_owned()
     }
 
     /// Replaces the shared channel after a failed call.
@@ -201,10 +208,12 @@ struct Dialer {
     network: Arc<Network>,
     /// The IP address of the connector's last TCP connection.
     connected: Arc<Mutex<Option<IpAddr>>>,
+    dialing: Arc<Notify>,
 }
 
 impl Dialer {
     async fn connect(self, uri: Uri, timeout: Duration) -> Result<Stream, BoxError> {
+        self.dialing.notify_waiters();
         let socket = self.connect_tcp(&uri, timeout).await?;
         let Some(tls) = &self.tls else { return Ok(Stream::plain(socket)) };
         let config = Arc::clone(&tls.current().to_peers);

@@ -58,7 +58,12 @@ impl Group {
 
 impl From<ClusterStatus> for Group {
     fn from(ClusterStatus { cluster, leader, mut members, .. }: ClusterStatus) -> Self {
-        let is_hidden = |it: &MemberStatus| it.standby || it.health == MemberStatus::UNREACHABLE;
+        let is_hidden = |it: &MemberStatus| {
+            // Without a leader no member is ready, but clients still need nodes that they can ask.
+            let is_replica = leader.as_ref().is_some_and(|id| *id != it.id);
+            let is_unready_replica = is_replica && it.ready == Some(false);
+            it.standby || it.health == MemberStatus::UNREACHABLE || is_unready_replica
+        };
         members.sort_by_key(|it| (is_hidden(it), leader.as_ref() != Some(&it.id), !it.voter));
         let offered = members.partition_point(|it| !is_hidden(it));
         let members = members.into_iter().map(|it| (it.id, it.addresses)).collect();

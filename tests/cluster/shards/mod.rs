@@ -4,6 +4,7 @@ mod backup;
 mod import;
 mod outages;
 mod redis_cluster;
+mod replicas;
 mod reshard;
 mod routing;
 mod spanning;
