@@ -11,4 +11,5 @@ mod page_lengths;
 mod platform;
 mod recipes;
 mod reference;
+mod releases;
 mod sources;

@@ -5,6 +5,7 @@ mod partial_failures;
 mod portable;
 mod released_data;
 mod released_shards;
+mod released_timelines;
 mod slow_link;
 pub(crate) mod upgrade;
 

@@ -17,13 +17,14 @@ use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{
     Cluster, Node, assert_says, cli, run_to_end, wait_for, wait_until,
 };
+use raftkv_test_support::releases::Release;
 
 use super::compact;
 use crate::metrics::scrape;
 
-/// Formats 2 to 9, from commits 69896df, 33c062e, 0dde2445, e240ebc3, 379d8e6e, 97fd1d86, c0d76caf
-/// and 5b10e3d0.
-const FORMATS: RangeInclusive<u8> = 2..=9;
+/// The oldest format. Formats 2, 4, 5 and 6 are not the highest of any release, so their tarballs
+/// are from commits 69896df, 0dde2445, e240ebc3 and 379d8e6e.
+const FIRST_FORMAT: u8 = 2;
 /// The first format whose tarball has `backup` beside `data`.
 const BACKUP_FORMAT: u8 = 7;
 /// The first format whose tarball also has `archive`, `encrypted/backup` and `encrypted/archive`.
@@ -115,6 +116,20 @@ const DATA: &[(u8, &str, &str, &str)] = &[
         "SELECT 2|FT.SEARCH %ranked fox NOCONTENT",
         "2 %page:2 %page:1",
     ),
+    (
+        10,
+        "CONFIG SET search-default-language none|SELECT 4|HSET %plain t foxes|\
+         FT.CREATE %unstemmed PREFIX 1 %plain SCHEMA t TEXT|\
+         CONFIG SET search-default-language english",
+        "SELECT 4|FT.SEARCH %unstemmed foxes\t-fox NOCONTENT",
+        "1 %plain",
+    ),
+    (
+        10,
+        "CONFIG SET maxmemory-policy volatile-lru|PEXPIREAT cached:% 7000000000000",
+        "CONFIG GET maxmemory-policy",
+        "maxmemory-policy volatile-lru",
+    ),
 ];
 /// State in the snapshot that the log changes: the first format, the write before the snapshot and
 /// the one after it, a read, and the read's reply.
@@ -146,6 +161,11 @@ const CHANGES: &[(u8, [&str; 2], &str, &str)] = &[
 ];
 /// The data is written twice: before the last snapshot, and after it.
 const PREFIXES: [&str; 2] = ["snapshot:", "log:"];
+
+/// Returns the released formats from `first` on. Each of them must have its samples.
+pub(super) fn formats_from(first: u8) -> RangeInclusive<u8> {
+    first..=Release::latest().format()
+}
 
 fn flatten(value: &Value) -> String {
     match value {
@@ -214,7 +234,7 @@ fn tar(directory: &Path, action: &str, name: &str, more: &[&str]) {
     assert!(output.status.success(), "{output:?}");
 }
 
-fn format_of(node: &Node) -> u8 {
+pub(super) fn format_of(node: &Node) -> u8 {
     let identity = std::fs::read_to_string(node.data_dir.join("IDENTITY")).unwrap();
     identity.lines().next().unwrap().rsplit(' ').next().unwrap().parse().unwrap()
 }
@@ -288,7 +308,7 @@ fn record(program: &str) {
 
 /// Restores this sample from each tarball that has archives, and checks the data.
 fn assert_restores_whole(sample: &str) {
-    for format in ARCHIVE_FORMAT..=*FORMATS.end() {
+    for format in formats_from(ARCHIVE_FORMAT) {
         let mut cluster = Cluster::stopped(1, &[]);
         unpack(cluster.dir(), &format!("format-{format}"), &format!("./{sample}"));
         let (node, source) = (&cluster.nodes[0], cluster.dir().join(sample));
@@ -310,7 +330,7 @@ fn data_and_backups_of_every_released_format_open_whole() {
     if let Ok(program) = std::env::var("RAFTKV_RECORD") {
         return record(&program);
     }
-    for format in FORMATS {
+    for format in formats_from(FIRST_FORMAT) {
         let mut cluster = Cluster::stopped(1, &[]);
         let (files, data_dir) = (cluster.dir().to_owned(), cluster.nodes[0].data_dir.clone());
         unpack(&files, &format!("format-{format}"), ".");

@@ -1,10 +1,10 @@
-//! A sharded deployment with a standby site, as release 5b10e3d0 stored it, opens whole.
+//! A sharded deployment with a standby site, as each release stored it, opens whole.
 //!
-//! The tarball has the directories of two shards, each with a voter in `east` and a standby in
+//! Each tarball has the directories of two shards, each with a voter in `east` and a standby in
 //! `west`, and their backup set and archive. Each shard's log evicts a part of its cache. Replay
 //! must evict the same keys, so the shard also stores the names of those that remain.
 //!
-//! To write the tarball, run `released_shards_and_standbys_open_whole` with
+//! To add a tarball, run `released_shards_and_standbys_open_whole` with
 //! `RAFTKV_RECORD=PROGRAM_OF_THAT_RELEASE`.
 
 use std::process::Command;
@@ -14,9 +14,10 @@ use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{cli, run_to_end, wait_for, wait_until};
 
-use super::released_data::{pack, unpack, wait_until_archived};
+use super::released_data::{format_of, formats_from, pack, unpack, wait_until_archived};
 
-const TARBALL: &str = "shards-9";
+/// The first format that has shards.
+const SHARD_FORMAT: u8 = 9;
 const SHARDS: [u16; 2] = [0, 1];
 const CACHE_KEYS: usize = 300;
 
@@ -79,10 +80,11 @@ fn record(program: &str) {
     backup.args(["backup", "backup", "--endpoint", &sharded.all.nodes[0].endpoint()]);
     assert!(run_to_end(backup.current_dir(files.path())).status.success());
     sharded.all.kill_all();
+    let format = format_of(&sharded.all.nodes[0]);
     for node in &sharded.all.nodes {
         std::fs::rename(&node.data_dir, files.path().join(&node.id)).unwrap();
     }
-    pack(files.path(), TARBALL);
+    pack(files.path(), &format!("shards-{format}"));
 }
 
 fn assert_whole(sharded: &Sharded) {
@@ -102,9 +104,13 @@ fn released_shards_and_standbys_open_whole() {
     if let Ok(program) = std::env::var("RAFTKV_RECORD") {
         return record(&program);
     }
+    formats_from(SHARD_FORMAT).for_each(assert_opens_whole);
+}
+
+fn assert_opens_whole(format: u8) {
     let mut sharded = deployment();
     for node in &sharded.all.nodes {
-        unpack(sharded.all.dir(), TARBALL, &format!("./{}", node.id));
+        unpack(sharded.all.dir(), &format!("shards-{format}"), &format!("./{}", node.id));
     }
     sharded.start_all();
     wait_for_standbys(&sharded);
@@ -122,10 +128,14 @@ fn released_shards_and_standbys_open_whole() {
 
 #[test]
 fn released_backup_set_and_sharded_archive_restore_whole() {
+    formats_from(SHARD_FORMAT).for_each(assert_restores_whole);
+}
+
+fn assert_restores_whole(format: u8) {
     for sample in ["backup", "archive"] {
         let mut sharded = Sharded::stopped(2, 1, &[]);
         let dir = sharded.all.dir().to_str().unwrap().to_owned();
-        unpack(sharded.all.dir(), TARBALL, &format!("./{sample}"));
+        unpack(sharded.all.dir(), &format!("shards-{format}"), &format!("./{sample}"));
         cli(&["restore", &format!("{dir}/{sample}"), "--node-id=A,B", "--data-dir", &dir]).unwrap();
         sharded.start_all();
         assert_whole(&sharded);

@@ -13,6 +13,7 @@ use raftkv_test_support::process::load::{Load, Mix};
 use raftkv_test_support::process::{
     Cluster, FORWARD, Node, program, run_to_end, wait_for, wait_until,
 };
+use raftkv_test_support::releases::Release;
 
 use super::released_data::{assert_data, write_data};
 use super::{compact, wait_until_silent};
@@ -20,19 +21,13 @@ use super::{compact, wait_until_silent};
 const MIX: Mix =
     Mix { resp: 2, http: 1, pipeline: 4, ballast: 0, pause: Duration::from_millis(10) };
 
-/// Returns the program of a released commit.
-pub(crate) fn release(commit: &str) -> String {
-    let directory = std::env::var("RAFTKV_RELEASED");
-    format!("{}/raftkv-{commit}", directory.expect("set RAFTKV_RELEASED=$(.ci/build-released)"))
-}
-
 /// Returns the program that supports only feature level 1.
 pub(crate) fn first_release() -> String {
-    release("33c062e")
+    Release::first_with(FeatureLevel::V1).program()
 }
 
 fn level_5_release() -> String {
-    release("97fd1d86")
+    Release::first_with(FeatureLevel::V5).program()
 }
 
 fn start(programs: &[String]) -> Cluster {
@@ -132,22 +127,19 @@ fn assert_documents(cluster: &Cluster, formats: RangeInclusive<u8>, prefixes: &[
 #[test]
 #[ignore = "needs RAFTKV_RELEASED"]
 fn latest_release_is_upgraded_and_rolled_back_under_load() {
-    upgrade_and_roll_back_with_documents("5b10e3d0", FeatureLevel::V7, 8..=9);
+    upgrade_and_roll_back_with_documents(Release::latest());
 }
 
 #[test]
 #[ignore = "needs RAFTKV_RELEASED"]
-fn level_6_release_is_upgraded_and_rolled_back_under_load() {
-    upgrade_and_roll_back_with_documents("c0d76caf", FeatureLevel::V6, 8..=8);
+fn older_releases_with_documents_are_upgraded_and_rolled_back_under_load() {
+    Release::older_with(FeatureLevel::V6).for_each(upgrade_and_roll_back_with_documents);
 }
 
-/// `documents` selects the sample data by its directory format: JSON, search indexes and the cache.
-fn upgrade_and_roll_back_with_documents(
-    commit: &str,
-    level: FeatureLevel,
-    documents: RangeInclusive<u8>,
-) {
-    let (old, has_new_level) = (|| release(commit), level < FeatureLevel::LATEST);
+fn upgrade_and_roll_back_with_documents(release: Release) {
+    // The sample data from directory format 8 on has JSON, search indexes and the cache.
+    let (documents, level) = (8..=release.format(), release.level);
+    let (old, has_new_level) = (|| release.program(), level < FeatureLevel::LATEST);
     let mut cluster = start(&[old(), old(), old()]);
     cluster.nodes.iter().for_each(|node| node.wait_for_status("feature_level", level.0));
     use_locks(&cluster.nodes[cluster.leader()], "old:");

@@ -3,11 +3,13 @@
 use std::path::Path;
 use std::process::Command;
 
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{
     DEFAULT_TIMEOUT, Host, Node, assert_says, cli, free_port, program, refusal, run_to_end,
     wait_until,
 };
+use raftkv_test_support::releases::Release;
 
 use super::tools::get;
 
@@ -121,7 +123,15 @@ fn new_owner_stops_the_old_group_while_the_other_shards_are_down() {
 #[test]
 #[ignore = "needs RAFTKV_RELEASED"]
 fn upgraded_owner_stops_an_old_group_of_the_latest_release() {
-    new_owner_stops_the_old_group(&crate::deployment::upgrade::release("5b10e3d0"));
+    new_owner_stops_the_old_group(&Release::latest().program());
+}
+
+#[test]
+#[ignore = "needs RAFTKV_RELEASED"]
+fn upgraded_owner_stops_an_old_group_of_each_older_release() {
+    for release in Release::older_with(FeatureLevel::V7) {
+        new_owner_stops_the_old_group(&release.program());
+    }
 }
 
 fn new_owner_stops_the_old_group(first_program: &str) {

@@ -15,6 +15,7 @@ pub mod manual;
 pub mod parallel;
 pub mod process;
 pub mod random;
+pub mod releases;
 pub mod wal;
 
 pub use raftkv_test_macros::{needs, test_each};
