@@ -61,6 +61,8 @@ fn only_a_cluster_with_the_same_origin_that_keeps_writing_is_reported() {
                 relatives.check(&archive, &pair[own].folder).unwrap() == [pair[other].folder.id()]
             });
             assert_eq!(reports, [false, false, false, is_related, is_related, is_related, false]);
+            let restored = relatives.restored_index(&archive, &pair[own].folder, 0);
+            assert_eq!(restored.is_some(), (purpose, own) == (Purpose::AutomaticRestore, 0));
         }
     }
 }

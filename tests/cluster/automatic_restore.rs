@@ -1,8 +1,10 @@
 //! `--archive-restore` on other machines, beside a parent that still runs or returns.
 
+use std::fs;
 use std::process::Command;
 
 use raftkv_storage::timeline::Purpose;
+use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{
     Cluster, Node, TIMEOUT, assert_says, cli, free_port, wait_until, wait_within,
 };
@@ -16,6 +18,14 @@ fn flags(store: &Store) -> [&str; 3] {
 fn set_archived(node: &Node, value: &str) {
     assert_eq!(node.say(&format!("SET key {value}")), "OK");
     wait_until_archived(node);
+}
+
+/// Writes a key once the node serves, and returns the key's version.
+pub(crate) fn next_version(node: &Node) -> i64 {
+    node.wait_for_write();
+    node.run("INCR lock");
+    let Value::Integer(version) = node.run("KEYVERSION lock") else { panic!("no version") };
+    version
 }
 
 fn parent(store: &Store) -> Cluster {
@@ -63,15 +73,20 @@ fn restore_pauses_beside_its_returned_parent_and_its_replacement_fences_that() {
     old.kill();
     let new = &mut Cluster::ready(1, &flags(&store)).nodes[0];
     set_archived(new, "late");
+    let restored = next_version(new);
 
     old.start();
     new.wait_for_alarm("split_cluster", true);
     assert_eq!(new.readiness().unwrap(), "awaiting_peers");
     assert_says(&new.say("SET key twice"), "CLUSTERDOWN");
     old.wait_for_alarm("split_cluster", true);
-    old.wait_for_write();
+    let returned = next_version(old);
+    assert!(returned > restored, "the version falls from {restored} to {returned}");
+    // The restore polls its parent once a second.
+    let floor = || fs::read_to_string(new.data_dir.join("SERVED")).unwrap();
+    wait_until("the parent's floor", || floor().trim().parse::<i64>().unwrap() > restored);
     old.kill();
-    new.wait_for_write();
+    assert!(next_version(new) > returned);
     assert_eq!(new.say("GET key"), "late");
 
     new.kill();
@@ -106,6 +121,7 @@ fn restore_and_an_unreachable_parent_find_each_other_in_the_archive() {
     let old = &mut parent(&store).nodes[0];
     old.kill();
     let new = &Cluster::ready(1, &flags(&store)).nodes[0];
+    let restored = next_version(new);
     old.grpc = free_port();
     old.set_flags(&flags(&store));
     old.start();
@@ -114,4 +130,5 @@ fn restore_and_an_unreachable_parent_find_each_other_in_the_archive() {
         wait_within(2 * TIMEOUT, "the alarm", || node.has_alarm("split_cluster").filter(|it| *it));
         node.wait_for_write();
     }
+    assert!(next_version(old) > restored);
 }

@@ -2,8 +2,10 @@
 //!
 //! The cluster has been restored, so its log indexes and terms are high, and earlier processes have
 //! filled its deduplication table. Some runs begin just below an index or a term at which a packed
-//! number wraps. All the usual checks apply.
+//! number wraps. During the run, leaders hear of versions that another timeline has served, and
+//! raise their own. All the usual checks apply.
 
+use raftkv_replica::timeline::VersionFloor;
 use raftkv_storage::data_dir::create_from_snapshot;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader};
@@ -16,7 +18,7 @@ use raftkv_test_support::random::Random;
 use crate::mechanisms::{Case, PLAIN_SEEDS};
 use crate::plan::{Fault, Plan};
 use crate::server::EPOCH_MS;
-use crate::world::World;
+use crate::world::{Event, World};
 
 /// More sessions than the deduplication table holds.
 const SESSIONS: u64 = 130;
@@ -87,5 +89,12 @@ impl World {
         self.checks.logs.start_at(meta.last);
         self.checks.members.start_at(meta.last, meta.configuration);
         self.count(Case::OldCluster);
+        (1..4).for_each(|quarter| self.at(self.plan.chaos / 4 * quarter, Event::VersionFloor));
+    }
+
+    /// Tells a leader that another timeline has served higher versions.
+    pub(crate) fn report_version_floor(&mut self) {
+        let floor = VersionFloor::new(self.plan.log_start().index + 1_000 * self.now);
+        self.ask_leader(|replica, _| replica.note_version_floor(floor, None));
     }
 }

@@ -69,6 +69,8 @@ pub(crate) enum Event {
     Membership(Step),
     /// The next step of an online resharding.
     Reshard,
+    /// A leader hears of the versions of another timeline.
+    VersionFloor,
 }
 
 #[derive(Debug)]
@@ -338,6 +340,7 @@ impl World {
             Event::Mend => self.mend(),
             Event::Membership(step) => self.membership_step(step),
             Event::Reshard => self.continue_resharding(),
+            Event::VersionFloor => self.report_version_floor(),
         }
     }
 

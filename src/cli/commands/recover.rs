@@ -6,7 +6,7 @@ use anyhow::{Context, anyhow, ensure};
 use raftkv_config::sources::environment::unless_empty;
 use raftkv_frontends::task;
 use raftkv_replica::persist::forced_recovery::ForcedRecovery;
-use raftkv_replica::persist::new_cluster::NewCluster;
+use raftkv_replica::persist::new_cluster::{NewCluster, before_gap};
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::{Marker, Survivor};
 use raftkv_storage::types::SnapshotMeta;
@@ -64,11 +64,11 @@ async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
         return Ok(report);
     }
     plan.announce();
-    let (old, new) = (recovery.last, NewCluster::draw());
+    let new = NewCluster::draw();
     let commit = task::spawn_blocking(move || recovery.commit(new));
     let first = progress.during("writing the new snapshot", commit).await?;
     let first = first.context("recovery is incomplete, and safe to repeat")?;
-    wait_for_clock(new, old).await;
+    wait_for_clock(new, before_gap(first)).await;
     report.text += &format!(
         "\nrecovered: node {node} is the only member of the new cluster {}\n\
          key versions continue above {}\n\

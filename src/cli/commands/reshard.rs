@@ -39,8 +39,7 @@ pub(crate) struct Created {
     pub(crate) node: NodeId,
     pub(crate) dir: PathBuf,
     pub(crate) new: NewCluster,
-    /// `old` is the highest entry in the source shards. The new log begins after `first`.
-    pub(crate) old: EntryId,
+    /// The new log begins after this entry.
     pub(crate) first: EntryId,
     pub(crate) keys: u64,
 }
@@ -199,7 +198,7 @@ impl<'a> Restore<'a> {
                 });
             let (new, keys) = (NewCluster::draw(), view.len() as u64);
             let first = new.create_with(place, node, old, view)?;
-            return Ok(Created { shard, node, dir, new, old, first, keys });
+            return Ok(Created { shard, node, dir, new, first, keys });
         }
         let at = self.parts.iter().position(|part| part.shard == shard);
         let (found, content) = self.source.read(at.context("a shard is missing")?, self.stop)?;
@@ -213,7 +212,7 @@ impl<'a> Restore<'a> {
             }
         };
         mark_users(place, &found.preamble.cluster);
-        Ok(Created { shard, node, dir, new, old: meta.last, first, keys: found.keys })
+        Ok(Created { shard, node, dir, new, first, keys: found.keys })
     }
 
     /// Returns the state of a new shard, if the number of shards changes.

@@ -11,7 +11,7 @@ use raftkv_config::StoreArgs;
 use raftkv_config::flags::store;
 use raftkv_config::sources::environment::unless_empty;
 use raftkv_replica::persist::backup::Backup;
-use raftkv_replica::persist::new_cluster::{NewCluster, mark_users};
+use raftkv_replica::persist::new_cluster::{NewCluster, before_gap, mark_users};
 use raftkv_storage::data_dir;
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::timeline::Purpose;
@@ -95,8 +95,7 @@ impl RestoreArgs {
 /// A data directory that has been created, and its source.
 struct Restored {
     new: NewCluster,
-    /// `old` is the last entry of the source. The new log begins after `first`.
-    old: EntryId,
+    /// The new log begins after this entry.
     first: EntryId,
     keys: u64,
     /// Lines of text about the source.
@@ -126,8 +125,8 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
     } else {
         from_backup(args, &access).await?
     };
-    let Restored { new, old, first, keys, lines, source } = restored;
-    wait_for_clock(new, old).await;
+    let Restored { new, first, keys, lines, source } = restored;
+    wait_for_clock(new, before_gap(first)).await;
     let (node, cluster, dir) = (args.node_id[0], new.id, args.data_dir.display());
     let text = format!(
         "restored {keys} keys: node {node} is the only member of the new cluster {cluster}\n\
@@ -157,7 +156,7 @@ async fn restore_shards(args: &RestoreArgs, source: SavedData) -> anyhow::Result
         planner: args.planner(),
     };
     let (created, sources) = transfer::until_signal(move |stop| request.run(source, stop)).await?;
-    join_all(created.iter().map(|it| wait_for_clock(it.new, it.old))).await;
+    join_all(created.iter().map(|it| wait_for_clock(it.new, before_gap(it.first)))).await;
     let (mut lines, sources): (Vec<_>, Vec<_>) =
         sources.into_iter().map(|it| (it.text, it.json)).unzip();
     let (mut commands, mut shards) = (Vec::new(), Vec::new());
@@ -220,9 +219,8 @@ async fn from_backup(args: &RestoreArgs, access: &Access) -> anyhow::Result<Rest
     let ((found, new, first), bytes) =
         transfer::from_backup("restored", &args.file, access, create).await?;
     summary::warn_if_stale(&found);
-    let (old, source) =
-        (found.origin.meta.last, summary::json(args.file.to_string().as_ref(), &found, bytes));
-    Ok(Restored { new, old, first, keys: found.keys, lines: String::new(), source })
+    let source = summary::json(args.file.to_string().as_ref(), &found, bytes);
+    Ok(Restored { new, first, keys: found.keys, lines: String::new(), source })
 }
 
 async fn from_archive(args: RestoreArgs, access: Access) -> anyhow::Result<Restored> {
@@ -253,7 +251,7 @@ async fn from_archive(args: RestoreArgs, access: Access) -> anyhow::Result<Resto
         let new = NewCluster::draw();
         let (view, purpose) = (replayed.keyspace.view(), Purpose::of_request(planner.fences));
         let first = new.create(&dir, args.node_id[0], &replayed.meta, view, purpose)?;
-        Ok(Restored { new, old, first, keys, lines, source })
+        Ok(Restored { new, first, keys, lines, source })
     })
     .await
 }

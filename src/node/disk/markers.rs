@@ -1,13 +1,13 @@
-//! The contents of the [`Marker`] files that keep a node out of service across restarts.
+//! The contents of the [`Marker`] files that keep a node's state of service across restarts.
 //!
-//! `raftkv recover` deletes `DIVERGED` and `SUPERSEDED`. The others begin with the cluster id, so
-//! they stop applying when the directory gets a new one.
+//! `raftkv recover` deletes `DIVERGED` and `SUPERSEDED`. `SERVED` applies in every cluster. The
+//! others begin with the cluster id, so they stop applying when the directory gets a new one.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raftkv_frontends::task;
-use raftkv_replica::timeline::{Origin, Stored};
+use raftkv_replica::timeline::{Origin, Stored, VersionFloor};
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::Marker;
 use raftkv_storage::log::{error, warn};
@@ -56,6 +56,7 @@ pub(crate) struct MarkerState {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) diverged_at: Option<Index>,
     pub(crate) guard: Stored,
+    pub(crate) version_floor: VersionFloor,
 }
 
 impl MarkerState {
@@ -68,12 +69,14 @@ impl MarkerState {
         };
         let is_replaced = cluster.is_some() && Marker::Superseded.read(dir)?.is_some();
         let can_return = is_candidate(dir, cluster)?;
+        let served = Marker::Served.read(dir)?.and_then(|it| it.trim().parse().ok());
+        let version_floor = VersionFloor::new(served.unwrap_or(0));
         let guard = Stored { is_unconfirmed, origin, can_return, is_replaced };
-        Ok(Self { cluster, diverged_at, guard })
+        Ok(Self { cluster, diverged_at, guard, version_floor })
     }
 
     pub(crate) fn store(self, dir: &Path) -> Result<(), Error> {
-        let Self { cluster, diverged_at, guard } = self;
+        let Self { cluster, diverged_at, guard, version_floor } = self;
         let index = diverged_at.map(|index| format!("{index}\n"));
         let write = |text| Marker::Diverged.write(dir, text);
         // A full disk may still take an empty file.
@@ -82,6 +85,9 @@ impl MarkerState {
         if cluster.is_none() {
             return Ok(());
         }
+        // A full disk must not keep the other markers from being deleted.
+        let floor = (version_floor.get() > 0).then(|| format!("{}\n", version_floor.get()));
+        let served = Marker::Served.write(dir, floor.as_deref());
         if !guard.can_return && is_candidate(dir, cluster)? {
             Marker::Candidate.write(dir, None)?;
         }
@@ -92,7 +98,8 @@ impl MarkerState {
             true => Some(format!(" unconfirmed{}", origin.unwrap_or_default())),
             false => origin.map(|origin| format!(" confirmed{origin}")),
         };
-        Marker::Restored.write(dir, state.map(|state| marker_text(cluster, &state)).as_deref())
+        Marker::Restored.write(dir, state.map(|state| marker_text(cluster, &state)).as_deref())?;
+        served
     }
 
     /// Starts a task that rewrites the files whenever the returned sender's value changes.

@@ -46,6 +46,7 @@ impl Members {
         Self {
             book,
             own: Caller {
+                version_floor: Default::default(),
                 id,
                 cluster: None,
                 is_reconfigured: false,
@@ -80,6 +81,7 @@ impl Members {
             && (self.leader, self.own.cluster) == (replica.raft().leader(), view.identity())
             && self.own.incarnation == replica.claimed_incarnation()
             && replica.timeline().guard.still_has(&self.own.standing)
+            && self.own.version_floor == replica.timeline().version_floor
             && (is_same_log || self.configuration == *replica.raft().configuration());
         if std::mem::take(&mut self.is_outdated) || !is_current {
             replica.handle(Input::Advertise(self.own.addresses.clone()));
@@ -119,6 +121,7 @@ impl Members {
         (self.own.cluster, self.own.is_reconfigured) = (cluster, self.roster.is_reconfigured);
         self.own.incarnation = replica.claimed_incarnation();
         self.own.standing = replica.timeline().guard.standing_with_seats(&replica.timeline_view());
+        self.own.version_floor = replica.timeline().version_floor;
         let mut peers = configuration.members();
         peers.extend(self.finder.filter(|_| configuration.cluster.is_none()));
         // A lagging log may not list the leader yet.
@@ -224,7 +227,8 @@ impl Members {
         let standing = guard.standing(&replica.timeline_view());
         let standing = Some(Standing { seats, ..standing });
         let (node, cluster, incarnation) = (self.own.id, self.own.cluster, replica.incarnation());
-        NodeReport { node, cluster, incarnation, report, hints, standing }
+        let version_floor = replica.timeline().version_floor;
+        NodeReport { node, cluster, incarnation, report, hints, standing, version_floor }
     }
 
     /// Hides a member from clients while another deployment answers at its address.

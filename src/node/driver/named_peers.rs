@@ -32,8 +32,12 @@ impl NamedPeers {
             let contacts = self.contacts(replica, shared);
             shared.awaited.send_if_modified(|known| std::mem::replace(known, contacts) != *known);
         }
-        let marks =
-            MarkerState { cluster, diverged_at: replica.diverged_at(), guard: guard.stored() };
+        let marks = MarkerState {
+            cluster,
+            diverged_at: replica.diverged_at(),
+            guard: guard.stored(),
+            version_floor: replica.timeline().version_floor,
+        };
         self.marks.send_if_modified(|stored| std::mem::replace(stored, marks) != marks);
     }
 

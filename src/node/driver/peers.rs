@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raftkv_raft::Envelope;
-use raftkv_replica::timeline::Event;
+use raftkv_replica::timeline::{Event, VersionFloor};
 use raftkv_replica::{Input, Replica};
 use raftkv_transport::Transport;
 use tokio::time::Instant;
@@ -99,17 +99,18 @@ impl Peers {
             ReportEvent::Polled { peer, address, sent_us, result } => {
                 self.unfit.note_polled(peer);
                 result.iter().for_each(|it| self.members.check_deployment(peer, it, replica));
+                let floor = result.as_ref().map(|it| it.version_floor).unwrap_or_default();
                 let mut answer = result.as_ref().ok().map(|answer| answer.peer());
                 // Another node's answer does not count for the peer, but it is a contact.
                 if let Some(peer) = answer.take_if(|it| it.id != peer) {
-                    replica.step_timeline(Event::Contact { peer, lists_us: false });
+                    hear(Event::Contact { peer, lists_us: false }, floor, replica);
                 }
-                replica.step_timeline(Event::Polled(peer, answer));
+                hear(Event::Polled(peer, answer), floor, replica);
                 let polled = self.members.check_poll(peer, &address, result);
                 replica.handle(Input::Polled(peer, sent_us, Box::new(polled)));
             }
-            ReportEvent::Met(peer) => {
-                replica.step_timeline(Event::Contact { peer: *peer, lists_us: false });
+            ReportEvent::Met(peer, floor) => {
+                hear(Event::Contact { peer: *peer, lists_us: false }, floor, replica);
             }
             ReportEvent::Shards { facts, reply } => {
                 if let Some(decision) = replica.step_timeline(Event::Shards(facts)) {
@@ -130,7 +131,7 @@ impl Peers {
             // If this node joins the caller's cluster, any of those voters may send it the log.
             tls.members.add(caller.standing.seats.iter().map(|seat| seat.id));
         }
-        replica.step_timeline(Event::Contact { peer: caller.peer(), lists_us });
+        hear(Event::Contact { peer: caller.peer(), lists_us }, caller.version_floor, replica);
         let before = replica.incarnation();
         self.members.note_caller(caller, replica);
         match (caller.cluster, replica.incarnation()) {
@@ -163,5 +164,18 @@ impl Peers {
         if let Some(recorder) = self.recorder.as_deref_mut() {
             record(recorder);
         }
+    }
+}
+
+/// Passes a poll or an answer to the timeline, and then its sender's version floor if it is new.
+fn hear(event: Event, floor: VersionFloor, replica: &mut Replica) {
+    let sender = match &event {
+        _ if floor <= replica.timeline().version_floor => None,
+        Event::Contact { peer, .. } | Event::Polled(_, Some(peer)) => Some(peer.clone()),
+        _ => None,
+    };
+    replica.step_timeline(event);
+    if let Some(sender) = &sender {
+        replica.note_version_floor(floor, Some(sender));
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use raftkv_frontends::task;
 use raftkv_frontends::vital::vital;
-use raftkv_replica::timeline::{Peer, Standing};
+use raftkv_replica::timeline::{Peer, Standing, VersionFloor};
 use raftkv_storage::members::{Addresses, Incarnation};
 use raftkv_storage::types::{ClusterId, NodeId};
 use raftkv_types::small_map::SmallMap;
@@ -26,6 +26,7 @@ pub(crate) struct Caller {
     /// In a received poll, the recipient's incarnation in the caller's roster.
     pub(crate) recipient_incarnation: Incarnation,
     pub(crate) standing: Standing,
+    pub(crate) version_floor: VersionFloor,
 }
 
 impl Caller {

@@ -12,7 +12,9 @@ use proto::reports_client::ReportsClient;
 use proto::reports_server::{Reports, ReportsServer};
 use raftkv_config::addresses::{parse_host_port, parse_url};
 use raftkv_frontends::task;
-use raftkv_replica::timeline::{Peer, Purpose, REPLACEMENTS_MAX, Seat, Standing, shards};
+use raftkv_replica::timeline::{
+    Peer, Purpose, REPLACEMENTS_MAX, Seat, Standing, VersionFloor, shards,
+};
 use raftkv_replica::{Checkpoint, DiskState, HealthReport, Polled, Report};
 use raftkv_storage::health::Problem;
 use raftkv_storage::keyspace::FeatureLevel;
@@ -70,6 +72,7 @@ pub(crate) struct NodeReport {
     /// Other members' addresses that the log lacks.
     pub(crate) hints: Vec<(NodeId, Addresses)>,
     pub(crate) standing: Option<Standing>,
+    pub(crate) version_floor: VersionFloor,
 }
 
 impl NodeReport {
@@ -98,7 +101,7 @@ pub(crate) enum ReportEvent {
     /// that is loading its data accepts the new connection, but does not answer yet.
     Reconnecting(NodeId),
     /// A node of another cluster has answered at the address of a replaced cluster's member.
-    Met(Box<Peer>),
+    Met(Box<Peer>, VersionFloor),
     /// The other shards' latest answers. The reply is the guard's decision on this group's slots.
     Shards { facts: Box<shards::Facts>, reply: oneshot::Sender<shards::Decision> },
     /// A peer's clients have read these cache keys.
@@ -257,13 +260,16 @@ impl Poller {
             let watches =
                 own.standing.timeline.iter().any(|it| it.purpose == Purpose::AutomaticRestore);
             let request = proto::ReportRequest { steady: true, ..encode_caller(own, self.peer) };
-            let mut answer = self.poll(&address, request.clone()).await.ok().map(|it| it.peer());
+            let report = self.poll(&address, request.clone()).await.ok();
+            let floor = report.as_ref().map(|it| it.version_floor).unwrap_or_default();
+            let mut answer = report.map(|it| it.peer());
             let rivals = answer.as_mut().map(|it| std::mem::take(&mut it.standing.seats));
             for Seat { id, grpc, .. } in rivals.iter().flatten().take(REPLACEMENTS_MAX) {
                 let mut rival = Self::new(*id, self.tls.clone(), Arc::default(), FENCE_INTERVAL);
                 let request = proto::ReportRequest { recipient: id.to_string(), ..request.clone() };
                 if let Ok(answer) = rival.poll(grpc, request).await {
-                    let _ = events.send(ReportEvent::Met(answer.peer().into())).await;
+                    let met = ReportEvent::Met(answer.peer().into(), answer.version_floor);
+                    let _ = events.send(met).await;
                 }
             }
             let state = match &answer {
@@ -278,7 +284,7 @@ impl Poller {
             let is_settled =
                 answer.is_some() && (is_serving || !fences) || is_replaced || !(fences || watches);
             if let Some(peer) = answer.filter(|it| it.cluster != ours) {
-                let _ = events.send(ReportEvent::Met(peer.into())).await;
+                let _ = events.send(ReportEvent::Met(peer.into(), floor)).await;
             }
             rest(if is_settled { FENCE_INTERVAL } else { FENCE_RETRY_INTERVAL }).await;
         }
@@ -394,7 +400,7 @@ impl Reports for ReportService {
 }
 
 fn encode(answer: NodeReport) -> proto::Report {
-    let NodeReport { node, cluster, incarnation, report, hints, standing } = answer;
+    let NodeReport { node, cluster, incarnation, report, hints, standing, version_floor } = answer;
     let hint = |(id, at): (NodeId, Addresses)| proto::Hint {
         node: id.to_string(),
         grpc_address: at.grpc,
@@ -438,7 +444,7 @@ fn encode(answer: NodeReport) -> proto::Report {
         disk: encode_disk(report.disk).into(),
         reachable: (report.reachable)
             .map(|ids| proto::Nodes { ids: ids.iter().map(ToString::to_string).collect() }),
-        standing: standing.as_ref().map(standing::encode),
+        standing: standing.as_ref().map(|it| standing::encode(it, version_floor)),
         archived_index: report.archived,
         lags: lags.collect(),
         cache_flags: report.cache_flags,
@@ -547,7 +553,9 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
     let hints = wire.hints.iter().take(REPORTED_HINTS_MAX).filter_map(hint).collect();
     let standing =
         wire.standing.as_ref().map(|it| standing::decode(it, None, cluster, wire.last_index));
-    Some(NodeReport { node, cluster, incarnation: wire.incarnation, report, hints, standing })
+    let (incarnation, version_floor) =
+        (wire.incarnation, standing::version_floor(wire.standing.as_ref()));
+    Some(NodeReport { node, cluster, incarnation, report, hints, standing, version_floor })
 }
 
 fn encode_caller(caller: Caller, recipient: NodeId) -> proto::ReportRequest {
@@ -568,7 +576,7 @@ fn encode_caller(caller: Caller, recipient: NodeId) -> proto::ReportRequest {
             last_term: last.term,
             last_index: last.index,
         }),
-        standing: Some(standing::encode(&caller.standing)),
+        standing: Some(standing::encode(&caller.standing, caller.version_floor)),
         fenced: caller.standing.fenced().iter().map(ToString::to_string).collect(),
     }
 }
@@ -583,6 +591,7 @@ fn decode_caller(wire: &proto::ReportRequest) -> Option<Box<Caller>> {
         addresses,
         incarnation: (!wire.incarnation_open).then_some(wire.incarnation),
         standing: standing::of_poll(wire, cluster),
+        version_floor: standing::version_floor(wire.standing.as_ref()),
         recipient_incarnation: wire.recipient_incarnation,
     }))
 }

@@ -2,7 +2,7 @@
 
 use raftkv_proto::report::v1 as proto;
 use raftkv_replica::timeline::{
-    Origin, Purpose, Seat, Standing, State, Timeline, parse_cluster_id,
+    Origin, Purpose, Seat, Standing, State, Timeline, VersionFloor, parse_cluster_id,
 };
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::types::{ClusterId, EntryId, INDEX_LIMIT, Index};
@@ -20,7 +20,7 @@ fn parse_all(ids: &[String]) -> Vec<ClusterId> {
     ids.iter().filter_map(|id| parse_cluster_id(id)).collect()
 }
 
-pub(super) fn encode(standing: &Standing) -> proto::Standing {
+pub(super) fn encode(standing: &Standing, floor: VersionFloor) -> proto::Standing {
     let seat = |Seat { id, grpc, site }: &Seat| proto::Seat {
         node: id.to_string(),
         grpc_address: grpc.clone(),
@@ -50,6 +50,7 @@ pub(super) fn encode(standing: &Standing) -> proto::Standing {
             rank_ms: timeline.rank_ms,
         }),
         seats: standing.seats.iter().map(seat).collect(),
+        version_floor: floor.get(),
     }
 }
 
@@ -99,6 +100,10 @@ pub(super) fn decode(
         None => standing.derive(cluster, parse_all(&wire.fenced), last),
     }
     standing
+}
+
+pub(super) fn version_floor(wire: Option<&proto::Standing>) -> VersionFloor {
+    VersionFloor::new(wire.map_or(0, |it| it.version_floor))
 }
 
 pub(super) fn of_poll(wire: &proto::ReportRequest, cluster: Option<ClusterId>) -> Standing {

@@ -16,12 +16,13 @@ use raftkv_storage::data_dir::Marker;
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::{ClusterState, FeatureLevel, Keyspace, View};
 use raftkv_storage::log::warn;
+use raftkv_storage::timeline::clock_index;
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, INDEX_LIMIT, Index, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
 };
 use raftkv_storage::{Error, data_dir};
 
-use crate::timeline::{self, EPOCH_MS, Purpose};
+use crate::timeline::{self, Purpose};
 
 /// The least distance from the old log. It matters only within seconds of another restore.
 const GAP_MIN: Index = 2_000_000;
@@ -49,7 +50,7 @@ impl NewCluster {
     }
 
     fn clock_index(self) -> Index {
-        self.wall_ms.saturating_sub(EPOCH_MS).saturating_mul(1_000)
+        clock_index(self.wall_ms)
     }
 
     /// Returns whether the clock is too early to order this cluster after a log that ends at `old`.
@@ -143,6 +144,13 @@ pub(super) fn take_version_offset(state: &mut ClusterState, old: EntryId) -> Ent
     EntryId { index: old.index.saturating_add(std::mem::take(&mut state.version_offset)), ..old }
 }
 
+/// Returns the highest revision that the old cluster can have had, if the new log follows `first`.
+/// Unlike the old log's last index, this includes a version offset.
+#[doc(hidden)]
+pub fn before_gap(first: EntryId) -> EntryId {
+    EntryId { index: first.index.saturating_sub(GAP_MIN), ..first }
+}
+
 /// Writes the USERS marker if the cluster has ACL users. A failure is only logged, because the
 /// snapshot and the log are authoritative.
 pub fn mark_users(dir: &Place, state: &ClusterState) {
@@ -165,6 +173,8 @@ pub fn skip_gap(keyspace: &mut Keyspace, last: EntryId) {
 
 #[cfg(test)]
 mod tests {
+    use raftkv_storage::timeline::EPOCH_MS;
+
     use super::*;
 
     const YEAR_MS: u64 = 365 * 86_400_000;
@@ -173,7 +183,7 @@ mod tests {
     fn start(index: Index, wall_ms: u64) -> Option<(Index, u64)> {
         let (new, old) = (NewCluster { id: ClusterId(1), wall_ms }, EntryId { term: 1, index });
         let meta = new.first_snapshot("A".parse().unwrap(), old, Path::new("backup")).ok()?;
-        Some((meta.last.index, wall_ms + new.start_delay(old).as_millis() as u64))
+        Some((meta.last.index, wall_ms + new.start_delay(before_gap(meta.last)).as_millis() as u64))
     }
 
     #[test]

@@ -27,6 +27,8 @@ pub(super) struct Leadership {
     inherited_users: Option<Users>,
     /// The latest default `maxmemory` in the log, applied or not.
     pub(super) logged_maxmemory: Option<u64>,
+    /// The highest version floor that the log passes, as far as this leader knows.
+    pub(super) logged_version_floor: Index,
     /// The entry in flight that advances log time past the next key expiry.
     pub(super) time_entry: Option<EntryId>,
     pub(super) build_window: BuildWindow,
@@ -47,6 +49,7 @@ impl Leadership {
             inherited_index: raft.last().index,
             inherited_users: applier.logged_users(raft),
             logged_maxmemory: None,
+            logged_version_floor: 0,
             time_entry: None,
             build_window: BuildWindow::default(),
             reservations: Reservations::default(),

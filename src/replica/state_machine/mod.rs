@@ -52,6 +52,7 @@ use raftkv_storage::keyspace::{Keyspace, View, defragment, reshard};
 use raftkv_storage::types::{Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta};
 
 use crate::limits::Limits;
+use crate::timeline::{Peer, VersionFloor};
 
 use applier::{Applied, Applier};
 use classify::{Class, classify};
@@ -145,6 +146,7 @@ impl Replica {
             Input::Now(now_us) => raft.set_now(now_us),
             Input::Tick(disk_hangs) => {
                 control.tick(disk_hangs, common, applier);
+                control.raise_versions(writes, common, applier);
                 self.tick_timers();
             }
             Input::SteadyTick => self.tick_timers(),
@@ -563,7 +565,17 @@ impl Replica {
         &mut self,
         event: crate::timeline::Event,
     ) -> Option<crate::timeline::shards::Decision> {
-        self.control.step_timeline(event, &self.common, self.applier.keyspace())
+        let decision = self.control.step_timeline(event, &self.common, self.applier.keyspace());
+        self.control.raise_versions(&self.writes, &mut self.common, &mut self.applier);
+        decision
+    }
+
+    /// Takes a version floor from this node's disk or archive, or else `from` a peer whose poll or
+    /// answer [`Replica::step_timeline`] has just handled.
+    #[doc(hidden)]
+    pub fn note_version_floor(&mut self, floor: VersionFloor, from: Option<&Peer>) {
+        self.control.note_version_floor(floor, from, &self.common.raft, self.applier.keyspace());
+        self.control.raise_versions(&self.writes, &mut self.common, &mut self.applier);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Timelines: decides which cluster is the real one. `docs/internals/timelines.md` has the nine
+//! Timelines: decides which cluster is the real one. `docs/internals/timelines.md` has the ten
 //! rules, whose numbers appear in the comments here.
 //!
 //! A *timeline* is the history of one cluster. Founding starts the first one of a deployment, and
@@ -13,6 +13,7 @@
 //! | `empty` | Which cluster an empty node joins, and whether it may found one |
 //! | `candidate` | The conditions under which a new timeline begins to serve |
 //! | `advice` | The alarms, each with the command that ends it |
+//! | `versions` | When a cluster raises its key versions above those of another timeline |
 //! | [`automatic`] | When `--archive-restore` waits for its parent |
 //! | [`startup`] | Whether the flags and the directory let a node start |
 //! | [`shards`] | Which timeline owns a shard, as the other shards see it |
@@ -36,6 +37,7 @@ pub mod shards;
 pub mod startup;
 mod succession;
 pub mod switch;
+mod versions;
 
 pub use advice::Advice;
 pub(crate) use candidate::correct_join;
@@ -43,8 +45,8 @@ pub use empty::Heard;
 pub use guard::{Effects, Event, Guard, Move, Start, Stored};
 pub use peer::{Origin, Peer, REPLACEMENTS_MAX, Seat, Standing, State};
 pub use raftkv_storage::timeline::Purpose;
-pub(crate) use record::EPOCH_MS;
 pub use record::{Timeline, View, begin, keep_site, parse_cluster_id, root_of, set_request_time};
+pub use versions::VersionFloor;
 
 #[cfg(test)]
 mod tests;

@@ -6,15 +6,12 @@ use std::collections::BTreeSet;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::members::{MEMBERS_MAX, Predecessor, Roster};
 use raftkv_storage::reshard::Record;
-use raftkv_storage::timeline::{Lineage, Purpose};
+use raftkv_storage::timeline::{EPOCH_MS, Lineage, Purpose};
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, Index, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
 };
 
 use super::switch;
-
-/// 2025-01-01, in Unix milliseconds. A timeline's first index is the microseconds since then.
-pub(crate) const EPOCH_MS: u64 = 1_735_689_600_000;
 
 /// The state of a node's Raft and log, as far as timelines depend on it.
 #[derive(Clone, Copy, Debug)]

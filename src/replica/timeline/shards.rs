@@ -11,11 +11,12 @@ use raftkv_storage::health::Alarm;
 use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::outcome::ShardRefusal::{self, Conflict, Waiting};
+use raftkv_storage::timeline::EPOCH_MS;
 use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{ClusterId, NodeId};
 
 use super::guard::CONTACT_MS;
-use super::record::{EPOCH_MS, Timeline};
+use super::record::Timeline;
 use super::succession::{self, compare, is_copy_of, is_same_succession};
 
 /// The slots whose keys a data directory holds.

@@ -217,6 +217,7 @@ impl Alarm {
         "standby_lag",
         "superseded",
         "version_too_old",
+        "versions_behind",
     ];
 
     /// Creates an alarm.

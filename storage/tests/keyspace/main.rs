@@ -61,6 +61,7 @@ mod strings;
 mod table;
 mod txn;
 mod users;
+mod version_offset;
 mod watch;
 mod working_memory;
 mod zsets;

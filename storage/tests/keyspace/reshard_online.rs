@@ -494,6 +494,24 @@ fn revisions_continue_above_those_of_a_source_after_its_last_round() {
 }
 
 #[test]
+fn high_indexes_and_offsets_of_different_groups_do_not_add_up() {
+    const RESTORED: Index = 1 << 46;
+    let mut attempt = Attempt::new(1, 1);
+    attempt.sources[0].index += RESTORED;
+    attempt.targets[0].index += RESTORED / 2;
+    attempt.pause();
+    attempt.copy(&mut Random(seed()));
+    let [source, target] = [&attempt.sources, &attempt.targets].map(|it| it[0].keyspace.view());
+    let mut offline = Resharding::new(source.preamble());
+    offline.include(&target.preamble()).unwrap();
+    let merged = offline.begin(None).finish().unwrap();
+    let old = listing(&source).1;
+    for new in [target, merged].map(|view| listing(&view).1) {
+        assert!((old + 1..old + 2 * LONG_LOG).contains(&new), "{old} becomes {new}");
+    }
+}
+
+#[test]
 fn eviction_takes_copied_keys_and_spares_rewritten_ones() {
     let mut db = with_offset("MSET c:copied 1 c:rewritten 1 lock 1");
     db.run("SET c:new 1");

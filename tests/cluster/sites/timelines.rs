@@ -5,6 +5,8 @@ use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, Node, assert_says, cli, wait_for, wait_until,
 };
 
+use crate::automatic_restore::next_version;
+
 /// Starts A in `east`, and a standby node in each of these sites.
 fn deployment(sites: &[&str]) -> Cluster {
     let mut cluster = Cluster::ready(1, &["--site=east", DEFAULT_TIMEOUT]);
@@ -64,6 +66,26 @@ fn drill_is_given_up_and_its_forgotten_node_stops_nobody() {
         node.wait_for_readiness(true);
         assert_eq!((cluster_of(node), node.read("key")), (old.clone(), "first".to_owned()));
     }
+}
+
+#[test]
+fn versions_rise_through_promotions_that_are_given_up() {
+    let mut cluster = deployment(&["west"]);
+    let [east, west] = &mut cluster.nodes[..] else { unreachable!() };
+    let mut versions = Vec::new();
+    for _ in 0..2 {
+        east.kill();
+        run(west, "promote-site west --yes").unwrap();
+        versions.push(next_version(west));
+        assert_says(&run(west, "promote-site west --give-up --yes").unwrap(), "fencing tokens");
+        west.kill();
+        west.start();
+        wait_until("the standby's log", || west.cluster_status().is_some());
+        east.start();
+        versions.push(next_version(east));
+        west.wait_for_readiness(true);
+    }
+    assert!(versions.is_sorted_by(|old, new| old < new), "{versions:?}");
 }
 
 #[test]

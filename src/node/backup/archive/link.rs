@@ -93,6 +93,8 @@ pub(super) struct Status {
     pub(super) repair_due: Option<Instant>,
     /// The other clusters of this deployment that write to the archive.
     pub(super) relatives: Vec<ClusterId>,
+    /// The last index of an automatic restore of this cluster, until the event loop takes it.
+    pub(super) restored_index: Option<Index>,
     /// The start and the latest cause of each activity's failure.
     failures: [Option<(Instant, String)>; 4],
 }

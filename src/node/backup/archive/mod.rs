@@ -29,7 +29,7 @@ use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::vital::vital;
 use raftkv_frontends::{Alarm, task};
 use raftkv_replica::Replica;
-use raftkv_replica::timeline::Advice;
+use raftkv_replica::timeline::{Advice, VersionFloor};
 use raftkv_storage::log::warn;
 use raftkv_storage::types::Index;
 use raftkv_storage::wal::Reader;
@@ -59,6 +59,10 @@ impl Archiver {
     /// Passes the uploader's progress to the replica, and the replica's task to the uploader.
     pub(crate) fn tick(&self, replica: &mut Replica, owns_slots: bool) {
         replica.handle(raftkv_replica::Input::Archived(self.link.status().archived));
+        let restored_index = self.link.status().restored_index.take();
+        if let Some(index) = restored_index {
+            replica.note_version_floor(VersionFloor::new(index), None);
+        }
         let Some(mut task) = replica.archive_task() else { return };
         if !owns_slots {
             // Upload nothing: a restore would mistake this group for the shard's new owner.

@@ -16,13 +16,20 @@ pub(super) async fn run(cx: &ArchiveContext<impl Source>) -> ! {
     let mut known = Relatives::default();
     loop {
         sleep(INTERVAL).await;
-        if cx.maintained_end().is_none() {
+        let Some(end) = cx.maintained_end() else {
             (known, cx.status().relatives) = Default::default();
             continue;
-        }
+        };
         let (config, own, mut next) = (cx.config.clone(), cx.folder.clone(), known.clone());
-        match offload(move || next.check(&config.archive, &own).map(|ids| (next, ids))).await {
-            Ok(Ok(found)) => (known, cx.status().relatives) = found,
+        let check = move || {
+            let writing = next.check(&config.archive, &own);
+            writing.map(|ids| (ids, next.restored_index(&config.archive, &own, end), next))
+        };
+        match offload(check).await {
+            Ok(Ok(found)) => {
+                let mut status = cx.status();
+                (status.relatives, status.restored_index, known) = found;
+            }
             // The other activities report an outage of the store.
             failure => debug!(?failure, "cannot list the other clusters in the archive"),
         }

@@ -71,6 +71,7 @@ pub(super) fn describe(config: &Config, dir: &DataDir, survey: &mut Survey) -> a
         // These marker files describe data that has been deleted.
         Marker::Removed.write(path, None)?;
         Marker::Superseded.write(path, None)?;
+        Marker::Served.write(path, None)?;
         Marker::Shards.write(path, None)?;
     }
     let removed = is_removed.then(|| markers::incarnation(path, cluster)).transpose()?;

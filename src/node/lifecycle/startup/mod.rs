@@ -198,6 +198,7 @@ fn assemble(
             .with_settings(settings(config))
             .with_flags(config.clients.cache.clone())
             .with_diverged_at(marks.diverged_at);
+    replica.note_version_floor(marks.version_floor, None);
     check_members(config, &replica, &shared, survey)?;
     shared.founding.publish(replica.outlook(), replica.raft());
     let archiver = config.archive().cloned().map(|archive| {

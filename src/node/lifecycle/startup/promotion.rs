@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context;
 use raftkv_replica::persist::forced_recovery::ForcedRecovery;
-use raftkv_replica::persist::new_cluster::NewCluster;
+use raftkv_replica::persist::new_cluster::{NewCluster, before_gap};
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::{DataDir, Marker, Survivor};
 use raftkv_storage::log::{error, warn};
@@ -62,13 +62,12 @@ pub(super) async fn promote(dir: PathBuf) -> Restart {
         if recovery.keeps_old_data {
             request_join(&path, recovery.survivor.cluster, new.id, old.members(), true)?;
         }
-        recovery.commit(new)?;
-        anyhow::Ok((last, new))
+        anyhow::Ok((last, recovery.commit(new)?, new))
     };
     let promoting = async {
-        let (last, new) = offload(recover).await??;
+        let (last, first, new) = offload(recover).await??;
         warn!(cluster = %new.id, %last, "promoted this site from this node's log");
-        tokio::time::sleep(new.start_delay(last)).await;
+        tokio::time::sleep(new.start_delay(before_gap(first))).await;
         anyhow::Ok(request(&dir, Stage::Gather)?)
     };
     promoting.await.inspect_err(|it| error!("cannot promote this site: {it:#}")).unwrap_or(Restart)

@@ -7,7 +7,7 @@ use anyhow::Context;
 use raftkv_archive::Replayed;
 use raftkv_config::Config;
 use raftkv_frontends::task;
-use raftkv_replica::persist::new_cluster::NewCluster;
+use raftkv_replica::persist::new_cluster::{NewCluster, before_gap};
 use raftkv_replica::persist::{Opened, adoption};
 use raftkv_replica::timeline::Origin;
 use raftkv_storage::data_dir::{DataDir, Marker};
@@ -62,9 +62,9 @@ pub(crate) async fn restore(
         Marker::Tls.write(&dir, None)?;
         state.create_directory(&dir.into(), node, new)
     };
-    task::spawn_blocking(create).await?.context("cannot store the restored archive")?;
+    let first = task::spawn_blocking(create).await?.context("cannot store the restored archive")?;
     warn!(%source, index = old.index, cluster = %new.id, ?purpose, "restored the archive");
-    tokio::time::sleep(new.start_delay(old)).await;
+    tokio::time::sleep(new.start_delay(before_gap(first))).await;
     Ok(Restart)
 }
 

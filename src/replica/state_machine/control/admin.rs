@@ -4,14 +4,15 @@
 //! have been rolled back, or its clock set, a moment ago.
 
 use raftkv_raft::Raft;
-use raftkv_storage::health::AdminAction;
+use raftkv_storage::health::{AdminAction, Alarm};
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Entry, Index, NodeId, Payload};
 
 use crate::state_machine::clock::Clock;
-use crate::state_machine::context::ReplicaContext;
+use crate::state_machine::context::{Common, ReplicaContext};
+use crate::state_machine::leadership::Leadership;
 use crate::state_machine::outbox::{Outbox, RequestId};
 use crate::state_machine::peers::Peers;
 use crate::state_machine::writes::Writes;
@@ -170,6 +171,29 @@ pub(super) fn follow_wall_clocks(writes: &Writes, cx: &mut ReplicaContext<'_>) {
     }
 }
 
+/// On the leader, raises the key versions above a floor, unless the log does that already.
+pub(super) fn raise_versions(floor: Index, writes: &Writes, cx: &mut ReplicaContext<'_>) {
+    let is_due = |it: &Leadership| it.term == cx.raft.term() && it.logged_version_floor < floor;
+    if cx.leadership.as_ref().is_some_and(is_due)
+        && cx.applier.proposal_level().raises_versions()
+        && writes.can_propose()
+    {
+        propose(AdminEntry::RaiseVersions(floor), writes, cx);
+    }
+}
+
+/// Returns the alarm of a leader whose feature level is too low for [`raise_versions`].
+pub(super) fn check_versions(floor: Index, common: &Common, keyspace: &Keyspace) -> Option<Alarm> {
+    let (applied, cluster) = (common.raft.applied(), keyspace.cluster());
+    let is_behind = applied >= common.leadership.as_ref()?.inherited_index
+        && floor > applied + cluster.version_offset;
+    (is_behind && !cluster.level.raises_versions()).then(|| {
+        let message = "another cluster of this deployment has served higher key versions, so new \
+                       fencing tokens are too low; run 'raftkv cluster upgrade' to raise them";
+        Alarm::new("versions_behind", None, message.to_owned())
+    })
+}
+
 /// Proposes an entry for which no client waits.
 fn propose(entry: AdminEntry, writes: &Writes, cx: &mut ReplicaContext<'_>) {
     if let (_, Some(payload)) = entry.batch().into_parts(cx.stamp())
@@ -199,6 +223,9 @@ fn note_entry(index: Index, entry: AdminEntry, cx: &mut ReplicaContext<'_>) {
         (AdminEntry::SetClockOffset(offset_ms), _) => cx.clock.note_offset(index, offset_ms),
         (AdminEntry::DefaultMaxmemory(bytes), Some(leadership)) => {
             leadership.logged_maxmemory = Some(bytes);
+        }
+        (AdminEntry::RaiseVersions(floor), Some(leadership)) => {
+            leadership.logged_version_floor = floor.max(leadership.logged_version_floor);
         }
         _ => {}
     }

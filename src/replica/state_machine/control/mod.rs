@@ -41,7 +41,8 @@ use super::peers::report::{HealthReport, Polled, Report};
 use super::writes::Writes;
 use crate::timeline::startup::Outlook;
 use crate::timeline::{
-    Event, Start, State, Stored, View as TimelineView, correct_join, shards, switch,
+    Event, Peer, Start, State, Stored, VersionFloor, View as TimelineView, correct_join, shards,
+    switch,
 };
 
 use admin::Admin;
@@ -153,10 +154,27 @@ impl Control {
     ) -> Option<shards::Decision> {
         let view = timeline::view(&common.raft, self.membership.roster(), keyspace, &self.monitor);
         let effects = self.timeline.step(&view, common.clock.monotonic_ms(), event);
+        self.timeline.compare_versions(&view, keyspace);
         self.membership.admit(effects.admits);
         self.membership.confirms_promotion = effects.confirms;
         self.monitor.set_suspended(self.timeline.is_suspended);
         effects.slots
+    }
+
+    pub(super) fn note_version_floor(
+        &mut self,
+        floor: VersionFloor,
+        from: Option<&Peer>,
+        raft: &Raft,
+        keyspace: &Keyspace,
+    ) {
+        let view = timeline::view(raft, self.membership.roster(), keyspace, &self.monitor);
+        let TimelineControl { version_floor, guard, .. } = &mut self.timeline;
+        match from {
+            Some(peer) => version_floor.hear(floor, peer, guard, &view),
+            None => *version_floor = floor.max(*version_floor),
+        }
+        self.timeline.compare_versions(&view, keyspace);
     }
 
     pub(super) fn roster(&self) -> &Arc<Roster> {
@@ -284,6 +302,25 @@ impl Control {
         if is_founder {
             self.membership.found_cluster(writes, cx);
         }
+        self.raise_versions(writes, common, applier);
+    }
+
+    /// Raises the key versions if the timeline asks for it. Call this after every step of the
+    /// timeline, which may end a suspension: the entry must precede the clients' next writes.
+    #[inline]
+    pub(super) fn raise_versions(
+        &self,
+        writes: &Writes,
+        common: &mut Common,
+        applier: &mut Applier,
+    ) {
+        if let Some(floor) = self.timeline.unmet_floor {
+            admin::raise_versions(
+                floor,
+                writes,
+                &mut common.context(applier, self.monitor.peers()),
+            );
+        }
     }
 
     /// Advances the pending requests, and proposes the settings that have changed.
@@ -308,6 +345,7 @@ impl Control {
                 }
             }
             admin::follow_wall_clocks(writes, cx);
+            self.raise_versions(writes, common, applier);
         }
     }
 
@@ -355,6 +393,8 @@ impl Control {
         writes.check(raft, keyspace, self.monitor.peers(), &mut health);
         self.standby.check(raft, self.roster(), clock.monotonic_ms(), &mut health);
         health.alarms.extend(keyspace.cluster().reshard.as_deref().and_then(switch::alarm));
+        let floor = self.timeline.unmet_floor;
+        health.alarms.extend(floor.and_then(|it| admin::check_versions(it, common, keyspace)));
         self.timeline.guard.check(&self.view(raft, keyspace), &mut health);
         if let Some(archiving) = &self.archiving {
             archiving.check(clock.monotonic_ms(), &mut health);

@@ -3,9 +3,10 @@
 use raftkv_raft::{Envelope, Message, Raft, Ready};
 use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::members::Roster;
+use raftkv_storage::types::Index;
 
 use super::monitor::Monitor;
-use crate::timeline::{Effects, Event, Guard, Move, Start, Stored, View};
+use crate::timeline::{Effects, Event, Guard, Move, Start, Stored, VersionFloor, View};
 
 pub(super) fn view<'a>(
     raft: &'a Raft,
@@ -36,6 +37,9 @@ pub struct TimelineControl {
     pub moves: Option<Move>,
     /// Whether clients must be refused.
     pub is_suspended: bool,
+    pub version_floor: VersionFloor,
+    /// The revision above which a leader must raise the key versions.
+    pub(super) unmet_floor: Option<Index>,
     /// The monotonic time of the last event; zero until the replica has read its clock.
     last_ms: u64,
 }
@@ -43,7 +47,7 @@ pub struct TimelineControl {
 impl TimelineControl {
     pub(super) fn new(start: Start, stored: Stored, view: &View<'_>) -> Self {
         let guard = Guard::new(start, stored, view);
-        Self { is_suspended: guard.is_suspended(view), guard, moves: None, last_ms: 0 }
+        Self { is_suspended: guard.is_suspended(view), guard, ..Self::default() }
     }
 
     pub(super) fn step(&mut self, view: &View<'_>, now_ms: u64, event: Event) -> Effects {
@@ -55,6 +59,12 @@ impl TimelineControl {
         self.moves = self.moves.or(effects.moves);
         self.is_suspended = self.moves.is_some() || self.guard.is_suspended(view);
         if self.moves.is_some() { Effects::default() } else { effects }
+    }
+
+    /// Compares the version floor with the applied revision.
+    pub(super) fn compare_versions(&mut self, view: &View<'_>, keyspace: &Keyspace) {
+        let revision = keyspace.applied() + keyspace.cluster().version_offset;
+        self.unmet_floor = self.version_floor.step(revision, &self.guard, view);
     }
 
     /// Drops the messages of a node that is replaced or is leaving, so that it helps neither to

@@ -34,3 +34,4 @@ mod sites;
 mod standby_lag;
 mod steps;
 mod users;
+mod versions;

@@ -6,7 +6,9 @@
 use std::cell::OnceCell;
 use std::rc::Rc;
 
-use raftkv_replica::timeline::{self, Event, Guard, Peer, Purpose, Start, Stored, View, switch};
+use raftkv_replica::timeline::{
+    self, Event, Guard, Peer, Purpose, Start, Stored, VersionFloor, View, switch,
+};
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::reshard::{self, Facts, Group, Phase, Record};
 use raftkv_storage::types::{ClusterId, EntryId, NodeId, SnapshotMeta};
@@ -115,6 +117,13 @@ impl Cluster {
     fn pauses_for(&self, other: &Self) -> bool {
         let guard = self.hears(&[other]);
         guard.is_suspended(&self.view()) && !guard.state().is_replaced()
+    }
+
+    /// Returns whether it adopts the version floor in a poll of `other`.
+    fn learns_versions_of(&self, other: &Self) -> bool {
+        let (mut floor, theirs) = (VersionFloor::default(), VersionFloor::new(1 << 40));
+        floor.hear(theirs, &other.peer(), &self.hears(&[other]), &self.view());
+        floor == theirs
     }
 
     fn stops(&self, other: &Self) -> bool {
@@ -270,6 +279,12 @@ impl Ancestry {
         let (is_tie, pauses) = (one.request == other.request, one.pauses_for(other));
         require!(!pauses || is_tie && is_conflict, "stopping", "{a} pauses for {b}");
         require!(!(pauses && other.pauses_for(one)), "stopping", "{a} and {b} both pause");
+        let learns = one.learns_versions_of(other);
+        let stays = one.moved.is_none() && !other.stops(one) && !pauses;
+        let must_learn = is_conflict && (stays || one.shard == other.shard);
+        require!(learns || !must_learn, "versions", "{a} ignores the versions of {b}");
+        let may_learn = overlaps && (stays || one.shard == other.shard);
+        require!(may_learn || !learns, "versions", "{a} passes on the versions of {b}");
         if !is_conflict || one.moved.is_some() || other.moved.is_some() {
             return Ok(());
         }

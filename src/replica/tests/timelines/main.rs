@@ -12,6 +12,7 @@
 //! 5. A restore from the archive takes the history that was written last, or refuses.
 //! 6. No shard map names an address of another deployment.
 //! 7. In a resharding, no slot has two serving owners, no write is lost, and no pause lasts.
+//! 8. A serving cluster has higher key versions than any node in contact with it has served.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

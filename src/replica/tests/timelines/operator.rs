@@ -80,6 +80,9 @@ impl Model for Sites {
     fn apply(&mut self, world: &mut World, step: Step) -> Checked {
         world.is_settled = false;
         world.apply(step)?;
+        if world.is_settled {
+            world.check_versions_rise()?;
+        }
         if world.is_settled && self.checked.insert(fingerprint(world)) {
             world.check_one_serves()?;
             world.clone().follow_advice()?;
@@ -113,18 +116,18 @@ impl World {
                 self.begin(at, &self.nodes[at].log.clone(), purpose, false)
             }
             Step::Restore(at, purpose) => {
+                self.wipe(at);
                 self.begin(at, &self.backup.clone().unwrap(), purpose, false)
             }
-            Step::Wipe(at) => self.enter(at, None, None),
-            Step::RebuildSite(at) => {
-                self.site_of(at).iter().for_each(|it| self.enter(*it, None, None))
-            }
+            Step::Wipe(at) => self.wipe(at),
+            Step::RebuildSite(at) => self.site_of(at).iter().for_each(|it| self.wipe(*it)),
             Step::ReuseAddress(at) => {
                 let (id, cluster) = (self.nodes[at].id, Some(self.new_cluster(Kind::Foreign)));
                 let mut log = Log { last: EntryId { term: 1, index: 1 }, ..Log::empty(id) };
                 log.configuration.cluster = cluster;
                 log.record(id, self.nodes[at].site);
                 log.roster.members.get_mut(&id).unwrap().addresses.grpc += ".other";
+                self.wipe(at);
                 self.enter(at, cluster, Some(log.into()));
             }
         }
@@ -260,6 +263,26 @@ impl World {
         Ok(())
     }
 
+    /// Compares each serving node's versions with those that it, or a node that polls it, has
+    /// served. Then notes that the node serves its own.
+    fn check_versions_rise(&mut self) -> Checked {
+        let real = Vec::from_iter(self.all().filter(|at| self.has_real_log(*at)));
+        for at in Vec::from_iter(real.iter().copied().filter(|at| self.serves(*at))) {
+            let version = self.nodes[at].log.revision();
+            let polls = |from| self.reaches(from, at) && self.polls(from, at).is_some();
+            for other in real.iter().filter(|it| **it == at || polls(**it)) {
+                let served = self.nodes[*other].served;
+                require!(
+                    version >= served,
+                    "versions",
+                    "n{at} has {version}, n{other} had {served}"
+                );
+            }
+            self.nodes[at].served = version;
+        }
+        Ok(())
+    }
+
     /// Repairs all faults, and does what the status says until all nodes serve one cluster.
     fn follow_advice(mut self) -> Checked {
         self.apply(Step::Heal)?;
@@ -272,6 +295,7 @@ impl World {
             self.settle()?;
             self.wait()?;
             self.check_one_serves()?;
+            self.check_versions_rise()?;
             let Some(leader) = self.serving_leader() else {
                 // Both a lost quorum and a lost replacement call for `raftkv recover`.
                 let survivors = self.all().filter(|at| self.has_real_log(*at));
@@ -301,6 +325,7 @@ impl World {
                 require!(advice.is_some() || !holds_data, "way out", "n{at} has no advice");
                 // The operator moves the directory aside, and starts the node with `--join`.
                 self.add_learner(leader, at);
+                self.wipe(at);
                 self.enter(at, cluster, None);
             }
         }

@@ -8,9 +8,12 @@ use std::rc::Rc;
 
 use raftkv_replica::timeline::choice::{Lifetime, supersedes};
 use raftkv_replica::timeline::startup::{Decision, Facts, Flags, Via, decide};
-use raftkv_replica::timeline::{Event, Guard, Move, Peer, Start, State, Stored, View};
+use raftkv_replica::timeline::{
+    Event, Guard, Move, Peer, Start, State, Stored, VersionFloor, View,
+};
 use raftkv_storage::members::{Roster, Site};
-use raftkv_storage::types::{ClusterId, Configuration, EntryId, NodeId};
+use raftkv_storage::timeline::VERSION_FLOOR_STEP;
+use raftkv_storage::types::{ClusterId, Configuration, EntryId, Index, NodeId};
 use raftkv_test_raft::safety::Violation;
 
 use crate::require;
@@ -24,6 +27,7 @@ pub(crate) struct Log {
     pub(crate) configuration: Configuration,
     pub(crate) roster: Roster,
     pub(crate) has_writes: bool,
+    pub(crate) version_offset: Index,
 }
 
 impl Log {
@@ -35,7 +39,12 @@ impl Log {
             configuration: Configuration::bootstrap([id]),
             roster,
             has_writes: false,
+            version_offset: 0,
         }
+    }
+
+    pub(crate) fn revision(&self) -> Index {
+        self.last.index + self.version_offset
     }
 
     pub(crate) fn record(&mut self, id: NodeId, site: Site) {
@@ -56,6 +65,9 @@ pub(crate) struct Node {
     /// The cluster that it has left last, and its log there.
     pub(crate) aside: Option<(ClusterId, Rc<Log>)>,
     pub(crate) guard: Guard,
+    version_floor: VersionFloor,
+    /// The highest key version that it has served with this disk. Only the checks read it.
+    pub(crate) served: Index,
 }
 
 impl Node {
@@ -131,6 +143,8 @@ impl World {
                 log,
                 aside,
                 guard,
+                version_floor: VersionFloor::default(),
+                served: 0,
             });
         }
         world.settle().unwrap();
@@ -204,6 +218,13 @@ impl World {
             (Guard::new(start, stored, &view(node.id, &node.log, None)), true);
     }
 
+    /// Restarts a node with an empty data directory.
+    pub(crate) fn wipe(&mut self, at: usize) {
+        let node = &mut self.nodes[at];
+        (node.version_floor, node.served) = Default::default();
+        self.enter(at, None, None);
+    }
+
     /// Moves a node's data aside, and restarts the node in another cluster.
     pub(crate) fn enter(&mut self, at: usize, cluster: Option<ClusterId>, log: Option<Rc<Log>>) {
         let node = &mut self.nodes[at];
@@ -252,8 +273,11 @@ impl World {
     pub(crate) fn advance(&mut self) -> Checked<bool> {
         // The later rounds spread the changes in which nodes say that they serve.
         for round in 0.. {
-            let claims =
-                |world: &Self| Vec::from_iter(world.nodes.iter().map(|it| it.guard.is_serving()));
+            let claims = |world: &Self| {
+                Vec::from_iter(
+                    world.nodes.iter().map(|it| (it.guard.is_serving(), it.version_floor)),
+                )
+            };
             let before = claims(self);
             for from in self.all() {
                 if self.nodes[from].runs_raft() && self.poll_all(from)? {
@@ -324,8 +348,17 @@ impl World {
     pub(crate) fn step(&mut self, at: usize, other: usize, ms: u64, event: Event) -> Checked<bool> {
         let (leader, before) = (self.leader(at), self.nodes[at].guard.state());
         let leader_id = leader.map(|it| self.nodes[it].id);
-        let Node { id, log, guard, cluster, .. } = &mut self.nodes[at];
-        let effects = guard.step(&view(*id, log, leader_id), ms, event);
+        let heard = self.nodes[other].version_floor;
+        let sender = match &event {
+            _ if heard <= self.nodes[at].version_floor => None,
+            Event::Contact { peer, .. } | Event::Polled(_, Some(peer)) => Some(peer.clone()),
+            _ => None,
+        };
+        let Node { id, log, guard, cluster, version_floor, .. } = &mut self.nodes[at];
+        let view = view(*id, log, leader_id);
+        let effects = guard.step(&view, ms, event);
+        sender.iter().for_each(|peer| version_floor.hear(heard, peer, guard, &view));
+        let floor = version_floor.step(log.revision(), guard, &view);
         let (after, cluster) = (guard.state(), cluster.unwrap());
         if after.is_replaced() && before == State::Serving && leader.is_some() {
             let is_confirmed = |it: usize| {
@@ -353,6 +386,11 @@ impl World {
                 require!(is_requested, "request", "n{at} confirms a promotion by itself");
                 self.append(at, |log| {
                     log.roster.predecessor.as_mut().unwrap().is_tentative = false
+                });
+            }
+            None if let Some(floor) = floor.filter(|_| leader == Some(at)) => {
+                self.append(at, |log| {
+                    log.version_offset = floor + VERSION_FLOOR_STEP - log.last.index
                 });
             }
             None => return Ok(before != after),

@@ -1,13 +1,14 @@
 //! The decision on a shard's slots, and a simulation of groups with right and wrong flags.
 
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
+use raftkv_storage::timeline::EPOCH_MS;
 use raftkv_storage::types::ClusterId;
 use raftkv_test_support::random::{Random, seed};
 
 use super::ids;
 use crate::timeline::shards::{Answer, Decision, Facts, GroupInfo, Ownership, Takeover};
 use crate::timeline::succession::{of_new_claim, succeeds};
-use crate::timeline::{EPOCH_MS, Purpose, Timeline};
+use crate::timeline::{Purpose, Timeline};
 
 const NODES: [&str; 4] = ["ABC", "DEF", "GHI", "JKL"];
 

@@ -39,12 +39,14 @@ pub enum Marker {
     Candidate,
     /// The node is restarting to return to its old cluster.
     Return,
+    /// The highest revision that the node knows any cluster of its deployment to have served.
+    Served,
 }
 
 impl Marker {
     /// The markers that are deleted before the data. Without `Tls`, a node that rejoins would
     /// accept plaintext for a time.
-    pub(super) const OF_DATA: [Self; 11] = {
+    pub(super) const OF_DATA: [Self; 12] = {
         use Marker::*;
         [
             Candidate,
@@ -53,6 +55,7 @@ impl Marker {
             Restored,
             Return,
             Seeds,
+            Served,
             Shards,
             Successor,
             Superseded,

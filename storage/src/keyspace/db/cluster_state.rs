@@ -96,8 +96,8 @@ pub struct ClusterState {
     pub shard: Option<ShardRecord>,
     #[doc(hidden)]
     pub reshard: Option<Arc<Record>>,
-    /// Key versions and revisions are log indexes plus this. It is zero except in the target of an
-    /// online resharding, whose short log must continue the versions of its sources.
+    /// Key versions and revisions are log indexes plus this. It is zero unless this cluster
+    /// continues the versions of another one, such as the source of an online resharding.
     #[doc(hidden)]
     pub version_offset: Index,
     /// The index of each database's last SWAPDB, or zero. It is part of WATCH versions.

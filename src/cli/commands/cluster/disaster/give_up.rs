@@ -77,6 +77,12 @@ async fn plan(group: &Endpoint, site: Site) -> anyhow::Result<(GroupOutcome, Vec
                        the promotion, it needs 'raftkv recover'";
         warnings.push(warning.to_owned());
     }
+    if !nodes.is_empty() {
+        let warning = "the old cluster's key versions, and so its fencing tokens, are lower than \
+                       this site's until it has feature level 9 and reaches one of these nodes; \
+                       keep them running with their data directories";
+        warnings.push(warning.to_owned());
+    }
     let json = json!({ "nodes": Vec::from_iter(nodes.iter().map(|node| &node.id)) });
     let is_needed = !nodes.is_empty();
     Ok((GroupOutcome { group: group.clone(), is_needed, lines, warnings, json }, nodes))

@@ -50,6 +50,7 @@ pub(crate) const SPECS: &[Spec] = &[
     super::shard::SPEC,
     super::reshard::STEP,
     super::reshard::LOAD,
+    super::version_offset::SPEC,
 ];
 
 pub(crate) fn argument<T: std::str::FromStr>(args: &Args<'_>) -> Option<T> {

@@ -17,5 +17,6 @@ pub(crate) mod slots;
 pub(crate) mod tree;
 pub(crate) mod txn;
 pub(crate) mod users;
+pub(crate) mod version_offset;
 pub(crate) mod versions;
 pub(crate) mod watch;

@@ -14,6 +14,7 @@ use std::io;
 use std::sync::Arc;
 
 use crate::cluster::reshard::{ENDED, Phase, Record, Step};
+use crate::cluster::timeline::REVISION_MAX;
 use crate::keyspace::db::database::Database;
 use crate::keyspace::db::idempotency::IdempotencyTable;
 use crate::keyspace::db::imports::STAGING_PREFIX;
@@ -27,7 +28,7 @@ use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
-use crate::types::INDEX_LIMIT;
+use crate::types::Index;
 
 pub(crate) const STEP: Spec =
     Spec::write(434, "reshard.step", 2, step).with(&[F::INTERNAL]).gated(|_| FeatureLevel::V8);
@@ -44,8 +45,6 @@ pub(crate) const COMPLETE: u8 = 254;
 const DB: DbIndex = DbIndex::ZERO;
 /// A paused source still logs the expiry of keys, and its watches can see those revisions.
 const REVISION_GAP: u64 = 1 << 20;
-/// No source gets this far. The limit keeps a damaged chunk from using up all versions.
-const OFFSET_MAX: u64 = INDEX_LIMIT / 16 * 15;
 
 fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let step: Step = serde_json::from_slice(args.at(0)).map_err(|_| SYNTAX)?;
@@ -73,7 +72,8 @@ fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 
 fn load(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let database = writer.database.change().ok_or(Reply::Null)?;
-    load_chunk(database, &mut writer.now, args.at(0)).map_err(|it| Reply::error(it.to_string()))?;
+    load_chunk(database, &mut writer.now, writer.log_index, args.at(0))
+        .map_err(|it| Reply::error(it.to_string()))?;
     let (tables, limit) = (database.tables(), database.cluster().maxmemory());
     if (1..tables.used_memory() - tables.cache_bytes()).contains(&limit) {
         return Err(Reply::error(format!("the target is too small: maxmemory is {limit} bytes")));
@@ -81,7 +81,12 @@ fn load(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     Ok(Reply::Ok)
 }
 
-fn load_chunk(database: &mut Database, now: &mut u64, mut input: &[u8]) -> io::Result<()> {
+fn load_chunk(
+    database: &mut Database,
+    now: &mut u64,
+    log_index: Index,
+    mut input: &[u8],
+) -> io::Result<()> {
     let (id, source) = (read_u64(&mut input)?, u16::from_le_bytes(read_array(&mut input)?));
     let (number, is_partial) = (read_u64(&mut input)?, read_array(&mut input)? == [1]);
     let is_open = |it: &&Record| it.id == id && it.phase.is_loading();
@@ -109,7 +114,7 @@ fn load_chunk(database: &mut Database, now: &mut u64, mut input: &[u8]) -> io::R
             bytes.extend(chunk.ok_or_else(|| invalid("a chunk is missing"))?.as_bytes());
         }
         bytes.extend(input);
-        progress.is_complete = apply_changes(database, now, source, &mut &bytes[..])?;
+        progress.is_complete = apply_changes(database, now, log_index, source, &mut &bytes[..])?;
     }
     if record.progress.values().filter(|it| it.is_complete).count() == record.others.len() {
         record.phase = Phase::Loaded;
@@ -122,6 +127,7 @@ fn load_chunk(database: &mut Database, now: &mut u64, mut input: &[u8]) -> io::R
 fn apply_changes(
     database: &mut Database,
     now: &mut u64,
+    log_index: Index,
     source: u16,
     input: &mut &[u8],
 ) -> io::Result<bool> {
@@ -133,7 +139,7 @@ fn apply_changes(
                 let state = Preamble::read_from(input)?;
                 // A key that has expired in the source must not return.
                 *now = state.time_ms.max(*now);
-                adopt(database, source == 0, &state)?;
+                adopt(database, log_index, source == 0, &state)?;
             }
             IDEMPOTENCY => {
                 let records = IdempotencyTable::decode(&mut &read_bytes(input, usize::MAX)?[..])?;
@@ -150,9 +156,18 @@ fn apply_changes(
 }
 
 /// Takes over a source's state. As in a restore, the users and settings are the first source's.
-fn adopt(database: &mut Database, is_first: bool, source: &Preamble) -> io::Result<()> {
+fn adopt(
+    database: &mut Database,
+    log_index: Index,
+    is_first: bool,
+    source: &Preamble,
+) -> io::Result<()> {
     let (own, theirs) = (database.cluster_mut(), &source.cluster);
-    own.version_offset = own.version_offset.max(source.applied + REVISION_GAP).min(OFFSET_MAX);
+    // The log of a restored target is high already. Adding a high offset to it would put the
+    // versions above the clock index, at which a later restore of an older backup starts.
+    let reached = if own.level.raises_versions() { log_index } else { 0 };
+    let offset = (source.applied + REVISION_GAP).saturating_sub(reached);
+    own.version_offset = own.version_offset.max(offset).min(REVISION_MAX);
     own.scripts.merge(&theirs.scripts).map_err(invalid)?;
     if is_first {
         if theirs.users.revision() > 0 {

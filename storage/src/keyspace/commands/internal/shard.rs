@@ -1,5 +1,6 @@
 //! The internal command with which a Raft group claims a shard's slots, from feature level 7.
 
+use super::version_offset;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::shard::ShardRecord;
 use crate::keyspace::db::writer::Writer;
@@ -28,8 +29,14 @@ fn claim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         Some(old) if (old.shard, old.deployment) != (record.shard, record.deployment) => {
             return Err(Reply::error("ERR the data belongs to another shard"));
         }
-        Some(old) if old.owner == record.owner && old.epoch >= record.epoch => {}
+        Some(old) if old.owner == record.owner && old.epoch >= record.epoch => {
+            return Ok(Reply::Ok);
+        }
         _ => *stored = Some(record),
+    }
+    // This group replaces an owner whose versions it may not know, for example because it is empty.
+    if record.epoch > 0 && database.cluster().level.raises_versions() {
+        version_offset::raise(writer, 0)?;
     }
     Ok(Reply::Ok)
 }

@@ -7,6 +7,7 @@ use crate::keyspace::commands::internal::admin::{
     DEFAULT_MAXMEMORY, RESET_CLOCK, SET_CLOCK_OFFSET, SET_MAXMEMORY, SET_NOTIFIED_EVENTS,
     SET_ROSTER, UPGRADE, argument,
 };
+use crate::keyspace::commands::internal::version_offset::RAISE_VERSIONS;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::engine::entry::{Commands, EntryHeader, decode};
@@ -34,6 +35,9 @@ pub enum AdminEntry {
     SetClockOffset(i64),
     /// As [`AdminEntry::SetNotifiedEvents`], for a value that has subkey channels.
     SetSubkeyEvents(EventSetting),
+    /// Makes new key versions exceed this revision, which another cluster of the deployment has
+    /// served. The reply is OK.
+    RaiseVersions(u64),
 }
 
 impl From<EventSetting> for AdminEntry {
@@ -56,6 +60,7 @@ impl AdminEntry {
             Self::DefaultMaxmemory(bytes) => (DEFAULT_MAXMEMORY, Some(bytes.into())),
             Self::SetMaxmemory(bytes) => (SET_MAXMEMORY, bytes.map(i128::from)),
             Self::SetClockOffset(offset_ms) => (SET_CLOCK_OFFSET, Some(offset_ms.into())),
+            Self::RaiseVersions(floor) => (RAISE_VERSIONS, Some(floor.into())),
             Self::SetNotifiedEvents(classes) => (SET_NOTIFIED_EVENTS, Some(classes.bits().into())),
             Self::SetSubkeyEvents(setting) => (SET_NOTIFIED_EVENTS, Some(setting.bits().into())),
         };
@@ -76,7 +81,9 @@ impl AdminEntry {
     }
 
     fn first_of(mut commands: Commands<'_>) -> Option<Self> {
-        let is_admin = |id: &u16| matches!(*id, UPGRADE..=SET_NOTIFIED_EVENTS | SET_CLOCK_OFFSET);
+        let is_admin = |id: &u16| {
+            matches!(*id, UPGRADE..=SET_NOTIFIED_EVENTS | SET_CLOCK_OFFSET | RAISE_VERSIONS)
+        };
         let id = commands.peek_id().filter(is_admin)?;
         let mut args = Args::default();
         commands.next(&mut args).ok()?;
@@ -85,6 +92,7 @@ impl AdminEntry {
             RESET_CLOCK => argument(&args).map(Self::ResetClock),
             SET_CLOCK_OFFSET => argument(&args).map(Self::SetClockOffset),
             DEFAULT_MAXMEMORY => argument(&args).map(Self::DefaultMaxmemory),
+            RAISE_VERSIONS => argument(&args).map(Self::RaiseVersions),
             SET_MAXMEMORY => Some(Self::SetMaxmemory(argument(&args))),
             _ => argument(&args).and_then(EventSetting::from_bits).map(Self::from),
         }

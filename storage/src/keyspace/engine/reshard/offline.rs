@@ -38,8 +38,10 @@ impl Resharding {
     /// The reason why its libraries cannot be added.
     pub fn include(&mut self, source: &Preamble) -> Result<(), String> {
         let own = &mut self.0;
+        let revision_of = |it: &Preamble| it.applied + it.cluster.version_offset;
+        let revision = revision_of(own).max(revision_of(source));
         own.applied = own.applied.max(source.applied);
-        own.cluster.version_offset = own.cluster.version_offset.max(source.cluster.version_offset);
+        own.cluster.version_offset = revision - own.applied;
         if source.time_ms < own.time_ms {
             own.time_ms = source.time_ms;
             own.cluster.clock_offset_ms = source.cluster.clock_offset_ms;
