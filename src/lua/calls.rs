@@ -5,7 +5,7 @@
 //! then writes or returns a value, they are kept: scripts detect older Redis versions that way.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use raftkv_frontends::access::{AclLog, Event};
 use raftkv_frontends::metrics::Metrics;
@@ -19,10 +19,8 @@ use raftkv_storage::keyspace::script::{Aborted, Host};
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::keyspace::{DbIndex, Reply};
 
+use crate::clock::Clock;
 use crate::slots::ScriptSlots;
-
-/// If log time moves back by more than this, the operator has reset it, and TIME follows.
-const CLOCK_RESET_MIN: Duration = Duration::from_secs(1);
 
 /// The error of a [`SessionCall`] that has timed out.
 pub const SESSION_CALL_TIMED_OUT: &str = "ERR the node did not answer this command in time";
@@ -55,40 +53,15 @@ impl Services {
         metrics: Arc<Metrics>,
         session_call: SessionCall,
     ) -> Self {
-        let clock = Clock { log_time: Duration::ZERO, since: Instant::now(), last: Duration::ZERO };
         Self {
             monitor,
             acl_log,
             metrics,
             session_call,
-            clock,
+            clock: Clock::new(),
             has_strict_slots: false,
             shard: None,
         }
-    }
-}
-
-/// The clock of TIME: log time, which TTLs refer to, plus the time since it last changed.
-struct Clock {
-    log_time: Duration,
-    since: Instant,
-    last: Duration,
-}
-
-impl Clock {
-    fn observe(&mut self, log_time: Duration) {
-        if log_time + CLOCK_RESET_MIN < self.log_time {
-            self.last = log_time;
-        }
-        if log_time != self.log_time {
-            (self.log_time, self.since) = (log_time, Instant::now());
-        }
-    }
-
-    fn time(&mut self) -> Reply {
-        self.last = self.last.max(self.log_time + self.since.elapsed());
-        let parts = [self.last.as_secs(), self.last.subsec_micros().into()];
-        Reply::Array(parts.map(|part| Reply::Bulk(part.to_string().into())).into())
     }
 }
 
@@ -130,7 +103,7 @@ impl<'a, 'h> Calls<'a, 'h> {
             _ => {}
         }
         let denies_growth = flags.is_none() && host.is_out_of_memory();
-        services.clock.observe(Duration::from_millis(host.time_ms()));
+        services.clock.begin_script(Duration::from_millis(host.time_ms()));
         Ok(Self {
             host,
             services,

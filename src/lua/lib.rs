@@ -17,6 +17,7 @@
 mod api;
 pub mod budget;
 mod calls;
+mod clock;
 mod control;
 mod engine;
 mod functions;

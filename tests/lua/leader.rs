@@ -17,6 +17,7 @@ const ENTRY_BYTES_MAX: usize = 2 << 20;
 pub(crate) struct Leader {
     pub(crate) keyspace: Keyspace,
     pub(crate) monitor: Arc<ScriptMonitor>,
+    pub(crate) stamp: EntryHeader,
     engine: Engine,
 }
 
@@ -36,11 +37,11 @@ impl Leader {
         let monitor = Arc::new(ScriptMonitor::default());
         monitor.set_time_limit_ms(120_000);
         let engine = Engine::new(monitor.clone(), Box::new(|spec, _| Reply::bulk(spec.name)));
-        Self { keyspace, monitor, engine }
+        Self { keyspace, monitor, stamp: STAMP, engine }
     }
 
     pub(crate) fn commit(&mut self, batch: Batch) {
-        self.keyspace.apply(self.keyspace.applied() + 1, &batch.into_parts(STAMP).1.unwrap());
+        self.keyspace.apply(self.keyspace.applied() + 1, &batch.into_parts(self.stamp).1.unwrap());
     }
 
     /// Evaluates a command without committing it. Returns the reply, effects and resulting digest.
@@ -62,7 +63,8 @@ impl Leader {
         let mut batch = Batch::new();
         batch.push(lookup(words[0]).unwrap(), &words[1..]);
         let (mut fork, index) = (Speculation::new(&self.keyspace), self.keyspace.applied() + 1);
-        let mut result = fork.evaluate(&batch, index, STAMP, ENTRY_BYTES_MAX, &mut self.engine);
+        let mut result =
+            fork.evaluate(&batch, index, self.stamp, ENTRY_BYTES_MAX, &mut self.engine);
         (result.replies.remove(0), result.effects, fork)
     }
 

@@ -4,6 +4,7 @@
 
 mod allocations;
 mod api;
+mod clock;
 mod costs;
 mod functions;
 mod leader;
