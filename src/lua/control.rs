@@ -29,6 +29,10 @@ impl Control {
 }
 
 impl ScriptControl for Control {
+    fn time_since_progress_ms(&self) -> Option<u64> {
+        Some(self.monitor.last_progress()?.elapsed().as_millis() as u64)
+    }
+
     fn intercept(&self, spec: &'static Spec, args: &[&[u8]]) -> Option<Reply> {
         let [subcommand] = args else { return None };
         match spec.subcommand(subcommand)?.name {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use raftkv_frontends::backend;
 use raftkv_frontends::script_monitor::{
-    DEFAULT_TIME_LIMIT_MS, REQUEST_TIME_LIMIT_MS, ScriptKind, ScriptMonitor, ScriptStats,
+    DEFAULT_TIME_LIMIT_MS, REQUEST_TIME_LIMIT_MS, ScriptKind, ScriptMonitor, ScriptStats, TimeLimit,
 };
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
@@ -100,6 +100,7 @@ impl Engine {
 impl Interpreter for Engine {
     fn begin_request(&mut self) {
         self.request_deadline = request_deadline(&self.services.monitor);
+        self.services.begin_request(self.request_deadline.since);
     }
 
     fn is_request_overdue(&self) -> bool {
@@ -132,6 +133,8 @@ impl Interpreter for Engine {
 
 /// Like the request timeout, this limit grows when the limit of one script is raised.
 fn request_deadline(monitor: &ScriptMonitor) -> Deadline {
-    let extra_ms = monitor.time_limit_ms().saturating_sub(DEFAULT_TIME_LIMIT_MS);
-    Deadline::after(REQUEST_TIME_LIMIT_MS.saturating_add(extra_ms), Scope::Request)
+    let TimeLimit { stalled_ms, total_ms } = monitor.time_limit();
+    let [stalled_ms, total_ms] = [stalled_ms, total_ms]
+        .map(|ms| REQUEST_TIME_LIMIT_MS.saturating_add(ms.saturating_sub(DEFAULT_TIME_LIMIT_MS)));
+    Deadline::after(TimeLimit { stalled_ms, total_ms }, Scope::Request)
 }

@@ -17,7 +17,6 @@
 mod api;
 pub mod budget;
 mod calls;
-mod clock;
 mod control;
 mod engine;
 mod functions;

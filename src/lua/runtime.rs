@@ -167,7 +167,7 @@ impl Runtime {
                     .map_err(|error| Reply::error(format!("ERR cannot start Lua: {error}")))?,
             ),
         };
-        let own = Deadline::after(self.monitor.time_limit_ms(), Scope::Script);
+        let own = Deadline::after(self.monitor.time_limit(), Scope::Script);
         let heap_before = meter.heap_bytes();
         self.monitor.begin(RunningScript { kind: self.kind, started: own.since, command });
         meter.begin(own, deadline);

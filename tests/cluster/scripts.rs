@@ -1,7 +1,9 @@
 //! Lua scripts in a cluster: replication of effects and source text, and runaway scripts.
 
-use raftkv_test_support::process::client::{Value, encode, http_get};
-use raftkv_test_support::process::{Cluster, FORWARD};
+use std::time::Duration;
+
+use raftkv_test_support::process::client::{Resp, Value, encode, http_get};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, wait_until, wait_within};
 
 const RANDOM_WRITES: &str = "
     redis.call('sadd', 'set', math.random(), tostring({}), redis.call('time')[2])
@@ -98,4 +100,40 @@ fn version_that_a_script_reads_is_the_one_that_is_stored() {
         let stored: serde_json::Value = serde_json::from_slice(&body).unwrap();
         assert_eq!(stored["version"].as_i64().map(Value::Integer), Some(version));
     }
+}
+
+/// The script runs for longer than the normal timeout of any request.
+#[test]
+fn long_clean_up_and_the_requests_behind_it_complete() {
+    const CLEAN_UP: &str = "
+        local function now() local t = redis.call('time') return t[1] + t[2] / 1e6 end
+        local start = now()
+        redis.log(redis.LOG_WARNING, 'clean-up started')
+        for i = 1, 190 do redis.call('incr', 'n') repeat until now() > start + i / 10 end
+        return redis.call('rpush', 'jobs', 'next')";
+    let mut cluster = Cluster::stopped(2, &[]);
+    cluster.nodes[0].add_flag("--priority=1");
+    cluster.nodes[1].add_flag(FORWARD);
+    cluster.start_all();
+    let (leader, follower) = (&cluster.nodes[0], &cluster.nodes[1]);
+    wait_until("the preferred leader", || leader.leads());
+    assert_eq!(cluster.run("RPUSH jobs first"), Value::Integer(1));
+    let send = |node: &Node, command: &[&str]| {
+        let mut client = Resp::connect_within(node.resp, Duration::from_secs(90)).unwrap();
+        client.send(command).unwrap();
+        client
+    };
+    let mut clients = vec![send(follower, &["EVAL", CLEAN_UP, "0"])];
+    leader.wait_for_log("clean-up started");
+    for command in [&["INCR", "n"][..], &["EVAL", INCREMENT, "0"], &["BLPOP", "jobs", "0"]] {
+        clients.extend([leader, follower].map(|node| send(node, command)));
+    }
+    wait_within(Duration::from_secs(60), "the script's writes", || {
+        let reply = leader.run("GET n");
+        assert!(!reply.is_error(), "{reply}");
+        (reply != Value::Null).then_some(())
+    });
+    let replies = Vec::from_iter(clients.iter_mut().map(|client| client.receive().unwrap()));
+    assert!(!replies.iter().any(Value::is_error), "{replies:?}");
+    assert_eq!(leader.say("GET n"), "194");
 }

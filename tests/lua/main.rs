@@ -10,5 +10,6 @@ mod functions;
 mod leader;
 mod libraries;
 mod limits;
+mod progress;
 mod sandbox;
 mod scripts;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use raftkv_storage::keyspace::Reply;
 pub use raftkv_storage::keyspace::script::{DEFAULT_MEMORY_LIMIT_BYTES, DEFAULT_TIME_LIMIT_MS};
@@ -18,6 +18,38 @@ pub use crate::deprecated::ScriptFigures;
 pub const REQUEST_TIME_LIMIT_MS: u64 = 8_000;
 /// The default of `busy-reply-threshold`, as in Redis.
 const DEFAULT_BUSY_THRESHOLD_MS: u64 = 5_000;
+
+/// The highest value of `script-time-limit`.
+#[doc(hidden)]
+pub const TIME_LIMIT_MS_MAX: u64 = 3_600_000;
+
+/// The limits on the run time of a script. It is aborted when it reaches either.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TimeLimit {
+    /// The time without progress, that is, without a new change to the data.
+    pub stalled_ms: u64,
+    /// The whole run time.
+    pub total_ms: u64,
+}
+
+impl TimeLimit {
+    /// An aborted clean-up would meet the same backlog at each retry, so it gets time to finish.
+    const DEFAULT: Self = Self { stalled_ms: DEFAULT_TIME_LIMIT_MS, total_ms: 60_000 };
+
+    /// Returns a limit that progress does not extend.
+    pub fn fixed(ms: u64) -> Self {
+        Self { stalled_ms: ms, total_ms: ms }
+    }
+
+    /// Returns when work that began at `started` is aborted, unless it makes further progress.
+    pub fn deadline(self, started: Instant, last_progress: Option<Instant>) -> Instant {
+        let progressed = last_progress.map_or(Duration::ZERO, |at| at.duration_since(started));
+        // The cap keeps the result representable.
+        let total = Duration::from_millis(self.total_ms.min(u32::MAX.into()));
+        started + total.min(progressed + Duration::from_millis(self.stalled_ms))
+    }
+}
 
 /// The two kinds of Lua code. Each has its own interpreter state and its own KILL command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,7 +119,8 @@ pub struct CallCounts {
 #[derive(Debug)]
 pub struct ScriptMonitor {
     busy_threshold_ms: AtomicU64,
-    time_limit_ms: AtomicU64,
+    time_limit: Mutex<TimeLimit>,
+    last_progress: Mutex<Option<Instant>>,
     memory_limit_bytes: AtomicUsize,
     is_busy: AtomicBool,
     /// Changes only while `running` is locked, so that a kill cannot hit the next script.
@@ -103,7 +136,8 @@ impl Default for ScriptMonitor {
     fn default() -> Self {
         Self {
             busy_threshold_ms: DEFAULT_BUSY_THRESHOLD_MS.into(),
-            time_limit_ms: DEFAULT_TIME_LIMIT_MS.into(),
+            time_limit: TimeLimit::DEFAULT.into(),
+            last_progress: Mutex::default(),
             memory_limit_bytes: DEFAULT_MEMORY_LIMIT_BYTES.into(),
             is_busy: false.into(),
             is_killed: false.into(),
@@ -126,14 +160,37 @@ impl ScriptMonitor {
         self.busy_threshold_ms.store(ms, Relaxed);
     }
 
-    /// Returns the run time after which a script is aborted.
+    /// Returns the run time after which a script is aborted. Until a limit is set, a script that
+    /// keeps changing data may run for longer.
     pub fn time_limit_ms(&self) -> u64 {
-        self.time_limit_ms.load(Relaxed)
+        self.time_limit().stalled_ms
     }
 
     /// Sets the time limit. [`REQUEST_TIME_LIMIT_MS`] applies as well.
     pub fn set_time_limit_ms(&self, ms: u64) {
-        self.time_limit_ms.store(ms, Relaxed);
+        self.set_time_limit(TimeLimit::fixed(ms));
+    }
+
+    #[doc(hidden)]
+    pub fn time_limit(&self) -> TimeLimit {
+        *lock(&self.time_limit)
+    }
+
+    #[doc(hidden)]
+    pub fn set_time_limit(&self, limit: TimeLimit) {
+        *lock(&self.time_limit) = limit;
+    }
+
+    /// Records that the running script has made progress.
+    #[doc(hidden)]
+    pub fn note_progress(&self) {
+        *lock(&self.last_progress) = Some(Instant::now());
+    }
+
+    /// Returns when this script or an earlier one last made progress.
+    #[doc(hidden)]
+    pub fn last_progress(&self) -> Option<Instant> {
+        *lock(&self.last_progress)
     }
 
     /// Returns the heap size at which a script is aborted.

@@ -1,6 +1,6 @@
 //! The memory and script flags of `raftkv serve` and `raftkv dev`.
 
-use raftkv_frontends::script_monitor::DEFAULT_TIME_LIMIT_MS;
+use raftkv_frontends::script_monitor::TIME_LIMIT_MS_MAX;
 use raftkv_replica::limits::LimitFlags;
 
 use super::units::{size, time_in};
@@ -34,7 +34,7 @@ impl MemoryArgs {
             node_memory: self.node_memory(segment_bytes),
             maxmemory: self.maxmemory,
             watch_history: self.watch_history,
-            script_time_ms: Some(scripts.script_time_limit_ms),
+            script_time_ms: scripts.script_time_limit_ms,
             script_memory: scripts.script_memory_limit,
         }
     }
@@ -65,11 +65,11 @@ impl MemoryArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::Args)]
 pub(crate) struct ScriptArgs {
     /// Time after which a Lua script is stopped with none of its writes applied, in milliseconds
-    /// or with a unit (1ms to 1h). Other writes wait while a script runs
+    /// or with a unit (1ms to 1h). Other writes wait while a script runs [default: 5000, and up to
+    /// 60000 for a script that keeps changing data]
     #[arg(long, env = "RAFTKV_SCRIPT_TIME_LIMIT_MS", value_name = "MS")]
-    #[arg(default_value_t = DEFAULT_TIME_LIMIT_MS)]
-    #[arg(value_parser = time_in(1..=3_600_000, 1))]
-    script_time_limit_ms: u64,
+    #[arg(value_parser = time_in(1..=TIME_LIMIT_MS_MAX, 1))]
+    script_time_limit_ms: Option<u64>,
     /// Memory above which a Lua script is stopped with none of its writes applied, in bytes or with
     /// a unit (at least 1mb) [default: 256mb, or an eighth of --node-memory if that is less]
     #[arg(long, env = "RAFTKV_SCRIPT_MEMORY_LIMIT", value_name = "SIZE")]
@@ -80,9 +80,9 @@ pub(crate) struct ScriptArgs {
 impl ScriptArgs {
     /// Returns the flags that give another process the same limits.
     pub(crate) fn flags(self) -> impl Iterator<Item = (&'static str, String)> {
-        let time = ("--script-time-limit-ms", self.script_time_limit_ms);
+        let time = self.script_time_limit_ms.map(|ms| ("--script-time-limit-ms", ms));
         let memory = self.script_memory_limit.map(|bytes| ("--script-memory-limit", bytes));
-        [time].into_iter().chain(memory).map(|(flag, value)| (flag, value.to_string()))
+        time.into_iter().chain(memory).map(|(flag, value)| (flag, value.to_string()))
     }
 }
 

@@ -11,7 +11,7 @@ mod report;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor};
+use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor, TimeLimit};
 use raftkv_frontends::script_syntax;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
@@ -146,8 +146,10 @@ impl Functions {
         }
         let mut added = Catalog::default();
         for source in sources {
-            let deadline = Deadline::after(LOAD_TIME_LIMIT_MS, Scope::LibraryLoad);
-            let deadline = deadline.or_earlier(context.request_deadline);
+            let deadline =
+                Deadline::after(TimeLimit::fixed(LOAD_TIME_LIMIT_MS), Scope::LibraryLoad);
+            let last_progress = context.services.monitor.last_progress();
+            let deadline = deadline.or_earlier(context.request_deadline, last_progress);
             added.add(self.loader.load(&mut self.runtime, &source.into(), deadline)?.into())?;
         }
         let mut merged = Catalog::default();

@@ -9,7 +9,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor};
+use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor, TIME_LIMIT_MS_MAX, TimeLimit};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::script::Aborted;
 
@@ -24,12 +24,15 @@ const POLL_ALLOCATED_BYTES: usize = 1 << 20;
 const LARGE_BLOCK_BYTES: usize = POLL_TRAVERSED_BYTES / POLL_STEPS_MAX;
 /// So much garbage is always left to the incremental collector.
 const GARBAGE_BYTES: usize = 16 << 20;
+/// An error advises twice the limit that was reached, and at least these values.
+const ADVISED_TIME_MS_MIN: u64 = 60_000;
+const ADVISED_MEMORY_BYTES_MIN: u64 = 64 << 20;
 
 /// A time limit and its start.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline {
     pub(crate) since: Instant,
-    pub(crate) limit_ms: u64,
+    pub(crate) limit: TimeLimit,
     pub(crate) scope: Scope,
 }
 
@@ -42,22 +45,24 @@ pub(crate) enum Scope {
 }
 
 impl Deadline {
-    pub(crate) fn after(limit_ms: u64, scope: Scope) -> Self {
-        Self { since: Instant::now(), limit_ms, scope }
+    pub(crate) fn after(limit: TimeLimit, scope: Scope) -> Self {
+        Self { since: Instant::now(), limit, scope }
     }
 
-    pub(crate) fn or_earlier(self, other: Self) -> Self {
-        std::cmp::min_by_key(self, other, |deadline| deadline.remaining(self.since))
+    pub(crate) fn or_earlier(self, other: Self, last_progress: Option<Instant>) -> Self {
+        std::cmp::min_by_key(self, other, |deadline| deadline.at(last_progress))
     }
 
-    fn remaining(self, now: Instant) -> Duration {
-        Duration::from_millis(self.limit_ms).saturating_sub(now - self.since)
+    fn at(self, last_progress: Option<Instant>) -> Instant {
+        self.limit.deadline(self.since, last_progress)
     }
 
     #[cold]
     fn error(self) -> Aborted {
-        let ms = self.limit_ms;
-        aborted(&match self.scope {
+        let TimeLimit { stalled_ms, total_ms } = self.limit;
+        let is_stalled = self.since.elapsed() < Duration::from_millis(total_ms);
+        let ms = if is_stalled { stalled_ms } else { total_ms };
+        let reason = match self.scope {
             Scope::Script => {
                 format!("script exceeded the time limit of {ms} ms (--script-time-limit-ms)")
             }
@@ -68,8 +73,21 @@ impl Deadline {
                 let text = format!("ERR FUNCTION LOAD timeout: a library must load within {ms} ms");
                 return Aborted(Reply::error(text));
             }
-        })
+        };
+        if total_ms >= TIME_LIMIT_MS_MAX {
+            return aborted(&reason);
+        }
+        let higher_ms = (2 * total_ms).clamp(ADVISED_TIME_MS_MIN, TIME_LIMIT_MS_MAX);
+        aborted_at_limit(&reason, "script-time-limit", higher_ms)
     }
+}
+
+/// Returns an error that names the command which raises a limit to the value `higher`.
+fn aborted_at_limit(reason: &str, parameter: &str, higher: u64) -> Aborted {
+    Aborted(Reply::error(format!(
+        "ERR {reason}; none of its writes were applied; to raise the limit, run \
+         'CONFIG SET {parameter} {higher}' (below feature level 9, on every node)"
+    )))
 }
 
 fn aborted(reason: &str) -> Aborted {
@@ -83,10 +101,10 @@ pub(crate) fn killed(kind: ScriptKind) -> Aborted {
 
 #[derive(Clone, Copy)]
 struct Run {
-    started: Instant,
-    deadline: Deadline,
-    /// The time from `started` to the deadline.
-    duration_max: Duration,
+    own: Deadline,
+    outer: Deadline,
+    /// The run time before which neither deadline passes. Progress may postpone them.
+    duration_min: Duration,
     heap_bytes_max: usize,
 }
 
@@ -136,11 +154,11 @@ impl Meter {
 
     /// Starts a run at `own.since`. The earlier of the two deadlines applies.
     pub(crate) fn begin(&self, own: Deadline, outer: Deadline) {
-        let started = own.since;
-        let (limit, left) = (Duration::from_millis(own.limit_ms), outer.remaining(started));
-        let (deadline, duration_max) = if limit <= left { (own, limit) } else { (outer, left) };
+        let left =
+            Duration::from_millis(outer.limit.stalled_ms).saturating_sub(own.since - outer.since);
+        let duration_min = Duration::from_millis(own.limit.stalled_ms).min(left);
         let heap_bytes_max = self.monitor.memory_limit_bytes();
-        self.run.set(Some(Run { started, deadline, duration_max, heap_bytes_max }));
+        self.run.set(Some(Run { own, outer, duration_min, heap_bytes_max }));
         self.budget.reset();
         self.budget.set_max_output_bytes(heap_bytes_max);
         self.check(Duration::ZERO);
@@ -164,9 +182,11 @@ impl Meter {
     pub(crate) fn abort_for_memory(&self) {
         if !self.is_aborted() {
             let bytes = self.heap_bytes_max();
-            self.abort(aborted(&format!(
+            let reason = format!(
                 "script exceeded the memory limit of {bytes} bytes (--script-memory-limit)"
-            )));
+            );
+            let higher = (bytes as u64).saturating_mul(2).max(ADVISED_MEMORY_BYTES_MIN);
+            self.abort(aborted_at_limit(&reason, "script-memory-limit", higher));
         }
     }
 
@@ -180,23 +200,37 @@ impl Meter {
         self.steps_since_poll.set(0);
         self.allocated_since_poll.set(0);
         if let Some(run) = self.run.get().filter(|_| !self.is_aborted()) {
-            self.check(run.started.elapsed());
+            self.check(run.own.since.elapsed());
         }
         self.is_aborted()
     }
 
     fn check(&self, elapsed: Duration) {
         let Some(run) = self.run.get() else { return };
-        let busy_after = Duration::from_millis(self.monitor.busy_threshold_ms());
+        // By default, other clients get no BUSY from a script that progress keeps running.
+        let busy_ms = self.monitor.busy_threshold_ms();
+        let may_be_busy = (1..run.own.limit.stalled_ms).contains(&busy_ms);
         if self.monitor.is_killed() {
             self.abort(killed(self.kind));
         } else if self.budget.is_memory_exceeded() {
             self.abort_for_memory();
-        } else if elapsed >= run.duration_max {
-            self.abort(run.deadline.error());
-        } else if !busy_after.is_zero() && elapsed >= busy_after {
+        } else if elapsed >= run.duration_min
+            && let Some(deadline) = self.passed_deadline(elapsed)
+        {
+            self.abort(deadline.error());
+        } else if may_be_busy && elapsed >= Duration::from_millis(busy_ms) {
             self.monitor.set_busy();
         }
+    }
+
+    /// Returns the deadline that has passed in spite of the progress so far, if there is one.
+    #[cold]
+    fn passed_deadline(&self, elapsed: Duration) -> Option<Deadline> {
+        let (run, last_progress) = (self.run.get()?, self.monitor.last_progress());
+        let deadline = run.own.or_earlier(run.outer, last_progress);
+        let duration_min = deadline.at(last_progress).duration_since(run.own.since);
+        self.run.set(Some(Run { duration_min, ..run }));
+        (elapsed >= duration_min).then_some(deadline)
     }
 
     /// Counts the work of so many instructions. Returns whether the run is aborted.

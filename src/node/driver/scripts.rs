@@ -81,10 +81,13 @@ impl ScriptThread {
 
     /// Kills a script whose result will be discarded, and abandons the job of one that does not
     /// stop. A single command cannot be interrupted, and must not hold up all other writes.
+    /// Also publishes how much longer requests may wait for a long script.
     pub(super) fn supervise(&mut self, replica: &mut Replica) {
+        self.shared.set_script_delay_ms(replica.script_delay_ms());
         let monitor = &self.shared.script_monitor;
         let Some(script) = self.is_busy.then(|| monitor.running()).flatten() else { return };
-        let is_overdue = script.started.elapsed() > Duration::from_millis(monitor.time_limit_ms());
+        let deadline = monitor.time_limit().deadline(script.started, monitor.last_progress());
+        let is_overdue = Instant::now() > deadline;
         if !replica.is_running_scripts() {
             monitor.kill(script.kind);
         } else if !is_overdue && !monitor.is_killed() {

@@ -22,16 +22,17 @@ pub(super) struct QueuedCommand<'a> {
 
 impl QueuedCommand<'_> {
     /// Waits for the outcome, and cancels the command on `stop`. Returns `None` if the first
-    /// attempt or the cancellation exceeds `timeout`; the time blocked does not count.
+    /// attempt or the cancellation exceeds `timeout`; the time blocked does not count. The timeout
+    /// may grow during the wait.
     pub(super) async fn wait(
         mut self,
         blocked: oneshot::Sender<()>,
         mut stop: oneshot::Receiver<()>,
-        timeout: Option<Duration>,
+        timeout: impl Fn() -> Option<Duration>,
     ) -> Option<Result<Outcome, RecvError>> {
-        let new_deadline = || timeout.map(|timeout| Instant::now() + timeout);
-        let (mut blocked, mut deadline) = (Some(blocked), new_deadline());
+        let (mut blocked, mut since) = (Some(blocked), Some(Instant::now()));
         loop {
+            let deadline = since.and_then(|since| Some(since + timeout()?));
             tokio::select! {
                 biased;
                 outcome = &mut self.outcome => {
@@ -42,14 +43,16 @@ impl QueuedCommand<'_> {
                     let blocked = blocked.take().filter(|_| signal.is_ok());
                     // Fails only if the client has disconnected.
                     let _ = blocked.map(|blocked| blocked.send(()));
-                    deadline = deadline.filter(|_| self.ticket.is_none());
+                    since = since.filter(|_| self.ticket.is_none());
                 }
                 _ = &mut stop, if self.ticket.is_some() => {
                     self.cancel();
-                    deadline = new_deadline();
+                    since = Some(Instant::now());
                 }
                 () = sleep_until(deadline.unwrap_or_else(Instant::now)), if deadline.is_some() => {
-                    return None;
+                    if since.map(|since| since.elapsed()) >= timeout() {
+                        return None;
+                    }
                 }
             }
         }

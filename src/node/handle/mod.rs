@@ -266,7 +266,7 @@ impl Handle {
         let request = BlockingRequest { call, origin, is_routed, client };
         self.requests.send(Request::Block(Box::new(request))).await.map_err(|_| stopping)?;
         // The router enforces the deadline itself.
-        let timeout = (!is_routed).then(|| self.shared.request_timeout());
+        let timeout = || (!is_routed).then(|| self.shared.request_timeout());
         let command =
             QueuedCommand { ticket: Some(ticket), requests: &self.requests, has_blocked, outcome };
         let outcome = command.wait(blocked, stop, timeout).await.ok_or(timeout_error)?;

@@ -449,6 +449,7 @@ fn encode(answer: NodeReport) -> proto::Report {
         lags: lags.collect(),
         cache_flags: report.cache_flags,
         apply_lag_ms: report.apply_lag_ms,
+        script_delay_ms: report.script_delay_ms,
     }
 }
 
@@ -545,6 +546,7 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
         wire.lags.iter().filter_map(|it| Some((it.node.parse().ok()?, it.ms))).collect();
     report.cache_flags = wire.cache_flags;
     report.apply_lag_ms = wire.apply_lag_ms;
+    report.script_delay_ms = wire.script_delay_ms;
     let (node, cluster) = decode_identity(&wire.node, &wire.cluster)?;
     let hint = |wire: &proto::Hint| {
         let addresses = checked_addresses(&wire.grpc_address, &wire.http_url, &wire.resp_address);

@@ -5,7 +5,7 @@ pub(crate) mod relay_queue;
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -104,6 +104,7 @@ pub(crate) struct NodeShared {
     pub(crate) observer: OnceLock<Arc<dyn Observer>>,
     pub(crate) session_calls: Arc<OnceLock<Arc<dyn SessionCalls>>>,
     feature_level: AtomicU32,
+    script_delay_ms: AtomicU64,
     stop: watch::Sender<Option<StopRequest>>,
 }
 
@@ -115,7 +116,9 @@ impl NodeShared {
     ) -> anyhow::Result<Self> {
         let limits = config.limits;
         let script_monitor = ScriptMonitor::default();
-        script_monitor.set_time_limit_ms(limits.script_time_ms());
+        if let Some(ms) = limits.flags().script_time_ms {
+            script_monitor.set_time_limit_ms(ms);
+        }
         script_monitor.set_memory_limit_bytes(limits.script_memory_bytes());
         let access = Access::new(access_settings(config), Arc::default())?;
         let mut availability = Availability::default();
@@ -157,6 +160,7 @@ impl NodeShared {
             observer: OnceLock::new(),
             session_calls: Arc::default(),
             feature_level: FeatureLevel::V1.0.into(),
+            script_delay_ms: AtomicU64::default(),
             stop: watch::Sender::default(),
         })
     }
@@ -207,10 +211,16 @@ impl NodeShared {
         self.feature_level.store(level.0, Ordering::Relaxed);
     }
 
+    /// Sets how much longer requests may wait, because the leader runs a long script.
+    pub(crate) fn set_script_delay_ms(&self, ms: u64) {
+        self.script_delay_ms.store(ms, Ordering::Relaxed);
+    }
+
     /// Returns how long a request may wait for its outcome. Any write may have to wait for a
-    /// script, so the timeout grows with the script time limit.
+    /// script, so the timeout grows with the script time limit, and during a long script.
     pub(crate) fn request_timeout(&self) -> Duration {
         let extra_ms = self.script_monitor.time_limit_ms().saturating_sub(DEFAULT_TIME_LIMIT_MS);
+        let extra_ms = extra_ms.saturating_add(self.script_delay_ms.load(Ordering::Relaxed));
         // The cap keeps deadlines representable, whatever CONFIG SET was given.
         REQUEST_TIMEOUT + Duration::from_millis(extra_ms.min(u32::MAX.into()))
     }

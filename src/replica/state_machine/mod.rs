@@ -38,6 +38,7 @@ mod pause;
 mod peers;
 mod queries;
 mod reads;
+mod script_delay;
 mod setup;
 mod steps;
 mod writes;

@@ -16,6 +16,7 @@ use super::control::{ArchiveTask, TimelineControl, admits};
 use super::outbox::RequestId;
 use super::peers::report::Report;
 use super::reads::LeaseReads;
+use super::script_delay::ScriptDelay;
 use crate::timeline::{self, startup::Outlook};
 
 /// The log, the keyspace and the requests.
@@ -95,6 +96,15 @@ impl Replica {
     #[must_use]
     pub fn is_running_scripts(&self) -> bool {
         !self.writes.can_propose()
+    }
+
+    /// Returns how much longer than usual requests should wait, because of a long script on this
+    /// node or on its leader.
+    #[doc(hidden)]
+    pub fn script_delay_ms(&self) -> u64 {
+        let now_ms = self.common.clock.monotonic_ms();
+        let reported_ms = ScriptDelay::reported_ms(self.control.monitor.peers(), now_ms);
+        self.writes.script_delay_ms(now_ms).max(reported_ms)
     }
 
     /// Estimates the bytes of log that a snapshot taken now would cover. Entries that are not

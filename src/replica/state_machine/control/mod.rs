@@ -368,6 +368,7 @@ impl Control {
             health,
             archived,
             lags_ms: self.standby.report(clock.monotonic_ms()),
+            script_delay_ms: writes.script_delay_ms(clock.monotonic_ms()),
             ..report
         }
     }

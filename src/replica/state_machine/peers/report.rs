@@ -99,6 +99,8 @@ pub struct Report {
     pub cache_flags: u64,
     /// The log time that its committed but unapplied entries span.
     pub apply_lag_ms: u64,
+    /// How much longer than usual requests may take, because it runs or has just run a long script.
+    pub script_delay_ms: u64,
 }
 
 /// The part of a node's [`Health`] that the other members need.

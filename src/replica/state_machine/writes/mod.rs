@@ -443,6 +443,10 @@ impl Writes {
         self.scripts.set_control(control);
     }
 
+    pub(super) fn script_delay_ms(&self, now_ms: u64) -> u64 {
+        self.scripts.delay.ms(now_ms)
+    }
+
     pub(super) fn submit_script(
         &mut self,
         request: RequestId,

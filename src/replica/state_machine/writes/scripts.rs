@@ -34,6 +34,7 @@ use crate::state_machine::applier::{Applier, Fork};
 use crate::state_machine::clock::Clock;
 use crate::state_machine::context::ReplicaContext;
 use crate::state_machine::outbox::{Outbox, RequestId};
+use crate::state_machine::script_delay::ScriptDelay;
 
 const JOB_REQUESTS_MAX: usize = 1024;
 /// A job ends early once its effects and replies reach this size. No job starts while the
@@ -49,6 +50,11 @@ pub trait ScriptControl: fmt::Debug + Send + Sync {
     /// Answers a command that must not wait for the running script, such as SCRIPT KILL. Returns
     /// `None` for any other command.
     fn intercept(&self, spec: &'static Spec, args: &[&[u8]]) -> Option<Reply>;
+
+    /// Returns how long ago a script last made a new change to the data, in milliseconds.
+    fn time_since_progress_ms(&self) -> Option<u64> {
+        None
+    }
 }
 
 #[derive(Debug)]
@@ -189,7 +195,9 @@ pub(super) struct Scripts {
     /// The number of the running job, and its requests.
     running: Option<(u64, Vec<RequestId>)>,
     last_job: u64,
+    last_job_started_ms: u64,
     last_job_ended_ms: u64,
+    pub(super) delay: ScriptDelay,
     /// Whether the caller has a script thread, that is, has ever reported it idle.
     has_thread: bool,
     /// Whether the next job waits for entries to be applied. Writes are then held too, or they
@@ -251,10 +259,17 @@ impl Scripts {
         control.intercept(spec, args.from(0))
     }
 
-    /// Refuses the requests that have waited too long.
+    /// Refuses the requests that have waited too long. The progress of a long job gives them more
+    /// time.
     pub(super) fn expire(&mut self, clock: &Clock, outbox: &mut Outbox) {
-        let is_late =
-            |queued: &mut Queued| queued.since_ms + QUEUE_TIMEOUT_MS < clock.monotonic_ms();
+        let now_ms = clock.monotonic_ms();
+        if self.is_running()
+            && let Some(ago_ms) = self.control.as_ref().and_then(|it| it.time_since_progress_ms())
+        {
+            self.delay.note_progress(self.last_job_started_ms, now_ms.saturating_sub(ago_ms));
+        }
+        let timeout_ms = QUEUE_TIMEOUT_MS + self.delay.ms(now_ms);
+        let is_late = |queued: &mut Queued| queued.since_ms + timeout_ms < now_ms;
         while let Some(late) = self.queue.pop_front_if(is_late) {
             outbox.respond(late.request, Err(Error::Unavailable(Unavailable::Busy)));
         }
@@ -284,6 +299,7 @@ impl Scripts {
             queued.awaited.find(&queued.batch, blocked, cx.applier.proposal_level());
         }
         self.last_job += 1;
+        self.last_job_started_ms = cx.clock.monotonic_ms();
         let job = self.last_job;
         self.running = Some((job, requests.iter().map(|(queued, _)| queued.request).collect()));
         // Only another leader can have replaced entries that the fork reflects.

@@ -17,6 +17,7 @@ mod index_builds;
 mod key_counts;
 mod listings;
 mod long_entries;
+mod long_scripts;
 mod membership;
 mod memory;
 mod messages;

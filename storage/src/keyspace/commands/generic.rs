@@ -27,12 +27,14 @@ pub(crate) const KEYVERSION: u16 = 83;
 
 pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of([
     Spec::write(64, "del", -2, del)
+        .only_deletes_keys()
         .keys_at(1, -1, 1)
         .key_flags(&["RM delete"])
         .since("1.0.0")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .dry_run_if(ANY),
     Spec::write(65, "unlink", -2, del)
+        .only_deletes_keys()
         .with(&[F::FAST])
         .keys_at(1, -1, 1)
         .key_flags(&["RM delete"])

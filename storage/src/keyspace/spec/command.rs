@@ -63,6 +63,7 @@ pub struct Spec {
     reports_misses_if: Option<Condition>,
     pub(crate) null_if_missing: bool,
     pub(crate) only_inspects: bool,
+    pub(crate) only_deletes_keys: bool,
     gate: Option<Gate>,
     pub(crate) is_gated_at_apply: bool,
     pub(crate) appends_to_stream: bool,

@@ -178,6 +178,7 @@ impl Monitor {
             health: None,
             archived: None,
             lags_ms: Vec::new(),
+            script_delay_ms: 0,
             apply_lag_ms: applier.backlog_ms(),
             cache_flags: self.peers.cache_flags.fingerprint(),
             required_maxmemory: self

@@ -33,6 +33,8 @@ use crate::keyspace::users::caller::Caller;
 const KEY_BYTES_MAX: usize = 64 << 10;
 /// The initial capacity of the effects: a few short commands and their markers.
 const EFFECTS_BYTES: usize = 200;
+/// From this size of the effects, deletions of missing keys are not recorded.
+const LARGE_EFFECTS_BYTES: usize = 64 << 10;
 /// Effects that visit more elements state their cost in the entry.
 const CHEAP_ELEMENTS: usize = 1024;
 /// In the cost of an entry, this many bytes of a reply that apply builds count as one element.
@@ -127,6 +129,18 @@ impl<'a> Host<'a> {
         self.quota.refuses(Growth::Arguments, &self.writer)
     }
 
+    /// Returns a counter that rises with each change of a key.
+    #[doc(hidden)]
+    pub fn key_changes(&self) -> u64 {
+        self.writer.database.changed()
+    }
+
+    /// Returns the size of the data, with the script's writes so far.
+    #[doc(hidden)]
+    pub fn data_bytes(&self) -> u64 {
+        self.writer.used_memory()
+    }
+
     /// Returns the replicated scripts and libraries.
     #[must_use]
     pub fn scripts(&self) -> &ScriptStore {
@@ -171,11 +185,25 @@ impl<'a> Host<'a> {
     ///
     /// If the writes exceed the size of a log entry or the memory of the nodes.
     pub fn call(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Aborted> {
-        let reply = self.run(spec, args)?;
+        let reply = match self.stored_keys(spec, args) {
+            Some(keys) if keys.is_empty() => Reply::Integer(0),
+            keys => self.run(spec, keys.as_deref().unwrap_or(args))?,
+        };
         if own_limits::is_reached(&self.writer, spec, args, &reply) {
             self.note_limit(reply.clone());
         }
         Ok(reply)
+    }
+
+    /// Returns the arguments of a deletion without its missing keys, once the effects are large.
+    /// A clean-up often names several optional keys for each one that exists, and those would fill
+    /// the entry.
+    fn stored_keys<'k>(&self, spec: &Spec, args: &[&'k [u8]]) -> Option<Vec<&'k [u8]>> {
+        let may_omit = spec.only_deletes_keys
+            && self.effects.size() > LARGE_EFFECTS_BYTES
+            && self.check(spec, args).is_ok();
+        let is_stored = |key: &&[u8]| self.writer.store().get(key).is_some();
+        may_omit.then(|| args.iter().copied().filter(is_stored).collect())
     }
 
     /// Records the error of a limit that Redis lacks. The script may go on, but if it has any
@@ -205,7 +233,8 @@ impl<'a> Host<'a> {
         if !self.has_capacity(args) {
             return Err(Aborted(Reply::error(format!(
                 "ERR the script's writes exceed the log entry limit of {} bytes (grows with \
-                 --max-value-bytes); none were applied",
+                 --max-value-bytes); none were applied; to raise the limit, restart every node \
+                 with a higher --max-value-bytes, up to 256mb",
                 self.effects_bytes_max
             ))));
         }

@@ -56,6 +56,7 @@ impl Spec {
             reports_misses_if: None,
             null_if_missing: false,
             only_inspects: false,
+            only_deletes_keys: false,
             gate: None,
             is_gated_at_apply: true,
             appends_to_stream: false,
@@ -309,6 +310,12 @@ impl Spec {
     /// all its keys, and a write for those flagged `RO`.
     pub(crate) const fn reports_misses_if(mut self, condition: Condition) -> Self {
         self.reports_misses_if = Some(condition);
+        self
+    }
+
+    /// Declares that every argument is a key to delete, and that the reply counts the deleted keys.
+    pub(crate) const fn only_deletes_keys(mut self) -> Self {
+        self.only_deletes_keys = true;
         self
     }
 

@@ -4,8 +4,11 @@
 //! that error aborts the script, all its writes are discarded. If the script catches the error and
 //! then writes or returns a value, they are kept: scripts detect older Redis versions that way.
 
+mod clock;
+mod progress;
+
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use raftkv_frontends::access::{AclLog, Event};
 use raftkv_frontends::metrics::Metrics;
@@ -19,8 +22,10 @@ use raftkv_storage::keyspace::script::{Aborted, Host};
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::keyspace::{DbIndex, Reply};
 
-use crate::clock::Clock;
 use crate::slots::ScriptSlots;
+
+use clock::Clock;
+use progress::Progress;
 
 /// The error of a [`SessionCall`] that has timed out.
 pub const SESSION_CALL_TIMED_OUT: &str = "ERR the node did not answer this command in time";
@@ -42,6 +47,7 @@ pub(crate) struct Services {
     metrics: Arc<Metrics>,
     session_call: SessionCall,
     clock: Clock,
+    progress: Progress,
     pub(crate) has_strict_slots: bool,
     pub(crate) shard: Option<Shard>,
 }
@@ -59,9 +65,14 @@ impl Services {
             metrics,
             session_call,
             clock: Clock::new(),
+            progress: Progress::new(Instant::now()),
             has_strict_slots: false,
             shard: None,
         }
+    }
+
+    pub(crate) fn begin_request(&mut self, started: Instant) {
+        self.progress = Progress::new(started);
     }
 }
 
@@ -134,7 +145,7 @@ impl<'a, 'h> Calls<'a, 'h> {
         let reply = if command.is_session() || leaf.is_session() && leaf.first_key == 0 {
             self.call_session(command, args)
         } else {
-            self.host.call(command.in_script(args), args)?
+            self.call_keyspace(command.in_script(args), args)?
         };
         self.services.monitor.count_call(leaf.name, Some(&reply));
         match &reply {
@@ -143,6 +154,17 @@ impl<'a, 'h> Calls<'a, 'h> {
                 self.has_unhandled_refusal |= is_own;
             }
             _ => self.has_unhandled_refusal &= !leaf.flags.contains(Flags::WRITE),
+        }
+        Ok(reply)
+    }
+
+    fn call_keyspace(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Aborted> {
+        let changes_before = self.host.key_changes();
+        let reply = self.host.call(spec, args)?;
+        if self.host.key_changes() != changes_before
+            && self.services.progress.record_change(args, &reply, self.host.data_bytes())
+        {
+            self.services.monitor.note_progress();
         }
         Ok(reply)
     }
