@@ -5,9 +5,8 @@ use std::time::Duration;
 use raftkv_frontends::backend::{NodeStatus, SiteState};
 use raftkv_frontends::console::NodeState;
 use raftkv_frontends::{AdminAction, Error, Followers, Unavailable};
-use raftkv_replica::Outcome;
 use raftkv_replica::router::JobId;
-use raftkv_storage::keyspace::Keyspace;
+use raftkv_replica::{Outcome, Replica};
 use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::memory::Reservation;
@@ -65,12 +64,12 @@ pub(crate) enum Request {
 
 impl Request {
     /// Splits a merged request into one per client, if they must now run separately. See
-    /// [`Keyspace::unmerge`].
-    pub(crate) fn unmerge(&mut self, keyspace: &Keyspace) -> Option<Vec<Self>> {
+    /// [`Replica::unmerge`].
+    pub(crate) fn unmerge(&mut self, replica: &Replica) -> Option<Vec<Self>> {
         let Self::Execute { batch, reply: Responder::Slots(recipients), .. } = self else {
             return None;
         };
-        let batches = (recipients.len() > 1).then(|| keyspace.unmerge(batch))??;
+        let batches = (recipients.len() > 1).then(|| replica.unmerge(batch))??;
         let request = |(batch, recipient)| Self::Execute {
             batch,
             reply: Responder::Slots(vec![recipient]),

@@ -267,6 +267,15 @@ impl Replica {
         false
     }
 
+    /// Returns the original batches of a merged one, if they must be submitted separately. A read
+    /// of an overdue key must not delay the other clients. See also [`Keyspace::unmerge`].
+    #[doc(hidden)]
+    pub fn unmerge(&self, merged: &Batch) -> Option<Vec<Batch>> {
+        let (keyspace, clock) = (self.keyspace(), &self.common.clock);
+        let overdue_ms = reads::overdue_ms(clock, clock.monotonic_ms());
+        keyspace.unmerge(merged).or_else(|| keyspace.unmerge_overdue(merged, overdue_ms))
+    }
+
     #[inline]
     fn is_pausing(&mut self) -> bool {
         self.pause.is_active() || self.parts().0.is_paused()

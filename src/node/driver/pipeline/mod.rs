@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use raftkv_frontends::{Error, Unavailable};
 use raftkv_replica::event_loop::{Admission, Capacity};
-use raftkv_replica::{Effects, Replica};
+use raftkv_replica::{Effects, Input, Replica};
 use raftkv_storage::types::NodeId;
 use raftkv_transport::forward;
 use tokio::time::Instant;
@@ -33,6 +33,7 @@ use tokio::time::Instant;
 use super::workers::Workers;
 use crate::disk::Disk;
 use crate::disk::snapshots::Snapshots;
+use crate::process::clock;
 use crate::requests::group_commit::BatchId;
 use crate::requests::request::{BlockingRequest, Control, Request};
 use crate::shared::NodeShared;
@@ -175,8 +176,13 @@ impl RequestPipeline {
         }
         self.drain_router(context);
         self.shared.group_commit.take_due(arrivals, &mut self.batch, context.now);
+        if !self.batch.is_empty() {
+            // Other threads add requests while this one is stalled. With the time from the start of
+            // the iteration, their TTLs would start before they were sent.
+            context.replica.handle(Input::Clocks(clock::wall_ms(), clock::now_us()));
+        }
         while let Some((mut request, batch_id)) = self.batch.pop_front() {
-            if let Some(parts) = request.unmerge(context.replica.keyspace()) {
+            if let Some(parts) = request.unmerge(context.replica) {
                 self.replies.record(batch_id);
                 parts.into_iter().for_each(|part| self.dispatch(part, BatchId::None, context));
                 continue;

@@ -11,16 +11,19 @@
 //! Reads run in order of arrival: confirming one also confirms all earlier ones. If a client has
 //! several batches in flight, its read runs after its earlier write and before its later write is
 //! applied. The commit of the later write confirms the read, as a ReadIndex round would.
+//!
+//! A read that would see a key after its deadline waits until the log has expired that key.
 
 mod lease;
 mod listings;
+mod overdue;
 
 use std::collections::VecDeque;
 
 use raftkv_raft::{Raft, ReadId};
 use raftkv_storage::keyspace::command::{self, Batch, EntryHeader, Position};
 use raftkv_storage::keyspace::{DryRun, Lookups, Reply};
-use raftkv_storage::types::{EntryId, Index, NodeId, Term};
+use raftkv_storage::types::{EntryId, Index, NodeId, Payload, Term};
 
 use super::context::ReplicaContext;
 use super::outbox::{Outbox, RequestId};
@@ -29,6 +32,8 @@ use super::writes::Writes;
 use lease::LeaseCheck;
 pub use lease::LeaseReads;
 use listings::Listings;
+use overdue::OverdueReads;
+pub(super) use overdue::overdue_ms;
 
 /// A request that needs no log entry.
 #[derive(Debug)]
@@ -36,7 +41,7 @@ pub(super) enum PendingRead {
     ReadOnly(command::Reads),
     /// A batch whose writes had no effect in a dry run, with the result of that run.
     NoopWrite(Box<Batch>, DryRun),
-    /// The replies of scripts without effects.
+    /// The replies of scripts without effects, or of a blocking command that has found nothing.
     Evaluated(Vec<Reply>),
 }
 
@@ -48,7 +53,19 @@ struct Queued {
     request: RequestId,
     /// The index of the client's last write, which this read must see.
     after: Index,
+    order: ConnectionOrder,
+    /// The monotonic time of its arrival.
+    arrived_ms: u64,
     read: PendingRead,
+}
+
+/// Whether a read's connection may have other batches in flight.
+#[derive(Debug, Default)]
+struct ConnectionOrder {
+    /// Whether it follows an earlier read.
+    has_predecessor: bool,
+    /// Whether its position was reported, so that a later batch may follow it.
+    is_placed: bool,
 }
 
 /// The reads that have no outcome yet.
@@ -57,7 +74,8 @@ pub(crate) struct Reads {
     /// In order of arrival, and so of their IDs.
     pending: VecDeque<Queued>,
     last_id: u64,
-    /// Confirmed reads that wait for a write, in order of its index.
+    /// Confirmed reads that wait for a write, in order of its index. Reads that were held for an
+    /// overdue key return to its front.
     behind_writes: VecDeque<Queued>,
     /// Proposed entries in log order, each with the last read that must run before it is applied.
     fences: VecDeque<(EntryId, ReadId)>,
@@ -67,6 +85,7 @@ pub(crate) struct Reads {
     leader: Option<(Term, NodeId)>,
     lease: LeaseCheck,
     listings: Listings,
+    overdue: OverdueReads,
 }
 
 impl Reads {
@@ -91,7 +110,8 @@ impl Reads {
             cx.outbox.redirect(request, error.leader);
             return false;
         }
-        self.pending.push_back(Queued { id, request, after, read });
+        let (order, arrived_ms) = (ConnectionOrder::default(), cx.clock.monotonic_ms());
+        self.pending.push_back(Queued { id, request, after, order, arrived_ms, read });
         true
     }
 
@@ -112,12 +132,19 @@ impl Reads {
         };
         let allows_follower = batch.allows_follower_read();
         let is_small = !batch.is_divisible() && !batch.holds_memory();
+        let has_predecessor = matches!(batch.predecessor(), Some(Position::Read(..)));
         let reads = batch.into_parts(header).0;
-        let is_placed = is_small && !reads.is_heavy();
+        let overdue_ms = overdue_ms(cx.clock, cx.clock.monotonic_ms());
+        let is_placed = is_small
+            && !reads.is_heavy()
+            && !cx.applier.keyspace().touches_overdue(&reads, overdue_ms);
         if self.submit(request, PendingRead::ReadOnly(reads), after, allows_follower, cx)
-            && is_placed
+            && let Some(queued) = self.pending.back_mut()
         {
-            cx.outbox.place(request, Position::Read(cx.raft.term(), after));
+            queued.order = ConnectionOrder { has_predecessor, is_placed };
+            if is_placed {
+                cx.outbox.place(request, Position::Read(cx.raft.term(), after));
+            }
         }
     }
 
@@ -137,9 +164,15 @@ impl Reads {
     pub(super) fn pass_fence(&mut self, writes: &mut Writes, cx: &mut ReplicaContext<'_>) -> bool {
         let next = cx.applier.unapplied(cx.raft).next().filter(|_| cx.applier.can_apply());
         if let Some(&(entry, last)) = self.fences.front()
-            && next.is_some_and(|next| next.id == entry)
+            && let Some(next) = next.filter(|next| next.id == entry)
         {
-            if !self.serve_through(last, true, writes, cx) {
+            let header = match &next.payload {
+                Payload::Command(payload) => command::decode(payload).ok().map(|it| it.0),
+                Payload::Noop | Payload::Configuration(_) => None,
+            };
+            let fenced = self.overdue.take_fenced(last);
+            self.requeue(fenced);
+            if !self.serve_through(last, header.or(Some(EntryHeader::new(0, 0))), writes, cx) {
                 return false;
             }
             self.fences.pop_front();
@@ -174,8 +207,8 @@ impl Reads {
         if leader != self.leader {
             self.leader = leader;
             self.fences.clear();
-            for Queued { request, .. } in self.behind_writes.drain(..).chain(self.pending.drain(..))
-            {
+            let confirmed = self.overdue.take_all().into_iter().chain(self.behind_writes.drain(..));
+            for Queued { request, .. } in confirmed.chain(self.pending.drain(..)) {
                 outbox.redirect(request, raft.leader());
             }
         }
@@ -195,26 +228,35 @@ impl Reads {
             return;
         }
         while let Some(&(_, id)) = self.confirmed.front().filter(|(index, _)| *index <= applied) {
-            if !self.serve_through(id, false, writes, cx) {
+            if !self.serve_through(id, None, writes, cx) {
                 return;
             }
             self.confirmed.pop_front();
         }
+        if !self.overdue.is_empty() {
+            let released = self.overdue.advance(cx);
+            self.requeue(released);
+        }
         if !self.behind_writes.is_empty() {
-            self.serve_through(ReadId(0), false, writes, cx);
+            self.serve_through(ReadId(0), None, writes, cx);
         }
     }
 
+    /// Makes reads that were held for an overdue key the next to run.
+    fn requeue(&mut self, released: VecDeque<Queued>) {
+        released.into_iter().rev().for_each(|queued| self.behind_writes.push_front(queued));
+    }
+
     /// Serves the reads up to `last`, unless they wait for a write. Returns false if the budget
-    /// ends first.
+    /// ends first. At a fence, `next_entry` is the header of the entry that they must precede.
     fn serve_through(
         &mut self,
         last: ReadId,
-        is_at_fence: bool,
+        next_entry: Option<EntryHeader>,
         writes: &mut Writes,
         cx: &mut ReplicaContext<'_>,
     ) -> bool {
-        let applied = cx.applied();
+        let (applied, is_at_fence) = (cx.applied(), next_entry.is_some());
         loop {
             let queue = match (self.behind_writes.front(), self.pending.front()) {
                 (Some(first), _) if first.after <= applied => &mut self.behind_writes,
@@ -239,7 +281,15 @@ impl Reads {
                 && !matches!(&queued.read, PendingRead::ReadOnly(barrier) if barrier.is_empty())
             {
                 cx.outbox.redirect(queued.request, cx.raft.leader());
+            } else if !(is_at_fence && queued.order.is_placed)
+                && self.overdue.must_hold(&queued, cx)
+            {
+                self.overdue.hold(queued);
             } else {
+                if let (Some(entry), PendingRead::ReadOnly(reads)) = (next_entry, &mut queued.read)
+                {
+                    reads.precede(entry);
+                }
                 let replies = execute(queued.request, &mut queued.read, writes, cx);
                 self.finish(queued.request, queued.read, replies, writes, cx);
             }

@@ -171,7 +171,8 @@ impl Writes {
         let (user, bytes, origin) = (audited_user(&batch), batch.size(), batch.origin());
         let keyspace = cx.applier.keyspace();
         let growth = keyspace.defers_eviction().then(|| keyspace.estimate_growth(&batch));
-        let (leading_reads, payload) = batch.into_parts(header);
+        let (mut leading_reads, payload) = batch.into_parts(header);
+        leading_reads.precede(header);
         let payload = payload.expect("a batch with writes has a payload");
         match self.propose(payload, cx.raft) {
             Ok(entry) => {

@@ -23,6 +23,7 @@ mod memory;
 mod messages;
 mod noop_writes;
 mod order;
+mod overdue;
 mod own_limits;
 mod readiness;
 mod reports;

@@ -66,6 +66,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
         .since("3.2.1")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
     Spec::read(69, "keys", 2, keys)
+        .lists_matching_keys()
         .demand(Demand::AtMost(demand::all_keys))
         .with(&[F::CAT_DANGEROUS, F::HEAVY])
         .counted_by(|reader, args| reader.store.len().checked_mul(1 + args.first()?.len() / 64))

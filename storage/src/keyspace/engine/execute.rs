@@ -356,6 +356,10 @@ fn tentatively<R>(
 pub(super) fn reads(reader: Reader<'_>, reads: &Reads, clock_ms: u64) -> (Vec<Reply>, Lookups) {
     let Reader { cluster, now, .. } = reader;
     let mut reader = Reader { clock: clock_ms.max(now), seed: reads.seed, ..reader };
+    if let Some(entry_ms) = reads.next_entry_ms {
+        let entry_ms = entry_ms.get().saturating_add_signed(cluster.clock_offset_ms);
+        reader.expiry_time = reader.expiry_time.max(entry_ms);
+    }
     let budget = if reads.is_atomic { cluster.scratch_bytes(WHOLE_BYTES) } else { PART_BYTES };
     let mut replies = Replies::new(budget, &reads.bytes);
     let limit = reads.memory_limit.unwrap_or(usize::MAX);

@@ -1,8 +1,9 @@
 //! The leading reads of a batch, which never reach the log.
 
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
-use super::entry::Commands;
+use super::entry::{Commands, EntryHeader};
 use crate::keyspace::users::caller::Caller;
 
 /// Encoded read commands, in order.
@@ -17,6 +18,8 @@ pub struct Reads {
     /// The working memory that they may use, if the node has made a reservation for them.
     pub(super) memory_limit: Option<usize>,
     pub(super) seed: u64,
+    /// The timestamp of the committed entry that is applied right after them, if there is one.
+    pub(super) next_entry_ms: Option<NonZeroU64>,
     pub(super) caller: Option<Arc<Caller>>,
 }
 
@@ -32,6 +35,13 @@ impl Reads {
     #[must_use]
     pub fn is_heavy(&self) -> bool {
         self.is_heavy
+    }
+
+    /// Declares that they run just before the committed entry with this header is applied. They
+    /// then do not see the keys that this entry expires.
+    #[doc(hidden)]
+    pub fn precede(&mut self, entry: EntryHeader) {
+        self.next_entry_ms = NonZeroU64::new(entry.time_ms);
     }
 
     pub(super) fn commands(&self) -> Commands<'_> {

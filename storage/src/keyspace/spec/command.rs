@@ -64,6 +64,7 @@ pub struct Spec {
     pub(crate) null_if_missing: bool,
     pub(crate) only_inspects: bool,
     pub(crate) only_deletes_keys: bool,
+    pub(crate) lists_matching_keys: bool,
     gate: Option<Gate>,
     pub(crate) is_gated_at_apply: bool,
     pub(crate) appends_to_stream: bool,

@@ -50,6 +50,12 @@ impl Deadlines {
         self.ordered.partition_point(|entry| split(entry).0 <= time)
     }
 
+    /// Returns the keys whose deadlines are after `start`, and at or before `end`.
+    pub(crate) fn due_between(&self, start: u64, end: u64) -> impl Iterator<Item = &[u8]> {
+        let later = self.ordered.iter_from(self.count_due(start)).map(|it| split(it.as_bytes()));
+        later.map_while(move |(deadline, key)| (deadline <= end).then_some(key))
+    }
+
     /// Removes the pair with the earliest deadline.
     pub(crate) fn pop_first(&mut self) -> Option<(u64, Vec<u8>)> {
         let (deadline, key) = split(self.ordered.get(0)?.as_bytes());

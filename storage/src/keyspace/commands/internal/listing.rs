@@ -24,6 +24,7 @@ use crate::keyspace::users::selector::{literal_prefix, matches};
 pub(crate) const SPECS: &[Spec] = &[Spec::read(131, "http.list", -4, list)
     .with(&[F::INTERNAL, F::HEAVY])
     .needs(Needs::Listing(PATTERNS))
+    .lists_matching_keys()
     .uses_key_order()];
 
 /// The first argument that is a pattern. Without any, all keys are listed.

@@ -208,6 +208,16 @@ impl Batch {
         let is_atomic = self.is_atomic || self.has_writes();
         let (memory_limit, seed, caller) = (self.memory_limit(), header.seed, self.routing.caller);
         let (bytes, payload) = self.encoder.finish(header, &markers);
-        (Reads { bytes, is_heavy, may_walk, is_atomic, memory_limit, seed, caller }, payload)
+        let reads = Reads {
+            bytes,
+            is_heavy,
+            may_walk,
+            is_atomic,
+            memory_limit,
+            seed,
+            next_entry_ms: None,
+            caller,
+        };
+        (reads, payload)
     }
 }

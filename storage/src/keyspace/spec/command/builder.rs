@@ -57,6 +57,7 @@ impl Spec {
             null_if_missing: false,
             only_inspects: false,
             only_deletes_keys: false,
+            lists_matching_keys: false,
             gate: None,
             is_gated_at_apply: true,
             appends_to_stream: false,
@@ -328,6 +329,13 @@ impl Spec {
     /// Declares that a read does not protect its keys from eviction, as in Redis.
     pub(crate) const fn only_inspects(mut self) -> Self {
         self.only_inspects = true;
+        self
+    }
+
+    /// Declares that a read covers only the keys that match its first argument, which is a pattern
+    /// or a prefix.
+    pub(crate) const fn lists_matching_keys(mut self) -> Self {
+        self.lists_matching_keys = true;
         self
     }
 

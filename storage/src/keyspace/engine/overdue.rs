@@ -1,0 +1,109 @@
+//! Finds the reads that would see an *overdue* key or hash field: one whose deadline has passed on
+//! the node's clock, but not yet in log time.
+//!
+//! Such a read cannot simply hide the key. An entry in flight may still extend its TTL, and a later
+//! leader's clock may be behind, so the key could return. The read must wait for the log instead.
+
+use super::batch::Batch;
+use super::cost::Cost;
+use super::entry::Commands;
+use super::execute;
+use super::keyspace::Keyspace;
+use super::reads::Reads;
+use crate::keyspace::db::reader::Reader;
+use crate::keyspace::spec::args::Args;
+use crate::keyspace::spec::command::Spec;
+use crate::keyspace::users::selector::literal_prefix;
+use crate::keyspace::values::hash::Hash;
+
+/// The most comparisons of overdue keys with key prefixes for one batch. Beyond that, a listing or
+/// a search is assumed to cover one of those keys.
+const COMPARISONS_MAX: usize = 1 << 16;
+
+#[doc(hidden)]
+impl Keyspace {
+    /// Returns whether these reads name or cover a key that is overdue at `time_ms`, or a hash with
+    /// such a field.
+    #[inline]
+    #[must_use]
+    pub fn touches_overdue(&self, reads: &Reads, time_ms: u64) -> bool {
+        self.may_have_overdue(time_ms) && touches(self.reader(), reads.commands(), time_ms)
+    }
+
+    /// Returns whether the replies to reads would change if log time advanced to `time_ms`. Reads
+    /// that visit more than `elements_max` elements count if they touch an overdue key at all.
+    #[inline]
+    #[must_use]
+    pub fn sees_overdue(&self, reads: &Reads, time_ms: u64, elements_max: usize) -> bool {
+        let replies_at =
+            |expiry_time| execute::reads(Reader { expiry_time, ..self.reader() }, reads, time_ms).0;
+        self.touches_overdue(reads, time_ms)
+            && (self.estimate_cost(reads, elements_max) == Cost::Heavy
+                || replies_at(self.now) != replies_at(time_ms))
+    }
+
+    /// Returns the original batches of a merged one, if one of its reads touches an overdue key.
+    #[must_use]
+    pub fn unmerge_overdue(&self, merged: &Batch, time_ms: u64) -> Option<Vec<Batch>> {
+        let [reads, _] = merged.commands();
+        (self.may_have_overdue(time_ms) && touches(self.reader(), reads, time_ms))
+            .then(|| merged.split_reads())
+    }
+
+    #[inline]
+    fn may_have_overdue(&self, time_ms: u64) -> bool {
+        self.now < time_ms && self.has_deadline_by(time_ms)
+    }
+}
+
+fn touches(reader: Reader<'_>, mut reads: Commands<'_>, time_ms: u64) -> bool {
+    let (mut args, mut comparisons) = (Args::default(), 0);
+    while let Ok(Some(spec)) = reads.next(&mut args) {
+        let (reader, args) = (reader.select(reads.db()), args.from(0));
+        if !spec.accepts(args.len()) {
+            continue;
+        }
+        let is_overdue = |key: &[u8]| is_overdue(&reader, key, time_ms);
+        let is_touched = match covered_prefixes(&reader, spec, args) {
+            None => spec.keys(args).filter_map(|at| args.get(at).copied()).any(is_overdue),
+            Some(prefixes) => due_keys(&reader, time_ms).any(|key| {
+                comparisons += prefixes.len().max(1);
+                comparisons > COMPARISONS_MAX
+                    || prefixes.iter().any(|prefix| key.starts_with(prefix)) && is_overdue(key)
+            }),
+        };
+        if is_touched {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns the prefixes of the keys that a call may read, or `None` if it names all of them.
+fn covered_prefixes(reader: &Reader<'_>, spec: &Spec, args: &[&[u8]]) -> Option<Vec<Vec<u8>>> {
+    if let Some(of_index) = spec.access.prefixes {
+        return of_index(&reader.cluster.indexes, reader.db, args).map(|prefixes| prefixes.all);
+    }
+    if spec.lists_matching_keys {
+        return Some(vec![literal_prefix(args.first()?).to_vec()]);
+    }
+    let derives_keys = spec.access.reads_any_key.is_some_and(|option| option(args).is_some());
+    (derives_keys || spec.keys(args).next().is_none()).then(|| vec![Vec::new()])
+}
+
+/// Returns the keys of the selected database that may be overdue, or have an overdue field.
+fn due_keys<'a>(reader: &Reader<'a>, time_ms: u64) -> impl Iterator<Item = &'a [u8]> {
+    let table = reader.tables.get(reader.db);
+    // A hash is indexed by its earliest field, which may have expired and await removal.
+    table
+        .deadlines
+        .due_between(reader.now, time_ms)
+        .chain(table.field_deadlines.due_between(0, time_ms))
+}
+
+fn is_overdue(reader: &Reader<'_>, key: &[u8], time_ms: u64) -> bool {
+    let loses_fields = |hash: &Hash| hash.count_expired(time_ms) > hash.count_expired(reader.now);
+    reader.get(key).is_some_and(|item| {
+        !item.is_before_deadline(time_ms) || item.value().as_kind().is_ok_and(loses_fields)
+    })
+}
