@@ -211,7 +211,8 @@ impl Driver {
             }
             // Yield, at the cost of an `epoll_wait`, only if the wait did not, or after a pause of
             // the process: the sockets must then be read before any timeout fires.
-            if !std::mem::take(&mut has_yielded) || now > deadline && now - deadline > PAUSE_MIN {
+            let was_paused = now > deadline && now - deadline > PAUSE_MIN;
+            if !std::mem::take(&mut has_yielded) || was_paused {
                 tokio::task::yield_now().await;
                 inbox.refresh();
                 self.collect(&mut inbox, &mut sources, &mut events);
@@ -219,7 +220,7 @@ impl Driver {
             }
             (self.now, self.wall_ms) = (now, clock::wall_ms());
             self.replica.handle(Input::Clocks(self.wall_ms, clock::now_us()));
-            self.iterate(&mut events, &mut sources.requests)?;
+            self.iterate(&mut events, &mut sources.requests, was_paused)?;
             if is_holding && !self.transfer.is_active() {
                 inbox.mark(EventSource::Requests);
             }
@@ -285,6 +286,7 @@ impl Driver {
         &mut self,
         events: &mut Events,
         requests: &mut mpsc::Receiver<Request>,
+        was_paused: bool,
     ) -> Result<(), Fatal> {
         let was_steady = self.ticker.is_steady();
         if !events.local.is_empty() {
@@ -292,6 +294,9 @@ impl Driver {
         }
         // Ticks follow the disk's results, or a process that was paused would think its disk hung.
         let did_housekeeping = self.handle_ticks();
+        if was_paused {
+            self.pipeline.note_pause();
+        }
         if !events.inbound.is_empty() {
             events.inbound.drain(..).try_for_each(|inbound| self.handle_inbound(inbound))?;
         }

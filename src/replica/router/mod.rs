@@ -29,7 +29,7 @@
 //! | Module | Subject |
 //! |---|---|
 //! | `sender`, `request` | the requests of this node's clients, and the retry rules |
-//! | `receiver` | the requests of a follower, on the leader |
+//! | `receiver`, `waiters` | the requests of a follower, on the leader |
 //! | `upstream`, `link` | the route to the leader, and loss detection |
 //! | `order` | several requests of one client in flight |
 //! | `slots` | deduplication IDs |
@@ -46,6 +46,7 @@ mod request;
 mod sender;
 mod slots;
 mod upstream;
+mod waiters;
 mod watch;
 
 use std::collections::VecDeque;
@@ -133,6 +134,12 @@ impl Router {
         !self.sender.backing_off.is_empty()
     }
 
+    /// Reports that the process was paused. Blocking commands are not retried for a moment, so that
+    /// the connections can first report the clients that have left meanwhile.
+    pub fn note_pause(&mut self) {
+        self.sender.note_pause();
+    }
+
     /// Advances time by one Raft tick.
     pub fn tick(&mut self, replica: &mut Replica) {
         self.ticks += 1;
@@ -180,6 +187,9 @@ impl Router {
         }
         if wants_progress && sender.upstream.leader() == Some(Destination::Local) {
             output.extend(watch.update(Progress::of(replica.raft())));
+        }
+        while let Some((peer, request)) = replica.wakeups().next_unsent() {
+            self.receivers.get_mut(&peer).into_iter().for_each(|it| it.wake(request, output));
         }
         for receiver in self.receivers.values_mut() {
             receiver.advance(replica, output);
@@ -267,6 +277,22 @@ impl Router {
 
 /// Jobs.
 impl Router {
+    /// Submits the job of an [`Output::Block`] to the replica as `request`. Unlike
+    /// [`Replica::block`], this pops nothing for a follower that has stopped.
+    pub fn start_blocking(
+        &mut self,
+        job: JobId,
+        request: RequestId,
+        call: BlockedCall,
+        origin: u64,
+        replica: &mut Replica,
+    ) {
+        if let Some(receiver) = job.peer().and_then(|peer| self.receivers.get_mut(&peer)) {
+            receiver.waiters.note_submitted(job, request);
+        }
+        replica.block_for(job.peer(), request, call, origin);
+    }
+
     /// Takes the outcome of a job. Every job must get exactly one.
     pub fn complete(&mut self, job: JobId, outcome: Outcome, replica: &Replica) {
         let applied = replica.applied();

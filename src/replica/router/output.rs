@@ -43,7 +43,8 @@ pub enum Output {
         /// The commands.
         batch: Batch,
     },
-    /// Submits a blocking command to the replica. The caller may refuse it.
+    /// Submits a blocking command, with [`Router::start_blocking`](super::Router::start_blocking).
+    /// The caller may refuse it.
     Block {
         /// For [`Router::complete`](super::Router::complete).
         job: JobId,

@@ -2,9 +2,9 @@
 //!
 //! A forwarded request is never forwarded again: a node that does not lead refuses it. The
 //! follower's blocked clients are cancelled when its link ends or it falls silent for an election
-//! timeout, so that they take no elements that nobody would receive.
+//! timeout.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use raftkv_storage::keyspace::Reply;
@@ -17,8 +17,9 @@ use super::link::Link;
 use super::message::{Frame, Progress, ToFollower, ToLeader};
 use super::output::{JobId, Output};
 use super::upstream::leader_level;
+use super::waiters::Waiters;
 use crate::limits::Limits;
-use crate::state_machine::{Outcome, Replica};
+use crate::state_machine::{Outcome, Replica, RequestId};
 
 /// Added to the size of each job, so that the limit on bytes also bounds their number.
 pub(super) const JOB_OVERHEAD_BYTES: usize = 512;
@@ -45,8 +46,7 @@ pub(super) struct Receiver {
     pub(super) job_bytes: usize,
     pub(super) job_bytes_max: usize,
     pub(super) reply_bytes_max: usize,
-    /// The blocking jobs that are not cancelled.
-    waiters: BTreeSet<JobId>,
+    pub(super) waiters: Waiters,
 }
 
 impl Receiver {
@@ -62,7 +62,7 @@ impl Receiver {
             job_bytes: 0,
             job_bytes_max: 0,
             reply_bytes_max: reply_bytes_max(limits),
-            waiters: BTreeSet::new(),
+            waiters: Waiters::default(),
         }
     }
 
@@ -120,13 +120,16 @@ impl Receiver {
             }
             ToLeader::Block { tag, call } => {
                 let job = JobId { source, tag };
-                if self.admit(job, call.size(), call.dedup_id, replica, output) {
+                let heartbeat_ticks = replica.raft().options().heartbeat_ticks;
+                if self.waiters.resume(job, |it| replica.wakeups().confirm(it, heartbeat_ticks)) {
+                    self.respond(job, ToFollower::Blocked { tag, pinned: None }, output);
+                } else if self.admit(job, call.size(), call.dedup_id, replica, output) {
                     self.waiters.insert(job);
                     output.push_back(Output::Block { job, call, origin: NOBODY });
                 }
             }
             ToLeader::Cancel(tag) => {
-                output.extend(self.waiters.take(&JobId { source, tag }).map(Output::Unblock));
+                output.extend(self.waiters.cancel(JobId { source, tag }).map(Output::Unblock));
             }
         }
     }
@@ -185,8 +188,16 @@ impl Receiver {
             limit_size(replies, self.reply_bytes_max);
         }
         self.job_bytes -= self.jobs.remove(&job).map_or(0, |(bytes, _)| bytes);
-        self.waiters.remove(&job);
-        self.respond(job, ToFollower::Response { tag: job.tag, applied, outcome }, output);
+        let tag = self.waiters.remove(job);
+        self.respond(job, ToFollower::Response { tag, applied, outcome }, output);
+    }
+
+    /// Makes the follower repeat a blocking request, if its client still waits.
+    pub(super) fn wake(&mut self, request: RequestId, output: &mut VecDeque<Output>) {
+        if let Some(attempt @ JobId { tag, .. }) = self.waiters.attempt_of(request) {
+            let outcome = Ok(vec![Reply::NullArray]);
+            self.respond(attempt, ToFollower::Response { tag, applied: 0, outcome }, output);
+        }
     }
 
     /// Sends a message about a job, unless the job's link has ended.
@@ -229,7 +240,7 @@ impl Receiver {
 
     /// Drops the state that lasts only while the follower is responsive.
     fn release(&mut self, replica: &mut Replica, output: &mut VecDeque<Output>) {
-        output.extend(std::mem::take(&mut self.waiters).into_iter().map(Output::Unblock));
+        output.extend(self.waiters.cancel_all().map(Output::Unblock));
         self.progress = None;
         replica.set_eager(self.peer, false);
     }

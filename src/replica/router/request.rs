@@ -194,7 +194,7 @@ impl Request {
         (self.in_flight, self.answer) = (None, None);
         self.attempt += 1;
         let is_final = match outcome.as_deref() {
-            // Unless the client asked for this, the leader considered this node unreachable.
+            // Unless the client asked for this, the leader wants to know whether it still waits.
             Ok([reply]) if self.is_blocking() && is_nothing(reply) => self.is_cancelled,
             Ok(_) => true,
             Err(Error::Unknown) if self.is_write() => {

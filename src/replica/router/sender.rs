@@ -26,6 +26,8 @@ const BACKOFF_STEP_MS: u64 = 10;
 const BACKOFF_MS_MAX: u64 = 250;
 /// The interval between scans for expired requests.
 const SWEEP_MS: u64 = 100;
+/// After a pause of the process, blocking commands are not retried for this long.
+const AFTER_PAUSE_MS: u64 = 50;
 
 #[derive(Debug)]
 pub(super) struct Sender {
@@ -40,6 +42,8 @@ pub(super) struct Sender {
     pub(super) held: HeldReplies,
     pub(super) slots: Slots,
     order: Order,
+    /// Blocking commands are not retried before this time.
+    resumed_ms: u64,
     now_ms: u64,
 }
 
@@ -55,6 +59,7 @@ impl Sender {
             held: HeldReplies::default(),
             slots: Slots::new(session, entries_max),
             order: Order::new(entries_max),
+            resumed_ms: 0,
             now_ms: 0,
         }
     }
@@ -104,6 +109,13 @@ impl Sender {
         if request.in_flight.is_some() {
             self.unblock(id);
         } else if let Some(outcome) = request.outcome_without_retry() {
+            // The last attempt may have ended with a wake-up, for which an element is reserved.
+            if let Some(attempt) = request.attempt.checked_sub(1).filter(|_| request.has_blocked)
+                && let Some(Destination::Peer(leader)) = self.upstream.leader()
+            {
+                let cancel = ToLeader::Cancel(Tag { request: id, attempt });
+                self.upstream.send(leader, cancel, &mut self.output);
+            }
             self.finish(id, outcome);
         }
     }
@@ -113,6 +125,10 @@ impl Sender {
             request.is_abandoned = true;
             self.cancel(id);
         }
+    }
+
+    pub(super) fn note_pause(&mut self) {
+        self.resumed_ms = self.now_ms + AFTER_PAUSE_MS;
     }
 
     pub(super) fn stop(&mut self) {
@@ -271,6 +287,10 @@ impl Sender {
                 while let Some(id) = self.queued.pop_first() {
                     let Request { predecessor, dedup_id, is_in_doubt, .. } = self.requests[&id];
                     if predecessor.is_some_and(|it| !self.requests[&it].may_be_followed(target)) {
+                        continue;
+                    }
+                    if self.now_ms < self.resumed_ms && self.requests[&id].has_blocked {
+                        self.backing_off.insert(id, self.resumed_ms);
                         continue;
                     }
                     // If the dedup record is gone, an older release would run the write twice.

@@ -1,11 +1,13 @@
 //! Batch classification: decides whether a batch is refused, read, run as a script or logged.
 
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, Position};
-use raftkv_storage::keyspace::{DryRun, Reply};
+use raftkv_storage::keyspace::waits::{BlockedCall, is_nothing};
+use raftkv_storage::keyspace::{DryRun, Lookups, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 
 use super::context::ReplicaContext;
 use super::outbox::not_done;
+use super::writes::Writes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ServingState {
@@ -24,6 +26,8 @@ pub(super) enum Class {
     Read,
     /// Its writes had no effect in this dry run, so it is served like a read.
     NoopWrite(DryRun),
+    /// The first attempt of a blocking command has found nothing, with these look-ups.
+    Blocked(Lookups),
     Script,
     Write,
 }
@@ -56,5 +60,30 @@ pub(super) fn classify(
     } else {
         let dry_run = cx.applier.keyspace().dry_run(batch, header, cx.limits.entries_on_loop());
         dry_run.map_or(Class::Write, Class::NoopWrite)
+    }
+}
+
+/// Refines the class of a blocking command's first attempt, so that it cannot take an element that
+/// arrives later. A no-op write could, because its dry run is repeated after the ReadIndex round.
+pub(super) fn classify_attempt(
+    class: Class,
+    call: &BlockedCall,
+    writes: &Writes,
+    cx: &ReplicaContext<'_>,
+) -> Class {
+    let (Some(leadership), keyspace) = (&cx.leadership, cx.applier.keyspace()) else {
+        return class;
+    };
+    match class {
+        // A new leader may not have applied an acknowledged push yet.
+        Class::NoopWrite(_) | Class::Write if cx.applied() < leadership.inherited_index => {
+            Class::Write
+        }
+        Class::NoopWrite(mut dry_run) => match dry_run.take(keyspace).as_deref() {
+            Some([reply]) if is_nothing(reply) => Class::Blocked(dry_run.lookups()),
+            _ => Class::NoopWrite(dry_run),
+        },
+        Class::Write if writes.blocks_at_once(call, keyspace) => Class::Blocked(Lookups::default()),
+        class => class,
     }
 }

@@ -49,14 +49,14 @@ use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::feed::Recorder;
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
-use raftkv_storage::keyspace::{Keyspace, View, defragment, reshard};
+use raftkv_storage::keyspace::{Keyspace, Reply, View, defragment, reshard};
 use raftkv_storage::types::{Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta};
 
 use crate::limits::Limits;
 use crate::timeline::{Peer, VersionFloor};
 
 use applier::{Applied, Applier};
-use classify::{Class, classify};
+use classify::{Class, classify, classify_attempt};
 use clock::Clock;
 use context::{Common, ReplicaContext};
 use control::Control;
@@ -64,7 +64,7 @@ use leadership::Leadership;
 use outbox::Outbox;
 use pause::Pause;
 use reads::{PendingRead, Reads};
-use writes::Writes;
+use writes::{Wakeups, Writes};
 
 pub use applier::{AuditEvent, Done, KeyCounts, Work};
 pub use control::{ArchiveDuty, ArchiveEnd, ArchiveTask, LocalFacts, TimelineControl, admits};
@@ -243,13 +243,21 @@ impl Replica {
             let users = cx.leadership.as_ref().map(|it| it.users(cx.raft, cx.applier));
             batch.reauthorize(users.unwrap_or(cx.applier.users()));
         }
-        match classify(&batch, header, service, cx) {
+        let mut class = classify(&batch, header, service, cx);
+        if let Some(call) = writes.blocked.call(request) {
+            class = classify_attempt(class, call, writes, cx);
+        }
+        match class {
             Class::Refused(error) => cx.outbox.respond(request, Err(error)),
             Class::AboveLevel(reply) => writes.refuse_above_level(request, &batch, reply, cx),
             Class::Read => reads.submit_batch(request, batch, header, cx),
             Class::NoopWrite(dry_run) => {
                 let read = PendingRead::NoopWrite(Box::new(batch), dry_run);
                 reads.submit(request, read, 0, false, cx);
+            }
+            Class::Blocked(lookups) => {
+                cx.applier.add_lookups(lookups);
+                reads.submit(request, PendingRead::Evaluated(vec![Reply::NullArray]), 0, false, cx);
             }
             Class::Script => {
                 writes.submit_script(request, batch, cx);
@@ -289,9 +297,21 @@ impl Replica {
 
     /// As [`Replica::wait`], with a database and a deduplication ID.
     pub fn block(&mut self, request: RequestId, call: BlockedCall, origin: u64) {
+        self.block_for(None, request, call, origin);
+    }
+
+    /// As [`Replica::block`]. If the client is connected to another `node`, the caller must deliver
+    /// its [wake-ups](Replica::wakeups).
+    pub(crate) fn block_for(
+        &mut self,
+        node: Option<NodeId>,
+        request: RequestId,
+        call: BlockedCall,
+        origin: u64,
+    ) {
         let mut batch = Batch::attempt(&call);
         batch.set_origin(origin);
-        self.writes.blocked.insert(request, call);
+        self.writes.blocked.insert(request, call, node);
         self.submit(request, batch);
     }
 
@@ -548,6 +568,10 @@ impl Replica {
         &mut self.writes.attempts
     }
 
+    pub(crate) fn wakeups(&mut self) -> &mut Wakeups {
+        &mut self.writes.blocked.wakeups
+    }
+
     /// Records the leader that this node's forwarding stream cannot reach, if any.
     pub(crate) fn set_undialable_leader(&mut self, leader: Option<NodeId>) {
         self.control.monitor.set_undialable_leader(leader);
@@ -555,7 +579,7 @@ impl Replica {
 
     /// Returns whether a blocked client waits for time to pass.
     pub fn needs_ticks(&self) -> bool {
-        self.writes.blocked.has_claims()
+        self.writes.blocked.has_claims() || !self.writes.blocked.wakeups.is_empty()
     }
 
     /// See [`Raft::set_quiet`].

@@ -38,7 +38,7 @@ struct RoutedBatch {
 /// The router, and everything that waits for its output.
 #[derive(Debug)]
 pub(crate) struct Forwarding {
-    router: Router,
+    pub(super) router: Router,
     streams: Streams,
     shared: Arc<NodeShared>,
     last_id: u64,

@@ -35,7 +35,7 @@ use crate::disk::Disk;
 use crate::disk::snapshots::Snapshots;
 use crate::process::clock;
 use crate::requests::group_commit::BatchId;
-use crate::requests::request::{BlockingRequest, Control, Request};
+use crate::requests::request::{BlockingRequest, Control, Request, Ticket};
 use crate::shared::NodeShared;
 use followers::FollowerProgress;
 pub(crate) use forwarding::Forwarding;
@@ -143,6 +143,10 @@ impl RequestPipeline {
     ) {
         self.forwarding.handle_event(peer, event, replica);
         self.memory.yield_to_replies(self.forwarding.lacks_memory());
+    }
+
+    pub(super) fn note_pause(&mut self) {
+        self.forwarding.router.note_pause();
     }
 
     pub(super) fn leader_silence_ms(&self) -> Option<u64> {
@@ -318,7 +322,14 @@ impl RequestPipeline {
         {
             return client.reply.send(Err(Error::Unavailable(reason)));
         }
-        self.pending.submit_blocking(context.replica, call, origin, client);
+        let (ticket, replica) = (client.ticket, &mut *context.replica);
+        let id = self.pending.register_blocking(client);
+        match ticket {
+            Ticket::Job(job) => {
+                self.forwarding.router.start_blocking(job, id, call, origin, replica)
+            }
+            Ticket::Client(_) => replica.block(id, call, origin),
+        }
     }
 }
 

@@ -9,7 +9,6 @@ use raftkv_replica::router::JobId;
 use raftkv_replica::{OffloadedReads, Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::memory::Reservation;
-use raftkv_storage::keyspace::waits::BlockedCall;
 use rustc_hash::FxHashMap;
 use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::{Duration, Instant};
@@ -82,16 +81,11 @@ impl PendingRequests {
         );
     }
 
-    pub(super) fn submit_blocking(
-        &mut self,
-        replica: &mut Replica,
-        call: BlockedCall,
-        origin: u64,
-        client: BlockedClient,
-    ) {
+    /// Registers a blocking command, and returns the id under which to submit it.
+    pub(super) fn register_blocking(&mut self, client: BlockedClient) -> RequestId {
         let id = self.next_id();
         self.blocked.insert(id, client);
-        replica.block(id, call, origin);
+        id
     }
 
     /// Registers an operator's request, and returns the id under which to submit it.

@@ -14,6 +14,9 @@
 //!    transaction): later clients must not overtake it.
 //! 3. A pipeline that runs on a fork borrows the clients, and serves them there; see `loan`.
 //!
+//! A client of another node is served like this only if the push came through that node too.
+//! Otherwise the node must first confirm that the client is still there; see `wakeups`.
+//!
 //! Only the leader knows the blocked clients. The log ensures that each element goes to exactly one
 //! of them: an attempt pops at apply, and a client has at most one attempt in flight. When
 //! leadership is lost, a queued client is told "not done", and one with an uncommitted attempt
@@ -23,6 +26,7 @@ use std::collections::BTreeSet;
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Bound;
 
+use raftkv_raft::Options;
 use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::{Args, Batch, Spec};
@@ -32,6 +36,7 @@ use raftkv_storage::keyspace::{DbIndex, Keyspace, Reply};
 use raftkv_storage::types::NodeId;
 
 use super::claims::Claims;
+use super::wakeups::{Attempt, Wakeups};
 use crate::state_machine::outbox::{Outbox, Outcome, RequestId};
 
 /// The most consumer groups per stream that one command serves, which bounds its cost. The others
@@ -46,6 +51,8 @@ const ENTRY_OVERHEAD_BYTES: usize = 64;
 #[derive(Debug)]
 struct WaitingClient {
     call: BlockedCall,
+    /// The follower that has forwarded the request, if any.
+    node: Option<NodeId>,
     /// Whether an attempt is in flight.
     is_in_flight: bool,
     /// Whether that attempt is attached to a batch that may push nothing.
@@ -60,8 +67,9 @@ struct WaitingClient {
 pub(crate) struct BlockedClients {
     /// In order of arrival.
     clients: BTreeMap<RequestId, WaitingClient>,
-    /// The clients without an attempt in flight.
+    /// The clients that are not woken, and have no attempt in flight.
     lanes: BTreeMap<WaitQueue, BTreeSet<RequestId>>,
+    pub(crate) wakeups: Wakeups,
     /// The number of speculative attempts per lane. Their clients may return to its head.
     speculative: BTreeMap<WaitQueue, usize>,
     /// The clients in `lanes` that also wait for idle stream entries.
@@ -86,6 +94,19 @@ pub(super) struct Selection {
     unvisited: Vec<RequestId>,
     /// Whether some of the attempts may find nothing.
     is_speculative: bool,
+    /// Set for a loan, which takes no client that must be woken.
+    borrower: Option<Borrower>,
+    /// The lanes in which the loan has stopped at such a client.
+    unlent: BTreeSet<WaitQueue>,
+}
+
+/// The pipelines of a script job that borrow clients.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Borrower {
+    /// The forwarding session that has sent all of them, if there is one.
+    pub(super) session: Option<u64>,
+    /// Whether they have a blocking command, which must not overtake a client that waits already.
+    pub(super) has_blocking_command: bool,
 }
 
 impl BlockedClients {
@@ -100,6 +121,7 @@ impl BlockedClients {
             && lanes.is_empty()
             && speculative.is_empty()
             && claims.is_empty()
+            && self.wakeups.is_empty()
             && lent.is_empty()
             && ready.is_empty()
             && newly_blocked.is_empty())
@@ -127,9 +149,10 @@ impl BlockedClients {
     }
 
     /// Registers a client whose first attempt is about to be submitted.
-    pub(crate) fn insert(&mut self, request: RequestId, call: BlockedCall) {
+    pub(crate) fn insert(&mut self, request: RequestId, call: BlockedCall, node: Option<NodeId>) {
         let client = WaitingClient {
             call,
+            node,
             is_in_flight: true,
             is_speculative: false,
             has_blocked: false,
@@ -190,6 +213,62 @@ impl BlockedClients {
     pub(crate) fn remove(&mut self, request: RequestId) {
         self.begin_attempt(request, false);
         self.clients.remove(&request);
+        let released = self.wakeups.end(request).into_iter();
+        self.ready.extend(released.filter(|lane| self.lanes.contains_key(lane)));
+    }
+
+    /// Returns whether a client needs no confirmation to be served by a request of this forwarding
+    /// session. A request from the client's own node shows that this node was still running.
+    fn is_present(&self, request: RequestId, session: Option<u64>) -> bool {
+        let client = &self.clients[&request];
+        client.node.is_none_or(|node| {
+            client.call.dedup_id.is_some_and(|id| Some(id.session) == session)
+                && !self.wakeups.is_slow(node)
+        })
+    }
+
+    /// Takes a client out of its lanes until it is confirmed. It can still leave at once.
+    fn wake(&mut self, request: RequestId, is_present: bool, attempt: Attempt) {
+        self.begin_attempt(request, false);
+        let client = self.clients.get_mut(&request).expect("a queued client exists");
+        client.is_in_flight = false;
+        self.wakeups.begin(request, client.node, is_present, attempt);
+    }
+
+    /// Unblocks the woken clients whose nodes do not answer. A running node sends them again.
+    pub(super) fn tick(&mut self, options: &Options, outbox: &mut Outbox) {
+        for request in self.wakeups.tick(options) {
+            self.cancel(request, outbox);
+        }
+    }
+
+    /// Begins the attempts of the confirmed clients. Returns entries with the clients of each.
+    pub(super) fn begin_confirmed(
+        &mut self,
+        entry_bytes_max: usize,
+    ) -> Vec<(Batch, Vec<RequestId>)> {
+        let (mut pops, mut claims) = (Vec::<(Vec<_>, Vec<_>)>::new(), Vec::new());
+        let mut free_bytes = 0;
+        for (request, attempt) in self.wakeups.take_due() {
+            let Attempt::Pop { call, is_speculative } = attempt else {
+                self.begin_attempt(request, false);
+                claims.push((Batch::attempt(&self.clients[&request].call), vec![request]));
+                continue;
+            };
+            self.begin_attempt(request, is_speculative);
+            if call.size() > free_bytes {
+                pops.push(Default::default());
+                free_bytes = entry_bytes_max.saturating_sub(ENTRY_OVERHEAD_BYTES);
+            }
+            free_bytes = free_bytes.saturating_sub(call.size());
+            pops.last_mut().expect("an entry has begun").extend([(call, request)]);
+        }
+        let pops = pops.into_iter().map(|(calls, requests)| {
+            let mut batch = Batch::new();
+            batch.serve_blocked(&calls);
+            (batch, requests)
+        });
+        pops.chain(claims).collect()
     }
 
     /// Takes a client out of its lanes until [`BlockedClients::finish_attempts`] sees its outcome.
@@ -214,18 +293,11 @@ impl BlockedClients {
         !self.claims.is_empty()
     }
 
-    /// Begins an attempt for each client that may claim an idle stream entry by now.
-    pub(super) fn begin_claims(
-        &mut self,
-        keyspace: &Keyspace,
-        now_ms: u64,
-    ) -> Vec<(RequestId, Batch)> {
-        let due = self.claims.poll(keyspace, now_ms).into_iter();
-        due.filter_map(|request| {
-            self.begin_attempt(request, false);
-            Some((request, Batch::attempt(self.call(request)?)))
-        })
-        .collect()
+    /// Wakes the clients that may claim an idle stream entry by now.
+    pub(super) fn wake_claimants(&mut self, keyspace: &Keyspace, now_ms: u64) {
+        for request in self.claims.poll(keyspace, now_ms) {
+            self.wake(request, self.is_present(request, None), Attempt::Claim);
+        }
     }
 
     /// Adds to a batch the attempts of the clients that it may unblock. Returns them in the order
@@ -260,9 +332,10 @@ impl BlockedClients {
     pub(super) fn lend<'a>(
         &mut self,
         wanted: impl Iterator<Item = (&'a WaitQueue, usize)>,
+        borrower: Borrower,
     ) -> (Vec<RequestId>, Waiters) {
-        let (mut selection, mut lanes) = (Selection::default(), BTreeSet::new());
-        let mut bytes = 0;
+        let mut selection = Selection { borrower: Some(borrower), ..Selection::default() };
+        let (mut lanes, mut bytes) = (BTreeSet::new(), 0);
         for (lane, count) in wanted {
             lanes.insert(lane);
             for _ in 0..count {
@@ -275,7 +348,7 @@ impl BlockedClients {
             }
         }
         self.select_in_turn(&mut selection);
-        let Selection { requests, last, .. } = selection;
+        let Selection { requests, last, unlent, .. } = selection;
         let mut waiters = Waiters::default();
         for request in &requests {
             let call = &self.clients[request].call;
@@ -284,7 +357,9 @@ impl BlockedClients {
         }
         for lane in lanes.into_iter().chain(last.keys()) {
             let is_cut = self.lanes.get(lane).and_then(BTreeSet::last) != last.get(lane);
-            if is_cut && !self.speculative.contains_key(lane) {
+            // A pipeline that ended for each wake-up would need a commit for each of its pushes.
+            let may_overtake = unlent.contains(lane) && !borrower.has_blocking_command;
+            if is_cut && !may_overtake && !self.speculative.contains_key(lane) {
                 waiters.mark_incomplete(lane.clone());
             }
         }
@@ -347,6 +422,12 @@ impl BlockedClients {
         while count > 0
             && let Some(request) = waiting.next()
         {
+            if let Some(Borrower { session, .. }) = selection.borrower
+                && (!self.is_present(*request, session) || self.wakeups.has_unproposed(lane))
+            {
+                selection.unlent.insert(lane.clone());
+                break;
+            }
             last = Some(*request);
             if selection.requests.insert(*request) {
                 selection.unvisited.push(*request);
@@ -367,7 +448,7 @@ impl BlockedClients {
     }
 
     /// Adds to a batch the attempts of the selected clients, and of the clients that they unblock
-    /// in turn, up to the entry size limit.
+    /// in turn, up to the entry size limit. Wakes those that cannot be served yet.
     pub(super) fn serve(
         &mut self,
         mut selection: Selection,
@@ -377,6 +458,7 @@ impl BlockedClients {
         self.select_in_turn(&mut selection);
         let mut free_bytes = entry_bytes_max.saturating_sub(batch.size() + ENTRY_OVERHEAD_BYTES);
         let (mut served, mut calls) = (Vec::new(), Vec::new());
+        let session = batch.dedup_id().map(|id| id.session);
         for request in selection.requests {
             let Some(client) = self.clients.get(&request) else { continue };
             // Keep FIFO order: try only the keys on which all earlier clients are selected too.
@@ -390,6 +472,12 @@ impl BlockedClients {
             free_bytes = free_bytes.saturating_sub(call.size());
             if free_bytes == 0 {
                 self.ready.extend(client.call.queues());
+                continue;
+            }
+            let is_present = self.is_present(request, session);
+            if !is_present || lanes.iter().any(|lane| self.wakeups.has_unproposed(lane)) {
+                let is_speculative = selection.is_speculative;
+                self.wake(request, is_present, Attempt::Pop { call, is_speculative });
                 continue;
             }
             self.begin_attempt(request, selection.is_speculative);
@@ -433,6 +521,7 @@ impl BlockedClients {
     ) -> bool {
         let Some(client) = self.clients.get_mut(&request) else { return true };
         let lanes = client.call.queues();
+        self.wakeups.end(request);
         let found_nothing = matches!(outcome.as_deref(), Ok([reply]) if is_nothing(reply));
         let has_ended = client.is_cancelled || !found_nothing;
         if std::mem::take(&mut client.is_speculative) {

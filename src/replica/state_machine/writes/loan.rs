@@ -11,13 +11,14 @@ use raftkv_storage::keyspace::script::{Speculation, Waiters};
 use raftkv_storage::keyspace::waits::WaitQueue;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
-use super::blocked::BlockedClients;
+use super::blocked::{BlockedClients, Borrower};
 use crate::state_machine::outbox::RequestId;
 
 /// The lanes on the keys of one pipeline, each with an estimate of the clients that it may serve.
 #[derive(Debug, Default)]
 pub(super) struct Awaited {
     lanes: BTreeMap<WaitQueue, usize>,
+    borrower: Borrower,
     is_searched: bool,
 }
 
@@ -34,6 +35,7 @@ impl Awaited {
         if std::mem::replace(&mut self.is_searched, true) {
             return;
         }
+        self.borrower.session = batch.dedup_id().map(|id| id.session);
         let batches = batch.steps().iter().map(|step| &*step.batch).chain([batch]);
         let mut args = Args::default();
         for mut commands in batches.flat_map(Batch::commands) {
@@ -43,6 +45,7 @@ impl Awaited {
                 for lane in keys.flat_map(|key| blocked.lanes_of(key)) {
                     // Few commands add more elements than they have arguments.
                     *self.lanes.entry(lane.clone()).or_default() += args.len();
+                    self.borrower.has_blocking_command |= spec.block_timeout_ms(args).is_some();
                 }
             }
         }
@@ -63,11 +66,16 @@ pub(super) struct Loan {
 
 impl Loan {
     pub(super) fn new<'a>(
-        pipelines: impl Iterator<Item = &'a Awaited>,
+        pipelines: impl Iterator<Item = &'a Awaited> + Clone,
         blocked: &mut BlockedClients,
     ) -> Self {
+        let borrowers = pipelines.clone().filter(|it| !it.is_empty()).map(|it| it.borrower);
+        let borrower = borrowers.reduce(|all, next| Borrower {
+            session: all.session.filter(|_| all.session == next.session),
+            has_blocking_command: all.has_blocking_command || next.has_blocking_command,
+        });
         let wanted = pipelines.flat_map(|it| &it.lanes).map(|(lane, count)| (lane, *count));
-        let (requests, waiters) = blocked.lend(wanted);
+        let (requests, waiters) = blocked.lend(wanted, borrower.unwrap_or_default());
         Self { requests, waiters }
     }
 

@@ -12,6 +12,7 @@ mod loan;
 mod memory;
 mod pending;
 mod scripts;
+mod wakeups;
 
 use std::sync::Arc;
 
@@ -20,7 +21,7 @@ use raftkv_raft::{NotLeader, Raft, Role, Write};
 use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, Position, time_entry};
-use raftkv_storage::keyspace::waits::{WaitQueue, is_nothing};
+use raftkv_storage::keyspace::waits::{BlockedCall, WaitQueue, is_nothing};
 use raftkv_storage::keyspace::{Keyspace, Reply, reshard};
 use raftkv_storage::types::{EntryId, Index, NodeId};
 
@@ -42,6 +43,7 @@ pub use memory::explain_shortage;
 pub use scripts::{
     QUEUE_TIMEOUT_MS as SCRIPT_QUEUE_TIMEOUT_MS, ScriptControl, ScriptWork, ScriptsDone,
 };
+pub(crate) use wakeups::Wakeups;
 
 /// If a script's replies exceed this size, its client may not pipeline the next batch behind it.
 /// This bounds the memory of the client's replies.
@@ -226,7 +228,7 @@ impl Writes {
         self.build_indexes(cx);
         self.expire_keys(cx);
         self.retry_blocked(cx);
-        self.retry_claims(cx);
+        self.serve_woken(cx);
         if cx.applier.keyspace().cache_bytes() > 0 {
             self.evict(None, cx);
         }
@@ -285,7 +287,7 @@ impl Writes {
     /// Returns the wall-clock time at which [`Writes::advance`] has something to propose.
     pub(super) fn wake_at_ms(&self, common: &Common, applier: &Applier) -> Option<u64> {
         let leadership = common.leadership.as_ref().filter(|_| self.can_propose())?;
-        if self.blocked.has_ready()
+        if (self.blocked.has_ready() || self.blocked.wakeups.is_due())
             && !applier.is_offloaded()
             && !leadership.is_paused(&common.raft, applier)
         {
@@ -371,14 +373,33 @@ impl Writes {
         leads && !cx.applier.is_offloaded() && self.can_propose() && !cx.is_paused()
     }
 
-    /// Retries the blocked clients that may claim an idle stream entry.
-    fn retry_claims(&mut self, cx: &mut ReplicaContext<'_>) {
+    /// Retries the blocked clients that were confirmed, or may claim an idle stream entry.
+    fn serve_woken(&mut self, cx: &mut ReplicaContext<'_>) {
         if self.blocked.has_claims() && self.can_retry(cx) {
-            let now_ms = cx.clock.now_ms();
-            for (request, batch) in self.blocked.begin_claims(cx.applier.keyspace(), now_ms) {
-                self.append(request, batch, Vec::new(), cx);
+            self.blocked.wake_claimants(cx.applier.keyspace(), cx.clock.now_ms());
+        }
+        if self.blocked.wakeups.is_due() && self.can_retry(cx) {
+            for (batch, served) in self.blocked.begin_confirmed(cx.entry_bytes_max()) {
+                self.append_attempts(batch, &served, cx);
             }
         }
+    }
+
+    /// Proposes an entry that only serves blocked clients, on behalf of the first of them.
+    fn append_attempts(&mut self, batch: Batch, served: &[RequestId], cx: &mut ReplicaContext<'_>) {
+        if let Some((first, others)) = served.split_first() {
+            self.append(*first, batch, others.to_vec(), cx);
+        }
+    }
+
+    /// Returns whether a new client blocks without logging its first attempt. That attempt would
+    /// take the element of a woken client, or would be held and run when its client may be gone.
+    pub(super) fn blocks_at_once(&self, call: &BlockedCall, keyspace: &Keyspace) -> bool {
+        let reserved = |lane: &WaitQueue| self.blocked.wakeups.reserved(lane);
+        // Only the log can tell whether an earlier attempt of a retry has taken an element.
+        call.dedup_id.is_none_or(|id| id.attempt == 0)
+            && (self.scripts.holds_writes() || call.queues().iter().any(|it| reserved(it) > 0))
+            && keyspace.would_block(call, reserved)
     }
 
     /// Retries the blocked clients whose keys have changed. Call it before any new write, so that
@@ -392,16 +413,16 @@ impl Writes {
             match cx.applier.keyspace().available(&queue) {
                 Ok(0) => {}
                 Ok(_) if queue.lane.only_reads() => self.retry_stream_readers(&queue, cx),
-                Ok(count) => self.blocked.select(&queue, count, &mut selection),
+                Ok(count) => {
+                    let unreserved = count.saturating_sub(self.blocked.wakeups.reserved(&queue));
+                    self.blocked.select(&queue, unreserved, &mut selection);
+                }
                 Err(error) => self.blocked.fail_lane(&queue, &error, cx.outbox),
             }
         }
         let mut batch = Batch::new();
         let served = self.blocked.serve(selection, &mut batch, cx.entry_bytes_max());
-        // The entry is proposed on behalf of the first client.
-        if let Some((first, others)) = served.split_first() {
-            self.append(*first, batch, others.to_vec(), cx);
-        }
+        self.append_attempts(batch, &served, cx);
     }
 
     /// Serves blocked `XREAD` clients from a stream that has changed. This needs no ReadIndex
@@ -460,8 +481,9 @@ impl Writes {
         self.scripts.submit(request, batch, cx.clock, cx.outbox);
     }
 
-    /// Refuses the scripts that have waited too long.
+    /// Ends the wake-ups and refuses the scripts that have waited too long.
     pub(super) fn tick(&mut self, common: &mut Common) {
+        self.blocked.tick(common.raft.options(), &mut common.outbox);
         self.scripts.expire(&common.clock, &mut common.outbox);
     }
 

@@ -36,6 +36,9 @@ pub(super) struct Routed {
     pub(super) early_replies: usize,
     pub(super) drops_requests: bool,
     pub(super) drops_responses: bool,
+    /// Nodes whose frames to the leader wait for [`Routed::deliver_delayed`].
+    pub(super) delayed: BTreeSet<NodeId>,
+    delayed_frames: Vec<(NodeId, Output)>,
     /// The number of coming responses to replace by offers. They are kept in `offered`.
     pub(super) offers_left: usize,
     pub(super) offered: Vec<(Tag, Index, Outcome)>,
@@ -146,6 +149,14 @@ impl Routed {
         self.settle();
     }
 
+    pub(super) fn deliver_delayed(&mut self) {
+        self.delayed.clear();
+        for (id, frame) in std::mem::take(&mut self.delayed_frames) {
+            self.perform(id, frame);
+        }
+        self.settle();
+    }
+
     /// Lets ticks of 10 ms pass.
     pub(super) fn tick(&mut self, ticks: usize) {
         for _ in 0..ticks {
@@ -196,6 +207,9 @@ impl Routed {
         if self.holds_jobs && matches!(output, Output::Execute { .. }) {
             return self.held_jobs.push((id, output));
         }
+        if self.delayed.contains(&id) && matches!(output, Output::ToLeader(..)) {
+            return self.delayed_frames.push((id, output));
+        }
         let (request, refusal) = (self.next_id(), self.refusal);
         let Node { replica, router, jobs, .. } = self.node(id);
         match output {
@@ -208,7 +222,7 @@ impl Routed {
             },
             Output::Block { job, call, origin, .. } => {
                 jobs.insert(request, job);
-                replica.block(request, call, origin);
+                router.start_blocking(job, request, call, origin, replica);
             }
             Output::Unblock(job) => {
                 if let Some((request, _)) = jobs.iter().find(|(_, known)| **known == job) {

@@ -6,3 +6,4 @@ mod listening;
 mod offers;
 mod order;
 mod retries;
+mod wakeups;

@@ -149,6 +149,11 @@ pub(crate) fn group<'a>(args: &[&'a [u8]]) -> Option<&'a [u8]> {
     read_either(args)?.group.map(|[group, _]| group)
 }
 
+/// Returns whether a call asks only for entries that its group has not delivered yet.
+pub(crate) fn reads_only_undelivered(args: &[&[u8]]) -> bool {
+    read_either(args).is_some_and(|call| call.ids.iter().all(|id| *id == b">"))
+}
+
 /// Returns the streams that a call reads.
 pub(crate) fn keys<'a>(args: &[&'a [u8]]) -> Vec<&'a [u8]> {
     read_either(args).map_or_else(Vec::new, |call| call.keys.to_vec())
