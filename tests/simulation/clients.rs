@@ -250,6 +250,7 @@ impl World {
         }
         client.requests += 1;
         let id = client.requests;
+        self.checks.queues.now = now;
         let request = client.next_request(at, now, &plan, &mut self.checks);
         let number = u32::try_from(at).expect("few clients");
         let call = |(key, op): &(u32, Op)| self.history.call(number, now, *key, op.clone());

@@ -44,6 +44,8 @@ use crate::workers::{self, Worker};
 /// How long the search for an order of one key's operations may take. A run with many unknown
 /// outcomes may need more; it counts as undecided.
 const SEARCH_STEPS_MAX: u64 = 5_000_000;
+/// A read that is sent this long after a key's deadline must not return the key.
+const OVERDUE_MAX: u64 = 300 * MS;
 
 /// Something that happens at a time.
 #[derive(Debug)]
@@ -218,7 +220,8 @@ impl World {
         let names: Vec<NodeId> = (0..plan.nodes).map(Server::name).collect();
         let servers = (0..plan.nodes).map(|at| Server::new(&plan, at)).collect();
         // Each leader rounds log time to a millisecond.
-        let mut history = History::new(Clock { early: 10 * MS, late: None });
+        let late = (!plan.has_wrong_clocks()).then_some(OVERDUE_MAX);
+        let mut history = History::new(Clock { early: 10 * MS, late });
         if plan.has_wrong_clocks() {
             history.allow_early_expiry();
         }

@@ -7,6 +7,7 @@ mod released_data;
 mod released_shards;
 mod released_timelines;
 mod slow_link;
+mod stalls;
 pub(crate) mod upgrade;
 
 use raftkv_test_support::process::client::Value;

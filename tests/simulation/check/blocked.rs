@@ -19,16 +19,23 @@ pub(crate) struct Liveness {
     rounds: u32,
     /// The end of the log as it was then.
     last: Index,
+    round_began_at: u64,
 }
 
 impl Liveness {
     /// The leader has taken a turn, and has not served this client. What is there tells what has
-    /// not changed since the last look.
-    pub(crate) fn sees(&mut self, there: Vec<Reply>, applied: Index, last: Index) {
+    /// not changed since the last look. A round lasts at least `round_time`.
+    pub(crate) fn sees(
+        &mut self,
+        there: Vec<Reply>,
+        applied: Index,
+        last: Index,
+        (now, round_time): (u64, u64),
+    ) {
         if there.is_empty() || there != self.there {
-            *self = Self { there, rounds: 0, last };
-        } else if applied >= self.last {
-            (self.rounds, self.last) = (self.rounds + 1, last);
+            *self = Self { there, rounds: 0, last, round_began_at: now };
+        } else if applied >= self.last && now >= self.round_began_at + round_time {
+            (self.rounds, self.last, self.round_began_at) = (self.rounds + 1, last, now);
         }
         if self.rounds > ROUNDS_MAX {
             violation!("waiting", "a client waits at {applied} beside {:?}", self.there);

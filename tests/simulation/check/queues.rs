@@ -1,5 +1,6 @@
 //! Queue check: no element is delivered twice, and no rejected element appears. An acknowledged
-//! element may be missing only if a pop had an unknown outcome.
+//! element may be missing only if a pop had an unknown outcome. No element is popped for a
+//! client whose node was gone before that element was pushed.
 
 use std::collections::BTreeMap;
 
@@ -26,6 +27,8 @@ struct Element {
     pool: Pool,
     pushed: Pushed,
     is_taken: bool,
+    /// When its producer sent it.
+    sent_at: u64,
 }
 
 #[derive(Debug, Default)]
@@ -33,12 +36,14 @@ pub(crate) struct Queues {
     elements: BTreeMap<Vec<u8>, Element>,
     /// How many may have been taken by those who do not know.
     unheard: BTreeMap<Pool, usize>,
+    /// The time at which the next pushes are sent.
+    pub(crate) now: u64,
 }
 
 impl Queues {
     /// Somebody is about to push an element.
     pub(crate) fn pushes(&mut self, pool: Pool, element: &[u8]) {
-        let pushed = Element { pool, pushed: Pushed::Perhaps, is_taken: false };
+        let pushed = Element { pool, pushed: Pushed::Perhaps, is_taken: false, sent_at: self.now };
         self.elements.insert(element.to_vec(), pushed);
     }
 
@@ -59,6 +64,14 @@ impl Queues {
         }
         if element.pushed == Pushed::Refused {
             violation!("handed over", "{} is taken, and was refused", name.escape_ascii());
+        }
+    }
+
+    /// The leader has popped this element for a client whose node may be gone since `gone_at`.
+    pub(crate) fn popped_for_remote(&self, name: &[u8], gone_at: u64) {
+        if self.elements.get(name).is_some_and(|element| element.sent_at > gone_at) {
+            let name = name.escape_ascii();
+            violation!("departed waiter", "{name} was sent after its taker's node fell silent");
         }
     }
 

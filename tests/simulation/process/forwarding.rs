@@ -12,12 +12,13 @@ use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{FeatureLevel, reply_codec};
 use raftkv_storage::outcome::{Error, Unavailable};
-use raftkv_storage::types::Index;
+use raftkv_storage::types::{Index, NodeId};
 
 use super::serving::Caller;
 use crate::check::violation;
 use crate::mechanisms::Case;
 use crate::plan::SECOND;
+use crate::workers::queues::elements_in;
 use crate::world::{ServerEvent, World};
 
 const DEADLINE: u64 = 10 * SECOND;
@@ -28,6 +29,8 @@ pub(super) struct Forwarding {
     pub(super) router: Router,
     requests: BTreeMap<RequestId, Routed>,
     ticks: u64,
+    /// When the last request of each follower arrived.
+    last_requests: BTreeMap<NodeId, u64>,
 }
 
 struct Routed {
@@ -44,7 +47,7 @@ impl Forwarding {
     pub(super) fn new(session: u64, replica: &Replica, limits: Limits, is_listening: bool) -> Self {
         let mut router = Router::new(session, replica, limits);
         router.set_listening(is_listening);
-        Self { router, requests: BTreeMap::new(), ticks: 0 }
+        Self { router, requests: BTreeMap::new(), ticks: 0, last_requests: BTreeMap::new() }
     }
 
     pub(super) fn callers(&self) -> impl Iterator<Item = (usize, u64)> {
@@ -56,7 +59,8 @@ impl World {
     /// Shows an event to the router. Returns it if the rest of the process must handle it too.
     pub(super) fn route_event(&mut self, at: usize, event: ServerEvent) -> Option<ServerEvent> {
         let process = self.servers[at].process.as_mut()?;
-        let Some(Forwarding { router, requests, ticks }) = &mut process.forwarding else {
+        let Some(Forwarding { router, requests, ticks, last_requests }) = &mut process.forwarding
+        else {
             return Some(event);
         };
         let replica = &mut process.replica;
@@ -73,6 +77,9 @@ impl World {
         }
         match event {
             ServerEvent::ToLeader(from, frame) => {
+                if matches!(frame.message, ToLeader::Execute { .. } | ToLeader::Block { .. }) {
+                    last_requests.insert(self.names[from], self.now);
+                }
                 router.handle_from_follower(self.names[from], *frame, replica);
             }
             ServerEvent::ToFollower(from, frame) => {
@@ -100,7 +107,7 @@ impl World {
         call: Option<BlockedCall>,
     ) {
         let process = self.servers[at].process.as_mut().unwrap();
-        let Forwarding { router, requests, ticks } = process.forwarding.as_mut().unwrap();
+        let Forwarding { router, requests, ticks, .. } = process.forwarding.as_mut().unwrap();
         let replica = &mut process.replica;
         // Below level 9, the full table of an old cluster cannot prove that a retry is new.
         let level = if self.plan.is_old_cluster() { FeatureLevel::V9 } else { FeatureLevel::V3 };
@@ -116,6 +123,17 @@ impl World {
         }
         for caller in process.merging.joined(request).chain([caller]) {
             self.connections.place(caller, router.position(request));
+        }
+    }
+
+    /// Checks the outcome of a follower's blocking job. For all that the leader knows, the follower
+    /// has stopped right after its last request.
+    pub(super) fn check_remote_pop(&self, at: usize, follower: NodeId, outcome: &Outcome) {
+        let forwarding = self.servers[at].process.as_ref().unwrap().forwarding.as_ref().unwrap();
+        // The pop may be proposed a few ticks after that request.
+        let gone_at = forwarding.last_requests[&follower] + 4 * self.tick_period(at);
+        for element in elements_in(outcome.as_deref().unwrap_or_default()) {
+            self.checks.queues.popped_for_remote(&element, gone_at);
         }
     }
 

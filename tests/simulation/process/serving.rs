@@ -148,7 +148,12 @@ impl World {
         if let Some(call) = call {
             let keys = queues::keys_of(&call.call);
             process.blocked.insert(key, Blocked { waiting, keys, liveness: None });
-            process.replica.block(key, call, 0);
+            match (caller, &mut process.forwarding) {
+                (Caller::Job(job), Some(it)) => {
+                    it.router.start_blocking(job, key, call, 0, &mut process.replica)
+                }
+                _ => process.replica.block(key, call, 0),
+            }
         } else {
             process.waiting.insert(key, waiting);
             process.replica.submit(key, batch);
@@ -190,7 +195,13 @@ impl World {
             return self.finish_change(at, change, &outcome);
         }
         let blocked = process.blocked.remove(&request).map(|blocked| blocked.waiting);
+        let is_blocking = blocked.is_some();
         if let Some(waiting) = blocked.or_else(|| process.waiting.remove(&request)) {
+            if let Caller::Job(job) = waiting.caller
+                && let Some(follower) = job.peer().filter(|_| is_blocking)
+            {
+                self.check_remote_pop(at, follower, &outcome);
+            }
             self.answered(at, request, &waiting, outcome);
         }
     }
@@ -245,6 +256,8 @@ impl World {
     /// Looks, behind a turn in which some have begun to wait, whether somebody waits beside what
     /// they wait for.
     pub(super) fn look_at_waiting(&mut self, at: usize, begun: &[RequestId]) {
+        let election_timeout =
+            self.tick_period(at) * u64::from(self.plan.options.election_ticks.start);
         let Some(process) = &mut self.servers[at].process else { return };
         for request in begun {
             if let Some(blocked) = process.blocked.get_mut(request) {
@@ -263,11 +276,16 @@ impl World {
         let leads = raft.role() == Role::Leader;
         let (applied, last) = (process.replica.applied(), process.replica.status().last.index);
         let view = process.replica.view();
+        let is_remote =
+            |it: &Blocked| matches!(it.waiting.caller, Caller::Job(job) if job.peer().is_some());
+        // A wake-up of a follower's client reserves its element for up to an election timeout.
+        let has_remote = process.blocked.values().any(is_remote);
+        let round_time = if has_remote { election_timeout } else { 0 };
         for blocked in process.blocked.values_mut() {
             let Some(liveness) = &mut blocked.liveness else { continue };
             let keys = blocked.keys.iter().filter(|_| leads && !view.cluster().is_closed());
             let there = keys.filter_map(|key| queues::there_is(&view, key)).collect();
-            liveness.sees(there, applied, last);
+            liveness.sees(there, applied, last, (self.now, round_time));
         }
     }
 }

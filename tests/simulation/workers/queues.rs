@@ -231,7 +231,7 @@ fn is_claimed(entry: &[Reply]) -> bool {
 }
 
 /// Returns all elements in replies, except those that were delivered before.
-pub(super) fn elements_in(replies: &[Reply]) -> Vec<Vec<u8>> {
+pub(crate) fn elements_in(replies: &[Reply]) -> Vec<Vec<u8>> {
     let mut found = Vec::new();
     let pairs = |pairs: &[(Reply, Reply)]| {
         pairs

@@ -137,8 +137,8 @@ fn held_read_is_redirected_when_the_leader_is_lost() {
 fn pipelined_read_does_not_overtake_a_held_read() {
     let (mut cluster, leader) = upgraded();
     let follower = cluster.others(leader)[0];
-    cluster.cut_off.insert(follower);
     cluster.run(leader, "SET login ada PX 10; SET config on").unwrap();
+    cluster.cut_off.insert(follower);
     stall(&mut cluster, leader);
     cluster.tick(15);
     let position = Position::Read(cluster.replica(leader).raft().term(), 0);

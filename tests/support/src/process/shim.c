@@ -16,6 +16,7 @@
 struct trouble {
   volatile int64_t clock_ms; /* how far ahead the clock is */
   volatile int64_t sync_ms;  /* how long a sync takes, beside what it takes anyway */
+  volatile int64_t stall_ms; /* how long the event loop stalls after it has read its clocks */
 };
 
 static const struct trouble none;
@@ -96,5 +97,6 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
     if (ns >= 1000000000) { ns -= 1000000000; time->tv_sec += 1; }
     time->tv_nsec = ns;
   }
+  if (clock == CLOCK_BOOTTIME && trouble->stall_ms > 0) usleep(trouble->stall_ms * 1000);
   return result;
 }

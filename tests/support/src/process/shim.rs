@@ -35,6 +35,7 @@ impl Shim {
             this.files.push(File::create_new(&path).map_err(|error| error.to_string())?);
             this.tell(at, 0, 0);
             this.tell(at, 8, 0);
+            this.tell(at, 16, 0);
             let variables = [("LD_PRELOAD", &library), ("NEMESIS_TROUBLE", &path)];
             let text = |(name, path): (&str, &std::path::PathBuf)| {
                 (name.to_owned(), path.to_str().unwrap().to_owned())
@@ -56,6 +57,11 @@ impl Shim {
     /// Sets a node's wall clock ahead of what it should be, or behind.
     pub fn set_clock(&self, node: usize, ahead_ms: i64) {
         self.tell(node, 0, ahead_ms);
+    }
+
+    /// Makes a node's event loop stall each time that it has read its clocks.
+    pub fn set_stall(&self, node: usize, stall: Duration) {
+        self.tell(node, 16, i64::try_from(stall.as_millis()).unwrap());
     }
 
     /// Makes a node's syncs take this much longer.

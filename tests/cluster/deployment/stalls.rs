@@ -1,0 +1,73 @@
+//! Stalled processes: jobs and TTLs keep their guarantees while a node or its log stands still.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use raftkv_test_support::process::client::http_get;
+use raftkv_test_support::process::{Cluster, FORWARD, Port, wait_until};
+
+fn wall_ms() -> u128 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()
+}
+
+#[test]
+fn workers_of_a_frozen_follower_take_no_jobs() {
+    let cluster = Cluster::ready(3, &[FORWARD]);
+    let (leader, follower) = (&cluster.nodes[cluster.leader()], &cluster.nodes[cluster.follower()]);
+    let mut workers = [(); 3].map(|()| follower.resp());
+    workers.iter_mut().for_each(|worker| worker.send_line("BRPOP jobs 0"));
+    wait_until("the workers block", || follower.resp().info("blocked_clients") == 3);
+    follower.pause();
+    let mut producer = leader.resp();
+    assert_eq!(producer.say("LPUSH jobs a b c"), "3");
+    assert_eq!(producer.say("LLEN jobs"), "3");
+    follower.resume();
+    let mut jobs = workers.map(|mut worker| worker.receive().unwrap().to_string());
+    jobs.sort();
+    assert_eq!(jobs, ["[jobs a]", "[jobs b]", "[jobs c]"]);
+}
+
+#[test]
+fn ttl_does_not_start_before_its_command_was_sent_to_a_stalled_event_loop() {
+    let mut cluster = Cluster::stopped(1, &["--io-threads=2"]);
+    let shim = cluster.add_shim();
+    cluster.start_all();
+    let mut client = cluster.nodes[cluster.settle()].resp();
+    shim.set_stall(0, Duration::from_millis(100));
+    for _ in 0..3 {
+        // Send the command in the middle of a stall.
+        std::thread::sleep(Duration::from_millis(60));
+        let sent_ms = wall_ms();
+        assert_eq!(client.say("SET lock a PX 100000"), "OK");
+        let started_ms = client.say("PEXPIRETIME lock").parse::<u128>().unwrap() - 100_000;
+        assert!(started_ms + 30 >= sent_ms, "the TTL began {} ms early", sent_ms - started_ms);
+    }
+}
+
+#[test]
+fn hung_disk_refuses_only_the_reads_of_overdue_keys() {
+    let mut cluster = Cluster::stopped(1, &[]);
+    let shim = cluster.add_shim();
+    cluster.start_all();
+    let node = &cluster.nodes[cluster.settle()];
+    assert_eq!(node.resp().say("SET config on"), "OK");
+    assert_eq!(node.resp().say("SET login ada EX 3"), "OK");
+    shim.set_sync(0, Duration::from_secs(600));
+    wait_until("the read is refused", || node.resp().say("GET login").contains("TRYAGAIN"));
+    let paths = ["/kv/login", "/kv?prefix=log", "/kv/config", "/kv?prefix=con"];
+    let statuses = paths.map(|path| http_get(node.address(Port::Http), path).unwrap().0);
+    assert_eq!(statuses, [503, 503, 200, 200]);
+
+    // Concurrent reads of different clients are merged into one batch.
+    let mut clients = [(); 8].map(|()| [node.resp(), node.resp()]);
+    node.pause();
+    for [overdue, other] in &mut clients {
+        overdue.send_line("GET login");
+        other.send_line("GET config");
+    }
+    node.resume();
+    for [_, other] in &mut clients {
+        assert_eq!(other.receive().unwrap().to_string(), "on");
+    }
+    shim.set_sync(0, Duration::ZERO);
+    wait_until("the key expires", || node.resp().say("EXISTS login") == "0");
+}
