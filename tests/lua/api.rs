@@ -140,6 +140,27 @@ fn flags_and_the_first_write_decide_what_runs_over_maxmemory() {
 }
 
 #[test]
+fn scripts_and_functions_that_take_a_job_run_over_maxmemory() {
+    let take = "redis.call('incr', 'taken') return redis.call('lpop', 'jobs')";
+    let library =
+        format!("#!lua name=worker\nredis.register_function('take', function() {take} end)");
+    let mut leader = Leader::new();
+    leader.commit(AdminEntry::Upgrade(FeatureLevel::V9).batch());
+    leader.call(&["RPUSH", "jobs", "a", "b", "c"]);
+    leader.call(&["FUNCTION", "LOAD", &library]);
+    leader.commit(AdminEntry::SetMaxmemory(Some(1)).batch());
+    leader.assert_replies(&[(take, "a"), (&format!("#!lua\n{take}"), "b")]);
+    assert_eq!(leader.call(&["FUNCTION", "LOAD", "REPLACE", &library]), "worker");
+    assert_eq!(leader.call(&["FCALL", "take", "0"]), "c");
+    leader.assert_fails(take, "-OOM");
+    leader.assert_fails("#!lua\nreturn", "-OOM");
+    leader.assert_replies(&[
+        ("return redis.pcall('rpush', 'jobs', 'd').err:sub(1, 3)", "OOM"),
+        ("return redis.call('get', 'taken')", "3"),
+    ]);
+}
+
+#[test]
 fn random_seed_lasts_for_one_script() {
     let mut leader = Leader::new();
     let [first, second] = [(); 2].map(|()| {

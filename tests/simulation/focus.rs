@@ -32,6 +32,8 @@ pub(crate) enum Focus {
     MinorityReads,
     /// A cache overflows beside the other workloads, whose keys must stay.
     Eviction,
+    /// Workers drain queues while memory is full (`workers/backlog.rs`).
+    FullQueue,
     /// A switch of sites is interrupted at every step (`membership/sites.rs`).
     SiteSwitch,
     /// The tables behind forwarding overflow (`small_tables.rs`).
@@ -52,6 +54,7 @@ impl Focus {
             _ if seed % 200 == 128 => Some(Self::HiddenCosts),
             _ if seed % 200 == 138 => Some(Self::MinorityReads),
             _ if matches!(seed % 200, 118 | 178) => Some(Self::Eviction),
+            _ if matches!(seed % 200, 102 | 182) => Some(Self::FullQueue),
             _ if seed % 100 == 47 => Some(Self::SiteSwitch),
             _ if matches!(seed % 100, 29 | 54 | 74 | 79) => Some(Self::SmallTables),
             _ if matches!(seed % 100, 83 | 87) => Some(Self::Resharding),
@@ -84,6 +87,10 @@ impl Focus {
                 &[F::Drop, F::LeaderPowerLoss, F::PauseLeader, F::Kill, F::ManySnapshots],
             ),
             Self::HiddenCosts => (&[F::HandOver], &[F::Kill, F::ManySnapshots]),
+            Self::FullQueue => (
+                &[F::FullMemory, F::HandOver, F::ManySnapshots],
+                &[F::IsolateLeader, F::Kill, F::SlowSyncs, F::Drop],
+            ),
             Self::Eviction => (
                 &[F::HandOver, F::ManySnapshots, F::Kill],
                 &[F::IsolateLeader, F::LeaderPowerLoss, F::SlowSyncs, F::Drop],
@@ -173,6 +180,7 @@ impl Plan {
                 ..plan
             },
             Focus::Eviction => plan.with_eviction(random.coin()),
+            Focus::FullQueue => plan.with_full_queue(random.coin()),
             Focus::SiteSwitch => plan.with_sites(&mut random),
             Focus::SmallTables => plan.with_small_tables(),
             Focus::Resharding => plan.with_resharding(&mut random),
@@ -217,6 +225,15 @@ impl Plan {
             applications: Some(Applications { forwards, scripts_per_mille: 200 }),
             workers: [Work::Cacher, Work::Queues, Work::Transactions].repeat(2),
             value_bytes: self.value_bytes.min(100),
+            think: 100..50 * MS,
+            ..self.with_shared_connections()
+        }
+    }
+
+    fn with_full_queue(self, forwards: bool) -> Self {
+        Self {
+            applications: Some(Applications { forwards, scripts_per_mille: 0 }),
+            workers: vec![Work::Backlog],
             think: 100..50 * MS,
             ..self.with_shared_connections()
         }

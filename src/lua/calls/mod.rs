@@ -83,7 +83,8 @@ pub(crate) struct Calls<'a, 'h> {
     /// The choice of `redis.setresp`.
     pub(crate) protocol: Protocol,
     is_read_only: bool,
-    /// Over `maxmemory`, a script without a shebang cannot add data with its first write.
+    /// Over `maxmemory`, a script without a shebang cannot add data with its first write,
+    /// unless it gets the reserve for queue workers.
     denies_growth: bool,
     slots: Option<ScriptSlots>,
     /// Whether a call that Redis would run has failed, and the script has not written since.
@@ -104,7 +105,11 @@ impl<'a, 'h> Calls<'a, 'h> {
         let mut is_read_only = command.flags.contains(Flags::READONLY);
         match flags {
             Some(flags) if flags.has("no-writes") => is_read_only = true,
-            Some(flags) if !flags.has("allow-oom") && host.is_out_of_memory() => {
+            Some(flags)
+                if !flags.has("allow-oom")
+                    && host.is_out_of_memory()
+                    && !host.request_reserve() =>
+            {
                 return Err(OUT_OF_MEMORY);
             }
             Some(_) if is_read_only => {
@@ -246,7 +251,7 @@ impl<'a, 'h> Calls<'a, 'h> {
         } else if self.is_read_only && (has(Flags::WRITE) || has(Flags::PUBSUB) && spec.is_write())
         {
             Reply::error("ERR Write commands are not allowed from read-only scripts.")
-        } else if self.denies_growth && has(Flags::DENYOOM) {
+        } else if self.denies_growth && has(Flags::DENYOOM) && !self.host.request_reserve() {
             OUT_OF_MEMORY
         } else if args.iter().any(|arg| arg.len() > bytes_max) {
             self.note_limit(&format!(

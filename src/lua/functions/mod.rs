@@ -141,7 +141,10 @@ impl Functions {
         policy: Policy,
     ) -> Result<(), Failure> {
         context.host.level().require(FeatureLevel::V3)?;
-        if context.host.is_out_of_memory() {
+        // Workers load their library whenever they start, and must be able to drain a full queue.
+        let stored = context.host.scripts().libraries();
+        let is_stored = |source: &Vec<u8>| stored.values().any(|text| text == source);
+        if context.host.is_out_of_memory() && !matches!(&sources[..], [one] if is_stored(one)) {
             return Err(OUT_OF_MEMORY.into());
         }
         let mut added = Catalog::default();

@@ -43,6 +43,7 @@ mod ordered_index;
 mod patterns;
 mod rdb;
 mod replies;
+mod reserve;
 mod reshard;
 mod reshard_online;
 mod search;

@@ -198,7 +198,8 @@ fn executors_agree_on_the_memory_limit() {
         value_bytes_max: Some(256),
         set_up: &format!("RPUSH list{}", " element".repeat(60)),
         commands: "SETRANGE ? 200 x; SET ? v; DEL ?; DEL ? ?; COPY list ? REPLACE; COPY ? ?; \
-                   RPUSH ? x y z; SORT list ALPHA STORE ?; LPOP ?; STRLEN ?; LRANGE ? 0 -1",
+                   RPUSH ? x y z; SORT list ALPHA STORE ?; LPOP ?; STRLEN ?; LRANGE ? 0 -1; \
+                   LMOVE list ? LEFT RIGHT; LTRIM ? 1 -1",
         blocking_commands: "BLPOP ? 0; BLMOVE ? ? LEFT RIGHT 0",
     };
     check(&workload, 60, &[OUT_OF_MEMORY, &format!("{DISCARDED}{OUT_OF_MEMORY}"), SERVED]);

@@ -1,5 +1,6 @@
 //! Workloads that the linearizability checker cannot model. Each has its own check.
 
+mod backlog;
 pub(crate) mod cache;
 mod databases;
 mod imports;
@@ -24,6 +25,7 @@ use crate::check::{Checks, violation};
 use crate::commands::Commands;
 use crate::plan::Plan;
 use crate::world::World;
+use backlog::Backlog;
 use cache::Cacher;
 use databases::Databases;
 use imports::Importer;
@@ -80,10 +82,12 @@ pub(crate) enum Work {
     Searcher,
     /// Overflow the declared cache.
     Cacher,
+    /// Drain queues while memory is full.
+    Backlog,
 }
 
 impl Work {
-    pub(crate) const ALL: [Self; 13] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::Types,
         Self::Queues,
         Self::Transactions,
@@ -97,6 +101,7 @@ impl Work {
         Self::Consumer,
         Self::Searcher,
         Self::Cacher,
+        Self::Backlog,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -114,6 +119,7 @@ impl Work {
             Self::Consumer => "Consumer",
             Self::Searcher => "Searcher",
             Self::Cacher => "Cacher",
+            Self::Backlog => "Backlog",
         }
     }
 
@@ -191,6 +197,7 @@ pub(crate) enum Worker {
     Producer(Producer),
     Searcher(Searcher),
     Cacher(Cacher),
+    Backlog(Backlog),
 }
 
 impl Worker {
@@ -208,6 +215,7 @@ impl Worker {
             Work::Producer => Self::Producer(Producer::new(random, at)),
             Work::Consumer => Self::Queues(Queues::consumer(random, at)),
             Work::Searcher => Self::Searcher(Searcher::new(random)),
+            Work::Backlog => Self::Backlog(Backlog::new(random)),
             Work::Cacher => Self::Cacher(Cacher::new(random, plan)),
             Work::Retrier => Self::Retrier(Retrier::new(random, at as u64)),
         }
@@ -227,6 +235,7 @@ impl Worker {
             Self::Pipeliner(pipeliner) => pipeliner.next(checks.has_level_7),
             Self::Searcher(searcher) => searcher.next(),
             Self::Cacher(cacher) => cacher.next(),
+            Self::Backlog(backlog) => backlog.next(),
             Self::Producer(producer) => producer.next(&mut checks.queues),
         }
     }
@@ -253,6 +262,7 @@ impl Worker {
             Self::Pipeliner(pipeliner) => pipeliner.hears(heard),
             Self::Searcher(searcher) => searcher.hears(heard),
             Self::Cacher(cacher) => cacher.hears(heard),
+            Self::Backlog(backlog) => backlog.hears(heard),
             Self::Producer(producer) => producer.hears(&mut checks.queues, heard),
             Self::Queues(queues) => queues.hears(&mut checks.queues, heard),
             Self::Transactions(transactions) => {
@@ -269,6 +279,7 @@ impl Worker {
             | Self::Revoker(_)
             | Self::Pipeliner(_)
             | Self::Cacher(_)
+            | Self::Backlog(_)
             | Self::Producer(_) => Tally::default(),
             Self::Queues(queues) => queues.tally,
             Self::Transactions(transactions) => transactions.tally,

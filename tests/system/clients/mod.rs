@@ -20,7 +20,7 @@ use std::process::ExitCode;
 
 use raftkv_test_support::command_line::{self, Parser};
 
-use applications::{reshard, shards, tls};
+use applications::{full_queue, reshard, shards, tls};
 use language::Language;
 
 /// The client that the short form runs.
@@ -31,9 +31,9 @@ fn clients() -> impl Iterator<Item = (&'static str, Language)> {
     let libraries = libraries::ALL.iter().map(|client| (client.name, client.library.language));
     let applications = applications::ALL.iter().map(|client| (client.name, client.language));
     let tls = tls::LIBRARIES.iter().map(|library| (tls::NAME, library.language));
-    let shards = [(shards::NAME, Language::JavaScript)];
+    let bullmq = [shards::NAME, full_queue::NAME].map(|name| (name, Language::JavaScript));
     let reshard = reshard::LANGUAGES.map(|language| (reshard::NAME, language));
-    libraries.chain(applications).chain(shards).chain(reshard).chain(tls)
+    libraries.chain(applications).chain(bullmq).chain(reshard).chain(tls)
 }
 
 #[derive(Default)]
@@ -153,6 +153,9 @@ fn test_applications(arguments: &Arguments) -> Vec<String> {
     }
     if arguments.wants(shards::NAME) {
         failures.extend(failure_of(shards::NAME, || shards::run(arguments.kills)));
+    }
+    if arguments.wants(full_queue::NAME) {
+        failures.extend(failure_of(full_queue::NAME, full_queue::run));
     }
     if arguments.wants(reshard::NAME) {
         failures.extend(failure_of(reshard::NAME, reshard::run));

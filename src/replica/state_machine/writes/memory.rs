@@ -122,7 +122,9 @@ impl MemoryLimit {
         if limit > 0 && used > limit && health.cache_keys == 0 {
             let message = format!(
                 "out of memory: the data exceeds maxmemory ({limit} bytes), so writes that add \
-                 data are refused; delete keys, or raise the limit (--maxmemory, CONFIG SET)"
+                 data are refused; delete keys, or raise the limit (--maxmemory, CONFIG SET). If \
+                 the workers of a full queue get OOM too, stop its producers, and raise the limit \
+                 with 'CONFIG SET maxmemory SIZE' until the queue is empty"
             );
             health.alarms.push(Alarm::new("out_of_memory", None, message));
         }

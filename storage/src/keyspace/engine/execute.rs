@@ -18,6 +18,7 @@ use super::memory::{
 };
 use super::prefetch::Prefetcher;
 use super::reads::Reads;
+use super::reserve::{self, Trial};
 use super::{dedup, hits, key_miss};
 use crate::keyspace::commands::internal::{import, serve};
 use crate::keyspace::db::idempotency::KEY_OUT_OF_MEMORY;
@@ -86,6 +87,7 @@ fn request<'a>(
         replies: Replies::new(budget, if wants_replies { commands.rest } else { &[] }),
         blocked: None,
         quota: Quota::of(writer),
+        trial: None,
         wants_replies: wants_replies || records_replies,
         meter,
         effects: prelude.effects.map(|logged| LoggedReplies::new(logged, prelude.omitted)),
@@ -150,6 +152,7 @@ struct Run<'a> {
     replies: Replies,
     blocked: Option<BlockedCalls>,
     quota: Quota,
+    trial: Option<Box<Trial>>,
     wants_replies: bool,
     meter: Option<&'a mut Meter>,
     /// Present if the leader has already run the commands.
@@ -182,12 +185,16 @@ impl Run<'_> {
         writer: &mut Writer<'_>,
         mut commands: Commands<'_>,
     ) -> Result<RunEnd, DecodeError> {
-        let end = match self.quota.admit_transaction(commands.clone(), writer) {
+        let admission = self.quota.admit_transaction(commands.clone(), writer);
+        self.trial = matches!(admission, Admission::OnTrial).then(|| Trial::begin(writer));
+        let end = match admission {
             Admission::Refused => RunEnd::OutOfMemory,
             Admission::Unchecked => self.commands(writer, commands.clone(), Check::Nothing)?,
-            Admission::WithSavepoint => tentatively(writer, |writer| {
+            Admission::WithSavepoint | Admission::OnTrial => tentatively(writer, |writer| {
                 let end = self.commands(writer, commands.clone(), Check::Ceiling);
-                (end != Ok(RunEnd::OutOfMemory)).then_some(end)
+                let has_failed = end == Ok(RunEnd::Done)
+                    && self.trial.take().is_some_and(|trial| !trial.has_passed(writer));
+                (end != Ok(RunEnd::OutOfMemory) && !has_failed).then_some(end)
             })
             .unwrap_or(Ok(RunEnd::OutOfMemory))?,
         };
@@ -215,7 +222,10 @@ impl Run<'_> {
             if self.meter.as_mut().is_some_and(|it| !it.admit(&writer.reader(), spec, &args)) {
                 return Ok(RunEnd::Stopped);
             }
-            let reply = if is_pipeline && !quota.admit(growth, writer) {
+            let reply = if is_pipeline
+                && !quota.admit(growth, writer)
+                && !reserve::admits_command(spec, args.from(0), writer)
+            {
                 OUT_OF_MEMORY
             } else if writer
                 .database
@@ -230,13 +240,15 @@ impl Run<'_> {
                     (!quota.is_overrun(growth, writer.used_memory())).then_some(reply)
                 })
                 .unwrap_or(OUT_OF_MEMORY)
+            } else if self.trial.is_some() {
+                self.command_on_trial(writer, spec, &args)
             } else {
                 self.command(writer, spec, &args)
             };
             if spec.is_write() {
                 if check == Check::Ceiling
                     && (reply == NO_WORKING_MEMORY
-                        || quota.is_overrun(growth, writer.used_memory()))
+                        || quota.ends_transaction(growth, self.trial.as_deref_mut(), writer))
                 {
                     return Ok(RunEnd::OutOfMemory);
                 }
@@ -257,6 +269,14 @@ impl Run<'_> {
             writer.seed = next_seed(writer.seed);
         }
         Ok(RunEnd::Done)
+    }
+
+    #[cold]
+    fn command_on_trial(&mut self, writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {
+        let mut trial = self.trial.take().expect("the transaction is on trial");
+        let reply = trial.observe(spec, args.from(0), writer, |it| self.command(it, spec, args));
+        self.trial = Some(trial);
+        reply
     }
 
     fn command(&mut self, writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {

@@ -5,6 +5,7 @@
 //! that builds a value from other keys, is rolled back if it would pass the ceiling.
 //!
 //! Both figures and the count (`footprint`) are replicated, so all replicas refuse the same writes.
+//! Workers that drain a queue may pass both figures; see [`reserve`].
 //!
 //! While a cache key exists, the limit refuses nothing, and the leader logs evictions. If the data
 //! passes the limit by more than the [`excess_max`], an entry evicts as much as it has added. It
@@ -17,6 +18,7 @@ use std::collections::BTreeMap;
 use super::batch::Batch;
 use super::entry::{Commands, EntryHeader};
 use super::lru;
+use super::reserve::{self, Trial};
 use crate::keyspace::db::item::Item;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
@@ -105,6 +107,8 @@ pub(super) enum Admission {
     Unchecked,
     /// It may have to be rolled back. That costs a copy of whatever it changes.
     WithSavepoint,
+    /// Memory is full, and its effects decide whether it may use the [`reserve`].
+    OnTrial,
 }
 
 impl Quota {
@@ -185,11 +189,41 @@ impl Quota {
         }
     }
 
+    /// Returns whether a request that begins now gets a trial for the [`reserve`].
+    pub(super) fn offers_reserve(self, writer: &Writer<'_>) -> bool {
+        self.refuses(Growth::Arguments, writer)
+            && writer.database.cluster().level.has_drain_reserve()
+    }
+
     pub(super) fn admit_transaction(
         self,
-        mut commands: Commands<'_>,
+        commands: Commands<'_>,
         writer: &Writer<'_>,
     ) -> Admission {
+        match self.admit_without_reserve(commands.clone(), writer) {
+            Admission::Unchecked => Admission::Unchecked,
+            _ if self.offers_reserve(writer) && reserve::may_take_work(commands) => {
+                Admission::OnTrial
+            }
+            admission => admission,
+        }
+    }
+
+    /// Returns whether a transaction must be rolled back after one of its commands. On a `trial`,
+    /// a command that the limit or the ceiling would refuse makes it depend on the reserve.
+    pub(super) fn ends_transaction(
+        self,
+        growth: Growth,
+        trial: Option<&mut Trial>,
+        writer: &Writer<'_>,
+    ) -> bool {
+        let is_overrun = self.is_overrun(growth, writer.used_memory());
+        let Some(trial) = trial else { return is_overrun };
+        trial.needs_reserve |= is_overrun || growth >= Growth::Arguments;
+        trial.is_overrun(writer)
+    }
+
+    fn admit_without_reserve(self, mut commands: Commands<'_>, writer: &Writer<'_>) -> Admission {
         // Covers a dense HyperLogLog, and a small collection that changes its encoding.
         const PER_COMMAND: usize = 32 << 10;
         const PER_ARGUMENT: usize = 256;

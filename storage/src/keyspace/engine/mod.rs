@@ -31,6 +31,7 @@ mod prefetch;
 pub(super) mod reads;
 mod reply_limits;
 pub(super) mod requests;
+mod reserve;
 pub(super) mod reshard;
 pub(super) mod script;
 pub(super) mod view;

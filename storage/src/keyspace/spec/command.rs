@@ -11,7 +11,7 @@ use super::args::Args;
 use super::demand::Demand;
 use super::flags::Flags;
 use super::keys::KeySpec;
-use super::memory::{Estimate, Growth, POPPED_PAIR};
+use super::memory::{Estimate, Growth, POPPED_PAIR, QueueRole};
 use super::permission::{Channels, Needs, Prefixes};
 use super::work::{DeliveryCount, EditEnd, ElementCount, WorkEstimate};
 use crate::keyspace::db::audit::Audited;
@@ -96,6 +96,7 @@ pub(crate) struct CostHints {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemoryUse {
     pub(crate) grows: Growth,
+    queue_role: QueueRole,
     multiplies_if: Option<Condition>,
     limited_if: Option<Condition>,
     pub(crate) scratch: Option<Estimate>,
@@ -466,6 +467,10 @@ impl Spec {
             }
             growth => growth,
         }
+    }
+
+    pub(crate) fn queue_role(&self, args: &[&[u8]]) -> QueueRole {
+        self.leaf(args).memory.queue_role
     }
 
     /// Returns whether the estimate of a write can exceed what is always allowed.

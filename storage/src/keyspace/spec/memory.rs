@@ -24,6 +24,23 @@ pub(crate) enum Growth {
     /// A value built from other keys, or decompressed.
     Derived,
 }
+
+/// How a worker uses a command on a queue. It decides who may use the reserve above `maxmemory`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum QueueRole {
+    None,
+    /// Pops elements, or removes the named ones.
+    Removes,
+    /// Removes a range of elements.
+    Trims,
+    /// Moves an element to another list.
+    Moves,
+    /// Delivers, claims or acknowledges the entries of a consumer group.
+    Consumes,
+    /// Adds a group or a consumer to a stream.
+    Joins,
+}
+
 /// An element that is popped from a list or set, and one from a sorted set.
 pub(crate) const POPPED: usize = 2 * PART;
 pub(crate) const POPPED_PAIR: usize = 4 * PART;

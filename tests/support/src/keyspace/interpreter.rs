@@ -2,9 +2,11 @@
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Spec, lookup};
+use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
 
 /// Runs `EVAL s COUNT KEY… command | command …`, and returns the last reply. `ABORT` kills it.
+/// With `#!` in place of `s`, the memory limit treats it as a Lua script with a shebang.
 pub struct Steps;
 
 impl Interpreter for Steps {
@@ -14,6 +16,9 @@ impl Interpreter for Steps {
         args: &[&[u8]],
         host: &mut Host<'_>,
     ) -> Result<Reply, Aborted> {
+        if args[0] == b"#!" && host.is_out_of_memory() && !host.request_reserve() {
+            return Ok(OUT_OF_MEMORY);
+        }
         let keys: usize = str::from_utf8(args[1]).ok().and_then(|it| it.parse().ok()).unwrap_or(0);
         args[2..].get(keys..).unwrap_or_default().split(|arg| arg == b"|").try_fold(
             Reply::Null,

@@ -9,6 +9,7 @@
 //! log an error, except that Sentinel clients lose their connection to the killed node.
 
 mod counters;
+pub(super) mod full_queue;
 mod journal;
 pub(super) mod reshard;
 pub(super) mod shards;

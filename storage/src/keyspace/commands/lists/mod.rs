@@ -18,7 +18,7 @@ use crate::keyspace::spec::demand::Demand;
 use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::KeySpec;
-use crate::keyspace::spec::memory::{self, POPPED};
+use crate::keyspace::spec::memory::{self, POPPED, QueueRole};
 use crate::keyspace::spec::work::WHOLE;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::list::{End, List};
@@ -29,6 +29,7 @@ use search::{linsert, lpos, lrem};
 
 pub(super) const SPECS: &[Spec] = &Family::new("list", &[F::CAT_LIST]).of([
     Spec::write(192, "blmove", 6, blmove)
+        .on_queue(QueueRole::Moves)
         .moves_element()
         .with(&[F::DENYOOM])
         .copies_value()
@@ -36,6 +37,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("list", &[F::CAT_LIST]).of([
         .blocks_on(BlocksOn::Source)
         .validated_by(|args| moves::blocking_ends(args, FeatureLevel::LATEST).map(drop)),
     Spec::write(193, "blmpop", -5, blmpop)
+        .on_queue(QueueRole::Removes)
         .more_keys(&[KeySpec::counted(2, "RW access delete")])
         .scratch(|reader, args| memory::pop_first(reader, args.get(1..)?, POPPED))
         .work(|args, elements| number::count(args.last()).min(elements))
@@ -44,14 +46,17 @@ pub(super) const SPECS: &[Spec] = &Family::new("list", &[F::CAT_LIST]).of([
         .dry_run_if(ANY)
         .validated_by(|args| pops::blocking_first_of(args, FeatureLevel::LATEST).map(drop)),
     Spec::write(194, "blpop", -3, blpop)
+        .on_queue(QueueRole::Removes)
         .pops_blocking()
         .since("2.0.0")
         .validated_by(|args| pops::blocking_keys(args, FeatureLevel::LATEST).map(drop)),
     Spec::write(195, "brpop", -3, brpop)
+        .on_queue(QueueRole::Removes)
         .pops_blocking()
         .since("2.0.0")
         .validated_by(|args| pops::blocking_keys(args, FeatureLevel::LATEST).map(drop)),
     Spec::write(196, "brpoplpush", 4, brpoplpush)
+        .on_queue(QueueRole::Moves)
         .moves_element()
         .with(&[F::DENYOOM])
         .copies_value()
@@ -67,12 +72,14 @@ pub(super) const SPECS: &[Spec] = &Family::new("list", &[F::CAT_LIST]).of([
         .validated_by(|args| search::is_behind(args).map(drop)),
     Spec::read_key(199, "llen", 2, llen).with(&[F::FAST]).key_flags(&["RO"]).since("1.0.0"),
     Spec::write(200, "lmove", 5, lmove)
+        .on_queue(QueueRole::Moves)
         .moves_element()
         .with(&[F::DENYOOM])
         .copies_value()
         .since("6.2.0")
         .validated_by(|args| moves::ends(args).map(drop)),
     Spec::write(201, "lmpop", -4, lmpop)
+        .on_queue(QueueRole::Removes)
         .more_keys(&[KeySpec::counted(1, "RW access delete")])
         .scratch(|reader, args| memory::pop_first(reader, args, POPPED))
         .work(|args, elements| number::count(args.last()).min(elements))
@@ -80,6 +87,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("list", &[F::CAT_LIST]).of([
         .validated_by(|args| pops::FirstOf::parse(args).map(drop))
         .dry_run_if(ANY),
     Spec::write_key(202, "lpop", -2, lpop)
+        .on_queue(QueueRole::Removes)
         .pops(memory::pop::<POPPED>)
         .since("1.0.0")
         .validated_by(|args| pops::pop_count(args, "lpop").map(drop)),
@@ -94,21 +102,25 @@ pub(super) const SPECS: &[Spec] = &Family::new("list", &[F::CAT_LIST]).of([
         .work(number::between)
         .since("1.0.0"),
     Spec::write_key(207, "lrem", 4, lrem)
+        .on_queue(QueueRole::Removes)
         .removes()
         .work(WHOLE)
         .since("1.0.0")
         .validated_by(|args| integer(at(args, 1)).map(drop)),
     Spec::write_key(208, "lset", 4, lset).with(&[F::DENYOOM]).since("1.0.0"),
     Spec::write_key(209, "ltrim", 4, ltrim)
+        .on_queue(QueueRole::Trims)
         .removes()
         .work(|args, elements| elements - number::between(args, elements))
         .since("1.0.0")
         .validated_by(|args| range(args).map(drop)),
     Spec::write_key(210, "rpop", -2, rpop)
+        .on_queue(QueueRole::Removes)
         .pops(memory::pop::<POPPED>)
         .since("1.0.0")
         .validated_by(|args| pops::pop_count(args, "rpop").map(drop)),
     Spec::write(211, "rpoplpush", 3, rpoplpush)
+        .on_queue(QueueRole::Moves)
         .moves_element()
         .with(&[F::DENYOOM])
         .copies_value()

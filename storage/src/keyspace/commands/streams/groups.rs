@@ -10,6 +10,7 @@ use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::container;
 use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
+use crate::keyspace::spec::memory::QueueRole;
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::group::{Group, NEVER_ACTIVE};
 use crate::keyspace::values::stream::id::{self, Id};
@@ -17,11 +18,13 @@ use crate::keyspace::values::stream::id::{self, Id};
 /// The subcommands of XGROUP.
 pub(super) const XGROUP: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
     Spec::session("xgroup|create", -5)
+        .on_queue(QueueRole::Joins)
         .with(&[F::WRITE, F::DENYOOM])
         .keys_at(2, 2, 1)
         .key_flags(&["RW insert"])
         .since("5.0.0"),
     Spec::session("xgroup|createconsumer", 5)
+        .on_queue(QueueRole::Joins)
         .with(&[F::WRITE, F::DENYOOM])
         .keys_at(2, 2, 1)
         .key_flags(&["RW insert"])

@@ -27,7 +27,7 @@ use crate::keyspace::spec::demand::Demand;
 use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::{Begin, Find, KeySpec};
-use crate::keyspace::spec::memory::Growth;
+use crate::keyspace::spec::memory::{Growth, QueueRole};
 use crate::keyspace::spec::work::WHOLE;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::sequence::Sharer;
@@ -45,11 +45,13 @@ use read::xread;
 
 pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
     Spec::write_key(304, "xack", -4, xack)
+        .on_queue(QueueRole::Consumes)
         .with(&[F::FAST])
         .reports_misses_if(ANY)
         .since("5.0.0")
         .dry_run_if(ANY),
     Spec::write_key(329, "xackdel", -6, xackdel)
+        .on_queue(QueueRole::Consumes)
         .with(&[F::FAST])
         .key_flags(&["RW update delete"])
         .reports_misses_if(ANY)
@@ -67,6 +69,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .gated_before_log(add::required_level)
         .validated_by(|args| add::Added::parse(args, Syntax::LATEST).map(drop)),
     Spec::write_key(306, "xautoclaim", -6, xautoclaim)
+        .on_queue(QueueRole::Consumes)
         .with(&[F::FAST])
         .grows(Growth::Bookkeeping)
         .key_flags(&["RW delete"])
@@ -83,6 +86,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .since("8.6.0")
         .gated(|_| FeatureLevel::V6),
     Spec::write_key(307, "xclaim", -6, xclaim)
+        .on_queue(QueueRole::Consumes)
         .with(&[F::FAST])
         .grows(Growth::Bookkeeping)
         .delivers(|args| from(args, 4).len())
@@ -91,8 +95,13 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .reports_misses_if(ANY)
         .since("5.0.0")
         .tips(&["nondeterministic_output"]),
-    Spec::write_key(308, "xdel", -3, xdel).removes().with(&[F::FAST]).since("5.0.0"),
+    Spec::write_key(308, "xdel", -3, xdel)
+        .on_queue(QueueRole::Removes)
+        .removes()
+        .with(&[F::FAST])
+        .since("5.0.0"),
     Spec::write_key(330, "xdelex", -5, xdelex)
+        .on_queue(QueueRole::Removes)
         .with(&[F::FAST])
         .key_flags(&["RW delete"])
         .since("8.2.0")
@@ -116,6 +125,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .work(WHOLE),
     Spec::read_key(321, "xlen", 2, xlen).with(&[F::FAST]).key_flags(&["RO"]).since("5.0.0"),
     Spec::write_key(333, "xnack", -7, release::xnack)
+        .on_queue(QueueRole::Consumes)
         .with(&[F::FAST])
         .grows(Growth::Bookkeeping)
         .since("8.8.0")
@@ -138,6 +148,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .since("5.0.0")
         .gated(read::required_level),
     Spec::write(325, "xreadgroup", -7, xreadgroup)
+        .on_queue(QueueRole::Consumes)
         .grows(Growth::Bookkeeping)
         .key_flags(&["RO access"])
         .more_keys(&[behind_streams(4)])
@@ -159,6 +170,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .since("5.0.0")
         .validated_by(|args| Reset::parse(args).map(drop)),
     Spec::write_key(328, "xtrim", -4, xtrim)
+        .on_queue(QueueRole::Trims)
         .key_flags(&["RW delete"])
         .walks(add::xtrim_work)
         .since("5.0.0")

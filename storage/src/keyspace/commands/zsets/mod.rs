@@ -21,7 +21,7 @@ use crate::keyspace::spec::demand::{self, Demand};
 use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::KeySpec;
-use crate::keyspace::spec::memory::{self, POPPED_PAIR};
+use crate::keyspace::spec::memory::{self, POPPED_PAIR, QueueRole};
 use crate::keyspace::spec::work::WHOLE;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::sequence::Sharer;
@@ -39,6 +39,7 @@ use range::{By, Range};
 
 pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]).of([
     Spec::write(256, "bzmpop", -5, bzmpop)
+        .on_queue(QueueRole::Removes)
         .more_keys(&[KeySpec::counted(2, "RW access delete")])
         .blocks_on(BlocksOn::Counted)
         .scratch(|reader, args| memory::pop_first(reader, args.get(1..)?, POPPED_PAIR))
@@ -47,11 +48,13 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .dry_run_if(ANY)
         .validated_by(|args| Many::parse_blocking(args, FeatureLevel::LATEST).map(drop)),
     Spec::write(257, "bzpopmax", -3, bzpopmax)
+        .on_queue(QueueRole::Removes)
         .pops_blocking()
         .with(&[F::FAST])
         .since("5.0.0")
         .validated_by(|args| check_bzpop(args, FeatureLevel::LATEST)),
     Spec::write(258, "bzpopmin", -3, bzpopmin)
+        .on_queue(QueueRole::Removes)
         .pops_blocking()
         .with(&[F::FAST])
         .since("5.0.0")
@@ -101,6 +104,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .validated_by(|args| check_sources(args, "zinterstore")),
     Spec::read_key(268, "zlexcount", 4, zlexcount).with(&[F::FAST]).since("2.8.9"),
     Spec::write(269, "zmpop", -4, zmpop)
+        .on_queue(QueueRole::Removes)
         .more_keys(&[KeySpec::counted(1, "RW access delete")])
         .scratch(|reader, args| memory::pop_first(reader, args, POPPED_PAIR))
         .work(|args, elements| number::count(args.last()).min(elements))
@@ -112,10 +116,12 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .with(&[F::FAST])
         .since("6.2.0"),
     Spec::write_key(271, "zpopmax", -2, zpopmax)
+        .on_queue(QueueRole::Removes)
         .pops(memory::pop::<POPPED_PAIR>)
         .since("5.0.0")
         .validated_by(|args| pop_count(args).map(drop)),
     Spec::write_key(272, "zpopmin", -2, zpopmin)
+        .on_queue(QueueRole::Removes)
         .pops(memory::pop::<POPPED_PAIR>)
         .since("5.0.0")
         .validated_by(|args| pop_count(args).map(drop)),
@@ -140,18 +146,25 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .since("6.2.0")
         .validated_by(check_zrangestore),
     Spec::read_key(278, "zrank", -3, zrank).with(&[F::FAST]).since("2.0.0").gated(rank_level),
-    Spec::write_key(279, "zrem", -3, zrem).removes().with(&[F::FAST]).since("1.2.0"),
+    Spec::write_key(279, "zrem", -3, zrem)
+        .on_queue(QueueRole::Removes)
+        .removes()
+        .with(&[F::FAST])
+        .since("1.2.0"),
     Spec::write_key(280, "zremrangebylex", 4, zremrangebylex)
+        .on_queue(QueueRole::Trims)
         .removes()
         .walks(|reader, args| query::work(reader, args, BY_LEX))
         .since("2.8.9")
         .validated_by(|args| Range::parse(By::Name, at(args, 1), at(args, 2)).map(drop)),
     Spec::write_key(281, "zremrangebyrank", 4, zremrangebyrank)
+        .on_queue(QueueRole::Trims)
         .removes()
         .work(number::between)
         .since("2.0.0")
         .validated_by(|args| Range::parse(By::Rank, at(args, 1), at(args, 2)).map(drop)),
     Spec::write_key(282, "zremrangebyscore", 4, zremrangebyscore)
+        .on_queue(QueueRole::Trims)
         .removes()
         .walks(|reader, args| query::work(reader, args, BY_SCORE))
         .since("1.2.0")

@@ -14,6 +14,7 @@ use crate::keyspace::engine::logged_replies::Omitted;
 use crate::keyspace::engine::memory::{Admission, OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
 use crate::keyspace::engine::own_limits;
 use crate::keyspace::engine::reply_limits::ReplyLimits;
+use crate::keyspace::engine::reserve::{self, Trial};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
@@ -55,6 +56,8 @@ pub(super) struct Cursor<'a> {
     pub(super) waiters: Waiters,
     /// Whether a blocked client could not be served, so that later commands would overtake it.
     has_left_waiter: bool,
+    /// Whether `batch` is a transaction on trial for the memory reserve.
+    is_on_trial: bool,
 }
 
 impl<'a> Cursor<'a> {
@@ -78,17 +81,21 @@ impl<'a> Cursor<'a> {
             watches: Watches::default(),
             waiters,
             has_left_waiter: false,
+            is_on_trial: false,
         }
     }
 
     /// Refuses a transaction that is about to start, if the memory limit requires it.
-    pub(super) fn admit(&mut self, host: &Host<'_>) {
-        if self.batch.is_atomic()
-            && self.replies.len() == self.replies_before
-            && let Admission::Refused =
-                host.quota.admit_transaction(self.batch.written(), &host.writer)
-        {
-            self.refuse_transaction(TRANSACTION_OUT_OF_MEMORY);
+    pub(super) fn admit(&mut self, host: &mut Host<'_>) {
+        if !self.batch.is_atomic() || self.replies.len() != self.replies_before {
+            return;
+        }
+        match host.quota.admit_transaction(self.batch.written(), &host.writer) {
+            Admission::Refused => self.refuse_transaction(TRANSACTION_OUT_OF_MEMORY),
+            Admission::OnTrial => {
+                (self.is_on_trial, host.trial) = (true, Some(Trial::begin(&host.writer)));
+            }
+            Admission::Unchecked | Admission::WithSavepoint => {}
         }
     }
 
@@ -105,6 +112,10 @@ impl<'a> Cursor<'a> {
         loop {
             host.caller = self.batch.caller();
             self.run(host, interpreter)?;
+            if std::mem::take(&mut self.is_on_trial) && !host.end_trial() {
+                self.refuse_transaction(TRANSACTION_OUT_OF_MEMORY);
+                return Err(self.effects_before);
+            }
             self.serve_waiters(host);
             let Some(step) = self.later_steps.split_off_first() else { return Ok(()) };
             // After a SWAPDB, all keys of its databases have this entry's WATCH version.
@@ -249,10 +260,20 @@ impl<'a> Cursor<'a> {
         } else if is_full && (spec.is_scripting() || spec.may_walk() || spec.is_heavy()) {
             return refuse(host);
         } else if spec.is_scripting() {
-            return interpreter.execute(spec, args, host);
+            let mut script = |host: &mut Host<'_>| interpreter.execute(spec, args, host);
+            if !self.is_on_trial
+                && host.quota.offers_reserve(&host.writer)
+                && let Some(result) = host.run_on_trial(&mut script)
+            {
+                return result;
+            }
+            return script(host);
         }
         let growth = spec.growth(args);
-        if !is_atomic && host.quota.refuses(growth, &host.writer) {
+        if !is_atomic
+            && host.quota.refuses(growth, &host.writer)
+            && !reserve::admits_command(spec, args, &host.writer)
+        {
             return Ok(OUT_OF_MEMORY);
         }
         let reply = match host.call(spec, args) {
@@ -265,7 +286,9 @@ impl<'a> Cursor<'a> {
         // Only a batch with scripts has the higher ceiling of a script.
         let has_ceiling = (self.step.is_some() || !self.batch.is_speculative())
             && (is_atomic || growth == Growth::Derived);
-        if has_ceiling && host.quota.is_overrun(growth, host.writer.used_memory()) {
+        if (has_ceiling || self.is_on_trial)
+            && host.quota.ends_transaction(growth, host.trial.as_deref_mut(), &host.writer)
+        {
             return Err(Aborted(OUT_OF_MEMORY));
         }
         match reply {
@@ -390,6 +413,7 @@ impl<'a> Cursor<'a> {
     }
 
     fn end_transaction(&mut self, replies: impl Iterator<Item = Reply>) {
+        self.is_on_trial = false;
         self.omitted.retain(|(it, _)| (it.place as usize) < self.replies_before);
         self.replies.truncate(self.replies_before);
         self.replies.extend(replies);

@@ -18,6 +18,7 @@ use crate::keyspace::engine::blocking::serve::call_args;
 use crate::keyspace::engine::blocking::waits::BlockedCall;
 use crate::keyspace::engine::execute::{self, next_seed};
 use crate::keyspace::engine::memory::{OUT_OF_MEMORY, Quota};
+use crate::keyspace::engine::reserve::{self, Trial};
 use crate::keyspace::engine::{cost, key_miss, own_limits};
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::reply::Reply;
@@ -49,6 +50,8 @@ pub struct Aborted(pub Reply);
 pub struct Host<'a> {
     pub(super) writer: Writer<'a>,
     pub(super) quota: Quota,
+    /// Present while a script or a transaction runs that may use the memory reserve.
+    pub(super) trial: Option<Box<Trial>>,
     pub(super) effects: Batch,
     pub(super) caller: Option<&'a Caller>,
     origin: u64,
@@ -77,6 +80,7 @@ impl<'a> Host<'a> {
         Self {
             writer,
             quota,
+            trial: None,
             effects,
             caller: batch.caller(),
             origin: batch.origin(),
@@ -139,6 +143,45 @@ impl<'a> Host<'a> {
     #[doc(hidden)]
     pub fn data_bytes(&self) -> u64 {
         self.writer.used_memory()
+    }
+
+    /// Asks to go on although the memory limit would refuse the script. If this returns true and
+    /// the script's effects are not those of a queue's worker, they are rolled back. The script
+    /// then runs again, and this returns false.
+    #[doc(hidden)]
+    pub fn request_reserve(&mut self) -> bool {
+        let Some(trial) = &mut self.trial else { return false };
+        trial.needs_reserve = true;
+        true
+    }
+
+    /// Runs a script on trial for the memory reserve. Rolls it back and returns `None` if it fails
+    /// the trial. Refused producers keep trying, so this uses a savepoint, and replays nothing.
+    #[cold]
+    pub(super) fn run_on_trial(
+        &mut self,
+        script: impl FnOnce(&mut Self) -> Result<Reply, Aborted>,
+    ) -> Option<Result<Reply, Aborted>> {
+        let savepoint = self.writer.database.change()?.savepoint();
+        let recorded = (self.effects.clone(), self.writes, self.cost);
+        let Writer { db, seed, usage, lookups, .. } = self.writer;
+        self.trial = Some(Trial::begin(&self.writer));
+        let result = script(self);
+        if self.end_trial() || result.is_err() {
+            return Some(result);
+        }
+        let writer = &mut self.writer;
+        writer.database.change()?.roll_back(savepoint);
+        while writer.next_followed().is_some() {}
+        (writer.db, writer.seed, writer.usage, writer.lookups) = (db, seed, usage, lookups);
+        (self.effects, self.writes, self.cost) = recorded;
+        self.reached_limit = None;
+        None
+    }
+
+    /// Returns whether the request on trial has passed. False if a rollback has dropped the trial.
+    pub(super) fn end_trial(&mut self) -> bool {
+        self.trial.take().is_some_and(|trial| trial.has_passed(&self.writer))
     }
 
     /// Returns the replicated scripts and libraries.
@@ -245,7 +288,7 @@ impl<'a> Host<'a> {
         if reply == NO_WORKING_MEMORY {
             return Err(Aborted(reply));
         }
-        if self.exceeds_memory(spec.growth(args)) { Err(Aborted(OUT_OF_MEMORY)) } else { Ok(reply) }
+        if self.exceeds_memory(spec, args) { Err(Aborted(OUT_OF_MEMORY)) } else { Ok(reply) }
     }
 
     /// Runs a blocked client's call on one key. Returns `None` if the entry has no space for it.
@@ -280,7 +323,12 @@ impl<'a> Host<'a> {
     fn execute(&mut self, spec: &Spec, args: &Args<'_>, is_recorded: bool) -> Reply {
         self.writer.usage.read_bytes_left = self.read_bytes_max;
         let supervisor = self.supervisor.as_deref().filter(|_| !is_recorded);
-        execute::call_supervised(&mut self.writer, spec, args, supervisor)
+        let run =
+            |writer: &mut Writer<'_>| execute::call_supervised(writer, spec, args, supervisor);
+        match &mut self.trial {
+            Some(trial) => trial.observe(spec, args.from(0), &mut self.writer, run),
+            None => run(&mut self.writer),
+        }
     }
 
     /// Makes the checks that a frontend makes for a client's command.
@@ -352,10 +400,12 @@ impl<'a> Host<'a> {
 
     /// As in Redis, a script that has begun to write may pass `maxmemory`, here up to the capacity
     /// of the nodes. Below level 3 its effects are a transaction, which apply must accept.
-    fn exceeds_memory(&self, growth: Growth) -> bool {
-        let used = self.writer.used_memory();
+    fn exceeds_memory(&mut self, spec: &Spec, args: &[&[u8]]) -> bool {
+        let (growth, used) = (spec.growth(args), self.writer.used_memory());
         if self.level().has_script_effects() {
-            return self.quota.is_overrun(growth.min(Growth::Bookkeeping), used);
+            let (growth, trial) = (growth.min(Growth::Bookkeeping), self.trial.as_deref_mut());
+            return self.quota.ends_transaction(growth, trial, &self.writer)
+                && !reserve::admits_command(spec, args, &self.writer);
         }
         self.quota.is_full(growth, self.writer.usage.data_before)
             || self.quota.is_overrun(growth, used)

@@ -330,7 +330,7 @@ impl Speculation {
             Host::new(self.tip.begin_entry(index, header, &no_payload), batch, bytes_max);
         host.writer.lookups = Some(self.lookups);
         host.supervisor = interpreter.supervisor();
-        cursor.admit(&host);
+        cursor.admit(&mut host);
         self.has_seen_version = false;
         while let Err(kept) = cursor.run_steps(&mut host, interpreter) {
             self.has_seen_version |= host.has_seen_version;

@@ -13,7 +13,7 @@ use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::demand::Demand;
 use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::keys::KeySpec;
-use crate::keyspace::spec::memory::{Estimate, Growth};
+use crate::keyspace::spec::memory::{Estimate, Growth, QueueRole};
 use crate::keyspace::spec::permission::{Channels, Needs};
 use crate::keyspace::spec::work::{DeliveryCount, EditEnd, ElementCount, WHOLE, WorkEstimate};
 
@@ -76,6 +76,7 @@ impl Spec {
             },
             memory: MemoryUse {
                 grows: Growth::None,
+                queue_role: QueueRole::None,
                 multiplies_if: None,
                 limited_if: None,
                 scratch: None,
@@ -367,6 +368,12 @@ impl Spec {
     /// Sets how the memory limit treats the command.
     pub(crate) const fn grows(mut self, growth: Growth) -> Self {
         self.memory.grows = growth;
+        self
+    }
+
+    /// Declares how a worker uses the command on a queue.
+    pub(crate) const fn on_queue(mut self, role: QueueRole) -> Self {
+        self.memory.queue_role = role;
         self
     }
 

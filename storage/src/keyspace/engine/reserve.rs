@@ -1,0 +1,236 @@
+//! The reserve above `maxmemory` with which workers drain a full queue, from feature level 9.
+//!
+//! A worker must write before it frees anything: it moves a job, locks it, or stores its result.
+//! So a transaction or script that the limit would refuse gets a *trial*. It runs, and is rolled
+//! back unless its effects are of one of these kinds. A *queue* is any list, sorted set or stream.
+//!
+//! | Kind | Effects |
+//! |---|---|
+//! | Taking work | It shortens a queue to which it adds nothing, or uses a group's pending entries |
+//! | Renewing | It writes, adds nothing but leases and set members, and the data does not grow |
+//! | Supervising | It reads a queue, sets a lease, and adds nothing else but set members |
+//!
+//! A *lease* is a short string with a TTL, or the score of an existing member of a sorted set.
+//! A producer that caps its queue also adds to that queue, so it does not take work. A single
+//! command needs no trial, because its [`QueueRole`] determines its effects.
+//!
+//! Apply runs the trials of transactions, so changing a rule here needs a new feature level.
+
+use std::collections::BTreeSet;
+
+use super::entry::Commands;
+use crate::keyspace::commands::internal::import;
+use crate::keyspace::db::item::Item;
+use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::db_index::DbIndex;
+use crate::keyspace::primitives::hash;
+use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::spec::args::{Args, at};
+use crate::keyspace::spec::command::Spec;
+use crate::keyspace::spec::flags::Flags;
+use crate::keyspace::spec::memory::{Growth, QueueRole};
+use crate::keyspace::values::collection::Collection;
+use crate::keyspace::values::value::Value;
+
+/// Twice the smallest margin of the ceiling, up to which other requests can take the data.
+const RESERVE_BYTES_MIN: u64 = 32 << 20;
+/// The growth that is enough to move a job, lock it and record an event.
+const SMALL_GROWTH_BYTES: u64 = 4 << 10;
+/// The longest string that counts as a lease.
+const LEASE_BYTES_MAX: usize = 256;
+/// The share of the reserve that requests may use without taking work.
+const LEASE_PERCENT: u64 = 90;
+
+/// A key's database and hash.
+type QueueId = (DbIndex, u64);
+
+/// Returns the size of the reserve above a limit. A library that keeps finished jobs makes its
+/// smallest ones almost half larger. A large node can spare only a quarter, because it needs
+/// room for a second copy of the data.
+fn reserve_bytes(limit: u64) -> u64 {
+    (limit / 2).clamp(RESERVE_BYTES_MIN, 256 << 20).max(limit / 4)
+}
+
+/// Returns whether the data fits into the reserve, for a request that adds `growth` bytes.
+fn fits(growth: u64, writer: &Writer<'_>) -> bool {
+    fits_share(100, growth, writer)
+}
+
+/// As [`fits`], for a percentage of the reserve. Small requests get the reserve above the nodes'
+/// capacity, so that workers go on when `CONFIG SET` has put the limit far below the data.
+fn fits_share(percent: u64, growth: u64, writer: &Writer<'_>) -> bool {
+    let cluster = writer.database.cluster();
+    let capacity = if growth <= SMALL_GROWTH_BYTES { cluster.default_maxmemory } else { 0 };
+    let limit = cluster.maxmemory().max(capacity);
+    growth == 0
+        || writer.used_memory().saturating_sub(limit) <= reserve_bytes(limit) / 100 * percent
+}
+
+/// Returns whether a single command that the limit would refuse may use the reserve.
+#[cold]
+pub(super) fn admits_command(spec: &Spec, args: &[&[u8]], writer: &Writer<'_>) -> bool {
+    let is_worker = match spec.queue_role(args) {
+        QueueRole::Moves | QueueRole::Consumes => true,
+        QueueRole::Joins => queue_lengths(spec, args, writer).iter().all(Option::is_some),
+        QueueRole::None | QueueRole::Removes | QueueRole::Trims => false,
+    };
+    is_worker
+        && writer.database.cluster().level.has_drain_reserve()
+        && fits(SMALL_GROWTH_BYTES, writer)
+}
+
+/// Returns whether a transaction may take work, judging by its commands. Any other is refused
+/// without a trial, which would cost a log entry.
+#[cold]
+pub(super) fn may_take_work(mut commands: Commands<'_>) -> bool {
+    let (mut shortened, mut added_to) = (BTreeSet::new(), BTreeSet::new());
+    let mut call = Args::default();
+    while let Ok(Some(spec)) = commands.next(&mut call) {
+        let args = call.from(0);
+        let keys = spec.keys(args).map(|place| (commands.db(), call.at(place)));
+        match spec.queue_role(args) {
+            _ if spec.id == import::STEP => return false,
+            _ if spec.is_scripting() => return true,
+            QueueRole::Consumes => return true,
+            QueueRole::Removes | QueueRole::Trims | QueueRole::Moves => shortened.extend(keys),
+            _ if adds_data(spec, args) => added_to.extend(keys),
+            _ => {}
+        }
+    }
+    !shortened.is_subset(&added_to)
+}
+
+fn adds_data(spec: &Spec, args: &[&[u8]]) -> bool {
+    spec.growth(args) >= Growth::Arguments && spec.queue_role(args) != QueueRole::Moves
+}
+
+/// Returns the length of each of a command's keys, or `None` for a key that is not a queue.
+fn queue_lengths(spec: &Spec, args: &[&[u8]], writer: &Writer<'_>) -> Vec<Option<usize>> {
+    spec.keys(args).map(|place| writer.get(at(args, place)).and_then(queue_length)).collect()
+}
+
+fn queue_length(item: &Item) -> Option<usize> {
+    let Value::Collection(value) = item.value() else { return None };
+    matches!(value, Collection::List(_) | Collection::Zset(_) | Collection::Stream(_))
+        .then(|| value.content().len())
+}
+
+/// Returns whether the reply of a consumer group's command names or counts any stream entry.
+fn has_entries(reply: &Reply) -> bool {
+    match reply {
+        Reply::Integer(count) => *count > 0,
+        // This ID is the final cursor of XAUTOCLAIM.
+        Reply::Bulk(id) => &id[..] != b"0-0",
+        Reply::Array(items) => items.iter().any(has_entries),
+        Reply::ByKey(streams) => streams.iter().any(|(_, entries)| has_entries(entries)),
+        _ => false,
+    }
+}
+
+/// The effects so far of a transaction or script that began while memory was full.
+#[derive(Debug, Default)]
+pub(super) struct Trial {
+    /// Whether the limit would have refused the request by now.
+    pub(super) needs_reserve: bool,
+    data_before: u64,
+    /// The queues that have lost single elements, and those that have lost a range.
+    shortened: BTreeSet<QueueId>,
+    trimmed: BTreeSet<QueueId>,
+    added_to: BTreeSet<QueueId>,
+    has_consumed: bool,
+    has_read_queue: bool,
+    has_written: bool,
+    has_set_lease: bool,
+    /// Whether it has added anything but leases and set members.
+    has_added_data: bool,
+}
+
+impl Trial {
+    pub(super) fn begin(writer: &Writer<'_>) -> Box<Self> {
+        Box::new(Self { data_before: writer.used_memory(), ..Self::default() })
+    }
+
+    /// Runs a command by calling `run`, and records its effects.
+    #[cold]
+    pub(super) fn observe(
+        &mut self,
+        spec: &Spec,
+        args: &[&[u8]],
+        writer: &mut Writer<'_>,
+        run: impl FnOnce(&mut Writer<'_>) -> Reply,
+    ) -> Reply {
+        let lengths = queue_lengths(spec, args, writer);
+        let reply = run(writer);
+        let (role, adds) = (spec.queue_role(args), adds_data(spec, args));
+        self.has_consumed |= role == QueueRole::Consumes && has_entries(&reply);
+        self.has_written |= spec.flags.contains(Flags::WRITE) && !lengths.is_empty();
+        self.has_added_data |= adds && lengths.is_empty();
+        for (key, before) in spec.keys(args).map(|place| at(args, place)).zip(lengths) {
+            let (id, item) = ((writer.db, hash::position(key)), writer.get(key));
+            let after = item.and_then(queue_length);
+            self.has_read_queue |= !adds && before.is_some();
+            match role {
+                QueueRole::Removes | QueueRole::Moves if after < before => {
+                    self.shortened.insert(id);
+                }
+                QueueRole::Trims if after < before => _ = self.trimmed.insert(id),
+                _ if adds => {
+                    self.added_to.insert(id);
+                    self.note_addition(item, after == before);
+                }
+                _ => {}
+            }
+        }
+        reply
+    }
+
+    fn note_addition(&mut self, item: Option<&Item>, has_same_length: bool) {
+        match item.map(|item| (item.value(), item.deadline())) {
+            Some((Value::Str(text), Some(_))) if text.len() <= LEASE_BYTES_MAX => {
+                self.has_set_lease = true;
+            }
+            Some((Value::Collection(Collection::Zset(_)), _)) if has_same_length => {
+                self.has_set_lease = true;
+            }
+            Some((Value::Collection(Collection::Set(_)), _)) => {}
+            _ => self.has_added_data = true,
+        }
+    }
+
+    fn growth(&self, writer: &Writer<'_>) -> u64 {
+        writer.used_memory().saturating_sub(self.data_before)
+    }
+
+    /// Returns whether the request must be stopped now. Until its end it may pass the reserve by a
+    /// fixed amount, because it may copy a job before it deletes the original.
+    pub(super) fn is_overrun(&self, writer: &Writer<'_>) -> bool {
+        let growth = self.growth(writer);
+        self.needs_reserve && growth > RESERVE_BYTES_MIN / 2 && !fits(growth, writer)
+    }
+
+    /// Returns whether the finished request may keep its effects.
+    pub(super) fn has_passed(&self, writer: &Writer<'_>) -> bool {
+        let growth = self.growth(writer);
+        if !self.needs_reserve {
+            true
+        } else if self.has_taken_work(growth) {
+            fits(growth, writer)
+        } else {
+            self.only_keeps_leases(growth) && fits_share(LEASE_PERCENT, growth, writer)
+        }
+    }
+
+    /// Producers trim other keys too, so a trim counts only if the request adds little more than
+    /// it removes, as when it moves a range of jobs.
+    fn has_taken_work(&self, growth: u64) -> bool {
+        self.has_consumed
+            || !self.shortened.is_subset(&self.added_to)
+            || growth <= SMALL_GROWTH_BYTES && !self.trimmed.is_subset(&self.added_to)
+    }
+
+    fn only_keeps_leases(&self, growth: u64) -> bool {
+        let is_renewing = self.has_written && growth == 0;
+        let is_supervising = self.has_set_lease && self.has_read_queue;
+        !self.has_added_data && (is_renewing || is_supervising)
+    }
+}
