@@ -84,7 +84,9 @@ fn restore_pauses_beside_its_returned_parent_and_its_replacement_fences_that() {
     assert!(returned > restored, "the version falls from {restored} to {returned}");
     // The restore polls its parent once a second.
     let floor = || fs::read_to_string(new.data_dir.join("SERVED")).unwrap();
-    wait_until("the parent's floor", || floor().trim().parse::<i64>().unwrap() > restored);
+    wait_until("the parent's floor", || {
+        floor().split(' ').next().unwrap().parse::<i64>().unwrap() > restored
+    });
     old.kill();
     assert!(next_version(new) > returned);
     assert_eq!(new.say("GET key"), "late");

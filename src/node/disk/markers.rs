@@ -69,8 +69,9 @@ impl MarkerState {
         };
         let is_replaced = cluster.is_some() && Marker::Superseded.read(dir)?.is_some();
         let can_return = is_candidate(dir, cluster)?;
-        let served = Marker::Served.read(dir)?.and_then(|it| it.trim().parse().ok());
-        let version_floor = VersionFloor::new(served.unwrap_or(0));
+        let served = Marker::Served.read(dir)?.unwrap_or_default();
+        let revisions = served.split_whitespace().map_while(|it| it.parse().ok());
+        let version_floor = VersionFloor::from_revisions(&Vec::from_iter(revisions));
         let guard = Stored { is_unconfirmed, origin, can_return, is_replaced };
         Ok(Self { cluster, diverged_at, guard, version_floor })
     }
@@ -86,7 +87,8 @@ impl MarkerState {
             return Ok(());
         }
         // A full disk must not keep the other markers from being deleted.
-        let floor = (version_floor.get() > 0).then(|| format!("{}\n", version_floor.get()));
+        let [known, own] = version_floor.revisions();
+        let floor = (known > 0).then(|| format!("{known} {own}\n"));
         let served = Marker::Served.write(dir, floor.as_deref());
         if !guard.can_return && is_candidate(dir, cluster)? {
             Marker::Candidate.write(dir, None)?;

@@ -26,6 +26,7 @@ pub(super) fn encode(standing: &Standing, floor: VersionFloor) -> proto::Standin
         grpc_address: grpc.clone(),
         site: site.map(|site| site.to_string()).unwrap_or_default(),
     };
+    let [version_floor, served_revision] = floor.revisions();
     proto::Standing {
         serving: standing.is_serving,
         awaited: standing.awaited.iter().map(ToString::to_string).collect(),
@@ -50,7 +51,8 @@ pub(super) fn encode(standing: &Standing, floor: VersionFloor) -> proto::Standin
             rank_ms: timeline.rank_ms,
         }),
         seats: standing.seats.iter().map(seat).collect(),
-        version_floor: floor.get(),
+        version_floor,
+        served_revision,
     }
 }
 
@@ -103,7 +105,7 @@ pub(super) fn decode(
 }
 
 pub(super) fn version_floor(wire: Option<&proto::Standing>) -> VersionFloor {
-    VersionFloor::new(wire.map_or(0, |it| it.version_floor))
+    VersionFloor::from_revisions(&wire.map_or([0; 2], |it| [it.version_floor, it.served_revision]))
 }
 
 pub(super) fn of_poll(wire: &proto::ReportRequest, cluster: Option<ClusterId>) -> Standing {

@@ -171,8 +171,8 @@ impl Control {
         let view = timeline::view(raft, self.membership.roster(), keyspace, &self.monitor);
         let TimelineControl { version_floor, guard, .. } = &mut self.timeline;
         match from {
-            Some(peer) => version_floor.hear(floor, peer, guard, &view),
-            None => *version_floor = floor.max(*version_floor),
+            Some(peer) => version_floor.hear(floor, peer, guard),
+            None => version_floor.merge(floor),
         }
         self.timeline.compare_versions(&view, keyspace);
     }

@@ -121,9 +121,10 @@ impl Cluster {
 
     /// Returns whether it adopts the version floor in a poll of `other`.
     fn learns_versions_of(&self, other: &Self) -> bool {
-        let (mut floor, theirs) = (VersionFloor::default(), VersionFloor::new(1 << 40));
-        floor.hear(theirs, &other.peer(), &self.hears(&[other]), &self.view());
-        floor == theirs
+        let (mut floor, theirs) =
+            (VersionFloor::default(), VersionFloor::from_revisions(&[1 << 40; 2]));
+        floor.hear(theirs, &other.peer(), &self.start().0);
+        floor == VersionFloor::new(1 << 40)
     }
 
     fn stops(&self, other: &Self) -> bool {
@@ -280,11 +281,8 @@ impl Ancestry {
         require!(!pauses || is_tie && is_conflict, "stopping", "{a} pauses for {b}");
         require!(!(pauses && other.pauses_for(one)), "stopping", "{a} and {b} both pause");
         let learns = one.learns_versions_of(other);
-        let stays = one.moved.is_none() && !other.stops(one) && !pauses;
-        let must_learn = is_conflict && (stays || one.shard == other.shard);
-        require!(learns || !must_learn, "versions", "{a} ignores the versions of {b}");
-        let may_learn = overlaps && (stays || one.shard == other.shard);
-        require!(may_learn || !learns, "versions", "{a} passes on the versions of {b}");
+        require!(learns || !is_conflict, "versions", "{a} ignores the versions of {b}");
+        require!(overlaps || !learns, "versions", "{a} takes the versions of other slots from {b}");
         if !is_conflict || one.moved.is_some() || other.moved.is_some() {
             return Ok(());
         }

@@ -357,7 +357,7 @@ impl World {
         let Node { id, log, guard, cluster, version_floor, .. } = &mut self.nodes[at];
         let view = view(*id, log, leader_id);
         let effects = guard.step(&view, ms, event);
-        sender.iter().for_each(|peer| version_floor.hear(heard, peer, guard, &view));
+        sender.iter().for_each(|peer| version_floor.hear(heard, peer, guard));
         let floor = version_floor.step(log.revision(), guard, &view);
         let (after, cluster) = (guard.state(), cluster.unwrap());
         if after.is_replaced() && before == State::Serving && leader.is_some() {
@@ -389,6 +389,8 @@ impl World {
                 });
             }
             None if let Some(floor) = floor.filter(|_| leader == Some(at)) => {
+                let is_bounded = floor < (self.kinds.len() as u64) << 24;
+                require!(is_bounded, "versions", "n{at} raises its versions without end");
                 self.append(at, |log| {
                     log.version_offset = floor + VERSION_FLOOR_STEP - log.last.index
                 });
