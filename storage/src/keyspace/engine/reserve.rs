@@ -6,7 +6,7 @@
 //!
 //! | Kind | Effects |
 //! |---|---|
-//! | Taking work | It shortens a queue to which it adds nothing, or uses a group's pending entries |
+//! | Taking work | It shortens a queue to which it adds nothing, or consumes entries for a group |
 //! | Renewing | It writes, adds nothing but leases and set members, and the data does not grow |
 //! | Supervising | It reads a queue, sets a lease, and adds nothing else but set members |
 //!
