@@ -26,6 +26,7 @@ mod compare {
     pub(crate) mod sites;
     pub(crate) mod sweep;
     pub(crate) mod variants;
+    pub(crate) mod wakeup;
     pub(crate) mod workloads;
 }
 
@@ -36,7 +37,7 @@ use crate::common::machine::describe;
 use crate::compare::options::{Options, Part};
 use crate::compare::{
     cache, commands, documents, etcd, fan_out, headline, instructions, reshard, shards, sites,
-    sweep, variants,
+    sweep, variants, wakeup,
 };
 
 fn main() -> Fallible<()> {
@@ -47,6 +48,7 @@ fn main() -> Fallible<()> {
         Part::Commands => commands::compare(options),
         Part::Json => documents::compare(options),
         Part::Pubsub => fan_out::compare(options),
+        Part::Wakeup => wakeup::compare(options),
         Part::Txn => etcd::transactions::compare(options),
         Part::Listing => etcd::listing::compare(options),
         Part::Watch => etcd::watch::compare(options),

@@ -85,6 +85,8 @@ pub(crate) enum Part {
     Json,
     /// PUBLISH to 100 subscribers, against Redis
     Pubsub,
+    /// From a push to the reply of a waiting BRPOP, against Redis and RAFTKV_OTHER_PROGRAM, if set
+    Wakeup,
     /// Compare-and-swap over HTTP, against etcd
     Txn,
     /// Pages of a prefix listing, against etcd
