@@ -211,8 +211,8 @@ impl Driver {
             }
             // Yield, at the cost of an `epoll_wait`, only if the wait did not, or after a pause of
             // the process: the sockets must then be read before any timeout fires.
-            let was_paused = now > deadline && now - deadline > PAUSE_MIN;
-            if !std::mem::take(&mut has_yielded) || was_paused {
+            let pause = (now > deadline).then(|| now - deadline).filter(|late| *late > PAUSE_MIN);
+            if !std::mem::take(&mut has_yielded) || pause.is_some() {
                 tokio::task::yield_now().await;
                 inbox.refresh();
                 self.collect(&mut inbox, &mut sources, &mut events);
@@ -220,7 +220,7 @@ impl Driver {
             }
             (self.now, self.wall_ms) = (now, clock::wall_ms());
             self.replica.handle(Input::Clocks(self.wall_ms, clock::now_us()));
-            self.iterate(&mut events, &mut sources.requests, was_paused)?;
+            self.iterate(&mut events, &mut sources.requests, pause)?;
             if is_holding && !self.transfer.is_active() {
                 inbox.mark(EventSource::Requests);
             }
@@ -286,7 +286,7 @@ impl Driver {
         &mut self,
         events: &mut Events,
         requests: &mut mpsc::Receiver<Request>,
-        was_paused: bool,
+        pause: Option<Duration>,
     ) -> Result<(), Fatal> {
         let was_steady = self.ticker.is_steady();
         if !events.local.is_empty() {
@@ -294,8 +294,8 @@ impl Driver {
         }
         // Ticks follow the disk's results, or a process that was paused would think its disk hung.
         let did_housekeeping = self.handle_ticks();
-        if was_paused {
-            self.pipeline.note_pause();
+        if let Some(pause) = pause {
+            self.pipeline.note_pause(pause);
         }
         if !events.inbound.is_empty() {
             events.inbound.drain(..).try_for_each(|inbound| self.handle_inbound(inbound))?;

@@ -134,10 +134,10 @@ impl Router {
         !self.sender.backing_off.is_empty()
     }
 
-    /// Reports that the process was paused. Blocking commands are not retried for a moment, so that
+    /// Reports that the process was paused. Blocking commands then wait for a moment, so that
     /// the connections can first report the clients that have left meanwhile.
-    pub fn note_pause(&mut self) {
-        self.sender.note_pause();
+    pub fn note_pause(&mut self, paused_ms: u64) {
+        self.sender.note_pause(paused_ms);
     }
 
     /// Advances time by one Raft tick.

@@ -28,7 +28,7 @@ impl JobId {
 pub enum Output {
     /// Ends a request of this node's client. Each request gets exactly one.
     Reply(RequestId, Outcome),
-    /// A blocking request has found nothing, and waits. Reported at most once.
+    /// A blocking request waits for data, or for a leader. Reported at most once.
     Blocked(RequestId),
     /// The leader's progress, while it is watched. Its commit index covers all earlier replies.
     Progress(Progress),

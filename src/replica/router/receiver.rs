@@ -24,6 +24,11 @@ use crate::state_machine::{Outcome, Replica, RequestId};
 /// Added to the size of each job, so that the limit on bytes also bounds their number.
 pub(super) const JOB_OVERHEAD_BYTES: usize = 512;
 
+/// A link that is silent for this long has missed two pings, so its frames may have been delayed.
+const STALL_TICKS: u32 = 60;
+/// Those frames are expected to arrive within this time after the first of them.
+const BACKLOG_TICKS: u32 = 30;
+
 /// Returns the size limit of the replies to one forwarded batch.
 pub fn reply_bytes_max(limits: Limits) -> usize {
     4 * limits.waiting_bytes()
@@ -37,6 +42,8 @@ pub(super) struct Receiver {
     /// The term in which the link was opened.
     opened_in: Term,
     silent_ticks: u32,
+    /// For this many more ticks, a frame may be one that a stall of the link has delayed.
+    backlog_ticks: u32,
     owes_status: bool,
     /// The progress that was last sent, while the follower wants it.
     progress: Option<Progress>,
@@ -56,6 +63,7 @@ impl Receiver {
             link: None,
             opened_in: 0,
             silent_ticks: 0,
+            backlog_ticks: 0,
             owes_status: false,
             progress: None,
             jobs: BTreeMap::new(),
@@ -78,7 +86,9 @@ impl Receiver {
         }
         if let Some(link) = self.link.as_mut().filter(|link| link.id() == id) {
             if link.receive(sequence) {
-                self.silent_ticks = 0;
+                if std::mem::take(&mut self.silent_ticks) >= STALL_TICKS && sequence > 0 {
+                    self.backlog_ticks = BACKLOG_TICKS;
+                }
                 return self.handle_message(id, message, replica, output);
             }
             self.close(replica, output);
@@ -123,6 +133,9 @@ impl Receiver {
                 let heartbeat_ticks = replica.raft().options().heartbeat_ticks;
                 if self.waiters.resume(job, |it| replica.wakeups().confirm(it, heartbeat_ticks)) {
                     self.respond(job, ToFollower::Blocked { tag, pinned: None }, output);
+                } else if self.backlog_ticks > 0 && tag.attempt == 0 && call.call.spec.is_write() {
+                    // The client may have left meanwhile. If not, the follower retries.
+                    self.complete(job, 0, Err(Error::NoLeader), output);
                 } else if self.admit(job, call.size(), call.dedup_id, replica, output) {
                     self.waiters.insert(job);
                     output.push_back(Output::Block { job, call, origin: NOBODY });
@@ -227,6 +240,7 @@ impl Receiver {
 
     pub(super) fn tick(&mut self, replica: &mut Replica, output: &mut VecDeque<Output>) {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
+        self.backlog_ticks = self.backlog_ticks.saturating_sub(1);
         // The link stays open: the follower may be idle, or sending a large request.
         if self.silent_ticks == replica.raft().options().election_ticks.start {
             self.release(replica, output);

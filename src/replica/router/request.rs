@@ -57,6 +57,8 @@ pub(super) struct Request {
     /// The time from which the deadline counts. `None` while the client is blocked on the leader.
     since_ms: Option<u64>,
     pub(super) has_blocked: bool,
+    /// Whether the client has been told that it is blocked.
+    pub(super) is_reported: bool,
     pub(super) is_cancelled: bool,
     pub(super) is_abandoned: bool,
     /// Whether an earlier attempt may have taken effect, or still may.
@@ -92,6 +94,7 @@ impl Request {
             answer: None,
             since_ms: None,
             has_blocked: false,
+            is_reported: false,
             is_cancelled: false,
             is_abandoned: false,
             is_in_doubt: false,
@@ -129,6 +132,10 @@ impl Request {
 
     pub(super) fn is_blocking(&self) -> bool {
         matches!(self.command, Command::Blocking(_))
+    }
+
+    pub(super) fn is_blocking_write(&self) -> bool {
+        self.is_blocking() && self.is_write()
     }
 
     /// Returns whether a follower read can serve it.

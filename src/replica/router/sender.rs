@@ -28,6 +28,10 @@ const BACKOFF_MS_MAX: u64 = 250;
 const SWEEP_MS: u64 = 100;
 /// After a pause of the process, blocking commands are not retried for this long.
 const AFTER_PAUSE_MS: u64 = 50;
+/// During a pause of this length, clients may have sent a blocking command and given up on it. New
+/// blocking commands then wait too, for `AFTER_LONG_PAUSE_MS`.
+const LONG_PAUSE_MS: u64 = 400;
+const AFTER_LONG_PAUSE_MS: u64 = 300;
 
 #[derive(Debug)]
 pub(super) struct Sender {
@@ -42,8 +46,10 @@ pub(super) struct Sender {
     pub(super) held: HeldReplies,
     pub(super) slots: Slots,
     order: Order,
-    /// Blocking commands are not retried before this time.
-    resumed_ms: u64,
+    /// After a pause, no blocked command is retried, and no blocking command is sent at all, before
+    /// these times.
+    retries_from_ms: u64,
+    blocks_from_ms: u64,
     now_ms: u64,
 }
 
@@ -59,7 +65,8 @@ impl Sender {
             held: HeldReplies::default(),
             slots: Slots::new(session, entries_max),
             order: Order::new(entries_max),
-            resumed_ms: 0,
+            retries_from_ms: 0,
+            blocks_from_ms: 0,
             now_ms: 0,
         }
     }
@@ -127,8 +134,36 @@ impl Sender {
         }
     }
 
-    pub(super) fn note_pause(&mut self) {
-        self.resumed_ms = self.now_ms + AFTER_PAUSE_MS;
+    pub(super) fn note_pause(&mut self, paused_ms: u64) {
+        // A process that is paused again and again must still serve its clients in between.
+        if self.now_ms > self.retries_from_ms {
+            self.retries_from_ms = self.now_ms + AFTER_PAUSE_MS;
+        }
+        if self.now_ms > self.blocks_from_ms && paused_ms >= LONG_PAUSE_MS {
+            self.blocks_from_ms = self.now_ms + AFTER_LONG_PAUSE_MS;
+        }
+    }
+
+    /// Delays a blocking command if the process was just paused, and returns whether it has.
+    fn delay_after_pause(&mut self, id: RequestId) -> bool {
+        let from_ms = match &self.requests[&id] {
+            request if request.has_blocked => self.blocks_from_ms.max(self.retries_from_ms),
+            request if request.is_blocking_write() => self.blocks_from_ms,
+            _ => 0,
+        };
+        if self.now_ms < from_ms {
+            self.backing_off.insert(id, from_ms);
+            self.report_blocked(id);
+        }
+        self.now_ms < from_ms
+    }
+
+    /// Tells a client that it is blocked. Only then does the end of its input cancel its command,
+    /// because a half-closed connection still gets an element that is available at once.
+    fn report_blocked(&mut self, id: RequestId) {
+        if !std::mem::replace(&mut self.request(id).is_reported, true) {
+            self.output.push_back(Output::Blocked(id));
+        }
     }
 
     pub(super) fn stop(&mut self) {
@@ -149,6 +184,9 @@ impl Sender {
         let is_late = |request: &Request| request.is_late(now_ms, timeout_ms);
         for id in self.select(|request| is_late(request) && !request.is_reading_locally()) {
             self.fail(id, Error::NoLeader);
+        }
+        for id in self.select(|it| it.is_blocking_write() && it.in_flight.is_none()) {
+            self.report_blocked(id);
         }
     }
 
@@ -194,12 +232,11 @@ impl Sender {
         if let Some(pinned) = pinned {
             blocked.call = pinned;
         }
-        let is_first = !request.has_blocked;
         request.note_blocked();
         if !is_leader {
             request.start_deadline(now_ms);
         }
-        self.output.extend(is_first.then_some(Output::Blocked(tag.request)));
+        self.report_blocked(tag.request);
     }
 
     /// Notes that the leader has large replies for an attempt.
@@ -289,8 +326,7 @@ impl Sender {
                     if predecessor.is_some_and(|it| !self.requests[&it].may_be_followed(target)) {
                         continue;
                     }
-                    if self.now_ms < self.resumed_ms && self.requests[&id].has_blocked {
-                        self.backing_off.insert(id, self.resumed_ms);
+                    if self.delay_after_pause(id) {
                         continue;
                     }
                     // If the dedup record is gone, an older release would run the write twice.
@@ -398,6 +434,9 @@ impl Sender {
             self.queued.insert(id);
         } else {
             self.backing_off.insert(id, now_ms + backoff_ms);
+            if self.requests[&id].is_blocking_write() {
+                self.report_blocked(id);
+            }
         }
     }
 

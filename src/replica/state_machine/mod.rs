@@ -196,7 +196,7 @@ impl Replica {
     fn tick_timers(&mut self) {
         self.control.start_digest();
         self.common.raft.tick();
-        self.writes.tick(&mut self.common);
+        self.writes.tick(&mut self.common, self.applier.keyspace());
         let cut = self.common.raft.trim(self.applied());
         if !cut.is_empty() {
             self.common.outbox.discard(Box::new(cut));

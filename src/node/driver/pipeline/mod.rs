@@ -145,8 +145,8 @@ impl RequestPipeline {
         self.memory.yield_to_replies(self.forwarding.lacks_memory());
     }
 
-    pub(super) fn note_pause(&mut self) {
-        self.forwarding.router.note_pause();
+    pub(super) fn note_pause(&mut self, pause: Duration) {
+        self.forwarding.router.note_pause(pause.as_millis().try_into().unwrap_or(u64::MAX));
     }
 
     pub(super) fn leader_silence_ms(&self) -> Option<u64> {

@@ -41,6 +41,10 @@ impl Budget {
         self.entry_cost = limits.entries_on_loop().saturating_add(1);
     }
 
+    pub(super) fn charge_read(&mut self, cost: usize) {
+        self.read_cost += cost;
+    }
+
     /// Charges reads, which may be an attempt of `call`. Returns false if they must be offloaded.
     pub(super) fn charge_reads(
         &mut self,

@@ -200,6 +200,11 @@ impl Applier {
         self.budget.charge_reads(reads, call, &self.keyspace, limits)
     }
 
+    /// Counts visited elements toward the reads of this iteration.
+    pub(super) fn charge_read(&mut self, cost: usize) {
+        self.budget.charge_read(cost);
+    }
+
     /// Applies an entry and takes its `write`, unless it is too expensive for the event loop.
     #[inline(always)]
     pub(super) fn apply(

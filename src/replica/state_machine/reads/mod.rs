@@ -23,6 +23,7 @@ use std::collections::VecDeque;
 use raftkv_raft::{Raft, ReadId};
 use raftkv_storage::keyspace::command::{self, Batch, EntryHeader, Position};
 use raftkv_storage::keyspace::{DryRun, Lookups, Reply};
+use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{EntryId, Index, NodeId, Payload, Term};
 
 use super::context::ReplicaContext;
@@ -32,8 +33,8 @@ use super::writes::Writes;
 use lease::LeaseCheck;
 pub use lease::LeaseReads;
 use listings::Listings;
-use overdue::OverdueReads;
 pub(super) use overdue::overdue_ms;
+use overdue::{OverdueReads, Verdict};
 
 /// A request that needs no log entry.
 #[derive(Debug)]
@@ -133,11 +134,10 @@ impl Reads {
         let allows_follower = batch.allows_follower_read();
         let is_small = !batch.is_divisible() && !batch.holds_memory();
         let has_predecessor = matches!(batch.predecessor(), Some(Position::Read(..)));
-        let reads = batch.into_parts(header).0;
         let overdue_ms = overdue_ms(cx.clock, cx.clock.monotonic_ms());
-        let is_placed = is_small
-            && !reads.is_heavy()
-            && !cx.applier.keyspace().touches_overdue(&reads, overdue_ms);
+        let may_wait = cx.applier.keyspace().touches_overdue(&batch, overdue_ms);
+        let reads = batch.into_parts(header).0;
+        let is_placed = is_small && !reads.is_heavy() && !may_wait;
         if self.submit(request, PendingRead::ReadOnly(reads), after, allows_follower, cx)
             && let Some(queued) = self.pending.back_mut()
         {
@@ -281,17 +281,24 @@ impl Reads {
                 && !matches!(&queued.read, PendingRead::ReadOnly(barrier) if barrier.is_empty())
             {
                 cx.outbox.redirect(queued.request, cx.raft.leader());
-            } else if !(is_at_fence && queued.order.is_placed)
-                && self.overdue.must_hold(&queued, cx)
-            {
-                self.overdue.hold(queued);
             } else {
-                if let (Some(entry), PendingRead::ReadOnly(reads)) = (next_entry, &mut queued.read)
-                {
-                    reads.precede(entry);
+                let must_run = is_at_fence && queued.order.is_placed;
+                match if must_run { Verdict::Run } else { self.overdue.check(&mut queued, cx) } {
+                    Verdict::Run => {
+                        if let (Some(entry), PendingRead::ReadOnly(reads)) =
+                            (next_entry, &mut queued.read)
+                        {
+                            reads.precede(entry);
+                        }
+                        let replies = execute(queued.request, &mut queued.read, writes, cx);
+                        self.finish(queued.request, queued.read, replies, writes, cx);
+                    }
+                    Verdict::Hold => self.overdue.hold(queued),
+                    Verdict::Refuse => {
+                        cx.outbox
+                            .respond(queued.request, Err(Error::Unavailable(Unavailable::Busy)));
+                    }
                 }
-                let replies = execute(queued.request, &mut queued.read, writes, cx);
-                self.finish(queued.request, queued.read, replies, writes, cx);
             }
         }
     }

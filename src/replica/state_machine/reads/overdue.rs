@@ -7,7 +7,6 @@
 use std::collections::VecDeque;
 
 use raftkv_raft::ReadId;
-use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::Index;
 
 use super::{PendingRead, Queued};
@@ -25,6 +24,17 @@ pub(crate) fn overdue_ms(clock: &Clock, arrived_ms: u64) -> u64 {
     clock.now_ms().saturating_sub(clock.monotonic_ms().saturating_sub(arrived_ms) + GRACE_MS)
 }
 
+fn is_late(arrived_ms: u64, clock: &Clock) -> bool {
+    arrived_ms + TIMEOUT_MS <= clock.monotonic_ms()
+}
+
+pub(super) enum Verdict {
+    Run,
+    Hold,
+    /// The whole batch fails as not done.
+    Refuse,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct OverdueReads {
     /// In the order in which they would have run.
@@ -33,8 +43,8 @@ pub(super) struct OverdueReads {
     has_placed: bool,
     /// The applied index at which all held reads were last checked.
     checked_at: Index,
-    /// Whether a read has timed out at that index.
-    has_timed_out: bool,
+    /// The applied index at which a read has last timed out.
+    timed_out_at: Option<Index>,
 }
 
 impl OverdueReads {
@@ -42,12 +52,35 @@ impl OverdueReads {
         self.held.is_empty()
     }
 
+    /// Decides whether a read may run now. Once it has timed out, replaces its overdue commands
+    /// by errors.
     #[inline]
-    pub(super) fn must_hold(&self, queued: &Queued, cx: &ReplicaContext<'_>) -> bool {
-        let PendingRead::ReadOnly(reads) = &queued.read else { return false };
-        let time_ms = overdue_ms(cx.clock, queued.arrived_ms);
-        (self.has_placed && queued.order.has_predecessor)
-            || cx.applier.keyspace().sees_overdue(reads, time_ms, cx.limits.entries_on_loop())
+    pub(super) fn check(&mut self, queued: &mut Queued, cx: &mut ReplicaContext<'_>) -> Verdict {
+        let PendingRead::ReadOnly(reads) = &mut queued.read else { return Verdict::Run };
+        if self.has_placed && queued.order.has_predecessor {
+            return Verdict::Hold;
+        }
+        let (keyspace, time_ms) = (cx.applier.keyspace(), overdue_ms(cx.clock, queued.arrived_ms));
+        if !keyspace.may_have_overdue(time_ms) {
+            return Verdict::Run;
+        }
+        let (mut cost, cost_max) = (0, cx.limits.entries_on_loop());
+        let verdict = if !keyspace.sees_overdue(reads, time_ms, &mut cost, cost_max) {
+            Verdict::Run
+        } else if !is_late(queued.arrived_ms, cx.clock) && self.timed_out_at != Some(cx.applied()) {
+            Verdict::Hold
+        } else {
+            self.timed_out_at = Some(cx.applied());
+            match keyspace.refuse_overdue(reads, time_ms, &mut cost, cost_max) {
+                Some(refused) => {
+                    *reads = refused;
+                    Verdict::Run
+                }
+                None => Verdict::Refuse,
+            }
+        };
+        cx.applier.charge_read(cost);
+        verdict
     }
 
     pub(super) fn hold(&mut self, queued: Queued) {
@@ -55,22 +88,11 @@ impl OverdueReads {
         self.held.push_back(queued);
     }
 
-    /// Refuses the reads that have timed out. Returns the others if they need another check.
-    pub(super) fn advance(&mut self, cx: &mut ReplicaContext<'_>) -> VecDeque<Queued> {
-        if self.checked_at != cx.applied() {
-            (self.checked_at, self.has_timed_out) = (cx.applied(), false);
+    /// Returns the held reads if they need another check.
+    pub(super) fn advance(&mut self, cx: &ReplicaContext<'_>) -> VecDeque<Queued> {
+        let has_advanced = std::mem::replace(&mut self.checked_at, cx.applied()) != cx.applied();
+        if has_advanced || self.held.front().is_some_and(|it| is_late(it.arrived_ms, cx.clock)) {
             return self.take_all();
-        }
-        let now_ms = cx.clock.monotonic_ms();
-        while let Some(late) =
-            self.held.pop_front_if(|it| self.has_timed_out || it.arrived_ms + TIMEOUT_MS <= now_ms)
-        {
-            self.has_timed_out = true;
-            cx.outbox.respond(late.request, Err(Error::Unavailable(Unavailable::Busy)));
-            if late.order.is_placed {
-                // Reads of other connections may have waited only for this one.
-                return self.take_all();
-            }
         }
         VecDeque::new()
     }

@@ -396,8 +396,7 @@ impl Writes {
     /// take the element of a woken client, or would be held and run when its client may be gone.
     pub(super) fn blocks_at_once(&self, call: &BlockedCall, keyspace: &Keyspace) -> bool {
         let reserved = |lane: &WaitQueue| self.blocked.wakeups.reserved(lane);
-        // Only the log can tell whether an earlier attempt of a retry has taken an element.
-        call.dedup_id.is_none_or(|id| id.attempt == 0)
+        !is_retry(call)
             && (self.scripts.holds_writes() || call.queues().iter().any(|it| reserved(it) > 0))
             && keyspace.would_block(call, reserved)
     }
@@ -482,7 +481,19 @@ impl Writes {
     }
 
     /// Ends the wake-ups and refuses the scripts that have waited too long.
-    pub(super) fn tick(&mut self, common: &mut Common) {
+    pub(super) fn tick(&mut self, common: &mut Common, keyspace: &Keyspace) {
+        // Behind a long script, a first attempt would pop an element although its client may have
+        // left by then. The client blocks instead, and is served like any other afterwards.
+        self.scripts.tick_held(|request| {
+            let blocks = self
+                .blocked
+                .call(request)
+                .is_some_and(|call| !is_retry(call) && keyspace.would_block(call, |_| usize::MAX));
+            if blocks {
+                common.outbox.respond(request, Ok(vec![Reply::NullArray]));
+            }
+            blocks
+        });
         self.blocked.tick(common.raft.options(), &mut common.outbox);
         self.scripts.expire(&common.clock, &mut common.outbox);
     }
@@ -570,6 +581,11 @@ impl Writes {
             self.submit(request, batch, cx);
         }
     }
+}
+
+/// Returns whether an earlier attempt may have taken an element. Only the log can tell.
+fn is_retry(call: &BlockedCall) -> bool {
+    call.dedup_id.is_some_and(|id| id.attempt > 0)
 }
 
 /// Lets a script's client pipeline its next batch, unless the replies hold much memory.

@@ -42,6 +42,8 @@ const JOB_REQUESTS_MAX: usize = 1024;
 const JOB_BYTES_MAX: usize = 4 << 20;
 /// The fork is dropped once no job has ended for this long.
 const FORK_IDLE_MS: u64 = 500;
+/// Clients may give up on a write that is held for longer than this.
+const LONG_HOLD_TICKS: u64 = 100;
 /// A request that has not started by then is refused, before its client's own timeout.
 pub const QUEUE_TIMEOUT_MS: u64 = 8_000;
 
@@ -205,6 +207,8 @@ pub(super) struct Scripts {
     is_stalled: bool,
     /// The writes that wait for a job, or for evictions.
     held_writes: VecDeque<(RequestId, Batch)>,
+    /// The ticks for which the running job has held writes back.
+    held_ticks: u64,
     /// The replies of scripts without effects, each with the last index that it saw.
     uncommitted_reads: VecDeque<(Index, RequestId, Vec<Reply>)>,
     control: Option<Arc<dyn ScriptControl>>,
@@ -235,6 +239,14 @@ impl Scripts {
     pub(super) fn release_write(&mut self, cx: &ReplicaContext<'_>) -> Option<(RequestId, Batch)> {
         let at = self.held_writes.iter().position(|it| !cx.is_paused() || is_control(&it.1))?;
         if self.holds_writes() { None } else { self.held_writes.remove(at) }
+    }
+
+    /// Counts a tick. Once writes have been held for long, drops those that `withdraw` selects.
+    pub(super) fn tick_held(&mut self, mut withdraw: impl FnMut(RequestId) -> bool) {
+        self.held_ticks = if self.holds_writes() { self.held_ticks + 1 } else { 0 };
+        if self.held_ticks >= LONG_HOLD_TICKS {
+            self.held_writes.retain(|(request, _)| !withdraw(*request));
+        }
     }
 
     pub(super) fn submit(
@@ -299,6 +311,7 @@ impl Scripts {
             queued.awaited.find(&queued.batch, blocked, cx.applier.proposal_level());
         }
         self.last_job += 1;
+        self.held_ticks = 0;
         self.last_job_started_ms = cx.clock.monotonic_ms();
         let job = self.last_job;
         self.running = Some((job, requests.iter().map(|(queued, _)| queued.request).collect()));

@@ -7,7 +7,9 @@ use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::NodeId;
 use raftkv_test_replicas::{Cluster, batch, bulk, upgraded};
 
-const REFUSED: Error = Error::Unavailable(Unavailable::Busy);
+fn is_refusal(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text.starts_with(b"TRYAGAIN"))
+}
 
 /// Starts a script job, which stops the log until [`resume`].
 fn stall(cluster: &mut Cluster, leader: NodeId) -> Box<ScriptWork> {
@@ -103,8 +105,14 @@ fn reads_are_refused_at_once_after_one_has_timed_out() {
     cluster.tick(490);
     assert_eq!(cluster.outcome(first), None);
     cluster.tick(20);
-    assert_eq!(cluster.outcome(first), Some(&Err(REFUSED)));
-    assert_eq!(cluster.run(leader, "GET login"), Err(REFUSED));
+    assert!(is_refusal(&cluster.outcome(first).unwrap().as_ref().unwrap()[0]));
+    let commands = "GET config; GET login; HGET user name; HGET user code";
+    let replies = cluster.run(leader, commands).unwrap();
+    assert_eq!([&replies[0], &replies[2]], [&bulk("on"), &bulk("ada")]);
+    assert!(is_refusal(&replies[1]) && is_refusal(&replies[3]));
+    let mut transaction = batch(commands);
+    transaction.set_atomic();
+    assert_eq!(cluster.run_batch(leader, transaction), Err(Error::Unavailable(Unavailable::Busy)));
 
     // A later stall has a new timeout.
     resume(&mut cluster, leader);

@@ -144,7 +144,8 @@ fn push_through_the_node_of_a_waiter_serves_it_in_the_same_entry() {
 fn resumed_follower_learns_of_disconnects_before_it_asks_again() {
     let (mut cluster, [leader, follower, _]) = cluster();
     let [gone, alive] = [(); 2].map(|()| cluster.block(follower, "BLPOP list 0"));
-    cluster.node(follower).router.note_pause();
+    cluster.tick(1);
+    cluster.node(follower).router.note_pause(100);
     cluster.run(leader, "RPUSH list a").unwrap();
     cluster.tick(2);
     cluster.node(follower).router.abandon(gone);
@@ -167,4 +168,53 @@ fn confirmation_is_repeated_if_a_script_has_delayed_the_pop() {
     cluster.node(leader).replica.handle(Input::ScriptsAbandoned);
     cluster.tick(50);
     assert_eq!(cluster.run(leader, "LLEN list"), integer(2));
+}
+
+/// A connection reports the end of its input only once its client is blocked.
+#[test]
+fn command_that_cannot_be_sent_at_once_counts_as_blocked() {
+    let (mut cluster, [leader, paused, cut_off]) = cluster();
+    cluster.run(leader, "RPUSH list a").unwrap();
+    cluster.isolated.insert(cut_off);
+    cluster.tick(100);
+    cluster.node(paused).router.note_pause(5_000);
+    let nodes = [paused, paused, cut_off];
+    let pops @ [gone, alive, also_gone] = nodes.map(|at| cluster.block(at, "BLPOP list 0"));
+    cluster.tick(15);
+    assert_eq!(cluster.blocked, pops);
+    cluster.node(paused).router.abandon(gone);
+    cluster.node(cut_off).router.abandon(also_gone);
+    cluster.isolated.clear();
+    cluster.tick(30);
+    assert_eq!(cluster.replies[&alive], pair("list", "a"));
+}
+
+#[test]
+fn command_from_a_stalled_link_runs_only_if_it_is_repeated() {
+    let (mut cluster, [leader, follower, _]) = cluster();
+    cluster.run(follower, "SET link open").unwrap();
+    cluster.delayed.insert(follower);
+    let [gone, alive] = [(); 2].map(|()| cluster.block(follower, "BLPOP list 0"));
+    cluster.tick(100);
+    cluster.node(follower).router.abandon(gone);
+    cluster.run(leader, "RPUSH list a").unwrap();
+    cluster.deliver_delayed();
+    cluster.tick(5);
+    assert_eq!(cluster.replies[&alive], pair("list", "a"));
+}
+
+#[test]
+fn worker_that_gives_up_behind_a_long_script_takes_no_job() {
+    let (mut cluster, [leader, follower, _]) = cluster();
+    cluster.node(leader).replica.set_script_thread_idle(true);
+    cluster.run(leader, "RPUSH list a").unwrap();
+    cluster.submit(leader, "EVAL slow 0");
+    let gone = [leader, follower].map(|at| (at, cluster.block(at, "BLPOP list 0")));
+    let alive = cluster.block(follower, "BLPOP list 0");
+    cluster.tick(200);
+    gone.into_iter().for_each(|(at, pop)| cluster.node(at).router.abandon(pop));
+    cluster.settle();
+    cluster.node(leader).replica.handle(Input::ScriptsAbandoned);
+    cluster.settle();
+    assert_eq!(cluster.replies[&alive], pair("list", "a"));
 }
