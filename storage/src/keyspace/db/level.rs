@@ -32,7 +32,8 @@ impl FeatureLevel {
     pub const V7: Self = Self(7);
     /// Adds the eviction policy, the default language of search indexes, and online resharding.
     pub const V8: Self = Self(8);
-    /// Adds the memory reserve for queue workers, cluster-wide limits, and stream trimming by size.
+    /// Adds the memory reserve for queue workers, cluster-wide limits, stream trimming by size,
+    /// and raised key versions.
     pub const V9: Self = Self(9);
     /// The highest level that this build can apply.
     pub const LATEST: Self = Self::V9;
@@ -97,8 +98,8 @@ features! {
     V8: has_default_language, prefers_exact_words, has_normalized_scores, aggregates_like_redis,
         checks_retries_at_apply, defers_eviction, clamps_dumped_counters, has_lineage,
         has_shared_entries;
-    V9: has_drain_reserve, trims_streams_by_size, has_cluster_limits, has_long_scripts,
-        raises_versions, has_wrapping_sequences, wakes_remote_waiters;
+    V9: has_drain_reserve, trims_streams_by_size, has_cluster_limits,
+        raises_versions, has_wrapping_sequences;
 }
 
 impl Default for FeatureLevel {
