@@ -55,12 +55,8 @@ fn every_spec_is_found_by_name_in_any_case_and_by_id() {
 /// These IDs are in stored logs. Change this test only by adding new commands.
 #[test]
 fn numbers_in_the_log_never_change() {
-    let mut numbers = String::new();
-    for id in 0..=u16::MAX {
-        if let Some(spec) = by_id(id) {
-            numbers += &format!("{id}={} ", spec.name);
-        }
-    }
+    let numbers: String =
+        (0..=u16::MAX).filter_map(|id| Some(format!("{id}={} ", by_id(id)?.name))).collect();
     assert_eq!(
         numbers.trim_end(),
         [

@@ -22,7 +22,7 @@ fn resume(cluster: &mut Cluster, leader: NodeId) {
     cluster.tick(10);
 }
 
-/// Returns a stalled cluster in which `login`, `doc:old` and the field `code` of `user` are overdue.
+/// Returns a stalled cluster in which `login`, `doc:old` and the hash field `code` are overdue.
 fn stalled() -> (Cluster, NodeId) {
     let (mut cluster, leader) = upgraded();
     for commands in [

@@ -249,6 +249,27 @@ impl Keyspace {
         queue.available(self.reader())
     }
 
+    /// Returns whether a consuming call would block if the `reserved` elements of each of its
+    /// queues were gone.
+    #[doc(hidden)]
+    pub fn would_block(
+        &self,
+        blocked: &BlockedCall,
+        reserved: impl Fn(&WaitQueue) -> usize,
+    ) -> bool {
+        let (reader, call) = (self.reader().select(blocked.db), &blocked.call);
+        let has_nothing = |queue: &WaitQueue| {
+            reader
+                .get(&queue.lane.key)
+                .is_none_or(|it| it.value().type_name() == queue.lane.type_name)
+                && queue.lane.available(&reader).is_ok_and(|count| count <= reserved(queue))
+        };
+        (call.spec.blocks_on != Some(BlocksOn::Streams)
+            || read::reads_only_undelivered(&call.args()))
+            && blocked.denial(&self.cluster().users).is_none()
+            && blocked.queues().iter().all(has_nothing)
+    }
+
     /// Returns the longest `count` idle times of the pending entries of a queue's consumer group,
     /// in milliseconds and descending. They may be too high until the group's next `XREADGROUP
     /// CLAIM`, and may differ between replicas.

@@ -18,7 +18,6 @@ use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::users::selector::literal_prefix;
 use crate::keyspace::values::hash::Hash;
-use crate::random::SplitMix64;
 
 /// The most comparisons of overdue keys with key prefixes for one batch. Beyond that, a listing or
 /// a search is assumed to cover one of those keys.
@@ -94,6 +93,7 @@ impl Keyspace {
         };
         let (mut commands, mut args, mut checked) =
             (reads.commands(), Args::default(), Batch::new());
+        let mut seed = reads.seed;
         while let Some(spec) = commands.next(&mut args).ok()? {
             if reads.is_atomic || spec.flags.contains(Flags::INTERNAL) {
                 return None;
@@ -102,14 +102,12 @@ impl Keyspace {
             single.select(commands.db());
             single.push(spec, args.from(0));
             checked.select(commands.db());
-            // A random reply depends on the position of its command in the batch.
-            let seed =
-                reads.seed.wrapping_add(SplitMix64::INCREMENT.wrapping_mul(checked.len() as u64));
             if self.sees_overdue(&Reads { seed, ..encode(single) }, time_ms, cost, cost_max) {
                 checked.push(by_id(DENY_READ)?, &[REFUSAL]);
             } else {
                 checked.push(spec, args.from(0));
             }
+            seed = execute::next_seed(seed);
         }
         Some(encode(checked))
     }

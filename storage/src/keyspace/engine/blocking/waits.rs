@@ -9,7 +9,6 @@ use std::sync::Arc;
 use crate::keyspace::commands::streams::{deliver, read};
 use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::db::reader::Reader;
-use crate::keyspace::engine::keyspace::Keyspace;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::number::count;
 use crate::keyspace::primitives::reply::Reply;
@@ -288,29 +287,6 @@ impl Spec {
         let keys = keys().filter_map(|(place, _)| args.get(place));
         let lanes = keys.flat_map(|key| types.iter().map(|name| Lane::first(key, name)));
         (lanes.collect(), if is_replaced { usize::MAX } else { count })
-    }
-}
-
-impl Keyspace {
-    /// Returns whether a consuming call would block if the `reserved` elements of each of its queues
-    /// were gone.
-    #[doc(hidden)]
-    pub fn would_block(
-        &self,
-        blocked: &BlockedCall,
-        reserved: impl Fn(&WaitQueue) -> usize,
-    ) -> bool {
-        let (reader, call) = (self.reader().select(blocked.db), &blocked.call);
-        let has_nothing = |queue: &WaitQueue| {
-            reader
-                .get(&queue.lane.key)
-                .is_none_or(|it| it.value().type_name() == queue.lane.type_name)
-                && queue.lane.available(&reader).is_ok_and(|count| count <= reserved(queue))
-        };
-        (call.spec.blocks_on != Some(BlocksOn::Streams)
-            || read::reads_only_undelivered(&call.args()))
-            && blocked.denial(&self.cluster().users).is_none()
-            && blocked.queues().iter().all(has_nothing)
     }
 }
 
