@@ -140,8 +140,8 @@ fn redis_conf_is_translated_without_its_passwords() {
 fn translation_says_how_each_directive_can_be_set() {
     for (line, advice) in [
         ("timeout 300", "CONFIG SET changes it on one node"),
-        ("client-query-buffer-limit 64mb", "CONFIG SET changes it on one node"),
-        ("lua-time-limit 100", "CONFIG SET changes it on one node"),
+        ("client-query-buffer-limit 64mb", "it is replicated"),
+        ("lua-time-limit 100", "it is replicated"),
         ("notify-keyspace-events Ex", "it is replicated"),
         ("sanitize-dump-payload yes", "without effect"),
         ("slowlog-entry-max-argc 8", "no such setting"),

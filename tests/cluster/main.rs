@@ -17,6 +17,7 @@ mod browsers;
 mod bulk;
 mod cache;
 mod client_ids;
+mod cluster_limits;
 mod config_file;
 mod console;
 mod deployment;

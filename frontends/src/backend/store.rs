@@ -9,7 +9,7 @@ use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::waits::BlockedCall;
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::keyspace::{ClusterLimits, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
 use tokio::sync::{oneshot, watch};
 
@@ -126,6 +126,11 @@ pub trait Observer: fmt::Debug + Send + Sync {
     /// Tells that the node has new users, before any later message is published. Runs on the
     /// store's thread and must not block.
     fn users_changed(&self) {}
+
+    /// Receives the script and buffer limits once the store can replicate them, and after each
+    /// change. Runs on the store's thread and must not block.
+    #[doc(hidden)]
+    fn limits_changed(&self, _limits: ClusterLimits) {}
 
     /// Reports that another group has taken over this node's shard.
     fn slots_lost(&self) {}

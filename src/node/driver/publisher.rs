@@ -1,5 +1,6 @@
 //! Publishes the applied state to the frontends: users, the prefixes of search indexes, the feature
-//! level, changed keys and pub/sub messages. Also passes the reads of cache keys to the peers.
+//! level, limits, changed keys and pub/sub messages. Also passes the reads of cache keys to the
+//! peers.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -8,6 +9,7 @@ use raftkv_frontends::task;
 use raftkv_replica::persist::new_cluster::mark_users;
 use raftkv_replica::timeline::shards::Data;
 use raftkv_replica::{Effects, Replica};
+use raftkv_storage::keyspace::ClusterLimits;
 use raftkv_storage::keyspace::acl::{IndexPrefixes, Version};
 use raftkv_storage::keyspace::slots::ShardRecord;
 use raftkv_storage::reshard::Phase;
@@ -28,6 +30,8 @@ pub(super) struct Publisher {
     indexes: IndexPrefixes,
     shard: Option<ShardRecord>,
     reshard: Option<(u64, Phase)>,
+    limits: Option<Arc<ClusterLimits>>,
+    has_published_limits: bool,
 }
 
 impl Publisher {
@@ -46,6 +50,8 @@ impl Publisher {
         let mut publisher = Self {
             shard,
             reshard: None,
+            limits: None,
+            has_published_limits: false,
             applied: 0,
             revision: 0,
             source: None,
@@ -97,6 +103,7 @@ impl Publisher {
 
     fn publish_applied(&mut self, replica: &mut Replica, shared: &NodeShared) {
         self.publish_users(replica, shared);
+        self.publish_limits(replica, shared);
         if shared.shards.is_some()
             && let messages = replica.take_relayed()
             && !messages.is_empty()
@@ -118,6 +125,19 @@ impl Publisher {
         let (recorder, revision) = replica.feed();
         shared.watchers.publish(recorder, revision);
         self.applied = replica.applied();
+    }
+
+    fn publish_limits(&mut self, replica: &Replica, shared: &NodeShared) {
+        let state = replica.keyspace().cluster();
+        let is_same =
+            self.limits.as_ref().map(Arc::as_ptr) == state.limits.as_ref().map(Arc::as_ptr);
+        if !(is_same && self.has_published_limits)
+            && state.level.has_cluster_limits()
+            && let Some(observer) = shared.observer.get()
+        {
+            (self.limits, self.has_published_limits) = (state.limits.clone(), true);
+            observer.limits_changed(state.limits.as_deref().cloned().unwrap_or_default());
+        }
     }
 
     fn publish_users(&mut self, replica: &Replica, shared: &NodeShared) {

@@ -45,6 +45,8 @@ pub use db::changes;
 pub use db::cluster_state::ClusterState;
 pub use db::database::Garbage;
 pub use db::level::FeatureLevel;
+#[doc(hidden)]
+pub use db::limits::{ClusterLimits, LimitValue};
 pub use db::lookups::Lookups;
 pub use db::reader::Reader;
 pub use db::settings::ClusterSettings;

@@ -13,7 +13,9 @@ use raftkv_storage::keyspace::http::{self, Condition, Outcome};
 use raftkv_storage::keyspace::reshard::{self, Chunks, Resharding, Sent};
 use raftkv_storage::keyspace::script::Speculation;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord, claim};
-use raftkv_storage::keyspace::{ClusterSettings, ClusterState, DbIndex, Reply, View, watch};
+use raftkv_storage::keyspace::{
+    ClusterLimits, ClusterSettings, ClusterState, DbIndex, Reply, View, watch,
+};
 use raftkv_storage::reshard::{ENDED, Group, Phase, Record, Step};
 use raftkv_storage::types::{ClusterId, Index};
 
@@ -397,12 +399,14 @@ fn users_functions_settings_and_idempotency_records_carry_over() {
     succeed(first, AdminEntry::SetMaxmemory(Some(1 << 30)).batch());
     configure(first, CacheScope::PREFIXES, "c:");
     configure(first, ClusterSettings::POLICY, "volatile-lru");
+    succeed(first, ClusterLimits::config_batch(1, &[("script-time-limit", "9".into())]));
     let old = first.keyspace.cluster().clone();
     succeed(&mut attempt.sources[1], batch("script.change put two code"));
     let mut targets = attempt.finish(random);
     for new in targets.iter().map(|db| db.keyspace.cluster()) {
         assert_eq!(new.users.get(b"app").unwrap(), old.users.get(b"app").unwrap());
         assert_eq!((new.settings(), new.maxmemory()), (old.settings(), 1 << 30));
+        assert_eq!(new.limits, old.limits);
         assert_eq!(Vec::from_iter(new.scripts.libraries().keys().cloned()), ["one", "two"]);
     }
     // These two have the slots of the first source.

@@ -1,9 +1,9 @@
-//! The replicated settings of feature level 8: their flags, and eviction under `volatile-lru`.
+//! The replicated settings: their flags, eviction under `volatile-lru`, and the nodes' limits.
 
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::cache::{CacheScope, Evictor};
 use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
-use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Reply};
+use raftkv_storage::keyspace::{ClusterLimits, ClusterSettings, FeatureLevel, Reply};
 
 use crate::cache::plan_all;
 use crate::common::{at_level, batch, batch_of, reloaded, restart};
@@ -113,4 +113,20 @@ fn cache_flags_alone_keep_the_level_and_the_fingerprint_of_older_nodes() {
     assert_eq!(flags.flags_batch().required_level(), FeatureLevel::V7);
     let flags = flags.with(POLICY, b"volatile-lru").unwrap();
     assert_eq!(flags.flags_batch().required_level(), FeatureLevel::V8);
+}
+
+#[test]
+fn latest_limit_wins_in_any_log_order_and_survives_a_snapshot() {
+    const NAME: &str = "script-time-limit";
+    let db = &mut at_level(FeatureLevel::V9);
+    for (set_at_us, value, expected) in
+        [(20, "1", "1"), (10, "2", "1"), (30, "default", "default"), (20, "1", "default")]
+    {
+        let batch = ClusterLimits::config_batch(set_at_us, &[(NAME, value.into())]);
+        assert_eq!(batch.required_level(), FeatureLevel::V9);
+        assert_eq!(db.execute(batch), [Reply::Ok]);
+        restart(db);
+        let limits = db.keyspace.cluster().limits.as_ref().unwrap();
+        assert_eq!(limits.get(NAME).unwrap().text, expected);
+    }
 }

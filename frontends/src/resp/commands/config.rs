@@ -5,6 +5,7 @@
 //! recorded without effect. The parameter table says which settings are replicated, and which apply
 //! only to this node.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use raftkv_storage::health::Health;
@@ -22,7 +23,8 @@ use super::acl::Acl;
 use super::help::help;
 use crate::resp::errors;
 use crate::resp::shared::parameters::{
-    self, CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD, Parameters, REDACTED, is_pattern,
+    self, CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD, Parameters, REDACTED, cluster_limit,
+    is_pattern,
 };
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{ServerState, barrier};
@@ -35,6 +37,8 @@ pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply
     let waits_for_leader = names(EVENTS) || ClusterSettings::NAMES.iter().copied().any(names);
     if waits_for_leader || names(MAXMEMORY) || args.iter().any(|arg| is_pattern(arg)) {
         health = fetch_replicated(shared, client, waits_for_leader).await;
+    } else if args.iter().any(|arg| cluster_limit(arg).is_some()) {
+        barrier::catch_up(&shared.backend, client).await;
     }
     match subcommand {
         "get" => {
@@ -161,6 +165,21 @@ async fn set_maxmemory(acl: Acl<'_>, bytes: Option<u64>) -> Result<(), Reply> {
     }
 }
 
+/// Takes the script and buffer limits out of `changes`, and sets them on all nodes.
+async fn set_limits(acl: Acl<'_>, changes: &mut Vec<(&'static str, String)>) -> Result<(), Reply> {
+    // A command may name both a limit and its alias. The last value counts.
+    let mut limits = BTreeMap::new();
+    changes.retain(|(name, value)| {
+        let limit = cluster_limit(name.as_bytes());
+        limits.extend(limit.map(|limit| (limit, value.clone())));
+        limit.is_none()
+    });
+    if limits.is_empty() {
+        return Ok(());
+    }
+    acl.shared.limits.set(&Vec::from_iter(limits), acl.login, &*acl.shared.backend.store).await
+}
+
 /// CONFIG SET. Only the replicated settings can fail after validation, so they go first, starting
 /// with those that need the higher feature level.
 async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
@@ -190,6 +209,7 @@ async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
     if let Some(at) = changes.iter().position(|(name, _)| *name == MAXMEMORY) {
         set_maxmemory(acl, changes.remove(at).1.parse().ok()).await?;
     }
+    set_limits(acl, &mut changes).await?;
     shared.parameters.store(changes, |name, value| apply_locally(shared, name, value));
     Ok(())
 }
@@ -220,18 +240,8 @@ fn apply_locally(shared: &ServerState, name: &str, value: &str) {
         (parameters::LATENCY_TRACKING, _) => metrics.commands.set_tracks_latency(value == "yes"),
         (parameters::TRACKING, Ok(keys)) => shared.tracking.set_keys_max(keys),
         (parameters::ACL_LOG_LENGTH, Ok(length)) => shared.access.log.set_capacity(length),
-        (parameters::BUSY_THRESHOLD, Ok(ms)) => shared.scripts.set_busy_threshold_ms(ms as u64),
-        (parameters::SCRIPT_TIME, Ok(ms)) => shared.scripts.set_time_limit_ms(ms as u64),
-        (parameters::SCRIPT_MEMORY, Ok(bytes)) => shared.scripts.set_memory_limit_bytes(bytes),
-        (parameters::BULK_LIMIT, Ok(bytes)) => shared.client_limits.set_bulk_bytes(bytes),
-        (parameters::REQUEST_LIMIT, Ok(bytes)) => shared.client_limits.set_request_bytes(bytes),
         (parameters::IDLE_TIMEOUT, Ok(seconds)) => {
             shared.client_limits.set_timeout_seconds(seconds)
-        }
-        (parameters::OUTPUT_LIMIT, _) => {
-            if let Ok([.., pubsub]) = parameters::output_limits(value) {
-                shared.broker.set_limit(pubsub);
-            }
         }
         _ => {}
     }

@@ -2,7 +2,7 @@
 
 use raftkv_storage::keyspace::command::Spec;
 
-use crate::resp::shared::parameters::ConfigEffect;
+use crate::resp::shared::parameters::{ConfigEffect, cluster_limit};
 use crate::services::subscriptions::Topic;
 
 /// The most arguments of a blocking or connection command, including its name. Unlike those of data
@@ -39,7 +39,11 @@ pub(crate) enum CallKind {
 impl CallKind {
     #[inline(never)]
     pub(crate) fn of_session_call(resolved: &Spec, args: &[&[u8]]) -> Self {
-        let is_replicated = |name: &&[u8]| ConfigEffect::of(name) == Some(ConfigEffect::Replicated);
+        // A limit can be set even if the store has refused earlier writes.
+        let is_replicated = |name: &&[u8]| {
+            ConfigEffect::of(name) == Some(ConfigEffect::Replicated)
+                && cluster_limit(name).is_none()
+        };
         let mut parameters = args.iter().take(CONTROL_ARGS_MAX).skip(1).step_by(2);
         let describes_keys = resolved.name == "info" || resolved.name.starts_with("cluster|");
         match resolved.name {

@@ -4,6 +4,7 @@
 //! loop. Locks are taken in this order:
 //!
 //! ```text
+//! limits ─► parameters, broker
 //! parameters ─┬─► tracking table ─► registry, a client's info, its pushes
 //!             └─► broker ─────────► directory, runtimes, a client's info, its mailbox
 //! monitors ───────────────────────► MONITOR feed, a client's mailbox
@@ -18,6 +19,7 @@ pub(super) mod barrier;
 pub(super) mod blocked_keys;
 pub(super) mod buffer_usage;
 mod client_limits;
+mod cluster_limits;
 pub(super) mod cursors;
 pub(super) mod in_flight;
 pub(super) mod linger;
@@ -42,6 +44,7 @@ use raftkv_storage::outcome::{Error, Unavailable};
 
 use buffer_usage::BufferUsage;
 use client_limits::ClientLimits;
+use cluster_limits::{Limits, Targets};
 use cursors::Cursors;
 use linger::LingerLimits;
 use monitors::Monitors;
@@ -83,8 +86,9 @@ pub(super) struct ServerState {
     pub(super) subscription_changes: Arc<PendingChanges>,
     pub(super) directory: Arc<Directory>,
     pub(super) scripts: Arc<ScriptMonitor>,
-    pub(super) parameters: Parameters,
-    pub(super) client_limits: ClientLimits,
+    pub(super) parameters: Arc<Parameters>,
+    pub(super) client_limits: Arc<ClientLimits>,
+    pub(super) limits: Arc<Limits>,
     pub(super) pause: PauseGate,
     pub(super) cursors: Cursors,
     /// Present if the node has a Sentinel port.
@@ -110,20 +114,27 @@ impl ServerState {
         let Services { access, metrics, scripts, subscriptions: directory, .. } =
             backend.services.clone();
         let routing = backend.store.routing();
+        let targets = Targets {
+            parameters: Arc::new(Parameters::new(&options, port, routing, &backend.services)),
+            scripts: Arc::clone(&scripts),
+            clients: Arc::new(ClientLimits::new(&options)),
+            broker: Arc::new(Broker::new(Arc::clone(&directory), Arc::clone(&runtimes), &options)),
+        };
         Self {
             rediscovery: backend.services.has_sentinel.then(|| {
                 Demotion::new(Arc::clone(&clients), backend.services.availability.subscribe())
             }),
-            parameters: Parameters::new(&options, port, routing, &backend.services),
+            parameters: Arc::clone(&targets.parameters),
             backend,
             routing,
             monitors: Arc::new(Monitors::new(&metrics, &access)),
             access,
-            broker: Arc::new(Broker::new(Arc::clone(&directory), Arc::clone(&runtimes), &options)),
+            broker: Arc::clone(&targets.broker),
             directory,
             scripts,
             subscription_changes: Arc::default(),
-            client_limits: ClientLimits::new(&options),
+            client_limits: Arc::clone(&targets.clients),
+            limits: Arc::new(Limits::new(targets)),
             pause: PauseGate::default(),
             cursors: Cursors::new(&options),
             options,
@@ -197,8 +208,9 @@ impl ServerState {
         let outages =
             rediscovery::watch_outages(store.cluster(), availability, self.routing, clients);
         let notifications = self.notifier().run(store.cluster(), self.routing);
+        let (limits, store) = (Arc::clone(&self.limits), Arc::clone(store));
         async move {
-            tokio::join!(outages, notifications);
+            tokio::join!(outages, notifications, limits.retry_pending(&*store));
         }
     }
 
@@ -213,6 +225,7 @@ impl ServerState {
             broker: Arc::clone(&self.broker),
             clients: Arc::clone(&self.clients),
             access: Arc::clone(&self.access),
+            limits: Arc::clone(&self.limits),
         }
     }
 }

@@ -1,8 +1,10 @@
 //! Passes the store's events to tracking clients and subscribers, and tells them when this node is
-//! cut off from those events. Also applies a change of the users to idle connections.
+//! cut off from those events. Also applies a change of the users to idle connections, and passes
+//! on a change of the limits.
 
 use std::sync::Arc;
 
+use raftkv_storage::keyspace::ClusterLimits;
 use raftkv_storage::keyspace::acl::{Revoked, User};
 use raftkv_storage::keyspace::changes::{Change, NOBODY};
 use raftkv_storage::keyspace::pubsub::Messages;
@@ -10,6 +12,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::barrier::DEADLINE;
+use super::cluster_limits::Limits;
 use super::monitors;
 use super::pubsub::Broker;
 use super::registry::{Client, Registry};
@@ -26,6 +29,7 @@ pub(crate) struct Notifier {
     pub(crate) broker: Arc<Broker>,
     pub(crate) clients: Arc<Registry>,
     pub(crate) access: Arc<Access>,
+    pub(super) limits: Arc<Limits>,
 }
 
 impl Notifier {
@@ -119,6 +123,10 @@ impl Observer for Notifier {
         if have_moved {
             self.broker.disconnect_all("the keys have moved to another deployment");
         }
+    }
+
+    fn limits_changed(&self, limits: ClusterLimits) {
+        self.limits.set_stored(limits);
     }
 
     fn users_changed(&self) {

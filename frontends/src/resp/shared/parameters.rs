@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::memory::parse_size;
 use raftkv_storage::keyspace::pubsub::EventSetting;
 use raftkv_storage::keyspace::reply::TOO_MANY_STEPS;
-use raftkv_storage::keyspace::{ClusterSettings, Reply, glob};
+use raftkv_storage::keyspace::{ClusterLimits, ClusterSettings, Reply, glob};
 
 use super::mailbox::OutputLimit;
 use super::tracking::KEYS_MAX;
@@ -15,6 +15,7 @@ use crate::backend::{Routing, Services};
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::options::Options;
+use crate::services::script_monitor::TIME_LIMIT_MS_MAX;
 
 /// The most bytes of the `save` parameter, which is stored only for CONFIG GET.
 const SAVE_BYTES_MAX: usize = 1024;
@@ -50,6 +51,8 @@ enum ValueKind {
     Cluster(&'static str),
 }
 
+/// The value that returns a limit to what the flags say.
+pub(crate) const DEFAULT: &str = "default";
 pub(crate) const MAXMEMORY: &str = "maxmemory";
 pub(crate) const PASSWORD: &str = "requirepass";
 /// The value of [`PASSWORD`] if there is one. Only its hash is known.
@@ -109,7 +112,7 @@ impl ValueKind {
                 _ => Self::Memory(1 << 20).check(value, current),
             },
             Self::MemoryOrDefault => {
-                one_of(&["default"], value).map_or_else(|| SIZE.check(value, current), Ok)
+                one_of(&[DEFAULT], value).map_or_else(|| SIZE.check(value, current), Ok)
             }
             Self::OutputLimits => {
                 let merged = format!("{current} {}", String::from_utf8_lossy(value));
@@ -225,20 +228,25 @@ const REPLICATED: &[Row] = &[
     (PASSWORD, "", ValueKind::Password),
 ];
 
-/// The parameters that CONFIG SET changes on one node. [`Parameters::new`] fills in the defaults
-/// that are empty here, and the node's request size limits.
-const LOCAL: &[Row] = &[
-    (ACL_LOG_LENGTH, "128", ValueKind::Integer(0, 100_000)),
+/// The [`ClusterLimits`]. [`Parameters::new`] fills in their defaults, and the largest request
+/// sizes. The smallest sizes still admit the CONFIG SET that raises them again.
+const LIMITS: &[Row] = &[
     (BULK_LIMIT, "", ValueKind::RequestSize(0)),
     (BUSY_THRESHOLD, "", COUNT),
+    (OUTPUT_LIMIT, "", ValueKind::OutputLimits),
+    (REQUEST_LIMIT, "", ValueKind::RequestSize(0)),
+    (SCRIPT_MEMORY, "", ValueKind::Memory(1 << 20)),
+    (SCRIPT_TIME, "", ValueKind::Integer(1, TIME_LIMIT_MS_MAX as i64)),
+];
+
+/// The parameters that CONFIG SET changes on one node. [`Parameters::new`] fills in the defaults
+/// that are empty here.
+const LOCAL: &[Row] = &[
+    (ACL_LOG_LENGTH, "128", ValueKind::Integer(0, 100_000)),
     (IDLE_TIMEOUT, "0", COUNT_32),
     (LATENCY_THRESHOLD, "0", COUNT),
     (LATENCY_TRACKING, "yes", ValueKind::YesNo),
-    (OUTPUT_LIMIT, "", ValueKind::OutputLimits),
     (PERCENTILES, "50 99 99.9", ValueKind::Percentiles),
-    (REQUEST_LIMIT, "", ValueKind::RequestSize(0)),
-    (SCRIPT_MEMORY, "", ValueKind::Memory(1 << 20)),
-    (SCRIPT_TIME, "", ValueKind::Integer(1, 3_600_000)),
     (SLOWLOG_LENGTH, "128", COUNT),
     (SLOWLOG_THRESHOLD, "10000", ValueKind::Integer(-1, i64::MAX)),
     (TRACKING, "", COUNT),
@@ -262,8 +270,9 @@ const RECORDED: &[Row] = &[
     ("zset-max-listpack-value", "64", SIZE),
 ];
 
-const SETTABLE: [(ConfigEffect, &[Row]); 3] = [
+const SETTABLE: [(ConfigEffect, &[Row]); 4] = [
     (ConfigEffect::Replicated, REPLICATED),
+    (ConfigEffect::Replicated, LIMITS),
     (ConfigEffect::Local, LOCAL),
     (ConfigEffect::Recorded, RECORDED),
 ];
@@ -283,11 +292,21 @@ impl ConfigEffect {
     /// Returns the effect for a name or an alias, or `None` if CONFIG SET cannot change it.
     #[must_use]
     pub fn of(name: &[u8]) -> Option<Self> {
-        let alias = ALIASES.iter().find(|(alias, _)| name.eq_ignore_ascii_case(alias.as_bytes()));
-        let name = alias.map_or(name, |(_, of)| of.as_bytes());
+        let name = resolve_alias(name);
         let is_meant = |row: &Row| name.eq_ignore_ascii_case(row.0.as_bytes());
         SETTABLE.iter().find(|(_, rows)| rows.iter().any(is_meant)).map(|(effect, _)| *effect)
     }
+}
+
+fn resolve_alias(name: &[u8]) -> &[u8] {
+    let alias = ALIASES.iter().find(|(alias, _)| name.eq_ignore_ascii_case(alias.as_bytes()));
+    alias.map_or(name, |(_, of)| of.as_bytes())
+}
+
+/// Returns the name in [`ClusterLimits`] for a name or an alias, if it is such a limit.
+pub(crate) fn cluster_limit(name: &[u8]) -> Option<&'static str> {
+    let name = resolve_alias(name);
+    ClusterLimits::NAMES.iter().copied().find(|limit| name.eq_ignore_ascii_case(limit.as_bytes()))
 }
 
 /// Immutable parameters. The log is synced before a write is acknowledged. `maxmemory` is immutable
@@ -428,13 +447,21 @@ impl Parameters {
         }
         let mut changes = Vec::with_capacity(wanted.len());
         for (name, kind, value) in wanted {
-            match kind.map(|kind| kind.check(value, &all[name].value)) {
+            let default = cluster_limit(name.as_bytes()).and_then(|_| one_of(&[DEFAULT], value));
+            match kind.map(|kind| default.map_or_else(|| kind.check(value, &all[name].value), Ok)) {
                 Some(Ok(value)) => changes.push((name, value)),
                 Some(Err(why)) => return failed(name.as_bytes(), &why),
                 None => {}
             }
         }
         Ok(changes)
+    }
+
+    /// Returns `value` if this node can use it, and otherwise the parameter's current value. That
+    /// is the case for [`DEFAULT`], and for a request size that only a larger node accepts.
+    pub(super) fn valid_or_current(&self, name: &str, value: &str) -> String {
+        let Parameter { value: current, kind } = self.0.lock()[name].clone();
+        kind.and_then(|kind| kind.check(value.as_bytes(), &current).ok()).unwrap_or(current)
     }
 
     /// Stores validated values under their names and aliases. `apply` sees each under the lock, so

@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use super::internal::{
-    admin, cache, documents, http, import, listing, locks, part, serve, sizes, slots, txn, users,
-    watch,
+    admin, cache, documents, http, import, limits, listing, locks, part, serve, sizes, slots, txn,
+    users, watch,
 };
 use super::{
     bitmaps, dump, expire, generic, geo, hashes, hyperloglog, json, lists, pubsub, scripting,
@@ -45,6 +45,7 @@ const SPECS: &[&[Spec]] = &[
     json::SPECS,
     admin::SPECS,
     cache::SPECS,
+    limits::SPECS,
     users::SPECS,
     pubsub::SPECS,
     scripting::SPECS,

@@ -21,6 +21,7 @@
 //! tag 24   = shard record                                see `shard`
 //! tag 25   = resharding record, as JSON                  see `cluster::reshard`
 //! tag 26   = version offset u64                          absent if zero
+//! tag 27   = script and buffer limits                    see `limits`
 //! ```
 //!
 //! An unknown tag is an error: a replica that skipped a section would diverge.
@@ -33,6 +34,7 @@ use super::dedup::DedupTable;
 use super::idempotency::{Bounds, IdempotencyTable};
 use super::imports::Imports;
 use super::level::FeatureLevel;
+use super::limits::ClusterLimits;
 use super::scratch::budget;
 use super::scripts::ScriptStore;
 use super::settings::{ClusterSettings, StoredSettings};
@@ -70,6 +72,7 @@ const SETTINGS: u8 = 23;
 const SHARD: u8 = 24;
 const RESHARD: u8 = 25;
 const VERSION_OFFSET: u8 = 26;
+const LIMITS: u8 = 27;
 
 /// Cluster-wide state that only log entries change. FLUSHALL drops only its search indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -100,6 +103,9 @@ pub struct ClusterState {
     /// continues the versions of another one, such as the source of an online resharding.
     #[doc(hidden)]
     pub version_offset: Index,
+    /// The script and buffer limits, once CONFIG SET has changed one.
+    #[doc(hidden)]
+    pub limits: Option<Arc<ClusterLimits>>,
     /// The index of each database's last SWAPDB, or zero. It is part of WATCH versions.
     pub(crate) swapped_at: [Index; DbIndex::COUNT as usize],
     /// The rest of `notify-keyspace-events`.
@@ -264,6 +270,9 @@ impl ClusterState {
         if is_snapshot && self.version_offset > 0 {
             write_section(VERSION_OFFSET, &self.version_offset.to_le_bytes(), output)?;
         }
+        if let Some(limits) = &self.limits {
+            write_section(LIMITS, &limits.encode()?, output)?;
+        }
         output.write_all(&[END])
     }
 
@@ -320,6 +329,7 @@ impl ClusterState {
                 }
                 RESHARD => state.reshard = Some(Arc::new(serde_json::from_reader(&mut *section)?)),
                 VERSION_OFFSET => state.version_offset = read_u64(section)? % INDEX_LIMIT,
+                LIMITS => state.limits = Some(ClusterLimits::decode(section)?.into()),
                 _ => return Err(invalid(format!("unknown cluster state section {tag}"))),
             }
             if !section.is_empty() {

@@ -17,6 +17,7 @@ pub(super) mod indexes;
 pub(super) mod item;
 pub(super) mod key_id;
 pub(super) mod level;
+pub(super) mod limits;
 pub(super) mod lookups;
 pub(super) mod messages;
 pub(super) mod ordered;

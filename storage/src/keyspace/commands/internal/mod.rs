@@ -6,6 +6,7 @@ pub(crate) mod documents;
 pub(crate) mod http;
 pub(crate) mod import;
 mod import_queries;
+pub(crate) mod limits;
 pub(crate) mod listing;
 pub(super) mod locks;
 pub(crate) mod part;

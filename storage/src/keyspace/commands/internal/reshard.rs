@@ -177,6 +177,9 @@ fn adopt(
             |limit: &u64| own.default_maxmemory == 0 || (1..=own.default_maxmemory).contains(limit);
         own.configured_maxmemory =
             own.configured_maxmemory.or(theirs.configured_maxmemory.filter(fits));
+        if let Some(limits) = &theirs.limits {
+            Arc::make_mut(own.limits.get_or_insert_default()).merge(limits);
+        }
         own.notified_events = theirs.notified_events;
         own.subkey_channels = theirs.subkey_channels;
         let settings = own.stored_settings().with_values_of(theirs.stored_settings());

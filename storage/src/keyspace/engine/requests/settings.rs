@@ -1,8 +1,10 @@
-//! The batches that change [`ClusterSettings`]. One batch changes all its settings at once, so a
-//! cache is never in force without the policy that was given with it.
+//! The batches that change [`ClusterSettings`] and [`ClusterLimits`]. One batch changes all its
+//! settings at once, so a cache is never in force without the policy that was given with it.
 
 use crate::keyspace::commands::internal::cache::{CONFIGURE, FLAGS};
+use crate::keyspace::commands::internal::limits::SET_LIMITS;
 use crate::keyspace::db::cache::scope::CacheScope;
+use crate::keyspace::db::limits::ClusterLimits;
 use crate::keyspace::db::settings::ClusterSettings;
 use crate::keyspace::engine::batch::Batch;
 
@@ -32,6 +34,15 @@ impl CacheScope {
     #[must_use]
     pub fn flags_batch(&self) -> Batch {
         batch(FLAGS, &Self::NAMES.map(|name| (name, self.get(name))))
+    }
+}
+
+impl ClusterLimits {
+    /// Returns the batch for CONFIG SET, given its time and the names and values of some limits.
+    pub fn config_batch(set_at_us: u64, limits: &[(&str, String)]) -> Batch {
+        let time = set_at_us.to_string();
+        let pairs = limits.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
+        Batch::of_id(SET_LIMITS, &Vec::from_iter([time.as_bytes()].into_iter().chain(pairs)))
     }
 }
 
