@@ -148,6 +148,9 @@ impl Replica {
             Input::Tick(disk_hangs) => {
                 control.tick(disk_hangs, common, applier);
                 control.raise_versions(writes, common, applier);
+                if self.applier.is_offloaded() && self.script_delay_ms() > 0 {
+                    self.control.monitor.restart_lag_timer(&self.common.clock);
+                }
                 self.tick_timers();
             }
             Input::SteadyTick => self.tick_timers(),

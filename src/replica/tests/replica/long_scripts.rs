@@ -1,4 +1,4 @@
-//! The timeouts of the requests that wait for a long script.
+//! Request timeouts and readiness during a long script.
 
 use std::sync::Arc;
 
@@ -43,4 +43,23 @@ fn all_nodes_extend_their_timeouts_only_around_a_long_script() {
 
     cluster.tick(3_600);
     assert_eq!(delays(&cluster), [0; 3]);
+}
+
+#[test]
+fn nodes_stay_ready_for_a_limited_time_while_they_apply_a_long_script() {
+    let (mut cluster, leader) = Cluster::reporting(&[0, 0, 0]).elected();
+    let ready = |cluster: &Cluster| {
+        let readiness = cluster.replicas.values().map(|it| it.health().readiness.unwrap());
+        readiness.filter(|it| it.not_ready.is_none()).count()
+    };
+    cluster.replica(leader).set_script_control(Arc::new(Progressing));
+    cluster.submit(leader, &format!("EVAL s 0 RPUSH list {}", "a ".repeat(20_000)));
+    let work = cluster.start_scripts(leader).unwrap();
+    cluster.tick(250);
+    cluster.holds_work = true;
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    cluster.tick(1_000);
+    assert_eq!(ready(&cluster), 3);
+    cluster.tick(1_300);
+    assert_eq!(ready(&cluster), 0);
 }

@@ -208,6 +208,12 @@ impl Monitor {
         self.peers.cache_flags = flags;
     }
 
+    /// Keeps a ready node ready while it applies the effects of a long script. All nodes do that at
+    /// the same time, so a load balancer would otherwise drop them all.
+    pub(crate) fn restart_lag_timer(&mut self, clock: &Clock) {
+        self.readiness.restart_lag_timer(clock.monotonic_ms());
+    }
+
     pub(super) fn set_suspended(&mut self, is_suspended: bool) {
         self.is_suspended = is_suspended;
     }

@@ -122,6 +122,10 @@ impl Readiness {
         self.facts = facts;
     }
 
+    pub(super) fn restart_lag_timer(&mut self, now_ms: u64) {
+        self.progress.restart_lag_timer(now_ms);
+    }
+
     pub(super) fn tick(&mut self, inputs: Inputs<'_>, applied: Index) {
         self.progress.tick(inputs, applied);
         if self.outages.is_check_due(inputs.raft) {

@@ -72,6 +72,13 @@ impl Progress {
         );
     }
 
+    /// Gives a node that is not behind the full time for its target again.
+    pub(super) fn restart_lag_timer(&mut self, now_ms: u64) {
+        if let Some(target) = self.target.as_mut().filter(|_| self.is_current) {
+            target.since_ms = now_ms;
+        }
+    }
+
     fn follow_target(&mut self, inputs: Inputs<'_>, reached: Index) {
         let Inputs { raft, now_ms, .. } = inputs;
         let new = |index| IndexTarget { index, term: raft.term(), since_ms: now_ms };
