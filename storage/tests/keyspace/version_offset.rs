@@ -63,3 +63,17 @@ fn empty_group_that_replaces_an_owner_continues_at_the_clock_index_from_level_9(
         assert_eq!(next_version(&mut db) > clock_index(db.keyspace.time_ms()), is_raised);
     }
 }
+
+#[test]
+fn swapdb_raises_the_versions_of_its_keys_from_level_9() {
+    for (level, is_raised) in [(9, true), (8, false)] {
+        let mut db = Db::new();
+        db.execute(AdminEntry::Upgrade(FeatureLevel(level)).batch());
+        db.run("SET lock 1");
+        db.run("MOVE lock 1");
+        let newer = next_version(&mut db);
+        db.run("SWAPDB 0 1");
+        let swapped: Index = db.run("KEYVERSION lock").parse().unwrap();
+        assert_eq!(swapped > newer, is_raised);
+    }
+}

@@ -188,7 +188,7 @@ fn type_of(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 
 /// Returns the index of the log entry that last wrote a key, for use as a fencing token.
 fn keyversion(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    Ok(reader.get(args.at(0)).map_or(Reply::Null, |item| number::reply(item.version())))
+    Ok(reader.get(args.at(0)).map_or(Reply::Null, |item| number::reply(reader.version(item))))
 }
 
 fn rename(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

@@ -99,7 +99,7 @@ features! {
         checks_retries_at_apply, defers_eviction, clamps_dumped_counters, has_lineage,
         has_shared_entries;
     V9: has_drain_reserve, trims_streams_by_size, has_cluster_limits,
-        raises_versions, has_wrapping_sequences;
+        raises_versions, has_wrapping_sequences, counts_swap_as_write, keeps_key_priority;
 }
 
 impl Default for FeatureLevel {

@@ -68,6 +68,15 @@ impl<'a> Reader<'a> {
         Self { db, store: &self.tables.get(db).store, ..self }
     }
 
+    /// Returns the version that clients see for a key of the selected database. SWAPDB counts as a
+    /// write to all keys, because the key that it brings in may be older than the one it replaces.
+    pub(crate) fn version(&self, item: &Item) -> Index {
+        match self.cluster.level.counts_swap_as_write() {
+            true => item.version().max(self.cluster.swapped_at[usize::from(self.db.get())]),
+            false => item.version(),
+        }
+    }
+
     /// Returns a key, unless it is missing or expired.
     pub(crate) fn get(&self, key: &[u8]) -> Option<&'a Item> {
         self.store.get(key).filter(|item| item.is_live(self.expiry_time))

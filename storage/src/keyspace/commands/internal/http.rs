@@ -84,7 +84,7 @@ pub(super) fn deadline(writer: &Writer<'_>, ttl_ms: &[u8]) -> Result<Option<Dead
 
 fn delete_command(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     check(writer, args.at(0), args.at(1))?;
-    let version = events::delete(writer, args.at(0)).map(|item| item.version());
+    let version = events::delete(writer, args.at(0)).map(|item| writer.reader().version(&item));
     Ok(map([
         ("deleted", Reply::Integer(i64::from(version.is_some()))),
         ("version", number::reply(version.unwrap_or(0))),
@@ -97,7 +97,7 @@ pub(super) fn check(writer: &Writer<'_>, key: &[u8], condition: &[u8]) -> Result
         return Ok(());
     }
     let versions = Versions::from_arg(condition).ok_or(Reply::error("ERR malformed condition"))?;
-    let current = writer.get(key).map_or(0, Item::version);
+    let current = writer.get(key).map_or(0, |item| writer.reader().version(item));
     if versions.contains(current) {
         return Ok(());
     }
@@ -122,7 +122,7 @@ pub(super) fn shown_with(reader: &Reader<'_>, item: &Item, value: Reply) -> Repl
         ("key", Reply::Bulk(item.key_bytes())),
         ("type", Reply::Simple(item.value().type_name())),
         ("value", value),
-        ("version", number::reply(item.version())),
+        ("version", number::reply(reader.version(item))),
         ("ttl_ms", ttl_ms),
     ])
 }

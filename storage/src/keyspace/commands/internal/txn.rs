@@ -11,7 +11,6 @@ use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
 use crate::keyspace::commands::events;
-use crate::keyspace::db::item::Item;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
@@ -191,7 +190,7 @@ fn choose<'a>(reader: &Reader<'_>, args: &Args<'a>) -> Result<Chosen<'a>, Reply>
     for &[action, key, value] in triples {
         match Action::decode(action).ok_or(SYNTAX)? {
             Action::CompareVersion(operator, version) => {
-                let stored = reader.get(key).map_or(0, Item::version);
+                let stored = reader.get(key).map_or(0, |item| reader.version(item));
                 holds &= operator.holds(Some(stored.cmp(&version)));
             }
             Action::CompareValue(operator) => {
@@ -273,7 +272,7 @@ fn get(reader: &Reader<'_>, key: &[u8]) -> Reply {
     Reply::Array(vec![
         Reply::Bulk(item.value().type_name().as_bytes().into()),
         item.value().as_str().map_or(Reply::Null, |value| Reply::Bulk(value.to_bytes())),
-        number::reply(item.version()),
+        number::reply(reader.version(item)),
         item.deadline().map_or(Reply::Null, |deadline| number::reply(reader.left(deadline))),
     ])
 }
