@@ -5,7 +5,7 @@ use raftkv_storage::keyspace::command::{Batch, EntryHeader, Step, StepKind};
 use raftkv_storage::keyspace::script::Speculation;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
-use crate::common::{at_level, batch, shown, transaction};
+use crate::common::{at_level, batch, restart, shown, transaction};
 use crate::keyspace_support::Db;
 use crate::keyspace_support::interpreter::Steps;
 
@@ -112,6 +112,7 @@ fn transactions_and_scripts_that_take_work_use_the_reserve() {
         "XAUTOCLAIM stream g other 0 0; INCR claimed",
         "XADD stream * retry 1; XACK stream g 1",
         "XADD results * f v; XACKDEL stream g IDS 1 1",
+        "INCR done; XRANGE stream - +; DEL stream",
     ];
     assert_admitted_from_level_9(&ATOMIC, &requests);
 }
@@ -185,15 +186,26 @@ fn reserve_is_bounded_and_other_scripts_leave_half_of_it() {
 }
 
 #[test]
-fn workers_go_on_under_a_limit_far_below_the_data_if_the_nodes_have_memory() {
-    let mut db = full(FeatureLevel::V9);
-    db.execute(AdminEntry::SetMaxmemory(None).batch());
-    assert_eq!(fill(&mut db, PIPELINES[0], "DEL none"), 10);
-    db.execute(AdminEntry::SetMaxmemory(Some(1)).batch());
-    assert!(is_refused(&mut db, PIPELINES[0], "LMOVE list active LEFT RIGHT"));
-    db.execute(AdminEntry::DefaultMaxmemory(1 << 30).batch());
+fn reserve_begins_at_the_size_of_the_data_if_the_limit_was_set_below_that() {
     for form in ATOMIC {
-        assert!(!is_refused(&mut db, form, "LMOVE list active LEFT RIGHT; INCR taken"));
-        assert_eq!(fill(&mut db, form, "LPOP list"), 0);
+        let mut db = full(FeatureLevel::V9);
+        db.execute(AdminEntry::DefaultMaxmemory(1 << 30).batch());
+        db.execute(AdminEntry::SetMaxmemory(None).batch());
+        assert_eq!(fill(&mut db, PIPELINES[0], "DEL none"), 10);
+        db.execute(AdminEntry::SetMaxmemory(Some(1)).batch());
+        restart(&mut db);
+        assert!(!is_refused(&mut db, PIPELINES[0], "LMOVE list active LEFT RIGHT"));
+        assert_eq!(fill(&mut db, form, "LPOP list"), 7);
+        // The nodes have far more memory, but small requests end with the reserve too.
+        assert!(is_refused(&mut db, SCRIPT, "SET checked 1 EX 30; LLEN list; SADD jobs a"));
     }
+}
+
+#[test]
+fn transaction_that_begins_below_the_limit_runs_all_its_scripts() {
+    let mut db = at_level(FeatureLevel::V9);
+    db.execute(AdminEntry::SetMaxmemory(Some(50_000)).batch());
+    let scripts = ["SETRANGE parent 100000 x", "SET child 1"].map(script).join("; ");
+    assert!(!is_refused(&mut db, ATOMIC[1], &scripts));
+    assert!(is_refused(&mut db, ATOMIC[1], &scripts));
 }

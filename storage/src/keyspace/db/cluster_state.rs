@@ -22,6 +22,7 @@
 //! tag 25   = resharding record, as JSON                  see `cluster::reshard`
 //! tag 26   = version offset u64                          absent if zero
 //! tag 27   = script and buffer limits                    see `limits`
+//! tag 28   = size of the data when maxmemory was set u64  absent if zero
 //! ```
 //!
 //! An unknown tag is an error: a replica that skipped a section would diverge.
@@ -73,6 +74,7 @@ const SHARD: u8 = 24;
 const RESHARD: u8 = 25;
 const VERSION_OFFSET: u8 = 26;
 const LIMITS: u8 = 27;
+const DATA_AT_LIMIT: u8 = 28;
 
 /// Cluster-wide state that only log entries change. FLUSHALL drops only its search indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -106,6 +108,9 @@ pub struct ClusterState {
     /// The script and buffer limits, once CONFIG SET has changed one.
     #[doc(hidden)]
     pub limits: Option<Arc<ClusterLimits>>,
+    /// The bytes of data at the last `CONFIG SET maxmemory`, if they exceeded the new limit. The
+    /// reserve for queue workers begins there. Zero below feature level 9.
+    pub(crate) data_at_limit: u64,
     /// The index of each database's last SWAPDB, or zero. It is part of WATCH versions.
     pub(crate) swapped_at: [Index; DbIndex::COUNT as usize],
     /// The rest of `notify-keyspace-events`.
@@ -273,6 +278,9 @@ impl ClusterState {
         if let Some(limits) = &self.limits {
             write_section(LIMITS, &limits.encode()?, output)?;
         }
+        if self.data_at_limit > 0 {
+            write_section(DATA_AT_LIMIT, &self.data_at_limit.to_le_bytes(), output)?;
+        }
         output.write_all(&[END])
     }
 
@@ -330,6 +338,7 @@ impl ClusterState {
                 RESHARD => state.reshard = Some(Arc::new(serde_json::from_reader(&mut *section)?)),
                 VERSION_OFFSET => state.version_offset = read_u64(section)? % INDEX_LIMIT,
                 LIMITS => state.limits = Some(ClusterLimits::decode(section)?.into()),
+                DATA_AT_LIMIT => state.data_at_limit = read_u64(section)?,
                 _ => return Err(invalid(format!("unknown cluster state section {tag}"))),
             }
             if !section.is_empty() {

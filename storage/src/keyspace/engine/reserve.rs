@@ -7,6 +7,7 @@
 //! | Kind | Effects |
 //! |---|---|
 //! | Taking work | It shortens a queue to which it adds nothing, or consumes entries for a group |
+//! | Freeing | The data shrinks, and it adds to no queue |
 //! | Renewing | It writes, adds nothing but leases and set members, and the data does not grow |
 //! | Supervising | It reads a queue, sets a lease, and adds nothing else but set members |
 //!
@@ -56,14 +57,14 @@ fn fits(growth: u64, writer: &Writer<'_>) -> bool {
     fits_share(100, growth, writer)
 }
 
-/// As [`fits`], for a percentage of the reserve. Small requests get the reserve above the nodes'
-/// capacity, so that workers go on when `CONFIG SET` has put the limit far below the data.
+/// As [`fits`], for a percentage of the reserve. If `CONFIG SET` has put the limit below the data,
+/// the reserve begins at the size that the data had then, but not above the nodes' capacity.
 fn fits_share(percent: u64, growth: u64, writer: &Writer<'_>) -> bool {
     let cluster = writer.database.cluster();
-    let capacity = if growth <= SMALL_GROWTH_BYTES { cluster.default_maxmemory } else { 0 };
-    let limit = cluster.maxmemory().max(capacity);
+    let capacity = Some(cluster.default_maxmemory).filter(|bytes| *bytes > 0).unwrap_or(u64::MAX);
+    let start = cluster.maxmemory().max(cluster.data_at_limit.min(capacity));
     growth == 0
-        || writer.used_memory().saturating_sub(limit) <= reserve_bytes(limit) / 100 * percent
+        || writer.used_memory().saturating_sub(start) <= reserve_bytes(start) / 100 * percent
 }
 
 /// Returns whether a single command that the limit would refuse may use the reserve.
@@ -93,6 +94,7 @@ pub(super) fn may_take_work(mut commands: Commands<'_>) -> bool {
             _ if spec.is_scripting() => return true,
             QueueRole::Consumes => return true,
             QueueRole::Removes | QueueRole::Trims | QueueRole::Moves => shortened.extend(keys),
+            _ if spec.only_deletes_keys => shortened.extend(keys),
             _ if adds_data(spec, args) => added_to.extend(keys),
             _ => {}
         }
@@ -138,6 +140,7 @@ pub(super) struct Trial {
     trimmed: BTreeSet<QueueId>,
     added_to: BTreeSet<QueueId>,
     has_consumed: bool,
+    has_added_to_queue: bool,
     has_read_queue: bool,
     has_written: bool,
     has_set_lease: bool,
@@ -168,6 +171,7 @@ impl Trial {
         for (key, before) in spec.keys(args).map(|place| at(args, place)).zip(lengths) {
             let (id, item) = ((writer.db, hash::position(key)), writer.get(key));
             let after = item.and_then(queue_length);
+            self.has_added_to_queue |= adds && after.is_some();
             self.has_read_queue |= !adds && before.is_some();
             match role {
                 QueueRole::Removes | QueueRole::Moves if after < before => {
@@ -211,7 +215,8 @@ impl Trial {
     /// Returns whether the finished request may keep its effects.
     pub(super) fn has_passed(&self, writer: &Writer<'_>) -> bool {
         let growth = self.growth(writer);
-        if !self.needs_reserve {
+        let is_freeing = writer.used_memory() < self.data_before && !self.has_added_to_queue;
+        if !self.needs_reserve || is_freeing {
             true
         } else if self.has_taken_work(growth) {
             fits(growth, writer)

@@ -108,8 +108,11 @@ fn default_maxmemory(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
 }
 
 fn set_maxmemory(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    let used = writer.used_memory();
     let state = writer.database.change().ok_or(Reply::Null)?.cluster_mut();
     state.configured_maxmemory = argument(args);
+    let is_below_data = state.configured_maxmemory.is_some_and(|limit| (1..used).contains(&limit));
+    state.data_at_limit = if is_below_data && state.level.has_drain_reserve() { used } else { 0 };
     Ok(Reply::Ok)
 }
 

@@ -58,6 +58,10 @@ pub(super) struct Cursor<'a> {
     has_left_waiter: bool,
     /// Whether `batch` is a transaction on trial for the memory reserve.
     is_on_trial: bool,
+    /// Whether `batch` is a transaction that began below `maxmemory`.
+    is_admitted: bool,
+    /// See [`Speculation::set_late`](super::speculation::Speculation::set_late).
+    pub(super) is_late: bool,
 }
 
 impl<'a> Cursor<'a> {
@@ -82,11 +86,16 @@ impl<'a> Cursor<'a> {
             waiters,
             has_left_waiter: false,
             is_on_trial: false,
+            is_admitted: false,
+            is_late: false,
         }
     }
 
     /// Refuses a transaction that is about to start, if the memory limit requires it.
     pub(super) fn admit(&mut self, host: &mut Host<'_>) {
+        self.is_admitted = self.batch.is_atomic()
+            && !host.quota.refuses(Growth::Arguments, &host.writer)
+            && host.level().has_script_effects();
         if !self.batch.is_atomic() || self.replies.len() != self.replies_before {
             return;
         }
@@ -110,7 +119,7 @@ impl<'a> Cursor<'a> {
     {
         self.follow(host);
         loop {
-            host.caller = self.batch.caller();
+            (host.caller, host.is_admitted) = (self.batch.caller(), self.is_admitted);
             self.run(host, interpreter)?;
             if std::mem::take(&mut self.is_on_trial) && !host.end_trial() {
                 self.refuse_transaction(TRANSACTION_OUT_OF_MEMORY);
@@ -124,6 +133,10 @@ impl<'a> Cursor<'a> {
             let has_long_reads = self.script_read_bytes > LOGGED_BYTES_MAX;
             if self.may_end() && (needs_entry || has_long_reads || self.is_spent(host, interpreter))
             {
+                return Ok(());
+            }
+            if self.is_late && step.kind == StepKind::Attempt && step.batch.has_writes() {
+                self.replies.push(Reply::NullArray);
                 return Ok(());
             }
             self.begin_step(step, host);
@@ -261,7 +274,7 @@ impl<'a> Cursor<'a> {
             return refuse(host);
         } else if spec.is_scripting() {
             let mut script = |host: &mut Host<'_>| interpreter.execute(spec, args, host);
-            if !self.is_on_trial
+            if !(self.is_on_trial || self.is_admitted)
                 && host.quota.offers_reserve(&host.writer)
                 && let Some(result) = host.run_on_trial(&mut script)
             {

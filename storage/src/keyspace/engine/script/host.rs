@@ -52,6 +52,9 @@ pub struct Host<'a> {
     pub(super) quota: Quota,
     /// Present while a script or a transaction runs that may use the memory reserve.
     pub(super) trial: Option<Box<Trial>>,
+    /// Whether a transaction runs that began below `maxmemory`. As in Redis, its later scripts are
+    /// not refused if its earlier commands have reached the limit.
+    pub(super) is_admitted: bool,
     pub(super) effects: Batch,
     pub(super) caller: Option<&'a Caller>,
     origin: u64,
@@ -81,6 +84,7 @@ impl<'a> Host<'a> {
             writer,
             quota,
             trial: None,
+            is_admitted: false,
             effects,
             caller: batch.caller(),
             origin: batch.origin(),
@@ -130,7 +134,7 @@ impl<'a> Host<'a> {
     /// decides what that forbids.
     #[must_use]
     pub fn is_out_of_memory(&self) -> bool {
-        self.quota.refuses(Growth::Arguments, &self.writer)
+        !self.is_admitted && self.quota.refuses(Growth::Arguments, &self.writer)
     }
 
     /// Returns a counter that rises with each change of a key.

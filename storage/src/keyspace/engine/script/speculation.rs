@@ -95,6 +95,7 @@ pub struct Speculation {
     entry_bytes: usize,
     lookups: Lookups,
     waiters: Waiters,
+    is_late: bool,
     /// Whether the replies of the last request may depend on the index of its entry.
     has_seen_version: bool,
     /// Whether the last entry has expired hash fields. That gives their hashes its version.
@@ -113,6 +114,7 @@ impl Speculation {
             entry_bytes: 0,
             lookups: Lookups::default(),
             waiters: Waiters::default(),
+            is_late: false,
             has_seen_version: false,
             has_expired_fields: false,
         }
@@ -143,6 +145,13 @@ impl Speculation {
     /// need feature level 6.
     pub fn swap_waiters(&mut self, waiters: &mut Waiters) {
         std::mem::swap(&mut self.waiters, waiters);
+    }
+
+    /// Sets whether the next batches have waited so long that their clients may have left. Their
+    /// blocking commands then take no element. A client that is still there asks again.
+    #[doc(hidden)]
+    pub fn set_late(&mut self, is_late: bool) {
+        self.is_late = is_late;
     }
 
     /// Takes the hits and misses of the batches that were evaluated since the last call.
@@ -253,6 +262,7 @@ impl Speculation {
         };
         let reply_bytes = self.tip.cluster().scratch_bytes(WHOLE_BYTES);
         let mut cursor = Cursor::new(batch, reply_bytes, std::mem::take(&mut self.waiters));
+        cursor.is_late = self.is_late;
         if let Some(replies) = replayed {
             cursor.end_with(replies);
         }
