@@ -138,6 +138,7 @@ impl Router {
     /// the connections can first report the clients that have left meanwhile.
     pub fn note_pause(&mut self, paused_ms: u64) {
         self.sender.note_pause(paused_ms);
+        self.receivers.values_mut().for_each(|receiver| receiver.note_pause(paused_ms));
     }
 
     /// Advances time by one Raft tick.

@@ -29,6 +29,9 @@ const STALL_TICKS: u32 = 60;
 /// Those frames are expected to arrive within this time after the first of them.
 const BACKLOG_TICKS: u32 = 30;
 
+/// A pause of this process that is at least this long counts as a stall of every link.
+const STALL_PAUSE_MS: u64 = 100;
+
 /// Returns the size limit of the replies to one forwarded batch.
 pub fn reply_bytes_max(limits: Limits) -> usize {
     4 * limits.waiting_bytes()
@@ -94,6 +97,13 @@ impl Receiver {
             self.close(replica, output);
         }
         output.push_back(Output::ToFollower(self.peer, Link::new(id).frame(ToFollower::Reset)));
+    }
+
+    pub(super) fn note_pause(&mut self, paused_ms: u64) {
+        // A process that is paused again and again must still take first attempts in between.
+        if paused_ms >= STALL_PAUSE_MS && self.backlog_ticks == 0 {
+            self.backlog_ticks = BACKLOG_TICKS;
+        }
     }
 
     fn handle_message(

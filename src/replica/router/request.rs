@@ -59,6 +59,8 @@ pub(super) struct Request {
     pub(super) has_blocked: bool,
     /// Whether the client has been told that it is blocked.
     pub(super) is_reported: bool,
+    /// The earliest time of the next attempt.
+    pub(super) not_before_ms: u64,
     pub(super) is_cancelled: bool,
     pub(super) is_abandoned: bool,
     /// Whether an earlier attempt may have taken effect, or still may.
@@ -95,6 +97,7 @@ impl Request {
             since_ms: None,
             has_blocked: false,
             is_reported: false,
+            not_before_ms: 0,
             is_cancelled: false,
             is_abandoned: false,
             is_in_doubt: false,

@@ -26,8 +26,9 @@ const BACKOFF_STEP_MS: u64 = 10;
 const BACKOFF_MS_MAX: u64 = 250;
 /// The interval between scans for expired requests.
 const SWEEP_MS: u64 = 100;
-/// After a pause of the process, blocking commands are not retried for this long.
-const AFTER_PAUSE_MS: u64 = 50;
+/// The time that a connection gets to report that its client has left, before a blocking command
+/// is retried.
+const DISCONNECT_MS: u64 = 50;
 /// During a pause of this length, clients may have sent a blocking command and given up on it. New
 /// blocking commands then wait too, for `AFTER_LONG_PAUSE_MS`.
 const LONG_PAUSE_MS: u64 = 400;
@@ -137,18 +138,20 @@ impl Sender {
     pub(super) fn note_pause(&mut self, paused_ms: u64) {
         // A process that is paused again and again must still serve its clients in between.
         if self.now_ms > self.retries_from_ms {
-            self.retries_from_ms = self.now_ms + AFTER_PAUSE_MS;
+            self.retries_from_ms = self.now_ms + DISCONNECT_MS;
         }
         if self.now_ms > self.blocks_from_ms && paused_ms >= LONG_PAUSE_MS {
             self.blocks_from_ms = self.now_ms + AFTER_LONG_PAUSE_MS;
         }
     }
 
-    /// Delays a blocking command if the process was just paused, and returns whether it has.
-    fn delay_after_pause(&mut self, id: RequestId) -> bool {
+    /// Delays a blocking command whose client may have left unnoticed, and returns whether it has.
+    fn await_disconnect(&mut self, id: RequestId) -> bool {
         let from_ms = match &self.requests[&id] {
             request if request.has_blocked => self.blocks_from_ms.max(self.retries_from_ms),
-            request if request.is_blocking_write() => self.blocks_from_ms,
+            request if request.is_blocking_write() => {
+                self.blocks_from_ms.max(request.not_before_ms)
+            }
             _ => 0,
         };
         if self.now_ms < from_ms {
@@ -161,7 +164,10 @@ impl Sender {
     /// Tells a client that it is blocked. Only then does the end of its input cancel its command,
     /// because a half-closed connection still gets an element that is available at once.
     fn report_blocked(&mut self, id: RequestId) {
-        if !std::mem::replace(&mut self.request(id).is_reported, true) {
+        let now_ms = self.now_ms;
+        let request = self.request(id);
+        if !std::mem::replace(&mut request.is_reported, true) {
+            request.not_before_ms = now_ms + DISCONNECT_MS;
             self.output.push_back(Output::Blocked(id));
         }
     }
@@ -326,7 +332,7 @@ impl Sender {
                     if predecessor.is_some_and(|it| !self.requests[&it].may_be_followed(target)) {
                         continue;
                     }
-                    if self.delay_after_pause(id) {
+                    if self.await_disconnect(id) {
                         continue;
                     }
                     // If the dedup record is gone, an older release would run the write twice.
@@ -429,14 +435,17 @@ impl Sender {
         request.start_deadline(now_ms);
         // A request with successors is retried even if its own client has left.
         if let Some(outcome) = request.outcome_without_retry().filter(|_| is_last) {
-            self.finish(id, outcome);
-        } else if backoff_ms == 0 {
+            return self.finish(id, outcome);
+        }
+        // The client may have left while the last attempt was in flight, for example to a leader
+        // that had stopped.
+        if request.is_blocking_write() {
+            self.report_blocked(id);
+        }
+        if backoff_ms == 0 {
             self.queued.insert(id);
         } else {
             self.backing_off.insert(id, now_ms + backoff_ms);
-            if self.requests[&id].is_blocking_write() {
-                self.report_blocked(id);
-            }
         }
     }
 

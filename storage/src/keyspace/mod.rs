@@ -93,6 +93,8 @@ pub mod command {
     pub use super::engine::batch::steps::{Step, StepKind, WATCHED_KEY_CHANGED};
     pub use super::engine::entry::{Commands, DecodeError, EntryHeader, decode, time_entry};
     pub use super::engine::keyspace::is_valid;
+    #[doc(hidden)]
+    pub use super::engine::overdue::is_overdue_refusal;
     pub use super::engine::own_limits::is_discarded;
     pub use super::engine::reads::Reads;
     pub use super::primitives::supervisor::Supervisor;

@@ -2,8 +2,11 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use raftkv_test_support::process::client::http_get;
+use raftkv_test_support::process::client::{Resp, http, http_get};
 use raftkv_test_support::process::{Cluster, FORWARD, Port, wait_until};
+
+/// A write that gets no reply for this long counts as held back.
+const HELD: Duration = Duration::from_millis(200);
 
 fn wall_ms() -> u128 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis()
@@ -24,6 +27,29 @@ fn workers_of_a_frozen_follower_take_no_jobs() {
     let mut jobs = workers.map(|mut worker| worker.receive().unwrap().to_string());
     jobs.sort();
     assert_eq!(jobs, ["[jobs a]", "[jobs b]", "[jobs c]"]);
+}
+
+#[test]
+fn worker_that_leaves_while_its_pop_is_held_back_takes_no_job() {
+    let cluster = Cluster::ready(1, &[]);
+    let (node, mut producer) = (&cluster.nodes[0], cluster.nodes[0].resp());
+    let script = "local t = redis.call('time')[1] while redis.call('time')[1] - t < 2 do end";
+    for (delay, pop) in [
+        (&["CLIENT", "PAUSE", "1000", "WRITE"][..], "BRPOP jobs 0"),
+        (&["EVAL", script, "0"][..], "LREM active 1 done\r\nBRPOP jobs 0"),
+    ] {
+        assert_eq!(producer.say("RPUSH jobs a"), "1");
+        producer.send(delay).unwrap();
+        wait_until("writes are held back", || {
+            let mut probe = Resp::connect_within(node.address(Port::Resp), HELD).unwrap();
+            probe.call(&["INCR", "probes"]).is_err()
+        });
+        node.resp().send_raw(format!("{pop}\r\n").as_bytes()).unwrap();
+        producer.receive().unwrap();
+        assert_eq!(producer.say("SET pause over"), "OK");
+        wait_until("the worker is gone", || producer.info("connected_clients") == 1);
+        assert_eq!(producer.say("LPOP jobs"), "a", "{pop}");
+    }
 }
 
 #[test]
@@ -68,6 +94,16 @@ fn hung_disk_refuses_only_the_reads_of_overdue_keys() {
     for [_, other] in &mut clients {
         assert_eq!(other.receive().unwrap().to_string(), "on");
     }
+    assert_eq!(
+        http(node.address(Port::Http), "POST", "/command", b"[\"GET\",\"login\"]").unwrap().0,
+        503
+    );
+
+    // A client may resend the refused read, so no later write of its pipeline runs.
+    let mut client = node.resp();
+    client.send_raw(b"HGETALL login\r\nKEYS con*\r\nDEL config\r\n").unwrap();
+    let replies = [(); 3].map(|()| client.receive().unwrap().to_string().contains("TRYAGAIN"));
+    assert_eq!(replies, [true, false, true]);
     shim.set_sync(0, Duration::ZERO);
     wait_until("the key expires", || node.resp().say("EXISTS login") == "0");
 }

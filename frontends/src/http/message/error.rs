@@ -10,6 +10,8 @@ use std::borrow::Cow;
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::is_overdue_refusal;
 use raftkv_storage::log::error;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Index, NodeId};
@@ -149,6 +151,9 @@ impl Failure {
             Some(b"NOAUTH") => (StatusCode::UNAUTHORIZED, "unauthorized"),
             Some(b"NOPERM") => (StatusCode::FORBIDDEN, "forbidden"),
             Some(b"OOM") => (StatusCode::INSUFFICIENT_STORAGE, "out_of_memory"),
+            _ if is_overdue_refusal(&Reply::Error(text.to_vec().into())) => {
+                (StatusCode::SERVICE_UNAVAILABLE, "busy")
+            }
             _ => (StatusCode::BAD_REQUEST, "command_failed"),
         };
         Self::Command(status, code, String::from_utf8_lossy(text).into_owned())

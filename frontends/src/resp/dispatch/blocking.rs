@@ -77,12 +77,16 @@ pub(super) async fn run(
     sink: &mut impl Sink,
     BlockingCall { words, call, timeout_ms, slot, is_tracked }: BlockingCall<'_>,
 ) -> io::Result<Option<Reply>> {
-    if let Some(error) = executor.failure() {
+    if let Some(error) = executor.failure_for(call.spec.is_write()) {
         Recorder(context).record(words, CallStatus::of_error(&error), Duration::ZERO);
         return Ok(Some(executor.error_reply(&error, slot)));
     }
     // Earlier replies must not be held back by the wait.
     sink.flush_all().await?;
+    let is_late = executor.has_waited_long() || context.shared.pause.is_active();
+    if is_late && call.spec.is_write() && Box::pin(has_left(context, sink)).await? {
+        return Ok(None);
+    }
     let call_bytes = call.memory_bytes();
     if !sink.try_reserve(call_bytes) {
         return Ok(Some(context.buffer_limit_error("blocked clients hold too much memory")));
@@ -133,6 +137,20 @@ pub(super) async fn run(
     }
     Recorder(context).record(words, status.unwrap_or_else(|| CallStatus::of(&reply)), duration);
     Ok(Some(reply))
+}
+
+/// Waits for the end of any CLIENT PAUSE, and returns whether the client has disconnected by then.
+/// After a long wait, the end of its input is no longer taken for a half-closed connection.
+async fn has_left(context: ClientContext<'_>, sink: &mut impl Sink) -> io::Result<bool> {
+    while !sink.is_at_eof() {
+        tokio::select! {
+            biased;
+            read = sink.watch_input(false) => read?,
+            () = context.shared.pause.wait(|| true) => return Ok(false),
+            () = context.client.asked_to_stop() => return Ok(false),
+        }
+    }
+    Ok(true)
 }
 
 async fn begin_tracking(context: ClientContext<'_>, call: &Call, is_tracked: bool) {

@@ -12,9 +12,9 @@
 use std::borrow::Cow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use raftkv_storage::keyspace::command::{Batch, Flags, Spec};
+use raftkv_storage::keyspace::command::{Batch, Flags, Spec, is_overdue_refusal};
 use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
@@ -32,6 +32,9 @@ use crate::cluster::{Cluster, Role};
 use crate::resp::commands::classify;
 use crate::resp::errors;
 use crate::resp::shared::barrier;
+
+/// A client may have left while it waited this long for the store.
+const LONG_WAIT: Duration = Duration::from_millis(100);
 
 /// The reply to each command of the batch that ends a direct request; see [`Executor::halt`].
 pub(super) const HALTED: Reply = Reply::Error(Cow::Borrowed(b"ERR the request has ended"));
@@ -89,6 +92,10 @@ pub(super) struct Executor<'a> {
     has_polled: bool,
     /// The first refusal of the current pipeline.
     failure: Option<Error>,
+    /// Whether a read of this pipeline was refused for an overdue key. Later reads still run.
+    has_refused_read: bool,
+    /// The end of the last request that took longer than [`LONG_WAIT`].
+    long_wait_ended: Option<Instant>,
     direct: Option<Box<DirectRequest>>,
 }
 
@@ -107,6 +114,8 @@ impl<'a> Executor<'a> {
             barrier: None,
             has_polled: false,
             failure: None,
+            has_refused_read: false,
+            long_wait_ended: None,
             direct: None,
         }
     }
@@ -135,7 +144,38 @@ impl<'a> Executor<'a> {
 
     /// Lets commands run again after a refusal.
     pub(super) fn end_pipeline(&mut self) {
-        self.failure = None;
+        (self.failure, self.has_refused_read) = (None, false);
+    }
+
+    /// Returns whether the cluster has refused a command of the current pipeline.
+    pub(super) fn is_refusing(&self) -> bool {
+        self.failure.is_some() || self.has_refused_read
+    }
+
+    /// Takes note of the store's answer to a request that began at `started`.
+    #[inline]
+    pub(super) fn note_answer(
+        &mut self,
+        result: &Result<Vec<Reply>, Error>,
+        started: Instant,
+        ended: Instant,
+    ) {
+        self.has_refused_read |= result.iter().flatten().any(is_overdue_refusal);
+        if ended.duration_since(started) > LONG_WAIT {
+            self.long_wait_ended = Some(ended);
+        }
+    }
+
+    /// Returns whether the next command may have waited long behind an earlier one.
+    pub(super) fn has_waited_long(&self) -> bool {
+        self.long_wait_ended.is_some_and(|ended| ended.elapsed() < LONG_WAIT)
+    }
+
+    /// Returns the refusal that the next command gets because of an earlier one. A write must not
+    /// overtake a refused read, which its client may resend.
+    pub(super) fn failure_for(&self, is_write: bool) -> Option<Error> {
+        let overtakes = is_write && self.has_refused_read;
+        self.failure().or(overtakes.then_some(Error::Unavailable(Unavailable::Busy)))
     }
 
     /// Stops the pipeline, if the client may resend a command that has got this error. All earlier
@@ -284,7 +324,9 @@ impl<'a> Executor<'a> {
         let shared = self.context.shared;
         let is_held = shared.pause.is_active()
             || batch.has_writes()
-                && (!shared.subscription_changes.is_empty() || shared.broker.is_congested());
+                && (self.has_refused_read
+                    || !shared.subscription_changes.is_empty()
+                    || shared.broker.is_congested());
         let has_started = !is_held
             && (self.is_open() || self.is_serving_follower())
             && shared.backend.store.try_start(batch, slot, now);
@@ -305,7 +347,7 @@ impl<'a> Executor<'a> {
         let ClientContext { shared, client } = self.context;
         // Waiting for working memory while holding some could deadlock.
         sink.release_replies().await;
-        self.failure().map_or(Ok(()), Err)?;
+        self.failure_for(batch.has_writes()).map_or(Ok(()), Err)?;
         let reservation = self.prepare(&mut batch);
         // Only the wait for an election matters here: the store decides whether to take the batch.
         self.refresh_cluster();
@@ -332,6 +374,7 @@ impl<'a> Executor<'a> {
                     None => outcome.await,
                 };
                 let (duration, is_read) = (started.elapsed(), !has_writes && result.is_ok());
+                self.note_answer(&result, started, started + duration);
                 self.submitted = Submitted { duration, is_read, ..Submitted::default() };
                 result
             }

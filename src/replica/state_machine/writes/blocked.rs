@@ -131,6 +131,10 @@ impl BlockedClients {
         self.clients.get(&request).map(|client| &client.call)
     }
 
+    pub(super) fn is_cancelled(&self, request: RequestId) -> bool {
+        self.clients.get(&request).is_some_and(|client| client.is_cancelled)
+    }
+
     pub(crate) fn take_newly_blocked(&mut self) -> Vec<RequestId> {
         std::mem::take(&mut self.newly_blocked)
     }
@@ -374,7 +378,7 @@ impl BlockedClients {
             return;
         }
         for request in std::mem::take(&mut self.lent) {
-            if self.clients.get(&request).is_some_and(|client| client.is_cancelled) {
+            if self.is_cancelled(request) {
                 self.cancel(request, outbox);
             }
         }

@@ -3,6 +3,7 @@
 //! A job cannot ask the event loop for clients, so it gets copies of those that wait on the keys
 //! that its pipelines name. While it runs nothing else is proposed, and a lent client cannot time
 //! out. So a client that the job has served is still first in its lane when the entry is appended.
+//! If a long job has served a client that left meanwhile, its pipeline runs again without a loan.
 
 use std::collections::BTreeMap;
 
@@ -49,6 +50,11 @@ impl Awaited {
                 }
             }
         }
+    }
+
+    /// Makes the batch borrow no clients. They are then served after its entry.
+    pub(super) fn clear(&mut self) {
+        self.lanes.clear();
     }
 
     pub(super) fn is_empty(&self) -> bool {

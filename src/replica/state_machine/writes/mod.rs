@@ -514,7 +514,14 @@ impl Writes {
     /// Appends the effects of a job.
     pub(super) fn finish_scripts(&mut self, done: ScriptsDone, cx: &mut ReplicaContext<'_>) {
         let mut results = self.scripts.finish(done, cx).into_iter().peekable();
-        while let Some(result) = results.next_if(|result| result.after == cx.raft.last()) {
+        while let Some(next) = results.peek_mut().filter(|next| next.after == cx.raft.last()) {
+            let has_left = |(request, _): &(RequestId, Reply)| self.blocked.is_cancelled(*request);
+            if self.scripts.was_long() && next.served.iter().any(has_left) {
+                // With another loan, workers that time out regularly could starve the pipeline.
+                next.queued.awaited.clear();
+                break;
+            }
+            let result = results.next().expect("it was just seen");
             self.propose_effects(result, results.peek().is_none(), cx);
         }
         cx.applier.fork.take_if(|fork| results.peek().is_some() || fork.last != cx.raft.last());

@@ -44,6 +44,8 @@ const JOB_BYTES_MAX: usize = 4 << 20;
 const FORK_IDLE_MS: u64 = 500;
 /// Clients may give up on a write that is held for longer than this.
 const LONG_HOLD_TICKS: u64 = 100;
+/// After a wait of this length for the script thread, a blocking command's client may have left.
+const LATE_MS: u64 = 100;
 /// A request that has not started by then is refused, before its client's own timeout.
 pub const QUEUE_TIMEOUT_MS: u64 = 8_000;
 
@@ -83,6 +85,7 @@ pub struct ScriptWork {
     unapplied: Vec<(Index, Bytes)>,
     /// The last entry of the leader's log.
     last: EntryId,
+    started_ms: u64,
     requests: Vec<(Queued, EntryHeader)>,
     loan: Loan,
     has_blocked_clients: bool,
@@ -155,6 +158,7 @@ impl ScriptWork {
                 entry.close();
             }
             let next = (tip.index + 1, stamp);
+            speculation.set_late(queued.since_ms + LATE_MS < self.started_ms);
             let ((mut evaluated, is_part), served) =
                 loan.offer(&queued.awaited, &mut speculation, |speculation| {
                     speculation.evaluate_shared(batch, next, bytes_max, &mut entry, interpreter)
@@ -221,6 +225,11 @@ impl Scripts {
 
     pub(super) fn is_running(&self) -> bool {
         self.running.is_some()
+    }
+
+    /// Returns whether the last job ran so long that clients may have left meanwhile.
+    pub(super) fn was_long(&self) -> bool {
+        self.last_job_started_ms + LATE_MS < self.last_job_ended_ms
     }
 
     pub(super) fn has_thread(&self) -> bool {
@@ -329,6 +338,7 @@ impl Scripts {
             speculation,
             unapplied,
             last,
+            started_ms: self.last_job_started_ms,
             requests,
             loan,
             has_blocked_clients: blocked.has_queued(),

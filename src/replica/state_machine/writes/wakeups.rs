@@ -27,6 +27,9 @@ use crate::state_machine::outbox::RequestId;
 /// once, or a series of long scripts would starve the client.
 const CONFIRMATION_TICKS_MAX: u64 = 2;
 
+/// A node counts as slow for this many election timeouts after its last late answer.
+const SLOW_TIMEOUTS: u64 = 5;
+
 /// The attempt that a woken client makes once it is confirmed.
 #[derive(Clone, Debug)]
 pub(super) enum Attempt {
@@ -71,8 +74,8 @@ pub(crate) struct Wakeups {
     /// In order of the clients' arrival.
     woken: BTreeMap<RequestId, Wakeup>,
     reservations: BTreeMap<WaitQueue, Reservation>,
-    /// The nodes whose last answer was late, or is missing.
-    slow_nodes: BTreeSet<NodeId>,
+    /// The nodes whose last answer was late or is missing, each with the last tick that showed it.
+    slow_nodes: BTreeMap<NodeId, u64>,
     /// The clients whose nodes the router has yet to ask.
     unsent: VecDeque<(NodeId, RequestId)>,
     ticks: u64,
@@ -90,7 +93,7 @@ impl Wakeups {
     }
 
     pub(super) fn is_slow(&self, node: NodeId) -> bool {
-        self.slow_nodes.contains(&node)
+        self.slow_nodes.contains_key(&node)
     }
 
     /// Returns the number of a lane's elements that woken clients are about to take.
@@ -151,11 +154,13 @@ impl Wakeups {
     /// Advances time by one tick. Returns the clients whose nodes have not answered in time.
     pub(super) fn tick(&mut self, options: &Options) -> Vec<RequestId> {
         self.ticks += 1;
+        let slow_ticks = SLOW_TIMEOUTS * u64::from(options.election_ticks.start);
+        self.slow_nodes.retain(|_, last_seen| self.ticks - *last_seen < slow_ticks);
         let mut expired = Vec::new();
         for (request, wakeup) in self.woken.iter().filter(|(_, it)| it.state == State::Asked) {
             let waited = self.ticks - wakeup.since;
             if let Some(node) = wakeup.node.filter(|_| waited > options.heartbeat_ticks.into()) {
-                self.is_due |= self.slow_nodes.insert(node);
+                self.is_due |= self.slow_nodes.insert(node, self.ticks).is_none();
             }
             if waited >= options.election_ticks.start.into() {
                 expired.push(*request);
@@ -187,7 +192,7 @@ impl Wakeups {
                 due.push((*request, wakeup.attempt.clone()));
                 continue;
             }
-            let is_slow = wakeup.node.is_some_and(|node| self.slow_nodes.contains(&node));
+            let is_slow = wakeup.node.is_some_and(|node| self.slow_nodes.contains_key(&node));
             if wakeup.state == State::Confirmed || !is_slow {
                 held_lanes.extend(&wakeup.lanes);
             }

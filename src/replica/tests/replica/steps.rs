@@ -247,3 +247,32 @@ fn watch_ignores_a_key_of_the_same_name_in_another_database() {
         assert_eq!(replies[3] == Reply::Ok, commits, "{between}");
     }
 }
+
+#[test]
+fn client_that_left_during_a_long_job_gets_none_of_its_elements() {
+    let (mut cluster, leader) = upgraded();
+    let [gone, alive] = [(); 2].map(|()| cluster.wait(leader, "BLPOP q 0"));
+    cluster.submit_batch(leader, joined(&["RPUSH q a", "MULTI INCR n"]));
+    let work = cluster.start_scripts(leader).unwrap();
+    cluster.replica(leader).stop_waiting(gone);
+    cluster.tick(20);
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    evaluate(&mut cluster, leader);
+    assert_eq!(cluster.outcome(gone), Some(&Ok(vec![Reply::NullArray])));
+    assert_eq!(cluster.outcome(alive), Some(&pair("q", "a")));
+    assert_eq!(cluster.run(leader, "GET n"), Ok(vec![bulk("1")]));
+    cluster.assert_converges();
+}
+
+#[test]
+fn pipelined_attempt_that_has_waited_behind_a_script_takes_no_element() {
+    let (mut cluster, leader) = upgraded();
+    cluster.submit(leader, "EVAL s 0 RPUSH q a");
+    let work = cluster.start_scripts(leader).unwrap();
+    let request = cluster.submit_batch(leader, joined(&["INCR n", "BLPOP q 0", "INCR n"]));
+    cluster.tick(20);
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    evaluate(&mut cluster, leader);
+    assert_eq!(cluster.outcome(request), Some(&Ok(vec![Integer(1), Reply::NullArray])));
+    assert_eq!(cluster.run(leader, "LLEN q"), Ok(vec![Integer(1)]));
+}

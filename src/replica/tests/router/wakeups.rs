@@ -199,7 +199,7 @@ fn command_from_a_stalled_link_runs_only_if_it_is_repeated() {
     cluster.node(follower).router.abandon(gone);
     cluster.run(leader, "RPUSH list a").unwrap();
     cluster.deliver_delayed();
-    cluster.tick(5);
+    cluster.tick(10);
     assert_eq!(cluster.replies[&alive], pair("list", "a"));
 }
 
@@ -217,4 +217,58 @@ fn worker_that_gives_up_behind_a_long_script_takes_no_job() {
     cluster.node(leader).replica.handle(Input::ScriptsAbandoned);
     cluster.settle();
     assert_eq!(cluster.replies[&alive], pair("list", "a"));
+}
+
+#[test]
+fn command_that_a_stopped_leader_has_not_answered_counts_as_blocked_before_its_retry() {
+    let (mut cluster, [leader, follower, other]) = cluster();
+    cluster.run(follower, "RPUSH list a").unwrap();
+    cluster.isolated.insert(leader);
+    let gone = cluster.block(follower, "BLPOP list 0");
+    cluster.node(follower).router.report_unreachable(leader);
+    cluster.settle();
+    assert_eq!(cluster.blocked, [gone]);
+    cluster.node(follower).router.abandon(gone);
+    cluster.tick(300);
+    assert_eq!(cluster.run(other, "LLEN list"), integer(1));
+}
+
+#[test]
+fn command_that_waited_for_a_paused_leader_runs_only_if_it_is_repeated() {
+    let (mut cluster, [leader, follower, _]) = cluster();
+    cluster.run(follower, "SET link open").unwrap();
+    cluster.delayed.insert(follower);
+    let [gone, alive] = [(); 2].map(|()| cluster.block(follower, "BLPOP list 0"));
+    cluster.node(leader).router.note_pause(200);
+    cluster.run(leader, "RPUSH list a").unwrap();
+    cluster.deliver_delayed();
+    cluster.node(follower).router.abandon(gone);
+    cluster.tick(10);
+    assert_eq!(cluster.replies[&alive], pair("list", "a"));
+}
+
+#[test]
+fn follower_that_was_slow_once_keeps_the_places_of_its_waiters_later() {
+    let (mut cluster, [leader, follower, _]) = cluster();
+    cluster.block(follower, "BLPOP list 0");
+    cluster.delayed.insert(follower);
+    cluster.run(leader, "RPUSH list a").unwrap();
+    cluster.tick(10);
+    cluster.deliver_delayed();
+    // Keep the link in use, as a node does with its pings.
+    for _ in 0..30 {
+        cluster.tick(10);
+        cluster.run(follower, "INCR n").unwrap();
+    }
+    let pops = [follower, leader].map(|at| cluster.block(at, "BLPOP list 0"));
+    cluster.run(leader, "RPUSH list b c").unwrap();
+    assert_eq!(pops.map(|it| cluster.replies[&it].clone()), ["b", "c"].map(|it| pair("list", it)));
+}
+
+#[test]
+fn woken_waiter_takes_from_the_key_that_it_names_first() {
+    let (mut cluster, [leader, follower, _]) = cluster();
+    let pop = cluster.block(follower, "BLPOP urgent other 0");
+    cluster.run(leader, "SELECT 1; RPUSH urgent a; RPUSH other b; SWAPDB 0 1").unwrap();
+    assert_eq!(cluster.replies[&pop], pair("urgent", "a"));
 }

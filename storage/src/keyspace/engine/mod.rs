@@ -25,7 +25,7 @@ mod logged_reads;
 mod logged_replies;
 mod lru;
 pub(super) mod memory;
-mod overdue;
+pub(crate) mod overdue;
 pub(super) mod own_limits;
 mod prefetch;
 pub(super) mod reads;

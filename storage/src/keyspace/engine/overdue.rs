@@ -13,6 +13,7 @@ use super::reads::Reads;
 use crate::keyspace::commands::internal::users::DENY_READ;
 use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::reader::Reader;
+use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags;
@@ -27,6 +28,13 @@ const PREDICTION_COMPARISONS_MAX: usize = 64;
 
 const REFUSAL: &[u8] = b"TRYAGAIN A key or field is past its deadline, but cannot expire until \
     the cluster can write again";
+
+/// Returns whether a reply is the refusal of a read that would have seen an overdue key.
+#[inline]
+#[must_use]
+pub fn is_overdue_refusal(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if **text == *REFUSAL)
+}
 
 #[doc(hidden)]
 impl Keyspace {

@@ -181,12 +181,13 @@ impl Dispatcher<'_> {
     /// See [`PipelineBatch::accept`].
     #[inline]
     pub(crate) fn accept(
-        &self,
+        &mut self,
         pipeline: &mut PipelineBatch,
         input: &[u8],
         started: Started,
         outcome: (Result<Vec<Reply>, Error>, Instant),
     ) -> Option<Reservation> {
+        self.executor.note_answer(&outcome.0, started.at, outcome.1);
         pipeline.accept((self.context, &self.session), input, started, outcome)
     }
 

@@ -111,7 +111,7 @@ impl<'a> Dispatcher<'a> {
 
     /// Returns whether the cluster has refused a command of the current pipeline.
     pub(crate) fn is_refusing(&self) -> bool {
-        self.executor.failure().is_some()
+        self.executor.is_refusing()
     }
 
     /// Lets commands run again after a refusal.

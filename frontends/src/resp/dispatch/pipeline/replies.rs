@@ -32,7 +32,7 @@ const KEPT_COMMANDS_MAX: usize = 16;
 /// The details of a batch that the store is running.
 #[derive(Debug)]
 pub(crate) struct Started {
-    at: Instant,
+    pub(crate) at: Instant,
     pub(crate) commands: usize,
     pub(crate) has_writes: bool,
     pub(crate) reservation: Option<Reservation>,

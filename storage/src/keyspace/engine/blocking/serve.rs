@@ -87,7 +87,12 @@ impl BlockedCalls {
     /// Tries all calls after the last command.
     pub(crate) fn serve_all(&mut self, writer: &mut Writer<'_>) {
         self.serve_changed(writer);
-        for lane in self.lanes.keys().cloned().collect::<Vec<_>>() {
+        // If several keys of a call have data, the key that it names first has priority.
+        let lanes: Vec<WaitQueue> = match writer.database.cluster().level.keeps_key_priority() {
+            true => self.calls.iter().flat_map(BlockedCall::queues).collect(),
+            false => self.lanes.keys().cloned().collect(),
+        };
+        for lane in lanes {
             self.serve_lane(&lane, writer);
             self.serve_changed(writer);
         }
