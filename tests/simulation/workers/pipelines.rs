@@ -153,6 +153,10 @@ impl Pipeliner {
             let Some((action, is_bound)) = self.pending.pop_front() else {
                 violation!("pipeline order", "{replies:?} to no command");
             };
+            // The leader declines a pop that has waited long, and its client asks again.
+            if action == Action::BlockingPop && replies == [Reply::NullArray] {
+                return self.pending.push_front((action, is_bound));
+            }
             let expected = match (action, &replies[0]) {
                 // Below level 7, the commands before the limit keep their effects.
                 (Action::Oversized, Reply::Integer(_)) if self.may_be_old => {
