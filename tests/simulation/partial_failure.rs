@@ -120,6 +120,8 @@ impl World {
     /// Returns by how many entries the longest log exceeds the shortest.
     fn backlog(&self) -> u64 {
         let ends = self.servers.iter().filter_map(|it| Some(it.replica()?.raft().last().index));
+        // An empty log ends at zero, but lacks no entry from before the start of an old cluster.
+        let ends = ends.map(|index| index.max(self.plan.log_start().index));
         ends.clone().max().unwrap_or(0) - ends.min().unwrap_or(0)
     }
 
