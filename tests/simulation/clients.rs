@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use raftkv_storage::keyspace;
-use raftkv_storage::outcome::Error;
+use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_test_support::linearizability::{Condition, Op, OpId, Reply};
 use raftkv_test_support::random::Random;
 
@@ -294,6 +294,13 @@ impl World {
         };
         let now = self.now;
         self.trace.note(now, &[10, at as u64, id], || format!("client {at} hears {reply:?}"));
+        // Only a batch of reads is refused in part, so its client can drop the other replies.
+        let reply = reply.map(|result| match result {
+            Ok(replies) if replies.iter().any(keyspace::command::is_overdue_refusal) => {
+                Err(Error::Unavailable(Unavailable::Busy))
+            }
+            result => result,
+        });
         let mut target = self.clients[at].target;
         let refused = !matches!(reply, Some(Ok(_) | Err(Error::NotLeader { .. })));
         match reply {
