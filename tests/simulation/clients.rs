@@ -279,6 +279,7 @@ impl World {
             self.at(time, Event::Server(target, life, event));
         }
         let timeout = if self.chaos { plan.timeout } else { TIMEOUT_MAX };
+        let timeout = if now >= self.clients_patient_from { 10 * timeout } else { timeout };
         self.after(timeout, Event::GiveUp(at, id));
     }
 

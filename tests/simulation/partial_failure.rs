@@ -93,7 +93,7 @@ impl World {
     }
 
     /// Returns whether a follower gets about one entry per sync, fewer than the clients send.
-    fn has_small_window(&self) -> bool {
+    pub(crate) fn has_small_window(&self) -> bool {
         let options = &self.plan.options;
         options.append_bytes_max.min(options.inflight_bytes_max) < SMALL_WINDOW_BYTES
     }

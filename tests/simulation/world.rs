@@ -170,6 +170,8 @@ pub(crate) struct World {
     pub(crate) servers: Vec<Server>,
     pub(crate) clients: Vec<Client>,
     pub(crate) clients_pause_until: u64,
+    /// The time from which clients wait longer for their replies.
+    pub(crate) clients_patient_from: u64,
     pub(crate) connections: Connections,
     pub(crate) history: History,
     pub(crate) checks: Checks,
@@ -255,6 +257,7 @@ impl World {
             resharding: Resharding::draw(&plan),
             cases: Cases::new(),
             clients_pause_until: 0,
+            clients_patient_from: u64::MAX,
             coverage: Coverage::default(),
             plan: Rc::new(plan),
         }
@@ -384,7 +387,13 @@ impl World {
         for client in &mut self.clients {
             client.owed_writes = 2;
         }
-        let limit = self.now + 60 * self.plan.election() + 30 * SECOND + self.backlog_time();
+        let mut limit = self.now + 60 * self.plan.election() + 30 * SECOND + self.backlog_time();
+        // With a tiny window, clients that time out and send again can keep the log so far behind
+        // that each of their writes times out. They must then succeed with a longer timeout.
+        if self.has_small_window() {
+            self.clients_patient_from = limit;
+            limit += 60 * SECOND;
+        }
         self.run_while(limit, "no progress after all faults were healed", |world| {
             world.clients.iter().any(|client| client.owed_writes > 0)
         });
