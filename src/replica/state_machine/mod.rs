@@ -289,7 +289,9 @@ impl Replica {
 
     #[inline]
     fn is_pausing(&mut self) -> bool {
-        self.pause.is_active() || self.parts().0.is_paused()
+        self.pause.is_active()
+            || self.control.awaits_founders(&self.common.raft)
+            || self.parts().0.is_paused()
     }
 
     /// Submits a blocking command. If it finds nothing, the client stays blocked until data
@@ -372,7 +374,7 @@ impl Replica {
         }
         let (cx, writes, _) = &mut self.parts();
         writes.release_held(cx);
-        if self.is_pausing() {
+        if self.is_pausing() && !self.control.awaits_founders(&self.common.raft) {
             let cx = &mut self.common.context(&mut self.applier, self.control.monitor.peers());
             for (request, batch, _) in self.pause.advance(&mut self.writes, cx) {
                 self.submit(request, batch);

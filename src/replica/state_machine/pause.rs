@@ -3,6 +3,8 @@
 //! The pause begins when a step is appended, so no client's write follows that entry. A read that
 //! arrived earlier may still run, because it began while this group owned the keys. A follower
 //! cannot know that, and checks the record when it runs a read.
+//!
+//! The leader of a new cluster holds requests here too, while it waits for the other founders.
 
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::outcome::{Error, Unavailable};

@@ -1,5 +1,6 @@
 //! The options of a replica, which its caller sets before the first input.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use raftkv_raft::Replayed;
@@ -7,7 +8,7 @@ use raftkv_storage::keyspace::ClusterSettings;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::pubsub::{Audience, Message};
 use raftkv_storage::members::Incarnation;
-use raftkv_storage::types::{Index, Term};
+use raftkv_storage::types::{Index, NodeId, Term};
 
 use super::Replica;
 use super::peers::report::Settings;
@@ -67,6 +68,15 @@ impl Replica {
     #[must_use]
     pub fn with_founding_guard(mut self, needs_all: bool) -> Self {
         self.control.guard_founding(needs_all, &mut self.common.raft);
+        self
+    }
+
+    /// Makes the leader of a new cluster hold requests until these nodes can vote, for at most two
+    /// seconds. It needs [`Replica::with_settings`], and has no effect on a node that has data.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_founder_wait(mut self, founders: BTreeSet<NodeId>) -> Self {
+        self.control.await_founders(founders, &self.common.raft);
         self
     }
 

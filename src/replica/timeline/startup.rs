@@ -219,6 +219,12 @@ impl Facts {
         !self.directory.has_lost_log && self.heard.callers.is_empty() && self.heard.hold().is_none()
     }
 
+    /// Returns the nodes with which this node would found a cluster.
+    pub fn named_founders(&self) -> BTreeSet<NodeId> {
+        let seeds = self.seeds.iter().flat_map(|seeds| &seeds.ids);
+        self.flags.peers.iter().chain(seeds).copied().collect()
+    }
+
     /// Once Raft runs, the guard hears the polls.
     fn timeline_hold(&self) -> Option<&'static str> {
         self.heard.hold().or_else(|| self.founders.as_ref()?.hold)

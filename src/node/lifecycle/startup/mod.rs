@@ -195,6 +195,7 @@ fn assemble(
             .with_timeline(start, marks.guard)
             .with_incarnation(incarnation)
             .with_founding_guard(flags.needs_all_founders())
+            .with_founder_wait(survey.facts.named_founders())
             .with_settings(settings(config))
             .with_flags(config.clients.cache.clone())
             .with_diverged_at(marks.diverged_at);

@@ -7,6 +7,7 @@
 //! | `membership` | the roster, membership requests and learners that are catching up |
 //! | `incarnation` | removed nodes whose id has joined again |
 //! | `founding` | whether a node without data founds a cluster, or joins one |
+//! | `founder_wait` | whether a new cluster still waits for its founders to vote |
 //! | `timeline` | whether this cluster may serve, or another has replaced it |
 //! | `archive` | the uploader's duty, the archive's lag, and the log that is kept for it |
 //! | `standby` | the lag of a standby site |
@@ -15,6 +16,7 @@
 mod admin;
 mod archive;
 mod backlog;
+mod founder_wait;
 mod founding;
 mod incarnation;
 mod membership;
@@ -22,9 +24,10 @@ mod monitor;
 mod standby;
 mod timeline;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use raftkv_raft::{Envelope, Message, Raft, Refusal, Write};
+use raftkv_raft::{Envelope, Message, Raft, Refusal, Role, Write};
 use raftkv_storage::health::{AdminAction, Health};
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Keyspace, View};
@@ -47,6 +50,7 @@ use crate::timeline::{
 
 use admin::Admin;
 use archive::Archiving;
+use founder_wait::FounderWait;
 use founding::FoundingGuard;
 use incarnation::OwnIncarnation;
 use membership::Membership;
@@ -67,6 +71,8 @@ pub(crate) struct Control {
     /// `None` if this node has no archive configured.
     pub(super) archiving: Option<Archiving>,
     founding: Option<FoundingGuard>,
+    /// `None` once the wait is over.
+    founder_wait: Option<FounderWait>,
     pub(super) incarnation: OwnIncarnation,
     admin: Admin,
     membership: Membership,
@@ -89,6 +95,7 @@ impl Control {
             timeline,
             archiving: None,
             founding,
+            founder_wait: None,
             incarnation,
             admin,
             membership,
@@ -100,6 +107,16 @@ impl Control {
 
     pub(super) fn guard_founding(&mut self, needs_all: bool, raft: &mut Raft) {
         self.founding = Some(FoundingGuard::new(needs_all, raft));
+    }
+
+    pub(super) fn await_founders(&mut self, founders: BTreeSet<NodeId>, raft: &Raft) {
+        self.founder_wait = FounderWait::new(founders, raft);
+    }
+
+    /// Returns whether this node leads a new cluster, and must still hold its clients' requests.
+    #[inline]
+    pub(super) fn awaits_founders(&self, raft: &Raft) -> bool {
+        self.founder_wait.is_some() && raft.role() == Role::Leader
     }
 
     pub(super) fn outlook(&self, raft: &Raft) -> Option<Outlook> {
@@ -200,6 +217,7 @@ impl Control {
         if let Some(founding) = &mut self.founding {
             founding.tick(raft, self.monitor.peers(), &self.timeline.guard.heard);
         }
+        self.founder_wait.take_if(|it| it.tick(raft, self.monitor.peers(), clock.monotonic_ms()));
         self.membership.tick(raft, self.monitor.peers());
         let roster = self.membership.roster();
         self.standby.tick(raft, roster, self.monitor.peers(), clock.monotonic_ms());
@@ -217,6 +235,7 @@ impl Control {
         raft.is_settled()
             && clock.agreed_ms() == Some(clock.wall_ms())
             && self.monitor.is_calm()
+            && self.founder_wait.is_none()
             && !self.admin.has_requests()
             && !self.membership.has_requests()
             && self.timeline.guard.awaited().is_empty()
