@@ -23,14 +23,13 @@ const LEADER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 pub(crate) fn start(config: &Config, handle: &Handle) {
     let election_timeout = Duration::from_millis(config.election_timeout_ms.into());
     let leader_timeout = LEADER_TIMEOUT_MIN.max(3 * election_timeout);
-    let has_flags = config.users().requirepass.is_some() || config.users().acl_file.is_some();
     let handle = handle.clone();
     task::spawn(async move {
         let work = async {
             if handle.access().is_locked() {
                 unlock(&handle, leader_timeout).await;
                 if handle.access().authority() != Authority::Copied {
-                    replicate_seeds(&handle, has_flags).await;
+                    replicate_seeds(&handle).await;
                 }
             }
         };
@@ -70,12 +69,12 @@ async fn unlock(handle: &Handle, leader_timeout: Duration) {
 }
 
 /// Commits the seeds that are due. The node must have caught up.
-async fn replicate_seeds(handle: &Handle, has_flags: bool) {
+async fn replicate_seeds(handle: &Handle) {
     let access = handle.access();
     if let Some(links) = handle.shard_links() {
         links.wait_until(|| !links.must_inherit_users()).await;
     }
-    if has_flags && access.pending_seeds().is_empty() {
+    if access.has_given_seeds() && access.pending_seeds().is_empty() {
         info!(
             "the cluster has applied this --requirepass or --aclfile before; later changes to the \
              users stay in force"

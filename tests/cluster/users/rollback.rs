@@ -76,3 +76,31 @@ fn rollback_of_the_acl_file_or_of_its_flag_removes_access() {
     converse(&mut log_in(node, "first"), "ACL USERS => [default own]");
     assert!(node.say("PING").starts_with("NOAUTH"));
 }
+
+#[test]
+fn acl_file_without_users_deletes_none_and_other_deletions_are_logged() {
+    const BASE: &str = "user default on >first ~* &* +@all\n";
+    let mut cluster = Cluster::ready(1, &[]);
+    let file = cluster.dir().join("users.acl");
+    let node = &mut cluster.nodes[0];
+    node.add_flag(&format!("--aclfile={}", file.display()));
+    fs::write(&file, format!("{BASE}user app on\nuser jobs on\n")).unwrap();
+    restart(node);
+
+    fs::write(&file, "\u{feff}# No users\n\n").unwrap();
+    node.restart();
+    converse(
+        &mut log_in(node, "first"),
+        "ACL USERS => [app default jobs]
+         ACL LOAD => ERR The ACL file defines no users
+         ACL USERS => [app default jobs]",
+    );
+    node.wait_for_log("an existing cluster keeps its users");
+
+    fs::write(&file, format!("{BASE}user jobs on\n")).unwrap();
+    restart(node);
+    node.wait_for_log("not in the ACL file user=app");
+    fs::write(&file, BASE).unwrap();
+    converse(&mut log_in(node, "first"), "ACL LOAD => OK\n ACL USERS => [default]");
+    node.wait_for_log("not in the ACL file user=jobs");
+}

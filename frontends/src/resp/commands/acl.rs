@@ -30,6 +30,8 @@ const RULES_BYTES_MAX: usize = 1 << 20;
 const GENPASS_BITS_MAX: i64 = 4096;
 const NO_FILE: &str = "ERR This Redis instance is not configured to use an ACL file. Start the \
                        node with --aclfile. Users are replicated and need no file to persist.";
+const EMPTY_FILE: &str = "ERR The ACL file defines no users, so the users were not changed. To \
+                          delete users, run ACL DELUSER.";
 
 /// The context in which one connection runs ACL commands.
 #[derive(Clone, Copy)]
@@ -126,10 +128,19 @@ impl Acl<'_> {
         self.commit(Operation::Set(name.to_vec(), rules).into(), &action).await
     }
 
+    /// A file without users changes nothing, and is an error if it would have deleted a user.
     async fn load(self) -> Result<Reply, Reply> {
         let users = self.with_file(Access::read_file).await?;
+        self.prepare().await?;
+        let before = self.shared.access.applied();
+        if users.is_empty() {
+            let has_only_default = before.iter().all(|(name, _)| name == DEFAULT_USER);
+            return if has_only_default { Ok(Reply::Ok) } else { Err(Reply::error(EMPTY_FILE)) };
+        }
         let seed = self.shared.access.file_seed(users.clone());
-        self.commit_file(seed, Operation::Replace(users), "ACL LOAD").await
+        let reply = self.commit_file(seed, Operation::Replace(users), "ACL LOAD").await;
+        access::log_deleted_users(&before, &self.shared.access.applied());
+        reply
     }
 
     /// Also marks the new file as applied, or the next start would undo all later changes.

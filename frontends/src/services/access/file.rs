@@ -46,17 +46,26 @@ pub(super) fn read(path: &Path, check: NameCheck) -> Result<Definitions, FileErr
     parse(&text, check).map_err(failed)
 }
 
-/// Warns about a file that leaves the user `default` without a password by not mentioning it.
+/// Warns about a file without users, and about one that leaves the user `default` without a
+/// password by not mentioning it.
 pub(super) fn warn_if_open(path: &Path, users: &Definitions, has_password: bool) {
     let (path, open) = (path.display(), "in a new cluster, anyone can connect without a password");
+    let ignored = "defines no users, and is ignored; an existing cluster keeps its users";
     match (users.is_empty(), has_password) {
-        (true, true) => warn!("ACL file {path} defines no users"),
-        (true, false) => warn!("ACL file {path} defines no users; {open}"),
+        (true, true) => warn!("ACL file {path} {ignored}"),
+        (true, false) => warn!("ACL file {path} {ignored}, but {open}"),
         (false, false) if users.iter().all(|(name, _)| name != DEFAULT_USER) => warn!(
             "ACL file {path} does not define the user default; {open}. Add 'user default off', or \
              set --requirepass"
         ),
         _ => {}
+    }
+}
+
+/// Logs each user that was deleted when an ACL file changed the users from `before` to `after`.
+pub(crate) fn log_deleted_users(before: &Users, after: &Users) {
+    for (name, _) in before.iter().filter(|(name, _)| after.get(name).is_none()) {
+        warn!(user = %name.escape_ascii(), "deleted a user that is not in the ACL file");
     }
 }
 
@@ -191,6 +200,13 @@ mod tests {
             "\u{feff}# users\r\n\r\n  user\ta  ON >x ~k* +GET ( ~b +get )\r\nuser b off\r\n";
         assert_eq!(parsed(varied).as_ref(), Ok(&plain));
         assert_eq!(parsed(&varied.replace("\r\n", "\r").replace("user", "User")), Ok(plain));
+    }
+
+    #[test]
+    fn blanks_comments_and_byte_order_marks_define_no_users() {
+        for text in [&b""[..], b" \t\r\n\n", b"# user a on\n", b"\xef\xbb\xbf\n", b"\xff\xfe"] {
+            assert_eq!(parse(text, |_, _, _| Ok(())), Ok(Vec::new()), "{text:?}");
+        }
     }
 
     #[test]

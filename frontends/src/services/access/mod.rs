@@ -26,11 +26,11 @@ use tokio::sync::watch;
 use crate::cluster::{Cluster, Role};
 
 pub(crate) use dialects::{is_foreign_command, parse_rules};
-pub(crate) use file::line;
 pub use file::{FileError, NameCheck};
+pub(crate) use file::{line, log_deleted_users};
 pub(crate) use log::Clients;
 pub use log::{AclLog, Event};
-use seeds::{History, Seed};
+use seeds::{Flag, History, Seed};
 pub(crate) use throttle::Throttle;
 use token::Token;
 pub use token::{TOKEN_FILE, TOKEN_HEADER, token_port};
@@ -112,6 +112,13 @@ impl AccessState {
         self.is_loading || self.authority != Authority::Own && !self.replicated().is_initialized()
     }
 
+    /// Returns whether `next` is the first table to which this node's ACL file was applied. While
+    /// the node is loading, it only replays the changes of earlier runs.
+    fn applies_file(&self, next: &Users) -> bool {
+        let file = self.seeds.iter().find(|seed| seed.flag == Flag::File && !self.is_loading);
+        file.is_some_and(|seed| seed.due(&self.applied).is_some() && seed.due(next).is_none())
+    }
+
     fn with_seeds(&self) -> Arc<Users> {
         let mut users = Arc::clone(self.replicated());
         for seed in &self.seeds {
@@ -175,8 +182,11 @@ impl Access {
         access.history =
             History::open(data_dir.as_deref().filter(|_| authority != Authority::Copied));
         let seeds = access.history.begin(password.as_deref(), file);
-        let is_loading =
-            has_users || authority != Authority::Own || seeds.iter().any(Seed::may_be_due);
+        // Even an empty ACL file suggests that the cluster has users.
+        let is_loading = has_users
+            || access.file.is_some()
+            || authority != Authority::Own
+            || seeds.iter().any(Seed::may_be_due);
         access.token = data_dir.and_then(|dir| {
             let warn = |error: &_| warn!(%error, "cannot write the {TOKEN_FILE} file");
             Token::open(&dir, http_port).inspect_err(warn).ok()
@@ -190,6 +200,9 @@ impl Access {
     /// Sets the users that the node has applied.
     pub fn set_applied(&self, users: Arc<Users>) {
         self.update(|state| {
+            if state.applies_file(&users) {
+                log_deleted_users(&state.applied, &users);
+            }
             state.logged.take_if(|logged| logged.revision() <= users.revision());
             state.applied = users;
         });
@@ -261,6 +274,13 @@ impl Access {
     pub fn is_protected_by_flags(&self) -> bool {
         let state = self.state.borrow();
         !state.is_locked() && state.replicated().is_open() && !state.in_force.is_open()
+    }
+
+    /// Returns whether the flags define a password or a user, until [`Access::settle_seeds`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn has_given_seeds(&self) -> bool {
+        self.state.borrow().seeds.iter().any(|seed| seed.is_given)
     }
 
     /// Returns the seeds that the cluster has not applied, as far as this node knows.

@@ -7,6 +7,9 @@
 //! The file has a line `requirepass FINGERPRINT` or `aclfile FINGERPRINT` for each value since the
 //! last one that is known to have reached the cluster, and `without-aclfile` if the node first ran
 //! without that flag.
+//!
+//! An ACL file without users is no seed. It usually results from a failed deployment, and would
+//! delete the users of the whole cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -22,7 +25,7 @@ const WITHOUT_FILE: &str = "without-aclfile";
 const VALUES_MAX: usize = 64;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Flag {
+pub(super) enum Flag {
     Password,
     File,
 }
@@ -39,10 +42,10 @@ impl Flag {
 /// The value of one flag in this run.
 #[derive(Debug)]
 pub(super) struct Seed {
-    flag: Flag,
+    pub(super) flag: Flag,
     change: Change,
     /// False if the flag is absent. The change then only undoes an earlier value.
-    is_given: bool,
+    pub(super) is_given: bool,
     /// The other values of the node's earlier runs.
     earlier: Vec<Hash>,
 }
@@ -133,7 +136,10 @@ impl History {
         };
         self.edit(|record| {
             record.began_without_file |= !has_file && record.of(Flag::File).next().is_none();
-            let file = file.or(record.began_without_file.then(Vec::new));
+            let file = match file {
+                Some(users) => Some(users).filter(|users| !users.is_empty()),
+                None => record.began_without_file.then(Vec::new),
+            };
             let file = file.map(|users| file_seed(users, has_password));
             let password = password.map(|seed| record.begin(Flag::Password, seed, has_password));
             let file = file.map(|seed| record.begin(Flag::File, seed, has_file));
