@@ -8,7 +8,7 @@ use super::guard::Start;
 use super::peer::Standing;
 
 /// How long the `--join` nodes have to accept a node that a serving cluster lists.
-const SEEDS_TIMEOUT_MS: u64 = 6_000;
+pub(super) const SEEDS_TIMEOUT_MS: u64 = 6_000;
 const CALLERS_MAX: usize = 64;
 
 #[derive(Clone, Debug, Default, Hash)]
@@ -55,6 +55,11 @@ impl Heard {
             self.callers.push(listing);
         }
         self.callers.contains(&listing)
+    }
+
+    /// Returns whether a poll of `cluster` has listed this node.
+    pub fn has_caller(&self, cluster: ClusterId) -> bool {
+        self.clusters().any(|it| it == cluster)
     }
 
     /// Returns the clusters that this node may join, the best first.

@@ -10,7 +10,8 @@ use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::members::{Incarnation, Site};
 use raftkv_storage::types::{ClusterId, NodeId};
 
-use super::empty::Heard;
+use super::empty::{Heard, SEEDS_TIMEOUT_MS};
+use super::peer::{Standing, State};
 use super::shards;
 
 /// How long an empty founder listens for an existing cluster: three poll intervals.
@@ -30,6 +31,8 @@ pub struct Facts {
     pub archive: Archive,
     pub listened_ms: u64,
     pub heard: Heard,
+    /// Whether a replacement that lists this node has called, even if it had no leader then.
+    pub is_listed_by_replacement: bool,
     /// The `--join` nodes, if all have answered that they are empty. A silent one may hold data.
     pub seeds: Option<Seeds>,
     /// The results of probing the `--grpc-peers`; `None` until Raft runs.
@@ -217,6 +220,23 @@ impl Facts {
     /// Returns whether this node knows of no cluster that it has belonged to.
     pub fn may_found(&self) -> bool {
         !self.directory.has_lost_log && self.heard.callers.is_empty() && self.heard.hold().is_none()
+    }
+
+    /// Takes a poll from a cluster that lists this node.
+    pub fn note_listing(&mut self, caller: &Standing) {
+        let is_replacement = caller.timeline.as_ref().is_some_and(|it| !it.replaces.is_empty());
+        self.is_listed_by_replacement |= is_replacement && caller.state == State::Serving;
+    }
+
+    /// Returns whether the node must listen for longer before it asks the `--join` nodes (row 9).
+    /// After a promotion they are the old site, where an unrelated cluster may run by now. The
+    /// node's own cluster needs time to call, and to elect a leader if this node was its leader.
+    pub fn defers_seeds(&self) -> bool {
+        let wait_ms = if self.is_listed_by_replacement { SEEDS_TIMEOUT_MS } else { LISTENING_MS };
+        self.flags.join
+            && self.directory.cluster.is_none()
+            && self.listened_ms < wait_ms
+            && self.heard.outranking_seeds(self.listened_ms).is_none()
     }
 
     /// Returns the nodes with which this node would found a cluster.

@@ -112,6 +112,28 @@ fn rebuilt_site_founds_no_cluster_or_stops_when_it_is_found() {
 }
 
 #[test]
+fn empty_voter_returns_to_its_promoted_site_although_join_names_another_cluster() {
+    let mut cluster = deployment(&["west", "west", "west"]);
+    let unrelated = Cluster::ready(1, &["--site=east"]);
+    let [east, west @ ..] = &mut cluster.nodes[..] else { unreachable!() };
+    east.kill();
+    run(&west[0], "promote-site west --yes").unwrap();
+    west.iter().for_each(|node| node.wait_for_readiness(true));
+    let promoted = cluster_of(&west[0]);
+    // Without its leader, the site calls the empty node before it serves again.
+    let leader = wait_for("a leader", || {
+        west.iter().position(|node| node.say("INFO raftkv").contains("role:leader"))
+    });
+    let voter = &mut west[leader];
+    voter.wipe();
+    voter.add_flag(&format!("--join={}", unrelated.nodes[0].endpoint()));
+    voter.start();
+    assert_eq!(cluster_of(voter), promoted);
+    voter.wait_for_readiness(true);
+    assert_eq!(voter.read("key"), "first");
+}
+
+#[test]
 fn later_of_two_promotions_wins() {
     let mut cluster = deployment(&["west", "north"]);
     let [east, west, north] = &mut cluster.nodes[..] else { unreachable!() };

@@ -54,7 +54,7 @@ pub(crate) struct Joiner {
     grpc_port: u16,
     /// The gRPC address of a wildcard host is empty until a join is accepted.
     addresses: Addresses,
-    /// Whether a site was promoted, so that `--join` may still name nodes of the old cluster.
+    /// Whether `--join` may be outdated: a site was promoted, or this node's cluster has called it.
     pub(super) may_name_old_site: bool,
     has_logged_other_cluster: bool,
     /// When [`Joiner::join_if_absent`] may log a problem again.

@@ -91,6 +91,7 @@ pub(crate) async fn load(
     joiner.iter_mut().for_each(|joiner| joiner.may_name_old_site = is_promoted);
     let seeds = joiner.as_ref().map(|it| it.endpoints().to_vec()).unwrap_or_default();
     let deciding = async {
+        survey.listen_before_joining(config, gate, polls).await;
         tokio::select! {
             biased;
             decision = survey.wait(config, &seeds, gate, polls) => decision,
@@ -101,6 +102,8 @@ pub(crate) async fn load(
     };
     match (supervisor.joining(deciding).await?, joiner.as_mut().zip(cluster)) {
         (Decision::Join(Via::Caller(joined)), _) => {
+            let has_called = survey.facts.heard.has_caller(joined);
+            joiner.iter_mut().for_each(|joiner| joiner.may_name_old_site |= has_called);
             if seeds.is_empty() {
                 let text = "the data directory is empty, but this node is a member; rejoining";
                 warn!(cluster = %joined, "{text}");

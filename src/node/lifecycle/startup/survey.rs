@@ -131,13 +131,32 @@ impl Survey {
                     // The polls that arrive while the seeds answer count too.
                     let answers = ask_seeds(config, seeds).await;
                     self.listen(polls, false).await;
-                    if !config.membership().stays_learner {
-                        gate.offer.send_replace(Some(self.facts.may_found()));
-                        self.facts.seeds = answers;
-                    }
+                    self.offer_to_found(config, gate);
+                    self.facts.seeds = answers.filter(|_| !config.membership().stays_learner);
                 }
                 decision => return Ok(decision),
             }
+        }
+    }
+
+    /// Listens for this node's own cluster until the node may ask the `--join` nodes to add it.
+    pub(super) async fn listen_before_joining(
+        &mut self,
+        config: &Config,
+        gate: &Gate,
+        polls: &mut Polls,
+    ) {
+        while self.facts.defers_seeds() {
+            self.explain_join(gate);
+            self.listen(polls, config.membership().site.is_some()).await;
+            self.offer_to_found(config, gate);
+        }
+    }
+
+    /// Tells the nodes that ask whether this node would found a cluster with them.
+    fn offer_to_found(&self, config: &Config, gate: &Gate) {
+        if !config.membership().stays_learner {
+            gate.offer.send_replace(Some(self.facts.may_found()));
         }
     }
 
@@ -170,6 +189,9 @@ impl Survey {
             if let ReportEvent::Requested { caller: Some(caller), .. } = event
                 && self.facts.heard.hear(self.node, &start, &caller.standing, caller.listing())
             {
+                if caller.listing().is_some() {
+                    self.facts.note_listing(&caller.standing);
+                }
                 self.tls.iter().for_each(|tls| tls.members.add([caller.id]));
                 self.caller_url = Some(to_member(caller.id, &caller.addresses).http_url);
             }

@@ -19,8 +19,8 @@ fn ids(names: &str) -> BTreeSet<NodeId> {
     names.chars().map(|name| name.to_string().parse().unwrap()).collect()
 }
 
-/// Returns the decision of node B, whose facts are given as words.
-fn decision(words: &str) -> String {
+/// Returns the facts of node B, which are given as words.
+fn facts(words: &str) -> Facts {
     let mut facts = Facts::default();
     let seeds = |names| Some(Seeds { ids: ids(names), agree: true, may_hide_others: false });
     for word in words.split(' ') {
@@ -33,6 +33,7 @@ fn decision(words: &str) -> String {
             "--site" => facts.flags.site = "east".parse().ok(),
             "successor" => facts.heard.serving = Some((Some(1), ClusterId(1))),
             "serves" => facts.heard.serving = Some((None, ClusterId(1))),
+            "electing" => facts.is_listed_by_replacement = true,
             "awaited" => facts.heard.is_awaited = true,
             "seat" => facts.heard.has_seat = true,
             "new" => facts.directory.is_new = true,
@@ -56,7 +57,27 @@ fn decision(words: &str) -> String {
             _ => panic!("{word}"),
         }
     }
-    format!("{:?}", decide("B".parse().unwrap(), &facts))
+    facts
+}
+
+fn decision(words: &str) -> String {
+    format!("{:?}", decide("B".parse().unwrap(), &facts(words)))
+}
+
+#[test]
+fn empty_node_listens_for_its_own_cluster_before_it_asks_the_seeds() {
+    for (words, wait_ms) in [
+        ("--join", 300),
+        ("--join called serves", 300),
+        ("--join called electing", 6_000),
+        ("--join called electing successor", 0),
+        ("--join member", 0),
+        ("--peers", 0),
+    ] {
+        let defers =
+            |listened_ms: &u64| Facts { listened_ms: *listened_ms, ..facts(words) }.defers_seeds();
+        assert_eq!((0..).step_by(100).find(|ms| !defers(ms)), Some(wait_ms), "{words}");
+    }
 }
 
 #[test]
