@@ -71,8 +71,8 @@ impl Replica {
         self
     }
 
-    /// Makes the leader of a new cluster hold requests until these nodes can vote, for at most two
-    /// seconds. It needs [`Replica::with_settings`], and has no effect on a node that has data.
+    /// Makes the leader of a new cluster hold requests until these nodes can vote, for at most
+    /// 3 s. It needs [`Replica::with_settings`], and has no effect on a node that has data.
     #[doc(hidden)]
     #[must_use]
     pub fn with_founder_wait(mut self, founders: BTreeSet<NodeId>) -> Self {

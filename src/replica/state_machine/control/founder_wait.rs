@@ -14,8 +14,9 @@ use raftkv_storage::types::NodeId;
 use crate::state_machine::peers::Peers;
 use crate::state_machine::peers::report::Report;
 
-/// The longest wait, from this node's first log entry. Many clients time out soon afterwards.
-const WAIT_MS: u64 = 2_000;
+/// The longest wait, from this node's first log entry. A founder in `--join` needs about 1.6 s to
+/// become a voter with the default election timeout, and many clients time out after 5 s.
+const WAIT_MS: u64 = 3_000;
 /// The longest wait for a voter that does not answer polls.
 const SILENT_WAIT_MS: u64 = 500;
 

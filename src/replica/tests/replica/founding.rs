@@ -100,7 +100,7 @@ fn new_cluster_acknowledges_no_write_until_a_late_founder_can_vote() {
 
 #[test]
 fn wait_for_a_founder_that_is_down_or_never_joins_is_bounded() {
-    for (missing, ticks) in [("C", 50), ("D", 200)] {
+    for (missing, ticks) in [("C", 50), ("D", 300)] {
         let (mut cluster, leader) = founded_without_c(&["A", "B", missing]);
         assert!(ticks_until_write(&mut cluster, leader).abs_diff(ticks) <= 2, "{missing}");
         assert_eq!(ticks_until_write(&mut cluster, leader), 0);
