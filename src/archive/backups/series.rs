@@ -6,6 +6,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use raftkv_storage::types::{ClusterId, NodeId};
 
+use super::object::{Unpacked, unpack};
 use crate::Archive;
 use crate::error::Error;
 use crate::store::{Upload, target_of_partial};
@@ -64,6 +65,14 @@ impl Series {
         let mut times = Vec::from_iter(objects.iter().filter_map(|it| self.time_of(&it.0)));
         times.sort_unstable();
         Ok(times)
+    }
+
+    /// Opens one of the backups, and returns its plain bytes.
+    pub fn open(&self, time: SystemTime) -> Result<Unpacked, Error> {
+        let object = self.name(time);
+        let store = self.place.store.join(&object);
+        let size = store.size()?.ok_or_else(|| Error::Missing { object: object.clone() })?;
+        unpack(&object, store.read(size)?, &self.place.keys)
     }
 
     /// Begins a backup of about `data_bytes`, after deleting partial files that a crash has left.

@@ -1,6 +1,7 @@
 //! Scheduled backups (`--backup-dir`): timing, retries and the `backup_failed` alarm.
 //!
-//! The interval counts from the newest file, so restarts neither delay nor repeat a backup.
+//! The interval counts from the newest file, so restarts neither delay nor repeat a backup. A
+//! backup is also due when a resharding has moved data here that the newest file lacks.
 
 use std::io::Write;
 use std::time::{Duration, SystemTime};
@@ -10,10 +11,12 @@ use raftkv_archive::{Archive, Series, create_object};
 use raftkv_config::{BackupSchedule, checks};
 use raftkv_frontends::backend::Backend;
 use raftkv_frontends::{Alarm, task};
+use raftkv_replica::persist::backup::Backup;
 use raftkv_storage::log::{error, info};
+use raftkv_storage::reshard::Record;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::offload::offload;
 
@@ -24,9 +27,13 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The schedule's alarm, raised while the last backup has failed.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Schedule(watch::Sender<Option<Alarm>>);
+pub(crate) struct Schedule {
+    /// Raised while the last backup has failed.
+    alarm: watch::Sender<Option<Alarm>>,
+    /// The attempt of the last resharding that has moved data into this cluster.
+    moved_in: watch::Sender<Option<u64>>,
+}
 
 impl Schedule {
     /// Checks the directory, and takes backups until the result is dropped.
@@ -52,27 +59,43 @@ impl Schedule {
     }
 
     pub(crate) fn alarm(&self) -> Option<Alarm> {
-        self.0.borrow().clone()
+        self.alarm.borrow().clone()
+    }
+
+    /// Takes a newly applied resharding record.
+    pub(crate) fn note_resharding(&self, record: &Record) {
+        self.moved_in.send_replace(record.ancestry.attempt);
+    }
+
+    /// Waits until a resharding after `attempt` has moved data into this cluster.
+    async fn wait_for_move(&self, attempt: Option<u64>) {
+        let _ = self.moved_in.subscribe().wait_for(|it| *it > attempt).await;
     }
 
     async fn run(self, config: BackupSchedule, place: Archive, backend: Backend) {
         let Some(series) = wait_for_cluster(place, &backend).await else { return };
-        let (age, metrics) = (newest_age(series.clone()).await, &backend.services.metrics);
-        if let Some(time) = age.and_then(|age| SystemTime::now().checked_sub(age)) {
+        let metrics = &backend.services.metrics;
+        if let Some(time) = newest_time(series.clone()).await {
             metrics.last_backup_s.set_time(time);
+            let outdated = async {
+                // Only a cluster that a resharding has filled needs to read the file.
+                self.wait_for_move(None).await;
+                self.wait_for_move(attempt_in(series.clone(), time).await).await;
+            };
+            let age = time.elapsed().unwrap_or_default();
+            let _ = timeout(config.interval.saturating_sub(age), outdated).await;
         }
-        sleep(age.map_or(Duration::ZERO, |age| config.interval.saturating_sub(age))).await;
         loop {
-            let started = Instant::now();
-            match take(&backend, series.clone(), config.retain).await {
+            let (started, attempt) = (Instant::now(), *self.moved_in.borrow());
+            let wait = match take(&backend, series.clone(), config.retain).await {
                 Ok(name) => {
                     let (path, elapsed) = (config.dir.join(name), started.elapsed());
                     info!(path = %path.display(), ?elapsed, "wrote scheduled backup");
                     metrics.last_backup_s.set_time(SystemTime::now());
-                    if self.0.send_replace(None).is_some() {
+                    if self.alarm.send_replace(None).is_some() {
                         info!(alarm = ALARM, "alarm cleared");
                     }
-                    sleep(config.interval.saturating_sub(elapsed)).await;
+                    config.interval.saturating_sub(elapsed)
                 }
                 Err(error) => {
                     metrics.backup_failures.add(1);
@@ -83,10 +106,11 @@ impl Schedule {
                         config.dir.display()
                     );
                     error!(alarm = ALARM, "{message}");
-                    self.0.send_replace(Some(Alarm::new(ALARM, None, message)));
-                    sleep(wait).await;
+                    self.alarm.send_replace(Some(Alarm::new(ALARM, None, message)));
+                    wait
                 }
-            }
+            };
+            let _ = timeout(wait, self.wait_for_move(attempt)).await;
         }
     }
 }
@@ -98,10 +122,20 @@ async fn wait_for_cluster(place: Archive, backend: &Backend) -> Option<Series> {
     Some(Series::new(place, known.node, known.cluster?))
 }
 
-/// Returns the age of the newest backup that is not dated in the future.
-async fn newest_age(series: Series) -> Option<Duration> {
+/// Returns the time of the newest backup that is not dated in the future.
+async fn newest_time(series: Series) -> Option<SystemTime> {
     let times = offload(move || series.list()).await.ok()?.ok()?;
-    times.iter().rev().find_map(|time| time.elapsed().ok())
+    times.into_iter().rfind(|time| time.elapsed().is_ok())
+}
+
+/// Returns the attempt of the last resharding whose data a backup has. A backup that cannot be read
+/// counts as one from before any resharding.
+async fn attempt_in(series: Series, time: SystemTime) -> Option<u64> {
+    let read = move || {
+        let backup = Backup::open(series.name(time).as_ref(), series.open(time).ok()?).ok()?;
+        backup.summary().preamble.cluster.reshard.as_ref()?.ancestry.attempt
+    };
+    offload(read).await.ok()?
 }
 
 async fn take(backend: &Backend, series: Series, retain: usize) -> anyhow::Result<String> {

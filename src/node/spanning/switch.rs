@@ -41,6 +41,7 @@ pub(crate) fn publish(record: &Arc<Record>, shared: &NodeShared) {
     if let Some(observer) = shared.observer.get().filter(|_| !record.phase.serves()) {
         observer.slots_closed(record.phase == Phase::Moved);
     }
+    shared.backup_schedule.note_resharding(record);
     shared.reshard.send_replace(Some(Arc::clone(record)));
 }
 

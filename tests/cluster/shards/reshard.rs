@@ -292,6 +292,42 @@ fn runbook_runs_as_written() {
 }
 
 #[test]
+fn scheduled_backup_follows_the_switch_even_after_a_restart() {
+    let dir = tempfile::tempdir().unwrap();
+    let location = dir.path().to_str().unwrap();
+    let old = Sharded::ready(2, 1, &[]);
+    let mut new = Sharded::ready(1, 1, &["--backup-dir", location, "--backup-interval=24h"]);
+    let wait_for_backups = |count| {
+        wait_for("the backups", || {
+            let files = std::fs::read_dir(location).unwrap().map(|it| it.unwrap().path());
+            let files =
+                Vec::from_iter(files.filter(|it| it.extension() == Some("backup".as_ref())));
+            files.iter().max().filter(|_| files.len() == count).cloned()
+        })
+    };
+    wait_for_backups(1);
+    old.resp(0).run(&format!("SET {} v", old.key(0)));
+    reshard(&old, &new, &["--yes"]).unwrap();
+    let newest = wait_for_backups(2);
+
+    // The node stops before its backup is stored.
+    new.kill(0);
+    std::fs::remove_file(newest).unwrap();
+    new.start_all();
+    let newest = wait_for_backups(2);
+    let mut restored = Sharded::stopped(1, 1, &[]);
+    restored.all.nodes[0].restore(&newest).unwrap();
+    restored.start_all();
+    assert_eq!(restored.resp(0).say("DBSIZE"), "1");
+
+    new.kill(0);
+    new.start_all();
+    new.all.nodes[0].wait_for_write();
+    std::thread::sleep(std::time::Duration::from_millis(500));
+    assert_eq!(wait_for_backups(2), newest, "a restart has repeated the backup");
+}
+
+#[test]
 fn users_carry_over_with_tls_and_a_password() {
     let pki = Pki::new("A B");
     let [old, new] = [1, 2].map(|count| {

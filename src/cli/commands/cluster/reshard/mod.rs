@@ -25,7 +25,8 @@ const WAY_BACK: &str = "reshard again to undo it. If the new deployment is lost,
 const UNKNOWN_OUTCOME: &str = "plan: end the resharding, and let the old deployment serve\n  \
     warning: the switch may have been made before the restore or the promotion; the old \
     deployment then lacks the new one's writes, and one of the two is fenced when they meet";
-const NEXT_STEP: &str = "The old nodes now redirect to the new ones. Give all clients the new \
+const NEXT_STEP: &str = "The old nodes now redirect to the new ones. Check that the new \
+                         deployment has a backup from after the switch, give all clients the new \
                          addresses, then stop the old nodes";
 
 #[derive(Clone, Debug, clap::Args)]
