@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 use super::Handle;
 use crate::backup::archive::Source;
 use crate::process::clock;
+use crate::shared::NodeShared;
 use crate::spanning::switch::Poller;
 
 /// The encoder keeps the old versions of changed keys, so it ends if the command stops pulling.
@@ -70,15 +71,27 @@ async fn describe(node: &Handle, groups: usize) -> Result<Vec<Reply>, Error> {
     let mut facts = facts.await.map_err(|_| BUSY)?;
     facts.forwards = shared.routing == Routing::Forward;
     facts.value_bytes_max = shared.limits.value_bytes();
-    let flags = [
-        (!shared.has_strict_slots, "restart every node with --strict-slots first"),
-        (facts.forwards, "shards cannot use --routing forward"),
-        (shared.has_sentinel, "shards cannot use Sentinel; remove --sentinel-port"),
-    ];
-    let broken = flags.iter().filter(|it| it.0).map(|it| it.1.to_owned()).chain(facts.obstacle);
-    facts.obstacle = broken.reduce(|all, next| format!("{all}; {next}"));
+    facts.obstacle = list_steps(facts.obstacle, shared);
     facts.time_ms = facts.time_ms.max(clock::wall_ms());
     Ok(vec![Reply::bulk(serde_json::to_vec(&facts).unwrap_or_default())])
+}
+
+/// Returns the steps that make this node fit to be a source, in an order that works. `data` names
+/// the data that must be removed, and `--strict-slots` refuses the commands for that.
+fn list_steps(data: Option<String>, shared: &NodeShared) -> Option<String> {
+    let must_relax = data.is_some() && shared.has_strict_slots;
+    let flags = [
+        (must_relax || !shared.has_strict_slots, "with --strict-slots"),
+        (shared.routing == Routing::Forward, "without --routing forward"),
+        (shared.has_sentinel, "without --sentinel-port"),
+    ];
+    let flags = Vec::from_iter(flags.iter().filter(|it| it.0).map(|it| it.1)).join(" and ");
+    let steps = [
+        must_relax.then(|| "first restart every node without --strict-slots".to_owned()),
+        data,
+        (!flags.is_empty()).then(|| format!("restart every node {flags}")),
+    ];
+    steps.into_iter().flatten().reduce(|all, next| format!("{all}; then {next}"))
 }
 
 /// Returns no replies if this node has lost the encoder. After an error, the pull may be repeated.

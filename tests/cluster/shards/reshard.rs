@@ -96,11 +96,20 @@ fn unsuitable_sources_and_targets_are_refused_by_name() {
         old.all.run(setup);
         assert_says(&refusal(&old), error);
     }
+    let restart = |old: &mut Sharded, flags| {
+        old.all.kill_all();
+        old.connect(flags);
+        old.start_all();
+    };
+    let last_steps = "books; run FT.DROPINDEX; then restart every node with --strict-slots";
+    assert_says(&refusal(&old), last_steps);
+    restart(&mut old, &[STRICT]);
+    assert_says(&refusal(&old), "without --strict-slots; then database 3");
+    assert_says(&refusal(&old), last_steps);
+    restart(&mut old, &[]);
     old.all.run("FLUSHALL");
     old.all.run("SETRANGE k 3000000 x");
-    old.all.kill_all();
-    old.connect(&[STRICT]);
-    old.start_all();
+    restart(&mut old, &[STRICT]);
     assert_says(&reshard(&old, &old, &["--yes"]).unwrap_err(), "same number of shards");
     owner(&new, "k").run("CONFIG SET maxmemory 2mb");
     assert_says(&refusal(&old), "shard 0 of 2 is too small");
@@ -284,14 +293,6 @@ fn incomplete_data_is_not_restored() {
 }
 
 #[test]
-fn runbook_runs_as_written() {
-    let page =
-        include_str!("../../../docs/operate/reshard.md").replace("-p 7001", "-p $RAFTKV_RESP_PORT");
-    Shell::start(&page.replace("GET greeting", "GET greeting | grep -x hello"))
-        .run("Move the data");
-}
-
-#[test]
 fn scheduled_backup_follows_the_switch_even_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let location = dir.path().to_str().unwrap();
@@ -325,6 +326,14 @@ fn scheduled_backup_follows_the_switch_even_after_a_restart() {
     new.all.nodes[0].wait_for_write();
     std::thread::sleep(std::time::Duration::from_millis(500));
     assert_eq!(wait_for_backups(2), newest, "a restart has repeated the backup");
+}
+
+#[test]
+fn runbook_runs_as_written() {
+    let page =
+        include_str!("../../../docs/operate/reshard.md").replace("-p 7001", "-p $RAFTKV_RESP_PORT");
+    Shell::start(&page.replace("GET greeting", "GET greeting | grep -x hello"))
+        .run("Move the data");
 }
 
 #[test]

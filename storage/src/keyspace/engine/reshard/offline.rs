@@ -118,19 +118,20 @@ impl ShardBuilder {
     /// The name of the data that a shard cannot hold, and the way to remove it.
     pub fn finish(self) -> Result<View, String> {
         let Preamble { time_ms: now, applied, cluster } = self.preamble;
-        obstacle(self.other_db.map(DbIndex::get), &cluster).map_or(Ok(()), Err)?;
+        obstacle(self.other_db.map(DbIndex::get).as_slice(), &cluster).map_or(Ok(()), Err)?;
         let tables = self.database.tables().clone();
         Ok(View { state: Snapshot { tables, cluster, now, applied }, changed: 0 })
     }
 }
 
-/// Names the data that shards cannot hold. `other_db` is a database above 0 that has keys.
-pub(super) fn obstacle(other_db: Option<u8>, state: &ClusterState) -> Option<String> {
-    if let Some(db) = other_db {
-        return Some(format!(
-            "database {db} has keys, and shards have only database 0; move or delete them"
-        ));
-    }
-    let name = state.indexes.iter().next()?.1.definition.name().escape_ascii();
-    Some(format!("shards cannot have the search index {name}; run FT.DROPINDEX"))
+/// Names all data that shards cannot hold. `other_dbs` are the databases above 0 that have keys.
+pub(super) fn obstacle(other_dbs: &[u8], state: &ClusterState) -> Option<String> {
+    let databases = other_dbs.iter().map(|db| {
+        format!("database {db} has keys, and shards have only database 0; move or delete them")
+    });
+    let indexes = state.indexes.iter().map(|(_, index)| {
+        let name = index.definition.name().escape_ascii();
+        format!("shards cannot have the search index {name}; run FT.DROPINDEX")
+    });
+    databases.chain(indexes).reduce(|all, next| format!("{all}; {next}"))
 }

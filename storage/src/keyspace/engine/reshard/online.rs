@@ -80,7 +80,7 @@ pub fn describe(view: &View, groups: usize) -> Facts {
 }
 
 fn obstacle_in(view: &View) -> Option<String> {
-    obstacle(view.databases().map(|it| it.db).find(|db| *db > 0), view.cluster())
+    obstacle(&Vec::from_iter(view.databases().map(|it| it.db).filter(|db| *db > 0)), view.cluster())
 }
 
 /// One chunk for each target. An empty one need not be loaded.
