@@ -386,6 +386,24 @@ fn target_that_is_too_small_refuses_a_chunk_and_its_retry() {
 }
 
 #[test]
+fn target_frees_the_earlier_copy_of_a_large_value_before_it_gets_the_next() {
+    let (mut attempt, random) = (Attempt::new(1, 1), &mut Random(seed()));
+    succeed(&mut attempt.targets[0], AdminEntry::DefaultMaxmemory(7_000_000).batch());
+    for commands in [
+        "SETRANGE a 5000000 x; SET b x",
+        "SETRANGE a 0 y",
+        "RENAME a b; SET a x",
+        "RENAME b a; SET b x",
+        "RENAME a c",
+        "RENAME c a",
+    ] {
+        succeed(&mut attempt.sources[0], batch(commands));
+        attempt.copy(random);
+    }
+    attempt.finish(random);
+}
+
+#[test]
 fn users_functions_settings_and_idempotency_records_carry_over() {
     let (mut attempt, random) = (Attempt::new(2, 3), &mut Random(seed()));
     succeed(&mut attempt.sources[0], batch("script.change put deleted code"));

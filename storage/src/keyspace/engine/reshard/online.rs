@@ -24,6 +24,8 @@ use crate::keyspace::primitives::hash_slot::slot_of;
 
 /// The chunks are sent once they have this size together, or twice that within a large value.
 const BATCH_BYTES: usize = 1 << 20;
+/// A target removes a value above this size before it receives the next copy.
+const LARGE_BYTES: usize = BATCH_BYTES / 16;
 /// The sizes of the new shards are estimated from at most this many keys.
 const SAMPLED_KEYS_MAX: usize = 4 << 20;
 
@@ -126,17 +128,10 @@ impl Sent {
             output.add(near, &[IDEMPOTENCY], |it| write_bytes(&records, it))?;
         }
         let keys = &view.state.tables.get(DbIndex::ZERO).store;
-        keys.diff(&self.keys, &mut |key, item| {
-            let slot = slot_of(key);
-            let to = owner(slot, groups)..=owner(slot, groups);
-            match item {
-                _ if !slots.contains(&slot) => Ok(()),
-                Some(item) => output.add(to, &[], |it| {
-                    write_head(key, &fields(item), it).and_then(|()| item.value().write_to(it))
-                }),
-                None => output.add(to, &[REMOVED], |it| write_bytes(key, it)),
-            }
-        })?;
+        let owner_of = |key: &[u8]| {
+            Some(slot_of(key)).filter(|it| slots.contains(it)).map(|it| owner(it, groups))
+        };
+        output.add_keys(&self.keys, keys, &owner_of)?;
         if is_last {
             output.add(all, &[COMPLETE], |_| Ok(()))?;
         }
@@ -173,6 +168,37 @@ struct Output<'a> {
 }
 
 impl Output<'_> {
+    /// Adds the changes from `old` to `new`. `owner_of` gives the target of each key that is moved.
+    ///
+    /// A target checks its `maxmemory` after each chunk, so it must free memory before it gets new
+    /// data. Removed keys therefore come first, and so do the earlier copies of large values.
+    fn add_keys(
+        &mut self,
+        old: &Store,
+        new: &Store,
+        owner_of: &dyn Fn(&[u8]) -> Option<usize>,
+    ) -> io::Result<()> {
+        let mut frees_large_value = false;
+        if old.iter().next().is_some() {
+            new.diff(old, &mut |key, item| {
+                let is_large = old.get(key).is_some_and(|it| it.footprint() as usize > LARGE_BYTES);
+                frees_large_value |= is_large;
+                let to = owner_of(key).filter(|_| is_large || item.is_none());
+                to.map_or(Ok(()), |to| self.add(to..=to, &[REMOVED], |it| write_bytes(key, it)))
+            })?;
+        }
+        // A target applies nothing of a chunk that ends within a value, until that value is whole.
+        if frees_large_value {
+            self.send_chunks(false)?;
+        }
+        new.diff(old, &mut |key, item| {
+            let Some((item, to)) = item.zip(owner_of(key)) else { return Ok(()) };
+            self.add(to..=to, &[], |it| {
+                write_head(key, &fields(item), it).and_then(|()| item.value().write_to(it))
+            })
+        })
+    }
+
     fn add(
         &mut self,
         targets: RangeInclusive<usize>,
@@ -181,13 +207,17 @@ impl Output<'_> {
     ) -> io::Result<()> {
         for to in targets {
             if self.is_split || self.bytes >= BATCH_BYTES {
-                let chunks = self.take(false);
-                (self.send)(chunks)?;
+                self.send_chunks(false)?;
             }
             self.to = to;
             self.write_all(tag).and_then(|()| write(self))?;
         }
         Ok(())
+    }
+
+    fn send_chunks(&mut self, is_split: bool) -> io::Result<()> {
+        let chunks = self.take(is_split);
+        (self.send)(chunks)
     }
 
     fn take(&mut self, is_split: bool) -> Chunks {
@@ -205,8 +235,7 @@ impl Output<'_> {
 impl Write for Output<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.bytes == 2 * BATCH_BYTES && !bytes.is_empty() {
-            let chunks = self.take(true);
-            (self.send)(chunks)?;
+            self.send_chunks(true)?;
         }
         let length = bytes.len().min(2 * BATCH_BYTES - self.bytes);
         self.buffers[self.to].extend(&bytes[..length]);
