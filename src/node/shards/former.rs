@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use raftkv_replica::timeline::owners::Owner;
+use raftkv_replica::timeline::owners::{Owner, contender_serves};
 use raftkv_storage::log::warn;
 use raftkv_storage::types::{ClusterId, NodeId};
 use raftkv_transport::connection::connector::{Connector, Traffic};
@@ -77,15 +77,15 @@ async fn watch_contenders(state: &ShardState) {
     }
 }
 
-/// Returns a contender's ID if its node knows a leader and no successor.
+/// Returns a contender's ID if its node's answer shows that it serves.
 async fn check(state: &ShardState, node: &Target) -> Option<ClusterId> {
     let (map, claim) = (ask(state, node).await?.1, state.record()?);
-    let group = own_report(&map)?.into_group()?;
+    let report = own_report(&map)?;
+    let (party, group) = (report.group_info(), report.into_group()?);
     let polled = (group.cluster.leader == Some(node.1)).then(|| as_owner(&group));
     state.history.send_if_modified(|it| it.hear_contender(&claim, polled, all_owners(&map)));
-    let is_replaced =
-        groups(&map).any(|it| it.record.shard == claim.shard && it.record.owner != Some(node.0));
-    if is_replaced || group.cluster.leader.is_none() {
+    let owners = groups(&map).map(|it| it.record);
+    if !contender_serves(node.0, &party, group.cluster.leader.is_some(), owners) {
         return None;
     }
     // The round may still wait for a silent node.

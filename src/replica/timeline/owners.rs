@@ -35,6 +35,19 @@ pub fn inherits(
     writer == ours.cluster || is_heir || takeover.covers(owner)
 }
 
+/// Returns whether a node's answer shows that `contender` serves: the node is in that group, knows
+/// a leader, and knows no successor. `map` has the owners in the node's shard map.
+pub fn contender_serves(
+    contender: ClusterId,
+    party: &GroupInfo,
+    has_leader: bool,
+    map: impl IntoIterator<Item = ShardRecord>,
+) -> bool {
+    let is_contender = party.claim().is_some_and(|it| it.owner == Some(contender));
+    let is_successor = |it: ShardRecord| it.shard == party.shard && it.owner != Some(contender);
+    is_contender && has_leader && !map.into_iter().any(is_successor)
+}
+
 /// A group that has claimed a shard.
 #[derive(Clone, Debug, Hash)]
 pub struct Owner {

@@ -4,7 +4,7 @@ use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::types::ClusterId;
 
 use super::guard::{OURS, id};
-use crate::timeline::owners::{Owner, Owners};
+use crate::timeline::owners::{Owner, Owners, contender_serves};
 use crate::timeline::shards::GroupInfo;
 
 fn claim(epoch: u64) -> ShardRecord {
@@ -83,4 +83,13 @@ fn owner_in_an_earlier_copy_is_a_contender_until_all_shards_agree() {
             assert_eq!(counts, [expected, if is_disputed { expected } else { 0 }, 0]);
         }
     }
+}
+
+#[test]
+fn contender_serves_only_with_a_leader_and_without_a_successor() {
+    let serves = |party, has_leader, named| {
+        contender_serves(ClusterId(1), &group(claim(party)), has_leader, [claim(named)])
+    };
+    assert!(serves(1, true, 1));
+    assert!(!serves(1, false, 1) && !serves(1, true, 2) && !serves(2, true, 1));
 }

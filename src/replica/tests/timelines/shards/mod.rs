@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::LazyLock;
 
 use raftkv_replica::timeline::map::{Claimant, Exchange, ReportSource, ShardMap};
-use raftkv_replica::timeline::owners::{self, Owners, inherits};
+use raftkv_replica::timeline::owners::{self, Owners, contender_serves, inherits};
 use raftkv_replica::timeline::shards::{Answer, Decision, Facts, GroupInfo, Takeover};
 use raftkv_replica::timeline::{Event, Guard, Start, Stored, Timeline};
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
@@ -419,7 +419,7 @@ impl World {
 
     /// Returns a group's contenders, and those of them that it finds serving.
     fn poll_contenders(&mut self, at: usize) -> (Vec<ClusterId>, BTreeSet<ClusterId>) {
-        let (own, mut serving) = (at % self.shards(), BTreeSet::new());
+        let mut serving = BTreeSet::new();
         let group = self.group(at);
         let Some(claim) = group.info.record else { return Default::default() };
         let nodes = Vec::from_iter(
@@ -428,7 +428,9 @@ impl World {
         for (id, _, to) in &nodes {
             let other = self.reached(at, to.parse().unwrap());
             let Some(other) = other.filter(|it| it.info.cluster == Some(*id)) else { continue };
-            serving.extend(other.named(own).is_none_or(|it| it == *id).then_some(*id));
+            // A group of one node has a leader whenever it runs.
+            let serves = contender_serves(*id, &other.info, true, other.owners().into_values());
+            serving.extend(serves.then_some(*id));
             let history = other.history();
             self.group(at).history.hear_contender(&claim, None, history);
         }
