@@ -3,7 +3,9 @@
 use std::net::SocketAddr;
 
 use raftkv_frontends::ClusterStatus;
+use raftkv_storage::health::Problem;
 use raftkv_storage::verdict::Verdict;
+use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, End, Node, Port, assert_says, wait_for,
 };
@@ -66,6 +68,26 @@ fn only_a_proven_loss_of_data_leads_to_recover() {
 }
 
 #[test]
+fn detail_decides_and_text_counts_only_without_one() {
+    let problem = |code: &str, detail: Option<&str>, message: &str| -> Problem {
+        serde_json::from_value(json!({"code": code, "detail": detail, "message": message})).unwrap()
+    };
+    let cases =
+        |detail, text| [(Some(detail), "", true), (Some(""), text, false), (None, text, true)];
+    for (detail, text, serves) in cases(Problem::OWNER_UNKNOWN, "this node knows no owner of") {
+        let mut view = view("A", Some("A"), ["ok"; 3]);
+        view.members[0].not_ready = Some(problem("awaiting_shards", detail, text));
+        assert_eq!(Verdict::of(vec![view]).unwrap().is_outage(), !serves, "{detail:?}");
+    }
+    for (detail, text, is_leftover) in cases(Problem::OTHER_SERVES, "this cluster has no quorum") {
+        let mut view = view("A", None, ["no_leader", "down", "down"]);
+        view.members[0].alarms.push(problem("split_cluster", detail, text));
+        let advice = Verdict::of(vec![view]).unwrap().advice;
+        assert_eq!(advice.contains("there is a second cluster"), is_leftover, "{detail:?}");
+    }
+}
+
+#[test]
 fn status_through_a_node_that_is_cut_off_blames_that_node() {
     let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     cluster.settle();
@@ -85,4 +107,16 @@ fn status_through_a_node_that_is_cut_off_blames_that_node() {
         });
         assert!(!text.contains("recover") && !text.contains("repair"), "{text}");
     }
+}
+
+#[test]
+fn empty_learner_reports_that_it_awaits_a_join() {
+    let mut cluster = Cluster::stopped(2, &[]);
+    let [node, seed] = &mut cluster.nodes[..] else { unreachable!() };
+    node.set_flags(&["--learner", "--join", &seed.endpoint()]);
+    node.start();
+    wait_for("the field", || {
+        let body = http_get(node.http, "/livez").ok()?.1;
+        String::from_utf8_lossy(&body).contains(r#""awaits_join":true"#).then_some(())
+    });
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use raftkv_storage::health::NotReady;
+use raftkv_storage::health::{NotReady, Problem};
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 pub use raftkv_storage::outcome::ShardRefusal as Refusal;
 use raftkv_storage::types::NodeId;
@@ -103,21 +103,24 @@ impl Shards {
     /// Returns why the node cannot serve or redirect every slot.
     #[must_use]
     pub fn not_ready(&self) -> Option<NotReady> {
-        let message = match self.refusal() {
+        let (message, detail) = match self.refusal() {
             Some(Refusal::Conflict(reason)) => {
                 return Some(NotReady::new("shard_conflict", reason));
             }
-            Some(Refusal::Waiting(reason)) => reason,
+            Some(Refusal::Waiting(reason)) => (reason, ""),
             None => {
                 let groups = self.groups.borrow();
                 let unknown = self.own.all().find(|it| !groups.contains_key(&it.index()))?;
-                format!(
+                let message = format!(
                     "this node knows no owner of {unknown} yet, although its own slots accept \
                      commands; see /readyz of that shard, and check --shard-peers"
-                )
+                );
+                (message, Problem::OWNER_UNKNOWN)
             }
         };
-        Some(NotReady::new("awaiting_shards", message))
+        let mut reason = NotReady::new("awaiting_shards", message);
+        reason.detail = detail;
+        Some(reason)
     }
 
     pub fn set_refusal(&self, refusal: Option<Refusal>) {

@@ -439,7 +439,7 @@ impl Admin for Handle {
     }
 
     fn start_up_wait(&self) -> Option<NotReady> {
-        self.shared.founding.wait.borrow().clone()
+        self.shared.founding.start_up_wait()
     }
 
     fn administer(&self, action: AdminAction) -> Pending<'_, Reply> {

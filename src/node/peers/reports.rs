@@ -473,8 +473,9 @@ fn decode_disk(wire: i32) -> DiskState {
 }
 
 fn encode_health(mut health: HealthReport) -> proto::Health {
-    let problem = |Problem { code, peer, message, .. }| proto::Problem {
+    let problem = |Problem { code, peer, message, detail, .. }| proto::Problem {
         code,
+        detail,
         peer: peer.unwrap_or_default(),
         message: printable(&message, PROBLEM_BYTES_MAX),
     };
@@ -493,6 +494,7 @@ fn decode_health(wire: &proto::Health) -> HealthReport {
     let problem = |wire: &proto::Problem| {
         let mut problem = Problem::default();
         problem.code = printable(&wire.code, CODE_BYTES_MAX);
+        problem.detail = wire.detail.as_ref().map(|it| printable(it, CODE_BYTES_MAX));
         problem.peer = wire.peer.parse::<NodeId>().ok().map(|id| id.to_string());
         problem.message = printable(&wire.message, PROBLEM_BYTES_MAX);
         problem

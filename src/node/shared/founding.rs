@@ -2,7 +2,7 @@
 
 use raftkv_raft::Raft;
 use raftkv_replica::timeline::startup::Outlook;
-use raftkv_storage::health::NotReady;
+use raftkv_storage::health::{NotReady, Problem};
 use raftkv_storage::log::warn;
 use tokio::sync::watch;
 
@@ -12,6 +12,7 @@ pub(crate) struct Gate {
     pub(crate) hold: watch::Sender<Option<&'static str>>,
     /// The reason why the node does not run Raft yet.
     pub(crate) wait: watch::Sender<Option<NotReady>>,
+    has_join_flag: bool,
     /// See [`Admin::may_found`](raftkv_frontends::backend::Admin::may_found).
     pub(crate) offer: watch::Sender<Option<bool>>,
     /// This node's knowledge of the other founders; `None` once it has a log.
@@ -19,6 +20,20 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
+    pub(crate) fn new(has_join_flag: bool) -> Self {
+        Self { has_join_flag, ..Self::default() }
+    }
+
+    /// See [`Admin::start_up_wait`](raftkv_frontends::backend::Admin::start_up_wait).
+    pub(crate) fn start_up_wait(&self) -> Option<NotReady> {
+        let mut reason = self.wait.borrow().clone()?;
+        // With `--join`, a node that has data waits only if it was removed.
+        if self.has_join_flag && reason.code == "loading" {
+            reason.detail = Problem::AWAITS_JOIN;
+        }
+        Some(reason)
+    }
+
     /// Takes the replica's outlook after a tick.
     pub(crate) fn publish(&self, outlook: Option<Outlook>, raft: &Raft) {
         if self.offer.borrow().is_some() && (outlook.is_none() || raft.is_recovering()) {

@@ -150,7 +150,7 @@ impl NodeShared {
             is_steady: watch::Sender::default(),
             cache_reads: watch::Sender::default(),
             relayed: watch::Sender::new(RelayQueue::new(limits.waiting_bytes())),
-            founding: founding::Gate::default(),
+            founding: founding::Gate::new(!config.membership().join.is_empty()),
             sentinels: PeerTable::default(),
             sites: watch::Sender::default(),
             availability: watch::Sender::new(availability),

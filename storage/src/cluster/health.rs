@@ -117,13 +117,17 @@ pub struct NotReady {
     /// Whether the node has just found its leader, and is likely to be ready in a moment.
     #[serde(skip)]
     pub is_settling: bool,
+    /// One of the constants of [`Problem`], or empty.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub detail: &'static str,
 }
 
 impl NotReady {
     /// Creates a reason.
     #[must_use]
     pub fn new(code: &'static str, message: String) -> Self {
-        Self { code, message, is_settling: false }
+        Self { code, message, is_settling: false, detail: "" }
     }
 }
 
@@ -137,17 +141,30 @@ pub struct Problem {
     pub peer: Option<String>,
     /// The cause and the next step, for people.
     pub message: String,
+    /// The case within `code`, for programs, or empty. Versions up to 0.1.2 do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub detail: Option<String>,
+}
+
+#[doc(hidden)]
+impl Problem {
+    /// A detail of `split_cluster`: this cluster has no quorum, and another timeline serves.
+    pub const OTHER_SERVES: &'static str = "other_serves";
+    /// A detail of `awaiting_shards`: the node serves its slots, but cannot redirect all others.
+    pub const OWNER_UNKNOWN: &'static str = "owner_unknown";
+    /// A detail of `loading`: the node is empty, and no `--join` node has accepted it.
+    pub const AWAITS_JOIN: &'static str = "awaits_join";
 }
 
 impl From<Alarm> for Problem {
-    fn from(Alarm { code, peer, message }: Alarm) -> Self {
-        Self { code: code.to_owned(), peer, message }
+    fn from(Alarm { code, peer, message, detail }: Alarm) -> Self {
+        Self { code: code.to_owned(), peer, message, detail: Some(detail.to_owned()) }
     }
 }
 
 impl From<NotReady> for Problem {
-    fn from(NotReady { code, message, .. }: NotReady) -> Self {
-        Self { code: code.to_owned(), peer: None, message }
+    fn from(NotReady { code, message, detail, .. }: NotReady) -> Self {
+        Self { code: code.to_owned(), peer: None, message, detail: Some(detail.to_owned()) }
     }
 }
 
@@ -176,6 +193,10 @@ pub struct Alarm {
     pub peer: Option<String>,
     /// The cause and the next step, for people.
     pub message: String,
+    /// One of the constants of [`Problem`], or empty.
+    #[serde(skip)]
+    #[doc(hidden)]
+    pub detail: &'static str,
 }
 
 impl Alarm {
@@ -223,7 +244,7 @@ impl Alarm {
     /// Creates an alarm.
     #[must_use]
     pub fn new(code: &'static str, peer: Option<NodeId>, message: String) -> Self {
-        Self { code, peer: peer.map(|id| id.to_string()), message }
+        Self { code, peer: peer.map(|id| id.to_string()), message, detail: "" }
     }
 }
 

@@ -248,7 +248,7 @@ fn scale(cluster: &mut Cluster, replicas: usize) {
         node.wait_for_log("removed from the cluster, and waits");
         node.restart();
         wait_until("the wait", || node.log_of_this_run().contains("and waits"));
-        assert_says(&probe(node, "/livez"), "live");
+        assert_says(&probe(node, "/livez"), r#""status":"live","awaits_join":false"#);
         assert_eq!(node.readiness().unwrap(), "removed");
         node.kill();
     }

@@ -8,7 +8,7 @@ use axum::extract::State;
 use axum::http::uri::Authority;
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
-use raftkv_storage::health::{Health, NotReady, PeerHealth};
+use raftkv_storage::health::{Health, NotReady, PeerHealth, Problem};
 use raftkv_storage::outcome::{Error, Unavailable};
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -87,6 +87,10 @@ struct Probe<'a> {
     /// For `/livez`, on a node with `--join` that has no data.
     #[serde(skip_serializing_if = "Option::is_none")]
     empty: Option<EmptyNode<'a>>,
+    /// For `/livez`, while start-up waits for other nodes: whether the node is empty, and no
+    /// `--join` node has accepted it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    awaits_join: Option<bool>,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -186,9 +190,12 @@ pub(crate) async fn status(
 pub(crate) async fn livez(State(app): State<Arc<App>>) -> Result<Response, Failure> {
     match timeout(app.options.probe_timeout, app.backend.admin.status(false)).await {
         Ok(Ok(_) | Err(Error::Unavailable(Unavailable::Loading))) => {
-            let (node, may_found) = (app.backend.cluster().node, app.backend.admin.may_found());
-            let empty = may_found.map(|may_found| EmptyNode { id: node.as_str(), may_found });
-            let live = body::text(&Probe { status: "live", leader: None, empty })?;
+            let (cluster, may_found) = (app.backend.cluster(), app.backend.admin.may_found());
+            let empty =
+                may_found.map(|may_found| EmptyNode { id: cluster.node.as_str(), may_found });
+            let wait = app.backend.admin.start_up_wait().filter(|_| cluster.loading);
+            let awaits_join = wait.map(|it| it.detail == Problem::AWAITS_JOIN);
+            let live = body::text(&Probe { status: "live", leader: None, empty, awaits_join })?;
             Ok(response::json(StatusCode::OK, live))
         }
         Ok(Err(error)) => Err(Failure::Store(error)),
@@ -228,7 +235,8 @@ pub(crate) async fn readyz(State(app): State<Arc<App>>) -> Result<Response, Fail
         match readiness::check(&cluster, &health.unwrap_or_default(), routing, &app.access) {
             Ok(leader) => {
                 let leader = Some(leader.as_str());
-                let ready = body::text(&Probe { status: "ready", leader, empty: None })?;
+                let ready =
+                    body::text(&Probe { status: "ready", leader, empty: None, awaits_join: None })?;
                 return Ok(response::json(StatusCode::OK, ready));
             }
             Err(reason) if reason.is_settling && Instant::now() < deadline => {

@@ -415,7 +415,7 @@ impl Control {
         health.alarms.extend(keyspace.cluster().reshard.as_deref().and_then(switch::alarm));
         let floor = self.timeline.unmet_floor;
         health.alarms.extend(floor.and_then(|it| admin::check_versions(it, common, keyspace)));
-        self.timeline.guard.check(&self.view(raft, keyspace), &mut health);
+        self.timeline.check(&self.view(raft, keyspace), &mut health);
         if let Some(archiving) = &self.archiving {
             archiving.check(clock.monotonic_ms(), &mut health);
         }

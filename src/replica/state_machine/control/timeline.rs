@@ -1,12 +1,13 @@
 //! Runs the timeline's [`Guard`] in a replica: gives it the time, and keeps its decisions.
 
 use raftkv_raft::{Envelope, Message, Raft, Ready};
+use raftkv_storage::health::{Health, Problem};
 use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::members::Roster;
 use raftkv_storage::types::Index;
 
 use super::monitor::Monitor;
-use crate::timeline::{Effects, Event, Guard, Move, Start, Stored, VersionFloor, View};
+use crate::timeline::{Advice, Effects, Event, Guard, Move, Start, Stored, VersionFloor, View};
 
 pub(super) fn view<'a>(
     raft: &'a Raft,
@@ -59,6 +60,18 @@ impl TimelineControl {
         self.moves = self.moves.or(effects.moves);
         self.is_suspended = self.moves.is_some() || self.guard.is_suspended(view);
         if self.moves.is_some() { Effects::default() } else { effects }
+    }
+
+    /// Adds the guard's alarms to this node's health, with the detail that a verdict needs.
+    pub(super) fn check(&self, view: &View<'_>, health: &mut Health) {
+        let first = health.alarms.len();
+        self.guard.check(view, health);
+        // The guard adds the alarm for its most urgent advice first.
+        if let Some(Advice::GiveUp(_) | Advice::Leave(_)) = self.guard.advice(view)
+            && let Some(alarm) = health.alarms.get_mut(first)
+        {
+            alarm.detail = Problem::OTHER_SERVES;
+        }
     }
 
     /// Compares the version floor with the applied revision.

@@ -61,7 +61,9 @@ fn correct_advice(member: &mut MemberStatus, has_quorum: bool) {
     for problem in member.not_ready.iter_mut().chain(&mut member.alarms) {
         if is_cut_off && matches!(&*problem.code, "no_quorum" | "no_leader") {
             CUT_OFF.clone_into(&mut problem.message);
-        } else if let Some(end) = problem.message.find(OLD_ADVICE) {
+        } else if problem.detail.is_none()
+            && let Some(end) = problem.message.find(OLD_ADVICE)
+        {
             problem.message.truncate(end);
         }
     }

@@ -79,6 +79,12 @@ fn has(member: &MemberStatus, code: &str) -> bool {
     problems(member).any(|problem| problem.code == code)
 }
 
+/// Returns whether a problem has a detail. Versions up to 0.1.2 report none, but have `old_text` in
+/// their message.
+fn has_detail(problem: &Problem, detail: &str, old_text: &str) -> bool {
+    problem.detail.as_ref().map_or_else(|| problem.message.contains(old_text), |it| it == detail)
+}
+
 fn voters(cluster: &ClusterStatus, holds: impl Fn(&MemberStatus) -> bool) -> Vec<&str> {
     cluster.members.iter().filter(|it| it.voter && holds(it)).map(|it| &*it.id).collect()
 }
@@ -113,8 +119,9 @@ fn without_quorum(cluster: &ClusterStatus, views: &[ClusterStatus]) -> Finding {
     };
     let mut title = NOT_SERVING.to_owned();
     let mut alarms = cluster.members.iter().flat_map(|member| &member.alarms);
-    let is_leftover =
-        |it: &&Problem| it.code == "split_cluster" && it.message.contains("has no quorum");
+    let is_leftover = |it: &&Problem| {
+        it.code == "split_cluster" && has_detail(it, Problem::OTHER_SERVES, "has no quorum")
+    };
     // With a quorum, this cluster could fence the one that serves.
     let advice = if let Some(split) = alarms.find(is_leftover) {
         format!("There is no quorum, and there is a second cluster: {}.", split.message)
@@ -165,7 +172,11 @@ fn without_leader(cluster: &ClusterStatus) -> Option<Finding> {
         return Some((tone, NOT_SERVING.to_owned(), advice));
     }
     // A group that has only missed another shard's owner serves its own slots.
-    let reason = match reason.filter(|it| !it.message.starts_with("this node knows no owner")) {
+    let serves_own_slots = |it: &Problem| {
+        it.code == "awaiting_shards"
+            && has_detail(it, Problem::OWNER_UNKNOWN, "this node knows no owner")
+    };
+    let reason = match reason.filter(|it| !serves_own_slots(it)) {
         Some(reason) => &reason.message,
         None if member.is_none_or(is_unreachable) => "it is unreachable; wait for an election",
         None => return None,

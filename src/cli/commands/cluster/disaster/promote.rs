@@ -122,8 +122,7 @@ pub(super) async fn loaded_state(endpoint: &Endpoint) -> anyhow::Result<SiteStat
     loop {
         match state_of(endpoint).await {
             Err(error) if is_restarting(&error) => {
-                let reason = endpoint.get("/readyz").await.err().map(|it| it.to_string());
-                ensure!(!reason.is_some_and(|it| it.contains("is empty")), "{endpoint} is empty");
+                ensure!(!awaits_join(endpoint).await, "{endpoint} is empty");
                 sleep(POLL_INTERVAL).await;
             }
             Err(Error::Connect { node, cause } | Error::NoAnswer { node, cause }) => {
@@ -131,6 +130,16 @@ pub(super) async fn loaded_state(endpoint: &Endpoint) -> anyhow::Result<SiteStat
             }
             state => return Ok(state?),
         }
+    }
+}
+
+/// Returns whether a starting node has no data to load, and waits until a cluster accepts it.
+async fn awaits_join(endpoint: &Endpoint) -> bool {
+    let probe = endpoint.get("/livez").await.unwrap_or_default();
+    match probe["awaits_join"].as_bool() {
+        Some(awaits_join) => awaits_join,
+        // Versions up to 0.1.2 say so only in a message.
+        None => endpoint.get("/readyz").await.is_err_and(|it| it.to_string().contains("is empty")),
     }
 }
 

@@ -139,6 +139,9 @@ impl Readiness {
         let reason = self.own_fault(inputs).or_else(|| self.obstacle(inputs, roster, &quorum));
         let not_ready = reason.map(|reason| {
             let mut not_ready = NotReady::new(reason.code(), reason.to_string());
+            if let Reason::Shard(hold) = &reason {
+                not_ready.detail = hold.detail;
+            }
             not_ready.is_settling = reason.ends_by_itself()
                 && self.progress.with_leader_ms(inputs) < SETTLING.ms(inputs.raft);
             not_ready
@@ -205,7 +208,7 @@ impl Readiness {
         if let Some(hold) = &self.facts.shard_hold
             && !(hold.code == "awaiting_shards" && self.progress.is_commit_stalled(inputs))
         {
-            return Some(Reason::Shard(hold.code, hold.message.clone()));
+            return Some(Reason::Shard(hold.clone()));
         }
         let of_leader = inputs.leader_health().and_then(HealthReport::code);
         if let Some(code) = of_leader.filter(|code| reason::stops_followers(code)) {

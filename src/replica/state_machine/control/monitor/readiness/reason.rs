@@ -3,6 +3,7 @@
 //! Reports carry the codes between releases, so the functions here classify them as text. Anyone
 //! can read the messages from `/readyz`, so they name no address or path.
 
+use raftkv_storage::health::NotReady;
 use raftkv_storage::types::NodeId;
 
 use crate::state_machine::peers::report::DiskState;
@@ -52,8 +53,8 @@ pub(super) enum Reason {
     FoundingHeld(String),
     #[error("{0}")]
     NoLeader(String),
-    #[error("{1}")]
-    Shard(&'static str, String),
+    #[error("{}", .0.message)]
+    Shard(NotReady),
     #[error("{0}")]
     NoQuorum(String),
     #[error("the leader, node {0}, cannot serve ({1}); see 'raftkv cluster status'")]
@@ -117,7 +118,7 @@ impl Reason {
             Self::LeaderUnreachable(_) => "leader_unreachable",
             Self::AwaitingPromotion => "awaiting_promotion",
             Self::Locked => "loading",
-            Self::Shard(code, _) => code,
+            Self::Shard(hold) => hold.code,
         }
     }
 
