@@ -1,13 +1,15 @@
 //! The contents of the [`Marker`] files that keep a node's state of service across restarts.
 //!
-//! `raftkv recover` deletes `DIVERGED` and `SUPERSEDED`. `SERVED` applies in every cluster. The
-//! others begin with the cluster id, so they stop applying when the directory gets a new one.
+//! `raftkv recover` deletes `DIVERGED` and `SUPERSEDED`. `SERVED` and `REPLACE` apply in every
+//! cluster. The others begin with the cluster id, so they stop applying when that id changes.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raftkv_frontends::task;
-use raftkv_replica::timeline::{Origin, Stored, VersionFloor};
+use raftkv_replica::timeline::{
+    Origin, Source, StoppedBy, Stored, StoredExtra, VersionFloor, parse_cluster_id,
+};
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::Marker;
 use raftkv_storage::log::{error, warn};
@@ -56,6 +58,7 @@ pub(crate) struct MarkerState {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) diverged_at: Option<Index>,
     pub(crate) guard: Stored,
+    pub(crate) extra: StoredExtra,
     pub(crate) version_floor: VersionFloor,
 }
 
@@ -67,22 +70,30 @@ impl MarkerState {
             Some(Some((owner, state))) if Some(owner) == cluster => state,
             parsed => (cluster.is_some() && parsed == Some(None), None),
         };
-        let is_replaced = cluster.is_some() && Marker::Superseded.read(dir)?.is_some();
+        let superseded = Marker::Superseded.read(dir)?.filter(|_| cluster.is_some());
+        let (is_replaced, mut extra) = (superseded.is_some(), StoredExtra::default());
+        extra.stopped_by = superseded.as_deref().and_then(parse_stop);
+        extra.takeover = Marker::Replace.read(dir)?.map(|text| Source::from_marker(&text));
         let can_return = is_candidate(dir, cluster)?;
         let served = Marker::Served.read(dir)?.unwrap_or_default();
         let revisions = served.split_whitespace().map_while(|it| it.parse().ok());
         let version_floor = VersionFloor::from_revisions(&Vec::from_iter(revisions));
         let guard = Stored { is_unconfirmed, origin, can_return, is_replaced };
-        Ok(Self { cluster, diverged_at, guard, version_floor })
+        Ok(Self { cluster, diverged_at, guard, extra, version_floor })
     }
 
     pub(crate) fn store(self, dir: &Path) -> Result<(), Error> {
-        let Self { cluster, diverged_at, guard, version_floor } = self;
+        let Self { cluster, diverged_at, guard, extra, version_floor } = self;
         let index = diverged_at.map(|index| format!("{index}\n"));
         let write = |text| Marker::Diverged.write(dir, text);
         // A full disk may still take an empty file.
         write(index.as_deref()).or_else(|_| write(diverged_at.map(|_| "")))?;
-        Marker::Superseded.write(dir, guard.is_replaced.then_some(""))?;
+        let stop = extra.stopped_by.map(|it| format!("{} {} {}\n", it.node, it.cluster, it.at_ms));
+        let write = |text| Marker::Superseded.write(dir, guard.is_replaced.then_some(text));
+        write(stop.as_deref().unwrap_or_default()).or_else(|_| write(""))?;
+        if extra.takeover.is_none() {
+            Marker::Replace.write(dir, None)?;
+        }
         if cluster.is_none() {
             return Ok(());
         }
@@ -121,6 +132,12 @@ impl MarkerState {
         });
         sender
     }
+}
+
+/// Parses `NODE CLUSTER TIME`. Earlier releases have left the file empty.
+fn parse_stop(text: &str) -> Option<StoppedBy> {
+    let [node, cluster, at_ms] = Vec::from_iter(text.split_whitespace())[..] else { return None };
+    Some(StoppedBy::new(node.parse().ok()?, parse_cluster_id(cluster)?, at_ms.parse().ok()?))
 }
 
 /// Parses `CLUSTER (unconfirmed | confirmed) [VOTER TERM INDEX PAYLOAD-HASH]`.

@@ -95,7 +95,8 @@ impl Members {
             let shard = self.own.standing.timeline.as_ref().and_then(|it| it.shard);
             let record = replica.timeline_view().reshard;
             fenced.extend(record.iter().flat_map(|it| switch::counterparts(it, shard)));
-            fenced.retain(|_| !self.own.standing.state.is_candidate());
+            let is_candidate = self.own.standing.state.is_candidate();
+            fenced.retain(|_| !is_candidate || replica.timeline().guard.is_taking_over());
             let contacts = Contacts { caller, routes, incarnations, fenced };
             transport.set_peers(contacts.endpoints());
             shared.contacts.send_replace(contacts);
@@ -228,7 +229,17 @@ impl Members {
         let standing = Some(Standing { seats, ..standing });
         let (node, cluster, incarnation) = (self.own.id, self.own.cluster, replica.incarnation());
         let version_floor = replica.timeline().version_floor;
-        NodeReport { node, cluster, incarnation, report, hints, standing, version_floor }
+        let found_index = guard.found_index(&replica.timeline_view());
+        NodeReport {
+            node,
+            cluster,
+            incarnation,
+            report,
+            hints,
+            standing,
+            version_floor,
+            found_index,
+        }
     }
 
     /// Hides a member from clients while another deployment answers at its address.

@@ -53,7 +53,9 @@ impl Peers {
     pub(super) fn follow_timeline(&mut self, replica: &Replica) {
         self.cluster.set_suspended(replica.timeline().is_suspended);
         availability::publish_hold(replica, &self.shared);
-        if let Some(moves) = replica.timeline().moves {
+        if replica.timeline().guard.starts_empty() {
+            self.shared.request_stop(StopRequest::StartEmpty);
+        } else if let Some(moves) = replica.timeline().moves {
             self.shared.request_stop(StopRequest::Move(moves));
         }
     }
@@ -100,6 +102,7 @@ impl Peers {
                 self.unfit.note_polled(peer);
                 result.iter().for_each(|it| self.members.check_deployment(peer, it, replica));
                 let floor = result.as_ref().map(|it| it.version_floor).unwrap_or_default();
+                replica.note_found_index(peer, result.as_ref().ok().and_then(|it| it.found_index));
                 let mut answer = result.as_ref().ok().map(|answer| answer.peer());
                 // Another node's answer does not count for the peer, but it is a contact.
                 if let Some(peer) = answer.take_if(|it| it.id != peer) {

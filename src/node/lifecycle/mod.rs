@@ -193,6 +193,7 @@ async fn finish(
         Some(StopRequest::Move(Move::Adopt(origin))) => {
             bail!(restoration::adopt(dir, origin).await?)
         }
+        Some(StopRequest::StartEmpty) => bail!(restoration::start_empty(dir).await?),
         Some(StopRequest::Promote) => bail!(promotion::request(&dir, promotion::Stage::Recover)?),
         Some(StopRequest::Move(Move::Return)) => bail!(promotion::request_return(&dir, None)?),
         Some(StopRequest::GiveUp(ids)) => bail!(promotion::request_return(&dir, Some(ids))?),
@@ -336,6 +337,10 @@ async fn wait_and_drain(
         info!(%cluster, %peer, "a peer has restored the same data; restarting in its cluster");
         return Ok((request, None));
     }
+    if let Some(StopRequest::StartEmpty) = request {
+        warn!("the data that a peer has restored takes precedence; restarting to copy it");
+        return Ok((request, None));
+    }
     if let Some(StopRequest::Move(Move::Join { cluster, via, can_return })) = request {
         let old = handle.cluster().borrow().clone();
         let peers = [via].into_iter().chain(old.members.iter().map(|member| member.id));
@@ -359,8 +364,8 @@ async fn wait_and_drain(
     }
     match request {
         Some(StopRequest::Removed { drains }) => {
-            warn!("this node was removed from the cluster; {REMOVED_ADVICE}");
             markers::set_removed(&config.data_dir, handle.cluster().borrow().cluster);
+            warn!("this node was removed from the cluster; {REMOVED_ADVICE}");
             if drains {
                 tokio::time::sleep(DRAIN_PERIOD).await;
             }

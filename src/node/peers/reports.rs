@@ -21,7 +21,7 @@ use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::cache::KeyId;
 use raftkv_storage::log::info;
 use raftkv_storage::members::{Addresses, Incarnation};
-use raftkv_storage::types::{ClusterId, EntryId, NodeId};
+use raftkv_storage::types::{ClusterId, EntryId, Index, NodeId};
 use raftkv_tls::node::NodeTls;
 use raftkv_transport::connection::connector::{Connector, Traffic};
 use raftkv_transport::connection::identity::Identity;
@@ -59,7 +59,7 @@ const MESSAGE_BYTES_MAX: usize = 64 << 10;
 const REPORTED_HINTS_MAX: usize = 16;
 /// This many alarms also fit, with messages of at most `PROBLEM_BYTES_MAX`.
 const REPORTED_ALARMS_MAX: usize = 16;
-const PROBLEM_BYTES_MAX: usize = 400;
+const PROBLEM_BYTES_MAX: usize = 600;
 const CODE_BYTES_MAX: usize = 40;
 
 /// A replica's report, with the identity of its node.
@@ -73,6 +73,8 @@ pub(crate) struct NodeReport {
     pub(crate) hints: Vec<(NodeId, Addresses)>,
     pub(crate) standing: Option<Standing>,
     pub(crate) version_floor: VersionFloor,
+    /// See `found_index` in `proto/report.proto`.
+    pub(crate) found_index: Option<Index>,
 }
 
 impl NodeReport {
@@ -400,7 +402,8 @@ impl Reports for ReportService {
 }
 
 fn encode(answer: NodeReport) -> proto::Report {
-    let NodeReport { node, cluster, incarnation, report, hints, standing, version_floor } = answer;
+    let NodeReport { node, cluster, incarnation, report, hints, standing, version_floor, .. } =
+        answer;
     let hint = |(id, at): (NodeId, Addresses)| proto::Hint {
         node: id.to_string(),
         grpc_address: at.grpc,
@@ -445,6 +448,7 @@ fn encode(answer: NodeReport) -> proto::Report {
         reachable: (report.reachable)
             .map(|ids| proto::Nodes { ids: ids.iter().map(ToString::to_string).collect() }),
         standing: standing.as_ref().map(|it| standing::encode(it, version_floor)),
+        found_index: answer.found_index,
         archived_index: report.archived,
         lags: lags.collect(),
         cache_flags: report.cache_flags,
@@ -559,7 +563,17 @@ fn decode(wire: &proto::Report) -> Option<NodeReport> {
         wire.standing.as_ref().map(|it| standing::decode(it, None, cluster, wire.last_index));
     let (incarnation, version_floor) =
         (wire.incarnation, standing::version_floor(wire.standing.as_ref()));
-    Some(NodeReport { node, cluster, incarnation, report, hints, standing, version_floor })
+    let found_index = wire.found_index;
+    Some(NodeReport {
+        node,
+        cluster,
+        incarnation,
+        report,
+        hints,
+        standing,
+        version_floor,
+        found_index,
+    })
 }
 
 fn encode_caller(caller: Caller, recipient: NodeId) -> proto::ReportRequest {

@@ -609,6 +609,12 @@ impl Replica {
         decision
     }
 
+    /// See [`Guard::note_found_index`](crate::timeline::Guard::note_found_index).
+    #[doc(hidden)]
+    pub fn note_found_index(&mut self, peer: NodeId, index: Option<Index>) {
+        self.control.timeline.guard.note_found_index(peer, index);
+    }
+
     /// Takes a version floor from this node's disk or archive, or else `from` a peer whose poll or
     /// answer [`Replica::step_timeline`] has just handled.
     #[doc(hidden)]

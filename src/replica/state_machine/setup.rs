@@ -14,7 +14,7 @@ use super::Replica;
 use super::peers::report::Settings;
 use super::writes::ScriptControl;
 use crate::limits::Limits;
-use crate::timeline::{Start, Stored};
+use crate::timeline::{Start, Stored, StoredExtra};
 
 impl Replica {
     /// Replaces the default limits.
@@ -82,7 +82,13 @@ impl Replica {
 
     /// Turns on the timeline's guard. The caller must then also poll the peers that it awaits.
     #[doc(hidden)]
-    pub fn with_timeline(mut self, start: Start, stored: Stored) -> Self {
+    pub fn with_timeline(self, start: Start, stored: Stored) -> Self {
+        self.with_stored_timeline(start, (stored, StoredExtra::default()))
+    }
+
+    /// As [`Replica::with_timeline`], with all of the guard's stored state.
+    #[doc(hidden)]
+    pub fn with_stored_timeline(mut self, start: Start, stored: (Stored, StoredExtra)) -> Self {
         self.control.guard_timeline(start, stored, &self.common.raft, self.applier.keyspace());
         self
     }

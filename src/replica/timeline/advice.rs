@@ -2,6 +2,7 @@
 //! operator to delete data (rule 9).
 
 use std::collections::BTreeSet;
+use std::time::{Duration, UNIX_EPOCH};
 
 use raftkv_storage::health::{Alarm, Health, NotReady, Readiness};
 use raftkv_storage::keyspace::Reply;
@@ -12,6 +13,12 @@ use raftkv_storage::types::{ClusterId, NodeId};
 use super::guard::{CONTACT_MS, Guard};
 use super::peer::{Peer, State};
 use super::record::{View, root_of};
+use super::takeover::StoppedBy;
+
+const LOOKING: &str = "this node was restored or recovered with --replace, and checks for a few \
+    seconds that the old cluster does not serve; wait";
+/// The end of the year 9999. A later time, as from a damaged marker file, cannot be formatted.
+const TIME_MS_MAX: u64 = 253_402_300_799_000;
 
 /// A problem with the next step. `/readyz` shows the texts to anyone, so they name no address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
@@ -19,31 +26,35 @@ pub enum Advice {
     #[error(
         "a promoted site or a restored cluster has replaced this cluster, which no longer serves, \
          and may have writes that the new one lacks; run 'raftkv cluster rejoin-site' on a \
-         promoted site, or move this node's data directory aside and join the new cluster; if \
-         that cluster is lost, run 'raftkv recover --fence-old-cluster' here"
+         promoted site, or move this node's data directory aside and join the new cluster; to go \
+         back, which loses the new cluster's writes, stop that cluster and run 'raftkv recover \
+         --replace' here"
     )]
     Rejoin,
     #[error(
         "another cluster of this deployment has replaced this one, which no longer serves; move \
          this node's data directory aside, because it may have writes that the other cluster \
-         lacks, and start the node empty with that cluster's flags; if that cluster is lost, run \
-         'raftkv recover --fence-old-cluster' here"
+         lacks, and start the node empty with that cluster's flags; to go back, which loses the \
+         other cluster's writes, stop that cluster and run 'raftkv recover --replace' here"
     )]
     StartEmpty,
     #[error(
         "node {0} serves another timeline of this deployment, and this promoted site has no \
-         quorum; to keep that timeline, run 'raftkv cluster promote-site SITE --give-up' here"
+         quorum; to keep that timeline, which lacks the writes acknowledged since the promotion, \
+         run 'raftkv cluster promote-site SITE --give-up' here"
     )]
     GiveUp(NodeId),
     #[error(
         "node {0} serves another timeline of this deployment, and this cluster has no quorum; to \
-         keep that timeline, move this node's data directory aside, and start it with --join"
+         keep that timeline, which lacks the writes that this cluster has acknowledged, move this \
+         node's data directory aside, and start it with --join"
     )]
     Leave(NodeId),
     #[error(
         "node {0} belongs to a replacement of this cluster, which stops this one if it gets a \
-         quorum; to keep this cluster, stop that node and move its data directory aside, or run \
-         'raftkv cluster promote-site SITE --give-up' on it"
+         quorum; to keep this cluster, which lacks any writes that the replacement has \
+         acknowledged, stop that node and move its data directory aside, or run 'raftkv cluster \
+         promote-site SITE --give-up' on it"
     )]
     StopLeftover(NodeId),
     #[error(
@@ -53,19 +64,21 @@ pub enum Advice {
     )]
     RejoinRival(NodeId),
     #[error(
-        "node {0} belongs to an earlier replacement of the same cluster, and has not stopped; \
-         stop or upgrade its nodes"
+        "node {0} belongs to an earlier replacement of the same cluster, and has not stopped; it \
+         may have acknowledged writes that this one lacks; stop or upgrade its nodes"
     )]
     StopRival(NodeId),
     #[error(
-        "node {0} of another cluster lists this node as a member, so the cluster from before the \
-         restore or recovery may be serving too; stop one of the two"
+        "node {0} belongs to another cluster from before or after a restore or recovery, which may \
+         be serving too and granting the same locks; each may have acknowledged writes that the \
+         other lacks, so take a backup of both, and then stop one of the two"
     )]
     StopOne(NodeId),
     #[error(
         "node {0} is in --grpc-peers, but belongs to another cluster: it has older data, or was \
-         restored or recovered separately; choose the cluster to keep, then stop the nodes of the \
-         other, move their data aside, and start them with empty data directories"
+         restored or recovered separately; choose the cluster to keep, which lacks any writes that \
+         only the other has acknowledged; then stop the nodes of the other, move their data aside, \
+         and start them with empty data directories"
     )]
     ChooseCluster(NodeId),
     #[error(
@@ -95,8 +108,9 @@ pub enum Advice {
     StopReplaced(NodeId),
     #[error(
         "this cluster was restored automatically, and pauses while the earlier cluster {1} serves \
-         (its node {0} answers); stop the cluster that you do not want, and move its data \
-         directories and its archive folder aside; after an hour, this cluster is fenced"
+         (its node {0} answers); each may have acknowledged writes that the other lacks; stop the \
+         cluster that you do not want, and move its data directories and its archive folder \
+         aside; after an hour, this cluster is fenced"
     )]
     StopParent(NodeId, ClusterId),
     #[error(
@@ -118,7 +132,8 @@ impl Advice {
         let message = format!(
             "cluster {other} has the same origin as this one, and also writes to the archive, so \
              both may be serving; give a copy its own archive, or else stop the cluster that you \
-             do not want, and move its data directories and its archive folder aside"
+             do not want, whose acknowledged writes the other lacks, and move its data \
+             directories and its archive folder aside"
         );
         Alarm::new("split_cluster", None, message)
     }
@@ -135,6 +150,7 @@ pub(super) struct Notice {
 impl Notice {
     pub(super) fn update(guard: &mut Guard, peer: &Peer, lists_us: bool, view: &View<'_>) {
         let (id, is_stopped) = (peer.id, peer.standing.state != State::Serving);
+        let both_serve = guard.is_serving() && peer.standing.is_serving;
         let advice = match (&guard.timeline, &peer.standing.timeline) {
             (None, _) if lists_us && peer.standing.state.is_replaced() => {
                 Some(Advice::StopReplaced(id))
@@ -166,6 +182,11 @@ impl Notice {
             _ if view.roster.former(id).and(view.roster.members.get(&id)).is_some() => None,
             (Some(ours), _) if lists_us && ours.purpose != Purpose::Original => {
                 (!guard.start.named.contains(&id)).then_some(Advice::StopOne(id))
+            }
+            (Some(ours), Some(theirs))
+                if both_serve && (ours.is_copy_beside(theirs) || theirs.is_copy_beside(ours)) =>
+            {
+                Some(Advice::StopOne(id))
             }
             _ => return,
         };
@@ -201,6 +222,7 @@ impl Guard {
             _ if !self.state.is_candidate() => self.notice.as_ref()?.advice.clone(),
             Some(promotion) => Advice::AwaitSite(missing(&promotion.site)),
             None if self.stored.can_return => Advice::AwaitSite(view.id.to_string()),
+            None if !self.start.awaits_peers(&self.stored) => return None,
             None if self.start.named.is_empty() => Advice::DropJoin,
             None => Advice::StartPeers(missing(&self.start.named)),
         })
@@ -209,11 +231,16 @@ impl Guard {
     /// Adds the alarms to this node's health.
     pub(crate) fn check(&self, view: &View<'_>, health: &mut Health) {
         health.suspended = self.is_suspended(view);
-        let foreign = self.gathering.foreign.iter().copied().map(Advice::ChooseCluster);
+        if self.is_looking() && self.state.is_candidate() {
+            return health.alarms.push(Alarm::new("awaiting_peers", None, LOOKING.to_owned()));
+        }
+        let foreign = self.gathering.foreign.iter().filter(|id| !self.will_merge_with(**id));
+        let foreign = foreign.copied().map(Advice::ChooseCluster);
         for advice in self.advice(view).into_iter().chain(foreign) {
             let message = advice.to_string();
             health.alarms.push(match advice {
                 Advice::Rejoin | Advice::StartEmpty => {
+                    let message = self.explain_stop(message);
                     // Replace the other alarms, whose advice would bring this cluster back.
                     health.alarms = vec![Alarm::new("superseded", None, message.clone())];
                     let reason = NotReady::new("superseded", message);
@@ -242,6 +269,27 @@ impl Guard {
         }
     }
 
+    /// Adds to the advice of a replaced node who has stopped it, and when.
+    fn explain_stop(&self, advice: String) -> String {
+        let stop = self.extra.stopped_by.map(|StoppedBy { node, cluster, at_ms }| {
+            let time = UNIX_EPOCH + Duration::from_millis(at_ms.min(TIME_MS_MAX));
+            (node, cluster, humantime::format_rfc3339_seconds(time))
+        });
+        match stop {
+            Some((node, cluster, time)) if self.is_taking_over() => format!(
+                "this node was restored or recovered with --replace, and has not taken over, \
+                 because at {time} node {node} of cluster {cluster} showed that the deployment \
+                 still serves; to keep the serving cluster, stop this node and move its data \
+                 directory aside; to replace it after all, which loses its later writes, stop its \
+                 nodes and this one, and repeat the command"
+            ),
+            Some((node, cluster, time)) => {
+                format!("node {node} of cluster {cluster} fenced this node at {time}: {advice}")
+            }
+            None => advice,
+        }
+    }
+
     /// Refuses a node that a candidate does not name: it would not wait, and could serve as leader.
     pub(crate) fn refusal(&self, request: &MemberRequest) -> Option<Reply> {
         let (MemberRequest::Join { id, .. }, named) = (request, &self.start.named) else {
@@ -249,6 +297,9 @@ impl Guard {
         };
         if self.state.is_replaced() {
             return Some(Reply::error("TRYAGAIN another cluster has replaced this one; join that"));
+        }
+        if self.is_looking() {
+            return Some(Reply::error(format!("TRYAGAIN {LOOKING}")));
         }
         (self.stored.is_unconfirmed && !named.is_empty() && !named.contains(id)).then(|| {
             Reply::error(format!(

@@ -4,9 +4,10 @@
 //! | | State | Condition | Next state, or action |
 //! |--:|---|---|---|
 //! | 1 | A promotion's candidate | The request has ended, or a relative serves | In the parent |
+//! | 1a | A candidate of `--replace` | A relative serves | Replaced |
 //! | 2 | Not a candidate | A serving timeline outranks this one, or has its seats | Replaced |
 //! | 3 | Replaced | It has a log, and its cluster does not serve without it | Replaced |
-//! | 4 | Any | The timeline is new, and lacks its majority | Candidate |
+//! | 4 | Any | The timeline is new, and lacks its majority or looks for its parent | Candidate |
 //! | 5 | Any | The log is empty | Empty |
 //! | 5a | Empty | A cluster that is not replaced lists it | Join the newest |
 //! | 5b | Empty | It has heard of its deployment in another way | Found no cluster |
@@ -20,7 +21,8 @@
 //!
 //! In row 1, a node that has not kept its old data becomes replaced. In row 3, a node also stays
 //! replaced for as long as it hears the replacement. `candidate` has the conditions of row 4,
-//! `empty` those of rows 5a and 5b, `automatic` those of 7d, and `shards` those of the others.
+//! `takeover` those of 1a, `empty` those of 5a and 5b, `automatic` those of 7d, and `shards` those
+//! of the others.
 //!
 //! A node with a site also moves its data aside and joins a caller that lists it, in the cases of
 //! `Guard::accepts_invitation`.
@@ -40,6 +42,7 @@ use super::empty::Heard;
 use super::peer::{Origin, Peer, Replacements, Seat, Standing, State, seats};
 use super::record::{Timeline, View};
 use super::shards::{self, Ownership};
+use super::takeover::{Lookout, StoppedBy, StoredExtra};
 
 /// How long the request for a promotion lasts while no majority of the site takes part.
 const REQUEST_MS: u64 = 25_000;
@@ -136,6 +139,7 @@ pub(super) type Answers = SmallMap<NodeId, Option<Peer>>;
 pub struct Guard {
     pub(super) start: Start,
     pub(super) stored: Stored,
+    pub(super) extra: StoredExtra,
     pub(super) state: State,
     /// The time until the current state expires: the request for a promotion, the period as a
     /// witness, or the wait for a contact with this node's cluster.
@@ -151,11 +155,16 @@ pub struct Guard {
     pub(crate) heard: Heard,
     pub(super) ownership: Ownership,
     pub(super) pause: Pause,
+    pub(super) lookout: Lookout,
     replacements: Replacements,
 }
 
 impl Guard {
     pub fn new(start: Start, stored: Stored, view: &View<'_>) -> Self {
+        Self::with_extra(start, stored, StoredExtra::default(), view)
+    }
+
+    pub fn with_extra(start: Start, stored: Stored, extra: StoredExtra, view: &View<'_>) -> Self {
         let (state, timer_ms) = match start.holds_request {
             _ if stored.is_replaced => (State::Replaced { is_witness: false }, 0),
             true => (State::Candidate { holds_request: true }, start.request_ms(stored)),
@@ -166,8 +175,16 @@ impl Guard {
         };
         let unpolled_standby = view.configuration.members();
         let pause = Pause::at_start(view.roster);
-        let mut guard =
-            Self { start, stored, state, timer_ms, unpolled_standby, pause, ..Self::default() };
+        let mut guard = Self {
+            start,
+            stored,
+            extra,
+            state,
+            timer_ms,
+            unpolled_standby,
+            pause,
+            ..Self::default()
+        };
         guard.step(view, 0, Event::Tick);
         guard
     }
@@ -195,15 +212,16 @@ impl Guard {
         self.unpolled_standby.retain(|id| may_have_taken_over(*id, view));
         if let Some((ours, peer)) = self.timeline.as_ref().zip(peer.as_ref()) {
             self.pause.hear(ours, peer, view);
+            self.compare_data(peer, lists_us, view);
         }
         let Self { gathering, start, stored, answers, .. } = self;
         let mut effects =
             Effects { slots, ..gathering.step(start, stored, answers, view, elapsed_ms) };
         self.state = self.next_state(peer.as_ref(), view, &mut effects);
         self.is_serving = self.can_serve(view);
-        self.stored.is_replaced = self.state.is_replaced();
-        self.stored.can_return &= !self.is_serving;
+        self.update_stored(peer.as_ref());
         effects.confirms = effects.moves.is_none() && self.may_confirm(view);
+        effects.admits.retain(|_| !self.is_looking());
         if let Some(peer) = &peer {
             Notice::update(self, peer, lists_us, view);
             if cluster.is_none() && !lists_us {
@@ -227,6 +245,16 @@ impl Guard {
         effects
     }
 
+    fn update_stored(&mut self, peer: Option<&Peer>) {
+        self.stored.is_replaced = self.state.is_replaced();
+        self.stored.can_return &= !self.is_serving;
+        self.extra.stopped_by.take_if(|_| !self.stored.is_replaced);
+        let member_serves = peer.is_some_and(|it| self.is_ours(it) && it.standing.is_serving);
+        self.extra.takeover.take_if(|_| self.state == State::Serving || member_serves);
+        assert!(!self.is_serving || self.state == State::Serving, "only that state serves");
+        assert!(!self.is_serving || !self.starts_empty(), "served data must not be deleted");
+    }
+
     fn pass_time(&mut self, elapsed_ms: u64) {
         if elapsed_ms > SUSPENSION_MS {
             self.answers.clear();
@@ -237,6 +265,9 @@ impl Guard {
         self.timer_ms = self.timer_ms.saturating_sub(counted_ms);
         self.ownership.pass_time(elapsed_ms);
         self.pause.pass_time(elapsed_ms.min(SUSPENSION_MS));
+        if self.is_taking_over() {
+            self.lookout.pass_time(elapsed_ms.min(SUSPENSION_MS));
+        }
         self.notice.take_if(|notice| notice.expires(elapsed_ms));
     }
 
@@ -251,9 +282,17 @@ impl Guard {
             let returning = State::Candidate { holds_request: false };
             return if self.stored.can_return { returning } else { replaced };
         }
+        // Row 1a.
+        if let Some(peer) =
+            peer.filter(|it| state.is_candidate() && self.prevents_takeover(it, view))
+        {
+            self.note_stop(peer.cluster.map(|cluster| (peer.id, cluster)));
+            return replaced;
+        }
         // Row 2, and the end of row 7d.
-        let must_stop = self.pause.is_final() || peer.is_some_and(|it| self.yields_to(it, view));
-        if !state.is_candidate() && must_stop {
+        let winner = peer.filter(|it| self.yields_to(it, view));
+        if !state.is_candidate() && (winner.is_some() || self.pause.is_final()) {
+            self.note_stop(winner.and_then(|it| Some((it.id, it.cluster?))).or(self.pause.cause));
             self.timer_ms = CONTACT_MS;
             return State::Replaced { is_witness: true };
         }
@@ -266,7 +305,8 @@ impl Guard {
         }
         self.renew_timer(peer, view);
         // Rows 4 to 7.
-        if is_promotion || self.start.awaits_peers(&self.stored) {
+        let is_gathering = self.start.awaits_peers(&self.stored) || self.starts_empty();
+        if is_promotion || is_gathering || self.is_looking() {
             State::Candidate { holds_request: self.holds_request() }
         } else if view.last.index == 0 {
             State::Empty
@@ -275,6 +315,12 @@ impl Guard {
         } else {
             State::Serving
         }
+    }
+
+    /// Keeps the first node that has stopped this one, and so the time of that stop.
+    fn note_stop(&mut self, by: Option<(NodeId, ClusterId)>) {
+        let stop = by.map(|(node, cluster)| StoppedBy::new(node, cluster, 0));
+        self.extra.stopped_by = self.extra.stopped_by.or(stop);
     }
 
     pub(super) fn holds_request(&self) -> bool {
@@ -480,6 +526,10 @@ impl Guard {
 
     pub fn stored(&self) -> Stored {
         self.stored
+    }
+
+    pub fn extra(&self) -> StoredExtra {
+        self.extra
     }
 
     pub fn is_serving(&self) -> bool {

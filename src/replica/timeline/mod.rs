@@ -1,4 +1,4 @@
-//! Timelines: decides which cluster is the real one. `docs/internals/timelines.md` has the ten
+//! Timelines: decides which cluster is the real one. `docs/internals/timelines.md` has the
 //! rules, whose numbers appear in the comments here.
 //!
 //! A *timeline* is the history of one cluster. Founding starts the first one of a deployment, and
@@ -12,6 +12,7 @@
 //! | `guard` | The state machine of a node, with its table |
 //! | `empty` | Which cluster an empty node joins, and whether it may found one |
 //! | `candidate` | The conditions under which a new timeline begins to serve |
+//! | `takeover` | The rule of `--replace`, and which of several restored backups is kept |
 //! | `advice` | The alarms, each with the command that ends it |
 //! | `versions` | When a cluster raises its key versions above those of another timeline |
 //! | [`automatic`] | When `--archive-restore` waits for its parent |
@@ -37,6 +38,7 @@ pub mod shards;
 pub mod startup;
 mod succession;
 pub mod switch;
+mod takeover;
 mod versions;
 
 pub use advice::Advice;
@@ -46,6 +48,7 @@ pub use guard::{Effects, Event, Guard, Move, Start, Stored};
 pub use peer::{Origin, Peer, REPLACEMENTS_MAX, Seat, Standing, State};
 pub use raftkv_storage::timeline::Purpose;
 pub use record::{Timeline, View, begin, keep_site, parse_cluster_id, root_of, set_request_time};
+pub use takeover::{Source, StoppedBy, StoredExtra};
 pub use versions::VersionFloor;
 
 #[cfg(test)]

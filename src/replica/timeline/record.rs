@@ -131,6 +131,15 @@ impl Timeline {
         ours.any(|id| *id == other.cluster || other.ancestors.contains(id))
     }
 
+    /// Returns whether this is a copy of `other`, or of a cluster from which `other` descends too.
+    pub(super) fn is_copy_beside(&self, other: &Self) -> bool {
+        let is_shared = |id: &ClusterId| *id == other.cluster || other.descends_from(*id);
+        self.purpose == Purpose::Copy
+            && self.cluster != other.cluster
+            && overlap(self.shard, other.shard)
+            && self.sources.iter().any(is_shared)
+    }
+
     /// Returns the key by which rivals are ordered.
     pub(super) fn order(&self) -> (u64, ClusterId) {
         (self.rank_ms.unwrap_or(self.requested_ms), self.cluster)

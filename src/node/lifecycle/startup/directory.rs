@@ -70,6 +70,7 @@ pub(super) fn describe(config: &Config, dir: &DataDir, survey: &mut Survey) -> a
     if is_new && !is_removed {
         // These marker files describe data that has been deleted.
         Marker::Removed.write(path, None)?;
+        Marker::Replace.write(path, None)?;
         Marker::Superseded.write(path, None)?;
         Marker::Served.write(path, None)?;
         Marker::Shards.write(path, None)?;

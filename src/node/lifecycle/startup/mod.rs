@@ -195,7 +195,7 @@ fn assemble(
         Replica::new(config.node, options, bootstrap, opened.recovered, opened.keyspace, seed())
             .with_stored_log(replayed)
             .with_limits(limits)
-            .with_timeline(start, marks.guard)
+            .with_stored_timeline(start, (marks.guard, marks.extra))
             .with_incarnation(incarnation)
             .with_founding_guard(flags.needs_all_founders())
             .with_founder_wait(survey.facts.named_founders())

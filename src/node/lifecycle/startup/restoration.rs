@@ -10,7 +10,7 @@ use raftkv_frontends::task;
 use raftkv_replica::persist::new_cluster::{NewCluster, before_gap};
 use raftkv_replica::persist::{Opened, adoption};
 use raftkv_replica::timeline::Origin;
-use raftkv_storage::data_dir::{DataDir, Marker};
+use raftkv_storage::data_dir::{self, DataDir, Marker};
 use raftkv_storage::log::warn;
 
 use crate::disk::markers::MarkerState;
@@ -72,5 +72,12 @@ pub(crate) async fn restore(
 pub(crate) async fn adopt(data_dir: PathBuf, origin: Origin) -> anyhow::Result<Restart> {
     let adopted = task::spawn_blocking(move || adoption::adopt(data_dir.into(), origin)).await?;
     adopted.context("cannot move into the cluster that the peers restored")?;
+    Ok(Restart)
+}
+
+/// Empties the closed data directory, whose restored data has never been served.
+pub(crate) async fn start_empty(dir: PathBuf) -> anyhow::Result<Restart> {
+    let discarded = task::spawn_blocking(move || data_dir::discard_restore(&dir.into())).await?;
+    discarded.context("cannot delete the restored copy of this node's backup")?;
     Ok(Restart)
 }

@@ -44,8 +44,8 @@ use super::peers::report::{HealthReport, Polled, Report};
 use super::writes::Writes;
 use crate::timeline::startup::Outlook;
 use crate::timeline::{
-    Event, Peer, Start, State, Stored, VersionFloor, View as TimelineView, correct_join, shards,
-    switch,
+    Event, Guard, Peer, Start, State, Stored, StoredExtra, VersionFloor, View as TimelineView,
+    correct_join, shards, switch,
 };
 
 use admin::Admin;
@@ -151,12 +151,13 @@ impl Control {
     pub(super) fn guard_timeline(
         &mut self,
         start: Start,
-        stored: Stored,
+        (stored, extra): (Stored, StoredExtra),
         raft: &Raft,
         keyspace: &Keyspace,
     ) {
         self.membership.named.clone_from(&start.named);
-        self.timeline = TimelineControl::new(start, stored, &self.view(raft, keyspace));
+        let view = self.view(raft, keyspace);
+        self.timeline = TimelineControl::new(Guard::with_extra(start, stored, extra, &view), &view);
     }
 
     pub(super) fn view<'a>(&'a self, raft: &'a Raft, keyspace: &'a Keyspace) -> TimelineView<'a> {
@@ -171,6 +172,7 @@ impl Control {
     ) -> Option<shards::Decision> {
         let view = timeline::view(&common.raft, self.membership.roster(), keyspace, &self.monitor);
         let effects = self.timeline.step(&view, common.clock.monotonic_ms(), event);
+        self.timeline.guard.date_stop(common.clock.wall_ms());
         self.timeline.compare_versions(&view, keyspace);
         self.membership.admit(effects.admits);
         self.membership.confirms_promotion = effects.confirms;

@@ -7,7 +7,7 @@ use raftkv_storage::members::Roster;
 use raftkv_storage::types::Index;
 
 use super::monitor::Monitor;
-use crate::timeline::{Advice, Effects, Event, Guard, Move, Start, Stored, VersionFloor, View};
+use crate::timeline::{Advice, Effects, Event, Guard, Move, VersionFloor, View};
 
 pub(super) fn view<'a>(
     raft: &'a Raft,
@@ -46,8 +46,7 @@ pub struct TimelineControl {
 }
 
 impl TimelineControl {
-    pub(super) fn new(start: Start, stored: Stored, view: &View<'_>) -> Self {
-        let guard = Guard::new(start, stored, view);
+    pub(super) fn new(guard: Guard, view: &View<'_>) -> Self {
         Self { is_suspended: guard.is_suspended(view), guard, ..Self::default() }
     }
 

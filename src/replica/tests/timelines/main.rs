@@ -13,6 +13,7 @@
 //! 6. No shard map names an address of another deployment.
 //! 7. In a resharding, no slot has two serving owners, no write is lost, and no pause lasts.
 //! 8. A serving cluster has higher key versions than any node in contact with it has served.
+//! 9. A node of `--replace` does not begin to serve while it can reach a serving ancestor.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::rc::Rc;
 
 use raftkv_replica::timeline::choice::{Asked, choose_node};
-use raftkv_replica::timeline::{self, Advice, Event, Purpose, State, Stored};
+use raftkv_replica::timeline::{self, Advice, Event, Purpose, Source, State, Stored, StoredExtra};
 use raftkv_storage::types::{EntryId, RESTORE_TERM_GAP, SnapshotMeta};
 use raftkv_test_raft::explore::{Model, fingerprint};
 
@@ -31,6 +31,8 @@ pub(crate) enum Step {
     RejoinSite(usize),
     Recover(usize, Purpose),
     Restore(usize, Purpose),
+    /// `restore --replace`. The command's own check has not reached the parent.
+    Replace(usize),
     Wipe(usize),
     RebuildSite(usize),
     /// A node of another deployment, with the same ID and its own host name, takes the address.
@@ -70,6 +72,7 @@ impl Model for Sites {
             add(world.has_real_log(at), Step::Recover(at, Purpose::Replacement));
             add(world.has_real_log(at), Step::Recover(at, Purpose::Copy));
             add(true, Step::Restore(at, Purpose::Replacement));
+            add(true, Step::Replace(at));
             add(is_large, Step::Wipe(at));
             add(true, Step::RebuildSite(at));
             add(!node.is_up, Step::ReuseAddress(at));
@@ -103,7 +106,7 @@ impl World {
             Step::CrashSite(at) => {
                 self.site_of(at).into_iter().try_for_each(|it| self.crash(it))?
             }
-            Step::Boot(at) => self.start(at, self.nodes[at].guard.stored(), false),
+            Step::Boot(at) => self.restart(at),
             Step::CutSite(at) => {
                 self.site_of(at).iter().for_each(|it| self.nodes[*it].is_cut = true)
             }
@@ -118,6 +121,12 @@ impl World {
             Step::Restore(at, purpose) => {
                 self.wipe(at);
                 self.begin(at, &self.backup.clone().unwrap(), purpose, false)
+            }
+            Step::Replace(at) => {
+                self.apply(Step::Restore(at, Purpose::Replacement))?;
+                let mut extra = StoredExtra::default();
+                extra.takeover = Some(Source::Chosen);
+                self.start_with(at, (Stored::default(), extra), false);
             }
             Step::Wipe(at) => self.wipe(at),
             Step::RebuildSite(at) => self.site_of(at).iter().for_each(|it| self.wipe(*it)),
@@ -140,7 +149,7 @@ impl World {
 
     /// Stops a node. Its peers notice that before they act on its last answer.
     fn crash(&mut self, at: usize) -> Checked {
-        self.start(at, self.nodes[at].guard.stored(), false);
+        self.restart(at);
         self.nodes[at].is_up = false;
         for other in self.all() {
             if self.polls(other, at) == Some(true) {

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use raftkv_replica::timeline::choice::{Lifetime, supersedes};
 use raftkv_replica::timeline::startup::{Decision, Facts, Flags, Via, decide};
 use raftkv_replica::timeline::{
-    Event, Guard, Move, Peer, Start, State, Stored, VersionFloor, View,
+    Event, Guard, Move, Peer, Start, State, Stored, StoredExtra, VersionFloor, View,
 };
 use raftkv_storage::members::{Roster, Site};
 use raftkv_storage::timeline::VERSION_FLOOR_STEP;
@@ -210,12 +210,27 @@ impl World {
 
     /// Starts a node's process, or restarts it.
     pub(crate) fn start(&mut self, at: usize, stored: Stored, holds_request: bool) {
+        self.start_with(at, (stored, StoredExtra::default()), holds_request);
+    }
+
+    /// Restarts a node's process with all that it has stored.
+    pub(crate) fn restart(&mut self, at: usize) {
+        let guard = &self.nodes[at].guard;
+        self.start_with(at, (guard.stored(), guard.extra()), false);
+    }
+
+    pub(crate) fn start_with(
+        &mut self,
+        at: usize,
+        (stored, extra): (Stored, StoredExtra),
+        holds_request: bool,
+    ) {
         self.requests.retain(|(node, _)| *node != at);
         let node = &mut self.nodes[at];
         let (cluster, site) = (node.cluster, Some(node.site));
         let start = Start { cluster, site, holds_request, ..Start::default() };
         (node.guard, node.is_up) =
-            (Guard::new(start, stored, &view(node.id, &node.log, None)), true);
+            (Guard::with_extra(start, stored, extra, &view(node.id, &node.log, None)), true);
     }
 
     /// Restarts a node with an empty data directory.
@@ -302,10 +317,11 @@ impl World {
     pub(crate) fn polls(&self, from: usize, to: usize) -> Option<bool> {
         let (node, id) = (&self.nodes[from], self.nodes[to].id);
         let is_fenced = || node.log.roster.fenced.iter().any(|it| it.1 == id);
+        let polls_ancestors = !node.guard.state().is_candidate() || node.guard.is_taking_over();
         match node.lists(id) || node.guard.awaited().contains(&id) {
             _ if from == to || !node.runs_raft() => None,
             true => Some(true),
-            false => (!node.guard.state().is_candidate() && is_fenced()).then_some(false),
+            false => (polls_ancestors && is_fenced()).then_some(false),
         }
     }
 
@@ -348,6 +364,7 @@ impl World {
     pub(crate) fn step(&mut self, at: usize, other: usize, ms: u64, event: Event) -> Checked<bool> {
         let (leader, before) = (self.leader(at), self.nodes[at].guard.state());
         let leader_id = leader.map(|it| self.nodes[it].id);
+        let was_taking_over = self.nodes[at].guard.is_taking_over();
         let heard = self.nodes[other].version_floor;
         let sender = match &event {
             _ if heard <= self.nodes[at].version_floor => None,
@@ -360,6 +377,9 @@ impl World {
         sender.iter().for_each(|peer| version_floor.hear(heard, peer, guard));
         let floor = version_floor.step(log.revision(), guard, &view);
         let (after, cluster) = (guard.state(), cluster.unwrap());
+        if was_taking_over && after == State::Serving {
+            self.check_takeover(at)?;
+        }
         if after.is_replaced() && before == State::Serving && leader.is_some() {
             let is_confirmed = |it: usize| {
                 self.nodes[it].log.roster.predecessor.as_ref().is_none_or(|it| !it.is_tentative)
@@ -398,6 +418,17 @@ impl World {
             None => return Ok(before != after),
         }
         Ok(true)
+    }
+
+    /// Checks a node of `--replace` that begins to serve: no ancestor within its reach may serve.
+    fn check_takeover(&self, at: usize) -> Checked {
+        let ancestors = &self.nodes[at].log.roster.fenced;
+        for other in self.all().filter(|it| self.reaches(at, *it) && self.serves(*it)) {
+            let Node { id, cluster, .. } = self.nodes[other];
+            let is_known = ancestors.iter().any(|it| (Some(it.0), it.1) == (cluster, id));
+            require!(!is_known, "takeover", "n{at} takes over while n{other} serves");
+        }
+        Ok(())
     }
 
     /// Brings a node's log up to date, or else gives it the vote that it awaits.

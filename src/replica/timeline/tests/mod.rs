@@ -5,6 +5,7 @@ mod automatic;
 mod guard;
 mod owners;
 mod shard_claims;
+mod takeover;
 mod world;
 
 use std::collections::BTreeSet;

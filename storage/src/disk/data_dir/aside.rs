@@ -98,7 +98,7 @@ impl DataDir {
 }
 
 /// Moves a directory's files. The directory stays, because it may be a mount point or a link.
-fn move_files(from: &Place, to: &Place) -> Result<(), Error> {
+pub(super) fn move_files(from: &Place, to: &Place) -> Result<(), Error> {
     if !from.is_present()? {
         return Ok(());
     }

@@ -41,17 +41,20 @@ pub enum Marker {
     Return,
     /// The highest revision that the node knows any cluster of its deployment to have served.
     Served,
+    /// The node was restored or recovered with `--replace`, and has not served yet.
+    Replace,
 }
 
 impl Marker {
     /// The markers that are deleted before the data. Without `Tls`, a node that rejoins would
     /// accept plaintext for a time.
-    pub(super) const OF_DATA: [Self; 12] = {
+    pub(super) const OF_DATA: [Self; 13] = {
         use Marker::*;
         [
             Candidate,
             Diverged,
             Incarnation,
+            Replace,
             Restored,
             Return,
             Seeds,

@@ -15,6 +15,7 @@ use crate::log::warn;
 
 use super::identity::{FORMAT_MAX, Identity};
 use super::marker::Marker;
+use super::replace::KEPT_PREFIX;
 use crate::disk::error::Error;
 use crate::disk::fs::{Guard, Kind, Place};
 use crate::disk::snapshot::staged;
@@ -23,7 +24,7 @@ use crate::disk::wal;
 use crate::types::{ClusterId, HardState, NodeId, SnapshotMeta};
 
 const NEW_IDENTITY: &str = "IDENTITY.new";
-const RESTORING: &str = "RESTORING";
+pub(super) const RESTORING: &str = "RESTORING";
 
 pub(super) fn lock(dir: &Place) -> Result<Box<dyn Guard>, Error> {
     dir.join("LOCK").lock()?.ok_or_else(|| Error::refused(dir, "in use by another process"))
@@ -103,14 +104,29 @@ pub fn check_unused(dir: &Place) -> Result<(), Error> {
         Kind::Directory if !dir.join(RESTORING).is_present()? => dir.list()?,
         Kind::Directory | Kind::Absent => return Ok(()),
     };
-    let used = entries.iter().find(|(name, _)| !["lost+found", "LOCK"].contains(&name.as_str()));
-    used.map_or(Ok(()), |(name, _)| {
-        let reason = format!(
-            "the directory is not empty (it already contains {name:?}); restore into a new or \
-             empty directory"
-        );
-        Err(Error::refused(dir, reason))
-    })
+    // The subdirectories of a node stay in place when its files are moved aside.
+    let has_old_data = entries.iter().any(|(name, _)| name.starts_with(KEPT_PREFIX));
+    for (name, entry) in &entries {
+        let is_unused = match name.as_str() {
+            "lost+found" | "LOCK" => true,
+            _ if *name == Marker::Replace.name() => true,
+            "wal" | "snapshots" => has_old_data && !has_files(entry)?,
+            _ => has_old_data && entry.kind()? == Kind::Directory,
+        };
+        if !is_unused {
+            let reason = format!(
+                "the directory is not empty (it already contains {name:?}); restore into a new or \
+                 empty directory"
+            );
+            return Err(Error::refused(dir, reason));
+        }
+    }
+    Ok(())
+}
+
+fn has_files(dir: &Place) -> Result<bool, Error> {
+    let kinds: Result<Vec<_>, _> = dir.list()?.iter().map(|(_, entry)| entry.kind()).collect();
+    Ok(kinds?.contains(&Kind::File))
 }
 
 fn remove_restored_files(dir: &Place) -> Result<(), Error> {
@@ -129,7 +145,7 @@ pub fn discard_interrupted_restore(dir: &Place) -> Result<(), Error> {
     if dir.join(RESTORING).is_present()? { abandon_restore(dir, true) } else { Ok(()) }
 }
 
-fn abandon_restore(dir: &Place, keeps_dir: bool) -> Result<(), Error> {
+pub(super) fn abandon_restore(dir: &Place, keeps_dir: bool) -> Result<(), Error> {
     remove_restored_files(dir)?;
     for name in ["snapshots", "wal", RESTORING, "LOCK"] {
         dir.join(name).purge()?;

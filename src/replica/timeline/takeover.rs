@@ -1,0 +1,178 @@
+//! The rule of `--replace` (rule 11): a restored or recovered node never takes over from a parent
+//! that it can see serving. It is a candidate while it looks, and becomes replaced if it finds one.
+//!
+//! Each server may have restored the newest backup on its own disk, and those backups differ. The
+//! nodes then compare their data, and those with older data start empty and copy the newest.
+
+use raftkv_storage::types::{ClusterId, Index, NodeId};
+use raftkv_types::small_map::SmallMap;
+
+use super::guard::{CONTACT_MS, Guard};
+use super::peer::{Peer, State};
+use super::record::View;
+
+/// How the command has got the data of a new timeline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Source {
+    /// The operator has named it, or it is a survivor's log. The node never gives it up.
+    Chosen,
+    /// It is the newest backup that the command has found, and that backup still exists.
+    Found,
+}
+
+impl Source {
+    /// Returns the text of the marker file `REPLACE`.
+    pub fn marker(self) -> &'static str {
+        match self {
+            Self::Chosen => "chosen\n",
+            Self::Found => "found\n",
+        }
+    }
+
+    /// Reads that text. A damaged file never lets the node give up its data.
+    pub fn from_marker(text: &str) -> Self {
+        if text == Self::Found.marker() { Self::Found } else { Self::Chosen }
+    }
+}
+
+/// The node whose serving cluster has made this node stop.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoppedBy {
+    pub node: NodeId,
+    pub cluster: ClusterId,
+    /// The wall-clock time in Unix milliseconds; zero until [`Guard::date_stop`] is called.
+    pub at_ms: u64,
+}
+
+impl StoppedBy {
+    pub fn new(node: NodeId, cluster: ClusterId, at_ms: u64) -> Self {
+        Self { node, cluster, at_ms }
+    }
+}
+
+/// It appears only in messages, so it does not distinguish the states of a search.
+impl std::hash::Hash for StoppedBy {
+    fn hash<H: std::hash::Hasher>(&self, _: &mut H) {}
+}
+
+/// State that must survive a restart, beside [`Stored`](super::Stored), which cannot grow.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub struct StoredExtra {
+    /// Present from a command with `--replace` until the timeline first serves.
+    pub takeover: Option<Source>,
+    /// Present while the node is replaced, if it has heard the other cluster itself.
+    pub stopped_by: Option<StoppedBy>,
+}
+
+/// The part of a takeover that begins anew with each start of the node.
+#[derive(Clone, Debug, Default, Hash)]
+pub(super) struct Lookout {
+    /// How long the node has polled its parent. It waits long enough for the parent to elect a
+    /// leader, because machines that have lost power often start together.
+    polled_ms: u64,
+    /// The named peers with [found](Source::Found) data, each with the index at which that ends.
+    found: SmallMap<NodeId, Index>,
+    /// Whether the node has decided to delete its restored data, and to start empty.
+    starts_empty: bool,
+}
+
+impl Lookout {
+    pub(super) fn pass_time(&mut self, elapsed_ms: u64) {
+        self.polled_ms = CONTACT_MS.min(self.polled_ms + elapsed_ms);
+    }
+}
+
+impl Guard {
+    /// Returns whether this node polls its parent although it is a candidate.
+    pub fn is_taking_over(&self) -> bool {
+        self.extra.takeover.is_some()
+    }
+
+    /// Returns whether the node must restart without its restored data, to copy a peer's.
+    pub fn starts_empty(&self) -> bool {
+        self.lookout.starts_empty
+    }
+
+    /// Returns the index of the parent's log at which this node's found data ends.
+    pub fn found_index(&self, view: &View<'_>) -> Option<Index> {
+        let lineage = view.roster.lineage.filter(|_| self.extra.takeover == Some(Source::Found));
+        lineage.map(|it| it.parent_index)
+    }
+
+    /// Takes a peer's [`Guard::found_index`]. Call it before that peer's answer is handled.
+    pub fn note_found_index(&mut self, peer: NodeId, index: Option<Index>) {
+        match index.filter(|_| self.start.named.contains(&peer)) {
+            Some(index) => drop(self.lookout.found.insert(peer, index)),
+            None => drop(self.lookout.found.remove(&peer)),
+        }
+    }
+
+    /// Gives the current time to a stop that has just happened.
+    pub fn date_stop(&mut self, wall_ms: u64) {
+        if let Some(stop) = self.extra.stopped_by.as_mut().filter(|it| it.at_ms == 0) {
+            stop.at_ms = wall_ms;
+        }
+    }
+
+    /// Returns whether the node may neither serve nor admit other nodes yet.
+    pub(super) fn is_looking(&self) -> bool {
+        self.is_taking_over() && (self.lookout.polled_ms < CONTACT_MS || self.starts_empty())
+    }
+
+    /// Returns whether a named peer's other cluster is about to merge with this one.
+    pub(super) fn will_merge_with(&self, peer: NodeId) -> bool {
+        self.is_taking_over() && self.lookout.found.contains_key(&peer) || self.starts_empty()
+    }
+
+    /// Decides whether a peer's data takes the place of this node's found data.
+    pub(super) fn compare_data(&mut self, peer: &Peer, lists_us: bool, view: &View<'_>) {
+        let is_unused = self.start.awaits_peers(&self.stored)
+            && self.state.is_candidate()
+            && view.configuration.members().len() == 1;
+        let Some(index) = self.found_index(view).filter(|_| is_unused) else { return };
+        let is_named = self.start.named.contains(&peer.id) || self.start.has_join_flag;
+        let is_member = lists_us || peer.members.contains(&view.id);
+        if !is_named || is_member || !self.is_rival(peer) {
+            return;
+        }
+        self.lookout.starts_empty |= peer.standing.is_serving || self.is_better(peer, index, view);
+    }
+
+    /// A cluster that has grown ranks first, then chosen data, and then the newer found data.
+    /// Nodes with equal data merge by adoption instead.
+    fn is_better(&self, peer: &Peer, own_index: Index, view: &View<'_>) -> bool {
+        // Only an answer lists the members, and comes with its sender's found index.
+        let waits_for_us = peer.standing.awaited.contains(&view.id) && !peer.members.is_empty();
+        let Some((own, theirs)) = self.stored.origin.zip(peer.standing.origin) else {
+            return false;
+        };
+        let is_newer =
+            |index: &Index| (*index, theirs.payload_hash) > (own_index, own.payload_hash);
+        let ranks_higher =
+            peer.members.len() > 1 || self.lookout.found.get(&peer.id).is_none_or(is_newer);
+        waits_for_us
+            && peer.standing.state.is_candidate()
+            && theirs.payload_hash != own.payload_hash
+            && ranks_higher
+    }
+
+    fn is_rival(&self, peer: &Peer) -> bool {
+        let both = self.timeline.as_ref().zip(peer.standing.timeline.as_ref());
+        both.is_some_and(|(ours, theirs)| ours.is_rival_of(theirs))
+    }
+
+    /// Returns whether `peer` shows that a cluster serves which this takeover would stop. A rival
+    /// that awaits this node does not count: the two were restored for one cluster.
+    pub(super) fn prevents_takeover(&self, peer: &Peer, view: &View<'_>) -> bool {
+        let Peer { standing, .. } = peer;
+        let is_related = standing.timeline.as_ref().is_some_and(|it| self.is_related(it));
+        // A witness hears a serving replacement, whose address this node may not know.
+        let shows_service = standing.is_serving && !standing.is_assumed
+            || standing.state == State::Replaced { is_witness: true };
+        let is_partner = self.is_rival(peer) && standing.awaited.contains(&view.id);
+        self.is_taking_over() && !self.starts_empty() && is_related && shows_service && !is_partner
+    }
+}

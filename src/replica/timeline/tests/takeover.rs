@@ -1,0 +1,113 @@
+//! The parts of `--replace` that the search leaves out: peer flags, and the messages.
+
+use raftkv_storage::health::Health;
+use raftkv_storage::members::Roster;
+use raftkv_storage::types::{ClusterId, Configuration, EntryId, Index, SnapshotMeta};
+
+use super::guard::{LAST, Log, id};
+use super::ids;
+use crate::timeline::{
+    Event, Guard, Origin, Peer, Purpose, Source, Start, State, Stored, StoredExtra, View, begin,
+};
+
+const PARENT: ClusterId = ClusterId(7);
+
+/// A node of A, B and C that has restored a backup which ends at `index`.
+struct Restored {
+    name: &'static str,
+    log: Log,
+    guard: Guard,
+}
+
+impl Restored {
+    fn new(name: &'static str, index: Index, source: Source) -> Self {
+        let cluster = ClusterId(name.as_bytes()[0].into());
+        let configuration =
+            Configuration { cluster: Some(PARENT), ..Configuration::bootstrap(ids("ABC")) };
+        let parent = SnapshotMeta { last: EntryId { term: 1, index }, configuration };
+        let mut log = Log::new(name);
+        (log.0.cluster, log.1) =
+            (Some(cluster), begin(&Roster::default(), &parent, Purpose::Replacement));
+        let origin = Origin { cluster, voter: id(name), last: LAST, payload_hash: index.into() };
+        let stored = Stored { is_unconfirmed: true, origin: Some(origin), ..Stored::default() };
+        let start = Start { named: &ids("ABC") - &ids(name), ..Start::default() };
+        let extra = StoredExtra { takeover: Some(source), stopped_by: None };
+        let guard = Guard::with_extra(start, stored, extra, &view(name, &log));
+        Self { name, log, guard }
+    }
+
+    fn poll(&mut self, other: &Self) {
+        let theirs = view(other.name, &other.log);
+        let peer = Peer::new(theirs.id, other.log.0.cluster, other.guard.standing(&theirs));
+        let peer = Peer { members: other.log.0.members(), ..peer };
+        self.guard.note_found_index(theirs.id, other.guard.found_index(&theirs));
+        self.step(0, Event::Polled(theirs.id, Some(peer)));
+    }
+
+    /// Returns the number of nodes that it admits.
+    fn step(&mut self, elapsed_ms: u64, event: Event) -> usize {
+        self.guard.step(&view(self.name, &self.log), elapsed_ms, event).admits.len()
+    }
+}
+
+fn view<'a>(name: &str, log: &'a Log) -> View<'a> {
+    View { id: id(name), leader: Some(id(name)), ..log.view() }
+}
+
+#[test]
+fn only_found_data_gives_way_to_newer_or_chosen_data() {
+    use Source::{Chosen, Found};
+    for (own, theirs, starts_empty) in [
+        ((5, Found), (9, Found), true),
+        ((9, Found), (5, Found), false),
+        ((9, Found), (5, Chosen), true),
+        ((5, Found), (5, Chosen), false),
+        ((5, Chosen), (9, Found), false),
+        ((5, Chosen), (9, Chosen), false),
+    ] {
+        let mut node = Restored::new("A", own.0, own.1);
+        node.poll(&Restored::new("B", theirs.0, theirs.1));
+        assert_eq!(node.guard.starts_empty(), starts_empty, "{own:?} beside {theirs:?}");
+    }
+}
+
+#[test]
+fn newer_data_gives_way_to_a_cluster_that_has_grown() {
+    let (mut late, mut grown) =
+        (Restored::new("A", 9, Source::Found), Restored::new("B", 5, Source::Found));
+    grown.log.0.learners = ids("C");
+    late.poll(&grown);
+    assert!(late.guard.starts_empty());
+}
+
+#[test]
+fn empty_peer_is_admitted_only_after_the_parent_has_had_time_to_answer() {
+    let mut node = Restored::new("A", 5, Source::Found);
+    let mut empty = Peer::new(id("B"), None, Default::default());
+    (empty.standing.chosen, empty.addresses.grpc) = (node.log.0.cluster, "b:9001".to_owned());
+    let admitted = [0, 2_000, 2_000, 2_000]
+        .map(|elapsed_ms| node.step(elapsed_ms, Event::Polled(id("B"), Some(empty.clone()))));
+    assert_eq!(admitted, [0, 0, 0, 1]);
+}
+
+#[test]
+fn node_that_meets_its_serving_parent_says_so_after_a_restart() {
+    let (mut node, mut parent) = (Restored::new("A", 5, Source::Found), Log::new("B"));
+    parent.0.cluster = Some(PARENT);
+    let serving = view("B", &parent);
+    let standing = Guard::new(Start::default(), Stored::default(), &serving).standing(&serving);
+    let peer = Peer::new(id("B"), Some(PARENT), standing);
+    node.step(0, Event::Contact { peer, lists_us: false });
+    node.guard.date_stop(86_400_000);
+
+    let (stored, extra, view) = (node.guard.stored(), node.guard.extra(), view("A", &node.log));
+    let (guard, mut health) =
+        (Guard::with_extra(Start::default(), stored, extra, &view), Health::default());
+    assert_eq!(guard.state(), State::Replaced { is_witness: false });
+    guard.check(&view, &mut health);
+    let message = &health.alarms[0].message;
+    assert!(
+        message.contains("not taken over, because at 1970-01-02T00:00:00Z node B"),
+        "{message}"
+    );
+}
