@@ -48,6 +48,9 @@ pub struct Services {
     pub has_strict_slots: bool,
     /// Whether client IDs start at a random number instead of 1, so that they differ between nodes.
     pub has_random_client_ids: bool,
+    /// The address of a proxy whose Redis clients are served as in forward mode.
+    #[doc(hidden)]
+    pub forwarded_source: Option<std::net::IpAddr>,
     #[doc(hidden)]
     pub shards: Option<Arc<Shards>>,
     #[doc(hidden)]
@@ -74,6 +77,7 @@ impl Services {
             io_threads: 0,
             has_strict_slots: false,
             has_random_client_ids: false,
+            forwarded_source: None,
             shards: None,
             successor: Arc::default(),
             sites: watch::Sender::default(),

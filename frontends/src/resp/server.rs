@@ -87,8 +87,12 @@ impl Server {
             let _registration = Registration { shared: &self.shared, client: &client };
             let _counted = self.shared.metrics.resp_clients.enter();
             self.shared.stats.connections_received.add(1);
-            let new =
-                || Session { login: Login::new(client.peer.parse().ok()), ..Session::default() };
+            let new = || {
+                let peer: Option<std::net::SocketAddr> = client.peer.parse().ok();
+                let proxy = self.shared.backend.services.forwarded_source;
+                let is_standalone = peer.is_some_and(|peer| Some(peer.ip()) == proxy);
+                Session { login: Login::new(peer), is_standalone, ..Session::default() }
+            };
             let session = session.map_or_else(new, |session| *session);
             let connection = Connection::new(&self.shared, &client, session, reader, writer);
             // Passed by value, the future would be stored twice.

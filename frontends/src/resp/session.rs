@@ -38,7 +38,7 @@ pub(super) struct Session {
     /// Whether READONLY is in effect.
     pub(super) is_readonly: bool,
     /// Whether the session is served as in forward mode, whatever the node's mode. Set for the web
-    /// console and the Upstash routes.
+    /// console, the Upstash routes and the application port of `raftkv dev`.
     pub(super) is_standalone: bool,
     /// The `cmd` field of CLIENT LIST.
     pub(super) last_command: &'static Spec,

@@ -1,4 +1,5 @@
-//! The lines that `raftkv dev` writes to a node's standard input, for the playground.
+//! What `raftkv dev` and its nodes agree on: the lines that it writes to their standard input for
+//! the playground, and the source address of its proxy.
 
 /// Starts dropping Raft messages and reports, in both directions.
 pub const ISOLATE: &str = "isolate";
@@ -10,3 +11,6 @@ pub const CUT: &str = "cut:";
 pub const RECORD: &str = "record";
 /// Prefix of a line that gives the URL of the console of `raftkv dev`.
 pub const CONSOLE: &str = "console ";
+
+/// The loopback address from which the application port of `raftkv dev` connects to its nodes.
+pub const APP_PORT_SOURCE: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 70, 0, 1);

@@ -173,6 +173,7 @@ fn start_tls(
     Ok(Some((tls, reloading)))
 }
 
+/// `raftkv dev` recognises this log line by its three ports.
 fn announce(config: &Config, handle: &Handle, host: &Host) {
     info!(
         node = %config.node, grpc = config.grpc_port, http = config.http_port,
@@ -365,7 +366,7 @@ async fn wait_and_drain(
     match request {
         Some(StopRequest::Removed { drains }) => {
             markers::set_removed(&config.data_dir, handle.cluster().borrow().cluster);
-            warn!("this node was removed from the cluster; {REMOVED_ADVICE}");
+            warn!(removed = true, "this node was removed from the cluster; {REMOVED_ADVICE}");
             if drains {
                 tokio::time::sleep(DRAIN_PERIOD).await;
             }

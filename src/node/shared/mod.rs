@@ -178,6 +178,8 @@ impl NodeShared {
         services.has_sentinel = self.has_sentinel;
         services.has_strict_slots = self.has_strict_slots;
         services.has_random_client_ids = true;
+        services.forwarded_source =
+            self.host.is_dev.then_some(crate::console::dev_control::APP_PORT_SOURCE.into());
         services.shards.clone_from(&self.shards);
         services.successor = Arc::clone(&self.successor);
         services.sites = self.sites.clone();

@@ -1,6 +1,7 @@
 //! The last start-up steps of `raftkv dev`: wait for readiness, upgrade, print the `ready` line.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -49,7 +50,7 @@ pub(super) async fn wait_until_ready(groups: &[Elected]) {
 }
 
 /// Upgrades the groups that an older version has created, then prints that they are ready.
-pub(super) async fn announce(groups: &[Elected], security: &Security) {
+pub(super) async fn announce(groups: &[Elected], security: &Security, app: Option<SocketAddr>) {
     let [resp, http, _] = &groups[0].addresses;
     let nodes = Vec::from_iter(groups.iter().map(|group| security.endpoint(&group.addresses[1])));
     let upgrade = || try_join_all(nodes.iter().map(|node| Change::Upgrade.send(node)));
@@ -68,6 +69,10 @@ pub(super) async fn announce(groups: &[Elected], security: &Security) {
         print_line(format_args!("\n{refusal}"));
     }
     print_line("");
+    if let Some(address) = app {
+        let scheme = if security.scheme() == "https" { "rediss" } else { "redis" };
+        print_line(format_args!("for applications, always the leader: {scheme}://{address}"));
+    }
     for (shard, Elected { console_url, .. }) in groups.iter().enumerate() {
         let scope = if groups.len() > 1 { format!(" of shard {shard}") } else { String::new() };
         print_line(format_args!("console and playground{scope}: {console_url}"));

@@ -7,18 +7,20 @@ use std::process::ExitStatus;
 
 use raftkv_api_client::Endpoint;
 use raftkv_frontends::http::hash_tag;
+use raftkv_storage::data_dir::Marker;
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::types::NodeId;
 use serde::Deserialize;
 use serde_json::{Value, json};
+use tokio::net::TcpListener;
 use tokio::sync::watch;
 
-use super::DevArgs;
 use super::announce::Elected;
 use super::layout::{Layout, node_id};
 use super::playground::{Playground, View};
 use super::preflight::Data;
 use super::process::{Action, Launcher, Node, ProcessState};
+use super::{DevArgs, app_port, restart};
 use crate::output::{print_line, quoted};
 
 const AUTO_JOIN: &str = "--auto-join";
@@ -35,8 +37,19 @@ struct LogLine {
     leader: Option<String>,
     error: Option<String>,
     isolated: Option<bool>,
+    /// Set in the line that says that the node has left the cluster.
+    #[serde(default)]
+    removed: bool,
     #[serde(flatten)]
     other_fields: BTreeMap<String, Value>,
+}
+
+impl LogLine {
+    /// Returns whether this is the line that ends the start-up. Only that has the node's ports.
+    fn ends_start_up(&self) -> bool {
+        let has_port = |name| self.other_fields.get(name).is_some_and(Value::is_u64);
+        ["grpc", "http", "resp"].into_iter().all(has_port)
+    }
 }
 
 impl fmt::Display for LogLine {
@@ -116,14 +129,13 @@ impl Cluster {
             let flags =
                 flags.chain(shard.iter().flat_map(|it| layout.flags_for(*it, args.grpc_port)));
             let mut flags = Vec::from_iter(flags.flat_map(|(flag, it)| [flag.to_owned(), it]));
-            let data = Data::of(&data_dir);
             flags.extend(args.common.strict_slots.then(|| "--strict-slots".to_owned()));
             // A restored shard has only its first node as a member.
             if shard.is_some() && at != positions.start {
                 flags.push(AUTO_JOIN.to_owned());
             }
             let sentinel_port = args.common.sentinel_port().map(|first| first + at);
-            (*id, Node::new(flags, own.clone(), sentinel_port, data))
+            (*id, Node::new(flags, own.clone(), sentinel_port, data_dir))
         });
         let nodes = BTreeMap::from_iter(nodes);
         Self {
@@ -149,7 +161,7 @@ impl Cluster {
     }
 
     /// Handles the end of a node's start-up, which may follow a self-restart.
-    pub(super) async fn handle_serving(&mut self, id: NodeId) -> anyhow::Result<()> {
+    async fn handle_serving(&mut self, id: NodeId) -> anyhow::Result<()> {
         if let Some(node) = self.nodes.get_mut(&id) {
             node.is_removed = false;
             node.send_settings(&self.launcher).await;
@@ -163,6 +175,27 @@ impl Cluster {
     pub(super) async fn control(&mut self, id: NodeId, action: Action) -> Result<(), String> {
         let node = self.nodes.get_mut(&id).ok_or_else(|| format!("there is no node {id}"))?;
         node.control(id, action, &self.launcher).await
+    }
+
+    /// Starts each node again that has stopped, unless it was removed or runs elsewhere.
+    pub(super) async fn restart_stopped(&mut self) {
+        for (id, node) in self.nodes.iter_mut().filter(|(_, node)| node.has_exited()) {
+            match node.control(*id, Action::Restart, &self.launcher).await {
+                Ok(()) => {
+                    let pid = node.state.pid.unwrap_or_default();
+                    print_line(format_args!("node {id} starts again, with the pid {pid}"));
+                }
+                Err(reason) => print_line(reason),
+            }
+        }
+    }
+
+    pub(super) fn serve_app_port(&self, listener: TcpListener) {
+        let nodes = self.endpoints().into_iter().map(|(id, http)| {
+            let address = self.nodes[&id].addresses[0].parse().expect("it is an IPv4 address");
+            (id, address, http)
+        });
+        app_port::spawn(listener, nodes, self.view.subscribe());
     }
 
     pub(super) fn playground(&self) -> Playground {
@@ -219,16 +252,16 @@ impl Cluster {
         self.nodes.iter().map(|(id, node)| (*id, security.endpoint(&node.addresses[1]))).collect()
     }
 
-    pub(super) fn handle_line(&mut self, id: NodeId, line: &str) {
-        if let Some(node) = self.nodes.get_mut(&id).filter(|_| line.contains("was removed from")) {
-            (node.is_removed, node.role) = (true, "removed".to_owned());
-            return;
-        }
+    pub(super) async fn handle_line(&mut self, id: NodeId, line: &str) -> anyhow::Result<()> {
         let Ok(parsed) = serde_json::from_str::<LogLine>(line) else {
             print_line(format_args!("{id} | {line}"));
-            return;
+            return Ok(());
         };
-        if let (Some(role), Some(term)) = (parsed.role.clone(), parsed.term) {
+        if let Some(node) = self.nodes.get_mut(&id).filter(|_| parsed.removed) {
+            (node.is_removed, node.role) = (true, "removed".to_owned());
+        } else if parsed.ends_start_up() {
+            self.handle_serving(id).await?;
+        } else if let (Some(role), Some(term)) = (parsed.role.clone(), parsed.term) {
             if self.leader.as_deref() == Some(id.as_str()) && role != "leader" {
                 self.note_leader_lost();
             }
@@ -241,6 +274,7 @@ impl Cluster {
         } else if matches!(parsed.level.as_str(), "WARN" | "ERROR") {
             print_line(format_args!("{id} | {parsed}"));
         }
+        Ok(())
     }
 
     /// Prints the table when there is another leader.
@@ -286,6 +320,9 @@ impl Cluster {
         let has_peers = self.nodes.len() > 1;
         let Some(node) = self.nodes.get_mut(&id) else { return };
         node.note_exit();
+        // A node that was removed in an earlier run refuses to start, and logs nothing.
+        let has_marker = Marker::Removed.read(&node.data_dir).is_ok_and(|text| text.is_some());
+        node.is_removed |= has_marker && status.code().is_some();
         if node.is_removed {
             node.role = "removed".to_owned();
             print_line(format_args!("\nnode {id} was removed from the cluster, and has stopped"));
@@ -294,7 +331,11 @@ impl Cluster {
             self.has_failures |= !status.success() && !node.state.is_killed;
             let needs_password = self.launcher.security.needs_password_variable();
             let note = if needs_password { ", with RAFTKV_REQUIREPASS set" } else { "" };
-            print_line(format_args!("\nnode {id} stopped ({status}); to start it again{note}:"));
+            print_line(format_args!(
+                "\nnode {id} stopped ({status}); to start it again, {}\n\
+                 or run it apart from raftkv dev{note}:",
+                restart::instruction()
+            ));
             let program = std::env::args().next().unwrap_or_else(|| "raftkv".to_owned());
             let words = [program, "serve".to_owned()].into_iter().chain(node.flags.iter().cloned());
             let mut words: Vec<_> = words.map(|word| quoted(&word)).collect();

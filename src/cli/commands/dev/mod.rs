@@ -1,17 +1,20 @@
 //! `raftkv dev`: runs a local cluster in one terminal.
 //!
 //! Each node is a separate `raftkv serve` process, so it can be killed to try out failover. The
-//! status table is built from the nodes' JSON log lines. A node that exits is restarted only from
-//! the playground. Its command line is printed, and later tables probe its port to detect a manual
-//! restart. This process serves a console for each shard, which therefore outlives every node.
+//! status table is built from the nodes' JSON log lines. A node that exits is restarted only on
+//! request. Its command line is printed too, and later tables probe its port to detect a manual
+//! restart. This process serves the application port and a console for each shard, which therefore
+//! outlive every node.
 
 mod announce;
+mod app_port;
 mod cluster;
 mod layout;
 mod playground;
 mod preflight;
 mod process;
 mod recording;
+mod restart;
 mod security;
 mod supervisor;
 
@@ -67,7 +70,8 @@ pub struct DevArgs {
     #[arg(default_value_t = 8001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65526))]
     http_port: u16,
-    /// Redis port of the first node; the other nodes use the following ports
+    /// Redis port of the first node; the other nodes use the following ports. Without shards, the
+    /// port below it, or else any free port, always leads to the leader
     #[arg(long, env = port_variable("RAFTKV_RESP_PORT"))]
     #[arg(default_value_t = 7001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65526))]
@@ -116,6 +120,13 @@ async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
     let data = Vec::from_iter(ids.iter().map(|id| Data::of(&args.data_dir.join(id.as_str()))));
     preflight::check(&args.data_dir, &data, &ports)?;
     layout.check(&args.data_dir)?;
+    // No single node leads all shards.
+    let mut app_listener = match layout.shards {
+        1 => Some(listen_preferably(Some(args.resp_port - 1), &ports).await?),
+        _ => None,
+    };
+    let app_address = app_listener.as_ref().map(TcpListener::local_addr).transpose()?;
+    restart::listen(&sender)?;
     let mut groups = Vec::new();
     for (index, listener) in (0..).zip(listeners) {
         let launcher = Launcher {
@@ -129,12 +140,15 @@ async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
         group.start(|data| !defers_new_nodes || data != Data::Absent).await?;
         group.publish();
         serve_console(listener, group.playground(), args);
+        if let Some(listener) = app_listener.take() {
+            group.serve_app_port(listener);
+        }
         print_line(&group);
         groups.push(group);
     }
     print_line("Ctrl-C stops all nodes.");
     send_timer_and_signals(sender);
-    Supervisor { args, layout, security, groups }.run(events).await
+    Supervisor { args, layout, security, groups, app_address }.run(events).await
 }
 
 fn serve_console(listener: TcpListener, playground: Playground, args: &DevArgs) {
@@ -179,16 +193,24 @@ async fn listen_for_console(
         }
         return bind(port).await.with_context(|| format!("cannot listen on --console-port {port}"));
     }
-    if port.is_none()
-        && !taken.contains_key(&(CONSOLE_PORT + shard))
-        && let Ok(listener) = bind(CONSOLE_PORT + shard).await
+    listen_preferably(port.is_none().then_some(CONSOLE_PORT + shard), taken).await
+}
+
+/// Binds `port`, or any free port if that is in use or in `taken`.
+async fn listen_preferably(
+    port: Option<u16>,
+    taken: &BTreeMap<u16, &str>,
+) -> anyhow::Result<TcpListener> {
+    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+    if let Some(port) = port.filter(|port| !taken.contains_key(port))
+        && let Ok(listener) = bind(port).await
     {
         return Ok(listener);
     }
     // Unsuitable ports stay bound, so that the system offers another.
     let mut unsuitable = Vec::new();
     loop {
-        let listener = bind(0).await.context("cannot listen for the console")?;
+        let listener = bind(0).await.context("cannot listen on any free port")?;
         if !taken.contains_key(&listener.local_addr()?.port()) {
             return Ok(listener);
         }

@@ -1,6 +1,7 @@
 //! One node of `raftkv dev`: its child process, and the faults that the playground injects.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 
 use anyhow::Context;
@@ -31,6 +32,8 @@ pub(super) enum DevEvent {
     Control(NodeId, Action, oneshot::Sender<Result<(), String>>),
     /// Cuts a link if the flag is set, or else restores it.
     Link([NodeId; 2], bool, oneshot::Sender<Result<(), String>>),
+    /// Starts all stopped nodes again.
+    Restart,
     Interrupted,
     SlowStart,
 }
@@ -67,6 +70,7 @@ pub(super) struct ProcessState {
 
 pub(super) struct Node {
     pub(super) flags: Vec<String>,
+    pub(super) data_dir: PathBuf,
     /// RESP, HTTP and gRPC.
     pub(super) addresses: [String; 3],
     pub(super) sentinel_port: Option<u16>,
@@ -86,14 +90,15 @@ impl Node {
         flags: Vec<String>,
         addresses: [String; 3],
         sentinel_port: Option<u16>,
-        data: Data,
+        data_dir: PathBuf,
     ) -> Self {
         let (role, state) = ("waiting".to_owned(), ProcessState::default());
         Self {
             flags,
             addresses,
             sentinel_port,
-            data,
+            data: Data::of(&data_dir),
+            data_dir,
             role,
             is_removed: false,
             state,
@@ -104,6 +109,11 @@ impl Node {
 
     pub(super) fn is_running(&self) -> bool {
         self.state.pid.is_some()
+    }
+
+    /// Returns whether the node has been started, and has ended since.
+    pub(super) fn has_exited(&self) -> bool {
+        self.stdin.is_some() && !self.is_running()
     }
 
     /// Returns whether the node was restarted outside this process.

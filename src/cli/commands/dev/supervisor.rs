@@ -1,5 +1,6 @@
 //! The main loop of `raftkv dev`: passes each event to its node's group, and stops all nodes.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -25,6 +26,8 @@ pub(super) struct Supervisor<'a> {
     pub(super) security: Security,
     /// One for each shard.
     pub(super) groups: Vec<Cluster>,
+    /// The address of the application port, if there is one.
+    pub(super) app_address: Option<SocketAddr>,
 }
 
 impl Supervisor<'_> {
@@ -41,10 +44,7 @@ impl Supervisor<'_> {
                         self.stop(&mut events).await;
                         return Err(preflight::other_size(&args.data_dir, members, args.nodes));
                     }
-                    group.handle_line(id, &line);
-                    if line.contains(r#""message":"serving""#) {
-                        group.handle_serving(id).await?;
-                    }
+                    group.handle_line(id, &line).await?;
                 }
                 DevEvent::Exited(id, status) => {
                     self.group_of(id).handle_exit(id, status);
@@ -65,6 +65,11 @@ impl Supervisor<'_> {
                 }
                 DevEvent::Link(ends, is_cut, reply) => {
                     let _ = reply.send(self.group_of(ends[0]).set_cut(ends, is_cut).await);
+                }
+                DevEvent::Restart => {
+                    for group in &mut self.groups {
+                        group.restart_stopped().await;
+                    }
                 }
                 DevEvent::SlowStart => self.groups.iter().for_each(Cluster::explain_slow_start),
                 DevEvent::Interrupted => break,
@@ -94,14 +99,14 @@ impl Supervisor<'_> {
         let groups: Option<Vec<_>> = self.groups.iter().map(|it| it.elected.clone()).collect();
         let Some(groups) = groups else { return false };
         let (layout, security) = (self.layout, self.security.clone());
-        let dir = self.args.data_dir.clone();
+        let (dir, app_address) = (self.args.data_dir.clone(), self.app_address);
         tokio::spawn(async move {
             if layout.shards > 1 {
                 wait_until_ready(&groups).await;
                 // Only now is restored data known to have this layout.
                 layout.record(&dir).unwrap_or_else(|error| print_line(format!("{error:#}")));
             }
-            announce(&groups, &security).await;
+            announce(&groups, &security, app_address).await;
         });
         true
     }
@@ -145,6 +150,7 @@ impl Supervisor<'_> {
                     DevEvent::Line(..)
                     | DevEvent::Control(..)
                     | DevEvent::Link(..)
+                    | DevEvent::Restart
                     | DevEvent::SlowStart,
                 ) => {}
                 None => return true,
