@@ -25,7 +25,7 @@ use raftkv_replica::timeline::choice::supersedes;
 use raftkv_storage::types::ClusterId;
 
 pub use backups::object::{Unpacked, create_object, create_sized, is_archive, open_backup, unpack};
-pub use backups::series::{Series, backup_name};
+pub use backups::series::{ListedBackup, Series, backup_name};
 pub use backups::set::{BackupId, Manifest, SetFile};
 pub use catalog::{Catalog, Gap, Period, Target};
 pub use error::Error;

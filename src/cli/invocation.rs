@@ -16,9 +16,9 @@ use raftkv_config::sources::{environment, paths};
 use raftkv_frontends::access::FileError;
 
 use crate::output::{CodedError, error_json, print_line, print_note, with_causes};
-use crate::{help, log, usage};
+use crate::{help, log, tool_config, usage};
 
-/// The subcommands that take `--config`.
+/// The subcommands that start nodes. All of their flags are keys of their `--config` file.
 const CONFIGURABLE: [&str; 2] = ["serve", "dev"];
 /// The flags with a value that may precede their subcommand.
 const SHARED_FLAGS: &str = "--endpoint --config --user --password --password-file --cacert --cert \
@@ -84,7 +84,7 @@ fn is_usage_error(error: &anyhow::Error) -> bool {
 pub(crate) fn definition<C: Parser>() -> Command {
     let program = C::command().mut_subcommands(|command| {
         if !is_configurable(&command) {
-            return command;
+            return tool_config::add_flag(command);
         }
         help::group_by_task(command.arg(file::flag())).mut_args(ignore_empty_variable)
     });
@@ -116,6 +116,7 @@ fn parse<C: Parser>(
     for argument in settings.iter().filter_map(|setting| setting.argument.as_ref()) {
         args.insert(2, argument.into());
     }
+    settings.extend(tool_config::apply(&command, &mut args)?);
     let explain = |error: clap::Error| match error.kind() {
         ErrorKind::DisplayHelp
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand

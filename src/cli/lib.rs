@@ -15,6 +15,7 @@ mod restart;
 mod runtime;
 #[cfg(test)]
 mod tests;
+mod tool_config;
 mod usage;
 
 use std::sync::LazyLock;
@@ -87,6 +88,9 @@ enum AnyCommand {
     /// Show, verify or search a log archive, or add a full copy of the data to it
     #[command(display_order = 6)]
     Archive(Box<archive::ArchiveArgs>),
+    /// Write the configuration and secrets of a secured cluster, or add a node to them
+    #[command(display_order = 1)]
+    Init(commands::init::InitArgs),
 }
 
 /// Runs the program with the process' arguments, environment and configuration file.
@@ -95,6 +99,7 @@ pub fn main() -> std::process::ExitCode {
     invocation::main(|Program { command }| match command {
         AnyCommand::Public(command) => Cli { command: *command }.run(),
         AnyCommand::Archive(args) => archive::run(&args),
+        AnyCommand::Init(args) => commands::init::run(&args),
     })
 }
 

@@ -3,15 +3,21 @@
 //! A closed pipe is ignored: a command has had its effect whether or not its output is read.
 
 use std::fmt::Display;
-use std::io::Write;
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::ffi::OsStrExt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use raftkv_api_client as api_client;
 use raftkv_config::sources::secret::hide_credentials;
 use serde_json::{Value, json};
 
+use crate::runtime::Signals;
+
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Keeps the progress lines of other threads out of a question.
+static IS_ASKING: AtomicBool = AtomicBool::new(false);
 
 /// The result of a command, for people and for `--json`.
 #[derive(Debug)]
@@ -74,12 +80,28 @@ pub(crate) fn with_causes(error: &anyhow::Error) -> String {
 }
 
 pub(crate) fn print_line(line: impl Display) {
-    let _ = writeln!(std::io::stdout(), "{line}");
+    let _ = writeln!(io::stdout(), "{line}");
 }
 
 /// Prints a line on standard error.
 pub(crate) fn print_note(line: impl Display) {
-    let _ = writeln!(std::io::stderr(), "{line}");
+    let _ = writeln!(io::stderr(), "{line}");
+}
+
+/// Returns whether a person reads the output and types the input, so that a command may ask.
+pub(crate) fn is_interactive() -> bool {
+    io::stdin().is_terminal() && io::stdout().is_terminal() && io::stderr().is_terminal()
+}
+
+/// Asks a question on the terminal, and returns the answer in lower case.
+pub(crate) async fn ask(question: &str) -> anyhow::Result<String> {
+    let mut signals = Signals::install()?;
+    IS_ASKING.store(true, Ordering::Relaxed);
+    let _ = write!(io::stderr(), "{question} ");
+    let read = tokio::task::spawn_blocking(|| io::stdin().lines().next().transpose());
+    let answer = signals.interrupt(read).await;
+    IS_ASKING.store(false, Ordering::Relaxed);
+    Ok(answer???.unwrap_or_default().trim().to_lowercase())
 }
 
 /// Rate-limited progress lines. Short work prints none.
@@ -100,7 +122,9 @@ impl Progress {
         let now = Instant::now();
         if now >= self.due {
             self.due = now + PROGRESS_INTERVAL;
-            print_note(format_args!("{state} ({} s)", (now - self.started).as_secs()));
+            if !IS_ASKING.load(Ordering::Relaxed) {
+                print_note(format_args!("{state} ({} s)", (now - self.started).as_secs()));
+            }
         }
     }
 

@@ -89,7 +89,9 @@ fn every_example_parses_and_fits_the_help() {
     for example in EXAMPLES.split("\n\n") {
         let (_, line) = example.split_once('\n').unwrap();
         // A configuration file supplies the required flags.
-        let line = line.replace("--config", "--node-id A --data-dir data --config");
+        let line = line
+            .replace("serve --config", "serve --node-id A --data-dir data --config")
+            .replace("restore --config", "restore FILE --node-id A --data-dir data --config");
         let words = line.split_whitespace().filter(|it| *it != "\\").take_while(|it| *it != ">");
         if let Err(error) = invocation::definition::<Program>().try_get_matches_from(words) {
             panic!("{line}\n{error}");

@@ -22,6 +22,25 @@ fn time_in_name(name: &str) -> Option<SystemTime> {
     humantime::parse_rfc3339(&format!("{date}T{}Z", time.replace('-', ":"))).ok()
 }
 
+/// A backup with a generated name.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct ListedBackup {
+    pub name: String,
+    /// The time in its name, in Unix milliseconds.
+    pub time_ms: u64,
+    /// Only a scheduled backup has the cluster in its name.
+    pub cluster: Option<ClusterId>,
+}
+
+impl ListedBackup {
+    fn parse(name: String) -> Option<Self> {
+        let cluster = crate::parse_cluster(name.strip_suffix(".backup")?.rsplit('-').next()?);
+        let time_ms = time_in_name(&name)?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64;
+        Some(Self { name, time_ms, cluster })
+    }
+}
+
 impl Archive {
     /// Returns the newest backup set here that has a generated name.
     pub fn newest_set(&self) -> Result<Option<String>, Error> {
@@ -31,11 +50,15 @@ impl Archive {
 
     /// Returns the name of the newest backup of any node here, up to a time in Unix milliseconds.
     pub fn newest_backup(&self, until_ms: u64) -> Result<Option<String>, Error> {
-        let is_wanted = |name: &String| {
-            let time = time_in_name(name).and_then(|it| it.duration_since(UNIX_EPOCH).ok());
-            name.ends_with(".backup") && time.is_some_and(|it| it.as_millis() <= until_ms.into())
-        };
-        Ok(self.store.list().wait()?.objects.into_iter().map(|it| it.0).filter(is_wanted).max())
+        Ok(self.backups()?.into_iter().rfind(|it| it.time_ms <= until_ms).map(|it| it.name))
+    }
+
+    /// Lists the backups of all nodes here, oldest first.
+    pub fn backups(&self) -> Result<Vec<ListedBackup>, Error> {
+        let mut names =
+            Vec::from_iter(self.store.list().wait()?.objects.into_iter().map(|it| it.0));
+        names.sort_unstable();
+        Ok(names.into_iter().filter_map(ListedBackup::parse).collect())
     }
 }
 

@@ -51,10 +51,10 @@ pub struct CertsArgs {
 
 /// The owner of a certificate. A client's name follows the rules for node ids.
 #[derive(Clone, Debug)]
-struct Subject {
-    name: NodeId,
+pub(super) struct Subject {
+    pub(super) name: NodeId,
     is_node: bool,
-    hosts: Vec<String>,
+    pub(super) hosts: Vec<String>,
 }
 
 fn parse_client(name: &str) -> Result<Subject, String> {
@@ -67,7 +67,7 @@ fn parse_client(name: &str) -> Result<Subject, String> {
     }
 }
 
-fn parse_node(text: &str) -> Result<Subject, String> {
+pub(super) fn parse_node(text: &str) -> Result<Subject, String> {
     let Some((id, hosts)) = text.split_once('=') else {
         return Ok(Subject { is_node: true, ..parse_client(text)? });
     };
@@ -143,6 +143,11 @@ pub(crate) fn prepare_local(out: &Path, nodes: &[NodeId]) -> anyhow::Result<()> 
     let subjects = nodes.iter().map(|id| Subject { name: *id, is_node: true, hosts: Vec::new() });
     let wanted: Vec<_> = subjects.filter(|subject| !directory.satisfies(subject)).collect();
     directory.issue(&wanted, DAYS_DEFAULT).map(drop)
+}
+
+/// Issues certificates in `out`, with its CA or a new one.
+pub(super) fn issue(out: &Path, subjects: &[Subject]) -> anyhow::Result<()> {
+    CertDirectory(out).issue(subjects, DAYS_DEFAULT).map(drop)
 }
 
 /// Returns the flags with which a node uses its files in `out`. The CA's comes last.

@@ -35,7 +35,8 @@ enum Inspected {
     },
     /// Verify a backup and print its metadata, key count and keyspace digest
     Backup {
-        /// Backup file or s3:// URL, or - for standard input. It may be compressed or encrypted
+        /// Backup file or s3:// URL, or - for standard input. It may be compressed or encrypted. Of
+        /// a directory of backups, the newest is verified
         #[arg(value_name = "FILE|URL", value_parser = store::location())]
         file: Location,
         /// Print the result, or the error, as JSON

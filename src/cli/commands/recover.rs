@@ -7,19 +7,22 @@ use raftkv_config::sources::environment::unless_empty;
 use raftkv_frontends::task;
 use raftkv_replica::persist::forced_recovery::ForcedRecovery;
 use raftkv_replica::persist::new_cluster::{NewCluster, before_gap};
+use raftkv_replica::timeline::Source;
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::{Marker, Survivor};
 use raftkv_storage::types::SnapshotMeta;
 use serde_json::json;
 
 use super::backup::{summary, transfer};
-use super::restore::{FenceArgs, wait_for_clock};
-use super::timeline_plan::Plan;
+use super::destination::{self, Handover};
+use super::intent::IntentArgs;
+use super::restore::wait_for_clock;
+use super::timeline_plan::{Plan, Saved};
 use crate::output::{self, Progress, Report};
 
 const UNCONFIRMED: &str = "nothing was changed. Choose the survivor with the highest last term, \
-    then the highest last index; stop all other nodes; then repeat this command there with --yes, \
-    and with --fence-old-cluster unless this is a trial";
+    then the highest last index; stop all other nodes; then repeat this command there with --yes \
+    and --replace, or with --yes and --copy for a drill";
 
 /// The arguments of `raftkv recover`.
 #[derive(Clone, Debug, clap::Args)]
@@ -37,7 +40,7 @@ pub struct RecoverArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    fence: FenceArgs,
+    intent: IntentArgs,
 }
 
 /// Runs the command and prints its result. Without `--yes` or `--dry-run` it then fails.
@@ -48,35 +51,49 @@ pub fn run(args: &RecoverArgs) -> anyhow::Result<()> {
 }
 
 async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
+    let intent = args.intent.resolve(args.yes && !args.json).await?;
+    let _handover = Handover::of(&args.data_dir, &intent).filter(|_| args.yes);
     let (dir, is_confirmed, mut progress) = (args.data_dir.clone(), args.yes, Progress::start());
     let read = move || ForcedRecovery::prepare(Survivor::open(dir.into(), is_confirmed)?);
     let read = progress.during("reading the snapshot and the log", task::spawn_blocking(read));
     let mut recovery = read.await?.map_err(|error| advise(error, &args.data_dir))?;
-    recovery.fences = args.fence.fence_old_cluster;
+    recovery.fences = intent.fences();
     let mut report = describe(&recovery);
     let parent =
         SnapshotMeta { last: recovery.last, configuration: recovery.configuration.clone() };
     let (node, roster) = (recovery.survivor.node, &recovery.view.cluster().roster);
-    let plan = Plan::of(format!("node {node}"), Some(node), &parent, roster, recovery.fences).await;
+    let (keys, time_ms) = (recovery.view.len() as u64, recovery.view.preamble().time_ms);
+    let saved = Saved { name: format!("node {node}"), meta: &parent, roster, keys, time_ms };
+    let plan = Plan::of(saved, &intent, Some(node), None).await;
     report.json["plan"] = plan.json();
     if !is_confirmed {
         report.text += &format!("\n{}", plan.lines().join("\n"));
+        if let Some(refusal) = intent.refusal(&plan) {
+            report.text += &format!("\nrefused: {refusal}");
+            report.json["refused"] = refusal.message.into();
+        }
         return Ok(report);
     }
-    plan.announce();
+    intent.approve(&[plan]).await?;
+    destination::mark(&args.data_dir, &intent, Source::Chosen)?;
     let new = NewCluster::draw();
     let commit = task::spawn_blocking(move || recovery.commit(new));
     let first = progress.during("writing the new snapshot", commit).await?;
     let first = first.context("recovery is incomplete, and safe to repeat")?;
     wait_for_clock(new, before_gap(first)).await;
+    let next = match intent.node_config {
+        Some(_) => "start this node, and then the other nodes with empty data directories",
+        None => {
+            "start it with 'raftkv serve', then add nodes with --join and empty data directories"
+        }
+    };
     report.text += &format!(
         "\nrecovered: node {node} is the only member of the new cluster {}\n\
          key versions continue above {}\n\
-         next: start it with 'raftkv serve', then add nodes with --join and empty data \
-         directories\n{}",
+         next: {next}\n{}",
         new.id,
         first.index,
-        args.fence.notes()
+        intent.notes()
     );
     report.json["recovered"] = true.into();
     report.json["cluster"] = new.id.to_string().into();

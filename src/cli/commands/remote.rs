@@ -34,6 +34,13 @@ pub(crate) struct Target {
     #[arg(long, global = true)]
     pub(crate) json: bool,
     #[command(flatten)]
+    login: Login,
+}
+
+// The flags that give access to a node's HTTP API.
+#[derive(Clone, Debug, clap::Args)]
+pub(crate) struct Login {
+    #[command(flatten)]
     credentials: CredentialsArgs,
     /// CA certificates (PEM) that verify an https:// endpoint
     #[arg(long, visible_alias = "cacert", env = unless_empty("RAFTKV_TLS_CA_CERT_FILE"))]
@@ -74,7 +81,7 @@ impl Target {
         let host = variable("RAFTKV_HOST").parse().ok().filter(|it: &IpAddr| !it.is_unspecified());
         let port = variable("RAFTKV_HTTP_PORT").parse().unwrap_or(HTTP_PORT);
         let address = SocketAddr::new(host.unwrap_or(Ipv4Addr::LOCALHOST.into()), port);
-        let scheme = if self.tls_ca_cert_file.is_some() { "https" } else { "http" };
+        let scheme = if self.login.tls_ca_cert_file.is_some() { "https" } else { "http" };
         let local = format!("{scheme}://{address}").parse().ok()?;
         self.endpoint.is_empty().then(|| Self { endpoint: vec![local], ..self.clone() })
     }
@@ -91,7 +98,7 @@ impl Target {
                        --endpoint http://127.0.0.1:8001, or set RAFTKV_ENDPOINT";
         let given: Vec<_> = self.endpoint.iter().flat_map(|list| &list.0).collect();
         let first = *given.first().ok_or_else(|| CodedError::usage(message))?;
-        let access = self.access().map_err(|error| CodedError::usage(format!("{error:#}")))?;
+        let access = self.login.access()?;
         if given.len() == 1 {
             return Ok(first.clone().with_access(access));
         }
@@ -109,8 +116,21 @@ impl Target {
         });
         chosen.map_err(|it| CodedError { code: "unreachable".to_owned(), message: it.to_string() })
     }
+}
 
-    fn access(&self) -> anyhow::Result<Access> {
+impl Login {
+    /// Removes the environment variable of a flag of this struct, and leaves other flags alone.
+    pub(crate) fn without_variable(arg: clap::Arg) -> clap::Arg {
+        let is_own =
+            |name: &str| ["user", "password", "tls-"].iter().any(|it| name.starts_with(it));
+        if arg.get_long().is_some_and(is_own) { arg.env(None) } else { arg }
+    }
+
+    pub(crate) fn access(&self) -> Result<Access, CodedError> {
+        self.load().map_err(|error| CodedError::usage(format!("{error:#}")))
+    }
+
+    fn load(&self) -> anyhow::Result<Access> {
         let identity = match (self.tls_cert_file.as_deref(), self.tls_key_file.as_deref()) {
             (Some(_), None) => anyhow::bail!("--tls-cert-file: needs --tls-key-file"),
             (None, Some(_)) => anyhow::bail!("--tls-key-file: needs --tls-cert-file"),

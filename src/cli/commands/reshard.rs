@@ -12,7 +12,6 @@ use anyhow::{Context, anyhow, bail, ensure};
 use raftkv_archive::timestamp;
 use raftkv_replica::persist::new_cluster::{NewCluster, inherit, mark_users};
 use raftkv_replica::timeline::{self, Purpose};
-use raftkv_storage::data_dir;
 use raftkv_storage::keyspace::reshard::Resharding;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord};
 use raftkv_storage::keyspace::{ClusterState, View};
@@ -22,7 +21,8 @@ use ring::digest::{self, SHA256};
 
 use super::backup::source::{Content, SavedData};
 use super::backup::summary::{self, advise};
-use super::timeline_plan::Planner;
+use super::destination;
+use super::timeline_plan::{Planner, Saved};
 use crate::output::{CodedError, Progress, Report, print_note};
 
 /// The flags that say which shards to write, and where.
@@ -48,7 +48,9 @@ struct VerifiedPart {
     shard: Option<Shard>,
     meta: SnapshotMeta,
     roster: Arc<Roster>,
-    /// With `--fence-old-cluster`, the old nodes to fence: cluster, node id and gRPC address.
+    keys: u64,
+    time_ms: u64,
+    /// For a replacement, the old nodes to fence: cluster, node id and gRPC address.
     fenced: Vec<(ClusterId, NodeId, String)>,
     report: Report,
 }
@@ -76,7 +78,7 @@ impl RestoreRequest {
             );
             dirs = self.nodes.iter().map(|id| self.data_dir.join(id.as_str())).collect();
         }
-        dirs.iter().try_for_each(|dir| data_dir::check_unused(&dir.into()))?;
+        dirs.iter().try_for_each(|dir| destination::check(dir, &self.planner.intent).map(drop))?;
         Ok(dirs)
     }
 
@@ -112,11 +114,10 @@ impl RestoreRequest {
         if let [Some(only)] = shards[..] {
             source.retain_shard(only);
         }
-        let mut restore = Restore::verify(source, count != old_count, self.planner.fences, stop)?;
+        let mut restore = Restore::verify(source, count != old_count, &self.planner, stop)?;
         let parts = restore.parts.iter().enumerate();
         let parts = parts.filter(|(_, it)| count != old_count || shards.contains(&it.shard));
-        self.planner
-            .propose(parts.map(|(at, it)| (restore.source.name(at), &it.meta, &*it.roster)))?;
+        self.planner.propose(parts.map(|(at, it)| it.saved(restore.source.name(at))), &dirs)?;
         let mut created = Vec::new();
         for ((shard, node), dir) in shards.into_iter().zip(&self.nodes).zip(dirs) {
             created.push(match (restore.create(shard, *node, dir), created.len()) {
@@ -146,7 +147,7 @@ struct Restore<'a> {
     parts: Vec<VerifiedPart>,
     /// Present if the number of shards changes.
     resharding: Option<Resharding>,
-    fences: bool,
+    planner: &'a Planner,
     stop: &'a AtomicBool,
     progress: Progress,
 }
@@ -156,10 +157,11 @@ impl<'a> Restore<'a> {
     fn verify(
         mut source: SavedData,
         reshards: bool,
-        fences: bool,
+        planner: &'a Planner,
         stop: &'a AtomicBool,
     ) -> anyhow::Result<Self> {
         let (mut parts, mut resharding, mut progress) = (Vec::new(), None, Progress::start());
+        let purpose = Purpose::of_request(planner.intent.fences());
         for at in 0..source.count() {
             progress.update(format_args!("verifying {}", source.name(at)));
             let (found, content) = source.read(at, stop)?;
@@ -172,15 +174,16 @@ impl<'a> Restore<'a> {
                 let all = resharding.get_or_insert_with(|| Resharding::new(found.preamble.clone()));
                 all.include(&found.preamble).map_err(|reason| cannot_reshard(&reason))?;
             }
-            let (name, time) = (source.name(at), timestamp(found.origin.created_ms));
+            let (keys, time_ms) = (found.keys, found.origin.created_ms);
+            let (name, time) = (source.name(at), timestamp(time_ms));
             let (json, meta) = (summary::json_of_part(&name, &found), found.origin.meta);
             let text = format!("read {name} at index {} ({time})", meta.last.index);
             let ClusterState { shard, roster, .. } = found.preamble.cluster;
-            let fenced = timeline::begin(&roster, &meta, Purpose::of_request(fences)).fenced;
+            let fenced = timeline::begin(&roster, &meta, purpose).fenced;
             let (shard, report) = (shard.map(|it| it.shard), Report { text, json });
-            parts.push(VerifiedPart { shard, meta, roster, fenced, report });
+            parts.push(VerifiedPart { shard, meta, roster, keys, time_ms, fenced, report });
         }
-        Ok(Self { source, parts, resharding, fences, stop, progress })
+        Ok(Self { source, parts, resharding, planner, stop, progress })
     }
 
     fn create(
@@ -190,27 +193,26 @@ impl<'a> Restore<'a> {
         dir: PathBuf,
     ) -> anyhow::Result<Created> {
         self.progress.update(format_args!("writing {}", dir.display()));
-        let place = &(&dir).into();
+        let (place, fences) = (&(&dir).into(), self.planner.intent.fences());
         if let Some(view) = self.build(shard)? {
             let old =
                 self.parts.iter().map(|it| it.meta.last).fold(EntryId::default(), |max, last| {
                     EntryId { index: max.index.max(last.index), term: max.term.max(last.term) }
                 });
             let (new, keys) = (NewCluster::draw(), view.len() as u64);
-            let first = new.create_with(place, node, old, view)?;
+            let create = || Ok(new.create_with(place, node, old, view)?);
+            let (first, _) = self.planner.fill(&dir, create)?;
             return Ok(Created { shard, node, dir, new, first, keys });
         }
         let at = self.parts.iter().position(|part| part.shard == shard);
         let (found, content) = self.source.read(at.context("a shard is missing")?, self.stop)?;
         let (new, meta) = (NewCluster::draw(), found.origin.meta);
-        let first = match content {
-            Content::Stream(backup) => {
-                backup.create(place, node, new, self.fences).map_err(advise)?
-            }
+        let (first, _) = self.planner.fill(&dir, || match content {
+            Content::Stream(backup) => backup.create(place, node, new, fences).map_err(advise),
             Content::Loaded(view) => {
-                new.create(place, node, &meta, *view, Purpose::of_request(self.fences))?
+                Ok(new.create(place, node, &meta, *view, Purpose::of_request(fences))?)
             }
-        };
+        })?;
         mark_users(place, &found.preamble.cluster);
         Ok(Created { shard, node, dir, new, first, keys: found.keys })
     }
@@ -229,7 +231,8 @@ impl<'a> Restore<'a> {
         let view = builder.finish().map_err(|reason| cannot_reshard(&reason))?;
         let parent =
             self.parts.iter().find(|it| it.overlaps(shard)).context("a shard is missing")?;
-        let (purpose, used) = (Purpose::of_request(self.fences), view.used_memory());
+        let (purpose, used) =
+            (Purpose::of_request(self.planner.intent.fences()), view.used_memory());
         let mut state = inherit(view.cluster().clone(), &parent.meta, purpose);
         Arc::make_mut(&mut state.roster).fenced = fenced_by(shard, &self.parts);
         if let Some(limit) = state.configured_maxmemory.filter(|it| (1..used).contains(it)) {
@@ -242,6 +245,11 @@ impl<'a> Restore<'a> {
 }
 
 impl VerifiedPart {
+    fn saved(&self, name: String) -> Saved<'_> {
+        let Self { meta, roster, keys, time_ms, .. } = self;
+        Saved { name, meta, roster, keys: *keys, time_ms: *time_ms }
+    }
+
     fn overlaps(&self, shard: Option<Shard>) -> bool {
         let slots = self.shard.map(Shard::slots).zip(shard.map(Shard::slots));
         slots.is_none_or(|(own, other)| own.start() <= other.end() && other.start() <= own.end())

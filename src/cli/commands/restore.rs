@@ -2,6 +2,7 @@
 //! archive, or one for each shard.
 
 use std::path::{Path, PathBuf};
+use std::slice;
 
 use anyhow::ensure;
 use futures_util::future::join_all;
@@ -10,26 +11,28 @@ use raftkv_archive::{Access, Location, timestamp};
 use raftkv_config::StoreArgs;
 use raftkv_config::flags::store;
 use raftkv_config::sources::environment::unless_empty;
-use raftkv_replica::persist::backup::Backup;
+use raftkv_replica::persist::backup::{Backup, Origin};
 use raftkv_replica::persist::new_cluster::{NewCluster, before_gap, mark_users};
-use raftkv_storage::data_dir;
+use raftkv_replica::timeline::Source;
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{EntryId, NodeId};
 use serde_json::{Value, json};
 
 use super::backup::source::SavedData;
-use super::backup::{summary, transfer};
+use super::backup::{newest, summary, transfer};
+use super::destination::{self, Handover};
+use super::intent::{Intent, IntentArgs, PEERS_NOTE};
 use super::reshard::{Created, RestoreRequest, refuse_shard};
 use super::target::TargetArgs;
-use super::timeline_plan::{DryRun, Planner};
+use super::timeline_plan::{DryRun, Planner, Saved};
 use crate::output::{self, Report, quoted};
 
 // The flag that says whether the source's cluster is fenced.
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub struct FenceArgs {
-    /// Replace the old cluster: its nodes stop once the new one serves and reaches them, and
-    /// keep their data. Omit it for a trial or a copy
+    /// Override the rule of --replace: take over even from a cluster that serves. Its nodes stop
+    /// for good once the new one reaches them, and keep their data
     #[arg(long)]
     pub fence_old_cluster: bool,
 }
@@ -39,26 +42,31 @@ impl FenceArgs {
     pub fn notes(self) -> String {
         let fence = match self.fence_old_cluster {
             true => "the old cluster's nodes stop serving once the new one reaches them",
-            false => "without --fence-old-cluster, the old cluster serves too if its nodes run",
+            false => {
+                "without --replace or --fence-old-cluster, the old cluster serves too if its nodes run"
+            }
         };
-        format!(
-            "note: {fence}\n\
-             note: with --grpc-peers, it serves once a majority of the named nodes has joined it"
-        )
+        format!("note: {fence}\n{PEERS_NOTE}")
     }
 }
 
 /// The arguments of `raftkv restore`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RestoreArgs {
-    /// Path or s3:// URL of a backup, a backup set or an archive, or - for standard input
+    /// Path or s3:// URL of a backup, a directory of backups, a backup set or an archive, or - for
+    /// standard input [default: the newest of the archive and the backups in --config]
     #[arg(value_name = "FILE|URL", value_parser = store::location())]
-    file: Location,
+    #[arg(required_unless_present = "source_in")]
+    file: Option<Location>,
+    /// The archive and the backup directory that --config has named
+    #[arg(long, hide = true, value_name = "URL", value_parser = store::location())]
+    source_in: Vec<Location>,
     /// Id of the new cluster's first node. For all shards, one id for each, separated by commas
     #[arg(long, env = unless_empty("RAFTKV_NODE_ID"), value_name = "ID")]
     #[arg(required = true, value_delimiter = ',', action = clap::ArgAction::Set)]
     node_id: Vec<NodeId>,
-    /// Data directory to create. It must be missing or empty. With several ids, each gets DIR/ID
+    /// Data directory to create. It must be missing or empty, except that --replace moves a stopped
+    /// node's data to DIR/superseded-*. With several ids, each gets DIR/ID
     #[arg(long, env = unless_empty("RAFTKV_DATA_DIR"), value_name = "DIR")]
     data_dir: PathBuf,
     /// Number of shards to restore into; 1 is an unsharded cluster [default: that of the source]
@@ -78,18 +86,20 @@ pub struct RestoreArgs {
     #[arg(long)]
     json: bool,
     #[command(flatten)]
-    fence: FenceArgs,
+    intent: IntentArgs,
     #[command(flatten)]
     target: TargetArgs,
     #[command(flatten)]
     store: Box<StoreArgs>,
 }
 
-impl RestoreArgs {
-    fn planner(&self) -> Planner {
-        let runtime = tokio::runtime::Handle::current();
-        Planner { runtime, fences: self.fence.fence_old_cluster, is_dry_run: self.dry_run }
-    }
+/// A restore whose source and intent are known.
+#[derive(Clone)]
+struct Job {
+    args: RestoreArgs,
+    file: Location,
+    access: Access,
+    planner: Planner,
 }
 
 /// A data directory that has been created, and its source.
@@ -101,6 +111,8 @@ struct Restored {
     /// Lines of text about the source.
     lines: String,
     source: Value,
+    /// Where the directory's earlier data is.
+    kept: Option<String>,
 }
 
 /// Runs the command and prints its result.
@@ -110,33 +122,59 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<()> {
 }
 
 async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
-    let access = args.store.resolve(&args.file)?;
-    let is_stdin = args.file.as_path().is_some_and(|path| path == "-");
-    let is_archive = !is_stdin && archive::is_archive(&args.file, &access)?;
-    if is_archive && let Some(source) = SavedData::sharded(&args.file, &access, &args.target)? {
-        return restore_shards(args, source).await;
+    let intent = args.intent.resolve(!args.json && !args.dry_run).await?;
+    let _handover = Handover::of(&args.data_dir, &intent).filter(|_| !args.dry_run);
+    let file = match &args.file {
+        Some(file) => file.clone(),
+        None => newest::place(&args.source_in, &args.store, &args.target)?,
+    };
+    let planner = Planner {
+        runtime: tokio::runtime::Handle::current(),
+        configured: intent.node_config.as_ref().map(|_| args.node_id[0]),
+        intent,
+        source: if args.file.is_none() { Source::Found } else { Source::Chosen },
+        is_dry_run: args.dry_run,
+    };
+    let mut job = Job { args: args.clone(), access: args.store.resolve(&file)?, file, planner };
+    let is_stdin = job.file.as_path().is_some_and(|path| path == "-");
+    let mut is_archive = !is_stdin && archive::is_archive(&job.file, &job.access)?;
+    if is_archive && let Some(source) = SavedData::sharded(&job.file, &job.access, &args.target)? {
+        // The operator has chosen a point in an archive exactly, so no peer's data replaces it.
+        if source.is_archive() && args.target.is_given() {
+            job.planner.source = Source::Chosen;
+        }
+        return restore_shards(job, source).await;
+    }
+    if is_archive && let Some(file) = newest::backup_in(&job.file, &job.access, &args.target)? {
+        (job.file, job.args.target, is_archive) = (file, TargetArgs::default(), false);
+    } else if args.target.is_given() {
+        job.planner.source = Source::Chosen;
     }
     if args.shards > Some(1) || args.shard.is_some() || args.node_id.len() != 1 {
-        let source = SavedData::single(&args.file, is_archive, &access, &args.target)?;
-        return restore_shards(args, source).await;
+        let source = SavedData::single(&job.file, is_archive, &job.access, &job.args.target)?;
+        return restore_shards(job, source).await;
     }
-    let restored = if is_archive {
-        from_archive(args.clone(), access).await?
-    } else {
-        from_backup(args, &access).await?
-    };
-    let Restored { new, first, keys, lines, source } = restored;
+    let intent = job.planner.intent.clone();
+    let restored = if is_archive { from_archive(job).await? } else { from_backup(job).await? };
+    Ok(report(args, &intent, restored).await)
+}
+
+async fn report(args: &RestoreArgs, intent: &Intent, restored: Restored) -> Report {
+    let Restored { new, first, keys, lines, source, kept } = restored;
     wait_for_clock(new, before_gap(first)).await;
     let (node, cluster, dir) = (args.node_id[0], new.id, args.data_dir.display());
+    let next = intent.configured_start().unwrap_or_else(|| {
+        format!("run 'raftkv serve --node-id {node} --data-dir {dir}', then add nodes with --join")
+    });
     let text = format!(
         "restored {keys} keys: node {node} is the only member of the new cluster {cluster}\n\
          {lines}key versions continue above {}\n\
-         next: run 'raftkv serve --node-id {node} --data-dir {dir}', then add nodes with --join\n\
+         next: {next}\n\
          {}",
         first.index,
-        args.fence.notes()
+        intent.notes()
     );
-    let json = json!({
+    let mut json = json!({
         "node": node.as_str(),
         "cluster": cluster.to_string(),
         "index": first.index,
@@ -144,16 +182,20 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
         "keys": keys,
         "backup": source,
     });
-    Ok(Report { text, json })
+    if let Some(kept) = kept {
+        json["old_data"] = kept.into();
+    }
+    Report { text, json }
 }
 
-async fn restore_shards(args: &RestoreArgs, source: SavedData) -> anyhow::Result<Report> {
+async fn restore_shards(job: Job, source: SavedData) -> anyhow::Result<Report> {
+    let (Job { args, planner, .. }, intent) = (job.clone(), job.planner.intent);
     let request = RestoreRequest {
         count: args.shards,
         shard: args.shard,
         nodes: args.node_id.clone(),
         data_dir: args.data_dir.clone(),
-        planner: args.planner(),
+        planner,
     };
     let (created, sources) = transfer::until_signal(move |stop| request.run(source, stop)).await?;
     join_all(created.iter().map(|it| wait_for_clock(it.new, before_gap(it.first)))).await;
@@ -189,69 +231,89 @@ async fn restore_shards(args: &RestoreArgs, source: SavedData) -> anyhow::Result
         }
         false => "run the following, then add nodes with --join",
     };
-    let (lines, commands, notes) = (lines.join("\n"), commands.join("\n"), args.fence.notes());
+    let next = intent.configured_start().unwrap_or(format!("{next}\n{}", commands.join("\n")));
+    let (lines, notes) = (lines.join("\n"), intent.notes());
     let keys: u64 = created.iter().map(|it| it.keys).sum();
     let json = json!({ "keys": keys, "shards": shards, "sources": sources });
-    Ok(Report { text: format!("{lines}\nnext: {next}\n{commands}\n{notes}"), json })
+    Ok(Report { text: format!("{lines}\nnext: {next}\n{notes}"), json })
 }
 
-async fn from_backup(args: &RestoreArgs, access: &Access) -> anyhow::Result<Restored> {
-    let (node, dir, has_target) =
-        (args.node_id[0], (&args.data_dir).into(), args.target.is_given());
-    let planner = args.planner();
+/// Reads the whole backup, so that a node's data never moves aside for a damaged one.
+async fn verify(file: &Location, access: &Access) -> anyhow::Result<()> {
+    ensure!(
+        file.as_path().is_none_or(|path| path != "-" && (path.is_file() || !path.exists())),
+        "the data directory has a node's data, so the backup is read twice; save it in a file"
+    );
+    let verify = |name: &Path, input| {
+        Backup::open(name, input).and_then(Backup::verify_checksums).map_err(summary::advise)
+    };
+    transfer::from_backup("verified", file, access, verify).await.map(drop)
+}
+
+async fn from_backup(Job { args, file, access, planner }: Job) -> anyhow::Result<Restored> {
+    let RestoreArgs { node_id, data_dir: dir, target, .. } = args;
+    if planner.intent.moves_old_data && destination::check(&dir, &planner.intent)? {
+        verify(&file, &access).await?;
+    }
     let create = move |name: &Path, input| {
         ensure!(
-            !has_target,
+            !target.is_given(),
             "{} is not an archive; --to-time, --to-index and --cluster do not apply to a backup",
             name.display()
         );
         let backup = Backup::open(name, input).map_err(summary::advise)?;
-        let (source, new) = (backup.summary().clone(), NewCluster::draw());
+        let (source, place) = (backup.summary().clone(), &(&dir).into());
         refuse_shard(&source.preamble.cluster)?;
         summary::check_complete(&source.preamble.cluster)?;
-        data_dir::check_unused(&dir)?;
-        let roster = &*source.preamble.cluster.roster;
-        planner.propose([(name.display().to_string(), &source.origin.meta, roster)])?;
-        let first = backup.create(&dir, node, new, planner.fences).map_err(summary::advise)?;
-        mark_users(&dir, &source.preamble.cluster);
-        Ok((source, new, first))
+        destination::check(&dir, &planner.intent)?;
+        let (name, Origin { meta, created_ms, .. }) = (name.display().to_string(), &source.origin);
+        let (roster, keys) = (&*source.preamble.cluster.roster, source.keys);
+        let saved = Saved { name, meta, roster, keys, time_ms: *created_ms };
+        planner.propose([saved], slice::from_ref(&dir))?;
+        let (new, fences) = (NewCluster::draw(), planner.intent.fences());
+        let create = || backup.create(place, node_id[0], new, fences).map_err(summary::advise);
+        let (first, kept) = planner.fill(&dir, create)?;
+        mark_users(place, &source.preamble.cluster);
+        Ok((source, new, first, kept))
     };
-    let ((found, new, first), bytes) =
-        transfer::from_backup("restored", &args.file, access, create).await?;
+    let ((found, new, first, kept), bytes) =
+        transfer::from_backup("restored", &file, &access, create).await?;
     summary::warn_if_stale(&found);
-    let source = summary::json(args.file.to_string().as_ref(), &found, bytes);
-    Ok(Restored { new, first, keys: found.keys, lines: String::new(), source })
+    let source = summary::json(file.to_string().as_ref(), &found, bytes);
+    Ok(Restored { new, first, keys: found.keys, lines: String::new(), source, kept })
 }
 
-async fn from_archive(args: RestoreArgs, access: Access) -> anyhow::Result<Restored> {
-    let (planner, dir) = (args.planner(), args.data_dir.into());
-    data_dir::check_unused(&dir)?;
+async fn from_archive(Job { args, file, access, planner }: Job) -> anyhow::Result<Restored> {
+    let dir = args.data_dir;
+    destination::check(&dir, &planner.intent)?;
     transfer::until_signal(move |stop| {
-        let replayed = args.target.replay(&args.file, &access, stop)?;
+        let replayed = args.target.replay(&file, &access, stop)?;
         refuse_shard(replayed.keyspace.cluster())?;
         summary::check_complete(replayed.keyspace.cluster())?;
-        let roster = &*replayed.keyspace.cluster().roster;
-        planner.propose([(args.file.to_string(), &replayed.meta, roster)])?;
-        let (view, old) = (replayed.keyspace.view(), replayed.meta.last);
-        let (keys, digest) = (view.len() as u64, format!("{:032x}", view.into_digest()));
-        let (index, time) = (old.index, timestamp(replayed.keyspace.time_ms()));
-        let cluster = replayed.cluster.to_string();
+        let (roster, meta) = (&*replayed.keyspace.cluster().roster, &replayed.meta);
+        let (view, time_ms) = (replayed.keyspace.view(), replayed.keyspace.time_ms());
+        let keys = view.len() as u64;
+        let saved = Saved { name: file.to_string(), meta, roster, keys, time_ms };
+        planner.propose([saved], slice::from_ref(&dir))?;
+        let (digest, time) = (format!("{:032x}", view.into_digest()), timestamp(time_ms));
+        let (cluster, index) = (replayed.cluster.to_string(), meta.last.index);
         let source = json!({
-            "file": args.file.to_string(),
+            "file": file.to_string(),
             "cluster": cluster,
             "base_index": replayed.base.index,
             "index": index,
-            "term": old.term,
+            "term": meta.last.term,
             "log_time": time,
             "feature_level": replayed.keyspace.cluster().level.0,
             "keys": keys,
             "digest": digest,
         });
         let lines = format!("from cluster {cluster} at index {index} ({time}), digest {digest}\n");
-        let new = NewCluster::draw();
-        let (view, purpose) = (replayed.keyspace.view(), Purpose::of_request(planner.fences));
-        let first = new.create(&dir, args.node_id[0], &replayed.meta, view, purpose)?;
-        Ok(Restored { new, first, keys, lines, source })
+        let (new, view) = (NewCluster::draw(), replayed.keyspace.view());
+        let purpose = Purpose::of_request(planner.intent.fences());
+        let create = || Ok(new.create(&(&dir).into(), args.node_id[0], meta, view, purpose)?);
+        let (first, kept) = planner.fill(&dir, create)?;
+        Ok(Restored { new, first, keys, lines, source, kept })
     })
     .await
 }

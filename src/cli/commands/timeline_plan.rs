@@ -1,21 +1,22 @@
 //! The plan that `restore`, `recover` and `promote-site` print before they start a timeline.
 
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
-use raftkv_api_client::{Endpoint, printable};
-use raftkv_frontends::backend::{LogEnd, SiteState};
+use raftkv_api_client::printable;
+use raftkv_archive::timestamp;
+use raftkv_replica::timeline::Source;
 use raftkv_storage::members::Roster;
-use raftkv_storage::timeline::{Phase, Purpose};
 use raftkv_storage::types::{EntryId, NodeId, SnapshotMeta};
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
-use tokio::time::timeout;
 
+use super::destination;
+use super::intent::{Goal, Intent};
+pub(super) use super::old_nodes::ASK_TIMEOUT;
+use super::old_nodes::{Inquiry, OldNode, Seen};
 use crate::output::{Report, print_note};
-
-/// How long a node outside the new cluster has to answer. It is probably down.
-pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Plan {
@@ -26,6 +27,27 @@ pub(super) struct Plan {
     /// The nodes that will be told to stop; `None` for a copy.
     pub(super) fenced: Option<Vec<String>>,
     pub(super) warnings: Vec<String>,
+    /// Present if the data comes from files, and not from running nodes.
+    pub(super) stored: Option<StoredFacts>,
+}
+
+#[derive(Debug)]
+pub(super) struct StoredFacts {
+    keys: u64,
+    time_ms: u64,
+    nodes: Vec<OldNode>,
+    /// What the command cannot know, as clauses.
+    unknown: Vec<&'static str>,
+}
+
+/// The backup, the archive or the survivor's log of one Raft group.
+pub(super) struct Saved<'a> {
+    pub(super) name: String,
+    pub(super) meta: &'a SnapshotMeta,
+    pub(super) roster: &'a Roster,
+    pub(super) keys: u64,
+    /// When a backup was taken, or else the time of the last entry, in Unix milliseconds.
+    pub(super) time_ms: u64,
 }
 
 /// Returns the warning for the replacement of an automatic restore, whose `parent` may be live.
@@ -37,67 +59,41 @@ pub(super) fn also_fences(parent: &str) -> String {
 }
 
 impl Plan {
-    /// Returns the plan for stored data. For a replacement, or if the data is a `survivor`'s, it
-    /// asks the parent's members.
+    /// Returns the plan for stored data. [`Inquiry`] explains `survivor` and `joiner`.
     pub(super) async fn of(
-        source: String,
+        saved: Saved<'_>,
+        intent: &Intent,
         survivor: Option<NodeId>,
-        old: &SnapshotMeta,
-        roster: &Roster,
-        fences: bool,
+        joiner: Option<NodeId>,
     ) -> Self {
-        let parent = old.configuration.cluster.map(|id| id.to_string()).unwrap_or_default();
-        let members = old.configuration.members();
-        let ask = async |id: &NodeId| {
-            let node: Endpoint = roster.members.get(id)?.addresses.http.parse().ok()?;
-            // Without the CA, a call to a TLS node fails even before it connects.
-            let call = async {
-                node.connect().await.map(drop)?;
-                node.get("/cluster/site").await
-            };
-            let state: SiteState = match timeout(ASK_TIMEOUT, call).await {
-                Ok(Ok(answer)) => serde_json::from_value(answer).ok()?,
-                _ if survivor == Some(*id) => return None,
-                Ok(Err(error)) if error.is_about_access() => {
-                    return Some(format!("node {id} runs, and may serve or have a longer log"));
-                }
-                _ => return Some(format!("node {id} does not answer; it may have later writes")),
-            };
-            let is_longer = (state.log.term, state.log.index) > (old.last.term, old.last.index);
-            let is_replaced =
-                |id: &String| *id == parent || roster.ancestors().any(|it| it.to_string() == *id);
-            let has_moved = state.view.timeline.iter().any(|it| it.state == Phase::Replaced);
-            let is_rival = state.view.cluster.as_ref() != Some(&parent)
-                && state.view.timeline.is_some_and(|it| {
-                    let mut ancestors =
-                        it.replaces.iter().chain(&it.parent).chain([&it.deployment]);
-                    it.purpose != Purpose::Copy && it.parent.is_some() && ancestors.any(is_replaced)
-                });
-            let fact = match (state.serving, is_longer) {
-                _ if is_rival => "is in an earlier replacement",
-                _ if state.view.cluster.as_ref() != Some(&parent) => return None,
-                _ if state.fenced => "was fenced by an earlier replacement",
-                _ if has_moved => "has passed its slots to a new owner or a resharded deployment",
-                (true, true) => "still serves the old cluster, and has a longer log",
-                (true, false) => "still serves the old cluster",
-                (false, true) => "has a longer log",
-                (false, false) => return None,
-            };
-            let stops = fences && (is_rival || state.fenced);
-            let effect = match () {
-                () if stops => ", which this one will stop",
-                () if fences && has_moved => ", which this one may stop",
-                () => "",
-            };
-            let LogEnd { term, index, .. } = state.log;
-            Some(format!("node {id} {fact}{effect} (term {term}, index {index})"))
-        };
-        let asked = members.iter().filter(|_| fences || survivor.is_some());
-        let mut warnings = Vec::from_iter(join_all(asked.map(ask)).await.into_iter().flatten());
+        let Saved { name: source, meta: old, roster, keys, time_ms } = saved;
+        let (fences, access) = (intent.fences(), &intent.access);
+        let joiner = joiner.filter(|id| old.configuration.members().contains(id));
+        let nodes = Inquiry { old, roster, access, fences, survivor, joiner }.run().await;
+        let mut warnings = Vec::from_iter(nodes.iter().filter_map(|it| it.warning.clone()));
         let watched = roster.watched().first().filter(|_| fences);
         warnings.extend(watched.map(|it| also_fences(&it.0.to_string())));
-        let fenced = fences.then(|| members.iter().map(ToString::to_string).collect());
-        Self { parent, source, last: old.last, fenced, warnings }
+        let has_silent = nodes.iter().any(|it| it.seen == Seen::Silent);
+        let unknown = [
+            (has_silent, "whether the nodes that do not answer are down, or serve out of reach"),
+            (fences, "whether the cluster has moved to other addresses since"),
+            (true, "whether another server has newer data"),
+        ];
+        let unknown = unknown.into_iter().filter_map(|(holds, it)| holds.then_some(it)).collect();
+        let parent = old.configuration.cluster.map(|id| id.to_string()).unwrap_or_default();
+        let fenced = fences.then(|| nodes.iter().map(|it| it.id.clone()).collect());
+        let stored = Some(StoredFacts { keys, time_ms, nodes, unknown });
+        Self { parent, source, last: old.last, fenced, warnings, stored }
+    }
+
+    /// Returns a clause about a node that serves, or that cannot be asked whether it does.
+    pub(super) fn obstacle(&self) -> Option<String> {
+        let find = |seen| self.stored.as_ref()?.nodes.iter().find(|it| it.seen == seen);
+        let OldNode { id, address, seen, .. } = find(Seen::Serving).or(find(Seen::Unreadable))?;
+        Some(printable(&match seen {
+            Seen::Serving => format!("node {id} serves at {address}"),
+            _ => format!("node {id} runs at {address} (to ask it, give --config or --cacert)"),
+        }))
     }
 
     pub(super) fn lines(&self) -> Vec<String> {
@@ -125,11 +121,12 @@ impl Plan {
             format!("  fenced: {fenced}"),
         ];
         let warnings = self.warnings.iter().map(|warning| format!("warning: {warning}"));
-        lines.into_iter().chain(warnings).map(|line| printable(&line)).collect()
+        let facts = self.stored.iter().flat_map(StoredFacts::lines);
+        lines.into_iter().chain(facts).chain(warnings).map(|line| printable(&line)).collect()
     }
 
     pub(super) fn json(&self) -> Value {
-        json!({
+        let mut json = json!({
             "purpose": if self.fenced.is_some() { "replacement" } else { "copy" },
             "parent": self.parent,
             "source": self.source,
@@ -137,7 +134,12 @@ impl Plan {
             "last_index": self.last.index,
             "fenced": self.fenced.as_deref().unwrap_or_default(),
             "warnings": self.warnings,
-        })
+        });
+        if let Some(StoredFacts { keys, time_ms, nodes, unknown }) = &self.stored {
+            (json["keys"], json["time"]) = (json!(keys), json!(timestamp(*time_ms)));
+            (json["old_nodes"], json["unknown"]) = (json!(nodes), json!(unknown));
+        }
+        json
     }
 
     /// Prints the plan of a command that is about to act. Standard output is kept for the result.
@@ -146,56 +148,92 @@ impl Plan {
     }
 }
 
+impl StoredFacts {
+    fn lines(&self) -> Vec<String> {
+        let (keys, time) = (self.keys, timestamp(self.time_ms));
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let age = now.checked_sub(Duration::from_millis(self.time_ms));
+        let age =
+            age.map_or("ahead of this machine's clock".into(), |it| describe_age(it.as_secs()));
+        let node = |OldNode { id, address, seen, .. }: &OldNode| {
+            let state = match seen {
+                Seen::NotAsked => "",
+                Seen::Silent => ", does not answer",
+                Seen::Unreadable => ", runs",
+                Seen::Idle => ", runs, and does not serve the old cluster",
+                Seen::Serving => ", serves",
+            };
+            format!("  old node: {id} at {address}{state}")
+        };
+        let data = format!("  data: {keys} keys as of {time} ({age})");
+        let unknown = self.unknown.iter().map(|it| format!("  unknown: {it}"));
+        [data].into_iter().chain(self.nodes.iter().map(node)).chain(unknown).collect()
+    }
+}
+
+fn describe_age(seconds: u64) -> String {
+    let units = [(86_400, "days"), (3_600, "hours"), (60, "minutes")];
+    let unit = units.into_iter().find(|(length, _)| seconds >= 2 * length);
+    let (length, name) = unit.unwrap_or((1, "seconds"));
+    format!("{} {name} old", seconds / length)
+}
+
 /// Ends a restore with `--dry-run` at the point where it would begin to write. It is no failure.
 #[derive(Debug, thiserror::Error)]
 #[error("nothing was changed")]
 pub(super) struct DryRun(pub(super) Report);
 
-/// Makes the plans of a restore, on the thread that reads its source.
+/// Makes the plans of a restore and prepares its directories, on the thread that reads its source.
 #[derive(Clone)]
 pub(super) struct Planner {
     pub(super) runtime: Handle,
-    pub(super) fences: bool,
+    pub(super) intent: Intent,
+    pub(super) source: Source,
+    /// The node, if it restores with its own configuration, which names its peers.
+    pub(super) configured: Option<NodeId>,
     pub(super) is_dry_run: bool,
 }
 
 impl Planner {
-    /// Announces the plan for each part of the source, or returns them all for `--dry-run`.
+    /// Has the plan for each part of the source approved. For `--dry-run`, fails with [`DryRun`].
     pub(super) fn propose<'a>(
         &self,
-        parts: impl IntoIterator<Item = (String, &'a SnapshotMeta, &'a Roster)>,
-    ) -> Result<(), DryRun> {
-        let plans =
-            parts.into_iter().map(|(name, old, it)| Plan::of(name, None, old, it, self.fences));
-        let plans = self.runtime.block_on(join_all(plans));
-        if self.is_dry_run {
-            let text = Vec::from_iter(plans.iter().flat_map(Plan::lines)).join("\n");
-            let json = json!({ "plans": Vec::from_iter(plans.iter().map(Plan::json)) });
-            return Err(DryRun(Report { text: text + "\nnothing was changed", json }));
+        parts: impl IntoIterator<Item = Saved<'a>>,
+        dirs: &[PathBuf],
+    ) -> anyhow::Result<()> {
+        let can_join = self.source == Source::Found && self.intent.goal == Goal::Replace;
+        let joiner = self.configured.filter(|_| can_join);
+        let plans = parts.into_iter().map(|it| Plan::of(it, &self.intent, None, joiner));
+        let mut plans = self.runtime.block_on(join_all(plans));
+        for dir in dirs {
+            if destination::check(dir, &self.intent)?
+                && let Some(plan) = plans.last_mut()
+            {
+                plan.warnings.push(format!(
+                    "{} has a node's data, which moves to a subdirectory superseded-*; if that \
+                     data is intact and wanted, 'raftkv recover' keeps its later writes",
+                    std::path::absolute(dir)?.display()
+                ));
+            }
         }
-        plans.iter().for_each(Plan::announce);
-        Ok(())
+        if !self.is_dry_run {
+            return self.runtime.block_on(self.intent.approve(&plans));
+        }
+        let mut lines = Vec::from_iter(plans.iter().flat_map(Plan::lines));
+        let mut json = json!({ "plans": Vec::from_iter(plans.iter().map(Plan::json)) });
+        if let Some(refusal) = plans.iter().find_map(|plan| self.intent.refusal(plan)) {
+            lines.push(format!("refused: {refusal}"));
+            json["refused"] = refusal.message.into();
+        }
+        Err(DryRun(Report { text: lines.join("\n") + "\nnothing was changed", json }).into())
     }
-}
 
-#[cfg(test)]
-mod tests {
-    use raftkv_storage::types::Configuration;
-    use tokio::net::TcpSocket;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn tls_member_counts_as_running_only_if_it_listens() {
-        let (id, socket) = ("A".parse().unwrap(), TcpSocket::new_v4().unwrap());
-        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let (mut roster, configuration) = (Roster::default(), Configuration::bootstrap([id]));
-        let url = format!("https://{}", socket.local_addr().unwrap());
-        roster.members.entry(id).or_default().addresses.http = url;
-        let old = SnapshotMeta { last: EntryId::default(), configuration };
-        let warn = async || Plan::of(String::new(), None, &old, &roster, true).await.warnings;
-        assert_eq!(warn().await, ["node A does not answer; it may have later writes"]);
-        let _listener = socket.listen(1).unwrap();
-        assert_eq!(warn().await, ["node A runs, and may serve or have a longer log"]);
+    /// See [`destination::fill`].
+    pub(super) fn fill<T>(
+        &self,
+        dir: &Path,
+        create: impl FnOnce() -> anyhow::Result<T>,
+    ) -> anyhow::Result<(T, Option<String>)> {
+        destination::fill(dir, &self.intent, self.source, create)
     }
 }

@@ -66,14 +66,38 @@ pub fn load(
     warnings: &mut Vec<String>,
 ) -> anyhow::Result<Vec<Setting>> {
     let Some(path) = given.get_one::<PathBuf>(FLAG) else { return Ok(Vec::new()) };
-    let cannot_read = || format!("--config: cannot read {}", path.display());
     let bytes = match std::env::var(INHERITED_VARIABLE) {
         Ok(text) => text.into_bytes(),
-        Err(_) => read(path).with_context(cannot_read)?,
+        Err(_) => read(path).with_context(|| cannot_read(path))?,
     };
-    refuse_redis_conf(command, path, &String::from_utf8_lossy(&bytes))?;
-    let text = as_text(&bytes).with_context(cannot_read)?;
-    LOADED.get_or_init(|| text.to_owned());
+    let is_given = |arg: &Arg| {
+        let source = given.value_source(arg.get_id().as_str());
+        source.is_some_and(|source| source != ValueSource::DefaultValue)
+    };
+    let settings = parse(command, path, &bytes, is_given, warnings)?;
+    LOADED.get_or_init(|| String::from_utf8_lossy(&bytes).into_owned());
+    Ok(settings)
+}
+
+/// Checks a file whose keys are the flags of `command`, and returns all of its settings.
+pub fn load_all(command: &Command, path: &Path) -> anyhow::Result<Vec<Setting>> {
+    let bytes = read(path).with_context(|| cannot_read(path))?;
+    parse(command, path, &bytes, |_| false, &mut Vec::new())
+}
+
+fn cannot_read(path: &Path) -> String {
+    format!("--config: cannot read {}", path.display())
+}
+
+fn parse(
+    command: &Command,
+    path: &Path,
+    bytes: &[u8],
+    is_given: impl Fn(&Arg) -> bool,
+    warnings: &mut Vec<String>,
+) -> anyhow::Result<Vec<Setting>> {
+    refuse_redis_conf(command, path, &String::from_utf8_lossy(bytes))?;
+    let text = as_text(bytes).with_context(|| cannot_read(path))?;
     let origin_at =
         |offset| format!("{}, line {}", path.display(), line_at(text.as_bytes(), offset));
     let table = DeTable::parse(text).map_err(|error| {
@@ -91,8 +115,7 @@ pub fn load(
         if let Some(first) = settings.iter().find(|setting| setting.flag == flag) {
             bail!("{origin}: duplicate key {key}; it is already set in {}", first.origin);
         }
-        let source = given.value_source(arg.get_id().as_str());
-        let is_overridden = source.is_some_and(|source| source != ValueSource::DefaultValue);
+        let is_overridden = is_given(arg);
         for (id, address) in value.as_table().filter(|_| is_peer_list(arg)).into_iter().flatten() {
             let (origin, id) = (origin_at(id.span().start), excerpt(id.get_ref()));
             let advice = format!("move it above [{key}], which takes all lines that follow it");

@@ -11,7 +11,7 @@ use raftkv_replica::persist::backup::Backup;
 use serde_json::json;
 
 use super::source::{Content, SavedData};
-use super::{summary, transfer};
+use super::{newest, summary, transfer};
 use crate::commands::target::TargetArgs;
 use crate::output::{self, Report};
 
@@ -23,6 +23,12 @@ async fn inspect(file: &Location, store: &StoreArgs) -> anyhow::Result<Report> {
     let (access, is_stdin) = (store.resolve(file)?, file.as_path().is_some_and(|it| it == "-"));
     if !is_stdin && archive::is_archive(file, &access)? {
         let source = SavedData::sharded(file, &access, &TargetArgs::default())?;
+        if source.is_none()
+            && let Some(file) = newest::backup_in(file, &access, &TargetArgs::default())?
+        {
+            output::print_note(format_args!("note: the newest backup is {file}"));
+            return Box::pin(inspect(&file, store)).await;
+        }
         let Some(source) = source.filter(|source| !source.is_archive()) else {
             bail!(
                 "there is no backup with the name {file}; for an archive, use 'raftkv archive \

@@ -5,6 +5,7 @@
 pub(crate) mod download;
 mod fetch;
 pub mod inspect;
+pub(crate) mod newest;
 mod set;
 pub(crate) mod source;
 pub mod summary;

@@ -24,7 +24,9 @@ use crate::log::warn;
 use self::identity::{FORMAT, FORMAT_MAX, Identity};
 pub use self::marker::Marker;
 #[doc(hidden)]
-pub use self::replace::{check_replaceable, discard_restore, keep_old_data, set_takeover};
+pub use self::replace::{
+    await_restore, check_replaceable, discard_restore, keep_old_data, set_takeover,
+};
 pub use self::reseed::{Survivor, check_unused, create_from_snapshot, discard_interrupted_restore};
 use super::error::Error;
 use super::fs::{Check, Guard, Place};

@@ -69,6 +69,16 @@ pub fn keep_old_data(dir: &Place) -> Result<Option<Place>, Error> {
     Ok(Some(dir.join(name)))
 }
 
+/// Makes a node refuse the unused directory until a restore has filled it. Otherwise the nodes of a
+/// cluster whose restore has failed could be started, and would found an empty cluster.
+pub fn await_restore(dir: &Place) -> Result<(), Error> {
+    check_unused(dir)?;
+    if !dir.join(RESTORING).is_present()? {
+        dir.join(RESTORING).create()?;
+    }
+    dir.sync_dir()
+}
+
 /// Sets or deletes the marker `REPLACE`. Call it before the new cluster is created, so that a crash
 /// cannot leave a node that takes over without looking for its parent.
 pub fn set_takeover(dir: &Place, text: Option<&str>) -> Result<(), Error> {

@@ -360,6 +360,7 @@ impl SitePlan {
             last: EntryId { term: state.log.term, index: state.log.index },
             fenced: Some(old.map(|member| member.id.clone()).collect()),
             warnings: missing.chain(self.longer.iter().cloned()).chain(notes).collect(),
+            stored: None,
         }
     }
 

@@ -1,0 +1,108 @@
+//! The data directories that `restore` and `recover` write: their old data, and their owner.
+
+use std::io;
+use std::os::unix::fs::{MetadataExt, lchown};
+use std::path::{Path, PathBuf};
+
+use anyhow::Context;
+use raftkv_replica::timeline::Source;
+use raftkv_storage::data_dir;
+
+use super::intent::{Goal, Intent};
+use crate::output::print_note;
+
+/// Fails if the directory cannot take a restore. Returns whether a node's data must move aside.
+pub(super) fn check(dir: &Path, intent: &Intent) -> anyhow::Result<bool> {
+    let place = &dir.into();
+    if intent.moves_old_data {
+        return Ok(data_dir::check_replaceable(place)?);
+    }
+    match data_dir::check_unused(place) {
+        Ok(()) => Ok(false),
+        Err(error) if intent.goal != Goal::Copy && dir.join("IDENTITY").exists() => {
+            anyhow::bail!("{error}, or give --replace, which moves a stopped node's data aside")
+        }
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Records whether the node must look for its parent at its first start.
+pub(super) fn mark(dir: &Path, intent: &Intent, source: Source) -> anyhow::Result<()> {
+    let text = (intent.goal == Goal::Replace).then(|| source.marker());
+    Ok(data_dir::set_takeover(&dir.into(), text)?)
+}
+
+/// Moves old data aside if that is wanted, and then lets `create` fill the directory. Returns its
+/// result, and where the old data is.
+pub(super) fn fill<T>(
+    dir: &Path,
+    intent: &Intent,
+    source: Source,
+    create: impl FnOnce() -> anyhow::Result<T>,
+) -> anyhow::Result<(T, Option<String>)> {
+    let place = &dir.into();
+    if !intent.moves_old_data {
+        // Another process may have used the directory since the plan was made.
+        data_dir::check_unused(place)?;
+    }
+    let kept = if intent.moves_old_data { data_dir::keep_old_data(place)? } else { None };
+    let Some(kept) = kept.map(|it| it.display().to_string()) else {
+        return mark(dir, intent, source).and_then(|()| Ok((create()?, None)));
+    };
+    print_note(format_args!("note: the node's earlier data is kept in {kept}"));
+    data_dir::await_restore(place)?;
+    let created = mark(dir, intent, source).and_then(|()| create());
+    let created = created.inspect_err(|_| drop(data_dir::await_restore(place)));
+    let advice = || format!("the restore is safe to repeat, and the earlier data is in {kept}");
+    Ok((created.with_context(advice)?, Some(kept)))
+}
+
+/// Gives the files that root writes to the user who owns the directory, so that a service which
+/// runs as that user can open them. It acts when it is dropped, and so also after an error.
+pub(super) struct Handover {
+    /// The directory, or the first of its ancestors that the command creates.
+    top: PathBuf,
+    owner: (u32, u32),
+}
+
+impl Handover {
+    /// Call it before the directory is created.
+    pub(super) fn of(dir: &Path, intent: &Intent) -> Option<Self> {
+        let is_wanted =
+            intent.moves_old_data || intent.goal == Goal::Copy || intent.node_config.is_some();
+        let dir = std::path::absolute(dir).ok()?;
+        let existing = dir.ancestors().find_map(|it| it.metadata().ok())?;
+        let missing = dir.ancestors().take_while(|it| !it.exists()).last();
+        let top = missing.map(Path::to_owned).or_else(|| dir.canonicalize().ok())?;
+        (is_wanted && rustix::process::geteuid().is_root() && existing.uid() != 0)
+            .then(|| Self { top, owner: (existing.uid(), existing.gid()) })
+    }
+
+    /// Changes only root's files, and follows no link, which could lead to a file of the system.
+    fn give(&self, path: &Path) -> io::Result<()> {
+        let found = path.symlink_metadata()?;
+        if found.is_dir() {
+            for entry in path.read_dir()? {
+                let entry = entry?;
+                if entry.file_name() != "lost+found" {
+                    self.give(&entry.path())?;
+                }
+            }
+        }
+        if found.uid() == 0 && (found.is_dir() || found.is_file() && found.nlink() == 1) {
+            lchown(path, Some(self.owner.0), Some(self.owner.1))?;
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Handover {
+    fn drop(&mut self) {
+        if let Err(error) = self.give(&self.top)
+            && self.top.exists()
+        {
+            let (dir, user) = (self.top.display(), self.owner.0);
+            print_note(format_args!("warning: cannot give {dir} to the user {user}: {error}"));
+        }
+    }
+}

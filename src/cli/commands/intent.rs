@@ -1,0 +1,151 @@
+//! The flags of `restore` and `recover` that say what is to become of the old cluster.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{bail, ensure};
+use raftkv_api_client::Access;
+
+use super::remote::Login;
+use super::restore::FenceArgs;
+use super::timeline_plan::Plan;
+use crate::output::{self, CodedError, quoted};
+
+// The login has no variables: those that are set for other commands must not reach these two.
+#[derive(Clone, Debug, clap::Args)]
+#[command(mut_args(Login::without_variable))]
+pub(super) struct IntentArgs {
+    /// Make an independent copy, such as for a drill. It stops no other cluster
+    #[arg(long, conflicts_with_all = ["replace", "fence_old_cluster"])]
+    copy: bool,
+    /// Take the place of the old cluster, and lose its later writes. It never takes over from a
+    /// cluster that it sees serving, now or at the node's first start
+    #[arg(long)]
+    replace: bool,
+    #[command(flatten)]
+    fence: FenceArgs,
+    /// The node's configuration file, if --config has named one
+    #[arg(long, hide = true, value_name = "FILE")]
+    node_config: Option<PathBuf>,
+    #[command(flatten)]
+    login: Login,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Goal {
+    /// No flag says it. The result is a copy.
+    Unstated,
+    Copy,
+    /// Take over, unless the old cluster is seen serving.
+    Replace,
+    /// Take over in any case.
+    Override,
+}
+
+/// What the operator has asked for, by flags or on the terminal.
+#[derive(Clone)]
+pub(super) struct Intent {
+    pub(super) goal: Goal,
+    /// Whether a restore moves a stopped node's data aside, instead of refusing its directory.
+    pub(super) moves_old_data: bool,
+    pub(super) node_config: Option<PathBuf>,
+    /// For asking the old nodes whether they serve.
+    pub(super) access: Access,
+    may_ask: bool,
+}
+
+impl IntentArgs {
+    /// Returns the intent. `may_ask` permits questions, which are asked only on a terminal.
+    pub(super) async fn resolve(&self, may_ask: bool) -> anyhow::Result<Intent> {
+        let (may_ask, access) = (may_ask && output::is_interactive(), self.login.access()?);
+        let goal = match self {
+            Self { fence: FenceArgs { fence_old_cluster: true }, .. } => Goal::Override,
+            Self { replace: true, .. } => Goal::Replace,
+            Self { copy: true, .. } => Goal::Copy,
+            _ if may_ask => ask_for_goal().await?,
+            _ => Goal::Unstated,
+        };
+        let moves_old_data = self.replace || goal == Goal::Replace;
+        Ok(Intent { goal, moves_old_data, node_config: self.node_config.clone(), access, may_ask })
+    }
+}
+
+async fn ask_for_goal() -> anyhow::Result<Goal> {
+    let question = "What is the new cluster for?\n  \
+        copy     It runs beside the old cluster, such as for a drill, and stops nobody.\n  \
+        replace  It takes the place of an old cluster that no longer serves.\n\
+        Type copy or replace:";
+    match output::ask(question).await?.trim_start_matches('-') {
+        "copy" => Ok(Goal::Copy),
+        "replace" => Ok(Goal::Replace),
+        _ => bail!(CodedError::usage("nothing was changed; give --copy or --replace")),
+    }
+}
+
+impl Intent {
+    /// Returns whether the new cluster tells the old nodes to stop.
+    pub(super) fn fences(&self) -> bool {
+        matches!(self.goal, Goal::Replace | Goal::Override)
+    }
+
+    /// Returns why `--replace` refuses the plan, if it does.
+    pub(super) fn refusal(&self, plan: &Plan) -> Option<CodedError> {
+        let obstacle = plan.obstacle().filter(|_| self.goal == Goal::Replace)?;
+        let message = format!(
+            "--replace never takes over from a cluster that may be serving, and {obstacle}. For a \
+             drill, use --copy. To replace that cluster and lose its later writes, stop all of its \
+             nodes and repeat this command, or add --fence-old-cluster"
+        );
+        Some(CodedError { code: "old_cluster_serves".to_owned(), message })
+    }
+
+    /// Prints the plans. Fails if the flags or the operator do not allow them.
+    pub(super) async fn approve(&self, plans: &[Plan]) -> anyhow::Result<()> {
+        plans.iter().for_each(Plan::announce);
+        if let Some(refusal) = plans.iter().find_map(|plan| self.refusal(plan)) {
+            bail!(CodedError { message: format!("nothing was changed: {refusal}"), ..refusal });
+        }
+        if let Some(obstacle) = plans.iter().find_map(Plan::obstacle)
+            && self.goal == Goal::Override
+            && self.may_ask
+        {
+            let question = format!(
+                "The old cluster may be in use: {obstacle}.\nIt will stop for good when the new \
+                 node starts, and its later writes will be lost. Continue? [y/N]"
+            );
+            let answer = output::ask(&question).await?;
+            ensure!(
+                matches!(&*answer, "y" | "yes"),
+                "nothing was changed; for a drill, use --copy"
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the next step for a node with a configuration file.
+    pub(super) fn configured_start(&self) -> Option<String> {
+        let file = self.node_config.as_deref().map(Path::to_string_lossy)?;
+        Some(format!(
+            "start the node with 'systemctl start raftkv' or 'raftkv serve --config {}', and start \
+             the other nodes, whose data directories must be restored too, or empty",
+            quoted(&file)
+        ))
+    }
+
+    /// Returns the last lines of a command's report.
+    pub(super) fn notes(&self) -> String {
+        let effect = match self.goal {
+            Goal::Unstated | Goal::Override => {
+                return FenceArgs { fence_old_cluster: self.fences() }.notes();
+            }
+            Goal::Copy => "this copy stops no other cluster; keep the applications away from it",
+            Goal::Replace => {
+                "at its first start, the node looks for the old cluster for 5 seconds, and takes \
+                 over only if that does not serve"
+            }
+        };
+        format!("note: {effect}\n{PEERS_NOTE}")
+    }
+}
+
+pub(super) const PEERS_NOTE: &str =
+    "note: with --grpc-peers, it serves once a majority of the named nodes has joined it";
