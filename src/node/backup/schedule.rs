@@ -74,6 +74,9 @@ impl Schedule {
 
     async fn run(self, config: BackupSchedule, place: Archive, backend: Backend) {
         let Some(series) = wait_for_cluster(place, &backend).await else { return };
+        // A restored node may never serve. Its backup would hide a newer one from the next restore.
+        let mut availability = backend.services.availability.subscribe();
+        drop(availability.wait_for(|it| it.hold.is_none()).await);
         let metrics = &backend.services.metrics;
         if let Some(time) = newest_time(series.clone()).await {
             metrics.last_backup_s.set_time(time);

@@ -195,7 +195,7 @@ impl Guard {
         let cluster = view.configuration.cluster.or(self.start.cluster);
         self.timeline = cluster.map(|id| Timeline::of(id, self.start.shard, view));
         self.promotion = Promotion::of(view);
-        let mut slots = None;
+        let (mut slots, is_named_answer) = (None, matches!(event, Event::Polled(..)));
         let (peer, lists_us) = match event {
             Event::Tick => (None, false),
             Event::Shards(facts) => {
@@ -212,7 +212,7 @@ impl Guard {
         self.unpolled_standby.retain(|id| may_have_taken_over(*id, view));
         if let Some((ours, peer)) = self.timeline.as_ref().zip(peer.as_ref()) {
             self.pause.hear(ours, peer, view);
-            self.compare_data(peer, lists_us, view);
+            self.compare_data(peer, lists_us, is_named_answer, view);
         }
         let Self { gathering, start, stored, answers, .. } = self;
         let mut effects =

@@ -127,8 +127,15 @@ impl Guard {
         self.is_taking_over() && self.lookout.found.contains_key(&peer) || self.starts_empty()
     }
 
-    /// Decides whether a peer's data takes the place of this node's found data.
-    pub(super) fn compare_data(&mut self, peer: &Peer, lists_us: bool, view: &View<'_>) {
+    /// Decides whether a peer's data takes the place of this node's found data. Only the answer to
+    /// a poll of an awaited node (`is_polled`) comes with its sender's found index.
+    pub(super) fn compare_data(
+        &mut self,
+        peer: &Peer,
+        lists_us: bool,
+        is_polled: bool,
+        view: &View<'_>,
+    ) {
         let is_unused = self.start.awaits_peers(&self.stored)
             && self.state.is_candidate()
             && view.configuration.members().len() == 1;
@@ -138,14 +145,14 @@ impl Guard {
         if !is_named || is_member || !self.is_rival(peer) {
             return;
         }
-        self.lookout.starts_empty |= peer.standing.is_serving || self.is_better(peer, index, view);
+        self.lookout.starts_empty |=
+            peer.standing.is_serving || is_polled && self.is_better(peer, index, view);
     }
 
     /// A cluster that has grown ranks first, then chosen data, and then the newer found data.
     /// Nodes with equal data merge by adoption instead.
     fn is_better(&self, peer: &Peer, own_index: Index, view: &View<'_>) -> bool {
-        // Only an answer lists the members, and comes with its sender's found index.
-        let waits_for_us = peer.standing.awaited.contains(&view.id) && !peer.members.is_empty();
+        let waits_for_us = peer.standing.awaited.contains(&view.id);
         let Some((own, theirs)) = self.stored.origin.zip(peer.standing.origin) else {
             return false;
         };

@@ -36,10 +36,14 @@ impl Restored {
         Self { name, log, guard }
     }
 
+    fn answer(&self) -> Peer {
+        let standing = self.guard.standing(&view(self.name, &self.log));
+        let peer = Peer::new(id(self.name), self.log.0.cluster, standing);
+        Peer { members: self.log.0.members(), ..peer }
+    }
+
     fn poll(&mut self, other: &Self) {
-        let theirs = view(other.name, &other.log);
-        let peer = Peer::new(theirs.id, other.log.0.cluster, other.guard.standing(&theirs));
-        let peer = Peer { members: other.log.0.members(), ..peer };
+        let (theirs, peer) = (view(other.name, &other.log), other.answer());
         self.guard.note_found_index(theirs.id, other.guard.found_index(&theirs));
         self.step(0, Event::Polled(theirs.id, Some(peer)));
     }
@@ -69,6 +73,14 @@ fn only_found_data_gives_way_to_newer_or_chosen_data() {
         node.poll(&Restored::new("B", theirs.0, theirs.1));
         assert_eq!(node.guard.starts_empty(), starts_empty, "{own:?} beside {theirs:?}");
     }
+}
+
+#[test]
+fn answer_without_a_found_index_decides_nothing_if_it_is_from_a_poll_of_the_parent() {
+    let (mut node, older) =
+        (Restored::new("A", 9, Source::Found), Restored::new("B", 5, Source::Found));
+    node.step(0, Event::Contact { peer: older.answer(), lists_us: false });
+    assert!(!node.guard.starts_empty());
 }
 
 #[test]
