@@ -1,11 +1,11 @@
 //! `raftkv dev` with busy ports, with the data of an earlier run, and with nodes that end.
 
 use std::fs::{self, File};
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 
-use raftkv_test_support::process::client::{http, http_get};
+use raftkv_test_support::process::client::{Resp, Value, http, http_get};
 use raftkv_test_support::process::{
     Permit, Process, assert_says, cli, free_port, program, run_to_end, wait_for, wait_until,
 };
@@ -145,6 +145,43 @@ fn killed_node_is_named_and_starts_again_from_the_playground_and_by_the_printed_
 
     fs::remove_file(installed).unwrap();
     assert!(control("restart"));
+}
+
+#[test]
+fn application_port_follows_the_leader_and_a_restarted_node_ends_with_dev() {
+    let (_permit, dir, first) = (Permit::shared(), tempfile::tempdir().unwrap(), port_range());
+    let dev = Dev::start(dir.path(), &format!("--nodes=3 --resp-port={}", first + 1));
+    dev.ready();
+    assert_says(&dev.line("for applications"), &format!("redis://127.0.0.1:{first}"));
+    let connect = |port: u16| Resp::connect(port).unwrap();
+    let count = |client: &mut Resp| client.call(&["INCR", "count"]).unwrap();
+    let pid_in = |line: String| Pid::from_raw(line.rsplit(' ').next().unwrap().parse().unwrap());
+    assert_eq!(count(&mut connect(first)), Value::Integer(1));
+
+    kill_process(pid_in(dev.line("A     leader")).unwrap(), Signal::KILL).unwrap();
+    let supervisor = pid_in(dev.line("kill -USR1")).unwrap();
+    let mut client = connect(first);
+    assert_eq!(count(&mut client), Value::Integer(2));
+
+    // A has the highest priority, so the leadership moves away from the client's node.
+    kill_process(supervisor, Signal::USR1).unwrap();
+    dev.line("node A starts again");
+    wait_until("A to lead again", || dev.line("A     ").contains("leader"));
+    assert_eq!(count(&mut client), Value::Integer(3));
+    let is_moved = |reply| matches!(reply, Value::Error(text) if text.starts_with("MOVED"));
+    wait_until("a redirect", || is_moved(connect(first + 2).call(&["GET", "count"]).unwrap()));
+    drop(dev);
+    assert!(TcpStream::connect((Ipv4Addr::LOCALHOST, first + 1)).is_err());
+}
+
+#[test]
+fn application_port_is_any_free_one_if_its_own_is_taken() {
+    let (_permit, dir, first) = (Permit::shared(), tempfile::tempdir().unwrap(), port_range());
+    let _taken = TcpListener::bind((Ipv4Addr::LOCALHOST, first)).unwrap();
+    let dev = Dev::start(dir.path(), &format!("--nodes=1 --resp-port={}", first + 1));
+    let port: u16 = dev.line("for applications").rsplit(':').next().unwrap().parse().unwrap();
+    let reply = Resp::connect(port).unwrap().call(&["INCR", "count"]).unwrap();
+    assert_eq!(reply, Value::Integer(1));
 }
 
 #[test]

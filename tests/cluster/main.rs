@@ -38,6 +38,7 @@ mod health;
 mod heap;
 mod http_commands;
 mod import;
+mod init;
 mod io_threads;
 mod json;
 mod large_values;
