@@ -1,7 +1,8 @@
 //! Runs the shell blocks of the pages in `docs/operate` in order, and checks the outcome of each
 //! section.
 //!
-//! The commands run as written, except that free ports replace the default ones.
+//! The commands run as written, except that free ports replace the default ones. Commands for
+//! a server run against the files of a rehearsal, with a shell function in place of `systemctl`.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -9,7 +10,7 @@ use std::net::SocketAddr;
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{http, http_get};
-use raftkv_test_support::process::{Permit, free_port, wait_for};
+use raftkv_test_support::process::{Permit, assert_says, free_port, wait_for};
 use serde_json::{Value as Json, json};
 
 use crate::shell::{Bash, blocks};
@@ -17,9 +18,11 @@ use crate::shell::{Bash, blocks};
 const PAGES: &str = concat!(
     include_str!("../../docs/operate/members.md"),
     include_str!("../../docs/operate/upgrades.md"),
-    include_str!("../../docs/operate/backup.md"),
-    include_str!("../../docs/operate/disasters.md"),
 );
+const SET_UP: &str = include_str!("../../docs/operate/cluster.md");
+const SECURITY: &str = include_str!("../../docs/operate/security.md");
+const BACKUP: &str = include_str!("../../docs/operate/backup.md");
+const DISASTERS: &str = include_str!("../../docs/operate/disasters.md");
 
 /// Returns the title and the commands of each section that has shell blocks.
 fn runbooks(page: &str) -> VecDeque<(String, String)> {
@@ -101,10 +104,10 @@ impl Shell {
 
 #[needs("curl")]
 #[test]
-fn runbooks_work_as_written() {
+fn membership_and_upgrade_pages_work_as_written() {
     let mut shell = Shell::start(PAGES);
     let original = shell.run("Start a practice cluster").assert_members("A1 B2 C3");
-    shell.put("before the backup");
+    shell.put("kept");
     for (title, members) in [
         ("Add a node", "A1 B2 C3 D4"),
         ("Add a read replica", "A1 B2 C3 D4 E5*"),
@@ -114,47 +117,186 @@ fn runbooks_work_as_written() {
         ("Move a node", "A1 F6 G8"),
         ("Replace the binaries", "A1 F6 G8"),
         ("Raise the feature level", "A1 F6 G8"),
-        ("Take a backup", "A1 F6 G8"),
-        ("Schedule backups", "A1 F6 G8"),
     ] {
         assert_eq!(shell.run(title).assert_members(members), original);
-        assert_eq!(shell.request("GET", "")["value"], "before the backup");
+        assert_eq!(shell.request("GET", "")["value"], "kept");
     }
-    assert!(shell.bash.dir.path().join("backups").is_dir());
-    let lost_version = shell.put("after the backup");
-
-    shell.run("Restore");
-    assert_eq!(shell.request("GET", "")["value"], "before the backup");
-    let restored_version = shell.put("after the restore");
-    assert!(restored_version > lost_version);
-    let restored = shell.assert_members("A1 B2 C3");
-    assert_ne!(restored, original);
-
-    assert_ne!(shell.run("Quorum lost").assert_members("C3 D4 E5"), restored);
-    assert_eq!(shell.request("GET", "")["value"], "after the restore");
-    assert!(shell.put("after the recovery") > restored_version);
-
-    shell.run("Stop the practice cluster");
-    assert!(shell.addresses().all(|at| http_get(at, "/livez").is_err()));
     assert!(shell.remaining.is_empty(), "untested sections: {:?}", shell.remaining);
 }
 
-#[needs("curl", "openssl", "redis-cli")]
-#[test]
-fn rehearsal_ends_with_a_secured_cluster_and_a_restored_backup() {
-    let _permit = Permit::shared();
-    let mut page = include_str!("../../docs/operate/cluster.md").to_owned();
-    for port in [7001, 8001, 9001, 7101, 8101, 9101] {
-        let free = free_port();
-        for before in [' ', ':'] {
-            page = page.replace(&format!("{before}{port}"), &format!("{before}{free}"));
+/// Starts or stops the node `$server` of a rehearsal.
+const SYSTEMCTL: &str = r#"systemctl() {
+  if [ $1 = start ]; then
+    raftkv serve --config demo/$server/raftkv.toml 2>> demo/$server/log &
+  else
+    for pid in $(jobs -p); do
+      if [[ $(ps -ww -o args= -p $pid) = *demo/$server/* ]]; then kill $pid; wait $pid; fi
+    done
+  fi
+}"#;
+
+/// Returns the first of four consecutive free ports, one for each node of a rehearsal.
+fn consecutive_ports() -> u16 {
+    loop {
+        let ports = [(); 4].map(|()| free_port());
+        if ports.windows(2).all(|pair| pair[1] == pair[0] + 1) {
+            return ports[0];
         }
     }
-    let mut bash = Bash::start(&[("RAFTKV_ELECTION_TIMEOUT_MS", "2000".into())]);
-    let rehearsal = blocks(&page).filter(|(commands, _)| !commands.contains("systemctl"));
-    let output: String = rehearsal.map(|(commands, _)| bash.run(commands)).collect();
-    assert_eq!(output.matches("hello\n").count(), 2, "{output}");
-    let read = page.lines().find(|line| line.ends_with("GET greeting")).unwrap();
-    assert!(bash.run(&format!("unset REDISCLI_AUTH; {read} || true")).contains("NOAUTH"));
-    bash.run("until ls A/backups/* B/backups/* C/backups/*; do sleep 0.1; done");
+}
+
+/// The operator's shell for the pages that use `raftkv init --local`.
+struct Rehearsal {
+    bash: Bash,
+    /// Texts of the pages, and what takes their place so that the nodes use free ports.
+    replacements: Vec<(String, String)>,
+    _permit: Permit,
+}
+
+impl Rehearsal {
+    fn start() -> Self {
+        let permit = Permit::shared();
+        let [resp, http, grpc] = [(); 3].map(|()| consecutive_ports());
+        let mut replacements = Vec::new();
+        let trial = [7101, 8101, 9101].map(|port| (port, free_port()));
+        for (port, free) in [(7001, resp), (7002, resp + 1)].into_iter().chain(trial) {
+            let pair = |before| (format!("{before}{port}"), format!("{before}{free}"));
+            replacements.extend([' ', ':'].map(pair));
+        }
+        let ports = format!("--local --resp-port {resp} --http-port {http} --grpc-port {grpc}");
+        replacements.push(("--local".to_owned(), ports));
+        let mut bash = Bash::start(&[("RAFTKV_ELECTION_TIMEOUT_MS", "2000".into())]);
+        bash.run(SYSTEMCTL);
+        Self { bash, replacements, _permit: permit }
+    }
+
+    fn run(&mut self, commands: &str) -> String {
+        let replace = |text: String, (from, to): &(String, String)| text.replace(from, to);
+        self.bash.run(&self.replacements.iter().fold(commands.to_owned(), replace))
+    }
+
+    /// Runs the shell blocks of a page's next section, which must have this title.
+    fn follow(&mut self, page: &mut VecDeque<(String, String)>, title: &str) -> String {
+        self.run(&next_section(page, title))
+    }
+
+    /// Runs each line of a server's commands for all these nodes, before it runs the next line.
+    fn on_servers(&mut self, ids: &[&str], commands: &str) -> String {
+        let mut output = String::new();
+        for line in commands.lines() {
+            for id in ids {
+                let dir = format!("demo/{id}");
+                let line = line.replace("/etc/raftkv", &dir).replace("/var/lib/raftkv", &dir);
+                output += &self.run(&format!("server={id}; {line}"));
+            }
+        }
+        output
+    }
+
+    fn redis(&mut self, words: &str) -> String {
+        let client = "redis-cli --tls --cacert demo/certs/ca.pem -p 7001";
+        self.run(&format!("{client} {words}")).trim().to_owned()
+    }
+
+    /// Waits for a healthy cluster of this size, and returns its status.
+    fn await_members(&mut self, count: usize) -> String {
+        let check = "if raftkv cluster status --check --config demo/admin.toml; then echo ok; fi";
+        wait_for("a healthy cluster", || {
+            let status = self.run(check);
+            (status.ends_with("ok\n") && status.matches(" yes ").count() == count).then_some(status)
+        })
+    }
+}
+
+fn next_section(page: &mut VecDeque<(String, String)>, title: &str) -> String {
+    let (next, commands) = page.pop_front().unwrap();
+    assert_eq!(next, title);
+    commands
+}
+
+#[needs("curl", "ps", "redis-cli")]
+#[test]
+fn set_up_security_and_backup_pages_work_in_reading_order_with_tls() {
+    let (mut shell, mut page) = (Rehearsal::start(), runbooks(SET_UP));
+    // The addresses are not this machine's, so only compare the page with the printed commands.
+    let servers = next_section(&mut page, "Set up three servers");
+    let (init, copy_and_start) = servers.split_once('\n').unwrap();
+    let printed = shell.run(init).replace(shell.run("echo -n $(pwd -P)/").as_str(), "");
+    copy_and_start.lines().for_each(|line| assert_says(&printed, line));
+
+    shell.follow(&mut page, "Rehearse on one machine");
+    assert_says(&shell.follow(&mut page, "Check the cluster"), "Serving. No action is needed.");
+    assert_eq!(shell.follow(&mut page, "Connect"), "OK\nhello\n");
+    shell.follow(&mut page, "Add a node later");
+    shell.await_members(4);
+
+    for rule in SECURITY.lines().filter(|line| line.starts_with("ACL SETUSER app ")) {
+        assert_eq!(shell.redis(&format!("<<< '{rule}'")), "OK");
+    }
+    assert_says(&shell.redis("--user app --pass PASSWORD INFO server"), "redis_version");
+    assert_says(&shell.redis("--user app --pass PASSWORD SET config:mode fast"), "NOPERM");
+    shell.run("unset REDISCLI_AUTH");
+    assert_says(&shell.redis("GET greeting"), "NOAUTH");
+    shell.follow(&mut page, "End the rehearsal");
+    assert!(page.is_empty(), "untested sections: {page:?}");
+
+    page = runbooks(BACKUP);
+    shell.follow(&mut page, "# Back up and restore");
+    assert_says(&shell.follow(&mut page, "Take a backup"), "encrypted");
+    assert_eq!(shell.redis("SET greeting later"), "OK");
+    assert!(shell.follow(&mut page, "Test a backup").ends_with("hello\n"));
+    assert_eq!(shell.redis("GET greeting"), "later");
+    // The test of the disaster page runs these commands.
+    assert!(DISASTERS.contains(&next_section(&mut page, "Restore")));
+    let restored = shell.follow(&mut page, "Rehearse the restore");
+    assert_says(&restored, "timeline: replacement of its parent");
+    assert!(restored.ends_with("hello\n"), "{restored}");
+    shell.follow(&mut page, "End the rehearsal");
+    assert!(page.is_empty(), "untested sections: {page:?}");
+}
+
+/// Starts the rehearsal of the backup page, and returns the disaster page's blocks.
+fn prepare_disaster() -> (Rehearsal, [&'static str; 6]) {
+    let mut shell = Rehearsal::start();
+    shell.follow(&mut runbooks(BACKUP), "# Back up and restore");
+    let blocks = Vec::from_iter(blocks(DISASTERS).map(|(commands, _)| commands));
+    (shell, blocks.try_into().unwrap())
+}
+
+#[needs("ps", "redis-cli")]
+#[test]
+fn disaster_page_recovers_a_survivor_with_tls() {
+    let (mut shell, [status, compare, recover, move_aside, start, _]) = prepare_disaster();
+    assert_says(&shell.on_servers(&["C"], status), "Serving");
+    assert_eq!(shell.redis("-p 7002 GET greeting"), "hello");
+    // A loses its disk. C counts as the survivor with the shorter log.
+    shell.on_servers(&["A"], "systemctl stop raftkv\nrm -r /var/lib/raftkv/data");
+    let logs = shell.on_servers(&["B", "C"], compare);
+    assert_says(&logs, "last term");
+    assert_says(&logs, "last index");
+    shell.on_servers(&["B"], recover);
+    shell.on_servers(&["C"], move_aside);
+    shell.on_servers(&["A", "B", "C"], start);
+    assert_says(&shell.await_members(3), "timeline: replacement of its parent");
+    assert_eq!(shell.redis("GET greeting"), "hello");
+}
+
+#[needs("ps", "redis-cli")]
+#[test]
+fn disaster_page_restores_the_newest_backup_of_three_servers_with_tls() {
+    let (mut shell, [.., restore]) = prepare_disaster();
+    shell.run("for id in A B C; do until ls demo/$id/backups/*.backup; do sleep 0.1; done; done");
+    assert_eq!(shell.redis("SET greeting newest"), "OK");
+    shell.run("raftkv backup demo/B/backups/ --config demo/admin.toml");
+    assert_eq!(shell.redis("SET greeting lost"), "OK");
+    assert_eq!(restore.lines().count(), 3);
+    shell.on_servers(&["A", "B", "C"], restore);
+    assert_says(&shell.await_members(3), "timeline: replacement of its parent");
+    assert_eq!(shell.redis("GET greeting"), "newest");
+    shell.run("for id in A B C; do ls -d demo/$id/data/superseded-*; done");
+}
+
+#[test]
+fn disaster_page_has_at_most_a_thousand_words() {
+    assert!(DISASTERS.split_whitespace().count() <= 1_000);
 }
