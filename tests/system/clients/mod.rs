@@ -20,7 +20,7 @@ use std::process::ExitCode;
 
 use raftkv_test_support::command_line::{self, Parser};
 
-use applications::{full_queue, reshard, shards, tls};
+use applications::{full_queue, limited_user, reshard, shards, tls};
 use language::Language;
 
 /// The client that the short form runs.
@@ -33,7 +33,8 @@ fn clients() -> impl Iterator<Item = (&'static str, Language)> {
     let tls = tls::LIBRARIES.iter().map(|library| (tls::NAME, library.language));
     let bullmq = [shards::NAME, full_queue::NAME].map(|name| (name, Language::JavaScript));
     let reshard = reshard::LANGUAGES.map(|language| (reshard::NAME, language));
-    libraries.chain(applications).chain(bullmq).chain(reshard).chain(tls)
+    let limited = limited_user::LIBRARIES.map(|(_, language, _)| (limited_user::NAME, language));
+    libraries.chain(applications).chain(bullmq).chain(reshard).chain(limited).chain(tls)
 }
 
 #[derive(Default)]
@@ -134,7 +135,7 @@ fn test_libraries(arguments: &Arguments) -> Vec<String> {
 
 fn test_applications(arguments: &Arguments) -> Vec<String> {
     let wanted: Vec<_> = applications::ALL.iter().filter(|one| arguments.wants(one.name)).collect();
-    let others = [shards::NAME, reshard::NAME, tls::NAME];
+    let others = [shards::NAME, reshard::NAME, limited_user::NAME, tls::NAME];
     if !wanted.is_empty() || others.iter().any(|name| arguments.wants(name)) {
         println!("\n{}", applications::TABLE_HEAD);
     }
@@ -159,6 +160,9 @@ fn test_applications(arguments: &Arguments) -> Vec<String> {
     }
     if arguments.wants(reshard::NAME) {
         failures.extend(failure_of(reshard::NAME, reshard::run));
+    }
+    if arguments.wants(limited_user::NAME) {
+        failures.extend(failure_of(limited_user::NAME, limited_user::run));
     }
     failures
 }

@@ -11,6 +11,7 @@
 mod counters;
 pub(super) mod full_queue;
 mod journal;
+pub(super) mod limited_user;
 pub(super) mod reshard;
 pub(super) mod shards;
 pub(super) mod tls;
