@@ -24,8 +24,9 @@ pub(crate) fn add_flag(command: Command) -> Command {
         return command;
     }
     let help = "The admin.toml of 'raftkv init', or a node's configuration file. It gives the \
-                address, login, keys and directories. Flags override it, and variables do not";
-    let flag = Arg::new(FLAG).long(FLAG).value_name("FILE").global(true).help(help);
+                address, login, keys and directories. Flags override it, and it overrides variables";
+    let flag = Arg::new(FLAG).long(FLAG).value_name("FILE").global(true).long_help(help);
+    let flag = flag.help("The admin.toml of 'raftkv init', or a node's configuration file");
     command.arg(flag.value_parser(clap::value_parser!(PathBuf)))
 }
 
@@ -141,11 +142,12 @@ impl Additions<'_> {
         self.add("source-in", config.get("backup-dir"));
     }
 
-    /// Returns the path that an `archive` or `inspect` command reads, if it is missing.
+    /// Returns the path of an `archive`, `backup` or `inspect` command, if it is missing.
     fn operand(&self, tool: &str) -> Option<String> {
         self.command.get_positionals().next().filter(|arg| !self.is_given(arg))?;
         let (key, suffix) = match (tool, self.command.get_name()) {
             ("archive", _) => ("archive", ""),
+            ("backup", _) => ("backup-dir", "/"),
             ("inspect", "backup") => ("backup-dir", ""),
             ("inspect", "writes") => ("data-dir", ""),
             ("inspect", "wal") => ("data-dir", "/wal"),
@@ -174,6 +176,12 @@ pub(crate) fn apply(program: &Command, args: &mut Vec<OsString>) -> anyhow::Resu
     additions.add_login();
     additions.add_store();
     if matches!(tool, "restore" | "recover") {
+        let has_dir = config.get("data-dir").is_some() || given.contains_id("data_dir");
+        anyhow::ensure!(
+            has_dir || config.get("endpoint").is_none(),
+            "--config: {} is for a whole cluster; give the node's own file, or add --data-dir",
+            path.display()
+        );
         additions.add_node(path);
     }
     let operand = additions.operand(tool);
@@ -229,6 +237,7 @@ mod tests {
             ("recover --data-dir x", login.to_owned()),
             ("archive find --key k", format!("{store} /a")),
             ("archive status x", store.to_owned()),
+            ("backup --endpoint b:1", format!("{login} {store} /b/")),
             ("inspect backup", format!("{store} /b")),
             ("inspect wal", "/d/wal".to_owned()),
         ] {

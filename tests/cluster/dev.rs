@@ -17,10 +17,11 @@ pub(crate) struct Dev {
     output: PathBuf,
 }
 
-/// Returns the first of four consecutive free ports.
+/// Returns the first of four consecutive free ports. The one below is free too, because
+/// `raftkv dev` takes it as its application port.
 pub(crate) fn port_range() -> u16 {
-    let begins_range = |first: &u16| (1..4).all(|offset| free_port() == first + offset);
-    wait_for("four consecutive ports", || Some(free_port()).filter(begins_range))
+    let begins_range = |below: &u16| (1..5).all(|offset| free_port() == below + offset);
+    wait_for("five consecutive ports", || Some(free_port()).filter(begins_range)) + 1
 }
 
 impl Dev {

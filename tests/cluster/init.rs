@@ -127,9 +127,9 @@ fn three_servers_are_restored_from_their_newest_backup_and_a_node_is_added() {
     assert_says(&restore(&site, 'A').unwrap_err(), "serves at https://127.0.0.1");
 
     site.nodes.clear();
-    for id in "ABC".chars() {
-        assert_says(&restore(&site, id).unwrap(), "seconds old");
-    }
+    assert_says(&restore(&site, 'A').unwrap(), " old)");
+    site.run("restore out/B/backups --config out/B/raftkv.toml --replace").unwrap();
+    site.run("restore --config out/C/raftkv.toml --replace --fence-old-cluster").unwrap();
     site.start("ABC");
     site.wait_until_healthy("ABC");
     assert_says(&site.curl(&[]), "saved");
@@ -171,6 +171,12 @@ fn replace_never_takes_over_from_a_cluster_that_serves() {
 
     site.nodes.clear();
     site.run(&format!("{restore} --replace")).unwrap();
+    let blind = "restore saved --config out/admin.toml --replace --node-id U --data-dir u";
+    site.run(blind).unwrap();
+    let ports =
+        Vec::from_iter(["resp", "http", "grpc"].map(|it| format!("--{it}-port={}", port_range())));
+    let serve = format!("serve --node-id U --data-dir u {}", ports.join(" "));
+    assert_says(&site.run(&serve).unwrap_err(), "the old cluster uses TLS");
     site.start("A");
     site.put("new");
     site.start("T");
@@ -200,8 +206,10 @@ fn damaged_or_foreign_backup_leaves_the_data_in_place() {
     };
     save("2100-01-01T00-00-00.000Z", &bytes[..bytes.len() - 1]);
     site.run(restore).unwrap_err();
-    save(&format!("2100-01-02T00-00-00.000Z-T-{:032x}", 7), &bytes);
-    assert_says(&site.run(restore).unwrap_err(), "two clusters");
+    save("2100-01-02T00-00-00.000Z", &bytes);
+    save(&format!("2000-01-01T00-00-00.000Z-A-{:032x}", 7), &bytes);
+    assert_says(&site.run(restore).unwrap_err(), &format!("--cluster {:032x} for", 7));
+    assert_says(&site.run("recover --config out/A/raftkv.toml --copy --yes").unwrap_err(), "COPY");
     assert_eq!(names_in(&site.path("out/A/data")), before);
 
     // Only root can give the directory away, as the package does.

@@ -5,8 +5,9 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
-use raftkv_replica::timeline::Source;
+use raftkv_replica::timeline::{PARENT_USES_TLS, Source};
 use raftkv_storage::data_dir;
+use raftkv_storage::members::Roster;
 
 use super::intent::{Goal, Intent};
 use crate::output::print_note;
@@ -27,9 +28,23 @@ pub(super) fn check(dir: &Path, intent: &Intent) -> anyhow::Result<bool> {
 }
 
 /// Records whether the node must look for its parent at its first start.
-pub(super) fn mark(dir: &Path, intent: &Intent, source: Source) -> anyhow::Result<()> {
-    let text = (intent.goal == Goal::Replace).then(|| source.marker());
-    Ok(data_dir::set_takeover(&dir.into(), text)?)
+pub(super) fn mark(
+    dir: &Path,
+    intent: &Intent,
+    source: Source,
+    old: &Roster,
+) -> anyhow::Result<()> {
+    let uses_tls = old.members.values().any(|it| it.addresses.http.starts_with("https:"));
+    let text = match intent.goal {
+        Goal::Replace if uses_tls => Some(format!("{} {PARENT_USES_TLS}\n", source.marker())),
+        Goal::Replace => Some(format!("{}\n", source.marker())),
+        // The node ignores its parent, but still compares its backup with those of its peers.
+        Goal::Override if intent.moves_old_data && source == Source::Found => {
+            Some(format!("{}\n", Source::FoundWithOverride.marker()))
+        }
+        _ => None,
+    };
+    Ok(data_dir::set_takeover(&dir.into(), text.as_deref())?)
 }
 
 /// Moves old data aside if that is wanted, and then lets `create` fill the directory. Returns its
@@ -38,6 +53,7 @@ pub(super) fn fill<T>(
     dir: &Path,
     intent: &Intent,
     source: Source,
+    old: &Roster,
     create: impl FnOnce() -> anyhow::Result<T>,
 ) -> anyhow::Result<(T, Option<String>)> {
     let place = &dir.into();
@@ -47,11 +63,11 @@ pub(super) fn fill<T>(
     }
     let kept = if intent.moves_old_data { data_dir::keep_old_data(place)? } else { None };
     let Some(kept) = kept.map(|it| it.display().to_string()) else {
-        return mark(dir, intent, source).and_then(|()| Ok((create()?, None)));
+        return mark(dir, intent, source, old).and_then(|()| Ok((create()?, None)));
     };
-    print_note(format_args!("note: the node's earlier data is kept in {kept}"));
+    print_note(format_args!("note: the node's earlier data is kept in the data directory {kept}"));
     data_dir::await_restore(place)?;
-    let created = mark(dir, intent, source).and_then(|()| create());
+    let created = mark(dir, intent, source, old).and_then(|()| create());
     let created = created.inspect_err(|_| drop(data_dir::await_restore(place)));
     let advice = || format!("the restore is safe to repeat, and the earlier data is in {kept}");
     Ok((created.with_context(advice)?, Some(kept)))

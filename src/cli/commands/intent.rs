@@ -2,13 +2,37 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{bail, ensure};
+use anyhow::bail;
 use raftkv_api_client::Access;
+use raftkv_replica::timeline::Source;
 
 use super::remote::Login;
-use super::restore::FenceArgs;
-use super::timeline_plan::Plan;
 use crate::output::{self, CodedError, quoted};
+
+const PEERS_NOTE: &str =
+    "note: with --grpc-peers, it serves once a majority of the named nodes has joined it";
+
+// The flag that says whether the source's cluster is fenced.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct FenceArgs {
+    /// Override the rule of --replace: take over even from a cluster that serves. Its nodes stop
+    /// for good once the new one reaches them, and keep their data
+    #[arg(long)]
+    pub fence_old_cluster: bool,
+}
+
+impl FenceArgs {
+    /// Returns the last lines of a command's report.
+    pub fn notes(self) -> String {
+        let fence = match self.fence_old_cluster {
+            true => "the old cluster's nodes stop serving once the new one reaches them",
+            false => {
+                "without --replace or --fence-old-cluster, the old cluster serves too if its nodes run"
+            }
+        };
+        format!("note: {fence}\n{PEERS_NOTE}")
+    }
+}
 
 // The login has no variables: those that are set for other commands must not reach these two.
 #[derive(Clone, Debug, clap::Args)]
@@ -50,7 +74,7 @@ pub(super) struct Intent {
     pub(super) node_config: Option<PathBuf>,
     /// For asking the old nodes whether they serve.
     pub(super) access: Access,
-    may_ask: bool,
+    pub(super) may_ask: bool,
 }
 
 impl IntentArgs {
@@ -87,46 +111,14 @@ impl Intent {
         matches!(self.goal, Goal::Replace | Goal::Override)
     }
 
-    /// Returns why `--replace` refuses the plan, if it does.
-    pub(super) fn refusal(&self, plan: &Plan) -> Option<CodedError> {
-        let obstacle = plan.obstacle().filter(|_| self.goal == Goal::Replace)?;
-        let message = format!(
-            "--replace never takes over from a cluster that may be serving, and {obstacle}. For a \
-             drill, use --copy. To replace that cluster and lose its later writes, stop all of its \
-             nodes and repeat this command, or add --fence-old-cluster"
-        );
-        Some(CodedError { code: "old_cluster_serves".to_owned(), message })
-    }
-
-    /// Prints the plans. Fails if the flags or the operator do not allow them.
-    pub(super) async fn approve(&self, plans: &[Plan]) -> anyhow::Result<()> {
-        plans.iter().for_each(Plan::announce);
-        if let Some(refusal) = plans.iter().find_map(|plan| self.refusal(plan)) {
-            bail!(CodedError { message: format!("nothing was changed: {refusal}"), ..refusal });
-        }
-        if let Some(obstacle) = plans.iter().find_map(Plan::obstacle)
-            && self.goal == Goal::Override
-            && self.may_ask
-        {
-            let question = format!(
-                "The old cluster may be in use: {obstacle}.\nIt will stop for good when the new \
-                 node starts, and its later writes will be lost. Continue? [y/N]"
-            );
-            let answer = output::ask(&question).await?;
-            ensure!(
-                matches!(&*answer, "y" | "yes"),
-                "nothing was changed; for a drill, use --copy"
-            );
-        }
-        Ok(())
-    }
-
     /// Returns the next step for a node with a configuration file.
-    pub(super) fn configured_start(&self) -> Option<String> {
+    pub(super) fn configured_start(&self, source: Source) -> Option<String> {
+        let compares = source != Source::Chosen && self.moves_old_data;
+        let peers = if compares { "in the same way" } else { "from this same data" };
         let file = self.node_config.as_deref().map(Path::to_string_lossy)?;
         Some(format!(
-            "start the node with 'systemctl start raftkv' or 'raftkv serve --config {}', and start \
-             the other nodes, whose data directories must be restored too, or empty",
+            "start the node with 'systemctl start raftkv' or 'raftkv serve --config {}', together \
+             with the other nodes, whose data directories must be restored {peers}, or empty",
             quoted(&file)
         ))
     }
@@ -146,6 +138,3 @@ impl Intent {
         format!("note: {effect}\n{PEERS_NOTE}")
     }
 }
-
-pub(super) const PEERS_NOTE: &str =
-    "note: with --grpc-peers, it serves once a majority of the named nodes has joined it";

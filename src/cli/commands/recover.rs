@@ -15,14 +15,14 @@ use serde_json::json;
 
 use super::backup::{summary, transfer};
 use super::destination::{self, Handover};
-use super::intent::IntentArgs;
+use super::intent::{Goal, IntentArgs};
 use super::restore::wait_for_clock;
 use super::timeline_plan::{Plan, Saved};
-use crate::output::{self, Progress, Report};
+use crate::output::{self, CodedError, Progress, Report};
 
 const UNCONFIRMED: &str = "nothing was changed. Choose the survivor with the highest last term, \
     then the highest last index; stop all other nodes; then repeat this command there with --yes \
-    and --replace, or with --yes and --copy for a drill";
+    and --replace. For a drill, copy the directory, and give --data-dir COPY --yes --copy";
 
 /// The arguments of `raftkv recover`.
 #[derive(Clone, Debug, clap::Args)]
@@ -52,6 +52,13 @@ pub fn run(args: &RecoverArgs) -> anyhow::Result<()> {
 
 async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
     let intent = args.intent.resolve(args.yes && !args.json).await?;
+    ensure!(
+        intent.goal != Goal::Copy || intent.node_config.is_none(),
+        CodedError::usage(
+            "a recovery rewrites the directory, so --copy would take this node from its cluster; \
+             copy the stopped node's directory, and give --data-dir COPY"
+        )
+    );
     let _handover = Handover::of(&args.data_dir, &intent).filter(|_| args.yes);
     let (dir, is_confirmed, mut progress) = (args.data_dir.clone(), args.yes, Progress::start());
     let read = move || ForcedRecovery::prepare(Survivor::open(dir.into(), is_confirmed)?);
@@ -64,18 +71,20 @@ async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
     let (node, roster) = (recovery.survivor.node, &recovery.view.cluster().roster);
     let (keys, time_ms) = (recovery.view.len() as u64, recovery.view.preamble().time_ms);
     let saved = Saved { name: format!("node {node}"), meta: &parent, roster, keys, time_ms };
-    let plan = Plan::of(saved, &intent, Some(node), None).await;
+    let mut plan = Plan::of(saved, &intent, Some(node), None).await;
+    let leaves = "this directory is rewritten, and can never rejoin the old cluster; use a copy";
+    plan.warnings.extend((intent.goal == Goal::Copy).then(|| leaves.to_owned()));
     report.json["plan"] = plan.json();
     if !is_confirmed {
         report.text += &format!("\n{}", plan.lines().join("\n"));
-        if let Some(refusal) = intent.refusal(&plan) {
+        if let Some(refusal) = plan.refusal(&intent) {
             report.text += &format!("\nrefused: {refusal}");
             report.json["refused"] = refusal.message.into();
         }
         return Ok(report);
     }
-    intent.approve(&[plan]).await?;
-    destination::mark(&args.data_dir, &intent, Source::Chosen)?;
+    Plan::approve(&[plan], &intent).await?;
+    destination::mark(&args.data_dir, &intent, Source::Chosen, roster)?;
     let new = NewCluster::draw();
     let commit = task::spawn_blocking(move || recovery.commit(new));
     let first = progress.during("writing the new snapshot", commit).await?;

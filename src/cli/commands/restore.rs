@@ -22,33 +22,12 @@ use serde_json::{Value, json};
 use super::backup::source::SavedData;
 use super::backup::{newest, summary, transfer};
 use super::destination::{self, Handover};
-use super::intent::{Intent, IntentArgs, PEERS_NOTE};
+pub use super::intent::FenceArgs;
+use super::intent::IntentArgs;
 use super::reshard::{Created, RestoreRequest, refuse_shard};
 use super::target::TargetArgs;
 use super::timeline_plan::{DryRun, Planner, Saved};
 use crate::output::{self, Report, quoted};
-
-// The flag that says whether the source's cluster is fenced.
-#[derive(Clone, Copy, Debug, clap::Args)]
-pub struct FenceArgs {
-    /// Override the rule of --replace: take over even from a cluster that serves. Its nodes stop
-    /// for good once the new one reaches them, and keep their data
-    #[arg(long)]
-    pub fence_old_cluster: bool,
-}
-
-impl FenceArgs {
-    /// Returns the last lines of a command's report.
-    pub fn notes(self) -> String {
-        let fence = match self.fence_old_cluster {
-            true => "the old cluster's nodes stop serving once the new one reaches them",
-            false => {
-                "without --replace or --fence-old-cluster, the old cluster serves too if its nodes run"
-            }
-        };
-        format!("note: {fence}\n{PEERS_NOTE}")
-    }
-}
 
 /// The arguments of `raftkv restore`.
 #[derive(Clone, Debug, clap::Args)]
@@ -125,7 +104,7 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
     let intent = args.intent.resolve(!args.json && !args.dry_run).await?;
     let _handover = Handover::of(&args.data_dir, &intent).filter(|_| !args.dry_run);
     let file = match &args.file {
-        Some(file) => file.clone(),
+        Some(file) => newest::set_in(file, &args.store)?.unwrap_or_else(|| file.clone()),
         None => newest::place(&args.source_in, &args.store, &args.target)?,
     };
     let planner = Planner {
@@ -142,11 +121,14 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
         // The operator has chosen a point in an archive exactly, so no peer's data replaces it.
         if source.is_archive() && args.target.is_given() {
             job.planner.source = Source::Chosen;
+        } else if source.is_series() {
+            job.planner.source = Source::Found;
         }
         return restore_shards(job, source).await;
     }
     if is_archive && let Some(file) = newest::backup_in(&job.file, &job.access, &args.target)? {
         (job.file, job.args.target, is_archive) = (file, TargetArgs::default(), false);
+        job.planner.source = Source::Found;
     } else if args.target.is_given() {
         job.planner.source = Source::Chosen;
     }
@@ -154,16 +136,17 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
         let source = SavedData::single(&job.file, is_archive, &job.access, &job.args.target)?;
         return restore_shards(job, source).await;
     }
-    let intent = job.planner.intent.clone();
+    let planner = job.planner.clone();
     let restored = if is_archive { from_archive(job).await? } else { from_backup(job).await? };
-    Ok(report(args, &intent, restored).await)
+    Ok(report(args, &planner, restored).await)
 }
 
-async fn report(args: &RestoreArgs, intent: &Intent, restored: Restored) -> Report {
+async fn report(args: &RestoreArgs, planner: &Planner, restored: Restored) -> Report {
+    let intent = &planner.intent;
     let Restored { new, first, keys, lines, source, kept } = restored;
     wait_for_clock(new, before_gap(first)).await;
     let (node, cluster, dir) = (args.node_id[0], new.id, args.data_dir.display());
-    let next = intent.configured_start().unwrap_or_else(|| {
+    let next = intent.configured_start(planner.source).unwrap_or_else(|| {
         format!("run 'raftkv serve --node-id {node} --data-dir {dir}', then add nodes with --join")
     });
     let text = format!(
@@ -189,7 +172,8 @@ async fn report(args: &RestoreArgs, intent: &Intent, restored: Restored) -> Repo
 }
 
 async fn restore_shards(job: Job, source: SavedData) -> anyhow::Result<Report> {
-    let (Job { args, planner, .. }, intent) = (job.clone(), job.planner.intent);
+    let Job { args, planner, .. } = job;
+    let (start, notes) = (planner.intent.configured_start(planner.source), planner.intent.notes());
     let request = RestoreRequest {
         count: args.shards,
         shard: args.shard,
@@ -231,8 +215,8 @@ async fn restore_shards(job: Job, source: SavedData) -> anyhow::Result<Report> {
         }
         false => "run the following, then add nodes with --join",
     };
-    let next = intent.configured_start().unwrap_or(format!("{next}\n{}", commands.join("\n")));
-    let (lines, notes) = (lines.join("\n"), intent.notes());
+    let next = start.unwrap_or(format!("{next}\n{}", commands.join("\n")));
+    let lines = lines.join("\n");
     let keys: u64 = created.iter().map(|it| it.keys).sum();
     let json = json!({ "keys": keys, "shards": shards, "sources": sources });
     Ok(Report { text: format!("{lines}\nnext: {next}\n{notes}"), json })
@@ -272,7 +256,7 @@ async fn from_backup(Job { args, file, access, planner }: Job) -> anyhow::Result
         planner.propose([saved], slice::from_ref(&dir))?;
         let (new, fences) = (NewCluster::draw(), planner.intent.fences());
         let create = || backup.create(place, node_id[0], new, fences).map_err(summary::advise);
-        let (first, kept) = planner.fill(&dir, create)?;
+        let (first, kept) = planner.fill(&dir, roster, create)?;
         mark_users(place, &source.preamble.cluster);
         Ok((source, new, first, kept))
     };
@@ -312,7 +296,7 @@ async fn from_archive(Job { args, file, access, planner }: Job) -> anyhow::Resul
         let (new, view) = (NewCluster::draw(), replayed.keyspace.view());
         let purpose = Purpose::of_request(planner.intent.fences());
         let create = || Ok(new.create(&(&dir).into(), args.node_id[0], meta, view, purpose)?);
-        let (first, kept) = planner.fill(&dir, create)?;
+        let (first, kept) = planner.fill(&dir, roster, create)?;
         Ok(Restored { new, first, keys, lines, source, kept })
     })
     .await

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use anyhow::{bail, ensure};
 use futures_util::future::join_all;
 use raftkv_api_client::printable;
 use raftkv_archive::timestamp;
@@ -16,7 +17,7 @@ use super::destination;
 use super::intent::{Goal, Intent};
 pub(super) use super::old_nodes::ASK_TIMEOUT;
 use super::old_nodes::{Inquiry, OldNode, Seen};
-use crate::output::{Report, print_note};
+use crate::output::{self, CodedError, Report, print_note};
 
 #[derive(Debug)]
 pub(super) struct Plan {
@@ -87,13 +88,47 @@ impl Plan {
     }
 
     /// Returns a clause about a node that serves, or that cannot be asked whether it does.
-    pub(super) fn obstacle(&self) -> Option<String> {
+    fn obstacle(&self) -> Option<String> {
         let find = |seen| self.stored.as_ref()?.nodes.iter().find(|it| it.seen == seen);
         let OldNode { id, address, seen, .. } = find(Seen::Serving).or(find(Seen::Unreadable))?;
         Some(printable(&match seen {
             Seen::Serving => format!("node {id} serves at {address}"),
             _ => format!("node {id} runs at {address} (to ask it, give --config or --cacert)"),
         }))
+    }
+
+    /// Returns why `--replace` refuses the plan, if it does.
+    pub(super) fn refusal(&self, intent: &Intent) -> Option<CodedError> {
+        let obstacle = self.obstacle().filter(|_| intent.goal == Goal::Replace)?;
+        let message = format!(
+            "--replace never takes over from a cluster that may be serving, and {obstacle}. For a \
+             drill, use --copy. To replace that cluster and lose its later writes, stop all of its \
+             nodes and repeat this command, or add --fence-old-cluster"
+        );
+        Some(CodedError { code: "old_cluster_serves".to_owned(), message })
+    }
+
+    /// Prints the plans. Fails if the flags or the operator do not allow them.
+    pub(super) async fn approve(plans: &[Self], intent: &Intent) -> anyhow::Result<()> {
+        plans.iter().for_each(Self::announce);
+        if let Some(refusal) = plans.iter().find_map(|plan| plan.refusal(intent)) {
+            bail!(CodedError { message: format!("nothing was changed: {refusal}"), ..refusal });
+        }
+        if let Some(obstacle) = plans.iter().find_map(Self::obstacle)
+            && intent.goal == Goal::Override
+            && intent.may_ask
+        {
+            let question = format!(
+                "The old cluster may be in use: {obstacle}.\nIt will stop for good when the new \
+                 node starts, and its later writes will be lost. Continue? [y/N]"
+            );
+            let answer = output::ask(&question).await?;
+            ensure!(
+                matches!(&*answer, "y" | "yes"),
+                "nothing was changed; for a drill, use --copy"
+            );
+        }
+        Ok(())
     }
 
     pub(super) fn lines(&self) -> Vec<String> {
@@ -165,17 +200,21 @@ impl StoredFacts {
             };
             format!("  old node: {id} at {address}{state}")
         };
-        let data = format!("  data: {keys} keys as of {time} ({age})");
+        let data = format!("  data: {} as of {time} ({age})", counted(keys, "key"));
         let unknown = self.unknown.iter().map(|it| format!("  unknown: {it}"));
         [data].into_iter().chain(self.nodes.iter().map(node)).chain(unknown).collect()
     }
 }
 
 fn describe_age(seconds: u64) -> String {
-    let units = [(86_400, "days"), (3_600, "hours"), (60, "minutes")];
+    let units = [(86_400, "day"), (3_600, "hour"), (60, "minute")];
     let unit = units.into_iter().find(|(length, _)| seconds >= 2 * length);
-    let (length, name) = unit.unwrap_or((1, "seconds"));
-    format!("{} {name} old", seconds / length)
+    let (length, name) = unit.unwrap_or((1, "second"));
+    counted(seconds / length, name) + " old"
+}
+
+fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Ends a restore with `--dry-run` at the point where it would begin to write. It is no failure.
@@ -211,17 +250,17 @@ impl Planner {
             {
                 plan.warnings.push(format!(
                     "{} has a node's data, which moves to a subdirectory superseded-*; if that \
-                     data is intact and wanted, 'raftkv recover' keeps its later writes",
+                     data is intact, 'raftkv recover' on it would keep its later writes",
                     std::path::absolute(dir)?.display()
                 ));
             }
         }
         if !self.is_dry_run {
-            return self.runtime.block_on(self.intent.approve(&plans));
+            return self.runtime.block_on(Plan::approve(&plans, &self.intent));
         }
         let mut lines = Vec::from_iter(plans.iter().flat_map(Plan::lines));
         let mut json = json!({ "plans": Vec::from_iter(plans.iter().map(Plan::json)) });
-        if let Some(refusal) = plans.iter().find_map(|plan| self.intent.refusal(plan)) {
+        if let Some(refusal) = plans.iter().find_map(|plan| plan.refusal(&self.intent)) {
             lines.push(format!("refused: {refusal}"));
             json["refused"] = refusal.message.into();
         }
@@ -232,8 +271,9 @@ impl Planner {
     pub(super) fn fill<T>(
         &self,
         dir: &Path,
+        roster: &Roster,
         create: impl FnOnce() -> anyhow::Result<T>,
     ) -> anyhow::Result<(T, Option<String>)> {
-        destination::fill(dir, &self.intent, self.source, create)
+        destination::fill(dir, &self.intent, self.source, roster, create)
     }
 }

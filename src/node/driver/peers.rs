@@ -54,7 +54,8 @@ impl Peers {
         self.cluster.set_suspended(replica.timeline().is_suspended);
         availability::publish_hold(replica, &self.shared);
         if replica.timeline().guard.starts_empty() {
-            self.shared.request_stop(StopRequest::StartEmpty);
+            self.shared
+                .request_stop(StopRequest::StartEmpty(replica.timeline().guard.dropped_index()));
         } else if let Some(moves) = replica.timeline().moves {
             self.shared.request_stop(StopRequest::Move(moves));
         }

@@ -194,7 +194,7 @@ async fn finish(
         Some(StopRequest::Move(Move::Adopt(origin))) => {
             bail!(restoration::adopt(dir, origin).await?)
         }
-        Some(StopRequest::StartEmpty) => bail!(restoration::start_empty(dir).await?),
+        Some(StopRequest::StartEmpty(_)) => bail!(restoration::start_empty(dir).await?),
         Some(StopRequest::Promote) => bail!(promotion::request(&dir, promotion::Stage::Recover)?),
         Some(StopRequest::Move(Move::Return)) => bail!(promotion::request_return(&dir, None)?),
         Some(StopRequest::GiveUp(ids)) => bail!(promotion::request_return(&dir, Some(ids))?),
@@ -338,8 +338,8 @@ async fn wait_and_drain(
         info!(%cluster, %peer, "a peer has restored the same data; restarting in its cluster");
         return Ok((request, None));
     }
-    if let Some(StopRequest::StartEmpty) = request {
-        warn!("the data that a peer has restored takes precedence; restarting to copy it");
+    if let Some(StopRequest::StartEmpty(dropped)) = request {
+        restoration::announce_empty_start(dropped);
         return Ok((request, None));
     }
     if let Some(StopRequest::Move(Move::Join { cluster, via, can_return })) = request {

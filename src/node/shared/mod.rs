@@ -57,8 +57,9 @@ pub(crate) enum StopRequest {
     Removed { drains: bool },
     /// The node restarts in another cluster.
     Move(Move),
-    /// The node restarts without its restored data, to copy that of a peer.
-    StartEmpty,
+    /// The node restarts without its restored data, to copy that of a peer. It has the index at
+    /// which that data ends, if the peer's may be older.
+    StartEmpty(Option<raftkv_storage::types::Index>),
     /// The node restarts to promote its site.
     Promote,
     /// The node restarts in the first cluster, because its promotion to the second is given up.

@@ -2,8 +2,8 @@
 //! operator to delete data (rule 9).
 
 use std::collections::BTreeSet;
-use std::time::{Duration, UNIX_EPOCH};
 
+use chrono::{DateTime, SecondsFormat};
 use raftkv_storage::health::{Alarm, Health, NotReady, Readiness};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::members::MemberRequest;
@@ -15,10 +15,9 @@ use super::peer::{Peer, State};
 use super::record::{View, root_of};
 use super::takeover::StoppedBy;
 
-const LOOKING: &str = "this node was restored or recovered with --replace, and checks for a few \
-    seconds that the old cluster does not serve; wait";
-/// The end of the year 9999. A later time, as from a damaged marker file, cannot be formatted.
-const TIME_MS_MAX: u64 = 253_402_300_799_000;
+const LOOKING: &str = "this node was restored or recovered with --replace, and first checks that \
+    the old cluster does not serve, and waits briefly for the other nodes' backups; no action is \
+    needed";
 
 /// A problem with the next step. `/readyz` shows the texts to anyone, so they name no address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
@@ -223,6 +222,10 @@ impl Guard {
             Some(promotion) => Advice::AwaitSite(missing(&promotion.site)),
             None if self.stored.can_return => Advice::AwaitSite(view.id.to_string()),
             None if !self.start.awaits_peers(&self.stored) => return None,
+            // An empty node has chosen a cluster, which will admit it.
+            None if view.last.index == 0 && self.start.named.is_subset(&view.committed.voters) => {
+                return None;
+            }
             None if self.start.named.is_empty() => Advice::DropJoin,
             None => Advice::StartPeers(missing(&self.start.named)),
         })
@@ -272,16 +275,17 @@ impl Guard {
     /// Adds to the advice of a replaced node who has stopped it, and when.
     fn explain_stop(&self, advice: String) -> String {
         let stop = self.extra.stopped_by.map(|StoppedBy { node, cluster, at_ms }| {
-            let time = UNIX_EPOCH + Duration::from_millis(at_ms.min(TIME_MS_MAX));
-            (node, cluster, humantime::format_rfc3339_seconds(time))
+            let time = DateTime::from_timestamp_millis(at_ms.cast_signed()).unwrap_or_default();
+            (node, cluster, time.to_rfc3339_opts(SecondsFormat::Secs, true))
         });
         match stop {
             Some((node, cluster, time)) if self.is_taking_over() => format!(
                 "this node was restored or recovered with --replace, and has not taken over, \
                  because at {time} node {node} of cluster {cluster} showed that the deployment \
                  still serves; to keep the serving cluster, stop this node and move its data \
-                 directory aside; to replace it after all, which loses its later writes, stop its \
-                 nodes and this one, and repeat the command"
+                 directory aside, whose subdirectory superseded-* has any data from before the \
+                 restore; to replace that cluster after all, which loses its later writes, stop \
+                 its nodes and this one, and repeat the command"
             ),
             Some((node, cluster, time)) => {
                 format!("node {node} of cluster {cluster} fenced this node at {time}: {advice}")

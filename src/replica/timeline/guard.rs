@@ -266,7 +266,7 @@ impl Guard {
         self.ownership.pass_time(elapsed_ms);
         self.pause.pass_time(elapsed_ms.min(SUSPENSION_MS));
         if self.is_taking_over() {
-            self.lookout.pass_time(elapsed_ms.min(SUSPENSION_MS));
+            self.pass_lookout_time(elapsed_ms.min(SUSPENSION_MS));
         }
         self.notice.take_if(|notice| notice.expires(elapsed_ms));
     }

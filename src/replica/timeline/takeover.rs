@@ -11,6 +11,13 @@ use super::guard::{CONTACT_MS, Guard};
 use super::peer::{Peer, State};
 use super::record::View;
 
+/// How long a node with found data waits for a named peer, which may have a newer backup. An
+/// operator starts the servers one after another, and one of them may be lost.
+const PEERS_MS: u64 = 20_000;
+
+/// The word in the marker file `REPLACE` which says that the parent accepts only TLS.
+pub const PARENT_USES_TLS: &str = "tls";
+
 /// How the command has got the data of a new timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
@@ -19,20 +26,25 @@ pub enum Source {
     Chosen,
     /// It is the newest backup that the command has found, and that backup still exists.
     Found,
+    /// As `Found`, but the operator has overridden the rule with `--fence-old-cluster`.
+    FoundWithOverride,
 }
 
 impl Source {
-    /// Returns the text of the marker file `REPLACE`.
+    /// Returns the first word of the marker file `REPLACE`.
     pub fn marker(self) -> &'static str {
         match self {
-            Self::Chosen => "chosen\n",
-            Self::Found => "found\n",
+            Self::Chosen => "chosen",
+            Self::Found => "found",
+            Self::FoundWithOverride => "override",
         }
     }
 
-    /// Reads that text. A damaged file never lets the node give up its data.
+    /// Reads that file. A damaged one never lets the node give up its data, or ignore its parent.
     pub fn from_marker(text: &str) -> Self {
-        if text == Self::Found.marker() { Self::Found } else { Self::Chosen }
+        let word = text.split_whitespace().next();
+        let mut found = [Self::Found, Self::FoundWithOverride].into_iter();
+        found.find(|it| Some(it.marker()) == word).unwrap_or(Self::Chosen)
     }
 }
 
@@ -77,15 +89,25 @@ pub(super) struct Lookout {
     found: SmallMap<NodeId, Index>,
     /// Whether the node has decided to delete its restored data, and to start empty.
     starts_empty: bool,
-}
-
-impl Lookout {
-    pub(super) fn pass_time(&mut self, elapsed_ms: u64) {
-        self.polled_ms = CONTACT_MS.min(self.polled_ms + elapsed_ms);
-    }
+    /// The end of that data, if it differs from the peer's and is not known to be older.
+    dropped_index: Option<Index>,
 }
 
 impl Guard {
+    pub(super) fn pass_lookout_time(&mut self, elapsed_ms: u64) {
+        let limit_ms = if self.has_found_data() { PEERS_MS } else { CONTACT_MS };
+        self.lookout.polled_ms = limit_ms.min(self.lookout.polled_ms + elapsed_ms);
+    }
+
+    fn has_found_data(&self) -> bool {
+        matches!(self.extra.takeover, Some(Source::Found | Source::FoundWithOverride))
+    }
+
+    /// Returns the end of the data that this node gives up, if the peer's data may be older.
+    pub fn dropped_index(&self) -> Option<Index> {
+        self.lookout.dropped_index
+    }
+
     /// Returns whether this node polls its parent although it is a candidate.
     pub fn is_taking_over(&self) -> bool {
         self.extra.takeover.is_some()
@@ -98,7 +120,7 @@ impl Guard {
 
     /// Returns the index of the parent's log at which this node's found data ends.
     pub fn found_index(&self, view: &View<'_>) -> Option<Index> {
-        let lineage = view.roster.lineage.filter(|_| self.extra.takeover == Some(Source::Found));
+        let lineage = view.roster.lineage.filter(|_| self.has_found_data());
         lineage.map(|it| it.parent_index)
     }
 
@@ -119,7 +141,10 @@ impl Guard {
 
     /// Returns whether the node may neither serve nor admit other nodes yet.
     pub(super) fn is_looking(&self) -> bool {
-        self.is_taking_over() && (self.lookout.polled_ms < CONTACT_MS || self.starts_empty())
+        let is_silent = |id| self.answers.get(id).is_none_or(Option::is_none);
+        let awaits_backup = self.has_found_data() && self.start.named.iter().any(is_silent);
+        let duration_ms = if awaits_backup { PEERS_MS } else { CONTACT_MS };
+        self.is_taking_over() && (self.lookout.polled_ms < duration_ms || self.starts_empty())
     }
 
     /// Returns whether a named peer's other cluster is about to merge with this one.
@@ -145,25 +170,23 @@ impl Guard {
         if !is_named || is_member || !self.is_rival(peer) {
             return;
         }
-        self.lookout.starts_empty |=
-            peer.standing.is_serving || is_polled && self.is_better(peer, index, view);
-    }
-
-    /// A cluster that has grown ranks first, then chosen data, and then the newer found data.
-    /// Nodes with equal data merge by adoption instead.
-    fn is_better(&self, peer: &Peer, own_index: Index, view: &View<'_>) -> bool {
-        let waits_for_us = peer.standing.awaited.contains(&view.id);
-        let Some((own, theirs)) = self.stored.origin.zip(peer.standing.origin) else {
-            return false;
-        };
-        let is_newer =
-            |index: &Index| (*index, theirs.payload_hash) > (own_index, own.payload_hash);
-        let ranks_higher =
-            peer.members.len() > 1 || self.lookout.found.get(&peer.id).is_none_or(is_newer);
-        waits_for_us
-            && peer.standing.state.is_candidate()
-            && theirs.payload_hash != own.payload_hash
-            && ranks_higher
+        let hashes = self.stored.origin.zip(peer.standing.origin);
+        let hashes = hashes.map(|(own, theirs)| (own.payload_hash, theirs.payload_hash));
+        // Nodes with equal data merge by adoption instead, unless one of them serves already.
+        let differing = hashes.filter(|(own, theirs)| own != theirs);
+        let their_index = self.lookout.found.get(&peer.id).copied();
+        let is_newer = (their_index.zip(differing))
+            .is_some_and(|(their_index, (own, theirs))| (their_index, theirs) > (index, own));
+        // A cluster that has grown ranks first, then chosen data, and then the newer found data.
+        let ranks_higher = peer.members.len() > 1 || their_index.is_none() || is_newer;
+        let waits_for_us =
+            peer.standing.state.is_candidate() && peer.standing.awaited.contains(&view.id);
+        let is_better = is_polled && waits_for_us && differing.is_some() && ranks_higher;
+        if peer.standing.is_serving || is_better {
+            let is_equal = hashes.is_some() && differing.is_none();
+            self.lookout.dropped_index = (!is_newer && !is_equal).then_some(index);
+            self.lookout.starts_empty = true;
+        }
     }
 
     fn is_rival(&self, peer: &Peer) -> bool {
@@ -180,6 +203,7 @@ impl Guard {
         let shows_service = standing.is_serving && !standing.is_assumed
             || standing.state == State::Replaced { is_witness: true };
         let is_partner = self.is_rival(peer) && standing.awaited.contains(&view.id);
-        self.is_taking_over() && !self.starts_empty() && is_related && shows_service && !is_partner
+        let follows_rule = matches!(self.extra.takeover, Some(Source::Chosen | Source::Found));
+        follows_rule && !self.starts_empty() && is_related && shows_service && !is_partner
     }
 }

@@ -5,9 +5,7 @@ use std::net::TcpListener;
 use std::process::{Command, Stdio};
 
 use raftkv_test_support::needs;
-use raftkv_test_support::process::{
-    Cluster, Permit, assert_says, cli, free_port, program, run_to_end,
-};
+use raftkv_test_support::process::{Cluster, Permit, assert_says, cli, program, run_to_end};
 
 use super::{Pki, start, write};
 use crate::export::{clients, contents, fetch};
@@ -72,7 +70,8 @@ fn errors_and_help_never_show_a_password() {
 #[test]
 fn dev_creates_certificates_and_says_how_to_connect() {
     let (_permit, dir) = (Permit::shared(), tempfile::tempdir().unwrap());
-    let ports = ["grpc", "http", "resp"].map(|kind| format!("--{kind}-port={}", free_port()));
+    let ports =
+        ["grpc", "http", "resp"].map(|kind| format!("--{kind}-port={}", crate::dev::port_range()));
     // The time limit ends the output if the cluster never gets ready.
     let mut command = Command::new("timeout");
     command.args(["60", &program(), "dev", "--tls", "--nodes=1", "--requirepass=hunter2"]);

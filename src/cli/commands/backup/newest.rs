@@ -1,8 +1,9 @@
 //! Finds the newest saved data: among a node's archive and backups, or in a directory of backups.
 
-use anyhow::{Context, bail, ensure};
-use raftkv_archive::{Access, Archive, Group, Layout, ListedBackup, Location, Target};
+use anyhow::{Context, bail};
+use raftkv_archive::{Access, Archive, Group, Layout, ListedBackup, Location, Target, is_archive};
 use raftkv_config::StoreArgs;
+use raftkv_storage::types::ClusterId;
 
 use super::source::open_file;
 use crate::commands::target::TargetArgs;
@@ -73,7 +74,12 @@ pub(crate) fn backup_in(
     };
     let (mut backups, cluster) = (group.archive.backups()?, target.only_cluster()?);
     let oldest = backups.first().map(|it| it.name.clone()).unwrap_or_default();
-    backups.retain(|it| it.time_ms <= until_ms && (cluster.is_none() || it.cluster == cluster));
+    // A backup that was taken by hand has no cluster in its name.
+    let cluster_of = |it: &ListedBackup| {
+        let stored = || open_file(&place.join(&it.name), access).ok();
+        it.cluster.or_else(|| stored()?.0.origin.meta.configuration.cluster)
+    };
+    backups.retain(|it| it.time_ms <= until_ms && (cluster.is_none() || cluster_of(it) == cluster));
     let newest = backups.last().with_context(|| {
         format!("{place} has no backup of that time or cluster; its oldest is {oldest}")
     })?;
@@ -81,7 +87,7 @@ pub(crate) fn backup_in(
     Ok(Some(place.join(&newest.name)))
 }
 
-/// Refuses to guess if another cluster's backups lie beside the newest, which may be a drill's.
+/// Refuses to guess if another cluster's backups lie beside the newest, and were not replaced.
 fn check_successor(
     place: &Location,
     access: &Access,
@@ -89,21 +95,32 @@ fn check_successor(
     backups: &[ListedBackup],
 ) -> anyhow::Result<()> {
     let (summary, _) = open_file(&place.join(&newest.name), access)
-        .with_context(|| format!("cannot use the newest backup in {place}"))?;
+        .with_context(|| format!("cannot use the newest backup in {place}; name an older one"))?;
     let (own, roster) =
         (summary.origin.meta.configuration.cluster, summary.preamble.cluster.roster);
-    let since_ms = backups.iter().find(|it| it.cluster == own).unwrap_or(newest).time_ms;
-    for other in backups.iter().rev().filter(|it| it.cluster != own) {
-        let Some(cluster) = other.cluster else { continue };
-        let is_replaced = roster.replaced().any(|id| id == cluster);
-        let has_ended = other.time_ms < since_ms && roster.ancestors().all(|id| id != cluster);
-        ensure!(
-            is_replaced || has_ended,
-            "{place} has backups of two clusters, of which one may be a copy; name the one to \
-             restore: {} or {}",
-            place.join(&newest.name),
-            place.join(&other.name)
-        );
+    let is_unrelated = |id: ClusterId| Some(id) != own && roster.replaced().all(|it| it != id);
+    let Some(other) = backups.iter().rfind(|it| it.cluster.is_some_and(is_unrelated)) else {
+        return Ok(());
+    };
+    let id = |cluster: Option<ClusterId>| cluster.map(|id| id.to_string()).unwrap_or_default();
+    bail!(
+        "{place} has backups of two clusters, of which the newer may be a copy, or may have \
+         started empty by mistake. Give --cluster {} for {} ({} keys), or --cluster {} for {}",
+        id(own),
+        newest.name,
+        summary.keys,
+        id(other.cluster),
+        other.name
+    )
+}
+
+/// Returns the newest backup set in `place`, if that holds nothing else to restore.
+pub(crate) fn set_in(place: &Location, store: &StoreArgs) -> anyhow::Result<Option<Location>> {
+    let access = &store.resolve(place)?;
+    if place.as_path().is_some_and(|path| path == "-") || !is_archive(place, access)? {
+        return Ok(None);
     }
-    Ok(())
+    let folder = Archive::open(place, access)?;
+    let Some(name) = folder.newest_set()? else { return Ok(None) };
+    Ok((!folder.has_manifest()? && layouts(place, access)?.is_empty()).then(|| place.join(&name)))
 }

@@ -126,6 +126,10 @@ impl SavedData {
         matches!(self.parts[0].place, Place::Archive(_) | Place::Catalog(_))
     }
 
+    pub(crate) fn is_series(&self) -> bool {
+        matches!(self.parts[0].place, Place::Series(_))
+    }
+
     /// Drops the folders of all other shards. A set stays whole, so that all of it is verified.
     pub(crate) fn retain_shard(&mut self, shard: Shard) {
         if self.parts.iter().any(|part| part.shard == Some(shard) && part.id.is_none()) {

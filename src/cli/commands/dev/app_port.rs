@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::playground::View;
 
-/// How long a new connection waits for a leader. It then goes to any node, which says what is wrong.
+/// How long a new connection waits for a leader. It then goes to any node, for an error reply.
 const LEADER_WAIT: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The interval and the timeout of the health checks of a former leader.

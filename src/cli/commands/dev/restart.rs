@@ -50,6 +50,6 @@ fn has_line() -> bool {
         } else if is_readable && is_in_foreground() {
             return stdin.read_line(&mut String::new()).is_ok_and(|length| length > 0);
         }
-        std::thread::sleep(BACKGROUND_INTERVAL);
+        std::thread::park_timeout(BACKGROUND_INTERVAL);
     }
 }

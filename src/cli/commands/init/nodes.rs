@@ -102,7 +102,13 @@ impl Cluster {
         let load = |id: NodeId| ToolConfig::load(&self.out.join(id.as_str()).join(NODE_FILE)).ok();
         let sibling = ids.into_iter().find_map(|(_, id)| load(id));
         let data_dir = sibling.as_ref().and_then(|it| it.get("data-dir"));
-        self.is_local |= data_dir.is_some_and(|dir| Path::new(dir).starts_with(&self.out));
+        let is_local = data_dir.map(|dir| Path::new(dir).starts_with(&self.out));
+        ensure!(
+            !self.is_local || is_local != Some(false),
+            "--local: the cluster in {} is no rehearsal; give another --out",
+            self.out.display()
+        );
+        self.is_local |= is_local == Some(true);
         Ok(sibling)
     }
 

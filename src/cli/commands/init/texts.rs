@@ -139,7 +139,10 @@ pub(super) fn next_steps(cluster: &Cluster) -> String {
     let heading = match (cluster.is_new(), cluster.is_local) {
         (true, true) => "Start the nodes",
         (true, false) => "With the package installed on each server, copy the files and start them",
-        (false, _) => "While the cluster runs, start each new node, which then joins it",
+        (false, _) => {
+            "Copy the line grpc-peers from admin.toml into the other nodes' files; they need no \
+             restart.\nWhile the cluster runs, start each new node, which then joins it"
+        }
     };
     let lines = |line: &dyn Fn(&Node) -> String| Vec::from_iter(cluster.added.iter().map(line));
     format!(

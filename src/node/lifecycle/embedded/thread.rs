@@ -112,7 +112,10 @@ fn run(
                 Ok(Some(StopRequest::Shutdown)) => Some(NodeError::ShutDown),
                 Ok(Some(StopRequest::Removed { .. })) => Some(NodeError::Removed),
                 Ok(Some(
-                    StopRequest::Move(_) | StopRequest::StartEmpty | StopRequest::Promote | StopRequest::GiveUp(_),
+                    StopRequest::Move(_)
+                    | StopRequest::StartEmpty(_)
+                    | StopRequest::Promote
+                    | StopRequest::GiveUp(_),
                 )) => Some(NodeError::Restart),
                 Err(error) => Some(NodeError::new(error)),
             },

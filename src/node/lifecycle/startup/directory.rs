@@ -75,6 +75,13 @@ pub(super) fn describe(config: &Config, dir: &DataDir, survey: &mut Survey) -> a
         Marker::Served.write(path, None)?;
         Marker::Shards.write(path, None)?;
     }
+    let takeover = Marker::Replace.read(path)?.unwrap_or_default();
+    anyhow::ensure!(
+        config.tls().is_some() || !takeover.contains(raftkv_replica::timeline::PARENT_USES_TLS),
+        "this node was restored or recovered with --replace, and the old cluster uses TLS, so it \
+         cannot see whether that serves; start it with the TLS files of a node of that cluster, or \
+         repeat the command with --copy or --fence-old-cluster"
+    );
     let removed = is_removed.then(|| markers::incarnation(path, cluster)).transpose()?;
     let data = shards::stored_shard(path)?.map_or(Data::Empty, Data::Of);
     survey.facts.directory = Directory { cluster, is_new, data, removed, ..Directory::default() };

@@ -11,7 +11,8 @@ use raftkv_replica::persist::new_cluster::{NewCluster, before_gap};
 use raftkv_replica::persist::{Opened, adoption};
 use raftkv_replica::timeline::Origin;
 use raftkv_storage::data_dir::{self, DataDir, Marker};
-use raftkv_storage::log::warn;
+use raftkv_storage::log::{error, info, warn};
+use raftkv_storage::types::Index;
 
 use crate::disk::markers::MarkerState;
 
@@ -73,6 +74,19 @@ pub(crate) async fn adopt(data_dir: PathBuf, origin: Origin) -> anyhow::Result<R
     let adopted = task::spawn_blocking(move || adoption::adopt(data_dir.into(), origin)).await?;
     adopted.context("cannot move into the cluster that the peers restored")?;
     Ok(Restart)
+}
+
+/// Logs why the node gives up its restored data. `dropped` is its end, if it may be the newest.
+pub(crate) fn announce_empty_start(dropped: Option<Index>) {
+    let Some(index) = dropped else {
+        return info!("a peer has restored the same or a newer backup; restarting to copy it");
+    };
+    error!(
+        "this node gives up the backup that it has restored, which ends at index {index}, and \
+         copies the data of its peers, which have restored another; 'raftkv cluster status' shows \
+         the index of theirs; if this node's is higher, its later writes are only in its backup \
+         file: import them, or stop all nodes and restore that file by name"
+    );
 }
 
 /// Empties the closed data directory, whose restored data has never been served.

@@ -90,16 +90,18 @@ fn newer_data_gives_way_to_a_cluster_that_has_grown() {
     grown.log.0.learners = ids("C");
     late.poll(&grown);
     assert!(late.guard.starts_empty());
+    assert_eq!(late.guard.dropped_index(), Some(9));
 }
 
 #[test]
-fn empty_peer_is_admitted_only_after_the_parent_has_had_time_to_answer() {
-    let mut node = Restored::new("A", 5, Source::Found);
-    let mut empty = Peer::new(id("B"), None, Default::default());
-    (empty.standing.chosen, empty.addresses.grpc) = (node.log.0.cluster, "b:9001".to_owned());
-    let admitted = [0, 2_000, 2_000, 2_000]
-        .map(|elapsed_ms| node.step(elapsed_ms, Event::Polled(id("B"), Some(empty.clone()))));
-    assert_eq!(admitted, [0, 0, 0, 1]);
+fn empty_peer_is_admitted_only_after_the_parent_and_a_late_peer_have_had_time_to_answer() {
+    for (source, expected_s) in [(Source::Chosen, 5), (Source::Found, 20)] {
+        let mut node = Restored::new("A", 5, source);
+        let mut empty = Peer::new(id("B"), None, Default::default());
+        (empty.standing.chosen, empty.addresses.grpc) = (node.log.0.cluster, "b:9001".to_owned());
+        let admits = |_: &u64| node.step(1_000, Event::Polled(id("B"), Some(empty.clone()))) > 0;
+        assert_eq!((1..60).find(admits), Some(expected_s), "{source:?}");
+    }
 }
 
 #[test]

@@ -181,7 +181,7 @@ impl Output<'_> {
         let mut frees_large_value = false;
         if old.iter().next().is_some() {
             new.diff(old, &mut |key, item| {
-                let is_large = old.get(key).is_some_and(|it| it.footprint() as usize > LARGE_BYTES);
+                let is_large = old.get(key).is_some_and(|it| it.footprint() > LARGE_BYTES);
                 frees_large_value |= is_large;
                 let to = owner_of(key).filter(|_| is_large || item.is_none());
                 to.map_or(Ok(()), |to| self.add(to..=to, &[REMOVED], |it| write_bytes(key, it)))
