@@ -77,7 +77,7 @@ enum Action {
     /// nodes move their data aside
     RejoinSite(disaster::SiteArgs),
     /// Move the data into an empty deployment with another number of shards, while clients keep
-    /// working. The old nodes then redirect to the new ones. The command is safe to repeat
+    /// working. The old nodes then redirect. The command is safe to repeat
     Reshard(reshard::Reshard),
     #[command(flatten)]
     Change(Change),
