@@ -64,7 +64,7 @@ fn configured_limit_refuses_writes_after_failover_and_restart() {
     let mut resp = node.resp();
     assert_eq!(resp.run("SET a b"), Value::Error(OOM.into()));
     assert_eq!(http(node.http, "PUT", "/kv/a", br#"{"value":"b"}"#).unwrap().0, 507);
-    let [.., exec] = ["MULTI", "DEL k", "SET a b", "EXEC"].map(|line| resp.run(line));
+    let [.., exec] = ["MULTI", "DEL x", "SET a b", "EXEC"].map(|line| resp.run(line));
     assert_eq!(exec, Value::Error(format!("EXECABORT Transaction discarded because of: {OOM}")));
     let info = resp.run("INFO memory");
     for line in ["maxmemory:1024", "used_memory_dataset:2419"] {
