@@ -176,6 +176,15 @@ impl World {
         }
     }
 
+    /// Returns whether a change of members has removed the voter that cannot dial the leader. The
+    /// leader then has no reason to give way.
+    fn cut_node_is_no_voter(&self, leader: usize) -> bool {
+        self.servers[leader].replica().is_some_and(|replica| {
+            let is_voter = |at: usize| replica.raft().configuration().is_voter(self.names[at]);
+            !self.network.no_dial.iter().any(|(from, _)| is_voter(*from))
+        })
+    }
+
     /// Runs until a leader of a later term, and not the faulty one, has committed an entry.
     fn must_commit_after(&mut self, term: Term, failure: PartialFailure, faulty: usize) {
         let slowest = self.servers.iter().map(|server| server.sync_delay).max().unwrap_or(0);
@@ -194,6 +203,9 @@ impl World {
         let committed: Index = self.checks.logs.committed();
         let what = format!("no leader commits during {failure:?}");
         let is_waiting = |world: &Self| {
+            if failure == PartialFailure::OneWayLink && world.cut_node_is_no_voter(faulty) {
+                return false;
+            }
             !world.servers.iter().enumerate().any(|(at, server)| {
                 let Some(raft) = server.replica().map(|it| it.raft()) else { return false };
                 // A leader with a full disk may have handed over before this function began.
