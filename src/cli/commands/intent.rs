@@ -65,7 +65,7 @@ pub(super) enum Goal {
     Override,
 }
 
-/// What the operator has asked for, by flags or on the terminal.
+/// The operator's request, from the flags or from an answer on the terminal.
 #[derive(Clone)]
 pub(super) struct Intent {
     pub(super) goal: Goal,

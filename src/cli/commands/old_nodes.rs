@@ -13,7 +13,7 @@ use tokio::time::timeout;
 /// How long a node outside the new cluster has to answer. It is probably down.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What a node has shown of the old cluster, or of a cluster that has replaced that.
+/// The state of an old node: whether it serves the old cluster, or one that has replaced that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Seen {

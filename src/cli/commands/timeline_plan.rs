@@ -37,7 +37,7 @@ pub(super) struct StoredFacts {
     keys: u64,
     time_ms: u64,
     nodes: Vec<OldNode>,
-    /// What the command cannot know, as clauses.
+    /// The facts that the command cannot know, as clauses.
     unknown: Vec<&'static str>,
 }
 
