@@ -127,6 +127,9 @@ impl World {
                 let mut extra = StoredExtra::default();
                 extra.takeover = Some(Source::Chosen);
                 self.start_with(at, (Stored::default(), extra), false);
+                if self.nodes[at].guard.state() == State::Serving {
+                    self.check_takeover(at)?;
+                }
             }
             Step::Wipe(at) => self.wipe(at),
             Step::RebuildSite(at) => self.site_of(at).iter().for_each(|it| self.wipe(*it)),

@@ -421,7 +421,7 @@ impl World {
     }
 
     /// Checks a node of `--replace` that begins to serve: no ancestor within its reach may serve.
-    fn check_takeover(&self, at: usize) -> Checked {
+    pub(crate) fn check_takeover(&self, at: usize) -> Checked {
         let ancestors = &self.nodes[at].log.roster.fenced;
         for other in self.all().filter(|it| self.reaches(at, *it) && self.serves(*it)) {
             let Node { id, cluster, .. } = self.nodes[other];
