@@ -65,12 +65,13 @@ impl Raft {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let last = self.log.last().index;
         let heartbeat = std::mem::take(&mut leader.heartbeat_due);
-        let mut wanting = Vec::new();
+        let (mut wanting, configuration) = (Vec::new(), self.configurations.in_force());
         for (id, progress) in leader.peers.iter() {
             if progress.wants_append(last, &self.options)
                 && (leader.preferred.is_sent_entries(*id, progress)
                     || leader.read_requests.awaits(*id)
-                    || leader.eager.contains(*id))
+                    || leader.eager.contains(*id)
+                    || leader.preferred.bypasses_own_disk && configuration.is_voter(*id))
             {
                 wanting.push(*id);
             }
@@ -280,6 +281,7 @@ impl Raft {
         if matched > 0 {
             progress.acknowledged(matched);
             self.advance_commit();
+            self.bypass_own_disk_if_late(matched);
         }
     }
 
@@ -335,7 +337,7 @@ impl Raft {
         });
         if reached > self.commit_index && self.log.term_at(reached) == Some(self.term()) {
             self.commit_to(reached);
-            self.choose_preferred_quorum(|progress| progress.match_index >= reached);
+            self.choose_followers_after_commit();
         }
     }
 

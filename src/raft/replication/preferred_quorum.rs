@@ -14,6 +14,10 @@
 //! uncommitted or the same ReadIndex round unanswered, the leader broadcasts to all followers and
 //! prefers the first to respond. A slow or failed follower thus costs a request at most two ticks.
 //!
+//! The preferred followers form a quorum only together with the leader. If they acknowledge an
+//! entry before the leader's own sync has ended, the leader therefore sends to all voters at once.
+//! It keeps doing so for as long as their acknowledgements commit entries before its disk does.
+//!
 //! This affects only latency. The rules for voting and committing are unchanged, and every follower
 //! still gets every entry, some a heartbeat later.
 
@@ -23,6 +27,9 @@ use crate::{Index, NodeId, Raft, RoleState};
 
 /// The most ticks between two broadcasts, even if the heartbeat interval is longer.
 const BROADCAST_TICKS_MAX: u32 = 5;
+/// The fewest ticks between two attempts to commit without the leader's disk. On a fast network, a
+/// healthy disk often ends its sync just after a follower's, and an attempt then gains nothing.
+const BYPASS_INTERVAL_TICKS: u32 = 5;
 
 /// The followers to which a leader sends without delay.
 #[derive(Clone, Debug, Default, Hash)]
@@ -37,6 +44,10 @@ pub(crate) struct PreferredQuorum {
     last_at_tick: Index,
     /// The last log index at the previous broadcast.
     broadcast_index: Index,
+    /// Whether all voters get new entries at once, because the leader's own disk lags.
+    pub(crate) bypasses_own_disk: bool,
+    /// Ticks until a late sync may start the bypass again.
+    bypass_wait_ticks: u32,
 }
 
 impl PreferredQuorum {
@@ -44,6 +55,7 @@ impl PreferredQuorum {
     pub(crate) fn tick(&mut self, commit: Index, last: Index) {
         let last_at_tick = std::mem::replace(&mut self.last_at_tick, last);
         self.elapsed += 1;
+        self.bypass_wait_ticks = self.bypass_wait_ticks.saturating_sub(1);
         self.is_broadcast |= commit < last_at_tick || self.elapsed >= BROADCAST_TICKS_MAX;
     }
 
@@ -93,6 +105,30 @@ impl Raft {
         }
     }
 
+    /// Sends to all voters from this turn on, if an entry that a follower has acknowledged up to
+    /// `matched` is uncommitted only because the leader's own sync has not ended.
+    pub(crate) fn bypass_own_disk_if_late(&mut self, matched: Index) {
+        let RoleState::Leader(leader) = &self.role else { return };
+        let is_late = matched > self.commit_index.max(self.persisted_index)
+            && !leader.preferred.followers.is_empty()
+            && leader.preferred.bypass_wait_ticks == 0
+            && !self.awaits_followers();
+        if is_late && let RoleState::Leader(leader) = &mut self.role {
+            leader.preferred.bypasses_own_disk = true;
+            leader.preferred.bypass_wait_ticks = BYPASS_INTERVAL_TICKS;
+        }
+    }
+
+    /// Chooses the followers that get the next entries at once, after the commit index has risen.
+    pub(crate) fn choose_followers_after_commit(&mut self) {
+        let commit = self.commit_index;
+        self.choose_preferred_quorum(|progress| progress.match_index >= commit);
+        if let RoleState::Leader(leader) = &mut self.role {
+            leader.preferred.bypasses_own_disk =
+                self.options.asks_quorum_first && self.persisted_index < commit;
+        }
+    }
+
     /// Prefers the fewest responding followers that form a quorum with the leader.
     pub(crate) fn choose_preferred_quorum(&mut self, has_answered: impl Fn(&Progress) -> bool) {
         let RoleState::Leader(leader) = &mut self.role else { return };
@@ -110,8 +146,8 @@ impl Raft {
         if leader.peers.values().any(&has_answered) && leader.peers.iter().all(is_unchanged) {
             return;
         }
-        // Rank responders first, and among them the currently preferred. The leader always counts,
-        // even if its disk was slowest, because it writes anyway.
+        // Rank responders first, and among them the currently preferred. The leader always counts:
+        // it needs no disk for a ReadIndex round, and `bypasses_own_disk` covers a late sync.
         let rank = |id: NodeId| {
             let has_answered = leader.peers.get(&id).is_some_and(&has_answered);
             (id == self.id, has_answered, leader.preferred.followers.contains(&id), id)
