@@ -47,6 +47,7 @@ mod reserve;
 mod reshard;
 mod reshard_online;
 mod search;
+mod search_cost;
 mod serve;
 mod sets;
 mod sets_redis;

@@ -183,6 +183,21 @@ fn blocked_client_is_served_after_the_whole_script() {
 }
 
 #[test]
+fn script_that_removes_the_end_of_a_long_list_is_not_offloaded() {
+    let (mut cluster, leader) = upgraded();
+    for _ in 0..20 {
+        cluster.run(leader, &format!("RPUSH l{}", " x".repeat(1_000))).unwrap();
+    }
+    cluster.holds_work = true;
+    for script in ["LREM l -1 x", "RPUSH l job | LREM l -1 job"] {
+        let request = cluster.submit(leader, &format!("EVAL s 0 {script}"));
+        evaluate(&mut cluster, leader);
+        assert!(cluster.work.values().all(|work| work.is_empty()), "{script}");
+        assert_eq!(cluster.outcome(request), Some(&Ok(vec![Integer(1)])), "{script}");
+    }
+}
+
+#[test]
 fn effects_on_a_large_temporary_key_are_offloaded() {
     let (mut cluster, leader) = upgraded();
     cluster.holds_work = true;

@@ -4,6 +4,9 @@
 //!
 //! An entry's earlier commands change the keys of its later ones. If that could matter, the entry
 //! runs under a savepoint, and each command is estimated again just before it runs.
+//!
+//! A search such as LREM is estimated by looking for its matches near the end at which it starts.
+//! A write may add or remove matches, so a search that follows a write is estimated as it runs.
 
 use std::collections::BTreeSet;
 
@@ -27,6 +30,10 @@ use crate::keyspace::values::value::Value;
 /// Reads of this encoded size have their arguments counted: MGET of a million keys takes longer
 /// than an election timeout.
 const MANY_ARGUMENTS_BYTES: usize = 64 << 10;
+
+/// A search of a key with at most this many elements counts as the whole key, because looking for
+/// its matches would only double its work.
+const SHORT_SEARCH_ELEMENTS: usize = 128;
 
 /// The estimated work of a request, relative to a limit that the caller chooses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,16 +100,26 @@ pub(super) fn of_commands<'a>(
     elements_max: usize,
 ) -> Cost {
     estimate(reader, leading_reads, commands, messages, elements_max)
-        .map_or(Cost::Heavy, |estimate| Cost::Light(estimate.elements))
+        .map_or(Cost::Heavy, |estimate| estimate.cost(elements_max))
 }
 
 /// The work of some commands, in elements.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Estimate {
-    /// The work, assuming that no command changes the keys of a later one.
+    /// The work, assuming that no command changes the keys of a later one. It omits `searches`.
     pub(super) elements: usize,
-    /// The most work that changes by earlier commands may add to `elements`.
+    /// The work of the searches that follow a write, if each visits its whole key.
+    pub(super) searches: usize,
+    /// The most work that `searches` and changes by earlier commands may add to `elements`.
     pub(super) margin: usize,
+}
+
+impl Estimate {
+    /// Returns the cost for a caller that runs the commands without a [`Meter`].
+    pub(super) fn cost(self, elements_max: usize) -> Cost {
+        let elements = self.elements.saturating_add(self.searches);
+        if elements <= elements_max { Cost::Light(elements) } else { Cost::Heavy }
+    }
 }
 
 /// Estimates commands, or returns `None` above `elements_max`. Each argument also counts as one
@@ -127,6 +144,7 @@ pub(super) fn estimate<'a>(
     let (mut args, mut total) = (Args::default(), measured.unwrap_or(0) as usize);
     let (all, mut here, mut has_edits) = (commands.clone(), commands.clone(), false);
     let mut drift = Drift { has_indexes: !reader.cluster.indexes.is_empty(), ..Drift::default() };
+    let (mut has_written, mut searches) = (false, 0usize);
     while let Ok(Some((spec, count))) = commands.skip() {
         let before = total;
         total = total.saturating_add(count);
@@ -139,8 +157,13 @@ pub(super) fn estimate<'a>(
             let reader = reader.select(here.db());
             let work = spec.cost.work.filter(|_| measured.is_none());
             let indexing = of_indexing(&reader, spec, &args);
-            let own = of_command(&reader, spec, work, &args, messages, elements_max);
-            total = total.saturating_add(indexing).saturating_add(own);
+            total = total.saturating_add(indexing);
+            if has_written && work.is_some() && spec.cost.search_length.is_some() {
+                searches = searches.saturating_add(key_elements(&reader, spec, args.from(0)));
+            } else {
+                let own = of_command(&reader, spec, work, &args, messages, elements_max);
+                total = total.saturating_add(own);
+            }
             has_edits |= spec.cost.edit_end.is_some();
             if indexing > 0 {
                 drift.margin = drift.margin.saturating_add(earlier_bytes);
@@ -148,6 +171,7 @@ pub(super) fn estimate<'a>(
             let added = before.saturating_add(earlier_bytes / BYTES_PER_ELEMENT);
             drift.note(spec, work, args.from(0), added, elements_max);
         }
+        has_written |= spec.is_write();
         here = commands.clone();
     }
     if has_edits && total <= elements_max {
@@ -156,7 +180,8 @@ pub(super) fn estimate<'a>(
     }
     // Blocked calls are listed first, but run after the commands and without a further check.
     let is_light = total <= elements_max && !(drift.has_moved() && drift.has_blocking_call);
-    is_light.then_some(Estimate { elements: total, margin: drift.margin })
+    let margin = drift.margin.saturating_add(searches);
+    is_light.then_some(Estimate { elements: total, searches, margin })
 }
 
 /// Tracks how an entry's earlier commands may invalidate the estimates of its later ones.
@@ -324,6 +349,15 @@ pub(super) fn of_call(
     if most <= elements_max {
         return most;
     }
+    let elements = key_elements(reader, spec, args);
+    let search_length = spec.cost.search_length.filter(|_| elements > SHORT_SEARCH_ELEMENTS);
+    let counted = spec.cost.counted_by.filter(|_| elements > elements_max || !spec.takes_keys());
+    let counted = search_length.or(counted).and_then(|count| count(reader, args));
+    work(args, counted.unwrap_or(elements))
+}
+
+/// Returns the size of a call's keys, in elements.
+fn key_elements(reader: &Reader<'_>, spec: &Spec, args: &[&[u8]]) -> usize {
     let keys = spec.keys(args).filter_map(|place| args.get(place));
     let elements = keys.filter_map(|key| match reader.store.get(key)?.value() {
         Value::Collection(collection) => {
@@ -332,8 +366,5 @@ pub(super) fn of_call(
         }
         Value::Str(string) => Some(string.len() / BYTES_PER_ELEMENT),
     });
-    let elements = elements.sum();
-    let counted = spec.cost.counted_by.filter(|_| elements > elements_max || !spec.takes_keys());
-    let counted = counted.and_then(|count| count(reader, args));
-    work(args, counted.unwrap_or(elements))
+    elements.sum()
 }

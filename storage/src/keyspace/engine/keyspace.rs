@@ -80,7 +80,7 @@ impl Keyspace {
         wants_replies: bool,
         elements_max: usize,
     ) -> Option<(Vec<Reply>, usize)> {
-        let Estimate { elements, margin } = self.estimate_entry(None, payload, elements_max)?;
+        let Estimate { elements, margin, .. } = self.estimate_entry(None, payload, elements_max)?;
         let result = if elements.saturating_add(margin) <= elements_max {
             (self.run(index, payload, wants_replies, None), elements + margin)
         } else {
@@ -449,7 +449,7 @@ impl Keyspace {
         elements_max: usize,
     ) -> Cost {
         self.estimate_entry(leading_reads, payload, elements_max)
-            .map_or(Cost::Heavy, |estimate| Cost::Light(estimate.elements))
+            .map_or(Cost::Heavy, |estimate| estimate.cost(elements_max))
     }
 
     fn estimate_entry(

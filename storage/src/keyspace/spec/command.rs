@@ -85,6 +85,7 @@ pub(crate) struct CostHints {
     pub(crate) work: Option<WorkEstimate>,
     pub(crate) edit_end: Option<EditEnd>,
     pub(crate) counted_by: Option<ElementCount>,
+    pub(crate) search_length: Option<ElementCount>,
     pub(crate) extra_work: Option<ElementCount>,
     pub(crate) moves_values: bool,
     dry_run_if: Option<Condition>,

@@ -167,13 +167,21 @@ impl List {
     /// Removes up to `count` equal elements, starting from an end. Returns their number.
     pub(crate) fn remove_equal(&mut self, element: &[u8], end: End, count: usize) -> usize {
         let is_equal = |(_, piece): &(usize, Piece<'_>)| piece.as_bytes() == element;
-        let found = self.iter_from_end(end).enumerate().filter(is_equal).take(count);
-        let Some((steps, _)) = found.last() else { return 0 };
-        let places = match end {
-            End::Left => 0..steps + 1,
-            End::Right => self.len() - steps - 1..self.len(),
+        let (first, last) = {
+            let found = self.iter_from_end(end).enumerate().filter(is_equal).take(count);
+            let mut places = found.map(|(steps, _)| match end {
+                End::Left => steps,
+                End::Right => self.len() - 1 - steps,
+            });
+            let Some(first) = places.next() else { return 0 };
+            (first, places.last())
         };
-        self.elements.remove_if(places, |other| other == element)
+        let Some(last) = last else {
+            // This changes the leaf in place, whereas `remove_if` rebuilds it.
+            self.elements.remove(first);
+            return 1;
+        };
+        self.elements.remove_if(first.min(last)..first.max(last) + 1, |other| other == element)
     }
 
     /// Moves its allocations; see [`Relocation`].

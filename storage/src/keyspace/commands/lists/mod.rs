@@ -19,7 +19,6 @@ use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::keys::KeySpec;
 use crate::keyspace::spec::memory::{self, POPPED, QueueRole};
-use crate::keyspace::spec::work::WHOLE;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::list::{End, List};
 use crate::keyspace::values::sequence::{Piece, Sharer};
@@ -67,7 +66,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("list", &[F::CAT_LIST]).of([
     Spec::write_key(198, "linsert", 5, linsert)
         .with(&[F::DENYOOM])
         .key_flags(&["RW insert"])
-        .work(WHOLE)
+        .searches(search::linsert_length)
         .since("2.2.0")
         .validated_by(|args| search::is_behind(args).map(drop)),
     Spec::read_key(199, "llen", 2, llen).with(&[F::FAST]).key_flags(&["RO"]).since("1.0.0"),
@@ -93,7 +92,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("list", &[F::CAT_LIST]).of([
         .validated_by(|args| pops::pop_count(args, "lpop").map(drop)),
     Spec::read_key(203, "lpos", -3, lpos)
         .demand(Demand::AtMost(search::lpos_cost))
-        .work(WHOLE)
+        .searches(search::lpos_length)
         .since("6.0.6"),
     Spec::write_key(204, "lpush", -3, lpush).inserts().always_adds_if(ANY).since("1.0.0"),
     Spec::write_key(205, "lpushx", -3, lpushx).inserts().since("2.2.0").dry_run_if(ANY),
@@ -104,7 +103,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("list", &[F::CAT_LIST]).of([
     Spec::write_key(207, "lrem", 4, lrem)
         .on_queue(QueueRole::Removes)
         .removes()
-        .work(WHOLE)
+        .searches(search::lrem_length)
         .since("1.0.0")
         .validated_by(|args| integer(at(args, 1)).map(drop)),
     Spec::write_key(208, "lset", 4, lset).with(&[F::DENYOOM]).since("1.0.0"),

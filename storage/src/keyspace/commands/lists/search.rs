@@ -9,10 +9,14 @@ use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::{self, integer, natural};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, upper};
+use crate::keyspace::spec::work::BYTES_PER_ELEMENT;
 use crate::keyspace::values::content::Content;
 use crate::keyspace::values::list::{End, List};
 
-/// The options of LPOS.
+/// The most elements that a cost estimate compares. A longer search counts as the whole list.
+const PROBED_MAX: usize = 1024;
+
+/// The matches that a command looks for, in terms of the options of LPOS.
 struct Search {
     /// The end at which the search starts.
     end: End,
@@ -25,8 +29,19 @@ struct Search {
 }
 
 impl Search {
+    const FIRST_MATCH: Self = Self { end: End::Left, skipped: 0, count: None, length: usize::MAX };
+
+    /// Parses the count of LREM. A negative one searches from the tail, and zero finds all matches.
+    fn parse_count(text: &[u8], level: FeatureLevel) -> Result<Self, Reply> {
+        let count = signed_count(text, level)?;
+        let end = if count < 0 { End::Right } else { End::Left };
+        let count = Some(usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX));
+        Ok(Self { end, count, ..Self::FIRST_MATCH })
+    }
+
+    /// Parses the options of LPOS.
     fn parse(args: &[&[u8]], level: FeatureLevel) -> Result<Self, Reply> {
-        let mut search = Self { end: End::Left, skipped: 0, count: None, length: usize::MAX };
+        let mut search = Self::FIRST_MATCH;
         let mut options = args.iter();
         while let Some(option) = options.next() {
             let value = options.next().ok_or(SYNTAX)?;
@@ -56,11 +71,29 @@ impl Search {
             End::Left => steps,
             End::Right => last - steps,
         });
-        places.skip(self.skipped).take(match self.count {
+        places.skip(self.skipped).take(self.matches_max())
+    }
+
+    fn matches_max(&self) -> usize {
+        match self.count {
             None => 1,
             Some(0) => usize::MAX,
             Some(count) => count,
-        })
+        }
+    }
+
+    /// Returns the work of the search, if it is sure to end within [`PROBED_MAX`] elements.
+    fn probe(&self, reader: &Reader<'_>, key: &[u8], element: &[u8]) -> Option<usize> {
+        let list = reader.kind::<List>(key).ok()??;
+        let weight = 1 + element.len() / BYTES_PER_ELEMENT;
+        let length = PROBED_MAX.div_ceil(weight);
+        if self.length <= length {
+            return Some(self.length * weight);
+        }
+        let last_match = self.matches_max().checked_add(self.skipped).filter(|n| *n <= length)? - 1;
+        let short = Self { skipped: last_match, count: None, length, ..*self };
+        let place = short.find(list, element).next()?;
+        Some(weight * if self.end == End::Left { place + 1 } else { list.len() - place })
     }
 }
 
@@ -94,6 +127,20 @@ pub(super) fn lpos_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     Some(count.min(search.length).min(reader.elements(args.first()?)?) * PART)
 }
 
+pub(super) fn lpos_length(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let search = Search::parse(args.get(2..)?, reader.cluster.level).ok()?;
+    search.probe(reader, at(args, 0), at(args, 1))
+}
+
+pub(super) fn linsert_length(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    Search::FIRST_MATCH.probe(reader, at(args, 0), at(args, 2))
+}
+
+pub(super) fn lrem_length(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
+    let search = Search::parse_count(at(args, 1), reader.cluster.level).ok()?;
+    search.probe(reader, at(args, 0), at(args, 2))
+}
+
 pub(super) fn linsert(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let (key, pivot, element) = (args.at(0), args.at(2), args.at(3));
     let is_behind = is_behind(args.from(0))?;
@@ -116,19 +163,13 @@ pub(super) fn is_behind(args: &[&[u8]]) -> Result<bool, Reply> {
     }
 }
 
-/// A negative count searches from the tail, and zero removes all matches.
 pub(super) fn lrem(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
-    let count = signed_count(args.at(1), writer.database.cluster().level)?;
+    let search = Search::parse_count(args.at(1), writer.database.cluster().level)?;
     if writer.kind::<List>(args.at(0))?.is_none() {
         return Ok(Reply::Integer(0));
     }
-    let end = if count < 0 { End::Right } else { End::Left };
-    let most = match count.unsigned_abs() {
-        0 => usize::MAX,
-        most => usize::try_from(most).unwrap_or(usize::MAX),
-    };
     let removed = writer.edit(args.at(0), |list: &mut List| {
-        let removed = list.remove_equal(args.at(2), end, most);
+        let removed = list.remove_equal(args.at(2), search.end, search.matches_max());
         (removed, removed > 0)
     })?;
     if removed > 0 {

@@ -31,6 +31,18 @@ const FRONTEND_RULES: FrontendRules = FrontendRules {
     continues_cursor: false,
 };
 
+const COST_HINTS: CostHints = CostHints {
+    work: None,
+    edit_end: None,
+    counted_by: None,
+    search_length: None,
+    extra_work: None,
+    moves_values: false,
+    dry_run_if: None,
+    runs_alone: None,
+    uses_key_order: false,
+};
+
 impl Spec {
     const fn new(id: u16, name: &'static str, arity: i16, handler: Handler) -> Self {
         Self {
@@ -64,16 +76,7 @@ impl Spec {
             always_adds_if: None,
             guards_entry: false,
             is_scripting: false,
-            cost: CostHints {
-                work: None,
-                edit_end: None,
-                counted_by: None,
-                extra_work: None,
-                moves_values: false,
-                dry_run_if: None,
-                runs_alone: None,
-                uses_key_order: false,
-            },
+            cost: COST_HINTS,
             memory: MemoryUse {
                 grows: Growth::None,
                 queue_role: QueueRole::None,
@@ -269,6 +272,13 @@ impl Spec {
     pub(crate) const fn counted_by(mut self, count: ElementCount) -> Self {
         self.cost.counted_by = Some(count);
         self
+    }
+
+    /// Declares a search that visits its whole key unless it finds its matches sooner. `length`
+    /// returns the work of a search that ends soon, which any change of the key may invalidate.
+    pub(crate) const fn searches(mut self, length: ElementCount) -> Self {
+        self.cost.search_length = Some(length);
+        self.work(WHOLE)
     }
 
     /// Declares work beyond the command's values, such as building an index on first use.
