@@ -93,6 +93,10 @@ pub(crate) trait Files {
     /// Makes a mapped range writable in one system call, instead of one page fault for each page.
     fn prefault(&self, _map: &memmap2::MmapMut, _offset: usize, _bytes: usize) {}
 
+    /// Drops a range of a shared file mapping from the page tables. Its data stays in the page
+    /// cache, dirty or not, and a later access maps it again.
+    fn unmap_pages(&self, _map: &memmap2::MmapMut, _offset: usize, _bytes: usize) {}
+
     /// Turns the page cache off or on for this handle, where that is possible. Returns whether
     /// offsets, lengths and buffers must now be aligned to [`PAGE`].
     fn set_direct(&self, _file: &File, _is_direct: bool) -> bool {

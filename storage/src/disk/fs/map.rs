@@ -16,10 +16,13 @@ use std::io;
 use memmap2::{Advice, MmapMut, MmapOptions};
 
 use super::sync_observer;
-use crate::platform;
+use crate::platform::{self, PAGE};
 
 /// Pages are prefetched between one and two times this far past the write position.
 const PREFETCH_BYTES: usize = 256 << 10;
+/// A flush of at least this size first unmaps its pages. The kernel would otherwise write-protect
+/// them one by one, and each time interrupt the other cores of this process to flush their TLBs.
+const UNMAPPED_BYTES_MIN: usize = 8 * PAGE;
 
 /// A file's bytes, mapped shared and writable.
 pub(super) struct Mapped {
@@ -67,13 +70,18 @@ impl super::Map for Mapped {
     fn store(&mut self, offset: usize, bytes: &[u8]) {
         let end = offset + bytes.len();
         self.prefetch(offset, end);
-        if bytes.len() >= 2 * platform::PAGE {
+        if bytes.len() >= 2 * PAGE {
             platform::files().prefault(&self.map, offset, bytes.len());
         }
         self.map[offset..end].copy_from_slice(bytes);
     }
 
     fn flush(&self, offset: usize, length: usize) -> io::Result<()> {
+        if length >= UNMAPPED_BYTES_MIN {
+            // The first page is read below, and the next store continues in the last one.
+            let (begin, end) = ((offset / PAGE + 1) * PAGE, (offset + length) / PAGE * PAGE);
+            platform::files().unmap_pages(&self.map, begin, end - begin);
+        }
         sync_observer::report(self.map.flush_range(offset, length))?;
         if let Some(file) = &self.file {
             sync_observer::report(platform::files().sync_data(file))?;
@@ -87,5 +95,32 @@ impl super::Map for Mapped {
             }
             _ => Ok(()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::FileExt;
+
+    use super::*;
+    use crate::disk::fs::Map;
+
+    #[test]
+    fn large_flushes_keep_their_bytes_and_still_detect_an_overwritten_file() {
+        let (file, length) = (tempfile::tempfile().expect("a file"), 64 * PAGE);
+        file.set_len(length as u64).expect("a length");
+        let mut map = Mapped::new(&file, length).expect("a mapping");
+        let (mut expected, mut last) = (Vec::new(), 0);
+        for (byte, bytes) in (1..).zip([8 * PAGE, PAGE - 8, 8 * PAGE, 100, 20 * PAGE + 8]) {
+            last = expected.len();
+            expected.resize(last + bytes, byte);
+            map.store(last, &expected[last..]);
+            map.flush(last, bytes).expect("the disk works");
+        }
+        let mut stored = vec![0; expected.len()];
+        file.read_exact_at(&mut stored, 0).expect("the disk works");
+        assert!(stored == expected && map.map.starts_with(&expected));
+        file.write_all_at(&[0], last as u64).expect("the disk works");
+        assert!(map.flush(expected.len(), 8 * PAGE).is_err());
     }
 }

@@ -77,6 +77,14 @@ impl Files for Linux {
         let _ = map.advise_range(memmap2::Advice::PopulateWrite, offset, bytes);
     }
 
+    #[allow(unsafe_code)]
+    fn unmap_pages(&self, map: &memmap2::MmapMut, offset: usize, bytes: usize) {
+        let advice = memmap2::UncheckedAdvice::DontNeed;
+        // SAFETY: This advice discards data only in a private mapping. The caller's is a shared
+        // mapping of a file, whose contents do not change. A failure only makes the log slower.
+        let _ = unsafe { map.unchecked_advise_range(advice, offset, bytes) };
+    }
+
     fn set_direct(&self, file: &File, is_direct: bool) -> bool {
         // Disables read-ahead, in case the I/O is buffered after all.
         let _ = rustix::fs::fadvise(file, 0, None, Advice::Random);
