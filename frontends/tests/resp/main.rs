@@ -17,6 +17,7 @@ mod json;
 mod login;
 mod options;
 mod outages;
+mod pacing;
 mod pipeline;
 mod pubsub;
 mod redis;

@@ -151,6 +151,7 @@ impl<'a> Connection<'a> {
         };
         // Closing can take long, so free an open transaction first.
         drop(self.dispatcher);
+        self.context.shared.runtimes.pace().await;
         self.socket.close(linger).await
     }
 

@@ -14,7 +14,7 @@
 
 use std::future::{pending, poll_fn, ready};
 use std::io;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::task::{self, Poll};
 
 use bytes::Bytes;
@@ -22,7 +22,7 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::{Pressure, Reservation};
 use raftkv_storage::log::warn;
 use tokio::sync::mpsc;
-use tokio::time::{Duration, Instant, Sleep, sleep, sleep_until, timeout};
+use tokio::time::{Duration, Instant, sleep, sleep_until, timeout};
 
 use super::input::{Input, READ_BYTES_MAX, Reader};
 use super::output::{Output, Writer};
@@ -33,7 +33,7 @@ use crate::resp::dispatch::sink::{Sink, YIELD_BYTES};
 use crate::resp::shared::buffer_usage::BufferShare;
 use crate::resp::shared::linger::Allowance;
 use crate::resp::shared::mailbox::Frame;
-use crate::support::task::out_of_line;
+use crate::support::task::{BoxFuture, boxed, out_of_line};
 
 /// How long a connection may make no progress at the client buffer limit before it is closed.
 const STALL_TIME: Duration = Duration::from_secs(2);
@@ -109,6 +109,7 @@ impl Socket<'_> {
     /// stream or when the server stops.
     pub(super) async fn fill(&mut self, protocol: Protocol) -> io::Result<bool> {
         let ClientContext { shared, client } = self.context;
+        let mut is_paced = false;
         let read = loop {
             if self.input.backlog_bytes() > 0 || self.has_overflowed {
                 let moved = out_of_line(|| self.input.refill_from_backlog(&shared.options)).await;
@@ -118,9 +119,14 @@ impl Socket<'_> {
             if self.is_at_eof || client.is_stopping() {
                 return Ok(false);
             }
-            let mut coalescing = None;
-            if client.has_pushes() {
-                coalescing = out_of_line(|| self.flush_pushes(protocol)).await?;
+            // One of many subscribers waits once in the pacer, and flushes in the next iteration.
+            // Input is still read during that wait, and during the coalescing time after a flush.
+            let mut delay = None;
+            is_paced = !is_paced && self.may_delay_messages();
+            if is_paced {
+                delay = Some(out_of_line(|| shared.runtimes.pace()));
+            } else if client.has_pushes() {
+                delay = out_of_line(|| self.flush_pushes(protocol)).await?;
                 // The flush may have read ahead.
                 if self.input.backlog_bytes() > 0 || self.has_overflowed {
                     continue;
@@ -129,9 +135,9 @@ impl Socket<'_> {
             if !self.input.is_prepared() {
                 out_of_line(|| self.input.prepare_read(&shared.options)).await;
             }
-            let read = poll_fn(|context| match (self.input.poll_read(context), &mut coalescing) {
+            let read = poll_fn(|context| match (self.input.poll_read(context), &mut delay) {
                 (Poll::Ready(read), _) => Poll::Ready(Some(read)),
-                (_, Some(timer)) => timer.as_mut().poll(context).map(|()| None),
+                (_, Some(delay)) => delay.as_mut().poll(context).map(|()| None),
                 (_, None) => pin!(client.notified()).poll(context).map(|()| None),
             });
             if let Some(read) = read.await {
@@ -152,16 +158,26 @@ impl Socket<'_> {
         Ok(read > 0 && !client.is_killed())
     }
 
-    /// Writes the queued push messages. Returns a timer if the next ones should be coalesced.
-    async fn flush_pushes(&mut self, protocol: Protocol) -> io::Result<Option<Pin<Box<Sleep>>>> {
+    /// Returns whether this is one of many subscribers, and has only a few messages to write. One
+    /// with more must keep up with fan-out, or its mailbox would fill.
+    #[inline]
+    fn may_delay_messages(&self) -> bool {
         let ClientContext { shared, client } = self.context;
-        let coalesces = client.mailbox.end().is_some()
+        client.mailbox.end().is_some()
             && client.mailbox.size().1 < COALESCED_BYTES_MAX
-            && shared.broker.coalesces_writes();
+            && shared.broker.coalesces_writes()
+    }
+
+    /// Writes the queued push messages. Returns a timer if the next ones should be coalesced.
+    async fn flush_pushes(
+        &mut self,
+        protocol: Protocol,
+    ) -> io::Result<Option<BoxFuture<'static, ()>>> {
+        let coalesces = self.may_delay_messages();
         self.send_pushes(protocol).await?;
         self.flush().await?;
         self.output.shrink();
-        Ok(coalesces.then(|| Box::pin(sleep(COALESCING_TIME))))
+        Ok(coalesces.then(|| boxed(sleep(COALESCING_TIME))))
     }
 
     /// Reads what has arrived while requests are in flight. Returns whether there was anything. An

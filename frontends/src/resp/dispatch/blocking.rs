@@ -46,6 +46,7 @@ struct Wakeup {
     unblocked: Option<Unblock>,
     /// The time of the first attempt, without the time that the client was blocked.
     duration: Duration,
+    has_blocked: bool,
 }
 
 /// Marks a client as blocked in CLIENT LIST and in the metrics, until it is dropped.
@@ -103,7 +104,7 @@ pub(super) async fn run(
     let is_routed = session.is_standalone
         || !is_write && executor.is_serving_follower() && follower::reads_keys(context, session);
     let wakeup = wait(context, session, sink, call, timeout_ms, is_routed).await?;
-    let Some(Wakeup { result, unblocked, duration }) = wakeup else { return Ok(None) };
+    let Some(Wakeup { result, unblocked, duration, has_blocked }) = wakeup else { return Ok(None) };
     sink.release(call_bytes);
     session.refresh_login(context.shared, context.client);
     let is_empty = result.as_ref().is_ok_and(|reply| is_nothing(reply) || *reply == NO_AUTH);
@@ -136,6 +137,9 @@ pub(super) async fn run(
         session.login.note_replies(std::slice::from_ref(&reply));
     }
     Recorder(context).record(words, status.unwrap_or_else(|| CallStatus::of(&reply)), duration);
+    if has_blocked {
+        Box::pin(shared.runtimes.pace()).await;
+    }
     Ok(Some(reply))
 }
 
@@ -211,8 +215,9 @@ async fn wait(
         tokio::select! {
             biased;
             (started, result) = &mut result => {
+                let has_blocked = guard.is_some();
                 let duration = guard.map_or_else(Instant::now, |guard| guard.since) - started;
-                return Ok(Some(Wakeup { result, unblocked, duration }));
+                return Ok(Some(Wakeup { result, unblocked, duration, has_blocked }));
             }
             has_blocked = &mut blocked, if may_block => {
                 may_block = false;

@@ -26,6 +26,7 @@ pub(super) mod linger;
 pub(super) mod mailbox;
 pub(super) mod monitors;
 mod notifier;
+mod pacer;
 pub(super) mod parameters;
 pub(super) mod pause;
 pub(super) mod pubsub;

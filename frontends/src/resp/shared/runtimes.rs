@@ -1,4 +1,4 @@
-//! The runtimes that serve RESP connections, and a barrier across their threads.
+//! The runtimes that serve RESP connections, their pacers, and a barrier across their threads.
 //!
 //! On one thread, a task that yields lets every connection with pending I/O run first. With I/O
 //! threads, [`Runtimes::poll_others`] gives the same guarantee for the other threads.
@@ -14,6 +14,7 @@ use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 
 use super::barrier::SHORT_DEADLINE;
+use super::pacer::Pacer;
 
 /// The first yield polls the sockets. A connection may yield once after its read, and tasks that
 /// have yielded resume in any order.
@@ -25,12 +26,20 @@ pub(crate) struct Runtimes {
     handles: Mutex<HashMap<ThreadId, Handle>>,
     /// Each thread's barrier that has not started yet, which its tasks share.
     upcoming: Mutex<HashMap<ThreadId, Arc<OnceCell<()>>>>,
+    pacers: Mutex<HashMap<ThreadId, Arc<Pacer>>>,
 }
 
 impl Runtimes {
     /// Records that the calling thread serves connections.
     pub(crate) fn register(&self) {
         self.handles.lock().entry(thread::current().id()).or_insert_with(Handle::current);
+    }
+
+    /// Waits in the calling thread's [`Pacer`]. Call it before a system call that thousands of
+    /// connections may be about to make.
+    pub(crate) async fn pace(&self) {
+        let pacer = Arc::clone(self.pacers.lock().entry(thread::current().id()).or_default());
+        pacer.wait().await;
     }
 
     /// Returns whether a thread other than the caller's serves connections.
