@@ -7,7 +7,7 @@ use proto::frame::Message as Wire;
 use proto::{Failure, response};
 use raftkv_replica::router::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
 use raftkv_replica::{Outcome, RequestId};
-use raftkv_storage::keyspace::acl::Caller;
+use raftkv_storage::keyspace::acl::{Caller, CallerDecoder, CallerEncoder};
 use raftkv_storage::keyspace::command::{self, Batch};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
@@ -27,20 +27,26 @@ pub(super) trait Message: Sized + Send + 'static {
     /// Returns whether it must be encoded on a worker thread.
     fn is_costly(&self) -> bool;
 
-    fn encode(self) -> (Tag, Wire);
+    fn encode(self, callers: &mut CallerEncoder) -> (Tag, Wire);
 
     /// Returns `None` for a malformed message, or one of the other direction.
-    fn decode(tag: Tag, wire: Wire) -> Option<Self>;
+    fn decode(tag: Tag, wire: Wire, callers: &mut CallerDecoder) -> Option<Self>;
 }
 
-pub(super) fn encode(Frame { link, sequence, message }: Frame<impl Message>) -> proto::Frame {
-    let (Tag { request, attempt }, message) = message.encode();
+pub(super) fn encode(
+    Frame { link, sequence, message }: Frame<impl Message>,
+    callers: &mut CallerEncoder,
+) -> proto::Frame {
+    let (Tag { request, attempt }, message) = message.encode(callers);
     proto::Frame { link, sequence, request: request.0, attempt, message: Some(message) }
 }
 
-pub(super) fn decode<M: Message>(frame: proto::Frame) -> Option<Frame<M>> {
+pub(super) fn decode<M: Message>(
+    frame: proto::Frame,
+    callers: &mut CallerDecoder,
+) -> Option<Frame<M>> {
     let proto::Frame { link, sequence, request, attempt, message } = frame;
-    let message = M::decode(Tag { request: RequestId(request), attempt }, message?)?;
+    let message = M::decode(Tag { request: RequestId(request), attempt }, message?, callers)?;
     Some(Frame { link, sequence, message })
 }
 
@@ -59,14 +65,14 @@ impl Message for ToLeader {
         request_bytes(self) > CHEAP_REQUEST_BYTES
     }
 
-    fn encode(self) -> (Tag, Wire) {
+    fn encode(self, callers: &mut CallerEncoder) -> (Tag, Wire) {
         match self {
             Self::Ping { is_eager, wants_progress } => {
                 (NO_TAG, Wire::Ping(proto::Ping { is_eager, wants_progress }))
             }
             Self::Execute { tag, dedup_id, batch } => {
-                let (dedup_id, batch) = (dedup_id.map(encode_id), batch.to_wire().into());
-                (tag, Wire::Execute(proto::Execute { dedup_id, batch }))
+                let batch = batch.to_wire_with(callers).into();
+                (tag, Wire::Execute(proto::Execute { dedup_id: dedup_id.map(encode_id), batch }))
             }
             Self::Block { tag, call: BlockedCall { call, db, dedup_id, caller } } => {
                 let caller = caller.map(|it| it.to_wire(false)).unwrap_or_default().into();
@@ -77,13 +83,13 @@ impl Message for ToLeader {
         }
     }
 
-    fn decode(tag: Tag, wire: Wire) -> Option<Self> {
+    fn decode(tag: Tag, wire: Wire, callers: &mut CallerDecoder) -> Option<Self> {
         Some(match wire {
             Wire::Ping(proto::Ping { is_eager, wants_progress }) => {
                 Self::Ping { is_eager, wants_progress }
             }
             Wire::Execute(proto::Execute { dedup_id, batch }) => {
-                let batch = Arc::new(Batch::from_wire(&batch)?);
+                let batch = Arc::new(Batch::from_wire_with(&batch, callers)?);
                 Self::Execute { tag, dedup_id: optional(dedup_id, decode_id)?, batch }
             }
             Wire::Block(proto::Block { dedup_id, db, call, caller }) => {
@@ -105,7 +111,7 @@ impl Message for ToFollower {
         Reply::exceed_parts(replies, CHEAP_REPLY_PARTS)
     }
 
-    fn encode(self) -> (Tag, Wire) {
+    fn encode(self, _: &mut CallerEncoder) -> (Tag, Wire) {
         match self {
             Self::Status { level, progress } => {
                 let progress = progress.map(encode_progress);
@@ -122,7 +128,7 @@ impl Message for ToFollower {
         }
     }
 
-    fn decode(tag: Tag, wire: Wire) -> Option<Self> {
+    fn decode(tag: Tag, wire: Wire, _: &mut CallerDecoder) -> Option<Self> {
         Some(match wire {
             Wire::Status(proto::Status { feature_level, progress }) => Self::Status {
                 level: FeatureLevel(feature_level),
@@ -147,18 +153,18 @@ impl Message for Downstream {
         matches!(self, Self::Message(message) if message.is_costly())
     }
 
-    fn encode(self) -> (Tag, Wire) {
+    fn encode(self, callers: &mut CallerEncoder) -> (Tag, Wire) {
         match self {
-            Self::Message(message) => message.encode(),
+            Self::Message(message) => message.encode(callers),
             Self::Offer(Offer { tag, applied, bytes }) => {
                 (tag, Wire::Offer(proto::Offer { applied, bytes: bytes as u64 }))
             }
         }
     }
 
-    fn decode(tag: Tag, wire: Wire) -> Option<Self> {
+    fn decode(tag: Tag, wire: Wire, callers: &mut CallerDecoder) -> Option<Self> {
         let Wire::Offer(proto::Offer { applied, bytes }) = wire else {
-            return ToFollower::decode(tag, wire).map(Self::Message);
+            return ToFollower::decode(tag, wire, callers).map(Self::Message);
         };
         Some(Self::Offer(Offer { tag, applied, bytes: u32::try_from(bytes).ok()? as usize }))
     }

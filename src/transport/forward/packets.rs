@@ -7,6 +7,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use raftkv_frontends::task;
 use raftkv_replica::router::Frame;
+use raftkv_storage::keyspace::acl::{CallerDecoder, CallerEncoder};
 use tokio::sync::mpsc;
 use tonic::Status;
 
@@ -26,12 +27,13 @@ pub(super) async fn write<M: Message>(
     stream: &mpsc::Sender<Packet>,
 ) -> Result<(), Status> {
     let (mut packet, mut packet_bytes) = (Packet::default(), 0);
+    let mut callers = CallerEncoder::default();
     packet.frames.reserve(frames.len());
     for frame in frames {
         let frame = if frame.message.is_costly() {
-            offload(move || codec::encode(frame)).await?
+            offload(move || codec::encode(frame, &mut CallerEncoder::default())).await?
         } else {
-            codec::encode(frame)
+            codec::encode(frame, &mut callers)
         };
         let frame_bytes = frame.encoded_len();
         if packet_bytes > 0 && packet_bytes + frame_bytes > PAYLOAD_BYTES {
@@ -80,7 +82,8 @@ impl Reader {
     ) -> Result<Vec<Frame<M>>, Status> {
         let malformed = || Status::invalid_argument("malformed forwarding frame");
         if part.is_empty() {
-            let decoded = frames.into_iter().map(codec::decode);
+            let mut callers = CallerDecoder::default();
+            let decoded = frames.into_iter().map(|frame| codec::decode(frame, &mut callers));
             return decoded.collect::<Option<_>>().ok_or_else(malformed);
         }
         if !is_last_part && part.len() != PAYLOAD_BYTES {
@@ -100,7 +103,7 @@ impl Reader {
         let frame = offload(move || {
             let whole = Bytes::from(parts.concat());
             drop(parts);
-            codec::decode(proto::Frame::decode(whole).ok()?)
+            codec::decode(proto::Frame::decode(whole).ok()?, &mut CallerDecoder::default())
         });
         Ok(vec![frame.await?.ok_or_else(malformed)?])
     }

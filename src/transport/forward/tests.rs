@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftkv_replica::router::{Frame, Tag, ToFollower, ToLeader};
 use raftkv_replica::{Outcome, RequestId};
+use raftkv_storage::keyspace::acl::{Caller, CallerEncoder, Operation, Rules, Users};
 use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::keyspace::memory::WorkingMemory;
 use raftkv_storage::keyspace::waits::Call;
@@ -50,6 +51,47 @@ fn set(bytes: usize) -> ToLeader {
 async fn small_requests_share_a_packet() -> Result<(), Status> {
     let (messages, packets) = transfer(vec![set(100); 500], 0).await?;
     assert_eq!((messages.len(), packets), (500, 1));
+    Ok(())
+}
+
+fn caller(name: &str, key_pattern: &str) -> Arc<Caller> {
+    let words = ["on", "+@all", key_pattern].map(str::as_bytes);
+    let rules = Rules::parse(&words, &|_, _, _| Ok(())).expect("valid rules");
+    let change = Operation::Set(name.into(), rules).into();
+    let users = Users::default().with(&change).expect("a valid user").0;
+    Caller::without_password(&users, 1, name.as_bytes()).expect("an enabled user").into()
+}
+
+#[tokio::test]
+async fn each_request_of_a_packet_keeps_its_own_caller() -> Result<(), Status> {
+    let requests = [
+        ("evalsha", Some(caller("a", "~*"))),
+        ("evalsha", Some(caller("a", "~*"))),
+        ("evalsha", Some(caller("b", "~*"))),
+        ("evalsha", Some(caller("b", "~x"))),
+        ("evalsha", None),
+        // A plain command is sent without its caller's permissions.
+        ("set", Some(caller("b", "~x"))),
+        ("evalsha", Some(caller("b", "~x"))),
+        ("evalsha", Some(Arc::new(caller("b", "~x").at_revision(2)))),
+    ];
+    let batches = requests.map(|(name, caller)| {
+        let mut batch = Batch::new();
+        batch.push(lookup(name.as_bytes()).expect("a command"), &[b"k", b"0"]);
+        caller.into_iter().for_each(|caller| batch.set_caller(caller));
+        Arc::new(batch)
+    });
+    let execute = |batch| ToLeader::Execute { tag: TAG, dedup_id: None, batch };
+    let (messages, packets) = transfer(batches.clone().map(execute).into(), 0).await?;
+    assert_eq!((messages.len(), packets), (batches.len(), 1));
+    let mut callers = Vec::new();
+    for (sent, message) in batches.iter().zip(&messages) {
+        let ToLeader::Execute { batch, .. } = message else { panic!("not a batch: {message:?}") };
+        let alone = Batch::from_wire(&sent.to_wire()).expect("an encoded batch decodes");
+        assert_eq!(batch.caller(), alone.caller());
+        callers.extend(batch.caller());
+    }
+    assert!(std::ptr::eq(callers[0], callers[1]), "equal callers are decoded only once");
     Ok(())
 }
 
@@ -154,7 +196,8 @@ async fn only_valid_blocking_calls_are_accepted() {
 #[tokio::test]
 async fn malformed_packets_are_rejected() {
     let part = Bytes::from_static(b"\xff\xff");
-    let response = codec::encode(Frame { link: 1, sequence: 0, message: ToFollower::Reset });
+    let reset = Frame { link: 1, sequence: 0, message: ToFollower::Reset };
+    let response = codec::encode(reset, &mut CallerEncoder::default());
     for packet in [
         Packet { frames: vec![response], ..Packet::default() },
         Packet { part: part.clone(), ..Packet::default() },

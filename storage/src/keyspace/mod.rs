@@ -68,6 +68,8 @@ pub mod acl {
     pub use super::engine::authorize::{NO_AUTH, TRANSACTION_DENIED, users_after};
     pub use super::spec::permission::{Denial, IndexPrefixes};
     pub use super::users::caller::{Caller, Revoked};
+    #[doc(hidden)]
+    pub use super::users::caller::{CallerDecoder, CallerEncoder};
     pub use super::users::change::{Change, Definitions, Operation};
     pub use super::users::password::Hash;
     pub use super::users::rule::{

@@ -10,8 +10,6 @@
 //!
 //! Commands are encoded as in a log entry. The deduplication ID travels beside the batch.
 
-use std::sync::Arc;
-
 use super::batch::Batch;
 use super::batch::routing::Position;
 use super::batch::steps::{Step, StepKind};
@@ -22,7 +20,7 @@ use crate::keyspace::commands::search::manage;
 use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::primitives::varint;
 use crate::keyspace::spec::args::Args;
-use crate::keyspace::users::caller::Caller;
+use crate::keyspace::users::caller::{CallerDecoder, CallerEncoder};
 
 /// Internal commands that only the leader itself may propose.
 const LEADER_ONLY: [u16; 12] = [
@@ -55,6 +53,12 @@ impl Batch {
     /// are a transaction.
     #[must_use]
     pub fn to_wire(&self) -> Vec<u8> {
+        self.to_wire_with(&mut CallerEncoder::default())
+    }
+
+    /// As [`Batch::to_wire`], but faster for a series of batches with the same caller.
+    #[must_use]
+    pub fn to_wire_with(&self, callers: &mut CallerEncoder) -> Vec<u8> {
         let mut output = Vec::new();
         if let Some(Position::Logged(id)) = self.predecessor() {
             output.push(FOLLOWS);
@@ -65,14 +69,15 @@ impl Batch {
             output.extend(bytes.get().to_le_bytes());
         }
         if !self.steps().is_empty() {
-            return encode_steps(self.steps(), output);
+            return encode_steps(self.steps(), output, callers);
         }
         let [reads, written] = self.commands();
         let has_permissions = self.is_speculative() || self.properties.uses_indexes;
-        let caller = self.caller().map(|it| it.to_wire(has_permissions)).unwrap_or_default();
+        let caller =
+            self.caller().map(|it| callers.encode(it, has_permissions)).unwrap_or_default();
         output.reserve_exact(11 + caller.len() + self.size());
         output.push(self.is_atomic().into());
-        varint::put_bytes(&mut output, &caller);
+        varint::put_bytes(&mut output, caller);
         varint::put_bytes(&mut output, reads.rest);
         Prelude { idempotency_key: self.idempotency_key(), ..Prelude::default() }
             .encode(&mut output);
@@ -83,31 +88,37 @@ impl Batch {
     /// Decodes [`Batch::to_wire`]. Any bytes are safe; malformed ones give `None`.
     #[must_use]
     pub fn from_wire(input: &[u8]) -> Option<Self> {
+        Self::from_wire_with(input, &mut CallerDecoder::default())
+    }
+
+    /// As [`Batch::from_wire`], but faster for a series of batches with the same caller.
+    #[must_use]
+    pub fn from_wire_with(input: &[u8], callers: &mut CallerDecoder) -> Option<Self> {
         let Some(mut rest) = input.strip_prefix(&[FOLLOWS]) else {
-            return Self::decode_alone(input);
+            return Self::decode_alone(input, callers);
         };
         let id = DedupId::decode(&mut rest).ok()?;
-        let mut batch = Self::decode_alone(rest)?;
+        let mut batch = Self::decode_alone(rest, callers)?;
         batch.follow(Some(Position::Logged(id)));
         Some(batch)
     }
 
-    fn decode_alone(input: &[u8]) -> Option<Self> {
-        let [LIMITED, rest @ ..] = input else { return Self::decode_unlimited(input) };
+    fn decode_alone(input: &[u8], callers: &mut CallerDecoder) -> Option<Self> {
+        let [LIMITED, rest @ ..] = input else { return Self::decode_unlimited(input, callers) };
         let (bytes, rest) = rest.split_first_chunk()?;
-        let mut batch = Self::decode_unlimited(rest)?;
+        let mut batch = Self::decode_unlimited(rest, callers)?;
         batch.limit_reply_text(u32::from_le_bytes(*bytes) as usize);
         Some(batch)
     }
 
-    fn decode_unlimited(input: &[u8]) -> Option<Self> {
+    fn decode_unlimited(input: &[u8], callers: &mut CallerDecoder) -> Option<Self> {
         match input {
-            [JOINED, steps @ ..] => decode_steps(steps).map(Self::join),
-            _ => Self::decode_commands(input),
+            [JOINED, steps @ ..] => decode_steps(steps, callers).map(Self::join),
+            _ => Self::decode_commands(input, callers),
         }
     }
 
-    fn decode_commands(input: &[u8]) -> Option<Self> {
+    fn decode_commands(input: &[u8], callers: &mut CallerDecoder) -> Option<Self> {
         let (is_atomic, input) = input.split_first()?;
         let (length, input) = varint::take(input).ok()?;
         let (caller, input) = input.split_at_checked(length)?;
@@ -118,7 +129,7 @@ impl Batch {
             batch.set_atomic();
         }
         if !caller.is_empty() {
-            batch.set_caller(Arc::new(Caller::from_wire(caller)?));
+            batch.set_caller(callers.decode(caller)?);
         }
         for mut commands in [reads, written].map(Commands::new) {
             while let Some(spec) = commands.next(&mut args).ok()? {
@@ -140,23 +151,23 @@ impl Batch {
     }
 }
 
-fn encode_steps(steps: &[Step], mut output: Vec<u8>) -> Vec<u8> {
+fn encode_steps(steps: &[Step], mut output: Vec<u8>, callers: &mut CallerEncoder) -> Vec<u8> {
     output.push(JOINED);
     for Step { batch, kind, is_bound } in steps {
         let kind = STEP_KINDS.iter().position(|it| it == kind).expect("every kind is listed");
         output.extend([kind as u8, u8::from(*is_bound)]);
-        varint::put_bytes(&mut output, &batch.to_wire());
+        varint::put_bytes(&mut output, &batch.to_wire_with(callers));
     }
     output
 }
 
-fn decode_steps(mut input: &[u8]) -> Option<Vec<Step>> {
+fn decode_steps(mut input: &[u8], callers: &mut CallerDecoder) -> Option<Vec<Step>> {
     let mut steps = Vec::new();
     while steps.is_empty() || !input.is_empty() {
         let (&[kind, is_bound], rest) = input.split_first_chunk()?;
         let (length, rest) = varint::take(rest).ok()?;
         let (batch, rest) = rest.split_at_checked(length)?;
-        let batch = Batch::decode_commands(batch).filter(|batch| !batch.is_empty())?;
+        let batch = Batch::decode_commands(batch, callers).filter(|batch| !batch.is_empty())?;
         let step = Step::new(batch, *STEP_KINDS.get(usize::from(kind))?);
         steps.push(Step { is_bound: is_bound != 0, ..step });
         input = rest;

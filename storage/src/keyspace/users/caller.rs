@@ -146,3 +146,42 @@ impl Caller {
         Some(Self { account: Arc::new(account), revision: counter(revision)?, login })
     }
 }
+
+/// Encodes the callers of consecutive batches, and reuses the last encoding. Most batches have the
+/// same user, and encoding its permissions costs more than encoding a script call.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct CallerEncoder {
+    /// The caller that `wire` encodes, and whether `wire` has its permissions.
+    last: Option<(Caller, bool)>,
+    wire: Vec<u8>,
+}
+
+impl CallerEncoder {
+    /// Returns the same bytes as [`Caller::to_wire`].
+    pub(crate) fn encode(&mut self, caller: &Caller, with_permissions: bool) -> &[u8] {
+        if !self.last.as_ref().is_some_and(|last| last.0 == *caller && last.1 == with_permissions) {
+            self.wire = caller.to_wire(with_permissions);
+            self.last = Some((caller.clone(), with_permissions));
+        }
+        &self.wire
+    }
+}
+
+/// Decodes the callers of consecutive batches. Batches with equal encodings share one caller.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct CallerDecoder {
+    last: Option<(Vec<u8>, Arc<Caller>)>,
+}
+
+impl CallerDecoder {
+    /// Returns the same caller as [`Caller::from_wire`].
+    pub(crate) fn decode(&mut self, input: &[u8]) -> Option<Arc<Caller>> {
+        if self.last.as_ref().is_none_or(|(wire, _)| wire != input) {
+            let caller = Arc::new(Caller::from_wire(input)?);
+            self.last = Some((input.to_vec(), caller));
+        }
+        self.last.as_ref().map(|(_, caller)| Arc::clone(caller))
+    }
+}
