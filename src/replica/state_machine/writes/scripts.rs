@@ -150,8 +150,13 @@ impl ScriptWork {
         let (mut tip, mut bytes, bytes_max) = (last, 0, self.entry_bytes_max);
         // The last entry, and the position of the result that holds its effects.
         let (mut entry, mut first) = (SharedEntry::new(bytes_max), 0);
-        let mut requests = requests.into_iter();
+        let (mut requests, mut prefetched) = (requests.into_iter(), 0);
         while let Some((queued, stamp)) = requests.next() {
+            if prefetched == 0 {
+                prefetched =
+                    speculation.prefetch(requests.as_slice().iter().map(|it| &*it.0.batch));
+            }
+            prefetched -= 1;
             let (after, batch, is_last) = (tip, &queued.batch, requests.len() == 0);
             // An entry that serves blocked clients holds only one request.
             if !queued.awaited.is_empty() || is_last && self.has_blocked_clients {

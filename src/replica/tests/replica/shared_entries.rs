@@ -40,6 +40,18 @@ fn only_requests_that_write_different_keys_share_an_entry() {
 }
 
 #[test]
+fn scripts_share_an_entry_in_a_database_whose_keys_are_prefetched() {
+    let (mut cluster, leader) = upgraded();
+    let pairs: String = (0..10_000).map(|key| format!(" k{key} {key}")).collect();
+    cluster.run(leader, &format!("MSET{pairs}")).unwrap();
+    let scripts = Vec::from_iter((0..100).map(|key| format!("1 k{key} INCR k{key}")));
+    let scripts = Vec::from_iter(scripts.iter().map(String::as_str));
+    assert_eq!(run_job(&mut cluster, leader, &scripts), ((1..=100).map(Integer).collect(), 1));
+    let values = cluster.run(leader, "GET k0; GET k99; GET k100");
+    assert_eq!(values, Ok(["1", "100", "100"].map(bulk).into()));
+}
+
+#[test]
 fn no_entry_is_shared_below_level_8() {
     let (mut cluster, leader) = led();
     cluster.run_batch(leader, AdminEntry::Upgrade(FeatureLevel::V7).batch()).unwrap();

@@ -16,7 +16,7 @@ use super::logged_replies::LoggedReplies;
 use super::memory::{
     Admission, OUT_OF_MEMORY, Quota, TRANSACTION_OUT_OF_MEMORY, has_refused_every_write,
 };
-use super::prefetch::Prefetcher;
+use super::prefetch::{Prefetcher, prefetch_shared_entry};
 use super::reads::Reads;
 use super::reserve::{self, Trial};
 use super::{dedup, hits, key_miss};
@@ -51,9 +51,13 @@ pub(super) fn entry(
 ) -> Result<Vec<Reply>, DecodeError> {
     let mut replies = Vec::new();
     loop {
-        let prelude = commands.prelude()?;
+        let (prelude, all_parts) = (commands.prelude()?, commands.clone());
         let later =
             if prelude.effects.is_some() { commands.split_off_later_parts()? } else { None };
+        // Only the first request of a shared entry lacks a seed of its own.
+        if later.is_some() && prelude.seed.is_none() {
+            prefetch_shared_entry(all_parts, writer.database.tables());
+        }
         writer.seed = prelude.seed.unwrap_or(writer.seed);
         let meter = meter.as_deref_mut();
         let own = request(writer, prelude, commands, wants_replies, is_transaction, meter)?;

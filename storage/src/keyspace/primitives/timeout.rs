@@ -4,11 +4,19 @@ use super::float::Extended;
 use super::reply::{Reply, error};
 
 const MILLISECONDS: u32 = 1000;
+/// The digits of a `u32`. A longer text may exceed the length that Redis accepts for a float.
+const WHOLE_SECONDS_DIGITS_MAX: usize = 10;
 pub(crate) const NEGATIVE: Reply = error("ERR timeout is negative");
 
 /// Parses a timeout into milliseconds, rounded up. Zero means no timeout. As in Redis, an overflow
 /// in either direction counts as negative.
 pub(crate) fn timeout_ms(text: &[u8]) -> Result<u64, Reply> {
+    // Most timeouts are whole seconds, which need no slow extended-precision arithmetic.
+    if text.len() <= WHOLE_SECONDS_DIGITS_MAX
+        && let Some(seconds) = str::from_utf8(text).ok().and_then(|text| text.parse::<u32>().ok())
+    {
+        return Ok(u64::from(seconds) * u64::from(MILLISECONDS));
+    }
     let not_a_float = Reply::error("ERR timeout is not a float or out of range");
     let seconds = Extended::parse(text).ok_or(not_a_float)?;
     let milliseconds = seconds.times(MILLISECONDS).and_then(|amount| amount.ceil());
@@ -24,6 +32,10 @@ mod tests {
         for (text, milliseconds) in [
             ("0", 0),
             ("-0", 0),
+            ("1", 1000),
+            ("+010", 10_000),
+            ("4294967295", 4_294_967_295_000),
+            ("4294967296", 4_294_967_296_000),
             ("-0.0001", 0),
             ("-0.000999", 0),
             ("0.00000001", 1),
@@ -50,7 +62,7 @@ mod tests {
             assert_eq!(timeout_ms(text.as_bytes()), Err(negative.clone()), "{text}");
         }
         let not_a_float = Reply::error("ERR timeout is not a float or out of range");
-        for text in ["", "x", " 1", "1 ", "nan", "1e5000", "1e-5000"] {
+        for text in ["", "+", "x", &"0".repeat(10_000), " 1", "1 ", "nan", "1e5000", "1e-5000"] {
             assert_eq!(timeout_ms(text.as_bytes()), Err(not_a_float.clone()), "{text}");
         }
     }

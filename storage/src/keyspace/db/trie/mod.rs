@@ -164,7 +164,7 @@ impl Store {
             match node {
                 Node::Empty => unreachable!("the key was found before"),
                 Node::Leaf(items) => {
-                    let items = unshare(items);
+                    let items = unshare_leaf(items);
                     let place =
                         find(items, position, key, level).expect("the key was found before");
                     return Some(&mut items[place]);
@@ -203,7 +203,7 @@ impl Store {
             level += 1;
         }
         let Node::Leaf(items) = node else { unreachable!("expected a leaf") };
-        let items = unshare(items);
+        let items = unshare_leaf(items);
         match find(items, position, key, level) {
             Ok(place) => {
                 let item = &mut items[place];
@@ -336,7 +336,7 @@ impl Node {
         let (item, left) = match self {
             Self::Empty => unreachable!("the key was found before"),
             Self::Leaf(items) => {
-                let items = unshare(items);
+                let items = unshare_leaf(items);
                 let place = find(items, position, key, level).expect("the key was found before");
                 (items.remove(place), items.len())
             }
@@ -372,6 +372,16 @@ impl Node {
 #[inline(always)]
 fn unshare<T: Clone>(node: &mut Arc<T>) -> &mut T {
     if node.is_unique() { Arc::get_mut(node).expect("it is unique") } else { Arc::make_mut(node) }
+}
+
+/// As [`unshare`], for a leaf. Copying a leaf increments the reference count of each record, and
+/// the CPU cannot overlap the cache misses of atomic operations. So the records are loaded first.
+#[inline(always)]
+fn unshare_leaf(items: &mut Arc<Vec<Item>>) -> &mut Vec<Item> {
+    if !items.is_unique() {
+        prefetch::prefetch_records(items);
+    }
+    unshare(items)
 }
 
 /// Distributes the items of a full leaf among the leaves of a new inner node.

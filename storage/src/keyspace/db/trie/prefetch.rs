@@ -27,6 +27,12 @@ pub(crate) fn prefetch(store: &Store, positions: &[u64]) {
     std::hint::black_box(neighbours ^ records);
 }
 
+/// Prefetches the start of each item's record, which holds its reference count.
+#[inline(never)]
+pub(super) fn prefetch_records(items: &[Item]) {
+    std::hint::black_box(items.iter().fold(0, |read, item| read ^ item.version()));
+}
+
 #[derive(Clone, Copy)]
 struct Lookup<'a> {
     position: u64,

@@ -25,6 +25,7 @@ use crate::keyspace::engine::execute::WHOLE_BYTES;
 use crate::keyspace::engine::keyspace::Keyspace;
 use crate::keyspace::engine::logged_replies;
 use crate::keyspace::engine::memory::has_refused_every_write;
+use crate::keyspace::engine::prefetch::prefetch_requests;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::supervisor::Supervisor;
 use crate::keyspace::spec::args::Args;
@@ -172,6 +173,12 @@ impl Speculation {
             self.entry_bytes += payload.len();
         }
         self.entries.push((index, Replayed::Payload(payload)));
+    }
+
+    /// Loads keys of the next requests into the CPU cache. Returns how many requests that covers.
+    #[doc(hidden)]
+    pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a Batch>) -> usize {
+        prefetch_requests(requests, self.tip.database.tables())
     }
 
     /// Evaluates a batch as the entry at `index`. Later batches see its effects.
