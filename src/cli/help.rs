@@ -18,7 +18,7 @@ const GROUPS: &[(&str, &str)] = &[
     ("Cache", "cache-* maxmemory-policy"),
     ("Search", "search-*"),
     ("Logging", "log log-format"),
-    ("Raft", "read-mode election-timeout-ms priority"),
+    ("Raft", "read-mode election-timeout-ms priority keep-slow-leader"),
     ("Storage", "repair snapshot-log-bytes wal-segment-bytes"),
     ("Backups", "backup-*"),
     ("Archive", "archive*"),

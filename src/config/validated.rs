@@ -78,6 +78,8 @@ pub struct MembershipConfig {
     pub site: Option<Site>,
     /// Whether founding needs all founders, and a removed node waits to be added again.
     pub auto_join: bool,
+    /// `--keep-slow-leader`: whether this node leads even while another voter would be much faster.
+    pub keeps_slow_leader: bool,
     /// `--advertise-host`, without brackets for IPv6.
     pub advertise_host: Option<String>,
     /// This node's own entry in `--grpc-peers`, as `HOST:PORT`.

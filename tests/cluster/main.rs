@@ -63,6 +63,7 @@ mod shards;
 mod shared_connection;
 mod shell;
 mod sites;
+mod slow_leader;
 mod stale_dns;
 mod stored_log;
 mod tls;

@@ -40,6 +40,8 @@ pub(crate) enum Focus {
     SmallTables,
     /// Online reshardings pause the group, and are aborted (`resharding.rs`).
     Resharding,
+    /// Disks, CPUs and links become slow, and no other fault happens (`slow_nodes.rs`).
+    SlowNodes,
 }
 
 impl Focus {
@@ -58,6 +60,7 @@ impl Focus {
             _ if seed % 100 == 47 => Some(Self::SiteSwitch),
             _ if matches!(seed % 100, 29 | 54 | 74 | 79) => Some(Self::SmallTables),
             _ if matches!(seed % 100, 83 | 87) => Some(Self::Resharding),
+            _ if matches!(seed % 100, 40 | 96) => Some(Self::SlowNodes),
             _ => None,
         }
     }
@@ -86,6 +89,7 @@ impl Focus {
                 &[F::HandOver, F::IsolateLeader],
                 &[F::Drop, F::LeaderPowerLoss, F::PauseLeader, F::Kill, F::ManySnapshots],
             ),
+            Self::SlowNodes => (&[], &[]),
             Self::HiddenCosts => (&[F::HandOver], &[F::Kill, F::ManySnapshots]),
             Self::FullQueue => (
                 &[F::FullMemory, F::HandOver, F::ManySnapshots],
@@ -184,6 +188,7 @@ impl Plan {
             Focus::SiteSwitch => plan.with_sites(&mut random),
             Focus::SmallTables => plan.with_small_tables(),
             Focus::Resharding => plan.with_resharding(&mut random),
+            Focus::SlowNodes => plan.with_slow_nodes(&mut random),
             Focus::MinorityReads => plan.with_minority_reads(),
             Focus::SharedConnections => plan.with_shared_connections(),
         }

@@ -32,6 +32,8 @@ pub(crate) struct Mechanisms {
     pub(crate) holds_messages: bool,
     /// Whether some forwarding frames arrive several terms late (`held_frames.rs`).
     pub(crate) holds_frames: bool,
+    /// Whether nodes measure their speed, so that a slow leader hands over (`process/probe.rs`).
+    pub(crate) measures_speed: bool,
 }
 
 macro_rules! cases {
@@ -81,6 +83,8 @@ cases! {
     VersionOffset,
     /// The run began with the data of an old cluster.
     OldCluster,
+    /// A slow leader handed over, and leadership stayed in the other episodes of `slow_nodes.rs`.
+    SlowLeader,
 }
 
 pub(crate) type Cases = BTreeMap<Case, u64>;
@@ -102,7 +106,13 @@ impl Plan {
             stalls_disks: random.one_in(4) && self.chaos >= 2 * STALL && self.focus.is_none(),
             holds_messages: random.one_in(3) && self.focus.is_none(),
             holds_frames: self.focus == Some(Focus::SmallTables) && self.seed % 100 == 74,
+            measures_speed: random.coin(),
         };
+        if self.focus == Some(Focus::SlowNodes) {
+            let Mechanisms { idle_mode, .. } = self.mechanisms;
+            self.mechanisms =
+                Mechanisms { idle_mode, measures_speed: true, ..Mechanisms::default() };
+        }
         // Planted bugs depend on the exact runs of the lower seeds.
         self.mechanisms.holds_frames |= self.mechanisms.holds_messages && self.seed > 160;
         // Focused runs and membership runs choose their own load.

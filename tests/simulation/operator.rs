@@ -11,6 +11,7 @@ use raftkv_test_support::random::Random;
 
 use crate::check::members::is_quorum;
 use crate::check::violation;
+use crate::focus::Focus;
 use crate::plan::{Fault, MS, Plan};
 use crate::server::EPOCH_MS;
 use crate::workers::{Work, cache};
@@ -27,6 +28,9 @@ pub(crate) fn settings(plan: &Plan, at: usize) -> Settings {
     }
     if plan.faults.contains(&Fault::Priorities) {
         settings.priority = Random::for_part(plan.seed, &format!("priority {at}")).pick(&[0, 1, 2]);
+    }
+    if plan.focus == Some(Focus::SlowNodes) {
+        settings.priority = plan.priority_among_slow_nodes(at);
     }
     if limits_memory(plan) {
         let mut random = Random::for_part(plan.seed, &format!("maxmemory {at}"));

@@ -6,6 +6,7 @@ mod disk;
 mod forwarding;
 mod idle;
 mod merging;
+mod probe;
 mod reports;
 mod scripts;
 mod serving;
@@ -36,6 +37,7 @@ use crate::plan::{MS, SECOND};
 use crate::workers::pubsub::{Everything, Subscriber};
 use crate::world::{Event, ServerEvent, World};
 use forwarding::Forwarding;
+pub(crate) use probe::Probe;
 pub(crate) use scripts::FinishedJob;
 use serving::{Blocked, Caller, Waiting};
 
@@ -203,6 +205,7 @@ impl World {
     fn handle_event(&mut self, at: usize, event: ServerEvent) {
         let server = &mut self.servers[at];
         server.busy_until = self.now + server.event_cost;
+        server.probe.busy_us += server.event_cost;
         let wall_ms = server.clock.now_ms(self.now);
         let Some(process) = &mut server.process else { return };
         // Reads that join a turn are judged by the time at its start, as in the real loop.
@@ -363,6 +366,7 @@ impl World {
         self.tick_archive(at);
         self.compact_stored_log(at);
         self.tick_reports(at);
+        self.tick_probe(at);
         self.answer_late(at);
         if let Some(snapshot) = snapshot {
             self.compare(at);

@@ -11,7 +11,7 @@ use raftkv_test_support::disk::{SimDisk, Survival};
 use crate::disk_loss::Backup;
 use crate::membership::Node;
 use crate::plan::{Fault, MS, Plan, SECOND};
-use crate::process::Process;
+use crate::process::{Probe, Process};
 use crate::workers::cache;
 use crate::world::{Event, ServerEvent, World};
 
@@ -26,6 +26,7 @@ pub(crate) struct Server {
     pub(crate) process: Option<Process>,
     pub(crate) settings: Settings,
     pub(crate) node: Node,
+    pub(crate) probe: Probe,
     /// When its last process ended.
     stopped_at: u64,
     /// When the last lease grant that it has sent ends.
@@ -116,6 +117,7 @@ impl Server {
             process: None,
             settings: crate::operator::settings(plan, at),
             node: Node::new(plan, at),
+            probe: Probe::default(),
             stopped_at: 0,
             granted_until: 0,
             life: 0,

@@ -39,6 +39,7 @@ mod requests;
 mod resharding;
 mod runner;
 mod server;
+mod slow_nodes;
 mod small_tables;
 mod snapshots;
 mod stored_log;

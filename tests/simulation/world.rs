@@ -290,6 +290,7 @@ impl World {
         if self.plan.changes_members {
             self.must_settle_members();
         }
+        self.must_follow_speed();
         let partial_failure = self.must_serve_through_partial_failure();
         if self.plan.reuses_ids {
             // A spare may have replaced the server that failed.

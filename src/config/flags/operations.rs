@@ -54,6 +54,10 @@ pub struct OperationsArgs {
     #[arg(long, env = unless_empty("RAFTKV_REPLACE_DEAD_AFTER"), value_name = "TIME")]
     #[arg(value_parser = time_in(1_000..=YEAR_MS, 1_000))]
     replace_dead_after: Option<u64>,
+    /// Keep leading, and claim --priority, even while this node's disk, CPU or network makes it
+    /// much slower than another voter
+    #[arg(long, env = "RAFTKV_KEEP_SLOW_LEADER", value_parser = FalseyValueParser::new())]
+    keep_slow_leader: bool,
     /// Name of this node's region or data centre. Learners in a site without voters are a standby
     #[arg(long, env = unless_empty("RAFTKV_SITE"), value_name = "NAME", value_parser = parse_site)]
     site: Option<Site>,
@@ -128,6 +132,7 @@ impl OperationsArgs {
             replace_after_ms: self.replace_dead_after.unwrap_or(0),
             site: self.site,
             auto_join: self.auto_join,
+            keeps_slow_leader: self.keep_slow_leader,
             advertise_host: self.advertise_host.clone(),
             own_grpc,
             shards: self.shards.check()?,

@@ -69,6 +69,11 @@ impl Streams {
         Self(Arc::new(Semaphore::new(STREAMS_MAX)))
     }
 
+    /// Returns whether a backup or an export is running.
+    pub(crate) fn is_active(&self) -> bool {
+        self.0.available_permits() < STREAMS_MAX
+    }
+
     /// Implements [`Admin::backup`] and [`Admin::export`]. `frozen` runs [`freeze`] on the event
     /// loop once it is awaited.
     pub(crate) async fn start(

@@ -138,6 +138,11 @@ impl Disk {
         since.map_or(Duration::ZERO, |since| at - since)
     }
 
+    /// Returns the size of the entries that are not durable yet.
+    pub(crate) fn pending_bytes(&self) -> usize {
+        self.queue.pending_bytes()
+    }
+
     pub(crate) fn set_committed(&mut self, committed: Index) {
         self.queue.set_committed(committed);
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use raftkv_raft::Envelope;
-use raftkv_replica::{Input, Replica};
+use raftkv_replica::{Input, Replica, Sample};
 use raftkv_storage::log::info;
 use raftkv_transport::Transport;
 use tokio::time::Instant;
@@ -41,9 +41,13 @@ impl Durability {
         transport: &Transport,
     ) -> Result<Vec<Envelope>, Fatal> {
         let (written, at) = done?;
+        let pending_bytes = self.disk.pending_bytes();
         let duration = self.disk.written(&written, at);
         if written.has_writes() {
             self.shared.group_commit.record_sync(duration);
+            let bytes = (pending_bytes - self.disk.pending_bytes()) as u64;
+            let us = duration.as_micros() as u64;
+            replica.handle(Input::Measured(Sample::Sync { us, bytes }));
         }
         if let Some(last) = written.persisted {
             replica.handle(Input::Persisted(last));
@@ -57,6 +61,10 @@ impl Durability {
             transport.set_snapshot(path, meta);
         }
         Ok(written.promises)
+    }
+
+    pub(super) fn is_taking_snapshot(&self) -> bool {
+        self.snapshot_since.is_some()
     }
 
     pub(super) fn tick(&mut self, replica: &mut Replica) {

@@ -19,6 +19,7 @@ mod fatal;
 mod heap;
 mod inbox;
 mod jobs;
+mod load;
 mod members;
 mod monitor;
 mod named_peers;
@@ -57,6 +58,7 @@ use crate::disk::Done;
 use crate::disk::snapshots::Taken;
 use crate::peers::reports::ReportEvent;
 use crate::process::clock;
+use crate::process::cpu_probe::CpuProbe;
 use crate::requests::request::{Control, Request};
 use crate::shared::NodeShared;
 use crate::{backup, console};
@@ -66,6 +68,7 @@ use fatal::Fatal;
 use heap::Heap;
 use inbox::{EVENTS_MAX, EventSource, Inbox};
 use jobs::Jobs;
+use load::Load;
 pub(crate) use members::Members;
 use monitor::Monitor;
 pub(crate) use named_peers::NamedPeers;
@@ -79,6 +82,9 @@ use transfer::LeadershipTransfer;
 
 /// If the loop wakes this long after its deadline, the process was probably paused.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
+
+/// A leader does not hand over for slowness while a script has run for this long.
+const LONG_SCRIPT: Duration = Duration::from_millis(250);
 
 /// Where the loop's events come from.
 #[derive(Debug)]
@@ -120,6 +126,7 @@ pub(crate) struct Driver {
     jobs: Jobs,
     publisher: Publisher,
     heap: Heap,
+    load: Load,
     transfer: LeadershipTransfer,
     monitor: Monitor,
     telemetry: Telemetry,
@@ -139,6 +146,7 @@ impl Driver {
         log: Reader,
         peers: Peers,
         forwarding: Forwarding,
+        cpu_probe: CpuProbe,
         shared: Arc<NodeShared>,
     ) -> Self {
         let now = Instant::now();
@@ -146,6 +154,7 @@ impl Driver {
             publisher: Publisher::new(&mut replica, &shared),
             jobs: Jobs::new(log, &shared, &mut replica),
             heap: Heap::new(Arc::clone(&shared), now),
+            load: Load::new(cpu_probe),
             telemetry: Telemetry::new(Arc::clone(&shared.metrics)),
             pipeline: RequestPipeline::new(forwarding, Arc::clone(&shared), now),
             transfer: LeadershipTransfer::default(),
@@ -391,6 +400,7 @@ impl Driver {
 
     fn run_housekeeping(&mut self, is_hung: bool) {
         self.replica.handle(Input::LocalFacts(self.local_facts()));
+        self.load.tick(&mut self.replica, &self.shared.metrics, self.now);
         self.replica.handle(Input::Tick(is_hung));
         self.monitor.tick(&self.replica, self.now);
         self.transfer.start_if_outranked(&mut self.replica, self.now);
@@ -490,6 +500,10 @@ impl Driver {
         facts.lacks_leader_address =
             self.shared.routing == Routing::Redirect && raft.leader().is_some_and(lacks_address);
         facts.forwarding_silence_ms = self.pipeline.leader_silence_ms();
+        let script = self.shared.script_monitor.running();
+        facts.has_bulk_work = self.durability.is_taking_snapshot()
+            || self.shared.backup_streams.is_active()
+            || script.is_some_and(|script| script.started.elapsed() >= LONG_SCRIPT);
         facts.alarms = alarms.into_iter().flatten().chain(archive).chain(shards).collect();
         facts.shard_hold = self.shared.shards.as_ref().and_then(|shards| shards.not_ready());
         facts.founding_hold = self.shared.founding.hold.borrow().map(str::to_owned);

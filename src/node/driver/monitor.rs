@@ -70,9 +70,10 @@ impl Monitor {
         }
     }
 
-    /// Returns whether the last check found the node ready, and no alarm.
+    /// Returns whether the last check found the node ready, and no alarm. Slowness does not count,
+    /// because it can last for good, and needs no frequent ticks once it is confirmed.
     pub(super) fn is_healthy(&self) -> bool {
-        self.not_ready.is_none() && self.alarms.is_empty()
+        self.not_ready.is_none() && self.alarms.iter().all(|it| it.code.starts_with("slow_"))
     }
 
     pub(super) fn not_ready(&self) -> Option<&'static str> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use raftkv_raft::Envelope;
 use raftkv_replica::timeline::{Event, VersionFloor};
-use raftkv_replica::{Input, Replica};
+use raftkv_replica::{Input, Polled, Replica};
 use raftkv_transport::Transport;
 use tokio::time::Instant;
 
@@ -99,7 +99,7 @@ impl Peers {
                 let _ = reply.send(answer);
             }
             ReportEvent::Reconnecting(peer) => self.unfit.note_reconnecting(peer),
-            ReportEvent::Polled { peer, address, sent_us, result } => {
+            ReportEvent::Polled { peer, address, sent_us, duration, result } => {
                 self.unfit.note_polled(peer);
                 result.iter().for_each(|it| self.members.check_deployment(peer, it, replica));
                 let floor = result.as_ref().map(|it| it.version_floor).unwrap_or_default();
@@ -111,6 +111,9 @@ impl Peers {
                 }
                 hear(Event::Polled(peer, answer), floor, replica);
                 let polled = self.members.check_poll(peer, &address, result);
+                if !matches!(polled, Polled::Unreachable) {
+                    replica.handle(Input::Measured(duration));
+                }
                 replica.handle(Input::Polled(peer, sent_us, Box::new(polled)));
             }
             ReportEvent::Met(peer, floor) => {

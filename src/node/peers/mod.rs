@@ -7,6 +7,7 @@ pub(crate) mod address_book;
 pub(crate) mod advertise;
 pub(crate) mod contacts;
 pub(crate) mod recency;
+mod report_format;
 pub(crate) mod reports;
 mod standing;
 pub(crate) mod subscriptions;

@@ -52,6 +52,12 @@ pub enum Unfitness {
     NoDurableQuorum,
     /// This follower cannot connect to it.
     UnreachableFrom(NodeId),
+    /// Its syncs take much longer than another voter needs for a commit.
+    SlowDisk,
+    /// Its process waits for a CPU much longer than another voter's.
+    SlowCpu,
+    /// Its round trips to a majority take much longer than another voter's.
+    SlowNetwork,
 }
 
 /// Why a server campaigns.
@@ -163,6 +169,9 @@ impl fmt::Display for Unfitness {
             Self::UnreachableFrom(peer) => {
                 write!(f, "node {peer} cannot connect to this node's gRPC port")
             }
+            Self::SlowDisk => f.write_str("this node's disk is slow"),
+            Self::SlowCpu => f.write_str("this node is slow, because it has to wait for a CPU"),
+            Self::SlowNetwork => f.write_str("this node's network is slow"),
         }
     }
 }

@@ -10,6 +10,7 @@ use raftkv_storage::types::{Entry, EntryId, Index, NodeId, Term};
 use super::applier::Done;
 use super::control::LocalFacts;
 use super::outbox::RequestId;
+use super::peers::latencies::Sample;
 use super::peers::report::{Checkpoint, DiskState, Polled};
 use super::writes::ScriptsDone;
 
@@ -34,6 +35,10 @@ pub enum Input {
     SteadyTick,
     /// The facts about the process that affect its health. They precede [`Input::Tick`].
     LocalFacts(LocalFacts),
+    /// A measurement of the disk, the CPU or the network. A leader that stays much slower than
+    /// another voter transfers leadership to it.
+    #[doc(hidden)]
+    Measured(Sample),
 
     /// A message from a peer. It is dropped if it has an entry that this version cannot apply.
     Message(Envelope),

@@ -72,6 +72,8 @@ pub use effects::Effects;
 pub use input::Input;
 pub use outbox::{OffloadedReads, Outcome, RequestId};
 pub use peers::holds;
+#[doc(hidden)]
+pub use peers::latencies::{Latencies, Sample};
 pub use peers::report::{Checkpoint, DiskState, HealthReport, Polled, Report, Settings};
 pub use reads::LeaseReads;
 pub(crate) use writes::AttemptFence;
@@ -155,6 +157,7 @@ impl Replica {
             }
             Input::SteadyTick => self.tick_timers(),
             Input::LocalFacts(facts) => control.set_local_facts(facts),
+            Input::Measured(sample) => control.monitor.measure(sample, clock),
             Input::Message(envelope) => match inapplicable_entry(&envelope, limits) {
                 None => control.step(envelope, common),
                 rejected => self.rejected_entry = rejected,

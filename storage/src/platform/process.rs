@@ -70,6 +70,11 @@ pub trait Process {
         None
     }
 
+    /// Returns the CPU quota of the process' container in thousandths of a core, if there is one.
+    fn container_millicores(&self) -> Option<u64> {
+        None
+    }
+
     /// Returns the limit on open files that applies in addition to `RLIMIT_NOFILE`, if any.
     fn open_files_max(&self) -> Option<u64> {
         None

@@ -1,7 +1,7 @@
 //! The disk thread of a simulated process: runs the queued jobs, and reports or fails.
 
 use raftkv_replica::persist::{Job, Progress};
-use raftkv_replica::{DiskState, Input};
+use raftkv_replica::{DiskState, Input, Sample};
 use raftkv_storage::types::ClusterId;
 use raftkv_test_support::disk::Survival;
 
@@ -67,6 +67,7 @@ impl World {
             Ok(Progress::Written(written)) => {
                 process.is_full = false;
                 process.queue.written(&written);
+                let has_synced = written.has_writes();
                 if let Some(last) = written.persisted {
                     process.replica.handle(Input::Persisted(last));
                 }
@@ -75,6 +76,10 @@ impl World {
                         process.jobs.push(Job::Compact(meta.last.index));
                     }
                     process.snapshot = Some((place, meta));
+                }
+                if has_synced {
+                    let duration = self.now - process.writing_since;
+                    self.measure(at, Sample::Sync { us: duration, bytes: 0 });
                 }
                 self.release(at, written.promises);
                 self.notify(at, self.plan.quiet, mark);

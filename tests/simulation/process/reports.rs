@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raftkv_replica::{Checkpoint, Input, Polled, Report};
+use raftkv_replica::{Checkpoint, Input, Polled, Report, Sample};
 use raftkv_storage::keyspace::View;
 use raftkv_storage::members::Incarnation;
 
@@ -34,6 +34,8 @@ struct Poll {
     due: u64,
     /// When the open poll began, by the server's monotonic clock.
     sent_us: Option<u64>,
+    /// The server's total busy time when the open poll began.
+    busy_us: u64,
     was_slow: bool,
 }
 
@@ -72,7 +74,7 @@ impl World {
             ));
         }
         let timeout = self.plan.election() * 5 / 2;
-        poll.due = self.now + timeout;
+        (poll.due, poll.busy_us) = (self.now + timeout, server.probe.busy_us);
         let given = process.replica.roster().incarnation(self.names[peer]);
         let incarnations = (process.replica.claimed_incarnation(), given);
         self.transmit(at, peer, ServerEvent::Poll { from: at, sent_us, incarnations });
@@ -95,11 +97,12 @@ impl World {
             }
         }
         let report = self.servers[at].replica().map(|replica| {
-            let report = match self.servers[to].node.misses_removal {
+            let mut report = match self.servers[to].node.misses_removal {
                 true => replica.report(),
                 false if self.plan.reuses_ids => replica.report_for_incarnation(caller, claimed),
                 false => replica.report_for(caller),
             };
+            report.latencies.take_if(|_| self.servers[at].probe.is_older_release);
             Box::new((report, replica.incarnation()))
         });
         self.transmit(at, to, ServerEvent::Report { from: at, sent_us, report });
@@ -127,7 +130,10 @@ impl World {
             let polled = self.now.saturating_sub(round_trip)..self.now;
             self.checks.ttls.hears(replica, self.names[from], polled);
         }
-        *poll = Poll { due: self.now + POLL_INTERVAL, sent_us: None, was_slow };
+        let idle_us = round_trip.saturating_sub(server.probe.busy_us - poll.busy_us);
+        let duration = Sample::RoundTrip { peer: self.names[from], total_us: round_trip, idle_us };
+        let duration = report.is_some().then_some(duration);
+        *poll = Poll { due: self.now + POLL_INTERVAL, was_slow, ..Poll::default() };
         let polled = report.map_or(Polled::Unreachable, Polled::Report);
         let was_removed = replica.is_removed();
         replica.handle(Input::Polled(self.names[from], sent_us, Box::new(polled)));
@@ -136,6 +142,7 @@ impl World {
         if replica.is_removed() && !was_removed {
             self.learn_of_removal(at);
         }
+        duration.into_iter().for_each(|sample| self.measure(at, sample));
     }
 
     pub(super) fn transmit(&mut self, from: usize, to: usize, event: ServerEvent) {

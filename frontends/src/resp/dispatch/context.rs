@@ -30,6 +30,7 @@ impl ClientContext<'_> {
         self.shared.stats.writes.add(1);
         self.shared.stats.output_peak.record(bytes);
         self.shared.stats.output_bytes.add(bytes as u64);
+        self.shared.metrics.reply_bytes.add(bytes as u64);
         self.client.output_bytes.add(bytes as u64);
     }
 

@@ -21,7 +21,8 @@ impl Counter {
     }
 
     /// Returns the sum since the node started.
-    pub(crate) fn total(&self) -> u64 {
+    #[doc(hidden)]
+    pub fn total(&self) -> u64 {
         self.total.load(Relaxed)
     }
 

@@ -61,6 +61,9 @@ pub struct Metrics {
     pub backup_failures: Counter,
     /// Failed requests to the log archive.
     pub archive_failures: Counter,
+    /// The bytes that this node has sent to its RESP clients.
+    #[doc(hidden)]
+    pub reply_bytes: Counter,
     /// The age of the oldest committed entry that is not in the log archive, in milliseconds.
     pub archive_lag_ms: Gauge,
     /// The highest index that can be restored from the log archive.
@@ -132,6 +135,7 @@ impl Default for Metrics {
             snapshot_failures: Counter::default(),
             backup_failures: Counter::default(),
             archive_failures: Counter::default(),
+            reply_bytes: Counter::default(),
             archive_lag_ms: Gauge::default(),
             archived_index: Gauge::default(),
             voters: Gauge::default(),

@@ -41,6 +41,7 @@ use crate::driver::{
 use crate::peers::address_book::AddressBook;
 use crate::peers::advertise;
 use crate::peers::reports::ReportEvent;
+use crate::process::cpu_probe::CpuProbe;
 use crate::requests::request::Request;
 use crate::shared::NodeShared;
 pub(crate) use join::Joiner;
@@ -243,7 +244,8 @@ fn assemble(
     let named = NamedPeers::new(config.peers.clone(), marks.follow(config.data_dir.clone()));
     let peers = Peers::new(transport, cluster, members, named, Arc::clone(&shared));
     let durability = Durability::new(disk, snapshots, archiver, Arc::clone(&shared));
-    let driver = Driver::new(replica, durability, log_reader, peers, forwarding, shared);
+    let probe = CpuProbe::start().context("cannot start the CPU probe's thread")?;
+    let driver = Driver::new(replica, durability, log_reader, peers, forwarding, probe, shared);
     let sources = Sources { requests, inbound, forwarded, reports, done, taken };
     Ok((driver, sources, services))
 }
@@ -265,6 +267,7 @@ fn settings(config: &Config) -> Settings {
     settings.maxmemory = config.limits.maxmemory();
     settings.replace_after_ms = config.membership().replace_after_ms;
     settings.site = config.membership().site;
+    settings.keeps_slow_leader = config.membership().keeps_slow_leader;
     settings
 }
 

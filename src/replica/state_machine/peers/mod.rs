@@ -1,5 +1,6 @@
 //! Peer table: the latest report of each member, and the cluster-wide limits derived from them.
 
+pub(super) mod latencies;
 pub(super) mod report;
 
 use raftkv_raft::Raft;

@@ -8,6 +8,8 @@ use raftkv_storage::keyspace::{FeatureLevel, View};
 use raftkv_storage::members::{Addresses, Site};
 use raftkv_storage::types::{EntryId, Index, NodeId};
 
+use super::latencies::Latencies;
+
 /// The local settings that other members need to know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -22,6 +24,8 @@ pub struct Settings {
     pub replace_after_ms: u64,
     /// Its `--site`.
     pub site: Option<Site>,
+    /// Whether the node leads, and claims its priority, even while it is slower than another voter.
+    pub keeps_slow_leader: bool,
 }
 
 impl Default for Settings {
@@ -32,6 +36,7 @@ impl Default for Settings {
             maxmemory: 0,
             replace_after_ms: 0,
             site: None,
+            keeps_slow_leader: false,
         }
     }
 }
@@ -55,7 +60,7 @@ pub enum DiskState {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
-    /// Its settings.
+    /// Its settings. The priority is zero while the node is too slow to lead.
     pub settings: Settings,
     /// The members of its configuration.
     pub members: BTreeSet<NodeId>,
@@ -101,6 +106,9 @@ pub struct Report {
     pub apply_lag_ms: u64,
     /// How much longer than usual requests may take, because it runs or has just run a long script.
     pub script_delay_ms: u64,
+    /// The speed of its disk, CPU and network; `None` if its release does not report that.
+    #[doc(hidden)]
+    pub latencies: Option<Box<Latencies>>,
 }
 
 /// The part of a node's [`Health`] that the other members need.

@@ -33,6 +33,7 @@ mod scripts;
 mod settings;
 mod shared_entries;
 mod sites;
+mod slow_leaders;
 mod standby_lag;
 mod steps;
 mod users;

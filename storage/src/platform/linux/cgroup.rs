@@ -1,19 +1,30 @@
-//! The memory limit of the process' cgroup, in versions 1 and 2.
+//! The memory and CPU limits of the process' cgroup, in versions 1 and 2.
 
 use std::fs::read_to_string;
 use std::path::Path;
 
-/// Returns the smallest limit on the process' cgroup and its ancestors. See cgroups(7) and
+/// Returns the smallest limit in bytes on the process' cgroup and its ancestors. See cgroups(7) and
 /// proc_pid_mountinfo(5) for the formats.
 pub(super) fn memory_limit(cgroups: &str, mountinfo: &str) -> Option<u64> {
-    mountinfo.lines().filter_map(|mount| limit_in_mount(cgroups, mount)).min()
+    let limit = |mount| limit_in_mount(cgroups, mount, "memory", memory_of_group);
+    mountinfo.lines().filter_map(limit).min()
 }
 
-fn limit_in_mount(cgroups: &str, mount: &str) -> Option<u64> {
+/// As [`memory_limit`], for the CPU quota in thousandths of a core.
+pub(super) fn cpu_limit(cgroups: &str, mountinfo: &str) -> Option<u64> {
+    mountinfo.lines().filter_map(|mount| limit_in_mount(cgroups, mount, "cpu", cpu_of_group)).min()
+}
+
+fn limit_in_mount(
+    cgroups: &str,
+    mount: &str,
+    controller: &str,
+    limit_of_group: fn(&Path) -> Option<u64>,
+) -> Option<u64> {
     let (location, filesystem) = mount.split_once(" - ")?;
     let controller = match filesystem.split(' ').next()? {
         "cgroup2" => "",
-        "cgroup" if filesystem.split([' ', ',']).any(|option| option == "memory") => "memory",
+        "cgroup" if filesystem.split([' ', ',']).any(|option| option == controller) => controller,
         _ => return None,
     };
     let path = cgroups.lines().find_map(|line| {
@@ -27,7 +38,15 @@ fn limit_in_mount(cgroups: &str, mount: &str) -> Option<u64> {
     below.ancestors().filter_map(|group| limit_of_group(&mount_point.join(group))).min()
 }
 
-fn limit_of_group(directory: &Path) -> Option<u64> {
+fn cpu_of_group(directory: &Path) -> Option<u64> {
+    let read = |name| read_to_string(directory.join(name)).unwrap_or_default();
+    // A quota and its period. Without a limit, the quota is `max` in version 2 and -1 in version 1.
+    let text = ["cpu.max", "cpu.cfs_quota_us", "cpu.cfs_period_us"].map(read).join(" ");
+    let mut numbers = text.split_whitespace().map(|word| word.parse::<u64>().ok());
+    numbers.next()??.saturating_mul(1_000).checked_div(numbers.next()??)
+}
+
+fn memory_of_group(directory: &Path) -> Option<u64> {
     let read = |name| read_to_string(directory.join(name)).unwrap_or_default();
     let own = ["memory.max", "memory.high", "memory.limit_in_bytes"].map(read);
     // Version 1 also reports the limit of ancestors that are not mounted.
@@ -41,13 +60,33 @@ mod tests {
     use super::*;
 
     fn limit(cgroups: &str, root: &str, filesystem: &str, files: &[(&str, &str)]) -> Option<u64> {
+        query(memory_limit, [cgroups, root, filesystem], files)
+    }
+
+    fn query(
+        limit: fn(&str, &str) -> Option<u64>,
+        [cgroups, root, filesystem]: [&str; 3],
+        files: &[(&str, &str)],
+    ) -> Option<u64> {
         let dir = tempfile::tempdir().expect("a directory");
         std::fs::create_dir_all(dir.path().join("pod/app")).expect("a directory");
         for (name, text) in files {
             std::fs::write(dir.path().join(name), text).expect("a file");
         }
         let mount_point = dir.path().display();
-        memory_limit(cgroups, &format!("30 24 0:26 {root} {mount_point} rw - {filesystem}\n"))
+        limit(cgroups, &format!("30 24 0:26 {root} {mount_point} rw - {filesystem}\n"))
+    }
+
+    #[test]
+    fn cpu_quota_is_read_in_both_versions() {
+        let version_2 = ["0::/pod/app\n", "/", "cgroup2 cgroup2 rw"];
+        let files = [("pod/app/cpu.max", "max 100000\n"), ("pod/cpu.max", "20000 100000\n")];
+        assert_eq!(query(cpu_limit, version_2, &files), Some(200));
+        assert_eq!(query(cpu_limit, version_2, &files[..1]), None);
+        let version_1 = ["5:cpu,cpuacct:/docker/1\n", "/docker/1", "cgroup cgroup rw,cpu,cpuacct"];
+        let files = |quota| [("cpu.cfs_quota_us", quota), ("cpu.cfs_period_us", "50000\n")];
+        assert_eq!(query(cpu_limit, version_1, &files("75000\n")), Some(1_500));
+        assert_eq!(query(cpu_limit, version_1, &files("-1\n")), None);
     }
 
     #[test]

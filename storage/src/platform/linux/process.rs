@@ -35,6 +35,11 @@ impl Process for Linux {
         cgroup::memory_limit(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
     }
 
+    fn container_millicores(&self) -> Option<u64> {
+        let read = |path| read_to_string(path).unwrap_or_default();
+        cgroup::cpu_limit(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
+    }
+
     fn disable_huge_pages(&self) {
         // The call fails harmlessly on kernels without huge pages.
         let _ = rustix::thread::disable_transparent_huge_pages(true);

@@ -90,6 +90,8 @@ pub struct Cluster {
     pub old: BTreeSet<NodeId>,
     /// The pairs in which the first node's polls of the second fail.
     pub failed_polls: BTreeSet<(NodeId, NodeId)>,
+    /// Selects the messages that the network loses.
+    pub loses: Option<fn(&raftkv_raft::Message) -> bool>,
     /// Every entry that each node has written.
     pub logs: BTreeMap<NodeId, Vec<Entry>>,
     output: BTreeMap<NodeId, Output>,
@@ -238,6 +240,9 @@ impl Cluster {
             }
             while let Some(envelope) = self.network.pop_front() {
                 quiet = false;
+                if self.loses.is_some_and(|loses| loses(&envelope.message)) {
+                    continue;
+                }
                 let ends = [envelope.from, envelope.to];
                 if ends[0] == ends[1] || !ends.iter().any(|id| self.cut_off.contains(id)) {
                     self.replicas.get_mut(&envelope.to).unwrap().step(envelope);

@@ -6,12 +6,17 @@
 //!
 //! An unfit leader transfers leadership (thesis §3.10), and steps down if that fails. It does so
 //! only for a successor that has a working majority: without one, it can at least serve reads.
+//!
+//! A leader that works, but has stayed much slower than another voter (`slowness.rs`), transfers
+//! leadership too. It never steps down for that reason.
 
-use raftkv_raft::{Raft, Role, Unfitness};
+use raftkv_raft::{ProgressState, Raft, Role, Unfitness};
 use raftkv_storage::types::NodeId;
 
-use crate::state_machine::peers::report::{DiskState, Report};
-use crate::state_machine::peers::{Peer, Peers};
+use super::comparison::Deficit;
+use super::topology::Topology;
+use crate::state_machine::peers::Peers;
+use crate::state_machine::peers::report::DiskState;
 
 /// Reports of other nodes are acted on once they have lasted for this many election timeouts.
 const CONFIRM_TIMEOUTS: u32 = 2;
@@ -19,61 +24,12 @@ const CONFIRM_TIMEOUTS: u32 = 2;
 const MINORITY_TIMEOUTS: u32 = 8;
 /// Each failed transfer pauses writes, so it doubles that wait, up to this many times.
 const BACKOFF_DOUBLINGS_MAX: u32 = 6;
+/// A slow leader waits this many election timeouts after a failed transfer, with those doublings.
+const SLOW_RETRY_TIMEOUTS: u32 = 4;
 /// A leader that has stepped down lets the others campaign for this many election timeouts.
 const ABSTAIN_TIMEOUTS: u32 = 5;
 
-/// The voters' disks and connections, as this node knows them.
-#[derive(Clone, Copy)]
-pub(super) struct Topology<'a> {
-    pub(super) raft: &'a Raft,
-    pub(super) peers: &'a Peers,
-    /// This node's disk.
-    pub(super) disk: DiskState,
-}
-
 impl Topology<'_> {
-    fn report(&self, id: NodeId) -> Option<&Report> {
-        self.peers.get(id)?.report()
-    }
-
-    fn can_sync(&self, id: NodeId) -> bool {
-        let reported = || self.report(id).map_or(DiskState::Healthy, |report| report.disk);
-        (if id == self.raft.id() { self.disk } else { reported() }) == DiskState::Healthy
-    }
-
-    /// Returns whether a node answers this leader's heartbeats, or is the leader.
-    fn is_active(&self, id: NodeId) -> bool {
-        id == self.raft.id() || self.raft.peer(id).is_some_and(|peer| peer.active)
-    }
-
-    /// Returns whether `from` can connect to `to`. A release that does not report this is assumed
-    /// to reach the nodes that this leader reaches.
-    fn dials(&self, from: NodeId, to: NodeId) -> bool {
-        let reported = self.report(from).and_then(|report| report.reachable.as_ref());
-        from == to || reported.map_or_else(|| self.is_active(to), |peers| peers.contains(&to))
-    }
-
-    /// Returns whether a voter could use `leader` for its clients.
-    fn is_served_by(&self, leader: NodeId, voter: NodeId) -> bool {
-        self.is_active(voter) && self.dials(leader, voter) && self.dials(voter, leader)
-    }
-
-    /// Returns the number of voters that could use `leader` for their clients.
-    pub(super) fn served_by(&self, leader: NodeId) -> usize {
-        let voters = self.raft.configuration().voters.iter();
-        voters.filter(|voter| self.is_served_by(leader, **voter)).count()
-    }
-
-    /// Returns whether a follower could be elected, and could then commit.
-    pub(super) fn is_viable(&self, id: NodeId) -> bool {
-        let votes = |voter| self.report(voter).is_none_or(|report| !report.is_recovering);
-        self.is_active(id)
-            && self.peers.get(id).is_some_and(Peer::is_reachable)
-            && self.can_sync(id)
-            && self.report(id).is_none_or(|report| report.can_lead)
-            && self.raft.is_quorum(|it| self.dials(id, it) && self.can_sync(it) && votes(it))
-    }
-
     /// Returns why this leader is unfit, if it is.
     fn unfitness(&self) -> Option<Unfitness> {
         let own = self.raft.id();
@@ -106,6 +62,17 @@ impl Topology<'_> {
         (!is_futile).then_some((reason, successors))
     }
 
+    /// Returns the cause of this leader's slowness, and the faster voter that should take over.
+    fn diagnose_slowness(&self, deficit: &Deficit) -> Option<(Unfitness, NodeId)> {
+        let served = self.served_by(self.raft.id());
+        let keeps_up =
+            |id| self.raft.peer(id).is_some_and(|it| it.state == ProgressState::Replicate);
+        // `diagnose` would move leadership back from a node that fewer voters can reach.
+        let is_eligible = |id| self.is_viable(id) && keeps_up(id) && self.served_by(id) >= served;
+        let priority = |id| Some(self.report(id).filter(|_| is_eligible(id))?.settings.priority);
+        Some((deficit.cause, deficit.successor(priority)?))
+    }
+
     /// Returns whether this node leads, is unfit, and has a successor.
     pub(super) fn should_yield(&self) -> bool {
         self.raft.role() == Role::Leader && self.diagnose().is_some()
@@ -121,6 +88,9 @@ pub(super) struct Fitness {
     attempts: u32,
     /// Ticks until this node campaigns again.
     abstain_ticks: u32,
+    /// Transfers begun in this term because of slowness, and the ticks until the next may begin.
+    slow_attempts: u32,
+    slow_backoff_ticks: u32,
 }
 
 impl Fitness {
@@ -129,14 +99,22 @@ impl Fitness {
         self.abstain_ticks > 0
     }
 
-    /// Begins a transfer or steps down, if this node is an unfit leader.
-    pub(super) fn tick(&mut self, raft: &mut Raft, peers: &Peers, disk: DiskState) {
+    /// Begins a transfer or steps down, if this node is an unfit leader, or a leader whose
+    /// `deficit` in speed has lasted.
+    pub(super) fn tick(
+        &mut self,
+        raft: &mut Raft,
+        peers: &Peers,
+        disk: DiskState,
+        deficit: Option<&Deficit>,
+    ) {
         self.abstain_ticks = self.abstain_ticks.saturating_sub(1);
         let topology = Topology { raft, peers, disk };
         let diagnosis = (raft.role() == Role::Leader).then(|| topology.diagnose()).flatten();
         let Some((reason, successors)) = diagnosis else {
             (self.unfit_ticks, self.attempts) = (0, 0);
-            return;
+            let diagnosis = deficit.and_then(|deficit| topology.diagnose_slowness(deficit));
+            return self.yield_if_slow(diagnosis, raft);
         };
         if raft.is_transferring() {
             return;
@@ -165,5 +143,22 @@ impl Fitness {
             raft.note_unfit(reason, Some(to));
         }
         (self.unfit_ticks, self.attempts) = (0, self.attempts.saturating_add(1));
+    }
+
+    /// Begins a transfer to a faster voter, unless an earlier one of this term has just failed.
+    fn yield_if_slow(&mut self, diagnosis: Option<(Unfitness, NodeId)>, raft: &mut Raft) {
+        if raft.role() != Role::Leader {
+            (self.slow_attempts, self.slow_backoff_ticks) = (0, 0);
+        }
+        self.slow_backoff_ticks = self.slow_backoff_ticks.saturating_sub(1);
+        let may_begin = self.slow_backoff_ticks == 0 && !raft.is_transferring();
+        if let Some((cause, successor)) = diagnosis.filter(|_| may_begin)
+            && raft.transfer_leadership_among(|id| id == successor).is_some()
+        {
+            raft.note_unfit(cause, Some(successor));
+            let timeouts = SLOW_RETRY_TIMEOUTS << self.slow_attempts.min(BACKOFF_DOUBLINGS_MAX);
+            self.slow_backoff_ticks = timeouts.saturating_mul(raft.options().election_ticks.start);
+            self.slow_attempts = self.slow_attempts.saturating_add(1);
+        }
     }
 }

@@ -3,14 +3,17 @@
 //! Each node polls all others, outside of Raft and whatever its role. A candidate counts a vote
 //! only once it has the voter's report, so a leader always knows a majority's clocks and feature
 //! levels before it proposes its first entry. The reports also drive divergence detection
-//! (`digests`), leader priority (`priority`) and fitness (`fitness`), readiness (`readiness`) and
-//! alarms (`health`).
+//! (`digests`), leader priority (`priority`), fitness (`fitness`) and speed (`slowness`), readiness
+//! (`readiness`) and alarms (`health`).
 
+mod comparison;
 mod digests;
 mod fitness;
 mod health;
 mod priority;
 pub(super) mod readiness;
+mod slowness;
+mod topology;
 
 use raftkv_raft::{Envelope, Message, Raft, Refusal, Role};
 use raftkv_storage::health::Health;
@@ -23,13 +26,16 @@ use crate::limits::Limits;
 use crate::state_machine::applier::Applier;
 use crate::state_machine::clock::Clock;
 use crate::state_machine::peers::Peers;
+use crate::state_machine::peers::latencies::Sample;
 use crate::state_machine::peers::report::{Checkpoint, DiskState, Polled, Report, Settings};
 
 use digests::Digests;
-use fitness::{Fitness, Topology};
+use fitness::Fitness;
 use health::HealthCheck;
 use priority::Priority;
 use readiness::{LocalFacts, Readiness};
+use slowness::Slowness;
+use topology::Topology;
 
 /// This node's knowledge of the cluster beyond Raft.
 #[derive(Debug, Default)]
@@ -38,6 +44,7 @@ pub(crate) struct Monitor {
     digests: Digests,
     priority: Priority,
     fitness: Fitness,
+    slowness: Slowness,
     /// The state of the disk, as last set.
     disk: DiskState,
     /// Whether the last tick found the disk hung.
@@ -119,6 +126,7 @@ impl Monitor {
             && self.diverged_at().is_none()
             && self.undialable_leader.is_none()
             && !self.fitness.abstains()
+            && !self.slowness.is_confirming()
             && !self.priority.has_candidates()
     }
 
@@ -132,7 +140,8 @@ impl Monitor {
         let disk = self.disk();
         // Without reports, a successor's health is unknown, and a hung disk is reason enough.
         if self.peers.own().is_some() {
-            self.fitness.tick(raft, &self.peers, disk);
+            self.slowness.tick(Topology { raft, peers: &self.peers, disk }, clock.monotonic_ms());
+            self.fitness.tick(raft, &self.peers, disk, self.slowness.reason_to_yield());
         } else if disk == DiskState::Hung && raft.configuration().voters.len() > 1 {
             raft.step_down();
         }
@@ -155,8 +164,13 @@ impl Monitor {
         limits: Limits,
     ) -> Report {
         let is_replaying = applier.backlog_len() > limits.entries_on_loop();
+        let mut settings = self.peers.own().unwrap_or_default();
+        if self.slowness.waives_priority() && !settings.keeps_slow_leader {
+            settings.priority = 0;
+        }
         Report {
-            settings: self.peers.own().unwrap_or_default(),
+            settings,
+            latencies: Some(Box::new(self.slowness.report(clock.monotonic_ms()))),
             members: raft.configuration().members(),
             value_bytes_max: limits.base().value_bytes(),
             entry_bytes_max: limits.entry_bytes(),
@@ -201,6 +215,8 @@ impl Monitor {
         let mut health =
             HealthCheck { raft, peers, digests, clock, level, is_reconfigured, limits }.run();
         self.readiness.check(self.readiness_inputs(raft, clock), roster, &mut health);
+        let topology = Topology { raft, peers, disk: self.disk() };
+        health.alarms.extend(self.slowness.alarm(topology, clock.monotonic_ms()));
         health
     }
 
@@ -219,7 +235,12 @@ impl Monitor {
     }
 
     pub(super) fn set_local_facts(&mut self, facts: LocalFacts) {
+        self.slowness.set_bulk_work(facts.has_bulk_work);
         self.readiness.set_facts(facts);
+    }
+
+    pub(crate) fn measure(&mut self, sample: Sample, clock: &Clock) {
+        self.slowness.measure(sample, clock.monotonic_ms());
     }
 
     fn readiness_inputs<'a>(&'a self, raft: &'a Raft, clock: &Clock) -> readiness::Inputs<'a> {

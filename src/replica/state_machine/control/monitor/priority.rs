@@ -3,6 +3,8 @@
 //! Priority never affects a vote, so it cannot affect safety. A leader transfers leadership (thesis
 //! §3.10), and a node that has just started lets a preferred peer campaign first.
 //!
+//! A node reports priority zero while it is too slow to lead (`slowness.rs`).
+//!
 //! A starting node prefers a more recent log to any priority. It may run on an old copy of its data
 //! directory, and that log may then hold the only copy of acknowledged writes.
 
@@ -10,7 +12,7 @@ use raftkv_raft::{Message, ProgressState, Raft, Role};
 use raftkv_storage::types::{EntryId, Index, NodeId};
 use raftkv_types::small_map::SmallMap;
 
-use super::fitness::Topology;
+use super::topology::Topology;
 use crate::state_machine::peers::Peers;
 use crate::state_machine::peers::report::Report;
 

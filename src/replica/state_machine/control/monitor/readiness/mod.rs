@@ -48,6 +48,8 @@ pub struct LocalFacts {
     pub lacks_leader_address: bool,
     /// In forward mode, the time since a leader last answered on the forwarding stream.
     pub forwarding_silence_ms: Option<u64>,
+    /// The node takes a snapshot or a backup, or runs a long script, which may slow it down.
+    pub has_bulk_work: bool,
     /// The alarms of the parts outside the replica.
     pub alarms: Vec<Alarm>,
     /// A reason not to found a cluster. It needs [`Replica::with_founding_guard`].

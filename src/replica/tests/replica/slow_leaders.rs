@@ -1,0 +1,196 @@
+//! Slow leaders: the rules that depend on settings, traffic and CPU quotas. The simulator checks
+//! the common cases, in which the nodes measure real delays.
+
+use raftkv_raft::{ElectionEvent, Message, Unfitness};
+use raftkv_replica::{Input, Sample, Settings};
+use raftkv_storage::types::NodeId;
+use raftkv_test_replicas::{Cluster, node};
+
+/// The measurements of one node. Its links add `network_us` to each round trip.
+#[derive(Clone, Copy)]
+struct Speed {
+    /// `None` for an idle node, which does not sync.
+    sync_us: Option<u64>,
+    batch_bytes: u64,
+    network_us: u64,
+    stall_us: u64,
+    used_millicores: u64,
+    allowed_millicores: u64,
+    sent_bytes_per_s: u64,
+}
+
+const FAST: Speed = Speed {
+    sync_us: Some(1_000),
+    batch_bytes: 1_000,
+    network_us: 500,
+    stall_us: 0,
+    used_millicores: 100,
+    allowed_millicores: 1_000,
+    sent_bytes_per_s: 0,
+};
+const SLOW_DISK: Speed = Speed { sync_us: Some(15_000), ..FAST };
+const FAR: Speed = Speed { network_us: 40_000, ..FAST };
+
+/// Returns a cluster of three that A leads by its priority. C has the second highest.
+fn led_by_a(keeps_slow_leader: bool) -> Cluster {
+    let mut cluster = Cluster::reporting(&[2, 0, 1]);
+    let mut settings = Settings::default();
+    (settings.priority, settings.keeps_slow_leader) = (2, keeps_slow_leader);
+    cluster.configure(node("A"), |replica| replica.with_settings(settings));
+    assert_eq!(cluster.elect(), node("A"));
+    cluster
+}
+
+/// Gives A, B and C these measurements.
+fn measure(cluster: &mut Cluster, speeds: [Speed; 3]) {
+    let nodes = Vec::from_iter(cluster.ids().into_iter().zip(speeds));
+    for &(id, speed) in &nodes {
+        let Speed { stall_us, used_millicores, allowed_millicores, .. } = speed;
+        let mut samples = vec![
+            Sample::Cpu { stall_us, used_millicores, allowed_millicores },
+            Sample::Traffic(speed.sent_bytes_per_s),
+        ];
+        samples.extend(speed.sync_us.map(|us| Sample::Sync { us, bytes: speed.batch_bytes }));
+        for &(peer, other) in nodes.iter().filter(|(peer, _)| *peer != id) {
+            let total_us = speed.network_us + other.network_us;
+            samples.push(Sample::RoundTrip { peer, total_us, idle_us: total_us });
+        }
+        samples.into_iter().for_each(|it| cluster.replica(id).handle(Input::Measured(it)));
+    }
+}
+
+/// Runs with these measurements, and returns the leader at the end.
+fn run(cluster: &mut Cluster, speeds: [Speed; 3], seconds: usize) -> NodeId {
+    for _ in 0..seconds {
+        measure(cluster, speeds);
+        cluster.tick(100);
+    }
+    cluster.elect()
+}
+
+/// Takes the cause and the target of each transfer that A has begun.
+fn transfers(cluster: &mut Cluster) -> Vec<(Unfitness, NodeId)> {
+    let transfer = |event| match event {
+        ElectionEvent::Unfit { reason, successor } => Some((reason, successor?)),
+        _ => None,
+    };
+    cluster.output(node("A")).election_events.drain(..).filter_map(transfer).collect()
+}
+
+#[test]
+fn slow_leader_hands_over_to_the_next_in_priority_and_names_the_cause() {
+    for (slow, cause, alarm) in [
+        (SLOW_DISK, Unfitness::SlowDisk, "slow_disk"),
+        (Speed { stall_us: 60_000, ..FAST }, Unfitness::SlowCpu, "slow_cpu"),
+        (FAR, Unfitness::SlowNetwork, "slow_network"),
+    ] {
+        let mut cluster = led_by_a(false);
+        let speeds = [slow, FAST, FAST];
+        assert_eq!(run(&mut cluster, speeds, 3), node("A"));
+        assert_eq!(run(&mut cluster, speeds, 60), node("C"), "{alarm}");
+        assert_eq!(transfers(&mut cluster), [(cause, node("C"))]);
+        assert_eq!(cluster.alarms(node("A")), [alarm]);
+        assert!(cluster.alarms(node("B")).is_empty());
+    }
+}
+
+#[test]
+fn keep_slow_leader_keeps_leadership_and_priority_but_raises_the_alarm() {
+    let (mut cluster, speeds) = (led_by_a(true), [SLOW_DISK, FAST, FAST]);
+    assert_eq!(run(&mut cluster, speeds, 20), node("A"));
+    assert_eq!(transfers(&mut cluster), []);
+    assert_eq!(cluster.alarms(node("A")), ["slow_disk"]);
+    cluster.cut_off.insert(node("A"));
+    assert_ne!(run(&mut cluster, speeds, 2), node("A"));
+    cluster.cut_off.clear();
+    assert_eq!(run(&mut cluster, speeds, 10), node("A"));
+}
+
+#[test]
+fn leader_whose_own_traffic_may_fill_its_link_waits_a_minute() {
+    let mut cluster = led_by_a(false);
+    run(&mut cluster, [FAST; 3], 15);
+    let speeds = [Speed { sent_bytes_per_s: 50 << 20, ..FAR }, FAST, FAST];
+    assert_eq!(run(&mut cluster, speeds, 55), node("A"));
+    assert_ne!(run(&mut cluster, speeds, 20), node("A"));
+}
+
+#[test]
+fn leader_that_exhausts_its_cpu_quota_hands_over_only_to_a_much_larger_quota() {
+    let mut cluster = led_by_a(false);
+    let throttled = Speed { stall_us: 30_000, used_millicores: 1_000, ..FAST };
+    let quota = |allowed_millicores| Speed { allowed_millicores, ..FAST };
+    assert_eq!(run(&mut cluster, [throttled, quota(1_500), FAST], 20), node("A"));
+    assert_eq!(run(&mut cluster, [throttled, quota(2_000), FAST], 10), node("B"));
+    // As a follower, A stays below its quota. It leads again only with a larger one.
+    assert_ne!(run(&mut cluster, [FAST; 3], 90), node("A"));
+    assert_eq!(run(&mut cluster, [quota(2_000), FAST, FAST], 10), node("A"));
+}
+
+#[test]
+fn leader_that_exhausts_its_cpu_quota_still_hands_over_for_a_slow_network() {
+    let busy = Speed { stall_us: 1_000, used_millicores: 1_000, ..FAR };
+    assert_ne!(run(&mut led_by_a(false), [busy, FAST, FAST], 10), node("A"));
+}
+
+#[test]
+fn link_that_turns_slow_under_a_steady_load_causes_a_prompt_hand_over() {
+    let (mut cluster, sent_bytes_per_s) = (led_by_a(false), 50 << 20);
+    run(&mut cluster, [Speed { sent_bytes_per_s, ..FAST }, FAST, FAST], 15);
+    assert_ne!(run(&mut cluster, [Speed { sent_bytes_per_s, ..FAR }, FAST, FAST], 10), node("A"));
+}
+
+#[test]
+fn fault_that_comes_and_goes_moves_leadership_once_if_it_prevails() {
+    for slow in [SLOW_DISK, FAR] {
+        for (on_seconds, off_seconds, expected) in [(2, 1, 1), (5, 2, 1), (2, 3, 0), (4, 8, 0)] {
+            let mut cluster = led_by_a(false);
+            for _ in 0..12 {
+                run(&mut cluster, [FAST; 3], off_seconds);
+                run(&mut cluster, [slow, FAST, FAST], on_seconds);
+            }
+            assert_eq!(transfers(&mut cluster).len(), expected, "{on_seconds} s, {off_seconds} s");
+        }
+    }
+}
+
+#[test]
+fn large_batches_do_not_make_a_disk_slow() {
+    let (mut cluster, bulk) = (led_by_a(false), Speed { batch_bytes: 2 << 20, ..SLOW_DISK });
+    assert_eq!(run(&mut cluster, [bulk, FAST, bulk], 20), node("A"));
+    assert!(cluster.alarms(node("A")).is_empty() && cluster.alarms(node("C")).is_empty());
+}
+
+#[test]
+fn distant_leader_with_keep_slow_leader_raises_no_alarm() {
+    let mut cluster = led_by_a(true);
+    assert_eq!(run(&mut cluster, [FAR, FAST, FAST], 20), node("A"));
+    assert!(cluster.alarms(node("A")).is_empty());
+}
+
+#[test]
+fn old_slow_syncs_of_an_idle_leader_do_not_move_leadership() {
+    let mut cluster = led_by_a(false);
+    run(&mut cluster, [SLOW_DISK, FAST, FAST], 1);
+    assert_eq!(run(&mut cluster, [Speed { sync_us: None, ..FAST }; 3], 20), node("A"));
+    assert!(cluster.alarms(node("A")).is_empty());
+}
+
+#[test]
+fn follower_raises_the_network_alarm_only_if_it_was_once_near() {
+    let mut cluster = led_by_a(false);
+    run(&mut cluster, [FAST, FAST, FAR], 10);
+    assert!(cluster.alarms(node("C")).is_empty());
+    run(&mut cluster, [FAST; 3], 10);
+    assert_eq!(run(&mut cluster, [FAST, FAST, FAR], 10), node("A"));
+    assert_eq!(cluster.alarms(node("C")), ["slow_network"]);
+}
+
+#[test]
+fn slow_leader_backs_off_after_each_failed_transfer() {
+    let (mut cluster, speeds) = (led_by_a(false), [SLOW_DISK, FAST, FAST]);
+    cluster.loses = Some(|message| matches!(message, Message::TimeoutNow));
+    assert_eq!(run(&mut cluster, speeds, 60), node("A"));
+    // The first begins after 4 s. The waits are 1.6 s, 3.2 s, 6.4 s, 12.8 s and 25.6 s.
+    assert_eq!(transfers(&mut cluster).len(), 6);
+}
