@@ -1,5 +1,5 @@
-//! Steady-state benchmarks: snapshots, restarts and new nodes with much data, an hour of full load,
-//! memory use, backup and restore, and search.
+//! Steady-state benchmarks: snapshots, restarts and new nodes with much data, memory use, backup
+//! and restore, and search.
 //!
 //! See `cargo bench --bench steady -- --help`. The nodes and the clients share this machine's
 //! cores, so one node's background work slows them all.
@@ -16,7 +16,6 @@ mod steady {
     pub(crate) mod scale;
     pub(crate) mod search;
     pub(crate) mod servers;
-    pub(crate) mod soak;
 }
 
 use clap::{Parser, ValueEnum, value_parser};
@@ -24,7 +23,7 @@ use clap::{Parser, ValueEnum, value_parser};
 use crate::common::Fallible;
 use crate::common::machine::describe;
 use crate::common::report::publish;
-use crate::steady::{archive, backup, large_index, memory, ranking, scale, search, soak};
+use crate::steady::{archive, backup, large_index, memory, ranking, scale, search};
 
 /// Measures raftkv with much data.
 #[derive(Parser)]
@@ -45,9 +44,6 @@ struct Options {
     /// Number of backups to measure
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u16).range(1..))]
     rounds: u16,
-    /// Duration of the soak test in minutes
-    #[arg(long, default_value_t = 60.0)]
-    minutes: f64,
     /// Index sizes [default: 100000,1000000 in `ranking`, and 1000000 in `large-index`]
     #[arg(long, value_delimiter = ',')]
     documents: Vec<usize>,
@@ -60,8 +56,6 @@ struct Options {
 enum Part {
     /// Writes during a snapshot and while a node is added, and a restart against Redis
     Scale,
-    /// Elections, pauses and growth under full load
-    Soak,
     /// Memory for a million keys, compared with Redis
     Memory,
     /// Tag queries at two index sizes, and vector search against NumPy
@@ -82,7 +76,7 @@ fn parse_gigabytes(text: &str) -> Result<f64, &'static str> {
 }
 
 fn main() -> Fallible<()> {
-    let Options { parts, gigabytes, nodes, rounds, minutes, documents, publish: publishes, .. } =
+    let Options { parts, gigabytes, nodes, rounds, documents, publish: publishes, .. } =
         Options::parse();
     let sizes = |default: &'static [f64]| if gigabytes.is_empty() { default } else { &gigabytes };
     let counts =
@@ -98,7 +92,6 @@ fn main() -> Fallible<()> {
                 Ok(())
             }
         }
-        Part::Soak => sizes(&[1.0]).iter().try_for_each(|it| soak::measure_soak(*it, minutes)),
         Part::Archive => archive::measure_replay(sizes(&[0.1, 1.0])).and(archive::measure_loss()),
         Part::Memory => memory::measure_memory(),
         Part::Search => search::measure_search(),

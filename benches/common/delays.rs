@@ -48,13 +48,19 @@ impl Injector {
             let [source, program, counters] = ["slow_sync.c", "slow_sync", COUNTERS]
                 .map(|name| dir.path().join(name).display().to_string());
             fs::write(&source, include_str!("slow_sync.c"))?;
-            fs::write(&counters, [0; 16])?;
+            fs::write(&counters, [0, 0, sync.as_nanos() as u64].map(u64::to_ne_bytes).concat())?;
             output_of(Command::new("cc").args(["-O2", "-pthread", &source, "-o", &program]))?;
-            launcher = vec![program, sync.as_micros().to_string(), counters];
+            launcher = vec![program, counters];
             // A kernel without the filter fails here, with the reason.
             output_of(Command::new(&launcher[0]).args(&launcher[1..]).arg("true"))?;
         }
         Ok(Self { relay, launcher, dir })
+    }
+
+    /// Changes the delay of each sync, also in running servers. The first must be above zero.
+    pub(crate) fn set_sync(&self, sync: Duration) -> io::Result<()> {
+        let counters = fs::OpenOptions::new().write(true).open(self.dir.path().join(COUNTERS))?;
+        counters.write_all_at(&(sync.as_nanos() as u64).to_ne_bytes(), 16)
     }
 
     /// Returns a command that runs a server with slower syncs.

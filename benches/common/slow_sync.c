@@ -1,11 +1,12 @@
-/* Runs a program with slower syncs: slow_sync MICROSECONDS COUNTERS PROGRAM [ARGUMENT...]
+/* Runs a program with slower syncs: slow_sync COUNTERS PROGRAM [ARGUMENT...]
  *
  * A seccomp filter hands each fsync, fdatasync and msync to a supervisor process, which waits and
  * then lets the call continue. Unlike LD_PRELOAD, this also works for Go programs, which make their
  * system calls without libc. It needs Linux 5.19 and no privileges. The program keeps this
  * process's id, and the supervisor ends with it.
  *
- * COUNTERS is a file of 16 bytes: the number of delayed calls, and their total delay in ns. */
+ * COUNTERS is a file of 24 bytes: the number of delayed calls, their total delay in ns, and the
+ * delay of each further call in ns. The caller sets the last, and may change it at any time. */
 #define _GNU_SOURCE
 #include <err.h>
 #include <errno.h>
@@ -17,7 +18,6 @@
 #include <stdatomic.h>
 #include <stddef.h>
 #include <stdint.h>
-#include <stdlib.h>
 #include <sys/ioctl.h>
 #include <sys/mman.h>
 #include <sys/prctl.h>
@@ -28,8 +28,7 @@
 /* The number of syncs of one program that can wait at the same time. */
 enum { THREADS = 16 };
 
-static struct { _Atomic uint64_t calls, delay_ns; } *counters;
-static struct timespec delay;
+static struct { _Atomic uint64_t calls, delay_ns, wanted_ns; } *counters;
 static int listener;
 
 static uint64_t now_ns(void) {
@@ -46,7 +45,8 @@ static void *supervise(void *unused) {
       if (errno == ENOENT || errno == EINTR) continue;
       err(1, "cannot receive a sync");
     }
-    const uint64_t start = now_ns();
+    const uint64_t start = now_ns(), ns = counters->wanted_ns;
+    const struct timespec delay = {.tv_sec = ns / 1000000000, .tv_nsec = ns % 1000000000};
     nanosleep(&delay, NULL);
     counters->delay_ns += now_ns() - start;
     counters->calls++;
@@ -73,19 +73,17 @@ static int install_filter(void) {
 }
 
 int main(int count, char **args) {
-  if (count < 4) errx(2, "usage: slow_sync MICROSECONDS COUNTERS PROGRAM [ARGUMENT...]");
-  const long long us = atoll(args[1]);
-  delay = (struct timespec){.tv_sec = us / 1000000, .tv_nsec = us % 1000000 * 1000};
-  const int file = open(args[2], O_RDWR | O_CLOEXEC);
+  if (count < 3) errx(2, "usage: slow_sync COUNTERS PROGRAM [ARGUMENT...]");
+  const int file = open(args[1], O_RDWR | O_CLOEXEC);
   counters = mmap(NULL, sizeof *counters, PROT_READ | PROT_WRITE, MAP_SHARED, file, 0);
-  if (counters == MAP_FAILED) err(1, "cannot map %s", args[2]);
+  if (counters == MAP_FAILED) err(1, "cannot map %s", args[1]);
   if ((listener = install_filter()) < 0) err(1, "cannot install a seccomp filter");
 
   const pid_t program = getpid(), supervisor = fork();
   if (supervisor < 0) err(1, "cannot fork");
   if (supervisor > 0) {
-    execvp(args[3], args + 3);
-    err(1, "cannot run %s", args[3]);
+    execvp(args[2], args + 2);
+    err(1, "cannot run %s", args[2]);
   }
   if (prctl(PR_SET_PDEATHSIG, SIGKILL) < 0 || getppid() != program) return 1;
   /* By default a sleep may take 50 microseconds longer. */

@@ -168,9 +168,21 @@ fn without_delays(options: &Options) -> Fallible<Vec<Row>> {
             rows.push(Row::measure(&format!("{label}{suffix}"), &peers, options.rounds, measure)?);
         }
     }
+    rows.push(new_keys(large.1, options.rounds)?);
     // Puts each variant below the same load with the default settings.
     rows.sort_by(|a, b| a.label.cmp(&b.label));
     Ok(rows)
+}
+
+/// Measures large SETs that each create a key, so that the data and the log grow. Every round draws
+/// the same keys, so it needs new servers.
+fn new_keys(large: Load, rounds: u16) -> Fallible<Row> {
+    let idle = Peer::start_all(&[System::Raftkv, System::RedisReplicated], THREE_NODES)?;
+    Row::measure("SET of 16 KiB to new keys", &idle, rounds, |peer| {
+        let peer = Peer::start(peer.system, THREE_NODES)?;
+        let figures = measure(&peer, Load { keys: 1_000_000_000_000, ..large })?;
+        peer.check_leader().map(|()| figures)
+    })
 }
 
 fn measure_with_log_entries(peer: &Peer, load: Load) -> Fallible<Figures> {
