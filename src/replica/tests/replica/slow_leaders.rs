@@ -121,7 +121,8 @@ fn leader_that_exhausts_its_cpu_quota_hands_over_only_to_a_much_larger_quota() {
     let throttled = Speed { stall_us: 30_000, used_millicores: 1_000, ..FAST };
     let quota = |allowed_millicores| Speed { allowed_millicores, ..FAST };
     assert_eq!(run(&mut cluster, [throttled, quota(1_500), FAST], 20), node("A"));
-    assert_eq!(run(&mut cluster, [throttled, quota(2_000), FAST], 10), node("B"));
+    run(&mut cluster, [throttled, quota(2_000), FAST], 10);
+    assert_eq!(transfers(&mut cluster), [(Unfitness::SlowCpu, node("B"))]);
     // As a follower, A stays below its quota. It leads again only with a larger one.
     assert_ne!(run(&mut cluster, [FAST; 3], 90), node("A"));
     assert_eq!(run(&mut cluster, [quota(2_000), FAST, FAST], 10), node("A"));
