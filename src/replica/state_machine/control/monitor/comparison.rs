@@ -42,7 +42,7 @@ pub(super) struct Estimate {
 pub(super) struct Deficit {
     pub(super) cause: Unfitness,
     pub(super) own: Estimate,
-    /// Those voters, fastest first. There is at least one.
+    /// The estimates for the faster voters, fastest first. There is at least one.
     faster: Vec<Estimate>,
 }
 
