@@ -1,7 +1,8 @@
 //! Log archive: servers upload as their replicas direct, to a store that is slow and fails.
 //!
 //! The checks: the archive has only committed entries; no server reports an index that cannot be
-//! restored; no server drops entries that the archive lacks; and in the end the archive has all.
+//! restored; no server drops entries that the archive lacks; and at the end the archive has every
+//! committed entry.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +24,7 @@ pub(crate) struct Archive {
     exception: Option<usize>,
     log: Option<Index>,
     base: Option<Index>,
-    /// The highest index that a base and the chunks after it can restore.
+    /// The highest index that can be restored from a base snapshot and the log chunks after it.
     restorable: Index,
     entries: BTreeSet<EntryId>,
     fails_until: u64,

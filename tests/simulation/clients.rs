@@ -15,58 +15,59 @@ use crate::requests::{Operations, Request};
 use crate::workers::{Heard, Worker};
 use crate::world::{Event, ServerEvent, World};
 
-/// Keys from here on are counters.
+/// Keys with this number or a higher one are counters.
 const COUNTERS: u32 = 1 << 16;
-/// Clients go on to new keys after this, so that the history of one key stays short enough to be
-/// checked.
+/// Clients move to new keys at this interval, so that the history of one key stays short enough to
+/// be checked.
 const EPOCH: u64 = 4 * SECOND;
-/// Keys of one epoch.
+/// The key numbers that are reserved for each epoch.
 const EPOCH_KEYS: u64 = 16;
-/// How long a client waits after it was refused, at most.
+/// The longest backoff of a client after a failed request.
 const BACKOFF: u64 = 100 * MS;
-/// How long a client waits for an answer once everything works.
+/// The clients' request timeout after the faults are healed.
 const TIMEOUT_MAX: u64 = 8 * SECOND;
-/// One request in so many goes to any server: a client that has found a leader would else stay
-/// with it for as long as it answers, and never see that there is another.
+/// One request in this many goes to a random server. Otherwise a client would stay with a leader
+/// for as long as it answers, and would never observe a second leader.
 const ELSEWHERE: u64 = 4;
-/// How many keys the reader asks for at once.
+/// How many keys the final reader reads per request.
 const READ_AT_ONCE: usize = 64;
 /// The longest time to live.
 pub(crate) const TTL_MAX: u64 = 2 * SECOND;
 const SHORT_TTL_MAX: u64 = 200 * MS;
 
-/// A client and what it knows.
+/// The state of one simulated client.
 #[derive(Debug)]
 pub(crate) struct Client {
     random: Random,
-    /// Whom it asks.
+    /// The server to which it sends its next request.
     target: usize,
     waiting: Option<Waiting>,
     requests: u64,
     values: u64,
-    /// The newest version of a key that it was told.
+    /// The latest version that it has seen for each key.
     versions: BTreeMap<u32, u64>,
-    /// A write of it was done while a leader lagged, and it has not read there since.
+    /// Whether it has completed a write while a leader lagged (`Network::laggard`), and has not
+    /// read from that leader since.
     has_written: bool,
-    /// Operations that were done.
+    /// The number of its operations that were answered.
     pub(crate) done: usize,
-    /// How many of its writes must still be done before the cluster counts as recovered.
+    /// How many more writes it must complete before the cluster counts as recovered.
     pub(crate) owed_writes: usize,
-    /// It asks nothing more.
+    /// Whether it has stopped sending requests.
     pub(crate) retired: bool,
-    /// What a reader at the end has still to read.
+    /// The keys that the final reader has yet to read; `None` for other clients.
     to_read: Option<Vec<u32>>,
     read: BTreeMap<u32, Option<Vec<u8>>>,
-    /// What it does if it writes no history.
+    /// Its workload, if it is a worker. Workers are not part of the linearizability history.
     pub(crate) worker: Option<Worker>,
-    /// How much a worker has asked for.
+    /// The number of commands that it has sent as a worker.
     pub(crate) asked: usize,
 }
 
 #[derive(Debug)]
 struct Waiting {
     id: u64,
-    /// Whom it has asked.
+    /// The server to which the request was sent.
     target: usize,
     request: Request,
     ops: Vec<OpId>,
@@ -92,7 +93,7 @@ impl Client {
         }
     }
 
-    /// All that ask in a run.
+    /// Creates all clients of a run: first those of the history, then the workers.
     pub(crate) fn all(plan: &Plan) -> Vec<Self> {
         let writers = (0..plan.clients).map(|at| Self::new(plan, at));
         let workers = plan.workers.iter().zip(plan.clients..).map(|(work, at)| {
@@ -102,7 +103,7 @@ impl Client {
         writers.chain(workers).collect()
     }
 
-    /// One that reads every key once.
+    /// Creates the final reader, which reads every key once at the end of a run.
     pub(crate) fn reader(plan: &Plan, at: usize, now: u64) -> Self {
         let epochs = 0..=now / EPOCH;
         let keys = epochs.flat_map(|epoch| (0..plan.keys).map(move |key| key_of(epoch, key)));
@@ -118,7 +119,7 @@ impl Client {
         self.waiting.is_none() && self.to_read.as_ref().is_some_and(Vec::is_empty)
     }
 
-    /// Returns what the reader has found in the counters.
+    /// Returns the counter values that the final reader has read.
     pub(crate) fn counters(&self) -> Vec<(u32, i64)> {
         let number = |value: &Option<Vec<u8>>| match value {
             None => 0,
@@ -192,7 +193,8 @@ impl Client {
     fn resp_op(&mut self, at: usize, now: u64, plan: &Plan) -> (u32, Op) {
         let key = self.key(now, plan);
         let mix = match plan.workload {
-            // Who seldom writes might else not do so for a minute.
+            // The read-heavy mix is dropped while the client owes writes, because it might
+            // otherwise not write for a minute.
             Workload::Reads if self.owed_writes == 0 => [1, 9, 0, 0, 0, 0, 0],
             Workload::Registers | Workload::CompareAndSet | Workload::Reads => {
                 [4, 4, 1, 1, 0, 0, 1]
@@ -261,7 +263,8 @@ impl World {
         if client.random.one_in(ELSEWHERE) {
             client.target = client.random.pick(&endpoints);
         }
-        // Who has written elsewhere reads at a leader that does not know that it is none.
+        // To provoke a stale read, a client that has written elsewhere then reads from the lagging
+        // leader, which does not know that it was deposed.
         let target = match self.network.laggard {
             Some(laggard) if request.only_reads() && std::mem::take(&mut client.has_written) => {
                 laggard
@@ -283,7 +286,7 @@ impl World {
         self.after(timeout, Event::GiveUp(at, id));
     }
 
-    /// A client hears of its request.
+    /// Handles the outcome of a client's request, and schedules its next request.
     pub(crate) fn client_hears(
         &mut self,
         at: usize,
@@ -322,7 +325,7 @@ impl World {
         self.clients[at].target = self.endpoint_from(target);
         let client = &mut self.clients[at];
         let backoff = if refused { client.random.below_u64(BACKOFF) } else { 0 };
-        // The reader at the end wastes no time.
+        // The final reader has no think time.
         let think = match client.to_read {
             Some(_) => 0,
             None => client.random.within(&self.plan.think),
@@ -331,7 +334,8 @@ impl World {
         self.at(if self.chaos { self.plan.send_time(ready) } else { ready }, Event::Think(at));
     }
 
-    /// A client does not want to wait any longer, and closes its connection: it will never know.
+    /// Times out a client's request. The client closes its connection, so the outcome stays
+    /// unknown.
     pub(crate) fn client_gives_up(&mut self, at: usize, id: u64) {
         let may_wait = |waiting: &&Waiting| waiting.id == id && waiting.request.call().is_some();
         let waiting = self.clients[at].waiting.as_ref().filter(may_wait);

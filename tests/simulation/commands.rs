@@ -16,16 +16,18 @@ use crate::applications::Encoder;
 /// A command: its name, and its arguments.
 pub(crate) type Command = Vec<Vec<u8>>;
 
-/// What goes together.
+/// The commands that a worker sends in one request.
 #[derive(Clone)]
 pub(crate) enum Commands {
-    /// One after the other.
+    /// A pipeline: the commands run in order, but not atomically.
     Pipeline(Vec<Command>),
-    /// As one, and only if watched keys are as they were seen: pairs of a key and its likeness.
+    /// A transaction that runs only if its watched keys are unchanged. `seen` holds pairs of a key
+    /// and its WATCH version.
     Transaction { seen: Vec<Vec<u8>>, commands: Vec<Command> },
-    /// Keys that are watched from now on.
+    /// A WATCH of these keys, which returns their WATCH versions.
     Watch(Vec<Vec<u8>>),
-    /// The steps of a joined batch, each with its kind and whether it is bound.
+    /// The steps of a joined batch, each with its kind and whether it must share a log entry with
+    /// the next step.
     Joined(Vec<(Self, StepKind, bool)>),
     /// Parts of an imported value.
     Parts(Vec<Part>),
@@ -46,12 +48,12 @@ pub(crate) fn words(line: &str) -> Command {
     line.split(' ').map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// Returns the row of a command that the keyspace carries out.
+/// Returns the command's spec, unless it is unknown or a session command.
 pub(crate) fn spec_of(command: &[Vec<u8>]) -> Option<&'static Spec> {
     command.first().and_then(|name| lookup(name)).filter(|spec| !spec.is_session())
 }
 
-/// Returns the arguments of a command, the name not among them.
+/// Returns the arguments of a command, without its name.
 pub(crate) fn args_of(command: &[Vec<u8>]) -> Vec<&[u8]> {
     command.iter().skip(1).map(Vec::as_slice).collect()
 }
@@ -121,7 +123,7 @@ impl Commands {
         batch
     }
 
-    /// Returns the call, if it is one that waits, and for how many milliseconds.
+    /// If this is a single blocking command, returns it with its timeout in milliseconds.
     pub(crate) fn call(&self) -> Option<(Call, u64)> {
         let Self::Pipeline(commands) = self else { return None };
         let [command] = &commands[..] else { return None };
@@ -136,7 +138,7 @@ fn slices(args: &[Vec<u8>]) -> Vec<&[u8]> {
 }
 
 impl fmt::Debug for Commands {
-    /// Shows it on a line; of long arguments the beginning.
+    /// Formats the commands on one line, with long arguments truncated.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (how, commands) = match self {
             Self::Pipeline(commands) => ("RESP", &commands[..]),

@@ -27,11 +27,11 @@ use crate::world::{Event, ServerEvent, World};
 const FIRST_CLIENT: usize = 1_000;
 const OPEN_CONNECTIONS: usize = 3;
 const IN_FLIGHT_MAX: usize = 8;
-/// The batches of one connection. The sum of their writes must fit into 63 bits.
+/// The most batches that one connection sends. The sum of their writes must fit into 63 bits.
 const BATCHES_MAX: u64 = 30;
 
 /// The batches, each listed as often as it should be drawn. `OWN` is the connection's key, and
-/// `NEXT` the amount of its next write. The first three are for followers.
+/// `NEXT` the amount of its next write. Read-only connections to followers use the first three.
 const BATCHES: [&str; 12] = [
     "GET OWN;GET shared",
     "GET shared;GET OWN",
@@ -63,9 +63,9 @@ struct Connection {
     in_flight: VecDeque<Sent>,
     sent_batches: u64,
     sent_writes: u32,
-    /// The writes up to the last one that is done.
+    /// The number of writes up to and including the last acknowledged one.
     done_writes: u32,
-    /// The writes before the first one that was reported as not done.
+    /// The number of writes before the first one that was refused, if any was.
     possible_writes: Option<u32>,
     has_failed: bool,
     /// The last value of the common counter that it has seen.
@@ -103,7 +103,8 @@ impl Connections {
         true
     }
 
-    /// Checks that a prefix of each connection's writes took effect, which fits their outcomes.
+    /// Checks that the writes that took effect are a prefix of each connection's writes, and that
+    /// this prefix is consistent with their outcomes.
     pub(crate) fn check_end(&mut self, view: &View) {
         for connection in &mut self.all {
             connection.take_outcomes();
@@ -153,7 +154,8 @@ impl Connection {
             }
             match outcome {
                 Ok(replies) if !self.has_failed => self.check(&sent, &replies),
-                // The first error covers the batches behind it, so nobody sees their replies.
+                // The first error also fails the batches behind it, so no client sees their
+                // replies.
                 _ => self.has_failed = true,
             }
         }
@@ -248,7 +250,7 @@ fn pipeline(commands: &str) -> Commands {
     Commands::Pipeline(commands.split(';').map(words).collect())
 }
 
-/// Returns the value of a connection's key after so many writes.
+/// Returns the value of a connection's key after this number of writes.
 fn sum(writes: u32) -> i64 {
     (4_i64.pow(writes) - 1) / 3
 }

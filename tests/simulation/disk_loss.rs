@@ -35,7 +35,8 @@ impl World {
     /// Restarts a server on an empty disk, without `--repair`. Returns whether it did.
     pub(crate) fn wipe(&mut self, at: usize) -> bool {
         // An empty majority of the founders would found a new cluster, whatever the members are
-        // now. One of fewer than three founders is therefore started with the recovery mark.
+        // now. With fewer than three founders, a wiped founder therefore starts with the recovery
+        // mark.
         let founders = self.plan.nodes;
         let is_marked = at >= founders || founders < 3;
         let empty = self.servers[..founders].iter().filter(|server| !server.has_joined).count();
@@ -65,7 +66,7 @@ impl World {
         true
     }
 
-    /// Copies the disk of each sound, idle server that has no copy, if rollbacks are planned.
+    /// Copies the disk of each healthy, idle server that has no copy, if rollbacks are planned.
     pub(crate) fn take_backups(&mut self) {
         if !self.plan.faults.contains(&Fault::RollBackDisk) {
             return;
@@ -84,7 +85,7 @@ impl World {
         server.process.is_some() && server.is_sound() && self.can_spare(at)
     }
 
-    /// Stops a server, releases it from its promises, and schedules its restart.
+    /// Stops a server, makes the checkers forget its votes and its log, and schedules its restart.
     pub(crate) fn lose_state(&mut self, at: usize) {
         self.crash(at, Survival::KeepAll);
         self.servers[at].expect_recovery();

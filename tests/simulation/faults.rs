@@ -15,34 +15,34 @@ use crate::world::{Event, ServerEvent, World};
 /// What has to be undone when a fault ends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Effect {
-    /// Everything about the network.
+    /// All network faults.
     Network,
-    /// What a process takes for each event.
+    /// A process' extra time per event.
     Slowness(usize),
-    /// What a disk takes for each sync.
+    /// A disk's extra time per sync.
     Syncs(usize),
-    /// The errors of a disk.
+    /// A disk's injected I/O errors.
     DiskErrors(usize),
-    /// The size of a disk.
+    /// A disk's capacity limit.
     Capacity(usize),
-    /// Snapshots without need.
+    /// A server's snapshots at every opportunity.
     EagerSnapshots(usize),
-    /// The speed of a clock.
+    /// A clock's wrong rate.
     ClockRate(usize),
-    /// A node that keeps dying: so many more times.
+    /// Continues a restart loop: the server, and the number of further restarts.
     Restarts(usize, u32),
-    /// A leader that hears everything later and later: in its so manyth step.
+    /// Continues a `LaggingLeader` fault: the leader, and the number of the next step.
     Lag(usize, u64),
-    /// All trouble with the leader that has lagged.
+    /// Heals the network after a fault that has set `Network::lags`.
     LagIsOver,
 }
 
-/// What became of a fault that was drawn.
+/// The result of injecting a fault.
 enum Applied {
-    /// Nothing: there was nobody for it to happen to, or it happens later and is counted then.
+    /// Not counted now: the fault had no target, or it takes effect later and is counted then.
     No,
     Done,
-    /// It lasts until this is undone.
+    /// The fault lasts until this effect is undone.
     Until(Effect),
 }
 
@@ -52,8 +52,9 @@ impl Applied {
     }
 }
 
-/// The steps in which a leader comes to lag. Each makes it wait for less than the silence after
-/// which it would step down; all together for longer than its followers wait for another.
+/// The number of steps in which the delay of messages to a lagging leader grows. Each step adds too
+/// little delay for check-quorum to depose the leader, but the total exceeds its followers'
+/// election timeout.
 const LAG_STEPS: u64 = 10;
 
 impl World {
@@ -68,7 +69,7 @@ impl World {
         }
     }
 
-    /// Lets the next fault happen, and schedules the one after it.
+    /// Injects a random fault, and schedules the next one.
     pub(crate) fn next_fault(&mut self) {
         if !self.chaos {
             return;
@@ -108,7 +109,7 @@ impl World {
         *self.faults.entry(fault).or_default() += 1;
     }
 
-    /// Lets a fault happen; returns what has to be undone when it is over.
+    /// Applies a fault, and returns whether it took effect and what to undo when it ends.
     fn apply(&mut self, fault: Fault, at: usize, length: u64) -> Applied {
         use Fault as F;
         match fault {
@@ -154,7 +155,7 @@ impl World {
                 self.servers[at].event_cost = self.fault_random.within(&(100..5 * MS));
                 Applied::Until(Effect::Slowness(at))
             }
-            // At the start of the run.
+            // These faults are applied at the start of the run.
             F::ClockSkew | F::LateStart | F::CrashInBootstrap | F::Priorities => Applied::No,
             F::ClockForward => self.set_clock(at, 3_600_000_000, 1000),
             F::ClockBack => self.set_clock(at, -3_600_000_000, 1000),
@@ -232,10 +233,10 @@ impl World {
         self.servers.iter().position(Server::leads).unwrap_or(at)
     }
 
-    /// Returns whether there was anything for it to happen to.
+    /// Applies a network fault. Returns false if there was no link for it to affect.
     fn network_fault(&mut self, fault: Fault, at: usize, length: u64) -> bool {
         let nodes = self.servers.len();
-        // The last node before a gap in the row of them.
+        // A partition separates the servers up to and including `edge` from the others.
         let edge = at.min(nodes.saturating_sub(2));
         let leader = self.leader_or(at);
         let other = self.endpoint_from(at + 1);
@@ -293,8 +294,9 @@ impl World {
         }
     }
 
-    /// Returns whether it goes on. It takes so long that nothing else may happen meanwhile, or the
-    /// leader would hardly ever lead to its end.
+    /// Takes one step of `LaggingLeader`, and returns whether another step follows. Other faults
+    /// are suspended meanwhile: this one takes so long that the leader would otherwise rarely
+    /// survive to its end.
     fn lag(&mut self, leader: usize, step: u64) -> bool {
         if self.servers.len() == 1 || (step == 1 && self.network.lags) {
             return false;
@@ -351,7 +353,7 @@ impl World {
         Applied::done(victims.into_iter().map(crashed).fold(false, |one, other| one | other))
     }
 
-    /// Returns whether there was a process.
+    /// Crashes a server and schedules its restart. Returns false if it was not running.
     pub(crate) fn crash_and_restart(&mut self, at: usize, survival: Survival) -> bool {
         let is_running = self.servers[at].process.is_some();
         if is_running {
@@ -426,10 +428,10 @@ impl World {
         may
     }
 
-    /// Spoils a sector at rest, and lets the server find out.
+    /// Corrupts a sector of a stored file, and restarts the server so that recovery reads it.
     ///
-    /// Damage to the last batch of a log cannot be told from a sync that never returned, as
-    /// `storage/src/disk/wal/recovery.rs` says, so the segment that is written is left alone.
+    /// Corruption of the last batch of a log is indistinguishable from a torn write (see
+    /// `storage/src/disk/wal/recovery.rs`), so the active segment is never chosen.
     fn corrupt(&mut self, at: usize, corruption: Corruption) -> bool {
         let aims_at_snapshot = self.plan.focus == Some(Focus::SnapshotFallback);
         // A server with slow syncs takes snapshots of entries that its log does not hold yet.
@@ -438,7 +440,7 @@ impl World {
         let disk = self.servers[at].disk.clone();
         let mut files = disk.files();
         files.retain(|(path, length)| *length > 0 && !path.ends_with("LOCK"));
-        // What a repair has set aside, nobody reads.
+        // Files that a repair has quarantined are never read.
         files.retain(|(path, _)| !path.to_string_lossy().contains(".damaged-"));
         let is_segment = |path: &Path| path.extension().is_some_and(|kind| kind == "wal");
         let written = files.iter().rposition(|(path, _)| is_segment(path));

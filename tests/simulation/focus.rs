@@ -21,8 +21,8 @@ pub(crate) enum Focus {
     /// The newest snapshot is corrupted. The log may reach back to the previous one, may have been
     /// compacted, or, on a slow disk, may end before the snapshot does.
     SnapshotFallback,
-    /// Pipelines serve blocked clients on a fork. Meanwhile those clients time out or leave, or the
-    /// leader is deposed.
+    /// Pipelines serve blocked clients on a fork of the keyspace. Meanwhile those clients time out
+    /// or disconnect, or the leader is deposed.
     BlockedClients,
     /// Connections have several batches in flight, while leaders change and links break.
     SharedConnections,
@@ -45,8 +45,8 @@ pub(crate) enum Focus {
 }
 
 impl Focus {
-    /// Selects seeds of no other kind of run. A change invalidates the recorded seeds of planted
-    /// bugs.
+    /// Returns the focus of a seed. These seeds belong to no other kind of run. Changing them
+    /// invalidates the recorded seeds of planted bugs.
     fn of(seed: u64) -> Option<Self> {
         match seed % 50 {
             23 => Some(Self::Expiry),
@@ -167,12 +167,13 @@ impl Plan {
                 clients: 1,
                 workers: [[Work::Producer; 2].as_slice(), &[Work::Consumer; 8]].concat(),
                 think: 100..100 * MS,
-                // Timeouts often fall into a job.
+                // Script jobs are slow, so that blocking commands often time out during one.
                 work: 5 * MS..40 * MS,
-                // Steps stay joined, and their logged replies fit into a segment.
+                // Pipelines are not split, and their logged replies fit into a segment.
                 entries_on_loop: 16 << 10,
                 segment_bytes: 256 << 10,
-                // Each unknown outcome excuses a lost element, so they must be few.
+                // The queue check tolerates one lost element per unknown outcome, so client
+                // timeouts must be rare.
                 timeout: 15 * SECOND,
                 fault_gap: SECOND..4 * SECOND,
                 ..plan

@@ -18,7 +18,7 @@ pub(crate) struct HeldFrames {
 
 struct StalledLink {
     id: u64,
-    /// The receiving server and its life.
+    /// The receiving server, and the `Server::life` of its process.
     recipient: (usize, u32),
     elections: u32,
     frames: Vec<ServerEvent>,

@@ -14,33 +14,34 @@ use crate::plan::{Fault, MS};
 use crate::server::Server;
 use crate::world::{ServerEvent, World};
 
-/// One turn with a lease in so many is one in which the process stands still, if processes do.
+/// In runs with pause faults, a process that holds a lease is paused in the middle of one turn in
+/// this many.
 const STANDS_STILL: u64 = 100;
 
-/// Which servers read on leases.
+/// Which servers serve lease reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Leases {
     None,
     All,
-    /// Each decides anew whenever it starts.
+    /// Each server chooses at random whenever it starts.
     Some,
 }
 
 impl Leases {
-    /// Draws by itself, so that a run without leases is what it always was.
+    /// Uses a separate random generator, so that this choice does not alter runs without leases.
     pub(crate) fn draw(seed: u64) -> Self {
         let none = Self::None;
         Random::for_part(seed, "leases").pick(&[none, none, none, Self::All, Self::All, Self::Some])
     }
 
-    /// Returns the speed of a clock that is to be wrong. Leases rest on clocks whose speeds differ
-    /// by a tenth at the most.
+    /// Limits a faulty clock rate, in thousandths, if the run uses leases. Leases assume that clock
+    /// rates differ by at most 10%.
     pub(crate) fn bound(self, rate: u64) -> u64 {
         if self == Self::None { rate } else { rate.clamp(950, 1050) }
     }
 }
 
-/// What has become of reads on leases.
+/// Lease read counters, summed over processes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tally(LeaseReads);
 
@@ -54,7 +55,8 @@ impl Tally {
         self.add(other.0);
     }
 
-    /// Returns whether there were any of which something can be learnt.
+    /// Returns whether both cases occurred: a read served under a lease, and a read whose lease
+    /// expired before the check.
     pub(crate) fn is_complete(self) -> bool {
         self.0.answered > 0 && self.0.too_late > 0
     }
@@ -68,7 +70,7 @@ impl fmt::Display for Tally {
 }
 
 impl World {
-    /// Returns how the next process behaves.
+    /// Returns the Raft options for a process that is about to start.
     pub(crate) fn options_of_next(&mut self) -> Options {
         let lease_reads = match self.plan.leases {
             Leases::None => false,
@@ -78,8 +80,9 @@ impl World {
         Options { lease_reads, ..self.plan.options.clone() }
     }
 
-    /// When nobody hears the leader any more is when promises count. So just then, by chance, some
-    /// of those who gave them are told that its stream has ended, and some start anew.
+    /// Tests lease grants at the moment when they matter: when the followers stop hearing the
+    /// leader. At random, some followers are told that the leader's stream has ended, and some
+    /// restart.
     pub(crate) fn try_promises(&mut self, fault: Fault) {
         let leader = self.servers.iter().position(Server::leads);
         let Some(leader) = leader.filter(|_| self.plan.leases != Leases::None) else { return };
@@ -98,7 +101,7 @@ impl World {
         }
     }
 
-    /// Now and then a process with a lease stands still, in the middle of a turn.
+    /// Sometimes pauses a process that holds a lease, in the middle of a turn.
     pub(crate) fn may_stand_still(&mut self, at: usize) {
         let pauses = [Fault::ShortPause, Fault::LongPause, Fault::PauseLeader];
         let may_pause = self.chaos && pauses.iter().any(|fault| self.plan.faults.contains(fault));
@@ -114,7 +117,8 @@ impl World {
         }
     }
 
-    /// Returns what a server's clock shows when the reads of its turn are confirmed.
+    /// Returns the server's monotonic time at the lease check that follows the reads of a turn. The
+    /// process may be paused before that check.
     pub(crate) fn time_after_reads(&mut self, at: usize) -> u64 {
         self.may_stand_still(at);
         let server = &self.servers[at];
@@ -133,7 +137,7 @@ impl World {
         }
     }
 
-    /// Nobody is elected while another has a lease.
+    /// Checks that no leader of an earlier term still holds a lease while server `at` leads `term`.
     pub(crate) fn check_leases(&self, at: usize, term: Term) {
         for (other, server) in self.servers.iter().enumerate().filter(|(other, _)| *other != at) {
             let Some(process) = &server.process else { continue };

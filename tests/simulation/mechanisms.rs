@@ -22,7 +22,7 @@ const STALL: u64 = 7 * SECOND;
 pub(crate) struct Mechanisms {
     /// Whether healthy nodes sleep through idle ticks (`process/idle.rs`).
     pub(crate) idle_mode: bool,
-    /// How long requests wait for others to be merged with (`process/merging.rs`).
+    /// How long a request waits for others that it can be merged with (`process/merging.rs`).
     pub(crate) merge_window: Option<u64>,
     /// The unsynced bytes above which a leader postpones writes (`process/admission.rs`).
     pub(crate) backlog_bytes: Option<usize>,
@@ -77,7 +77,7 @@ cases! {
     SessionsOverflow,
     /// A resharding closed the group, and the same leader opened it again.
     Pause,
-    /// The leader of a later term opened it again.
+    /// The leader of a later term reopened a group that a resharding had closed.
     InheritedPause,
     /// The group began as the target of a resharding.
     VersionOffset,
@@ -118,7 +118,7 @@ impl Plan {
         // Focused runs and membership runs choose their own load.
         let is_basic = self.focus.is_none() && !self.changes_members;
         if self.mechanisms.merge_window.is_some() && is_basic && random.coin() {
-            // More clients send the same number of requests.
+            // Use more clients, but keep the total request rate the same.
             self.think.end = (self.think.end * 8 / self.clients as u64).min(2 * SECOND);
             self.clients = 8;
         }

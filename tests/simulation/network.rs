@@ -10,13 +10,13 @@ use raftkv_raft::{Envelope, Message};
 use raftkv_storage::members::Incarnation;
 use raftkv_test_support::random::Random;
 
-/// Messages that are kept to be replayed.
+/// The number of old messages that are kept for replay.
 const OLD_MAX: usize = 64;
 
 /// An old message, with its recipient and its sender's incarnation.
 type Replay = (usize, Envelope, Incarnation);
 
-/// One way from one node to another.
+/// A one-way link: the indexes of the sender and the recipient.
 pub(crate) type Link = (usize, usize);
 
 /// Returns whether a message travels on a connection that its sender has opened.
@@ -32,7 +32,7 @@ pub(crate) fn is_dialed(message: &Message) -> bool {
     )
 }
 
-/// The state of all links. What is set here stays until it is mended.
+/// The state of all links. Faults that are set here last until `mend` is called.
 #[derive(Debug)]
 pub(crate) struct Network {
     random: Random,
@@ -42,9 +42,9 @@ pub(crate) struct Network {
     pub(crate) no_dial: BTreeSet<Link>,
     /// Until when a link holds its messages back.
     pub(crate) clogged: BTreeMap<Link, u64>,
-    /// What a link adds to the latency.
+    /// The extra latency of each slow link.
     pub(crate) slow: BTreeMap<Link, u64>,
-    /// How many in a thousand a link loses.
+    /// The loss rate of each flaky link, per mille.
     pub(crate) flaky: BTreeMap<Link, u64>,
     pub(crate) drop_per_mille: u64,
     pub(crate) duplicate_per_mille: u64,
@@ -53,14 +53,15 @@ pub(crate) struct Network {
     pub(crate) delay: u64,
     pub(crate) snapshot_loss_per_mille: u64,
     pub(crate) snapshot_delay: u64,
-    /// A leader is made to lag.
+    /// Whether a fault with several steps, such as `LaggingLeader`, is running. Other faults are
+    /// suspended meanwhile.
     pub(crate) lags: bool,
-    /// A leader that still hears its followers, and that they do not hear any more.
+    /// A leader that still receives its followers' delayed messages, but whose own are dropped.
     pub(crate) laggard: Option<usize>,
     /// Nodes that clients do not reach.
     pub(crate) client_cut: BTreeSet<usize>,
     pub(crate) client_delay: u64,
-    /// When the last message of a link arrives.
+    /// The latest arrival time on each link, which keeps its messages in order.
     last: BTreeMap<Link, u64>,
     old: VecDeque<Replay>,
 }
@@ -91,14 +92,15 @@ impl Network {
         }
     }
 
-    /// Ends all trouble.
+    /// Heals all network faults.
     pub(crate) fn mend(&mut self) {
         let healthy = Self::new(0, self.latency.clone());
         let broken = std::mem::replace(self, healthy);
         (self.random, self.last) = (broken.random, broken.last);
     }
 
-    /// Returns when a message that leaves now arrives: never, once, or more than once.
+    /// Returns the arrival times of a message that is sent now: none if it is lost, two if it is
+    /// duplicated.
     pub(crate) fn route(&mut self, now: u64, link: Link) -> Vec<u64> {
         let flaky = self.flaky.get(&link).copied().unwrap_or(0).max(self.drop_per_mille);
         if self.cut.contains(&link) || self.random.per_mille(flaky) {
@@ -142,7 +144,7 @@ impl Network {
         Some(time)
     }
 
-    /// Returns when a snapshot that leaves now has arrived whole; `None` if it breaks off.
+    /// Returns when a snapshot that is sent now has arrived in full; `None` if the transfer fails.
     pub(crate) fn route_snapshot(&mut self, now: u64, link: Link, bytes: usize) -> Option<u64> {
         let is_cut = self.cut.contains(&link) || self.no_dial.contains(&link);
         if is_cut || self.random.per_mille(self.snapshot_loss_per_mille) {
@@ -156,7 +158,7 @@ impl Network {
         self.old.retain(|(to, ..)| *to != node);
     }
 
-    /// Keeps some messages, and now and then returns one of long ago.
+    /// Keeps a sample of the messages, and sometimes returns an old one to deliver again.
     pub(crate) fn replay(
         &mut self,
         to: usize,

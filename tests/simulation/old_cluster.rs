@@ -2,8 +2,8 @@
 //!
 //! The cluster has been restored, so its log indexes and terms are high, and earlier processes have
 //! filled its deduplication table. Some runs begin just below an index or a term at which a packed
-//! number wraps. During the run, leaders hear of versions that another timeline has served, and
-//! raise their own. All the usual checks apply.
+//! number wraps. During the run, leaders learn that another timeline (a history that diverged at a
+//! restore) has served higher key versions, and raise their own. All the usual checks apply.
 
 use raftkv_replica::timeline::VersionFloor;
 use raftkv_storage::data_dir::create_from_snapshot;

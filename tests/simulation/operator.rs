@@ -17,7 +17,8 @@ use crate::server::EPOCH_MS;
 use crate::workers::{Work, cache};
 use crate::world::World;
 
-/// A wrong clock passes for correct if it is at most a second ahead. The rest is for rounding.
+/// How far log time may be ahead of true time. A wrong clock is accepted if it is at most a second
+/// ahead, and the other 50 ms allow for rounding.
 const AHEAD_MS_MAX: u64 = 1_050;
 
 /// Returns the settings with which a server first starts.
@@ -46,7 +47,8 @@ pub(crate) fn settings(plan: &Plan, at: usize) -> Settings {
     settings
 }
 
-/// Scripts and most workers have no model of a refused write.
+/// Returns whether this run sets `maxmemory`. Runs with scripts or with most kinds of workers do
+/// not, because those have no model of a refused write.
 fn limits_memory(plan: &Plan) -> bool {
     plan.faults.contains(&Fault::FullMemory)
         && plan.applications.is_none_or(|drawn| drawn.scripts_per_mille == 0)
@@ -54,7 +56,8 @@ fn limits_memory(plan: &Plan) -> bool {
 }
 
 impl World {
-    /// Restarts one old server on the new release, and asks for an upgrade, mostly too early.
+    /// Restarts one old server on the new release, and requests a feature level upgrade. Most of
+    /// these requests come before all servers support it.
     pub(crate) fn continue_upgrade(&mut self) {
         // Founders choose the level without waiting for all members.
         if self.checks.logs.committed() == 0 {

@@ -50,7 +50,7 @@ impl PartialFailure {
 }
 
 impl World {
-    /// Runs this seed's partial failure, if it has one and the cluster can afford it.
+    /// Runs this seed's partial failure, if it has one and the cluster can tolerate it.
     pub(crate) fn must_serve_through_partial_failure(&mut self) -> Option<PartialFailure> {
         let mut random = Random::for_part(self.plan.seed, "partial failure");
         let failure = random.pick(&PartialFailure::ALL);
@@ -65,8 +65,8 @@ impl World {
         let term = self.servers[leader].replica()?.raft().term();
         self.begin_partial_failure(failure, leader, &mut random);
         self.clients.iter_mut().for_each(|client| client.owed_writes = 2);
-        // A stalled disk shows only once it has something to write. Above `maxmemory`, the clients'
-        // writes are all refused, so the operator makes one, or lifts the limit.
+        // A disk stall is noticed only when there is something to write. Above `maxmemory`, the
+        // clients' writes are all refused, so the operator makes a write, or lifts the limit.
         if self.servers[leader].stall.is_some() {
             self.change_maxmemory();
             self.lift_maxmemory_at_level_1();
@@ -77,7 +77,8 @@ impl World {
             server.stall.is_some() && server.process.as_ref().is_some_and(|it| !it.is_writing())
         });
         self.must_commit_after(term, failure, leader);
-        // Without room for a backlog, the leader refuses most writes during a slow sync.
+        // With a small replication window or no backlog allowed, the leader refuses most writes
+        // during a slow sync.
         if self.has_small_window() || self.plan.mechanisms.backlog_bytes == Some(0) {
             for server in &mut self.servers {
                 server.sync_delay = server.sync_delay.min(100 * MS);
@@ -129,8 +130,8 @@ impl World {
         let Some(raft) = self.servers[leader].replica().map(|it| it.raft()) else { return false };
         let is_up = |id| self.servers[self.position(id)].process.is_some();
         let is_whole = raft.configuration().voters.iter().copied().all(is_up);
-        // Leadership moves for a single follower only by a transfer, which needs a few round trips
-        // within the minimum election timeout.
+        // When only one follower cannot connect, leadership moves only by a transfer, which needs a
+        // few round trips within the minimum election timeout.
         let commit_time = 2 * self.plan.latency.end + self.plan.sync.end + 2 * self.plan.gather;
         let can_transfer = 4 * commit_time < self.plan.election();
         is_whole
@@ -176,8 +177,8 @@ impl World {
         }
     }
 
-    /// Returns whether a change of members has removed the voter that cannot dial the leader. The
-    /// leader then has no reason to give way.
+    /// Returns whether a membership change has removed the voter that cannot dial the leader. The
+    /// leader then has no reason to transfer leadership.
     fn cut_node_is_no_voter(&self, leader: usize) -> bool {
         self.servers[leader].replica().is_some_and(|replica| {
             let is_voter = |at: usize| replica.raft().configuration().is_voter(self.names[at]);

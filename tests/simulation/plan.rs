@@ -19,7 +19,7 @@ use crate::workers::Work;
 pub(crate) const MS: u64 = 1_000;
 pub(crate) const SECOND: u64 = 1_000 * MS;
 
-/// The kinds of trouble.
+/// Defines `Fault`, with the list of all its variants and their names.
 macro_rules! faults {
     ($($(#[$doc:meta])* $name:ident,)*) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,9 +37,9 @@ macro_rules! faults {
 
 faults! {
     // The network.
-    /// Some of all messages are lost.
+    /// Every link loses a share of its messages.
     Drop,
-    /// All messages take long.
+    /// All messages are delayed.
     Delay,
     /// Messages overtake each other.
     Reorder,
@@ -47,49 +47,50 @@ faults! {
     Duplicate,
     /// Messages from long ago arrive again.
     ReplayOld,
-    /// Two halves do not hear each other.
+    /// The cluster is split into two sides that cannot reach each other.
     Partition,
-    /// One half does not hear the other, which hears it.
+    /// The cluster is split into two sides, and messages are lost in one direction.
     OneWayPartition,
-    /// Each node hears only its neighbours.
+    /// Each node reaches only the nodes with adjacent indexes.
     ChainPartition,
-    /// Nobody hears the leader, and it hears nobody.
+    /// All messages to and from the leader are lost.
     IsolateLeader,
-    /// The leader hears nobody, and is heard.
+    /// All messages to the leader are lost; its own still arrive.
     DeafLeader,
-    /// The leader hears everybody, and is not heard.
+    /// All messages from the leader are lost; it still receives.
     MuteLeader,
-    /// What the leader hears comes later and later, until it is not heard any more: it hears from
-    /// followers that follow another.
+    /// Messages to the leader are delayed more and more, and then its own messages are lost. It
+    /// still receives old responses from followers that have since elected another leader.
     LaggingLeader,
-    /// One node is alone.
+    /// All messages to and from one node are lost.
     IsolateNode,
-    /// One link holds back what it is given, and lets it all out later.
+    /// One link holds its messages, and delivers them all when the fault ends.
     Clog,
-    /// The streams between two nodes break: what was on them is lost, and their ends told.
+    /// The stream from one node to another breaks: its messages are lost, and both ends are
+    /// notified.
     BreakStream,
     /// One link loses most messages.
     FlakyLink,
     /// One link is slow.
     SlowLink,
-    /// Snapshots break off on their way.
+    /// Most snapshot transfers fail.
     LoseSnapshots,
-    /// Snapshots take long on their way.
+    /// Snapshot transfers are delayed.
     SlowSnapshots,
     /// Clients do not reach one node.
     CutClients,
-    /// Requests take so long that clients give up.
+    /// Requests and replies are delayed so much that clients time out.
     DelayClients,
     // Processes.
-    /// A process is killed; what it wrote is still there.
+    /// A process is killed; its unsynced writes survive.
     Kill,
-    /// The power fails: what was not synced is lost.
+    /// One node loses power, and with it all unsynced writes.
     PowerLoss,
-    /// The power fails, and of what was not synced some sectors are there and some are not.
+    /// One node loses power, and a random subset of its unsynced sectors survives.
     TornPowerLoss,
     /// The leader's power fails.
     LeaderPowerLoss,
-    /// The power of all fails at once.
+    /// All nodes lose power at once.
     PowerLossOfAll,
     /// All processes are killed.
     KillAll,
@@ -99,17 +100,17 @@ faults! {
     PowerLossInSnapshot,
     /// The power fails while the node recovers.
     PowerLossInRecovery,
-    /// A node starts and dies, again and again.
+    /// A node crashes and restarts several times in a row.
     RestartLoop,
-    /// The leader hands over.
+    /// The leader transfers leadership.
     HandOver,
-    /// A process stands still for a moment.
+    /// A process is paused for a quarter of the maximum election timeout.
     ShortPause,
-    /// A process stands still for longer than an election takes.
+    /// A process is paused for three times the maximum election timeout.
     LongPause,
-    /// The leader stands still for longer than an election takes.
+    /// The leader is paused for three times the maximum election timeout.
     PauseLeader,
-    /// A process is slow: every event takes it long.
+    /// A process needs extra time for every event.
     SlowNode,
     // Clocks.
     /// A clock is wrong from the start.
@@ -122,12 +123,12 @@ faults! {
     FastClock,
     /// A clock runs slow.
     SlowClock,
-    /// The leader's clock almost stands still.
+    /// The leader's clock runs at 5% of the true rate, or at 95% in runs with leases.
     LeaderClockStops,
     // Disks.
     /// Syncs take long.
     SlowSyncs,
-    /// A sync does not return for long.
+    /// Each sync takes as long as the whole fault.
     HungSync,
     /// A sync fails.
     SyncError,
@@ -141,11 +142,11 @@ faults! {
     FlipBit,
     /// A sector of a file at rest reads as zeros.
     ZeroSector,
-    /// A sector of a file at rest holds something else.
+    /// A sector of a file at rest is overwritten with garbage.
     GarbageSector,
-    /// A disk is lost for good, with its node.
+    /// A disk is lost permanently, and its node never restarts.
     LoseDisk,
-    /// Snapshots are taken again and again.
+    /// A node takes snapshots at every opportunity.
     ManySnapshots,
     /// A node restarts on an empty directory, without `--repair`.
     WipeDisk,
@@ -199,7 +200,7 @@ impl Fault {
     }
 }
 
-/// What clients ask for.
+/// The mix of operations that the clients of the history send.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Workload {
     /// Writes and reads of few keys.
@@ -212,13 +213,13 @@ pub(crate) enum Workload {
     CompareAndSet,
     /// Keys that expire.
     Expiry,
-    /// Mostly reads, of keys that expire within a few of them.
+    /// Mostly reads, of keys whose TTL lasts for only a few requests.
     ShortTtls,
-    /// Everything, in batches.
+    /// All kinds of operations, in larger batches.
     Mixed,
 }
 
-/// All that a seed decides before the run begins.
+/// The parameters of a run, all derived from its seed before it begins.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub(crate) seed: u64,
@@ -232,11 +233,11 @@ pub(crate) struct Plan {
     /// The time between two ticks of a server.
     pub(crate) tick: u64,
     pub(crate) options: Options,
-    /// Which servers read on leases.
+    /// Which servers serve lease reads.
     pub(crate) leases: Leases,
     pub(crate) applications: Option<Applications>,
     pub(crate) clients: usize,
-    /// Who works beside them, without writing into the history.
+    /// Additional clients, whose requests are not part of the linearizability history.
     pub(crate) workers: Vec<Work>,
     pub(crate) keys: u64,
     pub(crate) workload: Workload,
@@ -244,14 +245,14 @@ pub(crate) struct Plan {
     pub(crate) think: Range<u64>,
     /// How long a client waits for an answer.
     pub(crate) timeout: u64,
-    /// How long trouble lasts before everything is mended.
+    /// The length of the fault phase, after which all faults are healed.
     pub(crate) chaos: u64,
     pub(crate) faults: Vec<Fault>,
     /// Clock faults only set the wall clocks of a fixed minority, and change no clock's rate.
     pub(crate) keeps_clock_majority: bool,
     /// The time between two faults.
     pub(crate) fault_gap: Range<u64>,
-    /// How long one lasts, where it lasts.
+    /// The duration of a fault, for the kinds that have one.
     pub(crate) fault_length: Range<u64>,
     pub(crate) latency: Range<u64>,
     pub(crate) sync: Range<u64>,
@@ -259,23 +260,24 @@ pub(crate) struct Plan {
     /// The bytes of log after which a snapshot is due.
     pub(crate) snapshot_bytes: usize,
     pub(crate) stored_log: Option<StoredLog>,
-    /// The most bytes of a value.
+    /// The maximum length of a written value.
     pub(crate) value_bytes: u64,
-    /// How long a server gathers events before it takes a turn.
+    /// The group commit window: how long a server collects events before it runs a turn.
     pub(crate) gather: u64,
-    /// How large entries are that a server applies on its loop ([`Limits::entries_on_loop`]).
+    /// The cost limit for entries that a server applies on its event loop
+    /// ([`Limits::entries_on_loop`]). Costlier entries are offloaded to a worker thread.
     ///
     /// [`Limits::entries_on_loop`]: raftkv::limits::Limits::entries_on_loop
     pub(crate) entries_on_loop: usize,
-    /// How long the others take.
+    /// How long an offloaded entry or a script job takes.
     pub(crate) work: Range<u64>,
-    /// The log's end is marked when nothing came for so long. A mark takes a page or two, of which
-    /// the segments here have only a few.
+    /// The idle time after which a sync marker is appended to the WAL. A marker takes a page or
+    /// two, and the simulated segments have only a few pages.
     pub(crate) quiet: u64,
 }
 
 impl Plan {
-    /// Returns the longest time without a leader after which a server stands for election.
+    /// Returns the maximum election timeout.
     pub(crate) fn election(&self) -> u64 {
         u64::from(self.options.election_ticks.end) * self.tick
     }
@@ -303,7 +305,8 @@ impl Plan {
     fn draw_basic(seed: u64) -> Self {
         let mut random = Random::for_part(seed, "plan");
         let nodes = random.pick(&[1, 2, 3, 3, 3, 3, 3, 4, 5, 5]);
-        // The store's own timeouts, shorter ones, and longer ones.
+        // The tick in milliseconds and the minimum election timeout in ticks: the server's default
+        // timeouts, shorter ones, and longer ones.
         let (tick, least) =
             random.pick(&[(10, 10), (10, 20), (10, 40), (40, 10), (40, 10), (100, 10)]);
         let options = Self::draw_options(seed, tick, least, &mut random);
@@ -312,7 +315,8 @@ impl Plan {
         let length = random.pick(&[200 * MS, SECOND, 4 * SECOND]);
         let latency = random.pick(&[100, 500, 5 * MS, 30 * MS]);
         let sync = random.pick(&[50, 500, 5 * MS, 20 * MS]);
-        // Some thousand requests: in a burst of seconds, or over minutes full of trouble.
+        // A run has a few thousand requests, either in a burst of seconds or spread over minutes of
+        // faults.
         let (think, chaos) = random.pick(&[
             (4 * MS, 5),
             (40 * MS, 20),
@@ -381,9 +385,10 @@ impl Plan {
     }
 
     fn draw_faults(seed: u64, random: &mut Random) -> Vec<Fault> {
-        // Few kinds, many, or none at all.
+        // The share of fault kinds that are enabled, per mille: none, few or many.
         let share = random.pick(&[0, 60, 120, 120, 250, 500]);
-        // Later kinds have generators of their own, so that a new one changes no seed's plan.
+        // Kinds after `ManySnapshots` have random generators of their own, so that adding a kind
+        // changes no seed's plan.
         let is_drawn = |fault: &Fault| match *fault <= Fault::ManySnapshots {
             true => random.per_mille(share),
             false => Random::for_part(seed, fault.name()).per_mille(share),
@@ -399,7 +404,8 @@ impl Plan {
         self.faults.sort();
         self.faults.dedup();
         if random.one_in(2) {
-            // A client that gives up excuses a lost element, so these wait for the router.
+            // The queue check tolerates a lost element when a client times out, so these clients
+            // wait beyond the router's deadline.
             self.timeout = 15 * SECOND;
         }
         if self.applications.is_some_and(|drawn| drawn.forwards && drawn.scripts_per_mille > 0) {

@@ -1,5 +1,5 @@
 //! Simulated server process: an event loop around a `Replica`, with the same order of steps as the
-//! real node.
+//! real node. A *turn* is one iteration of that loop.
 
 mod admission;
 mod disk;
@@ -60,12 +60,12 @@ pub(crate) struct Process {
     pub(crate) queue: Queue,
     /// Jobs that came while the disk was busy.
     pub(crate) jobs: Vec<Job>,
-    /// Whether one of those jobs writes to the log. The others wait for no slow sync.
+    /// Whether one of those jobs writes to the log. Only such jobs are delayed by slow syncs.
     needs_sync: bool,
     is_writing: bool,
     writing_since: u64,
     writes: u64,
-    /// The end of a turn is on its way.
+    /// Whether a `Turn` event is already scheduled.
     is_gathering: bool,
     /// The newest snapshot.
     pub(crate) snapshot: Option<(Place, SnapshotMeta)>,
@@ -75,17 +75,18 @@ pub(crate) struct Process {
     pub(crate) incoming: Option<Received>,
     pub(crate) sending: BTreeSet<usize>,
     waiting: BTreeMap<RequestId, Waiting>,
-    /// Requests that may wait for something to come.
+    /// Pending blocking commands.
     blocked: BTreeMap<RequestId, Blocked>,
     pub(crate) changes: BTreeMap<RequestId, PendingChange>,
     requests: u64,
     is_full: bool,
     identity: Option<ClusterId>,
-    /// What the checkers have been shown last.
+    /// The state that was last passed to the checkers.
     shown: Option<Stand>,
 }
 
-/// Where a server stands: the term in which it leads, its term, what it has committed and applied.
+/// A server's state: its term if it is the leader, its term, its commit index and its applied
+/// index.
 type Stand = (Option<Term>, Term, Index, Index);
 
 impl Process {
@@ -130,7 +131,7 @@ impl Process {
         }
     }
 
-    /// Returns whether something was handed to the disk that it has not reported yet.
+    /// Returns whether the disk has a write whose completion it has not reported yet.
     pub(crate) fn is_writing(&self) -> bool {
         self.queue.is_waiting()
     }
@@ -141,7 +142,7 @@ impl Process {
 }
 
 impl World {
-    /// A process begins.
+    /// Sets up a process that has just started, starts its timers, and runs its first turn.
     pub(crate) fn begin(&mut self, at: usize) {
         let (mechanisms, uptime, limits) = (self.plan.mechanisms, self.uptime(at), self.limits());
         if let Some(process) = &mut self.servers[at].process {
@@ -168,7 +169,7 @@ impl World {
         self.turn(at);
     }
 
-    /// Schedules an event for the process that runs now.
+    /// Schedules an event for the server's current process.
     pub(crate) fn notify(&mut self, at: usize, delay: u64, event: ServerEvent) {
         let life = self.servers[at].life;
         self.after(delay, Event::Server(at, life, event));
@@ -179,10 +180,11 @@ impl World {
         if server.life != life || server.process.is_none() {
             return self.lost_event(at, event);
         }
-        // A process that stands still finds all that came when it goes on.
+        // The events of a paused or busy process are deferred until it resumes.
         let ready = server.paused_until.max(server.busy_until);
         if self.now < ready {
-            // A turn that was under way takes in what has arrived meanwhile.
+            // Order the deferred events so that a pending turn includes those that arrived during
+            // the pause. Polls, reports and, with `reads_peers_late`, Raft messages come after it.
             let behind = match event {
                 ServerEvent::Turn => 1,
                 ServerEvent::Message(..) if server.reads_peers_late => 2,
@@ -208,7 +210,7 @@ impl World {
         server.probe.busy_us += server.event_cost;
         let wall_ms = server.clock.now_ms(self.now);
         let Some(process) = &mut server.process else { return };
-        // Reads that join a turn are judged by the time at its start, as in the real loop.
+        // Reads that join a pending turn use the time at its start, as in the real loop.
         if !process.is_gathering || event.needs_time() || process.has_postponed() {
             process.replica.handle(Input::Clocks(wall_ms, server.clock.monotonic_us(self.now)));
         }
@@ -286,7 +288,8 @@ impl World {
     fn receive(&mut self, at: usize, envelope: Envelope, sender: Incarnation) {
         let server = &mut self.servers[at];
         let Some(process) = &mut server.process else { return };
-        // Other runs show that Raft alone is safe while no id returns.
+        // Only runs that reuse ids filter messages by incarnation. The others show that Raft is
+        // safe without the filter.
         if self.plan.reuses_ids && !process.replica.admits(&envelope, sender) {
             return;
         }
@@ -297,7 +300,7 @@ impl World {
         process.replica.handle(Input::Message(envelope));
     }
 
-    /// Sees to it that a turn is taken, once what else arrives meanwhile has arrived.
+    /// Runs a turn now, or schedules one for the end of the group commit window.
     pub(crate) fn turn_soon(&mut self, at: usize) {
         self.drain_router(at);
         if self.plan.gather == 0 {
@@ -310,7 +313,7 @@ impl World {
         }
     }
 
-    /// An event found no process. A client sees that its connection is refused.
+    /// Handles an event whose process has ended. A client sees that its connection is refused.
     fn lost_event(&mut self, at: usize, event: ServerEvent) {
         if let ServerEvent::Request { client, id, .. } = event {
             self.reply(at, client, id, Some(Err(Error::NoLeader)));
@@ -375,7 +378,7 @@ impl World {
         }
     }
 
-    /// Takes a turn and carries it out.
+    /// Runs one event-loop iteration of the replica, and performs its effects.
     pub(crate) fn turn(&mut self, at: usize) {
         self.retry_postponed(at);
         let read_us = self.time_after_reads(at);
@@ -487,7 +490,8 @@ impl World {
         self.advance_router(at);
     }
 
-    /// Shows the checkers where a server stands.
+    /// Passes a server's role, term, commit index and applied index to the checkers, if they
+    /// changed.
     fn observe(&mut self, at: usize) {
         let name = self.names[at];
         let Some(process) = &mut self.servers[at].process else { return };
@@ -548,7 +552,8 @@ impl World {
         });
     }
 
-    /// Sends promises whose writes are durable. One to the server itself is its own vote.
+    /// Sends the messages that were waiting for a sync. A message to the server itself is its own
+    /// vote.
     fn release(&mut self, at: usize, promises: Vec<Envelope>) {
         for envelope in promises {
             self.checks.votes.promises(&envelope);

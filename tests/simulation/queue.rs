@@ -3,10 +3,10 @@
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 
-/// The events stand still in their slots; only what orders them moves.
+/// Events are stored in slots, so that the heap moves only their small keys.
 #[derive(Debug)]
 pub(crate) struct Queue<E> {
-    /// The time, the number in the order of coming, and the slot.
+    /// The time, the insertion number and the slot of each event.
     order: BinaryHeap<Reverse<(u64, u64, usize)>>,
     slots: Vec<Option<E>>,
     free: Vec<usize>,
@@ -29,7 +29,7 @@ impl<E> Queue<E> {
         self.order.push(Reverse((time, self.count, slot)));
     }
 
-    /// Takes the next event, unless it happens later than this.
+    /// Removes the next event, unless its time is after `end`.
     pub(crate) fn pop_until(&mut self, end: u64) -> Option<(u64, E)> {
         let Reverse((time, _, slot)) = *self.order.peek().filter(|next| next.0.0 <= end)?;
         self.order.pop();

@@ -11,12 +11,12 @@ use crate::applications::Encoder;
 use crate::commands::Commands;
 use crate::plan::MS;
 
-/// What a client sends at once.
+/// One request of a client.
 #[derive(Clone, Debug)]
 pub(crate) enum Request {
-    /// For the history.
+    /// Operations that are recorded in the linearizability history.
     Operations(Operations),
-    /// For a check of its own.
+    /// A worker's commands, which have their own check.
     Commands(Commands),
 }
 
@@ -25,7 +25,7 @@ impl Request {
         matches!(self, Self::Operations(operations) if operations.only_reads())
     }
 
-    /// Returns what is to be carried out at once.
+    /// Returns the batch to submit for this request.
     pub(crate) fn batch(&self, encoder: &mut Encoder) -> Batch {
         match self {
             Self::Operations(operations) => operations.batch(encoder),
@@ -33,7 +33,7 @@ impl Request {
         }
     }
 
-    /// Returns the call, if it waits for something to come, and for how many milliseconds.
+    /// If this is a blocking command, returns it with its timeout in milliseconds.
     pub(crate) fn call(&self) -> Option<(Call, u64)> {
         match self {
             Self::Operations(_) => None,
@@ -45,16 +45,17 @@ impl Request {
 /// Operations of the history.
 #[derive(Clone)]
 pub(crate) struct Operations {
-    /// Keys and what is asked for them, in order.
+    /// Each operation with its key, in order.
     pub(crate) ops: Vec<(u32, Op)>,
-    /// By HTTP, which has versions, one operation in a request, and no increments.
+    /// Whether the request uses the HTTP API, which has versions, one operation per request, and no
+    /// increments.
     pub(crate) http: bool,
     /// Whether a follower may answer, if these are only reads.
     pub(crate) anywhere: bool,
 }
 
 impl fmt::Debug for Operations {
-    /// Shows it on a line; of long values the beginning, which is what makes them unique.
+    /// Formats the operations on one line. Long values are cut to their unique prefix.
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         formatter.write_str(if self.http { "HTTP" } else { "RESP" })?;
         formatter.write_str(if self.anywhere { " anywhere" } else { "" })?;

@@ -21,7 +21,7 @@ use crate::mechanisms::Case;
 use crate::plan::{MS, Plan, SECOND};
 use crate::world::{Event, World};
 
-/// Longer than a leader holds requests.
+/// Longer than a leader holds requests while its group is closed.
 const LONG_PAUSE: u64 = 8 * SECOND;
 
 pub(crate) struct Resharding {

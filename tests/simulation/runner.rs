@@ -18,17 +18,19 @@ use crate::workers::{self, Work};
 use crate::world::corruption::{self, Found};
 use crate::world::{Summary, World};
 
-/// Seeds that a plain `cargo test` plays. Without optimisation each takes ten times as long.
+/// The number of seeds that a plain `cargo test` runs. Without optimisation each takes ten times as
+/// long.
 const SEEDS: u64 = 300;
-/// Multiples of this are run twice, to check determinism. Every other one is an application run.
+/// Seeds that are multiples of this are run twice, to check determinism. Half of them are
+/// application runs.
 const TWICE: u64 = 50;
-/// How long a failure is made smaller, at most.
+/// The time limit for shrinking a failing plan.
 const SHRINKING: Duration = Duration::from_secs(60);
 const PROGRESS: Duration = Duration::from_secs(10);
 /// A set of runs fails if one in this many has an undecided history. A smaller set than the default
 /// one is judged as if it had that size.
 const UNDECIDED_ONE_IN: u64 = 100;
-/// After so many runs every kind of fault has happened.
+/// A set of at least this many runs must exercise every kind of fault.
 const ALL_KINDS_AFTER: u64 = 300;
 
 const TEST: &str = "cargo test --test simulation --";
@@ -55,13 +57,13 @@ usage: cargo test --test simulation -- [OPTIONS]
   --list-faults         print the fault names
 ";
 
-/// What the command line asks for.
+/// The parsed command line.
 #[derive(Clone, Debug, Default)]
 struct Arguments {
     first: u64,
     seeds: u64,
     minutes: Option<u64>,
-    /// One seed alone.
+    /// Run only this seed.
     seed: Option<u64>,
     without: Vec<Fault>,
     clients: Option<usize>,
@@ -75,9 +77,9 @@ struct Arguments {
     quiet: bool,
     /// Whether to run the corruption sweep.
     corruption: bool,
-    /// One of them alone.
+    /// Run only this case of the corruption sweep.
     case: Option<usize>,
-    /// A failure is told as it is.
+    /// Report a failure without shrinking its plan.
     no_shrink: bool,
 }
 
@@ -126,12 +128,12 @@ fn arguments() -> Result<Option<Arguments>, String> {
                 Fault::ALL.iter().for_each(|fault| println!("{}", fault.name()));
                 return Ok(None);
             }
-            // What `cargo test` hands to every test program.
+            // Ignore the flags that `cargo test` passes to every test binary.
             "--nocapture" | "--include-ignored" | "--ignored" | "-q" => {}
             "--help" | "-h" => return Err(USAGE.into()),
             "--list" => return Ok(None),
             word if word.starts_with("--test-threads") => {}
-            // A filter of tests: this program is one test.
+            // A test name filter. This binary counts as one test, named `simulation`.
             word if !word.starts_with('-') => {
                 if !"simulation".contains(word) {
                     return Ok(None);
@@ -150,7 +152,7 @@ thread_local! {
     static FAILURE: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Plays a plan; an error is what was wrong.
+/// Runs a plan. The error is the message of the check that failed.
 fn play(plan: &Plan, printed: bool) -> Result<Summary, String> {
     catch_failure(|| World::new(plan.clone(), printed).run())
 }
@@ -162,7 +164,7 @@ fn catch_failure<T>(play: impl FnOnce() -> T) -> Result<T, String> {
     played.map_err(|_| FAILURE.take().unwrap_or_else(|| "a panic without a message".into()))
 }
 
-/// Keeps a panic's message for whoever plays, instead of printing it.
+/// Installs a panic hook that stores the message for `catch_failure` instead of printing it.
 fn quiet_panics() {
     std::panic::set_hook(Box::new(|info| {
         let place = info.location().map(|place| format!("{}:{}", place.file(), place.line()));
@@ -179,14 +181,15 @@ fn plan_of(seed: u64, arguments: &Arguments) -> Plan {
     plan
 }
 
-/// Leaves out what is not needed for the failure, as far as the time for that goes.
+/// Removes the faults, workers and clients that the failure does not need, within the time limit
+/// `SHRINKING`.
 fn shrink(mut plan: Plan, mut failure: String) -> (Plan, String) {
     let started = Instant::now();
     let mut fails = |smaller: Plan| {
         let again = (started.elapsed() < SHRINKING).then(|| play(&smaller, false).err()).flatten();
         again.map(|failure| (smaller, failure))
     };
-    // Halves first: most of the kinds have nothing to do with it.
+    // Remove half of the fault kinds at a time first, because most are irrelevant to the failure.
     let mut length = plan.faults.len().div_ceil(2);
     while length > 0 {
         let mut at = 0;
@@ -250,7 +253,7 @@ fn report(plan: Plan, failure: String, arguments: &Arguments) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// What many runs were like.
+/// Statistics summed over many runs.
 #[derive(Default)]
 struct Total {
     runs: u64,
@@ -372,7 +375,7 @@ fn play_many(arguments: &Arguments) -> ExitCode {
     conclude(&total, started, arguments)
 }
 
-/// Prints the totals, and fails if the runs have decided or exercised too little.
+/// Prints the totals. Fails if too many histories are undecided, or if coverage is incomplete.
 fn conclude(total: &Total, started: Instant, arguments: &Arguments) -> ExitCode {
     let is_doubtful = total.undecided * UNDECIDED_ONE_IN >= total.runs.max(SEEDS);
     let outcome = if is_doubtful { "FAILED: too many undecided" } else { "ok" };
@@ -382,7 +385,7 @@ fn conclude(total: &Total, started: Instant, arguments: &Arguments) -> ExitCode 
     }
     println!("\nserved through {:?}", total.partial_failures);
     println!("exercised {:?}", total.cases);
-    // Enough runs for each kind to have come up.
+    // Full coverage is required only of enough runs that are not restricted to a special kind.
     let expects_all =
         total.runs >= ALL_KINDS_AFTER && !arguments.only_focused && !arguments.only_old_clusters;
     let missing: Vec<_> =
@@ -472,7 +475,7 @@ fn run_corruption_sweep(seed: u64, case: Option<usize>) -> ExitCode {
     for ((kind, found), count) in &counts {
         println!("  {kind}: {count} {found}");
     }
-    // What one case alone was to find depends on the others.
+    // The expected outcome of a case depends on the other cases, so a single case is not compared.
     let wrong = if case.is_none() { corruption::wrong(&outcomes) } else { Vec::new() };
     for (damage, found) in &wrong {
         println!("FAILED: {damage}: others like it {found}");

@@ -17,7 +17,7 @@ use crate::world::{Event, ServerEvent, World};
 
 /// The time of day at which every run begins, in milliseconds.
 pub(crate) const EPOCH_MS: u64 = 1_700_000_000_000;
-/// How long the machines have run by then.
+/// The machines' uptime at the start of a run.
 const UPTIME_US: u64 = 1_000_000_000;
 
 /// A machine, and the process on it if it runs.
@@ -31,47 +31,49 @@ pub(crate) struct Server {
     stopped_at: u64,
     /// When the last lease grant that it has sent ends.
     pub(crate) granted_until: u64,
-    /// Counts its processes.
+    /// Identifies the current process. It is incremented at each start and each crash, so that
+    /// events for an earlier process can be dropped.
     pub(crate) life: u32,
     pub(crate) is_starting: bool,
     pub(crate) clock: WallClock,
-    /// Until when the process stands still.
+    /// The time until which the process is paused.
     pub(crate) paused_until: u64,
-    /// Until then it stands still in the middle of a turn, and has read already what its clock
-    /// shows then: nothing may wake it before.
+    /// The end of a pause in the middle of a turn. The process has already read the clock value of
+    /// that time, so it must not be resumed earlier.
     pub(crate) stands_still_until: u64,
-    /// What peers have sent meanwhile it reads only after it has answered its clients.
+    /// Whether, after a pause, it answers its clients before it reads its peers' messages.
     pub(crate) reads_peers_late: bool,
-    /// How long each event takes it.
+    /// The time that the process needs for each event.
     pub(crate) event_cost: u64,
-    /// Until when the last event takes it.
+    /// The time until which the process is busy with its last event.
     pub(crate) busy_until: u64,
-    /// What a sync takes more than usual.
+    /// The extra time that each sync takes.
     pub(crate) sync_delay: u64,
     /// The disk completes no write, and is full or hung.
     pub(crate) stall: Option<DiskState>,
-    /// Snapshots are taken whenever there is anything new.
+    /// Whether it takes a snapshot as soon as it has any new entries.
     pub(crate) eager_snapshots: bool,
-    /// How many of the faults are under way by which calls of the disk may fail.
+    /// The number of active faults that can make disk calls fail.
     pub(crate) may_fail: u32,
-    /// The disk has rotten sectors, or is gone.
+    /// Whether the disk has corrupt sectors or has lost its data.
     pub(crate) is_rotten: bool,
-    /// The process refused to start on what the disk holds, rightly, and it cannot be repaired.
+    /// Whether the server is gone for good: it rightly refused to start on a disk that cannot be
+    /// repaired, its disk is lost, or it was decommissioned.
     pub(crate) has_refused: bool,
     /// The process refused to start, and is to be started with `--repair`.
     needs_repair: bool,
-    /// The process was repaired, and has no vote yet.
+    /// Whether the server was repaired or got a new disk, and may not vote yet.
     is_repaired: bool,
-    /// It has stored entries and the right to vote since its disk was last replaced.
+    /// Whether it has stored entries and gained the right to vote since its disk was last replaced.
     pub(crate) has_joined: bool,
     pub(crate) backup: Option<Backup>,
     /// Delivered at each start until the server has recovered from a rollback.
     pub(crate) first_message: Option<Envelope>,
-    /// The fault by which the power is about to fail in the middle of a call.
+    /// The fault to count when the scheduled power loss interrupts a disk call.
     fails_by: Option<Fault>,
-    /// The power fails within so many calls of the next recovery.
+    /// If set, the power fails after this many disk calls of the next recovery.
     pub(crate) fail_recovery_at: Option<u64>,
-    /// As far as the log was known to be durable, of the process that has ended.
+    /// The last index that the previous process knew to be durable.
     persisted: Index,
 }
 
@@ -81,9 +83,10 @@ pub(crate) struct WallClock {
     /// The time that it showed at `since`.
     base_us: i64,
     since: u64,
-    /// By how much it has been set, and as if each machine had run for a time of its own.
+    /// The sum of all steps of the wall clock, which the monotonic clock excludes. Its initial
+    /// value gives each machine a different uptime.
     set_us: i64,
-    /// Its speed, in thousandths.
+    /// Its rate, in thousandths of the true rate.
     pub(crate) rate: u64,
 }
 
@@ -93,7 +96,7 @@ impl WallClock {
         self.base_us + i64::try_from(elapsed).expect("a short run")
     }
 
-    /// Returns what a clock shows that runs as this one does, and cannot be set.
+    /// Returns the monotonic time, which has this clock's rate but ignores its steps.
     pub(crate) fn monotonic_us(&self, now: u64) -> u64 {
         UPTIME_US.saturating_add_signed(self.now_us(now) - self.set_us)
     }
@@ -103,7 +106,7 @@ impl WallClock {
         EPOCH_MS.saturating_add_signed(offset)
     }
 
-    /// Sets the clock by so much, and its speed.
+    /// Steps the clock by `by_us`, and sets its rate.
     pub(crate) fn set(&mut self, now: u64, by_us: i64, rate: u64) {
         let set_us = self.set_us + by_us;
         *self = Self { base_us: self.now_us(now) + by_us, since: now, set_us, rate };
@@ -182,13 +185,13 @@ impl Server {
         Ok((opened, replayed))
     }
 
-    /// Returns whether it will never come back.
+    /// Returns whether the server will never start again.
     pub(crate) fn is_lost(&self) -> bool {
         self.has_refused
     }
 
-    /// Returns as far as its log is known to be durable. Of what was spoiled on purpose nothing is
-    /// known and nothing is asked, until it is repaired.
+    /// Returns the last index that is known to be durable. A disk that was corrupted on purpose
+    /// returns `Index::MAX`, which exempts it from the durability check until it is repaired.
     pub(crate) fn durable(&self) -> Index {
         match &self.process {
             _ if self.is_rotten => Index::MAX,
@@ -197,7 +200,7 @@ impl Server {
         }
     }
 
-    /// Returns whether it can be counted on to vote, with a log that is not empty.
+    /// Returns whether the server can vote, and has an undamaged log that is not empty.
     pub(crate) fn is_sound(&self) -> bool {
         self.has_joined && !self.is_rotten
     }
@@ -216,7 +219,7 @@ impl Server {
             return assert!(!is_recovering, "disk loss: a server that lost nothing is recovering");
         }
         let status = process.replica.status();
-        // The core knows it before the disk does.
+        // The Raft core leaves recovery before its log is durable, so wait for the disk as well.
         let is_durable = status.persisted == status.last.index && !process.is_writing();
         if !status.recovering && is_durable && status.persisted > 0 {
             (self.is_repaired, self.is_rotten, self.has_joined) = (false, false, true);
@@ -224,7 +227,7 @@ impl Server {
         }
     }
 
-    /// Lets the power fail in the middle of a call to the disk: the so manyth from now.
+    /// Schedules a power loss in the middle of a disk call, `calls` calls from now.
     pub(crate) fn fail_within(&mut self, fault: Fault, calls: u64) {
         self.fails_by = Some(fault);
         self.disk.stop_within(calls);
@@ -234,12 +237,13 @@ impl Server {
         self.process.as_ref().is_some_and(|process| process.replica.raft().role() == Role::Leader)
     }
 
-    /// Sets its clock, and the speed of it: from the end of a pause on whose clock it has read.
+    /// Steps the server's clock and sets its rate. During a pause in the middle of a turn, the
+    /// change starts at the end of the pause, whose time the process has already read.
     pub(crate) fn set_clock(&mut self, now: u64, by_us: i64, rate: u64) {
         self.clock.set(now.max(self.stands_still_until), by_us, rate);
     }
 
-    /// Ends all that slows it down or lies to it.
+    /// Heals the server's disk faults, clock rate, pauses and slowness.
     pub(crate) fn mend(&mut self, now: u64) {
         self.disk.heal();
         self.disk.stop_never();
@@ -257,7 +261,7 @@ impl World {
         self.after(delay, Event::Start(at));
     }
 
-    /// Starts a process on what the disk holds.
+    /// Recovers the server's disk, and starts a process on it.
     pub(crate) fn start(&mut self, at: usize) {
         self.servers[at].is_starting = false;
         if self.servers[at].process.is_some() || self.servers[at].has_refused {
@@ -281,7 +285,7 @@ impl World {
         server.life += 1;
         server.needs_repair = false;
         server.is_repaired |= opened.recovered.is_recovering;
-        // What was spoiled was of no use to it, or there once more.
+        // If it started without a repair, the corrupt data was unused or had a second copy.
         server.is_rotten &= server.is_repaired;
         self.checks.votes.recovers(name, &opened.recovered.hard_state);
         self.checks.logs.recovers(name, &opened.recovered, server.persisted);
@@ -353,7 +357,7 @@ impl World {
         self.checks.votes.recovers(self.names[at], &log.hard_state);
     }
 
-    /// Decides what to make of a node that does not start.
+    /// Handles a failed start: schedules another attempt, gives the server up, or fails the run.
     fn fail_to_start(&mut self, at: usize, error: Option<&raftkv_storage::Error>) {
         let reason = error.map_or("the power failed".into(), ToString::to_string);
         let name = self.names[at];
@@ -366,8 +370,9 @@ impl World {
             let survival = self.fault_random.pick(&[Survival::LoseAll, Survival::Random]);
             self.servers[at].disk.crash(survival);
         } else if rotten && error.is_some_and(raftkv_storage::Error::is_damage) {
-            // It says that it cannot vouch for what it holds: that is the right answer. What cannot
-            // be repaired has lost its vote, too, to another rotten sector.
+            // Refusing to start on corrupt data is correct, and the next start is a repair. If the
+            // repair fails too, another corrupt sector has destroyed the vote, and the server is
+            // lost.
             server.has_refused = server.needs_repair;
             server.needs_repair = true;
             if server.has_refused {
@@ -382,7 +387,7 @@ impl World {
         self.start_after(at, delay);
     }
 
-    /// Counts a fault that was waiting for a call to the disk to happen in.
+    /// Counts the fault that scheduled this power loss, now that a disk call has triggered it.
     pub(crate) fn note_power_loss(&mut self, at: usize) {
         if let Some(fault) = self.servers[at].fails_by.take() {
             self.count_fault(fault);
@@ -408,7 +413,7 @@ impl World {
         for (client, id) in process.who_waits() {
             self.reply(at, client, id, None);
         }
-        // A machine that goes on closes what its process had open.
+        // If only the process died, the operating system closes its connections.
         if survival == Survival::KeepAll {
             for other in (0..self.servers.len()).filter(|other| *other != at) {
                 for time in self.network.route(self.now, (at, other)) {
@@ -417,7 +422,7 @@ impl World {
                 }
             }
         }
-        // The disk first: what is dropped with the process must not write any more.
+        // Crash the disk first, so that the process' destructors cannot write to it.
         self.servers[at].disk.crash(survival);
         self.servers[at].fails_by = None;
         self.servers[at].life += 1;

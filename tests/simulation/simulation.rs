@@ -49,7 +49,7 @@ mod world;
 
 use raftkv_storage::platform::allocator::Allocator;
 
-/// The simulator spends a tenth of its time in the system allocator otherwise.
+/// With the system allocator, the simulator spends a tenth of its time on allocation.
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;
 

@@ -41,7 +41,8 @@ impl World {
         self.notify(at, time - self.now + MS, answer);
     }
 
-    /// Takes down a snapshot as the process does. Returns whether the process lives.
+    /// Stores a received snapshot and passes it to the replica, as the real node does. Returns
+    /// whether the process is still running.
     pub(crate) fn receive_snapshot(
         &mut self,
         at: usize,
@@ -56,7 +57,7 @@ impl World {
             return false;
         }
         let Ok((file, keyspace)) = received else { return true };
-        // At most one can be installed in a turn: decide about the one before first.
+        // A turn installs at most one snapshot, so run a turn for any earlier one first.
         self.turn(at);
         let message = Message::InstallSnapshot { meta };
         let (from, to) = (self.names[from], self.names[at]);
@@ -83,7 +84,7 @@ impl World {
         receiver.finish(persist::restore)
     }
 
-    /// Writes a snapshot. Returns whether the process lives.
+    /// Writes a snapshot. Returns whether the process is still running.
     pub(crate) fn take_snapshot(&mut self, at: usize, meta: &SnapshotMeta, view: View) -> bool {
         let written =
             persist::write_snapshot(self.servers[at].disk.place("/data/snapshots"), meta, view);

@@ -14,7 +14,7 @@ pub(crate) struct StoredLog {
     /// How far a follower may be behind for the leader to retain its entries.
     active_bytes: usize,
     silent_bytes: usize,
-    /// One read in so many fails.
+    /// One log read in this many fails.
     failure_one_in: u64,
 }
 

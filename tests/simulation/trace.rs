@@ -14,8 +14,8 @@ impl Trace {
         Self { printed, ..Self::default() }
     }
 
-    /// Takes note of an event. `facts` are what makes it this one; the text is only made when
-    /// somebody reads it.
+    /// Adds an event to the digest. `facts` are the numbers that identify it. `text` is called only
+    /// if the trace is printed.
     pub(crate) fn note(&mut self, now: u64, facts: &[u64], text: impl FnOnce() -> String) {
         self.events += 1;
         for fact in facts.iter().chain([&now]) {
@@ -26,7 +26,7 @@ impl Trace {
         }
     }
 
-    /// Returns the number: equal for equal runs.
+    /// Returns the digest and the number of events. Both are equal for identical runs.
     pub(crate) fn digest(&self) -> (u64, u64) {
         (self.digest, self.events)
     }

@@ -41,22 +41,24 @@ use crate::small_tables::SmallTables;
 use crate::trace::Trace;
 use crate::workers::{self, Worker};
 
-/// How long the search for an order of one key's operations may take. A run with many unknown
-/// outcomes may need more; it counts as undecided.
+/// The step limit of the linearizability search for one key. A run with many unknown outcomes may
+/// exceed it, and then counts as undecided.
 const SEARCH_STEPS_MAX: u64 = 5_000_000;
 /// A read that is sent this long after a key's deadline must not return the key.
 const OVERDUE_MAX: u64 = 300 * MS;
 
-/// Something that happens at a time.
+/// An event that is scheduled for a simulated time.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// For a server, in one of its lives.
+    /// An event for one process: the server's index, and its `Server::life` when the event was
+    /// scheduled.
     Server(usize, u32, ServerEvent),
     /// A server starts.
     Start(usize),
-    /// A client hears of its request: replies, or an error; `None` when the connection broke.
+    /// A client receives the outcome of a request: replies, an error, or `None` if the connection
+    /// broke.
     Reply(usize, u64, Option<Result<Vec<keyspace::Reply>, Error>>),
-    /// A client does not want to wait any longer.
+    /// A client's request times out.
     GiveUp(usize, u64),
     /// A client sends its next request.
     Think(usize),
@@ -66,12 +68,13 @@ pub(crate) enum Event {
     Fault,
     /// The end of a fault.
     End(Effect),
-    /// The end of all faults.
+    /// All faults are healed.
     Mend,
     Membership(Step),
     /// The next step of an online resharding.
     Reshard,
-    /// A leader hears of the versions of another timeline.
+    /// A leader learns that another timeline (a history that diverged at a restore) has served
+    /// higher key versions.
     VersionFloor,
 }
 
@@ -80,7 +83,7 @@ pub(crate) enum ServerEvent {
     Tick,
     /// A message, and its sender's incarnation.
     Message(Envelope, Incarnation),
-    /// A snapshot has arrived: from whom, in which term, its bytes.
+    /// A snapshot has arrived in full from server `from`.
     Snapshot {
         from: usize,
         term: Term,
@@ -99,7 +102,7 @@ pub(crate) enum ServerEvent {
         /// The caller's incarnation, and the recipient's in the caller's roster.
         incarnations: (Option<Incarnation>, Incarnation),
     },
-    /// The answer to a poll; `None` if the peer does not run.
+    /// The answer to a poll; `None` if the peer is down.
     Report {
         from: usize,
         sent_us: u64,
@@ -107,25 +110,27 @@ pub(crate) enum ServerEvent {
     },
     /// The stream from a server has ended.
     StreamEnded(usize),
-    /// The process is asked to hand leadership over.
+    /// The process is asked to transfer leadership.
     HandOver,
     ChangeMembers(Box<PendingChange>),
-    /// The disk has taken its time: now it writes, syncs and reports.
+    /// The disk's latency has elapsed: it now writes and syncs the queued jobs, and reports the
+    /// result.
     Write,
     /// The disk completes a read of evicted entries.
     LogRead(LogRead),
-    /// Nothing was written for a while.
+    /// Appends a sync marker to the WAL, unless the process' write count has moved past this value.
     Mark(u64),
-    /// What has arrived belongs to one turn; here it ends.
+    /// The group commit window has closed, so the process runs a turn (one event-loop iteration)
+    /// for all events that have arrived.
     Turn,
-    /// The time has come to write a snapshot of this.
+    /// The background snapshot of this view is written to disk.
     TakeSnapshot(Box<(SnapshotMeta, View)>),
     Request {
         client: usize,
         id: u64,
         request: Request,
     },
-    /// An entry that takes long has taken its time.
+    /// A worker thread has finished applying an offloaded entry.
     Work(Box<Work>),
     /// The script thread has finished a job.
     Scripts(Box<FinishedJob>),
@@ -136,7 +141,7 @@ pub(crate) enum ServerEvent {
     BatchesDue,
     /// The router has output, or a sleep has ended.
     Wake,
-    /// A client's time to wait for something to come is over.
+    /// The timeout of a blocking command has expired.
     StopWaiting(RequestId),
     /// A client has closed its connection.
     Leave {
@@ -159,7 +164,7 @@ impl ServerEvent {
     }
 }
 
-/// Everything there is.
+/// The whole state of a run: servers, network, clients, event queue and checkers.
 pub(crate) struct World {
     pub(crate) plan: Rc<Plan>,
     pub(crate) now: u64,
@@ -184,9 +189,9 @@ pub(crate) struct World {
     pub(crate) fault_random: Random,
     pub(crate) member_random: Random,
     pub(crate) switch: Switch,
-    /// How long entries take that are applied away from the loop.
+    /// Draws how long offloaded entries and script jobs take.
     pub(crate) work_random: Random,
-    /// What has become of reads on leases.
+    /// The lease read counters of the processes that have ended.
     pub(crate) leases: Tally,
     pub(crate) encoder: Encoder,
     pub(crate) archive: Option<Archive>,
@@ -200,7 +205,7 @@ pub(crate) struct World {
     pub(crate) coverage: Coverage,
 }
 
-/// What a run was like.
+/// The statistics of a run that passed.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Summary {
     pub(crate) digest: (u64, u64),
@@ -209,7 +214,7 @@ pub(crate) struct Summary {
     pub(crate) done: usize,
     pub(crate) faults: BTreeMap<Fault, u64>,
     pub(crate) partial_failure: Option<PartialFailure>,
-    /// Why the history could be found neither linearizable nor wrong.
+    /// Why the linearizability check reached no verdict, if it did not.
     pub(crate) undecided: Option<String>,
     pub(crate) cases: Cases,
     pub(crate) leases: Tally,
@@ -271,7 +276,7 @@ impl World {
         self.at(self.now + delay, event);
     }
 
-    /// Lives through the whole plan and returns what it was like; panics when something is wrong.
+    /// Runs the whole plan and returns its statistics. Panics if a check fails.
     pub(crate) fn run(mut self) -> Summary {
         self.start_all();
         if !self.plan.split_faults().0.is_empty() {
@@ -351,7 +356,7 @@ impl World {
         }
     }
 
-    /// Ends all trouble: from here on everything that is not lost for good works.
+    /// Heals all faults, and restarts every stopped server that is not permanently lost.
     fn mend(&mut self) {
         self.trace.note(self.now, &[0xed], || "all faults are healed".into());
         self.chaos = false;
@@ -369,8 +374,9 @@ impl World {
         self.keep_leader_deaf();
     }
 
-    /// A majority that is healed must be enough: a leader that hears nobody may stay so, and has to
-    /// make room for one that does. Those with rotten disks may still turn out to be lost.
+    /// In runs with `DeafLeader`, keeps dropping all messages to the leader after the other faults
+    /// are healed. A healthy majority must be enough to elect a replacement. This is skipped if the
+    /// leader cannot be spared, because servers with corrupt disks may still turn out to be lost.
     fn keep_leader_deaf(&mut self) {
         let nodes = self.servers.len();
         let leader = self.servers.iter().position(Server::leads);
@@ -382,15 +388,15 @@ impl World {
         }
     }
 
-    /// Once everything works, so does the cluster: every client gets a write done within a bounded
-    /// time.
+    /// Checks liveness after the faults are healed: every client must complete its writes within a
+    /// bounded time.
     pub(crate) fn must_recover(&mut self) {
         for client in &mut self.clients {
             client.owed_writes = 2;
         }
         let mut limit = self.now + 60 * self.plan.election() + 30 * SECOND + self.backlog_time();
-        // With a tiny window, clients that time out and send again can keep the log so far behind
-        // that each of their writes times out. They must then succeed with a longer timeout.
+        // With a tiny replication window, clients that time out and retry can keep the backlog so
+        // long that each of their writes times out. They must then succeed with a longer timeout.
         if self.has_small_window() {
             self.clients_patient_from = limit;
             limit += 60 * SECOND;
@@ -400,7 +406,7 @@ impl World {
         });
     }
 
-    /// Pauses the importers, because they hold active expiry.
+    /// Pauses the importers, because a running import suspends active expiry.
     fn must_stop_imports(&mut self) {
         for client in &mut self.clients {
             if let Some(Worker::Importer(importer)) = &mut client.worker {
@@ -414,7 +420,8 @@ impl World {
         });
     }
 
-    /// Goes on as long as something is so, which must have an end in time.
+    /// Runs the simulation while `is_so` holds. Panics with the message `what` if it still holds at
+    /// the time `limit`.
     pub(crate) fn run_while(&mut self, limit: u64, what: &str, is_so: impl Fn(&Self) -> bool) {
         while is_so(self) {
             if self.now >= limit {
@@ -424,8 +431,8 @@ impl World {
         }
     }
 
-    /// Returns how long an empty server may need for a stored log. The smallest messages and
-    /// windows allow one entry per round trip.
+    /// Returns how long an empty server may need to replicate a stored log. The smallest messages
+    /// and windows allow one entry per round trip.
     fn catch_up_time(&self) -> u64 {
         let processes = self.servers.iter().filter_map(|server| server.process.as_ref());
         let entries = processes.map(|process| process.replica.applied()).max().unwrap_or(0);
@@ -434,8 +441,8 @@ impl World {
         if self.plan.stored_log.is_some() { entries * per_entry } else { 0 }
     }
 
-    /// Once nobody asks any more, all servers come to the same state, and it holds what was
-    /// acknowledged.
+    /// Stops the clients, then checks that all servers converge to the same state and that this
+    /// state contains every acknowledged write.
     fn must_agree(&mut self) {
         for client in &mut self.clients {
             client.retired = true;
@@ -449,12 +456,12 @@ impl World {
         self.run_while(limit, "the last reads are not answered", |world| {
             !world.clients[clients].has_read_all()
         });
-        // What a client sent before it gave up may have been on its way until now.
+        // A request whose client has timed out may have reached its server only now.
         let limit = limit + 30 * SECOND;
         self.run_while(limit, "a request is never answered", |world| {
             world.checks.replies.has_open()
         });
-        // Meanwhile a key may have died, which is an entry like any other.
+        // A key may have expired meanwhile, which appends another log entry.
         let limit = limit + 30 * SECOND;
         self.must_converge(limit, "the servers have diverged");
         for at in 0..self.servers.len() {
@@ -484,7 +491,7 @@ impl World {
         }
     }
 
-    /// A key dies in its time though nobody asks for anything.
+    /// Checks that keys with a TTL are deleted in time even though no client sends requests.
     fn must_expire(&mut self) {
         let limit = self.now + 60 * self.plan.election() + TTL_MAX;
         self.run_while(limit, "a key outlived its TTL", |world| {
@@ -493,7 +500,8 @@ impl World {
         });
     }
 
-    /// Returns whether nobody waits, and all servers that live have applied the same.
+    /// Returns whether no client is waiting, and all servers that are not lost have applied the
+    /// same log to its end.
     fn agree(&self) -> bool {
         let mut processes = self.servers.iter().filter_map(|server| server.process.as_ref());
         let blocked = processes.any(Process::has_blocked);
@@ -545,7 +553,8 @@ impl World {
         }
     }
 
-    /// Says how things stand, for a run that stands still.
+    /// Describes each server's Raft state and the configuration, for the report of a liveness
+    /// failure.
     pub(crate) fn describe(&self) -> String {
         let server = |(at, server): (usize, &Server)| match &server.process {
             None if server.is_lost() => format!("{}: lost", self.names[at]),

@@ -6,25 +6,26 @@ use raftkv_storage::types::Index;
 
 use super::violation;
 
-/// So often all that was in the log may be applied meanwhile. Once is for entries that were under
-/// way, once for the attempt; an attempt at another key may have come between.
+/// How many rounds a client may stay blocked while its data is available. In a round, the leader
+/// applies all entries that its log held when the round began. One round is for the entries in
+/// flight and one for the client's retry; retries for other keys may come in between.
 const ROUNDS_MAX: u32 = 8;
 
 /// Tracks how long a client has stayed blocked while data was available.
 #[derive(Debug, Default)]
 pub(crate) struct Liveness {
-    /// What has been there, unchanged, at keys that are waited on.
+    /// The state of those of the client's keys that have data. A change restarts the count.
     there: Vec<Reply>,
-    /// How often the log has been applied since.
+    /// The rounds that have been completed since that state was first seen.
     rounds: u32,
-    /// The end of the log as it was then.
+    /// The last log index when the current round began.
     last: Index,
     round_began_at: u64,
 }
 
 impl Liveness {
-    /// The leader has taken a turn, and has not served this client. What is there tells what has
-    /// not changed since the last look. A round lasts at least `round_time`.
+    /// Checks a client that is still blocked after a turn of the leader. `there` is the current
+    /// state of those of its keys that have data. A round lasts at least `round_time`.
     pub(crate) fn sees(
         &mut self,
         there: Vec<Reply>,

@@ -25,9 +25,9 @@ impl Counters {
         self.counters.entry(key).or_default().unknown += 1;
     }
 
-    /// At the end a counter has this value.
+    /// Checks the final value of a counter.
     pub(crate) fn ends(&self, key: u32, value: i64) {
-        // One that was only ever refused has none.
+        // A counter whose increments were all refused has no record.
         let Counter { acknowledged, unknown } =
             self.counters.get(&key).copied().unwrap_or_default();
         if !(acknowledged..=acknowledged + unknown).contains(&value) {

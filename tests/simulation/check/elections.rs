@@ -23,7 +23,8 @@ impl Elections {
         self.leaders.keys().next_back().copied().unwrap_or(0)
     }
 
-    /// A server leads under this configuration.
+    /// Checks a leader: it must be a voter, have a quorum of votes, and be the only one of its
+    /// term.
     pub(crate) fn leads(
         &mut self,
         node: NodeId,

@@ -63,7 +63,7 @@ impl Members {
         self.configurations.values()
     }
 
-    /// Returns the configuration by which a server has counted since its last turn.
+    /// Returns the configuration that a server has used for quorums since its last turn.
     pub(crate) fn in_force(&self, node: NodeId) -> &Configuration {
         &self.configurations[&self.in_force[&node]]
     }

@@ -13,7 +13,7 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// A server has taken a turn.
+    /// Checks a server's term and indexes after a turn.
     pub(crate) fn is_at(&mut self, node: NodeId, term: Term, commit: Index, applied: Index) {
         let known = self.known.entry(node).or_default();
         let now = (term, commit, applied);
@@ -29,7 +29,7 @@ impl Progress {
         *known = now;
     }
 
-    /// A server starts anew: it may have to learn again what is committed.
+    /// Forgets a server that restarts, because it may have to learn the commit index again.
     pub(crate) fn restarts(&mut self, node: NodeId) {
         self.known.remove(&node);
     }

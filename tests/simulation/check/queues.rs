@@ -16,7 +16,7 @@ pub(crate) enum Pool {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Pushed {
-    /// Nothing is known yet, or nothing ever.
+    /// The outcome of the push is not known yet, or will never be.
     Perhaps,
     Done,
     Refused,
@@ -34,20 +34,20 @@ struct Element {
 #[derive(Debug, Default)]
 pub(crate) struct Queues {
     elements: BTreeMap<Vec<u8>, Element>,
-    /// How many may have been taken by those who do not know.
+    /// For each pool, the most elements that pops with an unknown outcome may have removed.
     unheard: BTreeMap<Pool, usize>,
     /// The time at which the next pushes are sent.
     pub(crate) now: u64,
 }
 
 impl Queues {
-    /// Somebody is about to push an element.
+    /// Records an element that a client is about to push.
     pub(crate) fn pushes(&mut self, pool: Pool, element: &[u8]) {
         let pushed = Element { pool, pushed: Pushed::Perhaps, is_taken: false, sent_at: self.now };
         self.elements.insert(element.to_vec(), pushed);
     }
 
-    /// Somebody hears what has become of a push.
+    /// Records the outcome of a push. A refused element must not have been popped.
     pub(crate) fn pushed(&mut self, name: &[u8], pushed: Pushed) {
         let element = self.element(name);
         element.pushed = pushed;
@@ -56,7 +56,7 @@ impl Queues {
         }
     }
 
-    /// Somebody hears that this is theirs.
+    /// Records that a client has received an element. It must be neither a duplicate nor refused.
     pub(crate) fn took(&mut self, name: &[u8]) {
         let element = self.element(name);
         if std::mem::replace(&mut element.is_taken, true) {
@@ -67,7 +67,8 @@ impl Queues {
         }
     }
 
-    /// The leader has popped this element for a client whose node may be gone since `gone_at`.
+    /// Checks an element that the leader has popped for a follower's client. It must have been sent
+    /// before `gone_at`, when that follower may have stopped.
     pub(crate) fn popped_for_remote(&self, name: &[u8], gone_at: u64) {
         if self.elements.get(name).is_some_and(|element| element.sent_at > gone_at) {
             let name = name.escape_ascii();
@@ -75,19 +76,19 @@ impl Queues {
         }
     }
 
-    /// A read has returned this element.
+    /// Checks that an element that a read has returned was not refused.
     pub(crate) fn listed(&mut self, name: &[u8]) {
         if self.element(name).pushed == Pushed::Refused {
             violation!("handed over", "{} is listed, and was refused", name.escape_ascii());
         }
     }
 
-    /// Somebody will never hear what they took, which is at most so many.
+    /// Records a pop with an unknown outcome, which may have removed up to `most` elements.
     pub(crate) fn may_have_taken(&mut self, pool: Pool, most: usize) {
         *self.unheard.entry(pool).or_default() += most;
     }
 
-    /// At the end these are left.
+    /// Checks the elements that are left in the queues at the end of the run.
     pub(crate) fn ends(&mut self, left: &[Vec<u8>]) {
         let mut counts = BTreeMap::<&[u8], usize>::new();
         for name in left {

@@ -21,7 +21,7 @@ impl States {
         applied.is_multiple_of(8)
     }
 
-    /// A server's keyspace has this digest.
+    /// Checks a server's keyspace digest against the first one recorded for the same index.
     pub(crate) fn has(&mut self, node: NodeId, applied: Index, digest: u128) {
         let (other, known) = self.states.entry(applied).or_insert((node, digest));
         if *known != digest {

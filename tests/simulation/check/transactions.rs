@@ -8,12 +8,13 @@ use super::violation;
 
 #[derive(Debug, Default)]
 pub(crate) struct Transactions {
-    /// Counts by their numbers.
+    /// The outcomes of the increments of each counter.
     pub(crate) counts: Counters,
 }
 
 impl Transactions {
-    /// Amounts that somebody has seen at once, from one or more places, by place.
+    /// Checks balances that one transaction has read. Each comes with the number of its group, and
+    /// each group must sum to zero.
     pub(crate) fn sees(&self, amounts: &[(usize, i64)]) {
         let mut sums = BTreeMap::<usize, i64>::new();
         for (place, amount) in amounts {
@@ -24,7 +25,8 @@ impl Transactions {
         }
     }
 
-    /// At the end a count has this value, and this is how often it was written.
+    /// Checks the final value of counter `count` against `written`, the number of transactions that
+    /// wrote it, and against the outcomes that the clients saw.
     pub(crate) fn ends(&self, count: u32, value: i64, written: i64) {
         if value != written {
             violation!("transactions", "count {count} is {value}, and was written {written} times");

@@ -3,8 +3,8 @@
 //! The committed timestamps and clock entries are replayed on a keyspace that holds only locks.
 //! Each entry tries to take them, and must not succeed before the previous holder's TTL has passed.
 //!
-//! Nobody can tell downtime from a step of the clocks. So the locks are released when a leader has
-//! not heard, directly or through others, from the process of the previous leader.
+//! A node cannot distinguish downtime from a step of the clocks. So the locks are released when a
+//! leader has not heard, directly or through others, from the process of the previous leader.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -26,7 +26,7 @@ const TTLS_MS: [u64; 2] = [2_000, 15_000];
 const EARLY_MS_MAX: u64 = 300;
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// Names a clock by the first entry that it has stamped.
+/// Identifies a clock that processes pass on to each other, by the first entry that it has stamped.
 type Lineage = EntryId;
 
 #[derive(Debug, Default)]
@@ -51,7 +51,8 @@ impl Ttls {
         self.lineages.remove(&node);
     }
 
-    /// A replica gets a report that was made during `polled`.
+    /// Records that a replica has received a report made during `polled`, and so may have adopted
+    /// the sender's clock.
     pub(crate) fn hears(&mut self, replica: &Replica, from: NodeId, polled: Range<u64>) {
         let raft = replica.raft();
         let Some(&(lineage, since)) = self.lineages.get(&from) else { return };
@@ -101,8 +102,8 @@ struct Locks {
     lineage: Option<Lineage>,
     /// When each lock was taken, at the earliest.
     taken: [Option<u64>; TTLS_MS.len()],
-    /// The last three turns with proposals, oldest first. A timestamp is no older than the first:
-    /// a script keeps the one with which it started.
+    /// The times of the last three turns with proposals, oldest first. An entry's timestamp is no
+    /// older than the first of them: a script keeps the timestamp with which it started.
     turns: [u64; 3],
 }
 

@@ -10,11 +10,11 @@ use super::violation;
 
 #[derive(Debug, Default)]
 pub(crate) struct Votes {
-    /// Whom a server has promised its vote, by what it sent.
+    /// The candidate for which each server has voted in each term, according to its messages.
     votes: BTreeMap<(NodeId, Term), NodeId>,
     /// Votes that were lost with a disk. Their candidates may still count them.
     forgotten: Vec<((NodeId, Term), NodeId)>,
-    /// The newest term in which a server has promised anything.
+    /// The highest term in which each server has sent a vote or an acknowledgement.
     promised: BTreeMap<NodeId, Term>,
     /// The lowest term in which a server that has lost its disk may acknowledge entries.
     fences: BTreeMap<NodeId, Term>,
@@ -36,13 +36,14 @@ impl Votes {
         self.forgotten.extend(self.votes.extract_if(.., |(voter, _), _| *voter == node));
     }
 
-    /// A message leaves that promises something.
+    /// Checks and records an outgoing vote or acknowledgement. Other messages are ignored.
     pub(crate) fn promises(&mut self, envelope: &Envelope) {
         let (from, term) = (envelope.from, envelope.term);
         let candidate = match envelope.message {
             Message::RequestVote { pre: false, .. } => from,
             Message::RequestVoteResponse { pre: false, granted: true } => envelope.to,
-            // Nothing matched: a snapshot of an older term was refused, which promises nothing.
+            // A snapshot response with `matched` zero refuses a snapshot of an older term, so it is
+            // not an acknowledgement.
             Message::AppendEntriesResponse { .. }
             | Message::InstallSnapshotResponse { matched: 1.. } => {
                 if self.fences.get(&from).is_some_and(|fence| term < *fence) {
@@ -68,7 +69,7 @@ impl Votes {
         *promised = term.max(*promised);
     }
 
-    /// A server comes back with this.
+    /// Checks that a restarted server has recovered the term and the vote that it has sent.
     pub(crate) fn recovers(&self, node: NodeId, hard_state: &HardState) {
         let promised = self.promised.get(&node).copied().unwrap_or_default();
         if hard_state.term < promised {

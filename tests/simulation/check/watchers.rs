@@ -103,7 +103,7 @@ impl Client {
     }
 }
 
-/// The feed of one process, and its resident watcher.
+/// The change feed of one process, and the watcher that stays connected to it (the resident).
 #[derive(Debug)]
 pub(crate) struct NodeFeed {
     feed: Feed,

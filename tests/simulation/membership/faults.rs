@@ -25,8 +25,8 @@ const INTERRUPTIONS: [Fault; 10] = [
 ];
 
 impl World {
-    /// Returns whether every set of voters that may be in use keeps a sound majority without a
-    /// server. That includes the sets that a leader may yet choose from outdated reports.
+    /// Returns whether every set of voters that may be in use keeps a healthy majority without
+    /// server `at`. That includes the sets that a leader may yet choose from outdated reports.
     pub(crate) fn can_spare(&self, at: usize) -> bool {
         let server = |id: &NodeId| &self.servers[self.position(*id)];
         let is_sound = |id: &&NodeId| **id != self.names[at] && server(id).is_sound();

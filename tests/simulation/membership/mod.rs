@@ -1,6 +1,6 @@
 //! Membership runs: an operator adds, promotes, moves and removes nodes during all other faults.
 //!
-//! The operator does not check whether a change is wise. The replica's guards have to.
+//! The operator does not check whether a change is safe. The replica must refuse unsafe ones.
 
 mod faults;
 mod nodes;
@@ -44,12 +44,12 @@ pub(crate) enum Step {
     /// A server exits because it was removed.
     Exit(usize),
     TickRemnant(usize),
-    /// A message for the remnant of its recipient, and the sender's incarnation.
+    /// A message for the recipient's remnant (see `returns.rs`), and the sender's incarnation.
     ToRemnant(Envelope, Incarnation),
 }
 
 impl Plan {
-    /// Adds membership changes, if the seed is one of theirs.
+    /// Adds membership changes, if the seed is that of a membership run.
     pub(crate) fn with_membership(mut self) -> Self {
         if self.seed < FIRST_SEED || !SEEDS.contains(&(self.seed % 20)) {
             return self;
@@ -72,7 +72,8 @@ impl Plan {
             self.nodes = 3;
         }
         self.keeps_clock_majority &= self.nodes >= 3;
-        // A change takes some election timeouts. Fewer requests make up for the extra nodes.
+        // A change takes several election timeouts. A lower request rate offsets the cost of
+        // simulating the extra nodes.
         self.chaos = 15 * SECOND + 30 * self.election();
         self.think.end = self.think.end.max(self.chaos / 150);
         Self { changes_members: true, ..self }

@@ -16,9 +16,9 @@ use crate::world::{Event, World};
 
 const JOIN_RETRY: u64 = 300 * MS;
 
-/// A server's part in the membership.
+/// A server's membership state.
 pub(crate) struct Node {
-    /// They are logged and checked, but the simulated network delivers by id.
+    /// Its addresses are logged and checked, but the simulated network delivers by id.
     pub(crate) addresses: Addresses,
     /// It stores the recovery mark whenever it starts without a log.
     pub(crate) starts_recovering: bool,
@@ -28,7 +28,7 @@ pub(crate) struct Node {
     pub(crate) misses_removal: bool,
     /// The content of its `INCARNATION` file.
     pub(crate) incarnation: Incarnation,
-    /// The last removed process with its id.
+    /// The last removed process with its id, which keeps running (see `returns.rs`).
     pub(super) remnant: Option<Box<Replica>>,
     pub(super) stays_learner: bool,
     is_decommissioned: bool,
@@ -129,8 +129,8 @@ impl World {
         }
     }
 
-    /// Lifts the memory limits of the servers that do not vote, which takes a restart. A learner
-    /// that cannot hold the data is sent none.
+    /// Lifts the memory limits of the non-voters, which requires a restart. The leader sends no
+    /// data to a learner that cannot hold it.
     pub(crate) fn enlarge_learners(&mut self) {
         for at in 0..self.servers.len() {
             if !self.configuration().is_voter(self.names[at])
@@ -221,7 +221,7 @@ impl World {
         }
     }
 
-    /// Describes the first piece of membership work that is left.
+    /// Describes the first unfinished piece of membership work, if there is one.
     fn unsettled(&self) -> Option<String> {
         let (members, logs) = (&self.checks.members, &self.checks.logs);
         let (configuration, roster) = members.at(Index::MAX, logs);
@@ -239,7 +239,7 @@ impl World {
             let work = if !process.changes.is_empty() {
                 "does not answer a membership request"
             } else if self.plan.reuses_ids && self.is_removed(at) {
-                // An empty server is not told, because it may join again.
+                // An empty server is not told of its removal, because it may join again.
                 return None;
             } else if !is_member(configuration, id) {
                 let known = &process.replica.raft().configuration().members();

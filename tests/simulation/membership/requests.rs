@@ -17,7 +17,7 @@ use crate::world::{ServerEvent, World};
 #[derive(Debug)]
 pub(crate) struct PendingChange {
     pub(super) request: MemberRequest,
-    /// Counted if the request succeeds.
+    /// The fault to count if the request succeeds.
     action: Fault,
     sent_at: u64,
     /// Whether a configuration was appended for it.

@@ -1,8 +1,8 @@
 //! Runs in which removed ids join again, and founders need each other's agreement.
 //!
 //! When an id returns with an empty disk, its old process goes on as a *remnant*. It is never told
-//! of its removal, gets a copy of every message for the id, and answers at once. The checks know
-//! nothing of it, so they fail if any quorum counts it.
+//! of its removal, gets a copy of every message for the id, and answers at once. The checkers do
+//! not track it, so they fail if any quorum counts it.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,8 @@ impl World {
         (server.backup, server.first_message) = (None, None);
         let node = &mut server.node;
         (node.starts_recovering, node.must_join, node.incarnation) = (true, true, 0);
-        // The entries of a deposed leader would be unknown to the checks.
+        // A leader does not become a remnant, because the checkers would not see the entries that
+        // it appends.
         if replica.raft().role() != Role::Leader
             && node.remnant.replace(Box::new(replica)).is_none()
         {

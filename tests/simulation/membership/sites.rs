@@ -1,8 +1,8 @@
 //! Site runs: the voters move back and forth between two sites, and every switch is interrupted.
 //!
-//! A run strikes each [`Victim`] in each [`Phase`], and fails if it cannot. It checks for the phase
-//! after every event, and drops the messages that would carry the switch past it. The operator
-//! repeats the request until it succeeds.
+//! A run makes each [`Victim`] fail in each [`Phase`], and fails if it cannot. It checks for the
+//! phase after every event, and drops the messages that would carry the switch past it. The
+//! operator repeats the request until it succeeds.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -19,7 +19,8 @@ use crate::plan::{Fault, MS, Plan, SECOND};
 use crate::world::{Event, World};
 
 const REQUEST_INTERVAL: u64 = 100 * MS;
-/// The run's other faults can make a switch skip a phase, or forbid the loss of a disk.
+/// The attempts per phase and victim. The run's other faults can make a switch skip a phase, or
+/// forbid the loss of a disk.
 const ATTEMPTS_MAX: usize = 10;
 /// The clients pause while a server has more committed entries than this to apply.
 const BACKLOG_MAX: u64 = 200;
@@ -137,7 +138,7 @@ impl World {
         }
     }
 
-    /// Switches to the other site. Returns whether the victim was struck in the phase.
+    /// Switches to the other site. Returns whether the victim's fault was injected in the phase.
     fn switch_once(&mut self, phase: Phase, victim: Victim) -> bool {
         // A wiped server could not join again while the switch is held in a phase.
         self.run_while(self.now + 60 * SECOND, "a server never restarts", |world| {
@@ -191,7 +192,7 @@ impl World {
         false
     }
 
-    /// Notes the current leader, and returns whether the switch is in a phase.
+    /// Notes the current leader, and returns whether the switch is in `phase`.
     fn follow_switch(&mut self, phase: Phase) -> bool {
         let leaders = (0..self.servers.len()).filter(|at| self.servers[*at].leads());
         let term = |at: &usize| self.servers[*at].replica().map(|it| it.raft().term());

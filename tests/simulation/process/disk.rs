@@ -8,11 +8,11 @@ use raftkv_test_support::disk::Survival;
 use crate::plan::{MS, SECOND};
 use crate::world::{ServerEvent, World};
 
-/// A full disk is tried again after this.
+/// The retry interval for a write to a full disk.
 const NO_SPACE_RETRY: u64 = 200 * MS;
 
 impl World {
-    /// Records the cluster, once it is known.
+    /// Stores the cluster id, once a committed configuration contains it.
     pub(super) fn note_cluster(&mut self, at: usize) {
         let Some(process) = &self.servers[at].process else { return };
         if process.identity.is_none()
@@ -50,8 +50,8 @@ impl World {
         self.notify(at, delay, ServerEvent::Write);
     }
 
-    /// What the disk thread does, and what the loop makes of its report. Returns whether the
-    /// process lives.
+    /// Runs the disk thread's queued jobs, and passes the result to the event loop. Returns whether
+    /// the process is still running.
     pub(super) fn write(&mut self, at: usize) -> bool {
         let stall = self.servers[at].stall;
         let Some(process) = &mut self.servers[at].process else { return false };
@@ -101,7 +101,8 @@ impl World {
         }
     }
 
-    /// A process whose disk failed ends. Somebody starts it again.
+    /// Ends a process whose disk has failed, and schedules its restart. Fails the run if no
+    /// injected fault explains the error.
     pub(crate) fn disk_failed(&mut self, at: usize, reason: &str) {
         let (name, off) = (self.names[at], self.servers[at].disk.is_off());
         self.trace.note(self.now, &[6, at as u64], || format!("{name}: the disk failed: {reason}"));

@@ -109,10 +109,11 @@ impl World {
         let process = self.servers[at].process.as_mut().unwrap();
         let Forwarding { router, requests, ticks, .. } = process.forwarding.as_mut().unwrap();
         let replica = &mut process.replica;
-        // Below level 9, the full table of an old cluster cannot prove that a retry is new.
+        // Below feature level 9, the full deduplication table of an old cluster cannot prove that a
+        // retried write has not been applied.
         let level = if self.plan.is_old_cluster() { FeatureLevel::V9 } else { FeatureLevel::V3 };
         let can_retry = !batch.has_writes() || replica.keyspace().cluster().level >= level;
-        // A successor may end at the deadline of its predecessor.
+        // A batch that follows another on its connection may fail at that predecessor's deadline.
         let is_protected = can_retry && batch.predecessor().is_none();
         let protected_until = if is_protected { *ticks + DEADLINE / self.plan.tick } else { 0 };
         let (arrived_at, committed) = (self.now, replica.raft().committed());
@@ -126,8 +127,8 @@ impl World {
         }
     }
 
-    /// Checks the outcome of a follower's blocking job. For all that the leader knows, the follower
-    /// has stopped right after its last request.
+    /// Checks the outcome of a blocking command that a follower has forwarded. As far as the leader
+    /// knows, the follower may have stopped right after its last request.
     pub(super) fn check_remote_pop(&self, at: usize, follower: NodeId, outcome: &Outcome) {
         let forwarding = self.servers[at].process.as_ref().unwrap().forwarding.as_ref().unwrap();
         // The pop may be proposed a few ticks after that request.
@@ -210,7 +211,8 @@ impl World {
             {
                 violation!("failover", "{} answers '{error}' before the deadline", self.names[at]);
             }
-            // A successor, which is not protected, may only repeat the error of its predecessor.
+            // Count only protected requests: a batch that follows another may just be repeating its
+            // predecessor's error.
             Err(OVERLOADED) if is_refused_by_router && is_protected => {
                 self.count(Case::SlotsOverflow)
             }

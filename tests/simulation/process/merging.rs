@@ -23,7 +23,8 @@ pub(super) struct Merging {
 }
 
 impl Merging {
-    /// Returns the clients that no later stage knows. A submitted batch names its first client.
+    /// Returns the waiting clients that only this stage tracks: all queued ones, and all but the
+    /// first of each submitted batch. Later stages track that first client.
     pub(super) fn callers(&self) -> impl Iterator<Item = (usize, u64)> {
         let queued = self.queues.iter().flatten().flat_map(|(_, recipients)| recipients);
         queued.chain(self.submitted.values().flat_map(|all| &all[1..])).map(|it| it.1)

@@ -1,4 +1,5 @@
-//! The simulated script thread, and the check that the log reproduces its speculative states.
+//! The simulated script thread, and the check that the log reproduces its speculative states. A
+//! *tip* is the keyspace that the script thread has computed for the end of an entry.
 
 use raftkv_raft::Role;
 use raftkv_replica::{Input, ScriptWork, ScriptsDone};
@@ -65,8 +66,9 @@ impl World {
         }
     }
 
-    /// Notes a new entry that serves blocked clients on a fork. No others are attached to such an
-    /// entry, so it must reproduce the fork even if it is the last of its job.
+    /// Notes a new entry that serves blocked clients on a fork of the keyspace. The leader attaches
+    /// no further clients to such an entry, so it must reproduce the fork even if it is the last of
+    /// its job.
     pub(super) fn note_serving_pipeline(&mut self, entry: &Entry) {
         let Payload::Command(payload) = &entry.payload else { return };
         let (_, mut commands) = decode(payload).expect("a leader proposes valid entries");

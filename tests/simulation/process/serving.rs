@@ -17,9 +17,9 @@ use crate::requests::Request;
 use crate::workers::queues;
 use crate::world::{Event, ServerEvent, World};
 
-/// How long a request may take.
+/// The server-side timeout of a request.
 const REQUEST_DEADLINE: u64 = 5 * SECOND;
-/// Who would wait for ever gives up after this, and is heard to leave.
+/// The cap on the timeout of a blocking command, including one that would block forever.
 const WAIT_MAX: u64 = 3 * SECOND;
 
 /// The receiver of an outcome.
@@ -37,16 +37,17 @@ pub(super) struct Waiting {
     since: u64,
     /// The cluster's highest commit index when the request arrived.
     committed: Index,
-    /// Whether it may be refused for its feature level, which reads and writes nothing.
+    /// Whether the request may be refused because the feature level is too low. A refused request
+    /// reads and writes nothing.
     is_gated: bool,
 }
 
-/// A request that may wait for something to come.
+/// A pending blocking command.
 pub(super) struct Blocked {
     waiting: Waiting,
-    /// The keys of which whatever is there is for those who wait.
+    /// The queue keys that it waits on. Any data in them is available to blocked clients.
     keys: Vec<Vec<u8>>,
-    /// Kept from the moment on at which the first attempt has found nothing.
+    /// The liveness check, which starts when the first attempt has found no data.
     liveness: Option<Liveness>,
 }
 
@@ -56,7 +57,7 @@ impl Process {
         RequestId(self.requests)
     }
 
-    /// Returns which requests of which clients have not been answered.
+    /// Returns the client and the request number of each unanswered request.
     pub(crate) fn who_waits(&self) -> Vec<(usize, u64)> {
         let blocked = self.blocked.values().map(|blocked| &blocked.waiting);
         let all = self.waiting.values().chain(blocked);
@@ -68,7 +69,7 @@ impl Process {
         direct.chain(routed).chain(self.merging.callers()).collect()
     }
 
-    /// Returns whether somebody waits for something to come.
+    /// Returns whether any blocking command is pending.
     pub(crate) fn has_blocked(&self) -> bool {
         !self.blocked.is_empty()
     }
@@ -174,7 +175,8 @@ impl World {
         }
     }
 
-    /// Tells shared connections which of their batches may be followed.
+    /// Tells shared connections the positions of their batches, so that later batches can follow
+    /// them.
     pub(super) fn place(&mut self, at: usize, positions: &[(RequestId, Position)]) {
         let Some(process) = &self.servers[at].process else { return };
         for (request, position) in positions {
@@ -188,7 +190,7 @@ impl World {
         }
     }
 
-    /// A request has ended. One that was answered because it was late ends unheard.
+    /// Delivers the outcome of a request. It is dropped if the request has already timed out.
     pub(super) fn answer(&mut self, at: usize, request: RequestId, outcome: Outcome) {
         let Some(process) = &mut self.servers[at].process else { return };
         if let Some(change) = process.changes.remove(&request) {
@@ -253,8 +255,8 @@ impl World {
         }
     }
 
-    /// Looks, behind a turn in which some have begun to wait, whether somebody waits beside what
-    /// they wait for.
+    /// Checks after a turn that no client stays blocked while its data is available. `begun` lists
+    /// the requests that blocked in this turn.
     pub(super) fn look_at_waiting(&mut self, at: usize, begun: &[RequestId]) {
         let election_timeout =
             self.tick_period(at) * u64::from(self.plan.options.election_ticks.start);

@@ -1,8 +1,9 @@
-//! Full-queue workload: checks that workers can leave the state of full memory by ordinary use.
+//! Full-queue workload: checks that consumers can free memory with ordinary commands when
+//! `maxmemory` is exceeded.
 //!
 //! One client fills a list, a sorted set and a stream, and sets `maxmemory` below their size. It
-//! then takes every job, and also acts as a producer that keeps trying. The limit must refuse
-//! every request of the producer, and none of the worker.
+//! then takes every job, and also acts as a producer that keeps trying. The limit must refuse every
+//! request of the producer, and none of the consumer.
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::admin::AdminEntry;

@@ -23,7 +23,7 @@ fn is_volatile(plan: &Plan) -> bool {
     plan.seed % 7 < 4
 }
 
-/// No other workload uses databases 6 and 7.
+/// Returns the settings that declare the cache. No other workload uses databases 6 and 7.
 pub(crate) fn flags(plan: &Plan) -> ClusterSettings {
     if !plan.workers.contains(&Work::Cacher) {
         return ClusterSettings::default();

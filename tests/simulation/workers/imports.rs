@@ -28,7 +28,7 @@ const SELECT: &str = "SELECT 12";
 /// The elements of a restored list, and so the number of its parts.
 const PARTS: i64 = 3;
 
-/// The progress after a step.
+/// The import's progress after a step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Position {
     token: u64,
@@ -91,7 +91,7 @@ impl Importer {
         }
     }
 
-    /// Asks the importer to pause, which ends its hold on expiry.
+    /// Asks the importer to pause, which lets active expiry resume.
     pub(crate) fn stop(&mut self) {
         self.is_stopping = true;
     }
@@ -101,7 +101,7 @@ impl Importer {
     }
 
     pub(crate) fn next(&mut self) -> Commands {
-        // A killed importer forgets all. Its last step may still be on its way.
+        // Simulate a killed importer, which loses its state. Its last step may still be in flight.
         if self.has_stopped || !self.is_stopping && self.random.one_in(20) {
             (self.known, self.pending) = (None, None);
         }

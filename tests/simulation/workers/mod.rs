@@ -42,27 +42,29 @@ use users::Revoker;
 /// The remainders modulo 100 of the seeds with access control. All are application runs. A change
 /// invalidates the recorded seeds of planted bugs.
 const REVOKER_SEEDS: [u64; 4] = [37, 57, 77, 96];
-/// The same for the seeds with an import. Some have forwarding, and some membership changes.
+/// The remainders modulo 100 of the seeds with an import. Some have forwarding, and some membership
+/// changes.
 const IMPORTER_SEEDS: [u64; 6] = [5, 30, 36, 55, 63, 97];
-/// The same for the seeds with idempotency keys. Half are application runs.
+/// The remainders modulo 100 of the seeds with idempotency keys. Half are application runs.
 const RETRIER_SEEDS: [u64; 8] = [20, 29, 33, 38, 57, 77, 90, 96];
 /// The remainders modulo 200 of the seeds with joined batches. Only application runs can run them.
 const PIPELINER_SEEDS: [u64; 10] = [110, 112, 116, 117, 136, 150, 152, 156, 170, 176];
-/// The same for the seeds with searches. None has an import, which each SWAPDB would fail.
+/// The remainders modulo 200 of the seeds with searches. None has an import, because each SWAPDB
+/// would make the import fail.
 const SEARCHER_SEEDS: [u64; 8] = [32, 58, 74, 104, 132, 157, 171, 190];
 /// The remainders modulo 100 of the seeds with JSON documents.
 const DOCUMENT_SEEDS: [u64; 8] = [18, 21, 32, 42, 53, 64, 79, 98];
 
-/// What such clients do.
+/// The kinds of worker: clients that run one of these workloads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Work {
-    /// Ask for commands of all types: the states are compared.
+    /// Send commands of all data types; the replicas' states are compared.
     Types,
-    /// Hand elements over by lists, a sorted set and a stream, and wait for them.
+    /// Push and pop elements of lists, a sorted set and a stream, also with blocking commands.
     Queues,
-    /// Move amounts and count, in transactions.
+    /// Transfer amounts and increment counters, in transactions.
     Transactions,
-    /// Publish messages, some beside an aborted script.
+    /// Publish messages, some in the same transaction as an aborted script.
     Publisher,
     /// Move keys between databases.
     Databases,
@@ -123,7 +125,7 @@ impl Work {
         }
     }
 
-    /// Draws who works in a run: of each kind nobody, most of the time, or a few.
+    /// Draws the workers of a run. Each kind is usually absent, and otherwise has a few clients.
     pub(crate) fn draw(seed: u64) -> Vec<Self> {
         let mut random = Random::for_part(seed, "work");
         let mut drawn = Vec::new();
@@ -143,7 +145,7 @@ impl Work {
             drawn.extend([Self::Revoker; 3]);
         }
         if IMPORTER_SEEDS.contains(&(seed % 100)) {
-            // Each SWAPDB would fail the import.
+            // Each SWAPDB would make the import fail.
             drawn.retain(|work| *work != Self::Databases);
             drawn.push(Self::Importer);
         }
@@ -182,7 +184,7 @@ impl Heard<'_> {
     }
 }
 
-/// One of these clients.
+/// The state of one worker.
 #[derive(Debug)]
 pub(crate) enum Worker {
     Types(Types),
@@ -221,7 +223,7 @@ impl Worker {
         }
     }
 
-    /// Returns what it asks for next.
+    /// Returns the worker's next request.
     pub(crate) fn next(&mut self, checks: &mut Checks) -> Commands {
         match self {
             Self::Types(types) => types.next(),
@@ -240,7 +242,7 @@ impl Worker {
         }
     }
 
-    /// Takes note of what has become of that.
+    /// Checks and records the outcome of the worker's last request.
     pub(crate) fn hears(&mut self, checks: &mut Checks, heard: &Heard<'_>) {
         match self {
             Self::Types(types) => types.hears(heard),
@@ -290,16 +292,17 @@ impl Worker {
     }
 }
 
-/// What has become of requests that prove something only if they end in either way.
+/// Coverage counters of the workers. A check proves something only if each of these outcomes
+/// occurs.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tally {
-    /// Waited, and were served.
+    /// Blocking commands that returned data.
     pub(crate) served: u64,
-    /// Waited, and were not.
+    /// Blocking commands that returned no data.
     pub(crate) in_vain: u64,
-    /// Transactions on watched keys that were carried out.
+    /// Transactions under WATCH that were executed.
     pub(crate) executed: u64,
-    /// Those that were not.
+    /// Transactions under WATCH that were aborted.
     pub(crate) aborted: u64,
     /// Acknowledged steps of imports.
     pub(crate) import_steps: u64,
@@ -374,7 +377,7 @@ fn read_batch(view: &View, batch: Batch) -> Vec<Reply> {
 }
 
 impl World {
-    /// Looks at what all that work has left, once all servers agree.
+    /// Runs the workloads' final checks, once all servers have converged.
     pub(crate) fn check_work(&mut self) {
         let processes = self.servers.iter().filter_map(|server| server.process.as_ref());
         let views: Vec<View> = processes.map(|process| process.replica.view()).collect();

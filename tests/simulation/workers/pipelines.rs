@@ -41,7 +41,7 @@ pub(crate) struct Pipeliner {
     client: usize,
     /// Names the keys. After an unknown outcome their values are unknown, so new keys are used.
     generation: u64,
-    /// The unanswered steps, and whether each is bound to the next.
+    /// The unanswered steps, and whether each must share a log entry with the next.
     pending: VecDeque<(Action, bool)>,
     model: Model,
     renames: bool,
@@ -171,7 +171,8 @@ impl Pipeliner {
             if is_bound && replies.is_empty() {
                 violation!("pipeline order", "a WATCH block ends after {action:?}");
             }
-            // The client would block here. This one gives up at once.
+            // A real client would block here, so no later step may have run. This client gives up
+            // at once.
             if action == Action::BlockingPop && is_nothing(&actual[0]) && !replies.is_empty() {
                 violation!("pipeline order", "{replies:?} overtook a blocked command");
             }

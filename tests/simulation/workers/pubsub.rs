@@ -40,7 +40,8 @@ impl Publisher {
     pub(crate) fn next(&mut self) -> Commands {
         self.sent += 1;
         let message = format!("{}.{}", self.at, self.sent);
-        // Another database needs the same feature level as PUBLISH, so both run or neither does.
+        // SELECT of another database needs the same feature level as PUBLISH, so the message is
+        // either both published and appended to the list, or neither.
         let mut commands = vec![words("SELECT 12"), words(&format!("PUBLISH news {message}"))];
         if self.random.one_in(4) {
             let write = self.random.pick(&["PUBLISH news aborted", "FLUSHALL"]);
@@ -63,7 +64,7 @@ impl Publisher {
     }
 }
 
-/// One subscriber of every channel.
+/// An audience with one subscriber on every channel.
 #[derive(Debug)]
 pub(crate) struct Everything;
 
@@ -88,7 +89,7 @@ impl Subscriber {
         Self { position: committed(view, 0).len(), received: BTreeSet::new() }
     }
 
-    /// Takes the messages of the entries that have led to `view`.
+    /// Checks the messages that were published by the entries applied up to `view`.
     pub(crate) fn receive(&mut self, Messages { list, has_gap }: Messages, view: &View) {
         let expected = committed(view, self.position);
         self.position += expected.len();

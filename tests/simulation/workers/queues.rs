@@ -13,23 +13,23 @@ use crate::check::queues::{Pool, Pushed};
 use crate::check::violation;
 use crate::commands::{Command, Commands, words};
 
-/// What the names of all keys begin with.
+/// The prefix of all queue keys.
 const PREFIX: &str = "queue:";
 pub(super) const LISTS: [&str; 3] = ["queue:a", "queue:b", "queue:c"];
 pub(super) const SORTED: &str = "queue:sorted";
 pub(super) const STREAM: &str = "queue:stream";
-/// How the name of an element begins, and that of nothing else here.
+/// The prefix of element names. No other string in this workload's replies starts with it.
 const ELEMENT: &str = "e";
 /// Nothing is acknowledged, so every delivered stream entry can be claimed after this time.
 const MIN_IDLE_MS: i64 = 4000;
 
-/// What a client has asked for.
+/// The expected effects of the request in flight.
 #[derive(Debug, Default)]
 struct Task {
     pushed: Vec<Vec<u8>>,
-    /// From where it takes something, and how much at most.
+    /// The pool from which it pops, and the maximum number of elements.
     takes: Option<(Pool, usize)>,
-    /// What it pushes and takes in one transaction, so that nobody else can have it.
+    /// The element that it pushes and pops in one transaction, so that no other client can get it.
     own: Option<Vec<u8>>,
     waits: bool,
     claims: bool,
@@ -40,7 +40,7 @@ pub(crate) struct Queues {
     random: Random,
     at: usize,
     made: u64,
-    /// The stream has its group.
+    /// Whether this client knows that the stream's consumer group exists.
     has_group: bool,
     only_takes: bool,
     task: Task,
@@ -63,7 +63,8 @@ impl Queues {
         if !self.has_group {
             return Commands::Pipeline(vec![words("XGROUP CREATE queue:stream g 0 MKSTREAM")]);
         }
-        // One half brings, too, the other mostly takes: there is less than is wanted.
+        // Half of the clients push as often as they pop, and the others mostly pop, so demand
+        // exceeds supply.
         let chances = if self.at.is_multiple_of(2) { 2 } else { 6 };
         let brings = !self.only_takes && self.random.one_in(chances);
         if brings { self.push(check) } else { self.take() }
@@ -186,7 +187,7 @@ impl Queues {
 
     fn is_told(&mut self, check: &mut check::Queues, task: &Task, replies: &[Reply]) {
         if !std::mem::replace(&mut self.has_group, true) {
-            // Another may have made it.
+            // This is the reply to XGROUP CREATE. It may be an error, if another client was first.
             return;
         }
         if task.claims && replies.iter().all(is_gated) {
@@ -253,13 +254,13 @@ pub(crate) fn elements_in(replies: &[Reply]) -> Vec<Vec<u8>> {
     found
 }
 
-/// Returns the keys of a call of which whatever is there is for those who wait.
+/// Returns the queue keys that a call waits on. Any data in them is available to blocked clients.
 pub(crate) fn keys_of(call: &Call) -> Vec<Vec<u8>> {
     let ours = call.waited_keys().into_iter().filter(|key| key.starts_with(PREFIX.as_bytes()));
     ours.map(<[u8]>::to_vec).collect::<BTreeSet<_>>().into_iter().collect()
 }
 
-/// Returns what tells one state of a key from the next, if there is anything for those who wait.
+/// If a key has data for blocked clients, returns a value that changes whenever the key does.
 pub(crate) fn there_is(view: &View, key: &[u8]) -> Option<Reply> {
     if key == STREAM.as_bytes() {
         let group = groups(view);
@@ -289,7 +290,7 @@ fn groups(view: &View) -> Reply {
     read(view, &reads).pop().unwrap_or(Reply::Null)
 }
 
-/// Returns what XINFO GROUPS tells of the one group there is.
+/// Returns a field of the only consumer group from a reply to XINFO GROUPS.
 fn field(groups: &Reply, name: &[u8]) -> Option<Reply> {
     let Reply::Array(groups) = groups else { return None };
     let Some(Reply::Map(fields)) = groups.first() else { return None };

@@ -15,8 +15,8 @@ use super::{Heard, read};
 use crate::check::violation;
 use crate::commands::{Command, Commands, words};
 
-/// No other workload uses databases 8 and 9.
-/// It names its language, because a cluster that upgrades from level 1 does not stem by default.
+/// The index definition. It names its language, because a cluster that upgrades from level 1 does
+/// not stem by default. No other workload uses databases 8 and 9.
 const CREATE: &str =
     "FT.CREATE found PREFIX 1 doc LANGUAGE english SCHEMA t TAG n NUMERIC s TEXT WEIGHT 0.3";
 const WEIGHT: f64 = 0.3;

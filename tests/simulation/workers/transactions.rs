@@ -7,16 +7,16 @@ use super::{Heard, Tally, read};
 use crate::check::transactions as check;
 use crate::commands::{Commands, words};
 
-/// How many counts there are: a string, and a field of a hash.
+/// The number of counters: one is a string, and one a hash field.
 const COUNTS: u32 = 2;
-/// The same amounts in two strings, and in two fields of a hash.
+/// Reads the two balances, which are stored twice: in two strings, and in two fields of a hash.
 const LOOK: [&str; 4] = ["GET moved:a", "GET moved:b", "HGET moved a", "HGET moved b"];
 
-/// What a client has asked for.
+/// The request in flight.
 #[derive(Clone, Copy, Debug)]
 enum Asked {
     Move,
-    /// To see the amounts, at once with a write that is no business of theirs or alone.
+    /// A read of the balances, with or without an unrelated write in the same transaction.
     Look {
         writes: bool,
     },
@@ -29,7 +29,7 @@ enum Asked {
 pub(crate) struct Transactions {
     random: Random,
     asked: Asked,
-    /// What the count was like when it was watched, and its value, once that is read.
+    /// The watched counter, its WATCH version, and its value once that has been read.
     seen: Option<(u32, Vec<u8>, Option<i64>)>,
     pub(crate) tally: Tally,
 }
@@ -89,7 +89,7 @@ impl Transactions {
         let replies = match (heard, self.asked) {
             (Heard::Done(replies), _) => *replies,
             (Heard::Unknown, Asked::Write(count)) => return check.counts.unknown(count),
-            // It will watch once more, or read.
+            // There is nothing to record. The next request repeats the read, or starts over.
             _ => return,
         };
         match (self.asked, replies) {
@@ -140,7 +140,7 @@ fn number(reply: &Reply) -> i64 {
     }
 }
 
-/// Compares what is there at the end with what is known.
+/// Checks the final balances and counters.
 pub(super) fn check_end(check: &mut check::Transactions, view: &View) {
     let numbers = |lines: &[&str]| -> Vec<i64> {
         let reads = lines.iter().map(|line| words(line)).collect();

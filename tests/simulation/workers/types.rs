@@ -12,12 +12,13 @@ use crate::clients::TTL_MAX;
 use crate::commands::{Command, Commands, args_of, spec_of, words};
 use crate::plan::MS;
 
-/// So many types are drawn for each client: a few keys that are written again and again.
+/// The number of data types drawn for each client. It is small, so that a few keys are written
+/// repeatedly.
 const TYPES: usize = 3;
-/// Longer commands are for those who have a larger disk.
+/// Longer commands are skipped, because they would need a larger simulated disk.
 const COMMAND_BYTES_MAX: usize = 1_500;
 
-/// What a client can be told of a key: what the digest leaves out shows here.
+/// Reads that are compared between servers for each key. They reveal state that the digest omits.
 const READS: [&str; 13] = [
     "TYPE KEY",
     "OBJECT ENCODING KEY",
@@ -34,14 +35,14 @@ const READS: [&str; 13] = [
     "JSON.GET KEY",
 ];
 
-/// Shapes of sets, beside those that are compared with Redis.
+/// Set commands with random results, in addition to those that are compared with Redis.
 const RANDOM_SHAPES: &[&str] = &["SPOP k", "SPOP k 2", "SPOP k 5"];
 
 #[derive(Debug)]
 enum Asked {
     Dump,
     Watch(Vec<Vec<u8>>),
-    /// So many replies there must be, or one, if watched keys were not as they had been.
+    /// Commands that must get `replies` replies, or a single null if a watched key has changed.
     Commands {
         replies: usize,
         is_guarded: bool,
@@ -57,7 +58,7 @@ pub(crate) struct Types {
     dump: Option<Vec<u8>>,
     /// The parts of an imported value that are still to be sent.
     parts: Vec<Part>,
-    /// What watched keys were like: pairs of a key and its likeness.
+    /// The watched keys: pairs of a key and its WATCH version.
     seen: Option<Vec<Vec<u8>>>,
 }
 
@@ -127,13 +128,13 @@ impl Types {
         loop {
             let Generator { name, shapes, fill, .. } = &mut self.types[self.draws.below(TYPES)];
             let (name, shapes) = (*name, *shapes);
-            // What chance takes cannot be compared with Redis, but among servers.
+            // Random pops cannot be compared with Redis, but the replicas must agree on them.
             let is_random = name == "sets" && self.draws.below(8) == 0;
             let shape = self.draws.pick(if is_random { RANDOM_SHAPES } else { shapes });
             let mut command = fill(shape, &mut self.draws);
             let Some(spec) = spec_of(&command) else { continue };
             let bytes: usize = command.iter().map(Vec::len).sum();
-            // The keys of others stay.
+            // FLUSHALL would delete the keys of other workloads.
             if bytes > COMMAND_BYTES_MAX || spec.name == "flushall" {
                 continue;
             }
@@ -148,7 +149,8 @@ impl Types {
         }
     }
 
-    /// Gives keys a short life: all must die within the run, and the longest is known.
+    /// Caps the TTLs in a command at `TTL_MAX`, because all keys with a TTL must expire within the
+    /// run.
     fn shorten(&mut self, name: &str, command: &mut Command) {
         let ttl = self.ttl();
         match (name, command.len()) {
@@ -249,7 +251,8 @@ impl Types {
     }
 }
 
-/// Returns all that a client is told of the keys that are written here.
+/// Returns the replies to `READS` for every key with a colon in its name, which includes all keys
+/// of this workload.
 pub(super) fn told(view: &View) -> Vec<(Vec<u8>, Vec<Reply>)> {
     let keys = read(view, &Commands::Pipeline(vec![words("KEYS *:*")])).pop();
     let Some(Reply::Array(keys)) = keys else { panic!("replies: {keys:?} to KEYS") };

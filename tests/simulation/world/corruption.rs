@@ -16,7 +16,7 @@ use crate::mechanisms::Mechanisms;
 use crate::plan::{MS, Plan, SECOND, Workload};
 use crate::world::{Event, World};
 
-/// What has decayed, and how.
+/// One case of the sweep: a file of one node, and the damage done to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Damage {
     node: usize,
@@ -24,7 +24,7 @@ pub(crate) struct Damage {
     harm: Harm,
 }
 
-/// What a file has come to.
+/// The damage to a file: a corrupt sector, or deletion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Harm {
     Sector(usize, Corruption),
@@ -45,7 +45,7 @@ impl fmt::Display for Damage {
 }
 
 impl Damage {
-    /// Returns the kind of file: the first name in the data directory.
+    /// Returns the kind of file: the first component of its path within the data directory.
     pub(crate) fn kind(&self) -> String {
         let mut names = self.path.strip_prefix("/data").unwrap_or(&self.path).iter();
         names.next().unwrap_or_default().to_string_lossy().into_owned()
@@ -59,12 +59,12 @@ impl Damage {
     }
 }
 
-/// What came of it.
+/// The outcome of one case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Found {
-    /// The file holds what it held.
+    /// The corruption did not change the file's content.
     Nothing,
-    /// The node has started, and is no worse.
+    /// The node started without a repair.
     Harmless,
     /// The node has refused to start, and was repaired.
     Damage,
@@ -80,8 +80,8 @@ impl fmt::Display for Found {
     }
 }
 
-/// A cluster of three that is asked for much in a short time, and in which nothing goes wrong by
-/// itself. It takes some snapshots and fills some segments.
+/// Returns the plan of the sweep: three nodes under a short, heavy load, with no faults. The run
+/// takes several snapshots and fills several segments.
 pub(crate) fn plan(seed: u64) -> Plan {
     let drawn = Plan::draw(seed);
     let options = Options {
@@ -120,7 +120,8 @@ pub(crate) fn plan(seed: u64) -> Plan {
     }
 }
 
-/// Returns every file of every node, and every sector of it, with everything that may happen to it.
+/// Returns all cases: for each file of each node, every corruption of every sector, and the file's
+/// deletion.
 pub(crate) fn damages(plan: &Plan) -> Vec<Damage> {
     let mut world = World::new(plan.clone(), false);
     world.come_to_rest();
@@ -139,11 +140,12 @@ pub(crate) fn damages(plan: &Plan) -> Vec<Damage> {
     damages
 }
 
-/// So many sectors of a full segment have batches, of 32: the next one did not fit into the rest.
+/// At least this many of a full segment's 32 sectors hold batches. The rest may be unused, because
+/// the next batch did not fit.
 const FULL_SECTORS: usize = 24;
 
-/// Returns the outcomes that should have been others: what a node needs has to be missed, and what
-/// it does not need has not.
+/// Returns the cases with an unexpected outcome. A node must detect damage to data that it needs,
+/// and must start despite damage to data that it does not need.
 pub(crate) fn wrong(outcomes: &[(Damage, Found)]) -> Vec<&(Damage, Found)> {
     let is_wrong = |outcome: &&(Damage, Found)| {
         let (damage, found) = *outcome;
@@ -158,12 +160,14 @@ pub(crate) fn wrong(outcomes: &[(Damage, Found)]) -> Vec<&(Damage, Found)> {
         let is_newest = paths().max() == Some(&damage.path);
         let needs = match (damage.kind().as_str(), damage.harm) {
             ("IDENTITY", _) | ("VOTE", Harm::Gone) => true,
-            // Each of two places has all of it.
+            // Either of the two slots of VOTE holds a complete record. The content of LOCK is
+            // unused.
             ("VOTE", _) | ("LOCK", _) => false,
             ("snapshots", _) => is_newest,
-            // The log has done with it.
+            // A spare segment holds no live entries.
             _ if is_spare(&damage.path) => false,
-            // Nobody needs the oldest one if the newest snapshot goes as far as that does.
+            // Either outcome is allowed: the oldest segment is not needed if the newest snapshot
+            // covers it.
             (_, Harm::Gone) if !is_newest && paths().min() == Some(&damage.path) => return false,
             (_, Harm::Gone) => true,
             (_, Harm::Sector(sector, corruption)) => {
@@ -173,7 +177,7 @@ pub(crate) fn wrong(outcomes: &[(Damage, Found)]) -> Vec<&(Damage, Found)> {
                 });
                 let last = missed.filter_map(|(other, _)| other.sector()).max();
                 if corruption == Corruption::FlipBit && last == Some(sector) {
-                    // The bit may stand behind the last batch, where nothing is missed.
+                    // The flipped bit may lie after the last batch, where it does no harm.
                     return false;
                 }
                 let is_full = !is_newest && sector < FULL_SECTORS;
@@ -186,8 +190,8 @@ pub(crate) fn wrong(outcomes: &[(Damage, Found)]) -> Vec<&(Damage, Found)> {
 }
 
 impl World {
-    /// Lets something decay on a node of a cluster that is at rest, starts the node again under
-    /// load, and returns what it found; panics when something is wrong.
+    /// Damages one node of an idle cluster, restarts it under load, and returns the outcome. Panics
+    /// if a check fails.
     pub(crate) fn run_with(mut self, damage: &Damage) -> Found {
         self.come_to_rest();
         let node = damage.node;
@@ -219,7 +223,7 @@ impl World {
         found
     }
 
-    /// Lives through the plan until nobody asks any more, and all has been written.
+    /// Runs the plan, stops the clients, and waits until the servers have converged and are idle.
     fn come_to_rest(&mut self) {
         self.start_all();
         self.run_until(self.plan.chaos);
@@ -228,7 +232,7 @@ impl World {
         }
         let limit = self.now + 30 * SECOND;
         self.run_while(limit, "the servers did not converge", |world| !world.agree());
-        // The log's end is marked: then all of it is vouched for.
+        // Wait for the WAL's sync marker, after which recovery detects corruption of any batch.
         self.run_until(self.now + 5 * self.plan.quiet);
     }
 }

@@ -6,7 +6,7 @@ use raftkv_storage::types::{Index, NodeId};
 use super::{Logs, violation};
 
 impl Logs {
-    /// A client is told that its write is done; the server has applied up to here.
+    /// Checks that `applied`, at which a server acknowledges a write, is a committed index.
     pub(crate) fn acknowledges(&mut self, node: NodeId, applied: Index) {
         self.acknowledged = self.acknowledged.max(applied);
         if !self.committed.contains_key(&applied) {
@@ -14,7 +14,7 @@ impl Logs {
         }
     }
 
-    /// At the end: a server has applied up to here.
+    /// Checks that a server's final applied index covers every acknowledged write.
     pub(crate) fn ends(&self, node: NodeId, applied: Index) {
         if applied < self.acknowledged {
             let acknowledged = self.acknowledged;

@@ -5,7 +5,8 @@ use raftkv_storage::types::{NodeId, Term};
 use super::{Log, violation};
 
 impl Log {
-    /// The server replaces entries, and now leads in this term, or does not.
+    /// Checks a server that overwrites entries: it must not have been the leader of the same term
+    /// both before and after this turn.
     pub(super) fn appends_only(&self, node: NodeId, leads: Option<Term>) {
         if let Some(term) = leads.filter(|_| self.leads == leads) {
             let last = self.last();

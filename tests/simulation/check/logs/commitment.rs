@@ -30,7 +30,7 @@ impl Logs {
 }
 
 impl Log {
-    /// Only entries of the leader's own term are committed because a majority has them.
+    /// Checks that a leader advances its commit index only to an entry of its own term.
     pub(super) fn commits_of_own_term(&self, node: NodeId, commit: Index, leads: Option<Term>) {
         if let Some(own) = leads.filter(|_| self.leads == leads && commit > self.commit)
             && self.term(commit) != Some(own)

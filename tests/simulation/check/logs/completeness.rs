@@ -8,12 +8,12 @@ use raftkv_storage::types::{EntryId, Index, NodeId, Term};
 use super::{Log, violation};
 
 impl Log {
-    /// The server has won a term. If its log has the last entry that is committed, it has all
-    /// before it, by Log Matching.
+    /// Checks that a new leader's log has the last committed entry. By Log Matching, it then has
+    /// all earlier ones.
     pub(super) fn is_complete(&self, node: NodeId, term: Term, committed: &BTreeMap<Index, Term>) {
         let Some((index, of)) = committed.last_key_value() else { return };
         let has = *index < self.base.index || self.term(*index) == Some(*of);
-        // What was committed after the election is not yet there on a leader of the past.
+        // A stale leader need not have the entries of later terms.
         if !has && *of <= term {
             let (last, id) = (self.last(), EntryId { term: *of, index: *index });
             violation!("leader completeness", "{node} leads {term} up to {last} without {id}");

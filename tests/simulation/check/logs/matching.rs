@@ -10,7 +10,7 @@ use raftkv_storage::types::{Entry, EntryId, NodeId, Payload, Term};
 
 use super::violation;
 
-/// A server has this entry, behind one of this term.
+/// Checks an entry, and the term `before` of its predecessor, against the first copy seen.
 pub(super) fn matches(
     entries: &mut BTreeMap<EntryId, (u64, Term)>,
     node: NodeId,

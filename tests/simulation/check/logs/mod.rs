@@ -20,11 +20,11 @@ use super::violation;
 #[derive(Debug, Default)]
 pub(crate) struct Logs {
     servers: BTreeMap<NodeId, Log>,
-    /// What every entry holds, and the term of the one before it.
+    /// For every entry ever written, the digest of its payload and the term of its predecessor.
     entries: BTreeMap<EntryId, (u64, Term)>,
-    /// What is committed, by index.
+    /// The term of each committed entry, by index.
     committed: BTreeMap<Index, Term>,
-    /// The last index at which a client was told that its write is done.
+    /// The highest applied index at which a write was acknowledged to a client.
     acknowledged: Index,
 }
 
@@ -51,7 +51,7 @@ impl Log {
         self.terms.get(usize::try_from(at).ok()?).copied()
     }
 
-    /// Forgets what a snapshot covers; it was checked when it was committed.
+    /// Drops the committed prefix of a long log. Its entries were checked when they were committed.
     fn shorten(&mut self) {
         let covered = usize::try_from(self.commit.saturating_sub(self.base.index)).unwrap_or(0);
         if covered > 512 && covered < self.terms.len() {
@@ -68,7 +68,7 @@ impl Logs {
         self.committed.insert(last.index, last.term);
     }
 
-    /// A server hands out what is to be written, and now leads in this term, or does not.
+    /// Mirrors and checks a write that a server issues. `leads` is its term, if it is the leader.
     pub(crate) fn writes(&mut self, node: NodeId, write: &Write, leads: Option<Term>) {
         let log = self.servers.entry(node).or_default();
         if let Some(meta) = &write.snapshot {
@@ -88,7 +88,7 @@ impl Logs {
         }
     }
 
-    /// A server leads in this term, or does not.
+    /// Records the term in which a server leads, if any, and checks a new leader's log.
     pub(crate) fn leads(&mut self, node: NodeId, term: Option<Term>) {
         let log = self.servers.entry(node).or_default();
         if let Some(won) = term.filter(|_| log.leads != term) {
@@ -97,7 +97,7 @@ impl Logs {
         log.leads = term;
     }
 
-    /// A server says that all up to this index is committed.
+    /// Checks and records a server's commit index.
     pub(crate) fn commits(&mut self, node: NodeId, commit: Index, leads: Option<Term>) {
         let Some(log) = self.servers.get_mut(&node) else { return };
         log.commits_of_own_term(node, commit, leads);
@@ -106,7 +106,7 @@ impl Logs {
         log.shorten();
     }
 
-    /// Returns as far as a server has said that its log is committed.
+    /// Returns the highest commit index that a server has reported.
     pub(crate) fn commit(&self, node: NodeId) -> Index {
         self.servers.get(&node).map_or(0, |log| log.commit)
     }
@@ -129,7 +129,7 @@ impl Logs {
         last.is_none_or(|(index, term)| id.index > *index && id.term >= *term)
     }
 
-    /// Returns the last index that any server has said to be committed.
+    /// Returns the highest commit index that any server has reported.
     pub(crate) fn committed(&self) -> Index {
         self.committed.last_key_value().map_or(0, |(index, _)| *index)
     }

@@ -7,17 +7,19 @@ use raftkv_storage::types::{Index, NodeId};
 use super::{Log, Logs, matching, violation};
 
 impl Logs {
-    /// A server comes back with this, having known that its log was durable up to `persisted`.
+    /// Checks the log that a server has recovered. Before the crash, the server knew it to be
+    /// durable up to `persisted`.
     pub(crate) fn recovers(&mut self, node: NodeId, recovered: &Recovered, persisted: Index) {
         let log = self.replay(node, recovered);
         let snapshot = log.commit;
         let reach = log.last().index.max(snapshot);
-        // One that says that it has lost something is held to nothing.
+        // A server in recovery mode has declared a loss of data, so it is exempt.
         if let Some(known) = self.servers.get(&node).filter(|_| !recovered.is_recovering) {
             if reach < persisted {
                 violation!("recovery", "{node} knew {persisted} to be durable, recovers {reach}");
             }
-            // When nothing was on its way, what comes back is what there was.
+            // If no write was in flight at the crash, the recovered log cannot be longer than
+            // before.
             if known.last().index == persisted && log.last().index > persisted {
                 let (was, is) = (known.last(), log.last());
                 violation!("recovery", "{node} ended with {was}, comes back with {is}");

@@ -8,7 +8,7 @@ use raftkv_storage::types::{EntryId, Index, NodeId, Term};
 use super::{Log, violation};
 
 impl Log {
-    /// The server replaces its log from this index on.
+    /// Truncates the mirrored log from `index` on, and checks that no committed entry is removed.
     pub(super) fn replaces(&mut self, node: NodeId, index: Index) {
         if index <= self.commit {
             let commit = self.commit;
@@ -18,7 +18,7 @@ impl Log {
         self.terms.truncate(usize::try_from(keep).expect("an index"));
     }
 
-    /// What the server says to be committed is what all others have there.
+    /// Checks that the entries up to `commit` are those that other servers have committed.
     pub(super) fn agrees(
         &self,
         node: NodeId,
