@@ -9,8 +9,8 @@ use raftkv_storage::wal::{Record, Recovered, SEGMENT_BYTES_MIN, Wal, WalOptions}
 /// The length of a segment's header.
 pub const HEADER: usize = 4096;
 
-/// A directory in memory where there is one: these tests are about bytes, and open a log many
-/// thousand times.
+/// Returns a temporary directory, on tmpfs if possible: these tests check file contents, not
+/// durability, and open a log many thousands of times.
 pub fn directory() -> tempfile::TempDir {
     let memory = Path::new("/dev/shm");
     let created = tempfile::tempdir_in(memory).or_else(|_| tempfile::tempdir());
@@ -37,7 +37,7 @@ pub fn noop(index: u64, term: u64) -> Entry {
     Entry { id: id(index, term), payload: Payload::Noop }
 }
 
-/// A command whose bytes depend on its id, so that no two entries could be taken for each other.
+/// Returns a command entry whose bytes depend on its id, so that no two entries can be confused.
 pub fn command(index: u64, term: u64, bytes: usize) -> Entry {
     let seed = index.wrapping_mul(31).wrapping_add(term.wrapping_mul(7)) | 1;
     let bytes =
@@ -71,7 +71,8 @@ pub fn segments(dir: &Path) -> Vec<PathBuf> {
     files
 }
 
-/// Returns where each batch of a segment begins and ends, from the documented bytes alone.
+/// Returns the start and end offset of each batch in a segment. It follows the documented format,
+/// and uses none of the WAL's code.
 pub fn batches(segment: &[u8]) -> Vec<(usize, usize)> {
     let mut batches = Vec::new();
     let mut offset = HEADER;

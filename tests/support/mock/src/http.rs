@@ -29,7 +29,7 @@ use super::LatestDispatcher;
 /// The store's fixed time.
 pub const CLOCK_MS: u64 = 1_700_000_000_000;
 
-/// A store of one process. Entries have the indexes 1, 2, 3 …
+/// An in-memory store without replication. Its log entries have the indexes 1, 2, 3 …
 #[derive(Clone)]
 pub struct Memory(Arc<Inner>);
 
@@ -45,7 +45,7 @@ struct Inner {
     /// The number of calls that are exempt from `override_with`, counted from the start.
     exempt_calls: Mutex<usize>,
     dispatcher: Arc<LatestDispatcher>,
-    /// Whether calls wait.
+    /// Whether calls are held back until the test releases them.
     held: watch::Sender<bool>,
     /// The number of calls so far.
     calls: watch::Sender<usize>,
@@ -108,7 +108,8 @@ impl Memory {
         *self.0.routing.lock().unwrap() = routing;
     }
 
-    /// Makes pipelines form steps. This store can fail a joined batch, but cannot run one.
+    /// Makes the frontend send pipelines as joined batches. This store can fail a joined batch, but
+    /// cannot run one.
     pub fn invite_joined_batches(&self) {
         *self.0.takes_joined_batches.lock().unwrap() = true;
     }
@@ -142,7 +143,7 @@ impl Memory {
         self.0.held.send_replace(held);
     }
 
-    /// Returns once so many calls have come in all.
+    /// Waits until the store has received `times` calls in total.
     pub async fn called(&self, times: usize) {
         let mut calls = self.0.calls.subscribe();
         patiently(calls.wait_for(|calls| *calls >= times)).await.unwrap();
@@ -360,7 +361,7 @@ pub fn request(method: &str, target: &str, headers: &[&str], body: &str) -> Vec<
     (text + "\r\n" + body).into_bytes()
 }
 
-/// An independent base64 encoder, to check the frontend's.
+/// An independent base64 decoder, to check the frontend's encoder.
 pub fn unbase64(text: &str) -> Vec<u8> {
     let alphabet = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let (mut bytes, mut bits, mut held) = (Vec::new(), 0u32, 0);
@@ -431,7 +432,8 @@ impl Client {
         lines.filter(|line| !line.starts_with("date: ")).collect()
     }
 
-    /// Returns all that still comes until the server closes. A reset counts as a close.
+    /// Reads until the server closes the connection, and returns the bytes as text. A reset counts
+    /// as a close.
     pub async fn rest(&mut self) -> String {
         let mut rest = Vec::new();
         let _ = patiently(self.0.read_to_end(&mut rest)).await;

@@ -450,7 +450,7 @@ pub fn request(args: &[&[u8]]) -> Vec<u8> {
     bytes
 }
 
-/// As [`request`], of words.
+/// Like [`request`], for arguments that are separated by spaces.
 pub fn words(text: &str) -> Vec<u8> {
     request(&text.split(' ').map(str::as_bytes).collect::<Vec<_>>())
 }
@@ -488,7 +488,7 @@ pub async fn talk_to(server: &Arc<Server>, pieces: &[&[u8]]) -> Vec<u8> {
     answers.await.unwrap().unwrap()
 }
 
-/// Returns the text of [`talk`] with words.
+/// Sends one space-separated command with [`talk`], and returns the output as text.
 pub async fn ask(kv: &Memory, command: &str) -> String {
     String::from_utf8(talk(kv, &words(command)).await).unwrap()
 }

@@ -3,20 +3,20 @@
 use raftkv_raft::{Envelope, Recovered, Write};
 use raftkv_types::{Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
 
-/// What a disk holds, or will hold: everything that is needed to start again.
+/// The content of a disk: all state that a restart needs.
 #[derive(Clone, Default, Hash)]
 pub struct Image {
     pub recovered: Recovered,
 }
 
-/// One turn's write, and the promises that wait for it.
+/// One turn's write, and the messages that may be sent only after its sync.
 #[derive(Clone, Hash)]
 pub struct Pending {
     pub write: Write,
     pub promises: Vec<Envelope>,
 }
 
-/// What survives a crash, and what does not.
+/// A disk: the durable state, and the unsynced writes that a crash loses.
 #[derive(Clone, Hash)]
 pub struct Disk {
     pub durable: Image,
@@ -39,7 +39,7 @@ impl Image {
         self.recovered.entries.last().map_or(self.recovered.base, |entry| entry.id)
     }
 
-    /// Returns whether the entry is here, or may be in the part that was cut off.
+    /// Returns whether the entry is in the log, or may be in its compacted prefix.
     pub fn may_have(&self, id: EntryId) -> bool {
         match id.index.checked_sub(self.recovered.base.index) {
             Some(0) => id == self.recovered.base,
@@ -88,7 +88,7 @@ impl Image {
         }
         self.recovered.is_recovering &= !write.recovered;
         let Some(first) = write.entries.first() else { return };
-        // A snapshot may have cut the log while entries that it contains were under way to it.
+        // The log may have been compacted past some of these entries while their write was pending.
         let base = self.recovered.base.index;
         let kept = first.id.index.saturating_sub(base + 1) as usize;
         assert!(kept <= self.recovered.entries.len(), "entries are written without a gap");
@@ -97,12 +97,12 @@ impl Image {
         self.recovered.entries.extend(above.cloned());
     }
 
-    /// Puts a snapshot of our own in place, and cuts the log, but for two entries that trail.
+    /// Stores the server's own snapshot, and compacts the log, keeping two trailing entries.
     pub fn compact(&mut self, meta: &SnapshotMeta) {
         let holds_it = self.may_have(meta.last);
         self.recovered.snapshot = Some(meta.clone());
         if !holds_it {
-            // What was applied is still under way to the log, which stays until that has come.
+            // The applied entries have not all reached this log yet, so it is not compacted.
             return;
         }
         let recovered = &mut self.recovered;
@@ -113,7 +113,7 @@ impl Image {
         }
     }
 
-    /// Leaves the log behind, as every start does, if it does not hold what the snapshot contains.
+    /// Discards the log if it lacks the snapshot's last entry, as every start does.
     pub fn restart(&mut self) {
         let snapshot = self.recovered.snapshot.clone();
         if let Some(meta) = snapshot.filter(|meta| !self.may_have(meta.last)) {

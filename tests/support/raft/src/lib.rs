@@ -33,7 +33,7 @@ pub fn id(name: &str) -> NodeId {
     name.parse().expect("invalid node id")
 }
 
-/// Some servers and what lies between them.
+/// A cluster of Raft servers, with the network between them.
 pub struct Cluster {
     pub nodes: BTreeMap<NodeId, Node>,
     /// The state machine of each node: the commands that it has applied.
@@ -54,10 +54,10 @@ pub struct Cluster {
     pub detecting: BTreeSet<NodeId>,
     /// Whether servers start with [`Raft::with_stored_log`].
     pub has_stored_log: bool,
-    /// What has happened, if anybody wants to read it.
+    /// One line for each event, recorded if `traced` is set.
     pub trace: Vec<String>,
     pub traced: bool,
-    /// How much has happened.
+    /// The number of events so far.
     events: usize,
     /// The reads that were answered.
     pub served: BTreeSet<ReadId>,
@@ -94,13 +94,13 @@ impl Cluster {
         cluster
     }
 
-    /// Starts a new cluster of so many voters, `n1`, `n2`, … .
+    /// Starts a new cluster of `count` voters, `n1`, `n2`, … .
     pub fn voters(count: usize) -> Self {
         let voters = (1..=count).map(|number| id(&format!("n{number}")));
         Self::new(Configuration::bootstrap(voters), Options::default(), 1)
     }
 
-    /// Starts a server from a disk with this on it, instead of what it had.
+    /// Replaces a server's disk by one with the state `recovered`, and starts the server.
     pub fn recover(&mut self, id: NodeId, recovered: Recovered) {
         // The clocks of different nodes show different times.
         let now_us = self.nodes.len() as u64 * 7_000_000;
@@ -125,7 +125,7 @@ impl Cluster {
         self.act(id, Node::crash);
     }
 
-    /// Returns how a server is started.
+    /// Returns the settings with which a server is started.
     pub fn launch(&self, id: NodeId) -> Launch {
         Launch {
             options: self.options.clone(),
@@ -160,7 +160,7 @@ impl Cluster {
         self.nodes.keys().take_while(|other| **other < id).count()
     }
 
-    /// Returns a server that runs.
+    /// Returns a server's Raft state. Panics if the server is down.
     pub fn raft(&self, id: NodeId) -> &Raft {
         self.node(id).raft()
     }
@@ -234,8 +234,8 @@ impl Cluster {
         }
     }
 
-    /// Delivers the message at this place of the network, or loses it if the link is cut or nobody
-    /// listens.
+    /// Delivers the message at index `at` of the network. It is lost if the link is cut or the
+    /// recipient is down.
     pub fn deliver(&mut self, at: usize) {
         let envelope = self.network.remove(at);
         let running = self.nodes.get(&envelope.to).is_some_and(|node| node.raft.is_some());
@@ -246,7 +246,8 @@ impl Cluster {
         }
     }
 
-    /// Brings a message to its addressee. Of a snapshot it brings the bytes, and tells the sender.
+    /// Delivers a message to its recipient. For a snapshot, also reports the successful transfer to
+    /// the sender.
     pub fn bring(&mut self, envelope: Envelope) {
         let (from, to) = (envelope.from, envelope.to);
         if matches!(envelope.message, Message::InstallSnapshot { .. }) {
@@ -284,7 +285,7 @@ impl Cluster {
         }
     }
 
-    /// Delivers everything, and what comes of it, until nothing is on the way.
+    /// Delivers all messages, including those that they cause, until the network is empty.
     pub fn stabilize(&mut self) {
         for _ in 0..10_000 {
             if self.network.is_empty() {
@@ -299,7 +300,7 @@ impl Cluster {
         self.act(id, Node::tick);
     }
 
-    /// Lets all servers tick, and delivers everything each time.
+    /// Ticks every server `ticks` times, and delivers all messages after each round.
     pub fn run(&mut self, ticks: u32) {
         for _ in 0..ticks {
             for id in self.nodes.keys().copied().collect::<Vec<_>>() {
@@ -309,7 +310,7 @@ impl Cluster {
         }
     }
 
-    /// Lets a server tick until it speaks up.
+    /// Ticks a server until it produces an event, normally because its election timeout fires.
     pub fn campaign(&mut self, id: NodeId) {
         let before = self.events;
         for _ in 0..self.options.election_ticks.end {
@@ -320,8 +321,8 @@ impl Cluster {
         }
     }
 
-    /// Lets every follower wait for so long that it would help to replace its leader. Should one
-    /// campaign, nobody hears.
+    /// Advances every follower by the minimum election timeout, so that it would grant a vote. If
+    /// one starts to campaign, its pre-vote requests are dropped.
     pub fn forget_leader(&mut self) {
         let follows =
             |node: &Node| node.raft.as_ref().is_some_and(|raft| raft.role() == Role::Follower);
@@ -340,10 +341,10 @@ impl Cluster {
         }
     }
 
-    /// Elects a server, whatever it takes, and lets everything come to rest.
+    /// Makes a server the leader, deposing any other, and delivers all resulting messages.
     pub fn elect(&mut self, id: NodeId) {
         for other in self.leaders() {
-            // Nobody answers while so much time passes, so it gives up.
+            // The old leader gets no responses for an election timeout, so it steps down.
             (0..self.options.election_ticks.start).for_each(|_| {
                 self.act(other, Node::begin_tick);
             });
@@ -361,7 +362,8 @@ impl Cluster {
         panic!("{id} cannot be elected:\n{}", self.trace.join("\n"));
     }
 
-    /// Elects a server of a cluster in which nobody leads, and loses what it then sends.
+    /// Elects a server in a cluster without a leader, and drops all messages in flight, including
+    /// its first `AppendEntries`.
     pub fn elect_without_append(&mut self, id: NodeId) {
         self.campaign(id);
         while self.raft(id).role() != Role::Leader {
@@ -386,13 +388,13 @@ impl Cluster {
         self.event(id, |raft| raft.read(ReadId(read))).is_some_and(|result| result.is_ok())
     }
 
-    /// Reads wherever that is.
+    /// Starts a read that a follower may serve too.
     pub fn read_anywhere(&mut self, id: NodeId, read: u64) {
         self.begin_read(id, read);
         let _ = self.event(id, |raft| raft.read_anywhere(ReadId(read)));
     }
 
-    /// Takes a snapshot of everything applied, and cuts the log.
+    /// Takes a snapshot of all applied entries, and compacts the log.
     pub fn snapshot(&mut self, id: NodeId) {
         self.act(id, Node::snapshot);
     }

@@ -93,7 +93,7 @@ pub fn write(id: NodeId, write: &Write) -> String {
     text
 }
 
-/// Writes down one server.
+/// Describes a server's Raft state, and a leader's view of its peers.
 pub fn status(cluster: &Cluster, id: NodeId) -> String {
     let node = cluster.node(id);
     let Some(raft) = &node.raft else { return format!("{id} is down") };
@@ -124,7 +124,7 @@ pub fn status(cluster: &Cluster, id: NodeId) -> String {
     text
 }
 
-/// Writes down a server's log.
+/// Lists the entry IDs of a server's log.
 pub fn log(cluster: &Cluster, id: NodeId) -> String {
     let image = &cluster.node(id).image.recovered;
     let log = format!("{id} log: {} | {}", image.base, ids(&image.entries));

@@ -22,7 +22,7 @@ pub(crate) struct History {
     leaders: Vec<(Term, NodeId)>,
     /// Every entry that some server has applied, with the term of the first such server.
     committed: BTreeMap<Index, (Rc<Entry>, Term)>,
-    /// A hash of both, which is updated with them.
+    /// A hash of `leaders` and `committed`, which is updated with them.
     digest: u64,
 }
 

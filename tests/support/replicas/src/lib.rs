@@ -43,12 +43,12 @@ pub fn bulk(text: &str) -> Reply {
     Reply::bulk(text)
 }
 
-/// Returns what BLPOP answers.
+/// Returns the outcome of a BLPOP that pops `value` from `key`.
 pub fn pair(key: &str, value: &str) -> Outcome {
     Ok(vec![Reply::Array(vec![bulk(key), bulk(value)])])
 }
 
-/// Returns a cluster of three, and who leads it.
+/// Returns a cluster of three, and its leader.
 pub fn led() -> (Cluster, NodeId) {
     Cluster::new(&["A", "B", "C"]).elected()
 }
@@ -66,8 +66,8 @@ pub fn upgraded() -> (Cluster, NodeId) {
     (cluster, leader)
 }
 
-/// Replicas joined by a network that delivers at once, but for servers that are cut off, and disks
-/// that never wait.
+/// A cluster of replicas whose syncs and messages take no time. Messages to and from the servers in
+/// `cut_off` are lost.
 #[derive(Default)]
 pub struct Cluster {
     pub replicas: BTreeMap<NodeId, Replica>,
@@ -78,10 +78,10 @@ pub struct Cluster {
     /// The time on the monotonic clock that measures leases.
     pub now_us: u64,
     pub changes: BTreeMap<NodeId, Vec<Change>>,
-    /// How many requests were answered away from the loop.
+    /// The number of reads that were offloaded from the event loop.
     pub away: usize,
     pub next: u64,
-    /// Whether entries that take long are left to [`Cluster::finish`].
+    /// Whether offloaded entries wait until the test calls [`Cluster::finish`].
     pub holds_work: bool,
     pub work: BTreeMap<NodeId, Vec<Work>>,
     /// Whether ticks advance the wall clocks, and the replicas exchange reports and digests.
@@ -172,7 +172,7 @@ impl Cluster {
         self.replicas.get_mut(&id).unwrap().set_clocks(wall_ms, self.now_us);
     }
 
-    /// Does the periodic work of the node around each replica.
+    /// Does the periodic work that a real node does for its replica: clocks, digests and polls.
     fn exchange_reports(&mut self) {
         let ids = self.ids();
         let mut reports = BTreeMap::new();
@@ -231,7 +231,7 @@ impl Cluster {
         self.replicas[&id].health().alarms.iter().map(|alarm| alarm.code).collect()
     }
 
-    /// Takes turns and delivers until nothing happens any more.
+    /// Runs event-loop iterations and delivers messages until the cluster is idle.
     pub fn settle(&mut self) {
         loop {
             let mut quiet = true;
@@ -254,7 +254,7 @@ impl Cluster {
         }
     }
 
-    /// Takes one turn, and returns whether it did anything.
+    /// Runs one event-loop iteration of a replica, and returns whether it did anything.
     pub fn turn(&mut self, id: NodeId) -> bool {
         let replica = self.replicas.get_mut(&id).unwrap();
         if !self.exchanges_reports {
@@ -334,7 +334,7 @@ impl Cluster {
         }
     }
 
-    /// Lets time pass until a server that is not cut off leads, and returns it.
+    /// Ticks until a server that is not cut off leads, and returns it.
     pub fn elect(&mut self) -> NodeId {
         for _ in 0..1_000 {
             self.tick(1);
@@ -363,7 +363,7 @@ impl Cluster {
         request
     }
 
-    /// Has a command carried out that waits, and lets all happen that happens.
+    /// Submits a blocking command, and runs the cluster until it is idle.
     pub fn wait(&mut self, at: NodeId, command: &str) -> RequestId {
         let request = self.begin_wait(at, command);
         self.settle();

@@ -6,7 +6,7 @@ use rustix::io::Errno;
 
 use crate::random::Random;
 
-/// A kind of call, as far as it can fail.
+/// A kind of call that can be made to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fault {
     /// A sync of a file, a range of it, or a directory: EIO.
@@ -32,11 +32,11 @@ impl Fault {
     }
 }
 
-/// What becomes of a call.
+/// The outcome of a call.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Outcome {
     Done,
-    /// The machine goes off in the middle of it.
+    /// The power fails during the call.
     Torn,
     Fails(Errno),
 }
@@ -45,11 +45,12 @@ pub(super) enum Outcome {
 pub(super) struct Faults {
     per_million: [u32; Fault::COUNT],
     next: [bool; Fault::COUNT],
-    /// The call that fails whatever it is, counted in all that can fail.
+    /// The number of a call that fails regardless of its kind, counted in `fallible`, and its
+    /// error.
     at: Option<(u64, Errno)>,
     pub(super) capacity: Option<u64>,
     pub(super) write_back_per_million: u32,
-    /// How many calls that can fail there were.
+    /// The number of calls so far that could have failed.
     pub(super) fallible: u64,
 }
 
@@ -66,12 +67,13 @@ impl Faults {
         self.at = Some((self.fallible + call, errno));
     }
 
-    /// Nothing fails any more; counts go on.
+    /// Clears all faults, but keeps the count of calls.
     pub(super) fn clear(&mut self) {
         *self = Self { fallible: self.fallible, ..Self::default() };
     }
 
-    /// Counts a call, and says whether it fails. One that is of no kind fails only by its number.
+    /// Counts a call, and decides whether it fails. A call without a `fault` kind fails only
+    /// through `fail_at`.
     pub(super) fn draw(&mut self, fault: Option<Fault>, random: &mut Random) -> Outcome {
         self.fallible += 1;
         if let Some((at, errno)) = self.at
@@ -89,7 +91,7 @@ impl Faults {
     }
 }
 
-/// What every call answers once the machine is off.
+/// Returns the error of every call to a machine that is powered off.
 pub(super) fn off() -> io::Error {
     io::Error::other("the simulated machine is off")
 }

@@ -13,7 +13,8 @@ use super::faults::{Fault, Outcome};
 use super::inode::{WHOLE, pages};
 use super::machine::Machine;
 
-/// A handle, as far as it is the same for all of them.
+/// The state that all kinds of handles share: the machine, and the boot to which the handle
+/// belongs.
 pub(super) struct Handle {
     machine: Arc<Mutex<Machine>>,
     life: u64,
@@ -33,13 +34,14 @@ impl Handle {
         lock(&self.machine)
     }
 
-    /// Returns a handle of the life that runs now.
+    /// Returns a handle for the current boot.
     pub(super) fn renewed(&self) -> Self {
         Self::new(&self.machine)
     }
 }
 
-/// A test that has failed while it held the lock has said why; the disk itself is whole.
+/// Locks the machine, ignoring poisoning: a test that panicked with the lock held has already
+/// reported its failure, and the disk's state is intact.
 fn lock(machine: &Mutex<Machine>) -> MutexGuard<'_, Machine> {
     machine.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -98,7 +100,7 @@ impl OpenFile {
         Self { handle, node, path: path.into(), write, is_direct: AtomicBool::new(false) }
     }
 
-    /// Sees to it that bytes which go past the cache can.
+    /// Asserts that the offset, length and buffer of direct I/O are page-aligned.
     fn check_alignment(&self, bytes: &[u8], offset: u64) {
         let numbers = [offset, bytes.len() as u64, bytes.as_ptr().addr() as u64];
         let is_possible = numbers.iter().all(|number| number.is_multiple_of(PAGE as u64));
@@ -225,7 +227,7 @@ impl Map for Mapping {
         let torn =
             machine.count(|| format!("store {} {offset}+{}", self.path.display(), bytes.len()));
         let outcome = if torn { Outcome::Torn } else { Outcome::Done };
-        // It has no return code; that the machine is off shows at the next call.
+        // A store cannot return an error. A power loss shows at the next call.
         let _ = machine.write(self.node, bytes, offset, outcome);
     }
 

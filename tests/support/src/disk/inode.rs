@@ -9,13 +9,14 @@ use std::ops::Range;
 use super::Survival;
 use crate::random::Random;
 
-/// What the disk writes whole or not at all.
+/// The size of a sector, which the disk writes atomically.
 pub const SECTOR: usize = 512;
 
-/// What is written back together.
+/// The size of a page, the unit in which a mapping is flushed.
 const PAGE: usize = 4096;
 
-/// What the disk has of a sector that is newer in the cache; `None` when it never got any of it.
+/// The durable content of a sector that has changed in the cache; `None` if it was never written to
+/// the disk.
 type Old = Option<Box<[u8; SECTOR]>>;
 
 /// A kind of sector corruption.
@@ -28,13 +29,14 @@ pub enum Corruption {
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Inode {
-    /// What a read sees.
+    /// The content in the page cache, which reads return.
     bytes: Vec<u8>,
-    /// How long the file is on the disk. Never longer than it is in the cache: nothing cuts files.
+    /// The file's length on the disk. It never exceeds the cached length, because files are never
+    /// truncated.
     durable_length: usize,
     /// Sectors that the next sync writes.
     dirty: BTreeMap<usize, Old>,
-    /// Sectors whose sync has failed: the cache calls them clean, and the disk does not have them.
+    /// Sectors whose sync has failed: the cache marks them clean, but they are not on the disk.
     lost: BTreeMap<usize, Old>,
 }
 
@@ -80,14 +82,14 @@ impl Inode {
         self.bytes[offset..end].copy_from_slice(bytes);
     }
 
-    /// Makes the file at least so long.
+    /// Extends the file with zeros to at least `length` bytes.
     pub(super) fn extend(&mut self, length: usize) {
         if length > self.bytes.len() {
             self.bytes.resize(length, 0);
         }
     }
 
-    /// Remembers what the disk has of a sector that is about to change.
+    /// Marks a sector dirty, and saves its durable content before it changes.
     fn touch(&mut self, sector: usize) {
         if self.dirty.contains_key(&sector) {
             return;
@@ -104,7 +106,7 @@ impl Inode {
         self.dirty.insert(sector, old);
     }
 
-    /// Makes these sectors durable, and the length.
+    /// Makes these sectors and the file's length durable.
     pub(super) fn sync(&mut self, sectors: &Range<usize>) {
         self.durable_length = self.bytes.len();
         if *sectors == WHOLE {
@@ -116,8 +118,9 @@ impl Inode {
         }
     }
 
-    /// Begins a sync that does not end: any of the sectors get there. The others stay dirty; or,
-    /// when it is the disk that fails and not the machine, they are called clean from now on.
+    /// Performs a failed or interrupted sync: a random subset of the sectors becomes durable. After
+    /// a power loss the others stay dirty. After an I/O error (`forget`) they are marked clean
+    /// without being written.
     pub(super) fn sync_partly(
         &mut self,
         sectors: &Range<usize>,
@@ -136,7 +139,7 @@ impl Inode {
         }
     }
 
-    /// Writes one dirty sector back, as a kernel does when it likes.
+    /// Writes back one random dirty sector, as the kernel may do at any time.
     pub(super) fn write_back(&mut self, random: &mut Random) {
         if self.dirty.is_empty() {
             return;
@@ -147,7 +150,8 @@ impl Inode {
         }
     }
 
-    /// Forgets what is clean: the next read asks the disk.
+    /// Drops the clean sectors from the cache, so that those of a failed sync revert to their
+    /// durable content.
     pub(super) fn drop_cache(&mut self) {
         for (sector, old) in std::mem::take(&mut self.lost) {
             self.put_back(sector, old.as_deref().unwrap_or(&[0; SECTOR]));
@@ -156,7 +160,7 @@ impl Inode {
 
     pub(super) fn crash(&mut self, survival: Survival, random: &mut Random) {
         let survives = match survival {
-            // The cache outlives the process, with all that is dirty in it.
+            // The page cache, including its dirty sectors, outlives the process.
             Survival::KeepAll => return,
             Survival::LoseAll => false,
             Survival::Random => true,
@@ -168,7 +172,7 @@ impl Inode {
             }
             match old {
                 Some(old) => self.put_back(sector, &old),
-                // What blocks hold that were never written is anybody's guess.
+                // A block that was allocated but never written may hold garbage.
                 None if survives && random.below(8) == 0 => {
                     let noise = garbage(random);
                     self.put_back(sector, &noise);

@@ -17,8 +17,7 @@ use crate::random::Random;
 
 const ROOT: u64 = 0;
 
-/// What is on the disk and in its cache. Copying it copies no file: they are shared until one of
-/// the copies writes.
+/// The content of the disk and its page cache. Clones share their files, copy-on-write.
 #[derive(Clone, Debug)]
 pub(super) struct Platter {
     dirs: BTreeMap<u64, Dir>,
@@ -48,7 +47,7 @@ impl Platter {
         self.files.get(&node).map(Arc::as_ref).ok_or_else(|| Errno::ISDIR.into())
     }
 
-    /// Returns what stands under a path.
+    /// Resolves a path to its inode number.
     fn find(&self, path: &Path) -> io::Result<u64> {
         let mut node = ROOT;
         for component in path.components() {
@@ -60,7 +59,7 @@ impl Platter {
         Ok(node)
     }
 
-    /// Returns the directory and the name that a path ends with.
+    /// Returns the inode number of a path's parent directory, and the path's last component.
     fn split(&self, path: &Path) -> io::Result<(u64, String)> {
         let name = path.file_name().and_then(|name| name.to_str()).ok_or(Errno::INVAL)?;
         let parent = self.find(path.parent().unwrap_or(Path::new("")))?;
@@ -79,7 +78,7 @@ impl Platter {
         self.files.values().map(|file| file.len() as u64).sum()
     }
 
-    /// Drops what no name leads to, or ever can again, and nobody has open.
+    /// Frees the inodes that are not open and that no current, durable or pending name refers to.
     fn collect(&mut self, open: &BTreeMap<u64, usize>) {
         let mut named: BTreeSet<u64> = open.keys().copied().collect();
         let mut ahead = vec![ROOT];
@@ -103,7 +102,8 @@ impl Platter {
     }
 }
 
-/// Where the machine goes off.
+/// A scheduled power loss: the number of the call, and whether the power fails during it or after
+/// it.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Stop {
     pub(super) at: u64,
@@ -115,7 +115,7 @@ pub(super) struct Machine {
     pub(super) platter: Platter,
     pub(super) random: Random,
     pub(super) faults: Faults,
-    /// Counts the lives of the machine; a handle belongs to one of them.
+    /// The number of the current boot. Each handle is valid for one boot.
     pub(super) life: u64,
     pub(super) off: bool,
     pub(super) stop: Option<Stop>,
@@ -142,7 +142,7 @@ impl Machine {
         }
     }
 
-    /// Begins a new life: no handle of the one before is any good.
+    /// Begins a new boot, which invalidates all existing handles.
     pub(super) fn begin(&mut self) {
         self.life += 1;
         self.off = false;
@@ -177,7 +177,7 @@ impl Machine {
         if self.off || self.life != life { Err(off()) } else { Ok(()) }
     }
 
-    /// Counts a call that changes or syncs something, and says what becomes of it.
+    /// Counts a call that changes or syncs something, and decides its outcome.
     pub(super) fn call(
         &mut self,
         life: u64,
@@ -188,7 +188,7 @@ impl Machine {
         Ok(if self.count(what) { Outcome::Torn } else { self.faults.draw(fault, &mut self.random) })
     }
 
-    /// Counts a call, and returns whether the machine goes off in the middle of it.
+    /// Counts a call, and returns whether the power fails during it.
     pub(super) fn count(&mut self, what: impl FnOnce() -> String) -> bool {
         self.calls += 1;
         if let Some(trace) = &mut self.trace {
@@ -203,7 +203,7 @@ impl Machine {
         }
     }
 
-    /// Begins a change that is made whole or not at all.
+    /// Counts an atomic change. If this returns an error, the caller must not apply the change.
     fn change(
         &mut self,
         life: u64,
@@ -230,7 +230,7 @@ impl Machine {
         if self.platter.dir(dir)?.get(&name).is_some() {
             return Err(Errno::EXIST.into());
         }
-        // An empty file takes a block of its directory, say.
+        // Even an empty file needs some space, for its directory entry.
         self.check_space(1)?;
         let node = self.platter.link(dir, name)?;
         self.platter.files.insert(node, Arc::default());
@@ -266,7 +266,7 @@ impl Machine {
         }
     }
 
-    /// Takes a lock; `None` when it is taken.
+    /// Locks a file, creating it if necessary. Returns `None` if it is already locked.
     pub(super) fn lock(&mut self, life: u64, path: &Path) -> io::Result<Option<u64>> {
         let node = match self.platter.find(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => self.create(life, path)?,
@@ -333,7 +333,7 @@ impl Machine {
         if old == new {
             self.platter.dir_mut(old)?.change(Change::Rename { from, to, node });
         } else {
-            // Each directory has its own fate.
+            // The two directories become durable independently, so this is not atomic in a crash.
             self.platter.dir_mut(new)?.change(Change::Link(to, node));
             self.platter.dir_mut(old)?.change(Change::Unlink(from));
         }
@@ -355,7 +355,7 @@ impl Machine {
     pub(super) fn list(&mut self, life: u64, path: &Path) -> io::Result<Vec<String>> {
         self.look(life, None)?;
         let dir = self.platter.find(path)?;
-        // Backwards, so that nobody relies on an order.
+        // List in reverse, so that no caller can rely on sorted order.
         Ok(self.platter.dir(dir)?.names().rev().map(|(name, _)| name.clone()).collect())
     }
 
@@ -421,7 +421,7 @@ impl Machine {
         }
     }
 
-    /// Returns the files whose names the disk has, with what stands behind them.
+    /// Returns the path and inode number of each file whose name is durable.
     pub(super) fn durable(&self) -> Vec<(PathBuf, u64)> {
         let mut files = Vec::new();
         self.platter.durable_files(ROOT, Path::new("/"), &mut files);
@@ -429,7 +429,7 @@ impl Machine {
         files
     }
 
-    /// Loses the name of a file, if there is one.
+    /// Removes a file's name durably, if it exists.
     pub(super) fn lose(&mut self, path: &Path) {
         if let Ok((dir, name)) = self.platter.split(path)
             && let Ok(names) = self.platter.dir_mut(dir)

@@ -35,21 +35,22 @@ pub use self::inode::{Corruption, SECTOR};
 use self::machine::{Machine, Platter, Stop};
 use crate::random::Random;
 
-/// What survives a crash of what no sync has covered.
+/// Which unsynced changes survive a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Survival {
     /// Nothing: the power was cut before anything was written back.
     LoseAll,
-    /// Everything, and it is as dirty as before: the process was killed, the machine goes on.
+    /// All of them, still unsynced: the process was killed, but the machine keeps running.
     KeepAll,
-    /// Any sector and any length, each for itself; of a directory's changes, some of the first.
+    /// A random subset: each sector and each file length is decided independently, and each
+    /// directory keeps a prefix of its changes.
     Random,
 }
 
 /// A machine with its disk.
 pub struct SimDisk(Handle);
 
-/// What a disk and its cache held at some moment. Cheap to copy.
+/// A copy of a disk and its page cache. Cheap to clone.
 #[derive(Clone, Debug)]
 pub struct DiskState(Platter, Random);
 
@@ -58,24 +59,25 @@ impl SimDisk {
         Self(Handle::new(&Arc::new(Mutex::new(Machine::new(seed)))))
     }
 
-    /// Returns a path as the process that starts now sees it.
+    /// Returns a path on this disk, valid for the current boot.
     pub fn place(&self, path: impl Into<PathBuf>) -> Place {
         Place::new(Arc::new(self.clone()), path)
     }
 
-    /// Ends the process, and for all but [`Survival::KeepAll`] cuts the power; a machine that had
-    /// been stopped is on again. Faults stay as they are set.
+    /// Ends the process and, except with [`Survival::KeepAll`], cuts the power. A machine that was
+    /// powered off is on again afterwards. Injected faults stay in effect.
     pub fn crash(&self, survival: Survival) {
         self.0.machine().crash(survival);
     }
 
-    /// Lets the machine go off right after so many more calls that change or sync something; after
-    /// that all fail, until the crash. None more: now.
+    /// Powers the machine off right after `call` more calls that change or sync something, or at
+    /// once if `call` is zero. All later calls fail until [`SimDisk::crash`].
     pub fn stop_at(&self, call: u64) {
         self.stop(call, false);
     }
 
-    /// Lets the machine go off in the middle of that call: it may be done in part, and fails.
+    /// Like [`SimDisk::stop_at`], but the power fails during the last call, which may take partial
+    /// effect and fails.
     pub fn stop_within(&self, call: u64) {
         self.stop(call, true);
     }
@@ -86,7 +88,7 @@ impl SimDisk {
         machine.stop = Some(Stop { at: machine.calls + call, torn });
     }
 
-    /// Lets it not go off after all.
+    /// Cancels a scheduled power-off.
     pub fn stop_never(&self) {
         self.0.machine().stop = None;
     }
@@ -100,49 +102,49 @@ impl SimDisk {
         self.0.machine().calls
     }
 
-    /// Returns how many calls there were that can fail; those that look are among them, stores are
-    /// not.
+    /// Returns the number of calls so far that could have failed. That includes reads, but not
+    /// stores to a mapping.
     pub fn fallible_calls(&self) -> u64 {
         self.0.machine().faults.fallible
     }
 
-    /// Lets one call fail, counted from now in calls that can.
+    /// Makes one call fail with `errno`: number `call` from now, counting only calls that can fail.
     pub fn fail_at(&self, call: u64, errno: Errno) {
         self.0.machine().faults.fail_at(call, errno);
     }
 
-    /// Lets the next call of this kind fail.
+    /// Makes the next call of this kind fail.
     pub fn fail_next(&self, fault: Fault) {
         self.0.machine().faults.fail_next(fault);
     }
 
-    /// Lets calls of this kind fail so many times in a million.
+    /// Sets the failure rate of calls of this kind, per million.
     pub fn set_rate(&self, fault: Fault, per_million: u32) {
         self.0.machine().faults.set_rate(fault, per_million);
     }
 
-    /// Sets how many bytes all files together may have. `None`: there is always room.
+    /// Limits the total size of all files. `None` removes the limit.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.0.machine().faults.capacity = bytes;
     }
 
-    /// Lets so many writes and stores in a million be followed by the write-back of a sector.
+    /// Sets how often, per million, a write or store is followed by the write-back of a dirty
+    /// sector.
     pub fn set_write_back(&self, per_million: u32) {
         self.0.machine().faults.write_back_per_million = per_million;
     }
 
-    /// No more faults, and room for everything.
+    /// Clears all injected faults and the capacity limit.
     pub fn heal(&self) {
         self.0.machine().faults.clear();
     }
 
-    /// Returns how many bytes all files have together.
+    /// Returns the total size of all files.
     pub fn used(&self) -> u64 {
         self.0.machine().used()
     }
 
-    /// Returns the files that are on the disk, with their lengths there, in the order of their
-    /// paths.
+    /// Returns the files whose names are durable, with their durable lengths, sorted by path.
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
         let machine = self.0.machine();
         let files = machine.durable().into_iter().filter_map(|(path, node)| {
@@ -152,8 +154,7 @@ impl SimDisk {
         files.collect()
     }
 
-    /// Lets a sector of a file decay on the disk. Returns whether the disk holds something else
-    /// now.
+    /// Corrupts the durable content of a file's sector. Returns whether that changed any byte.
     pub fn corrupt(&self, path: &Path, sector: usize, corruption: Corruption) -> bool {
         let machine = &mut *self.0.machine();
         let Some((_, node)) = machine.durable().into_iter().find(|(name, _)| name == path) else {
@@ -163,7 +164,7 @@ impl SimDisk {
         file.corrupt(sector, corruption, &mut machine.random)
     }
 
-    /// Lets a file be gone from the disk. Only where nothing has yet to be written.
+    /// Deletes a file durably. Use it only when there are no unsynced changes.
     pub fn lose(&self, path: &Path) {
         self.0.machine().lose(path);
     }
@@ -178,7 +179,8 @@ impl SimDisk {
         DiskState(machine.platter.clone(), machine.random.clone())
     }
 
-    /// Puts the disk and its cache back to what they were, for a new life. Faults stay as they are.
+    /// Restores the disk and its cache from a copy, and begins a new boot. Injected faults stay in
+    /// effect.
     pub fn restore(&self, state: &DiskState) {
         let machine = &mut *self.0.machine();
         let DiskState(platter, random) = state.clone();
@@ -186,17 +188,17 @@ impl SimDisk {
         machine.begin();
     }
 
-    /// Lets chance go on from another seed.
+    /// Reseeds the disk's random generator.
     pub fn reseed(&self, seed: u64) {
         self.0.machine().random = Random(seed);
     }
 
-    /// Begins to write down every call that changes or syncs something.
+    /// Starts to record every call that changes or syncs something.
     pub fn start_trace(&self) {
         self.0.machine().trace = Some(Vec::new());
     }
 
-    /// Returns what was written down, and goes on with an empty page.
+    /// Returns the recorded calls and clears them. Recording continues.
     pub fn take_trace(&self) -> Vec<String> {
         self.0.machine().trace.as_mut().map(std::mem::take).unwrap_or_default()
     }

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use super::Survival;
 use crate::random::Random;
 
-/// What happened to the names of a directory.
+/// A change to the entries of a directory.
 #[derive(Clone, Debug)]
 pub(super) enum Change {
     Link(String, u64),
     Unlink(String),
-    /// In one step, and whole or not at all.
+    /// An atomic rename within the directory.
     Rename {
         from: String,
         to: String,
@@ -22,7 +22,7 @@ pub(super) enum Change {
 pub(super) struct Dir {
     current: BTreeMap<String, u64>,
     durable: BTreeMap<String, u64>,
-    /// What leads from the durable names to the current ones, in order.
+    /// The unsynced changes, in order. Applied to `durable`, they give `current`.
     pending: Vec<Change>,
 }
 
@@ -59,21 +59,23 @@ impl Dir {
         self.pending.push(change);
     }
 
-    /// Loses a name that is on the disk, durably.
+    /// Removes a name from both the visible and the durable entries.
     pub(super) fn lose(&mut self, name: &str) {
         self.current.remove(name);
         self.durable.remove(name);
     }
 
-    /// Makes all names durable; returns whether any was taken away, so that a file may be gone.
+    /// Makes all changes durable. Returns whether any of them removed a name, which may free a
+    /// file.
     pub(super) fn sync(&mut self) -> bool {
         let removed = self.pending.iter().any(|change| !matches!(change, Change::Link(..)));
         self.sync_first(self.pending.len());
         removed
     }
 
-    /// Begins a sync that does not end. What it did not reach stays to be done: a file system
-    /// whose journal breaks takes nothing more, it does not go on as if all were well.
+    /// Performs a failed or interrupted sync: a random prefix of the changes becomes durable. The
+    /// others stay pending, because a file system with a failed journal accepts no more changes; it
+    /// does not drop some and continue.
     pub(super) fn sync_partly(&mut self, random: &mut Random) {
         self.sync_first(random.below(self.pending.len() + 1));
     }
@@ -94,7 +96,7 @@ impl Dir {
         self.current = self.durable.clone();
     }
 
-    /// Returns everything that has, had, or may again have a name here.
+    /// Returns the inodes that a current name, a durable name or a pending change refers to.
     pub(super) fn mentioned(&self) -> impl Iterator<Item = u64> {
         let pending = self.pending.iter().filter_map(|change| match change {
             Change::Link(_, node) | Change::Rename { node, .. } => Some(*node),

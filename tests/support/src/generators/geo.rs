@@ -2,9 +2,9 @@
 
 use crate::random::Random;
 
-/// Members that are at the same place would come in an order that Redis leaves open: there are
-/// none. In one error Redis repeats the name of the command as it was typed; ours are in small
-/// letters.
+/// The templates avoid two differences from Redis. No two members share a position, because Redis
+/// leaves their order undefined. Some command names are in lower case, because one Redis error
+/// repeats the name as it was typed, while ours is always in lower case.
 pub const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 pub const SHAPES: &[&str] = &[
     "GEOADD k p m",
@@ -60,7 +60,8 @@ pub const SHAPES: &[&str] = &[
     "OBJECT ENCODING k",
 ];
 
-/// A point: often one of a town's, else near the edges of the map, or anywhere.
+/// Returns a point: often within one small area, otherwise near the edges of the map or anywhere. A
+/// few are invalid.
 fn any_point(random: &mut Random) -> [String; 2] {
     let mut degrees = |from: f64, to: f64| {
         let part = random.below(1_000_000_000) as f64 / 1e9;
@@ -115,7 +116,7 @@ fn any_word(word: &str, random: &mut Random, args: &mut Vec<String>) {
         "u" => args.push(unit(random)),
         "r" => args.extend([any_length(random), unit(random)]),
         "o" => args.push(random.pick(&["NX", "XX", "CH", "ch"]).into()),
-        // Scores that no place has, but that are taken for one at a corner of the map.
+        // Scores that are not valid geohashes, but are decoded as a corner of the map.
         "north" => args.push(random.pick(&["-1", "1e19"]).into()),
         "south" => args.push(random.pick(&["0", "inf", "1e300", "-inf"]).into()),
         "many" => {

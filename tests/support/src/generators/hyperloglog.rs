@@ -28,11 +28,11 @@ pub const SHAPES: &[&str] = &[
     "DEL k k",
     "EXPIRE k 1000",
 ];
-/// What is done seldom, so that most values stay sparse.
+/// Templates that are drawn rarely, so that most values stay sparse.
 const SELDOM: &[&str] =
     &["PFDEBUG TODENSE k", "PFDEBUG GETREG k", "HSET k f v", "SET k HYLL", "SET k dense"];
 
-/// A value of some form, with some bytes behind the header.
+/// Returns a HyperLogLog string with the encoding byte `form`, and `registers` after the header.
 pub fn value(form: u8, registers: &[u8]) -> Vec<u8> {
     [b"HYLL", &[form, 0, 0, 0][..], &[0, 0, 0, 0, 0, 0, 0, 0x80], registers].concat()
 }

@@ -64,7 +64,7 @@ const STEPS: [&str; 14] = [
     "[?(@.a>0)]",
     "[?(@==true||@<2)]",
 ];
-/// So many of the first steps select at most one value, as legacy paths usually do.
+/// The number of leading `STEPS` that select at most one value, as legacy paths usually do.
 const SINGLE_STEPS: usize = 7;
 
 pub fn fill(shape: &str, random: &mut Random) -> Vec<Vec<u8>> {

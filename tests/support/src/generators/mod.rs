@@ -21,13 +21,13 @@ use crate::random::Random;
 /// The commands of one type.
 pub struct Generator {
     pub name: &'static str,
-    /// What is to be there before the first one.
+    /// The commands to run before the first generated one.
     pub setup: Vec<Vec<Vec<u8>>>,
     pub shapes: &'static [&'static str],
     pub fill: Box<Fill>,
 }
 
-/// Makes a command of a shape.
+/// Turns a template into a command by filling in its arguments.
 type Fill = dyn FnMut(&str, &mut Random) -> Vec<Vec<u8>>;
 
 impl fmt::Debug for Generator {
@@ -44,17 +44,17 @@ impl Generator {
     }
 }
 
-/// Returns the commands of all types.
+/// Returns the generators of all types.
 pub fn all() -> Vec<Generator> {
     core().into_iter().chain([documents()]).collect()
 }
 
-/// Returns the JSON commands, which need feature level 6.
+/// Returns the generator of JSON commands, which need feature level 6.
 pub fn documents() -> Generator {
     Generator { name: "json", setup: Vec::new(), shapes: json::SHAPES, fill: Box::new(json::fill) }
 }
 
-/// Returns the commands of the types that Redis has without modules.
+/// Returns the generators of the types that Redis has without modules.
 pub fn core() -> Vec<Generator> {
     let of = |name, shapes, fill: fn(&str, &mut Random) -> Vec<Vec<u8>>| Generator {
         name,

@@ -26,7 +26,8 @@ pub const SHAPES: &[&str] = &[
 pub const KEYS: [&str; 6] = ["k1", "k2", "k3", "s", "d", "z"];
 const NUMBERS: [&str; 14] =
     ["0", "1", "-1", "2", "10", "01", "1.0", "3e2", "inf", "-0", "0x10", "7", "8", "9"];
-/// Makes a sorted set a large one: in Redis SORT does that to a small one, here it only reads.
+/// A member that is too long for a sorted set's compact encoding. Redis' SORT converts a compact
+/// sorted set, while ours only reads it, so the templates avoid compact ones.
 const LONG: &str = "00000000000000000000000000000000000000000000000000000000000000000";
 const WORDS: [&str; 10] = ["a", "b", "c", "ab", "B", "", "e f", "1x", "nan", "z"];
 const OPTIONS: [&str; 24] = [
@@ -56,8 +57,9 @@ const OPTIONS: [&str; 24] = [
     "nonsense",
 ];
 
-/// Keys that others are sorted by. Where weights are bytes and equal, Redis leaves the order to
-/// chance. So they differ, and but for one they are all there. What may be stored has weights too.
+/// Returns the commands that create the weight keys for `SORT BY`. Redis leaves the order of equal
+/// string weights undefined, so the weights are distinct, and only one element has none. Values
+/// that SORT may store have weights too.
 pub fn weights() -> Vec<Vec<Vec<u8>>> {
     let all: Vec<&str> = NUMBERS.iter().chain(&WORDS).chain([&LONG]).copied().collect();
     let mut commands = Vec::new();

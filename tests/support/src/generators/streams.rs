@@ -122,7 +122,7 @@ pub const SHAPES: &[&str] = &[
     "RENAME k k",
     "TYPE k",
 ];
-/// IDs that are not one, or the least or greatest.
+/// IDs that are invalid, special, or at the ends of the range.
 const ODD_IDS: [&str; 18] = [
     "0",
     "0-0",
@@ -144,7 +144,7 @@ const ODD_IDS: [&str; 18] = [
     "18446744073709551616-1",
 ];
 
-/// Fills in shapes; `last` is the number that the newest ID comes from.
+/// Fills in a template. `last` is the counter from which the newest stream ID is derived.
 pub fn fill(shape: &str, random: &mut Random, last: &mut u64) -> Vec<Vec<u8>> {
     let old = |random: &mut Random, last: u64| {
         let back = if random.below(3) == 0 { 3000 } else { 40 };
@@ -157,7 +157,7 @@ pub fn fill(shape: &str, random: &mut Random, last: &mut u64) -> Vec<Vec<u8>> {
         }
     };
     let mut word = |word: &str| match word {
-        // One of them is a string most of the time.
+        // The rarest key, `d`, usually holds a string.
         "k" => KEYS[[0, 0, 0, 0, 1, 1, 1, 2, 2, 3][random.below(10)]].into(),
         "f" => format!("f{}", random.below(3)),
         "v" => match random.below(30) {
@@ -176,7 +176,7 @@ pub fn fill(shape: &str, random: &mut Random, last: &mut u64) -> Vec<Vec<u8>> {
             }
         }
         "o" => old(random, *last),
-        // How long something must have been pending: nothing, or longer than tests take.
+        // A minimum idle time: zero, or longer than any test runs.
         "t" => random.pick(&["0", "0", "20000000", "-5", "x"]).into(),
         "d" => random.pick(&["0", "50000000", "-1", "9223372036854775807", "x"]).into(),
         "m" => random.pick(&["0", "30", "100", "300", "1000", "9223372036854775807", "-1"]).into(),

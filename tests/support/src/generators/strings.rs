@@ -70,13 +70,13 @@ const TTLS: [&str; 12] = [
     "1.5",
     "100000",
 ];
-/// In milliseconds, and as moments.
+/// TTLs in milliseconds. `TIMES` and `TIMES_MS` are absolute deadlines.
 const TTLS_MS: [&str; 6] = ["1000000", "5000000", "0", "-1", "x", "9223372036854775807"];
 const TIMES: [&str; 6] = ["1", "4000000000", "5000000000", "-1", "x", "9223372036854775807"];
 const TIMES_MS: [&str; 6] =
     ["1", "4000000000000", "5000000000000", "-1", "x", "9223372036854775807"];
 
-/// Redis reads them with strtoul.
+/// SCAN cursors, including edge cases of `strtoul`, with which Redis parses them.
 const CURSORS: [&str; 20] = [
     "0",
     "17",
@@ -100,9 +100,9 @@ const CURSORS: [&str; 20] = [
     "7\u{0}x",
 ];
 
-/// A command for each shape; `k` stands for a key, `v` a value, `n` a number, `t` seconds to live,
-/// `m` milliseconds, `T` a moment in seconds, `M` in milliseconds, `s` an option of SET, `x` of
-/// GETEX, `e` of EXPIRE, `l` of LCS, `c` of COPY, `p` a pattern, `C` a comparison.
+/// Command templates. `k` stands for a key, `v` a value, `n` a number, `t` a TTL in seconds, `m`
+/// one in milliseconds, `T` a deadline in seconds, `M` one in milliseconds, `p` a pattern and `C` a
+/// comparison. `s`, `x`, `e`, `l` and `c` are options of SET, GETEX, EXPIRE, LCS and COPY.
 pub const SHAPES: &[&str] = &[
     "SET k v",
     "SET k v",
@@ -232,7 +232,7 @@ pub fn fill(shape: &str, random: &mut Random) -> Vec<Vec<u8>> {
             }
             name => name.into(),
         };
-        // Options with an argument are two words, and values may have blanks.
+        // Split an option from its argument, but do not split values, which may contain spaces.
         if "slxc".contains(word) && word.len() == 1 {
             args.extend(filled.split(' ').map(|part| part.as_bytes().to_vec()));
         } else {

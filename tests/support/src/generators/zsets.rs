@@ -3,8 +3,9 @@
 use crate::keyspace::split;
 use crate::random::Random;
 
-/// Keys of any members, keys whose members are few and short, and keys of a single score: only of
-/// the last two it is certain what Redis shows of a range of names.
+/// Keys `a` to `d` hold any members, the `few` keys a few short members, and the `same` keys
+/// members with one score. Redis' reply to a lexicographic range is predictable only for the last
+/// two kinds.
 pub const KEYS: [&str; 8] = ["a", "b", "c", "d", "few1", "few2", "same1", "same2"];
 pub const SHAPES: &[&str] = &[
     "ZADD k s m",

@@ -7,8 +7,8 @@ use raftkv_storage::keyspace::reply::{decimal_text, double_text, shortest_text};
 
 use super::show;
 
-/// Returns whether two replies to a command are the same, as far as they can be. What differs in
-/// another way than is known is a failure.
+/// Returns true if two replies to a command are equal after normalisation, and false if they differ
+/// in a known way. Panics on any other difference.
 pub fn is_same(args: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
     let shown = |reply: &Reply| comparable(&args[0], reply.clone());
     let (mut shown_ours, shown_theirs) = (shown(ours), shown(theirs));
@@ -27,16 +27,17 @@ pub fn is_same(args: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
     false
 }
 
-/// What is known to differ, and why. A reply that differs in another way is a failure.
+/// Returns whether two replies differ in one of the known ways, which are explained below.
 fn is_known_difference(args: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
     let name = args[0].to_ascii_lowercase();
     let is = |what: fn(&str) -> bool| what(&show(ours)) && what(&show(theirs));
     let is_object = |subcommand: &[u8]| {
         name == b"object" && args.get(1).is_some_and(|arg| arg.eq_ignore_ascii_case(subcommand))
     };
-    // Redis remembers how a value came about: what APPEND, SETRANGE or INCRBYFLOAT made is raw or
-    // embstr, even if it reads as a number or is short. Here the encoding follows from the value,
-    // and the count of owners from the encoding. Nobody keeps the time of the last access.
+    // In Redis the encoding depends on a value's history: the result of APPEND, SETRANGE or
+    // INCRBYFLOAT is raw or embstr, even if it is a number or is short. Here the encoding follows
+    // from the value, and the reference count from the encoding. We do not track the last access
+    // time.
     if is_object(b"encoding") {
         // Redis also converts a small hash for a command that ends up setting no field deadline.
         if show(ours) == "\"listpack\"" && show(theirs) == "\"listpackex\"" {
@@ -57,25 +58,25 @@ fn is_known_difference(args: &[Vec<u8>], ours: &Reply, theirs: &Reply) -> bool {
     if is_object(b"refcount") || is_object(b"idletime") {
         return is(|reply| reply.parse::<i64>().is_ok());
     }
-    // The order of keys is another, and so is what is next in it; chance is another.
+    // Our iteration order differs from Redis', and so do our scan pages and random choices.
     let is_order = matches!(
         &name[..],
         b"randomkey" | b"scan" | b"hrandfield" | b"hscan" | b"sscan" | b"zrandmember" | b"zscan"
     );
-    // Without an order the members of a set are in that of the set, also where they are shown.
+    // SORT with a BY pattern that has no `*` returns a set's members in iteration order.
     let is_no_order =
         |pair: &[Vec<u8>]| pair[0].eq_ignore_ascii_case(b"by") && !pair[1].contains(&b'*');
     let is_sort = matches!(&name[..], b"sort" | b"sort_ro") && args.windows(2).any(is_no_order);
     (is_order || is_sort) && is_alike(ours, theirs)
 }
 
-/// Returns whether two replies are of the same form, however many there are of something, and
-/// whatever it is.
+/// Returns whether two replies have the same structure, ignoring the number of elements and their
+/// values.
 pub fn is_alike(ours: &Reply, theirs: &Reply) -> bool {
     let is_double = |text: &str| text.starts_with(',');
     match (ours, theirs) {
         (Reply::Array(ours), Reply::Array(theirs)) | (Reply::Set(ours), Reply::Set(theirs)) => {
-            // What was looked for and is not there stands between the others.
+            // Ignore the nulls of failed lookups, which may appear anywhere among the elements.
             let is_null = |reply: &&Reply| matches!(show(reply).as_str(), "null" | "_");
             let there = |items: &[Reply]| -> Vec<Reply> {
                 items.iter().filter(|reply| !is_null(reply)).cloned().collect()
@@ -124,8 +125,9 @@ pub fn clock_ms() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).expect("after 1970").as_millis() as u64
 }
 
-/// Waits until a millisecond has passed since the last answer, where a deadline is compared with an
-/// earlier one: it must have passed for both sides or for none.
+/// Before a conditional expire command, waits until the clock has passed the millisecond of the
+/// last reply. The command compares its deadline with an earlier one, and the new deadline must be
+/// later on both sides or on neither.
 pub fn await_another_millisecond(args: &[Vec<u8>], answered_ms: u64) {
     let name = args[0].strip_prefix(b"H").unwrap_or(&args[0]);
     let sets_deadline = name.starts_with(b"EXPIRE") || name.starts_with(b"PEXPIRE");
@@ -163,7 +165,7 @@ pub fn flat_as(reply: Reply, is_current: bool) -> Reply {
     }
 }
 
-/// What has no order, in order: so many replies of an array go together.
+/// Sorts an unordered reply. An array is sorted in groups of `together` elements.
 fn in_order(reply: Reply, together: usize) -> Reply {
     let sorted = |items: Vec<Reply>| {
         let mut parts: Vec<_> = items.chunks(together).map(<[Reply]>::to_vec).collect();
@@ -181,7 +183,8 @@ fn in_order(reply: Reply, together: usize) -> Reply {
     }
 }
 
-/// A HyperLogLog without the count that Redis leaves in it when it counts: here that is a read.
+/// Clears the cached cardinality in a HyperLogLog. Redis stores it during PFCOUNT, which here only
+/// reads.
 fn without_count(reply: Reply) -> Reply {
     match reply {
         Reply::Bulk(bytes) if bytes.starts_with(b"HYLL") && bytes.len() >= 16 => {
@@ -191,8 +194,8 @@ fn without_count(reply: Reply) -> Reply {
     }
 }
 
-/// A reply as far as it can be compared: times near the present as bands, as the two do not see the
-/// same millisecond; what has no order in one.
+/// Normalises a reply for comparison. Times are rounded, because the two sides do not run in the
+/// same millisecond, and unordered replies are sorted.
 fn comparable(name: &[u8], reply: Reply) -> String {
     let units = match name.to_ascii_lowercase().as_slice() {
         b"pttl" | b"pexpiretime" | b"hpttl" | b"hpexpiretime" => 1000,
@@ -203,7 +206,7 @@ fn comparable(name: &[u8], reply: Reply) -> String {
         b"hgetall" => return show(&in_order(reply, 2)),
         b"xinfo" | b"xpending" => return show(&without_times(reply)),
         b"xreadgroup" => return show(&without_idle_order(reply)),
-        // By chance: only how many there are.
+        // The members are random, so compare only their number.
         b"spop" | b"srandmember" => match reply {
             Reply::Array(items) => return format!("{} members", items.len()),
             Reply::Set(items) => return format!("a set of {}", items.len()),
@@ -213,7 +216,7 @@ fn comparable(name: &[u8], reply: Reply) -> String {
         b"get" => return show(&without_count(reply)),
         _ => return show(&reply),
     };
-    // The tests' TTLs are multiples of 1000 s, so that a band is wide enough.
+    // The tests' TTLs are multiples of 1000 s, so times can be rounded to that.
     let band = |reply: &Reply| match reply {
         Reply::Integer(time) if *time >= 0 => format!("about {}", (time / units + 500) / 1000),
         _ => show(reply),
@@ -268,7 +271,8 @@ fn without_idle_order(reply: Reply) -> Reply {
     }
 }
 
-/// What XINFO and XPENDING tell, with times as bands, and without the nodes of Redis' radix trees.
+/// Normalises a reply to XINFO or XPENDING: rounds its times, and blanks Redis' radix tree
+/// statistics.
 fn without_times(reply: Reply) -> Reply {
     const BAND: i64 = 10_000_000;
     let band = |time: i64| Reply::bulk(format!("about {}", (time + BAND / 2) / BAND));

@@ -13,7 +13,7 @@ use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Keyspace, Reply};
 
 pub use crate::random::{Random, seed};
 
-/// A keyspace, with the log in front of it and a clock that is moved by hand.
+/// A keyspace with its last log index, and a clock that the test advances.
 #[derive(Default)]
 pub struct Db {
     pub keyspace: Keyspace,
@@ -66,7 +66,7 @@ impl Db {
         show(&self.call(&args))
     }
 
-    /// Moves clock and log forward.
+    /// Advances the clock, and applies a log entry with the new time.
     pub fn pass(&mut self, milliseconds: u64) {
         self.now += milliseconds;
         self.index += 1;
@@ -74,7 +74,8 @@ impl Db {
         assert_eq!(self.keyspace.apply(self.index, &entry), []);
     }
 
-    /// Runs lines of `command -> reply`. A line `+1500` lets so many milliseconds pass.
+    /// Runs lines of `command -> reply`. A line such as `+1500` advances the clock by that many
+    /// milliseconds.
     pub fn script(&mut self, script: &str) {
         for (number, line) in script.lines().enumerate() {
             let line = line.trim();
@@ -96,7 +97,7 @@ pub fn push(batch: &mut Batch, args: &[&[u8]]) {
     batch.push(spec, &args[1..]);
 }
 
-/// Splits a line into arguments; quotes hold blanks together, `\xHH` is a byte.
+/// Splits a line into arguments. Within double quotes, spaces are kept and `\xHH` is a byte.
 pub fn split(line: &str) -> Vec<Vec<u8>> {
     let (mut args, mut arg, mut is_quoted, mut is_open) = (vec![], vec![], false, false);
     let mut bytes = line.bytes();

@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::{Reply, Scalar};
 
 use super::show;
 
-/// The words of each family have one stem. Any other word of the tests is alone with its stem.
+/// The words of each family share a stem. Every other word in the tests has a stem of its own.
 const FAMILIES: [&[&str]; 3] =
     [&["run", "runs", "running"], &["connect", "connected", "connection"], &["will", "willing"]];
 

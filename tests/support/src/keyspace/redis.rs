@@ -23,7 +23,7 @@ pub fn can_compare(command: &[Vec<u8>], is_current: bool) -> bool {
     if is_current { !is_truncated } else { !is_new(command) }
 }
 
-/// Both at once.
+/// A Redis server and a keyspace that receive the same commands.
 pub struct Pair {
     pub redis: Redis,
     pub db: Db,
@@ -59,7 +59,7 @@ impl Pair {
     /// As [`Pair::check`], and returns our reply.
     pub fn compare(&mut self, args: &[Vec<u8>]) -> Reply {
         await_another_millisecond(args, self.answered_ms);
-        // Time is that of the real clock on both sides.
+        // Both sides use the real clock.
         self.db.now = clock_ms();
         let spec = lookup(&args[0]).expect("a command of ours");
         let theirs = match spec.flags.contains(Flags::BLOCKING) {
@@ -97,7 +97,7 @@ impl Pair {
         let Reply::Array(keys) = self.db.call_in(self.selected, &[b"KEYS", b"*"]) else {
             panic!("KEYS is an array")
         };
-        // Redis counts dead keys until someone looks at them.
+        // Redis counts expired keys until they are accessed.
         let mut exists: Vec<Vec<u8>> = vec!["EXISTS".into()];
         exists.extend(all.iter().map(|key| key.as_bytes().to_vec()));
         self.check(&exists);
@@ -123,8 +123,8 @@ impl Pair {
         }
     }
 
-    /// Gives both many commands, made of shapes that are drawn by chance and filled in; from time
-    /// to time compares all that there is at these keys.
+    /// Runs random commands from the templates `shapes` on both sides and compares the replies.
+    /// Every 500 commands, it also compares the content of all keys.
     pub fn check_random(
         &mut self,
         shapes: &[&str],

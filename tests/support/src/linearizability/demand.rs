@@ -15,42 +15,44 @@ use super::model::State;
 use super::search::Item;
 use super::{Condition, Op, Reply, Seen};
 
-/// What an operation must meet, any one of these.
+/// The states of the key that would explain an operation's result. Any one of them is enough.
 #[derive(Clone, Debug, Default)]
 struct Wanted<'a> {
     nothing: bool,
     value: Option<Cow<'a, [u8]>>,
     length: Option<usize>,
     not_a_number: bool,
-    /// Something that is not as easily said.
+    /// A requirement that the fields above cannot express, so the model must be consulted.
     other: bool,
-    /// Whether a value that is written on each kind of condition can grow into it.
+    /// For each kind of condition, whether a guessed write with that condition has a value that is
+    /// wanted, or can grow into a wanted one.
     if_present: bool,
     if_absent: bool,
     if_version: bool,
     if_value: bool,
-    /// Whether a value that begins where there was none can grow into it.
+    /// Whether a guessed APPEND or INCR on an absent key can lead to a wanted value.
     from_nothing: bool,
 }
 
-/// Whether a guess may help an operation.
+/// Whether a guess may help to explain an operation's result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Help {
-    /// It, or others behind it, may.
+    /// The guess may help, alone or followed by further guesses.
     Possible,
-    /// No.
+    /// The guess cannot help.
     Impossible,
-    /// If the operation now fits, or would fit another value, but not if it fitted anyway.
+    /// Consult the model. The guess helps if the operation now fits, or would fit another value,
+    /// but not if it also fitted without the guess.
     Ask,
 }
 
-/// What there was since the last operation that is no guess. What could follow on one of these need
-/// not wait for another guess.
+/// The kinds of state that the key has had since the last operation that was not a guess. A write
+/// whose condition one of them met did not need a further guess before it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Chain {
     nothing: bool,
     value: bool,
-    /// A value whose version nobody knows yet, so that it may be any.
+    /// A value whose version is not known yet, and so may match any version.
     unversioned: bool,
 }
 
@@ -64,12 +66,13 @@ impl Chain {
     }
 }
 
-/// What all operations of a key must meet.
+/// The states that each operation of a key requires.
 #[derive(Debug)]
 pub(super) struct Demands<'a> {
     wanted: Vec<Wanted<'a>>,
     growth: Growth,
-    /// Whether a value may be deleted behind a guess, or end by itself.
+    /// Whether a guessed conditional delete may remove the value. `is_timed` says whether values
+    /// can expire.
     can_vanish: bool,
     is_timed: bool,
 }
@@ -80,9 +83,9 @@ struct Growth {
     appends: bool,
     counts: bool,
     counts_down: bool,
-    /// Whether something is appended that is no digit.
+    /// Whether any append contains a byte that is not a digit.
     spoils: bool,
-    /// How many digits are appended, and how far is counted, all in all.
+    /// The total length of all appends. `distance` is the total magnitude of all increments.
     digits: usize,
     distance: i128,
 }
@@ -92,7 +95,7 @@ impl<'a> Demands<'a> {
         let unknown = || items.iter().filter(|item| item.done.is_none()).map(|item| item.op);
         let mut growth = Growth::default();
         let mut can_vanish = false;
-        // The values written on a condition, and those that appear where there was none.
+        // The values of conditional writes, and the values that APPEND and INCR give an absent key.
         let mut written: Vec<(&Condition, &[u8])> = Vec::new();
         let mut begun: Vec<Cow<'_, [u8]>> = Vec::new();
         for op in unknown() {
@@ -135,10 +138,12 @@ impl<'a> Demands<'a> {
         Self { wanted: wanted.collect(), growth, can_vanish, is_timed }
     }
 
-    /// Returns whether a guess that left this value may help an operation.
+    /// Returns whether a guess that leaves the value `left` may help the operation at index
+    /// `place`.
     pub(super) fn help(&self, left: Option<&[u8]>, chain: Chain, place: usize) -> Help {
         let wanted = &self.wanted[place];
-        // A chain of guesses that comes back to nothing would do without what is between.
+        // If a chain of guesses makes the key absent a second time, the guesses in between are
+        // redundant.
         let is_nothing = left.is_none() || self.is_timed || (self.can_vanish && !chain.nothing);
         let is_possible = left.is_some_and(|value| self.growth.leads(value, wanted))
             || (is_nothing && (wanted.nothing || wanted.from_nothing))
@@ -192,14 +197,14 @@ impl<'a> Wanted<'a> {
 }
 
 impl Growth {
-    /// Returns whether a value that is still to be written is what is wanted, or can be made so.
+    /// Returns whether a value that a later guess writes is wanted, or can grow into a wanted one.
     fn starts(self, value: &[u8], wanted: &Wanted<'_>) -> bool {
         let is_number = leading_number(value).is_some_and(|(length, _)| length == value.len());
         self.leads(value, wanted) || (wanted.not_a_number && !is_number)
     }
 
-    /// Returns whether a value that is there can be made what is wanted, or is that, which for no
-    /// number is not asked here.
+    /// Returns whether the current value is wanted, or can grow into a wanted one. For
+    /// `not_a_number`, it considers only whether a number can stop being one.
     fn leads(self, from: &[u8], wanted: &Wanted<'_>) -> bool {
         wanted.value.as_ref().is_some_and(|to| self.leads_to_value(from, to))
             || wanted.length.is_some_and(|to| self.leads_to_length(from, to))
@@ -214,7 +219,7 @@ impl Growth {
             return self.appends && self.counts;
         }
         let (true, Some(number)) = (self.counts, leading_number(from)) else { return false };
-        // Neither counting up nor more digits make a number smaller that is not negative.
+        // Neither positive increments nor appended digits can decrease a non-negative number.
         number.0 == from.len()
             && (self.counts_down
                 || number.1 < 0
@@ -229,7 +234,7 @@ impl Growth {
                 && (from.len() < to || self.counts_down || from[0] == b'-'))
     }
 
-    /// Returns whether what may be a number can be made none, or too large.
+    /// Returns whether a value that starts with a number can become non-numeric, or overflow.
     fn leads_to_no_number(self, from: &[u8]) -> bool {
         let Some((_, number)) = leading_number(from) else { return false };
         let far = i128::from(number.unsigned_abs()) + self.distance;
@@ -237,15 +242,15 @@ impl Growth {
     }
 }
 
-/// A number of so many digits may be too large.
+/// A number with this many digits may overflow an `i64`.
 const DIGITS_MAX: usize = 19;
 
 fn number(number: i64) -> Cow<'static, [u8]> {
     Cow::Owned(number.to_string().into_bytes())
 }
 
-/// Returns the longest number that a value begins with, and its length. A number too large to count
-/// is as good as the largest.
+/// Returns the length and the value of the longest numeric prefix. A number that overflows counts
+/// as `i64::MAX`.
 fn leading_number(value: &[u8]) -> Option<(usize, i64)> {
     let sign = usize::from(value.first() == Some(&b'-'));
     let digits = value[sign..].iter().take_while(|byte| byte.is_ascii_digit()).count();

@@ -12,18 +12,19 @@ use super::model::Clock;
 use super::search::{Event, Item, Search, Verdict};
 use super::{Condition, History, Op, OpId, Reply, Seen};
 
-/// How many steps each attempt to make the history shorter may take, and all together.
+/// The step limit of each attempt to shorten the history. `STEPS_MAX_ALL` limits their sum.
 const STEPS_MAX: u64 = 200_000;
 const STEPS_MAX_ALL: u64 = 20_000_000;
-/// How many values of the key the beginning is tried with, about.
+/// The approximate limit on the initial values with which a shortened history is tried.
 const STARTS_MAX: usize = 200;
-/// How many operations are printed, and how many of the last ones in any case.
+/// The most operations that are printed. The last `LINES_RECENT` are listed even if they are not
+/// part of the contradiction.
 const LINES_MAX: usize = 50;
 const LINES_RECENT: usize = 6;
 /// How many bytes of a value are printed.
 const VALUE_BYTES_MAX: usize = 40;
 
-/// A key whose operations have no order.
+/// A key whose operations have no linearization.
 #[derive(Debug)]
 pub struct Violation {
     /// The key.
@@ -33,19 +34,20 @@ pub struct Violation {
     text: String,
 }
 
-/// A history that is made shorter as long as it stays wrong.
+/// A history that is being shortened while it stays non-linearizable.
 struct Shortening<'a> {
     items: Vec<Item<'a>>,
-    /// Which operations may have happened at any time or never.
+    /// Which operations are relaxed: they may take effect at any time or never.
     is_free: Vec<bool>,
-    /// Whether it begins with whatever the key may hold; else with nothing.
+    /// Whether the start was cut off, so that the key may begin with any value. Otherwise it begins
+    /// absent.
     is_tail: bool,
     clock: Clock,
     steps: u64,
 }
 
 impl<'a> Shortening<'a> {
-    /// Returns whether these are certainly wrong.
+    /// Returns whether these operations are proven non-linearizable from every initial value.
     fn is_wrong(&mut self, items: &[Item<'a>], is_free: &[bool], is_tail: bool) -> bool {
         let freed = freed(items, is_free);
         let starts = if is_tail { starts(items) } else { [None].into() };
@@ -59,7 +61,7 @@ impl<'a> Shortening<'a> {
         })
     }
 
-    /// Cuts all that comes after the return with which it becomes wrong.
+    /// Cuts the history after the first return that makes it non-linearizable.
     fn cut_end(&mut self) {
         let mut returns: Vec<Event> =
             self.items.iter().filter_map(|item| item.done).map(|(done, _)| done).collect();
@@ -79,7 +81,7 @@ impl<'a> Shortening<'a> {
         }
     }
 
-    /// Keeps only the last operations, if they are wrong whatever was there before them.
+    /// Keeps only the last operations, if they are non-linearizable from every initial value.
     fn cut_start(&mut self) {
         let len = self.items.len();
         let sizes = std::iter::successors(Some(1), |size| Some(size * 2));
@@ -93,7 +95,8 @@ impl<'a> Shortening<'a> {
         }
     }
 
-    /// Sets operations free, by halves, quarters, and so on down to single ones.
+    /// Relaxes the operations that the violation does not need, in halves, quarters, and so on down
+    /// to single ones.
     fn set_free(&mut self) {
         let items = self.items.clone();
         self.is_free = vec![false; items.len()];
@@ -111,7 +114,7 @@ impl<'a> Shortening<'a> {
     }
 }
 
-/// Returns the history as it was known at that return.
+/// Returns the history as it was known at the event `end`.
 fn until<'a>(items: &[Item<'a>], end: Event) -> Vec<Item<'a>> {
     let called = items.iter().filter(|item| item.call < end);
     let known =
@@ -119,14 +122,15 @@ fn until<'a>(items: &[Item<'a>], end: Event) -> Vec<Item<'a>> {
     known.filter(|item| item.done.is_some() || *item.op != Op::Get).collect()
 }
 
-/// Returns the history from a call on. What was under way then may have happened before.
+/// Returns the history from the event `start` on. Operations in flight at that moment get an
+/// unknown outcome, because they may have taken effect earlier.
 fn since<'a>(items: &[Item<'a>], start: Event) -> Vec<Item<'a>> {
     let later = items.iter().filter(|item| item.done.is_none_or(|(done, _)| done > start));
     let known = later.map(|item| Item { done: item.done.filter(|_| item.call >= start), ..*item });
     known.filter(|item| item.done.is_some() || *item.op != Op::Get).collect()
 }
 
-/// Returns what a key may have held before these operations: all that makes a difference to them.
+/// Returns the initial values to try for these operations: every value that they can distinguish.
 fn starts(items: &[Item<'_>]) -> BTreeSet<Option<Vec<u8>>> {
     let number = |number: i64| number.to_string().into_bytes();
     let mut values: BTreeSet<Vec<u8>> = [b"?".to_vec()].into();
@@ -147,7 +151,7 @@ fn starts(items: &[Item<'_>]) -> BTreeSet<Option<Vec<u8>>> {
             _ => {}
         }
     }
-    // What became one of these may have been counted or appended on the way.
+    // Each of these values may also be the result of increments or appends to an earlier one.
     for item in items {
         for value in values.clone() {
             match item.op {
@@ -166,7 +170,7 @@ fn starts(items: &[Item<'_>]) -> BTreeSet<Option<Vec<u8>>> {
     values.into_iter().map(Some).chain([None]).collect()
 }
 
-/// Returns the operations with some of them set free, in the order of their calls.
+/// Returns the operations, with those marked in `is_free` relaxed, in the order of their calls.
 fn freed<'a>(items: &[Item<'a>], is_free: &[bool]) -> Vec<Item<'a>> {
     let start = |item: &Item<'a>| Event { time: 0, order: item.id.0 as u64 };
     let mut freed: Vec<Item<'a>> = Vec::with_capacity(items.len());
@@ -182,7 +186,7 @@ fn freed<'a>(items: &[Item<'a>], is_free: &[bool]) -> Vec<Item<'a>> {
 }
 
 impl Violation {
-    /// Finds the part of a wrong history that says why.
+    /// Reduces a non-linearizable history to the operations that explain the violation.
     pub(super) fn explain(history: &History, key: u32, items: Vec<Item<'_>>) -> Self {
         let all = items.len();
         let clock = history.clock;
@@ -196,7 +200,7 @@ impl Violation {
 
         let core = items.iter().zip(&is_free).filter(|(_, is_free)| !**is_free);
         let core: Vec<OpId> = core.map(|(item, _)| item.id).collect();
-        // What was going on when it went wrong is shown in any case.
+        // Always show the last operations before the violation.
         let is_core = |place: usize| core.contains(&known[place].id);
         let recent = known.len().saturating_sub(LINES_RECENT);
         let shown: Vec<usize> =
@@ -237,7 +241,7 @@ impl fmt::Display for Violation {
 }
 
 impl History {
-    /// Returns an operation for people.
+    /// Formats an operation as one line of the report.
     fn line(&self, id: OpId) -> String {
         let operation = &self.operations[id.0];
         let (end, reply) = match &operation.end {
@@ -249,7 +253,7 @@ impl History {
     }
 }
 
-/// Returns a value for people.
+/// Formats a value for the report, truncating a long one.
 fn print(value: &[u8]) -> String {
     let shown = &value[..value.len().min(VALUE_BYTES_MAX)];
     let more = if shown.len() < value.len() {

@@ -27,15 +27,15 @@ pub use explain::Violation;
 pub use model::{Clock, Model, Moment, State};
 pub use search::{Event, Item, Search, Verdict};
 
-/// How many steps the search for one key may take, unless told otherwise: some seconds.
+/// The default step limit of the search for one key, which amounts to a few seconds.
 const STEPS_MAX: u64 = 10_000_000;
 
-/// What a client asks for one key.
+/// An operation on one key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Op {
     /// GET, in whatever protocol.
     Get,
-    /// SET, SETNX, PUT: the deadline that was there goes, `ttl` sets a new one.
+    /// SET, SETNX, PUT: removes any existing deadline; `ttl` sets a new one.
     Set { value: Vec<u8>, ttl: Option<u64>, condition: Condition },
     /// DEL, DELETE.
     Delete { condition: Condition },
@@ -77,10 +77,10 @@ impl Op {
     }
 }
 
-/// What must hold for a write to be done.
+/// The precondition of a write.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Condition {
-    /// Nothing.
+    /// No precondition.
     None,
     /// The key must not exist: NX, `If-None-Match: *`.
     Absent,
@@ -92,27 +92,27 @@ pub enum Condition {
     Value(Vec<u8>),
 }
 
-/// What the store answered. Each fits some operations; a wrong kind is a violation.
+/// The store's reply. A kind of reply that does not fit its operation is a violation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// What a read or GETDEL found, and the version if the protocol tells it.
+    /// The value that a read or GETDEL found, and its version if the protocol reports it.
     Found { value: Option<Vec<u8>>, version: Option<u64> },
-    /// A SET was done, and gave the key this version, if the protocol tells it.
+    /// A SET succeeded, with the key's new version if the protocol reports it.
     Written { version: Option<u64> },
     /// The condition did not hold, and nothing was done.
     Refused(Seen),
-    /// A DEL was done: whether there was something to delete.
+    /// A DEL succeeded: whether the key existed.
     Deleted(bool),
     /// The number after INCR.
     Number(i64),
     /// The length after APPEND.
     Length(u64),
-    /// What is there is no number, or the sum would be none; nothing was done.
+    /// The value is not an integer, or the sum would overflow; nothing was changed.
     NotANumber,
 }
 
 impl Reply {
-    /// Returns what a read of a protocol without versions found.
+    /// Returns the reply to a read in a protocol without versions.
     pub fn found(value: Option<&[u8]>) -> Self {
         Self::Found { value: value.map(<[u8]>::to_vec), version: None }
     }
@@ -123,14 +123,14 @@ impl Reply {
     }
 }
 
-/// What a refusal tells of the key.
+/// What the reply to a refused write reveals about the key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {
     /// Nothing: RESP's null.
     Untold,
-    /// That it does not exist.
+    /// The key does not exist.
     Absent,
-    /// That it has this version.
+    /// The key has this version.
     Version(u64),
 }
 
@@ -140,7 +140,7 @@ pub struct OpId(pub usize);
 
 #[derive(Debug)]
 enum End {
-    /// Nothing is known: under way, or its outcome was lost.
+    /// The operation is in flight, or its outcome was lost.
     Unknown,
     Failed,
     Done(Event, Reply),
@@ -155,10 +155,10 @@ struct Operation {
     end: End,
 }
 
-/// What all clients did and saw.
+/// The operations of all clients, with their times and results.
 ///
-/// Events at the same time happened in the order in which they were recorded. So an event is
-/// recorded while it is true: a call before the request leaves, an end after the reply has come.
+/// Events with equal timestamps are ordered as they were recorded. So record a call before the
+/// request is sent, and its end after the reply has arrived.
 #[derive(Debug)]
 pub struct History {
     operations: Vec<Operation>,
@@ -195,19 +195,20 @@ impl History {
         OpId(self.operations.len() - 1)
     }
 
-    /// Records that it was done, and how it was answered.
+    /// Records that an operation succeeded with this reply.
     pub fn ok(&mut self, id: OpId, time: u64, reply: Reply) {
         let event = self.event(time);
         assert!(self.operations[id.0].call < event, "a reply before its request");
         self.end(id, End::Done(event, reply));
     }
 
-    /// Records that it was certainly not done, now or later.
+    /// Records that an operation has not taken effect and never will.
     pub fn fail(&mut self, id: OpId) {
         self.end(id, End::Failed);
     }
 
-    /// Records that nobody knows: a timeout, a lost connection, an answer that says so.
+    /// Records that an operation's outcome is unknown: after a timeout, a lost connection, or a
+    /// reply that says so.
     pub fn unknown(&mut self, id: OpId) {
         self.end(id, End::Unknown);
     }
@@ -224,11 +225,11 @@ impl History {
         self.operations.len()
     }
 
-    /// Looks for an order that explains everything.
+    /// Searches for a linearization of each key's operations.
     ///
     /// # Errors
     ///
-    /// If there is none for some key, or none was found in the steps that were allowed.
+    /// If some key has none, or the search reached its step limit without finding one.
     pub fn check(&self) -> Result<Checked, Failure> {
         let mut checked = Checked { operations: self.len(), keys: 0, longest: 0, steps: 0 };
         let mut undecided = Vec::new();
@@ -248,13 +249,14 @@ impl History {
                 Verdict::Undecided => undecided.push((key, items.len(), steps)),
             }
         }
-        // A certain violation of another key says more than a doubt.
+        // Undecided keys are reported last, because a definite violation on another key is more
+        // useful.
         let Some(&(key, operations, steps)) = undecided.first() else { return Ok(checked) };
         let (keys, decided) = (undecided.len(), checked.keys - undecided.len());
         Err(Failure::Undecided { key, operations, steps, keys, decided })
     }
 
-    /// Returns what has to be ordered for each key, in the order of the calls.
+    /// Returns the operations to linearize for each key, in the order of their calls.
     pub fn by_key(&self) -> BTreeMap<u32, Vec<Item<'_>>> {
         let mut keys: BTreeMap<u32, Vec<Item<'_>>> = BTreeMap::new();
         for (id, operation) in self.operations.iter().enumerate() {
@@ -264,7 +266,7 @@ impl History {
                 End::Done(event, reply) => Some((*event, reply)),
             };
             let item = Item { id: OpId(id), op: &operation.op, call: operation.call, done };
-            // A read that nobody saw the answer of says nothing.
+            // A read without a reply constrains nothing.
             if done.is_some() || operation.op != Op::Get {
                 keys.entry(operation.key).or_default().push(item);
             }
@@ -276,12 +278,12 @@ impl History {
     }
 }
 
-/// What was checked and found in order.
+/// Statistics of a history that is linearizable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checked {
-    /// All that were called.
+    /// The number of operations, including failed ones.
     pub operations: usize,
-    /// How many keys they were for.
+    /// The number of keys that were checked.
     pub keys: usize,
     /// The most operations of one key.
     pub longest: usize,
@@ -289,13 +291,14 @@ pub struct Checked {
     pub steps: u64,
 }
 
-/// Why a history was not found in order.
+/// The reason why a history was not shown to be linearizable.
 #[derive(Debug)]
 pub enum Failure {
-    /// There is no order: the store is wrong.
+    /// No linearization exists: the store is wrong.
     Violation(Box<Violation>),
-    /// The search gave up. Neither good nor bad: record less concurrency, or fewer unknown ends.
-    /// Names the first such key, how many there are, and how many others are in order.
+    /// The search reached its step limit, which proves nothing. Record less concurrency, or fewer
+    /// unknown outcomes. `key` is the first undecided key, `keys` the number of undecided keys, and
+    /// `decided` the number of linearizable ones.
     Undecided { key: u32, operations: usize, steps: u64, keys: usize, decided: usize },
 }
 

@@ -9,41 +9,41 @@ use std::collections::HashMap;
 use super::search::Item;
 use super::{Condition, Op, Reply, Seen};
 
-/// How far the clock that decides about deadlines may be from the clock of the history.
+/// The tolerated difference between the store's expiry clock and the clock of the history.
 ///
-/// A value written with a time to live, called at `c` and returned at `r`, must be there before
-/// `c + ttl - early`, may be gone from then on, and must be gone after `r + ttl + late`.
+/// A value written with a time to live, called at `c` and returned at `r`, must exist before
+/// `c + ttl - early`, may expire from then on, and must have expired after `r + ttl + late`.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// How much too early a value may go.
+    /// How long before its deadline a value may expire.
     pub early: u64,
-    /// How much too late a value may still be read; `None` if nothing is promised.
+    /// How long after its deadline a value may still be read; `None` if there is no bound.
     pub late: Option<u64>,
 }
 
-/// A key: nothing, or a value. Values are numbered by [`Model`].
+/// The state of a key: absent, or a value. Values are numbered by [`Model`].
 pub type State = Option<Stored>;
 
-/// A value, from one write to the next.
+/// A stored value, with its version and the bounds on its expiry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stored {
     pub(super) value: u32,
-    /// Its version, once somebody was told.
+    /// Its version, once a client has observed it.
     pub(super) version: Option<u64>,
-    /// From when on it may be gone; `MAX` without a deadline.
+    /// The earliest time at which it may expire; `MAX` without a deadline.
     pub(super) gone_from: u64,
-    /// Until when it may be there; `MAX` for ever.
+    /// The latest time at which it may still exist; `MAX` if there is no bound.
     pub(super) gone_by: u64,
 }
 
-/// What is known of the moment at which an operation takes effect, from what is ordered before it.
+/// Bounds on the moment at which an operation takes effect, given the operations ordered before it.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
-    /// It is not before this: the latest call so far.
+    /// The lower bound: the latest call so far.
     pub now: u64,
-    /// It is not after this: the earliest return to come.
+    /// The upper bound: the earliest return of the remaining operations.
     pub until: u64,
-    /// The highest version that anybody has been told: versions only rise.
+    /// The highest version that any client has observed. Versions only rise.
     pub version: u64,
 }
 
@@ -112,9 +112,9 @@ impl Model {
         number
     }
 
-    /// Adds to `next` the states that the operation may leave, if it takes effect now and was
-    /// answered as it was. With an unknown end only those that differ from what it met: an effect
-    /// that changes nothing is as good as none.
+    /// Sets `next` to the states that the operation may leave, if it takes effect at `moment` with
+    /// its recorded reply. For an unknown outcome, only changed states are included, because an
+    /// effect that changes nothing equals no effect.
     pub fn step(&mut self, state: State, item: &Item<'_>, moment: Moment, next: &mut Vec<State>) {
         next.clear();
         let is_gone = state.is_some_and(|stored| stored.gone_from <= moment.until);
@@ -129,8 +129,8 @@ impl Model {
         }
     }
 
-    /// Returns what the operation leaves of what it met, `None` if it would have been answered
-    /// otherwise. `told` is the highest version so far.
+    /// Returns the state after the operation runs on the state `met`, or `None` if that contradicts
+    /// its reply. `told` is the highest version observed so far.
     fn act(&mut self, met: State, item: &Item<'_>, told: u64) -> Option<State> {
         match (item.op, item.reply()) {
             (Op::Get, Some(Reply::Found { value, version })) => {
@@ -183,7 +183,7 @@ impl Model {
         }
     }
 
-    /// Returns what a SET leaves.
+    /// Returns the stored value after a SET.
     fn written(
         &mut self,
         value: &[u8],
@@ -205,7 +205,7 @@ impl Model {
         Stored { value: self.number(value), version, gone_from, gone_by }
     }
 
-    /// Returns what an operation leaves that changes a value and keeps its deadline.
+    /// Returns the stored value after an operation that keeps the deadline: INCR or APPEND.
     fn rewritten(&mut self, met: State, value: &[u8]) -> Stored {
         let (gone_from, gone_by) =
             met.map_or((u64::MAX, u64::MAX), |stored| (stored.gone_from, stored.gone_by));
@@ -216,11 +216,11 @@ impl Model {
         let Some(stored) = met else { return Some(by) };
         let text = std::str::from_utf8(self.value(stored)).ok()?;
         let number: i64 = text.parse().ok()?;
-        // As Redis has it, a number has one way to be written.
+        // As in Redis, only the canonical decimal form counts as a number.
         (number.to_string() == text).then(|| number.checked_add(by)).flatten()
     }
 
-    /// Returns the state, now that this was read of it.
+    /// Returns the state after a read of this value and version, or `None` if `met` contradicts it.
     fn found(
         &self,
         met: State,
@@ -251,8 +251,8 @@ impl Model {
         }
     }
 
-    /// Returns the state, now that the condition did not hold for it. A version that nobody was
-    /// told of may always be another one.
+    /// Returns the state after a refused write, or `None` if `met` contradicts the refusal. A
+    /// version that no client has observed may always differ from the one in the condition.
     fn refused(&self, met: State, condition: &Condition, seen: Seen, told: u64) -> Option<State> {
         let left = match (met, seen) {
             (_, Seen::Untold) | (None, Seen::Absent) => met,
@@ -276,7 +276,8 @@ fn version_told_by(condition: &Condition) -> u64 {
     if let Condition::Version(version) = condition { *version } else { 0 }
 }
 
-/// Returns the value with its version, now that somebody was told of it; `None` if it cannot be.
+/// Records that a client has observed this version of a value. Returns `None` if that is
+/// impossible.
 fn told_version(stored: Stored, version: u64, told: u64) -> Option<Stored> {
     match stored.version {
         Some(known) => (known == version).then_some(stored),

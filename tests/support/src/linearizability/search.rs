@@ -21,7 +21,7 @@ use super::model::{Clock, Model, Moment, State};
 use super::shortcuts::Shortcuts;
 use super::{Condition, Op, OpId, Reply};
 
-/// When something happened: by the clock, and among equals in the order of recording.
+/// The time of a call or a return. Equal times are ordered as they were recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Event {
     pub time: u64,
@@ -51,23 +51,24 @@ impl<'a> Item<'a> {
 /// What the search found.
 #[derive(Debug)]
 pub enum Verdict {
-    /// There is an order.
+    /// A linearization exists.
     Linearizable,
-    /// There is none. The order that came furthest, as places in the items, and what it left.
+    /// No linearization exists. `longest` is the longest valid partial order, as indexes into the
+    /// items, and `left` is the key's value after it.
     Violation { longest: Vec<usize>, left: Option<Vec<u8>> },
-    /// More steps would have been needed than allowed.
+    /// The search reached its step limit.
     Undecided,
 }
 
-/// Where nothing is: the end of the list, and the operation before the first.
+/// A null index: for an operation without events in the timeline, and for the root of the search.
 const NONE: usize = usize::MAX;
 
-/// Calls and returns in the order in which they happened, without those of operations that have
-/// been taken.
+/// A linked list of the calls and returns in time order, without those of operations that are
+/// already linearized (*taken*).
 struct Timeline {
-    /// The place of the operation, whether it is its return, and when.
+    /// The index of the operation, whether the event is its return, and the time.
     events: Vec<(usize, bool, Event)>,
-    /// Neighbours of each event; the last place stands for both ends.
+    /// The neighbours of each event. The last slot is a sentinel for both ends of the list.
     next: Vec<usize>,
     previous: Vec<usize>,
     /// The two events of each operation.
@@ -98,7 +99,8 @@ impl Timeline {
         self.next[self.events.len()] == self.events.len()
     }
 
-    /// Returns the first return to come, and adds the operations that were called before it.
+    /// Returns the earliest remaining return, and sets `places` to the operations that were called
+    /// before it.
     fn candidates(&self, places: &mut Vec<usize>) -> Event {
         places.clear();
         let mut at = self.next[self.events.len()];
@@ -122,7 +124,7 @@ impl Timeline {
         }
     }
 
-    /// Puts back what was taken last.
+    /// Undoes the most recent `take`.
     fn put_back(&mut self, place: usize) {
         let (call, done) = self.ends[place];
         for at in [done, call] {
@@ -134,25 +136,25 @@ impl Timeline {
     }
 }
 
-/// An operation of unknown outcome that was taken last: what it must matter for comes next.
+/// An operation of unknown outcome that has just been taken. The next operation must depend on it.
 #[derive(Clone, Copy)]
 struct Guess {
     place: usize,
-    /// What was there before it.
+    /// The key's state before it.
     state: State,
     moment: Moment,
 }
 
-/// A point of the search: some operations taken, and what they left.
+/// A node of the search tree: a sequence of taken operations, and the resulting state.
 struct Node {
     /// The operation that led here; `NONE` for the first.
     place: usize,
     state: State,
     moment: Moment,
     guess: Option<Guess>,
-    /// Where its moves begin on the stack of moves.
+    /// The index in `Search::moves` at which this node's untried moves begin.
     moves: usize,
-    /// Whether those of unknown outcome are among its moves.
+    /// Whether the operations of unknown outcome have been added to its moves, or are not needed.
     has_guesses: bool,
 }
 
@@ -161,11 +163,11 @@ pub struct Search<'a> {
     items: &'a [Item<'a>],
     model: Model,
     timeline: Timeline,
-    /// The operations of unknown outcome, in the order of their calls, and for each the one before
-    /// it that is just the same: which is then to be taken first.
+    /// The operations of unknown outcome, in the order of their calls. Each comes with the previous
+    /// identical one, if any, which must be taken first.
     unknown: Vec<(usize, Option<usize>)>,
     taken: Vec<bool>,
-    /// Whether there is ever a deadline.
+    /// Whether any operation sets a deadline.
     is_timed: bool,
     demands: Demands<'a>,
     shortcuts: Option<Shortcuts>,
@@ -177,7 +179,7 @@ pub struct Search<'a> {
     longest: Vec<usize>,
     left: State,
     steps: u64,
-    /// Buffers, kept for their room.
+    /// Scratch buffers, reused to avoid allocations.
     candidates: Vec<usize>,
     next: Vec<State>,
     without: Vec<State>,
@@ -185,8 +187,9 @@ pub struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    /// Searches, and returns what was found and how many steps that took. The items are in the
-    /// order of their calls; at the start the key has this value, for as long as need be.
+    /// Runs the search, and returns the verdict and the number of steps. The items must be in the
+    /// order of their calls. `start` is the key's initial value, which may expire at any time or
+    /// never.
     pub fn run(
         items: &'a [Item<'a>],
         start: Option<&[u8]>,
@@ -260,7 +263,7 @@ impl<'a> Search<'a> {
         Verdict::Violation { longest: std::mem::take(&mut self.longest), left }
     }
 
-    /// Takes an operation, unless what it leads to was searched before.
+    /// Takes an operation, unless the resulting node has already been visited.
     fn take(&mut self, place: usize, state: State) {
         let item = &self.items[place];
         let node = self.nodes.last().expect("a move belongs to a node");
@@ -273,7 +276,8 @@ impl<'a> Search<'a> {
             None => free,
             Some(guess) => mix_state(mix(free, guess.place as u64 + 1), guess.state),
         };
-        // A node whose next move is free covers one whose next move is bound.
+        // A guess restricts the next move, so a visit of the same state without that restriction
+        // covers this one.
         if self.seen.contains(&free) || !self.seen.insert(bound) {
             return;
         }
@@ -297,7 +301,7 @@ impl<'a> Search<'a> {
         self.candidates = candidates;
     }
 
-    /// Lists the answered operations that may come next, and returns the first return to come.
+    /// Lists the answered operations that may come next, and returns the earliest remaining return.
     fn find_candidates(&self, places: &mut Vec<usize>) -> Event {
         let until = self.timeline.candidates(places);
         if let Some(shortcuts) = &self.shortcuts {
@@ -306,7 +310,7 @@ impl<'a> Search<'a> {
         until
     }
 
-    /// Goes back to before the operation that was taken last.
+    /// Backtracks: undoes the operation that was taken last.
     fn leave(&mut self) {
         if self.nodes.len() > self.longest.len() + 1 {
             self.longest = self.nodes[1..].iter().map(|node| node.place).collect();
@@ -350,14 +354,14 @@ impl<'a> Search<'a> {
         self.candidates = candidates;
     }
 
-    /// Returns whether a guess leads back to where a chain of guesses has been: then those between
-    /// are better left out.
+    /// Returns whether a guess restores a state from earlier in the current chain of guesses, which
+    /// makes the guesses in between redundant.
     fn is_back(&self, left: State) -> bool {
         let chain = self.nodes.iter().rev().map_while(|node| node.guess);
         chain.into_iter().any(|guess| guess.state == left)
     }
 
-    /// Returns whether a guess may help one of the operations that could come next to fit.
+    /// Returns whether a guess may help to explain the result of one of the operations in `next`.
     fn may_help(&mut self, place: usize, left: State, next: &[usize], until: Event) -> bool {
         let node = self.nodes.last().expect("there is one");
         let (state, moment) = (node.state, node.moment);
@@ -376,7 +380,8 @@ impl<'a> Search<'a> {
                     let item = &self.items[*next];
                     self.model.step(left, item, guessed.at(item, until.time), &mut fitting);
                     match &fitting[..] {
-                        // Without a deadline, a value of any other kind fits no better.
+                        // The operation does not fit. If only the version can be the cause and no
+                        // value expires, it fits no other guessed value either.
                         [] => left.is_none() || self.is_timed || !is_about_version(item),
                         fitting => {
                             fitting.iter().any(|left| !self.is_idle(guess, *next, *left, until))
@@ -387,8 +392,8 @@ impl<'a> Search<'a> {
         })
     }
 
-    /// Adds what an operation may lead to from the last node. Returns whether that is the only move
-    /// that is needed.
+    /// Adds a move for each state to which an operation may lead from the current node. Returns
+    /// true if it is a matching read, in which case no other move is needed.
     fn add_moves(&mut self, place: usize, until: Event) -> bool {
         let item = &self.items[place];
         let node = self.nodes.last().expect("there is one");
@@ -418,8 +423,8 @@ impl<'a> Search<'a> {
         is_enough
     }
 
-    /// Returns whether the guess does not matter for what follows it: the operation also leads
-    /// there without it, or before it.
+    /// Returns whether a guess is redundant before this operation: the state `left` is also reached
+    /// without the guess, or with the guess after the operation.
     fn is_idle(&mut self, guess: Guess, place: usize, left: State, until: Event) -> bool {
         let item = &self.items[place];
         let moment = guess.moment.at(item, until.time);
@@ -428,7 +433,7 @@ impl<'a> Search<'a> {
         let mut before = std::mem::take(&mut self.before);
         self.model.step(guess.state, item, moment, &mut without);
         let mut is_idle = without.contains(&left);
-        // Of two guesses one must be allowed to come first.
+        // Swap two guesses in one direction only, or both of their orders would be pruned.
         if !is_idle && (item.done.is_some() || place < guess.place) {
             let guessed = &self.items[guess.place];
             let moment = moment.after(item).at(guessed, until.time);
@@ -444,13 +449,12 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Returns whether only its version can be what is wrong with a value that an operation does not
-/// fit.
+/// Returns whether an existing value can fail to fit this operation only because of its version.
 fn is_about_version(item: &Item<'_>) -> bool {
     !matches!(item.op.condition(), Condition::Value(_) | Condition::Absent)
 }
 
-/// Returns whether the operation left everything as it was, wherever it took effect.
+/// Returns whether the operation's reply shows that it changed nothing.
 fn is_read(item: &Item<'_>) -> bool {
     match item.reply() {
         Some(Reply::Found { .. }) => *item.op == Op::Get,
@@ -464,7 +468,7 @@ fn is_timed(item: &Item<'_>) -> bool {
     matches!(item.op, Op::Set { ttl: Some(_), .. })
 }
 
-/// Returns the operations of unknown outcome, each with the last one before it that is the same.
+/// Returns the operations of unknown outcome, each with the previous identical one, if any.
 fn unknown(items: &[Item<'_>]) -> Vec<(usize, Option<usize>)> {
     let mut unknown: Vec<(usize, Option<usize>)> = Vec::new();
     let mut last = std::collections::HashMap::new();
@@ -472,7 +476,7 @@ fn unknown(items: &[Item<'_>]) -> Vec<(usize, Option<usize>)> {
         if item.done.is_some() {
             continue;
         }
-        // With a deadline the call matters too, so no two are the same.
+        // A deadline depends on the time of the call, so no two writes with a TTL are identical.
         let same = if is_timed(item) { None } else { last.insert(item.op, place) };
         unknown.push((place, same));
     }
@@ -484,8 +488,8 @@ fn scatter(word: u64) -> u64 {
     SplitMix64::new(word).next_u64()
 }
 
-/// Returns the part of an operation in the fingerprint of a set. At 128 bits, two sets of the
-/// billion that a search could ever see are mistaken for each other once in 10^20 searches.
+/// Returns an operation's contribution to the fingerprint of a set. With 128 bits and at most a
+/// billion sets per search, a collision occurs once in 10^20 searches.
 fn of_place(place: usize) -> u128 {
     let place = place as u64;
     u128::from(scatter(place)) << 64 | u128::from(scatter(!place))
@@ -508,7 +512,7 @@ fn mix_state(fingerprint: u128, state: State) -> u128 {
     words.into_iter().fold(fingerprint, mix)
 }
 
-/// Passes a fingerprint on as the hash that it is.
+/// A hasher that uses the low 64 bits of a fingerprint as they are.
 #[derive(Default)]
 struct Fingerprint(u64);
 

@@ -14,7 +14,7 @@ pub use super::codec::{Value, encode};
 /// The default timeout for a reply, long enough for a busy machine.
 pub const ANSWER_DEADLINE: Duration = Duration::from_secs(20);
 
-/// Where a server listens: on a port of loopback, or anywhere.
+/// A server's address: a loopback port, or a full socket address.
 pub trait Address: Copy {
     fn address(self) -> SocketAddr;
 }
@@ -53,7 +53,7 @@ impl Resp {
         Self::connect_within(at, ANSWER_DEADLINE)
     }
 
-    /// Connects; neither that nor an answer may take longer than `timeout`.
+    /// Connects. `timeout` applies to the connection attempt and to each read and write.
     pub fn connect_within(at: impl Address, timeout: Duration) -> io::Result<Self> {
         open(at, timeout).map(Self::over)
     }
@@ -78,8 +78,8 @@ impl<S: Read + Write> Resp<S> {
         Self { stream: BufReader::new(stream), input: BytesMut::new(), reply_bytes: 0 }
     }
 
-    /// Sends a command and returns its reply. An error is of the connection: the outcome is unknown
-    /// then.
+    /// Sends a command and returns its reply. `Err` means that the connection failed, so the
+    /// outcome is unknown.
     pub fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Value, String> {
         self.send(args).and_then(|()| self.receive()).map_err(|error| error.to_string())
     }
@@ -175,7 +175,7 @@ pub(super) struct Head {
 }
 
 impl Http {
-    /// Connects; neither that nor an answer may take longer than `timeout`.
+    /// Connects. `timeout` applies to the connection attempt and to each read and write.
     pub fn connect_within(at: impl Address, timeout: Duration) -> io::Result<Self> {
         Ok(Self { stream: BufReader::new(open(at, timeout)?) })
     }

@@ -173,7 +173,7 @@ impl Value {
         address.rsplit_once(':')?.1.parse().ok()
     }
 
-    /// Returns whether a number is anywhere in it.
+    /// Returns whether the reply contains this port as an integer, at any depth.
     pub fn mentions(&self, port: u16) -> bool {
         match self {
             Self::Integer(number) => *number == i64::from(port),
@@ -182,7 +182,7 @@ impl Value {
         }
     }
 
-    /// Returns the innermost array that holds a number itself.
+    /// Returns the first array, at any depth, that has this port as a direct element.
     pub fn holder_of(&self, port: u16) -> Option<&Self> {
         let Self::Array(items) = self else { return None };
         let number = Self::Integer(port.into());
@@ -192,7 +192,7 @@ impl Value {
         items.iter().find_map(|item| item.holder_of(port))
     }
 
-    /// Returns whether a text is one of its items.
+    /// Returns whether the reply is an array with this text as an element.
     pub fn says(&self, text: &str) -> bool {
         let Self::Array(items) = self else { return false };
         items.iter().any(|item| item.text() == Some(text))

@@ -18,7 +18,7 @@ use super::{Cluster, wait_for};
 /// The wait of a client that was refused or cut off, before it tries again.
 const RETRY: Duration = Duration::from_millis(5);
 
-/// Who writes, and how hard.
+/// The clients of a workload, and the load that each generates.
 #[derive(Clone, Copy, Debug)]
 pub struct Mix {
     /// Clients that speak RESP.
@@ -27,14 +27,16 @@ pub struct Mix {
     pub http: usize,
     /// The most writes in one pipeline.
     pub pipeline: usize,
-    /// Bytes that each pipeline writes over the last: the log grows by them, and the data does not.
+    /// The size of a value that each pipeline writes to one fixed key, so that the log grows while
+    /// the data does not.
     pub ballast: usize,
     /// How long a client waits between an answer and its next request.
     pub pause: Duration,
 }
 
 impl Mix {
-    /// Returns so many RESP clients, which send a write and an increment and wait for both.
+    /// Returns a mix of `resp` RESP clients, each of which sends a write and an increment and waits
+    /// for both.
     pub const fn plain(resp: usize) -> Self {
         Self { resp, http: 0, pipeline: 1, ballast: 0, pause: Duration::ZERO }
     }
@@ -47,21 +49,21 @@ pub enum Outcome {
     Done,
     /// It was refused: nothing was done.
     NotDone,
-    /// Nobody knows.
+    /// It may or may not have taken effect.
     Unknown,
 }
 
-/// What all clients were told.
+/// The outcomes that all clients have observed.
 #[derive(Clone, Debug)]
 pub struct Ledger {
-    /// For each client, what became of its writes, in order.
+    /// For each client, the outcomes of its writes, in order.
     writes: Vec<Vec<Outcome>>,
     acknowledged: usize,
     /// Increments of the counter that were acknowledged.
     increments: i64,
-    /// Increments of which nobody knows.
+    /// Increments with an unknown outcome.
     unknown_increments: i64,
-    /// Refusals by their first word, or status.
+    /// The number of refusals, by RESP error code or HTTP status.
     refusals: BTreeMap<String, usize>,
 }
 
@@ -110,18 +112,18 @@ impl Ledger {
         self.refusals.get(why).copied().unwrap_or_default()
     }
 
-    /// Returns how many writes of each client there are, for a check of those after them.
+    /// Returns each client's number of writes so far, for [`Ledger::check_after`].
     pub fn position(&self) -> Vec<usize> {
         self.writes.iter().map(Vec::len).collect()
     }
 
-    /// Checks on the leader that all of it is true.
+    /// Checks that the leader's data is consistent with every recorded outcome.
     pub fn check(&self, cluster: &Cluster) {
         assert!(self.acknowledged > 50, "too few writes for a valid test: {}", self.acknowledged);
         self.check_after(cluster, &vec![0; self.writes.len()]);
     }
 
-    /// Checks on the leader that what was told after this position is true, and the counter.
+    /// Like [`Ledger::check`], but only for the writes after `position` and for the counter.
     pub fn check_after(&self, cluster: &Cluster, position: &[usize]) {
         self.check_keys_after(cluster, position);
         let counter = ask_leader(cluster, &["GET".to_owned(), "counter".to_owned()]);
@@ -165,7 +167,7 @@ fn check_one(client: usize, number: usize, outcome: Outcome, found: Option<&str>
     }
 }
 
-/// Asks the leader, whoever that is, until it answers.
+/// Sends a request to the current leader, and retries until the reply is not an error.
 fn ask_leader(cluster: &Cluster, request: &[String]) -> Value {
     wait_for("an answer of the leader", || {
         let mut client = cluster.nodes[cluster.leader()].try_resp()?;
@@ -234,7 +236,7 @@ impl Shared {
         self.ports[self.leader.load(Ordering::Relaxed)]
     }
 
-    /// Has the next request go to another node.
+    /// Directs the next requests to another node, and waits briefly.
     fn look_elsewhere(&self) {
         let next = (self.leader.load(Ordering::Relaxed) + 1) % self.ports.len();
         self.leader.store(next, Ordering::Relaxed);
@@ -292,12 +294,12 @@ impl Shared {
         ledger.writes[client][first..].iter().filter(|outcome| **outcome == Outcome::Done).count()
     }
 
-    /// Goes where a refusal says, if it says so.
+    /// Follows a `MOVED` redirect. After most other refusals, tries the next node.
     fn follow(&self, refusal: &Value) {
         let to = refusal.moved_to();
         match self.ports.iter().position(|(resp, _)| Some(*resp) == to) {
             Some(leader) => self.leader.store(leader, Ordering::Relaxed),
-            // It leads, and takes no writes now.
+            // The node is still the leader, but refuses writes for now.
             None if refusal.text().is_some_and(|text| text.starts_with("MISCONF")) => {
                 std::thread::sleep(RETRY);
             }

@@ -88,13 +88,13 @@ impl Drop for Process {
     }
 }
 
-/// The machine that a node believes to be on.
+/// The network address and the environment in which a node runs.
 #[derive(Clone, Debug)]
 pub struct Host {
     pub address: Ipv4Addr,
-    /// What the program is started by, such as `ip netns exec NAME`.
+    /// A command prefix with which the program is started, such as `ip netns exec NAME`.
     pub enter: Vec<String>,
-    /// What its environment has beside that of the test.
+    /// Environment variables in addition to those of the test.
     pub variables: Vec<(String, String)>,
 }
 
@@ -104,14 +104,14 @@ impl Default for Host {
     }
 }
 
-/// Who is at an end of a link: a node, by its place, or all clients.
+/// One end of a link: a node, by its index, or all clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum End {
     Node(usize),
     Clients,
 }
 
-/// What a node listens for.
+/// One of a node's listeners.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Port {
     Grpc,
@@ -129,9 +129,9 @@ pub struct Node {
     pub http: u16,
     pub resp: u16,
     pub data_dir: PathBuf,
-    /// What it says on standard error.
+    /// The file that receives its standard error.
     log: PathBuf,
-    /// How much of that is of earlier runs.
+    /// The length of that file when the current process started.
     log_before: usize,
     flags: Vec<String>,
     child: Option<Child>,
@@ -190,7 +190,7 @@ impl Cluster {
         cluster
     }
 
-    /// Lets the nodes know each other by where they listen.
+    /// Configures the nodes to reach each other at their listening addresses, without a relay.
     pub fn connect_directly(&mut self, extra: &[&str]) {
         let addresses: Vec<_> = self.nodes.iter().map(Node::addresses).collect();
         self.connect(extra, |_, to, port| addresses[to][port as usize]);
@@ -217,8 +217,8 @@ impl Cluster {
         shim
     }
 
-    /// Returns a node for each host, with their data in `dir`, none of which knows the others or
-    /// runs.
+    /// Returns a cluster with a node for each host and its data in `dir`. The nodes are stopped,
+    /// and have no peers configured.
     pub fn on(hosts: Vec<Host>, dir: tempfile::TempDir) -> Self {
         let permit = Permit::shared();
         let node = |(at, host)| Node::new(at, host, dir.path());
@@ -226,8 +226,8 @@ impl Cluster {
         Self { nodes, common_flags: Vec::new(), dir, _permit: permit }
     }
 
-    /// Tells every node where it reaches the others, and where clients reach each: by `route`, from
-    /// whom, to which node, and for what.
+    /// Sets the peer lists of all nodes. `route(from, to, port)` returns the address at which a
+    /// node or the clients reach a port of node `to`.
     pub fn connect(&mut self, extra: &[&str], route: impl Fn(End, usize, Port) -> SocketAddr) {
         let ids: Vec<String> = self.nodes.iter().map(|node| node.id.clone()).collect();
         let list = |from, port, scheme: &str| {
@@ -246,7 +246,7 @@ impl Cluster {
         self.common_flags = extra.iter().map(ToString::to_string).collect();
     }
 
-    /// Keeps the directory, with all data and logs, when the test is over, and says where it is.
+    /// Keeps the directory, with all data and logs, after the test ends, and returns its path.
     pub fn keep(&mut self) -> &Path {
         self.dir.disable_cleanup(true);
         self.dir.path()
@@ -256,7 +256,7 @@ impl Cluster {
         self.dir.path()
     }
 
-    /// Waits until a leader takes writes, and returns where it stands in `nodes`.
+    /// Waits until a leader accepts writes, and returns its index in `nodes`.
     pub fn leader(&self) -> usize {
         wait_for("a leader that takes writes", || {
             (0..self.nodes.len()).find(|at| {
@@ -349,7 +349,7 @@ impl Node {
         self.start_with_stderr(log);
     }
 
-    /// Starts the node's process with something else to log to.
+    /// Starts the node's process with its standard error sent to `stderr`.
     pub fn start_with_stderr(&mut self, stderr: impl Into<Stdio>) {
         assert!(self.child.is_none(), "{} runs already", self.id);
         self.child = Some(self.command().stderr(stderr).spawn().unwrap());
@@ -416,7 +416,7 @@ impl Node {
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).arg("serve").args(flags);
         command.envs(self.host.variables.iter().cloned());
-        // Who is to stop with us holds an end of a pipe whose other end is ours.
+        // A node that must stop when the test dies reads from a pipe that the test holds open.
         let is_bound = self.flags.iter().any(|flag| flag == "--stop-on-stdin-end");
         let stdin = if is_bound { Stdio::piped() } else { Stdio::null() };
         command.stdin(stdin).stdout(Stdio::null());
@@ -428,12 +428,12 @@ impl Node {
         [self.grpc, self.http, self.resp].map(|port| (self.host.address, port).into())
     }
 
-    /// Returns where the node listens for something.
+    /// Returns the address of one of the node's listeners.
     pub fn address(&self, port: Port) -> SocketAddr {
         self.addresses()[port as usize]
     }
 
-    /// Returns whether the process is to run, and how it has ended all the same.
+    /// Returns the exit status, if the process was started and has exited by itself.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.as_mut()?.try_wait().unwrap()
     }
@@ -524,7 +524,7 @@ impl Node {
         (status == 200).then(|| serde_json::from_slice(&body).unwrap())
     }
 
-    /// Returns the index that is applied and the digest of the keyspace there.
+    /// Returns the applied index, and the digest of the keyspace at that index.
     pub fn digest(&self) -> Option<(u64, String)> {
         let (_, body) = http_get(self.address(Port::Http), "/status?digest=true").ok()?;
         let status: Json = serde_json::from_slice(&body).ok()?;

@@ -40,7 +40,8 @@ impl Permit {
         Self::acquire(true)
     }
 
-    /// Waits for a free place. A `Cluster` takes this permit by itself.
+    /// Waits until fewer than the maximum number of threads run clusters. A `Cluster` takes this
+    /// permit by itself.
     pub fn shared() -> Self {
         Self::acquire(false)
     }
@@ -54,7 +55,7 @@ impl Permit {
                     >= threads_max()
         };
         let mut holders = HOLDERS.lock().unwrap();
-        // A thread's further permits share the place of its first.
+        // A thread's further permits share the queue position of its first.
         let own = holders.iter().position(|other| other.thread == this.thread);
         let place = own.unwrap_or(holders.len());
         holders.insert(place, this);

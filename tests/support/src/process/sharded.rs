@@ -75,7 +75,8 @@ impl Sharded {
         first..first + self.size
     }
 
-    /// Waits for a shard's leader, and returns its position. Several nodes must need no login.
+    /// Waits for a shard's leader, and returns its position. If the shard has several nodes, they
+    /// must not require a login.
     pub fn leader(&self, shard: u16) -> usize {
         let leads = |at: &usize| self.size == 1 || self.all.nodes[*at].leads();
         wait_for("a leader of the shard", || self.members(shard).find(leads))

@@ -15,7 +15,7 @@
 
 struct trouble {
   volatile int64_t clock_ms; /* how far ahead the clock is */
-  volatile int64_t sync_ms;  /* how long a sync takes, beside what it takes anyway */
+  volatile int64_t sync_ms;  /* the extra time that each sync takes */
   volatile int64_t stall_ms; /* how long the event loop stalls after it has read its clocks */
 };
 

@@ -7,7 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-/// What is wrong with each node, as its library reads it.
+/// Controls the faults of each node, through a file that the node's preloaded library reads.
 pub struct Shim {
     files: Vec<File>,
     variables: Vec<Vec<(String, String)>>,
@@ -18,7 +18,7 @@ impl Shim {
     ///
     /// # Errors
     ///
-    /// If there is no C compiler that makes one.
+    /// If the C compiler is missing or fails.
     pub fn new(dir: &Path, nodes: usize) -> Result<Self, String> {
         let library = dir.join("shim.so");
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/process/shim.c");
@@ -45,7 +45,7 @@ impl Shim {
         Ok(this)
     }
 
-    /// Returns what the environment of each node must have.
+    /// Returns the environment variables that each node needs to load the library.
     pub fn variables(&self) -> Vec<Vec<(String, String)>> {
         self.variables.clone()
     }
@@ -54,7 +54,7 @@ impl Shim {
         self.files[node].write_all_at(&value.to_ne_bytes(), offset).unwrap();
     }
 
-    /// Sets a node's wall clock ahead of what it should be, or behind.
+    /// Sets the offset of a node's wall clock from the true time. A negative value sets it back.
     pub fn set_clock(&self, node: usize, ahead_ms: i64) {
         self.tell(node, 0, ahead_ms);
     }

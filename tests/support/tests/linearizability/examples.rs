@@ -4,7 +4,7 @@ use raftkv_test_support::linearizability::{Clock, Condition, Failure, History, O
 
 const CLOCK: Clock = Clock { early: 5, late: Some(20) };
 
-/// One operation of a written history: client, call, return, and what happened between.
+/// One operation of a hand-written history: client, call time, return time, operation and outcome.
 type Line = (u32, u64, u64, Op, End);
 
 enum End {
@@ -76,7 +76,7 @@ fn history(lines: Vec<Line>) -> History {
         events.push((*call, true, at));
         events.push((*done, false, at));
     }
-    // At the same time calls come first: then nothing is ordered that need not be.
+    // At equal times calls come first, so that operations that touch count as concurrent.
     events.sort_by_key(|(time, is_call, _)| (*time, !is_call));
     let mut lines: Vec<_> = lines.into_iter().map(|line| (line, None)).collect();
     for (time, is_call, at) in events {
@@ -398,7 +398,7 @@ fn bad_deadlines() {
     );
 }
 
-/// What a violation looks like, so that it stays readable.
+/// Pins the text of a violation report, so that it stays readable.
 #[test]
 fn a_violation_says_why() {
     let history = history(vec![

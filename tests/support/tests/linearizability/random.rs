@@ -33,16 +33,16 @@ impl Random {
     }
 }
 
-/// Returns the seeds to try: that of the environment, or this many.
+/// Returns the seeds to try: the one in the `SEED` variable, or else the first `count`.
 fn seeds(count: u64) -> std::ops::Range<u64> {
     let seed: Option<u64> = std::env::var("SEED").ok().and_then(|seed| seed.parse().ok());
     seed.map_or(0..count, |seed| seed..seed + 1)
 }
 
-/// A value, its version, and when it ends.
+/// A value, its version, and its expiry time.
 type Held = (Vec<u8>, u64, Option<u64>);
 
-/// The store whose histories must be found right: one operation at a time.
+/// A sequential reference store, whose histories the checker must accept.
 #[derive(Default)]
 struct Store {
     keys: BTreeMap<u32, Held>,
@@ -50,8 +50,8 @@ struct Store {
 }
 
 impl Store {
-    /// Carries out an operation; a deadline that it sets is `late`. `tells` is whether the protocol
-    /// tells versions.
+    /// Runs an operation. `late` is added to any deadline that it sets. `tells` is whether the
+    /// protocol reports versions.
     fn apply(&mut self, now: u64, late: i64, key: u32, op: &Op, tells: bool) -> Reply {
         if self.keys.get(&key).is_some_and(|held| held.2.is_some_and(|ends| ends <= now)) {
             self.keys.remove(&key);
@@ -115,15 +115,16 @@ impl Store {
     }
 }
 
-/// What kind of history is made.
+/// The parameters of a random history.
 struct Shape {
     operations: usize,
     clients: u64,
     keys: u64,
-    /// Values and versions come from few, so that many orders are possible; or all are unique.
+    /// Whether values come from a small set, so that many orders are possible. Otherwise all are
+    /// unique.
     few_values: bool,
     deadlines: bool,
-    /// One in so many ends unknown, or fails.
+    /// One operation in this many has an unknown outcome, and as many fail.
     unknown: u64,
 }
 
@@ -153,7 +154,8 @@ fn random_op(random: &mut Random, shape: &Shape, key: u32, at: usize) -> Op {
         8..15 => Op::Set { value: value.into_bytes(), ttl, condition },
         15 => Op::Delete { condition },
         16 => Op::GetDelete,
-        // Both on one key make too many orders possible where much is unknown.
+        // Long histories do not mix APPEND and INCR on one key: with many unknown outcomes, that
+        // allows too many orders.
         _ if key % 2 == 1 || (shape.operations < 10 && random.one_in(3)) => {
             Op::Append(value.into_bytes())
         }
@@ -161,7 +163,7 @@ fn random_op(random: &mut Random, shape: &Shape, key: u32, at: usize) -> Op {
     }
 }
 
-/// Returns a history of the store. What is wrong with it, if anything, is added by `change`.
+/// Returns a random history of the reference store. `change` may falsify replies.
 fn random_history(
     random: &mut Random,
     shape: &Shape,
@@ -178,7 +180,8 @@ fn random_history(
         let done = effect + random.below(4);
         *start = done + 1;
         let fate = random.below(shape.unknown);
-        // An unknown outcome: soon, much later, or never. A failure: never.
+        // An operation with an unknown outcome takes effect soon, much later or never. A failed one
+        // never does.
         let effect = match fate {
             0 if random.one_in(2) => effect + random.below(40),
             0 if random.one_in(2) => u64::MAX,
@@ -220,7 +223,7 @@ fn random_history(
     history
 }
 
-/// Returns whether there is an order, by trying all.
+/// Returns whether a linearization exists, by trying every order.
 fn exhaustive(items: &[Item<'_>], model: &mut Model, taken: u32, state: State, at: Moment) -> bool {
     let left = |place: usize| taken & 1 << place == 0;
     let ends = (0..items.len()).filter(|place| left(*place)).filter_map(|place| items[place].done);
@@ -258,7 +261,7 @@ fn small_histories_agree_with_all_orders() {
         let mut kept = Reply::written();
         let is_wrong = random.one_in(2);
         let history = random_history(&mut random, &shape, |random, _, reply| {
-            // An answer that another operation got.
+            // Return the reply of an earlier operation instead.
             if is_wrong && random.one_in(3) {
                 kept.clone()
             } else {
@@ -339,8 +342,8 @@ fn one_wrong_answer_in_a_long_history_is_found_and_explained() {
     }
 }
 
-/// Many operations at once, in any order, and then something that is wrong in each: nobody can
-/// search that, and the checker says so.
+/// Many concurrent writes are followed by a read that no order explains. Ruling out all orders
+/// exceeds the step limit, so the checker must report the key as undecided.
 #[test]
 fn a_search_that_would_not_end_gives_up() {
     let mut history = History::new(CLOCK);

@@ -159,7 +159,7 @@ impl Rules {
         image.configuration().unwrap_or((0, &self.founders))
     }
 
-    /// The server's view of its log, of its disk and of its configuration is true.
+    /// Checks that the server's view of its log, of its disk and of its configuration is accurate.
     fn check_log(&self, &Turn { raft, after, durable, .. }: &Turn<'_>) -> Checked {
         let (last, written) = (raft.last(), after.last());
         require!(last == written, "Log Rule", "has a log up to {last}, but wrote up to {written}");
@@ -282,7 +282,8 @@ fn compared(turn: &Turn<'_>, received: Option<&Message>) -> Index {
     if turn.after.covers(last) { last.index } else { 0 }
 }
 
-/// Votes and acknowledgements are true, and durable before they are sent (Figure 2).
+/// Checks that votes and acknowledgements are accurate, and durable before they are sent (Figure
+/// 2).
 fn check_messages(turn: &Turn<'_>, received: Option<&Message>) -> Checked {
     for (&Envelope { from, to, term, ref message }, stored) in turn.sent() {
         let has_voted = |id| stored.recovered.hard_state == HardState { term, vote: Some(id) };

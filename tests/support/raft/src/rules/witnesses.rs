@@ -74,7 +74,8 @@ impl Witnesses {
     }
 
     pub(crate) fn deliver(&mut self, from: usize, to: usize, term: Term, number: usize) {
-        // A server that has forgotten its term passes on witnesses, but is none itself.
+        // A server that has forgotten its term passes on its witnesses, but is not a witness
+        // itself.
         let is_fenced = self.losses.iter().any(|loss| loss.at == from && loss.fence.is_some());
         let sender = u8::from(!is_fenced) << from;
         let reads = self.reads.iter_mut().filter(|read| read.1 == term).map(|read| &mut read.2);
@@ -166,7 +167,8 @@ impl Loss {
         Ok(())
     }
 
-    /// Recovery ends only when every lost entry is back that is committed, or may still commit.
+    /// Recovery may end only when the server again has every lost entry that is committed, or may
+    /// still commit.
     fn check_log(&self, nodes: &[&Node], history: &History) -> Checked {
         let (node, raft) = (nodes[self.at], nodes[self.at].raft());
         if raft.is_recovering() || raft.term() == 0 {
