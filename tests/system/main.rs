@@ -43,7 +43,7 @@ const SUITES: &[Suite] = &[
     Suite { name: "sharding", about: "two clusters behind a proxy", main: sharding::main },
 ];
 
-/// The gate runs each of the other suites in a job.
+/// The suites that a plain `cargo test` runs. CI runs each of the others in a job of its own.
 const QUICK: [&str; 4] = ["monitoring", "nemesis", "redis_py", "sharding"];
 
 fn main() -> ExitCode {

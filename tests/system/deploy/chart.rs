@@ -139,8 +139,8 @@ fn hook_fails_on_a_stopped_cluster_only_if_it_scales() {
     }
 }
 
-/// A group has the prefix of its IDs, and a letter for each pod: a voter or a learner, in upper
-/// case if it is healthy.
+/// Each case lists groups as `ID_PREFIX=PODS`, with one letter for each pod: `v` for a voter or `l`
+/// for a learner, in upper case if it is healthy.
 fn hook_refuses_a_rolling_update_that_would_lose_the_quorum() {
     for (values, groups, passes) in [
         ("--set replicas=3", "raftkv=VVV", true),

@@ -40,7 +40,8 @@ pub(super) struct Host {
 }
 
 impl Host {
-    /// Creates a host. `layer` holds the changes of an earlier one, which this one also has.
+    /// Creates a host. `layer` holds the file changes of an earlier host, which this one starts
+    /// with.
     pub(super) fn new(sandbox: &Sandbox, name: &str, layer: Option<&Path>) -> Self {
         let number = sandbox.next_number();
         let (address, link) = (Ipv4Addr::new(10, 88, 0, number), format!("host{number}"));

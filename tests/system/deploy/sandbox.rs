@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use super::dns::Dns;
 use super::documents::{output, try_output};
 
-/// Names the directory for the tmpfs, once the suite is inside.
+/// The environment variable with the directory for the tmpfs. It is set only inside the namespaces.
 const DIRECTORY: &str = "RAFTKV_DEPLOY_DIRECTORY";
 const PACKAGES: &str = "curl dpkg-dev iproute2 openssl procps python3-yaml redis-tools";
 /// With more Kubernetes clusters than this on two cores, the nodes miss their timeouts.
@@ -62,7 +62,7 @@ impl Sandbox {
     fn prepare(directory: PathBuf) -> Self {
         assert_eq!(std::process::id(), 1, "{DIRECTORY} is set outside the namespaces");
         mount_tmpfs(&directory);
-        // For the names of network namespaces.
+        // `ip netns` keeps the names of network namespaces in `/run`.
         mount_tmpfs(Path::new("/run"));
         ip("link set lo up");
         // Without a fixed MAC address, the bridge would change it as ports come and go.

@@ -16,33 +16,34 @@ const DISK_BYTES: u64 = 512 << 20;
 const MIX: Mix =
     Mix { resp: 3, http: 1, pipeline: 8, ballast: 64 << 10, pause: Duration::from_millis(2) };
 
-/// What the leader has in memory cannot be written: the sync fails, and the node ends. The page
-/// cache calls the pages clean and holds what the disk has not, so a second try would succeed.
+/// The leader's dirty pages cannot be written: the sync fails, and the node must exit. The page
+/// cache then marks the pages clean although they are not on the disk, so a retried sync would
+/// wrongly succeed.
 pub(crate) fn writeback(namespace: &Namespace) {
     let mut machines = Machines::start(namespace, DISK_BYTES);
     let load = Load::start(&machines.cluster, MIX);
     load.wait_for_progress();
-    // Nothing but this one write is under way when the disk has broken.
+    // Pause the load, so that only the write below is in flight when the disk has broken.
     let pause = load.pause();
     let broken = machines.cluster.leader();
     machines.cluster.assert_converged();
     let mut client = machines.cluster.nodes[broken].resp();
     let segment = machines.disks[broken].segments().pop().unwrap();
     machines.disks[broken].break_from(&segment);
-    // It may have been committed by the others before the leader's own sync has failed.
+    // Ignore the reply: the followers may commit the write before the leader's own sync fails.
     let _ = client.call(&["SET", "last", "v"]);
     drop(pause);
     let why = machines.end_of(broken);
     assert!(why.contains("sync ") && why.contains(".wal: Input/output error"), "{why}");
     load.wait_for_progress();
 
-    // It may be started, and then either comes back or says what is bad.
+    // Once the disk is repaired, the node must restart and catch up.
     machines.disks[broken].mend();
     come_back(machines, load, broken);
 }
 
-/// The store behind the disk has less room than the disk says: what was promised when the file was
-/// allocated cannot be kept.
+/// A thin-provisioned disk: its backing store is smaller than the file system, so writes fail even
+/// to space that a file has already allocated.
 pub(crate) fn backing_store(namespace: &Namespace) {
     let case_dir = namespace.case_dir();
     let small = case_dir.path().join("small");
@@ -82,14 +83,15 @@ impl Drop for Small {
     }
 }
 
-/// A page of the active segment that is no longer in memory cannot be read back for the store that
-/// is to go to it: SIGBUS.
+/// A page of the active segment was evicted and cannot be read back, so a store to its mapping
+/// raises SIGBUS.
 pub(crate) fn page(namespace: &Namespace) {
     let mut machines = Machines::start(namespace, DISK_BYTES);
     let load = Load::start(&machines.cluster, MIX);
     load.wait_for_progress();
     let broken = machines.cluster.follower();
-    // What it has stored is on disk before it breaks, and the next write takes other pages too.
+    // Let all of the follower's writes reach the disk before it breaks. The next write is large, so
+    // that it also touches other pages.
     let pause = load.pause();
     let leader = machines.cluster.leader();
     machines.cluster.assert_converged();
@@ -109,7 +111,8 @@ pub(crate) fn page(namespace: &Namespace) {
     come_back(machines, load, broken);
 }
 
-/// Returns whether the end of a log is marked: then nothing is stored until something is written.
+/// Returns whether the log ends with a sync marker. The node then stores nothing until the next
+/// write.
 fn is_marked(segment: &Path) -> bool {
     let output = Command::new(program()).args(["inspect", "wal"]).arg(segment).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -123,13 +126,14 @@ pub(crate) fn at_start(namespace: &Namespace) {
     load.wait_for_progress();
     let broken = machines.cluster.follower();
     assert!(machines.cluster.nodes[broken].stop().success());
-    // Nothing of it is in memory any more.
+    // Remount to drop the node's files from the page cache.
     machines.remount(broken);
     let segment = machines.disks[broken].segments().pop().unwrap();
     machines.disks[broken].break_from(&segment);
     machines.cluster.nodes[broken].start();
     let why = machines.end_of(broken);
-    // Not only the log is bad: which file is met first is the file system's choice.
+    // Files other than the log are unreadable too, and the file system's layout decides which fails
+    // first.
     let file = format!("read {}/", machines.disks[broken].data_dir().display());
     assert!(why.contains(&file) && why.contains(": at offset "), "{why}");
     assert!(why.contains("Input/output error"), "{why}");
@@ -138,7 +142,8 @@ pub(crate) fn at_start(namespace: &Namespace) {
     come_back(machines, load, broken);
 }
 
-/// Starts a node again whose disk was repaired, and checks that all is well.
+/// Restarts a node whose disk was repaired, and checks that no write is lost and that the replicas
+/// converge.
 fn come_back(mut machines: Machines, load: Load, at: usize) {
     machines.cluster.nodes[at].start();
     load.wait_for_progress();

@@ -12,12 +12,12 @@ use super::namespace::{Machines, Namespace, must};
 /// Clients that keep their connections, and fill a segment within seconds.
 const MIX: Mix =
     Mix { resp: 3, http: 0, pipeline: 8, ballast: 512 << 10, pause: Duration::from_millis(2) };
-/// Little more than what a node insists on.
+/// The descriptor limit: slightly above the minimum that a node requires.
 const FILES: usize = 760;
-/// More than the node can hold, on each of its ports.
+/// The connections opened to each of the node's ports. Together they exceed its limit.
 const FLOOD: usize = 400;
 
-/// Clients take every connection, and then there is not even a descriptor for a file.
+/// First clients use up all connections, and then the limit is lowered until no file can be opened.
 pub(crate) fn exhausted(namespace: &Namespace) {
     let mut machines = Machines::start(namespace, 512 << 20);
     for node in &mut machines.cluster.nodes {
@@ -40,7 +40,8 @@ pub(crate) fn exhausted(namespace: &Namespace) {
     machines.cluster.assert_converged();
 }
 
-/// Whoever is too many is told so, or closed. Peers, segments and snapshots have their share.
+/// Excess connections must get an error or be closed, while descriptors remain reserved for peers,
+/// segments and snapshots.
 fn flood(machines: &Machines, leader: usize, load: &Load) {
     let node = &machines.cluster.nodes[leader];
     let connect = |port| TcpStream::connect((Ipv4Addr::LOCALHOST, port)).ok();
@@ -72,7 +73,7 @@ fn flood(machines: &Machines, leader: usize, load: &Load) {
 fn run_dry(machines: &Machines, leader: usize, load: &Load) {
     let node = &machines.cluster.nodes[leader];
     let mut client = node.resp();
-    // It is answered, so it is accepted.
+    // The reply proves that the connection was accepted before the limit is lowered.
     assert_eq!(client.call(&["PING"]), Ok(Value::Simple("PONG".into())));
     let limit = |soft: usize| {
         must("prlimit", &["--pid", &node.pid().to_string(), &format!("--nofile={soft}:{FILES}")]);

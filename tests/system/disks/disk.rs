@@ -10,16 +10,16 @@ use super::namespace::{finish, must};
 
 /// The size of a block of the file system.
 const BLOCK: u64 = 4096;
-/// A file system is never frozen for longer, whatever becomes of the test.
+/// A watchdog thaws a frozen file system after this time, even if the test has died.
 const FROZEN_SECONDS_MAX: u32 = 60;
 
-/// A mounted file system and the file that it is in. Unmounted when it is dropped.
+/// A mounted file system and its image file. It is unmounted on drop.
 pub(crate) struct Disk {
     image: PathBuf,
     mount_point: PathBuf,
-    /// The place from which on it is broken, and what stood there.
+    /// The offset from which the image is cut off, and the bytes that were removed.
     broken: Option<(u64, Vec<u8>)>,
-    /// Thaws a frozen file system if nobody else does.
+    /// The watchdog process that thaws a frozen file system if the test does not.
     thaw: Option<Child>,
 }
 
@@ -29,10 +29,11 @@ impl Disk {
         Self::try_create(dir, name, bytes).unwrap()
     }
 
-    /// The same, where it may be that this cannot be done.
+    /// Like [`Disk::create`], but returns an error instead of panicking.
     pub(crate) fn try_create(dir: &Path, name: &str, bytes: u64) -> Result<Self, String> {
-        // No reserve for root: these nodes are root, and would be given it. What is not data comes
-        // first: where a disk is broken at a file, nothing else is.
+        // Reserve no blocks for root, because the nodes run as root and could use them. Put all
+        // metadata at the start, so that breaking the disk from a file's first block on damages
+        // only file data.
         let block = BLOCK.to_string();
         let options = ["-q", "-F", "-m", "0", "-b", &block, "-E", "packed_meta_blocks=1"];
         Self::format(dir, name, bytes, Command::new("mkfs.ext4").args(options))
@@ -60,7 +61,7 @@ impl Disk {
         command
     }
 
-    /// Returns where a node has its data.
+    /// Returns the node's data directory.
     pub(crate) fn data_dir(&self) -> PathBuf {
         self.mount_point.join("data")
     }
@@ -82,17 +83,17 @@ impl Disk {
         finish(&mut self.mount_command()).unwrap();
     }
 
-    /// Unmounts it. Nobody may use it.
+    /// Unmounts the file system, which must not be in use.
     pub(crate) fn unmount(&self) {
         must("umount", &[self.mount_point.to_str().unwrap()]);
     }
 
-    /// Opens what [`super::shutdown::shut_down`] takes.
+    /// Opens the mount point, for [`super::shutdown::shut_down`].
     pub(crate) fn open(&self) -> File {
         File::open(&self.mount_point).unwrap()
     }
 
-    /// Fills it with a file until there is no room.
+    /// Fills all free space with one file.
     pub(crate) fn fill(&self) {
         let zeros = vec![0; 1 << 20];
         let mut file = File::options().create(true).append(true).open(self.filler()).unwrap();
@@ -107,7 +108,7 @@ impl Disk {
         file.sync_all().unwrap();
     }
 
-    /// Makes room again.
+    /// Deletes the file that [`Disk::fill`] wrote.
     pub(crate) fn empty(&self) {
         std::fs::remove_file(self.filler()).unwrap();
     }
@@ -116,11 +117,11 @@ impl Disk {
         self.mount_point.join("filler")
     }
 
-    /// Has everything from the first block of this file on fail, to read and to write, as a disk
-    /// does that has lost its sectors there.
+    /// Makes all reads and writes fail from the first block of this file to the end of the disk, as
+    /// if those sectors were bad.
     pub(crate) fn break_from(&mut self, file: &Path) {
-        // What is written past the end of the image before the device knows of it would make it
-        // longer again.
+        // Freeze first: a write past the new end of the image, before the loop device learns its
+        // new size, would extend the image again.
         self.freeze();
         let image = File::options().read(true).write(true).open(&self.image).unwrap();
         let offset = first_block(file) * BLOCK;
@@ -132,7 +133,7 @@ impl Disk {
         self.thaw();
     }
 
-    /// Repairs what is broken: all bytes are there that had reached it before.
+    /// Undoes [`Disk::break_from`], restoring all bytes that had reached the disk before.
     pub(crate) fn mend(&mut self) {
         let (offset, tail) = self.broken.take().expect("it is broken");
         let image = File::options().write(true).open(&self.image).unwrap();
@@ -147,10 +148,11 @@ impl Disk {
         must("losetup", &["--set-capacity", device]);
     }
 
-    /// Has everybody wait who writes to it.
+    /// Freezes the file system, so that every write to it blocks.
     pub(crate) fn freeze(&mut self) {
         let mount_point = self.mount_point.to_str().unwrap();
-        // Not a child that ends with the test: the kernel cannot end a process that waits for this.
+        // The watchdog must outlive the test, because the kernel cannot kill a process that is
+        // blocked on a frozen file system.
         let thaw = format!("sleep {FROZEN_SECONDS_MAX}; exec fsfreeze --unfreeze \"$0\"");
         let mut command = Command::new("sh");
         command.args(["-c", &thaw, mount_point]).current_dir("/").stdin(Stdio::null());
@@ -158,12 +160,12 @@ impl Disk {
         must("fsfreeze", &["--freeze", mount_point]);
     }
 
-    /// Lets them go on.
+    /// Thaws the file system, so that blocked writes continue.
     pub(crate) fn thaw(&mut self) {
         self.try_thaw().unwrap();
     }
 
-    /// An error if somebody else has thawed it: the time was up.
+    /// Returns an error if the watchdog has already thawed the file system.
     fn try_thaw(&mut self) -> Result<(), String> {
         let Some(mut thaw) = self.thaw.take() else { return Ok(()) };
         let thawed = finish(Command::new("fsfreeze").arg("--unfreeze").arg(&self.mount_point));
@@ -180,7 +182,8 @@ impl Drop for Disk {
     }
 }
 
-/// Returns the files of a directory that may not be there whose names end so, by name.
+/// Returns the files in `dir` whose names end with `end`, sorted by name. A missing directory has
+/// none.
 fn files(dir: &Path, end: &str) -> Vec<PathBuf> {
     let files = std::fs::read_dir(dir).into_iter().flatten().map(|file| file.unwrap().path());
     let mut files: Vec<_> = files.filter(|file| file.to_str().unwrap().ends_with(end)).collect();

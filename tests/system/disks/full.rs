@@ -42,7 +42,7 @@ pub(crate) fn leader_without_successor(namespace: &Namespace) {
     machines.cluster.nodes[(full + 1) % 3].kill();
     let term = machines.cluster.nodes[full].status().unwrap()["term"].clone();
     wait_for("refused writes", || {
-        // Segments that a snapshot has made superfluous make room at first.
+        // Fill repeatedly, because deleting segments that a snapshot covers frees space at first.
         machines.disks[full].fill();
         let ledger = load.ledger();
         (ledger.refused("MISCONF") > 0 && ledger.refused("507") > 0).then_some(())
@@ -66,7 +66,7 @@ pub(crate) fn leader_without_successor(namespace: &Namespace) {
     assert_eq!(node.status().unwrap()["term"], term, "unexpected failover");
     node.wait_for_log("there is space for the log again");
 
-    // It also starts on a full disk, and is as well again as one that was not stopped.
+    // The node must also start on a full disk, and recover like one that kept running.
     wait_for("refused writes", || {
         machines.disks[full].fill();
         client.call(&["SET", "refused", "v"]).unwrap().text()?.starts_with("MISCONF").then_some(())
@@ -80,7 +80,7 @@ pub(crate) fn leader_without_successor(namespace: &Namespace) {
     finish(machines, load);
 }
 
-/// The disk of a follower is full: nobody notices but who looks.
+/// A follower's disk is full: it logs that, but no client write is refused.
 pub(crate) fn follower(namespace: &Namespace) {
     let machines = Machines::start(namespace, DISK_BYTES);
     let load = Load::start(&machines.cluster, MIX);
@@ -88,7 +88,8 @@ pub(crate) fn follower(namespace: &Namespace) {
     let full = machines.cluster.follower();
     wait_for("a full disk", || {
         machines.disks[full].fill();
-        // One that fell behind while it was filled has no room for a snapshot, and is sent no log.
+        // A follower that fell behind while its disk was being filled is sent a snapshot instead of
+        // log entries, and has no space for that.
         let log = machines.cluster.nodes[full].log();
         let said = ["no space for the log", "no snapshot received"];
         said.iter().any(|line| log.contains(line)).then_some(())
@@ -102,7 +103,7 @@ pub(crate) fn follower(namespace: &Namespace) {
     finish(machines, load);
 }
 
-/// Checks that nothing was lost, and that nothing is after a restart of all.
+/// Checks that no acknowledged write is lost, both now and after a restart of all nodes.
 fn finish(mut machines: Machines, load: Load) {
     load.wait_for_progress();
     let ledger = load.stop();

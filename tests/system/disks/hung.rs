@@ -16,7 +16,8 @@ const HANG_TIMEOUT: Duration = Duration::from_secs(3);
 /// The hang timeout and an election, on a slow machine.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(12);
 
-/// The leader's disk hangs: it gives up leading, another takes over, and it comes back in the end.
+/// The leader's disk hangs: another node must take over, and the old leader must catch up once its
+/// disk works again.
 pub(crate) fn leader(namespace: &Namespace) {
     let mut machines = Machines::start(namespace, 512 << 20);
     let load = Load::start(&machines.cluster, MIX);
@@ -33,7 +34,7 @@ pub(crate) fn leader(namespace: &Namespace) {
     for _ in 0..10 {
         load.wait_for_progress();
     }
-    // What does not need its disk, it goes on doing.
+    // The node still answers requests that do not need its disk.
     let status = machines.cluster.nodes[hung].status().expect("it answers");
     assert_eq!(status["role"], "follower", "{status}");
     let redirect = machines.cluster.nodes[hung].resp().call(&["GET", "k"]).unwrap();

@@ -30,10 +30,10 @@ use raftkv_test_support::command_line::{self, Parser};
 
 use namespace::Namespace;
 
-/// Power cuts that the short form makes, and those of `--all`.
+/// The number of power cuts in the short form, and with `--all`.
 const POWER_CUTS: (u64, u64) = (2, 100);
 
-/// One kind of trouble.
+/// One test case: a kind of disk failure.
 struct Case {
     name: &'static str,
     /// Whether the short form runs it.
@@ -56,7 +56,7 @@ const CASES: [Case; 12] = [
     Case { name: "failed_system_calls", is_cheap: false, run: syscalls::injected },
 ];
 
-/// What the command line asks for.
+/// The parsed command line.
 struct Arguments {
     all: bool,
     power_cuts: Option<u64>,
@@ -129,7 +129,7 @@ fn run(namespace: &Namespace, arguments: &Arguments) -> ExitCode {
     let mut failed = Vec::new();
     let mut play = |name: &str, again: &str, case: &dyn Fn()| {
         let started = Instant::now();
-        // A case owns its disks and its processes, and unwinding gives them back.
+        // A case owns its disks and its processes, so unwinding cleans them up.
         let passed = catch_unwind(AssertUnwindSafe(case)).is_ok();
         let verdict = if passed { "ok" } else { "FAILED" };
         println!("{verdict}: {name} ({:.1} s)", started.elapsed().as_secs_f64());

@@ -12,7 +12,7 @@ use raftkv_test_support::process::{Cluster, run_to_end};
 
 use super::disk::Disk;
 
-/// Says that the program is in its namespace already.
+/// The environment variable that is set once the program runs in its namespace.
 const INSIDE: &str = "RAFTKV_DISKS_INSIDE";
 
 /// The tmpfs on which the disks are.
@@ -21,8 +21,8 @@ pub(crate) struct Namespace {
 }
 
 impl Namespace {
-    /// Enters the namespace: starts this program anew in one, and returns there. An error is why
-    /// that cannot be.
+    /// Re-executes this program in a new mount namespace, and returns in that process. The error
+    /// says why this machine cannot run the suite.
     pub(crate) fn enter() -> Result<Self, String> {
         let unshare = |then: &Path| {
             let mut command = Command::new("unshare");
@@ -38,7 +38,7 @@ impl Namespace {
         }
         let namespace = Self { dir: tempfile::tempdir().map_err(|error| error.to_string())? };
         finish(Command::new("mount").args(["-t", "tmpfs", "none"]).arg(namespace.dir.path()))?;
-        // Whatever else is needed shows here.
+        // Create a trial disk, to detect any other missing tool or privilege.
         Disk::try_create(namespace.dir.path(), "probe", 16 << 20).map(drop)?;
         Ok(namespace)
     }
@@ -55,7 +55,7 @@ impl Drop for Namespace {
     }
 }
 
-/// Runs a command to its end, and returns its output, or what it complained of.
+/// Runs a command, and returns its standard output, or its standard error if it fails.
 pub(crate) fn finish(command: &mut Command) -> Result<String, String> {
     let name = command.get_program().to_string_lossy().into_owned();
     let found = std::env::var_os("PATH")
@@ -67,7 +67,7 @@ pub(crate) fn finish(command: &mut Command) -> Result<String, String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     match output.status.success() {
         true => Ok(text(&output.stdout)),
-        // Such a command begins what it says with its name.
+        // These commands start their error messages with their own name, so none is added.
         false => Err(text(&output.stderr).replace('\n', " ")),
     }
 }
@@ -107,15 +107,15 @@ impl Machines {
         Self { cluster, disks, _case_dir: case_dir }
     }
 
-    /// Unmounts the disk of a node that has ended and mounts it again: what was only in memory is
-    /// gone.
+    /// Remounts the disk of a stopped node, which discards everything that was only in the page
+    /// cache.
     pub(crate) fn remount(&self, at: usize) {
         self.disks[at].unmount();
         self.disks[at].mount();
     }
 
-    /// Waits until the node has ended by itself, because of its disk, and returns the one line in
-    /// which it says why. A failing disk is no bug: nothing may look like one.
+    /// Waits until the node exits because of its disk, and returns its one error line. A disk
+    /// failure is not a bug, so the node must exit with status 1 and must not panic.
     pub(crate) fn end_of(&mut self, at: usize) -> String {
         let node = &mut self.cluster.nodes[at];
         let status = node.end();
@@ -125,7 +125,7 @@ impl Machines {
     }
 }
 
-/// Returns the one line in which a node says why it does not go on.
+/// Returns the single fatal error line of a node's log, which must contain no panic.
 pub(crate) fn one_line(log: &str) -> String {
     assert!(!log.contains("panicked"), "{log}");
     let lines: Vec<&str> = log.lines().filter(|line| line.starts_with("raftkv: ")).collect();

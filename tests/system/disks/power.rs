@@ -14,16 +14,17 @@ use raftkv_test_support::random::Random;
 use super::namespace::{Machines, Namespace};
 use super::shutdown::shut_down;
 
-/// Large enough for what a hundred cycles write; what is not written takes no memory.
+/// Large enough for the writes of a hundred cycles. The image is sparse, so unused space takes no
+/// memory.
 const DISK_BYTES: u64 = 1 << 30;
-/// Clients that always have something under way, and do not fill the disks.
+/// Clients that always have a request in flight, but do not fill the disks.
 const MIX: Mix =
     Mix { resp: 6, http: 2, pipeline: 16, ballast: 16 << 10, pause: Duration::from_millis(8) };
 /// How long the clients write before a cut, at the most.
 const WRITING_MS_MAX: u64 = 300;
 const PROGRESS: Duration = Duration::from_secs(10);
 
-/// Cuts so often, as the seed says.
+/// Runs `cycles` power cuts. The seed selects their victims and their timing.
 pub(crate) fn cut(namespace: &Namespace, cycles: u64, seed: u64) {
     println!("power cuts: seed {seed}");
     let mut random = Random::for_part(seed, "power");
@@ -39,7 +40,8 @@ pub(crate) fn cut(namespace: &Namespace, cycles: u64, seed: u64) {
         load.wait_for_progress();
         std::thread::sleep(Duration::from_millis(random.below_u64(WRITING_MS_MAX)));
         cut_at_once(&machines, &victims, random.one_in(4));
-        // Power that is gone takes the process with it; a disk that is gone, it has to notice.
+        // A real power cut also kills the process. If only the disk disappears, the node must
+        // notice that and exit by itself.
         if random.one_in(2) {
             wait_until_noticed(&mut machines, &victims);
         }
@@ -75,8 +77,8 @@ pub(crate) fn cut(namespace: &Namespace, cycles: u64, seed: u64) {
     );
 }
 
-/// Waits until the nodes end because their disks are gone. Only who writes notices, and when two of
-/// three have ended, nothing is left for the third to write.
+/// Waits until the victims exit because their disks are gone. A node notices only when it writes,
+/// so this waits for at most two: once they have exited, the third has nothing to write.
 fn wait_until_noticed(machines: &mut Machines, victims: &[usize]) {
     let mut left = victims.to_vec();
     while left.len() > victims.len().saturating_sub(2) {
@@ -89,7 +91,7 @@ fn wait_until_noticed(machines: &mut Machines, victims: &[usize]) {
     }
 }
 
-/// Says in which cycle it was, when one fails.
+/// A guard that prints the cycle and its victims if the cycle fails.
 struct Cycle {
     cycle: u64,
     victims: Vec<usize>,

@@ -9,12 +9,12 @@ use rustix::ioctl::{Setter, ioctl, opcode};
 
 /// `_IOR('X', 125, __u32)`, from the kernel's `fs/ext4/ext4.h`.
 const EXT4_IOC_SHUTDOWN: rustix::ioctl::Opcode = opcode::read::<u32>(b'X', 125);
-/// The journal is written out first: the metadata, and the data that was synced, is all there.
+/// Flush the journal first, so that all metadata and all synced data survive.
 const LOG_FLUSH: u32 = 1;
-/// Not even that: what the journal holds in memory is gone.
+/// Do not flush the journal, so that its unwritten part is lost too.
 const NO_LOG_FLUSH: u32 = 2;
 
-/// Stops the file system that this directory is on, at once and for good.
+/// Shuts down the file system of this directory at once. It stays down until it is remounted.
 #[allow(unsafe_code)]
 pub(crate) fn shut_down(dir: &File, flush_log: bool) {
     let flag = if flush_log { LOG_FLUSH } else { NO_LOG_FLUSH };

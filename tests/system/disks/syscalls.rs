@@ -13,7 +13,8 @@ use super::namespace::{Machines, Namespace, must};
 const MIX: Mix =
     Mix { resp: 3, http: 1, pipeline: 8, ballast: 64 << 10, pause: Duration::from_millis(4) };
 
-/// A sync of the log that fails once ends the node; one of a file that nothing depends on does not.
+/// One failed sync of the log must stop the node. One failed sync of a new snapshot, on which
+/// nothing depends yet, must not.
 pub(crate) fn injected(namespace: &Namespace) {
     must("strace", &["-V"]);
     let mut machines = Machines::start(namespace, 512 << 20);

@@ -12,7 +12,7 @@ use rustix::process::{Pid, setpriority_process};
 /// Socket timeout, after which a sender checks whether it should stop.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A flood under way. It ends when this is dropped.
+/// A running flood. It stops on drop.
 #[derive(Default)]
 pub(crate) struct Attack {
     stop: Arc<AtomicBool>,
@@ -22,7 +22,7 @@ pub(crate) struct Attack {
     held: Vec<TcpStream>,
 }
 
-/// What an attacker's thread knows.
+/// The stop flag and the counters that a sender thread shares with its [`Attack`].
 #[derive(Clone)]
 pub(crate) struct Orders {
     stop: Arc<AtomicBool>,
@@ -41,8 +41,8 @@ pub(crate) fn connect(port: u16) -> std::io::Result<TcpStream> {
 }
 
 impl Attack {
-    /// Adds an attacker, which goes on until it is told to stop. It gets what processor time is
-    /// left: that of a flood from elsewhere would not be ours at all.
+    /// Starts a sender thread, which runs until the flood stops. It gets idle CPU priority, because
+    /// a real flood would use none of this machine's CPU.
     pub(crate) fn spawn(&mut self, act: impl FnOnce(Orders) + Send + 'static) {
         let [sent, refused] = [&self.sent, &self.refused].map(Arc::clone);
         let orders = Orders { stop: Arc::clone(&self.stop), sent, refused };
@@ -58,18 +58,18 @@ impl Attack {
         }
     }
 
-    /// Lets the attackers have their share of the processor, when nobody is timed any more: beside
-    /// others that leave none they would never be done.
+    /// Restores the senders' normal CPU priority, once latency is no longer measured. At idle
+    /// priority they would never finish on a busy machine.
     pub(crate) fn hurry(&self) {
         self.threads.iter().for_each(|(id, _)| schedule(*id, "--other", 0));
     }
 
-    /// Adds connections that are held open and say what they have said.
+    /// Keeps these connections open until the flood stops, without sending more on them.
     pub(crate) fn hold(&mut self, streams: impl IntoIterator<Item = TcpStream>) {
         self.held.extend(streams);
     }
 
-    /// Returns how much was sent, in whatever the flood counts.
+    /// Returns the volume sent so far, in the flood's own unit.
     pub(crate) fn sent(&self) -> u64 {
         self.sent.load(Ordering::Relaxed) + self.held.len() as u64
     }
@@ -96,7 +96,8 @@ impl Orders {
         self.sent.fetch_add(sent, Ordering::Relaxed);
     }
 
-    /// Counts those connections that were told this, and keeps those that were told nothing.
+    /// Counts the connections that have received `refusal`, and keeps only those that are open and
+    /// have received nothing.
     pub(crate) fn count_refused(&self, streams: &mut Vec<TcpStream>, refusal: &[u8]) {
         let mut buffer = vec![0; refusal.len()];
         streams.retain_mut(|stream| {
@@ -107,7 +108,7 @@ impl Orders {
         });
     }
 
-    /// Waits, unless it is over.
+    /// Sleeps for `time`, or until the flood stops.
     pub(crate) fn wait(&self, time: Duration) {
         let steps = time.as_millis().div_ceil(50);
         for _ in 0..steps {
@@ -118,7 +119,8 @@ impl Orders {
         }
     }
 
-    /// Sends all of it, however slowly it is taken; false if the connection is gone, or it is over.
+    /// Sends all bytes, however slowly the node reads. Returns false if the connection breaks or
+    /// the flood stops.
     pub(crate) fn send(&self, stream: &mut TcpStream, mut bytes: &[u8]) -> bool {
         while !bytes.is_empty() && !self.is_over() {
             match stream.write(bytes) {
@@ -130,7 +132,7 @@ impl Orders {
         bytes.is_empty()
     }
 
-    /// Reads until so many line ends have come; false if the connection is gone, or it is over.
+    /// Reads `lines` lines. Returns false if the connection breaks or the flood stops.
     pub(crate) fn read_lines(&self, stream: &mut TcpStream, mut lines: usize) -> bool {
         let mut buffer = [0; 16 << 10];
         while lines > 0 && !self.is_over() {
@@ -147,8 +149,8 @@ impl Orders {
         lines == 0
     }
 
-    /// Sends the same again and again, on a new connection whenever one is gone; what comes back is
-    /// read if it must be.
+    /// Sends `opening`, and then repeats `again` until the flood stops, reconnecting as needed.
+    /// Each repetition counts as `count`. With `drain`, the replies are read and discarded.
     pub(crate) fn repeat(&self, port: u16, opening: &[u8], again: &[u8], count: u64, drain: bool) {
         while !self.is_over() {
             let Ok(mut stream) = connect(port) else {
@@ -167,7 +169,7 @@ impl Orders {
         }
     }
 
-    /// Sends the same again and again, each time on a new connection, and waits until it is closed.
+    /// Repeatedly opens a connection, sends `bytes`, and waits until the node closes it.
     pub(crate) fn reconnect(&self, port: u16, bytes: &[u8]) {
         while !self.is_over() {
             let Ok(mut stream) = connect(port) else {
@@ -176,15 +178,15 @@ impl Orders {
             };
             if self.send(&mut stream, bytes) {
                 self.count(u64::from(self.read_lines(&mut stream, 1)));
-                // Then comes the end.
+                // Wait for the node to close the connection.
                 self.read_lines(&mut stream, usize::MAX);
             }
         }
     }
 }
 
-/// Gives a thread another policy and priority. Where there is no `chrt`, the priority must do; who
-/// may not have a higher one keeps the lower.
+/// Sets a thread's scheduling policy and nice value. Without `chrt`, only the nice value changes.
+/// Without the privilege to raise its priority, the thread keeps the lower one.
 fn schedule(thread: Pid, policy: &str, nice: i32) {
     let _ = setpriority_process(Some(thread), nice);
     let id = thread.as_raw_nonzero().to_string();

@@ -11,7 +11,8 @@ use raftkv_test_support::process::client::{Resp, Value, encode};
 use super::attack::{Attack, Orders, connect};
 use super::http2;
 
-/// How large a flood is: full, or short beside other tests.
+/// The numbers of clients in a flood: large in the full form, and small in the short form, which
+/// runs beside other tests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scale {
     pub(crate) idle: usize,
@@ -19,15 +20,17 @@ pub(crate) struct Scale {
     pub(crate) few: usize,
 }
 
-/// A flood: its name, and how it begins.
+/// One kind of flood: its name, its limits, and the function that starts it.
 pub(crate) struct Flood {
     pub(crate) name: &'static str,
-    /// Whether others must not notice. Else, what floods is served like them, and all wait longer.
+    /// Whether other clients' latency must stay low. If not, the flood's requests are served like
+    /// theirs, and all clients wait longer.
     pub(crate) is_cheap: bool,
-    /// What it must have sent at its full scale before it ends, in whatever it counts: about a
-    /// tenth of what it has the time for on two cores; all of it, where connections are held.
+    /// The minimum volume at full scale, in the flood's own unit: about a tenth of what it can send
+    /// in its time on two cores, or all its connections if it only holds them open.
     pub(crate) least: u64,
-    /// What a node may hold of it beside the usual, in MiB. More is refused, and must be.
+    /// The extra memory that a node may use to buffer this flood, in MiB. The node must reject
+    /// input beyond that.
     pub(crate) held_mib: u64,
     pub(crate) start: Start,
 }
@@ -70,7 +73,7 @@ fn words(words: &[&str]) -> Vec<Vec<u8>> {
     words.iter().map(|word| word.as_bytes().to_vec()).collect()
 }
 
-/// Sends a pipeline whenever the last one is answered, line by line.
+/// Starts a client that sends the pipeline again whenever its `count` reply lines have arrived.
 fn answered(attack: &mut Attack, port: u16, pipeline: Vec<u8>, count: usize) {
     attack.spawn(move |orders: Orders| {
         while !orders.is_over() {
@@ -82,7 +85,7 @@ fn answered(attack: &mut Attack, port: u16, pipeline: Vec<u8>, count: usize) {
     });
 }
 
-/// Clients that ask followers, and do not follow.
+/// Clients that send writes to followers, and ignore the redirects.
 fn redirects(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, String> {
     let mut attack = Attack::default();
     for (at, node) in cluster.nodes.iter().enumerate().filter(|(at, _)| *at != leader) {
@@ -167,12 +170,12 @@ fn scripts(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, Str
     Ok(attack)
 }
 
-/// As many connections as there may be, which say nothing; one more is told that it is too many.
+/// The maximum number of connections, all idle. Further ones must be rejected.
 fn idle(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, String> {
     let port = cluster.nodes[leader].resp;
     let mut attack = Attack::default();
     for _ in 0..scale.idle {
-        // Each has said something once: what that took must not be kept.
+        // Each sends one command first: the node must not keep the memory that it used for that.
         let mut client = connect(port).map_err(|error| error.to_string())?;
         client.write_all(b"PING\r\n").map_err(|error| error.to_string())?;
         attack.hold([client]);
@@ -206,12 +209,12 @@ fn slow_loris(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, 
             let mut streams: Vec<Option<(TcpStream, usize)>> = Vec::new();
             streams.resize_with(count, || None);
             let pause = Duration::from_secs(1) / u32::try_from(count).unwrap();
-            // Each has its moment in the second.
+            // Each connection sends one byte per second, evenly staggered.
             for at in (0..count).cycle().take_while(|_| !orders.is_over()) {
                 std::thread::sleep(pause);
                 let sent = streams[at].take().or_else(|| Some((connect(port).ok()?, 0)));
                 let Some((mut stream, sent)) = sent else { continue };
-                // Who is cut off comes again.
+                // A connection that the node has closed is reopened in the next round.
                 if stream.write_all(&[*request.get(sent).unwrap_or(&b'a')]).is_ok() {
                     orders.count(1);
                     streams[at] = Some((stream, sent + 1));
@@ -222,8 +225,8 @@ fn slow_loris(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, 
     Ok(attack)
 }
 
-/// Requests that ask for nothing, as fast as they can be sent: Redis takes the first for an empty
-/// request, and the others are no commands.
+/// Meaningless requests, sent as fast as possible: Redis treats the first kind as an empty request,
+/// and the others are not commands.
 fn nothings(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, String> {
     let port = cluster.nodes[leader].resp;
     let mut attack = Attack::default();
@@ -236,7 +239,7 @@ fn nothings(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, St
     Ok(attack)
 }
 
-/// Requests that announce more than anybody may send, or than ever comes.
+/// Requests that announce a size beyond the limits, or data that never arrives.
 fn bombs(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, String> {
     let port = cluster.nodes[leader].resp;
     let nested = "*1\r\n".repeat(100_000);
@@ -253,7 +256,7 @@ fn bombs(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, Strin
     for bomb in bombs.map(|bomb| bomb.as_bytes().to_vec()) {
         attack.spawn(move |orders| orders.reconnect(port, &bomb));
     }
-    // These are allowed, and never end.
+    // These headers are within the limits, but their data never arrives.
     for head in ["*1048576\r\n", "*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$8388608\r\n"] {
         for _ in 0..scale.many {
             let mut stream = connect(port).map_err(|error| error.to_string())?;
@@ -264,13 +267,15 @@ fn bombs(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, Strin
     Ok(attack)
 }
 
-/// What a client is told whose request grows when all together are too large.
+/// The error for a client whose request grows while the total of all client buffers is at its
+/// limit.
 const TOO_MUCH: &[u8] = b"-ERR too much input is held by all clients";
-/// What comes of a request. The buffer that it is read into is doubled when it is full: of a little
-/// less than 8 MiB nearly all that is reserved is used.
+/// The bytes that are sent of each request. A read buffer doubles when it is full, so slightly less
+/// than 8 MiB uses nearly all the reserved memory.
 const HALF_BYTES: usize = (8 << 20) - (512 << 10);
 
-/// Large requests of which the end never comes: what is held of them is limited for all together.
+/// Large requests that are never completed. The node must limit the total memory that it holds for
+/// them.
 fn half_requests(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, String> {
     let port = cluster.nodes[leader].resp;
     let mut attack = Attack::default();
@@ -295,8 +300,8 @@ fn half_requests(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attac
     Ok(attack)
 }
 
-/// Two connections that repeat HTTP/2 frames, to the port for other nodes: whoever reaches it may
-/// try.
+/// Two connections that repeat HTTP/2 frames on the peer port, which anyone with network access
+/// could do.
 fn frames(cluster: &Cluster, leader: usize, opening: &[u8], again: &[u8], count: u64) -> Attack {
     let port = cluster.nodes[leader].grpc;
     let mut attack = Attack::default();
@@ -307,30 +312,30 @@ fn frames(cluster: &Cluster, leader: usize, opening: &[u8], again: &[u8], count:
     attack
 }
 
-/// Settings that each want to be acknowledged.
+/// SETTINGS frames, each of which requires an acknowledgement.
 fn http2_settings(cluster: &Cluster, leader: usize, _scale: Scale) -> Result<Attack, String> {
     Ok(frames(cluster, leader, &http2::opening(), &http2::settings(200), 200))
 }
 
-/// Pings that each want to be answered.
+/// PING frames, each of which requires a reply.
 fn http2_pings(cluster: &Cluster, leader: usize, _scale: Scale) -> Result<Attack, String> {
     Ok(frames(cluster, leader, &http2::opening(), &http2::pings(200), 200))
 }
 
-/// A head that never ends.
+/// A header block that never ends.
 fn http2_continuations(cluster: &Cluster, leader: usize, _scale: Scale) -> Result<Attack, String> {
     let opening = [http2::opening(), http2::endless_head()].concat();
     Ok(frames(cluster, leader, &opening, &http2::continuations(4), 4))
 }
 
-/// Streams that are reset as soon as they are opened. Their numbers only rise: the second time they
-/// are an error of the connection, and the next connection begins.
+/// Streams that are reset as soon as they are opened. Stream IDs must increase, so repeating them
+/// is a connection error, after which the sender reconnects.
 fn http2_resets(cluster: &Cluster, leader: usize, _scale: Scale) -> Result<Attack, String> {
     Ok(frames(cluster, leader, &http2::opening(), &http2::resets(1, 400), 400))
 }
 
-/// Connections to the port for other nodes: some say nothing and are cut off, the others never
-/// answer a ping.
+/// Idle connections to the peer port. Half send nothing and are closed by the node; the others send
+/// the preface, but never answer a ping.
 fn http2_connections(cluster: &Cluster, leader: usize, scale: Scale) -> Result<Attack, String> {
     let port = cluster.nodes[leader].grpc;
     let mut attack = Attack::default();

@@ -10,13 +10,13 @@ use raftkv_test_support::process::generator::{Generator, Pace};
 const CONNECTIONS: u32 = 4;
 const PERIOD: Duration = Duration::from_millis(20);
 
-/// Clients that write and read, and say how long each took.
+/// Clients that write and read, and report the latency of each request.
 pub(crate) struct Foreground {
     took: Receiver<(Instant, Result<Duration, String>)>,
     _generator: Generator,
 }
 
-/// What was measured in some time.
+/// Latency percentiles of one measurement. `worst` is the 99.9th.
 #[derive(Clone, Debug)]
 pub(crate) struct Measured {
     pub(crate) p50: Duration,
@@ -40,8 +40,8 @@ impl Foreground {
         Self { took, _generator: generator }
     }
 
-    /// Measures for some time, and for ten times as long if less than half of what was due in it is
-    /// answered: who is not answered at all would not be noticed otherwise.
+    /// Measures for `time`, or for up to ten times as long until half of the requests due in `time`
+    /// are answered. Requests that are never answered would otherwise go unnoticed.
     pub(crate) fn measure(&self, time: Duration) -> Result<Measured, String> {
         let begin = Instant::now();
         let due = time.as_millis() / PERIOD.as_millis() * u128::from(CONNECTIONS);

@@ -15,7 +15,7 @@ fn frame(bytes: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) 
     bytes.extend(payload);
 }
 
-/// The head of a call to append entries: indexed fields, and literals that no table keeps.
+/// The header block of an `AppendEntries` call: indexed fields, and literals without indexing.
 fn head() -> Vec<u8> {
     let mut block = vec![0x83, 0x86];
     let mut literal = |index: u8, value: &str| {
@@ -25,7 +25,8 @@ fn head() -> Vec<u8> {
     literal(0x04, "/raftkv.raft.v1.Raft/AppendEntries");
     literal(0x01, "localhost");
     literal(0x0f, "");
-    // Index 31 takes a second byte: 15 and 16 more.
+    // Index 31 (`content-type`) exceeds the 4-bit prefix, so it is encoded as 15, plus 16 in a
+    // second byte.
     block.truncate(block.len() - 2);
     block.extend([0x0f, 0x10, 16]);
     block.extend(b"application/grpc");
@@ -57,14 +58,14 @@ pub(crate) fn resets(first_stream: u32, count: u32) -> Vec<u8> {
     bytes
 }
 
-/// The beginning of a head that never ends.
+/// A HEADERS frame without the `END_HEADERS` flag.
 pub(crate) fn endless_head() -> Vec<u8> {
     let mut bytes = Vec::new();
     frame(&mut bytes, 1, 0, 1, &head());
     bytes
 }
 
-/// More and more of it.
+/// CONTINUATION frames that extend the header block of [`endless_head`] without ending it.
 pub(crate) fn continuations(count: usize) -> Vec<u8> {
     let mut field = vec![0x00, 1, b'x', 127, 0];
     field.extend([b'y'; 127]);

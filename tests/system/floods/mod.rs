@@ -30,10 +30,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use cases::{ALL, Flood, Scale};
 use foreground::{Foreground, Measured};
 
-/// What the 99th percentile may be in any case: where the flood comes from the same two cores,
-/// whose scheduler's tick is 4 ms, it is as high when the flood goes to somebody else.
+/// A p99 latency up to this is always accepted. When the flood shares two cores with the nodes and
+/// the scheduler's tick is 4 ms, p99 is this high even if the flood targets another process.
 const FLOOR: Duration = Duration::from_millis(5);
-/// How much larger it may be than without the flood.
+/// The factor by which p99 latency may exceed its value before the flood.
 const FACTOR: u32 = 3;
 /// Memory bound for a flooded node, in MiB.
 const MEMORY_MIB: u64 = 512;
@@ -43,7 +43,7 @@ const SHORT: Scale = Scale { idle: 300, many: 50, few: 2 };
 
 struct Arguments {
     is_full: bool,
-    /// Whether a percentile that is too high is a failure: on a machine that does nothing else.
+    /// Whether excessive p99 latency fails the test. This needs an otherwise idle machine.
     is_timed: bool,
     only: Option<&'static str>,
 }
@@ -95,13 +95,14 @@ const HEAD: &str = "\
 | flood | sent | p50 before | p99 before | p50 during | p99 during | worst | MiB |
 |---|---|---|---|---|---|---|---|";
 
-/// Ten thousand connections have two ends, and one of them is here.
+/// Raises the descriptor limit, because this process holds the client end of up to 10,000
+/// connections.
 fn raise_open_files() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).unwrap();
 }
 
-/// Floods a cluster of its own: what one flood leaves is not to be seen in the next.
+/// Runs one flood against a new cluster, so that it cannot affect the next one.
 fn run(flood: &Flood, arguments: &Arguments) -> Result<(), String> {
     let is_full = arguments.is_full;
     let (scale, time) =
@@ -111,7 +112,7 @@ fn run(flood: &Flood, arguments: &Arguments) -> Result<(), String> {
     cluster.start_all();
     let leader = cluster.leader();
     let foreground = Foreground::start(cluster.nodes[leader].resp);
-    // The first requests open what later ones find open.
+    // Warm up first, because the first requests pay one-time setup costs.
     foreground.measure(Duration::from_millis(500))?;
     let before = foreground.measure(time)?;
     let term = term(&cluster, leader)?;
@@ -135,7 +136,8 @@ fn run(flood: &Flood, arguments: &Arguments) -> Result<(), String> {
     if elections > 0 && is_full {
         return Err(format!("{elections} elections"));
     }
-    // On a busy machine the clients may lose their leader in a short run, which says nothing.
+    // On a busy machine, a short run may have an election that the flood did not cause. Its
+    // measurement is then ignored.
     let during = if elections > 0 { None } else { Some(during?) };
     if let Some(during) = &during {
         report(flood, sent, &before, during, memory);
@@ -159,15 +161,15 @@ fn run(flood: &Flood, arguments: &Arguments) -> Result<(), String> {
     }
 }
 
-/// A flood comes from elsewhere, and takes the processor of others: here, where all share two or
-/// so, the nodes come first. Who may not have it so gets a warning from `nice`, and goes on.
+/// Runs the nodes at a higher CPU priority. A real flood uses other machines' CPUs, but here it
+/// shares a few cores with the nodes. Without the privilege, `nice` prints a warning and continues.
 fn host() -> Host {
     let enter = ["nice", "-n", "-10"].map(ToOwned::to_owned).to_vec();
     Host { enter, ..Host::default() }
 }
 
-/// Returns a directory in memory, if there is such a thing: how long others keep the disk busy is
-/// not to be measured.
+/// Returns a directory on tmpfs if possible, so that other programs' disk I/O does not affect the
+/// measurement.
 fn directory() -> tempfile::TempDir {
     tempfile::tempdir_in("/dev/shm").unwrap_or_else(|_| tempfile::tempdir().unwrap())
 }
@@ -190,7 +192,7 @@ fn term(cluster: &Cluster, at: usize) -> Result<u64, String> {
     status["term"].as_u64().ok_or_else(|| format!("{status}"))
 }
 
-/// Returns the most memory that the process has had.
+/// Returns the peak resident memory of a node's process.
 fn memory_mib(cluster: &Cluster, at: usize) -> u64 {
     let pid = cluster.nodes[at].pid();
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap();

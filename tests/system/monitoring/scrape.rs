@@ -97,7 +97,7 @@ fn every_named_metric_exists(prometheus: &Prometheus) {
     files::assert_documented(&scraped);
     for text in [files::PAGES, files::ALERTS, files::DASHBOARD] {
         let mut named = files::metric_names(text);
-        // It needs a standby site, which the cluster tests have.
+        // This metric needs a standby site, so the cluster tests cover it instead.
         named.remove("raftkv_standby_lag_seconds");
         let missing: Vec<_> = named.difference(&scraped).collect();
         assert!(missing.is_empty(), "no node exports {missing:?}");

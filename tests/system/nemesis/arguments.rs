@@ -24,10 +24,10 @@ usage: cargo test --test system -- nemesis [OPTIONS]
   --verbose             print every step
 ";
 
-/// How long a plain `cargo test` takes.
+/// The default duration, which a plain `cargo test` uses.
 const SHORT: Duration = Duration::from_secs(8);
 
-/// A run.
+/// The parsed command line.
 #[derive(Clone, Debug)]
 pub(crate) struct Arguments {
     pub(crate) nodes: usize,
@@ -44,13 +44,13 @@ pub(crate) struct Arguments {
     pub(crate) uses_scripts: bool,
     /// Whether the members change during the faults.
     pub(crate) changes_members: bool,
-    /// Whether every step is told.
+    /// Whether every step is printed.
     pub(crate) is_verbose: bool,
 }
 
 impl Arguments {
-    /// Returns the command that repeats the schedule: it is drawn from the seed, but out of the
-    /// faults that there are.
+    /// Returns the command that replays this fault schedule, which depends on both the seed and the
+    /// set of enabled faults.
     pub(crate) fn command(&self) -> String {
         let network = format!("{:?}", self.network).to_lowercase();
         let (nodes, seconds, seed) = (self.nodes, self.time.as_secs(), self.seed);
@@ -82,7 +82,7 @@ fn names(faults: &[Fault], separator: &str) -> String {
     faults.iter().map(|fault| fault.name()).collect::<Vec<_>>().join(separator)
 }
 
-/// Reads the command line; nothing if nothing is to be run.
+/// Parses the command line. Returns `None` if the suite should not run.
 pub(crate) fn parse() -> Result<Option<Arguments>, String> {
     let mut arguments = Arguments {
         nodes: 3,
@@ -97,7 +97,8 @@ pub(crate) fn parse() -> Result<Option<Arguments>, String> {
         changes_members: false,
         is_verbose: false,
     };
-    // Alone, it runs beside other tests, and as anybody.
+    // Without options, the suite runs beside other tests and possibly without root, so it defaults
+    // to the proxy network.
     let mut network = None;
     let mut is_asked = false;
     let mut words =

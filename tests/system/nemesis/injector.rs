@@ -27,7 +27,7 @@ const HEAD_START_MS: u64 = 200;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The cluster, and all that can be done to it.
+/// The cluster, and the means to inject faults into it.
 pub(crate) struct Nemesis {
     pub(crate) cluster: Cluster,
     pub(crate) links: Box<dyn Links>,
@@ -35,13 +35,13 @@ pub(crate) struct Nemesis {
     pub(crate) members: Members,
     /// The slots that faults and [`Nemesis::leader`] apply to: those of one shard, or all.
     pub(crate) target: Range<usize>,
-    /// Who led when last somebody was asked.
+    /// The slot of the leader, as of the last query.
     leader: usize,
-    /// What nodes have done at the end of their lives that they may not do.
+    /// Messages about unexpected node exits that have not been reported yet.
     wrong: Vec<String>,
 }
 
-/// What has to be put right again.
+/// The active faults of a step, which must be healed at its end.
 #[derive(Debug, Default)]
 struct Damage {
     impairment: Map,
@@ -136,7 +136,8 @@ impl Nemesis {
         serde_json::from_value(get(&self.cluster.nodes[leader], "/cluster/status")?).ok()
     }
 
-    /// Returns the highest term that any node knows, and who leads in it, by what they answer.
+    /// Queries the targeted nodes, and returns the highest term and the slot of the latest known
+    /// leader.
     pub(crate) fn leader(&mut self) -> (u64, usize) {
         let slots = self.targeted_members();
         let mut newest = (0, if slots.contains(&self.leader) { self.leader } else { slots[0] });
@@ -153,8 +154,8 @@ impl Nemesis {
         newest
     }
 
-    /// Lets a step happen, and puts everything right at its end; `look` is called now and then, and
-    /// says whether to go on.
+    /// Injects the faults of a step, and heals them at its end. `look` is called periodically, and
+    /// ends the current wait early by returning false.
     pub(crate) fn suffer(&mut self, step: &Step, mut look: impl FnMut(&mut Self) -> bool) {
         let mut damage = Damage::default();
         for (fault, draw) in step.faults.iter().zip(&step.draws) {
@@ -270,7 +271,7 @@ impl Nemesis {
         }
     }
 
-    /// A clock that has jumped stays where it is: that is a jump too, for whoever leads next.
+    /// Clock offsets are never healed, so a later change of leader causes another jump in time.
     fn set_clock(&self, at: usize, direction: i64, random: &mut Random) {
         let jump = i64::try_from(random.below_u64(JUMP_MS)).unwrap();
         self.shim.set_clock(at, direction * jump);
@@ -300,7 +301,7 @@ fn get(node: &Node, path: &str) -> Option<serde_json::Value> {
     serde_json::from_slice(&body).ok()
 }
 
-/// Waits, and looks around ten times a second.
+/// Waits for `time`, calling `look` ten times a second. Returns early if `look` returns false.
 fn wait(time: Duration, mut look: impl FnMut() -> bool) {
     let end = Instant::now() + time;
     while let Some(left) = end.checked_duration_since(Instant::now()) {

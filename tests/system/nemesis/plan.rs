@@ -7,41 +7,41 @@ use std::time::Duration;
 
 use raftkv_test_support::random::Random;
 
-/// One kind of trouble.
+/// One kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fault {
-    /// One node hears none of the others, and they do not hear it. Clients reach it.
+    /// One node is cut off from all others, but clients still reach it.
     IsolateNode,
     IsolateLeader,
-    /// Nobody reaches the leader, clients neither.
+    /// The leader is cut off from all other nodes and from the clients.
     IsolateLeaderFromAll,
-    /// Nodes fall into two halves, which do not hear of each other.
+    /// The nodes are split into two halves that cannot reach each other.
     Split,
-    /// The leader is heard, and hears nothing.
+    /// All traffic from other nodes to the leader is dropped.
     DeafLeader,
-    /// The leader hears, and is not heard.
+    /// All traffic from the leader to other nodes is dropped.
     MuteLeader,
-    /// One node does not hear another.
+    /// The traffic from one node to another is dropped, in that direction only.
     OneWay,
-    /// Two nodes do not hear each other.
+    /// Two nodes cannot reach each other.
     PairCut,
-    /// Each node hears those next to it alone.
+    /// The nodes form a chain in random order, and each reaches only its neighbours.
     Chain,
     /// Clients do not reach the leader.
     ClientsCutOff,
-    /// A third of what nodes send each other is lost.
+    /// 30% of the packets between nodes are lost.
     Loss,
-    /// A third of what clients send and are sent is lost.
+    /// 30% of the packets between clients and nodes are lost.
     ClientLoss,
-    /// Everything between nodes takes long.
+    /// All traffic between nodes is delayed.
     SlowNetwork,
-    /// What one node sends takes long.
+    /// The traffic from one node to the others is delayed.
     SlowNode,
     /// Connections between nodes are reset.
     Reset,
     /// Connections of clients are reset.
     ClientReset,
-    /// A node goes and comes, some times in a second.
+    /// One node is cut off and reconnected four times within a second.
     Flapping,
     KillLeader,
     KillNode,
@@ -52,26 +52,26 @@ pub(crate) enum Fault {
     WipeLeader,
     /// SIGTERM: a clean stop.
     StopLeader,
-    /// A node is killed as soon as it runs again.
+    /// A node is killed and restarted four times in quick succession.
     RestartLoop,
-    /// For less than an election takes.
+    /// The leader is paused for less time than an election takes.
     PauseShort,
-    /// For longer than an election takes.
+    /// The leader is paused for longer than an election takes.
     PauseLeader,
     PauseNode,
     PauseMajority,
     ClockAhead,
     ClockBehind,
-    /// Every clock shows another time.
+    /// Every node's clock gets a different offset.
     ClocksApart,
     SlowDiskOfLeader,
     SlowDisk,
     SlowDisks,
-    /// No sync returns.
+    /// The leader's syncs hang until the fault ends.
     HungDiskOfLeader,
 }
 
-/// What is troubled: two at a time are never of one family.
+/// The mechanism of a fault. Two simultaneous faults never belong to the same family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Family {
     Network,
@@ -119,7 +119,7 @@ impl Fault {
         Self::HungDiskOfLeader,
     ];
 
-    /// Returns its name, as the command line has it.
+    /// Returns its name on the command line.
     pub(crate) fn name(self) -> String {
         let mut name = String::new();
         for letter in format!("{self:?}").chars() {
@@ -139,7 +139,7 @@ impl Fault {
         }
     }
 
-    /// Returns whether it takes the leader from the others, or the others from the leader.
+    /// Returns whether the fault makes the leader unavailable to the other nodes.
     fn is_of_leader(self) -> bool {
         matches!(
             self,
@@ -153,7 +153,7 @@ impl Fault {
         )
     }
 
-    /// Returns how long it lasts, in milliseconds, from and to.
+    /// Returns the range of its duration, in milliseconds.
     fn lasts(self) -> std::ops::Range<u64> {
         match self {
             Self::PauseShort => 50..300,
@@ -166,15 +166,15 @@ impl Fault {
     }
 }
 
-/// One step: something goes wrong, and is put right again.
+/// One step of the schedule: faults are injected, and then healed.
 #[derive(Clone, Debug)]
 pub(crate) struct Step {
     /// One fault, or two at once.
     pub(crate) faults: Vec<Fault>,
-    /// Chance for each fault, such as whom it hits.
+    /// A seed for each fault's random choices, such as its victims.
     pub(crate) draws: Vec<u64>,
     pub(crate) lasts: Duration,
-    /// How long all is well afterwards.
+    /// The time without faults that follows the step.
     pub(crate) calm: Duration,
 }
 
@@ -184,7 +184,8 @@ pub(crate) fn draw(seed: u64, round: u64, length: Duration, of: &[Fault]) -> Vec
     let mut steps = Vec::new();
     let mut total = Duration::ZERO;
     while total < length {
-        // Half of all that happens happens to the leader: that is where it is most dangerous.
+        // Draw half of the steps from the faults that strike the leader, which are the most likely
+        // to expose bugs.
         let targeted: Vec<Fault> =
             of.iter().copied().filter(|fault| fault.is_of_leader()).collect();
         let of = if targeted.is_empty() || random.one_in(2) { of } else { &targeted };

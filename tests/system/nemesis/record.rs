@@ -9,11 +9,11 @@ use raftkv_test_support::linearizability::{Clock, Failure, History, Op, OpId, Re
 
 use super::watch::Writes;
 
-/// How far a deadline may be off. Clocks jump ahead here, so a value may go at any time; but a
-/// round's longest outage is all that can keep it.
+/// The tolerance for expiry, in microseconds. Clocks jump ahead here, so a value may expire at any
+/// time. It may outlive its deadline only by the longest outage of a round.
 const CLOCK: Clock = Clock { early: 1 << 60, late: Some(30_000_000) };
 
-/// Names a protocol, for what must work in each.
+/// A client protocol. Writes must recover in each of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Resp,
@@ -26,15 +26,15 @@ pub(crate) struct Figures {
     pub(crate) ok: u64,
     pub(crate) failed: u64,
     pub(crate) unknown: u64,
-    /// Operations that were done by HTTP; the others, by RESP.
+    /// The successful operations that used HTTP. The others used RESP.
     pub(crate) by_http: u64,
     /// The longest time in which no client succeeded.
     pub(crate) gap: Duration,
     /// The longest time from the end of all faults until writes worked in both protocols.
     pub(crate) recovery: Duration,
-    /// Keys whose histories were searched for an order, and found to have one.
+    /// Keys whose histories are linearizable.
     pub(crate) keys: u64,
-    /// Keys whose search gave up.
+    /// Keys whose linearizability search reached its step limit.
     pub(crate) undecided: u64,
 }
 
@@ -60,13 +60,13 @@ pub(crate) struct Record {
     history: History,
     pub(crate) writes: Writes,
     start: Instant,
-    /// Increments of each counter: those that were done, and those of which nobody knows.
+    /// The increments of each counter: acknowledged ones, and those with an unknown outcome.
     counters: BTreeMap<u32, (i64, i64)>,
     keys: BTreeMap<u32, ()>,
     last_success: Instant,
     /// When a write was last done, by RESP and by HTTP.
     written: [Option<Instant>; 2],
-    /// What a client saw that no store may do.
+    /// The first invalid behaviour that a client has observed.
     wrong: Option<String>,
     figures: Figures,
 }
@@ -91,7 +91,7 @@ impl Shared {
         })))
     }
 
-    /// Returns the record, for one entry.
+    /// Locks the record.
     pub(crate) fn lock(&self) -> MutexGuard<'_, Record> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -113,29 +113,29 @@ impl Record {
         u64::try_from(self.start.elapsed().as_micros()).expect("run time overflows")
     }
 
-    /// Begins a round: what was found in order need not be kept.
+    /// Begins a round, and discards the previous one's history, which has been checked.
     pub(crate) fn begin_round(&mut self) {
         self.history = History::new(CLOCK);
         self.writes = Writes::default();
         self.counters.clear();
         self.keys.clear();
         self.written = [None; 2];
-        // Between two rounds nobody asks.
+        // The pause between rounds has no requests, so it does not count as an outage.
         self.last_success = Instant::now();
     }
 
-    /// A client sends a request.
+    /// Records that a client sends a request.
     pub(crate) fn call(&mut self, client: u32, key: u32, op: &Op) -> OpId {
         let now = self.now();
         self.keys.insert(key, ());
         if let Op::Increment(_) = op {
-            // Also one of which every increment is refused is looked at: it must stay at zero.
+            // Track a counter even if all its increments are refused: it must then stay at zero.
             self.counters.entry(key).or_default();
         }
         self.history.call(client, now, key, op.clone())
     }
 
-    /// It was done.
+    /// Records that an operation succeeded.
     pub(crate) fn ok(&mut self, id: OpId, key: u32, op: &Op, reply: Reply, by: Protocol) {
         let (now, instant) = (self.now(), Instant::now());
         if let Reply::Number(_) = reply {
@@ -151,13 +151,13 @@ impl Record {
         self.last_success = instant;
     }
 
-    /// It was certainly not done.
+    /// Records that an operation certainly had no effect.
     pub(crate) fn fail(&mut self, id: OpId) {
         self.history.fail(id);
         self.figures.failed += 1;
     }
 
-    /// Nobody knows.
+    /// Records that an operation's outcome is unknown.
     pub(crate) fn unknown(&mut self, id: OpId, key: u32, op: &Op) {
         if let Op::Increment(_) = op {
             self.counters.entry(key).or_default().1 += 1;
@@ -166,22 +166,22 @@ impl Record {
         self.figures.unknown += 1;
     }
 
-    /// A client saw what no store may do.
+    /// Records invalid behaviour that a client has observed. Only the first report is kept.
     pub(crate) fn is_wrong(&mut self, what: String) {
         self.wrong.get_or_insert(what);
     }
 
-    /// Returns what was wrong.
+    /// Returns the first report of invalid behaviour, if any.
     pub(crate) fn wrong(&self) -> Option<String> {
         self.wrong.clone()
     }
 
-    /// Returns whether writes were done in both protocols since then.
+    /// Returns whether a write has succeeded in each protocol after `since`.
     pub(crate) fn works_since(&self, since: Instant) -> bool {
         self.written.iter().all(|written| written.is_some_and(|at| at > since))
     }
 
-    /// Takes note of how long it took until the cluster worked again.
+    /// Records how long the cluster took to accept writes again.
     pub(crate) fn recovered(&mut self, after: Duration) {
         self.figures.recovery = self.figures.recovery.max(after);
     }
@@ -191,16 +191,16 @@ impl Record {
         self.keys.keys().copied().collect()
     }
 
-    /// Returns what was counted, up to now.
+    /// Returns the statistics so far.
     pub(crate) fn figures(&self) -> Figures {
         self.figures.clone()
     }
 
-    /// Checks all of the round; `read` is what every key held at the end.
+    /// Checks the round's history and counters. `read` has the final value of every key.
     pub(crate) fn check(&mut self, read: &BTreeMap<u32, Option<Vec<u8>>>) -> Result<(), String> {
         match self.history.check() {
             Ok(checked) => self.figures.keys += checked.keys as u64,
-            // It happens where many outcomes of a key are unknown.
+            // The search can reach its step limit when a key has many unknown outcomes.
             Err(Failure::Undecided { keys, decided, .. }) => {
                 self.figures.undecided += keys as u64;
                 self.figures.keys += decided as u64;

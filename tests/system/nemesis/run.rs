@@ -23,19 +23,19 @@ use super::record::Figures;
 use super::retries::{self, RetryingWriters};
 use super::watch::{self, Watchers};
 
-/// How long the trouble of one round lasts, about.
+/// The approximate length of a round's fault phase.
 const ROUND: Duration = Duration::from_secs(12);
 /// How long a shard is down before the leaders of the others are restarted.
 const OUTAGE: Duration = Duration::from_secs(4);
-/// How long reading everything may take.
+/// The timeout for the final read of all keys.
 const READING: Duration = Duration::from_secs(30);
 /// A run that lacks its minimum of operations may last this many times its planned duration.
 const DURATION_FACTOR_MAX: u32 = 3;
 const PROGRESS: Duration = Duration::from_secs(10);
-/// Small, so that there are many snapshots.
+/// The flags of every node. The snapshot threshold is small, so that there are many snapshots.
 const FLAGS: [&str; 3] = ["--stop-on-stdin-end", "--snapshot-log-bytes", "262144"];
 
-/// What has happened so far.
+/// The state and the statistics of a run.
 struct Run {
     arguments: Arguments,
     start: Instant,
@@ -87,7 +87,7 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         arguments.faults.len()
     );
     let places = Places::new(&*links, slots, founders);
-    // Dropped before the network is, whatever happens.
+    // `Nemesis` drops the cluster before the network, also on a failure.
     let mut nemesis = Nemesis::new(cluster, links, shim, Members::new(places.clone(), flags));
     let start = Instant::now();
     let mut run = Run {
@@ -257,7 +257,7 @@ impl Run {
         self.wait_for_writes(nemesis)
     }
 
-    /// Looks whether anything is wrong already, and says now and then how it goes.
+    /// Records the first failure so far in `wrong`, and periodically prints the progress.
     fn look(&mut self, nemesis: &mut Nemesis, wrong: &mut Option<String>) {
         let ended = nemesis.ended();
         let seen = self.groups.iter().find_map(|group| group.record.lock().wrong());
@@ -280,7 +280,7 @@ impl Run {
         );
     }
 
-    /// Everything is well now: before long, writes must be done in both protocols.
+    /// Checks that, with all faults healed, writes soon succeed in both protocols.
     fn wait_for_writes(&self, nemesis: &mut Nemesis) -> Result<(), String> {
         let since = Instant::now();
         for group in &self.groups {

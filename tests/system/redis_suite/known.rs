@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How the reason of a test begins that is not even run.
+/// The prefix of the reason for a test that must not be run at all.
 const NOT_RUN: &str = "not run: ";
 const PASSES: &str = "passes: ";
 
@@ -23,7 +23,7 @@ pub(crate) struct Known {
 }
 
 impl Known {
-    /// Reads some lists as one.
+    /// Parses several lists into one.
     pub(crate) fn read(texts: &[&str]) -> Result<Self, String> {
         let mut all = BTreeMap::new();
         let is_content = |line: &&str| !line.is_empty() && !line.starts_with('#');
@@ -54,7 +54,7 @@ impl Known {
         self.required.iter().map(String::as_str)
     }
 
-    /// Returns those that are not even run.
+    /// Returns the names of the tests that must not be run.
     pub(crate) fn not_run(&self) -> impl Iterator<Item = &str> {
         let all = self.reasons.iter().filter(|(_, reason)| reason.starts_with(NOT_RUN));
         all.map(|(name, _)| name.as_str())

@@ -34,8 +34,8 @@ use report::{Report, Test, Verdict};
 use run::Runner;
 use source::{Protocol, REDIS_7, REDIS_8, Source};
 
-/// The files of the suite that are about what raftkv has, and whether the short form runs
-/// them. Those that take longest come first: several may run at once.
+/// The suite's files that cover features of raftkv, and whether the short form runs each. The
+/// slowest come first, because several may run at once.
 const FILES: [(&str, bool); 36] = [
     ("unit/hyperloglog", false),
     ("unit/type/zset", false),
@@ -212,13 +212,13 @@ fn line(file: &str, report: &Report, judged: &Judged, took: Duration) -> String 
     format!("| {file} | {passed} | {failed} | {listed} | {left_out} | {seconds:.0} s |")
 }
 
-/// What is to be said of the outcome of a file.
+/// The results of one file, compared with the list of expected failures.
 #[derive(Default)]
 struct Judged {
     passed: usize,
-    /// What should have been otherwise.
+    /// The unexpected results.
     failures: Vec<String>,
-    /// What is on the list, with the reason.
+    /// The expected failures, with their reasons.
     listed: Vec<String>,
 }
 
@@ -228,7 +228,7 @@ impl Judged {
         for Test { name, verdict } in &report.tests {
             match (verdict, known.reason(name)) {
                 (Verdict::Passed, None) => judged.passed += 1,
-                // Some tests have the name of another.
+                // Test names are not unique, and another test of this name has failed as listed.
                 (Verdict::Passed, Some(_)) if report.has_failed(name) => judged.passed += 1,
                 (Verdict::Passed, Some(_)) => {
                     judged.failures.push(format!("{name}\n    is on the list, and passes"));

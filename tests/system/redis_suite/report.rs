@@ -27,29 +27,29 @@ pub(crate) struct Test {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Passed,
-    /// And what was expected.
+    /// The test failed, with the suite's explanation.
     Failed(String),
-    /// It was told not to run it.
+    /// The test was in the skip file.
     Skipped,
 }
 
 /// How the suite ended.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum End {
-    /// It has come to the end of the file.
+    /// The suite reached the end of the file.
     Done,
-    /// In this test nothing happened for a long time.
+    /// The named test timed out.
     Hung(String),
-    /// Something else, which its last lines tell of.
+    /// The suite stopped for another reason, which its last lines of output explain.
     #[default]
     Aborted,
 }
 
-/// What came of one file.
+/// The results of one file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Report {
     pub(crate) tests: Vec<Test>,
-    /// How many were left out because of each tag.
+    /// The number of tests that each tag excluded.
     left_out: BTreeMap<String, usize>,
     pub(crate) end: End,
 }
@@ -72,7 +72,7 @@ impl Report {
         report
     }
 
-    /// Takes in what begins with one word in brackets.
+    /// Parses one block of output, which begins with a status in brackets.
     fn take(&mut self, block: &str) {
         let Some((word, text)) = block.strip_prefix('[').and_then(|rest| rest.split_once("]: "))
         else {
@@ -103,7 +103,7 @@ impl Report {
         }
     }
 
-    /// Takes in an error that is no test's.
+    /// Records an error that occurred outside any test.
     fn push_error(&mut self, text: &str) {
         let last = self.tests.last().map_or("the beginning", |test| &test.name);
         let name = format!("an error after: {last}");
@@ -120,14 +120,14 @@ impl Report {
         self.tests.iter().filter(is_failed).any(|test| test.name == name)
     }
 
-    /// Tells how many tests the suite has left out, and why.
+    /// Describes how many tests the suite has left out, and why.
     pub(crate) fn left_out(&self) -> String {
         let reasons = self.left_out.iter().map(|(reason, count)| format!("{count} {reason}"));
         reasons.collect::<Vec<_>>().join(", ")
     }
 }
 
-/// Returns whether a line begins with a word in brackets, or is behind all of those.
+/// Returns whether a line starts a new block: a status in brackets, or the suite's closing summary.
 fn is_head(line: &str) -> bool {
     line.strip_prefix('[').is_some_and(|rest| rest.contains("]: ")) || line.contains("The End")
 }

@@ -11,7 +11,7 @@ set ::redis::pair_commands {
 set ::redis::by_key_commands {XREAD XREADGROUP}
 
 rename redis redis_in_resp2
-# server port defer tls tlsoptions readraw: who reads bytes means those of RESP2.
+# Arguments: server port defer tls tlsoptions readraw. A client that reads raw bytes expects RESP2.
 proc redis {args} {
     set client [redis_in_resp2 {*}$args]
     if {[llength $args] < 6 || ![lindex $args 5]} {
@@ -71,7 +71,7 @@ proc ::redis::redis_read_reply {id fd} {
         set name [lindex $::redis::sent($id) 0]
     }
     lassign [read_kind $id $fd $name] kind value
-    # A push answers nothing.
+    # A push is not the reply to a command, so it leaves the queue of sent commands alone.
     if {$kind ne ">" && $name ne {}} {
         set ::redis::sent($id) [lrange $::redis::sent($id) 1 end]
     }
@@ -79,7 +79,7 @@ proc ::redis::redis_read_reply {id fd} {
     return $value
 }
 
-# Returns the kind of a reply, and its value as RESP2 has it. An array with an error is one.
+# Returns the kind of a reply and its RESP2 value. An array with an error becomes that error.
 proc ::redis::read_kind {id fd name} {
     set kind [redis_safe_read $fd 1]
     switch -exact -- $kind {

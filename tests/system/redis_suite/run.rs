@@ -17,16 +17,16 @@ use super::report::{End, Report, Verdict};
 use super::servers::Servers;
 use super::source::{Protocol, Source};
 
-/// For so long a test may do nothing that can be seen. Some write 60,000 times, one sync after the
-/// other, on a disk that may have others to serve.
+/// The timeout for a test without output. Some tests make 60,000 writes with one sync each, on a
+/// disk that may be shared.
 const SILENCE: Duration = Duration::from_secs(5 * 60);
-/// For so long all tests of a file may take.
+/// The timeout for all tests of one file.
 const FILE_TIME: Duration = Duration::from_secs(20 * 60);
-/// How many tests of a file may hang, and be left out when it is run once more.
+/// The most hung tests per file. After each, the file is run again without it.
 const HUNG_MAX: usize = 5;
 
-/// Tests of what is not there by design: DEBUG, replication and persistence as Redis has them,
-/// eviction.
+/// Excludes the tests of features that are absent by design: DEBUG, Redis-style replication and
+/// persistence, and eviction.
 const TAGS: &str = "-needs:debug -needs:repl -needs:save -needs:config-maxmemory";
 const OPTIONS: [&str; 4] = ["--ignore-encoding", "--ignore-digest", "--durable", "--dont-clean"];
 
@@ -41,7 +41,8 @@ pub(crate) struct Runner {
     pub(crate) is_verbose: bool,
 }
 
-/// Runs a file. Whatever becomes of it, a test that hangs does not take the others with it.
+/// Runs a file. If a test hangs, it counts as failed and the file is run again without it, so that
+/// the other tests still get results.
 pub(crate) fn file(runner: &Runner, file: &str, known: &Known) -> Report {
     let mut hung: Vec<String> = Vec::new();
     loop {
@@ -72,7 +73,7 @@ fn run(runner: &Runner, file: &str, skipped: &[&str]) -> Report {
     let mut command = Command::new("tclsh");
     command.arg("tests/test_helper.tcl").args(["--host", "127.0.0.1"]).args(OPTIONS);
     command.args(["--port", &servers.first_port.to_string()]).args(["--tags", TAGS]);
-    // Where the suite listens itself: 32 ports below, of which it takes the first that is free.
+    // The suite's own listener takes the first free port from 32 below the base port.
     let base_port = u32::from(free_port()) + 32;
     command.args(["--baseport", &base_port.to_string()]);
     command.args(["--timeout", &SILENCE.as_secs().to_string()]);
@@ -97,32 +98,33 @@ fn run(runner: &Runner, file: &str, skipped: &[&str]) -> Report {
     report
 }
 
-/// Returns what a command has said when it has ended, or its time.
+/// Runs a command until it exits or `FILE_TIME` has passed, and returns its output.
 fn output(command: &mut Command, dir: &Path) -> String {
     let path = dir.join("output.txt");
     let log = File::create(&path).unwrap();
     let command = command.env("TERM", "dumb").stdin(Stdio::null()).process_group(0);
     let command = command.stdout(log.try_clone().unwrap()).stderr(log);
     let suite = Group(command.spawn().unwrap());
-    // Out of time it is ended as well.
+    // After a timeout, the drop below kills the suite.
     let _ = suite.ended().recv_timeout(FILE_TIME);
     drop(suite);
-    // Names and values of tests are bytes.
+    // Test names and values are arbitrary bytes, not always UTF-8.
     String::from_utf8_lossy(&std::fs::read(path).unwrap()).into_owned()
 }
 
-/// A process and all that it has started; they end with it.
+/// A process group, which is killed on drop.
 struct Group(Child);
 
 impl Group {
-    /// Returns what says when the process has ended. Its id, which is the group's, stays taken.
+    /// Returns a channel that signals the process' exit. The process is not reaped, so its id,
+    /// which is also the group's, cannot be reused.
     fn ended(&self) -> Receiver<()> {
         let process = Pid::from_child(&self.0);
         let (tell, ended) = mpsc::channel();
         std::thread::spawn(move || {
             let options = WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
             let _ = retry_on_intr(|| waitid(WaitId::Pid(process), options));
-            // Nobody listens any more when its time was over.
+            // The receiver is gone if the wait has timed out.
             let _ = tell.send(());
         });
         ended

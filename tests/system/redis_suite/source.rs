@@ -30,22 +30,22 @@ const REWORDED: [(&str, &str); 3] = [
     ("assert_equal \"This user has", "assert_match \"User * has"),
 ];
 
-/// Where Debian keeps the source: of the release, and of its security updates.
+/// Debian's source pools: that of the release, and that of its security updates.
 const POOLS: [&str; 2] = [
     "http://deb.debian.org/debian/pool/main/r/redis",
     "http://deb.debian.org/debian-security/pool/updates/main/r/redis",
 ];
 
-/// What the connections of the suite speak.
+/// The protocol of the suite's connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
-    /// As it was written.
+    /// RESP2, unless a test sends HELLO 3.
     Resp2,
     /// RESP3 on every connection.
     Resp3,
 }
 
-/// A tree of the right version, and the interpreter for it.
+/// A Redis source tree of the expected version. `tclsh` is known to be available.
 #[derive(Debug)]
 pub(crate) struct Source {
     dir: PathBuf,
@@ -139,7 +139,7 @@ fn cache() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("redis-suite")
 }
 
-/// Fetches the source into the cache, whole or not at all.
+/// Downloads the source, and moves it into the cache atomically.
 fn fetch(Release { version, sha256 }: &Release) -> Result<(), String> {
     std::fs::create_dir_all(cache()).unwrap();
     let dir = tempfile::tempdir_in(cache()).unwrap();
@@ -157,7 +157,7 @@ fn fetch(Release { version, sha256 }: &Release) -> Result<(), String> {
         return Err("the source of Redis cannot be unpacked".to_owned());
     }
     let tree = format!("redis-{version}");
-    // Somebody else may have been faster.
+    // The rename fails harmlessly if a concurrent run has filled the cache first.
     let _ = std::fs::rename(dir.path().join(&tree), cache().join(&tree));
     Ok(())
 }

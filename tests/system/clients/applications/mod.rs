@@ -34,7 +34,8 @@ pub(super) struct Application {
     has_worker: bool,
     /// The values of `--routing` in which it follows a failover.
     pub(super) routings: &'static [&'static str],
-    /// Whether it needs its node to survive in redirect mode too, and so a cluster of its own.
+    /// Whether it is a REST client. Its node must survive in redirect mode too, so it needs a
+    /// cluster of its own.
     pub(super) is_rest: bool,
     /// Further flags for the nodes. Only applications with equal flags share a cluster.
     pub(super) flags: &'static [&'static str],

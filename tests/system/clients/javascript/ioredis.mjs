@@ -11,7 +11,7 @@ import { Cluster } from "ioredis";
 
 const ports = process.argv.slice(2);
 
-// How long a program waits that was refused or cut off, before it tries again.
+// The pause before a retry, after an error or a lost connection.
 const PAUSE_MS = 5;
 
 let isStopped = false;
@@ -19,7 +19,7 @@ let isStopped = false;
 function connect(settings = {}) {
   const nodes = ports.map((port) => ({ host: "127.0.0.1", port: Number(port) }));
   const cluster = new Cluster(nodes, settings);
-  // Without somebody who listens, an error is printed as one that nobody has handled.
+  // Without a listener, ioredis prints each error as unhandled.
   cluster.on("error", () => {});
   return cluster;
 }
@@ -36,8 +36,8 @@ function say(kind, outcome, facts, error) {
   }
 }
 
-// Does something, and says what became of it. Returns undefined if it came to nothing. What has
-// come has facts of its own: then `facts` is null.
+// Runs an operation and logs its outcome. Returns undefined if it failed. If `facts` is null, a
+// success is not logged here, because its facts depend on the reply.
 async function attempt(kind, facts, work) {
   try {
     const result = await work();
@@ -58,7 +58,7 @@ const sets = (number) =>
 
 const increments = () => attempt("incr", ["add=counter"], () => shared.incr("counter"));
 
-// Writes in one pipeline, of which each has its own outcome. ioredis needs them in one shard.
+// Sends a pipeline of writes, and logs each outcome. ioredis needs their keys in one shard.
 async function pipelines(number) {
   const keys = [...Array(8).keys()].map((at) => `{p}${number}:${at}`);
   const facts = keys.map((key) => `set=${key}`).concat("add={p}counter", `push={p}list=${number}`);
@@ -80,7 +80,7 @@ async function pipelines(number) {
   if (failed.length > 0) await sleep(PAUSE_MS);
 }
 
-// Throws what is wrong with a transaction, and returns its replies; null if it was not carried out.
+// Returns a transaction's replies, or null if WATCH aborted it. Throws the first error among them.
 async function execute(transaction) {
   const replies = await transaction.exec();
   const failed = replies?.find(([error]) => error);
@@ -96,8 +96,8 @@ function transactions(number) {
   );
 }
 
-// Counts by reading and writing, which is right only if nobody else did in between. WATCH is of a
-// connection: what is sent again on another one is no longer watched for, so this client must not.
+// Increments a counter by GET and SET under WATCH. WATCH belongs to one connection, and would not
+// guard a transaction that is resent on another, so this client must not resend.
 function watches() {
   const own = connect({ retryDelayOnFailover: 0 });
   return async () => {
@@ -118,7 +118,7 @@ function watches() {
 const streams = (number) =>
   attempt("stream", [`xadd=${number}`], () => shared.xadd("stream", "*", "n", number));
 
-// A reader of a group: what it was given and has not acknowledged comes first.
+// Reads and acknowledges entries as a group's consumer, starting with its pending ones.
 function group() {
   const own = connect();
   let next = "0";

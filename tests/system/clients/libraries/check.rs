@@ -12,22 +12,22 @@ use raftkv_test_support::process::{Node, wait_for};
 
 use super::ledger::{Count, Ledger, Outcome};
 
-/// What is wrong: with what, and how.
+/// A failed check: the kind of data (`about`), and a description (`what`).
 #[derive(Debug)]
 pub(crate) struct Finding {
     pub(crate) about: &'static str,
     pub(crate) what: String,
-    /// Whether something that was acknowledged is not there.
+    /// Whether acknowledged data is missing.
     pub(crate) is_missing: bool,
 }
 
-/// What was looked at, and what came of it.
+/// The result of all checks.
 #[derive(Debug, Default)]
 pub(crate) struct Checked {
     pub(crate) findings: Vec<Finding>,
-    /// How many things were done twice by a client that sent them twice.
+    /// The number of operations that took effect twice because the client resent them.
     pub(crate) twice: usize,
-    /// How many elements were popped for a client that did not hear of it.
+    /// The number of elements that were popped for a client that never received the reply.
     pub(crate) unheard: usize,
 }
 
@@ -58,11 +58,11 @@ pub(crate) fn send<'a>(cluster: &Sharded, requests: &[impl AsRef<[&'a str]>]) ->
     wait_for("the leader's replies", || cluster.all.nodes.iter().find_map(replies))
 }
 
-/// Looks at a cluster that nobody writes to any more.
+/// Checks a ledger against a cluster that no longer receives writes.
 pub(crate) struct Check<'a> {
     pub(crate) cluster: &'a Sharded,
     pub(crate) ledger: &'a Ledger,
-    /// How often each worker may have done something twice.
+    /// The most duplicates that are allowed for each worker.
     pub(crate) resent_max: usize,
 }
 
@@ -86,7 +86,7 @@ impl Check<'_> {
         checked
     }
 
-    /// Asks the leader, whoever that is, until it answers.
+    /// Sends a request to the current leader, and retries until it is served.
     pub(crate) fn ask(&self, request: &[&str]) -> Value {
         let reply = send(self.cluster, &[request]).remove(0);
         assert!(!reply.is_error(), "{request:?} is answered by {reply}");
@@ -138,8 +138,8 @@ impl Check<'_> {
         }
     }
 
-    /// Checks that all that was pushed is where it was pushed to, where it was moved, or with whom
-    /// it was popped for.
+    /// Checks that every acknowledged element is in its list, in the list that it was moved to, or
+    /// was returned by a pop.
     fn check_list(&self, list: &str, pushes: &BTreeMap<String, Outcome>, checked: &mut Checked) {
         let mut found: BTreeMap<String, usize> = BTreeMap::new();
         let mut present = self.texts(&["LRANGE", list, "0", "-1"]);
@@ -154,7 +154,7 @@ impl Check<'_> {
             **outcome == Outcome::Done && !found.contains_key(*value)
         };
         let gone: Vec<&String> = pushes.iter().filter(is_gone).map(|(value, _)| value).collect();
-        // Whoever pops and does not hear the answer has popped.
+        // A pop whose reply was lost may still have removed an element.
         let unknown_pops = self.ledger.unknown_of.get("pop").copied().unwrap_or_default();
         let unheard_max = if popped.is_some() { unknown_pops + self.resent_max } else { 0 };
         if gone.len() > unheard_max {
@@ -183,7 +183,7 @@ impl Check<'_> {
         }
     }
 
-    /// Checks that transactions were carried out whole, and those that watch one after the other.
+    /// Checks that transactions were atomic, and that those under WATCH lost no update.
     fn check_transactions(&self, checked: &mut Checked) {
         let (counted, listed) =
             (self.number("{t}counter"), self.texts(&["LRANGE", "{t}list", "0", "-1"]));
@@ -227,8 +227,8 @@ impl Check<'_> {
         checked.twice += twice;
     }
 
-    /// Checks that each entry is acknowledged, pending, or still to be given to somebody, and that
-    /// what is acknowledged is neither of the others.
+    /// Checks that each stream entry is acknowledged, pending or undelivered, and that no
+    /// acknowledged entry is also pending or undelivered.
     fn check_group(&self, checked: &mut Checked) {
         let pending = self.ask(&["XPENDING", "stream", "g", "-", "+", "1000000"]);
         let Value::Array(pending) = pending else { panic!("XPENDING gives an array") };

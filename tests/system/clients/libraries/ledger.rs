@@ -28,29 +28,29 @@ use crate::clients::program::Log;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Done,
-    /// Nothing was done.
+    /// The operation was not executed.
     Refused,
-    /// Nobody knows.
+    /// The operation may or may not have been executed.
     Unknown,
 }
 
-/// How often something was acknowledged, and how often nobody knows.
+/// The numbers of acknowledged increments of a counter, and of those with an unknown outcome.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Count {
     pub(crate) acknowledged: usize,
     pub(crate) unknown: usize,
 }
 
-/// All that a program has told.
+/// All operations that a program has logged.
 #[derive(Debug, Default)]
 pub(crate) struct Ledger {
-    /// When operations of each kind were done, in nanoseconds.
+    /// The completion times of the acknowledged operations of each kind, in nanoseconds.
     done: BTreeMap<String, Vec<u64>>,
     pub(crate) refused: usize,
     pub(crate) unknown: usize,
-    /// Operations of which nobody knows, by kind.
+    /// The number of operations with an unknown outcome, by kind.
     pub(crate) unknown_of: BTreeMap<String, usize>,
-    /// How often each thing was said to be the reason.
+    /// How often each error message occurred, by kind of operation.
     pub(crate) reasons: BTreeMap<String, usize>,
     pub(crate) sets: BTreeMap<String, Outcome>,
     pub(crate) counters: BTreeMap<String, Count>,
@@ -59,7 +59,7 @@ pub(crate) struct Ledger {
     pub(crate) moves: Vec<String>,
     pub(crate) entries: BTreeMap<String, Outcome>,
     pub(crate) acknowledgements: BTreeMap<String, Outcome>,
-    /// Lines that make no sense.
+    /// Lines that could not be parsed.
     pub(crate) malformed: Vec<String>,
 }
 
@@ -124,7 +124,8 @@ impl Ledger {
                 self.entries.insert(what.to_owned(), outcome);
             }
             "xack" => {
-                // What was acknowledged twice is so once it was.
+                // An entry may be the subject of several XACKs. It counts as acknowledged if any
+                // succeeded.
                 let known = self.acknowledgements.entry(what.to_owned()).or_insert(outcome);
                 if outcome == Outcome::Done {
                     *known = outcome;
@@ -146,7 +147,7 @@ impl Ledger {
         self.done.values().map(Vec::len).sum()
     }
 
-    /// Returns the longest time in which nothing of one kind was done, and the kind.
+    /// Returns the longest gap between two acknowledged operations of one kind, and that kind.
     pub(crate) fn longest_pause(&self) -> (Duration, &str) {
         let gap = |times: &Vec<u64>| {
             let mut times = times.clone();
@@ -159,7 +160,8 @@ impl Ledger {
     }
 }
 
-/// Returns a reason without what makes each one different.
+/// Masks the digits of an error message and truncates it, so that similar messages are counted
+/// together.
 fn without_digits(why: &str) -> String {
     why.chars().map(|c| if c.is_ascii_digit() { '9' } else { c }).take(120).collect()
 }

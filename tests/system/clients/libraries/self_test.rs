@@ -3,7 +3,8 @@
 use super::check::Check;
 use super::ledger::Outcome;
 
-/// Takes something of each sort away, looks again, and returns what was not missed.
+/// Damages data of each kind, runs the check again, and returns the kinds whose damage it did not
+/// report.
 pub(crate) fn unnoticed(check: &Check<'_>) -> Vec<&'static str> {
     let spoiled = delete_data(check);
     let findings = check.run().findings;

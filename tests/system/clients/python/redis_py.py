@@ -25,11 +25,11 @@ from redis.exceptions import (
 )
 from redis.retry import Retry
 
-# Answers that mean that nothing was done. A client that sends again by itself may get one for its
-# second attempt, which says nothing of the first.
+# Errors that guarantee that the command had no effect. A client that resends by itself may get one
+# for its second attempt, which says nothing about the first.
 REFUSALS = (AskError, BusyLoadingError, ClusterDownError, TryAgainError)
 ERRORS = (RedisError, RedisClusterException)
-# How long a program waits that was refused or cut off, before it tries again.
+# The pause before a retry, after an error or a lost connection.
 PAUSE = 0.005
 
 stopped = threading.Event()
@@ -52,7 +52,7 @@ class Cluster:
 
 
 class Plain:
-    """A plain client for each node. They do not try again: there are other nodes to ask."""
+    """A plain client for each node. They do not retry, because another node can be tried."""
 
     def __init__(self, ports):
         self.ports = ports
@@ -76,7 +76,7 @@ class Plain:
         return result
 
     def follow(self, port, error):
-        """Goes where an error says, or, if it does not say, to the next node."""
+        """Follows the redirect in an error, or else moves to the next node."""
         if isinstance(error, AskError):
             self.port = error.port
         elif self.port == port and not isinstance(error, WatchError):
@@ -90,22 +90,23 @@ class Plain:
 def say(kind, outcome, facts, error=None):
     why = "" if error is None else f" # {type(error).__name__}: {error}".replace("\n", " ")[:200]
     line = " ".join([kind, outcome, str(time.monotonic_ns()), *(facts or [])]) + why + "\n"
-    # One write, so that lines of others do not get between.
+    # A single write keeps the lines of several threads apart.
     os.write(1, line.encode())
 
 
 def attempt(clients, kind, facts, work):
-    """Does something, and says what became of it. Returns None if it came to nothing."""
+    """Runs an operation and logs its outcome. Returns None if it failed."""
     try:
         result = clients.run(work)
     except ERRORS as error:
-        # Somebody else was faster. But it is also said when the connection was lost.
+        # Another client changed the watched key. A lost connection also raises WatchError, so the
+        # message must be checked.
         if isinstance(error, WatchError) and "Watched variable changed" in str(error):
             return None
         say(kind, clients.outcome(error), facts, error)
         time.sleep(PAUSE)
         return None
-    # What has come has facts of its own.
+    # `facts` is None if they depend on the reply, in which case the caller logs them.
     if facts is not None:
         say(kind, "done", facts)
     return result
@@ -121,7 +122,7 @@ def sets(clients, number):
 
 
 def reads(clients, number):
-    """What was written is there for who reads next, whichever node answers."""
+    """Checks that a read sees the preceding write, whichever node answers."""
     key = f"r{number}"
     if attempt(clients, "set", [f"set={key}"], lambda r: r.set(key, value(key))):
         read = attempt(clients, "read", [], lambda r: [r.get(key)])
@@ -134,7 +135,7 @@ def increments(clients, _number):
 
 
 def pipelines(clients, number):
-    """Writes in one pipeline, of which each has its own outcome."""
+    """Sends a pipeline of writes, and logs the outcome of each."""
     keys = [f"p{number}:{at}" for at in range(8)]
     facts = [f"set={key}" for key in keys] + ["add={p}counter", f"push={{p}}list={number}"]
 
@@ -178,7 +179,7 @@ def transactions(clients, number):
 
 
 def watches(clients, _number):
-    """Counts by reading and writing, which is right only if nobody else did in between."""
+    """Increments a counter by GET and SET, which is correct only if WATCH detects other writes."""
     facts = []
 
     def work(client):
@@ -200,7 +201,7 @@ def streams(clients, number):
 
 
 class Group:
-    """A reader of a group: what it was given and has not acknowledged comes first."""
+    """Reads and acknowledges entries as a group's consumer, starting with its pending ones."""
 
     def __init__(self):
         self.begin = "0"
@@ -259,9 +260,9 @@ def main():
         clients = watchers = readers = Plain(ports)
     else:
         clients = Cluster(ports)
-        # A transaction whose connection was lost is sent again on another one, on which nothing is
-        # watched. So whoever watches must not have it sent again; and who does not try again reads
-        # the topology anew after one error, not after five.
+        # After a lost connection, redis-py resends a transaction on a new one, without its WATCH.
+        # So the client that uses WATCH must not retry. Without retries, it should reload the
+        # topology after one error, not after five.
         watchers = Cluster(ports, retry=Retry(NoBackoff(), 0), reinitialize_steps=1)
         readers = Cluster(ports, read_from_replicas=True)
     steps = [sets, increments, pipelines, transactions, streams, Group(), pushes, pops, moves]

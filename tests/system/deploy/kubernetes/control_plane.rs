@@ -50,7 +50,7 @@ impl ControlPlane {
         output(Command::new("openssl").args(["genrsa", "-out"]).arg(key));
         plane.spawn(ETCD);
         plane.spawn(API_SERVER);
-        // It writes its key after its certificate, which the proxy reads.
+        // The API server writes its key after its certificate, which the proxy needs.
         wait_until("the API server's key", || plane.directory.join("apiserver.key").exists());
         plane.spawn(&format!(
             "kubectl proxy --kubeconfig kubeconfig -p {PROXY_PORT} --accept-hosts ."

@@ -87,7 +87,8 @@ fn records(service: &Value, pods: &[Value], round: usize) -> Records {
         .filter_map(|pod| Some((pod, pod["status"]["podIP"].as_str()?.parse().ok()?)))
         .collect();
     if spec["clusterIP"] != "None" {
-        // Like a cluster IP, it leads to the pods in turn, and refuses connections without any.
+        // Like a cluster IP, the name leads to the pods in turn, and refuses connections if there
+        // is no pod.
         let address = round.checked_rem(endpoints.len()).map_or(GATEWAY, |at| endpoints[at].1);
         return Records::from([(domain, vec![address])]);
     }

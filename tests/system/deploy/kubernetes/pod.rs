@@ -26,7 +26,7 @@ struct Pod<'a> {
 pub(super) fn run(kubelet: &Kubelet<'_>, object: &Value) {
     let [namespace, name] = ["namespace", "name"].map(|key| text(&object["metadata"][key]));
     let path = format!("/api/v1/namespaces/{namespace}/pods/{name}");
-    // Only a pod on a machine gets a grace period.
+    // Bind the pod to a machine, because only a bound pod gets a grace period when it is deleted.
     let binding = json!({"metadata": {"name": name}, "target": {"name": "machine"}});
     call("POST", &format!("{path}/binding"), &binding);
     let volumes = Volumes::new(kubelet.sandbox);

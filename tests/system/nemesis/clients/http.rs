@@ -9,7 +9,7 @@ use serde_json::{Value as Json, json};
 use super::Outcome;
 use super::workload::name;
 
-/// Sends an operation; an error is of the connection.
+/// Sends an operation. `Err` means that the connection failed, or that the body was not JSON.
 pub(super) fn call(http: &mut Http, key: u32, op: &Op) -> io::Result<(u16, Json)> {
     let path = format!("/kv/{}", name(key));
     let (method, body, condition) = match op {
@@ -36,7 +36,7 @@ pub(super) fn call(http: &mut Http, key: u32, op: &Op) -> io::Result<(u16, Json)
     Ok((status, serde_json::from_slice(&body)?))
 }
 
-/// Returns how an operation ended; `None` if this is no response to it.
+/// Returns the outcome of an operation, or `None` if the response is invalid for it.
 pub(super) fn read(key: u32, op: &Op, status: u16, body: &Json) -> Option<Outcome> {
     let version = || body["version"].as_u64();
     let is_ours = || body["key"] == name(key);

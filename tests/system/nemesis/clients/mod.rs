@@ -26,7 +26,7 @@ pub(crate) use workload::{Round, Workload};
 /// How many clients of each kind there are.
 const RESP: u32 = 8;
 const HTTP: u32 = 4;
-/// One in so many wanders.
+/// One client in this many picks a random node for each request.
 const WANDERS_ONE_IN: u32 = 3;
 /// With `--shards`, such a client picks among all shards for one request in this many.
 const ANY_SHARD_ONE_IN: u64 = 3;
@@ -34,8 +34,8 @@ const ANY_SHARD_ONE_IN: u64 = 3;
 const SCRIPT_ONE_IN: u64 = 3;
 /// The longest pipeline.
 const PIPELINE: u64 = 8;
-/// How long clients wait for an answer, by turns. Some are patient enough for most elections;
-/// others are soon elsewhere, so that there is something that a leader of old does not know.
+/// The clients' reply timeouts, assigned in rotation. Some outlast most elections. Others make
+/// their client move on quickly, and write data that a deposed leader does not have.
 const TIMEOUT: [Duration; 4] = [
     Duration::from_millis(2500),
     Duration::from_millis(250),
@@ -45,7 +45,8 @@ const TIMEOUT: [Duration; 4] = [
 /// Timeouts for clients that pick nodes at random, and for the final read of all keys.
 const RANDOM_NODE_TIMEOUT: Duration = Duration::from_millis(250);
 const FINAL_READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a client thinks before it asks again, and how much longer when it was refused.
+/// The longest pause between two requests of a client. `BACKOFF_MS` applies instead after a failure
+/// without a redirect.
 const THINK_MS: u64 = 6;
 const BACKOFF_MS: u64 = 60;
 /// How many keys are read at once at the end.
@@ -102,7 +103,7 @@ struct Client {
     uses_scripts: bool,
     workload: Workload,
     record: Shared,
-    /// The newest version of a key that it was told.
+    /// The latest version that it has seen for each key.
     versions: BTreeMap<u32, u64>,
 }
 
@@ -119,7 +120,8 @@ impl Client {
         std::thread::sleep(self.places.scaled(Duration::from_millis(time)));
     }
 
-    /// Chooses whom to ask next; `told` is where the last answer pointed.
+    /// Chooses the node for the next request. `told` is the leader that the last reply named, if
+    /// any.
     fn choose(&mut self, told: Option<usize>, is_well: bool) {
         let members = self.places.members();
         let is_sharded = self.places.shard.is_some();
@@ -176,8 +178,8 @@ impl Client {
         (told, is_well)
     }
 
-    /// Sends some operations at once. Returns who leads, if another node was named, whether all
-    /// went well, and whether the connection still can be used.
+    /// Sends a pipeline of operations. Returns the leader if a reply named one, whether all
+    /// operations succeeded, and whether the connection is still usable.
     fn pipeline(&mut self, connection: &mut Resp) -> (Option<usize>, bool, bool) {
         let count = 1 + self.workload.random.below_u64(PIPELINE);
         let ops: Vec<(u32, Op)> =
@@ -190,7 +192,8 @@ impl Client {
                 resp::write(*key, op, &mut request);
             }
         }
-        // What nobody else says must come back to nobody else.
+        // End with an ECHO of a unique value, which detects replies that are misaligned or sent to
+        // the wrong client.
         let echo = self.workload.unique();
         encode(&[b"ECHO", echo.as_slice()], &mut request);
         let ids: Vec<OpId> = {
@@ -267,7 +270,7 @@ fn position(id: &str) -> Option<usize> {
     letter.checked_sub(b'A').map(usize::from)
 }
 
-/// Reads every key from whoever leads, as part of the history, and returns what they hold.
+/// Reads every key from the current leader, as part of the history, and returns the values.
 pub(crate) fn read_all(
     places: &Places,
     record: &Shared,
@@ -300,7 +303,7 @@ pub(crate) fn read_all(
 /// A key, and what it was found to hold.
 type Found = (u32, Option<Vec<u8>>);
 
-/// Reads some keys, or none if this is not who can tell.
+/// Reads these keys. Fails if the connection breaks or the node does not serve the reads.
 fn read_some(connection: &mut Resp, keys: &[u32], record: &Shared) -> Result<Vec<Found>, ()> {
     let mut request = Vec::new();
     keys.iter().for_each(|key| resp::write(*key, &Op::Get, &mut request));

@@ -6,7 +6,7 @@ use raftkv_test_support::process::client::{Value, encode};
 use super::Outcome;
 use super::workload::name;
 
-/// What an error means that promises that nothing was done.
+/// The prefixes of the errors that guarantee that the command had no effect.
 const NOT_DONE: [&str; 5] = ["MOVED ", "CLUSTERDOWN ", "LOADING ", "TRYAGAIN ", "MISCONF "];
 
 // Each script takes the arguments of the equivalent command, and its name as `ARGV[1]`. Most read
@@ -68,7 +68,7 @@ fn command_without_key(op: &Op) -> Vec<Vec<u8>> {
     }
 }
 
-/// Returns how an operation ended; `None` if this is no reply to it.
+/// Returns the outcome of an operation, or `None` if the reply is invalid for it.
 pub(super) fn read(op: &Op, reply: &Value) -> Option<Outcome> {
     let done = match (op, reply) {
         (_, Value::Error(error)) if error.starts_with("TIMEOUT ") => return Some(Outcome::Unknown),

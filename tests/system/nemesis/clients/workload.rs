@@ -8,20 +8,20 @@ use raftkv_test_support::random::Random;
 
 use crate::nemesis::record::Protocol;
 
-/// Keys from here on are counters.
+/// Keys with this number or a higher one are counters.
 const COUNTERS: u32 = 1 << 31;
-/// Clients go on to new keys after this, so that the history of one key stays short enough to be
-/// checked.
+/// Clients move to new keys at this interval, so that the history of one key stays short enough to
+/// be checked.
 const EPOCH: Duration = Duration::from_millis(700);
-/// Keys of one epoch.
+/// The number of keys in each epoch.
 const EPOCH_KEYS: u64 = 12;
 /// The key numbers of one round, enough for some minutes.
 const ROUND_KEYS: u32 = 10_000;
-/// One value in so many is large.
+/// One value in this many is large.
 const LARGE_ONE_IN: u64 = 40;
 const LARGE_BYTES: usize = 6000;
 
-/// A round, as far as it is seen in what is asked: no round shares keys or values with another.
+/// Identifies a round in keys and values, so that no two rounds share any.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Round {
     pub(crate) number: u64,
@@ -76,7 +76,7 @@ impl Workload {
         u32::try_from(self.round.number * u64::from(ROUND_KEYS) + key).expect("few keys")
     }
 
-    /// Returns a text that nobody else ever sends.
+    /// Returns a value that is unique within the run.
     pub(crate) fn unique(&mut self) -> Vec<u8> {
         self.values += 1;
         format!("{}.{}.{}.", self.round.number, self.client, self.values).into_bytes()
@@ -90,7 +90,8 @@ impl Workload {
         value
     }
 
-    /// Returns what is asked next, and for which key; `version` is what the client knows of a key.
+    /// Returns the next key and operation. `version` returns the last version that the client has
+    /// seen for a key.
     pub(crate) fn next(&mut self, by: Protocol, version: impl Fn(u32) -> Option<u64>) -> (u32, Op) {
         let key = self.key();
         match by {

@@ -13,21 +13,22 @@ use std::time::Duration;
 use raftkv_test_support::command_line::is_ci;
 use raftkv_test_support::process::{Cluster, End, Port};
 
-/// What is wrong with one direction of a link.
+/// The faults of one direction of a link.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Impairment {
     /// Nothing arrives.
     pub(crate) is_cut: bool,
     /// Connections are reset, old ones and new ones.
     pub(crate) is_reset: bool,
-    /// So many of a hundred packets are lost.
+    /// The packet loss, in percent.
     pub(crate) loss: u8,
-    /// How much later everything arrives, at least where there is much of it.
+    /// The added latency. With namespaces it is approximated by a bandwidth limit, which delays
+    /// only heavy traffic.
     pub(crate) delay: Duration,
 }
 
 impl Impairment {
-    /// Returns what both together are.
+    /// Combines two impairments, taking the worse of each property.
     pub(crate) fn and(self, other: Self) -> Self {
         Self {
             is_cut: self.is_cut || other.is_cut,
@@ -38,18 +39,18 @@ impl Impairment {
     }
 }
 
-/// The weather of the whole network, by direction; what is not in it is fair.
+/// The impairments of the whole network, by direction. A direction without an entry is healthy.
 pub(crate) type Map = BTreeMap<(End, End), Impairment>;
 
-/// A network whose weather can be made.
+/// A network whose links can be impaired.
 pub(crate) trait Links {
-    /// Says which it is, for people.
+    /// Returns a description of the implementation, for the output.
     fn describe(&self) -> &'static str;
 
     /// Returns the address that peers and clients use for a port of a node.
     fn route(&self, to: usize, port: Port) -> SocketAddr;
 
-    /// Makes the weather, and ends whatever was before.
+    /// Applies these impairments, replacing all earlier ones.
     fn set(&mut self, impairment: &Map);
 }
 
@@ -66,7 +67,7 @@ pub(crate) enum Wanted {
 ///
 /// # Errors
 ///
-/// If namespaces are wanted, and there can be none.
+/// If namespaces are required, but cannot be created.
 pub(crate) fn build(
     wanted: Wanted,
     variables: Vec<Vec<(String, String)>>,

@@ -22,14 +22,14 @@ use super::{Impairment, Links, Map};
 
 /// How the names of all namespaces begin; the process id follows.
 const PREFIX: &str = "raftkv-";
-/// What passes through a slow link, and how long it waits there at the most.
+/// The `tc` parameters of a slow link: its bandwidth, and the longest queueing delay.
 const NARROW: [&str; 7] = ["tbf", "rate", "400kbit", "burst", "4kb", "latency", "300ms"];
 
 /// The namespaces of one run. They are gone when this is dropped.
 pub(crate) struct Netns {
     nodes: usize,
     addresses: Vec<[SocketAddr; 3]>,
-    /// The weather that the kernel was told last, and how it is said.
+    /// For each end, the filter rules that were last applied, and whether its bandwidth is limited.
     told: Vec<(String, bool)>,
 }
 
@@ -51,7 +51,7 @@ fn address_of(end: End) -> Ipv4Addr {
     }
 }
 
-/// Runs a program to its end; what it says on standard error is the error.
+/// Runs a program with this input. Returns its standard output, or its standard error if it fails.
 fn run(words: &[&str], input: &str) -> Result<String, String> {
     let mut command = Command::new(words[0]);
     command.args(&words[1..]).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -70,7 +70,7 @@ fn ip(words: &str) -> Result<String, String> {
     run(&["ip"].into_iter().chain(words.split(' ')).collect::<Vec<_>>(), "")
 }
 
-/// Removes what runs have left that did not end well.
+/// Deletes the namespaces that crashed runs have left behind.
 fn clean_up() -> Result<(), String> {
     for line in ip("netns list")?.lines() {
         let name = line.split(' ').next().unwrap_or_default();
@@ -84,11 +84,11 @@ fn clean_up() -> Result<(), String> {
 }
 
 impl Netns {
-    /// Makes the namespaces and moves this process to where clients are. No other thread may have
-    /// been started.
+    /// Creates the namespaces, and moves this process into that of the clients. No other thread may
+    /// have been started.
     pub(crate) fn new(nodes: usize) -> Result<Self, String> {
         clean_up()?;
-        // From here on what has been made is removed, however this ends.
+        // From here on, dropping `this` deletes the namespaces, also after an error.
         let this = Self { nodes, addresses: Vec::new(), told: vec![Default::default(); nodes + 1] };
         let switch = name("switch");
         ip(&format!("netns add {switch}"))?;
@@ -118,7 +118,7 @@ impl Netns {
         Host { address: address_of(end), enter, variables }
     }
 
-    /// Returns the same network, now that it is known where the nodes listen.
+    /// Sets the addresses at which the nodes listen.
     pub(crate) fn leading_to(mut self, addresses: Vec<[SocketAddr; 3]>) -> Self {
         self.addresses = addresses;
         self
@@ -138,7 +138,7 @@ impl Drop for Netns {
     }
 }
 
-/// Replaces the rules for what arrives at an end.
+/// Replaces the filter rules for the incoming packets of an end.
 fn filter(at: End, rules: &str) -> Result<(), String> {
     let ruleset = format!(
         "table inet weather\ndelete table inet weather\ntable inet weather {{\n chain arriving {{\n  \
@@ -162,7 +162,7 @@ fn rules(from: End, impairment: &Impairment) -> String {
     rules
 }
 
-/// Makes all that leaves an end pass through a narrow link, or no longer.
+/// Adds or removes the bandwidth limit on an end's outgoing traffic.
 fn narrow(from: End, is_narrow: bool) -> Result<(), String> {
     let space = name_of(from);
     let verb = if is_narrow { "replace" } else { "del" };

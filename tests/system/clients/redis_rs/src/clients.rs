@@ -10,16 +10,16 @@ use redis::{Client, Cmd, Connection, ErrorKind, Pipeline, RedisError, RedisResul
 use redis::{ServerErrorKind, Value};
 use tokio::runtime::Handle;
 
-/// No answer takes longer. The default of half a second is less than a slow disk may take.
+/// The response timeout. A slow disk can exceed the library's default of half a second.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(5);
 const CONNECT_DEADLINE: Duration = Duration::from_secs(1);
 
-/// What became of an operation that was not acknowledged.
+/// The outcome of an operation that was not acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Failure {
-    /// Nothing was done.
+    /// The operation was not executed.
     Refused,
-    /// Nobody knows.
+    /// The operation may or may not have been executed.
     Unknown,
 }
 
@@ -29,19 +29,19 @@ pub(crate) trait Redis {
     /// Runs commands in one pipeline, or in a transaction.
     fn run(&mut self, commands: &[Cmd], is_atomic: bool) -> RedisResult<Value>;
 
-    /// Tells what became of an operation. A client that sends again by itself cannot know what
-    /// became of its first attempt.
+    /// Classifies a failed operation. The default is for clients that resend by themselves, and so
+    /// cannot know the outcome of their first attempt.
     fn failure(&self, _error: &RedisError) -> Failure {
         Failure::Unknown
     }
 }
 
-/// Where the threads of a program have their clients from.
+/// A factory for the clients of the program's threads.
 pub(crate) enum Source {
-    /// Each has its own.
+    /// In this mode and the next, each thread opens its own connections.
     Plain(Vec<u16>),
     Cluster(Vec<u16>),
-    /// They share what these have.
+    /// In this mode and the next, the threads share the connections.
     Managers(Managers),
     AsyncCluster(AsyncCluster),
 }
@@ -84,7 +84,8 @@ fn urls(ports: &[u16]) -> Vec<String> {
     ports.iter().map(|port| format!("redis://127.0.0.1:{port}")).collect()
 }
 
-/// Which of some nodes is asked: whoever has no cluster client follows by itself.
+/// The node that gets the next request. Without a cluster client, the application must follow the
+/// leader itself.
 struct Place {
     ports: Vec<u16>,
     at: usize,
@@ -95,7 +96,7 @@ impl Place {
         Self { ports: ports.to_vec(), at: 0 }
     }
 
-    /// Goes where an error says, or, if it does not say, to the next node.
+    /// Follows the redirect in an error, or else moves to the next node.
     fn follow(&mut self, error: &RedisError) {
         let moved = error.redirect_node().and_then(|(to, _)| to.rsplit_once(':')?.1.parse().ok());
         let known = moved.and_then(|moved: u16| self.ports.iter().position(|port| *port == moved));
@@ -103,7 +104,7 @@ impl Place {
     }
 }
 
-/// Tells what an error says of an operation that was sent once.
+/// Classifies the error of an operation that was sent only once.
 fn failure_of_one_attempt(error: &RedisError) -> Failure {
     let is_loading = error.kind() == ErrorKind::Server(ServerErrorKind::BusyLoading);
     match error.is_cluster_error() || error.is_connection_refusal() || is_loading {
@@ -165,7 +166,7 @@ impl Redis for Plain {
     }
 }
 
-/// A `ConnectionManager` for each node, made once. It opens its connection anew by itself.
+/// One `ConnectionManager` for each node, created once. Each reconnects by itself.
 #[derive(Clone)]
 pub(crate) struct Managers {
     runtime: Handle,
@@ -178,7 +179,7 @@ impl Managers {
         let config = ConnectionManagerConfig::new()
             .set_connection_timeout(Some(CONNECT_DEADLINE))
             .set_response_timeout(Some(ANSWER_DEADLINE))
-            // There are other nodes to ask.
+            // Give up on a node quickly, because another one can be tried.
             .set_number_of_retries(1)
             .set_max_delay(Duration::from_millis(10));
         let _entered = runtime.enter();
@@ -232,8 +233,8 @@ fn run_async(
     runtime.block_on(cmd.query_async(connection))
 }
 
-/// Whoever is told to try again waits for as long as twice to the power of all attempts before, by
-/// default for minutes: those that were refused a connection count.
+/// Builds a cluster client with a short retry wait. The library's wait doubles with every earlier
+/// attempt, including refused connections, and by default can reach minutes.
 fn cluster_client(ports: &[u16]) -> RedisResult<ClusterClient> {
     ClusterClient::builder(urls(ports))
         .connection_timeout(CONNECT_DEADLINE)
@@ -268,15 +269,15 @@ impl Redis for Cluster {
         }
         let result = pipeline.query(&mut self.0);
         if result.is_err() {
-            // A pipeline leaves a broken connection as it is, and fails for ever. Any other command
-            // has it replaced.
+            // A pipeline does not replace a broken connection, and so would fail forever. Any other
+            // command makes the client reconnect.
             let _ = redis::cmd("EXISTS").arg("{p}list").query::<Value>(&mut self.0);
         }
         result
     }
 }
 
-/// The cluster client for tasks. Its clones share what it has.
+/// The asynchronous cluster client. Its clones share their connections.
 #[derive(Clone)]
 pub(crate) struct AsyncCluster {
     runtime: Handle,

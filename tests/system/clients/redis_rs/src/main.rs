@@ -16,18 +16,19 @@ use redis::{Cmd, RedisError, RedisResult, Value};
 use rustix::time::{ClockId, clock_gettime};
 use tokio::runtime::Runtime;
 
-/// How long a program waits that was refused or cut off, before it tries again.
+/// The pause before a retry, after an error or a lost connection.
 const PAUSE: Duration = Duration::from_millis(5);
 
 static IS_STOPPED: AtomicBool = AtomicBool::new(false);
 
-/// One kind of traffic: what is done, again and again.
+/// One operation of a workload, which a thread repeats until the program stops.
 type Step = fn(&mut dyn Redis, usize, &mut State);
 
-/// What a step remembers.
+/// The state that a thread keeps between its steps.
 #[derive(Default)]
 struct State {
-    /// A reader of a group may have been given something that it does not know of.
+    /// Whether the group reader knows that it has no pending entries. After an error, entries may
+    /// have been delivered to it without its knowledge.
     is_sure: bool,
 }
 
@@ -38,11 +39,11 @@ fn main() {
     let runtime = Runtime::new().expect("a runtime");
     let mut together: Vec<Step> = vec![set, increment, pipeline, stream, push];
     let mut alone: Vec<Step> = vec![group, pop, mv];
-    // The cluster client that blocks has no transactions.
+    // The blocking cluster client does not support transactions.
     if mode != "cluster" {
         together.push(transaction);
     }
-    // WATCH is of a connection, and a cluster client has no such thing.
+    // WATCH needs a dedicated connection, which a cluster client does not offer.
     if !mode.starts_with("cluster") {
         alone.extend([watch as Step, watch]);
     }
@@ -79,7 +80,7 @@ fn say(kind: &str, outcome: &str, facts: &[String], error: Option<&RedisError>) 
     std::io::stdout().lock().write_all(line.as_bytes()).expect("somebody who listens");
 }
 
-/// Takes down what became of an operation. Returns what came of it, if anything did.
+/// Logs the outcome of an operation, and returns its reply if it succeeded.
 fn settle(
     client: &dyn Redis,
     kind: &str,
@@ -119,8 +120,8 @@ fn increment(client: &mut dyn Redis, _: usize, _: &mut State) {
     settle(client, "incr", &["add=counter".to_owned()], result);
 }
 
-/// Writes in one pipeline, which has one outcome: the first error is all that is told. The cluster
-/// client for tasks wants all keys in one slot.
+/// Sends writes in one pipeline. They share one outcome, because the library reports only the first
+/// error. The asynchronous cluster client needs all keys in one slot.
 fn pipeline(client: &mut dyn Redis, number: usize, _: &mut State) {
     let keys: Vec<String> = (0..8).map(|at| format!("{{p}}{number}:{at}")).collect();
     let set = |key: &String| command(&["SET", key, &format!("v:{key}")]);
@@ -151,7 +152,8 @@ fn transaction(client: &mut dyn Redis, number: usize, _: &mut State) {
     settle(client, "transaction", &facts, result);
 }
 
-/// Counts by reading and writing, which is right only if nobody else did in between.
+/// Increments a counter by GET and SET under WATCH, which is correct only if a concurrent write
+/// aborts the transaction.
 fn watch(client: &mut dyn Redis, _: usize, _: &mut State) {
     let counter = "{w}counter";
     let read = client.call(&command(&["WATCH", counter]));
@@ -168,7 +170,7 @@ fn watch(client: &mut dyn Redis, _: usize, _: &mut State) {
         [command(&["SET", counter, &following]), command(&["RPUSH", "{w}list", &following])];
     let facts = ["add={w}counter".to_owned()];
     match client.run(&commands, true) {
-        // Somebody else was faster.
+        // Another client changed the counter first.
         Ok(Value::Nil) => {}
         result => {
             settle(client, "watch", &facts, result);
@@ -181,7 +183,7 @@ fn stream(client: &mut dyn Redis, number: usize, _: &mut State) {
     settle(client, "stream", &[format!("xadd={number}")], result);
 }
 
-/// Reads as a member of a group: what it was given and has not acknowledged comes first.
+/// Reads and acknowledges entries as a consumer of a group, starting with its pending entries.
 fn group(client: &mut dyn Redis, _: usize, state: &mut State) {
     let begin = if std::mem::take(&mut state.is_sure) { ">" } else { "0" };
     let words = "XREADGROUP GROUP g c COUNT 10 BLOCK 500 STREAMS stream";
@@ -205,7 +207,7 @@ fn group(client: &mut dyn Redis, _: usize, state: &mut State) {
     state.is_sure = settle(client, "group", &facts, result).is_some();
 }
 
-/// Finds the IDs of entries: each is the first of two, and the second is an array.
+/// Collects the stream IDs in a reply. An entry is a pair of an ID and an array of fields.
 fn gather_ids<'a>(value: &'a Value, ids: &mut Vec<&'a str>) {
     let Value::Array(items) = value else { return };
     if let [id, Value::Array(_)] = items.as_slice()
