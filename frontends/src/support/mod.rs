@@ -4,6 +4,8 @@ pub(crate) mod accept;
 pub mod address;
 #[doc(hidden)]
 pub mod commit;
+#[doc(hidden)]
+pub mod idle;
 pub(crate) mod large;
 pub mod rate_limit;
 #[doc(hidden)]

@@ -4,12 +4,13 @@
 //! replicating to a follower or accepting clients. The process exits, unless the thread belongs to
 //! a [`Scope`], as all threads of an embedded node do.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::sync::OnceLock;
-use std::time::{Duration, Instant};
 
 use raftkv_storage::log::error;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+
+use super::idle;
 
 /// Rust's exit status for a panic in the main thread.
 const PANICKED: i32 = 101;
@@ -19,9 +20,6 @@ static BEFORE_EXIT: OnceLock<fn()> = OnceLock::new();
 thread_local! {
     /// The channel to this thread's scope. The scope knows by its closing that all threads ended.
     static SCOPE: RefCell<Option<UnboundedSender<&'static str>>> = const { RefCell::new(None) };
-    /// Since when this thread's runtime has had nothing to do, and its earlier idle time.
-    static PARKED_AT: Cell<Option<Instant>> = const { Cell::new(None) };
-    static IDLE_TIME: Cell<Duration> = const { Cell::new(Duration::ZERO) };
 }
 
 /// Registers a function to run before the exit, which skips destructors. The first call wins.
@@ -98,17 +96,10 @@ pub fn runtime(workers_max: usize) -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread()
         .max_blocking_threads(workers_max)
         .on_thread_start(move || SCOPE.set(scope.as_ref().and_then(|scope| scope.upgrade())))
-        .on_thread_park(|| PARKED_AT.set(Some(Instant::now())))
-        .on_thread_unpark(|| {
-            IDLE_TIME.set(idle_time() + PARKED_AT.take().map_or(Duration::ZERO, |at| at.elapsed()));
-        })
+        .on_thread_park(idle::on_park)
+        .on_thread_unpark(idle::on_unpark)
         .enable_all()
         .build()
-}
-
-/// Returns the total time for which the [`runtime`] of this thread has had nothing to do.
-pub fn idle_time() -> Duration {
-    IDLE_TIME.get()
 }
 
 #[cfg(test)]

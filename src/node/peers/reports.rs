@@ -10,7 +10,7 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 use proto::reports_client::ReportsClient;
 use proto::reports_server::{Reports, ReportsServer};
-use raftkv_frontends::{task, vital};
+use raftkv_frontends::{idle, task};
 use raftkv_replica::timeline::{Peer, Purpose, REPLACEMENTS_MAX, Seat, VersionFloor, shards};
 use raftkv_replica::{Polled, Sample};
 use raftkv_storage::keyspace::cache::KeyId;
@@ -165,12 +165,12 @@ impl Poller {
             let steady = *steadiness.borrow_and_update();
             let next = self.next_request(&contacts.borrow());
             if let Some((address, request)) = next {
-                let (peer, sent_us, idle_before) = (self.peer, clock::now_us(), vital::idle_time());
+                let (peer, sent_us, wait) = (self.peer, clock::now_us(), idle::Wait::begin());
                 let request = proto::ReportRequest { steady, ..request };
                 let result = self.poll_member(&address, request, &events).await;
                 let total_us = clock::now_us().saturating_sub(sent_us);
-                let idle_us = (vital::idle_time() - idle_before).as_micros() as u64;
-                let duration = Sample::RoundTrip { peer, total_us, idle_us };
+                let waited_us = wait.end().as_micros() as u64;
+                let duration = Sample::RoundTrip { peer, total_us, waited_us };
                 self.trust_members(&contacts.borrow(), &result);
                 let polled = ReportEvent::Polled { peer, address, sent_us, duration, result };
                 let _ = events.send(polled).await;

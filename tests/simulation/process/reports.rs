@@ -130,8 +130,9 @@ impl World {
             let polled = self.now.saturating_sub(round_trip)..self.now;
             self.checks.ttls.hears(replica, self.names[from], polled);
         }
-        let idle_us = round_trip.saturating_sub(server.probe.busy_us - poll.busy_us);
-        let duration = Sample::RoundTrip { peer: self.names[from], total_us: round_trip, idle_us };
+        let waited_us = round_trip.saturating_sub(server.probe.busy_us - poll.busy_us);
+        let duration =
+            Sample::RoundTrip { peer: self.names[from], total_us: round_trip, waited_us };
         let duration = report.is_some().then_some(duration);
         *poll = Poll { due: self.now + POLL_INTERVAL, was_slow, ..Poll::default() };
         let polled = report.map_or(Polled::Unreachable, Polled::Report);

@@ -32,8 +32,9 @@ pub enum Sample {
     RoundTrip {
         peer: NodeId,
         total_us: u64,
-        /// The part of that time in which this node's event loop had nothing to do.
-        idle_us: u64,
+        /// That time, without the delay with which a busy event loop has sent the poll and read the
+        /// answer.
+        waited_us: u64,
     },
     /// About one second of the process.
     Cpu {
@@ -131,8 +132,8 @@ impl Meter {
             Sample::Sync { us, bytes } => {
                 self.syncs.add(us, us.saturating_mul(BATCH_BYTES) / bytes.max(BATCH_BYTES), now_ms);
             }
-            Sample::RoundTrip { peer, total_us, idle_us } => {
-                self.round_trips.entry(peer).or_default().add(total_us, idle_us, now_ms);
+            Sample::RoundTrip { peer, total_us, waited_us } => {
+                self.round_trips.entry(peer).or_default().add(total_us, waited_us, now_ms);
             }
             Sample::Cpu { stall_us, used_millicores, allowed_millicores } => {
                 let is_exhausted = used_millicores >= allowed_millicores / 4 * 3;
@@ -156,9 +157,9 @@ impl Meter {
         self.latencies(|timings| &timings.total)
     }
 
-    /// Returns the latencies by which this node judges itself. Its round trips exclude the time in
-    /// which the event loop was busy, and its syncs exclude the extra time for a large batch. So
-    /// its own load cannot make its network or its disk look slow.
+    /// Returns the latencies by which this node judges itself. Its round trips exclude the delays
+    /// of a busy event loop, and its syncs exclude the extra time for a large batch. So its own
+    /// load cannot make its network or its disk look slow.
     pub(crate) fn without_load(&self) -> Latencies {
         self.latencies(|timings| &timings.without_load)
     }

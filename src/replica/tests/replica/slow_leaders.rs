@@ -53,7 +53,7 @@ fn measure(cluster: &mut Cluster, speeds: [Speed; 3]) {
         samples.extend(speed.sync_us.map(|us| Sample::Sync { us, bytes: speed.batch_bytes }));
         for &(peer, other) in nodes.iter().filter(|(peer, _)| *peer != id) {
             let total_us = speed.network_us + other.network_us;
-            samples.push(Sample::RoundTrip { peer, total_us, idle_us: total_us });
+            samples.push(Sample::RoundTrip { peer, total_us, waited_us: total_us });
         }
         samples.into_iter().for_each(|it| cluster.replica(id).handle(Input::Measured(it)));
     }
@@ -91,6 +91,17 @@ fn slow_leader_hands_over_to_the_next_in_priority_and_names_the_cause() {
         assert_eq!(transfers(&mut cluster), [(cause, node("C"))]);
         assert_eq!(cluster.alarms(node("A")), [alarm]);
         assert!(cluster.alarms(node("B")).is_empty());
+    }
+}
+
+#[test]
+fn leader_hands_over_if_a_write_would_take_well_under_two_thirds_of_the_time() {
+    // Round trips take 5 ms, so a write takes 11 ms under B or C, and 5 ms and a sync under A.
+    let busy = Speed { network_us: 2_500, ..FAST };
+    for (sync_us, expected) in [(12_000, 0), (15_000, 1)] {
+        let mut cluster = led_by_a(false);
+        run(&mut cluster, [Speed { sync_us: Some(sync_us), ..busy }, busy, busy], 20);
+        assert_eq!(transfers(&mut cluster).len(), expected, "{sync_us} µs");
     }
 }
 

@@ -21,9 +21,10 @@ use super::topology::Topology;
 use crate::state_machine::peers::latencies::{Latencies, Meter, Sample};
 
 /// A node is slow if another voter would need at most this percentage of its write latency.
-const SLOW_PERCENT: u64 = 50;
+/// The estimates favour the node that makes them, so at half it would miss a doubled latency.
+const SLOW_PERCENT: u64 = 60;
 /// The percentage for a node that was confirmed slow, so that a borderline node stays slow.
-const STILL_SLOW_PERCENT: u64 = 67;
+const STILL_SLOW_PERCENT: u64 = 75;
 /// How long a deficit must last.
 const CONFIRM_MS: u64 = 4_000;
 /// The most doublings of that time for a series of slow leaders.
