@@ -65,7 +65,7 @@ fn draw_panel(
         .draw()?;
     let starts = &pass.record.starts;
     let label_style =
-        TextStyle::from((FONT, 14).into_font()).pos(Pos::new(HPos::Center, VPos::Top));
+        TextStyle::from((FONT, 12).into_font()).pos(Pos::new(HPos::Center, VPos::Top));
     for (at, (start, phase)) in starts.iter().enumerate() {
         let end = starts.get(at + 1).map_or(pass.end, |next| next.0);
         let [left, right] = [*start, end].map(|time| seconds_at(pass, time));
