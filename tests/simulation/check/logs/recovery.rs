@@ -47,7 +47,7 @@ impl Logs {
                 violation!("recovery", "{node} recovers {} behind {before}", entry.id);
             }
             log.terms.push(entry.id.term);
-            // Of the first one, what stood before may not be known any more.
+            // Each recovered entry after index 1 must have been seen in some log before.
             if before.index > 0 && !self.entries.contains_key(&entry.id) {
                 violation!("recovery", "{node} recovers {}, which was never written", entry.id);
             }
