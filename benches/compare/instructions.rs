@@ -8,7 +8,7 @@ use std::process::Command;
 
 use raftkv_test_support::process::client::Resp;
 use raftkv_test_support::process::redis::Redis;
-use raftkv_test_support::process::{Cluster, free_port, wait_until};
+use raftkv_test_support::process::{Cluster, Host, free_port, wait_until};
 
 use crate::common::Fallible;
 use crate::common::machine::redis_server;
@@ -36,7 +36,7 @@ const WEIGHTS: [u8; 13] = [1, 0, 0, 10, 10, 10, 100, 100, 100, 0, 15, 0, 15];
 
 pub(crate) fn compare() -> Fallible<()> {
     let mut cluster = Cluster::stopped_on_disk(3, &["--election-timeout-ms=5000"]);
-    cluster.nodes[0].host.enter = callgrind(cluster.dir()).into();
+    cluster.nodes[0].host = profiled_host(cluster.dir());
     cluster.nodes[0].host.enter.extend(CACHES.split(' ').map(str::to_owned));
     cluster.nodes[0].add_flag("--priority=9");
     cluster.start_all();
@@ -100,7 +100,14 @@ fn cycles_by_crate(profile: &str) -> Vec<(&str, f64)> {
     cycles
 }
 
-pub(crate) fn callgrind(dir: &Path) -> [String; 4] {
+/// Runs a node under callgrind. That makes it a slow leader, which must not hand over. The setting
+/// is a variable, because older programs would refuse the flag.
+pub(crate) fn profiled_host(dir: &Path) -> Host {
+    let variables = vec![("RAFTKV_KEEP_SLOW_LEADER".to_owned(), "true".to_owned())];
+    Host { enter: callgrind(dir).into(), variables, ..Host::default() }
+}
+
+fn callgrind(dir: &Path) -> [String; 4] {
     let output = format!("--callgrind-out-file={}/profile", dir.display());
     ["valgrind", "--quiet", "--tool=callgrind", &output].map(str::to_owned)
 }

@@ -10,7 +10,7 @@ use raftkv_test_support::process::relay::{Relay, intercept};
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, Port, wait_until};
 
-use super::instructions::{Work, callgrind, count_load};
+use super::instructions::{Work, count_load, profiled_host};
 use super::options::Options;
 use crate::common::Fallible;
 use crate::common::report::{median, rounded};
@@ -101,7 +101,7 @@ fn profiled(count: u16, program: Option<String>) -> Sharded {
     if let Some(program) = program {
         sharded.all.nodes.iter_mut().for_each(|node| node.program.clone_from(&program));
     }
-    sharded.all.nodes[0].host.enter = callgrind(sharded.all.dir()).into();
+    sharded.all.nodes[0].host = profiled_host(sharded.all.dir());
     sharded.all.nodes[0].add_flag("--priority=9");
     sharded.start_all();
     wait_until("the measured node to lead", || sharded.leader(0) == 0);
