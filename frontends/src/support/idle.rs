@@ -1,8 +1,8 @@
 //! Measures the wait for a reply, without the delay that a busy event loop adds to it.
 //!
 //! When the runtime of a thread sleeps, it has sent every request, and no reply is waiting to be
-//! read. So a reply was really outstanding from the start of the first sleep after its request until
-//! the end of the last sleep, however much other work the runtime has done between the two.
+//! read. So a reply was really outstanding from the start of the first sleep after its request
+//! until the end of the last sleep, however much other work the runtime has done between the two.
 
 use std::cell::Cell;
 use std::sync::{Arc, OnceLock};
