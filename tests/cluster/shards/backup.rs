@@ -296,6 +296,14 @@ fn newest_scheduled_backup_of_each_shard_is_restored() {
     new.start_all();
     assert_eq!(values(&new.all), ["v"; 3]);
     assert_refused(dir, 2, &["--to-time=2020-01-01T00:00Z"], "no backup");
+    let folder = Path::new(dir).join("2-shards/shard-1-of-2");
+    let names = fs::read_dir(&folder).unwrap().map(|it| it.unwrap().file_name());
+    let names = names.map(|it| it.into_string().unwrap());
+    let name = names.filter(|it| it.ends_with(".backup")).min().unwrap();
+    let (start, id) = name.trim_end_matches(".backup").rsplit_once('-').unwrap();
+    fs::copy(folder.join(&name), folder.join(format!("{start}-{:032x}.backup", 7))).unwrap();
+    assert_refused(dir, 2, &[], "backups of two clusters");
+    restore(dir, &Cluster::stopped(2, &[]), &["--cluster", id]).unwrap();
     fs::remove_dir_all(Path::new(dir).join("2-shards/shard-1-of-2")).unwrap();
     assert_refused(dir, 2, &[], "shard 1 of 2");
     new.all.nodes[0].cli(&["backup", dir]).unwrap();

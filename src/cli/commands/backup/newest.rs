@@ -67,12 +67,23 @@ pub(crate) fn backup_in(
     let layouts = layouts(place, access)?;
     let [Layout { groups, has_log: false, .. }] = &layouts[..] else { return Ok(None) };
     let [group] = &groups[..] else { return Ok(None) };
+    backup_of(group, access, target, target.only_cluster()?).map(Some)
+}
+
+/// Returns a group's newest backup up to the target. If `cluster` is given, only its backups count.
+pub(super) fn backup_of(
+    group: &Group,
+    access: &Access,
+    target: &TargetArgs,
+    cluster: Option<ClusterId>,
+) -> anyhow::Result<Location> {
+    let place = &group.location;
     let until_ms = match target.target() {
         Target::End => u64::MAX,
         Target::Time(time_ms) => time_ms,
         Target::Index(_) => bail!("--to-index needs an archive, and {place} has only backups"),
     };
-    let (mut backups, cluster) = (group.archive.backups()?, target.only_cluster()?);
+    let mut backups = group.archive.backups()?;
     let oldest = backups.first().map(|it| it.name.clone()).unwrap_or_default();
     // A backup that was taken by hand has no cluster in its name.
     let cluster_of = |it: &ListedBackup| {
@@ -84,7 +95,7 @@ pub(crate) fn backup_in(
         format!("{place} has no backup of that time or cluster; its oldest is {oldest}")
     })?;
     check_successor(place, access, newest, &backups)?;
-    Ok(Some(place.join(&newest.name)))
+    Ok(place.join(&newest.name))
 }
 
 /// Refuses to guess if another cluster's backups lie beside the newest, and were not replaced.

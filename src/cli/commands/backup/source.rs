@@ -16,6 +16,7 @@ use raftkv_storage::keyspace::View;
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::types::ClusterId;
 
+use super::newest;
 use super::summary::advise;
 use super::transfer::unpack_file;
 use crate::commands::target::TargetArgs;
@@ -184,14 +185,9 @@ impl SavedData {
                 let summary = Summary::of(origin, &view);
                 return Ok((summary, Content::Loaded(view.into())));
             }
-            Place::Series(Group { location, archive, .. }) => {
-                let name = archive.newest_backup(match self.target.target() {
-                    Target::End => u64::MAX,
-                    Target::Time(time_ms) => time_ms,
-                    Target::Index(_) => bail!("--to-index does not apply to scheduled backups"),
-                })?;
-                let missing = || format!("{location} has no backup from before the target");
-                Place::File(location.join(&name.with_context(missing)?))
+            Place::Series(group) => {
+                let cluster = named_cluster(group, &self.target.archived_clusters)?;
+                Place::File(newest::backup_of(group, &self.access, &self.target, cluster)?)
             }
             Place::Archive(group) => {
                 let cluster = match group.shard {
@@ -251,8 +247,15 @@ pub(super) fn open_file(
     })
 }
 
+/// Returns the clusters in a group's archive or, without an archive, in its scheduled backups.
 fn cluster_ids(group: &Group) -> anyhow::Result<Vec<ClusterId>> {
-    Ok(group.archive.clusters()?.iter().map(|folder| folder.id()).collect())
+    let mut ids = Vec::from_iter(group.archive.clusters()?.iter().map(|folder| folder.id()));
+    if ids.is_empty() {
+        ids.extend(group.archive.backups()?.iter().filter_map(|backup| backup.cluster));
+        ids.sort_unstable();
+        ids.dedup();
+    }
+    Ok(ids)
 }
 
 /// Returns the shard's cluster among the `--cluster` ids, or `None` if there is no choice to make.
@@ -266,7 +269,7 @@ fn named_cluster(group: &Group, named: &[ClusterId]) -> anyhow::Result<Option<Cl
     ensure!(
         ids.len() == 1,
         "{} holds several clusters; give --cluster one id for each shard, separated by commas, \
-         from 'raftkv archive status'",
+         from 'raftkv archive status' or from the names of the backups",
         group.location
     );
     Ok(ids.pop())
