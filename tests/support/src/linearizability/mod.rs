@@ -123,7 +123,7 @@ impl Reply {
     }
 }
 
-/// What the reply to a refused write reveals about the key.
+/// The state of the key, as far as the reply to a refused write reveals it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Seen {
     /// Nothing: RESP's null.
