@@ -26,6 +26,8 @@ use tokio::time::Instant;
 
 /// The retry interval while the disk is full.
 const NO_SPACE_RETRY: Duration = Duration::from_millis(200);
+/// A file system with less free space than this may have none that it can use.
+const NO_SPACE_BYTES: u64 = 1 << 20;
 /// The thread marks the end of the log when nothing came for so long: for longer than from one
 /// heartbeat to the next, with which some followers are sent all that was written since.
 const QUIET: Duration = Duration::from_millis(100);
@@ -61,6 +63,7 @@ pub(crate) struct Disk {
     oversized_bytes: usize,
     full: Arc<AtomicBool>,
     free_bytes: Arc<AtomicU64>,
+    metrics: Arc<Metrics>,
     /// When the thread last finished a sync.
     synced_at: Arc<Mutex<Instant>>,
     /// Ends with whether everything handed over was made durable.
@@ -87,7 +90,7 @@ impl Disk {
             free_bytes: Arc::clone(&free_bytes),
             checked: Instant::now(),
             trim_at: Instant::now() + TRIM_INTERVAL,
-            metrics,
+            metrics: Arc::clone(&metrics),
         };
         let synced_at = Arc::new(Mutex::new(Instant::now()));
         let observed = Arc::clone(&synced_at);
@@ -106,6 +109,7 @@ impl Disk {
             oversized_bytes: 0,
             full,
             free_bytes,
+            metrics,
             synced_at,
             thread: Some(thread),
         })
@@ -173,17 +177,25 @@ impl Disk {
         self.queue.pending_bytes() > self.pending_bytes_max + self.oversized_bytes
     }
 
+    /// Returns whether the disk has stalled, for another reason than lack of space.
     pub(crate) fn is_hung(&self) -> bool {
+        self.is_stalled() && !self.is_full()
+    }
+
+    fn is_stalled(&self) -> bool {
         let seconds = self.queue.pending_bytes() / BYTES_PER_SECOND;
         let timeout = HANG_TIMEOUT + Duration::from_secs(seconds as u64);
         self.busy_since.is_some_and(|since| since.elapsed() >= timeout)
             && self.synced_at.lock().unwrap_or_else(PoisonError::into_inner).elapsed() >= timeout
-            && !self.is_full()
     }
 
-    /// Returns whether the disk has no room for the next segment of the log.
+    /// Returns whether the disk has no room for the next segment of the log. A copy-on-write file
+    /// system without free space may stall instead of failing, and then counts as full too.
     pub(crate) fn is_full(&self) -> bool {
+        // The disk thread's own sample of the free space is out of date while that thread stalls.
+        let free_bytes = self.metrics.disk_available_bytes.get();
         self.full.load(Ordering::Acquire)
+            || free_bytes.is_some_and(|bytes| bytes < NO_SPACE_BYTES) && self.is_stalled()
     }
 
     /// Finishes what was handed over, ends the thread, and returns whether all of it is durable.
@@ -384,6 +396,22 @@ mod tests {
         assert_eq!(released, [ack(2), ack(3), ack(4)]);
         assert_eq!(persisted, Some(EntryId { term: 1, index: 3 }));
         assert_eq!(disk.write(Write::default(), None, vec![ack(5)]), [ack(5)]);
+    }
+
+    #[test]
+    fn stalled_disk_without_free_space_is_full_instead_of_hung() {
+        let mut fixture = start();
+        let disk = &mut fixture.disk;
+        // The thread has ended, so it reports no further sync.
+        assert!(disk.close());
+        let state = |disk: &Disk, free_bytes| {
+            disk.metrics.disk_available_bytes.set(free_bytes);
+            (disk.is_hung(), disk.is_full())
+        };
+        assert_eq!(state(disk, 0), (false, false));
+        let long_ago = Instant::now() - HANG_TIMEOUT;
+        (disk.busy_since, *disk.synced_at.lock().unwrap()) = (Some(long_ago), long_ago);
+        assert_eq!([state(disk, 1 << 30), state(disk, 4096)], [(true, false), (false, true)]);
     }
 
     #[test]

@@ -80,6 +80,13 @@ pub(crate) trait Files {
         Ok(false)
     }
 
+    /// Returns whether the file system looks for free space before every write to this file, even
+    /// before one that needs none. On a full disk, each such search is slow, and a store into a
+    /// mapping may fail although the same `write` would succeed.
+    fn seeks_space_for_every_write(&self, _file: &File) -> bool {
+        false
+    }
+
     /// Disables copy-on-write for a directory or a closed file, where that is possible. Returns
     /// whether the file was replaced by a copy, in which case the caller syncs its directory.
     fn disable_copy_on_write(&self, _path: &Path) -> io::Result<bool> {

@@ -45,13 +45,19 @@ impl Mapped {
         }
         // SAFETY: Truncating the file or writing to it elsewhere would invalidate the slice. The
         // data directory is locked by this process and private to its user. Within the process, a
-        // segment has one owner, which never truncates it and writes only through this map.
+        // segment has one owner, which never truncates it. That owner writes through this map, or
+        // through the file while it holds no reference into the map.
         let map = unsafe { MmapOptions::new().len(length).map_mut(file)? };
         // Disable read-ahead: it would load evicted pages as large folios, and each sync would then
         // write far more than is dirty. A failure only makes the log slower.
         let _ = map.advise(Advice::Random);
         let file = (!platform::files().is_msync_durable()).then(|| file.try_clone()).transpose()?;
         Ok(Self { map, file, prefetched: 0, flushed: Cell::new(None) })
+    }
+
+    /// Returns the length of the mapping.
+    pub(super) fn bytes(&self) -> usize {
+        self.map.len()
     }
 
     /// Starts reading evicted pages from `begin` to beyond `end`, without waiting.

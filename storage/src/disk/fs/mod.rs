@@ -10,6 +10,7 @@
 //! The log, snapshots and data directory do all I/O through [`FileSystem`], so they run unchanged
 //! on the real one ([`Os`]) and on a simulated one that tears, loses and corrupts writes.
 
+mod buffered;
 mod map;
 mod os;
 mod reclaim;
@@ -127,6 +128,12 @@ pub trait File: fmt::Debug + Send + Sync {
 
     /// Writes all bytes at an offset.
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
+
+    /// Returns whether each write is slow on a full disk, so that writes should be few and large.
+    #[doc(hidden)]
+    fn prefers_large_writes(&self) -> bool {
+        false
+    }
 
     /// Preallocates the first `bytes` bytes, if the file system supports it.
     fn allocate(&self, bytes: u64) -> io::Result<()>;
@@ -466,18 +473,19 @@ pub(crate) fn fill(
     Ok(())
 }
 
-/// Writes zeros page by page. After every `step_bytes` it waits for write-back and calls
-/// `after_step`. The caller syncs.
+/// Writes zeros, page by page unless the file prefers large writes. After every `step_bytes` it
+/// waits for write-back and calls `after_step`. The caller syncs.
 pub(crate) fn erase(
     file: &dyn File,
     range: Range<usize>,
     step_bytes: usize,
     mut after_step: impl FnMut() -> io::Result<()>,
 ) -> io::Result<()> {
+    let zeros = vec![0; if file.prefers_large_writes() { CHUNK } else { PAGE }];
     let mut offset = range.start;
     while offset < range.end {
-        let length = PAGE.min(range.end - offset);
-        file.write_all_at(&[0; PAGE][..length], offset as u64)?;
+        let length = (zeros.len() - offset % zeros.len()).min(range.end - offset);
+        file.write_all_at(&zeros[..length], offset as u64)?;
         offset += length;
         if offset.is_multiple_of(step_bytes) {
             file.write_back()?;

@@ -175,6 +175,10 @@ impl File for std::fs::File {
         FileExt::write_all_at(self, bytes, offset)
     }
 
+    fn prefers_large_writes(&self) -> bool {
+        platform::files().seeks_space_for_every_write(self)
+    }
+
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         platform::files().allocate(self, bytes)
     }
@@ -211,6 +215,10 @@ impl File for std::fs::File {
     }
 
     fn map(&self, length: usize) -> io::Result<Box<dyn Map>> {
-        Ok(Box::new(map::Mapped::new(self, length)?))
+        let map = map::Mapped::new(self, length)?;
+        Ok(match self.prefers_large_writes() {
+            true => Box::new(super::buffered::Buffered::new(map, self.try_clone()?)),
+            false => Box::new(map),
+        })
     }
 }

@@ -15,10 +15,14 @@ use crate::platform::files::{NOCOW_COPY, PAGE, no_follow};
 /// `BTRFS_SUPER_MAGIC` of statfs(2).
 const MAGIC: u32 = 0x9123_683e;
 
+/// Returns whether a file or directory is on btrfs.
+pub(super) fn holds(file: &File) -> bool {
+    rustix::fs::fstatfs(file).is_ok_and(|system| system.f_type as u32 == MAGIC)
+}
+
 /// Returns whether a file or directory is on btrfs and has copy-on-write enabled.
 pub(super) fn is_copy_on_write(file: &File) -> bool {
-    rustix::fs::fstatfs(file).is_ok_and(|system| system.f_type as u32 == MAGIC)
-        && ioctl_getflags(file).is_ok_and(|flags| !flags.contains(IFlags::NOCOW))
+    holds(file) && ioctl_getflags(file).is_ok_and(|flags| !flags.contains(IFlags::NOCOW))
 }
 
 /// Disables copy-on-write for a directory or file. Returns whether the file was replaced, in which

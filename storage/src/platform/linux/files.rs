@@ -62,6 +62,10 @@ impl Files for Linux {
         Ok(true)
     }
 
+    fn seeks_space_for_every_write(&self, file: &File) -> bool {
+        btrfs::holds(file)
+    }
+
     fn disable_copy_on_write(&self, path: &Path) -> io::Result<bool> {
         btrfs::disable_copy_on_write(path)
     }
