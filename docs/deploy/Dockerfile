@@ -29,8 +29,8 @@ COPY LICENSE /usr/share/doc/raftkv/LICENSE
 USER 10001:10001
 WORKDIR /var/lib/raftkv
 VOLUME /var/lib/raftkv
-# This address needs TLS and a password, or RAFTKV_INSECURE_LISTEN=true.
-ENV RAFTKV_HOST=0.0.0.0 RAFTKV_DATA_DIR=/var/lib/raftkv/data
+# All addresses, IPv6 and IPv4. That needs TLS and a password, or RAFTKV_INSECURE_LISTEN=true.
+ENV RAFTKV_HOST=:: RAFTKV_DATA_DIR=/var/lib/raftkv/data
 # Redis protocol, HTTP, and gRPC between nodes.
 EXPOSE 7001 8001 9001
 ENTRYPOINT ["raftkv"]

@@ -132,8 +132,9 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.name
+            # All addresses, IPv6 and IPv4. On a system without IPv6, the node listens on 0.0.0.0.
             - name: RAFTKV_HOST
-              value: 0.0.0.0
+              value: "::"
             - name: RAFTKV_ADVERTISE_HOST
               value: $(RAFTKV_NODE_ID).raftkv-peers
             - name: RAFTKV_GRPC_PEERS

@@ -28,7 +28,7 @@ use crate::backend::command_request::{CommandOutcome, CommandRequest, Halt};
 use crate::backend::{Backend, SessionCalls, placement};
 use crate::login::Login;
 use crate::services::console::Tunnel;
-use crate::support::accept::Connections;
+use crate::support::accept::{Connections, canonical};
 use crate::support::task;
 use crate::tls::{Acceptor, Port};
 
@@ -270,7 +270,7 @@ async fn accept(
     mut stopped: watch::Receiver<()>,
 ) -> io::Result<()> {
     set_socket_options(&stream)?;
-    let local = stream.local_addr()?.to_string();
+    let local = canonical(stream.local_addr()?).to_string();
     let opened = tokio::select! {
         biased;
         opened = port.open(stream) => opened,

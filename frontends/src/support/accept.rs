@@ -38,7 +38,7 @@ impl<T: 'static> Connections<T> {
                 Some(ended) = self.tasks.join_next() => (self.log_end)(ended),
                 accepted = listener.accept() => {
                     match accepted.map_err(|error| (error.kind(), error)) {
-                        Ok((stream, peer)) => start(&mut self.tasks, stream, peer),
+                        Ok((stream, peer)) => start(&mut self.tasks, stream, canonical(peer)),
                         // These errors concern only one connection, which is already closed.
                         Err((ConnectionAborted | ConnectionReset | Interrupted, _)) => {}
                         Err((_, error)) => {
@@ -58,6 +58,13 @@ impl<T: 'static> Connections<T> {
         let all = async { while self.tasks.join_next().await.map(self.log_end).is_some() {} };
         timeout(limit, all).await.is_ok()
     }
+}
+
+/// Returns the plain IPv4 form of an address that a listener on `::` reports as `::ffff:10.0.0.1`.
+/// Clients see such addresses in `CLIENT LIST`, and name them in `CLIENT KILL`.
+pub(crate) fn canonical(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
 }
 
 /// Sends `last`, shuts down the write side, and discards up to `limit` bytes of input. Closing with

@@ -1,11 +1,12 @@
 //! Binds the RESP, HTTP, gRPC and Sentinel listeners.
 
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use raftkv_config::Config;
 use raftkv_storage::log::warn;
+use rustix::io::Errno;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 /// Connections that wait to be accepted: a burst of clients, such as all of them after a failover.
@@ -59,7 +60,7 @@ async fn listen(config: &Config, port: u16, flag: &str) -> anyhow::Result<TcpLis
     let bind = async {
         let mut last = std::io::Error::from(std::io::ErrorKind::AddrNotAvailable);
         for address in tokio::net::lookup_host((host, port)).await? {
-            match listen_at(address).await {
+            match listen_at(supported(address)).await {
                 Ok(listener) => return Ok(listener),
                 Err(error) => last = error,
             }
@@ -69,8 +70,21 @@ async fn listen(config: &Config, port: u16, flag: &str) -> anyhow::Result<TcpLis
     bind.await.with_context(|| format!("cannot listen on {host}:{port} ({flag})"))
 }
 
-/// Listens at an address. Many systems give clients ports from 32768 on, and keep each for a minute
-/// after its connection has ended: such a one is waited for, one that has a listener is not.
+/// Replaces `::` with `0.0.0.0` on a system without IPv6. `::` accepts both IPv6 and IPv4, so
+/// images and manifests can use it for any network.
+fn supported(address: SocketAddr) -> SocketAddr {
+    let lacks_ipv6 = || {
+        TcpSocket::new_v6().is_err_and(|it| Errno::from_io_error(&it) == Some(Errno::AFNOSUPPORT))
+    };
+    match address.ip() == Ipv6Addr::UNSPECIFIED && lacks_ipv6() {
+        true => (Ipv4Addr::UNSPECIFIED, address.port()).into(),
+        false => address,
+    }
+}
+
+/// Listens at an address. Many systems give outgoing connections ports from 32768 on, and reserve
+/// each for a minute after its connection has ended. This function waits for such a port, but not
+/// for a port that has a listener.
 async fn listen_at(address: SocketAddr) -> std::io::Result<TcpListener> {
     let begun = Instant::now();
     let mut is_logged = false;

@@ -23,7 +23,7 @@ use crate::resp::codec::cross_protocol::{is_foreign_line, is_http_word};
 use crate::resp::codec::inline;
 use crate::resp::codec::scanner::{Limits, ProtocolError, Request, Scanner};
 use crate::resp::server::{TOO_MANY_CLIENTS, encode_error, new_connections, set_socket_options};
-use crate::support::accept::linger;
+use crate::support::accept::{canonical, linger};
 use crate::tls::{Acceptor, Port};
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -87,7 +87,7 @@ async fn listen(mut listener: TcpListener, port: &Port, monitor: &Arc<Monitor>) 
 
 async fn serve_connection(monitor: Arc<Monitor>, port: Port, stream: TcpStream) -> io::Result<()> {
     set_socket_options(&stream)?;
-    let (peer, local) = (stream.peer_addr()?, stream.local_addr()?);
+    let (peer, local) = (canonical(stream.peer_addr()?), canonical(stream.local_addr()?));
     let Some(stream) = port.open(stream).await else { return Ok(()) };
     let session = Session::new(&monitor, peer, local);
     Arc::clone(&session.client).run_until_killed(serve_session(session, stream)).await
