@@ -67,8 +67,27 @@ pub(crate) fn main<C: Parser>(run: impl FnOnce(C) -> anyhow::Result<()>) -> Exit
             error
         }
     };
-    print_note(format_args!("raftkv: {}", describe(&error)));
-    if is_usage_error(&error) { ExitCode::from(USAGE_EXIT_CODE) } else { ExitCode::FAILURE }
+    log::print_fatal(&format!("raftkv: {}", describe(&error)));
+    // A file can appear or be renewed later, so a service manager should start the node again.
+    let is_supervised = std::env::var_os("NOTIFY_SOCKET").is_some_and(|it| !it.is_empty());
+    let may_pass = is_supervised && concerns_a_file(&error, &definition::<C>());
+    match is_usage_error(&error) && !may_pass {
+        true => ExitCode::from(USAGE_EXIT_CODE),
+        false => ExitCode::FAILURE,
+    }
+}
+
+/// Returns whether the error is about a file or directory that a setting of a node names.
+fn concerns_a_file(error: &anyhow::Error, program: &Command) -> bool {
+    let Some(ConfigError::Invalid { flag, .. }) = error.downcast_ref() else {
+        return error.is::<FileError>() || error.is::<raftkv_tls::PemError>();
+    };
+    let mut args = program.find_subcommand("serve").into_iter().flat_map(Command::get_arguments);
+    args.any(|arg| arg.get_long() == flag.strip_prefix("--") && takes_path(arg))
+}
+
+fn takes_path(arg: &Arg) -> bool {
+    arg.get_value_parser().type_id() == TypeId::of::<PathBuf>()
 }
 
 /// Returns whether the command line or the configuration is at fault, so that a service manager
@@ -94,7 +113,7 @@ pub(crate) fn definition<C: Parser>() -> Command {
 /// Makes every flag accept its choices in any letter case, and expand `~` in a path.
 fn with_lenient_values(command: Command) -> Command {
     command.mut_subcommands(with_lenient_values).mut_args(|arg| {
-        if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
+        if takes_path(&arg) {
             return arg.value_parser(paths::parser());
         }
         let has_choices = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();

@@ -4,8 +4,14 @@
 //! leadership. So a background thread writes the lines, and they are dropped when its bounded queue
 //! is full. The queue is flushed before a panic message and before the process exits. Only a fatal
 //! signal or an abort skips that.
+//!
+//! If standard error is systemd's journal, each line begins with its priority, as in `<3>`. The
+//! journal removes that prefix, and `journalctl --priority` filters by it.
 
+use std::fs::File;
 use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::os::unix::fs::MetadataExt;
 use std::sync::{Mutex, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 
@@ -13,9 +19,11 @@ use raftkv_config::{ConfigError, LogFormat, invalid};
 use raftkv_frontends::vital;
 use raftkv_node::console::recent_log;
 use raftkv_storage::log::warn;
+use tracing::{Level, Metadata};
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::prelude::*;
 
 const QUEUED_LINES_MAX: usize = 4096;
@@ -54,7 +62,8 @@ pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, ConfigError> {
 /// Installs the global logger. Fails if `filter` is invalid.
 pub(crate) fn init(filter: &str, format: LogFormat) -> anyhow::Result<FlushGuard> {
     let filter = parse_filter(filter)?;
-    let lines = tracing_subscriber::fmt::layer().with_writer(start_writer());
+    let output = Output { queue: start_writer(), is_journal: is_journal() };
+    let lines = tracing_subscriber::fmt::layer().with_writer(output);
     let lines = match format {
         LogFormat::Text => lines.with_ansi(io::stderr().is_terminal()).with_target(false).boxed(),
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
@@ -64,6 +73,63 @@ pub(crate) fn init(filter: &str, format: LogFormat) -> anyhow::Result<FlushGuard
         warn!("{warning}");
     }
     Ok(FlushGuard)
+}
+
+/// Prints the error with which the program ends.
+pub(crate) fn print_fatal(message: &str) {
+    let level = is_journal().then_some(Level::ERROR);
+    let _ = Event { output: io::stderr(), level }.write_all(format!("{message}\n").as_bytes());
+}
+
+/// Returns whether standard error is connected to the journal. Child processes inherit the variable
+/// but may have another standard error, so systemd names the stream's device and inode in it.
+fn is_journal() -> bool {
+    let Ok(named) = std::env::var("JOURNAL_STREAM") else { return false };
+    let own = io::stderr().as_fd().try_clone_to_owned().and_then(|it| File::from(it).metadata());
+    own.is_ok_and(|own| named == format!("{}:{}", own.dev(), own.ino()))
+}
+
+/// Gives each log event a writer to the queue.
+struct Output {
+    queue: NonBlocking,
+    is_journal: bool,
+}
+
+impl MakeWriter<'_> for Output {
+    type Writer = Event<NonBlocking>;
+
+    fn make_writer(&self) -> Self::Writer {
+        Event { output: self.queue.clone(), level: None }
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Self::Writer {
+        Event { output: self.queue.clone(), level: self.is_journal.then(|| *event.level()) }
+    }
+}
+
+/// Writes the whole text of one event. With a level, each line gets the journal's prefix for it.
+struct Event<W> {
+    output: W,
+    level: Option<Level>,
+}
+
+impl<W: Write> Write for Event<W> {
+    fn write(&mut self, text: &[u8]) -> io::Result<usize> {
+        // The priorities of syslog(3).
+        let prefix: &[u8] = match self.level {
+            None => return self.output.write(text),
+            Some(Level::ERROR) => b"<3>",
+            Some(Level::WARN) => b"<4>",
+            Some(Level::INFO) => b"<6>",
+            Some(_) => b"<7>",
+        };
+        let lines = text.split_inclusive(|byte| *byte == b'\n').flat_map(|line| [prefix, line]);
+        self.output.write_all(&Vec::from_iter(lines).concat()).map(|()| text.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.output.flush()
+    }
 }
 
 fn start_writer() -> NonBlocking {
@@ -166,6 +232,33 @@ mod tests {
         queue.flush(Duration::from_millis(1));
         assert!(queue.writer.error_counter().dropped_lines() > 0);
         drop(reader);
+    }
+
+    #[test]
+    fn each_line_has_its_priority_only_if_standard_error_is_the_journal() {
+        const CHILD: &str = "RAFTKV_TEST_LOGS";
+        if std::env::var_os(CHILD).is_some() {
+            let flush = init("info", LogFormat::Text).unwrap();
+            raftkv_storage::log::info!("one");
+            warn!("two\n<0>three");
+            drop(flush);
+            return print_fatal("four");
+        }
+        let name = "log::tests::each_line_has_its_priority_only_if_standard_error_is_the_journal";
+        for is_journal in [true, false] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            let own = file.as_file().metadata().unwrap();
+            let stream = format!("{}:{}", own.dev(), own.ino() + u64::from(!is_journal));
+            let mut child = Command::new(std::env::current_exe().unwrap());
+            child.args(["--exact", name]).env(CHILD, "1").env("JOURNAL_STREAM", stream);
+            child.stderr(file.reopen().unwrap()).output().unwrap();
+            let log = std::fs::read_to_string(file.path()).unwrap();
+            let starts = Vec::from_iter(log.lines().map(|line| &line[..3]));
+            match is_journal {
+                true => assert_eq!(starts, ["<6>", "<4>", "<4>", "<3>"], "{log}"),
+                false => assert!(!log.starts_with('<') && log.ends_with("\nfour\n"), "{log}"),
+            }
+        }
     }
 
     #[test]

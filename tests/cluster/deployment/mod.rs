@@ -6,6 +6,7 @@ mod portable;
 mod released_data;
 mod released_shards;
 mod released_timelines;
+mod service_manager;
 mod slow_link;
 mod stalls;
 pub(crate) mod upgrade;
