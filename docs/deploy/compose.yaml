@@ -1,11 +1,12 @@
 # Three nodes on one machine, with TLS and a generated password. See ../operate/install.md.
-#   docker compose -f docs/deploy/compose.yaml up --build --wait
+#   docker compose -f docs/deploy/compose.yaml up --wait
 
 name: raftkv
 
 x-container: &container
   image: raftkv:0.1.3
-  # The service "setup" builds the image.
+  # The service "setup" builds the image, unless it exists. A new image makes `up` recreate all nodes
+  # at once, so only `docker compose build` builds it again.
   pull_policy: never
   read_only: true
   cap_drop: [ALL]
@@ -50,7 +51,6 @@ services:
     build:
       context: ../..
       dockerfile: docs/deploy/Dockerfile
-    pull_policy: build
     network_mode: none
     entrypoint: [sh, -ec]
     command:
@@ -75,6 +75,7 @@ services:
     volumes:
       - data-a:/var/lib/raftkv
       - secrets:/etc/raftkv:ro
+      - tmp:/tmp
 
   raftkv-b:
     <<: *node
@@ -87,6 +88,7 @@ services:
     volumes:
       - data-b:/var/lib/raftkv
       - secrets:/etc/raftkv:ro
+      - tmp:/tmp
 
   raftkv-c:
     <<: *node
@@ -99,10 +101,13 @@ services:
     volumes:
       - data-c:/var/lib/raftkv
       - secrets:/etc/raftkv:ro
+      - tmp:/tmp
 
 volumes:
   ca:
   secrets:
+  # For `raftkv import` inside a container. A tmpfs would count toward the node's memory limit.
+  tmp:
   data-a:
   data-b:
   data-c:
