@@ -5,6 +5,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
+mod architectures;
 mod clients;
 #[cfg(target_os = "linux")]
 mod deploy;
@@ -28,9 +29,10 @@ struct Suite {
 }
 
 const SUITES: &[Suite] = &[
+    Suite { name: "architectures", about: "arm64 beside x86-64 nodes", main: architectures::main },
     Suite { name: "clients", about: "Redis client libraries during failover", main: clients::main },
     #[cfg(target_os = "linux")]
-    Suite { name: "deploy", about: "packages and deployment manifests", main: deploy::main },
+    Suite { name: "deploy", about: "the crates and the Helm chart", main: deploy::main },
     #[cfg(target_os = "linux")]
     Suite { name: "disks", about: "power cuts and I/O errors (needs root)", main: disks::main },
     #[cfg(target_os = "linux")]
@@ -54,7 +56,7 @@ fn main() -> ExitCode {
     }
     if matches!(first, "--help" | "-h") {
         println!("usage: cargo test --test system -- [SUITE [OPTIONS | --help]]\n");
-        SUITES.iter().for_each(|suite| println!("  {:13}{}", suite.name, suite.about));
+        SUITES.iter().for_each(|suite| println!("  {:15}{}", suite.name, suite.about));
         println!("\nWithout a suite, runs the short forms of {}.", QUICK.join(", "));
         return ExitCode::SUCCESS;
     }

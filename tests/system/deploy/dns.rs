@@ -47,12 +47,6 @@ impl Dns {
         self.0.lock().unwrap().delay = delay;
     }
 
-    /// Replaces the addresses of a name. Queries for a name without any are never answered, as when
-    /// a container engine forwards them to a server that it cannot reach.
-    pub(super) fn set(&self, name: &str, addresses: &[Ipv4Addr]) {
-        self.0.lock().unwrap().records.insert(name.to_owned(), addresses.to_vec());
-    }
-
     /// Replaces all records.
     pub(super) fn set_all(&self, records: Records) {
         self.0.lock().unwrap().records = records;
@@ -68,7 +62,6 @@ fn answer(query: &[u8], records: &Records) -> Option<Vec<u8>> {
     let question = query.get(HEADER_BYTES..at + 5)?;
     let (code, addresses) = match records.get(&labels.join(".").to_lowercase()) {
         None => (NXDOMAIN, &[][..]),
-        Some(addresses) if addresses.is_empty() => return None,
         Some(addresses) if query[at + 1..at + 3] == TYPE_A => (0, &addresses[..]),
         Some(_) => (0, &[][..]),
     };

@@ -64,14 +64,10 @@ pub(super) fn strings(list: &Value) -> Vec<String> {
     items(list).iter().map(|item| text(item).to_owned()).collect()
 }
 
-/// Returns the shell block after `<!-- name -->` in the installation manuals.
+/// Returns the shell block after `<!-- name -->` in the pages about Kubernetes.
 pub(super) fn manual_commands(name: &str) -> String {
-    let pages = [
-        "docs/operate/install.md",
-        "docs/operate/kubernetes.md",
-        "docs/operate/reshard.md",
-        "docs/reference/helm-chart.md",
-    ];
+    let pages =
+        ["docs/operate/kubernetes.md", "docs/operate/reshard.md", "docs/reference/helm-chart.md"];
     let page = pages.map(|page| read(checkout(page))).concat();
     let (_, rest) = page.split_once(&format!("<!-- {name} -->\n```sh\n")).expect(name);
     rest.split_once("```").unwrap().0.to_owned()

@@ -4,14 +4,11 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::net::Ipv4Addr;
-use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus};
 
 use raftkv_test_support::process::wait_for;
-use rustix::process::{Pid, Signal, kill_process};
-use rustix::thread::move_into_link_name_space;
 
 use super::documents::{checkout, output, read};
 use super::sandbox::{GATEWAY, Sandbox, ip, mount_tmpfs};
@@ -122,16 +119,6 @@ impl Host {
         ip(&format!("link set {} down", self.link));
     }
 
-    /// Calls a function on a thread in the host's network namespace.
-    pub(super) fn in_network<T: Send>(&self, call: impl FnOnce() -> T + Send) -> T {
-        let namespace = File::open(format!("/run/netns/{}", self.link)).unwrap();
-        let inside = || {
-            move_into_link_name_space(namespace.as_fd(), None).unwrap();
-            call()
-        };
-        std::thread::scope(|scope| scope.spawn(inside).join().unwrap())
-    }
-
     pub(super) fn command(&self, settings: &Settings, words: &[impl AsRef<str>]) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", self.link)).args(["unshare", "--uts"]);
@@ -181,16 +168,6 @@ pub(super) struct Process {
 }
 
 impl Process {
-    pub(super) fn pid(&self) -> i32 {
-        let own = self.child.id().to_string();
-        let pid = if self.is_init { output(Command::new("pgrep").args(["-P", &own])) } else { own };
-        pid.parse().unwrap()
-    }
-
-    pub(super) fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_raw(self.pid()).unwrap(), signal).unwrap();
-    }
-
     /// Sends SIGTERM to a container that may have exited already.
     pub(super) fn terminate(&self) {
         assert!(self.is_init);
@@ -201,20 +178,8 @@ impl Process {
         self.child.try_wait().unwrap()
     }
 
-    #[track_caller]
-    pub(super) fn assert_running(&mut self) {
-        assert_eq!(self.exit_status(), None, "the process has exited");
-    }
-
     pub(super) fn wait(&mut self) -> ExitStatus {
         wait_for("the process to exit", || self.exit_status())
-    }
-
-    /// Waits for the exit, and panics unless its status is 0.
-    #[track_caller]
-    pub(super) fn wait_for_success(&mut self) {
-        let status = self.wait();
-        assert!(status.success(), "{status}");
     }
 
     pub(super) fn log(&self) -> String {

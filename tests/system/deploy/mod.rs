@@ -1,4 +1,4 @@
-//! Deployment tests: the crates, the release archives, and the manifests in `docs/deploy`.
+//! Deployment tests: the crates, and the Kubernetes manifests in `docs/deploy`.
 //!
 //! ```text
 //! cargo test --test system -- deploy --all
@@ -7,21 +7,18 @@
 //!
 //! The short form checks only the crates and what the chart renders. The other cases need
 //! root, a Debian system, the tools in [`sandbox`] and `.ci/install-kubernetes`. They use no
-//! systemd and no container engine: each reads the unit or the manifest, and runs its commands as
-//! its user, with its environment and mounts.
+//! container engine: each runs a pod's commands as its user, with its environment and mounts. That
+//! is fast enough for clusters of many pods. `tests/system/guest` has the real engines.
 
 mod chart;
 mod client;
-mod compose;
 mod crates;
 mod dns;
 mod documents;
 mod host;
 mod image;
 mod kubernetes;
-mod packages;
 mod sandbox;
-mod service;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
@@ -33,10 +30,8 @@ use sandbox::Sandbox;
 
 type Case = (&'static str, fn(&Sandbox));
 
-const CASES: [Case; 12] = [
+const CASES: [Case; 10] = [
     ("crates", |_| crates::check()),
-    ("packages", packages::run),
-    ("compose", compose::run),
     ("chart", |_| chart::check()),
     ("manifest", kubernetes::manifest::run),
     ("helm", kubernetes::release::run),

@@ -14,7 +14,7 @@ use super::documents::{output, try_output};
 
 /// The environment variable with the directory for the tmpfs. It is set only inside the namespaces.
 const DIRECTORY: &str = "RAFTKV_DEPLOY_DIRECTORY";
-const PACKAGES: &str = "curl dpkg-dev iproute2 openssl procps python3-yaml redis-tools";
+const PACKAGES: &str = "curl iproute2 openssl procps python3-yaml redis-tools";
 /// With more Kubernetes clusters than this on two cores, the nodes miss their timeouts.
 const CONCURRENT_RUNS: usize = 2;
 /// The address of the bridge and of the DNS server.

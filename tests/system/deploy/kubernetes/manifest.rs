@@ -1,6 +1,10 @@
 //! The plain manifest, applied over the last one that was written by hand.
 
 use std::process::Command;
+use std::time::Duration;
+
+use raftkv_test_support::process::wait_until;
+use serde_json::Value;
 
 use super::workstation::{Workstation, addresses, with_cluster};
 use crate::deploy::client::Client;
@@ -8,6 +12,8 @@ use crate::deploy::documents::{checkout, output, text};
 use crate::deploy::sandbox::Sandbox;
 
 const RELEASED: &str = "97fd1d86:docs/deploy/kubernetes.yaml";
+/// Longer than the timeout of the polls between nodes, as when the first DNS server is down.
+const SLOW_LOOKUP: Duration = Duration::from_millis(2_200);
 
 pub(in crate::deploy) fn run(sandbox: &Sandbox) {
     with_cluster(sandbox, |shell| {
@@ -16,7 +22,10 @@ pub(in crate::deploy) fn run(sandbox: &Sandbox) {
         let old = old.replace("raftkv:0.1.0", concat!("raftkv:", env!("CARGO_PKG_VERSION")));
         shell.run("mv docs/deploy/kubernetes.yaml new.yaml");
         std::fs::write(shell.directory.join("docs/deploy/kubernetes.yaml"), old).unwrap();
+        sandbox.dns.set_delay(SLOW_LOOKUP);
         shell.follow("manifest");
+        wait_for_reports(shell);
+        sandbox.dns.set_delay(Duration::ZERO);
         let client = shell.client("certs/ca.pem", &shell.run("cat certs/password"));
         client.check_writes(&["raftkv:7001".into()], "old");
 
@@ -35,6 +44,15 @@ pub(in crate::deploy) fn run(sandbox: &Sandbox) {
             scale(shell, count);
             client.check_key(&addresses(count), "old:raftkv:7001", "old");
         }
+    });
+}
+
+/// Waits until `raftkv cluster status` has the version of each node, which polls supply.
+fn wait_for_reports(shell: &Workstation<'_>) {
+    wait_until("the reports of all nodes", || {
+        let status = shell.run("kubectl exec raftkv-0 -- raftkv cluster status --json || true");
+        let status: Value = serde_json::from_str(&status).unwrap_or_default();
+        (0..3).all(|at| status["members"][at]["version"].is_string())
     });
 }
 
