@@ -14,7 +14,7 @@ use super::input::Input;
 /// Plays one input.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
-    let header = input.pick(&["REDIS0014", "VALKEY080", "REDIS0004"]);
+    let header = input.pick(&["REDIS0015", "VALKEY080", "REDIS0004"]);
     let part_bytes = usize::from(input.byte());
     // A checksum of zero is not checked.
     let file = [header.as_bytes(), input.rest(), &[0xff], &[0; 8]].concat();

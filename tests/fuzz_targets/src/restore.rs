@@ -30,7 +30,7 @@ const HASH_WITH_DEADLINES: u8 = 24;
 /// Plays one input.
 pub fn run(data: &[u8]) {
     let old = play(data, FeatureLevel::V1, 10);
-    let new = play(data, FeatureLevel::LATEST, 14);
+    let new = play(data, FeatureLevel::LATEST, 15);
     let [old, new] = [old, new].map(|dumped| dumped.map(without_set_order));
     assert!(old.is_none() || old == new, "the two decoders disagree");
     play(data, FeatureLevel::LATEST, 80);

@@ -14,8 +14,8 @@ use std::io::{self, BufRead};
 
 use super::decode::foreign::{self, KEY_METADATA};
 use super::decode::source::{Fault, Skipped, Source};
-use super::decode::types::{Dialect, Encoding, REDIS_VERSION_MAX, VALKEY_VERSION};
-use super::decode::{Bounds, Decoder, Refusal, Step};
+use super::decode::types::{Dialect, Encoding, TEMPLATES_VERSION, VALKEY_VERSION};
+use super::decode::{Bounds, Decoder, Refusal, Step, Templates};
 use super::export::{AUX, DEADLINE_MS, END, SELECT, TABLE_SIZES};
 use super::functions::LIBRARY;
 use super::part::{KEY_BYTES_MAX, Limits, OVERHEAD_BYTES, Part};
@@ -23,6 +23,9 @@ use super::payload::PAYLOAD_BYTES_MAX;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::db_index::DbIndex;
 
+/// No version has a type byte from this one on; the opcodes count down from 255.
+const OPCODE_MIN: u8 = 224;
+const HASH_TEMPLATE: u8 = 242;
 /// Valkey's meaning of the opcode that is [`KEY_METADATA`] in Redis.
 const SLOT_IMPORT: u8 = 243;
 const SLOT_INFO: u8 = 244;
@@ -94,6 +97,13 @@ impl ReadError {
     pub fn is_truncation(&self) -> bool {
         matches!(self.fault, Fault::Truncated | Fault::TruncatedString { .. })
     }
+
+    /// Returns whether the file may be intact, but has a version, a value type or an opcode that
+    /// this reader does not know, or hash templates that exceed its limits.
+    #[must_use]
+    pub fn is_unsupported(&self) -> bool {
+        matches!(self.fault, Fault::Unsupported(_))
+    }
 }
 
 impl fmt::Display for ReadError {
@@ -117,6 +127,7 @@ pub struct FileReader<R> {
     level: FeatureLevel,
     dialect: Dialect,
     has_checksum: bool,
+    templates: Templates,
     db: u64,
     /// The current key, and the metadata from the opcodes before it.
     key: Vec<u8>,
@@ -151,6 +162,7 @@ impl<R: BufRead> FileReader<R> {
             level: FeatureLevel::V4,
             dialect,
             has_checksum: version >= 5,
+            templates: Templates::default(),
             db: 0,
             key: Vec::new(),
             deadline_ms: None,
@@ -185,7 +197,8 @@ impl<R: BufRead> FileReader<R> {
     pub fn next_record(&mut self) -> Result<Option<Record>, ReadError> {
         self.read_record().map_err(|fault| {
             self.has_failed = true;
-            let key = self.decoder.take().map(|_| std::mem::take(&mut self.key));
+            let is_in_key = self.decoder.take().is_some() || !self.key.is_empty();
+            let key = is_in_key.then(|| std::mem::take(&mut self.key));
             ReadError { offset: self.offset(), key, fault }
         })
     }
@@ -198,7 +211,7 @@ impl<R: BufRead> FileReader<R> {
         while record.is_none() && !self.has_ended {
             record = match &mut self.decoder {
                 Some(decoder) => {
-                    let step = decoder.next(&mut self.source)?;
+                    let step = decoder.next(&mut self.source, &mut self.templates)?;
                     self.record_of(step)
                 }
                 None => self.read_opcode()?,
@@ -210,7 +223,10 @@ impl<R: BufRead> FileReader<R> {
     fn read_opcode(&mut self) -> Result<Option<Record>, Fault> {
         let source = &mut self.source;
         match source.byte()? {
-            KEY_METADATA if self.dialect == Dialect::Redis => {
+            HASH_TEMPLATE if self.dialect == (Dialect::Redis { has_templates: true }) => {
+                self.templates.define(source)?;
+            }
+            KEY_METADATA if self.dialect != Dialect::Valkey => {
                 foreign::skip_key_metadata(source)?;
                 self.has_metadata = true;
             }
@@ -241,13 +257,22 @@ impl<R: BufRead> FileReader<R> {
             }
             SELECT => self.db = source.number()?,
             END => self.read_checksum()?,
-            type_byte => self.begin_value(Encoding::of(type_byte, self.dialect)?)?,
+            opcode @ OPCODE_MIN.. => {
+                return Err(Fault::Unsupported(format!("unknown opcode {opcode}")));
+            }
+            type_byte => self.begin_value(type_byte)?,
         }
         Ok(None)
     }
 
-    fn begin_value(&mut self, encoding: Encoding) -> Result<(), Fault> {
-        let key_bytes = match self.source.string(&mut self.key, 16 * KEY_BYTES_MAX)? {
+    fn begin_value(&mut self, type_byte: u8) -> Result<(), Fault> {
+        // The key is read first, so that the error for an unknown type can name it.
+        let read = self.source.string(&mut self.key, 16 * KEY_BYTES_MAX);
+        if read.is_err() {
+            self.key.clear();
+        }
+        let encoding = Encoding::of(type_byte, self.dialect)?;
+        let key_bytes = match read? {
             Ok(()) => self.key.len() as u64,
             Err(Skipped(bytes)) => bytes,
         };
@@ -328,22 +353,24 @@ impl<R: BufRead> FileReader<R> {
 fn read_header(source: &mut Source<impl BufRead>) -> Result<(u16, Dialect), Fault> {
     const NOT_RDB: Fault = Fault::Damaged("it does not start with an RDB header");
     let header = source.array::<9>()?;
-    let (digits, dialect) = match &header {
-        [b'R', b'E', b'D', b'I', b'S', digits @ ..] => (&digits[..], Dialect::Redis),
-        [b'V', b'A', b'L', b'K', b'E', b'Y', digits @ ..] => (&digits[..], Dialect::Valkey),
+    let (digits, is_valkey) = match &header {
+        [b'R', b'E', b'D', b'I', b'S', digits @ ..] => (&digits[..], false),
+        [b'V', b'A', b'L', b'K', b'E', b'Y', digits @ ..] => (&digits[..], true),
         _ => return Err(NOT_RDB),
     };
     if !digits.iter().all(u8::is_ascii_digit) {
         return Err(NOT_RDB);
     }
     let version = digits.iter().fold(0, |sum, digit| sum * 10 + u16::from(digit - b'0'));
-    if version == 0 || Dialect::of(version) != Some(dialect) {
-        return Err(Fault::Other(format!(
+    match Dialect::of(version) {
+        Some(dialect) if version > 0 && is_valkey == (dialect == Dialect::Valkey) => {
+            Ok((version, dialect))
+        }
+        _ => Err(Fault::Unsupported(format!(
             "RDB version {version} is not supported; raftkv reads versions 1 to \
-             {REDIS_VERSION_MAX} (Redis 8.8) and {VALKEY_VERSION} (Valkey 9.1)"
-        )));
+             {TEMPLATES_VERSION} (Redis 8.10) and {VALKEY_VERSION} (Valkey 9.1)"
+        ))),
     }
-    Ok((version, dialect))
 }
 
 fn skip_numbers(source: &mut Source<impl BufRead>, count: u64) -> Result<(), Fault> {

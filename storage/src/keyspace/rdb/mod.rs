@@ -1,7 +1,7 @@
 //! Redis' RDB serialisation of values and function libraries: for DUMP, RESTORE, import and export.
 //!
 //! Values are written in simple encodings of Redis 7.0, or of 7.4 for hash fields with deadlines.
-//! All encodings up to Redis 8.8 and Valkey 9.1 are read. Input is untrusted: every value is
+//! All encodings up to Redis 8.10 and Valkey 9.1 are read. Input is untrusted: every value is
 //! decoded element by element and rebuilt. Our own snapshots do not use this format.
 
 mod crc64;

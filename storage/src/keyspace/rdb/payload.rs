@@ -5,7 +5,7 @@
 //! ```
 
 use super::crc64::crc64;
-use super::decode::types::Dialect;
+use super::decode::types::{Dialect, TEMPLATES_VERSION};
 use super::stream;
 use super::value::{self, HASH_WITH_DEADLINES, MODULE};
 use crate::keyspace::db::level::FeatureLevel;
@@ -65,6 +65,7 @@ fn split(payload: &[u8]) -> Option<(&[u8], u16)> {
 #[must_use]
 pub fn payload_level(payload: &[u8]) -> FeatureLevel {
     match split(payload) {
+        Some((_, TEMPLATES_VERSION)) => FeatureLevel::V9,
         Some((_, version)) if version > VERSION && Dialect::of(version).is_some() => {
             FeatureLevel::V4
         }
@@ -72,13 +73,15 @@ pub fn payload_level(payload: &[u8]) -> FeatureLevel {
     }
 }
 
-/// Checks the version and checksum, and returns the payload without them.
+/// Checks the version and checksum, and returns the payload without them. Redis 8.10 replicates
+/// HIMPORT as a RESTORE with a checksum of zero, which means none.
 pub(crate) fn verify(payload: &[u8], level: FeatureLevel) -> Result<(&[u8], Dialect), Reply> {
     if let Some((body, version)) = split(payload)
         && let Some(dialect) = Dialect::of(version)
         && payload_level(payload) <= level
         && let Some((checked, checksum)) = payload.split_last_chunk::<CHECKSUM_BYTES>()
-        && *checksum == crc64(checked).to_le_bytes()
+        && (version == TEMPLATES_VERSION && *checksum == [0; CHECKSUM_BYTES]
+            || *checksum == crc64(checked).to_le_bytes())
     {
         return Ok((body, dialect));
     }

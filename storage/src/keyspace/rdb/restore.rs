@@ -5,7 +5,7 @@ use std::io::BufRead;
 use super::decode::foreign::{KEY_METADATA, skip_key_metadata};
 use super::decode::source::{Fault, Source};
 use super::decode::types::{Dialect, Encoding};
-use super::decode::{Bounds, Decoder, Refusal, Step, document};
+use super::decode::{Bounds, Decoder, Refusal, Step, Templates, document};
 use super::encoding::{Input, bad_data, unpacked_bytes_max};
 use super::part::{merge, validate};
 use super::{legacy, payload};
@@ -50,8 +50,9 @@ pub(crate) fn deserialize(
         chunk_bytes_max: bytes_max,
         level: cluster.level,
     };
-    let step = Decoder::new(encoding, bounds).next(&mut source).map_err(|_| bad_data())?;
-    let (value_type, part) = match step {
+    // A payload defines no templates, so a hash that refers to one is refused.
+    let step = Decoder::new(encoding, bounds).next(&mut source, &mut Templates::default());
+    let (value_type, part) = match step.map_err(|_| bad_data())? {
         Step::Chunk(value_type, chunk) if chunk.is_last => (value_type, chunk.payload),
         Step::Refused(refusal @ Refusal::Type(_)) => return Err(unsupported(&refusal)),
         Step::Chunk(..) | Step::Refused(_) => return Err(TOO_LONG),
@@ -68,10 +69,11 @@ pub(crate) fn deserialize(
 
 /// Returns the feature level that RESTORE needs for a payload, by its version and its type.
 pub(crate) fn required_level(payload: &[u8]) -> FeatureLevel {
-    let mut source = Source::new(payload);
-    let is_document = matches!(read_encoding(&mut source, Dialect::Redis), Ok(Encoding::Module))
+    let (mut source, dialect) = (Source::new(payload), Dialect::Redis { has_templates: false });
+    let is_document = matches!(read_encoding(&mut source, dialect), Ok(Encoding::Module))
         && source.number().is_ok_and(document::is_document);
-    if is_document { FeatureLevel::V6 } else { payload::payload_level(payload) }
+    let level = payload::payload_level(payload);
+    if is_document { level.max(FeatureLevel::V6) } else { level }
 }
 
 /// Decodes a JSON document, and refuses the values of other modules.
@@ -101,7 +103,7 @@ fn unsupported(refusal: &Refusal) -> Reply {
 
 fn read_encoding(source: &mut Source<impl BufRead>, dialect: Dialect) -> Result<Encoding, Fault> {
     let mut type_byte = source.byte()?;
-    if (type_byte, dialect) == (KEY_METADATA, Dialect::Redis) {
+    if type_byte == KEY_METADATA && dialect != Dialect::Valkey {
         skip_key_metadata(source)?;
         type_byte = source.byte()?;
     }

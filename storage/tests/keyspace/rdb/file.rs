@@ -114,11 +114,11 @@ fn reader_stops_exactly_at_the_end_of_the_file() {
 fn errors_name_the_offset_the_key_and_the_cause() {
     let error = |file: &[u8]| records(file, limits(100)).unwrap_err().to_string();
     assert!(error(b"*2\r\n$6\r\nSELECT").ends_with("does not start with an RDB header"));
-    for header in ["REDIS0015", "REDIS0080", "VALKEY081", "VALKEY011"] {
+    for header in ["REDIS0016", "REDIS0080", "VALKEY081", "VALKEY011"] {
         assert!(error(&file(header, b"")).contains("is not supported; raftkv reads"), "{header}");
     }
     for (content, expected) in [
-        (&b"\x63\x01k"[..], "10: unknown value type 99"),
+        (&b"\x63\x01k"[..], r#"12, in key "k": unknown value type 99"#),
         (
             b"\x00\x01\n\x81\x7f\xff\xff\xff\xff\xff\xff\xff",
             r#"21, in key "\n": impossible string length 9223372036854775807"#,

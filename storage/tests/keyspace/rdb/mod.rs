@@ -6,6 +6,7 @@ mod parts;
 mod restore;
 mod samples;
 mod servers;
+mod templates;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::rdb_file::{Limits, Record};

@@ -24,7 +24,7 @@ fn newer_versions_need_level_4() {
         assert_eq!(parse_libraries(&libraries), Ok(vec![b"f".to_vec()]));
         assert_eq!(payload_level(&libraries), FeatureLevel::V4);
     }
-    for version in [15, 79, 81] {
+    for version in [16, 79, 81] {
         let value = payload(b"\x00\x01v", version);
         assert_eq!(gate(&value), FeatureLevel::V1);
         assert_eq!(show(&restore(&mut new, "k", &value)), WRONG_VERSION);

@@ -1,4 +1,4 @@
-//! Streaming decoder of RDB values in every encoding up to Redis 8.8 and Valkey 9.1.
+//! Streaming decoder of RDB values in every encoding up to Redis 8.10 and Valkey 9.1.
 //!
 //! It turns a value into [elements](super::part::element), in chunks of bounded size. It holds at
 //! most one listpack, ziplist, intset or JSON document in memory, and never allocates by a length
@@ -22,6 +22,8 @@ use crate::keyspace::values::json::limits::DOCUMENT_BYTES_MAX;
 use chunks::Chunker;
 pub(super) use chunks::{Bounds, Refusal, Step};
 use collection::CollectionDecoder;
+use collection::template::TemplateDecoder;
+pub(super) use collection::template::Templates;
 use source::{Fault, Source};
 use stream::StreamDecoder;
 use types::Encoding;
@@ -39,6 +41,7 @@ pub(super) struct Decoder {
 enum DecoderState {
     Start(Encoding),
     Collection(Box<CollectionDecoder>),
+    Template(Box<TemplateDecoder>),
     Stream(Box<StreamDecoder>),
     /// The chunker has all of it.
     Document,
@@ -60,7 +63,11 @@ impl Decoder {
     }
 
     /// Decodes the next step. Only a chunk that is not the last is followed by another.
-    pub(super) fn next(&mut self, source: &mut Source<impl BufRead>) -> Result<Step, Fault> {
+    pub(super) fn next(
+        &mut self,
+        source: &mut Source<impl BufRead>,
+        templates: &mut Templates,
+    ) -> Result<Step, Fault> {
         let chunker = &mut self.chunker;
         loop {
             let (value_type, has_more) = match &mut self.state {
@@ -84,6 +91,11 @@ impl Decoder {
                     self.state = DecoderState::Collection(Box::new(decoder));
                     continue;
                 }
+                DecoderState::Start(Encoding::Template(form)) => {
+                    let decoder = TemplateDecoder::new(*form, source, templates, chunker)?;
+                    self.state = DecoderState::Template(Box::new(decoder));
+                    continue;
+                }
                 DecoderState::Start(Encoding::Stream(form)) => {
                     self.state = DecoderState::Stream(Box::new(StreamDecoder::new(*form, source)?));
                     continue;
@@ -91,6 +103,7 @@ impl Decoder {
                 DecoderState::Collection(decoder) => {
                     (decoder.value_type(), decoder.advance(source, chunker)?)
                 }
+                DecoderState::Template(decoder) => (Type::Hash, decoder.advance(source, chunker)?),
                 DecoderState::Stream(decoder) => (Type::Stream, decoder.advance(source, chunker)?),
             };
             if let Some(chunk) = chunker.take_full() {

@@ -20,6 +20,9 @@ pub(crate) enum Fault {
     TruncatedString { start: u64, length: u64 },
     #[error("{0}")]
     Damaged(&'static str),
+    /// The data may be intact, but has a format or a size that this reader does not support.
+    #[error("{0}")]
+    Unsupported(String),
     #[error("{0}")]
     Other(String),
 }

@@ -1,20 +1,21 @@
 //! RDB versions, and the meaning of each type byte.
 //!
 //! Redis and Valkey share the formats up to version 11. From there on they assign type bytes
-//! independently, and Valkey counts its versions from 80.
+//! independently, and Valkey counts its versions from 80. A later version may give a type byte or
+//! an opcode another meaning, so no part of an unknown version is read.
 
 use super::source::Fault;
 use crate::keyspace::rdb::part::element::Type;
 
-/// The version of Redis 8.8.
-pub(crate) const REDIS_VERSION_MAX: u16 = 14;
+/// The version of Redis 8.10, which adds hash templates.
+pub(crate) const TEMPLATES_VERSION: u16 = 15;
 /// The version of Valkey 9.0 and 9.1.
 pub(crate) const VALKEY_VERSION: u16 = 80;
 
 /// The server whose type bytes and opcodes the data uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Dialect {
-    Redis,
+    Redis { has_templates: bool },
     Valkey,
 }
 
@@ -22,7 +23,8 @@ impl Dialect {
     /// Returns the dialect of an RDB version, if that version can be read.
     pub(crate) fn of(version: u16) -> Option<Self> {
         match version {
-            0..=REDIS_VERSION_MAX => Some(Self::Redis),
+            0..TEMPLATES_VERSION => Some(Self::Redis { has_templates: false }),
+            TEMPLATES_VERSION => Some(Self::Redis { has_templates: true }),
             VALKEY_VERSION => Some(Self::Valkey),
             _ => None,
         }
@@ -34,6 +36,7 @@ impl Dialect {
 pub(crate) enum Encoding {
     String,
     Collection(Layout),
+    Template(TemplateForm),
     Stream(StreamForm),
     /// A JSON document, or another module's value.
     Module,
@@ -85,6 +88,15 @@ pub(super) enum Deadlines {
     Trailing,
 }
 
+/// The encoding of a hash whose field names are in a template.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TemplateForm {
+    /// Whether the hash carries its template. Otherwise it refers to one of the file's.
+    pub(super) has_names: bool,
+    /// Whether the values are in one listpack.
+    pub(super) is_packed: bool,
+}
+
 /// The stream encodings. Each adds to the one before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum StreamForm {
@@ -131,14 +143,22 @@ impl Encoding {
             (20, _) => plain(Type::Set, Packed(Listpack)),
             (21, _) => Self::Stream(StreamForm::ActiveTime),
             (22, Dialect::Valkey) => layout(Type::Hash, Strings, Deadlines::Trailing),
-            (22, Dialect::Redis) => layout(Type::Hash, Strings, Deadlines::Absolute),
-            (23, Dialect::Redis) => layout(Type::Hash, Packed(Listpack), Deadlines::Absolute),
-            (24, Dialect::Redis) => layout(Type::Hash, Strings, Deadlines::WithEarliest),
-            (25, Dialect::Redis) => layout(Type::Hash, Packed(Listpack), Deadlines::WithEarliest),
-            (26, Dialect::Redis) => Self::Stream(StreamForm::Producers),
-            (27, Dialect::Redis) => Self::Stream(StreamForm::Released),
-            (28, Dialect::Redis) => Self::Array,
-            _ => return Err(Fault::Other(format!("unknown value type {type_byte}"))),
+            (22, Dialect::Redis { .. }) => layout(Type::Hash, Strings, Deadlines::Absolute),
+            (23, Dialect::Redis { .. }) => {
+                layout(Type::Hash, Packed(Listpack), Deadlines::Absolute)
+            }
+            (24, Dialect::Redis { .. }) => layout(Type::Hash, Strings, Deadlines::WithEarliest),
+            (25, Dialect::Redis { .. }) => {
+                layout(Type::Hash, Packed(Listpack), Deadlines::WithEarliest)
+            }
+            (26, Dialect::Redis { .. }) => Self::Stream(StreamForm::Producers),
+            (27, Dialect::Redis { .. }) => Self::Stream(StreamForm::Released),
+            (28, Dialect::Redis { .. }) => Self::Array,
+            (29..=32, Dialect::Redis { has_templates: true }) => Self::Template(TemplateForm {
+                has_names: matches!(type_byte, 29 | 31),
+                is_packed: matches!(type_byte, 29 | 30),
+            }),
+            _ => return Err(Fault::Unsupported(format!("unknown value type {type_byte}"))),
         })
     }
 }

@@ -1,5 +1,7 @@
 //! Decodes lists, sets, sorted sets and hashes. [`Layout`] describes their encodings.
 
+pub(super) mod template;
+
 use std::io::BufRead;
 
 use super::chunks::Chunker;
