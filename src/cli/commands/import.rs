@@ -13,7 +13,7 @@ use super::stored::{self, Stored};
 use super::target::TargetArgs;
 use crate::import::cluster::Cluster;
 use crate::import::patterns::Patterns;
-use crate::import::source::Source;
+use crate::import::source::{Method, Source};
 use crate::import::{ImportOptions, follow_server, import_file, import_saved, import_server};
 use crate::output::{self, CodedError, Report};
 
@@ -51,6 +51,10 @@ pub struct ImportArgs {
     /// Read the source with SCAN and DUMP, as the importer does by itself if PSYNC is forbidden
     #[arg(long)]
     scan: bool,
+    /// As --scan, but read the values with ordinary commands such as GET and HSCAN instead of DUMP.
+    /// The importer does this by itself if it does not know the source's RDB format
+    #[arg(long)]
+    read_commands: bool,
     #[command(flatten)]
     point: TargetArgs,
     #[command(flatten)]
@@ -68,10 +72,16 @@ pub fn run(args: &ImportArgs) -> anyhow::Result<()> {
 
 fn import(args: &ImportArgs) -> anyhow::Result<Report> {
     let url = args.source.to_str().filter(|text| is_server(text));
-    let source = url.map(|url| Source::new(url, &args.access, args.scan)).transpose()?;
+    let method = match (args.read_commands, args.scan) {
+        (true, _) => Method::Commands,
+        (false, true) => Method::Dump,
+        (false, false) => Method::Psync,
+    };
+    let source = url.map(|url| Source::new(url, &args.access, method)).transpose()?;
     let flags = [
         (args.follow, "--follow"),
         (args.scan, "--scan"),
+        (args.read_commands, "--read-commands"),
         (args.replace_all_imports, "--replace-all-imports"),
     ];
     if let Some((_, flag)) = flags.iter().find(|(is_set, _)| *is_set && source.is_none()) {

@@ -52,8 +52,8 @@ impl Limits {
             value_bytes_max: lowest("max_value_bytes", |it| it.max_value_bytes)? as usize,
             request_bytes_max: (lowest("max_body_bytes", |it| it.max_body_bytes)? as usize)
                 .saturating_sub(OVERHEAD_BYTES),
-            // The importer has two encodings: with the additions of Redis 8.8, and without.
-            level: if level.follows_redis_8_8() { FeatureLevel::V6 } else { FeatureLevel::V4 },
+            // Imports begin at level 4, and a cluster below it refuses the first step.
+            level: level.max(FeatureLevel::V4),
             time_ms: lowest("time_ms", |it| it.time_ms)?,
             shards: endpoint.shard(),
         })

@@ -18,6 +18,7 @@ use super::aof::{self, Unit, manifest};
 use super::cluster::Limits;
 use super::inventory::Inventory;
 use super::patterns::Patterns;
+use super::remarks;
 use crate::output::{CodedError, Progress, print_note};
 
 /// An auxiliary field of the importer's own RDB data: its deadlines are only approximate.
@@ -260,7 +261,7 @@ fn read_file(
                     key,
                     reason: ONE_DATABASE.to_owned(),
                 },
-                record => record,
+                record => remarks::decode(&record).unwrap_or(record),
             };
             visit(Item::Record(record)).map_err(|error| match error.is::<Damage>() {
                 true => error.context(format!("{name}: damaged at offset {start}")),

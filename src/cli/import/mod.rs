@@ -8,6 +8,7 @@
 //! | `patterns` | Choose keys with `--match` |
 //! | `inventory` | Create or name search indexes, and name whatever else is left out |
 //! | `source` | Find and read the servers of a running source |
+//! | `remarks` | Carry what a scan has found out about single keys |
 //! | `identity`, `copy` | Recognise an earlier import from the same source, and replace its keys |
 //! | `follow` | Apply the source's later writes, and say when it is safe to switch |
 //! | `verify`, `repair` | Compare both sides; copy single keys again |
@@ -29,6 +30,7 @@ pub(crate) mod input;
 mod inventory;
 mod load;
 pub(crate) mod patterns;
+mod remarks;
 mod repair;
 mod restore;
 pub(crate) mod source;
@@ -37,13 +39,16 @@ mod steps;
 mod survey;
 mod verify;
 
+use anyhow::anyhow;
+use raftkv_storage::keyspace::rdb_file::ReadError;
+
 use crate::output::{self, Report};
 use cluster::Cluster;
 use copy::Origin;
 use input::Input;
 use patterns::Patterns;
 use repair::Repairer;
-use source::Source;
+use source::{Snapshot, Source};
 use steps::Steps;
 use survey::Survey;
 use verify::Tolerance;
@@ -73,12 +78,34 @@ pub(crate) fn import_file(
 ) -> anyhow::Result<Report> {
     let input = input.matching(&options.patterns);
     if options.verify {
-        return verify::compare(&input, &mut cluster, Tolerance::default())?.report();
+        let compared = verify::compare(&input, &mut cluster, Tolerance::default());
+        return compared.map_err(advise_on_format)?.report();
     }
-    let survey = Survey::take(&input, cluster.limits, options.skip_unsupported)?;
+    let survey = Survey::take(&input, cluster.limits, options.skip_unsupported);
+    load_file(options, &input, &survey.map_err(advise_on_format)?, cluster)
+}
+
+/// Adds the way round to the error for a file that may be from a newer server.
+fn advise_on_format(error: anyhow::Error) -> anyhow::Error {
+    if !error.downcast_ref().is_some_and(ReadError::is_unsupported) {
+        return error;
+    }
+    anyhow!(
+        "{}. Nothing was imported. Load the file into a server of the version that wrote it, and \
+         run 'raftkv import redis://HOST:PORT', which falls back to ordinary read commands",
+        output::with_causes(&error)
+    )
+}
+
+fn load_file(
+    options: &ImportOptions,
+    input: &Input,
+    survey: &Survey,
+    cluster: Cluster,
+) -> anyhow::Result<Report> {
     let mut steps = options.steps(cluster, survey.checksum, survey.commands > 0);
-    copy::import_file(&mut steps, &input, &survey)?;
-    Ok(survey.inventory.complete(survey.report(&input), &mut steps.cluster))
+    copy::import_file(&mut steps, input, survey)?;
+    Ok(survey.inventory.complete(survey.report(input), &mut steps.cluster))
 }
 
 /// Imports or verifies the state of a backup or an archive at a log index.
@@ -117,16 +144,26 @@ pub(crate) fn import_server(
 ) -> anyhow::Result<Report> {
     let layout = source.locate()?;
     layout.doubt.iter().for_each(|doubt| output::print_note(format_args!("warning: {doubt}")));
-    let snapshot = source.snapshot(&layout)?;
+    let read = || {
+        let Snapshot { input, ids } = source.snapshot(&layout)?;
+        anyhow::Ok(Snapshot { input: input.matching(&options.patterns), ids })
+    };
+    if options.verify {
+        let compare = || verify::compare(&read()?.input, &mut cluster, Tolerance::default());
+        return source.with_fallback(compare)?.report();
+    }
+    let (survey, snapshot) = source.with_fallback(|| {
+        let snapshot = read()?;
+        Ok((Survey::take(&snapshot.input, cluster.limits, options.skip_unsupported)?, snapshot))
+    })?;
+    let input = &snapshot.input;
     // Treat a --match copy as a file import, so that it does not delete an earlier copy's keys.
-    if options.verify || !options.patterns.is_empty() {
-        if source.scans() && !options.verify {
+    if !options.patterns.is_empty() {
+        if source.scans() {
             output::print_note(repair::GUARANTEE);
         }
-        return import_file(options, snapshot.input, cluster);
+        return load_file(options, input, &survey, cluster);
     }
-    let input = &snapshot.input;
-    let survey = Survey::take(input, cluster.limits, options.skip_unsupported)?;
     let id = identity::find_import(&mut cluster, &layout)?;
     let mut steps = options.steps(cluster, id, false);
     let origin = Origin { layout: &layout, ids: &snapshot.ids, is_resync: false };

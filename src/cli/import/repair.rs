@@ -1,4 +1,4 @@
-//! Corrects a copy that was made with SCAN and DUMP, by reading single keys again.
+//! Corrects a copy that was made with SCAN, by reading single keys again.
 //!
 //! Such a copy is not from one moment. It is complete only once a further scan finds no difference.
 
@@ -22,7 +22,7 @@ use crate::output::{Report, print_note};
 /// How many comparisons in a row may find differences in a source that should not be changing.
 pub(super) const PASSES_MAX: usize = 4;
 
-pub(super) const GUARANTEE: &str = "note: SCAN and DUMP give no snapshot of one moment. Until a \
+pub(super) const GUARANTEE: &str = "note: a scan gives no snapshot of one moment. Until a \
     comparison finds no difference, the cluster can lack writes and show parts of transactions";
 
 /// The context of an error on the source's side.
@@ -55,13 +55,15 @@ impl Repairer<'_> {
     /// Scans the source, compares it with the cluster, and copies the keys that differ again.
     pub(super) fn pass(&mut self) -> anyhow::Result<Comparison> {
         let layout = self.source.locate().context(Unreadable)?;
-        let snapshot = self.source.snapshot(&layout).context(Unreadable)?;
         let tolerance = Tolerance {
             others_than: Some(self.steps.id),
             other_libraries: self.extras.has_other_libraries,
             unsupported: self.skips_unsupported,
         };
-        let mut comparison = verify::compare(&snapshot.input, &mut self.steps.cluster, tolerance)?;
+        let (mut comparison, snapshot) = self.source.with_fallback(|| {
+            let snapshot = self.source.snapshot(&layout).context(Unreadable)?;
+            Ok((verify::compare(&snapshot.input, &mut self.steps.cluster, tolerance)?, snapshot))
+        })?;
         let is_same = snapshot.ids.iter().all(String::is_empty)
             || identity::continues(&self.steps.history, &layout.replication_ids());
         ensure!(is_same || comparison.surplus * 2 <= comparison.keys, LOST_DATA);
@@ -114,6 +116,11 @@ impl Repairer<'_> {
 
     /// Gives these keys the values that they now have on the source, or deletes them.
     pub(super) fn refresh(&mut self, layout: &Layout, keys: &Keys) -> anyhow::Result<()> {
+        let source = self.source;
+        source.with_fallback(|| self.try_refresh(layout, keys))
+    }
+
+    fn try_refresh(&mut self, layout: &Layout, keys: &Keys) -> anyhow::Result<()> {
         for shard in &layout.shards {
             let mut by_db = BTreeMap::<u64, Vec<&[u8]>>::new();
             for (db, key) in keys.iter().filter(|(_, key)| shard.has_key(key)) {

@@ -105,7 +105,13 @@ impl Survey {
         match record {
             Record::Part(part) => self.add_part(&part, limits)?,
             Record::Library(source) => self.change_library(LibraryChange::Load(source))?,
-            Record::Unsupported { db, key, reason } => self.refuse(db, &key, reason)?,
+            Record::Unsupported { db, key, mut reason } => {
+                // JSON.GET reads a document whatever its encoding.
+                if reason.starts_with("ReJSON-RL in encoding version") {
+                    reason += "; --read-commands can import it from a running server";
+                }
+                self.refuse(db, &key, reason)?
+            }
             Record::Dropped { db, key, what } => {
                 print_note(format_args!(
                     "warning: {} is imported without {what}",

@@ -52,13 +52,13 @@ pub(super) fn items(value: Value) -> Vec<Value> {
     items
 }
 
-fn bytes(value: &Value) -> &[u8] {
+pub(super) fn bytes(value: &Value) -> &[u8] {
     let Value::Bulk(bytes) = value else { panic!("not a string: {value:?}") };
     bytes
 }
 
 /// Returns the value that follows a name in a flat map.
-fn field(map: &Value, name: &str) -> Value {
+pub(super) fn field(map: &Value, name: &str) -> Value {
     items(map.clone()).chunks(2).find(|pair| pair[0].text() == Some(name)).unwrap()[1].clone()
 }
 

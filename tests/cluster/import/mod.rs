@@ -13,3 +13,4 @@ mod replace;
 mod scan;
 pub(crate) mod shards;
 mod switch;
+mod versions;

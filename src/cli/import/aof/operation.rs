@@ -160,6 +160,16 @@ fn text(error: Reply) -> String {
     text.strip_prefix(b"ERR ").unwrap_or(&text).escape_ascii().to_string().replace("\\'", "'")
 }
 
+/// Describes why RESTORE has failed. A payload that is refused may be from a newer server.
+fn restore_problem(error: Reply) -> String {
+    match text(error) {
+        problem if problem.starts_with("DUMP payload") || problem == "Bad data format" => {
+            format!("{problem}; import a server that has this data with --read-commands")
+        }
+        problem => problem,
+    }
+}
+
 /// Finds the errors that do not depend on the data.
 fn check(spec: &'static Spec, args: &[&[u8]], limits: Limits) -> Result<(), String> {
     if !spec.accepts(args.len()) {
@@ -169,7 +179,7 @@ fn check(spec: &'static Spec, args: &[&[u8]], limits: Limits) -> Result<(), Stri
     if let Err(error) = spec.validate(args)
         && run_alone(spec, args, limits).as_ref() == Err(&error)
     {
-        return Err(text(error));
+        return Err(if spec.name == "restore" { restore_problem(error) } else { text(error) });
     }
     let longest = args.iter().map(|arg| arg.len()).max().unwrap_or(0);
     if longest > KEY_BYTES_MAX && spec.keys(args).any(|at| args[at].len() > KEY_BYTES_MAX) {
@@ -177,7 +187,7 @@ fn check(spec: &'static Spec, args: &[&[u8]], limits: Limits) -> Result<(), Stri
     }
     let offset = || str::from_utf8(args[1]).ok()?.parse::<usize>().ok();
     let value_bytes = match spec.name {
-        "restore" => return run_alone(spec, args, limits).map_err(text),
+        "restore" => return run_alone(spec, args, limits).map_err(restore_problem),
         "setrange" => offset().unwrap_or(0).saturating_add(args[2].len()),
         "setbit" => offset().unwrap_or(0) / 8 + 1,
         "bitfield" => args[1..].windows(3).filter_map(bitfield_bytes).max().unwrap_or(0),

@@ -24,6 +24,8 @@ use crate::output::print_note;
 const UNITS_PER_SHARD: usize = 256;
 /// The commands with which Redis and Valkey move slots.
 const MIGRATION_COMMANDS: [&str; 4] = ["RESTORE-ASKING:", "TRIMSLOTS:", "SFLUSH:", "CLUSTER:"];
+const NO_REPLAY: &str =
+    "With --scan or --read-commands, the importer copies keys instead of replaying commands";
 pub(super) const RESHARDED: &str = "the source moves slots between its shards";
 
 /// Something in a stream that only a new copy can reproduce.
@@ -204,7 +206,8 @@ impl<'a> Applier<'a> {
                     }
                 }
                 Operation::Unsupported { db, key, reason } => {
-                    return Err(self.abandon(steps, anyhow!("{}: {reason}", describe(db, key))));
+                    let cause = anyhow!("{}: {reason}. {NO_REPLAY}", describe(db, key));
+                    return Err(self.abandon(steps, cause));
                 }
             }
         }

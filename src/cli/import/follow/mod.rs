@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `replica`, `applier`, `position` | Connect to each shard with PSYNC, and apply the streams |
 //! | `monitor`, `lag`, `expiry` | Decide meanwhile whether it is safe to switch |
-//! | `scan` | Do both for a source that forbids PSYNC |
+//! | `scan` | Do both for a source that forbids PSYNC, or has an unknown RDB format |
 //! | `link` | What the threads share |
 
 mod applier;

@@ -219,8 +219,12 @@ impl FollowMonitor {
             let shared = self.link.shared();
             (shared.endpoint.clone(), shared.tolerance)
         };
-        let snapshot = self.link.source.snapshot(&self.link.source.locate()?)?;
-        verify::compare(&snapshot.input, &mut Cluster::connect(&endpoint)?, tolerance)?.report()
+        let source = &self.link.source;
+        let compare = || {
+            let snapshot = source.snapshot(&source.locate()?)?;
+            verify::compare(&snapshot.input, &mut Cluster::connect(&endpoint)?, tolerance)
+        };
+        source.with_fallback(compare)?.report()
     }
 }
 

@@ -16,7 +16,9 @@ use super::link::{HEARTBEAT_INTERVAL, Link, POLL_INTERVAL, RECONNECT_INTERVAL};
 use super::position::{Place, Position};
 use crate::import::copy::{self, Origin};
 use crate::import::input::{Input, NoTemporarySpace};
-use crate::import::source::{Layout, Replication, Spool, in_parallel, is_permanent};
+use crate::import::source::{
+    Layout, Replication, Spool, in_parallel, is_permanent, is_undecodable,
+};
 use crate::import::steps::Steps;
 use crate::import::survey::Survey;
 use crate::output::{Progress, Report, print_note, with_causes};
@@ -69,6 +71,11 @@ pub(super) fn run(
         drain: None,
     };
     match follower.replicate() {
+        // The source may have been upgraded while it was followed.
+        Err(error) if is_undecodable(&error) => {
+            link.source.falls_back(&error);
+            Ok(None)
+        }
         Err(error) if !follower.has_streamed && link.source.falls_back(&error) => Ok(None),
         result => result.and_then(|()| follower.finish()),
     }
@@ -175,7 +182,9 @@ impl Follower<'_> {
         self.link.is_copied.store(false, SeqCst);
         let (input, mut places, spools) = match self.download(layout, started) {
             Ok(downloaded) => downloaded,
-            Err(error) if error.is::<NoTemporarySpace>() => return Err(error),
+            Err(error) if error.is::<NoTemporarySpace>() || is_undecodable(&error) => {
+                return Err(error);
+            }
             Err(error) => {
                 self.link.is_copied.store(self.applier.is_some(), SeqCst);
                 self.download_backoff =

@@ -1,5 +1,5 @@
-//! Follows a source that forbids PSYNC. After the first scan, it reads each key again that a
-//! keyspace notification names.
+//! Follows a source that forbids PSYNC, or whose RDB format is unknown. After the first scan, it
+//! reads each key again that a keyspace notification names.
 //!
 //! Once the writes have stopped, it compares all keys and repairs the differences. Switching is
 //! safe only after a comparison that has found none, and only until the next write.
@@ -90,6 +90,8 @@ pub(super) fn run(link: &Link, steps: &mut Steps) -> anyhow::Result<Report> {
     link.is_copied.store(false, SeqCst);
     // Each key arrives with its current deadline, so the cluster can let keys expire.
     steps.replays = false;
+    // A replication stream may have left writes behind, which the copy replaces.
+    steps.batches.take();
     let (source, now) = (&link.source, Instant::now());
     let mut activity = Activity {
         link,
@@ -99,8 +101,10 @@ pub(super) fn run(link: &Link, steps: &mut Steps) -> anyhow::Result<Report> {
         last_write: now,
     };
     let (layout, _) = activity.observe()?;
-    let snapshot = source.snapshot(&layout)?;
-    let survey = Survey::take(&snapshot.input, steps.cluster.limits, false)?;
+    let (survey, snapshot) = source.with_fallback(|| {
+        let snapshot = source.snapshot(&layout)?;
+        Ok((Survey::take(&snapshot.input, steps.cluster.limits, false)?, snapshot))
+    })?;
     let origin = Origin { layout: &layout, ids: &snapshot.ids, is_resync: false };
     let extras = copy::load_snapshot(steps, &snapshot.input, &survey, origin)?;
     link.is_copied.store(true, SeqCst);
@@ -209,7 +213,7 @@ impl Scanner<'_> {
         if std::mem::take(&mut self.is_safe) {
             self.activity.link.announce(Verdict::Unsafe(reason), 0);
         }
-        self.progress.update(format_args!("following with SCAN and DUMP: {reason}"));
+        self.progress.update(format_args!("following with SCAN: {reason}"));
     }
 
     fn finish(self) -> anyhow::Result<Report> {

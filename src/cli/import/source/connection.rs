@@ -14,7 +14,7 @@ use crate::output::Progress;
 
 const BUFFER_BYTES: usize = 256 << 10;
 const LINE_BYTES_MAX: u64 = 4096;
-/// The size of one reply, which is held twice while it is decoded. DUMP payloads are streamed.
+/// The size of one reply, which is held twice while it is decoded. Large values are streamed.
 const REPLY_BYTES_MAX: u64 = 128 << 20;
 const NESTING_MAX: usize = 8;
 
@@ -64,10 +64,19 @@ impl Value {
         if let Self::Array(items) = self { items } else { &[] }
     }
 
+    pub(super) fn number(&self) -> anyhow::Result<u64> {
+        self.text().parse().context("a reply is not a number")
+    }
+
+    /// Returns the value after a name in a flat map.
+    pub(super) fn get(&self, name: &str) -> Option<&Self> {
+        let mut pairs = self.items().chunks_exact(2);
+        pairs.find(|pair| pair[0].text() == name).map(|pair| &pair[1])
+    }
+
     /// Returns the text after a name in a flat map.
     pub(super) fn field(&self, name: &str) -> &str {
-        let mut pairs = self.items().chunks_exact(2);
-        pairs.find(|pair| pair[0].text() == name).map_or("", |pair| pair[1].text())
+        self.get(name).map_or("", Self::text)
     }
 }
 
@@ -145,6 +154,57 @@ impl Connection {
                 _ => bail!("unexpected reply \"{line:.60}\""),
             }
         }
+    }
+
+    /// Reads the head of an array, whose items the caller reads next.
+    pub(super) fn array_length(&mut self) -> anyhow::Result<u64> {
+        self.length('*')?.map(u64::from).context("unexpected null reply")
+    }
+
+    /// Reads the head of a string, or a null. The caller reads the content, and then calls
+    /// [`Connection::end_string`].
+    pub(super) fn string_length(&mut self) -> anyhow::Result<Option<u32>> {
+        self.length('$')
+    }
+
+    fn length(&mut self, marker: char) -> anyhow::Result<Option<u32>> {
+        let line = self.read_line()?;
+        match line.strip_prefix(marker).map(|digits| (digits, digits.parse())) {
+            Some(("-1", _)) => Ok(None),
+            Some((_, Ok(length))) => Ok(Some(length)),
+            _ => bail!("unexpected reply \"{line:.60}\""),
+        }
+    }
+
+    /// Passes so many bytes to `sink`, in pieces.
+    pub(super) fn copy(
+        &mut self,
+        length: u32,
+        mut sink: impl FnMut(&[u8]) -> anyhow::Result<()>,
+    ) -> anyhow::Result<()> {
+        let mut left = length as usize;
+        while left > 0 {
+            let bytes = match self.stream.fill_buf() {
+                Err(error) if error.kind() == ErrorKind::Interrupted => continue,
+                bytes => bytes?,
+            };
+            ensure!(!bytes.is_empty(), "the connection was closed");
+            let count = left.min(bytes.len());
+            sink(&bytes[..count])?;
+            self.stream.consume(count);
+            left -= count;
+        }
+        Ok(())
+    }
+
+    pub(super) fn read_array<const N: usize>(&mut self) -> io::Result<[u8; N]> {
+        let mut bytes = [0; N];
+        self.stream.read_exact(&mut bytes).map(|()| bytes)
+    }
+
+    pub(super) fn end_string(&mut self) -> anyhow::Result<()> {
+        ensure!(self.read_array()? == *b"\r\n", "a string in a reply has the wrong length");
+        Ok(())
     }
 
     pub(super) fn receive(&mut self) -> anyhow::Result<Value> {

@@ -7,30 +7,37 @@
 //! | `topology` | Find the servers that hold the data now |
 //! | `replication`, `spool` | Read a server as a replica does |
 //! | `dump`, `notifications` | Read a server that forbids PSYNC |
+//! | `commands` | Read the values of a server whose RDB format is unknown |
+//! | `rdb_writer`, `ttl`, `pace` | The file, the deadlines and the request sizes of a scan |
 //! | `indexes` | List the search indexes |
 
+mod commands;
 mod connection;
 mod dump;
 mod indexes;
 mod notifications;
+mod pace;
+mod rdb_writer;
 mod replication;
 mod server;
 mod spool;
 mod topology;
+mod ttl;
 
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use anyhow::{Context, ensure};
 use raftkv_config::sources::source::SourceArgs;
+use raftkv_storage::keyspace::rdb_file::ReadError;
 use raftkv_tls::client;
 
 use super::input::Input;
 use super::inventory::Inventory;
 use crate::output::print_note;
 pub(super) use connection::{Refused, is_permanent};
-use dump::Dump;
+use dump::{Dump, UnknownPayload};
 pub(super) use notifications::{Keys, Notifications};
 use replication::Forbidden;
 pub(super) use replication::Replication;
@@ -40,13 +47,22 @@ pub(super) use spool::{Feed, Spool};
 use topology::Topology;
 pub(super) use topology::{Layout, Shard};
 
+/// How a source is read. The importer moves down this list if a method fails.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Method {
+    Psync,
+    /// SCAN and DUMP.
+    Dump,
+    /// SCAN, and ordinary read commands for the values.
+    Commands,
+}
+
 pub(crate) struct Source {
     name: String,
     access: Access,
     topology: Mutex<Topology>,
     psync_command: Option<String>,
-    /// Whether the source is read with SCAN and DUMP.
-    scans: AtomicBool,
+    method: Mutex<Method>,
     has_warned_of_eviction: AtomicBool,
 }
 
@@ -70,8 +86,15 @@ pub(super) fn in_parallel<I: Send, T: Send>(
     })
 }
 
+/// Returns whether the error says that the importer cannot decode a server's RDB data. Data that
+/// looks damaged counts too, because a newer server may have changed an encoding.
+pub(super) fn is_undecodable(error: &anyhow::Error) -> bool {
+    error.is::<UnknownPayload>()
+        || error.downcast_ref().is_some_and(|it: &ReadError| it.io_error().is_none())
+}
+
 impl Source {
-    pub(crate) fn new(url: &str, args: &SourceArgs, scans: bool) -> anyhow::Result<Self> {
+    pub(crate) fn new(url: &str, args: &SourceArgs, method: Method) -> anyhow::Result<Self> {
         let given = args.address(url)?;
         let identity = args.source_cert.as_deref().zip(args.source_key.as_deref());
         let checks_name = !args.source_skip_hostname_check;
@@ -92,7 +115,7 @@ impl Source {
             access,
             topology: topology.into(),
             psync_command,
-            scans: scans.into(),
+            method: method.into(),
             has_warned_of_eviction: false.into(),
         })
     }
@@ -118,24 +141,50 @@ impl Source {
         }
     }
 
-    pub(super) fn scans(&self) -> bool {
-        self.scans.load(SeqCst)
+    fn method(&self) -> MutexGuard<'_, Method> {
+        self.method.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Changes to SCAN and DUMP if the error says that PSYNC is forbidden, and the user has not
-    /// named a command for it. Returns whether it has.
+    pub(super) fn scans(&self) -> bool {
+        *self.method() != Method::Psync
+    }
+
+    /// Changes to a method that avoids the error, if there is one, and says so. Returns whether it
+    /// has. A user who has named a command for PSYNC gets its refusal instead.
     pub(super) fn falls_back(&self, error: &anyhow::Error) -> bool {
-        let falls_back = error.is::<Forbidden>() && self.psync_command.is_none();
-        if falls_back {
-            self.scans.store(true, SeqCst);
+        let (mut method, name, cause) = (self.method(), &self.name, error.root_cause());
+        if *method != Method::Commands && is_undecodable(error) {
+            *method = Method::Commands;
             print_note(format_args!(
-                "{} refuses PSYNC ({}), so it is read with SCAN and DUMP. If PSYNC has another \
-                 name there, give it in --source-psync-command",
-                self.name,
-                error.root_cause()
+                "warning: raftkv cannot decode the RDB format of {name} ({cause}), so the import \
+                 falls back to ordinary read commands, as with --read-commands"
             ));
+        } else if *method == Method::Psync
+            && error.is::<Forbidden>()
+            && self.psync_command.is_none()
+        {
+            *method = Method::Dump;
+            print_note(format_args!(
+                "{name} refuses PSYNC ({cause}), so it is read with SCAN and DUMP. If PSYNC has \
+                 another name there, give it in --source-psync-command"
+            ));
+        } else {
+            return false;
         }
-        falls_back
+        true
+    }
+
+    /// Runs `attempt`, which reads the source, and repeats it after each change of the method.
+    pub(super) fn with_fallback<T>(
+        &self,
+        mut attempt: impl FnMut() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        loop {
+            match attempt() {
+                Err(error) if self.falls_back(&error) => {}
+                result => return result,
+            }
+        }
     }
 
     /// Asks a server to replicate to us. `from` is a replication ID and the last applied offset.
@@ -150,22 +199,20 @@ impl Source {
     }
 
     pub(super) fn dump(&self, address: &Address) -> anyhow::Result<Dump> {
-        Dump::start(&self.access, address)
+        let reads_commands = *self.method() == Method::Commands;
+        Dump::start(&self.access, address, reads_commands)
     }
 
     pub(super) fn subscribe(&self, address: &Address) -> anyhow::Result<Notifications> {
         Notifications::start(&self.access, address)
     }
 
-    /// Downloads the data of all shards.
+    /// Downloads the data of all shards. Call it inside [`Source::with_fallback`], together with
+    /// the first pass over the data, which finds any value that cannot be decoded.
     pub(super) fn snapshot(&self, layout: &Layout) -> anyhow::Result<Snapshot> {
         self.check_slots(layout, layout)?;
         let read = |shard| if self.scans() { self.scan(shard) } else { self.download(shard) };
-        let parts = match in_parallel(&layout.shards, read) {
-            Err(error) if self.falls_back(&error) => in_parallel(&layout.shards, read)?,
-            parts => parts?,
-        };
-        let (inputs, ids) = parts.into_iter().unzip();
+        let (inputs, ids) = in_parallel(&layout.shards, read)?.into_iter().unzip();
         Ok(Snapshot { input: self.join(layout, inputs)?, ids })
     }
 
@@ -176,7 +223,12 @@ impl Source {
 
     fn scan(&self, Shard { address, info, .. }: &Shard) -> anyhow::Result<(Input, String)> {
         let mut dump = self.dump(address)?;
-        dump.add_all().with_context(|| format!("cannot read {address} with SCAN and DUMP"))?;
+        dump.add_all().with_context(|| match *self.method() {
+            Method::Commands => format!("cannot read {address} with ordinary commands"),
+            _ => {
+                format!("cannot read {address} with SCAN and DUMP (--read-commands needs no DUMP)")
+            }
+        })?;
         Ok((dump.finish()?, info.replication_ids().next().unwrap_or_default().to_owned()))
     }
 

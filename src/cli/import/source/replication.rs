@@ -12,6 +12,7 @@ use anyhow::{Context, bail, ensure};
 use raftkv_storage::keyspace::rdb_file::{FileReader, Limits, Record};
 
 use super::connection::{Connection, Refused, is_permanent};
+use super::rdb_writer::{HEADER_BYTES, check_header};
 use super::server::{Access, Address, COMMAND_TIMEOUT, Info, is_replication_id};
 use crate::import::input::{Input, NoTemporarySpace, temporary_file};
 use crate::output::Progress;
@@ -90,7 +91,9 @@ impl Replication {
         let mut file = temporary_file()?;
         let is_sync = self.header.is_some();
         let received = receive_rdb(&mut self.connection, self.header.take(), &mut file);
-        received.with_context(|| format!("the snapshot from {} broke off", self.url))?;
+        received.with_context(|| {
+            format!("the snapshot from {} broke off; --scan needs none", self.url)
+        })?;
         if is_sync {
             let problem = "the source's snapshot has no replication offset; use --scan";
             (self.id, self.offset) = place_of(&mut file).context(Refused(problem.to_owned()))?;
@@ -165,7 +168,7 @@ fn psync(
 }
 
 /// Copies RDB data, which either has a length or ends with a mark. Nothing follows the mark until
-/// the replica's first acknowledgement.
+/// the replica's first acknowledgement. It stops at once if the data has an unknown version.
 fn receive_rdb(
     connection: &mut Connection,
     header: Option<String>,
@@ -175,11 +178,17 @@ fn receive_rdb(
     let mark = line.strip_prefix("$EOF:").filter(|mark| mark.len() == MARK_BYTES);
     let length = if mark.is_some() { u64::MAX } else { line[1..].parse()? };
     let (mut received, mut tail, mut progress) = (0, Vec::new(), Progress::start());
-    let mut answered = Instant::now();
+    let (mut answered, mut head) = (Instant::now(), Vec::new());
     while received < length {
         let chunk = connection.stream.fill_buf()?;
         ensure!(!chunk.is_empty(), "the connection was closed");
         let count = (length - received).min(chunk.len() as u64) as usize;
+        if head.len() < HEADER_BYTES {
+            head.extend_from_slice(&chunk[..count.min(HEADER_BYTES)]);
+            if head.len() >= HEADER_BYTES {
+                check_header(&head)?;
+            }
+        }
         file.write_all(&chunk[..count]).context(NoTemporarySpace)?;
         tail.extend_from_slice(&chunk[count.saturating_sub(MARK_BYTES)..count]);
         tail.drain(..tail.len().saturating_sub(MARK_BYTES));

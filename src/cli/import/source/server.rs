@@ -184,6 +184,14 @@ impl Info {
         self.0.lines().any(|line| line == "# Keyspace")
     }
 
+    /// Returns whether a database is reported to have hash fields with a TTL.
+    pub(super) fn has_field_ttls(&self) -> bool {
+        let counts = self.numbered("db").flat_map(|(_, counts)| counts.split(','));
+        counts.filter_map(|count| count.split_once('=')).any(|(name, count)| {
+            matches!(name, "subexpiry" | "keys_with_volatile_items") && count != "0"
+        })
+    }
+
     /// Returns `standalone`, `cluster` or `sentinel`.
     pub(super) fn mode(&self) -> Option<&str> {
         let is_cluster = self.field("cluster_enabled") == Some("1");
