@@ -4,6 +4,7 @@
 
 mod conventions;
 mod features;
+mod ignored;
 mod imports;
 mod layers;
 mod links;

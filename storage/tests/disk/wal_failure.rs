@@ -4,6 +4,8 @@ use std::path::Path;
 
 use raftkv_storage::Error;
 use raftkv_storage::wal::{Record, Recovered, Wal, WalOptions};
+use raftkv_test_support::needs;
+use raftkv_test_support::small_disk::SmallDisk;
 
 use crate::common::{command, directory, open, options, vote, write};
 
@@ -64,14 +66,12 @@ fn failure_poisons_the_log() {
 }
 
 /// On a file system that is really full, every error is a no-space error, no synced data is lost,
-/// and the log resumes once there is space. `SMALL_DISK` must name an empty file system of a few
-/// hundred KiB.
+/// and the log resumes once there is space.
+#[needs("mount-namespaces")]
 #[test]
-#[ignore = "needs a small file system: mount -t tmpfs -o size=200k tmpfs $SMALL_DISK"]
 fn appends_resume_after_a_really_full_disk() {
-    let disk = std::env::var_os("SMALL_DISK").expect("SMALL_DISK names a small file system");
-    let disk = Path::new(&disk);
-    let (ballast, dir) = (disk.join("ballast"), disk.join("wal"));
+    let disk = SmallDisk::new(200 * 1024);
+    let (ballast, dir) = (disk.path().join("ballast"), disk.path().join("wal"));
     std::fs::write(&ballast, vec![1; 64 * 1024]).unwrap();
     let (mut wal, _) = open(&dir).unwrap();
     let mut last = 0;
@@ -96,5 +96,4 @@ fn appends_resume_after_a_really_full_disk() {
     write(&mut wal, &[command(last + 1, 1, 3000)]);
     drop(wal);
     assert_eq!(recover(&dir).entries.len() as u64, last + 1);
-    std::fs::remove_dir_all(&dir).unwrap();
 }

@@ -16,6 +16,7 @@ pub mod parallel;
 pub mod process;
 pub mod random;
 pub mod releases;
+pub mod small_disk;
 pub mod wal;
 
 pub use raftkv_test_macros::{needs, test_each};
