@@ -27,7 +27,7 @@ struct Flags {
     store: StoreArgs,
 }
 
-#[needs("seaweedfs-4.18")]
+#[needs("seaweedfs-4.18", "slow-tests")]
 #[test]
 fn archive_and_backup_work_in_a_real_bucket() {
     let (server, mut shell) = (Seaweed::start(), Shell::new());

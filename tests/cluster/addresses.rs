@@ -125,6 +125,7 @@ fn new_node_at_an_old_address_is_not_taken_for_the_old_one() {
     assert_settled(&cluster);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn joiner_with_a_wrong_advertised_host_says_so_and_is_corrected_or_removed() {
     const WRONG: &str = "--advertise-host=127.0.0.99";
@@ -146,6 +147,7 @@ fn joiner_with_a_wrong_advertised_host_says_so_and_is_corrected_or_removed() {
     wait_for_listing(founder, &format!("localhost:{}", corrected.resp));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn lone_founder_recovers_from_the_nodes_that_joined() {
     let mut cluster = grown(&[&[], &[]]);
@@ -224,6 +226,7 @@ fn members_restart_although_another_cluster_answers_at_their_join_url() {
     cluster.nodes[0].wait_for_alarm("superseded", true);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn leader_that_joined_finds_a_late_founder_and_a_moved_one() {
     for has_moved in [false, true] {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use raftkv_test_support::needs;
@@ -14,6 +14,7 @@ use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, Node, assert_says, cli, wait_for, wait_until,
 };
+use raftkv_test_support::small_disk::SmallDisk;
 use serde_json::Value as Json;
 use tempfile::TempDir;
 
@@ -87,6 +88,7 @@ fn digest(node: &Node) -> (u64, String) {
     wait_for("a digest", || node.digest())
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restores_have_the_live_digests_after_failovers_outages_and_the_loss_of_all_disks() {
     let store = Store::new();
@@ -119,6 +121,7 @@ fn restores_have_the_live_digests_after_failovers_outages_and_the_loss_of_all_di
     assert_eq!(store.bases().len(), 1, "no failover or outage left a gap");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn resharding_waits_until_the_archive_and_the_standby_know_of_it() {
     let (store, new) = (Store::new(), Sharded::ready(2, 1, &[]));
@@ -243,32 +246,22 @@ fn bases_are_taken_periodically_and_old_ones_are_pruned() {
     assert_eq!(store.digest_at(index), Ok(live));
 }
 
-#[needs("mount-namespaces")]
+#[needs("mount-namespaces", "slow-tests")]
 #[test]
 fn full_archive_is_pruned() {
-    // The volume lasts until the shell's input is closed.
-    const MOUNT: &str = r#"mount -t tmpfs -o size=4m tmpfs "$0" && touch "$0/ballast" && cat"#;
-    let (dir, mut command) = (tempfile::tempdir().unwrap(), Command::new("unshare"));
-    command.args(["--map-root-user", "--mount", "sh", "-c", MOUNT]).arg(dir.path());
-    let mut shell = command.stdin(Stdio::piped()).spawn().unwrap();
-    let volume = format!("/proc/{}/root{}", shell.id(), dir.path().display());
-    let ballast = Path::new(&volume).join("ballast");
-    wait_until("the volume", || ballast.exists());
-
-    let store = Store { root: dir, url: format!("{volume}/archive") };
+    let disk = SmallDisk::new(4 << 20);
+    let store = Store { url: format!("{}/archive", disk.path().display()), ..Store::new() };
     let mut cluster = store.cluster(1, &["--archive-base-interval=1s"]);
     let node = &mut cluster.nodes[0];
     wait_until_archived(node);
     wait_until("several bases", || !node.run("INCR n").is_error() && store.bases().len() > 3);
-    fs::write(ballast, vec![0; 4 << 20]).unwrap_err();
+    fs::write(disk.path().join("ballast"), vec![0; 4 << 20]).unwrap_err();
     node.run("INCR n");
     node.wait_for_alarm("archive_failed", true);
     node.add_flag("--archive-retain=1s");
     node.restart();
     node.wait_for_write();
     wait_until_archived(node);
-    drop(cluster);
-    shell.wait().unwrap();
 }
 
 /// Returns a stopped cluster whose directory lacks the last 20 archived writes.
@@ -289,6 +282,7 @@ fn rolled_back(store: &Store) -> Cluster {
     cluster
 }
 
+#[needs("slow-tests")]
 #[test]
 fn rolled_back_cluster_that_has_passed_the_end_of_the_archive_does_not_continue_it() {
     let store = Store::new();
@@ -304,6 +298,7 @@ fn rolled_back_cluster_that_has_passed_the_end_of_the_archive_does_not_continue_
     assert_eq!(store.digest_at(index), Ok(live));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn rolled_back_cluster_does_not_continue_the_archived_log() {
     let store = Store::new();
@@ -319,6 +314,7 @@ fn rolled_back_cluster_does_not_continue_the_archived_log() {
     assert_eq!(store.digest_at(index), Ok(live));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn clone_stops_archiving_and_the_original_continues() {
     let store = Store::new();
@@ -343,6 +339,7 @@ fn clone_stops_archiving_and_the_original_continues() {
     assert_eq!(store.restored().run("GET owner").text(), Some("original"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn base_follows_a_lost_log_and_a_request() {
     let store = Store::new();
@@ -372,6 +369,7 @@ fn cluster_without_disks(store: &Store) -> Cluster {
     cluster
 }
 
+#[needs("slow-tests")]
 #[test]
 fn empty_nodes_wait_beside_an_archive_until_they_are_told_to_restore() {
     let store = Store::new();
@@ -406,6 +404,7 @@ fn empty_nodes_wait_beside_an_archive_until_they_are_told_to_restore() {
     assert_eq!(store.restored().run("GET key").text(), Some("newer"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn promotion_names_and_fences_a_main_site_that_was_restored_automatically_and_has_grown() {
     let store = Store::new();
@@ -433,6 +432,7 @@ fn promotion_names_and_fences_a_main_site_that_was_restored_automatically_and_ha
     assert_says(&promote("--give-up").unwrap_err(), "has fenced the voter");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn promotion_refuses_beside_a_main_site_that_was_recovered_without_fencing() {
     let mut cluster = Cluster::stopped(1, &[]);

@@ -4,6 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use raftkv_storage::timeline::Purpose;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{
     Cluster, Node, TIMEOUT, assert_says, cli, free_port, wait_until, wait_within,
@@ -34,6 +35,7 @@ fn parent(store: &Store) -> Cluster {
     cluster
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restore_waits_while_its_parent_serves_and_then_has_its_last_writes() {
     let store = Store::new();
@@ -66,6 +68,7 @@ fn restore_that_has_waited_for_a_founder_reads_the_archive_again() {
     assert_eq!(new.run("GET key").text(), Some("late"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restore_pauses_beside_its_returned_parent_and_its_replacement_fences_that() {
     let store = Store::new();

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::load::{Load, Mix};
 use raftkv_test_support::process::{
@@ -56,6 +57,7 @@ fn backup_from_a_follower_under_load_has_every_earlier_write() {
     before.check_keys(&restored(&file));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restore_keeps_all_replicated_state_and_accepts_new_members() {
     let mut old = Cluster::ready(1, &[]);

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{
     Cluster, Port, assert_says, cli, free_port, program, refusal, wait_for,
@@ -52,6 +53,7 @@ async fn a_port_that_a_client_has_is_waited_for() {
     one.leader();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn a_node_with_the_data_of_another_cluster_is_refused_and_ends() {
     let mut ours = Cluster::ready(3, &[]);

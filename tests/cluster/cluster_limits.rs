@@ -1,5 +1,6 @@
 //! CONFIG SET of the script and buffer limits, which changes all nodes.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{Cluster, FORWARD, Node, assert_says, wait_until};
 
@@ -35,6 +36,7 @@ fn wait_for_limits(cluster: &Cluster, limits: &[(&str, &str)]) {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn limits_survive_restarts_and_reach_new_members_until_they_are_reset() {
     let mut cluster = Cluster::ready(3, &["--script-time-limit-ms=200"]);

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::{Cluster, Node, wait_for};
 use rustix::process::Signal;
@@ -29,6 +30,7 @@ fn write_thousand(client: &mut Resp, thousand: u32) {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn a_follower_behind_the_log_catches_up_by_a_snapshot() {
     let mut cluster = Cluster::ready(3, &["--snapshot-log-bytes", "1048576"]);

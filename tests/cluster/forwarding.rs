@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 
 use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value, encode, http, http_get};
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, FORWARD, Node, Permit, wait_for, wait_until,
@@ -309,6 +310,7 @@ fn large_requests_and_replies_are_forwarded() {
     assert!(client.call(&["EXEC"]) == Ok(Value::Array(expected)));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn requests_fail_at_their_deadline_without_a_quorum() {
     let mut cluster = start(&[]);

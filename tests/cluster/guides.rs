@@ -79,7 +79,7 @@ fn follow_guide(page: &str, dir: &Path) {
 }
 
 /// No guide may leave a password, a setting or a key that makes a later one fail.
-#[needs("redis-cli", "curl", "jq")]
+#[needs("redis-cli", "curl", "jq", "slow-tests")]
 #[test]
 fn guides_work_in_reading_order_in_one_directory() {
     let (_permit, dir) = (Permit::shared(), tempfile::tempdir().unwrap());

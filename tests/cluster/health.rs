@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, End, FORWARD, Node, Port, assert_says, program, run_to_end, wait_for,
     wait_until,
@@ -24,6 +25,7 @@ fn await_healthy(node: &Node) -> String {
     wait_for("--check to succeed", || Some(status(node, &["--check"])).filter(|it| it.0)).1
 }
 
+#[needs("slow-tests")]
 #[test]
 fn status_follows_a_cluster_into_an_outage() {
     let mut cluster = Cluster::start(3, &[FORWARD, DEFAULT_TIMEOUT]);

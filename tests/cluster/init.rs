@@ -7,6 +7,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{Permit, Process, assert_says, program, run_to_end, wait_until};
 
 use crate::dev::port_range;
@@ -110,6 +111,7 @@ fn names_in(dir: &Path) -> Vec<String> {
     names
 }
 
+#[needs("slow-tests")]
 #[test]
 fn three_servers_are_restored_from_their_newest_backup_and_a_node_is_added() {
     let mut site = Site::running("ABC");
@@ -143,6 +145,7 @@ fn three_servers_are_restored_from_their_newest_backup_and_a_node_is_added() {
     site.wait_until_healthy("ABCD");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn replace_never_takes_over_from_a_cluster_that_serves() {
     let mut site = Site::running("A");
@@ -192,6 +195,7 @@ fn replace_never_takes_over_from_a_cluster_that_serves() {
     wait_until("the fence", || log().contains("fenced this node at"));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn damaged_or_foreign_backup_leaves_the_data_in_place() {
     let mut site = Site::running("A");

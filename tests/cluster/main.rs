@@ -3,6 +3,9 @@
 //! Tests run in parallel, each with its own ports and directory. A test that saturates the machine
 //! or is sensitive to load begins with `Permit::exclusive()`, and is marked
 //! `#[ignore = "heavy"]`. `.ci/run heavy` runs those.
+//!
+//! A test that takes more than about ten seconds beside the others on two cores is marked
+//! `#[needs("slow-tests")]`, so that only CI runs it by default.
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 

@@ -1,6 +1,7 @@
 //! Mixed pipelines share their syncs, and reply as if each command had been sent alone.
 
 use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Http, Resp, Value, encode, http, http_get};
 use raftkv_test_support::process::{Cluster, FORWARD, Node, TIMEOUT, wait_for};
 
@@ -271,6 +272,7 @@ fn permission_that_is_revoked_during_wait_applies_to_the_next_command() {
     assert!(matches!(&replies[2], Value::Error(text) if text.starts_with("NOPERM")), "{replies:?}");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn http_pipeline_does_not_accumulate_the_replies_of_session_commands() {
     const REPLY_BYTES: usize = 512 << 10;

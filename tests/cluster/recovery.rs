@@ -128,7 +128,7 @@ fn url_is_never_taken_for_a_local_path() {
     }
 }
 
-#[needs("seaweedfs-4.18")]
+#[needs("seaweedfs-4.18", "slow-tests")]
 #[test]
 fn keys_return_from_a_backup_and_an_archive_in_s3() {
     let (store, url) = (Seaweed::start(), format!("s3://{BUCKET}/production"));

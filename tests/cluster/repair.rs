@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{Cluster, Node, assert_says, refusal, wait_for, wait_until};
 
@@ -59,6 +60,7 @@ fn corrupt_snapshots(node: &Node) -> PathBuf {
     newest(node, "snapshots")
 }
 
+#[needs("slow-tests")]
 #[test]
 fn a_damaged_node_says_what_is_wrong_and_is_repaired_from_the_leader() {
     let mut cluster = stopped();
@@ -102,6 +104,7 @@ fn a_damaged_node_says_what_is_wrong_and_is_repaired_from_the_leader() {
 }
 
 /// `--repair` is accepted on an empty directory, also after a start without it.
+#[needs("slow-tests")]
 #[test]
 fn a_node_whose_directory_is_lost_comes_back_on_an_empty_one() {
     let mut cluster = stopped();
@@ -139,6 +142,7 @@ fn damaged_logs_on_all_nodes_are_refused_by_all_and_not_repaired_into_an_empty_s
     damage_on_all_nodes(|node| (corrupt_log(node), 0..1));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn damaged_snapshots_on_all_nodes_are_refused_by_all_and_not_repaired_into_an_empty_store() {
     // What is spoiled belongs to the first block, which begins behind the header.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Http, Value, http_get};
 use raftkv_test_support::process::events::{EventStream, OpenError};
 use raftkv_test_support::process::{
@@ -83,6 +84,7 @@ fn assert_one_cluster(cluster: &Cluster, value: &str) {
     cluster.assert_converged();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn one_backup_restored_on_every_node_forms_one_cluster() {
     let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
@@ -100,6 +102,7 @@ fn one_backup_restored_on_every_node_forms_one_cluster() {
     assert_one_cluster(&cluster, "new");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restored_nodes_that_start_one_at_a_time_wait_for_a_majority() {
     let (source, mut cluster) = (Cluster::start(1, &[]), Cluster::stopped(3, &[DEFAULT_TIMEOUT]));
@@ -125,6 +128,7 @@ fn restored_nodes_that_start_one_at_a_time_wait_for_a_majority() {
     assert_suspended(&cluster.nodes[0], "split_cluster");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restored_node_admits_named_peers_that_are_empty_or_join() {
     let source = Cluster::start(1, &[]);
@@ -157,6 +161,7 @@ fn nodes_with_different_backups_do_not_serve_until_one_is_chosen() {
     assert_one_cluster(&cluster, "second");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn recovered_node_does_not_serve_beside_the_old_majority() {
     let mut cluster = Cluster::start(3, &[DEFAULT_TIMEOUT]);
@@ -219,6 +224,7 @@ fn clusters_that_have_served_apart_keep_their_data_and_stop_serving() {
     assert_one_cluster(&cluster, &stopped.to_string());
 }
 
+#[needs("slow-tests")]
 #[test]
 fn positions_and_versions_from_before_a_restore_are_refused() {
     let mut cluster = Cluster::start(1, &[]);
@@ -253,6 +259,7 @@ fn positions_and_versions_from_before_a_restore_are_refused() {
     old.into_iter().for_each(|revision| assert_gone(&cluster, revision));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn old_voters_stop_for_good_only_if_the_recovery_fences_them() {
     let mut cluster = Cluster::ready(2, &[DEFAULT_TIMEOUT]);
@@ -279,6 +286,7 @@ fn old_voters_stop_for_good_only_if_the_recovery_fences_them() {
     assert_superseded(&mut cluster.nodes[..2]);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restored_cluster_fences_from_any_member_at_any_address() {
     let mut old = Cluster::ready(1, &[]);

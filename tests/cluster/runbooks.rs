@@ -102,7 +102,7 @@ impl Shell {
     }
 }
 
-#[needs("curl")]
+#[needs("curl", "slow-tests")]
 #[test]
 fn membership_and_upgrade_pages_work_as_written() {
     let mut shell = Shell::start(PAGES);
@@ -214,7 +214,7 @@ fn next_section(page: &mut VecDeque<(String, String)>, title: &str) -> String {
     commands
 }
 
-#[needs("curl", "ps", "redis-cli")]
+#[needs("curl", "ps", "redis-cli", "slow-tests")]
 #[test]
 fn set_up_security_and_backup_pages_work_in_reading_order_with_tls() {
     let (mut shell, mut page) = (Rehearsal::start(), runbooks(SET_UP));
@@ -263,7 +263,7 @@ fn prepare_disaster() -> (Rehearsal, [&'static str; 6]) {
     (shell, blocks.try_into().unwrap())
 }
 
-#[needs("ps", "redis-cli")]
+#[needs("ps", "redis-cli", "slow-tests")]
 #[test]
 fn disaster_page_recovers_a_survivor_with_tls() {
     let (mut shell, [status, compare, recover, move_aside, start, _]) = prepare_disaster();
@@ -281,7 +281,7 @@ fn disaster_page_recovers_a_survivor_with_tls() {
     assert_eq!(shell.redis("GET greeting"), "hello");
 }
 
-#[needs("ps", "redis-cli")]
+#[needs("ps", "redis-cli", "slow-tests")]
 #[test]
 fn disaster_page_restores_the_newest_backup_of_three_servers_with_tls() {
     let (mut shell, [.., restore]) = prepare_disaster();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value, encode, http_get};
 use raftkv_test_support::process::{Cluster, FORWARD, Node, wait_until, wait_within};
 
@@ -58,6 +59,7 @@ fn runaway_script_writes_nothing_and_causes_no_election() {
     assert_eq!(leader.number("term"), term);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn pipelined_scripts_do_not_share_a_timestamp_or_a_reply_limit() {
     const SLOW: &str = "local start = os.clock() while os.clock() - start < 0.3 do end return 0";
@@ -103,6 +105,7 @@ fn version_that_a_script_reads_is_the_one_that_is_stored() {
 }
 
 /// The script runs for longer than the normal timeout of any request.
+#[needs("slow-tests")]
 #[test]
 fn long_clean_up_and_the_requests_behind_it_complete() {
     const CLEAN_UP: &str = "

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 
 use raftkv_storage::{Error, snapshot, wal};
 use raftkv_test_support::disk::{Corruption, DiskState, SECTOR, SimDisk, Survival};
+use raftkv_test_support::random::sample;
 
 use crate::runner::{Runner, Seen, recover, repair};
 use crate::script::Script;
@@ -214,7 +215,7 @@ fn losses(closed: &Closed) -> Vec<Damage> {
 }
 
 fn seeds() -> std::ops::Range<u64> {
-    if cfg!(debug_assertions) { 100..103 } else { 100..130 }
+    100..100 + sample(30)
 }
 
 #[test]

@@ -2,14 +2,14 @@
 //! follows is crashed at every call too, and so is the recovery after that.
 //!
 //! `CRASH_RECOVERIES` sets the approximate number of recoveries. The default covers two whole
-//! scripts, or a few thousand recoveries with debug assertions. `CRASH_SCENARIO` replays one
-//! scenario and prints its calls.
+//! scripts in CI, and a fifth of their crashes elsewhere. `CRASH_SCENARIO` replays one scenario
+//! and prints its calls.
 
 use std::fmt;
 use std::str::FromStr;
 
 use raftkv_test_support::disk::{SimDisk, Survival};
-use raftkv_test_support::random::Random;
+use raftkv_test_support::random::{Random, sample};
 
 use crate::runner::{Reached, Runner, recover, recover_and_go_on};
 use crate::script::Script;
@@ -158,7 +158,7 @@ fn report(scenario: &Scenario, reason: &str) -> ! {
 }
 
 fn recoveries_wanted() -> u64 {
-    let default = if cfg!(debug_assertions) { 3_000 } else { 2 * PER_SCRIPT };
+    let default = sample(2 * PER_SCRIPT);
     let asked = std::env::var("CRASH_RECOVERIES").ok();
     asked.map_or(default, |asked| asked.parse().expect("CRASH_RECOVERIES is a number"))
 }

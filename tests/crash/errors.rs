@@ -4,6 +4,7 @@
 use raftkv_storage::Error;
 use raftkv_test_support::disk::{SimDisk, Survival};
 use raftkv_test_support::parallel;
+use raftkv_test_support::random::sample;
 use rustix::io::Errno;
 
 use crate::runner::{Runner, recover, recover_and_go_on};
@@ -79,7 +80,7 @@ fn run(script: &Script, call: u64, errno: Errno, survival: Survival, recoveries:
 #[test]
 fn io_error_at_any_call_acknowledges_only_durable_data() {
     let (mut recoveries, mut healed, mut runs) = (0, 0, 0);
-    for seed in 200..208 {
+    for seed in 200..200 + sample(8) {
         let script = Script::new(seed, STEPS);
         let disk = SimDisk::new(0);
         Runner::new(&disk, &script).run().unwrap();

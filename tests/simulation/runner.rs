@@ -8,6 +8,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use raftkv_test_support::parallel;
+use raftkv_test_support::random::sample;
 
 use crate::applications::Coverage;
 use crate::leases::Tally;
@@ -18,8 +19,7 @@ use crate::workers::{self, Work};
 use crate::world::corruption::{self, Found};
 use crate::world::{Summary, World};
 
-/// The number of seeds that a plain `cargo test` runs. Without optimisation each takes ten times as
-/// long.
+/// The number of seeds that `cargo test` runs in CI.
 const SEEDS: u64 = 300;
 /// Seeds that are multiples of this are run twice, to check determinism. Half of them are
 /// application runs.
@@ -27,8 +27,8 @@ const TWICE: u64 = 50;
 /// The time limit for shrinking a failing plan.
 const SHRINKING: Duration = Duration::from_secs(60);
 const PROGRESS: Duration = Duration::from_secs(10);
-/// A set of runs fails if one in this many has an undecided history. A smaller set than the default
-/// one is judged as if it had that size.
+/// A set of runs fails if one in this many has an undecided history. A set of fewer than `SEEDS`
+/// runs is judged as if it had that size.
 const UNDECIDED_ONE_IN: u64 = 100;
 /// A set of at least this many runs must exercise every kind of fault.
 const ALL_KINDS_AFTER: u64 = 300;
@@ -37,7 +37,7 @@ const TEST: &str = "cargo test --test simulation --";
 const USAGE: &str = "\
 usage: cargo test --test simulation -- [OPTIONS]
 
-  --seeds N             run N seeds (default 300)
+  --seeds N             run N seeds (default 60, or 300 if CI is set)
   --first N             start at seed N (default 1)
   --minutes N           run seeds for N minutes
   --applications        skip the seeds without forwarding, scripts, databases and pub/sub
@@ -84,7 +84,7 @@ struct Arguments {
 }
 
 fn arguments() -> Result<Option<Arguments>, String> {
-    let mut arguments = Arguments { first: 1, seeds: SEEDS, ..Arguments::default() };
+    let mut arguments = Arguments { first: 1, seeds: sample(SEEDS), ..Arguments::default() };
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         let mut number = || {

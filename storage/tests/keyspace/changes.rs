@@ -8,6 +8,7 @@ use raftkv_storage::keyspace::command::{Batch, EntryHeader, by_id};
 use raftkv_storage::keyspace::http::{self, Versions};
 use raftkv_storage::keyspace::import::{self, Step, StepKind};
 use raftkv_storage::keyspace::txn::{self, Action, Branch};
+use raftkv_test_support::needs;
 
 use crate::common::{dump, parse, reloaded};
 use crate::keyspace_support::{Db, Random, push, rdb, seed};
@@ -185,6 +186,7 @@ fn evicted_key_is_reported() {
     assert_eq!(keys, [Some("c:1".into())]);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn every_changed_key_is_reported() {
     let mut random = Random(seed());

@@ -7,6 +7,7 @@ use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::feed::{Event, Feed, Filter, Position};
 use raftkv_storage::keyspace::{DbIndex, Reply, http};
+use raftkv_test_support::needs;
 
 use crate::common::{batch, bytes_of, call, items, reloaded, transaction};
 use crate::keyspace_support::{Db, Random, seed, show};
@@ -110,6 +111,7 @@ fn effects(db: &mut Db, commands: &str) -> Vec<String> {
     effects
 }
 
+#[needs("slow-tests")]
 #[test]
 fn dropping_an_index_with_its_documents_equals_deleting_them() {
     let (mut random, mut emptied, mut thinned) = (Random(seed()), 0, 0);

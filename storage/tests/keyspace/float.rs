@@ -1,5 +1,6 @@
 //! INCRBYFLOAT, compared with redis-server to the last digit.
 
+use raftkv_test_support::random::sample;
 use raftkv_test_support::test_each;
 
 use crate::keyspace_support::redis::Pair;
@@ -104,7 +105,7 @@ fn decimal(random: &mut Random) -> String {
 fn sums_of_random_numbers_match_redis(server: &str) {
     let mut pair = Pair::start(server);
     let mut random = Random(seed());
-    for _ in 0..5_000 {
+    for _ in 0..sample(5_000) {
         if random.below(3) == 0 {
             pair.check(&["SET".into(), "k".into(), decimal(&mut random).into_bytes()]);
         }

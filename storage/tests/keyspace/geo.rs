@@ -2,6 +2,7 @@
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::decimal_text;
+use raftkv_test_support::random::sample;
 use raftkv_test_support::test_each;
 use std::collections::BTreeMap;
 
@@ -77,7 +78,7 @@ fn random_commands_match_redis(server: &str) {
     let mut pair = Pair::start(server);
     let rounds = std::env::var("ROUNDS").ok().and_then(|rounds| rounds.parse().ok());
     let mut random = Random(seed());
-    for round in 0..rounds.unwrap_or(10_000) {
+    for round in 0..rounds.unwrap_or(sample(10_000)) {
         pair.check(&fill(random.pick(SHAPES), &mut random));
         check_distances(&mut pair);
         if round % 500 == 0 {

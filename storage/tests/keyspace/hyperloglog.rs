@@ -3,6 +3,7 @@
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use raftkv_storage::keyspace::Reply;
+use raftkv_test_support::random::sample;
 use raftkv_test_support::test_each;
 
 use crate::common::{call, script};
@@ -151,7 +152,7 @@ fn unusual_values_are_treated_as_in_redis(server: &str) {
     pair.check_line(&add);
     let mut runner = proptest::test_runner::TestRunner::deterministic();
     let rounds = std::env::var("ROUNDS").ok().and_then(|rounds| rounds.parse().ok());
-    for _ in 0..rounds.unwrap_or(2_000) / 20 {
+    for _ in 0..rounds.unwrap_or(sample(2_000)) / 20 {
         let tree = runs().new_tree(&mut runner).expect("bytes");
         let value = value(1, &tree.current());
         for line in CALLS {

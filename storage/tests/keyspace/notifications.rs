@@ -10,6 +10,7 @@ use raftkv_storage::keyspace::http::{self, Condition};
 use raftkv_storage::keyspace::pubsub::{Audience, ChannelKind, EventClasses, Messages};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_test_support::process::client::Resp;
+use raftkv_test_support::random::sample;
 use raftkv_test_support::test_each;
 
 use crate::common::{at_level, batch, dump};
@@ -177,7 +178,7 @@ fn every_event_has_the_same_class_as_in_redis(server: &str) {
 #[test_each("redis-7.0", "redis-8.8")]
 fn random_commands_in_several_databases_notify_as_in_redis(server: &str) {
     let mut both = Subscribed::new(Pair::start(server));
-    let rounds = std::env::var("ROUNDS").map_or(1000, |rounds| rounds.parse().unwrap());
+    let rounds = std::env::var("ROUNDS").map_or(sample(1000), |rounds| rounds.parse().unwrap());
     let mut random = Random(seed());
     for mut generator in generators::core() {
         both.reset("KEAnmoc");

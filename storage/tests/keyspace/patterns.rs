@@ -1,6 +1,7 @@
 //! Slow glob patterns in the SCAN family: each call blocks the event loop for a bounded time.
 
 use raftkv_storage::keyspace::Reply;
+use raftkv_test_support::needs;
 
 use crate::keyspace_support::Db;
 
@@ -43,6 +44,7 @@ fn filled(add: &str, count: usize, length: usize) -> Db {
     keyspace
 }
 
+#[needs("slow-tests")]
 #[test]
 fn scan_returns_early_on_a_slow_pattern() {
     for (add, scan) in KINDS {

@@ -4,6 +4,7 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, Step, StepKind};
 use raftkv_storage::keyspace::script::Speculation;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_test_support::needs;
 
 use crate::common::{at_level, batch, restart, shown, transaction};
 use crate::keyspace_support::Db;
@@ -185,6 +186,7 @@ fn reserve_is_bounded_and_other_scripts_leave_half_of_it() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn reserve_begins_at_the_size_of_the_data_if_the_limit_was_set_below_that() {
     for form in ATOMIC {

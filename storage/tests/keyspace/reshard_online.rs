@@ -18,6 +18,7 @@ use raftkv_storage::keyspace::{
 };
 use raftkv_storage::reshard::{ENDED, Group, Phase, Record, Step};
 use raftkv_storage::types::{ClusterId, Index};
+use raftkv_test_support::needs;
 
 use crate::cache::plan_all;
 use crate::common::{batch, bytes_of, items, restart, shown, slices};
@@ -221,6 +222,7 @@ fn change(db: &mut Db, generators: &mut [Generator], random: &mut Random) {
     db.execute(batch(&line));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn random_changes_between_rounds_reach_the_targets() {
     let (random, mut generators) = (&mut Random(seed()), generators::all());

@@ -3,6 +3,7 @@
 use raftkv_storage::keyspace::command::{Batch, EntryHeader};
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{Keyspace, Reply, watch};
+use raftkv_test_support::needs;
 
 use crate::common::{batch, parse, shown, transaction};
 use crate::keyspace_support::{Db, Random, push, seed};
@@ -93,6 +94,7 @@ fn blocking_call_without_a_serve_marker_is_one_attempt() {
 
 /// For any calls and commands, with or without replies: replicas agree, each gets a reply, and no
 /// client stays blocked on available data.
+#[needs("slow-tests")]
 #[test]
 fn replicas_serve_blocked_clients_identically() {
     const CALLS: [&str; 7] = [

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_storage::keyspace::{Keyspace, Reply};
+use raftkv_test_support::random::sample;
 
 use crate::common::{call, reloaded, script, snapshot};
 use crate::keyspace_support::{Db, Random, seed, show};
@@ -206,7 +207,7 @@ fn members(reply: &Reply) -> Vec<String> {
 fn large_sets_match_a_model() {
     let mut random = Random(seed());
     let (mut db, mut model) = (Db::new(), BTreeMap::<&str, BTreeSet<String>>::new());
-    for round in 0..3000 {
+    for round in 0..sample(3000) {
         let key = random.pick(&["a", "b", "c", "d"]);
         let others = [random.pick(&["a", "b", "c", "d"]), random.pick(&["a", "b", "c", "d"])];
         let [first, second] = others.map(|key| model.entry(key).or_default().clone());

@@ -7,6 +7,7 @@ use raftkv_storage::keyspace::command::{
     self, Args, Batch, DecodeError, EntryHeader, Handler, Spec, all, by_id, decode, internal,
     lookup, time_entry,
 };
+use raftkv_test_support::random::sample;
 
 use crate::common::slices;
 
@@ -253,7 +254,10 @@ fn any_command() -> impl Strategy<Value = (&'static Spec, Vec<Vec<u8>>)> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        failure_persistence: None, cases: sample(ProptestConfig::default().cases),
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn batch_encoding_round_trips(pushed in proptest::collection::vec(any_command(), 0..20)) {

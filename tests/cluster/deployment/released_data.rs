@@ -6,13 +6,14 @@
 //! key file gives the encrypted samples. All deadlines are absolute, in the year 2191.
 //!
 //! To add a tarball, run `data_and_backups_of_every_released_format_open_whole` with
-//! `RAFTKV_RECORD=PROGRAM_OF_THAT_RELEASE`.
+//! `RAFTKV_RECORD=PROGRAM_OF_THAT_RELEASE` and `--include-ignored`.
 
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{
     Cluster, Node, assert_says, cli, run_to_end, wait_for, wait_until,
@@ -325,6 +326,7 @@ fn assert_restores_whole(sample: &str) {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn data_and_backups_of_every_released_format_open_whole() {
     if let Ok(program) = std::env::var("RAFTKV_RECORD") {

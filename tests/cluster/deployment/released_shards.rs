@@ -5,11 +5,12 @@
 //! must evict the same keys, so the shard also stores the names of those that remain.
 //!
 //! To add a tarball, run `released_shards_and_standbys_open_whole` with
-//! `RAFTKV_RECORD=PROGRAM_OF_THAT_RELEASE`.
+//! `RAFTKV_RECORD=PROGRAM_OF_THAT_RELEASE` and `--include-ignored`.
 
 use std::process::Command;
 
 use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{cli, run_to_end, wait_for, wait_until};
@@ -99,6 +100,7 @@ fn assert_whole(sharded: &Sharded) {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn released_shards_and_standbys_open_whole() {
     if let Ok(program) = std::env::var("RAFTKV_RECORD") {
@@ -126,6 +128,7 @@ fn assert_opens_whole(format: u8) {
     assert_whole(&sharded);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn released_backup_set_and_sharded_archive_restore_whole() {
     formats_from(SHARD_FORMAT).for_each(assert_restores_whole);

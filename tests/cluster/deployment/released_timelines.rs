@@ -12,13 +12,14 @@
 //!
 //! A cluster that serves also has a file `DIRECTORY.json` with the release's description of it.
 //! To add a tarball, run `released_restored_and_resharded_clusters_open_whole` with
-//! `RAFTKV_RECORD=PROGRAM_OF_THAT_RELEASE`.
+//! `RAFTKV_RECORD=PROGRAM_OF_THAT_RELEASE` and `--include-ignored`.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::process::Command;
 
 use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{Node, assert_says, run_to_end, wait_for, wait_until};
 use serde_json::{Value, json};
@@ -156,6 +157,7 @@ fn assert_opens_whole(format: u8, names: &[&str], writers: &[&str]) {
     check(&deployment);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn released_restored_and_resharded_clusters_open_whole() {
     if let Ok(program) = std::env::var("RAFTKV_RECORD") {
@@ -167,6 +169,7 @@ fn released_restored_and_resharded_clusters_open_whole() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn clusters_that_a_release_has_replaced_still_refuse_writes() {
     for format in formats_from(TIMELINE_FORMAT) {

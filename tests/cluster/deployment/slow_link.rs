@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{Cluster, End, Port};
 
 use super::relay::Relay;
@@ -43,6 +44,7 @@ fn start_snapshot(extra_megabytes: usize) -> (Cluster, Relay, usize) {
     (cluster, relays[follower].clone(), follower)
 }
 
+#[needs("slow-tests")]
 #[test]
 fn snapshot_crosses_a_slow_link_in_one_attempt() {
     let (cluster, _, follower) = start_snapshot(0);
@@ -51,6 +53,7 @@ fn snapshot_crosses_a_slow_link_in_one_attempt() {
     assert_eq!(cluster.nodes[follower].log().matches("receiving snapshot").count(), 1);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn dead_connections_are_replaced_and_the_snapshot_is_sent_again() {
     // The transfer must still be running when the link dies.
@@ -87,6 +90,7 @@ fn entry_that_takes_longer_than_an_election_timeout_commits() {
     assert_eq!(leader.number("term"), term);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn long_election_timeout_tolerates_a_round_trip_of_over_a_second() {
     let (mut cluster, relays) = start(2, &["--election-timeout-ms=2000"]);

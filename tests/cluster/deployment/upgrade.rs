@@ -1,7 +1,7 @@
 //! Rolling upgrade from the released versions, and rollback to them.
 //!
 //! ```text
-//! RAFTKV_RELEASED=$(.ci/build-released) cargo test --test cluster -- --ignored
+//! RAFTKV_RELEASED=$(.ci/build-released) cargo test --test cluster -- --ignored upgrade
 //! ```
 
 use std::ops::RangeInclusive;

@@ -51,6 +51,7 @@ fn add_long_list(resp: &mut Resp, key: &str) {
     (0..ELEMENTS / 1000).for_each(|_| drop(resp.call(&command).unwrap()));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn every_type_returns_from_a_backup() {
     let ((old, _), (new, _)) = (start_cluster(1, &[]), start_cluster(1, &[]));
@@ -165,6 +166,7 @@ fn interrupted_import_leaves_no_partial_value_and_can_be_repeated() {
     assert_eq!((keys(node), run(node, &["LLEN long"])), ("long".into(), Value::Integer(ELEMENTS)));
 }
 
+#[needs("slow-tests")]
 #[test]
 fn import_continues_through_a_failover() {
     let (mut cluster, leader) = start_cluster(3, &[]);
@@ -182,7 +184,7 @@ fn import_continues_through_a_failover() {
     assert_says(&import(node, &file, &["--verify"]).unwrap(), &["verified: 3 keys"]);
 }
 
-#[needs("seaweedfs-4.18")]
+#[needs("seaweedfs-4.18", "slow-tests")]
 #[test]
 fn rdb_file_is_read_with_zstd_and_from_s3() {
     let ((cluster, _), store) = (start_cluster(1, &[]), Seaweed::start());

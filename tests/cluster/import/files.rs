@@ -35,7 +35,7 @@ fn rewrite(server: &Server) {
     });
 }
 
-#[needs("redis-7.0", "redis-7.2", "redis-7.4", "redis-8.8", "valkey-9.1")]
+#[needs("redis-7.0", "redis-7.2", "redis-7.4", "redis-8.8", "valkey-9.1", "slow-tests")]
 #[test]
 fn every_type_moves_from_each_server_and_back() {
     let (cluster, _) = start_cluster(1, &[]);

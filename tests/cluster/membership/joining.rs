@@ -1,5 +1,6 @@
 //! Joining as a voter or a read replica, and joins that are refused.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Value, http, http_get};
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, FORWARD, Node, program, wait_for, wait_until,
@@ -43,6 +44,7 @@ fn read_replica_stays_a_learner_until_it_is_promoted() {
     assert_eq!(cluster.nodes[c].read("key"), "written by B and D");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn every_operation_works_through_a_leader_a_follower_and_a_learner() {
     let mut cluster = Cluster::ready(2, &[]);
@@ -82,6 +84,7 @@ fn assert_unavailable(node: &Node) {
     assert_eq!(http_get(node.http, "/readyz").unwrap().0, 503);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn joiners_wait_for_a_cluster_and_never_found_one() {
     let mut cluster = Cluster::stopped(2, &[DEFAULT_TIMEOUT]);
@@ -102,6 +105,7 @@ fn joiners_wait_for_a_cluster_and_never_found_one() {
     cluster.assert_converged();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn ids_of_members_are_refused() {
     let mut cluster = Cluster::ready(1, &[]);

@@ -1,5 +1,6 @@
 //! Learners and joining nodes that are smaller than the voters.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{Cluster, Node, wait_until};
 
 use super::{assert_refused, remove};
@@ -49,6 +50,7 @@ fn small_learner_gets_no_data_until_the_data_fits() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn small_voter_is_refused_unless_the_data_fits_and_its_removal_restores_the_limit() {
     let mut cluster = large_founder_with_data();

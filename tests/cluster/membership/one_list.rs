@@ -5,6 +5,7 @@ use std::net::TcpStream;
 use std::process::Command;
 
 use raftkv_storage::members::ClusterStatus;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, Host, Node, Port, Process, assert_says, cli, program, wait_for,
@@ -91,6 +92,7 @@ fn wiped_majority_waits_for_the_node_that_is_down() {
     cluster.nodes[0].wait_for_status("recovering", true);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn one_join_list_founds_a_cluster_only_if_all_its_nodes_are_empty() {
     let mut cluster = nodes(4);
@@ -257,6 +259,7 @@ fn scale(cluster: &mut Cluster, replicas: usize) {
     assert_members(cluster, &"ABCDE"[..replicas], "");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn replicas_go_up_down_and_up_with_retained_and_deleted_volumes() {
     let mut cluster = nodes(5);

@@ -1,10 +1,12 @@
 //! Replacing the original nodes, and restarting those that remain.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD};
 
 use super::history::Clients;
 use super::{assert_members, join_all, remove};
 
+#[needs("slow-tests")]
 #[test]
 fn history_is_linearizable_from_1_to_3_to_5_to_3_nodes() {
     let mut cluster = Cluster::ready(1, &["--snapshot-log-bytes=65536", DEFAULT_TIMEOUT]);

@@ -1,5 +1,6 @@
 //! Removed ids that join again, beside the processes and directories that had them.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Host, Node};
 
 use super::{assert_members, remove, start_and_exit};
@@ -62,6 +63,7 @@ fn old_directory_at_the_new_members_address_gives_no_quorum() {
     cluster.put("key", "written by A and C");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn old_process_with_join_exits_beside_its_successor() {
     let mut cluster = Cluster::ready(1, &[]);

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::mpsc::{TryRecvError, channel};
 use std::time::Duration;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{Cluster, Node, Port, program, wait_until};
 use rustix::process::Signal;
 
@@ -28,6 +29,7 @@ fn remove_and_add_again(cluster: &Cluster) {
     assert!(second.wait_until_joined().voter);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn self_restart_keeps_the_version_and_the_name_after_the_program_is_replaced() {
     let dir = tempfile::tempdir_in(Path::new(&program()).parent().unwrap()).unwrap();

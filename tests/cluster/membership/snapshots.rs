@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::load::{Load, Mix};
 use raftkv_test_support::process::{Cluster, Node, Port, wait_until};
 
@@ -47,6 +48,7 @@ fn leader_keeps_the_log_that_follows_a_slow_snapshot() {
     crate::metrics::await_samples(&cluster.nodes[at], "snapshots_total{kind=installed}=1");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn joiner_survives_a_second_snapshot_and_crashes_while_it_catches_up() {
     let mut cluster = Cluster::ready(2, &[ELECTION]);

@@ -128,6 +128,7 @@ fn data_is_equal_after_restores_from_1_to_3_to_2_to_1_shards() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn nodes_that_each_restore_their_shard_form_one_deployment() {
     let old = Cluster::ready(1, &[]);
@@ -206,7 +207,7 @@ fn incomplete_mixed_or_corrupt_set_is_refused_before_any_write() {
     }
 }
 
-#[needs("seaweedfs-4.18")]
+#[needs("seaweedfs-4.18", "slow-tests")]
 #[test]
 fn encrypted_set_in_s3_is_replaced_restored_and_imported() {
     let (store, url) = (Seaweed::start(), &format!("s3://{BUCKET}/set"));
@@ -238,6 +239,7 @@ fn set_archived(cluster: &Cluster, archive: &str, value: &str) {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn archive_restores_one_shard_or_all_and_never_an_older_layout() {
     let mut old = Sharded::stopped(2, 1, &[]);

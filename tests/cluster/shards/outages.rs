@@ -2,6 +2,7 @@
 
 use std::net::TcpListener;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::relay::Relay;
 use raftkv_test_support::process::sharded::Sharded;
@@ -9,6 +10,7 @@ use raftkv_test_support::process::{
     DEFAULT_TIMEOUT, Node, Port, assert_says, wait_for, wait_until,
 };
 
+#[needs("slow-tests")]
 #[test]
 fn cut_off_leader_redirects_to_the_successor_that_another_shard_knows() {
     let mut sharded = Sharded::stopped(2, 3, &[DEFAULT_TIMEOUT]);

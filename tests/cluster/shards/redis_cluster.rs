@@ -149,7 +149,7 @@ fn add_tags(redis: &mut Resp, words: &mut [Vec<u8>], random: &mut Random) -> boo
     !keys.is_empty()
 }
 
-#[needs("redis-8.8")]
+#[needs("redis-8.8", "slow-tests")]
 #[test]
 fn slots_and_redirects_match_redis_cluster() {
     let (sharded, servers) = (Sharded::ready(3, 1, &[]), start_redis_cluster());

@@ -2,6 +2,7 @@
 
 use raftkv_storage::keyspace::{Reply, reply_codec};
 use raftkv_storage::reshard::{Group, Phase, Record, Request, Step};
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{http, http_get};
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{Node, Port, assert_says, cli, wait_for, wait_until};
@@ -30,6 +31,7 @@ fn get(node: &Node, path: &str) -> (u16, Value) {
     (status, serde_json::from_slice(&body).unwrap())
 }
 
+#[needs("slow-tests")]
 #[test]
 fn data_and_clients_move_from_one_group_to_three_and_back() {
     let [mut first, second, third] = [1, 3, 1].map(|count| Sharded::ready(count, 1, &[STRICT]));
@@ -84,6 +86,7 @@ fn data_and_clients_move_from_one_group_to_three_and_back() {
     assert_says(&new.say("CONFIG GET cache-prefixes"), "tmp:");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn unsuitable_sources_and_targets_are_refused_by_name() {
     let (mut old, new) = (Sharded::ready(1, 1, &[]), Sharded::ready(2, 1, &[]));
@@ -159,6 +162,7 @@ fn run_partly(old: &Sharded, new: &Sharded, id: u64, pause_ms: u64, count: usize
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn nodes_finish_or_cancel_the_switch_after_the_command_has_died() {
     let (mut old, mut new) = (Sharded::ready(2, 1, &[]), Sharded::ready(1, 1, &[]));
@@ -185,6 +189,7 @@ fn nodes_finish_or_cancel_the_switch_after_the_command_has_died() {
     assert_eq!(retry(&new, 0, &increment), "8");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn groups_stay_paused_without_the_coordinator_and_a_repeated_command_finishes() {
     let (mut old, new) = (Sharded::ready(2, 1, &[]), Sharded::ready(1, 1, &[]));
@@ -216,6 +221,7 @@ fn replace(node: &mut Node, backup: &str, flags: &[&str]) {
     node.start();
 }
 
+#[needs("slow-tests")]
 #[test]
 fn source_that_is_restored_during_the_copy_serves_only_after_the_decision() {
     let (mut old, mut new) = (Sharded::ready(2, 1, &[]), Sharded::ready(1, 1, &[]));
@@ -244,6 +250,7 @@ fn source_that_is_restored_during_the_copy_serves_only_after_the_decision() {
     assert_eq!(retry(&new, 0, &increment), "2");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn replacement_from_before_the_resharding_fences_the_new_deployment() {
     for is_in_place in [true, false] {
@@ -292,6 +299,7 @@ fn incomplete_data_is_not_restored() {
     assert_says(&restored.unwrap_err(), "middle of a resharding");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn scheduled_backup_follows_the_switch_even_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();

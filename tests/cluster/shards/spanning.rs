@@ -2,6 +2,7 @@
 
 use std::ops::Range;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, http};
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{
@@ -69,6 +70,7 @@ fn acknowledged_change_of_users_holds_on_every_shard() {
     all_say("AUTH new", "OK");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn shard_catches_up_with_users_and_then_works_without_shard_0() {
     let mut sharded = Sharded::ready(2, 1, &[PASSWORD, DEFAULT_TIMEOUT]);
@@ -106,6 +108,7 @@ fn node_with_a_password_flag_is_not_opened_by_shard_0() {
     assert_says(&b.say("AUTH secret"), "WRONGPASS");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn empty_replacement_of_shard_0_inherits_the_users() {
     for (flags, is_named) in [(&[][..], false), (&[], true), (&["--requirepass=first"], false)] {
@@ -129,6 +132,7 @@ fn empty_replacement_of_shard_0_inherits_the_users() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn empty_replacement_gets_the_users_while_shard_0_is_down() {
     let mut sharded = Sharded::ready(3, 1, &[PASSWORD]);

@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::Command;
 
 use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{
     DEFAULT_TIMEOUT, Host, Node, assert_says, cli, free_port, program, refusal, run_to_end,
@@ -239,6 +240,7 @@ fn assert_pauses_after_restart(node: &mut Node, write: &str) {
     });
 }
 
+#[needs("slow-tests")]
 #[test]
 fn all_members_pause_for_the_owner_that_a_mapped_shard_has_named() {
     let (mut live, mut new) = restore_older_than_the_deployment();
@@ -260,6 +262,7 @@ fn all_members_pause_for_the_owner_that_a_mapped_shard_has_named() {
     absent.wait_for_log("stop that group or this one");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn shard_from_a_backup_older_than_the_deployment_pauses_while_the_lost_group_is_back() {
     let (mut live, mut new) = restore_older_than_the_deployment();
@@ -293,6 +296,7 @@ fn shard_from_a_backup_older_than_the_deployment_pauses_while_the_lost_group_is_
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn empty_replacement_stops_the_old_group_only_once_it_has_the_users() {
     let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);

@@ -1,5 +1,6 @@
 //! `promote-site` and `rejoin-site`.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::http;
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, Node, assert_says, cli, wait_for, wait_until,
@@ -20,6 +21,7 @@ fn propose(node: &Node, candidate: &str) -> String {
     String::from_utf8(answer.unwrap().1).unwrap()
 }
 
+#[needs("slow-tests")]
 #[test]
 fn site_is_promoted_from_its_longest_log_and_the_old_one_rejoins() {
     let mut cluster = two_sites(&[]);
@@ -84,6 +86,7 @@ fn site_is_promoted_from_its_longest_log_and_the_old_one_rejoins() {
     assert_eq!(cluster.nodes[1].read("new"), "write");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn promoted_node_serves_only_with_a_majority_of_its_site() {
     let mut cluster = Cluster::ready(1, &["--site=east", DEFAULT_TIMEOUT]);
@@ -130,6 +133,7 @@ fn promoted_node_serves_only_with_a_majority_of_its_site() {
     east.wait_for_alarm("superseded", true);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn abandoned_promotion_gives_way_to_the_cluster_that_serves() {
     let mut cluster = two_sites(&[]);

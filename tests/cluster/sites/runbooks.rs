@@ -7,7 +7,7 @@ use crate::runbooks::Shell;
 const PAGE: &str = include_str!("../../../docs/operate/standby-site.md");
 const EAST_VOTES: &str = "A1 B2 C3 D4* E5* F6*";
 
-#[needs("curl")]
+#[needs("curl", "slow-tests")]
 #[test]
 fn runbooks_work_as_written() {
     let mut shell = Shell::start(PAGE);

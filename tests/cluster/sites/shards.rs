@@ -2,6 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Http;
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{DEFAULT_TIMEOUT, Node, Port, wait_for, wait_until};
@@ -88,6 +89,7 @@ fn standby_is_hidden_and_takes_over_after_an_incomplete_switch() {
     assert_serves(&sharded, 2);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn restarted_standby_is_promoted_and_the_old_site_rejoins() {
     let mut sharded = deployment();

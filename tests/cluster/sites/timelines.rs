@@ -1,6 +1,7 @@
 //! Steps beside the runbook: drills, forgotten machines, rebuilt sites and rival promotions.
 
 use raftkv_storage::timeline::Purpose;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, Node, assert_says, cli, wait_for, wait_until,
 };
@@ -30,6 +31,7 @@ fn cluster_of(node: &Node) -> String {
     wait_for("a cluster id", || node.cluster_status()?.cluster)
 }
 
+#[needs("slow-tests")]
 #[test]
 fn drill_is_given_up_and_its_forgotten_node_stops_nobody() {
     let mut cluster = deployment(&["west", "west", "north"]);
@@ -68,6 +70,7 @@ fn drill_is_given_up_and_its_forgotten_node_stops_nobody() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn versions_rise_through_promotions_that_are_given_up() {
     let mut cluster = deployment(&["west"]);
@@ -88,6 +91,7 @@ fn versions_rise_through_promotions_that_are_given_up() {
     assert!(versions.is_sorted_by(|old, new| old < new), "{versions:?}");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn rebuilt_site_founds_no_cluster_or_stops_when_it_is_found() {
     for is_heard_first in [true, false] {
@@ -111,6 +115,7 @@ fn rebuilt_site_founds_no_cluster_or_stops_when_it_is_found() {
     }
 }
 
+#[needs("slow-tests")]
 #[test]
 fn empty_voter_returns_to_its_promoted_site_although_join_names_another_cluster() {
     let mut cluster = deployment(&["west", "west", "west"]);

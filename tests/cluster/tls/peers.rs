@@ -169,7 +169,7 @@ fn unlisted_node_with_an_openssl_certificate_and_a_password_joins_through_its_pe
     wait_for("B to vote", || pki.cli(&cluster.nodes[0], &transfer).ok());
 }
 
-#[needs("openssl")]
+#[needs("openssl", "slow-tests")]
 #[test]
 fn promoted_site_without_node_uris_logs_in_to_fence_a_rebuilt_site() {
     let pki = Pki::new("--client app");

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::{Cluster, FORWARD, Node, wait_until};
 
 use super::{converse, log_in};
@@ -20,6 +21,7 @@ fn restart(node: &mut Node) {
     wait_until_settled(node);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn rolling_password_rollback_is_applied_and_an_old_flag_undoes_nothing() {
     let mut cluster = Cluster::start(3, &["--requirepass=a", FORWARD]);

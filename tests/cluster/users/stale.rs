@@ -5,6 +5,7 @@ use std::{fs, thread};
 
 use raftkv_frontends::http;
 use raftkv_storage::keyspace::command::Spec;
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Http, Resp};
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, FORWARD, Node, Port, TIMEOUT, wait_for, wait_until,
@@ -104,6 +105,7 @@ fn assert_only_diagnosis_works(node: &Node, credentials: &str) {
     );
 }
 
+#[needs("slow-tests")]
 #[test]
 fn deleted_user_can_only_diagnose_a_node_that_missed_the_deletion() {
     let (mut cluster, leader, stale) = start("ACL SETUSER ops on >o ~* &* +@all => OK");
@@ -112,6 +114,7 @@ fn deleted_user_can_only_diagnose_a_node_that_missed_the_deletion() {
     assert_only_diagnosis_works(&cluster.nodes[stale], "ops:o");
 }
 
+#[needs("slow-tests")]
 #[test]
 fn node_that_missed_the_first_password_needs_its_token_for_more_than_diagnosis() {
     let (mut cluster, leader, stale) = start("");

@@ -2,9 +2,11 @@
 //!
 //! A recorded seed reproduces a failure only while these methods map draws to the same results.
 
-use std::ops::Range;
+use std::ops::{Div, Range};
 
 use raftkv_storage::random::SplitMix64;
+
+use crate::command_line::is_ci;
 
 /// A [`SplitMix64`] sequence with sampling methods. The field is its state, initially the seed.
 #[derive(Clone, Debug)]
@@ -75,6 +77,11 @@ impl Random {
     pub fn pick<T: Copy>(&mut self, from: &[T]) -> T {
         from[self.below(from.len())]
     }
+}
+
+/// Returns how many of a slow test's random cases to run: all of them in CI, and otherwise a fifth.
+pub fn sample<T: Div<Output = T> + From<u8>>(cases: T) -> T {
+    if is_ci() { cases } else { cases / T::from(5) }
 }
 
 /// Returns the `SEED` environment variable, or 1, and prints it so that a failure can be replayed.

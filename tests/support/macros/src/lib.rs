@@ -1,4 +1,4 @@
-//! Attributes for tests that need other programs or privileges.
+//! Attributes for tests that need other programs, privileges, or much time.
 //!
 //! libtest cannot ignore a test at run time, so the machine is probed when the test is compiled,
 //! and a test with an unmet need gets `#[ignore = "needs ..."]`. If `CI` is set, nothing is ignored
@@ -12,6 +12,7 @@
 //! | `mount-namespaces` | `unshare` can make one |
 //! | `open-files` | The limit can be raised to 16,000 |
 //! | `raftkv` | Always |
+//! | `slow-tests` | `CI` is set. This keeps a slow test out of a plain `cargo test` |
 //! | Any other name | That program is on the `PATH` |
 
 use std::env;
@@ -81,6 +82,7 @@ fn missing(need: &str) -> Option<String> {
     };
     let (is_met, what) = match need {
         "raftkv" => return None,
+        "slow-tests" => (false, "CI or --include-ignored, because it is slow".into()),
         "redis-7.0" => {
             (succeeds("redis-server --version | grep -F v=7.0."), "redis-server 7.0".into())
         }

@@ -6,7 +6,7 @@ use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use super::comparison::{await_another_millisecond, clock_ms, flat_as, is_same};
 use super::{Db, show, split};
 use crate::process::redis::{Redis, SYSTEM};
-use crate::random::{Random, seed};
+use crate::random::{Random, sample, seed};
 
 /// Returns whether a command is newer than Redis 7.0.
 fn is_new(command: &[Vec<u8>]) -> bool {
@@ -132,7 +132,7 @@ impl Pair {
         mut fill: impl FnMut(&str, &mut Random) -> Vec<Vec<u8>>,
     ) {
         let rounds = std::env::var("ROUNDS").ok().and_then(|rounds| rounds.parse().ok());
-        let rounds: usize = rounds.unwrap_or(10_000);
+        let rounds: usize = rounds.unwrap_or(sample(10_000));
         let mut random = Random(seed());
         for round in 0..rounds {
             let shape = random.pick(shapes);

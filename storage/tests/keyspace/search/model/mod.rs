@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
+use raftkv_test_support::needs;
 use serde_json::json;
 
 use super::{blob, finish_builds, keys_of, request, unbuild};
@@ -282,6 +283,7 @@ fn searches_of_hashes_agree_with_a_scan() {
     run(false);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn searches_of_json_agree_with_a_scan() {
     run(true);
