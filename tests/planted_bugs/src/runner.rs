@@ -148,8 +148,8 @@ impl Runner {
     /// Runs the search with one bug or none, and returns its counterexample as a scenario.
     pub(crate) fn search(&self, bug: Option<&str>) -> Result<Option<String>> {
         let mut command = self.command(bug, 1);
-        let output =
-            command.args(["--nocapture", "small_bounds"]).stderr(Stdio::null()).output()?;
+        command.args(["--nocapture", "--include-ignored", "small_bounds"]);
+        let output = command.stderr(Stdio::null()).output()?;
         let text = String::from_utf8_lossy(&output.stdout);
         let Some(start) = text.find("# Counterexample") else {
             ensure!(text.contains("ok. 1 passed"), "the search ended with {}", output.status);

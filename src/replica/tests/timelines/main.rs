@@ -26,6 +26,7 @@ mod world;
 use std::fmt::Debug;
 
 use raftkv_test_raft::explore::{Model, explore};
+use raftkv_test_support::needs;
 
 use operator::Sites;
 use world::World;
@@ -90,6 +91,7 @@ fn search_all(size: usize) {
     search_shards("restored shards", shards::World::restored(), [3, 4]);
 }
 
+#[needs("slow-tests")]
 #[test]
 fn small_bounds_have_no_violation() {
     search_all(0);
