@@ -7,13 +7,14 @@ use std::process::ExitCode;
 
 use anyhow::anyhow;
 use clap::error::ErrorKind;
-use clap::{Arg, Command, Parser};
+use clap::{Arg, ArgMatches, Command, Id, Parser};
 use raftkv_config::ConfigError;
 use raftkv_config::sources::file::{self, Setting};
 use raftkv_config::sources::redis_conf::RedisConf;
 use raftkv_config::sources::secret::hide_credentials;
 use raftkv_config::sources::{environment, paths};
 use raftkv_frontends::access::FileError;
+use raftkv_frontends::text::read_at_most;
 
 use crate::output::{CodedError, error_json, print_line, print_note, with_causes};
 use crate::{help, log, tool_config, usage};
@@ -29,6 +30,8 @@ struct Parsed<C> {
     cli: C,
     /// Whether warnings belong in a node's log. The nodes of `raftkv dev` inherit its environment.
     starts_nodes: bool,
+    /// Whether a flag names a file that is missing, empty or unreadable.
+    lacks_file: bool,
 }
 
 /// Parses the process' arguments, and passes them to `run`.
@@ -42,6 +45,9 @@ pub(crate) fn main<C: Parser>(run: impl FnOnce(C) -> anyhow::Result<()>) -> Exit
     } else {
         warnings.iter().for_each(|warning| print_note(format_args!("warning: {warning}")));
     }
+    // Decided before the run, because the file may arrive just after the run has failed to read it.
+    let lacks_file =
+        parsed.as_ref().map_or_else(|it| it.is::<std::io::Error>(), |it| it.lacks_file);
     let run = |cli| {
         let result = run(cli);
         raftkv_archive::abort_uploads();
@@ -70,32 +76,23 @@ pub(crate) fn main<C: Parser>(run: impl FnOnce(C) -> anyhow::Result<()>) -> Exit
     log::print_fatal(&format!("raftkv: {}", describe(&error)));
     // A file can appear or be renewed later, so a service manager should start the node again.
     let is_supervised = std::env::var_os("NOTIFY_SOCKET").is_some_and(|it| !it.is_empty());
-    let may_pass = is_supervised && concerns_a_file(&error, &definition::<C>());
+    let may_pass = is_supervised && (lacks_file || is_unusable_file(&error));
     match is_usage_error(&error) && !may_pass {
         true => ExitCode::from(USAGE_EXIT_CODE),
         false => ExitCode::FAILURE,
     }
 }
 
-/// Returns whether the error is about a file or directory that a setting of a node names.
-fn concerns_a_file(error: &anyhow::Error, program: &Command) -> bool {
-    let Some(ConfigError::Invalid { flag, .. }) = error.downcast_ref() else {
-        return error.is::<FileError>() || error.is::<raftkv_tls::PemError>();
-    };
-    let mut args = program.find_subcommand("serve").into_iter().flat_map(Command::get_arguments);
-    args.any(|arg| arg.get_long() == flag.strip_prefix("--") && takes_path(arg))
-}
-
-fn takes_path(arg: &Arg) -> bool {
-    arg.get_value_parser().type_id() == TypeId::of::<PathBuf>()
+/// Returns whether the error is about a certificate, a key or the ACL file.
+fn is_unusable_file(error: &anyhow::Error) -> bool {
+    error.is::<FileError>() || error.is::<raftkv_tls::PemError>()
 }
 
 /// Returns whether the command line or the configuration is at fault, so that a service manager
 /// should not try again.
 fn is_usage_error(error: &anyhow::Error) -> bool {
     error.is::<ConfigError>()
-        || error.is::<FileError>()
-        || error.is::<raftkv_tls::PemError>()
+        || is_unusable_file(error)
         || error.downcast_ref().is_some_and(CodedError::is_usage)
 }
 
@@ -113,7 +110,7 @@ pub(crate) fn definition<C: Parser>() -> Command {
 /// Makes every flag accept its choices in any letter case, and expand `~` in a path.
 fn with_lenient_values(command: Command) -> Command {
     command.mut_subcommands(with_lenient_values).mut_args(|arg| {
-        if takes_path(&arg) {
+        if arg.get_value_parser().type_id() == TypeId::of::<PathBuf>() {
             return arg.value_parser(paths::parser());
         }
         let has_choices = arg.get_action().takes_values() && !arg.get_possible_values().is_empty();
@@ -146,7 +143,18 @@ fn parse<C: Parser>(
         hide_variable_values(command.clone()).try_get_matches_from(&args).map_err(explain)?;
     usage::check_import_source(&matches)?;
     let starts_nodes = matches.subcommand_name().is_some_and(|name| CONFIGURABLE.contains(&name));
-    Ok(Parsed { cli: C::from_arg_matches(&matches).map_err(explain)?, starts_nodes })
+    let lacks_file = matches.subcommand_matches("serve").is_some_and(lacks_file);
+    Ok(Parsed { cli: C::from_arg_matches(&matches).map_err(explain)?, starts_nodes, lacks_file })
+}
+
+fn lacks_file(given: &ArgMatches) -> bool {
+    let flags = given.ids().map(Id::as_str).filter(|id| id.ends_with("file"));
+    let mut paths = flags.filter_map(|id| given.try_get_one::<PathBuf>(id).ok().flatten());
+    // Anything but a regular file, such as a pipe, may be readable only once.
+    paths.any(|path| match path.is_file() {
+        true => !read_at_most(path, 1).is_ok_and(|bytes| !bytes.is_empty()),
+        false => !path.exists(),
+    })
 }
 
 /// Keeps the values of environment variables out of `--help`, because they may hold secrets.

@@ -1,8 +1,11 @@
-//! Syntax of node addresses, in flags and in join requests. Errors quote the text.
+//! Node addresses: their syntax in flags and in join requests, and the sockets that listen on them.
+//! Errors quote the text.
 
-use std::net::{IpAddr, Ipv6Addr};
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use axum::http::Uri;
+use tokio::net::TcpSocket;
 
 /// Parses `HOST:PORT`. An IPv6 host is written in brackets, and returned without them.
 pub fn parse_host_port(text: &str) -> Result<(String, u16), String> {
@@ -52,6 +55,23 @@ pub fn parse_strict_url(text: &str) -> Result<String, String> {
         return Ok(url);
     }
     Err(format!("{text:?} is not of the form http://HOST:PORT"))
+}
+
+/// Binds a socket for a listener. The address `::` accepts IPv6 and IPv4 on every system, so that
+/// images and manifests can use it for any network. Without IPv6, it stands for `0.0.0.0`.
+#[doc(hidden)]
+pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
+    let is_any = address.ip() == Ipv6Addr::UNSPECIFIED;
+    let socket = match if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() } {
+        Err(_) if is_any => return bind((Ipv4Addr::UNSPECIFIED, address.port()).into()),
+        created => created?,
+    };
+    if is_any {
+        socket2::SockRef::from(&socket).set_only_v6(false)?;
+    }
+    socket.set_reuseaddr(true)?;
+    socket.bind(address)?;
+    Ok(socket)
 }
 
 /// Returns whether a host is `0.0.0.0` or `::`.

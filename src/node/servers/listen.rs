@@ -1,13 +1,13 @@
 //! Binds the RESP, HTTP, gRPC and Sentinel listeners.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use raftkv_config::Config;
+use raftkv_frontends::address::bind;
 use raftkv_storage::log::warn;
-use rustix::io::Errno;
-use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::net::{TcpListener, TcpStream};
 
 /// Connections that wait to be accepted: a burst of clients, such as all of them after a failover.
 const BACKLOG: u32 = 4096;
@@ -57,29 +57,17 @@ async fn listen_for_resp(config: &Config) -> anyhow::Result<TcpListener> {
 
 async fn listen(config: &Config, port: u16, flag: &str) -> anyhow::Result<TcpListener> {
     let host = config.host.as_str();
-    let bind = async {
+    let binding = async {
         let mut last = std::io::Error::from(std::io::ErrorKind::AddrNotAvailable);
         for address in tokio::net::lookup_host((host, port)).await? {
-            match listen_at(supported(address)).await {
+            match listen_at(address).await {
                 Ok(listener) => return Ok(listener),
                 Err(error) => last = error,
             }
         }
         Err(last)
     };
-    bind.await.with_context(|| format!("cannot listen on {host}:{port} ({flag})"))
-}
-
-/// Replaces `::` with `0.0.0.0` on a system without IPv6. `::` accepts both IPv6 and IPv4, so
-/// images and manifests can use it for any network.
-fn supported(address: SocketAddr) -> SocketAddr {
-    let lacks_ipv6 = || {
-        TcpSocket::new_v6().is_err_and(|it| Errno::from_io_error(&it) == Some(Errno::AFNOSUPPORT))
-    };
-    match address.ip() == Ipv6Addr::UNSPECIFIED && lacks_ipv6() {
-        true => (Ipv4Addr::UNSPECIFIED, address.port()).into(),
-        false => address,
-    }
+    binding.await.with_context(|| format!("cannot listen on {host}:{port} ({flag})"))
 }
 
 /// Listens at an address. Many systems give outgoing connections ports from 32768 on, and reserve
@@ -89,9 +77,7 @@ async fn listen_at(address: SocketAddr) -> std::io::Result<TcpListener> {
     let begun = Instant::now();
     let mut is_logged = false;
     loop {
-        let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-        socket.set_reuseaddr(true)?;
-        let error = match socket.bind(address).and_then(|()| socket.listen(BACKLOG)) {
+        let error = match bind(address).and_then(|socket| socket.listen(BACKLOG)) {
             Ok(listener) => return Ok(listener),
             Err(error) => error,
         };

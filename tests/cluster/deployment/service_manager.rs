@@ -15,10 +15,12 @@ fn missing_file_has_the_exit_status_that_a_service_manager_retries() {
         run_to_end(serve.current_dir(&dir).env("NOTIFY_SOCKET", socket)).status.code()
     };
     let tls = "--tls-cert-file late.pem --tls-key-file late.key --tls-ca-cert-file late.pem";
-    for flags in ["--requirepass-file late", "--aclfile late", tls] {
+    for flags in ["--requirepass-file late", "--aclfile late", "--config late.toml", tls] {
         assert_eq!([status(flags, "./manager"), status(flags, "")], [Some(1), Some(2)], "{flags}");
     }
-    for flags in ["--priority high", "--host a:b"] {
+    std::fs::write(dir.path().join("file"), "no-such-key = 1").unwrap();
+    let invalid = "--priority high,--host a:b,--config file,--tls-key-file file,--backup-dir s3://";
+    for flags in invalid.split(',') {
         assert_eq!(status(flags, "./manager"), Some(2), "{flags}");
     }
 }

@@ -9,15 +9,14 @@
 //! | waits for an election | wait in the listen queue |
 //! | has no leader after that wait | are refused |
 
-use std::io;
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use raftkv_storage::log::{info, warn};
-use tokio::net::{TcpListener, TcpSocket};
+use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
 
 use super::monitor::Monitor;
+use crate::support::address::bind;
 
 const BACKLOG: u32 = 4096;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -62,11 +61,4 @@ async fn refuse_until(
         }
         sleep(RETRY_INTERVAL).await;
     }
-}
-
-fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
-    let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
-    socket.set_reuseaddr(true)?;
-    socket.bind(address)?;
-    Ok(socket)
 }
