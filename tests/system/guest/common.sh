@@ -2,6 +2,7 @@
 # Functions of the cases, which run in the guest. A case ends at its first command that fails.
 set -Eeuo pipefail
 cd /root
+export DEBIAN_FRONTEND=noninteractive
 
 # A case defines this function again, to print the logs that explain its failure.
 show_logs() { journalctl --no-pager --quiet --lines 40 --unit raftkv; }

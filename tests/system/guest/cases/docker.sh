@@ -29,37 +29,38 @@ x-slow: &slow
   healthcheck: {interval: 10m, start_interval: 30s, timeout: 60s, start_period: 20m}
 services: {raftkv-a: *slow, raftkv-b: *slow, raftkv-c: *slow}
 END
-export COMPOSE_FILE=/payload/source/docs/deploy/compose.yaml:slow.yaml COMPOSE_PROGRESS=quiet
-docker compose up --wait
-docker compose cp raftkv-a:/etc/raftkv/ca.pem ca.pem
-REDISCLI_AUTH=$(docker compose exec -T raftkv-a cat /etc/raftkv/password)
+export COMPOSE_FILE=/payload/source/docs/deploy/compose.yaml:slow.yaml
+compose() { docker compose --progress quiet "$@"; }
+compose up --wait
+compose cp raftkv-a:/etc/raftkv/ca.pem ca.pem
+REDISCLI_AUTH=$(compose exec -T raftkv-a cat /etc/raftkv/password)
 export REDISCLI_AUTH
 redis() { redis-cli --tls --cacert ca.pem -p "$@"; }
 eventually OK redis 7002 set greeting hello
 expect hello redis 7003 get greeting
 expect 'NOAUTH*' env -u REDISCLI_AUTH redis-cli --tls --cacert ca.pem -p 7001 get greeting
-expect '*raftkv-a:7001*raftkv-b:7001*raftkv-c:7001*' docker compose exec raftkv-a raftkv cluster status
+expect '*raftkv-a:7001*raftkv-b:7001*raftkv-c:7001*' compose exec raftkv-a raftkv cluster status
 
 step "no node has the CA's key, and an import has a temporary directory"
-docker compose exec raftkv-a sh -ec 'test ! -e /etc/raftkv/ca.key
+compose exec raftkv-a sh -ec 'test ! -e /etc/raftkv/ca.key
   raftkv backup data.backup; raftkv import data.backup --replace; mktemp' >/dev/null 2>&1
 
 step "a second 'up' recreates no node"
-containers=$(docker compose ps --quiet)
-docker compose up --detach
-expect "$containers" docker compose ps --quiet
+containers=$(compose ps --quiet)
+compose up --detach
+expect "$containers" compose ps --quiet
 
 step "the others serve while the leader's container is gone, and lookups of its name time out"
 leader=$(curl -fsS --cacert ca.pem https://localhost:8001/readyz | jq -r .leader)
-docker compose kill "raftkv-${leader,}"
+compose kill "raftkv-${leader,}"
 if [ "$leader" = A ]; then survivor=7002; else survivor=7001; fi
 eventually OK redis "$survivor" set survived yes
 
 step "the data, the CA and the password outlast 'down'"
-docker compose down
-docker compose up --wait
+compose down
+compose up --wait
 for port in 7001 7002 7003; do eventually yes redis "$port" get survived; done
-docker compose down --volumes
+compose down --volumes
 
 step "Compose builds a missing image from the Dockerfile, with the settings of the archive's image"
 # The guest has neither a registry nor Rust. The base is the archive's first layer with Debian's useradd,
@@ -78,5 +79,5 @@ printf '#!/bin/sh\ninstall -D /usr/bin/raftkv target/packaged/raftkv\n' | instal
 mapfile -t bases < <(awk '/^FROM/ { print $2 }' /payload/source/docs/deploy/Dockerfile)
 printf 'FROM base\nCOPY . /\n' | docker build --quiet --tag "${bases[1]}" --file - stand-in/debian >/dev/null
 printf 'FROM %s\nCOPY . /usr/bin\n' "${bases[1]}" | docker build --quiet --tag "${bases[0]}" --file - stand-in/rust >/dev/null
-docker compose up --exit-code-from setup setup >/dev/null
+compose up --exit-code-from setup setup >/dev/null
 diff <(echo "$released") <(settings)

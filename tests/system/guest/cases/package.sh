@@ -22,6 +22,8 @@ apt-get install --quiet --quiet /payload/dist/raftkv_*_amd64.deb >/dev/null
 expect inactive unit ActiveState
 expect 'raftkv 750' stat -c '%U %a' /var/lib/raftkv
 expect '' ls /var/lib/raftkv
+for file in man/man1/raftkv.1.gz bash-completion/completions/raftkv zsh/vendor-completions/_raftkv \
+  doc/raftkv/{copyright,third-party-licences.gz}; do test -s "/usr/share/$file"; done
 
 step "raftkv init writes the files of a node"
 raftkv init --out prod "A=$address" >/dev/null 2>&1
@@ -33,7 +35,7 @@ systemctl enable --quiet --now raftkv
 eventually OK redis set old data
 old_version=$(raftkv --version | head -n 1) old_process=$(unit MainPID)
 
-step "an upgrade keeps the configuration and the running node, and a restart keeps the data"
+step "an upgrade asks nothing, keeps the configuration and the running node, and a restart keeps the data"
 dpkg --install /payload/dist/raftkv_*_amd64.deb >/dev/null
 cmp "$configuration" prod/A/raftkv.toml
 expect "$old_process" unit MainPID
@@ -62,6 +64,8 @@ eventually inactive unit ActiveState
 
 step "the node serves once its address arrives, however many starts have failed"
 mark
+# A misspelt variable causes a warning.
+configure_unit Environment=RAFTKV_PRIORITI=1
 ip address delete "$address/24" dev lan
 expect '*failed*' sh -c '! systemctl start raftkv'
 eventually '' has_restarted 12
@@ -70,6 +74,7 @@ eventually v redis get k
 
 step "the journal has errors and warnings under their priorities"
 expect "*cannot listen on $address*" journal --priority err
+expect '*WARN*RAFTKV_PRIORITI*' journal --priority warning..warning
 expect '*INFO*serving*' journal --priority info..info
 if journal --priority warning | grep -E 'INFO|<[0-7]>'; then false; fi
 

@@ -29,7 +29,7 @@ diff -r "$share/doc/raftkv/docs/deploy/helm" /payload/source/docs/deploy/helm
 
 step "with the example's settings for a cluster, systemctl start does not wait for the other nodes"
 cp "$configuration" single.toml
-raftkv certs --out certs A=host-a >/dev/null
+raftkv certs --out certs A=host-a B=host-b >/dev/null
 (cd certs && echo secret >password && bash -ec "$(manual secrets)")
 # start_without PATTERN: starts an empty node with all commented settings, except those that match.
 start_without() {
@@ -42,7 +42,22 @@ expect 'waiting for a leader' unit StatusText
 systemctl stop raftkv
 start_without 'grpc-peers|auto-join'
 expect 'waiting to join the cluster' unit StatusText
+
+step "that node joins a cluster of the example's settings, and stays stopped once it is removed"
+printf '127.0.0.1 host-a\n127.0.0.2 host-b\n' >>/etc/hosts
 systemctl stop raftkv
+# The service is B, and the first node, A, runs beside it.
+sed -E '/^#join /d; s/^#([a-z])/\1/; s/, B = .*/ }/; s/^host = .*/host = "127.0.0.1"/; s#/var/lib/raftkv#/root/a#
+  s#/etc/raftkv/node#/root/certs/A#' single.toml >a.toml
+systemd-run --quiet --unit first --property Type=notify raftkv serve --config /root/a.toml --election-timeout-ms 5000
+(cd certs && bash -ec "$(manual secrets | sed 's/A\./B./')")
+sed -i 's/^node-id = .*/node-id = "B"/; s/^host = .*/host = "127.0.0.2"\nelection-timeout-ms = 5000/' "$configuration"
+rm -rf /var/lib/raftkv/*
+systemctl start raftkv
+eventually 'following A in term *' unit StatusText
+eventually '*' raftkv cluster remove B --config a.toml
+eventually inactive unit ActiveState
+systemctl stop first
 cp single.toml "$configuration"
 
 head -c 1M /dev/urandom >value
