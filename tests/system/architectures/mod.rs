@@ -122,11 +122,11 @@ fn compare_replies(cluster: &Cluster) -> usize {
 /// Sends each type's commands through the arm64 follower, and compares the digests after each type.
 fn send_generated_commands(cluster: &Cluster) -> usize {
     let mut client = cluster.nodes[0].resp();
-    let mut count = 0;
+    let (seed, mut count) = (seed(), 0);
     for (database, mut generator) in generators::all().into_iter().enumerate() {
         // The generators use the same keys.
         assert_eq!(client.say(&format!("SELECT {}", database + 1)), "OK");
-        let mut random = Random::for_part(seed(), generator.name);
+        let mut random = Random::for_part(seed, generator.name);
         let mut commands = std::mem::take(&mut generator.setup);
         commands.extend((0..COMMANDS_PER_TYPE).map(|_| generator.draw(&mut random)));
         for command in &commands {
