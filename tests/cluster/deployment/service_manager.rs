@@ -1,4 +1,5 @@
-//! What a service manager or a container runtime relies on. `tests/system/guest` has the real ones.
+//! The exit statuses, notifications and addresses that systemd and container runtimes rely on.
+//! `tests/system/guest` tests a node under the real programs.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::process::Command;
