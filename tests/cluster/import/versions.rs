@@ -1,10 +1,11 @@
 //! Sources with RDB version 15, or with a format that the importer does not know. The test servers
 //! are older, so a proxy changes the version in their replies.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::{TcpListener, TcpStream};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, mpsc};
 use std::thread::spawn;
 
 use raftkv_test_support::keyspace::rdb::{entry, file, payload};
@@ -191,7 +192,7 @@ fn values_that_change_between_pages_are_copied() {
     let server = Server::start(SYSTEM, &[]);
     let (cluster, _) = start_cluster(1, &[]);
     let node = &cluster.nodes[0];
-    let script = "for i=1,500 do for _,k in ipairs{'retyped','deleted'} do redis.call('rpush',k,i) \
+    let script = "for i=1,1500 do for _,k in ipairs{'retyped','deleted'} do redis.call('rpush',k,i) \
                   end end redis.call('sadd','set','a','b') redis.call('xadd','s','1-1','a',1)";
     server.resp().call(&["EVAL", script, "0"]).unwrap();
     let has_added = AtomicBool::new(false);
@@ -214,6 +215,28 @@ fn values_that_change_between_pages_are_copied() {
     let output = Importer::start(node, &url, &["--read-commands"]).end().unwrap();
     assert_says(&output, &["imported 3 keys", "1 keys differ", "verified: 3 keys"]);
     assert_equal(server.resp(), node.resp(), "after the changes");
+}
+
+#[needs("redis-7.0")]
+#[test]
+fn only_values_with_many_or_large_elements_are_read_alone() {
+    let server = Server::start(SYSTEM, &[]);
+    let (cluster, _) = start_cluster(1, &[]);
+    let script = "for i=1,900 do for k=1,20 do redis.call('rpush','medium'..k,i) end end \
+                  for i=1,1100 do redis.call('rpush','many',i) end \
+                  for i=1,40 do redis.call('rpush','large',string.rep('x',2000)) end";
+    server.resp().call(&["EVAL", script, "0"]).unwrap();
+    // The importer asks for the length only of a list that it reads alone.
+    let (lengths, asked) = mpsc::channel();
+    let url = start_proxy(&server, move |command, _| {
+        if let [b"LLEN", key] = command {
+            lengths.send(String::from_utf8_lossy(key).into_owned()).unwrap();
+        }
+        None
+    });
+    Importer::start(&cluster.nodes[0], &url, &["--read-commands"]).end().unwrap();
+    assert_equal(server.resp(), cluster.nodes[0].resp(), "lists of three sizes");
+    assert_eq!(BTreeSet::from_iter(asked.try_iter()), ["large", "many"].map(String::from).into());
 }
 
 #[needs("redis-7.0")]

@@ -1,9 +1,10 @@
 //! Reads values with ordinary commands such as GET and HSCAN, and writes them in RDB encoding. This
 //! works with a server whose own RDB format the importer does not know.
 //!
-//! One pipeline asks for the types of many keys, and a second for the first page of each value. A
-//! value that needs more pages is then read alone. Replies go straight to the file, so memory does
-//! not grow with a value. A value that changes between its pages can mix several moments.
+//! One pipeline asks for the types of many keys, and a second for a short first page of each value.
+//! Longer values with small elements are requested again, also in pipelines, with a full page. Any
+//! other value is then read alone. Replies go straight to the file, so memory does not grow with a
+//! value. A value that changes between its pages can mix several moments.
 
 mod pages;
 mod stream;
@@ -22,7 +23,12 @@ use pages::{Fields, Kind, Pages};
 /// The RDB version of Redis 8.8, whose encodings are written.
 const VERSION: u16 = 14;
 /// How many elements a page has at first, and at most.
-const PAGE_PACE: Pace = Pace::new(32, 1000);
+const PAGE_PACE: Pace = Pace::new(32, FULL_PAGE_ELEMENTS);
+const FULL_PAGE_ELEMENTS: usize = 1000;
+/// If a value's first page has at most this many bytes, a full page has at most about 1 MiB.
+const SMALL_PAGE_BYTES: u64 = 32 << 10;
+/// How many keys a pipeline for full pages has at first, and at most.
+const FULL_PAGES_PACE: Pace = Pace::new(4, 1000);
 /// How often a key is read if it is replaced during each attempt.
 const ATTEMPTS_MAX: usize = 10;
 /// A deadline that has passed.
@@ -64,6 +70,9 @@ struct Found {
     deadline_ms: Option<u64>,
 }
 
+/// A key whose value is read in pages, with its type and its deadline in milliseconds.
+type Paged<'k> = (&'k [u8], Kind, Option<u64>);
+
 /// Copies keys of the selected database to the file.
 pub(super) struct ValueReader<'a> {
     connection: &'a mut Connection,
@@ -92,7 +101,11 @@ impl<'a> ValueReader<'a> {
                 Some((None, _)) => alone.push(key),
             }
         }
-        alone.extend(self.add_first_pages(&paged)?);
+        let mut longer = Vec::new();
+        for (value, page_bytes) in self.add_first_pages(&paged, PAGE_PACE.count)? {
+            if page_bytes <= SMALL_PAGE_BYTES { longer.push(value) } else { alone.push(value.0) }
+        }
+        alone.extend(self.add_full_pages(&longer)?);
         let db = self.file.db();
         for key in alone {
             if !self.add_alone(key).with_context(|| describe(db, key))? {
@@ -122,14 +135,30 @@ impl<'a> ValueReader<'a> {
         keys.iter().map(|key| receive().with_context(|| describe(db, key))).collect()
     }
 
-    /// Adds the values that one page completes, and returns the keys of the others.
+    /// Adds the values that a full page completes, and returns the keys of the others.
+    fn add_full_pages<'k>(&mut self, mut keys: &[Paged<'k>]) -> anyhow::Result<Vec<&'k [u8]>> {
+        let (mut others, mut pace) = (Vec::new(), FULL_PAGES_PACE);
+        while !keys.is_empty() {
+            let (batch, rest) = keys.split_at(pace.count.min(keys.len()));
+            let bytes_before = self.file.bytes_put;
+            let incomplete = self.add_first_pages(batch, FULL_PAGE_ELEMENTS)?;
+            others.extend(incomplete.into_iter().map(|((key, ..), _)| key));
+            pace.adapt(batch.len(), self.file.bytes_put - bytes_before);
+            keys = rest;
+        }
+        Ok(others)
+    }
+
+    /// Adds the values that one page of about `count` elements completes. Returns the other keys,
+    /// each with the size of its page in bytes.
     fn add_first_pages<'k>(
         &mut self,
-        keys: &[(&'k [u8], Kind, Option<u64>)],
-    ) -> anyhow::Result<Vec<&'k [u8]>> {
+        keys: &[Paged<'k>],
+        count: usize,
+    ) -> anyhow::Result<Vec<(Paged<'k>, u64)>> {
         let mut request = Vec::new();
         for (key, kind, _) in keys {
-            kind.encode_request(key, pages::START, PAGE_PACE.count, &mut request);
+            kind.encode_request(key, pages::START, count, &mut request);
         }
         self.connection.write(&request)?;
         let (db, mut others, mut hashes) = (self.file.db(), Vec::new(), Vec::new());
@@ -137,7 +166,7 @@ impl<'a> ValueReader<'a> {
         for &(key, kind, deadline_ms) in keys {
             let start = self.file.offset();
             let mut pages = Pages::begin(self.file, key, kind, deadline_ms)?;
-            match pages.receive(self.connection, self.file, PAGE_PACE.count) {
+            match pages.receive(self.connection, self.file, count) {
                 Err(error) if !is_replaced(&error) => return Err(error.context(describe(db, key))),
                 Ok(fields)
                     if pages.cursor.is_none()
@@ -149,8 +178,8 @@ impl<'a> ValueReader<'a> {
                     hashes.push((key, fields));
                 }
                 _ => {
+                    others.push(((key, kind, deadline_ms), self.file.offset() - start));
                     self.file.truncate(start);
-                    others.push(key);
                 }
             }
         }
