@@ -2,6 +2,9 @@
 //!
 //! A member is *unfit*, and not offered to clients as a replica, until it reports that it is ready.
 //! It has to report that again after any loss of contact, because it may have restarted.
+//!
+//! There is one exception. Some clients forget every node that the latest slot map omits, and would
+//! never find the next leader from a map with only one voter. So a second voter is offered early.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,8 +23,8 @@ use crate::shared::NodeShared;
 /// moment after an election, which is just when clients fetch the list of replicas.
 const UNFIT_DELAY: Duration = Duration::from_secs(2);
 
-/// A member's ability to serve reads, according to its latest report.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// A member's ability to serve reads, according to its latest report. The best comes first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Condition {
     Ready,
     Leaderless,
@@ -29,7 +32,11 @@ enum Condition {
     Waiting,
     /// It cannot serve reads now, but that often ends within [`UNFIT_DELAY`].
     Impaired,
-    /// It is unreachable, refuses reads or lacks the data.
+    /// It answers the leader, but it is loading, or this node has no current report of it.
+    Starting,
+    /// It does not answer the leader. Even if it is fit, clients see it only once it answers.
+    Silent,
+    /// It refuses reads or lacks the data.
     Unable,
 }
 
@@ -38,7 +45,8 @@ impl Condition {
     fn of_code(code: &str) -> Self {
         match code {
             "removed" | "stopping" | "superseded" | "diverged" | "learner_too_small"
-            | "recovering" | "loading" | "awaiting_shards" => Self::Unable,
+            | "recovering" | "awaiting_shards" => Self::Unable,
+            "loading" => Self::Starting,
             "catching_up" | "awaiting_peers" | "shard_conflict" | "disk_hung" | "disk_full"
             | "disk_overloaded" => Self::Impaired,
             "no_leader" => Self::Leaderless,
@@ -83,12 +91,20 @@ impl UnfitMembers {
                 replica.unready_peers().find_map(|(peer, code)| (peer == id).then_some(code))
             } else {
                 // Clients see the last leader as the master until another one is elected.
-                return (Some(id) != cluster.last_leader).then_some((id, Condition::Unable));
+                let condition = if live { Condition::Starting } else { Condition::Silent };
+                return (Some(id) != cluster.last_leader).then_some((id, condition));
             };
             Some((id, code.map_or(Condition::Ready, Condition::of_code)))
         };
-        let members = Vec::from_iter(cluster.members.iter().filter_map(condition));
-        let unfit = self.update(&members, cluster.leader.is_some(), now);
+        let mut members = Vec::from_iter(cluster.members.iter().filter_map(condition));
+        let mut unfit = self.update(&members, cluster.leader.is_some(), now);
+        // The leader is always offered, and a leader that is being replaced has probably failed.
+        let configuration = replica.raft().configuration();
+        members.retain(|(id, _)| configuration.is_voter(*id) && Some(*id) != cluster.last_leader);
+        // One other voter could not elect a leader by itself, so clients need not know it.
+        if members.len() > 1 {
+            offer_at_least(if cluster.leader.is_some() { 1 } else { 2 }, members, &mut unfit);
+        }
         let is_broken = replica.raft().role() != Role::Leader && own.is_some_and(strands_clients);
         shared.availability.send_if_modified(|known| {
             let is_changed = known.unfit != unfit || known.is_broken != is_broken;
@@ -116,7 +132,7 @@ impl UnfitMembers {
                 Condition::Leaderless if is_electing => Some(now),
                 Condition::Leaderless | Condition::Waiting => was_fit.map(|_| now),
                 Condition::Impaired => was_fit.filter(|at| now < *at + UNFIT_DELAY),
-                Condition::Unable => None,
+                Condition::Starting | Condition::Silent | Condition::Unable => None,
             };
             match fit_at {
                 Some(at) => _ = self.fit.insert(id, at),
@@ -127,6 +143,18 @@ impl UnfitMembers {
         }
         unfit
     }
+}
+
+/// Removes the best of `voters` from `unfit`, until `count` of them are offered or the others are
+/// unable to serve.
+fn offer_at_least(
+    count: usize,
+    mut voters: Vec<(NodeId, Condition)>,
+    unfit: &mut BTreeSet<NodeId>,
+) {
+    voters.retain(|(_, condition)| *condition != Condition::Unable);
+    voters.sort_by_key(|(id, condition)| (unfit.contains(id), *condition));
+    voters.iter().take(count).for_each(|(id, _)| _ = unfit.remove(id));
 }
 
 /// Marks as unfit the `members` that clients have not seen in `published`. Call this before
@@ -155,7 +183,7 @@ fn strands_clients(code: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::Condition::{Impaired, Leaderless, Ready, Unable, Waiting};
+    use super::Condition::{Impaired, Leaderless, Ready, Silent, Starting, Unable, Waiting};
     use super::*;
 
     /// Plays one step per second. A step has the conditions of this node and of a peer, and whether
@@ -173,9 +201,27 @@ mod tests {
 
     #[test]
     fn new_or_returning_member_is_unfit_until_it_is_ready() {
-        for starting in [Leaderless, Waiting, Impaired, Unable] {
+        for starting in [Leaderless, Waiting, Impaired, Starting, Silent, Unable] {
             let run = [(Ready, starting, false), (Ready, Ready, true), (Ready, Unable, false)];
             check(&run.repeat(2));
+        }
+    }
+
+    #[test]
+    fn best_unfit_voter_is_offered_only_if_too_few_are_fit() {
+        let ids = ["A", "B"].map(|id| id.parse::<NodeId>().unwrap());
+        for (count, conditions, expected) in [
+            (1, [Starting, Ready], [false, true]),
+            (1, [Starting, Impaired], [false, true]),
+            (1, [Silent, Starting], [false, true]),
+            (1, [Unable, Silent], [false, true]),
+            (2, [Starting, Ready], [true, true]),
+            (2, [Unable, Ready], [false, true]),
+        ] {
+            let voters = Vec::from_iter(ids.into_iter().zip(conditions));
+            let mut unfit = UnfitMembers::default().update(&voters, true, Instant::now());
+            offer_at_least(count, voters, &mut unfit);
+            assert_eq!(ids.map(|id| !unfit.contains(&id)), expected, "{count} of {conditions:?}");
         }
     }
 

@@ -99,12 +99,12 @@ impl ClusterView {
         self.foreign.remove(&peer);
     }
 
-    /// Logs and publishes a change of role, term, leader or cluster.
-    pub(super) fn publish_if_changed(&mut self, raft: &Raft, disk: &Disk) {
+    /// Logs and publishes a change of role, term, leader or cluster. Returns whether there was one.
+    pub(super) fn publish_if_changed(&mut self, raft: &Raft, disk: &Disk) -> bool {
         let cluster = raft.committed_configuration().cluster.or(self.identity);
         if self.seen == Some((raft.role(), raft.term(), raft.leader())) && self.identity == cluster
         {
-            return;
+            return false;
         }
         if let Some(cluster) = cluster.filter(|_| self.identity != cluster) {
             self.identity = Some(cluster);
@@ -112,6 +112,7 @@ impl ClusterView {
             disk.set_cluster(cluster);
         }
         self.publish(raft);
+        true
     }
 
     /// Adopts a list of unresponsive members, if it comes from the current leader.

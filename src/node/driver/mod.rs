@@ -566,7 +566,10 @@ impl Driver {
         if !ready.promises.is_empty() {
             self.peers.send_after_sync(std::mem::take(&mut ready.promises), &mut self.replica);
         }
-        self.peers.cluster.publish_if_changed(self.replica.raft(), &self.durability.disk);
+        if self.peers.cluster.publish_if_changed(self.replica.raft(), &self.durability.disk) {
+            // Clients fetch the slot map as soon as the leader changes.
+            self.peers.publish_unfit(&self.replica, self.monitor.not_ready(), self.now);
+        }
         let is_listening = is_watching
             || self.shared.subscriptions.is_listening()
             || self.shared.watchers.count() > 0;

@@ -74,11 +74,16 @@ impl Peers {
         self.shared.founding.publish(replica.outlook(), replica.raft());
         self.removal.tick(replica, &self.shared, now);
         self.follow_timeline(replica);
-        let cluster = Arc::clone(&self.cluster.current());
-        self.unfit.publish(replica, &cluster, not_ready, &self.shared, now);
+        self.publish_unfit(replica, not_ready, now);
         self.named.tick(replica, self.cluster.identity(), &self.shared);
         self.transport.set_log_bytes(replica.raft().total_log_bytes());
         self.transport.set_has_replicating_quorum(replica.raft().has_replicating_quorum());
+    }
+
+    /// Publishes which members are not offered to clients. `own` is this node's not-ready code.
+    pub(super) fn publish_unfit(&mut self, replica: &Replica, own: Option<&str>, now: Instant) {
+        let cluster = Arc::clone(&self.cluster.current());
+        self.unfit.publish(replica, &cluster, own, &self.shared, now);
     }
 
     pub(super) fn handle_report(
