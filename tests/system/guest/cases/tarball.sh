@@ -1,6 +1,6 @@
 # shellcheck shell=bash
 # The tarball under systemd, installed as the manual says: its documentation, its example configuration,
-# and full disks.
+# and late and full disks.
 # shellcheck source=tests/system/guest/common.sh
 source /payload/common.sh
 configuration=/etc/raftkv/raftkv.toml
@@ -59,6 +59,33 @@ eventually '*' raftkv cluster remove B --config a.toml
 eventually inactive unit ActiveState
 systemctl stop first
 cp single.toml "$configuration"
+
+step "a node whose data disk is missing does not start, and stays stopped when told to"
+rm -rf /var/lib/raftkv/*
+units=/run/systemd/system device='dev-disk-by\x2dlabel-late.device'
+printf '[Mount]\nWhat=/dev/disk/by-label/late\nWhere=/var/lib/raftkv\n' >"$units/var-lib-raftkv.mount"
+mkdir "$units/$device.d"
+printf '[Unit]\nJobRunningTimeoutSec=3\n' >"$units/$device.d/timeout.conf"
+systemctl daemon-reload
+expect '*dependency*' sh -c '! systemctl start raftkv'
+eventually active systemctl is-active raftkv-retry
+systemctl stop raftkv
+eventually inactive systemctl show --value --property ActiveState raftkv-retry
+expect '' systemctl list-jobs --no-legend raftkv.service
+
+step "the node starts once its data disk arrives, however many mounts have timed out"
+failed_starts() { journalctl --quiet --unit raftkv --grep 'Dependency failed' | wc -l; }
+has_failed_starts() { (($(failed_starts) >= $1)); }
+before=$(failed_starts)
+expect '*dependency*' sh -c '! systemctl start raftkv'
+eventually '' has_failed_starts $((before + 3))
+expect '' ls /var/lib/raftkv
+mkfs.xfs -q -L late /dev/vdb
+eventually OK redis-cli -p 7001 set k v
+systemctl stop raftkv var-lib-raftkv.mount
+expect '' ls /var/lib/raftkv
+rm "$units/var-lib-raftkv.mount"
+systemctl daemon-reload
 
 head -c 1M /dev/urandom >value
 push() { timeout 120 redis-cli -p 7001 -x rpush list <value; }
