@@ -224,7 +224,8 @@ fn only_values_with_many_or_large_elements_are_read_alone() {
     let (cluster, _) = start_cluster(1, &[]);
     let script = "for i=1,900 do for k=1,20 do redis.call('rpush','medium'..k,i) end end \
                   for i=1,1100 do redis.call('rpush','many',i) end \
-                  for i=1,40 do redis.call('rpush','large',string.rep('x',2000)) end";
+                  for i=1,40 do redis.call('rpush','large',string.rep('x',2000)) end \
+                  for i=1,200 do redis.call('rpush','mixed',('x'):rep(i>32 and 2000 or 1)) end";
     server.resp().call(&["EVAL", script, "0"]).unwrap();
     // The importer asks for the length only of a list that it reads alone.
     let (lengths, asked) = mpsc::channel();
@@ -235,8 +236,9 @@ fn only_values_with_many_or_large_elements_are_read_alone() {
         None
     });
     Importer::start(&cluster.nodes[0], &url, &["--read-commands"]).end().unwrap();
-    assert_equal(server.resp(), cluster.nodes[0].resp(), "lists of three sizes");
-    assert_eq!(BTreeSet::from_iter(asked.try_iter()), ["large", "many"].map(String::from).into());
+    assert_equal(server.resp(), cluster.nodes[0].resp(), "lists of several sizes");
+    let expected = ["large", "many", "mixed"].map(String::from);
+    assert_eq!(BTreeSet::from_iter(asked.try_iter()), expected.into());
 }
 
 #[needs("redis-7.0")]

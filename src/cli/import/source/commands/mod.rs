@@ -2,7 +2,7 @@
 //! works with a server whose own RDB format the importer does not know.
 //!
 //! One pipeline asks for the types of many keys, and a second for a short first page of each value.
-//! Longer values with small elements are requested again, also in pipelines, with a full page. Any
+//! Longer values with small elements are requested again, also in pipelines, with longer pages. Any
 //! other value is then read alone. Replies go straight to the file, so memory does not grow with a
 //! value. A value that changes between its pages can mix several moments.
 
@@ -23,12 +23,14 @@ use pages::{Fields, Kind, Pages};
 /// The RDB version of Redis 8.8, whose encodings are written.
 const VERSION: u16 = 14;
 /// How many elements a page has at first, and at most.
-const PAGE_PACE: Pace = Pace::new(32, FULL_PAGE_ELEMENTS);
-const FULL_PAGE_ELEMENTS: usize = 1000;
-/// If a value's first page has at most this many bytes, a full page has at most about 1 MiB.
-const SMALL_PAGE_BYTES: u64 = 32 << 10;
-/// How many keys a pipeline for full pages has at first, and at most.
-const FULL_PAGES_PACE: Pace = Pace::new(4, 1000);
+const PAGE_PACE: Pace = Pace::new(32, 1000);
+/// The lengths of the first page in the later pipelines. They grow in steps, because a value's
+/// later elements may be much larger than its first ones.
+const LONGER_PAGES: [usize; 3] = [128, 512, 1000];
+/// A value is read alone if its elements so far have more bytes than this on average.
+const SMALL_ELEMENT_BYTES: u64 = 1024;
+/// How many keys a pipeline for longer pages has at first, and at most.
+const LONGER_PAGES_PACE: Pace = Pace::new(4, 1000);
 /// How often a key is read if it is replaced during each attempt.
 const ATTEMPTS_MAX: usize = 10;
 /// A deadline that has passed.
@@ -101,11 +103,17 @@ impl<'a> ValueReader<'a> {
                 Some((None, _)) => alone.push(key),
             }
         }
-        let mut longer = Vec::new();
-        for (value, page_bytes) in self.add_first_pages(&paged, PAGE_PACE.count)? {
-            if page_bytes <= SMALL_PAGE_BYTES { longer.push(value) } else { alone.push(value.0) }
+        let mut count = PAGE_PACE.count;
+        let mut incomplete = self.add_first_pages(&paged, count)?;
+        for next_count in LONGER_PAGES {
+            let mut small = Vec::new();
+            for (value, page_bytes) in incomplete {
+                let is_small = page_bytes <= count as u64 * SMALL_ELEMENT_BYTES;
+                if is_small { small.push(value) } else { alone.push(value.0) }
+            }
+            (incomplete, count) = (self.add_longer_pages(&small, next_count)?, next_count);
         }
-        alone.extend(self.add_full_pages(&longer)?);
+        alone.extend(incomplete.into_iter().map(|((key, ..), _)| key));
         let db = self.file.db();
         for key in alone {
             if !self.add_alone(key).with_context(|| describe(db, key))? {
@@ -135,14 +143,17 @@ impl<'a> ValueReader<'a> {
         keys.iter().map(|key| receive().with_context(|| describe(db, key))).collect()
     }
 
-    /// Adds the values that a full page completes, and returns the keys of the others.
-    fn add_full_pages<'k>(&mut self, mut keys: &[Paged<'k>]) -> anyhow::Result<Vec<&'k [u8]>> {
-        let (mut others, mut pace) = (Vec::new(), FULL_PAGES_PACE);
+    /// Calls [`Self::add_first_pages`] in batches, whose size follows the size of the replies.
+    fn add_longer_pages<'k>(
+        &mut self,
+        mut keys: &[Paged<'k>],
+        count: usize,
+    ) -> anyhow::Result<Vec<(Paged<'k>, u64)>> {
+        let (mut others, mut pace) = (Vec::new(), LONGER_PAGES_PACE);
         while !keys.is_empty() {
             let (batch, rest) = keys.split_at(pace.count.min(keys.len()));
             let bytes_before = self.file.bytes_put;
-            let incomplete = self.add_first_pages(batch, FULL_PAGE_ELEMENTS)?;
-            others.extend(incomplete.into_iter().map(|((key, ..), _)| key));
+            others.extend(self.add_first_pages(batch, count)?);
             pace.adapt(batch.len(), self.file.bytes_put - bytes_before);
             keys = rest;
         }
