@@ -98,12 +98,14 @@ impl UnfitMembers {
         };
         let mut members = Vec::from_iter(cluster.members.iter().filter_map(condition));
         let mut unfit = self.update(&members, cluster.leader.is_some(), now);
-        // The leader is always offered, and a leader that is being replaced has probably failed.
         let configuration = replica.raft().configuration();
+        // The map must name two voters. A current leader is one of them. A former leader does not
+        // count, because it has probably failed.
+        let needed = if cluster.leader.is_some() { 1 } else { 2 };
         members.retain(|(id, _)| configuration.is_voter(*id) && Some(*id) != cluster.last_leader);
         // One other voter could not elect a leader by itself, so clients need not know it.
         if members.len() > 1 {
-            offer_at_least(if cluster.leader.is_some() { 1 } else { 2 }, members, &mut unfit);
+            offer_at_least(needed, members, &mut unfit);
         }
         let is_broken = replica.raft().role() != Role::Leader && own.is_some_and(strands_clients);
         shared.availability.send_if_modified(|known| {
@@ -146,15 +148,19 @@ impl UnfitMembers {
 }
 
 /// Removes the best of `voters` from `unfit`, until `count` of them are offered or the others are
-/// unable to serve.
+/// unable to serve. Voters in the same condition are all offered, because some may be down.
 fn offer_at_least(
     count: usize,
     mut voters: Vec<(NodeId, Condition)>,
     unfit: &mut BTreeSet<NodeId>,
 ) {
     voters.retain(|(_, condition)| *condition != Condition::Unable);
-    voters.sort_by_key(|(id, condition)| (unfit.contains(id), *condition));
-    voters.iter().take(count).for_each(|(id, _)| _ = unfit.remove(id));
+    let rank = |(id, condition): &(NodeId, Condition)| (unfit.contains(id), *condition);
+    voters.sort_by_key(rank);
+    if let Some(worst) = voters.get(count - 1).map(rank) {
+        voters.retain(|voter| rank(voter) <= worst);
+    }
+    voters.iter().for_each(|(id, _)| _ = unfit.remove(id));
 }
 
 /// Marks as unfit the `members` that clients have not seen in `published`. Call this before
@@ -215,6 +221,7 @@ mod tests {
             (1, [Starting, Impaired], [false, true]),
             (1, [Silent, Starting], [false, true]),
             (1, [Unable, Silent], [false, true]),
+            (1, [Starting, Starting], [true, true]),
             (2, [Starting, Ready], [true, true]),
             (2, [Unable, Ready], [false, true]),
         ] {

@@ -1,4 +1,4 @@
-//! No node's map offers a replica that still answers `LOADING`.
+//! No node's map offers a read replica that still answers `LOADING`.
 
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
 use raftkv_storage::reshard::Group;
@@ -16,7 +16,7 @@ fn offers(node: &Node, replica: &Node) -> [bool; 3] {
 }
 
 #[test]
-fn new_restarted_or_wiped_replica_is_offered_only_once_it_serves_reads() {
+fn new_restarted_or_wiped_replica_is_not_offered_while_it_is_loading() {
     let mut sharded = Sharded::ready(2, 1, &[DEFAULT_TIMEOUT]);
     let (key, peers) = (sharded.key(0), sharded.peers_flag());
     sharded.resp(0).run(&format!("SET {key} value"));
