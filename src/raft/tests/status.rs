@@ -39,6 +39,20 @@ fn replicating_quorum_needs_a_majority_past_the_probe() {
 }
 
 #[test]
+fn leader_awaits_followers_only_while_its_own_sync_would_commit_nothing() {
+    assert!(!start(disk()).awaits_followers(), "a follower");
+    let mut raft = leader(Options::default(), voters(3));
+    assert!(!raft.awaits_followers(), "all entries are committed");
+    raft.propose("unsynced".into()).unwrap();
+    let unsynced = raft.ready().write.entries.last().unwrap().id;
+    assert!(raft.awaits_followers());
+    acknowledge(&mut raft, "n2", unsynced.index);
+    assert_eq!((raft.committed(), raft.awaits_followers()), (10, false));
+    raft.persisted(unsynced);
+    assert_eq!((raft.committed(), raft.awaits_followers()), (11, false));
+}
+
+#[test]
 fn configuration_stamp_changes_with_the_members_but_not_with_a_command() {
     let mut raft = leader(Options::default(), voters(3));
     let stamp = raft.configuration_stamp();
