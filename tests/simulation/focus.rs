@@ -18,6 +18,8 @@ pub(crate) enum Focus {
     /// A key is read on several servers while the entry that expires it is not yet committed, and
     /// their clocks disagree on whether it is due.
     Expiry,
+    /// Keys are read long after their deadlines, while stalled disks delay the expiry entry.
+    OverdueReads,
     /// The newest snapshot is corrupted. The log may reach back to the previous one, may have been
     /// compacted, or, on a slow disk, may end before the snapshot does.
     SnapshotFallback,
@@ -49,6 +51,7 @@ impl Focus {
     /// invalidates the recorded seeds of planted bugs.
     fn of(seed: u64) -> Option<Self> {
         match seed % 50 {
+            _ if seed % 200 == 173 => Some(Self::OverdueReads),
             23 => Some(Self::Expiry),
             44 => Some(Self::SnapshotFallback),
             49 => Some(Self::BlockedClients),
@@ -73,6 +76,8 @@ impl Focus {
                 &[F::FastClock, F::SlowClock],
                 &[F::IsolateLeader, F::LeaderPowerLoss, F::HandOver, F::ClockSkew, F::SlowSyncs],
             ),
+            // There are no clock faults, because they turn off the check for overdue reads.
+            Self::OverdueReads => (&[], &[F::HandOver, F::Drop]),
             Self::SnapshotFallback => (
                 &[F::HungSync, F::SlowSyncs, F::FlipBit],
                 &[F::IsolateNode, F::TornPowerLoss, F::PowerLossInSnapshot, F::GarbageSector],
@@ -150,6 +155,18 @@ impl Plan {
                 think: 100..30 * MS,
                 sync: 10 * MS..40 * MS,
                 keeps_clock_majority: false,
+                ..plan
+            },
+            Focus::OverdueReads => Self {
+                workload: Workload::ShortTtls,
+                keys: 2,
+                think: 100..30 * MS,
+                sync: 100..2 * MS,
+                // Clients soon give up on a stalled write, and go on reading.
+                timeout: 300 * MS,
+                // The disks stall halfway through, three seconds before the clients change keys.
+                chaos: 18 * SECOND,
+                fault_gap: SECOND..4 * SECOND,
                 ..plan
             },
             Focus::SnapshotFallback => Self {

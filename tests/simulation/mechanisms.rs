@@ -8,7 +8,7 @@ use crate::focus::Focus;
 use crate::plan::{Fault, MS, Plan, SECOND};
 use crate::world::World;
 
-/// These seeds use none of the mechanisms, because planted bugs depend on their exact runs.
+/// These seeds use none of the mechanisms. Planted bugs depend on the exact runs of most of them.
 pub(crate) const PLAIN_SEEDS: &[u64] = &[
     1, 2, 3, 4, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16, 19, 20, 22, 23, 24, 25, 27, 31, 33, 34, 36,
     37, 39, 43, 45, 46, 47, 48, 49, 50, 51, 60, 61, 66, 70, 75, 76, 80, 81, 85, 88, 90, 97, 106,
@@ -113,6 +113,7 @@ impl Plan {
             self.mechanisms =
                 Mechanisms { idle_mode, measures_speed: true, ..Mechanisms::default() };
         }
+        self.mechanisms.stalls_disks |= self.focus == Some(Focus::OverdueReads);
         // Planted bugs depend on the exact runs of the lower seeds.
         self.mechanisms.holds_frames |= self.mechanisms.holds_messages && self.seed > 160;
         // Focused runs and membership runs choose their own load.
