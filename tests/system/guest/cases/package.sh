@@ -61,6 +61,8 @@ eventually '' has_restarted 1
 eventually v redis get k
 redis shutdown
 eventually inactive unit ActiveState
+eventually inactive systemctl show --value --property ActiveState raftkv-retry
+expect inactive unit ActiveState
 
 step "the node serves once its address arrives, however many starts have failed"
 mark

@@ -60,29 +60,53 @@ eventually inactive unit ActiveState
 systemctl stop first
 cp single.toml "$configuration"
 
+failed_starts() { journalctl --quiet --unit raftkv --grep 'Dependency failed' | wc -l; }
+has_failed_starts() { (($(failed_starts) >= $1)); }
+
 step "a node whose data disk is missing does not start, and stays stopped when told to"
 rm -rf /var/lib/raftkv/*
+# An earlier failure of the node itself must not prevent the retries.
+echo 'unknown = 1' >"$configuration"
+expect '*failed*' sh -c '! systemctl start raftkv'
+eventually inactive systemctl show --value --property ActiveState raftkv-retry
+expect failed unit ActiveState
+cp single.toml "$configuration"
 units=/run/systemd/system device='dev-disk-by\x2dlabel-late.device'
 printf '[Mount]\nWhat=/dev/disk/by-label/late\nWhere=/var/lib/raftkv\n' >"$units/var-lib-raftkv.mount"
 mkdir "$units/$device.d"
 printf '[Unit]\nJobRunningTimeoutSec=3\n' >"$units/$device.d/timeout.conf"
 systemctl daemon-reload
 expect '*dependency*' sh -c '! systemctl start raftkv'
-eventually active systemctl is-active raftkv-retry
+eventually '' has_failed_starts 2
 systemctl stop raftkv
 eventually inactive systemctl show --value --property ActiveState raftkv-retry
 expect '' systemctl list-jobs --no-legend raftkv.service
 
 step "the node starts once its data disk arrives, however many mounts have timed out"
-failed_starts() { journalctl --quiet --unit raftkv --grep 'Dependency failed' | wc -l; }
-has_failed_starts() { (($(failed_starts) >= $1)); }
 before=$(failed_starts)
 expect '*dependency*' sh -c '! systemctl start raftkv'
 eventually '' has_failed_starts $((before + 3))
 expect '' ls /var/lib/raftkv
 mkfs.xfs -q -L late /dev/vdb
 eventually OK redis-cli -p 7001 set k v
-systemctl stop raftkv var-lib-raftkv.mount
+
+driver=/sys/bus/virtio/drivers/virtio_blk disk=$(basename "$(readlink /sys/block/vdb/device)")
+for file_system in xfs btrfs; do
+  step "the node returns with its data after its $file_system disk is detached and attached again"
+  systemctl stop raftkv var-lib-raftkv.mount
+  "mkfs.$file_system" -q -f -L late /dev/vdb >/dev/null
+  udevadm settle
+  systemctl start raftkv
+  eventually OK redis-cli -p 7001 set k "$file_system"
+  echo "$disk" >"$driver/unbind"
+  eventually '@(inactive|failed)' systemctl show --value --property ActiveState var-lib-raftkv.mount
+  echo "$disk" >"$driver/bind"
+  eventually "$file_system" redis-cli -p 7001 get k
+done
+
+step "the node stays stopped when an operator stops the mount"
+systemctl stop var-lib-raftkv.mount
+expect $'inactive\n\ninactive' systemctl show --value --property ActiveState raftkv raftkv-retry
 expect '' ls /var/lib/raftkv
 rm "$units/var-lib-raftkv.mount"
 systemctl daemon-reload
