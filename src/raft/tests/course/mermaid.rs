@@ -1,6 +1,6 @@
 //! Writes a step as a Mermaid sequence diagram.
 
-use super::trace::{Delivery, Scene};
+use raftkv_test_raft::trace::{Delivery, Scene};
 
 /// A diagram with more arrows and notes does not fit on a screen.
 const ROWS_MAX: usize = 22;

@@ -9,55 +9,12 @@ use std::error::Error;
 use std::path::Path;
 
 use goldenscript::{Block, Context, Runner};
-use raftkv_raft::Raft;
-use raftkv_test_raft::safety::Violation;
-use raftkv_test_raft::{Node, notation};
-use raftkv_types::{Index, NodeId, Term};
-use serde::Serialize;
+use raftkv_test_raft::notation;
+use raftkv_test_raft::trace::{Delivery, Frame, Scene, State};
+use raftkv_types::NodeId;
 
 use super::vocabulary::Vocabulary;
 use crate::script::{Command, Script};
-
-#[derive(Default)]
-pub(super) struct Scene {
-    pub(super) sentence: String,
-    pub(super) frames: Vec<Frame>,
-    /// The first violation of each property, if it occurs in this scene.
-    pub(super) violations: Vec<Violation>,
-}
-
-pub(super) struct Frame {
-    pub(super) messages: Vec<Delivery>,
-    pub(super) nodes: BTreeMap<NodeId, State>,
-    pub(super) cut: Vec<[String; 2]>,
-    /// What the nodes did, in a few words each.
-    pub(super) notes: Vec<(NodeId, String)>,
-    pub(super) is_detail: bool,
-}
-
-pub(super) struct Delivery {
-    pub(super) from: NodeId,
-    pub(super) to: NodeId,
-    pub(super) term: Term,
-    pub(super) text: String,
-    pub(super) is_lost: bool,
-}
-
-#[derive(Clone, Serialize)]
-pub(super) struct State {
-    pub(super) role: String,
-    pub(super) term: Term,
-    vote: Option<String>,
-    commit: Index,
-    snapshot: Index,
-    /// The entries after the snapshot.
-    log: Vec<String>,
-    /// The rest and the length of the election timeout, in milliseconds.
-    timer: Option<[u64; 2]>,
-    unsynced: bool,
-    #[serde(skip)]
-    is_isolated: bool,
-}
 
 /// Returns the script with its current output, and its scenes.
 pub(super) fn run(script: &str, vocabulary: &Vocabulary) -> Result<(String, Vec<Scene>), String> {
@@ -174,63 +131,5 @@ impl Tracer<'_> {
             }
         }
         notes
-    }
-}
-
-impl State {
-    fn of(node: &Node, is_isolated: bool) -> Self {
-        let (disk, raft) = (&node.image.recovered, node.raft.as_ref());
-        let snapshot = disk.snapshot.as_ref().map_or(0, |meta| meta.last.index);
-        let role = match raft {
-            None => "stopped".to_owned(),
-            Some(raft) if raft.configuration().is_voter(raft.id()) => raft.role().to_string(),
-            Some(_) => "learner".to_owned(),
-        };
-        let timer = raft.and_then(|raft| {
-            let ticks: [u32; 2] = raft.election_timer()?.into();
-            Some(ticks.map(|ticks| u64::from(ticks) * raft.options().tick_us / 1_000))
-        });
-        let log = disk.entries.iter().filter(|entry| entry.id.index > snapshot);
-        Self {
-            role,
-            term: disk.hard_state.term,
-            vote: disk.hard_state.vote.map(|id| id.to_string()),
-            commit: raft.map_or(snapshot, Raft::committed),
-            snapshot,
-            log: log.map(notation::short_entry).collect(),
-            timer,
-            unsynced: !node.disk.pending.is_empty(),
-            is_isolated,
-        }
-    }
-
-    fn changes(&self, old: &Self) -> Vec<String> {
-        if self.role == "stopped" {
-            return Vec::from_iter((old.role != self.role).then(|| "crashes".to_owned()));
-        }
-        if old.role == "stopped" {
-            return vec![format!("restarts in term {}", self.term)];
-        }
-        let (leads, compacts) = (self.role == "leader", self.snapshot != old.snapshot);
-        let (added, removed) = (self.entries_not_in(old), old.entries_not_in(self));
-        let changes = [
-            (self.is_isolated && !old.is_isolated, "is cut off".to_owned()),
-            (old.is_isolated && !self.is_isolated, "is reconnected".to_owned()),
-            (self.role != old.role, format!("is {} in term {}", self.role, self.term)),
-            (old.unsynced && !self.unsynced, "syncs".to_owned()),
-            (compacts, format!("has a snapshot up to {}", self.snapshot)),
-            (!compacts && !removed.is_empty(), format!("discards {removed}")),
-            (leads && !added.is_empty(), format!("appends {added}")),
-            (leads && self.commit > old.commit, format!("commits up to {}", self.commit)),
-        ];
-        changes.into_iter().filter_map(|(applies, text)| applies.then_some(text)).collect()
-    }
-
-    fn entries_not_in(&self, other: &Self) -> String {
-        let entries = self.log.iter().filter(|entry| !other.log.contains(entry));
-        match Vec::from_iter(entries.filter_map(|entry| entry.split(' ').next())).as_slice() {
-            [first, _, .., last] => format!("{first} to {last}"),
-            ids => ids.join(" and "),
-        }
     }
 }

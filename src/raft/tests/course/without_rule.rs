@@ -7,10 +7,11 @@
 use std::fs;
 use std::path::PathBuf;
 
+use raftkv_test_raft::trace::to_json;
 use serde_json::json;
 
 use super::vocabulary::Vocabulary;
-use super::{between, check_files, console_file, json, paragraph, path, scripts, steps, trace};
+use super::{between, check_files, console_file, paragraph, path, scripts, steps, trace};
 
 /// The script of one step.
 struct Run {
@@ -55,7 +56,7 @@ fn script_ends_in_a_violation_with_its_bug() {
     let description = text.split_once("\nseed: ").unwrap().0.replace('\n', " ");
     let edits = text.split("\n@ ").filter(|edit| edit.starts_with("src/raft/"));
     let edits = Vec::from_iter(edits.map(str::trim_end)).join("\n\n");
-    let run = json!({ "bug": description, "edits": edits, "scenes": json::scenes(&scenes) });
+    let run = json!({ "bug": description, "edits": edits, "scenes": to_json(&scenes) });
 
     // A process runs with one bug, so it replaces only the line of its own step.
     let file = console_file("without-rule.json");

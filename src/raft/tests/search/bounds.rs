@@ -1,47 +1,11 @@
 //! The searches and their bounds. Each allows only some kinds of steps, because several narrow
 //! searches reach much deeper than one that allows everything.
 
-use Kind::{
-    Change, Delay, FollowerRead, Hints, LoseLog, Loss, Overlap, Read, Restart, Retry, SlowDisk,
-    Snapshot, Tick, Transfer, Wipe, Write,
+use raftkv_test_raft::search::Kind::{
+    self, Change, Delay, FollowerRead, Hints, LoseLog, Loss, Overlap, Read, Restart, Retry,
+    SlowDisk, Snapshot, Tick, Transfer, Wipe, Write,
 };
-
-use crate::servers::Input;
-
-/// The election timeout. It is fixed, because the search chooses which server times out.
-pub(crate) const TIMEOUT_TICKS: u32 = 4;
-
-/// A kind of step. Every search also has election timeouts and partitions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Write,
-    /// A read on a server that believes that it leads.
-    Read,
-    FollowerRead,
-    /// One tick, on which a leader sends heartbeats and a recovering server repeats its requests.
-    Tick,
-    /// Enough ticks for a leader to send unacknowledged entries, or its snapshot, again.
-    Retry,
-    /// A crash, which loses unsynced writes, and a restart.
-    Restart,
-    Snapshot,
-    Transfer,
-    /// Any change of the voters, or the addition or removal of a learner.
-    Change,
-    /// The caller reports that a follower is unreachable, is eager, or is receiving a large entry.
-    Hints,
-    /// A disk stops syncing, syncs one write, or catches up.
-    SlowDisk,
-    /// A server restarts with an empty disk, or with only its term and vote.
-    Wipe,
-    LoseLog,
-    /// A single message is lost, or a partition begins, in the middle of an exchange.
-    Loss,
-    /// Any earlier message is delivered, whether it was lost or delivered before.
-    Delay,
-    /// An action happens in the middle of another action's exchange.
-    Overlap,
-}
+use raftkv_test_raft::search::TIMEOUT_TICKS;
 
 pub(crate) struct Search {
     pub(crate) name: &'static str,
@@ -99,25 +63,14 @@ pub(crate) const SEARCHES: &[Search] = &[
 ];
 
 impl Search {
-    pub(crate) fn has(&self, kind: Kind) -> bool {
-        self.kinds.contains(&kind)
-    }
-
     /// Returns the commands that create the cluster. All its servers are empty.
     pub(crate) fn setup(&self) -> Vec<String> {
         let cluster = format!("cluster {} timeout={TIMEOUT_TICKS}", self.cluster);
         let mut commands = vec![cluster, "check_rules".into(), "store_logs".into()];
-        if self.has(Wipe) {
+        if self.kinds.contains(&Wipe) {
             // The first tick lets the founders see that all of them are empty.
             commands.extend(["detect_disk_loss all".into(), "(tick all)".into()]);
         }
         commands
-    }
-
-    /// Returns the settings that the caller of `Raft` must make after each restart.
-    pub(crate) fn settings(&self) -> impl Iterator<Item = Input> + use<> {
-        let founders = self.has(Wipe).then_some(Input::NeedAllFounders);
-        let members = (self.has(Wipe) && self.has(Change)).then_some(Input::Reconfigured);
-        founders.into_iter().chain(members)
     }
 }

@@ -9,12 +9,9 @@
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 mod bounds;
-mod model;
 mod report;
 #[path = "../script.rs"]
 mod script;
-mod servers;
-mod steps;
 mod walks;
 
 use std::str::FromStr;
@@ -23,9 +20,9 @@ use std::time::Instant;
 use std::{env, thread};
 
 use raftkv_test_raft::explore::{Counterexample, Explored, explore};
+use raftkv_test_raft::search::{RaftModel, World};
 
 use bounds::{SEARCHES, Search};
-use model::{RaftModel, World};
 
 /// Each thread needs up to a gigabyte.
 const THREADS_MAX: usize = 4;
@@ -42,14 +39,14 @@ fn selected() -> Vec<&'static Search> {
 }
 
 fn start(search: &'static Search) -> (RaftModel, World) {
-    RaftModel::new(search, &report::play(&(search.setup().join("\n") + "\n---\n")).1)
+    RaftModel::of_cluster(search.kinds, &report::play(&(search.setup().join("\n") + "\n---\n")).1)
 }
 
 /// Runs one search. An error has a summary line, and then the counterexample as a scenario.
 fn run(search: &'static Search, bound: u8) -> Result<Explored, String> {
     let (mut model, mut world) = start(search);
     explore(&mut model, &world, bound).map_err(|Counterexample { steps, cost, violation }| {
-        let (scenario, _) = report::play(&report::script(&mut model, &mut world, &steps));
+        let (scenario, _) = report::play(&report::script(search, &mut model, &mut world, &steps));
         let (name, (property, how)) = (search.name, violation);
         format!("# Counterexample of cost {cost} in `{name}`. {property}: {how}\n{scenario}")
     })

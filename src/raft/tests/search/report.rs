@@ -4,24 +4,77 @@ use std::error::Error;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use goldenscript::{Context, Runner};
+use raftkv_raft::ReadId;
 use raftkv_test_raft::Cluster;
 use raftkv_test_raft::explore::Model;
+use raftkv_test_raft::search::{At, Input, RaftModel, Record, Servers, Step, World};
 
-use crate::model::{RaftModel, World};
+use crate::bounds::Search;
 use crate::script::{Command, Script};
-use crate::steps::Step;
 
 /// Takes the steps, and returns them as a scenario without output: one block for each exchange.
-pub(crate) fn script(model: &mut RaftModel, world: &mut World, steps: &[Step]) -> String {
-    let mut blocks = vec![model.search.setup().join("\n")];
+pub(crate) fn script(
+    search: &Search,
+    model: &mut RaftModel,
+    world: &mut World,
+    steps: &[Step],
+) -> String {
+    let mut blocks = vec![search.setup().join("\n")];
     for (step, taken) in steps.iter().zip(1..) {
-        model.script.get_or_insert_default();
+        model.journal.get_or_insert_default();
         let is_quiet = model.apply(world, *step).is_ok() && world.in_flight.is_empty();
         if is_quiet || taken == steps.len() {
-            blocks.push(block(&model.script.take().unwrap(), is_quiet));
+            let journal = model.journal.take().unwrap();
+            let commands = journal.iter().filter_map(|record| command(&model.servers, record));
+            blocks.push(block(&Vec::from_iter(commands), is_quiet));
         }
     }
     blocks.join("\n---\n\n") + "\n---\n"
+}
+
+/// Returns a record's command in the scenario language, if it has one.
+fn command(servers: &Servers, record: &Record) -> Option<String> {
+    match *record {
+        Record::Input(at, input, _) => input_command(servers, at, input),
+        Record::Drop(_) => Some("drop_next".into()),
+        Record::Block(_) | Record::Deliver => Some("deliver_next".into()),
+        Record::Redeliver(number) => Some(format!("redeliver {number}")),
+        Record::Isolate(at) => Some(format!("isolate {}", servers.ids[at])),
+        Record::Heal => Some("heal".into()),
+    }
+}
+
+/// Returns an input's command in the scenario language, unless it is part of a delivery.
+fn input_command(servers: &Servers, at: At, input: Input) -> Option<String> {
+    let id = servers.ids[at];
+    let names = |set| Vec::from_iter(servers.members(set).map(|id| id.to_string())).join(" ");
+    Some(match input {
+        Input::Receive(_) | Input::ReportSnapshot { .. } => return None,
+        Input::Tick => format!("tick {id}"),
+        Input::Wait { ms } => format!("wait {id} {ms}"),
+        Input::Propose => format!("propose {id} from_{id}"),
+        Input::Read(ReadId(read)) => format!("read {id} {read} anywhere=yes"),
+        Input::Restart => format!("restart {id}"),
+        Input::LoseLog { is_wiped: true } => format!("wipe {id}"),
+        Input::LoseLog { is_wiped: false } => format!("lose_log {id}"),
+        Input::Snapshot => format!("snapshot {id}"),
+        Input::StepDown => format!("step_down {id}"),
+        Input::Transfer => format!("transfer {id}"),
+        Input::StreamEnded(peer) => format!("stream_ended {id} {}", servers.ids[peer]),
+        Input::Unreachable(peer) => format!("unreachable {id} {}", servers.ids[peer]),
+        Input::Eager(peer) => format!("eager {id} {}", servers.ids[peer]),
+        Input::Receiving(peer) => format!("receiving {id} {}", servers.ids[peer]),
+        Input::SlowDisk => format!("slow_disk {id}"),
+        Input::FastDisk => format!("fast_disk {id}"),
+        Input::SyncOldest => format!("sync_oldest {id}"),
+        Input::Change { add, promote, remove } => {
+            let [add, promote, remove] = [add, promote, remove].map(names);
+            format!("change {id} add={add:?} promote={promote:?} remove={remove:?}")
+        }
+        Input::ReplaceVoters(voters) => format!("replace_voters {id} {}", names(voters)),
+        Input::Reconfigured => format!("reconfigured {id}"),
+        Input::NeedAllFounders => format!("need_all_founders {id}"),
+    })
 }
 
 /// Merges repeated commands. If the exchange has ended, its last deliveries become `stabilize`.

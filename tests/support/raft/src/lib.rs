@@ -16,6 +16,8 @@ pub mod node;
 pub mod notation;
 pub mod rules;
 pub mod safety;
+pub mod search;
+pub mod trace;
 
 use std::collections::{BTreeMap, BTreeSet};
 

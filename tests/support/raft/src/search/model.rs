@@ -11,13 +11,13 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use raftkv_raft::{Message, Raft, Role};
-use raftkv_test_raft::Cluster;
-use raftkv_test_raft::explore::{Model, fingerprint};
-use raftkv_test_raft::safety::{Safety, Violation};
 
-use crate::bounds::{Kind, Search, TIMEOUT_TICKS};
-use crate::servers::{Addressed, At, Input, MessageId, Server, Servers, Set};
-use crate::steps::Step;
+use super::servers::{Addressed, At, Input, MessageId, Reaction, Server, Servers, Set};
+use super::{Kind, Step, TIMEOUT_TICKS};
+use crate::Cluster;
+use crate::explore::{Model, fingerprint};
+use crate::node::{Launch, Node};
+use crate::safety::{Safety, Violation};
 
 const SERVERS_MAX: usize = 5;
 /// No exchange between correct servers has this many messages.
@@ -26,38 +26,52 @@ const EXCHANGE_MAX: u16 = 400;
 /// which is the most drift that leases tolerate.
 const DRIFTED_TICK_MS: u64 = 9;
 /// Replaces a message that can no longer be delivered, so that the others keep their numbers.
-pub(crate) const EXPIRED: MessageId = MessageId::MAX;
+pub(super) const EXPIRED: MessageId = MessageId::MAX;
 
 /// A state of the cluster.
 #[derive(Clone)]
-pub(crate) struct World {
+pub struct World {
     /// A smaller cluster leaves the last places unused.
-    pub(crate) servers: [Rc<Server>; SERVERS_MAX],
-    pub(crate) safety: Safety,
+    pub servers: [Rc<Server>; SERVERS_MAX],
+    pub safety: Safety,
     /// Every distinct message so far, in the order in which they were first sent.
-    pub(crate) sent: Vec<MessageId>,
+    pub(super) sent: Vec<MessageId>,
     /// The messages in flight, as indexes into `sent`.
-    pub(crate) in_flight: VecDeque<usize>,
+    pub in_flight: VecDeque<usize>,
     /// The servers that have taken part in this exchange, and those that are cut off from it.
-    pub(crate) involved: Set,
+    pub(super) involved: Set,
     isolated: Set,
     exchanged: u16,
     /// Whether no exchange has ended yet.
-    pub(crate) is_new: bool,
+    pub(super) is_new: bool,
 }
 
 impl World {
-    pub(crate) fn raft(&self, at: At) -> &Raft {
+    pub fn raft(&self, at: At) -> &Raft {
         self.servers[at].node.raft()
     }
 }
 
+/// One thing that has happened in a run.
+pub enum Record {
+    Input(At, Input, Rc<Reaction>),
+    /// The oldest message in flight is dropped, or lost because a server is cut off.
+    Drop(MessageId),
+    Block(MessageId),
+    /// The oldest message in flight is delivered. The receiver's input follows.
+    Deliver,
+    /// The earlier message with this number is delivered again. The receiver's input follows.
+    Redeliver(usize),
+    Isolate(At),
+    Heal,
+}
+
 /// One search's model of a Raft cluster.
-pub(crate) struct RaftModel {
-    pub(crate) search: &'static Search,
-    pub(crate) servers: Servers,
-    /// If this is set, each step appends its commands in the scenario language.
-    pub(crate) script: Option<Vec<String>>,
+pub struct RaftModel {
+    pub(super) kinds: &'static [Kind],
+    pub servers: Servers,
+    /// If this is set, each step appends what happens in it.
+    pub journal: Option<Vec<Record>>,
 }
 
 impl Model for RaftModel {
@@ -80,30 +94,21 @@ impl Model for RaftModel {
             Step::Redeliver(id) => {
                 let number = world.sent.iter().position(|it| *it == id).unwrap();
                 self.forget_leader(world, number)?;
-                self.record(|| format!("redeliver {number}"));
+                self.record(Record::Redeliver(number));
                 self.receive(world, number)?;
             }
             Step::Deliver => {
                 self.forget_leader(world, world.in_flight[0])?;
-                self.take_next(world, "deliver_next", true)?;
+                self.deliver_next(world)?;
             }
-            Step::Lose => self.take_next(world, "drop_next", false)?,
-            Step::Isolate(at) => {
-                let id = self.servers.ids[at];
-                self.record(|| format!("isolate {id}"));
-                world.isolated |= 1 << at;
-            }
+            Step::Lose => self.lose_next(world, Record::Drop)?,
+            Step::Isolate(at) => self.isolate(world, at),
         }
-        while let Some(&Addressed { from, to, .. }) = self.next_message(world) {
-            if world.isolated & ((1 << from) | (1 << to)) == 0 {
-                return Ok(());
-            }
-            self.take_next(world, "deliver_next", false)?;
+        self.lose_blocked(world)?;
+        if world.in_flight.is_empty() {
+            self.heal(world);
+            (world.involved, world.exchanged, world.is_new) = (0, 0, false);
         }
-        if world.isolated != 0 {
-            self.record(|| "heal".into());
-        }
-        (world.involved, world.isolated, world.exchanged, world.is_new) = (0, 0, 0, false);
         Ok(())
     }
 
@@ -113,7 +118,7 @@ impl Model for RaftModel {
         }
         // Without `Delay`, past messages affect no server. They could only make the Read Rule warn
         // of a delayed copy, which such a search does not cover.
-        let sent = if self.search.has(Kind::Delay) { &world.sent[..] } else { &[] };
+        let sent = if self.has(Kind::Delay) { &world.sent[..] } else { &[] };
         let sent = sent.iter().enumerate().filter(|(_, id)| **id != EXPIRED);
         let sent = sent.map(|(number, id)| fingerprint(&(id, world.safety.freshness(number))));
         let servers = world.servers.each_ref().map(|server| server.fingerprint);
@@ -123,47 +128,87 @@ impl Model for RaftModel {
 
 impl RaftModel {
     /// Returns the model and its initial state, which is that of a quiet cluster.
-    pub(crate) fn new(search: &'static Search, cluster: &Cluster) -> (Self, World) {
-        assert!(cluster.network.is_empty() && cluster.nodes.len() <= SERVERS_MAX);
-        let mut servers = Servers::new(cluster);
-        let mut sent = vec![EXPIRED; cluster.sent.len()];
+    pub fn of_cluster(kinds: &'static [Kind], cluster: &Cluster) -> (Self, World) {
+        assert!(cluster.network.is_empty());
+        let nodes = Vec::from_iter(cluster.nodes.values().cloned());
+        let launch = cluster.launch(nodes[0].id);
+        let (mut model, mut world) = Self::new(kinds, launch, &nodes, cluster.safety.clone());
+        world.sent = vec![EXPIRED; cluster.sent.len()];
         for (envelope, number) in &cluster.sent {
-            sent[*number] = servers.intern_message(envelope);
+            world.sent[*number] = model.servers.intern_message(envelope);
         }
-        let mut nodes = cluster.nodes.values().cycle();
-        let mut world = World {
-            servers: std::array::from_fn(|_| servers.intern(nodes.next().unwrap().clone())),
-            safety: cluster.safety.clone(),
-            sent,
+        (model, world)
+    }
+
+    /// Returns the model and its initial state, for nodes that have sent no message yet.
+    pub fn new(
+        kinds: &'static [Kind],
+        launch: Launch,
+        nodes: &[Node],
+        mut safety: Safety,
+    ) -> (Self, World) {
+        assert!(nodes.len() <= SERVERS_MAX);
+        let mut servers = Servers::new(nodes.iter().map(|node| node.id).collect(), launch);
+        safety.violations = Some(Vec::new());
+        let world = World {
+            servers: std::array::from_fn(|at| servers.intern(nodes[at % nodes.len()].clone())),
+            safety,
+            sent: Vec::new(),
             in_flight: VecDeque::new(),
             involved: 0,
             isolated: 0,
             exchanged: 0,
             is_new: true,
         };
-        world.safety.violations = Some(Vec::new());
-        (Self { search, servers, script: None }, world)
+        (Self { kinds, servers, journal: None }, world)
     }
 
-    pub(crate) fn positions(&self) -> std::ops::Range<At> {
+    pub(super) fn has(&self, kind: Kind) -> bool {
+        self.kinds.contains(&kind)
+    }
+
+    pub fn positions(&self) -> std::ops::Range<At> {
         0..self.servers.ids.len()
     }
 
-    pub(crate) fn next_message(&self, world: &World) -> Option<&Addressed> {
+    pub(super) fn next_message(&self, world: &World) -> Option<&Addressed> {
         world.in_flight.front().map(|number| self.servers.message(world.sent[*number]))
     }
 
-    fn record(&mut self, command: impl FnOnce() -> String) {
-        if let Some(script) = &mut self.script {
-            script.push(command());
+    fn record(&mut self, record: Record) {
+        if let Some(journal) = &mut self.journal {
+            journal.push(record);
         }
+    }
+
+    /// Cuts a server off from all others.
+    pub fn isolate(&mut self, world: &mut World, at: At) {
+        self.record(Record::Isolate(at));
+        world.isolated |= 1 << at;
+    }
+
+    /// Reconnects all servers.
+    pub fn heal(&mut self, world: &mut World) {
+        if std::mem::take(&mut world.isolated) != 0 {
+            self.record(Record::Heal);
+        }
+    }
+
+    /// Passes the inputs to their servers, and then delivers messages until none is in flight.
+    /// Unlike a [`Step`], this closes no stream and ends no partition.
+    pub fn exchange(&mut self, world: &mut World, inputs: &[(At, Input)]) -> Result<(), Violation> {
+        inputs.iter().try_for_each(|&(at, input)| self.act(world, at, input))?;
+        self.lose_blocked(world)?;
+        while !world.in_flight.is_empty() {
+            self.deliver_next(world)?;
+            self.lose_blocked(world)?;
+        }
+        (world.involved, world.exchanged) = (0, 0);
+        Ok(())
     }
 
     /// Passes one input to a server, checks its reaction, and sends its messages.
     fn input(&mut self, world: &mut World, at: At, input: Input) -> Result<(), Violation> {
-        if let Some(script) = &mut self.script {
-            script.extend(self.servers.command(at, input));
-        }
         let reaction = self.servers.react(&world.servers[at], input);
         world.servers[at] = Rc::clone(&reaction.server);
         let nodes = world.servers.each_ref().map(|server| &server.node);
@@ -175,6 +220,7 @@ impl RaftModel {
             }
             world.in_flight.push_back(number);
         }
+        self.record(Record::Input(at, input, reaction));
         world.safety.violations.iter().flatten().next().cloned().map_or(Ok(()), Err)
     }
 
@@ -194,9 +240,11 @@ impl RaftModel {
             _ => {}
         }
         self.input(world, at, input)?;
-        if let Input::Restart | Input::LoseLog { .. } = input {
-            for setting in self.search.settings() {
-                self.input(world, at, setting)?;
+        // The caller of `Raft` must make these settings after each restart.
+        if matches!(input, Input::Restart | Input::LoseLog { .. }) && self.has(Kind::Wipe) {
+            self.input(world, at, Input::NeedAllFounders)?;
+            if self.has(Kind::Change) {
+                self.input(world, at, Input::Reconfigured)?;
             }
         }
         Ok(())
@@ -244,6 +292,11 @@ impl RaftModel {
                 break;
             }
         }
+        // A learner's timer may fire one tick after it has reached zero, which is correct too.
+        let is_late = world.raft(at).election_timer().is_some_and(|(left, _)| left == 0);
+        if is_late && !self.servers.launch.options.lease_reads {
+            self.input(world, at, Input::Tick)?;
+        }
         Ok(())
     }
 
@@ -251,7 +304,7 @@ impl RaftModel {
     fn tick_alone(&mut self, world: &mut World, at: At, ticks: u32) -> Result<(), Violation> {
         (0..ticks).try_for_each(|_| self.input(world, at, Input::Tick))?;
         while !world.in_flight.is_empty() {
-            self.take_next(world, "drop_next", false)?;
+            self.lose_next(world, Record::Drop)?;
         }
         Ok(())
     }
@@ -270,14 +323,33 @@ impl RaftModel {
         Ok(())
     }
 
-    /// Delivers or loses the oldest message in flight.
-    fn take_next(
+    fn deliver_next(&mut self, world: &mut World) -> Result<(), Violation> {
+        self.record(Record::Deliver);
+        let number = self.take_next(world, true)?;
+        self.receive(world, number)
+    }
+
+    fn lose_next(
         &mut self,
         world: &mut World,
-        command: &str,
-        is_delivered: bool,
+        record: fn(MessageId) -> Record,
     ) -> Result<(), Violation> {
-        self.record(|| command.into());
+        self.record(record(world.sent[world.in_flight[0]]));
+        self.take_next(world, false).map(drop)
+    }
+
+    /// Loses the oldest messages in flight, for as long as their sender or receiver is cut off.
+    fn lose_blocked(&mut self, world: &mut World) -> Result<(), Violation> {
+        while let Some(&Addressed { from, to, .. }) = self.next_message(world)
+            && world.isolated & ((1 << from) | (1 << to)) != 0
+        {
+            self.lose_next(world, Record::Block)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the oldest message in flight, and returns its number.
+    fn take_next(&mut self, world: &mut World, is_delivered: bool) -> Result<usize, Violation> {
         world.exchanged += 1;
         if world.exchanged == EXCHANGE_MAX {
             return Err(("Termination", "the servers exchange messages without end".into()));
@@ -287,7 +359,7 @@ impl RaftModel {
         if let Message::InstallSnapshot { .. } = envelope.message {
             self.input(world, from, Input::ReportSnapshot { to, is_delivered })?;
         }
-        if is_delivered { self.receive(world, number) } else { Ok(()) }
+        Ok(number)
     }
 
     fn receive(&mut self, world: &mut World, number: usize) -> Result<(), Violation> {

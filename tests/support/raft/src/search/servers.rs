@@ -7,25 +7,29 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
 
 use raftkv_raft::{Change, Envelope, Founding, Raft, ReadId, Role};
-use raftkv_test_raft::Cluster;
-use raftkv_test_raft::explore::fingerprint;
-use raftkv_test_raft::node::{Event, Launch, Node};
 use raftkv_types::NodeId;
 use rustc_hash::FxHashMap;
+
+use crate::explore::fingerprint;
+use crate::node::{Event, Launch, Node};
+use crate::safety::Violation;
 
 /// The cache is emptied at this many server states, which take about 10 KB each.
 const CACHED_MAX: usize = 20_000;
 
 /// A server's position in the cluster.
-pub(crate) type At = usize;
+pub type At = usize;
 /// A set of servers, with one bit for each position.
-pub(crate) type Set = u8;
+pub type Set = u8;
 /// An index into the table of all distinct messages.
-pub(crate) type MessageId = u32;
+pub type MessageId = u32;
+/// Runs a server's reaction to an input, and returns a violation if the reaction cannot finish. The
+/// number identifies the server's state and the input within one search.
+pub type Guard = fn(NodeId, u64, &mut dyn FnMut()) -> Result<(), Violation>;
 
 /// One input to one server. Most are commands of the scenario language, with the same name.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) enum Input {
+pub enum Input {
     Receive(MessageId),
     ReportSnapshot { to: At, is_delivered: bool },
     Tick,
@@ -51,50 +55,58 @@ pub(crate) enum Input {
 }
 
 /// An immutable state of a server.
-pub(crate) struct Server {
-    pub(crate) node: Node,
-    pub(crate) fingerprint: u64,
+pub struct Server {
+    pub node: Node,
+    pub fingerprint: u64,
 }
 
 /// A message with the positions of its sender and receiver.
-pub(crate) struct Addressed {
-    pub(crate) from: At,
-    pub(crate) to: At,
-    pub(crate) envelope: Envelope,
+pub struct Addressed {
+    pub from: At,
+    pub to: At,
+    pub envelope: Envelope,
 }
 
 /// The result of one input.
-pub(crate) struct Reaction {
-    pub(crate) server: Rc<Server>,
-    pub(crate) events: Box<[Event]>,
-    pub(crate) sent: Box<[MessageId]>,
+pub struct Reaction {
+    pub server: Rc<Server>,
+    pub events: Box<[Event]>,
+    pub sent: Box<[MessageId]>,
 }
 
-pub(crate) struct Servers {
-    pub(crate) ids: Vec<NodeId>,
-    pub(crate) launch: Launch,
+pub struct Servers {
+    pub ids: Vec<NodeId>,
+    pub launch: Launch,
+    pub guard: Guard,
     states: FxHashMap<u64, Rc<Server>>,
     reactions: FxHashMap<(u64, Input), Rc<Reaction>>,
     messages: Vec<Addressed>,
     message_ids: FxHashMap<u64, MessageId>,
 }
 
+fn catch_panic(id: NodeId, _: u64, react: &mut dyn FnMut()) -> Result<(), Violation> {
+    catch_unwind(AssertUnwindSafe(react)).map_err(|panic| {
+        let text = panic.downcast_ref::<String>().map(String::as_str);
+        let text = text.or(panic.downcast_ref().copied()).unwrap_or_default();
+        ("Assertion", format!("{id} panics: {text}"))
+    })
+}
+
 impl Servers {
-    pub(crate) fn new(cluster: &Cluster) -> Self {
-        let ids = Vec::from_iter(cluster.nodes.keys().copied());
+    pub(super) fn new(ids: Vec<NodeId>, launch: Launch) -> Self {
         let (states, reactions, messages, message_ids) = Default::default();
-        Self { launch: cluster.launch(ids[0]), ids, states, reactions, messages, message_ids }
+        Self { ids, launch, guard: catch_panic, states, reactions, messages, message_ids }
     }
 
-    pub(crate) fn position(&self, id: NodeId) -> At {
+    pub fn position(&self, id: NodeId) -> At {
         self.ids.iter().position(|it| *it == id).unwrap()
     }
 
-    pub(crate) fn message(&self, id: MessageId) -> &Addressed {
+    pub fn message(&self, id: MessageId) -> &Addressed {
         &self.messages[id as usize]
     }
 
-    pub(crate) fn intern_message(&mut self, envelope: &Envelope) -> MessageId {
+    pub(super) fn intern_message(&mut self, envelope: &Envelope) -> MessageId {
         let key = fingerprint(envelope);
         if let Some(id) = self.message_ids.get(&key) {
             return *id;
@@ -106,14 +118,14 @@ impl Servers {
         id
     }
 
-    pub(crate) fn intern(&mut self, mut node: Node) -> Rc<Server> {
+    pub(super) fn intern(&mut self, mut node: Node) -> Rc<Server> {
         node.with(Raft::take_election_events);
         let fingerprint = fingerprint(&node);
         let new = || Rc::new(Server { node, fingerprint });
         Rc::clone(self.states.entry(fingerprint).or_insert_with(new))
     }
 
-    pub(crate) fn react(&mut self, server: &Server, input: Input) -> Rc<Reaction> {
+    pub(super) fn react(&mut self, server: &Server, input: Input) -> Rc<Reaction> {
         if let Some(reaction) = self.reactions.get(&(server.fingerprint, input)) {
             return Rc::clone(reaction);
         }
@@ -122,10 +134,9 @@ impl Servers {
             self.reactions.clear();
         }
         let mut node = server.node.clone();
-        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.run(&mut node, input))) {
-            let text = panic.downcast_ref::<String>().map(String::as_str);
-            let text = text.or(panic.downcast_ref().copied()).unwrap_or_default();
-            node.events.push(Event::Violated(("Assertion", format!("{} panics: {text}", node.id))));
+        let key = fingerprint(&(server.fingerprint, input));
+        if let Err(violation) = (self.guard)(node.id, key, &mut || self.run(&mut node, input)) {
+            node.events.push(Event::Violated(violation));
         }
         let mut events = std::mem::take(&mut node.events);
         let sent = events.iter().filter_map(|event| match event {
@@ -145,7 +156,7 @@ impl Servers {
         reaction
     }
 
-    fn members(&self, set: Set) -> impl Iterator<Item = NodeId> {
+    pub fn members(&self, set: Set) -> impl Iterator<Item = NodeId> {
         (0..self.ids.len()).filter(move |at| set & (1 << at) != 0).map(|at| self.ids[at])
     }
 
@@ -194,38 +205,5 @@ impl Servers {
             }
         }
         node.read_log();
-    }
-
-    /// Returns an input's command in the scenario language, unless it is part of a delivery.
-    pub(crate) fn command(&self, at: At, input: Input) -> Option<String> {
-        let id = self.ids[at];
-        let names = |set| Vec::from_iter(self.members(set).map(|id| id.to_string())).join(" ");
-        Some(match input {
-            Input::Receive(_) | Input::ReportSnapshot { .. } => return None,
-            Input::Tick => format!("tick {id}"),
-            Input::Wait { ms } => format!("wait {id} {ms}"),
-            Input::Propose => format!("propose {id} from_{id}"),
-            Input::Read(ReadId(read)) => format!("read {id} {read} anywhere=yes"),
-            Input::Restart => format!("restart {id}"),
-            Input::LoseLog { is_wiped: true } => format!("wipe {id}"),
-            Input::LoseLog { is_wiped: false } => format!("lose_log {id}"),
-            Input::Snapshot => format!("snapshot {id}"),
-            Input::StepDown => format!("step_down {id}"),
-            Input::Transfer => format!("transfer {id}"),
-            Input::StreamEnded(peer) => format!("stream_ended {id} {}", self.ids[peer]),
-            Input::Unreachable(peer) => format!("unreachable {id} {}", self.ids[peer]),
-            Input::Eager(peer) => format!("eager {id} {}", self.ids[peer]),
-            Input::Receiving(peer) => format!("receiving {id} {}", self.ids[peer]),
-            Input::SlowDisk => format!("slow_disk {id}"),
-            Input::FastDisk => format!("fast_disk {id}"),
-            Input::SyncOldest => format!("sync_oldest {id}"),
-            Input::Change { add, promote, remove } => {
-                let [add, promote, remove] = [add, promote, remove].map(names);
-                format!("change {id} add={add:?} promote={promote:?} remove={remove:?}")
-            }
-            Input::ReplaceVoters(voters) => format!("replace_voters {id} {}", names(voters)),
-            Input::Reconfigured => format!("reconfigured {id}"),
-            Input::NeedAllFounders => format!("need_all_founders {id}"),
-        })
     }
 }

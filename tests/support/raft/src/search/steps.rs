@@ -10,12 +10,12 @@
 
 use raftkv_raft::Role;
 
-use crate::bounds::Kind;
-use crate::model::{EXPIRED, RaftModel, World};
-use crate::servers::{Addressed, At, Input, MessageId, Set};
+use super::Kind;
+use super::model::{EXPIRED, RaftModel, World};
+use super::servers::{Addressed, At, Input, MessageId, Set};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Step {
+pub enum Step {
     Input(At, Input),
     /// An election timeout. With `has_all_expired`, the other followers tick as long, so that their
     /// lease grants expire.
@@ -36,7 +36,7 @@ pub(crate) enum Step {
 }
 
 impl RaftModel {
-    pub(crate) fn list_steps(&self, world: &World, budget: u8, steps: &mut Vec<(Step, u8)>) {
+    pub(super) fn list_steps(&self, world: &World, budget: u8, steps: &mut Vec<(Step, u8)>) {
         let Some(&Addressed { from, to, .. }) = self.next_message(world) else {
             if world.is_new {
                 // Every run begins with a timeout, and the empty voters differ only in their names.
@@ -54,14 +54,14 @@ impl RaftModel {
         if is_free {
             steps.push((Step::Isolate(to), 0));
         }
-        if budget >= 1 && self.search.has(Kind::Loss) {
+        if budget >= 1 && self.has(Kind::Loss) {
             steps.extend([(Step::Lose, 1), (Step::Isolate(from), 1)]);
             steps.extend((!is_free).then_some((Step::Isolate(to), 1)));
         }
-        if budget >= 1 && self.search.has(Kind::SlowDisk) && !world.servers[to].node.is_slow {
+        if budget >= 1 && self.has(Kind::SlowDisk) && !world.servers[to].node.is_slow {
             steps.push((Step::Input(to, Input::SlowDisk), 1));
         }
-        if budget >= 2 && self.search.has(Kind::Overlap) {
+        if budget >= 2 && self.has(Kind::Overlap) {
             self.list_actions(world, &mut |step| steps.push((step, 2)));
         }
     }
@@ -72,14 +72,14 @@ impl RaftModel {
             if self.servers.launch.options.lease_reads {
                 add(Step::Timeout { at, has_all_expired: true });
             }
-            if self.search.has(Kind::Retry) && world.raft(at).role() == Role::Leader {
+            if self.has(Kind::Retry) && world.raft(at).role() == Role::Leader {
                 add(Step::Retry(at));
             }
-            for kind in self.search.kinds {
+            for kind in self.kinds {
                 self.list_inputs(world, at, *kind, &mut |input| add(Step::Input(at, input)));
             }
         }
-        if self.search.has(Kind::Delay) {
+        if self.has(Kind::Delay) {
             world
                 .sent
                 .iter()
@@ -131,7 +131,7 @@ impl RaftModel {
         let [voters, learners] = [&members.voters, &members.learners]
             .map(|ids| ids.iter().map(|id| 1 << self.servers.position(*id)).sum::<Set>());
         // Fewer than three voters cannot spare a disk.
-        let voters_min = if self.search.has(Kind::Wipe) { 3 } else { 1 };
+        let voters_min = if self.has(Kind::Wipe) { 3 } else { 1 };
         let sets =
             (1..1 << self.positions().end).filter(|set: &Set| set.count_ones() >= voters_min);
         for new in sets.filter(|new| new & !(voters | learners) == 0 && *new != voters) {
