@@ -63,8 +63,8 @@ impl History {
 pub struct Safety {
     /// Shared between clones until one of them changes it.
     history: Rc<History>,
-    /// Each unanswered read, with the highest committed index at the time when it began.
-    reads: Vec<(ReadId, Index)>,
+    /// Each unanswered read, with the highest committed index and its server's term when it began.
+    reads: Vec<(ReadId, Index, Term)>,
     /// Set if the causal rules are checked too.
     witnesses: Option<Witnesses>,
     /// If this is set, a violation is recorded here, and does not fail the test.
@@ -219,12 +219,17 @@ impl Safety {
 
     /// Returns an ID that no unanswered read has.
     pub fn unused_read(&self) -> ReadId {
-        ReadId(self.reads.iter().map(|(read, _)| read.0).max().unwrap_or(0) + 1)
+        ReadId(self.reads.iter().map(|(read, ..)| read.0).max().unwrap_or(0) + 1)
+    }
+
+    /// Returns whether a read that has arrived at a server in `term` is still unanswered.
+    pub fn has_unanswered_read(&self, term: Term) -> bool {
+        self.reads.iter().any(|it| it.2 == term)
     }
 
     /// Records that a read arrives at a server in `term`, after `sent_count` distinct messages.
     pub fn begin_read(&mut self, read: ReadId, term: Term, sent_count: usize) {
-        self.reads.push((read, self.last_committed().index));
+        self.reads.push((read, self.last_committed().index, term));
         if let Some(witnesses) = &mut self.witnesses {
             witnesses.begin_read(read, term, sent_count);
         }
@@ -253,7 +258,7 @@ impl Safety {
         if began.is_none() && self.witnesses.is_some() {
             self.violate("Read Rule", format!("{id} serves read #{}, which has ended", read.0));
         }
-        if let Some((_, least)) = began.filter(|(_, least)| applied < *least) {
+        if let Some((_, least, _)) = began.filter(|(_, least, _)| applied < *least) {
             let how = format!("{id} reads at index {applied}, after entry {least} was committed");
             self.violate("Linearizability", how);
         }

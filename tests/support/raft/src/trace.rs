@@ -41,14 +41,14 @@ pub struct Delivery {
 pub struct State {
     pub role: String,
     pub term: Term,
-    vote: Option<String>,
-    commit: Index,
-    snapshot: Index,
+    pub vote: Option<String>,
+    pub commit: Index,
+    pub snapshot: Index,
     /// The entries after the snapshot.
-    log: Vec<String>,
+    pub log: Vec<String>,
     /// The rest and the length of the election timeout, in milliseconds.
     timer: Option<[u64; 2]>,
-    unsynced: bool,
+    pub unsynced: bool,
     is_isolated: bool,
 }
 

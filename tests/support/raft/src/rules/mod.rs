@@ -6,6 +6,9 @@
 //!
 //! Each rule here concerns one turn of one server, with at most one message from a peer. The rules
 //! that span several servers are in `witnesses.rs`.
+//!
+//! The lab judges learners' code by these rules, so they also allow the safe choices that raftkv
+//! does not make.
 
 mod lease;
 pub(crate) mod witnesses;
@@ -176,8 +179,13 @@ impl Rules {
     /// read before it knows the commit index (§8).
     fn check_leader(&self, turn: &Turn<'_>) -> Checked {
         let (raft, members) = (turn.raft, self.members(turn.before).1);
-        let is_elected = self.is_leader && self.term == raft.term()
-            || is_quorum(members, |id| self.votes.contains_key(&id));
+        let own_vote = HardState { term: raft.term(), vote: Some(raft.id()) };
+        let has_voted = |id| {
+            self.votes.contains_key(&id)
+                || id == raft.id() && turn.durable.recovered.hard_state == own_vote
+        };
+        let is_elected =
+            self.is_leader && self.term == raft.term() || is_quorum(members, has_voted);
         require!(is_elected, "Election Rule", "leads without a quorum of this term's votes");
         let acknowledged = |id| self.acknowledged.get(&id).copied().unwrap_or(0);
         for &id in members.voters.iter().chain(&members.outgoing).chain(&members.learners) {
@@ -186,9 +194,12 @@ impl Rules {
             require!(is_known, "Commit Rule", "counts index {index} for {id}, unacknowledged");
         }
         if let Some(last) = turn.ready.committed.last().map(|entry| entry.id) {
-            require!(last.term == raft.term(), "Commit Rule", "commits {last}, of an earlier term");
             let has_stored =
                 |id| acknowledged(id) >= last.index || id == raft.id() && turn.durable.covers(last);
+            // No leader can overwrite an entry that every voter has stored (§5.4.2).
+            let is_final = last.term == raft.term()
+                || members.voters.iter().chain(&members.outgoing).all(|id| has_stored(*id));
+            require!(is_final, "Commit Rule", "commits {last}, of an earlier term");
             let is_stored = is_quorum(members, has_stored);
             require!(is_stored, "Commit Rule", "commits {last} before a quorum has stored it");
         }
@@ -259,8 +270,9 @@ fn check_follower(turn: &Turn<'_>, received: Option<&Message>) -> Checked {
     }
     if let Some(last) = write.snapshot.as_ref().map(|meta| meta.last) {
         let is_asked = matches!(received, Some(Message::InstallSnapshot { .. }));
-        let is_needed = last.index > turn.applied && !before.covers(last);
-        require!(is_asked && is_needed, "Log Rule", "discards its log for snapshot {last}");
+        let loses_nothing =
+            last.index > turn.applied && (!before.covers(last) || before.last() == last);
+        require!(is_asked && loses_nothing, "Log Rule", "discards its log for snapshot {last}");
     }
     if let Some(last) = turn.ready.committed.last().map(|entry| entry.id) {
         let is_proven = last.term == turn.raft.term() || last.index <= compared(turn, received);
@@ -295,7 +307,9 @@ fn check_messages(turn: &Turn<'_>, received: Option<&Message>) -> Checked {
             Message::RequestVoteResponse { pre: false, granted: true } => has_voted(to),
             Message::AppendEntriesResponse { matched }
             | Message::InstallSnapshotResponse { matched } => {
-                let is_proven = matched <= compared(turn, received).max(turn.applied);
+                // An entry of this term can only have come from this leader.
+                let is_proven = matched <= compared(turn, received).max(turn.applied)
+                    || turn.after.id_at(matched).is_some_and(|id| id.term == term);
                 require!(is_proven, "Log Rule", "acknowledges index {matched}, never compared");
                 turn.after.id_at(matched).is_none_or(|id| stored.covers(id))
             }

@@ -171,7 +171,7 @@ impl RaftModel {
         0..self.servers.ids.len()
     }
 
-    pub(super) fn next_message(&self, world: &World) -> Option<&Addressed> {
+    pub fn next_message(&self, world: &World) -> Option<&Addressed> {
         world.in_flight.front().map(|number| self.servers.message(world.sent[*number]))
     }
 

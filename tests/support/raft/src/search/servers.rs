@@ -24,7 +24,7 @@ pub type Set = u8;
 /// An index into the table of all distinct messages.
 pub type MessageId = u32;
 /// Runs a server's reaction to an input, and returns a violation if the reaction cannot finish. The
-/// number identifies the server's state and the input within one search.
+/// number identifies the server's state and the input, and is the same in every process.
 pub type Guard = fn(NodeId, u64, &mut dyn FnMut()) -> Result<(), Violation>;
 
 /// One input to one server. Most are commands of the scenario language, with the same name.
@@ -134,7 +134,10 @@ impl Servers {
             self.reactions.clear();
         }
         let mut node = server.node.clone();
-        let key = fingerprint(&(server.fingerprint, input));
+        let key = match input {
+            Input::Receive(id) => fingerprint(&(server.fingerprint, &self.message(id).envelope)),
+            _ => fingerprint(&(server.fingerprint, input)),
+        };
         if let Err(violation) = (self.guard)(node.id, key, &mut || self.run(&mut node, input)) {
             node.events.push(Event::Violated(violation));
         }
