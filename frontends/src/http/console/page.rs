@@ -32,6 +32,7 @@ const FILES: &[(&str, &str, &str)] = files![
     "diagram/diagram.css": "text/css; charset=utf-8",
     "diagram/diagram.js": SCRIPT,
     "diagram/lesson.js": SCRIPT,
+    "diagram/player.js": SCRIPT,
     "diagram/replay.js": SCRIPT,
     "diagram/traffic.js": SCRIPT,
     "diagram/without-rule.json": "application/json",
