@@ -78,7 +78,7 @@ fn unsafe_code_is_confined_to_listed_files() {
 
 #[test]
 fn top_level_has_only_the_expected_entries() {
-    let allowed = "Cargo.lock Cargo.toml LICENSE README.md benches data docs frontends proto \
+    let allowed = "Cargo.lock Cargo.toml LICENSE README.md benches data docs frontends lab proto \
                    rust-toolchain.toml src storage target tests";
     let entries = read_dir(root()).unwrap().map(|entry| entry.unwrap().file_name());
     let names = entries.map(|name| name.into_string().unwrap());

@@ -20,27 +20,27 @@ use anyhow::{Context, Result, bail, ensure};
 
 /// One planted bug.
 #[derive(Clone, Debug)]
-pub(crate) struct Bug {
+pub struct Bug {
     /// The file name without its extension.
-    pub(crate) name: String,
+    pub name: String,
     /// The whole file.
-    pub(crate) text: String,
-    pub(crate) description: String,
-    pub(crate) seed: u64,
-    pub(crate) edits: Vec<Edit>,
+    pub text: String,
+    pub description: String,
+    pub seed: u64,
+    pub edits: Vec<Edit>,
 }
 
 /// The replacement of one token sequence.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Edit {
-    pub(crate) file: String,
-    pub(crate) function: Option<String>,
-    pub(crate) old: String,
-    pub(crate) new: String,
+pub struct Edit {
+    pub file: String,
+    pub function: Option<String>,
+    pub old: String,
+    pub new: String,
 }
 
 /// Reads all bugs of a directory, ordered by number.
-pub(crate) fn load_all(directory: &Path) -> Result<Vec<Bug>> {
+pub fn load_all(directory: &Path) -> Result<Vec<Bug>> {
     let mut bugs = Vec::new();
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
@@ -54,7 +54,7 @@ pub(crate) fn load_all(directory: &Path) -> Result<Vec<Bug>> {
 }
 
 impl Bug {
-    pub(crate) fn parse(name: &str, text: &str) -> Result<Self> {
+    pub fn parse(name: &str, text: &str) -> Result<Self> {
         let (head, rest) = text.split_at(text.find("\n@").context("no '@ FILE FUNCTION' line")?);
         let (description, seed) = head.split_once("\nseed: ").unwrap_or((head, "1"));
         let lines = rest.lines().map(str::trim).filter(|line| !line.is_empty());
@@ -79,7 +79,7 @@ impl Bug {
     }
 
     /// Returns whether `filter` is this bug's number or, if it is no number, part of its name.
-    pub(crate) fn matches(&self, filter: &str) -> bool {
+    pub fn matches(&self, filter: &str) -> bool {
         match filter.parse::<u32>() {
             Ok(number) => self.name.starts_with(&format!("{number:02}-")),
             Err(_) => self.name.contains(filter),
@@ -87,7 +87,7 @@ impl Bug {
     }
 
     /// Stores another seed in the bug's file.
-    pub(crate) fn record_seed(&self, directory: &Path, seed: u64) -> Result<()> {
+    pub fn record_seed(&self, directory: &Path, seed: u64) -> Result<()> {
         let line = |seed: u64| format!("\nseed: {seed}");
         ensure!(self.text.contains(&line(self.seed)), "{} has no 'seed: N' line", self.name);
         let text = self.text.replacen(&line(self.seed), &line(seed), 1);

@@ -1,9 +1,6 @@
 //! Mutation testing that checks that the simulator, the nemesis and the search catch planted bugs.
 
-mod bug;
-mod mutate;
 mod runner;
-mod tokens;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -11,8 +8,9 @@ use std::time::Instant;
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Parser;
+use raftkv_planted_bugs::bug::{self, Bug};
+use raftkv_planted_bugs::mutate;
 
-use crate::bug::Bug;
 use crate::runner::{Runner, Suite, Violation};
 
 /// `--quick` selects the bugs whose recorded seed is one of these. The last changes members.
@@ -171,4 +169,17 @@ fn catch(runner: &Runner, bug: &Bug, seeds: u64) -> Result<Violation> {
         bail!("seed {seed} also fails without the bug: {message}");
     }
     Ok(violation)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_planted_bug_applies() {
+        for suite in [Suite::Simulator, Suite::Nemesis, Suite::Search, Suite::Timelines] {
+            let bugs = bug::load_all(&suite.bugs(&root())).unwrap();
+            assert!(!mutate::all_files(&root(), &bugs).unwrap().is_empty());
+        }
+    }
 }

@@ -14,13 +14,13 @@ use crate::bug::{Bug, Edit};
 use crate::tokens::Tokens;
 
 /// The environment variable that holds the name of the active bug.
-pub(crate) const SWITCH: &str = "PLANTED_BUG";
+pub const SWITCH: &str = "PLANTED_BUG";
 
 /// New text for byte ranges of a file.
-type Replacements = Vec<(Range<usize>, String)>;
+pub type Replacements = Vec<(Range<usize>, String)>;
 
 /// Returns the new text of each affected file, or an error that lists the edits that do not apply.
-pub(crate) fn all_files(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<String, String>> {
+pub fn all_files(root: &Path, bugs: &[Bug]) -> Result<BTreeMap<String, String>> {
     let files: BTreeSet<_> =
         bugs.iter().flat_map(|bug| &bug.edits).map(|edit| &edit.file).collect();
     let (mut mutated, mut errors) = (BTreeMap::new(), Vec::new());
@@ -65,7 +65,7 @@ fn one_file(file: &str, mut source: String, bugs: &[Bug]) -> Result<String> {
 }
 
 /// Returns the only match of an edit, and the body of its function if it names one.
-fn locate(tokens: &Tokens<'_>, bug: &str, edit: &Edit) -> Result<(Range<usize>, Range<usize>)> {
+pub fn locate(tokens: &Tokens<'_>, bug: &str, edit: &Edit) -> Result<(Range<usize>, Range<usize>)> {
     let with_body = |code: Range<usize>| match &edit.function {
         Some(name) => tokens.body_around(name, &code).map(|body| (code, body)),
         None => Some((code, 0..0)),
@@ -101,7 +101,11 @@ fn switch(
 }
 
 /// Returns `source[within]` with the replacements made.
-fn splice(source: &str, within: Range<usize>, mut replacements: Replacements) -> Result<String> {
+pub fn splice(
+    source: &str,
+    within: Range<usize>,
+    mut replacements: Replacements,
+) -> Result<String> {
     replacements.sort_by_key(|(range, _)| range.start);
     let (mut text, mut copied) = (String::new(), within.start);
     for (range, new) in replacements {
@@ -115,7 +119,6 @@ fn splice(source: &str, within: Range<usize>, mut replacements: Replacements) ->
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::runner::Suite;
 
     fn mutate(edits: &str) -> Result<String> {
         let bug = Bug::parse("01-a", &format!("A bug.\nseed: 1\n{edits}"))?;
@@ -133,13 +136,5 @@ mod tests {
     fn edit_must_match_exactly_once() {
         assert!(mutate("@ a.rs f\n- y").unwrap_err().to_string().contains("found 0"));
         assert!(mutate("@ a.rs g\n- x").unwrap_err().to_string().contains("found 2"));
-    }
-
-    #[test]
-    fn every_planted_bug_applies() {
-        for suite in [Suite::Simulator, Suite::Nemesis, Suite::Search, Suite::Timelines] {
-            let bugs = crate::bug::load_all(&suite.bugs(&crate::root())).unwrap();
-            assert!(!all_files(&crate::root(), &bugs).unwrap().is_empty());
-        }
     }
 }

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, bail, ensure};
 
-use crate::mutate::SWITCH;
+use raftkv_planted_bugs::mutate::SWITCH;
 
 /// The name of the mutated server, which must never replace the real one in the target directory.
 const SERVER: &str = "raftkv-with-planted-bugs";

@@ -7,7 +7,7 @@ use anyhow::{Result, anyhow};
 use proc_macro2::{Delimiter, TokenStream, TokenTree};
 
 /// A source file as a flat list of tokens.
-pub(crate) struct Tokens<'a> {
+pub struct Tokens<'a> {
     source: &'a str,
     /// The byte range of each token.
     tokens: Vec<Range<usize>>,
@@ -16,7 +16,7 @@ pub(crate) struct Tokens<'a> {
 }
 
 impl<'a> Tokens<'a> {
-    pub(crate) fn parse(source: &'a str) -> Result<Self> {
+    pub fn parse(source: &'a str) -> Result<Self> {
         let mut parsed = Self { source, tokens: Vec::new(), functions: Vec::new() };
         parsed.flatten(source.parse().map_err(|error| anyhow!("{error}"))?);
         Ok(parsed)
@@ -52,16 +52,19 @@ impl<'a> Tokens<'a> {
         }
     }
 
+    /// Returns the body of each function called `name`.
+    pub fn bodies(&self, name: &str) -> impl Iterator<Item = Range<usize>> {
+        let named = self.functions.iter().filter(move |(function, _)| function == name);
+        named.map(|(_, body)| body.clone())
+    }
+
     /// Returns the body of the function called `name` that contains `code`.
-    pub(crate) fn body_around(&self, name: &str, code: &Range<usize>) -> Option<Range<usize>> {
-        let named = self.functions.iter().filter(|(function, _)| function == name);
-        named
-            .map(|(_, body)| body.clone())
-            .find(|body| body.start < code.start && code.end < body.end)
+    pub fn body_around(&self, name: &str, code: &Range<usize>) -> Option<Range<usize>> {
+        self.bodies(name).find(|body| body.start < code.start && code.end < body.end)
     }
 
     /// Returns the byte range of every run of whole tokens that spells `pattern`.
-    pub(crate) fn find(&self, pattern: &str) -> Vec<Range<usize>> {
+    pub fn find(&self, pattern: &str) -> Vec<Range<usize>> {
         (0..self.tokens.len()).filter_map(|first| self.match_at(first, pattern.trim())).collect()
     }
 

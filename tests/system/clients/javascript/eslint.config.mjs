@@ -9,5 +9,5 @@ export default [
     languageOptions: { globals: globals.node },
     rules: { eqeqeq: "error", "no-var": "error", "prefer-const": "error" },
   },
-  { files: ["frontends/**"], languageOptions: { globals: globals.browser } },
+  { files: ["frontends/**", "tests/lab/page/**"], languageOptions: { globals: globals.browser } },
 ];

@@ -1,0 +1,185 @@
+//! One run of a cluster, divided into scenes, and the check that a cluster makes progress.
+
+use raftkv_raft::{Raft, Role};
+use raftkv_test_raft::explore::Model;
+use raftkv_test_raft::notation;
+use raftkv_test_raft::safety::Violation;
+use raftkv_test_raft::search::{At, Input, RaftModel, Step, World};
+use raftkv_types::NodeId;
+
+/// How many of the longest election timeouts the cluster gets for each goal.
+const TIMEOUTS_MAX: u32 = 10;
+
+pub(crate) type Checked = Result<(), Violation>;
+
+pub(crate) struct Run<'a> {
+    pub(crate) model: &'a mut RaftModel,
+    pub(crate) world: World,
+    /// Each scene's first position in the model's journal, and its sentence.
+    pub(crate) scenes: Vec<(usize, String)>,
+    /// The server that is cut off until further notice.
+    isolated: Option<At>,
+}
+
+impl<'a> Run<'a> {
+    pub(crate) fn new(model: &'a mut RaftModel, world: World) -> Self {
+        Self { model, world, scenes: Vec::new(), isolated: None }
+    }
+
+    pub(crate) fn id(&self, at: At) -> NodeId {
+        self.model.servers.ids[at]
+    }
+
+    pub(crate) fn raft(&self, at: At) -> &Raft {
+        self.world.raft(at)
+    }
+
+    /// Begins a scene, if the model keeps a journal.
+    pub(crate) fn scene(&mut self, sentence: impl FnOnce() -> String) {
+        if let Some(journal) = &self.model.journal {
+            self.scenes.push((journal.len(), sentence()));
+        }
+    }
+
+    pub(crate) fn start_servers(&mut self) -> Checked {
+        let names = Vec::from_iter(self.model.servers.ids.iter().map(ToString::to_string));
+        self.scene(|| format!("A new cluster starts: {}.", names.join(", ")));
+        self.exchange(&Vec::from_iter(self.model.positions().map(|at| (at, Input::Restart))))
+    }
+
+    pub(crate) fn exchange(&mut self, inputs: &[(At, Input)]) -> Checked {
+        self.model.exchange(&mut self.world, inputs)
+    }
+
+    /// Takes a step of the search. An action begins a scene, and a fault extends its sentence.
+    pub(crate) fn step(&mut self, step: Step) -> Checked {
+        let sentence = self.describe(step);
+        match (step, self.scenes.last_mut()) {
+            (Step::Deliver, _) => {}
+            (Step::Lose | Step::Isolate(_), Some((_, text))) => *text += &format!(" {sentence}"),
+            _ => self.scene(|| sentence),
+        }
+        self.model.apply(&mut self.world, step)
+    }
+
+    fn describe(&self, step: Step) -> String {
+        let text = |id| notation::envelope(&self.model.servers.message(id).envelope);
+        match step {
+            Step::Timeout { at, .. } if self.raft(at).role() == Role::Leader => {
+                format!("{} steps down, and then its election timeout fires.", self.id(at))
+            }
+            Step::Timeout { at, .. } => format!("{}'s election timeout fires.", self.id(at)),
+            Step::Retry(at) => {
+                format!("{} sends several heartbeats, and only the last arrive.", self.id(at))
+            }
+            Step::Redeliver(id) => format!("An earlier message arrives now: {}.", text(id)),
+            Step::Deliver => String::new(),
+            Step::Lose => {
+                let lost = &self.model.next_message(&self.world).unwrap().envelope;
+                format!("This message is lost: {}.", notation::envelope(lost))
+            }
+            Step::Isolate(at) => format!("{} is cut off during this scene.", self.id(at)),
+            Step::Input(at, input) => describe_input(self.id(at), input),
+        }
+    }
+
+    /// Cuts off one server or none, and reconnects the others.
+    pub(crate) fn isolate(&mut self, server: Option<At>) {
+        self.model.heal(&mut self.world);
+        server.into_iter().for_each(|at| self.model.isolate(&mut self.world, at));
+        self.isolated = server;
+    }
+
+    pub(crate) fn connected(&self) -> impl Iterator<Item = At> + use<> {
+        let isolated = self.isolated;
+        self.model.positions().filter(move |at| Some(*at) != isolated)
+    }
+
+    /// Ticks each server once. The messages of one server arrive before the next server ticks.
+    pub(crate) fn tick(&mut self) -> Checked {
+        self.model.positions().try_for_each(|at| self.exchange(&[(at, Input::Tick)]))
+    }
+
+    /// Returns the number of ticks in that many of the longest election timeouts.
+    pub(crate) fn ticks(&self, timeouts: u32) -> u32 {
+        timeouts * self.model.servers.launch.options.election_ticks.end
+    }
+
+    /// Lets time pass until `goal` succeeds. Its error says what is still missing.
+    fn wait_for<T>(&mut self, goal: impl Fn(&Self) -> Result<T, String>) -> Result<T, Violation> {
+        for _ in 0..self.ticks(TIMEOUTS_MAX) {
+            if let Ok(reached) = goal(self) {
+                return Ok(reached);
+            }
+            self.tick()?;
+        }
+        goal(self)
+            .map_err(|it| ("Liveness", format!("after {TIMEOUTS_MAX} election timeouts, {it}")))
+    }
+
+    /// Ends all faults except the isolation of one server, if any. Checks that the other servers
+    /// then elect a leader, apply its log, answer a read and apply a write. Returns the leader.
+    pub(crate) fn settle(&mut self, isolated: Option<At>) -> Result<At, Violation> {
+        let name = isolated.map(|at| self.id(at));
+        self.scene(|| match name {
+            Some(id) => format!("Time passes. {id} is cut off, and nothing else fails."),
+            None => "Time passes, and nothing fails.".into(),
+        });
+        self.isolate(isolated);
+        for at in self.model.positions() {
+            if self.world.servers[at].node.is_slow {
+                self.exchange(&[(at, Input::FastDisk)])?;
+            }
+        }
+        // A leader that is about to lose its quorum steps down on this tick.
+        self.tick()?;
+        let leader = self.wait_for(Self::idle_leader)?;
+        for input in [Input::Read(self.world.safety.unused_read()), Input::Propose] {
+            let id = self.id(leader);
+            self.scene(|| describe_input(id, input));
+            self.exchange(&[(leader, input)])?;
+            self.wait_for(Self::idle_leader)?;
+        }
+        Ok(leader)
+    }
+
+    /// Returns the leader, if all connected servers follow it and no request is pending.
+    fn idle_leader(&self) -> Result<At, String> {
+        let leaders = self.connected().filter(|at| self.raft(*at).role() == Role::Leader);
+        let newest = leaders.max_by_key(|at| self.raft(*at).term());
+        let at = newest.ok_or("the connected servers have no leader")?;
+        let (leader, id) = (self.raft(at), self.id(at));
+        let (last, commit) = (leader.last().index, leader.committed());
+        if commit < last {
+            return Err(format!("{id} has entries up to {last}, but has committed up to {commit}"));
+        }
+        for other in self.connected().map(|at| self.raft(at)) {
+            let (name, applied) = (other.id(), other.applied());
+            if (other.leader(), other.term()) != (Some(id), leader.term()) {
+                return Err(format!("{name} does not follow the leader {id}"));
+            }
+            if applied < commit {
+                return Err(format!("{name} has applied only {applied} of {commit} entries"));
+            }
+        }
+        if self.world.safety.has_unanswered_read(leader.term()) {
+            return Err(format!("{id} has not answered a read"));
+        }
+        Ok(at)
+    }
+}
+
+fn describe_input(id: NodeId, input: Input) -> String {
+    match input {
+        Input::Propose => format!("A client sends a write to {id}."),
+        Input::Read(read) => format!("A client sends read #{} to {id}.", read.0),
+        Input::Tick => format!("{id}'s heartbeat timer fires."),
+        Input::Restart => format!("{id} crashes, loses its unsynced writes, and restarts."),
+        Input::Snapshot => format!("{id} takes a snapshot, and compacts its log."),
+        Input::Transfer => format!("{id} asks another server to take over."),
+        Input::SlowDisk => format!("{id}'s disk stops syncing."),
+        Input::SyncOldest => format!("{id}'s disk syncs one write."),
+        Input::FastDisk => format!("{id}'s disk works again."),
+        _ => unreachable!("no case has a kind of step with another input"),
+    }
+}

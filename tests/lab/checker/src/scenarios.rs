@@ -1,0 +1,114 @@
+//! Runs that depend on election timers, which a search fires at will and so cannot judge.
+
+use raftkv_raft::Role;
+use raftkv_test_raft::explore::Model;
+use raftkv_test_raft::search::{At, Input, Step};
+
+use crate::run::{Checked, Run};
+
+/// How many election timeouts a working leader must last, and a cut-off leader may last.
+const TIMEOUTS: u32 = 3;
+
+/// Lets time pass, and checks that no connected server changes its role or its term.
+fn expect_stability(run: &mut Run<'_>) -> Checked {
+    let state = |run: &Run<'_>, at: At| (run.raft(at).role(), run.raft(at).term());
+    let before = Vec::from_iter(run.connected().map(|at| (at, state(run, at))));
+    for _ in 0..run.ticks(TIMEOUTS) {
+        for ticking in run.model.positions() {
+            run.exchange(&[(ticking, Input::Tick)])?;
+            if let Some(&(at, _)) = before.iter().find(|(at, old)| state(run, *at) != *old) {
+                let (id, (role, term)) = (run.id(at), state(run, at));
+                let how = format!("{id} becomes {role} in term {term}, although the leader works");
+                return Err(("Stability", how));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Ticks a server until its next tick would end its election timeout.
+fn approach_timeout(run: &mut Run<'_>, at: At) -> Checked {
+    for _ in 0..run.ticks(1) {
+        if !run.raft(at).is_about_to_time_out() {
+            run.exchange(&[(at, Input::Tick)])?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn leader_stays(run: &mut Run<'_>) -> Checked {
+    run.settle(None)?;
+    run.scene(|| "More time passes.".into());
+    expect_stability(run)
+}
+
+pub(crate) fn follower_is_cut_off(run: &mut Run<'_>) -> Checked {
+    let leader = run.settle(None)?;
+    let (follower, term) = (usize::from(leader == 0), run.raft(leader).term());
+    run.settle(Some(follower))?;
+    run.scene(|| "More time passes.".into());
+    expect_stability(run)?;
+    let leader = run.settle(None)?;
+    if run.raft(leader).term() != term {
+        let how =
+            format!("the return of {} ends term {term}, whose leader works", run.id(follower));
+        return Err(("Stability", how));
+    }
+    Ok(())
+}
+
+pub(crate) fn leader_is_cut_off(run: &mut Run<'_>) -> Checked {
+    let leader = run.settle(None)?;
+    let id = run.id(leader);
+    run.scene(|| format!("{id} is cut off, and time passes."));
+    run.isolate(Some(leader));
+    (0..run.ticks(TIMEOUTS)).try_for_each(|_| run.tick())?;
+    if run.raft(leader).role() == Role::Leader {
+        let how = format!("{id} still leads after {TIMEOUTS} election timeouts without a response");
+        return Err(("Check-Quorum", how));
+    }
+    run.settle(Some(leader))?;
+    run.settle(None).map(drop)
+}
+
+pub(crate) fn votes_are_split(run: &mut Run<'_>) -> Checked {
+    run.scene(|| "n3 is cut off, and the election timeouts of n1 and n2 fire together.".into());
+    run.isolate(Some(2));
+    approach_timeout(run, 0)?;
+    approach_timeout(run, 1)?;
+    // A correct timer may also fire on the second tick.
+    run.exchange(&[0, 1, 0, 1].map(|at| (at, Input::Tick)))?;
+    run.settle(Some(2)).map(drop)
+}
+
+pub(crate) fn voter_waits_for_the_winner(run: &mut Run<'_>) -> Checked {
+    run.scene(|| "n2's election timeout is about to fire.".into());
+    approach_timeout(run, 1)?;
+    run.scene(|| "n1's election timeout fires. n2 is cut off as soon as it has voted.".into());
+    approach_timeout(run, 0)?;
+    run.model.apply(&mut run.world, Step::Timeout { at: 0, has_all_expired: false })?;
+    while !run.world.in_flight.is_empty() && run.raft(1).term() == 0 {
+        run.step(Step::Deliver)?;
+    }
+    run.isolate(Some(1));
+    run.exchange(&[])?;
+    run.scene(|| "Half an election timeout passes on n2.".into());
+    let ticks = run.model.servers.launch.options.election_ticks.start / 2;
+    (0..ticks).try_for_each(|_| run.exchange(&[(1, Input::Tick)]))?;
+    if run.raft(1).role() != Role::Follower {
+        let how = "n2 campaigns right after its vote, so the vote has not restarted its timer";
+        return Err(("Stability", how.into()));
+    }
+    Ok(())
+}
+
+pub(crate) fn leader_hands_over(run: &mut Run<'_>) -> Checked {
+    let old = run.settle(None)?;
+    let id = run.id(old);
+    run.scene(|| format!("{id} asks another server to take over."));
+    run.exchange(&[(old, Input::Transfer)])?;
+    if !run.connected().any(|at| at != old && run.raft(at).role() == Role::Leader) {
+        return Err(("Leadership Transfer", format!("no server takes over from {id}")));
+    }
+    run.settle(None).map(drop)
+}

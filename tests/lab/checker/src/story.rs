@@ -1,0 +1,197 @@
+//! Turns the journal of a failed run into a report for the terminal, and a trace for the player.
+
+use std::collections::BTreeMap;
+
+use raftkv_test_raft::safety::Violation;
+use raftkv_test_raft::search::{Addressed, At, Input, MessageId, Record, Servers, World};
+use raftkv_test_raft::trace::{self, Delivery, Frame, Scene, State};
+use raftkv_types::NodeId;
+use serde_json::{Value, json};
+
+use crate::properties::explain;
+use crate::run::Run;
+
+/// A longer scene is shortened to this many frames, each of which plays for about a second.
+const FRAMES_MAX: usize = 16;
+/// The report lists this many events of the last scene.
+const EVENTS_MAX: usize = 24;
+
+pub(crate) struct Story {
+    scenes: Vec<Scene>,
+    violation: Violation,
+}
+
+impl Story {
+    /// `initial` is the state before the journal's first record.
+    pub(crate) fn new(run: &Run<'_>, initial: &World, violation: Violation) -> Self {
+        let (servers, journal) = (&run.model.servers, run.model.journal.as_deref().unwrap());
+        let nodes = initial.servers.iter().map(|it| (it.node.id, State::of(&it.node, false)));
+        let nodes = BTreeMap::from_iter(nodes);
+        let (isolated, messages, sent, notes, frames) = Default::default();
+        let shown = nodes.clone();
+        let mut framer = Framer { servers, nodes, shown, isolated, messages, sent, notes, frames };
+        let ends = run.scenes.iter().skip(1).map(|(start, _)| *start).chain([journal.len()]);
+        let scenes = run.scenes.iter().zip(ends).map(|((start, sentence), end)| {
+            let frames = shorten(framer.frames_of(&journal[*start..end]));
+            Scene { sentence: sentence.clone(), frames, violations: Vec::new() }
+        });
+        Self { scenes: scenes.collect(), violation }
+    }
+
+    /// Lists each scene with the servers that it has changed, and the events of the last scene.
+    fn schedule(&self) -> String {
+        let (mut text, mut summaries) = (String::new(), BTreeMap::new());
+        for (number, scene) in (1..).zip(&self.scenes) {
+            text += &format!("{number:3}. {}\n", scene.sentence);
+            let is_last = number == self.scenes.len();
+            let mut lines = if is_last && number > 1 { events(scene) } else { Vec::new() };
+            for (id, state) in &scene.frames.last().unwrap().nodes {
+                let summary = summarize(*id, state);
+                let is_new = summaries.insert(*id, summary.clone()).is_some_and(|it| it != summary);
+                lines.extend((is_new || is_last).then_some(summary));
+            }
+            text.extend(lines.iter().map(|line| format!("       {line}\n")));
+        }
+        text
+    }
+}
+
+/// Returns the worker's result for a story.
+pub(crate) fn to_json(story: &Story) -> Value {
+    let (name, how) = &story.violation;
+    let (headline, rule) = explain(name);
+    let report = format!("{}\n{headline}: {how}.\n{rule}", story.schedule());
+    let scenes = trace::to_json(&story.scenes);
+    let trace = json!({ "headline": headline, "how": how, "rule": rule, "scenes": scenes });
+    json!({ "report": report, "trace": trace })
+}
+
+fn summarize(id: NodeId, state: &State) -> String {
+    let State { role, term, vote, commit, snapshot, log, unsynced, .. } = state;
+    let entries = Vec::from_iter(log.iter().filter_map(|entry| entry.split(' ').next())).join(" ");
+    let vote = vote.as_deref().unwrap_or("none");
+    let snapshot = if *snapshot > 0 { format!("snapshot={snapshot} ") } else { String::new() };
+    let unsynced = if *unsynced { " unsynced" } else { "" };
+    format!(
+        "{id}: {role:13} term={term} vote={vote} {snapshot}log=[{entries}] commit={commit}{unsynced}"
+    )
+}
+
+fn events(scene: &Scene) -> Vec<String> {
+    let mut lines = Vec::new();
+    for Frame { messages, notes, .. } in &scene.frames {
+        for Delivery { from, to, term, text, is_lost } in messages {
+            let lost = if *is_lost { "lost: " } else { "" };
+            lines.push(format!("{lost}{from}@{term} → {to} {text}"));
+        }
+        lines.extend(notes.iter().map(|(id, note)| format!("{id} {note}")));
+    }
+    if lines.len() > EVENTS_MAX {
+        lines.splice(..=lines.len() - EVENTS_MAX, ["…".to_owned()]);
+    }
+    lines
+}
+
+/// Removes heartbeats that change nothing from a long scene, and then the middle of the scene.
+fn shorten(mut frames: Vec<Frame>) -> Vec<Frame> {
+    let last = frames.pop().unwrap();
+    frames.retain(|frame| !frame.messages.is_empty() || !frame.notes.is_empty());
+    if frames.len() >= FRAMES_MAX {
+        let mut routine = 0..;
+        frames.retain(|frame| {
+            let is_routine = frame.messages.iter().all(|it| it.text.starts_with("Heartbeat"));
+            // One round of heartbeats stays, because the fault may be in it.
+            !is_routine || !frame.notes.is_empty() || routine.next() < Some(2)
+        });
+    }
+    if frames.len() >= FRAMES_MAX {
+        frames.drain(FRAMES_MAX / 2..=frames.len() - FRAMES_MAX / 2);
+    }
+    frames.push(last);
+    frames
+}
+
+/// Groups deliveries into frames. A frame ends before a message that it has caused.
+struct Framer<'a> {
+    servers: &'a Servers,
+    /// The state now, and at the end of the previous frame.
+    nodes: BTreeMap<NodeId, State>,
+    shown: BTreeMap<NodeId, State>,
+    isolated: Vec<At>,
+    /// The messages that have arrived in the current frame, and those that were sent in it.
+    messages: Vec<Delivery>,
+    sent: Vec<MessageId>,
+    notes: Vec<(NodeId, String)>,
+    frames: Vec<Frame>,
+}
+
+impl Framer<'_> {
+    fn frames_of(&mut self, scene: &[Record]) -> Vec<Frame> {
+        // The scene's last frame still shows the partition that ends with the scene.
+        let (scene, ends_partition) = match scene {
+            [rest @ .., Record::Heal] => (rest, true),
+            _ => (scene, false),
+        };
+        scene.iter().for_each(|record| self.add(record));
+        self.end_frame();
+        if ends_partition {
+            self.isolated.clear();
+        }
+        std::mem::take(&mut self.frames)
+    }
+
+    fn add(&mut self, record: &Record) {
+        match *record {
+            Record::Input(at, input, ref reaction) => {
+                let id = self.servers.ids[at];
+                match input {
+                    Input::Receive(message) => self.add_message(message, false),
+                    Input::StreamEnded(leader) => {
+                        let note = format!("has lost contact with {}", self.servers.ids[leader]);
+                        self.notes.push((id, note));
+                    }
+                    Input::ReportSnapshot { .. } => {}
+                    _ if !self.messages.is_empty() => self.end_frame(),
+                    _ => {}
+                }
+                self.nodes.insert(id, State::of(&reaction.server.node, false));
+                self.sent.extend(&reaction.sent);
+            }
+            Record::Drop(message) | Record::Block(message) => self.add_message(message, true),
+            Record::Isolate(at) => self.isolated.push(at),
+            Record::Heal => self.isolated.clear(),
+            Record::Deliver | Record::Redeliver(_) => {}
+        }
+    }
+
+    fn add_message(&mut self, id: MessageId, is_lost: bool) {
+        if self.sent.contains(&id) {
+            self.end_frame();
+        }
+        let Addressed { envelope, .. } = self.servers.message(id);
+        let (from, to, term) = (envelope.from, envelope.to, envelope.term);
+        self.messages.push(Delivery {
+            from,
+            to,
+            term,
+            text: envelope.message.to_string(),
+            is_lost,
+        });
+    }
+
+    fn end_frame(&mut self) {
+        let mut notes = std::mem::take(&mut self.notes);
+        for (id, state) in &self.nodes {
+            let changes = state.changes(&self.shown[id]);
+            notes.extend((!changes.is_empty()).then(|| (*id, changes.join(", "))));
+        }
+        let ids = &self.servers.ids;
+        let links = (0..ids.len()).flat_map(|to| (0..to).map(move |from| [from, to]));
+        let cut = links.filter(|ends| ends.iter().any(|at| self.isolated.contains(at)));
+        let cut = cut.map(|ends| ends.map(|at| ids[at].to_string())).collect();
+        let (messages, nodes) = (std::mem::take(&mut self.messages), self.nodes.clone());
+        self.frames.push(Frame { messages, nodes, cut, notes, is_detail: false });
+        self.shown = self.nodes.clone();
+        self.sent.clear();
+    }
+}

@@ -1,0 +1,270 @@
+//! The learner's directory.
+//!
+//! | Entry | Content |
+//! |---|---|
+//! | `Cargo.toml` | marks the directory as a lab, and lets an editor check the code |
+//! | `src` | the copy of the Raft crate |
+//! | `mine/N` | the learner's version of each file that the Nth `solve` has changed |
+//! | `failure.html`, `data` | the output of `check` and `run` |
+//!
+//! The directory records nothing else. What a learner has done is read from the code itself.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::{Component, Path, PathBuf};
+use std::{fs, io};
+
+use anyhow::{Context, Result, bail, ensure};
+use raftkv_planted_bugs::tokens::Tokens;
+
+use crate::exercise::{CRATE, Exercise, Function};
+use crate::{read, root, write};
+
+const MARKER: &str = "# Written by `cargo lab start`.";
+
+/// Rust files, by their path below a crate's directory.
+pub type Files = BTreeMap<PathBuf, String>;
+
+pub struct Copy {
+    /// An absolute path without symbolic links.
+    pub dir: PathBuf,
+}
+
+/// A file that `solve` replaces.
+pub struct Change {
+    pub file: PathBuf,
+    /// `None` if the learner has deleted the file.
+    pub mine: Option<Vec<u8>>,
+    pub real: String,
+}
+
+/// Returns the files of the real crate.
+pub fn real_files() -> Result<Files> {
+    let dir = root().join(CRATE);
+    let mut names = rust_files(&dir)?;
+    names.retain(|name| !name.starts_with("tests"));
+    names.into_iter().map(|name| Ok((name.clone(), read(&dir.join(name))?))).collect()
+}
+
+/// Returns the paths of the Rust files below a directory, without editors' hidden files.
+fn rust_files(dir: &Path) -> Result<Vec<PathBuf>> {
+    let (mut files, mut pending) = (Vec::new(), vec![PathBuf::new()]);
+    while let Some(folder) = pending.pop() {
+        let path = dir.join(&folder);
+        for entry in
+            fs::read_dir(&path).with_context(|| format!("cannot read {}", path.display()))?
+        {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            if entry.file_type()?.is_dir() {
+                pending.push(folder.join(name));
+            } else if name.ends_with(".rs") && !name.starts_with('.') {
+                files.push(folder.join(name));
+            }
+        }
+    }
+    files.sort();
+    Ok(files)
+}
+
+/// Resolves the symbolic links in a path whose last components may not exist yet.
+fn resolve(path: &Path) -> Result<PathBuf> {
+    let mut resolved = PathBuf::new();
+    for component in std::path::absolute(path)?.components() {
+        match component {
+            Component::ParentDir => drop(resolved.pop()),
+            other => resolved.push(other),
+        }
+        resolved = resolved.canonicalize().unwrap_or(resolved);
+    }
+    Ok(resolved)
+}
+
+impl Copy {
+    /// Returns the lab in `dir`, which may not have been started yet.
+    fn at(dir: &Path) -> Result<Self> {
+        let (dir, root) = (resolve(dir)?, resolve(root())?);
+        let top = dir.strip_prefix(&root).ok().map(|inside| inside.iter().next());
+        let sources = ".cargo .ci .git .github benches docs frontends proto src storage tests";
+        let is_source =
+            top.is_some_and(|top| top.is_none_or(|it| sources.split(' ').any(|s| it == s)));
+        ensure!(
+            !is_source,
+            "{} is among raftkv's own sources; choose another --dir",
+            dir.display()
+        );
+        Ok(Self { dir })
+    }
+
+    /// Returns the lab in `dir`, which must have been started.
+    pub fn open(dir: &Path) -> Result<Self> {
+        let copy = Self::at(dir)?;
+        let place = copy.dir.display();
+        ensure!(copy.is_started(), "{place} has no lab. Run `cargo lab start 2`, or pass --dir");
+        Ok(copy)
+    }
+
+    fn is_started(&self) -> bool {
+        read(&self.dir.join("Cargo.toml")).is_ok_and(|text| text.contains(MARKER))
+    }
+
+    pub fn source(&self, file: impl AsRef<Path>) -> PathBuf {
+        self.dir.join("src").join(file)
+    }
+
+    /// Copies the crate unless that was done before, and empties the functions of an exercise.
+    /// Changes nothing if one of them has code that the learner has written.
+    pub fn start(dir: &Path, exercise: &Exercise) -> Result<Self> {
+        let copy = Self::at(dir)?;
+        if !copy.is_started() {
+            copy.create()?;
+        }
+        // A missing file holds no work, and an interrupted start leaves some.
+        for (file, real) in real_files()? {
+            if copy.source(&file).symlink_metadata().is_err() {
+                write(&copy.source(file), real)?;
+            }
+        }
+        let files = copy.replace_bodies(exercise, |function, body| {
+            ensure!(
+                is_same(body, &function.real) || is_same(body, &function.empty),
+                "{} in {} has your changes, so nothing was replaced.\nTo begin again, run \
+                 `cargo lab solve {}` first, which keeps your version, or choose another --dir",
+                function.name,
+                copy.source(&function.file).display(),
+                exercise.step
+            );
+            Ok(&function.empty)
+        })?;
+        files.iter().try_for_each(|(file, text)| write(&copy.source(file), text))?;
+        Ok(copy)
+    }
+
+    fn create(&self) -> Result<()> {
+        let place = self.dir.display();
+        match fs::read_dir(&self.dir).map(|mut entries| entries.next().is_none()) {
+            Ok(true) => {}
+            Ok(false) => bail!("{place} is not empty, and is not a lab; choose another --dir"),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => bail!("cannot use {place} as a directory: {error}"),
+        }
+        write(&self.dir.join("Cargo.toml"), editor_manifest()?)?;
+        for name in [".rustfmt.toml", "rust-toolchain.toml"] {
+            write(&self.dir.join(name), read(&root().join(name))?)?;
+        }
+        Ok(())
+    }
+
+    /// Returns the files of an exercise, with each function's body replaced as `replace` says.
+    fn replace_bodies<'a>(
+        &self,
+        exercise: &'a Exercise,
+        replace: impl Fn(&'a Function, &str) -> Result<&'a str>,
+    ) -> Result<Files> {
+        let mut files = Files::new();
+        for function in &exercise.functions {
+            let path = self.source(&function.file);
+            let mut text = files.remove(&function.file).map_or_else(|| read(&path), Ok)?;
+            let body = find_body(&text, &function.name).with_context(|| {
+                format!(
+                    "cannot find the function {} in {}, so nothing was replaced.\nCorrect the \
+                     file, or restore the whole copy with `cargo lab solve`",
+                    function.name,
+                    path.display()
+                )
+            })?;
+            text.replace_range(body.clone(), replace(function, &text[body])?);
+            files.insert(function.file.clone(), text);
+        }
+        Ok(files)
+    }
+
+    /// Returns the changes that give one exercise, or the whole copy, the real code.
+    pub fn solution(&self, exercise: Option<&Exercise>) -> Result<Vec<Change>> {
+        let files = match exercise {
+            Some(exercise) => self.replace_bodies(exercise, |function, _| Ok(&function.real))?,
+            None => real_files()?,
+        };
+        let mut changes = Vec::new();
+        for (file, real) in files {
+            let path = self.source(&file);
+            let mine = match fs::read(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => None,
+                mine => Some(mine.with_context(|| format!("cannot read {}", path.display()))?),
+            };
+            if mine.as_deref() != Some(real.as_bytes()) {
+                changes.push(Change { file, mine, real });
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Saves the learner's version of the files in a new directory, and then changes them. Returns
+    /// that directory.
+    pub fn apply(&self, changes: &[Change]) -> Result<PathBuf> {
+        let mut numbered = (1_u32..).map(|number| self.dir.join(format!("mine/{number}")));
+        let backup = numbered.find(|it| !it.exists()).expect("the numbers do not end");
+        for Change { file, mine, .. } in changes {
+            mine.iter().try_for_each(|mine| write(&backup.join(file), mine))?;
+        }
+        changes.iter().try_for_each(|it| write(&self.source(&it.file), &it.real))?;
+        Ok(backup)
+    }
+
+    /// Returns the content of each Rust file. An invalid byte is left for the compiler to report.
+    pub fn files(&self) -> Result<Files> {
+        let text = |name: PathBuf| {
+            let path = self.source(&name);
+            let bytes =
+                fs::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
+            Ok((name, String::from_utf8_lossy(&bytes).into_owned()))
+        };
+        rust_files(&self.source(""))?.into_iter().map(text).collect()
+    }
+
+    /// Returns the file and line of each `todo!` outside comments.
+    pub fn unfinished(&self) -> Result<Vec<String>> {
+        let mut places = Vec::new();
+        for (file, text) in self.files()?.iter().filter(|(_, text)| text.contains("todo!")) {
+            let found = Tokens::parse(text).map(|tokens| tokens.find("todo!")).unwrap_or_default();
+            let lines = found.iter().map(|range| text[..range.start].matches('\n').count() + 1);
+            places.extend(lines.map(|line| format!("{}:{line}", self.source(file).display())));
+        }
+        Ok(places)
+    }
+}
+
+fn find_body(source: &str, function: &str) -> Result<Range<usize>> {
+    let tokens = Tokens::parse(source).context("a bracket or a quote is not closed")?;
+    match &Vec::from_iter(tokens.bodies(function))[..] {
+        [body] => Ok(body.clone()),
+        bodies => bail!("the file has {} functions of that name", bodies.len()),
+    }
+}
+
+/// Ignores white space, which an editor may change without being asked.
+fn is_same(one: &str, other: &str) -> bool {
+    one.split_whitespace().eq(other.split_whitespace())
+}
+
+/// Returns a manifest with the real crate's dependencies that works outside the workspace.
+fn editor_manifest() -> Result<String> {
+    let workspace = read(&root().join("Cargo.toml"))?;
+    let setting = |name: &str| {
+        let line = workspace.lines().find(|line| line.starts_with(&format!("{name} = ")));
+        line.with_context(|| format!("Cargo.toml does not set {name}"))
+    };
+    let mut text = format!(
+        "{MARKER} This file is for your editor: `cargo lab` builds\n\
+         # your code with the dependencies of the real crate.\n\n[workspace]\n\n\
+         [package]\nname = \"raftkv-raft\"\n{}\n\n[dependencies]\n",
+        setting("edition")?
+    );
+    let manifest = read(&root().join(CRATE).join("Cargo.toml"))?;
+    let dependencies = manifest.lines().skip_while(|line| *line != "[dependencies]").skip(1);
+    for name in dependencies.map_while(|line| line.strip_suffix(".workspace = true")) {
+        let absolute = format!("path = \"{}/", crate::build::escape(root())?);
+        text += &(setting(name)?.replace("path = \"", &absolute) + "\n");
+    }
+    Ok(text)
+}
