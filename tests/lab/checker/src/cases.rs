@@ -1,21 +1,23 @@
 //! The clusters that the checker runs, and how it examines each of them.
 //!
-//! The cases are ordered so that simple mistakes get short schedules. They leave out leases, lost
-//! disks and membership changes, which no exercise asks for.
+//! The cases are ordered so that simple mistakes get short schedules. They leave out leases and
+//! lost disks, which no exercise asks for.
+
+use std::fmt;
 
 use raftkv_raft::{Options, Recovered};
 use raftkv_test_raft::node::{Launch, Node};
 use raftkv_test_raft::rules::Rules;
 use raftkv_test_raft::safety::Safety;
 use raftkv_test_raft::search::Kind::{
-    self, Delay, FollowerRead, Loss, Overlap, Read, Restart, Retry, SlowDisk, Snapshot, Tick,
-    Transfer, Write,
+    self, Change, Delay, FollowerRead, Loss, Overlap, Read, Restart, Retry, SlowDisk, Snapshot,
+    Tick, Transfer, Write,
 };
 use raftkv_test_raft::search::{RaftModel, TIMEOUT_TICKS, World};
 use raftkv_types::Configuration;
 
 use crate::run::{Checked, Run};
-use crate::{guard, scenarios};
+use crate::{guard, openings, scenarios};
 use Method::{Recovery, Scenario, Search, Walks};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -39,6 +41,8 @@ pub(crate) enum Method {
 pub(crate) struct Case {
     pub(crate) servers: usize,
     pub(crate) method: Method,
+    /// What happens before the method takes over.
+    opening: fn(&mut Run<'_>) -> Checked,
     /// The steps of a search or a walk, besides election timeouts and partitions.
     kinds: &'static [Kind],
     /// Whether an AppendEntries has room for only one entry.
@@ -46,13 +50,13 @@ pub(crate) struct Case {
 }
 
 const fn case(servers: usize, method: Method, kinds: &'static [Kind]) -> Case {
-    Case { servers, method, kinds, has_small_appends: false }
+    Case { servers, method, opening: |_| Ok(()), kinds, has_small_appends: false }
 }
 
-const fn with_small_appends(case: Case) -> Case {
-    Case { has_small_appends: true, ..case }
-}
-
+/// Without follower reads, because a follower may drop them.
+const RECOVERY_KINDS: &[Kind] = &[Write, Read, Retry, Restart, Snapshot, SlowDisk, Loss, Delay];
+const COMMON_KINDS: &[Kind] =
+    &[Write, Read, FollowerRead, Retry, Restart, Snapshot, SlowDisk, Loss, Delay];
 const ALL_KINDS: &[Kind] = &[
     Write,
     Read,
@@ -79,28 +83,27 @@ pub(crate) const CASES: &[Case] = &[
     case(2, Scenario(scenarios::leader_stays), &[]),
     case(5, Scenario(scenarios::follower_is_cut_off), &[]),
     case(5, Scenario(scenarios::leader_is_cut_off), &[]),
-    case(3, Recovery(2), &[Write, Read, Restart, Snapshot, SlowDisk, Loss, Delay]),
-    with_small_appends(case(3, Recovery(3), &[Write, Read, Snapshot, Loss])),
-    case(3, Search(3), &[Write, Read, FollowerRead, Restart, Snapshot, SlowDisk, Loss, Delay]),
+    case(3, Recovery(2), RECOVERY_KINDS),
+    case(3, Recovery(1), RECOVERY_KINDS).after(openings::snapshot_is_needed),
+    case(3, Recovery(2), RECOVERY_KINDS).after(openings::logs_conflict).with_small_appends(),
+    case(3, Recovery(2), &[Write, Read, Snapshot, Loss]).after(openings::logs_conflict),
+    case(3, Search(2), COMMON_KINDS).after(openings::requests_overlap),
     case(4, Search(2), &[Write, Read, Loss, Delay]),
     case(5, Search(2), &[Write, Read]),
-    with_small_appends(case(3, Search(4), &[Write, Retry, Loss])),
-    case(3, Search(4), &[Restart, Loss, Delay]),
-    case(3, Search(4), &[Write, Read, Delay]),
-    case(3, Search(4), &[Write, Retry, Snapshot, Delay]),
-    case(3, Search(4), &[Write, Restart, SlowDisk]),
-    with_small_appends(case(3, Walks(300), &[Write, Retry, Restart, Loss, Delay])),
-    case(3, Walks(300), &[Write, Retry, Restart, Snapshot, SlowDisk, Loss, Delay]),
-    case(3, Walks(300), ALL_KINDS),
+    case(3, Search(3), COMMON_KINDS),
+    case(3, Search(3), &[Write, Retry, Loss, Delay]).with_small_appends(),
+    case(3, Search(3), &[Write, Retry, Loss]).after(openings::logs_conflict).with_small_appends(),
+    case(3, Search(3), COMMON_KINDS).after(openings::snapshot_is_needed),
+    case(3, Search(2), &[Change, Read, Loss]),
+    case(3, Walks(200), &[Write, Retry, Restart, Loss, Delay]).with_small_appends(),
+    case(3, Walks(200), &[Write, Retry, Restart, Snapshot, SlowDisk, Loss, Delay]),
+    case(3, Walks(200), ALL_KINDS),
     case(5, Walks(100), ALL_KINDS),
 ];
 
-impl Stage {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Progress => "progress",
-            Self::Safety => "safety",
-        }
+impl fmt::Display for Stage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Progress { "progress" } else { "safety" })
     }
 }
 
@@ -114,17 +117,28 @@ pub(crate) fn numbers(stage: Stage) -> Vec<usize> {
 }
 
 impl Case {
+    const fn after(self, opening: fn(&mut Run<'_>) -> Checked) -> Self {
+        Self { opening, ..self }
+    }
+
+    const fn with_small_appends(self) -> Self {
+        Self { has_small_appends: true, ..self }
+    }
+
+    /// Starts the servers, and plays the opening.
+    pub(crate) fn begin(&self, run: &mut Run<'_>) -> Checked {
+        run.start_servers()?;
+        (self.opening)(run)
+    }
+
     /// Returns the model, and a cluster whose servers have not started yet.
     pub(crate) fn model(&self) -> (RaftModel, World) {
         let ids = (1..=self.servers).map(|number| raftkv_test_raft::id(&format!("n{number}")));
         let founders = Configuration::bootstrap(ids.clone());
         let mut nodes = Vec::from_iter(ids.map(|id| Node::new(id, Recovered::default(), 0)));
+        nodes.iter_mut().for_each(|node| node.rules = Some(Rules::new(founders.clone())));
         let mut safety = Safety::default();
-        // A sole voter may safely lead before its own vote is durable, which the rules forbid.
-        if self.servers > 1 {
-            safety.check_rules();
-            nodes.iter_mut().for_each(|node| node.rules = Some(Rules::new(founders.clone())));
-        }
+        safety.check_rules();
         let options = self.options();
         let launch =
             Launch { options, founders, seed: 1, detects_disk_loss: false, has_stored_log: false };

@@ -1,4 +1,4 @@
-//! The program behind `cargo lab check`. The lab links it with the learner's copy of the Raft crate.
+//! The program behind `cargo lab check`. It is linked with the learner's copy of the Raft crate.
 //!
 //! It checks progress and then safety, and prints the result. On a failure it writes the trace to
 //! the file that its argument names, and exits with status 1. Status 2 means that it has no trace.
@@ -11,6 +11,7 @@
 
 mod cases;
 mod guard;
+mod openings;
 mod properties;
 mod run;
 mod scenarios;
@@ -52,8 +53,7 @@ fn main() -> ExitCode {
 
 fn check(file: &Path) -> Fallible<ExitCode> {
     for stage in [Stage::Progress, Stage::Safety] {
-        let (cases, name) = (cases::numbers(stage), stage.name());
-        let mut result = delegate(file, &json!({ "cases": cases }), None)?;
+        let mut result = delegate(file, &json!({ "cases": cases::numbers(stage) }), None)?;
         // The guard reports the input with this key as a violation, and does not run it again.
         let endless = result["endless"].take();
         if !endless.is_null() {
@@ -61,10 +61,9 @@ fn check(file: &Path) -> Fallible<ExitCode> {
             result = delegate(file, &order, None)?;
         }
         if let Some(states) = result["states"].as_u64().filter(|_| endless.is_null()) {
-            println!("{name}: passed in {states} states");
+            println!("{stage}: passed in {states} states");
             continue;
         }
-        println!("{name}: FAILED\n");
         result["choices"].as_array().ok_or(NOT_DETERMINISTIC)?;
         result["endless"] = endless;
         explain(file, &result)?;

@@ -35,13 +35,13 @@ const RULES: &[(&str, &str)] = &[
     ),
     (
         "Stability",
-        "A server must not start an election, or step down, before a whole election timeout has \
-         passed without contact (§5.2).",
+        "A server may campaign only after a whole election timeout in which it has not heard from a \
+         leader, and has not given its vote (§5.2).",
     ),
     (
         "Check-Quorum",
-        "A leader that hears from no majority must step down, so that its clients look for the new \
-         leader (thesis §6.2).",
+        "A leader must keep its role while it and the servers that respond are a majority. \
+         Otherwise it must step down, so that its clients look for the new leader (thesis §6.2).",
     ),
     (
         "Leadership Transfer",

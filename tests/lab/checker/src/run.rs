@@ -4,7 +4,7 @@ use raftkv_raft::{Raft, Role};
 use raftkv_test_raft::explore::Model;
 use raftkv_test_raft::notation;
 use raftkv_test_raft::safety::Violation;
-use raftkv_test_raft::search::{At, Input, RaftModel, Step, World};
+use raftkv_test_raft::search::{At, Input, RaftModel, Set, Step, World};
 use raftkv_types::NodeId;
 
 /// How many of the longest election timeouts the cluster gets for each goal.
@@ -19,11 +19,13 @@ pub(crate) struct Run<'a> {
     pub(crate) scenes: Vec<(usize, String)>,
     /// The server that is cut off until further notice.
     isolated: Option<At>,
+    /// The servers that a delivered message has connected in this scene.
+    in_contact: Set,
 }
 
 impl<'a> Run<'a> {
     pub(crate) fn new(model: &'a mut RaftModel, world: World) -> Self {
-        Self { model, world, scenes: Vec::new(), isolated: None }
+        Self { model, world, scenes: Vec::new(), isolated: None, in_contact: 0 }
     }
 
     pub(crate) fn id(&self, at: At) -> NodeId {
@@ -36,6 +38,7 @@ impl<'a> Run<'a> {
 
     /// Begins a scene, if the model keeps a journal.
     pub(crate) fn scene(&mut self, sentence: impl FnOnce() -> String) {
+        self.in_contact = 0;
         if let Some(journal) = &self.model.journal {
             self.scenes.push((journal.len(), sentence()));
         }
@@ -53,17 +56,18 @@ impl<'a> Run<'a> {
 
     /// Takes a step of the search. An action begins a scene, and a fault extends its sentence.
     pub(crate) fn step(&mut self, step: Step) -> Checked {
-        let sentence = self.describe(step);
-        match (step, self.scenes.last_mut()) {
-            (Step::Deliver, _) => {}
-            (Step::Lose | Step::Isolate(_), Some((_, text))) => *text += &format!(" {sentence}"),
-            _ => self.scene(|| sentence),
+        let (sentence, next) = (self.describe(step), self.model.next_message(&self.world));
+        match (step, next, self.scenes.last_mut()) {
+            (Step::Deliver, Some(next), _) => self.in_contact |= (1 << next.from) | (1 << next.to),
+            (Step::Lose | Step::Isolate(_), _, Some((_, text))) => *text += &format!(" {sentence}"),
+            (_, Some(_), _) => self.scene(|| format!("{sentence} Messages are still in flight.")),
+            (_, None, _) => self.scene(|| sentence),
         }
         self.model.apply(&mut self.world, step)
     }
 
     fn describe(&self, step: Step) -> String {
-        let text = |id| notation::envelope(&self.model.servers.message(id).envelope);
+        let next = || notation::envelope(&self.model.next_message(&self.world).unwrap().envelope);
         match step {
             Step::Timeout { at, .. } if self.raft(at).role() == Role::Leader => {
                 format!("{} steps down, and then its election timeout fires.", self.id(at))
@@ -72,14 +76,47 @@ impl<'a> Run<'a> {
             Step::Retry(at) => {
                 format!("{} sends several heartbeats, and only the last arrive.", self.id(at))
             }
-            Step::Redeliver(id) => format!("An earlier message arrives now: {}.", text(id)),
+            Step::Redeliver(id) => {
+                let message = notation::envelope(&self.model.servers.message(id).envelope);
+                format!("An earlier message arrives now: {message}.")
+            }
             Step::Deliver => String::new(),
-            Step::Lose => {
-                let lost = &self.model.next_message(&self.world).unwrap().envelope;
-                format!("This message is lost: {}.", notation::envelope(lost))
+            Step::Lose => format!("This message is lost: {}.", next()),
+            Step::Isolate(at) if self.in_contact & (1 << at) != 0 => {
+                format!("{} is cut off midway, just before {}.", self.id(at), next())
             }
             Step::Isolate(at) => format!("{} is cut off during this scene.", self.id(at)),
-            Step::Input(at, input) => describe_input(self.id(at), input),
+            Step::Input(at, input) => self.describe_input(at, input),
+        }
+    }
+
+    fn describe_input(&self, at: At, input: Input) -> String {
+        let id = self.id(at);
+        let names = |set| {
+            Vec::from_iter(self.model.servers.members(set).map(|it| it.to_string())).join(" ")
+        };
+        let joint =
+            "While the voters change, a quorum is a majority of the old voters and of the new.";
+        match input {
+            Input::Propose => format!("A client sends a write to {id}."),
+            Input::Read(read) => format!("A client sends read #{} to {id}.", read.0),
+            Input::Tick => format!("{id}'s heartbeat timer fires."),
+            Input::Restart => format!("{id} crashes, loses its unsynced writes, and restarts."),
+            Input::Snapshot => format!("{id} takes a snapshot, and compacts its log."),
+            Input::Transfer => format!("{id} asks another server to take over."),
+            Input::SlowDisk => format!("{id}'s disk stops syncing."),
+            Input::SyncOldest => format!("{id}'s disk syncs one write."),
+            Input::FastDisk => format!("{id}'s disk works again."),
+            Input::ReplaceVoters(voters) => {
+                format!("{id} is asked to change the voters to [{}]. {joint}", names(voters))
+            }
+            Input::Change { add, promote, remove } => {
+                let changes = [("add as learner", add), ("promote", promote), ("remove", remove)];
+                let changes = changes.iter().filter(|(_, set)| *set != 0);
+                let changes = changes.map(|(verb, set)| format!("{verb} [{}]", names(*set)));
+                format!("{id} is asked to {}. {joint}", Vec::from_iter(changes).join(" and "))
+            }
+            _ => unreachable!("no case has a kind of step with another input"),
         }
     }
 
@@ -107,14 +144,21 @@ impl<'a> Run<'a> {
 
     /// Lets time pass until `goal` succeeds. Its error says what is still missing.
     fn wait_for<T>(&mut self, goal: impl Fn(&Self) -> Result<T, String>) -> Result<T, Violation> {
+        let term = |run: &Self| run.connected().map(|at| run.raft(at).term()).max().unwrap_or(0);
+        let first_term = term(self);
         for _ in 0..self.ticks(TIMEOUTS_MAX) {
             if let Ok(reached) = goal(self) {
                 return Ok(reached);
             }
             self.tick()?;
         }
-        goal(self)
-            .map_err(|it| ("Liveness", format!("after {TIMEOUTS_MAX} election timeouts, {it}")))
+        goal(self).map_err(|missing| {
+            let mut how = format!("after {TIMEOUTS_MAX} election timeouts, {missing}");
+            if let elections @ 3.. = term(self).saturating_sub(first_term) {
+                how += &format!(", and {elections} terms have passed");
+            }
+            ("Liveness", how)
+        })
     }
 
     /// Ends all faults except the isolation of one server, if any. Checks that the other servers
@@ -135,8 +179,8 @@ impl<'a> Run<'a> {
         self.tick()?;
         let leader = self.wait_for(Self::idle_leader)?;
         for input in [Input::Read(self.world.safety.unused_read()), Input::Propose] {
-            let id = self.id(leader);
-            self.scene(|| describe_input(id, input));
+            let sentence = self.describe_input(leader, input);
+            self.scene(|| sentence);
             self.exchange(&[(leader, input)])?;
             self.wait_for(Self::idle_leader)?;
         }
@@ -166,20 +210,5 @@ impl<'a> Run<'a> {
             return Err(format!("{id} has not answered a read"));
         }
         Ok(at)
-    }
-}
-
-fn describe_input(id: NodeId, input: Input) -> String {
-    match input {
-        Input::Propose => format!("A client sends a write to {id}."),
-        Input::Read(read) => format!("A client sends read #{} to {id}.", read.0),
-        Input::Tick => format!("{id}'s heartbeat timer fires."),
-        Input::Restart => format!("{id} crashes, loses its unsynced writes, and restarts."),
-        Input::Snapshot => format!("{id} takes a snapshot, and compacts its log."),
-        Input::Transfer => format!("{id} asks another server to take over."),
-        Input::SlowDisk => format!("{id}'s disk stops syncing."),
-        Input::SyncOldest => format!("{id}'s disk syncs one write."),
-        Input::FastDisk => format!("{id}'s disk works again."),
-        _ => unreachable!("no case has a kind of step with another input"),
     }
 }

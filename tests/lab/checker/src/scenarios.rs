@@ -16,11 +16,17 @@ fn expect_stability(run: &mut Run<'_>) -> Checked {
     for _ in 0..run.ticks(TIMEOUTS) {
         for ticking in run.model.positions() {
             run.exchange(&[(ticking, Input::Tick)])?;
-            if let Some(&(at, _)) = before.iter().find(|(at, old)| state(run, *at) != *old) {
-                let (id, (role, term)) = (run.id(at), state(run, at));
-                let how = format!("{id} becomes {role} in term {term}, although the leader works");
-                return Err(("Stability", how));
-            }
+            let changed = before.iter().find(|(at, old)| state(run, *at) != *old);
+            let Some(&(at, (old_role, _))) = changed else { continue };
+            let (id, (role, term)) = (run.id(at), state(run, at));
+            return Err(if old_role == Role::Leader {
+                ("Check-Quorum", format!("{id} steps down, although it reaches a majority"))
+            } else {
+                (
+                    "Stability",
+                    format!("{id} becomes {role} in term {term}, although the leader works"),
+                )
+            });
         }
     }
     Ok(())

@@ -16,9 +16,9 @@ use crate::guard;
 use crate::run::{Checked, Run};
 use crate::story::Story;
 
-/// Ten times what the real code needs. Code that sends many different messages could otherwise keep
-/// a search busy for hours. Cheaper runs come first, so the limit cuts off only the longest.
-const STEPS_MAX: u64 = 30_000_000;
+/// About ten times what the real code needs. Code that sends many different messages could otherwise
+/// keep a search busy for hours. Cheaper runs come first, so the limit drops only the longest.
+const STEPS_MAX: u64 = 5_000_000;
 
 pub(crate) struct Failure {
     pub(crate) choices: Vec<usize>,
@@ -30,7 +30,7 @@ pub(crate) fn check(case: &Case) -> Result<usize, Failure> {
     let (mut model, world) = case.model();
     let mut run = Run::new(&mut model, world);
     let without_choices = |violation| Failure { choices: Vec::new(), violation };
-    run.start_servers().map_err(without_choices)?;
+    case.begin(&mut run).map_err(without_choices)?;
     match case.method {
         Method::Scenario(play) => play(&mut run).map(|()| 1).map_err(without_choices),
         Method::Recovery(bound) => search(run, bound, Some(FxHashSet::default())),
@@ -44,7 +44,7 @@ pub(crate) fn replay(case: &Case, choices: &[usize]) -> Option<Story> {
     let (mut model, world) = case.model();
     model.journal = Some(Vec::new());
     let mut run = Run::new(&mut model, world.clone());
-    let result = run.start_servers().and_then(|()| match (case.method, choices) {
+    let result = case.begin(&mut run).and_then(|()| match (case.method, choices) {
         (Method::Scenario(play), _) => play(&mut run),
         (Method::Recovery(_), [steps @ .., isolated]) => {
             follow(&mut run, steps)?;

@@ -15,6 +15,10 @@ use crate::run::Run;
 const FRAMES_MAX: usize = 16;
 /// The report lists this many events of the last scene.
 const EVENTS_MAX: usize = 24;
+/// The report lists this many of the last entries of a log.
+const ENTRIES_MAX: usize = 10;
+const LEGEND: &str = "3@1 is entry 3 of term 1, and n1@2 is n1 in term 2.\n\
+    A pre-vote and its grant carry the term that the sender of the request would start.";
 
 pub(crate) struct Story {
     scenes: Vec<Scene>,
@@ -32,8 +36,8 @@ impl Story {
         let mut framer = Framer { servers, nodes, shown, isolated, messages, sent, notes, frames };
         let ends = run.scenes.iter().skip(1).map(|(start, _)| *start).chain([journal.len()]);
         let scenes = run.scenes.iter().zip(ends).map(|((start, sentence), end)| {
-            let frames = shorten(framer.frames_of(&journal[*start..end]));
-            Scene { sentence: sentence.clone(), frames, violations: Vec::new() }
+            let frames = framer.frames_of(&journal[*start..end]);
+            shorten(Scene { sentence: sentence.clone(), frames, violations: Vec::new() })
         });
         Self { scenes: scenes.collect(), violation }
     }
@@ -60,7 +64,8 @@ impl Story {
 pub(crate) fn to_json(story: &Story) -> Value {
     let (name, how) = &story.violation;
     let (headline, rule) = explain(name);
-    let report = format!("{}\n{headline}: {how}.\n{rule}", story.schedule());
+    let report =
+        format!("FAILED in this run. {LEGEND}\n\n{}\n{headline}: {how}.\n{rule}", story.schedule());
     let scenes = trace::to_json(&story.scenes);
     let trace = json!({ "headline": headline, "how": how, "rule": rule, "scenes": scenes });
     json!({ "report": report, "trace": trace })
@@ -68,7 +73,11 @@ pub(crate) fn to_json(story: &Story) -> Value {
 
 fn summarize(id: NodeId, state: &State) -> String {
     let State { role, term, vote, commit, snapshot, log, unsynced, .. } = state;
-    let entries = Vec::from_iter(log.iter().filter_map(|entry| entry.split(' ').next())).join(" ");
+    let mut ids = Vec::from_iter(log.iter().filter_map(|entry| entry.split(' ').next()));
+    if ids.len() > ENTRIES_MAX {
+        ids.splice(..=ids.len() - ENTRIES_MAX, ["…"]);
+    }
+    let entries = ids.join(" ");
     let vote = vote.as_deref().unwrap_or("none");
     let snapshot = if *snapshot > 0 { format!("snapshot={snapshot} ") } else { String::new() };
     let unsynced = if *unsynced { " unsynced" } else { "" };
@@ -93,22 +102,29 @@ fn events(scene: &Scene) -> Vec<String> {
 }
 
 /// Removes heartbeats that change nothing from a long scene, and then the middle of the scene.
-fn shorten(mut frames: Vec<Frame>) -> Vec<Frame> {
+fn shorten(mut scene: Scene) -> Scene {
+    let frames = &mut scene.frames;
     let last = frames.pop().unwrap();
-    frames.retain(|frame| !frame.messages.is_empty() || !frame.notes.is_empty());
+    let mut cut = None;
+    frames.retain(|frame| {
+        let changes_links = cut.replace(frame.cut.clone()).as_ref() != Some(&frame.cut);
+        changes_links || !frame.messages.is_empty() || !frame.notes.is_empty()
+    });
     if frames.len() >= FRAMES_MAX {
         let mut routine = 0..;
         frames.retain(|frame| {
-            let is_routine = frame.messages.iter().all(|it| it.text.starts_with("Heartbeat"));
+            let is_heartbeat = |it: &Delivery| it.text.starts_with("Heartbeat");
+            let is_routine = !frame.messages.is_empty() && frame.messages.iter().all(is_heartbeat);
             // One round of heartbeats stays, because the fault may be in it.
             !is_routine || !frame.notes.is_empty() || routine.next() < Some(2)
         });
     }
     if frames.len() >= FRAMES_MAX {
         frames.drain(FRAMES_MAX / 2..=frames.len() - FRAMES_MAX / 2);
+        scene.sentence += " (The middle of this scene is left out.)";
     }
     frames.push(last);
-    frames
+    scene
 }
 
 /// Groups deliveries into frames. A frame ends before a message that it has caused.
@@ -132,6 +148,7 @@ impl Framer<'_> {
             [rest @ .., Record::Heal] => (rest, true),
             _ => (scene, false),
         };
+        self.end_frame();
         scene.iter().for_each(|record| self.add(record));
         self.end_frame();
         if ends_partition {
@@ -158,10 +175,17 @@ impl Framer<'_> {
                 self.sent.extend(&reaction.sent);
             }
             Record::Drop(message) | Record::Block(message) => self.add_message(message, true),
-            Record::Isolate(at) => self.isolated.push(at),
-            Record::Heal => self.isolated.clear(),
+            Record::Isolate(at) => self.change_links([&self.isolated[..], &[at]].concat()),
+            Record::Heal => self.change_links(Vec::new()),
             Record::Deliver | Record::Redeliver(_) => {}
         }
+    }
+
+    /// Gives the change its own frame, because messages travel over the previous frame's links.
+    fn change_links(&mut self, isolated: Vec<At>) {
+        self.end_frame();
+        self.isolated = isolated;
+        self.end_frame();
     }
 
     fn add_message(&mut self, id: MessageId, is_lost: bool) {

@@ -1,5 +1,5 @@
-//! A child process of the checker. It carries out one order, writes one result to a file, and exits.
-//! Both are JSON objects with these fields:
+//! A child process of the checker. It carries out one order, writes one result to a file, and
+//! exits. Both are JSON objects with these fields:
 //!
 //! | Order | Result |
 //! |---|---|

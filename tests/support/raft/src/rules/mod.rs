@@ -165,13 +165,19 @@ impl Rules {
     /// Checks that the server's view of its log, of its disk and of its configuration is accurate.
     fn check_log(&self, &Turn { raft, after, durable, .. }: &Turn<'_>) -> Checked {
         let (last, written) = (raft.last(), after.last());
-        require!(last == written, "Log Rule", "has a log up to {last}, but wrote up to {written}");
+        require!(
+            last == written,
+            "Log Rule",
+            "ends its log at {last} in memory, but at {written} on disk"
+        );
+        let stored = after.recovered.snapshot.as_ref().map(|meta| meta.last).unwrap_or_default();
+        require!(raft.snapshot() == stored, "Log Rule", "has not recorded its snapshot {stored}");
         if let Some(id) = after.id_at(raft.persisted_index()) {
             let is_durable = id.index <= raft.committed() || durable.covers(id);
             require!(is_durable, "Durability Rule", "counts {id} as durable before its sync");
         }
         let is_latest = raft.configuration() == self.members(after).1;
-        require!(is_latest, "Membership Rule", "does not use the last configuration of its log");
+        require!(is_latest, "Membership Rule", "does not use its latest configuration");
         Ok(())
     }
 
@@ -180,10 +186,10 @@ impl Rules {
     fn check_leader(&self, turn: &Turn<'_>) -> Checked {
         let (raft, members) = (turn.raft, self.members(turn.before).1);
         let own_vote = HardState { term: raft.term(), vote: Some(raft.id()) };
-        let has_voted = |id| {
-            self.votes.contains_key(&id)
-                || id == raft.id() && turn.durable.recovered.hard_state == own_vote
-        };
+        // No server can notice if a cluster's only member forgets its vote.
+        let has_own_vote =
+            || turn.durable.recovered.hard_state == own_vote || members.members().len() == 1;
+        let has_voted = |id| self.votes.contains_key(&id) || id == raft.id() && has_own_vote();
         let is_elected =
             self.is_leader && self.term == raft.term() || is_quorum(members, has_voted);
         require!(is_elected, "Election Rule", "leads without a quorum of this term's votes");
@@ -191,7 +197,11 @@ impl Rules {
         for &id in members.voters.iter().chain(&members.outgoing).chain(&members.learners) {
             let index = raft.peer(id).map_or(0, |peer| peer.match_index);
             let is_known = index <= acknowledged(id);
-            require!(is_known, "Commit Rule", "counts index {index} for {id}, unacknowledged");
+            require!(
+                is_known,
+                "Commit Rule",
+                "has matchIndex {index} for {id}, which has not acknowledged that index"
+            );
         }
         if let Some(last) = turn.ready.committed.last().map(|entry| entry.id) {
             let has_stored =
@@ -248,14 +258,20 @@ fn check_term(turn: &Turn<'_>, received: Option<&Envelope>) -> Checked {
 fn check_vote(turn: &Turn<'_>, received: Option<&Envelope>) -> Checked {
     let abstains = turn.new_vote().is_none() && turn.raft.role() == Role::Follower;
     require!(abstains || !turn.raft.is_recovering(), "Vote Rule", "votes while it recovers");
-    let Some(candidate) = turn.new_vote() else { return Ok(()) };
+    let Some(candidate) = turn.new_vote().filter(|id| *id != turn.raft.id()) else { return Ok(()) };
+    let request = received.filter(|it| it.from == candidate).map(|it| &it.message);
+    let Some(&Message::RequestVote { pre: false, last, .. }) = request else {
+        return Err((
+            "Vote Rule",
+            format!("has a vote for {candidate} without a request of this term"),
+        ));
+    };
     let own = turn.before.last();
-    let is_earned = candidate == turn.raft.id()
-        || received.is_some_and(|it| {
-            matches!(it.message, Message::RequestVote { pre: false, last, .. } if last >= own)
-                && it.from == candidate
-        });
-    require!(is_earned, "Vote Rule", "votes for {candidate}, which has shown no log up to {own}");
+    require!(
+        last >= own,
+        "Vote Rule",
+        "votes for {candidate}, whose last entry {last} is less up-to-date than its own, {own}"
+    );
     Ok(())
 }
 
@@ -265,18 +281,30 @@ fn check_follower(turn: &Turn<'_>, received: Option<&Message>) -> Checked {
     if let Some(first) = write.entries.first().map(|entry| entry.id) {
         let is_asked = matches!(received, Some(Message::AppendEntries { prev, entries, .. })
             if entries.ends_with(&write.entries) && before.covers(*prev));
-        require!(is_asked, "Log Rule", "appends {first} without a matching request of this term");
+        require!(
+            is_asked,
+            "Log Rule",
+            "appends {first} without a request of this term that passes the consistency check"
+        );
         require!(!before.covers(first), "Log Rule", "truncates at {first} without a conflict");
     }
     if let Some(last) = write.snapshot.as_ref().map(|meta| meta.last) {
         let is_asked = matches!(received, Some(Message::InstallSnapshot { .. }));
         let loses_nothing =
             last.index > turn.applied && (!before.covers(last) || before.last() == last);
-        require!(is_asked && loses_nothing, "Log Rule", "discards its log for snapshot {last}");
+        require!(
+            is_asked && loses_nothing,
+            "Log Rule",
+            "discards its log for snapshot {last}, which it does not need"
+        );
     }
     if let Some(last) = turn.ready.committed.last().map(|entry| entry.id) {
         let is_proven = last.term == turn.raft.term() || last.index <= compared(turn, received);
-        require!(is_proven, "Commit Rule", "commits {last}, which the leader's log may lack");
+        require!(
+            is_proven,
+            "Commit Rule",
+            "commits {last}, although no message has shown that the leader has that entry"
+        );
     }
     Ok(())
 }
@@ -310,7 +338,11 @@ fn check_messages(turn: &Turn<'_>, received: Option<&Message>) -> Checked {
                 // An entry of this term can only have come from this leader.
                 let is_proven = matched <= compared(turn, received).max(turn.applied)
                     || turn.after.id_at(matched).is_some_and(|id| id.term == term);
-                require!(is_proven, "Log Rule", "acknowledges index {matched}, never compared");
+                require!(
+                    is_proven,
+                    "Log Rule",
+                    "acknowledges index {matched}, although no message has shown that the leader has the same entry there"
+                );
                 turn.after.id_at(matched).is_none_or(|id| stored.covers(id))
             }
             Message::AppendEntries { commit, .. }

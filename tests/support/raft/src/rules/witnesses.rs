@@ -136,7 +136,7 @@ impl Witnesses {
                     !needs_quorum || heard.by[at] & CONFIRMED != 0,
                     "Read Rule",
                     "{id} serves read #{} although no quorum has confirmed term {term} since the \
-                     read arrived; a message that was also sent before the read confirms nothing",
+                     read arrived (a message that could be a copy of an older one does not count)",
                     read.0
                 );
             }

@@ -10,7 +10,7 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use raftkv_raft::{Message, Raft, Role};
+use raftkv_raft::{Envelope, Message, Raft, Role};
 
 use super::servers::{Addressed, At, Input, MessageId, Reaction, Server, Servers, Set};
 use super::{Kind, Step, TIMEOUT_TICKS};
@@ -178,6 +178,14 @@ impl RaftModel {
     fn record(&mut self, record: Record) {
         if let Some(journal) = &mut self.journal {
             journal.push(record);
+        }
+    }
+
+    /// Adds a message as if it had been sent and lost, so that [`Kind::Delay`] can deliver it.
+    pub fn hold(&mut self, world: &mut World, envelope: &Envelope) {
+        let id = self.servers.intern_message(envelope);
+        if !world.sent.contains(&id) {
+            world.sent.push(id);
         }
     }
 
