@@ -5,11 +5,12 @@
 use crate::sources::{assert_none, files, root};
 
 /// Each folder that has ignored tests, and a part of each command that runs them.
-const COMMANDS: [(&str, &[&str]); 5] = [
+const COMMANDS: [(&str, &[&str]); 6] = [
     ("src/raft/tests/course/", &[".ci/planted-bugs --course"]),
     ("src/raft/tests/search/", &["suite search --include-ignored --skip small_bounds"]),
     ("src/replica/tests/timelines/", &["suite timelines --ignored"]),
     ("src/replica/timeline/", &["suite raftkv_replica --ignored timeline"]),
+    ("tests/lab/", &["suite lab --ignored --test-threads"]),
     (
         "tests/cluster/",
         // Any test name passes the filters of at least one of these.

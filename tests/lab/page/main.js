@@ -20,18 +20,23 @@ function show(scene, mode) {
   if (!scenes[scene]) return;
   player.show(scenes, scene, mode);
   const isLast = scene === scenes.length - 1;
-  patch(outcome, isLast && html("p", { class: "notice" }, html("b", {}, "Failure:"), ` ${failure.how}.`));
+  patch(
+    outcome,
+    isLast && html("p", { class: "notice" }, html("b", {}, "Failure:"), ` ${failure.how}.`),
+  );
 }
 
 const bar = html("div", { class: "row diagram-bar" }, ...player.controls);
 document.title = `${failure.headline} · raftkv lab`;
-document.getElementById("main")?.append(
-  html(
-    "div",
-    { class: "stack course" },
-    card(failure.headline, html("p", {}, failure.rule)),
-    html("section", { class: "card", "aria-label": "Player" }, bar, player.sentence, outcome),
-    player.stage,
-  ),
-);
+document
+  .getElementById("main")
+  ?.append(
+    html(
+      "div",
+      { class: "stack course" },
+      card(failure.headline, html("p", {}, failure.rule)),
+      html("section", { class: "card", "aria-label": "Player" }, bar, player.sentence, outcome),
+      player.stage,
+    ),
+  );
 show(0, "jump");

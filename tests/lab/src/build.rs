@@ -92,7 +92,7 @@ fn mirror(workspace: &Path, copy: &Copy) -> Result<()> {
         // An unfinished exercise has dozens of unused variables and helpers.
         .replace("[lints]\nworkspace = true", "[lints.rust]\nunused = \"allow\"");
     write(&raft.join("Cargo.toml"), manifest)?;
-    // Cargo compares modification times, and so would miss a file that was moved back from a backup.
+    // Cargo compares modification times, and so would miss a file that was restored from a backup.
     write(&raft.join("build.rs"), format!("// {:x}\nfn main() {{}}\n", hash(&copy.files()?)))
 }
 

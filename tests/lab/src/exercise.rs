@@ -98,7 +98,7 @@ impl Function {
     }
 }
 
-/// Extends a range to whole lines, and over the comment before it, which would give the answer away.
+/// Extends a range to whole lines, and over the comment before it, which would reveal the answer.
 fn lines_with_comments(source: &str, code: Range<usize>) -> Range<usize> {
     let line_start = |at: usize| source[..at].rfind('\n').map_or(0, |newline| newline + 1);
     let mut start = line_start(code.start);

@@ -94,7 +94,8 @@ export class Player {
     this.#slider.addEventListener("input", () => go(this.#slider.valueAsNumber - 1, "jump"));
     addEventListener("keydown", (event) => this.#handleKey(event), { signal: ended });
     const muted = (/** @type {string} */ text) => html("p", { class: "muted" }, text);
-    const legend = "Each entry shows its term. It is dashed until the node knows that it is committed.";
+    const legend =
+      "Each entry shows its term. It is dashed until the node knows that it is committed.";
     this.stage.append(
       card("Scenario", this.#diagram.element, muted(`${source} Use ← and → to move.`)),
       html(
