@@ -6,7 +6,7 @@
 
 use std::fs::{self, File};
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
-use std::os::unix::fs::symlink;
+use std::os::unix::fs::{MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, io};
@@ -27,11 +27,14 @@ const PROFILE: &[&str] = &[
     "package.raftkv-lab-checker.opt-level=1",
 ];
 
-/// Builds the program of a package, and returns its path. The directory of that path belongs to
-/// this lab alone, so another lab can be built while the program runs.
-pub fn program(copy: &Copy, package: &str) -> Result<PathBuf> {
-    let target =
-        root().join(env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into())).join("lab");
+pub fn target_dir() -> PathBuf {
+    root().join(env::var_os("CARGO_TARGET_DIR").unwrap_or("target".into())).join("lab")
+}
+
+/// Builds the program of a package, and returns a link to it that has the file name `name`. The
+/// link belongs to this lab alone, so another lab can be built while the program runs.
+pub fn program(copy: &Copy, package: &str, name: &str) -> Result<PathBuf> {
+    let target = target_dir();
     fs::create_dir_all(&target)?;
     let lock = File::create(target.join("lock"))?;
     if lock.try_lock().is_err() {
@@ -54,16 +57,17 @@ pub fn program(copy: &Copy, package: &str) -> Result<PathBuf> {
     }
     let status = cargo.env("CARGO_INCREMENTAL", "1").current_dir(root()).status();
     if !status.context("cannot run cargo")?.success() {
-        bail!(
-            "your code does not compile. If the errors are in files that you have not changed, the \
-             repository may have changed since your start; `cargo lab solve` renews the copy"
-        );
+        bail!("the build has failed; see the messages above{}", copy.advice_if_outdated());
     }
     let own = target.join("programs").join(format!("{:016x}", hash(&copy.dir)));
     fs::create_dir_all(&own)?;
-    let program = own.join(package);
-    ignore_missing(fs::remove_file(&program))?;
-    fs::hard_link(target.join("debug").join(package), &program)?;
+    let (built, program) = (target.join("debug").join(package), own.join(name));
+    // A running `raftkv dev` could not restart a node after its own file was unlinked.
+    let inode = |file: &Path| fs::metadata(file).map(|it| it.ino()).ok();
+    if inode(&program) != inode(&built) {
+        ignore_missing(fs::remove_file(&program))?;
+        fs::hard_link(built, &program)?;
+    }
     Ok(program)
 }
 
@@ -102,7 +106,7 @@ pub(crate) fn escape(path: &Path) -> Result<String> {
     Ok(text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
-fn hash(value: &impl Hash) -> u64 {
+pub(crate) fn hash(value: &impl Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 

@@ -3,20 +3,22 @@
 //! | Entry | Content |
 //! |---|---|
 //! | `Cargo.toml` | marks the directory as a lab, and lets an editor check the code |
+//! | `.cargo` | makes `cargo lab` work within the directory |
 //! | `src` | the copy of the Raft crate |
 //! | `mine/N` | the learner's version of each file that the Nth `solve` has changed |
 //! | `failure.html`, `data` | the output of `check` and `run` |
 //!
-//! The directory records nothing else. What a learner has done is read from the code itself.
+//! No file records which exercises were started or solved. That is read from the code itself.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Component, Path, PathBuf};
-use std::{fs, io};
+use std::{env, fs, io};
 
 use anyhow::{Context, Result, bail, ensure};
 use raftkv_planted_bugs::tokens::Tokens;
 
+use crate::build::{self, escape};
 use crate::exercise::{CRATE, Exercise, Function};
 use crate::{read, root, write};
 
@@ -35,7 +37,8 @@ pub struct Change {
     pub file: PathBuf,
     /// `None` if the learner has deleted the file.
     pub mine: Option<Vec<u8>>,
-    pub real: String,
+    /// `None` if the real crate has no such file.
+    pub real: Option<String>,
 }
 
 /// Returns the files of the real crate.
@@ -93,7 +96,16 @@ impl Copy {
             "{} is among raftkv's own sources; choose another --dir",
             dir.display()
         );
+        let is_build = dir.starts_with(resolve(&build::target_dir())?);
+        ensure!(!is_build, "{} is where the lab builds; choose another --dir", dir.display());
         Ok(Self { dir })
+    }
+
+    /// Returns the lab that contains the working directory, or else `lab` in the repository.
+    pub fn default_dir() -> PathBuf {
+        let current = env::current_dir().unwrap_or_default();
+        let mut labs = current.ancestors().map(|dir| Self { dir: dir.into() });
+        labs.find(Self::is_started).map_or_else(|| root().join("lab"), |lab| lab.dir)
     }
 
     /// Returns the lab in `dir`, which must have been started.
@@ -108,12 +120,23 @@ impl Copy {
         read(&self.dir.join("Cargo.toml")).is_ok_and(|text| text.contains(MARKER))
     }
 
+    /// Returns advice if the real crate has changed since it was copied, and else an empty string.
+    pub fn advice_if_outdated(&self) -> &'static str {
+        let manifest = read(&self.dir.join("Cargo.toml")).unwrap_or_default();
+        if origin().is_ok_and(|origin| manifest.contains(&origin)) {
+            return "";
+        }
+        ".\nThe repository's Raft crate has changed since it was copied, which may be the cause. \
+         Start again with another --dir, or let `cargo lab solve` save your code and replace the \
+         whole copy. That also shows the solutions"
+    }
+
     pub fn source(&self, file: impl AsRef<Path>) -> PathBuf {
         self.dir.join("src").join(file)
     }
 
     /// Copies the crate unless that was done before, and empties the functions of an exercise.
-    /// Changes nothing if one of them has code that the learner has written.
+    /// Changes nothing if one of them is empty already, or has code that the learner has written.
     pub fn start(dir: &Path, exercise: &Exercise) -> Result<Self> {
         let copy = Self::at(dir)?;
         if !copy.is_started() {
@@ -125,18 +148,24 @@ impl Copy {
                 write(&copy.source(file), real)?;
             }
         }
+        let mut is_begun = false;
         let files = copy.replace_bodies(exercise, |function, body| {
+            is_begun |= is_same(body, &function.empty);
             ensure!(
                 is_same(body, &function.real) || is_same(body, &function.empty),
                 "{} in {} has your changes, so nothing was replaced.\nTo begin again, run \
-                 `cargo lab solve {}` first, which keeps your version, or choose another --dir",
+                 `cargo lab solve {}` first, which keeps your version, or choose another --dir{}",
                 function.name,
                 copy.source(&function.file).display(),
-                exercise.step
+                exercise.step,
+                copy.advice_if_outdated()
             );
             Ok(&function.empty)
         })?;
-        files.iter().try_for_each(|(file, text)| write(&copy.source(file), text))?;
+        // Once an exercise has begun, a function that equals the real one is the learner's answer.
+        if !is_begun {
+            files.iter().try_for_each(|(file, text)| write(&copy.source(file), text))?;
+        }
         Ok(copy)
     }
 
@@ -148,7 +177,19 @@ impl Copy {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => bail!("cannot use {place} as a directory: {error}"),
         }
+        self.write_settings()
+    }
+
+    /// Writes the files for Cargo and for an editor. Call it when `src` is a new copy.
+    pub fn write_settings(&self) -> Result<()> {
         write(&self.dir.join("Cargo.toml"), editor_manifest()?)?;
+        // The repository's alias would look for its package in that manifest. An alias that
+        // overrides it must be a string too, and Cargo splits that string at white space.
+        let manifest = escape(&root().join("Cargo.toml"))?;
+        if !manifest.contains(char::is_whitespace) {
+            let alias = format!("run --quiet --manifest-path {manifest} --package raftkv-lab --");
+            write(&self.dir.join(".cargo/config.toml"), format!("[alias]\nlab = \"{alias}\"\n"))?;
+        }
         for name in [".rustfmt.toml", "rust-toolchain.toml"] {
             write(&self.dir.join(name), read(&root().join(name))?)?;
         }
@@ -159,7 +200,7 @@ impl Copy {
     fn replace_bodies<'a>(
         &self,
         exercise: &'a Exercise,
-        replace: impl Fn(&'a Function, &str) -> Result<&'a str>,
+        mut replace: impl FnMut(&'a Function, &str) -> Result<&'a str>,
     ) -> Result<Files> {
         let mut files = Files::new();
         for function in &exercise.functions {
@@ -181,10 +222,16 @@ impl Copy {
 
     /// Returns the changes that give one exercise, or the whole copy, the real code.
     pub fn solution(&self, exercise: Option<&Exercise>) -> Result<Vec<Change>> {
-        let files = match exercise {
+        let mut files = BTreeMap::new();
+        let real = match exercise {
             Some(exercise) => self.replace_bodies(exercise, |function, _| Ok(&function.real))?,
-            None => real_files()?,
+            None => {
+                let present = rust_files(&self.source("")).unwrap_or_default();
+                files.extend(present.into_iter().map(|file| (file, None)));
+                real_files()?
+            }
         };
+        files.extend(real.into_iter().map(|(file, text)| (file, Some(text))));
         let mut changes = Vec::new();
         for (file, real) in files {
             let path = self.source(&file);
@@ -192,7 +239,7 @@ impl Copy {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => None,
                 mine => Some(mine.with_context(|| format!("cannot read {}", path.display()))?),
             };
-            if mine.as_deref() != Some(real.as_bytes()) {
+            if mine.as_deref() != real.as_deref().map(str::as_bytes) {
                 changes.push(Change { file, mine, real });
             }
         }
@@ -207,7 +254,12 @@ impl Copy {
         for Change { file, mine, .. } in changes {
             mine.iter().try_for_each(|mine| write(&backup.join(file), mine))?;
         }
-        changes.iter().try_for_each(|it| write(&self.source(&it.file), &it.real))?;
+        for Change { file, real, .. } in changes {
+            match real {
+                Some(real) => write(&self.source(file), real)?,
+                None => fs::remove_file(self.source(file))?,
+            }
+        }
         Ok(backup)
     }
 
@@ -247,6 +299,11 @@ fn is_same(one: &str, other: &str) -> bool {
     one.split_whitespace().eq(other.split_whitespace())
 }
 
+/// Returns the manifest's line that identifies the version of the real crate.
+fn origin() -> Result<String> {
+    Ok(format!("# The copied files had the hash {:016x}.", build::hash(&real_files()?)))
+}
+
 /// Returns a manifest with the real crate's dependencies that works outside the workspace.
 fn editor_manifest() -> Result<String> {
     let workspace = read(&root().join("Cargo.toml"))?;
@@ -256,14 +313,15 @@ fn editor_manifest() -> Result<String> {
     };
     let mut text = format!(
         "{MARKER} This file is for your editor: `cargo lab` builds\n\
-         # your code with the dependencies of the real crate.\n\n[workspace]\n\n\
+         # your code with the dependencies of the real crate.\n{}\n\n[workspace]\n\n\
          [package]\nname = \"raftkv-raft\"\n{}\n\n[dependencies]\n",
+        origin()?,
         setting("edition")?
     );
     let manifest = read(&root().join(CRATE).join("Cargo.toml"))?;
     let dependencies = manifest.lines().skip_while(|line| *line != "[dependencies]").skip(1);
     for name in dependencies.map_while(|line| line.strip_suffix(".workspace = true")) {
-        let absolute = format!("path = \"{}/", crate::build::escape(root())?);
+        let absolute = format!("path = \"{}/", escape(root())?);
         text += &(setting(name)?.replace("path = \"", &absolute) + "\n");
     }
     Ok(text)

@@ -18,7 +18,7 @@ use similar::TextDiff;
 #[derive(Parser)]
 #[command(bin_name = "cargo lab")]
 struct Args {
-    /// Directory of your copy [default: `lab` in the repository]
+    /// Directory of your copy [default: the copy that you are in, or `lab` in the repository]
     #[arg(long, global = true, value_name = "DIR")]
     dir: Option<PathBuf>,
     #[command(subcommand)]
@@ -49,7 +49,7 @@ enum Action {
 
 fn main() -> ExitCode {
     let Args { dir, command } = Args::parse();
-    let dir = dir.unwrap_or_else(|| root().join("lab"));
+    let dir = dir.unwrap_or_else(Copy::default_dir);
     let result = match command {
         Action::Start { step } => start(&dir, step.as_deref()),
         Action::Check => check(&dir),
@@ -69,7 +69,7 @@ fn say(text: impl AsRef<str>) {
 
 /// Returns the command for this lab that the learner can type next.
 fn command(name: &str, dir: &Path) -> String {
-    let is_default = dir == root().join("lab");
+    let is_default = dir == Copy::default_dir();
     let flag = if is_default { String::new() } else { format!(" --dir {}", dir.display()) };
     format!("`cargo lab {name}{flag}`")
 }
@@ -80,7 +80,11 @@ fn start(dir: &Path, step: Option<&str>) -> Result<ExitCode> {
         bail!("name an exercise, as in `cargo lab start 2`:\n{exercises}");
     };
     let exercise = exercise::find(step)?;
-    let unfinished = Copy::start(dir, &exercise)?.unfinished()?;
+    let copy = Copy::start(dir, &exercise)?;
+    if copy.dir.starts_with(root().join("target")) {
+        eprintln!("warning: `cargo clean` would delete {}", copy.dir.display());
+    }
+    let unfinished = copy.unfinished()?;
     say(format!("Exercise {}: {}\n", exercise.step, exercise.title));
     say(format!("Replace each todo!() with your code:\n  {}\n", unfinished.join("\n  ")));
     say(format!("Then run {}.", command("check", dir)));
@@ -93,11 +97,12 @@ fn check(dir: &Path) -> Result<ExitCode> {
     // An earlier failure must not be mistaken for the result of this check.
     let _ = fs::remove_file(&html);
     eprintln!("Building {}", copy.source("").display());
-    let checker = build::program(&copy, "raftkv-lab-checker")?;
-    let file = checker.with_file_name(format!("trace-{}.json", process::id()));
+    let name = format!("checker-{}", process::id());
+    let checker = build::program(&copy, "raftkv-lab-checker", &name)?;
+    let file = checker.with_extension("json");
     let status = Command::new(&checker).arg(&file).status().context("cannot run the checker")?;
     let trace = read(&file);
-    let _ = fs::remove_file(&file);
+    let _ = [file, checker].map(fs::remove_file);
     match status.code() {
         Some(0) => {
             say(format!("Passed. {} starts a cluster on your code.", command("run", dir)));
@@ -115,13 +120,17 @@ fn check(dir: &Path) -> Result<ExitCode> {
 fn solve(dir: &Path, step: Option<&str>) -> Result<ExitCode> {
     let copy = Copy::open(dir)?;
     let changes = copy.solution(step.map(exercise::find).transpose()?.as_ref())?;
+    let backup = copy.apply(&changes)?;
+    if step.is_none() {
+        copy.write_settings()?;
+    }
     if changes.is_empty() {
         say("Your copy already has the real code.");
         return Ok(ExitCode::SUCCESS);
     }
-    let backup = copy.apply(&changes)?;
     for Change { file, mine, real } in &changes {
         let mine = String::from_utf8_lossy(mine.as_deref().unwrap_or_default());
+        let real = real.as_deref().unwrap_or_default();
         let [old, new] = ["yours", "real"].map(|side| format!("{side}/{}", file.display()));
         say(TextDiff::from_lines(&*mine, real).unified_diff().header(&old, &new).to_string());
     }
@@ -137,7 +146,7 @@ fn run(dir: &Path, flags: &[OsString]) -> Result<ExitCode> {
     let unfinished = copy.unfinished()?;
     ensure!(unfinished.is_empty(), "a node would panic at todo!():\n  {}", unfinished.join("\n  "));
     eprintln!("Building raftkv on {}. The first build takes minutes.", copy.source("").display());
-    let mut server = Command::new(build::program(&copy, "raftkv")?);
+    let mut server = Command::new(build::program(&copy, "raftkv", "raftkv")?);
     let error = server.arg("dev").arg("--data-dir").arg(copy.dir.join("data")).args(flags).exec();
     Err(error).context("cannot start raftkv")
 }

@@ -133,7 +133,7 @@ fn gate_code_that_panics_hangs_or_prints_gets_a_clear_message() {
     lab.edit(ELECTION, "todo!()", "no_such_function()");
     let output = lab.expect(2, &["check"]);
     assert_has(&output, &format!("{}:", lab.dir.join(ELECTION).display()));
-    assert_has(&output, "your code does not compile");
+    assert_has(&output, "the build has failed; see the messages above\n");
 
     let (hangs, lab) = ("Your code does not return: n", Lab::started("3"));
     let flips = "static SEEN: std::sync::Once = std::sync::Once::new(); \
@@ -159,6 +159,16 @@ fn gate_code_that_panics_hangs_or_prints_gets_a_clear_message() {
         assert_has(&output, message);
         assert!(output.lines().count() <= REPORT_LINES_MAX, "{output}");
     }
+}
+
+#[test]
+#[ignore = "builds the tool with other settings; the full tier runs it"]
+fn alias_works_within_a_copy() {
+    let lab = Lab::started("3");
+    let mut cargo = Command::new(env!("CARGO"));
+    // With the usual target directory, this would replace the program that the other tests run.
+    cargo.env("CARGO_TARGET_DIR", lab.dir.join("target")).current_dir(lab.dir.join("src/election"));
+    assert_has(&expect(0, cargo.args(["lab", "solve"])), &lab.dir.join("mine/1").to_string_lossy());
 }
 
 /// Returns the first of three consecutive free ports. `raftkv dev` also takes the one below it.

@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::fs::symlink;
 
 use raftkv_lab::copy::{Copy, Files, real_files};
-use raftkv_lab::root;
+use raftkv_lab::{exercise, root};
 
 use crate::{Lab, assert_has};
 
@@ -47,6 +47,28 @@ fn second_start_keeps_the_learners_code_and_notes() {
         assert_has(&lab.expect(2, &["start", "3"]), "nothing was replaced");
         assert_eq!(files(&lab), before);
     }
+}
+
+#[test]
+fn second_start_keeps_an_answer_that_equals_the_real_code() {
+    let (lab, exercise) = (Lab::started("6"), exercise::find("6").unwrap());
+    lab.edit("src/read/mod.rs", &exercise.functions[0].empty, &exercise.functions[0].real);
+    let before = files(&lab);
+    lab.expect(0, &["start", "6"]);
+    assert_eq!(files(&lab), before);
+}
+
+#[test]
+fn copy_of_another_version_is_named_and_solve_renews_it() {
+    let lab = Lab::started("3");
+    lab.edit("Cargo.toml", "had the hash ", "had the hash 0");
+    lab.edit(ELECTION, "let last = self.log.last().index;", "let last = self.last_index();");
+    lab.write("src/election.rs", "// A file that has moved.");
+    assert_has(&lab.expect(2, &["start", "2"]), "has changed since it was copied");
+    lab.expect(0, &["solve"]);
+    assert_eq!(files(&lab), real_files().unwrap());
+    assert_has(&lab.read("mine/1/election.rs"), "has moved");
+    assert_eq!(Copy::open(&lab.dir).unwrap().advice_if_outdated(), "");
 }
 
 #[test]

@@ -20,7 +20,7 @@ mod story;
 mod worker;
 
 use std::error::Error;
-use std::io::Read;
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 use std::{env, fs, io};
@@ -51,9 +51,19 @@ fn main() -> ExitCode {
     }
 }
 
+/// Prints a line. Unlike `println!`, this does not panic if the reader of a pipe has gone.
+fn say(text: &str) {
+    let _ = writeln!(io::stdout(), "{text}");
+}
+
 fn check(file: &Path) -> Fallible<ExitCode> {
     for stage in [Stage::Progress, Stage::Safety] {
-        let mut result = delegate(file, &json!({ "cases": cases::numbers(stage) }), None)?;
+        let order = json!({ "cases": cases::numbers(stage) });
+        let mut result = delegate(file, &order, None)?;
+        // An overloaded machine can stall correct code too, but hardly twice.
+        if !result["endless"].is_null() {
+            result = delegate(file, &order, None)?;
+        }
         // The guard reports the input with this key as a violation, and does not run it again.
         let endless = result["endless"].take();
         if !endless.is_null() {
@@ -61,7 +71,10 @@ fn check(file: &Path) -> Fallible<ExitCode> {
             result = delegate(file, &order, None)?;
         }
         if let Some(states) = result["states"].as_u64().filter(|_| endless.is_null()) {
-            println!("{stage}: passed in {states} states");
+            say(&format!("{stage}: passed in {states} states"));
+            if result["incomplete"] == true {
+                say("Your code has so many states that the longest runs were not tried.");
+            }
             continue;
         }
         result["choices"].as_array().ok_or(NOT_DETERMINISTIC)?;
@@ -84,10 +97,9 @@ fn explain(file: &Path, failure: &Value) -> Fallible<()> {
     let lines = Vec::from_iter(output.lines());
     if !lines.is_empty() {
         let shown = &lines[lines.len().saturating_sub(OUTPUT_LINES_MAX)..];
-        println!("The last {} lines that your code has printed in this run:", shown.len());
-        println!("  {}\n", shown.join("\n  "));
+        say(&format!("The end of your code's output in this run:\n  {}\n", shown.join("\n  ")));
     }
-    println!("{report}");
+    say(report);
     Ok(fs::write(file, replay["trace"].to_string())?)
 }
 

@@ -10,10 +10,6 @@ const N1: At = 0;
 const N2: At = 1;
 const N3: At = 2;
 
-fn timeout(at: At) -> Step {
-    Step::Timeout { at, has_all_expired: false }
-}
-
 /// Takes an action while one server or none is cut off, and delivers all messages that it causes.
 fn act(run: &mut Run<'_>, action: Step, isolated: Option<At>) -> Checked {
     run.step(action)?;
@@ -24,17 +20,26 @@ fn act(run: &mut Run<'_>, action: Step, isolated: Option<At>) -> Checked {
     Ok(())
 }
 
+fn elect(run: &mut Run<'_>, at: At, isolated: Option<At>) -> Checked {
+    act(run, Step::Timeout { at, has_all_expired: false }, isolated)?;
+    if run.raft(at).role() != Role::Leader {
+        let how = format!("{} has no rival and an up-to-date log, but is not elected", run.id(at));
+        return Err(("Liveness", how));
+    }
+    Ok(())
+}
+
 /// n1 has two uncommitted writes of term 1, and does not know that n2 has begun term 2.
 pub(crate) fn logs_conflict(run: &mut Run<'_>) -> Checked {
-    act(run, timeout(N1), None)?;
+    elect(run, N1, None)?;
     act(run, Step::Input(N1, Input::Propose), Some(N1))?;
     act(run, Step::Input(N1, Input::Propose), Some(N1))?;
-    act(run, timeout(N2), Some(N1))
+    elect(run, N2, Some(N1))
 }
 
 /// n3 lacks an entry that the leader, n1, has discarded.
 pub(crate) fn snapshot_is_needed(run: &mut Run<'_>) -> Checked {
-    act(run, timeout(N1), None)?;
+    elect(run, N1, None)?;
     act(run, Step::Input(N1, Input::Propose), Some(N3))?;
     act(run, Step::Input(N1, Input::Snapshot), None)
 }
@@ -44,15 +49,12 @@ pub(crate) fn snapshot_is_needed(run: &mut Run<'_>) -> Checked {
 /// raftkv's leader sends only what a follower needs, which hides several mistakes of followers. So
 /// this opening adds the other requests that a correct leader may send.
 pub(crate) fn requests_overlap(run: &mut Run<'_>) -> Checked {
-    act(run, timeout(N1), None)?;
+    elect(run, N1, None)?;
     act(run, Step::Input(N1, Input::Propose), None)?;
     act(run, Step::Input(N2, Input::Snapshot), None)?;
     act(run, Step::Input(N1, Input::Propose), Some(N1))?;
-    act(run, timeout(N2), Some(N1))?;
+    elect(run, N2, Some(N1))?;
     act(run, Step::Input(N2, Input::Propose), Some(N1))?;
-    if run.raft(N2).role() != Role::Leader {
-        return Ok(());
-    }
     run.scene(|| {
         "n2 sends its snapshot and parts of its log again, as a leader may. These requests are delayed."
             .into()

@@ -90,6 +90,13 @@ impl<'a> Run<'a> {
         }
     }
 
+    /// Passes an input to a server, in a scene of its own.
+    pub(crate) fn input(&mut self, at: At, input: Input) -> Checked {
+        let sentence = self.describe_input(at, input);
+        self.scene(|| sentence);
+        self.exchange(&[(at, input)])
+    }
+
     fn describe_input(&self, at: At, input: Input) -> String {
         let id = self.id(at);
         let names = |set| {
@@ -104,6 +111,7 @@ impl<'a> Run<'a> {
             Input::Restart => format!("{id} crashes, loses its unsynced writes, and restarts."),
             Input::Snapshot => format!("{id} takes a snapshot, and compacts its log."),
             Input::Transfer => format!("{id} asks another server to take over."),
+            Input::StepDown => format!("{id} steps down."),
             Input::SlowDisk => format!("{id}'s disk stops syncing."),
             Input::SyncOldest => format!("{id}'s disk syncs one write."),
             Input::FastDisk => format!("{id}'s disk works again."),
@@ -179,9 +187,7 @@ impl<'a> Run<'a> {
         self.tick()?;
         let leader = self.wait_for(Self::idle_leader)?;
         for input in [Input::Read(self.world.safety.unused_read()), Input::Propose] {
-            let sentence = self.describe_input(leader, input);
-            self.scene(|| sentence);
-            self.exchange(&[(leader, input)])?;
+            self.input(leader, input)?;
             self.wait_for(Self::idle_leader)?;
         }
         Ok(leader)

@@ -63,17 +63,35 @@ pub(crate) fn follower_is_cut_off(run: &mut Run<'_>) -> Checked {
     Ok(())
 }
 
+/// Lets time pass, and checks that a leader without a majority steps down.
+fn expect_step_down(run: &mut Run<'_>, leader: At) -> Checked {
+    (0..run.ticks(TIMEOUTS)).try_for_each(|_| run.tick())?;
+    if run.raft(leader).role() == Role::Leader {
+        let id = run.id(leader);
+        let how = format!("{id} still leads after {TIMEOUTS} election timeouts without a majority");
+        return Err(("Check-Quorum", how));
+    }
+    Ok(())
+}
+
 pub(crate) fn leader_is_cut_off(run: &mut Run<'_>) -> Checked {
     let leader = run.settle(None)?;
     let id = run.id(leader);
     run.scene(|| format!("{id} is cut off, and time passes."));
     run.isolate(Some(leader));
-    (0..run.ticks(TIMEOUTS)).try_for_each(|_| run.tick())?;
-    if run.raft(leader).role() == Role::Leader {
-        let how = format!("{id} still leads after {TIMEOUTS} election timeouts without a response");
-        return Err(("Check-Quorum", how));
-    }
+    expect_step_down(run, leader)?;
     run.settle(Some(leader))?;
+    run.settle(None).map(drop)
+}
+
+pub(crate) fn leader_barely_lacks_a_majority(run: &mut Run<'_>) -> Checked {
+    let leader = run.settle(None)?;
+    let count = run.model.positions().len().div_ceil(2);
+    let lost = Vec::from_iter(run.connected().filter(|at| *at != leader).take(count));
+    let names = Vec::from_iter(lost.iter().map(|at| run.id(*at).to_string()));
+    run.scene(|| format!("The leader loses contact with {}, and time passes.", names.join(", ")));
+    lost.iter().for_each(|at| run.model.isolate(&mut run.world, *at));
+    expect_step_down(run, leader)?;
     run.settle(None).map(drop)
 }
 
@@ -82,8 +100,8 @@ pub(crate) fn votes_are_split(run: &mut Run<'_>) -> Checked {
     run.isolate(Some(2));
     approach_timeout(run, 0)?;
     approach_timeout(run, 1)?;
-    // A correct timer may also fire on the second tick.
-    run.exchange(&[0, 1, 0, 1].map(|at| (at, Input::Tick)))?;
+    // A correct timer may also fire a few ticks late.
+    run.exchange(&[(0, Input::Tick), (1, Input::Tick)].repeat(4))?;
     run.settle(Some(2)).map(drop)
 }
 
@@ -111,10 +129,19 @@ pub(crate) fn voter_waits_for_the_winner(run: &mut Run<'_>) -> Checked {
 pub(crate) fn leader_hands_over(run: &mut Run<'_>) -> Checked {
     let old = run.settle(None)?;
     let id = run.id(old);
-    run.scene(|| format!("{id} asks another server to take over."));
-    run.exchange(&[(old, Input::Transfer)])?;
+    run.input(old, Input::Transfer)?;
     if !run.connected().any(|at| at != old && run.raft(at).role() == Role::Leader) {
         return Err(("Leadership Transfer", format!("no server takes over from {id}")));
     }
+    run.settle(None).map(drop)
+}
+
+pub(crate) fn next_leader_serves_a_learner(run: &mut Run<'_>) -> Checked {
+    let leader = run.settle(None)?;
+    let follower = 1 << usize::from(leader == 0);
+    run.input(leader, Input::Change { add: 0, promote: 0, remove: follower })?;
+    run.input(leader, Input::Change { add: follower, promote: 0, remove: 0 })?;
+    let leader = run.settle(None)?;
+    run.input(leader, Input::StepDown)?;
     run.settle(None).map(drop)
 }

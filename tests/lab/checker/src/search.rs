@@ -4,6 +4,8 @@
 //! its *choices*: the position of each step among the steps that were possible. A run that fails to
 //! recover has one more choice, the position of the server that was cut off.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 use raftkv_test_raft::explore::{Model, explore};
 use raftkv_test_raft::safety::Violation;
 use raftkv_test_raft::search::walks::{shrink, walk};
@@ -16,9 +18,11 @@ use crate::guard;
 use crate::run::{Checked, Run};
 use crate::story::Story;
 
-/// About ten times what the real code needs. Code that sends many different messages could otherwise
-/// keep a search busy for hours. Cheaper runs come first, so the limit drops only the longest.
+/// About ten times what the real code needs. Code that sends many different messages could
+/// otherwise keep a search busy for hours. Cheaper runs come first, so only the longest are lost.
 const STEPS_MAX: u64 = 5_000_000;
+/// Whether a search of this process has reached that limit.
+pub(crate) static IS_INCOMPLETE: AtomicBool = AtomicBool::new(false);
 
 pub(crate) struct Failure {
     pub(crate) choices: Vec<usize>,
@@ -122,6 +126,8 @@ impl Model for Searched<'_> {
     fn steps(&self, world: &World, budget: u8, steps: &mut Vec<(Step, u8)>) {
         if self.steps < STEPS_MAX {
             self.model.steps(world, budget, steps);
+        } else {
+            IS_INCOMPLETE.store(true, Relaxed);
         }
     }
 

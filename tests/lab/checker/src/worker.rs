@@ -3,7 +3,7 @@
 //!
 //! | Order | Result |
 //! |---|---|
-//! | `cases`: check these cases | `states` if all pass; else `case`, `choices` and `violation` |
+//! | `cases`: check them | `states` and `incomplete`, or `case`, `choices` and `violation` |
 //! | `case` and `choices`: repeat this run | `report` and `trace`, if the run fails again |
 //!
 //! Either result can also be `crash`, after a panic of the checker itself, or `case` and `endless`,
@@ -68,6 +68,8 @@ fn check(cases: &[usize]) -> Value {
         Some((case, Failure { choices, violation: (property, how) })) => {
             json!({ "case": case, "choices": choices, "violation": format!("{property}: {how}") })
         }
-        None => json!({ "states": states.into_inner() }),
+        None => {
+            json!({ "states": states.into_inner(), "incomplete": search::IS_INCOMPLETE.load(Relaxed) })
+        }
     }
 }

@@ -300,9 +300,12 @@ impl RaftModel {
                 break;
             }
         }
-        // A learner's timer may fire one tick after it has reached zero, which is correct too.
-        let is_late = world.raft(at).election_timer().is_some_and(|(left, _)| left == 0);
-        if is_late && !self.servers.launch.options.lease_reads {
+        // In the lab, a correct timer may fire some ticks after it has reached zero.
+        for _ in 0..2 * TIMEOUT_TICKS {
+            let is_late = world.raft(at).election_timer().is_some_and(|(left, _)| left == 0);
+            if !is_late || self.servers.launch.options.lease_reads {
+                break;
+            }
             self.input(world, at, Input::Tick)?;
         }
         Ok(())
