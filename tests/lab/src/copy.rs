@@ -15,7 +15,7 @@ use std::ops::Range;
 use std::path::{Component, Path, PathBuf};
 use std::{env, fs, io};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use raftkv_planted_bugs::tokens::Tokens;
 
 use crate::build::{self, escape};
@@ -206,10 +206,10 @@ impl Copy {
         for function in &exercise.functions {
             let path = self.source(&function.file);
             let mut text = files.remove(&function.file).map_or_else(|| read(&path), Ok)?;
-            let body = find_body(&text, &function.name).with_context(|| {
-                format!(
-                    "cannot find the function {} in {}, so nothing was replaced.\nCorrect the \
-                     file, or restore the whole copy with `cargo lab solve`",
+            let body = find_body(&text, &function.name).map_err(|cause| {
+                anyhow!(
+                    "cannot find the function {} in {}, so nothing was replaced: {cause}.\n\
+                     Correct the file, or restore the whole copy with `cargo lab solve`",
                     function.name,
                     path.display()
                 )
