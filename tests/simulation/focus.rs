@@ -157,18 +157,7 @@ impl Plan {
                 keeps_clock_majority: false,
                 ..plan
             },
-            Focus::OverdueReads => Self {
-                workload: Workload::ShortTtls,
-                keys: 2,
-                think: 100..30 * MS,
-                sync: 100..2 * MS,
-                // Clients soon give up on a stalled write, and go on reading.
-                timeout: 300 * MS,
-                // The disks stall halfway through, three seconds before the clients change keys.
-                chaos: 18 * SECOND,
-                fault_gap: SECOND..4 * SECOND,
-                ..plan
-            },
+            Focus::OverdueReads => plan.with_overdue_reads(),
             Focus::SnapshotFallback => Self {
                 workload: Workload::Mixed,
                 think: 100..100 * MS,
@@ -209,6 +198,21 @@ impl Plan {
             Focus::SlowNodes => plan.with_slow_nodes(&mut random),
             Focus::MinorityReads => plan.with_minority_reads(),
             Focus::SharedConnections => plan.with_shared_connections(),
+        }
+    }
+
+    fn with_overdue_reads(self) -> Self {
+        Self {
+            workload: Workload::ShortTtls,
+            keys: 2,
+            think: 100..30 * MS,
+            sync: 100..2 * MS,
+            // Clients soon give up on a stalled write, and go on reading.
+            timeout: 300 * MS,
+            // The disks stall halfway through, three seconds before the clients change keys.
+            chaos: 18 * SECOND,
+            fault_gap: SECOND..4 * SECOND,
+            ..self
         }
     }
 
