@@ -185,14 +185,9 @@ impl Rules {
     /// read before it knows the commit index (§8).
     fn check_leader(&self, turn: &Turn<'_>) -> Checked {
         let (raft, members) = (turn.raft, self.members(turn.before).1);
-        let own_vote = HardState { term: raft.term(), vote: Some(raft.id()) };
-        // No server can notice if a cluster's only member forgets its vote.
-        let has_own_vote =
-            || turn.durable.recovered.hard_state == own_vote || members.members().len() == 1;
-        let has_voted = |id| self.votes.contains_key(&id) || id == raft.id() && has_own_vote();
-        let is_elected =
-            self.is_leader && self.term == raft.term() || is_quorum(members, has_voted);
-        require!(is_elected, "Election Rule", "leads without a quorum of this term's votes");
+        if !self.is_leader || self.term != raft.term() {
+            self.check_election(turn, members)?;
+        }
         let acknowledged = |id| self.acknowledged.get(&id).copied().unwrap_or(0);
         for &id in members.voters.iter().chain(&members.outgoing).chain(&members.learners) {
             let index = raft.peer(id).map_or(0, |peer| peer.match_index);
@@ -220,6 +215,20 @@ impl Rules {
         let is_current = !confirms || turn.has_committed_in_term();
         require!(is_current, "Read Rule", "confirms a read before the first commit of its term");
         self.check_membership_change(turn)
+    }
+
+    /// A new leader has a quorum of votes, which includes its own only once that is durable.
+    fn check_election(&self, turn: &Turn<'_>, members: &Configuration) -> Checked {
+        let (own, has_voted) = (turn.raft.id(), |id| self.votes.contains_key(&id));
+        let is_elected = is_quorum(members, |id| id == own || has_voted(id));
+        require!(is_elected, "Election Rule", "leads without a quorum of this term's votes");
+        let own_vote = HardState { term: turn.raft.term(), vote: Some(own) };
+        // No server can notice if a cluster's only member forgets its vote.
+        let is_safe = is_quorum(members, has_voted)
+            || turn.durable.recovered.hard_state == own_vote
+            || members.members().len() == 1;
+        require!(is_safe, "Durability Rule", "counts its own vote before that vote is durable");
+        Ok(())
     }
 
     /// Voters change only through a joint configuration, one committed step at a time (§6).
