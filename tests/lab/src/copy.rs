@@ -112,7 +112,8 @@ impl Copy {
     pub fn open(dir: &Path) -> Result<Self> {
         let copy = Self::at(dir)?;
         let place = copy.dir.display();
-        ensure!(copy.is_started(), "{place} has no lab. Run `cargo lab start 2`, or pass --dir");
+        let start = copy.command("start 2");
+        ensure!(copy.is_started(), "{place} has no lab. Run {start}, or pass another --dir");
         Ok(copy)
     }
 
@@ -120,15 +121,27 @@ impl Copy {
         read(&self.dir.join("Cargo.toml")).is_ok_and(|text| text.contains(MARKER))
     }
 
+    /// Returns a command of `cargo lab` for this lab, as advice for the learner.
+    pub fn command(&self, words: &str) -> String {
+        if resolve(&Self::default_dir()).is_ok_and(|default| default == self.dir) {
+            return format!("`cargo lab {words}`");
+        }
+        let quoted = self.dir.to_string_lossy().replace('\'', r"'\''");
+        format!("`cargo lab {words} --dir '{quoted}'`")
+    }
+
     /// Returns advice if the real crate has changed since it was copied, and else an empty string.
-    pub fn advice_if_outdated(&self) -> &'static str {
+    pub fn advice_if_outdated(&self) -> String {
         let manifest = read(&self.dir.join("Cargo.toml")).unwrap_or_default();
         if origin().is_ok_and(|origin| manifest.contains(&origin)) {
-            return "";
+            return String::new();
         }
-        ".\nThe repository's Raft crate has changed since it was copied, which may be the cause. \
-         Start again with another --dir, or let `cargo lab solve` save your code and replace the \
-         whole copy. That also shows the solutions"
+        format!(
+            ".\nThe repository's Raft crate has changed since it was copied, which may be the cause. \
+             Start again with another --dir, or let {} save your code and replace the whole copy. \
+             That also shows the solutions",
+            self.command("solve")
+        )
     }
 
     pub fn source(&self, file: impl AsRef<Path>) -> PathBuf {
@@ -154,10 +167,10 @@ impl Copy {
             ensure!(
                 is_same(body, &function.real) || is_same(body, &function.empty),
                 "{} in {} has your changes, so nothing was replaced.\nTo begin again, run \
-                 `cargo lab solve {}` first, which keeps your version, or choose another --dir{}",
+                 {} first, which keeps your version, or choose another --dir{}",
                 function.name,
                 copy.source(&function.file).display(),
-                exercise.step,
+                copy.command(&format!("solve {}", exercise.step)),
                 copy.advice_if_outdated()
             );
             Ok(&function.empty)
@@ -209,9 +222,10 @@ impl Copy {
             let body = find_body(&text, &function.name).map_err(|cause| {
                 anyhow!(
                     "cannot find the function {} in {}, so nothing was replaced: {cause}.\n\
-                     Correct the file, or restore the whole copy with `cargo lab solve`",
+                     Correct the file, or restore the whole copy with {}",
                     function.name,
-                    path.display()
+                    path.display(),
+                    self.command("solve")
                 )
             })?;
             text.replace_range(body.clone(), replace(function, &text[body])?);

@@ -67,13 +67,6 @@ fn say(text: impl AsRef<str>) {
     let _ = writeln!(io::stdout(), "{}", text.as_ref());
 }
 
-/// Returns the command for this lab that the learner can type next.
-fn command(name: &str, dir: &Path) -> String {
-    let is_default = dir == Copy::default_dir();
-    let flag = if is_default { String::new() } else { format!(" --dir {}", dir.display()) };
-    format!("`cargo lab {name}{flag}`")
-}
-
 fn start(dir: &Path, step: Option<&str>) -> Result<ExitCode> {
     let Some(step) = step else {
         let exercises = exercise::list(&exercise::load_all()?);
@@ -87,7 +80,7 @@ fn start(dir: &Path, step: Option<&str>) -> Result<ExitCode> {
     let unfinished = copy.unfinished()?;
     say(format!("Exercise {}: {}\n", exercise.step, exercise.title));
     say(format!("Replace each todo!() with your code:\n  {}\n", unfinished.join("\n  ")));
-    say(format!("Then run {}.", command("check", dir)));
+    say(format!("Then run {}.", copy.command("check")));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -105,7 +98,7 @@ fn check(dir: &Path) -> Result<ExitCode> {
     let _ = [file, checker].map(fs::remove_file);
     match status.code() {
         Some(0) => {
-            say(format!("Passed. {} starts a cluster on your code.", command("run", dir)));
+            say(format!("Passed. {} starts a cluster on your code.", copy.command("run")));
             Ok(ExitCode::SUCCESS)
         }
         Some(1) => {

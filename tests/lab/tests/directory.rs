@@ -44,7 +44,10 @@ fn second_start_keeps_the_learners_code_and_notes() {
         let lab = Lab::started("3");
         lab.edit(ELECTION, "todo!()", work);
         let before = files(&lab);
-        assert_has(&lab.expect(2, &["start", "3"]), "nothing was replaced");
+        let output = lab.expect(2, &["start", "3"]);
+        assert_has(&output, "nothing was replaced");
+        // Without the flag, the advised `solve` would change another lab.
+        assert_has(&output, &format!(" --dir '{}'`", lab.dir.display()));
         assert_eq!(files(&lab), before);
     }
 }

@@ -41,7 +41,7 @@ pub(crate) enum Method {
 pub(crate) struct Case {
     pub(crate) servers: usize,
     pub(crate) method: Method,
-    /// What happens before the method takes over.
+    /// The fixed steps with which every run of this case begins.
     opening: fn(&mut Run<'_>) -> Checked,
     /// The steps of a search or a walk, besides election timeouts and partitions.
     kinds: &'static [Kind],

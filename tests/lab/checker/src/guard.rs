@@ -26,7 +26,7 @@ const GROWTH_KIB_MAX: u64 = 256 << 10;
 /// Endless recursion reaches the limit on growth long before it overflows this stack.
 const STACK_BYTES: usize = 1 << 30;
 
-/// What one thread is doing.
+/// The case and the reaction that one thread is running.
 #[derive(Default)]
 struct Activity {
     case: AtomicUsize,

@@ -1,4 +1,4 @@
-//! What each violation means, for a reader of the paper.
+//! The explanation of each violation, for a reader of the paper.
 
 /// Returns the headline of a failure, and the rule that it breaks. `name` is a property in
 /// `safety.rs`, a causal rule in `rules/`, or one of the checker's own names.

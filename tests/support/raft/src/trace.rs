@@ -23,7 +23,7 @@ pub struct Frame {
     pub messages: Vec<Delivery>,
     pub nodes: BTreeMap<NodeId, State>,
     pub cut: Vec<[String; 2]>,
-    /// What the nodes did, in a few words each.
+    /// The actions of the nodes in this frame, in a few words each.
     pub notes: Vec<(NodeId, String)>,
     pub is_detail: bool,
 }
