@@ -1,6 +1,7 @@
 //! Stream commands: exact replies, and comparison with redis-server.
 
-use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_storage::keyspace::command::{Batch, EntryHeader, lookup};
+use raftkv_storage::keyspace::{FeatureLevel, Keyspace};
 use raftkv_test_support::test_each;
 
 use crate::common::{at_level, restart, script};
@@ -269,6 +270,18 @@ fn approximate_trimming_keeps_few_large_entries_from_level_9() {
             db.run(&format!("XADD s MAXLEN ~ 10 * f {}", "x".repeat(8000)));
         }
         assert_eq!(db.run("XLEN s"), length);
+    }
+}
+
+/// The cost estimate asks for the work of these commands on a stream of the largest possible length.
+#[test]
+fn cost_of_an_approximate_trim_with_references_does_not_overflow() {
+    for line in ["XADD s MAXLEN ~ 50 ACKED * n 2", "XADD s MAXLEN ~ 2 LIMIT 1 DELREF * n 2"] {
+        let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let mut batch = Batch::new();
+        batch.push(lookup(words[0]).unwrap(), &words[1..]);
+        let payload = batch.into_parts(EntryHeader::new(1, 0)).1.unwrap();
+        assert!(Keyspace::default().estimate_entry_cost(&payload, 1000).elements().is_some());
     }
 }
 

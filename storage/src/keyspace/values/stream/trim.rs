@@ -66,7 +66,7 @@ impl Trim {
             // A partial last node counts as whole.
             Some(most) if wanted.min(most) == len => len,
             Some(most) if self.references == References::Keep => boundary(wanted.min(most)),
-            Some(most) if most >= len.min(wanted + NODE_ENTRIES) => wanted,
+            Some(most) if most >= len.min(wanted.saturating_add(NODE_ENTRIES)) => wanted,
             Some(most) => wanted.min(boundary(most)),
         }
     }
