@@ -35,8 +35,10 @@ impl FeatureLevel {
     /// Adds the memory reserve for queue workers, cluster-wide limits, stream trimming by size,
     /// and raised key versions.
     pub const V9: Self = Self(9);
+    /// Adds the log entries with which replicas agree to skip a command that panics.
+    pub const V10: Self = Self(10);
     /// The highest level that this build can apply.
-    pub const LATEST: Self = Self::V9;
+    pub const LATEST: Self = Self::V10;
 
     /// Returns the Redis version whose commands a cluster at this level has.
     #[must_use]
