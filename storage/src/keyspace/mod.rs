@@ -61,7 +61,7 @@ pub use primitives::reply;
 pub use primitives::reply::Reply;
 pub use primitives::scalar::Scalar;
 #[doc(hidden)]
-pub use primitives::{glob, reply_codec};
+pub use primitives::{glob, panics, reply_codec};
 
 /// Users, ACL rules and the permission check.
 pub mod acl {

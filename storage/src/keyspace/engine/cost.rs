@@ -18,6 +18,7 @@ use crate::keyspace::commands::internal::serve;
 use crate::keyspace::db::database::REMOVED_MAX;
 use crate::keyspace::db::messages::MessageLog;
 use crate::keyspace::db::reader::Reader;
+use crate::keyspace::primitives::panics::{self, Point};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags;
@@ -277,6 +278,7 @@ fn of_command(
     messages: Option<&MessageLog>,
     elements_max: usize,
 ) -> usize {
+    panics::probe(Point::Estimate, spec.name, call.from(0));
     let own = if let Some(messages) = messages.filter(|_| spec.flags.contains(Flags::PUBSUB)) {
         messages.publish_cost(call.at(0))
     } else if spec.cost.edit_end.is_some() {

@@ -26,6 +26,7 @@ use crate::keyspace::db::lookups::Lookups;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY, Usage};
 use crate::keyspace::db::writer::{Access, Writer};
+use crate::keyspace::primitives::panics::{self, Point};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::supervisor::{Supervisor, Watchdog};
 use crate::keyspace::spec::args::Args;
@@ -333,6 +334,7 @@ pub(super) fn call_supervised(
             }
             writer.begin_command();
             let result = import::observe(writer, spec, args, handler);
+            panics::probe(Point::Changed, spec.name, args.from(0));
             if let Some(record) = spec.access.audit_record
                 && result.is_ok()
                 && let Access::Apply(database) = &mut writer.database

@@ -11,6 +11,7 @@ pub mod glob;
 pub(super) mod hash;
 pub(super) mod hash_slot;
 pub(super) mod number;
+pub mod panics;
 pub(super) mod random;
 pub mod reply;
 pub mod reply_codec;

@@ -20,6 +20,7 @@ use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::ALWAYS_ALLOWED;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::db_index::DbIndex;
+use crate::keyspace::primitives::panics::{self, Point};
 use crate::keyspace::primitives::reply::{Reply, wrong_arity};
 use crate::keyspace::search::catalog::Catalog;
 
@@ -570,6 +571,7 @@ pub(crate) fn checked(
     if !spec.accepts(args.len()) {
         return spec.wrong_arity();
     }
+    panics::probe(Point::Start, spec.name, args.from(0));
     handler(args).unwrap_or_else(|error| error)
 }
 
