@@ -71,6 +71,17 @@ pub fn program() -> String {
     })
 }
 
+/// The environment variable that enables the faults of [`planted_program`].
+pub const PLANT_FAULTS: &str = "PLANT_FAULTS";
+
+/// Returns the path of a variant of [`program`] in which tests can make commands panic or abort.
+pub fn planted_program() -> String {
+    let test = std::env::current_exe().unwrap();
+    let path = test.parent().unwrap().with_file_name("planted");
+    assert!(path.exists(), "{} is missing; build the tests with --workspace", path.display());
+    path.to_str().unwrap().to_owned()
+}
+
 /// A child process that is killed on drop.
 #[derive(Debug)]
 pub struct Process(pub Child);
@@ -358,6 +369,18 @@ impl Node {
     /// Starts the node with this flag from now on.
     pub fn add_flag(&mut self, flag: &str) {
         self.flags.push(flag.to_owned());
+    }
+
+    /// From its next start on, the node fails at commands that have a marker such as `panic:start`
+    /// as an argument. `tests/support/planted.rs` lists the markers.
+    pub fn plant_faults(&mut self) {
+        self.program = planted_program();
+        self.host.variables.push((PLANT_FAULTS.to_owned(), "1".to_owned()));
+    }
+
+    /// From its next start on, the node runs marked commands correctly, as a later release would.
+    pub fn remove_faults(&mut self) {
+        self.host.variables.retain(|(name, _)| name != PLANT_FAULTS);
     }
 
     /// Starts the node with a Sentinel listener from now on, and returns its port.
