@@ -1,7 +1,7 @@
 //! The simulated script thread, and the check that the log reproduces its speculative states. A
 //! *tip* is the keyspace that the script thread has computed for the end of an entry.
 
-use raftkv_raft::Role;
+use raftkv_raft::{Raft, Role};
 use raftkv_replica::{Input, ScriptWork, ScriptsDone};
 use raftkv_storage::keyspace::command::{Args, decode};
 use raftkv_storage::types::{Entry, EntryId, Payload, Term};
@@ -55,12 +55,18 @@ impl World {
             tips.clear();
         }
         // The last entry may also serve blocked clients.
-        let last_tip = tips.pop_if(|_| process.replica.has_blocked_clients());
+        let mut last_tip = tips.pop_if(|_| process.replica.has_blocked_clients());
         process.replica.handle(Input::ScriptsDone(done));
         let raft = process.replica.raft();
         if (raft.role(), raft.term()) != (Role::Leader, term) {
             self.coverage.deposed_jobs += 1;
         } else if !raft.is_transferring() {
+            // A long job is discarded from the first pipeline that has served a client who left
+            // meanwhile. The writes that were held then take the indexes of its entries.
+            if process.replica.keyspace().cluster().level.has_script_effects() {
+                tips.retain(|(id, _)| holds_effects(raft, *id));
+                last_tip.take_if(|(id, _)| !holds_effects(raft, *id));
+            }
             self.checks.tips.extend(tips);
             self.checks.last_tip = last_tip;
         }
@@ -97,4 +103,13 @@ impl World {
             );
         }
     }
+}
+
+/// Returns whether the log has this entry, and whether a job has produced it.
+fn holds_effects(raft: &Raft, id: EntryId) -> bool {
+    let mut tail = raft.tail((raft.last().index + 1).saturating_sub(id.index));
+    tail.next().filter(|entry| entry.id == id).is_some_and(|entry| match &entry.payload {
+        Payload::Command(payload) => decode(payload).is_ok_and(|(_, it)| it.are_effects()),
+        Payload::Noop | Payload::Configuration(_) => false,
+    })
 }

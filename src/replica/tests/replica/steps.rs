@@ -2,11 +2,11 @@
 
 use raftkv_storage::keyspace::Reply::{self, Integer, Null};
 use raftkv_storage::keyspace::admin::AdminEntry;
-use raftkv_storage::keyspace::command::{Batch, Step, StepKind};
+use raftkv_storage::keyspace::command::{Batch, Step, StepKind, decode};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 use raftkv_storage::keyspace::watch;
 use raftkv_storage::outcome::Error;
-use raftkv_storage::types::NodeId;
+use raftkv_storage::types::{NodeId, Payload};
 use raftkv_test_replicas::{Cluster, batch, bulk, pair, upgraded};
 use raftkv_test_support::keyspace::interpreter::Steps;
 
@@ -261,6 +261,30 @@ fn client_that_left_during_a_long_job_gets_none_of_its_elements() {
     assert_eq!(cluster.outcome(gone), Some(&Ok(vec![Reply::NullArray])));
     assert_eq!(cluster.outcome(alive), Some(&pair("q", "a")));
     assert_eq!(cluster.run(leader, "GET n"), Ok(vec![bulk("1")]));
+    cluster.assert_converges();
+}
+
+#[test]
+fn held_write_takes_the_index_of_a_long_job_that_runs_again() {
+    let (mut cluster, leader) = upgraded();
+    let gone = cluster.wait(leader, "BLPOP q 0");
+    let pipeline = cluster.submit_batch(leader, joined(&["RPUSH q a", "MULTI INCR n"]));
+    let work = cluster.start_scripts(leader).unwrap();
+    let held = cluster.submit(leader, "INCR n");
+    cluster.replica(leader).stop_waiting(gone);
+    cluster.tick(20);
+    let before = cluster.replica(leader).raft().last().index;
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    evaluate(&mut cluster, leader);
+    let entries = cluster.logs[&leader].iter().filter(|entry| entry.id.index > before);
+    let are_effects = entries.map(|entry| match &entry.payload {
+        Payload::Command(payload) => decode(payload).unwrap().1.are_effects(),
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(Vec::from_iter(are_effects), [false, true]);
+    assert_eq!(cluster.outcome(held), Some(&Ok(vec![Integer(1)])));
+    assert_eq!(cluster.outcome(pipeline), Some(&Ok(vec![Integer(1), Integer(2)])));
+    assert_eq!(cluster.run(leader, "LPOP q"), Ok(vec![bulk("a")]));
     cluster.assert_converges();
 }
 

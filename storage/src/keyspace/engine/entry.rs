@@ -223,6 +223,12 @@ impl<'a> Commands<'a> {
         self.clone().prelude().ok()?.dedup_id
     }
 
+    /// Returns whether an entry, from which no command has been taken, holds the effects of a fork.
+    #[doc(hidden)]
+    pub fn are_effects(mut self) -> bool {
+        self.prelude().is_ok_and(|prelude| prelude.effects.is_some())
+    }
+
     /// Returns the ID of each request in an entry, from which no command may have been taken.
     #[doc(hidden)]
     pub fn dedup_ids(self) -> impl Iterator<Item = Option<DedupId>> {
