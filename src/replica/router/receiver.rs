@@ -211,6 +211,7 @@ impl Receiver {
             limit_size(replies, self.reply_bytes_max);
         }
         self.job_bytes -= self.jobs.remove(&job).map_or(0, |(bytes, _)| bytes);
+        assert_eq!(self.jobs.is_empty(), self.job_bytes == 0, "the size of the jobs is wrong");
         let tag = self.waiters.remove(job);
         self.respond(job, ToFollower::Response { tag, applied, outcome }, output);
     }

@@ -87,7 +87,8 @@ impl Sender {
         if let Some(predecessor) = request.predecessor {
             self.order.add(predecessor, id);
         }
-        self.requests.insert(id, request);
+        let is_new = self.requests.insert(id, request).is_none();
+        assert!(is_new, "a request ID was used twice");
         if let Some(error) = ended.and_then(|it| self.order.failure(it)) {
             self.finish(id, Err(error));
         } else if is_follower_read {
@@ -187,12 +188,24 @@ impl Sender {
         if before_ms / SWEEP_MS == now_ms / SWEEP_MS {
             return;
         }
+        self.assert_no_request_is_lost();
         let is_late = |request: &Request| request.is_late(now_ms, timeout_ms);
         for id in self.select(|request| is_late(request) && !request.is_reading_locally()) {
             self.fail(id, Error::NoLeader);
         }
         for id in self.select(|it| it.is_blocking_write() && it.in_flight.is_none()) {
             self.report_blocked(id);
+        }
+    }
+
+    /// Checks that every request is in one of the states from which it makes progress.
+    fn assert_no_request_is_lost(&self) {
+        for (id, request) in &self.requests {
+            let will_be_sent = || self.queued.contains(id) || self.backing_off.contains_key(id);
+            assert!(
+                request.in_flight.is_some() || request.predecessor.is_some() || will_be_sent(),
+                "a request is neither in flight nor waiting to be sent"
+            );
         }
     }
 
@@ -371,7 +384,17 @@ impl Sender {
     }
 
     fn send(&mut self, id: RequestId, target: Destination) {
+        assert!(
+            target == Destination::Local
+                || matches!(self.upstream.route(), Route::Ready(leader, _) if leader == target),
+            "a request was forwarded before the leader had answered a ping"
+        );
         let request = self.requests.get_mut(&id).expect("a queued request exists");
+        assert!(request.in_flight.is_none(), "a request has two attempts in flight");
+        assert!(
+            !request.is_in_doubt || request.is_idempotent(),
+            "a write in doubt was retried without a deduplication ID"
+        );
         let target = if request.is_barrier() { Destination::Local } else { target };
         request.in_flight = Some(target);
         if request.predecessor.is_none() {
@@ -479,6 +502,10 @@ impl Sender {
         self.queued.remove(&id);
         self.backing_off.remove(&id);
         let request = self.requests.remove(&id).expect("the request has not ended");
+        assert!(
+            !request.is_in_doubt || matches!(error, None | Some(Error::Unknown)),
+            "a write in doubt has ended as not done"
+        );
         request.dedup_id.into_iter().for_each(|dedup_id| self.slots.release(dedup_id));
         request.predecessor.into_iter().for_each(|it| self.order.remove(it, id));
         error.into_iter().for_each(|error| self.order.note_failure(id, error.clone()));
@@ -487,6 +514,8 @@ impl Sender {
             let request = self.request(successor);
             request.predecessor = None;
             if let Some(error) = error {
+                // The leader logs no attempt of a write whose predecessor it has not logged.
+                request.is_in_doubt &= matches!(error, Error::Unknown);
                 self.finish(successor, Err(error.clone()));
             } else if request.in_flight.is_none() {
                 self.queued.insert(successor);

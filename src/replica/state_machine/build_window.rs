@@ -83,6 +83,7 @@ impl BuildWindow {
     }
 
     pub(super) fn note_proposal(&mut self, step: Index, now_ms: u64) {
+        assert!(self.in_flight.back() < Some(&step), "the steps of a build must be in log order");
         self.in_flight.push_back(step);
         self.proposed_ms = now_ms;
     }

@@ -242,7 +242,28 @@ impl Guard {
                 effects.moves = Some(Move::Join { cluster, via: peer.id, can_return });
             }
         }
+        self.assert_follows_table(&effects, view);
         effects
+    }
+
+    /// Checks the result of a step against the table. No answer of a peer can make this fail.
+    fn assert_follows_table(&self, effects: &Effects, view: &View<'_>) {
+        if self.state == State::Serving {
+            assert!(self.promotion.is_none(), "a promotion serves only after its confirmation");
+            assert!(view.last.index > 0, "a node without a log does not serve");
+        }
+        assert!(
+            !self.holds_request() || self.start.holds_request,
+            "only the start that promote-site has caused holds its request"
+        );
+        assert!(
+            effects.moves != Some(Move::Return) || self.state.is_candidate(),
+            "only a candidate returns to its parent"
+        );
+        assert!(
+            !effects.confirms || self.state.is_candidate() && effects.moves.is_none(),
+            "only a candidate that stays in its cluster confirms a promotion"
+        );
     }
 
     fn update_stored(&mut self, peer: Option<&Peer>) {

@@ -58,6 +58,7 @@ impl VersionFloor {
     /// Takes this cluster's applied revision. Returns the floor if a leader must raise the versions
     /// above it. A cluster that takes no writes waits, or it would overtake the one that does.
     pub fn step(&mut self, revision: Index, guard: &Guard, view: &View<'_>) -> Option<Index> {
+        assert!(self.served <= self.known, "a node knows the revisions that it has served");
         let own = Self::from_revisions(&[revision; 2]);
         if own == *self || !may_take_writes(guard, view) {
             return None;

@@ -90,7 +90,7 @@ impl Writes {
 
     /// Appends a payload to Raft's log. [`Writes::can_propose`] must hold.
     pub(super) fn propose(&self, payload: Bytes, raft: &mut Raft) -> Result<EntryId, NotLeader> {
-        debug_assert!(self.can_propose(), "an entry was proposed during a script job");
+        assert!(self.can_propose(), "an entry was proposed during a script job");
         raft.propose(payload)
     }
 
@@ -568,6 +568,11 @@ impl Writes {
             cx.applier.fork.take_if(|_| !served.is_empty());
         }
         if self.append_stamped(request, effects, served, stamp, cx) {
+            assert_eq!(
+                cx.raft.last().index,
+                after.index + 1,
+                "effects must follow the log they saw"
+            );
             report_script_position(&queued, &replies, cx);
             self.pending.set_replies_of_last(replies, served_replies);
         }

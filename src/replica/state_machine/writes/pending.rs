@@ -23,6 +23,8 @@ pub(super) struct PendingWrites {
 
 impl PendingWrites {
     pub(super) fn push(&mut self, write: PendingWrite) {
+        let is_in_order = self.queue.back().is_none_or(|last| last.entry.index < write.entry.index);
+        assert!(is_in_order, "pending writes must be in log order");
         self.queue.push_back(write);
     }
 
@@ -83,6 +85,7 @@ pub(super) fn complete(applied: Applied, outbox: &mut Outbox) {
     if served_replies.is_empty() {
         served_replies = replies.split_off(replies.len() - write.served.len());
     }
+    assert_eq!(write.served.len(), served_replies.len(), "each served client needs one reply");
     for (request, reply) in write.served.into_iter().zip(served_replies) {
         outbox.respond(request, Ok(vec![reply]));
     }
