@@ -5,11 +5,12 @@
 use crate::sources::{assert_none, files, root};
 
 /// Each folder that has ignored tests, and a part of each command that runs them.
-const COMMANDS: [(&str, &[&str]); 6] = [
+const COMMANDS: [(&str, &[&str]); 7] = [
     ("src/raft/tests/course/", &[".ci/planted-bugs --course"]),
     ("src/raft/tests/search/", &["suite search --include-ignored --skip small_bounds"]),
     ("src/replica/tests/timelines/", &["suite timelines --ignored"]),
     ("src/replica/timeline/", &["suite raftkv_replica --ignored timeline"]),
+    ("tests/fuzz_targets/tests/generated/", &["suite generated --ignored"]),
     ("tests/lab/", &["suite lab --ignored --test-threads"]),
     (
         "tests/cluster/",

@@ -8,6 +8,7 @@ use raftkv_storage::keyspace::{Keyspace, View};
 
 use super::common::bytes_of;
 use super::input::Input;
+use super::replicas::Replicas;
 use super::requests::{self, LEVEL_3, LEVEL_4, LEVEL_5};
 
 /// The same state twice, by different ways.
@@ -24,7 +25,7 @@ struct Twins {
 /// Plays one input.
 pub fn run(data: &[u8]) {
     let mut input = Input::new(data);
-    let mut twins = Twins::default();
+    let (mut twins, mut replicas) = (Twins::default(), Replicas::default());
     while !input.is_empty() {
         let choice = input.byte();
         match choice % 8 {
@@ -44,11 +45,13 @@ pub fn run(data: &[u8]) {
                     LEVEL_5 => requests::level_5(&mut input, &twins.straight, stamp),
                     _ => requests::batch(&mut input),
                 };
+                replicas.send(&batch);
                 twins.execute(batch, stamp);
             }
         }
     }
     twins.end();
+    replicas.finish();
 }
 
 impl Twins {

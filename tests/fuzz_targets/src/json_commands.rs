@@ -8,13 +8,14 @@ use raftkv_storage::keyspace::{Keyspace, Reply};
 use raftkv_test_support::keyspace::Db;
 
 use super::common::bytes_of;
+use super::replicas::Replicas;
 
 /// A write with many matches multiplies a document, so an input ends at this size.
 const MEMORY_BYTES_MAX: u64 = 1 << 20;
 
 /// Plays one input.
 pub fn run(data: &[u8]) {
-    let mut db = Db::upgraded();
+    let (mut db, mut replicas) = (Db::upgraded(), Replicas::default());
     for line in data.split(|byte| *byte == b'\n') {
         let line = [b"json.", line].concat();
         let words: Vec<_> = line.split(|byte| *byte == b' ').collect();
@@ -23,6 +24,7 @@ pub fn run(data: &[u8]) {
         }
         let view = db.keyspace.view();
         let (bytes, digest) = (bytes_of(&view), view.digest());
+        replicas.call(&words);
         let reply = db.call(&words);
         assert!(bytes_of(&view) == bytes, "a view changes when the keyspace does");
         assert!(!matches!(reply, Reply::Error(_)) || db.keyspace.view().digest() == digest);
@@ -30,6 +32,7 @@ pub fn run(data: &[u8]) {
             return;
         }
     }
+    replicas.finish();
     // Loading counts the memory from scratch.
     let loaded = Keyspace::read_from(&mut &bytes_of(&db.keyspace.view())[..]).unwrap();
     assert_eq!(loaded.view().digest(), db.keyspace.view().digest());

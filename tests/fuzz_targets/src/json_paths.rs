@@ -6,6 +6,8 @@
 use raftkv_storage::keyspace::Reply;
 use raftkv_test_support::keyspace::Db;
 
+use super::replicas::Replicas;
+
 const DOCUMENT: &[u8] = br#"{"a":[1,2.5,{"a":true,"b":"x"},[[]]],"b":{"a":null,"c d":"y"},"":-1}"#;
 
 /// Plays one input.
@@ -16,6 +18,11 @@ pub fn run(data: &[u8]) {
     if db.call(&[b"JSON.SET", b"k", b"$", document]) != Reply::Ok {
         return;
     }
+    let mut replicas = Replicas::default();
+    replicas.call(&[b"JSON.SET", b"k", b"$", document]);
+    replicas.call(&[b"JSON.GET", b"k", path]);
+    replicas.call(&[b"JSON.DEL", b"k", path]);
+    replicas.finish();
     let lengths = db.call(&[b"JSON.ARRLEN", b"k", path]);
     if let (Reply::Array(lengths), Reply::Bulk(values)) =
         (&lengths, db.call(&[b"JSON.GET", b"k", path]))

@@ -13,6 +13,7 @@ use raftkv_test_support::keyspace::rdb::{
 use super::common::assert_snapshot_loads;
 use super::input::Input;
 use super::json_commands::assert_round_trips;
+use super::replicas::Replicas;
 
 /// The header of a part of a document that is neither the first nor the last.
 const LATER_PART: &[u8] = &[6, 0];
@@ -24,6 +25,7 @@ pub fn run(data: &[u8]) {
     let payload = payload(&document(version, content), 14);
     let (mut restored, mut imported) = (Db::upgraded(), Db::upgraded());
     let reply = restored.call(&[b"RESTORE", b"k", b"0", &payload]);
+    Replicas::default().call(&[b"RESTORE", b"k", b"0", &payload]);
     let file = file("REDIS0014", &entry(b"k", &payload));
     let [whole, cut] = [1 << 20, part_bytes.into()]
         .map(|bytes| records_at(FeatureLevel::V6, &file, limits(bytes)).unwrap_or_default());

@@ -20,6 +20,7 @@ pub mod log_recovery;
 pub mod lua_libraries;
 pub mod raft_messages;
 pub mod rdb_file;
+mod replicas;
 mod requests;
 pub mod resp_scanner;
 pub mod restore;

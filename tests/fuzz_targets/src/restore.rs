@@ -9,6 +9,7 @@ use raftkv_test_support::keyspace::rdb::payload;
 
 use super::common::{assert_snapshot_loads, execute, keyspace_at};
 use super::input::Input;
+use super::replicas::Replicas;
 use super::requests;
 
 /// The key, which the commands know, too.
@@ -34,6 +35,12 @@ pub fn run(data: &[u8]) {
     let [old, new] = [old, new].map(|dumped| dumped.map(without_set_order));
     assert!(old.is_none() || old == new, "the two decoders disagree");
     play(data, FeatureLevel::LATEST, 80);
+
+    let (mut input, mut replicas) = (Input::new(data), Replicas::default());
+    let later = requests::batch(&mut input);
+    replicas.call(&[b"RESTORE", KEY, b"0", &payload(input.rest(), 15)]);
+    replicas.send(&later);
+    replicas.finish();
 }
 
 /// Sorts the bytes of a set, because a small one keeps its insertion order only from level 4 on.

@@ -12,6 +12,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_test_support::keyspace::ranking::ranking;
 
 use super::common::{assert_snapshot_loads, execute, keyspace_at};
+use super::replicas::Replicas;
 
 const TIME_MS: u64 = 1000;
 const WORKING_BYTES: usize = 4 << 20;
@@ -48,23 +49,26 @@ pub fn run(data: &[u8]) {
     let mut lines = data.split(|byte| *byte == b'\n');
     let [query, options, fields, steps] = [(); 4].map(|()| lines.next().unwrap_or_default());
     let mut keyspace = keyspace_at(FeatureLevel::LATEST, TIME_MS);
-    for document in DOCUMENTS {
-        execute(&mut keyspace, batch(words(b"HSET").chain(words(document.as_bytes()))), TIME_MS);
+    let documents = DOCUMENTS.map(|it| batch(words(b"HSET").chain(words(it.as_bytes()))));
+    let mut replicas = Replicas::default();
+    for write in documents.into_iter().chain([batch(words(CREATE.as_bytes()).chain(words(fields)))])
+    {
+        replicas.send(&write);
+        execute(&mut keyspace, write, TIME_MS);
     }
-    execute(&mut keyspace, batch(words(CREATE.as_bytes()).chain(words(fields))), TIME_MS);
     assert_snapshot_loads(&keyspace);
-    let read_all = |keyspace: &Keyspace| {
-        let with_query = |command: &'static [u8], rest| {
-            let start = words(command).chain([query]).chain(words(b"PARAMS 4 v xy n 1"));
-            read(keyspace, batch(start.chain(words(rest))))
-        };
-        [
-            with_query(b"FT.SEARCH i", b"WITHSCORES DIALECT 2"),
-            with_query(b"FT.SEARCH i", options),
-            with_query(b"FT.AGGREGATE i", steps),
-            read(keyspace, batch(words(b"FT.TAGVALS i t"))),
-        ]
+    let with_query = |command: &'static [u8], rest| {
+        let start = words(command).chain([query]).chain(words(b"PARAMS 4 v xy n 1"));
+        batch(start.chain(words(rest)))
     };
+    let reads = [
+        with_query(b"FT.SEARCH i", b"WITHSCORES DIALECT 2"),
+        with_query(b"FT.SEARCH i", options),
+        with_query(b"FT.AGGREGATE i", steps),
+        batch(words(b"FT.TAGVALS i t")),
+    ];
+    reads.iter().for_each(|batch| replicas.send(batch));
+    let read_all = |keyspace: &Keyspace| reads.clone().map(|batch| read(keyspace, batch));
     let indexed = read_all(&keyspace);
     if !matches!(indexed[0], Reply::Error(_)) {
         let scores = ranking(&indexed[0]);

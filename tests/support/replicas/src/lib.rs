@@ -3,6 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 #![allow(missing_docs, reason = "items are public only so that the tests can import them")]
 
+pub mod driver;
+
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raftkv_raft::{ElectionEvent, Envelope, Options, Recovered, Role};

@@ -4,6 +4,7 @@
 pub mod bitmaps;
 pub mod databases;
 pub mod geo;
+pub mod grammar;
 pub mod hashes;
 pub mod hyperloglog;
 pub mod json;
