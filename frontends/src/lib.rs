@@ -58,5 +58,5 @@ pub use {
     raftkv_storage::verdict,
     resp::script_syntax,
     services::{console, subscriptions, watchers},
-    support::{address, commit, idle, rate_limit, task, text, vital},
+    support::{address, commit, contain, idle, rate_limit, task, text, vital},
 };

@@ -1,5 +1,6 @@
 //! The in-process frontend: passes the commands of an embedding program to the dispatcher.
 
+use std::pin::pin;
 use std::sync::Arc;
 
 use raftkv_storage::keyspace::acl::Caller;
@@ -12,6 +13,7 @@ use crate::backend::SessionCalls;
 use crate::backend::command_request::{CommandOutcome, CommandRequest, Commands, Halt, Purpose};
 use crate::login::wait_until_unlocked;
 use crate::services::access::Access;
+use crate::support::contain::contained;
 
 /// Why a command has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -112,7 +114,8 @@ impl Pipeline {
             results.resize(count, Err(Error::Unknown.into()));
             results
         };
-        tokio::join!(run, collect).1
+        let run = pin!(run);
+        tokio::join!(contained("embedded request", run), collect).1
     }
 }
 

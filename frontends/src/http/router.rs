@@ -1,7 +1,7 @@
 //! HTTP router, and the checks common to all routes: the Host header, the origin, authentication,
 //! the concurrency limit and unread bodies.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
@@ -32,6 +32,10 @@ use super::{openapi, upstash};
 use crate::backend::Backend;
 use crate::backend::topology::is_out_of_service;
 use crate::services::metrics::Occupant;
+use crate::support::contain::catching;
+
+const PANICKED: &str = "the request has failed because of a bug in raftkv, and a write may have \
+                        taken effect; see the server's log";
 
 /// A path, the permission that it needs, and its handler.
 type Route = (&'static str, Needs, fn() -> MethodRouter<Arc<App>>);
@@ -166,9 +170,25 @@ impl Service {
         answered.into_response()
     }
 
+    /// Handles a request. If that panics, the response is a 500, and the connection closes.
+    pub(super) async fn answer(&self, request: Request) -> Response {
+        let route = route_of(request.uri().path());
+        let answered = catching(pin!(self.handle(request))).await;
+        answered.unwrap_or_else(|panic| {
+            panic.report(route);
+            let mut response = match upstash::serves(route) {
+                true => upstash::refuse(&self.app, Failure::Internal(PANICKED)),
+                false => Failure::Internal(PANICKED).into_response(),
+            };
+            response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+            response::add_common_headers(response.headers_mut());
+            response
+        })
+    }
+
     /// Handles a request and adds the common headers. The connection closes after a malformed
     /// request, an unread body, or a probe on a node that has users.
-    pub(super) async fn answer(&self, request: Request) -> Response {
+    async fn handle(&self, request: Request) -> Response {
         self.app.metrics.http_requests.add(1);
         let is_read = (!request.body().is_end_stream()).then(Arc::<AtomicBool>::default);
         let request = match is_read.clone() {
@@ -210,6 +230,17 @@ impl Service {
         headers.extend(length.map(|length| (header::CONTENT_LENGTH, length)));
         response
     }
+}
+
+/// Returns the name of a path's route, which has none of the client's text.
+fn route_of(path: &str) -> &'static str {
+    if path.starts_with("/kv/") {
+        return "/kv/{key}";
+    } else if upstash::serves(path) {
+        return "/upstash";
+    }
+    let is_route = |route: &&str| *route == path || Some(*route) == path.strip_suffix('/');
+    ROUTES.iter().map(|route| route.0).find(is_route).unwrap_or("HTTP request")
 }
 
 /// Makes `/readyz/` mean `/readyz`, before any check. `/kv/` is the route of the empty key.

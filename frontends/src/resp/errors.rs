@@ -17,6 +17,11 @@ use crate::login::LoginError;
 /// The slot of commands that name no key.
 pub const NO_KEY_SLOT: u16 = 0;
 
+/// The encoded last reply of a connection whose code has panicked.
+pub(super) const AFTER_PANIC: &[u8] =
+    b"-TIMEOUT The outcome is unknown: the command may have run. \
+    A bug in raftkv closes this connection; see the server's log\r\n";
+
 /// Returns a key's hash slot: the CRC16 of the key, or of its hash tag between `{` and `}`.
 #[must_use]
 pub fn slot(key: &[u8]) -> u16 {

@@ -29,7 +29,8 @@ use crate::backend::{Backend, SessionCalls, placement};
 use crate::login::Login;
 use crate::services::console::Tunnel;
 use crate::support::accept::{Connections, canonical};
-use crate::support::task;
+use crate::support::contain::{catching, restarting};
+use crate::support::task::{self, BoxFuture, boxed};
 use crate::tls::{Acceptor, Port};
 
 pub(super) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
@@ -102,18 +103,22 @@ impl Server {
 
     fn start_background(&self) {
         self.background.get_or_init(|| {
-            let mut tasks = JoinSet::from_iter(self.shared.rediscovery_task());
-            task::spawn_in(&mut tasks, self.shared.background_task());
-            let shared = Arc::clone(&self.shared);
-            task::spawn_in(&mut tasks, async move {
-                shared.monitors.run(&shared.access, &shared.backend).await
+            let mut tasks = JoinSet::new();
+            let mut spawn = |name, start: fn(Arc<ServerState>) -> BoxFuture<'static, ()>| {
+                let shared = Arc::clone(&self.shared);
+                task::spawn_in(&mut tasks, restarting(name, move || start(Arc::clone(&shared))));
+            };
+            spawn("client rediscovery", |shared| boxed(shared.rediscovery_task()));
+            spawn("client notifications", |shared| boxed(shared.background_task()));
+            spawn("monitor", |shared| {
+                boxed(async move { shared.monitors.run(&shared.access, &shared.backend).await })
             });
-            let shared = Arc::clone(&self.shared);
-            task::spawn_in(&mut tasks, async move {
-                shared.client_limits.close_idle_clients(&shared.clients).await
+            spawn("idle clients", |shared| {
+                boxed(async move { shared.client_limits.close_idle_clients(&shared.clients).await })
             });
-            let shared = Arc::clone(&self.shared);
-            task::spawn_in(&mut tasks, async move { shared.cursors.close_idle_cursors().await });
+            spawn("idle cursors", |shared| {
+                boxed(async move { shared.cursors.close_idle_cursors().await })
+            });
             tasks
         });
     }
@@ -149,7 +154,8 @@ impl SessionCalls for DirectCalls {
                 return Reply::error("ERR the node is shutting down");
             };
             let args: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-            direct::run_for_script(&server.shared, spec, &args).await
+            let reply = catching(pin!(direct::run_for_script(&server.shared, spec, &args))).await;
+            reply.unwrap_or_else(|panic| panic.into_reply(spec.name))
         })
     }
 

@@ -8,9 +8,8 @@ use std::vec;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Pieces;
 use tokio::runtime::Handle;
-use tokio::task::JoinError;
 
-use super::task;
+use super::contain;
 
 /// A declared length is reserved once the missing bytes are at most this multiple of those
 /// received.
@@ -73,12 +72,12 @@ pub(crate) fn free(large: impl Send + 'static) {
     }
 }
 
-/// Runs work in place, or on a worker thread if it is large.
+/// Runs work in place, or on a worker thread if it is large. Returns `None` if that thread fails.
 pub(crate) async fn offload_if<T: Send + 'static>(
     is_large: bool,
     work: impl FnOnce() -> T + Send + 'static,
-) -> Result<T, JoinError> {
-    if is_large { task::spawn_blocking(work).await } else { Ok(work()) }
+) -> Option<T> {
+    if is_large { contain::on_worker("large reply", work).await } else { Some(work()) }
 }
 
 /// Returns how many bytes to reserve for a value of declared length: all that are `missing`, or

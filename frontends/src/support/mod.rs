@@ -5,6 +5,8 @@ pub mod address;
 #[doc(hidden)]
 pub mod commit;
 #[doc(hidden)]
+pub mod contain;
+#[doc(hidden)]
 pub mod idle;
 pub(crate) mod large;
 pub mod rate_limit;

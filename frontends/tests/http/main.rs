@@ -13,6 +13,7 @@ mod legacy;
 mod login;
 mod members;
 mod openapi;
+mod panics;
 mod property;
 mod rejected;
 mod server;

@@ -18,6 +18,7 @@ mod login;
 mod options;
 mod outages;
 mod pacing;
+mod panics;
 mod pipeline;
 mod pubsub;
 mod redis;

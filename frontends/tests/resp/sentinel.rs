@@ -61,6 +61,15 @@ async fn read_until(client: &mut Client, end: &str) -> String {
 }
 
 #[tokio::test]
+async fn panic_closes_only_its_connection_after_an_error() {
+    let sentinel = Sentinel::start(|_| ()).await;
+    sentinel.kv.panic_next();
+    sentinel.expect("PING;SENTINEL FAILOVER main", "+PONG -TIMEOUT The outcome is unknown").await;
+    raftkv_test_mock::assert_panic_reported("Sentinel connection");
+    sentinel.expect(ADDRESS, "*2 127.0.0.1 7001").await;
+}
+
+#[tokio::test]
 async fn commands_describe_the_cluster() {
     let sentinel = Sentinel::start(|_| ()).await;
     sentinel.kv.change(|cluster| cluster.members[0].resp_host = "0.0.0.0".into());

@@ -1,9 +1,10 @@
 //! The follower's end of a forwarding stream.
 
+use std::pin::pin;
 use std::sync::Arc;
 
+use raftkv_frontends::contain::contained;
 use raftkv_frontends::task;
-use raftkv_frontends::vital::vital;
 use raftkv_replica::limits::Limits;
 use raftkv_replica::router::{Frame, ToLeader, reply_bytes_max};
 use raftkv_storage::log::debug;
@@ -50,8 +51,9 @@ impl Client {
         let reply_bytes_max = reply_bytes_max(limits) as u64;
         let header = header.stamped(shared.incarnation());
         let first = Packet { header, reply_bytes_max, ..Packet::default() };
-        task::spawn(vital("forwarding-client", async move {
-            let event = match run(peer, connector, first, queued, decided, &events).await {
+        task::spawn(async move {
+            let stream = pin!(run(peer, connector, first, queued, decided, &events));
+            let event = match contained("forwarding stream", stream).await.unwrap_or(Ok(())) {
                 Ok(()) => Event::Unreachable,
                 Err(status) if status.code() == Code::Unimplemented => Event::Unsupported,
                 Err(status) => {
@@ -60,7 +62,7 @@ impl Client {
                 }
             };
             let _ = events.send((peer, event)).await;
-        }));
+        });
         // The queue has room for all blocked clients and all requests in progress, so it fills only
         // with requests that have timed out.
         let bytes = limits.held_bytes() as usize + 2 * limits.waiting_bytes();

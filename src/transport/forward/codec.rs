@@ -1,10 +1,15 @@
 //! Converts between the router's frames and the protobuf types of `proto/forward.proto`.
+//!
+//! Decoding a request runs its commands' validators. A panic there, or in the conversion of a
+//! reply, must not end the stream: all clients of the follower share it, and the follower would
+//! send the same request again. Only that request fails, with an unknown outcome.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use proto::frame::Message as Wire;
 use proto::{Failure, response};
+use raftkv_frontends::contain;
 use raftkv_replica::router::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
 use raftkv_replica::{Outcome, RequestId};
 use raftkv_storage::keyspace::acl::{Caller, CallerDecoder, CallerEncoder};
@@ -84,25 +89,38 @@ impl Message for ToLeader {
     }
 
     fn decode(tag: Tag, wire: Wire, callers: &mut CallerDecoder) -> Option<Self> {
-        Some(match wire {
-            Wire::Ping(proto::Ping { is_eager, wants_progress }) => {
-                Self::Ping { is_eager, wants_progress }
-            }
-            Wire::Execute(proto::Execute { dedup_id, batch }) => {
-                let batch = Arc::new(Batch::from_wire_with(&batch, callers)?);
-                Self::Execute { tag, dedup_id: optional(dedup_id, decode_id)?, batch }
-            }
-            Wire::Block(proto::Block { dedup_id, db, call, caller }) => {
-                let caller = Some(caller).filter(|caller| !caller.is_empty());
-                let caller = optional(caller, |it| Caller::from_wire(&it).map(Arc::new))?;
-                let (call, db) = (decode_call(call?)?, DbIndex::new(db)?);
-                let dedup_id = optional(dedup_id, decode_id)?.filter(|_| call.spec.is_write());
-                Self::Block { tag, call: BlockedCall { call, db, dedup_id, caller } }
-            }
-            Wire::Cancel(_) => Self::Cancel(tag),
-            _ => return None,
-        })
+        request_or_cancel(tag, || decode_request(tag, wire, callers))
     }
+}
+
+/// Replaces a request whose decoding panics by its cancellation, which has no effect and keeps the
+/// frames in sequence. The request then times out on the follower.
+pub(super) fn request_or_cancel(
+    tag: Tag,
+    decode: impl FnOnce() -> Option<ToLeader>,
+) -> Option<ToLeader> {
+    contain::call("forwarded request", decode).unwrap_or(Some(ToLeader::Cancel(tag)))
+}
+
+fn decode_request(tag: Tag, wire: Wire, callers: &mut CallerDecoder) -> Option<ToLeader> {
+    Some(match wire {
+        Wire::Ping(proto::Ping { is_eager, wants_progress }) => {
+            ToLeader::Ping { is_eager, wants_progress }
+        }
+        Wire::Execute(proto::Execute { dedup_id, batch }) => {
+            let batch = Arc::new(Batch::from_wire_with(&batch, callers)?);
+            ToLeader::Execute { tag, dedup_id: optional(dedup_id, decode_id)?, batch }
+        }
+        Wire::Block(proto::Block { dedup_id, db, call, caller }) => {
+            let caller = Some(caller).filter(|caller| !caller.is_empty());
+            let caller = optional(caller, |it| Caller::from_wire(&it).map(Arc::new))?;
+            let (call, db) = (decode_call(call?)?, DbIndex::new(db)?);
+            let dedup_id = optional(dedup_id, decode_id)?.filter(|_| call.spec.is_write());
+            ToLeader::Block { tag, call: BlockedCall { call, db, dedup_id, caller } }
+        }
+        Wire::Cancel(_) => ToLeader::Cancel(tag),
+        _ => return None,
+    })
 }
 
 impl Message for ToFollower {
@@ -121,7 +139,8 @@ impl Message for ToFollower {
                 (tag, Wire::Blocked(proto::Blocked { pinned: pinned.map(encode_call) }))
             }
             Self::Response { tag, applied, outcome } => {
-                let outcome = Some(encode_outcome(outcome));
+                // The follower takes a missing outcome as unknown.
+                let outcome = contain::call("forwarded reply", || encode_outcome(outcome));
                 (tag, Wire::Response(proto::Response { applied, outcome }))
             }
             Self::Reset => (NO_TAG, Wire::Reset(proto::Empty {})),
@@ -139,8 +158,12 @@ impl Message for ToFollower {
             }
             Wire::Response(proto::Response { applied, outcome }) => {
                 // An unreadable outcome concerns one request, and need not end the stream.
-                let outcome = outcome.and_then(decode_outcome).unwrap_or(Err(Error::Unknown));
-                Self::Response { tag, applied, outcome }
+                let outcome = contain::call("forwarded reply", || decode_outcome(outcome?));
+                Self::Response {
+                    tag,
+                    applied,
+                    outcome: outcome.flatten().unwrap_or(Err(Error::Unknown)),
+                }
             }
             Wire::Reset(_) => Self::Reset,
             _ => return None,

@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use raftkv_frontends::task;
+use raftkv_frontends::contain;
 use raftkv_replica::router::Frame;
 use raftkv_storage::keyspace::acl::{CallerDecoder, CallerEncoder};
 use tokio::sync::mpsc;
@@ -112,5 +112,6 @@ impl Reader {
 async fn offload<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, Status> {
-    task::spawn_blocking(work).await.map_err(|error| Status::internal(error.to_string()))
+    let result = contain::on_worker("forwarding stream", work).await;
+    result.ok_or_else(|| Status::internal("the worker for a large frame has failed"))
 }

@@ -1,7 +1,9 @@
 //! The leader's end of the forwarding streams. Every node serves it, in either routing mode.
 
+use std::pin::pin;
 use std::sync::Arc;
 
+use raftkv_frontends::contain::contained;
 use raftkv_frontends::task;
 use raftkv_storage::log::warn;
 use raftkv_storage::types::NodeId;
@@ -53,7 +55,9 @@ impl Forwarding for Service {
         let (outgoing, body) = mpsc::channel(PACKETS_QUEUED);
         let service = self.clone();
         task::spawn(async move {
-            if let Err(status) = service.serve(peer, reply_bytes_max, incoming, outgoing).await
+            let serve = service.serve(peer, reply_bytes_max, incoming, outgoing);
+            let ended = contained("forwarding stream", pin!(serve)).await;
+            if let Some(Err(status)) = ended
                 && status.code() == Code::InvalidArgument
             {
                 warn!(%peer, reason = status.message(), "closed a forwarding stream");
@@ -73,7 +77,10 @@ impl Forwarding for Service {
         identity.check_sender(peer)?;
         let (outgoing, body) = mpsc::channel(PACKETS_QUEUED);
         let offered = Arc::clone(&self.offered);
-        task::spawn(async move { fetch::send(peer, &offered, incoming, outgoing).await });
+        task::spawn(async move {
+            contained("forwarded reply", pin!(fetch::send(peer, &offered, incoming, outgoing)))
+                .await;
+        });
         Ok(Response::new(Box::pin(ReceiverStream::new(body).map(Ok))))
     }
 }

@@ -54,6 +54,15 @@ async fn small_requests_share_a_packet() -> Result<(), Status> {
     Ok(())
 }
 
+#[test]
+fn request_whose_decoding_panics_is_cancelled_and_reported() {
+    let decoded = codec::request_or_cancel(TAG, || panic!("on purpose"));
+    assert!(matches!(decoded, Some(ToLeader::Cancel(TAG))), "{decoded:?}");
+    let sites = raftkv_storage::keyspace::panics::sites();
+    assert!(sites.iter().any(|site| site.command == "forwarded request"));
+    assert!(codec::request_or_cancel(TAG, || None).is_none());
+}
+
 fn caller(name: &str, key_pattern: &str) -> Arc<Caller> {
     let words = ["on", "+@all", key_pattern].map(str::as_bytes);
     let rules = Rules::parse(&words, &|_, _, _| Ok(())).expect("valid rules");

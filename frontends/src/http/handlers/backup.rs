@@ -105,7 +105,7 @@ fn respond(
     // The node may have caught up meanwhile, and the file has everything that it has applied.
     requester.reauthorize(&app.access, Needs::AllData)?;
     let mut chunks = started.map_err(Failure::Refused)?;
-    let body = response::streamed(move |context| {
+    let body = response::streamed("/backup or /export", move |context| {
         Poll::Ready(match ready!(chunks.poll_recv(context)) {
             Some(chunk) if chunk.is_empty() => {
                 if let Some(metrics) = &backup_metrics {

@@ -145,7 +145,9 @@ pub(crate) async fn commands(
     task::spawn(async move {
         let _ = tokio::time::timeout(COMMANDS_TIMEOUT, exchange(ours, received, sender)).await;
     });
-    let stream = response::streamed(move |context| replies.poll_recv(context).map(|it| it.map(Ok)));
+    let stream = response::streamed("/ui/api/commands", move |context| {
+        replies.poll_recv(context).map(|it| it.map(Ok))
+    });
     Ok(response::with_type(StatusCode::OK, stream, RESP))
 }
 

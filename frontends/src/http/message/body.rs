@@ -26,7 +26,7 @@ use tokio::time::{Duration, timeout};
 
 use super::error::Failure;
 use super::response::{BASE64, bytes_entry, with_type};
-use crate::support::{large, task};
+use crate::support::{contain, large};
 
 /// The largest TTL: the largest integer that all JSON parsers keep exactly (285,000 years).
 pub(crate) const MAX_TTL_MS: u64 = (1 << 53) - 1;
@@ -101,7 +101,7 @@ pub(crate) async fn offload_if_large<T: Send + 'static>(
     }
     let broken = Failure::Internal("the worker task for a large value failed");
     let Ok(permit) = Arc::clone(&budget.work).acquire_owned().await else { return Err(broken) };
-    let done = task::spawn_blocking(move || {
+    let done = contain::on_worker("large HTTP body", move || {
         let _permit = permit;
         work()
     });

@@ -14,6 +14,8 @@ use hyper::body::Frame;
 use serde::ser::SerializeMap;
 use serde_json::json;
 
+use crate::support::contain;
+
 /// Standard base64; the padding at the end may be missing when read.
 pub(crate) const BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::STANDARD,
@@ -38,10 +40,15 @@ pub(crate) fn with_type(status: StatusCode, body: Body, form: &'static str) -> R
 }
 
 /// Returns a body that consists of the chunks that `poll` yields. An error aborts the response.
-pub(crate) fn streamed(
-    poll: impl FnMut(&mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> + Send + Unpin + 'static,
-) -> Body {
-    Body::new(Streamed(poll))
+/// So does a panic, which is reported under the name `route`.
+pub(crate) fn streamed<F>(route: &'static str, mut poll: F) -> Body
+where
+    F: FnMut(&mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> + Send + Unpin + 'static,
+{
+    Body::new(Streamed(move |context: &mut Context<'_>| {
+        let aborted = || Poll::Ready(Some(Err(io::Error::other("the response has panicked"))));
+        contain::call(route, || poll(context)).unwrap_or_else(aborted)
+    }))
 }
 
 struct Streamed<F>(F);

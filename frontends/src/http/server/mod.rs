@@ -35,6 +35,7 @@ use super::watch::WatcherSlot;
 use crate::backend::{Backend, placement};
 use crate::login::LOGIN_TIMEOUT;
 use crate::support::accept::{self, Connections, LINGER_TIME};
+use crate::support::contain::contained;
 use crate::tls::{Acceptor, Port};
 
 /// The most connections over [`Options::max_connections`] that are being sent a 503 at one time.
@@ -216,7 +217,8 @@ fn serve_boxed(
             Routes::Playground(_) => None,
         };
         // The original holds the slots through the lingering close.
-        serve_requests(stream, client.clone(), Arc::clone(&routes), options, stopped).await;
+        let serve = serve_requests(stream, client.clone(), Arc::clone(&routes), options, stopped);
+        contained("HTTP connection", pin!(serve)).await;
     })
 }
 

@@ -34,8 +34,9 @@ impl Events {
         let (sender, mut receiver) = mpsc::unbounded_channel();
         let events =
             Self { sender, window: Arc::default(), output: Vec::new(), is_within_event: false };
-        let body =
-            response::streamed(move |context| receiver.poll_recv(context).map(|it| it.map(Ok)));
+        let body = response::streamed("/upstash", move |context| {
+            receiver.poll_recv(context).map(|it| it.map(Ok))
+        });
         (events, body)
     }
 

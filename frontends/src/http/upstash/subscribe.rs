@@ -4,6 +4,7 @@
 //! and ends the subscription when the user loses its permission.
 
 use std::collections::BTreeSet;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ use crate::http::app::App;
 use crate::http::handlers::command::results::explain;
 use crate::http::message::error::Failure;
 use crate::http::watch::{WatcherSlot, event_stream};
+use crate::support::contain::contained;
 use crate::support::task;
 
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
@@ -59,7 +61,7 @@ pub(super) async fn start(
     };
     let (server, stopped) = (app.dispatcher()?, Arc::clone(app));
     let (mut events, body) = Events::new();
-    task::spawn(async move {
+    let subscription = async move {
         // One task, so that a dropped subscriber frees the message that it is being sent.
         let abandoned = events.abandoned();
         tokio::select! {
@@ -70,7 +72,8 @@ pub(super) async fn start(
             () = relay(verb, names, deliveries, &mut events) => {}
         }
         events.end(&ENDED);
-    });
+    };
+    task::spawn(async move { contained("/upstash", pin!(subscription)).await.unwrap_or(()) });
     match reported.recv().await.and_then(|mut outcomes| outcomes.pop()) {
         Some(CommandOutcome::Reply(Reply::Error(text))) => Err(Failure::from_reply(&text)),
         Some(CommandOutcome::Reply(_)) => {

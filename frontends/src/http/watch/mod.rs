@@ -146,7 +146,7 @@ async fn start(
     }
     let mut stream = EventStream::open(Arc::clone(&app), Arc::clone(&watchers), permission, after)?;
     monitor::start(app, watchers);
-    let body = response::streamed(move |context| stream.poll_chunk(context.waker()));
+    let body = response::streamed("/watch", move |context| stream.poll_chunk(context.waker()));
     let mut response = event_stream(body);
     response.extensions_mut().insert(slot);
     Ok(response)

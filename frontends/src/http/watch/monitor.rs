@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use crate::backend::{Services, barrier};
 use crate::http::app::App;
 use crate::services::watchers::Watchers;
+use crate::support::contain::restarting;
 use crate::support::task;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -61,7 +62,7 @@ async fn is_suspended(app: &App) -> bool {
 /// Starts the monitor, unless it is running. It ends with the last watcher.
 pub(super) fn start(app: Arc<App>, watchers: Arc<Watchers>) {
     if !std::mem::replace(&mut watchers.lock().has_monitor, true) {
-        task::spawn(run(app, watchers));
+        task::spawn(restarting("/watch", move || run(Arc::clone(&app), Arc::clone(&watchers))));
     }
 }
 

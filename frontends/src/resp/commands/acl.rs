@@ -23,7 +23,7 @@ use crate::resp::errors;
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{ServerState, barrier};
 use crate::services::access::{self, Access, FileError};
-use crate::support::task;
+use crate::support::contain;
 
 /// The most bytes of arguments of one ACL SETUSER.
 const RULES_BYTES_MAX: usize = 1 << 20;
@@ -178,9 +178,9 @@ impl Acl<'_> {
         work: impl FnOnce(&Access) -> Option<Result<T, FileError>> + Send + 'static,
     ) -> Result<T, Reply> {
         let access = Arc::clone(&self.shared.access);
-        let done = task::spawn_blocking(move || work(&access)).await;
+        let done = contain::on_worker("acl", move || work(&access)).await;
         let done = done
-            .map_err(|_| self.shared.keyless_error(&Error::Unknown))?
+            .ok_or_else(|| self.shared.keyless_error(&Error::Unknown))?
             .ok_or(Reply::error(NO_FILE))?;
         done.map_err(|error| Reply::error(format!("ERR {error}")))
     }

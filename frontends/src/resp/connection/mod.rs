@@ -5,6 +5,9 @@
 //! first has ended. Any other request waits for the batches in flight. These batches hold at most
 //! one read's worth of input, which provides backpressure. While replies wait for the client or a
 //! command blocks, input is read ahead up to the client buffer limit.
+//!
+//! After a panic, the session and the pending replies cannot be trusted. The client then gets one
+//! error, which says that the outcome is unknown, and the connection closes.
 
 mod in_flight;
 pub(super) mod input;
@@ -15,9 +18,10 @@ mod socket;
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 
+use raftkv_storage::keyspace::panics::Panic;
 use tokio::time::{Duration, Instant, Sleep, timeout_at};
 
 use input::Reader;
@@ -31,13 +35,17 @@ use super::dispatch::deferred::CLIENT_LEFT;
 use super::dispatch::dispatcher::{Dispatcher, Flow};
 use super::dispatch::pipeline::{PipelineBatch, Started};
 use super::dispatch::sink::Sink;
+use super::errors;
 use super::session::Session;
 use super::shared::ServerState;
 use super::shared::registry::Client;
 use crate::backend::Slot;
 use crate::login;
+use crate::support::contain::{catching, contained};
 use crate::support::task::out_of_line;
 
+/// The name under which a panic is reported if no command is known.
+const NAME: &str = "RESP connection";
 /// Clients write a long pipeline in pieces. After refusing at least `PIECE_BYTES_MIN` of input, the
 /// connection waits up to `PIECE_TIMEOUT` for another piece.
 const PIECE_BYTES_MIN: usize = 4096;
@@ -114,6 +122,32 @@ impl<'a> Connection<'a> {
     /// Serves requests until the client disconnects, breaks the protocol or exceeds a limit, or the
     /// server stops.
     pub(super) async fn run(mut self) -> io::Result<()> {
+        let served = catching(pin!(self.serve())).await;
+        let close = move || async move {
+            let flow = match served {
+                Ok(flow) => flow?,
+                Err(panic) => self.report(&panic)?,
+            };
+            self.close(flow).await
+        };
+        contained(NAME, pin!(out_of_line(close))).await.unwrap_or(Ok(()))
+    }
+
+    /// Reports a panic, and queues the error for the client. Fails if a reply is incomplete,
+    /// because the client would take the error for a part of that reply.
+    #[cold]
+    fn report(&mut self, panic: &Panic) -> io::Result<Flow> {
+        panic.report(self.dispatcher.latest_command().unwrap_or(NAME));
+        self.in_flight.clear();
+        if self.socket.is_within_reply() {
+            return Err(io::ErrorKind::ConnectionAborted.into());
+        }
+        self.socket.put_encoded(errors::AFTER_PANIC);
+        Ok(Flow::Malformed)
+    }
+
+    /// Serves requests, and returns how the connection is to be closed.
+    async fn serve(&mut self) -> io::Result<Flow> {
         let mut flow = Flow::Continue;
         while flow == Flow::Continue {
             if !self.has_requests() {
@@ -134,7 +168,7 @@ impl<'a> Connection<'a> {
                 self.reply(outcome).await?;
             }
         }
-        out_of_line(move || self.close(flow)).await
+        Ok(flow)
     }
 
     async fn close(mut self, mut flow: Flow) -> io::Result<()> {

@@ -27,6 +27,8 @@ pub(super) struct Output {
     encoder: Encoder,
     /// Set while the last reply is not completely encoded.
     unfinished: Option<(Step, Protocol)>,
+    /// Whether the bytes so far may end within a reply. Unlike `unfinished`, it survives a panic.
+    pub(super) is_within_reply: bool,
     buffer: BytesMut,
     /// The size at which `buffer` must be flushed.
     limit_bytes: usize,
@@ -44,6 +46,7 @@ impl Output {
             writer,
             encoder: Encoder::default(),
             unfinished: None,
+            is_within_reply: false,
             buffer: BytesMut::new(),
             limit_bytes,
             quantum_bytes: WRITE_BYTES_MAX,
@@ -79,8 +82,9 @@ impl Output {
     /// Encodes a reply until it is complete or the buffer must be flushed.
     #[inline]
     pub(super) fn start_reply(&mut self, reply: Reply, protocol: Protocol) {
+        self.is_within_reply = true;
         match self.encoder.start(reply, protocol, &mut self.buffer, self.limit_bytes) {
-            Step::Done => {}
+            Step::Done => self.is_within_reply = false,
             step => self.unfinished = Some((step, protocol)),
         }
     }
@@ -92,7 +96,8 @@ impl Output {
     /// Continues an incomplete reply after a flush.
     pub(super) fn resume_reply(&mut self, protocol: Protocol) {
         let step = self.encoder.resume(protocol, &mut self.buffer, self.limit_bytes);
-        self.unfinished = (step != Step::Done).then_some((step, protocol));
+        self.is_within_reply = step != Step::Done;
+        self.unfinished = self.is_within_reply.then_some((step, protocol));
     }
 
     pub(super) fn begin_array(&mut self, length: usize) {

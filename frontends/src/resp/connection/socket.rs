@@ -360,9 +360,11 @@ impl Sink for Socket<'_> {
             Some(mark) => [b"EOF:", mark].concat().into(),
             None => chunks.recv().await.ok_or(io::ErrorKind::ConnectionAborted)?,
         };
+        self.output.is_within_reply = true;
         self.output.append(&[b"$", &size[..], b"\r\n"].concat());
         while let Some(chunk) = chunks.recv().await {
             if chunk.is_empty() {
+                self.output.is_within_reply = false;
                 return self.send_encoded(mark.unwrap_or_default()).await;
             }
             self.flush().await?;
@@ -414,10 +416,12 @@ impl Sink for Socket<'_> {
             client.mailbox.take(end, |frame| append(&mut self.output, frame))
         {
             // The message that does not fit is written without a copy.
+            self.output.is_within_reply = true;
             self.output.append(&[frame.marker(protocol)]);
             self.flush().await?;
             self.context.count_output(frame.body.len());
             self.output.queue_large(frame.body.clone());
+            self.output.is_within_reply = false;
             self.write_unsent(false).await?;
             client.mailbox.take(position + 1, |_| true);
             tokio::task::yield_now().await;
@@ -468,6 +472,11 @@ impl Sink for Socket<'_> {
 
 /// Writing.
 impl Socket<'_> {
+    /// Returns whether the output may end within a reply or a message.
+    pub(super) fn is_within_reply(&self) -> bool {
+        self.output.is_within_reply
+    }
+
     /// Flushes replies that take a single write. If it returns false, [`Sink::flush`] must follow.
     #[inline]
     pub(super) fn try_flush(&mut self, context: &mut task::Context<'_>) -> bool {

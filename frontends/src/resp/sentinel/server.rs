@@ -4,6 +4,7 @@
 
 use std::io::{self, Write as _};
 use std::ops::Range;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +23,10 @@ use crate::backend::Backend;
 use crate::resp::codec::cross_protocol::{is_foreign_line, is_http_word};
 use crate::resp::codec::inline;
 use crate::resp::codec::scanner::{Limits, ProtocolError, Request, Scanner};
+use crate::resp::errors::AFTER_PANIC;
 use crate::resp::server::{TOO_MANY_CLIENTS, encode_error, new_connections, set_socket_options};
 use crate::support::accept::{canonical, linger};
+use crate::support::contain::contained;
 use crate::tls::{Acceptor, Port};
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
@@ -88,9 +91,19 @@ async fn listen(mut listener: TcpListener, port: &Port, monitor: &Arc<Monitor>) 
 async fn serve_connection(monitor: Arc<Monitor>, port: Port, stream: TcpStream) -> io::Result<()> {
     set_socket_options(&stream)?;
     let (peer, local) = (canonical(stream.peer_addr()?), canonical(stream.local_addr()?));
-    let Some(stream) = port.open(stream).await else { return Ok(()) };
-    let session = Session::new(&monitor, peer, local);
-    Arc::clone(&session.client).run_until_killed(serve_session(session, stream)).await
+    let Some(mut stream) = port.open(stream).await else { return Ok(()) };
+    let served = {
+        let serve = async {
+            let session = Session::new(&monitor, peer, local);
+            Arc::clone(&session.client).run_until_killed(serve_session(session, &mut stream)).await
+        };
+        contained("Sentinel connection", pin!(serve)).await
+    };
+    if served.is_none() {
+        // No reply is incomplete: each is written as a whole, after its command has ended.
+        linger(stream, AFTER_PANIC, LINGER_BYTES).await;
+    }
+    served.unwrap_or(Ok(()))
 }
 
 async fn serve_session(

@@ -216,8 +216,14 @@ impl ServerState {
     }
 
     /// Returns the additional task of a node with a Sentinel port.
-    pub(super) fn rediscovery_task(&self) -> Option<impl Future<Output = ()> + use<>> {
-        Some(self.rediscovery.clone()?.run(self.backend.store.cluster(), self.routing))
+    pub(super) fn rediscovery_task(&self) -> impl Future<Output = ()> + use<> {
+        let (cluster, routing) = (self.backend.store.cluster(), self.routing);
+        let task = self.rediscovery.clone().map(|demotion| demotion.run(cluster, routing));
+        async move {
+            if let Some(task) = task {
+                task.await;
+            }
+        }
     }
 
     fn notifier(&self) -> Notifier {

@@ -1,6 +1,9 @@
 //! Passes the store's events to tracking clients and subscribers, and tells them when this node is
 //! cut off from those events. Also applies a change of the users to idle connections, and passes
 //! on a change of the limits.
+//!
+//! The store's event loop calls this code, so it catches its own panics. It then closes the clients
+//! that may have missed an event.
 
 use std::sync::Arc;
 
@@ -21,6 +24,7 @@ use crate::backend::{Observer, Routing};
 use crate::cluster::{Cluster, Role};
 use crate::services::access::{Access, InForce};
 use crate::services::subscriptions::Topic;
+use crate::support::contain;
 
 /// The RESP server's observer of the store.
 #[derive(Clone, Debug)]
@@ -53,7 +57,7 @@ impl Notifier {
             }
             // Invalidate all tracked keys. A deposed leader's store does that by itself.
             if was_follower || routing == Routing::Forward {
-                self.tracking.changed(&[Change { key: None, origin: NOBODY }]);
+                self.changed(&[Change { key: None, origin: NOBODY }]);
             }
             if timeout(DEADLINE, cluster.wait_for(has_leader)).await.is_err() {
                 self.broker.disconnect_all("this node has no leader");
@@ -87,6 +91,11 @@ impl Notifier {
         }
     }
 
+    fn invalidate(&self, send: impl FnOnce(&Tracking)) {
+        let sent = contain::call("client tracking", || send(&self.tracking));
+        sent.unwrap_or_else(|| self.tracking.disconnect_all());
+    }
+
     fn permits_subscriptions(&self, client: &Client, user: &User) -> bool {
         Topic::ALL.into_iter().all(|topic| {
             let names = self.broker.with_table(|table| table.names_of(client.id, topic));
@@ -101,11 +110,11 @@ impl Observer for Notifier {
     }
 
     fn changed(&self, changes: &[Change]) {
-        self.tracking.changed(changes);
+        self.invalidate(|tracking| tracking.changed(changes));
     }
 
     fn reply_overtakes_changes(&self, client: u64) {
-        self.tracking.reply_overtakes_changes(client);
+        self.invalidate(|tracking| tracking.reply_overtakes_changes(client));
     }
 
     fn published(&self, messages: Messages) {
@@ -119,18 +128,21 @@ impl Observer for Notifier {
 
     /// The other connections stay open, so that no reply is lost. They get MOVED.
     fn slots_closed(&self, have_moved: bool) {
-        self.tracking.changed(&[Change { key: None, origin: NOBODY }]);
+        self.changed(&[Change { key: None, origin: NOBODY }]);
         if have_moved {
             self.broker.disconnect_all("the keys have moved to another deployment");
         }
     }
 
     fn limits_changed(&self, limits: ClusterLimits) {
-        self.limits.set_stored(limits);
+        contain::call("client limits", || self.limits.set_stored(limits));
     }
 
     fn users_changed(&self) {
         let Some(in_force) = self.access.in_force() else { return };
-        self.clients.all().iter().for_each(|client| self.enforce_users(client, &in_force));
+        for client in self.clients.all() {
+            let enforce = || self.enforce_users(&client, &in_force);
+            contain::call("client permissions", enforce).unwrap_or_else(|| client.kill());
+        }
     }
 }

@@ -166,6 +166,18 @@ impl Tracking {
         }
     }
 
+    /// Closes all tracking clients and their redirect targets, so that they flush their caches.
+    pub(super) fn disconnect_all(&self) {
+        let mut table = self.table.lock();
+        for (client, tracker) in std::mem::take(&mut table.clients) {
+            let ids = [client, tracker.mode.redirect];
+            ids.into_iter().filter_map(|id| self.registry.find(id)).for_each(|it| it.kill());
+        }
+        table.prefixes.clear();
+        table.clear();
+        self.is_used.store(false, Ordering::SeqCst);
+    }
+
     /// Registers a data command that a tracking client is about to submit. With `is_tracked`, it
     /// also tracks its keys. [`Tracking::finish`] must follow the reply.
     pub(crate) async fn begin(&self, client: u64, spec: &Spec, args: &[&[u8]], is_tracked: bool) {

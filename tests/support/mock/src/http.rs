@@ -44,6 +44,7 @@ struct Inner {
     override_with: Mutex<Option<Result<Vec<Reply>, Error>>>,
     /// The number of calls that are exempt from `override_with`, counted from the start.
     exempt_calls: Mutex<usize>,
+    panics_next: Mutex<bool>,
     dispatcher: Arc<LatestDispatcher>,
     /// Whether calls are held back until the test releases them.
     held: watch::Sender<bool>,
@@ -88,6 +89,7 @@ impl Memory {
             access: Mutex::default(),
             override_with: Mutex::default(),
             exempt_calls: Mutex::default(),
+            panics_next: Mutex::default(),
             dispatcher: Arc::default(),
             held: watch::Sender::new(false),
             calls: watch::Sender::new(0),
@@ -132,6 +134,11 @@ impl Memory {
     pub fn fail_after(&self, calls: usize, error: Error) {
         *self.0.exempt_calls.lock().unwrap() = *self.0.calls.borrow() + calls;
         self.answer(Err(error));
+    }
+
+    /// Makes the next call panic, in the task of its caller.
+    pub fn panic_next(&self) {
+        *self.0.panics_next.lock().unwrap() = true;
     }
 
     /// Starts the RESP server that `POST /command` needs. It serves until it is dropped.
@@ -195,6 +202,8 @@ impl Memory {
 
     async fn arrive(&self) -> Option<Result<Vec<Reply>, Error>> {
         self.0.calls.send_modify(|calls| *calls += 1);
+        let panics = std::mem::take(&mut *self.0.panics_next.lock().unwrap());
+        super::panic_if(panics);
         let mut held = self.0.held.subscribe();
         held.wait_for(|held| !held).await.unwrap();
         let is_exempt = *self.0.calls.borrow() <= *self.0.exempt_calls.lock().unwrap();

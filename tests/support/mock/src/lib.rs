@@ -23,3 +23,17 @@ impl DispatcherSlot for LatestDispatcher {
         self.0.lock().unwrap().clone()
     }
 }
+
+/// Panics with a formatted message, as a bug that quotes a client's value would.
+fn panic_if(panics: bool) {
+    assert!(!panics, "{}", String::from("a secret value"));
+}
+
+/// Checks that a panic was reported under this name, with its place and without its message.
+#[track_caller]
+pub fn assert_panic_reported(name: &str) {
+    let sites = raftkv_storage::keyspace::panics::sites();
+    let site = sites.iter().find(|site| site.command == name);
+    let text = site.unwrap_or_else(|| panic!("{name} is not in {sites:?}")).panic.to_string();
+    assert!(text.contains(".rs:") && !text.contains("secret"), "{text}");
+}

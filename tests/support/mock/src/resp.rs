@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::future::ready;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::sync::{Arc, Mutex};
 use std::task::Waker;
@@ -52,6 +52,7 @@ struct Inner {
     replies: Mutex<VecDeque<Reply>>,
     failures: Mutex<VecDeque<Error>>,
     batches: Mutex<Vec<usize>>,
+    panics_next: AtomicBool,
     status: Mutex<Status>,
     followers: watch::Sender<Vec<Follower>>,
     cluster: watch::Sender<Arc<Cluster>>,
@@ -122,6 +123,7 @@ impl Memory {
             replies: Mutex::default(),
             failures: Mutex::default(),
             batches: Mutex::default(),
+            panics_next: AtomicBool::new(false),
             status: Mutex::new(status()),
             followers: watch::Sender::new(Vec::new()),
             cluster: watch::Sender::new(Arc::new(cluster())),
@@ -135,6 +137,15 @@ impl Memory {
     /// Makes the next batches fail with these errors, in order.
     pub fn fail(&self, errors: impl IntoIterator<Item = Error>) {
         self.0.failures.lock().unwrap().extend(errors);
+    }
+
+    /// Makes the next batch or status request panic, in the task of its caller.
+    pub fn panic_next(&self) {
+        self.0.panics_next.store(true, Ordering::Relaxed);
+    }
+
+    fn panic_if_asked(&self) {
+        super::panic_if(self.0.panics_next.swap(false, Ordering::Relaxed));
     }
 
     /// Changes the node's view of the cluster.
@@ -254,6 +265,7 @@ impl Memory {
     async fn carry_out(&self, batch: Batch) -> Result<Vec<Reply>, Error> {
         // As in a real store, the reply is not immediate.
         tokio::task::yield_now().await;
+        self.panic_if_asked();
         self.0.batches.lock().unwrap().push(batch.len());
         if let Some(error) = self.0.failures.lock().unwrap().pop_front() {
             return Err(error);
@@ -325,6 +337,7 @@ impl Store for Memory {
     }
 
     fn try_start(&self, batch: &mut Batch, slot: &Slot, _: Instant) -> bool {
+        self.panic_if_asked();
         let (store, sender, batch) =
             (self.clone(), slot.sender(batch.has_writes()), std::mem::take(batch));
         if let Some(interceptor) = &*self.0.interceptor.lock().unwrap() {
@@ -389,6 +402,7 @@ impl Store for Memory {
 
 impl Admin for Memory {
     fn status(&self, _digest: bool) -> Pending<'_, NodeStatus> {
+        self.panic_if_asked();
         let cluster = Arc::clone(&self.0.cluster.borrow());
         let status = self.0.status.lock().unwrap().clone();
         Box::pin(ready(Ok(NodeStatus::new(cluster, status, None, SaveStatus::default()))))

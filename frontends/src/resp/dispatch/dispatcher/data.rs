@@ -28,6 +28,7 @@ impl Dispatcher<'_> {
     #[inline]
     pub(crate) fn try_add(&mut self, pipeline: &mut PipelineBatch, call: &Call<'_>) -> bool {
         let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
+        self.latest = Some(call.command.resolved);
         let mut is_forwarded = false;
         let is_admitted = kind == CallKind::Data
             && self.session.transaction.queued().is_none()

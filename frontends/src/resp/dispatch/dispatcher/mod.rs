@@ -14,6 +14,7 @@ use std::io;
 use std::time::Duration;
 
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::outcome::Error;
 use tokio::time::Instant;
 
@@ -67,6 +68,8 @@ pub(crate) struct Dispatcher<'a> {
     gate: Gate<'a>,
     executor: Executor<'a>,
     referral: Referral,
+    /// The last command whose checks have begun. A panic is reported under its name.
+    latest: Option<&'static Spec>,
 }
 
 impl<'a> Dispatcher<'a> {
@@ -74,7 +77,7 @@ impl<'a> Dispatcher<'a> {
         session.publish_login(context.shared, context.client);
         let gate = Gate::new(context, &mut session);
         let executor = Executor::new(context, session.is_standalone);
-        Self { context, session, gate, executor, referral: Referral::default() }
+        Self { context, session, gate, executor, referral: Referral::default(), latest: None }
     }
 
     pub(super) fn for_direct(mut self, request: DirectRequest) -> Self {
@@ -92,6 +95,11 @@ impl<'a> Dispatcher<'a> {
     pub(crate) fn login_deadline(&mut self) -> Option<Instant> {
         self.session.refresh_login(self.context.shared, self.context.client);
         self.session.login.deadline()
+    }
+
+    /// Returns the name of the command that is being dispatched, or else of the last one.
+    pub(crate) fn latest_command(&self) -> Option<&'static str> {
+        self.latest.map(|spec| spec.name)
     }
 
     pub(crate) fn protocol(&self) -> Protocol {
@@ -185,6 +193,7 @@ impl<'a> Dispatcher<'a> {
         call: &Call<'_>,
     ) -> io::Result<Flow> {
         let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
+        self.latest = Some(call.command.resolved);
         // Only this node checks a session command's permission, which may be revoked during a wait.
         if pipeline.may_block() && kind.follows_waits() && !self.joiner(pipeline, call).runs_late()
         {

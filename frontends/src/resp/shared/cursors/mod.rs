@@ -129,7 +129,7 @@ impl Cursors {
     ) -> Result<Reply, Reply> {
         let (budget, is_large) = (Arc::clone(&self.budget), large::are_many([&reply]));
         let split = move || Rows::split(reply, paging.rows, protocol, budget);
-        let (page, rest) = large::offload_if(is_large, split).await.map_err(interrupted)??;
+        let (page, rest) = large::offload_if(is_large, split).await.ok_or_else(interrupted)??;
         let Some(rows) = rest else { return Ok(with_id(page, 0)) };
         let deadline = Instant::now() + paging.idle;
         match self.insert(Cursor { owner, spec, indexes, paging, deadline, rows }) {
@@ -183,7 +183,7 @@ impl Cursors {
             }
         };
         let decoded = large::offload_if(page.is_large(), move || page.decode(protocol)).await;
-        Ok(with_id(decoded.map_err(interrupted)?, next_id))
+        Ok(with_id(decoded.ok_or_else(interrupted)?, next_id))
     }
 
     pub(crate) fn close(&self, owner: &Owner, id: u64) -> Result<(), Reply> {
@@ -230,6 +230,6 @@ fn with_id(page: Reply, id: u64) -> Reply {
     Reply::Array(vec![page, Reply::Integer(id.cast_signed())])
 }
 
-fn interrupted(error: tokio::task::JoinError) -> Reply {
-    Reply::error(format!("ERR cannot build the page of a cursor: {error}"))
+fn interrupted() -> Reply {
+    Reply::error("ERR cannot build the page of a cursor; see the server's log")
 }

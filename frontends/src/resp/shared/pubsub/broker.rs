@@ -20,6 +20,7 @@ use crate::resp::shared::mailbox::OutputLimit;
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::runtimes::Runtimes;
 use crate::services::subscriptions::Directory;
+use crate::support::contain;
 
 /// Writers on this node are throttled while the backlog is larger than this.
 const CONGESTED_BYTES: usize = 4 << 20;
@@ -53,6 +54,15 @@ struct BrokerState {
     departed: Vec<u64>,
     /// The work of fan-out since the other threads last ran their subscribers.
     ahead_bytes: usize,
+}
+
+/// Closes every subscriber, and drops the undelivered messages.
+fn close_subscribers(table: &Table, fanout: &mut Fanout, reason: &str) {
+    let subscribers = table.clients().filter(|client| client.drop_subscriber()).count();
+    if subscribers > 0 {
+        warn!(subscribers, "closing all subscribers: {reason}");
+    }
+    fanout.clear();
 }
 
 impl Broker {
@@ -111,13 +121,9 @@ impl Broker {
 
     /// Closes every subscriber, which is how a client learns that it may have missed messages.
     pub(crate) fn disconnect_all(&self, reason: &str) {
-        let mut state = self.state.lock();
-        let subscribers = state.table.clients().filter(|client| client.drop_subscriber()).count();
-        if subscribers > 0 {
-            warn!(subscribers, "closing all subscribers: {reason}");
-        }
-        state.fanout.clear();
-        self.run_slice(&mut state);
+        let state = &mut *self.state.lock();
+        close_subscribers(&state.table, &mut state.fanout, reason);
+        self.run_slice(state);
     }
 
     /// Continues work that did not fit into one slice. Never returns.
@@ -195,7 +201,16 @@ impl Broker {
         }
         self.count_subscribers(table);
         if *ahead_bytes < 2 * SLICE_BYTES {
-            let work = fanout.run(table);
+            // The event loop runs this. After a panic, any subscriber may have missed a message.
+            let work =
+                contain::call("pub/sub delivery", || fanout.run(table)).unwrap_or_else(|| {
+                    close_subscribers(
+                        table,
+                        fanout,
+                        "a bug in raftkv has interrupted the delivery",
+                    );
+                    0
+                });
             *ahead_bytes += if self.runtimes.has_others() { work } else { 0 };
         }
         self.is_congested.store(fanout.backlog_bytes() > CONGESTED_BYTES, Ordering::Relaxed);
