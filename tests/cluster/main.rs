@@ -9,6 +9,7 @@
 
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
+mod aborts;
 mod addresses;
 mod admin_commands;
 mod archiving;

@@ -1,5 +1,6 @@
 //! The subcommands, one module each, and the flags and steps that several of them share.
 
+mod aborting_entry;
 pub mod archive;
 pub mod backup;
 pub mod certs;

@@ -1,4 +1,6 @@
 //! `raftkv recover`: after quorum loss, turns a stopped node into a new one-node cluster.
+//!
+//! It is also the way back from a log entry that aborts every node; see [`aborting_entry`].
 
 use std::path::{Path, PathBuf};
 
@@ -10,9 +12,10 @@ use raftkv_replica::persist::new_cluster::{NewCluster, before_gap};
 use raftkv_replica::timeline::Source;
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::{Marker, Survivor};
-use raftkv_storage::types::SnapshotMeta;
+use raftkv_storage::types::{Index, SnapshotMeta};
 use serde_json::json;
 
+use super::aborting_entry::{self, AbortingEntry};
 use super::backup::{summary, transfer};
 use super::destination::{self, Handover};
 use super::intent::{Goal, IntentArgs};
@@ -36,6 +39,15 @@ pub struct RecoverArgs {
     /// Print the plan, change nothing, and succeed
     #[arg(long, conflicts_with = "yes")]
     dry_run: bool,
+    /// Name the log entry that aborts the process, print the plan to drop it, and change nothing
+    #[arg(long, conflicts_with_all = ["yes", "drop_from"])]
+    find_abort: bool,
+    /// Drop this log entry and all later ones. It must be the entry that --find-abort names
+    #[arg(long, value_name = "INDEX")]
+    drop_from: Option<Index>,
+    /// Apply the log, and print each entry first. The two flags above run this as a child process
+    #[arg(long, hide = true, conflicts_with = "yes")]
+    trace_entries: bool,
     /// Print the result, or the error, as JSON
     #[arg(long)]
     json: bool,
@@ -43,10 +55,13 @@ pub struct RecoverArgs {
     intent: IntentArgs,
 }
 
-/// Runs the command and prints its result. Without `--yes` or `--dry-run` it then fails.
+/// Runs the command and prints its result. If no flag says whether to act, it then fails.
 pub fn run(args: &RecoverArgs) -> anyhow::Result<()> {
+    if args.trace_entries {
+        return aborting_entry::trace(args.data_dir.clone());
+    }
     output::finish(args.json, transfer::block_on(recover(args)))?;
-    ensure!(args.yes || args.dry_run, UNCONFIRMED);
+    ensure!(args.yes || args.dry_run || args.find_abort, UNCONFIRMED);
     Ok(())
 }
 
@@ -60,14 +75,17 @@ async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
         )
     );
     let _handover = Handover::of(&args.data_dir, &intent).filter(|_| args.yes);
-    let (dir, is_confirmed, mut progress) = (args.data_dir.clone(), args.yes, Progress::start());
-    let read = move || ForcedRecovery::prepare(Survivor::open(dir.into(), is_confirmed)?);
-    let read = progress.during("reading the snapshot and the log", task::spawn_blocking(read));
-    let mut recovery = read.await?.map_err(|error| advise(error, &args.data_dir))?;
+    let (own_args, is_confirmed, mut progress) = (args.clone(), args.yes, Progress::start());
+    let read = task::spawn_blocking(move || prepare(&own_args));
+    let (mut recovery, dropped) =
+        progress.during("reading the snapshot and the log", read).await??;
     recovery.fences = intent.fences();
     let mut report = describe(&recovery);
+    if let Some(entry) = dropped {
+        entry.describe(recovery.last.index, &mut report);
+    }
     let parent =
-        SnapshotMeta { last: recovery.last, configuration: recovery.configuration.clone() };
+        SnapshotMeta { last: recovery.applied, configuration: recovery.configuration.clone() };
     let (node, roster) = (recovery.survivor.node, &recovery.view.cluster().roster);
     let (keys, time_ms) = (recovery.view.len() as u64, recovery.view.preamble().time_ms);
     let saved = Saved { name: format!("node {node}"), meta: &parent, roster, keys, time_ms };
@@ -111,6 +129,19 @@ async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
     Ok(report)
 }
 
+/// Applies the log in memory. Also returns the first entry that is dropped, if any.
+fn prepare(args: &RecoverArgs) -> anyhow::Result<(ForcedRecovery, Option<AbortingEntry>)> {
+    let dir = &args.data_dir;
+    let drops = args.find_abort || args.drop_from.is_some();
+    let dropped = drops.then(|| aborting_entry::find(dir, args.drop_from)).transpose()?;
+    let through = dropped.as_ref().map_or(Index::MAX, |entry| entry.index - 1);
+    let recovery = aborting_entry::with_node_stack(|| {
+        let survivor = Survivor::open(dir.clone().into(), args.yes)?;
+        ForcedRecovery::prepare_through(survivor, through, &mut |_| {})
+    })?;
+    Ok((recovery.map_err(|error| advise(error, dir))?, dropped))
+}
+
 fn advise(error: Error, dir: &Path) -> anyhow::Error {
     if !error.is_damage() {
         return error.into();
@@ -147,9 +178,10 @@ fn describe(recovery: &ForcedRecovery) -> Report {
 
 fn warnings(recovery: &ForcedRecovery) -> Vec<&'static str> {
     let ForcedRecovery { survivor, configuration, .. } = recovery;
+    let is_whole = recovery.applied == recovery.last;
     let warnings = [
         (true, "acknowledged writes may be lost: all that had not reached this node"),
-        (true, "every entry in this log takes effect, even if it was never acknowledged"),
+        (is_whole, "every entry in this log takes effect, even if it was never acknowledged"),
         (
             configuration.learners.contains(&survivor.node),
             "this node is a learner, and may be far behind the voters",

@@ -2,10 +2,12 @@
 //!
 //! The node cannot know how much of its log was committed. Dropping an entry could lose an
 //! acknowledged write, while keeping one only decides an unknown outcome. So all are applied.
+//! The exception is an entry that aborts the process: the operator can have the recovery stop
+//! before it.
 
 use raftkv_storage::data_dir::Survivor;
 use raftkv_storage::keyspace::View;
-use raftkv_storage::types::{Configuration, EntryId, SnapshotMeta, Term};
+use raftkv_storage::types::{Configuration, Entry, EntryId, Index, SnapshotMeta, Term};
 use raftkv_storage::{Error, wal};
 
 use super::new_cluster::{self, NewCluster};
@@ -25,6 +27,8 @@ pub struct ForcedRecovery {
     pub survivor: Survivor,
     /// Its last entry. The best survivor has the highest term here, then the highest index.
     pub last: EntryId,
+    /// The last entry that was applied. It is before `last` only if later entries are dropped.
+    pub applied: EntryId,
     /// The latest term that it has seen.
     pub current_term: Term,
     /// Its latest configuration, committed or not.
@@ -44,19 +48,40 @@ pub struct ForcedRecovery {
 impl ForcedRecovery {
     /// Reads the snapshot and applies the log. Changes no file.
     pub fn prepare(survivor: Survivor) -> Result<Self, Error> {
+        Self::prepare_through(survivor, Index::MAX, &mut |_| {})
+    }
+
+    /// As [`ForcedRecovery::prepare`], but drops the entries after `through`. `announce` is given
+    /// each entry before it is applied.
+    pub fn prepare_through(
+        survivor: Survivor,
+        through: Index,
+        announce: &mut dyn FnMut(&Entry),
+    ) -> Result<Self, Error> {
         let (wal_dir, snapshot_dir) = (survivor.wal_dir(), survivor.snapshot_dir());
         let (newest, keyspace) = read_snapshot(&snapshot_dir)?;
         let (log, segment, reader) = wal::read_within(&wal_dir, survivor.node, LOG_MEMORY_BYTES)?;
         check_segments(&wal_dir, segment, survivor.segment)?;
         let mut state = State::new(keyspace, newest.as_ref().map(|newest| newest.meta.clone()));
-        replay(&mut state, &reader, log.base, &wal_dir)?;
-        check_no_gap(&snapshot_dir, newest.as_ref(), state.last, &wal_dir, &log)?;
+        if state.last.index > through {
+            let reason = format!("the snapshot already holds entries after index {through}");
+            return Err(Error::refused(&snapshot_dir, reason));
+        }
+        let on_disk = EntryId { index: log.base.index.min(through), ..log.base };
+        replay(&mut state, &reader, on_disk, &wal_dir, announce)?;
+        if state.last.index < through {
+            check_no_gap(&snapshot_dir, newest.as_ref(), state.last, &wal_dir, &log)?;
+        }
         // After an interrupted snapshot install, the whole log is obsolete.
         let (is_current, applied) = (holds(log.base, &log.entries, state.last), state.last.index);
-        for entry in log.entries.iter().filter(|entry| is_current && entry.id.index > applied) {
+        let is_due = |entry: &&Entry| entry.id.index > applied && entry.id.index <= through;
+        for entry in log.entries.iter().filter(is_due).take_while(|_| is_current) {
+            announce(entry);
             state.apply(entry, &wal_dir)?;
         }
-        let State { keyspace, last, configuration } = state;
+        let State { keyspace, last: applied, configuration } = state;
+        let end = log.entries.last().map_or(log.base, |entry| entry.id);
+        let last = if applied.index == through && end.index > through { end } else { applied };
         let Some(configuration) = configuration else {
             return Err(Error::missing(&wal_dir, "the log is empty: there is nothing to recover"));
         };
@@ -69,6 +94,7 @@ impl ForcedRecovery {
         Ok(Self {
             survivor,
             last,
+            applied,
             current_term,
             configuration,
             view: keyspace.view(),
@@ -86,7 +112,7 @@ impl ForcedRecovery {
         let (mut state, mut survivor) = (self.view.cluster().clone(), self.survivor);
         let old = new_cluster::take_version_offset(&mut state, old);
         let mut meta = new.first_snapshot(survivor.node, old, &dir)?;
-        let parent = SnapshotMeta { last: self.last, configuration: self.configuration };
+        let parent = SnapshotMeta { last: self.applied, configuration: self.configuration };
         let purpose = Purpose::of_request(self.fences);
         if self.promotes_site {
             // The feature level stays, because other nodes of the site may run an older release.

@@ -127,7 +127,7 @@ fn read(data_dir: &DataDir, options: WalOptions, memory_bytes: usize) -> Result<
     }
     check_segments(&wal_dir, wal.segment(), data_dir.segment())?;
     let mut state = State::new(keyspace, newest.as_ref().map(|newest| newest.meta.clone()));
-    let replayed = replay(&mut state, &wal.reader(), log.base, &wal_dir)?;
+    let replayed = replay(&mut state, &wal.reader(), log.base, &wal_dir, &mut |_| {})?;
     check_no_gap(&data_dir.snapshot_dir(), newest.as_ref(), state.last, &wal_dir, &log)?;
     Ok(OnDisk { newest, state, replayed, wal, log })
 }

@@ -7,17 +7,19 @@
 use raftkv_raft::Replayed;
 use raftkv_storage::Error;
 use raftkv_storage::fs::Place;
-use raftkv_storage::types::EntryId;
+use raftkv_storage::types::{Entry, EntryId};
 use raftkv_storage::wal::Reader;
 
 use super::state::State;
 
-/// Applies the entries up to `through` from the disk, if the log continues the state.
+/// Applies the entries up to `through` from the disk, if the log continues the state. `announce`
+/// is given each entry before it is applied.
 pub(super) fn replay(
     state: &mut State,
     reader: &Reader,
     through: EntryId,
     wal_dir: &Place,
+    announce: &mut dyn FnMut(&Entry),
 ) -> Result<Replayed, Error> {
     let mut replayed = Replayed::after(state.meta());
     if through.index <= state.last.index || !holds(reader, state.last)? {
@@ -25,7 +27,10 @@ pub(super) fn replay(
     }
     while state.last.index < through.index {
         let entries = reader.read(state.last.index + 1, through.index)?;
-        entries.iter().try_for_each(|entry| state.apply(entry, wal_dir))?;
+        entries
+            .iter()
+            .inspect(|it| announce(it))
+            .try_for_each(|entry| state.apply(entry, wal_dir))?;
         replayed.extend(&entries, state.keyspace.used_memory());
     }
     if state.configuration.is_none() {
