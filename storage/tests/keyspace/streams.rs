@@ -273,7 +273,7 @@ fn approximate_trimming_keeps_few_large_entries_from_level_9() {
     }
 }
 
-/// The cost estimate asks for the work of these commands on a stream of the largest possible length.
+/// The cost estimate asks for these commands' work on a stream of the largest possible length.
 #[test]
 fn cost_of_an_approximate_trim_with_references_does_not_overflow() {
     for line in ["XADD s MAXLEN ~ 50 ACKED * n 2", "XADD s MAXLEN ~ 2 LIMIT 1 DELREF * n 2"] {

@@ -131,6 +131,20 @@ const DATA: &[(u8, &str, &str, &str)] = &[
         "CONFIG GET maxmemory-policy",
         "maxmemory-policy volatile-lru",
     ),
+    (
+        11,
+        "CONFIG SET proto-max-bulk-len 4194304",
+        "CONFIG GET proto-max-bulk-len",
+        "proto-max-bulk-len 4194304",
+    ),
+    // Format 11 trims by the size of the entries. An earlier one would keep all three.
+    (
+        11,
+        "EVAL for\ti=1,3\tdo\tredis.call('XADD',KEYS[1],i,'f',string.rep('x',5000))end\t\
+         return(1) 1 %trimmed|XTRIM %trimmed MAXLEN ~ 1",
+        "XLEN %trimmed",
+        "1",
+    ),
 ];
 /// State in the snapshot that the log changes: the first format, the write before the snapshot and
 /// the one after it, a read, and the read's reply.
@@ -369,4 +383,39 @@ fn released_encrypted_archives_restore_whole() {
 #[test]
 fn released_encrypted_backups_restore_whole() {
     assert_restores_whole("encrypted/backup");
+}
+
+/// Version 0.1.3 panicked on this committed command, and again at each start.
+const CAPPED_XADD: &str = "XADD events MAXLEN ~ 50 ACKED * n 2";
+const CRASH_SAMPLE: &str = "capped-xadd-11";
+
+fn record_crash(program: &str) {
+    let mut cluster = Cluster::stopped_on_disk(1, &[]);
+    program.clone_into(&mut cluster.nodes[0].program);
+    cluster.start_all();
+    cluster.run("XADD events 1-1 n 1");
+    let node = &mut cluster.nodes[0];
+    write_data(node, "log:", 0..=11);
+    assert!(node.resp().call(&Vec::from_iter(CAPPED_XADD.split(' '))).is_err());
+    assert!(!node.end().success());
+    node.start();
+    assert!(!node.end().success());
+    assert_says(&node.log_of_this_run(), "attempt to add with overflow");
+    pack(&node.data_dir, CRASH_SAMPLE);
+}
+
+/// To write the sample again, give the program of version 0.1.3 in `RAFTKV_RECORD`.
+#[test]
+fn data_that_a_capped_xadd_has_stopped_opens_whole() {
+    if let Ok(program) = std::env::var("RAFTKV_RECORD") {
+        return record_crash(&program);
+    }
+    let mut cluster = Cluster::stopped(1, &[]);
+    std::fs::create_dir(&cluster.nodes[0].data_dir).unwrap();
+    unpack(&cluster.nodes[0].data_dir, CRASH_SAMPLE, ".");
+    cluster.start_all();
+    let node = &cluster.nodes[cluster.leader()];
+    assert_data(node, "log:", 0..=11);
+    assert_eq!(call(node, "", "XLEN events"), "2");
+    assert!(call(node, "", "XREVRANGE events + - COUNT 1").ends_with(" n 2"));
 }
