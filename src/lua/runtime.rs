@@ -199,6 +199,7 @@ impl Runtime {
         deadline: Deadline,
     ) -> Result<Reply, Failure> {
         let kind = self.kind;
+        self.monitor.set_identity(name, calls.client());
         self.run(deadline, command, |stack| {
             stack.push_handle(code);
             let function = stack.top();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value, encode, http_get};
-use raftkv_test_support::process::{Cluster, FORWARD, Node, wait_until, wait_within};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, wait_for, wait_until, wait_within};
 
 const RANDOM_WRITES: &str = "
     redis.call('sadd', 'set', math.random(), tostring({}), redis.call('time')[2])
@@ -139,4 +139,80 @@ fn long_clean_up_and_the_requests_behind_it_complete() {
     let replies = Vec::from_iter(clients.iter_mut().map(|client| client.receive().unwrap()));
     assert!(!replies.iter().any(Value::is_error), "{replies:?}");
     assert_eq!(leader.say("GET n"), "194");
+}
+
+#[test]
+fn endless_script_is_named_and_one_kill_ends_the_outage() {
+    const ENDLESS: &str = "while true do redis.call('incr', 'n') for _ = 1, 1e5 do end end";
+    let cluster = Cluster::ready(2, &[FORWARD]);
+    let at = cluster.leader();
+    let (leader, follower) = (&cluster.nodes[at], &cluster.nodes[1 - at]);
+    let mut first = follower.resp();
+    let id = first.say("CLIENT ID");
+    first.send(&["EVAL", ENDLESS, "0"]).unwrap();
+    wait_until("the script", || leader.resp().say("INFO commandstats").contains("cmdstat_incr:"));
+    first.close();
+    // These clients leave too. Their arguments differ, so they do not repeat the killed request.
+    for node in [leader, follower] {
+        let (mut alone, mut transaction) = (Vec::new(), Vec::new());
+        encode(&["EVAL", ENDLESS, "0", "alone"], &mut alone);
+        for command in [&["MULTI"][..], &["EVAL", ENDLESS, "0"], &["EXEC"]] {
+            encode(command, &mut transaction);
+        }
+        for request in [alone, transaction] {
+            let mut client = node.resp();
+            client.send_raw(&request).unwrap();
+            client.close();
+        }
+    }
+    let status = wait_for("the alarm", || {
+        let (Ok(text) | Err(text)) = follower.cli(&["cluster", "status"]);
+        text.contains("long_script").then_some(text)
+    });
+    let sha = sha1_smol::Sha1::from(ENDLESS).digest().to_string();
+    let words = status.split_whitespace().collect::<Vec<_>>().join(" ");
+    for part in [&sha, &format!("id={id} addr=127.0.0.1:"), "SCRIPT KILL"] {
+        assert!(words.contains(part), "{part}: {status}");
+        wait_until("the log line", || leader.log().contains(part));
+    }
+    assert_eq!(follower.resp().say("SCRIPT KILL"), "OK");
+    assert_eq!(leader.resp().call(&["EVAL", INCREMENT, "0"]), Ok(Value::Integer(1)));
+    wait_until("the end of the alarm", || leader.has_alarm("long_script") == Some(false));
+}
+
+/// The script's writes take longer to apply than a request normally waits.
+#[needs("slow-tests")]
+#[test]
+fn reads_wait_without_an_error_while_a_long_script_is_applied() {
+    const CLEAN_UP: &str = "local start, n = os.clock(), 0
+        while os.clock() - start < 12 do
+            n = n + 1
+            redis.call('lrem', 'ids', 0, 'id:' .. n)
+        end";
+    for routing in [FORWARD, "--routing=redirect"] {
+        let cluster = Cluster::ready(3, &[routing]);
+        let leader = &cluster.nodes[cluster.leader()];
+        let mut client = Resp::connect_within(leader.resp, Duration::from_secs(120)).unwrap();
+        client.say("SET plain 1");
+        let fill = "for n = 1, 1e5 do redis.call('rpush', 'ids', 'id:' .. ARGV[1] * 1e5 + n) end";
+        for part in ["0", "1", "2"] {
+            assert_eq!(client.call(&["EVAL", fill, "0", part]), Ok(Value::Null));
+        }
+        client.send(&["EVAL", CLEAN_UP, "0"]).unwrap();
+        let read = |node: &Node| {
+            let mut reader = Resp::connect_within(node.resp, Duration::from_secs(120)).unwrap();
+            assert!(routing == FORWARD || reader.say("READONLY") == "OK");
+            let mut first = "id:1".to_owned();
+            while first == "id:1" {
+                assert_eq!(reader.say("GET plain"), "1");
+                std::thread::sleep(Duration::from_millis(50));
+                first = reader.say("LINDEX ids 0");
+            }
+            assert!(first.starts_with("id:"), "{first}");
+        };
+        std::thread::scope(|scope| {
+            cluster.nodes.iter().for_each(|node| drop(scope.spawn(|| read(node))));
+        });
+        assert_eq!(client.receive().unwrap(), Value::Null);
+    }
 }

@@ -1,5 +1,6 @@
 //! Read barrier: waits until this node has applied everything that was committed before the call.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use raftkv_storage::keyspace::command::Batch;
@@ -9,9 +10,12 @@ use tokio::time::timeout;
 use crate::backend::Store;
 
 pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// A caller with a shorter deadline can do without the barrier, and does not wait for a script.
+const EXTENDED_DEADLINE_MIN: Duration = Duration::from_secs(5);
 
 /// Runs a read barrier, and retries after errors for which `retries` is true. Returns `None` once
-/// `deadline` has elapsed.
+/// `deadline` has elapsed. Like a request timeout, a long deadline is extended during a long
+/// script.
 pub async fn pass(
     store: &dyn Store,
     deadline: Duration,
@@ -29,7 +33,22 @@ pub async fn pass(
             }
         }
     };
-    timeout(deadline, attempts).await.ok()
+    within(store, deadline, attempts).await
+}
+
+/// Waits for `future` until a deadline that is extended as in [`pass`].
+pub(crate) async fn within<T>(
+    store: &dyn Store,
+    deadline: Duration,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    let mut future = pin!(future);
+    loop {
+        let result = timeout(deadline, &mut future).await.ok();
+        if result.is_some() || deadline < EXTENDED_DEADLINE_MIN || !store.is_delayed_by_script() {
+            return result;
+        }
+    }
 }
 
 /// Runs one read barrier without retrying. It has the timeout and the errors of a read.

@@ -97,6 +97,12 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
+    /// Returns whether the store has extended its request timeouts, because of a long script.
+    #[doc(hidden)]
+    fn is_delayed_by_script(&self) -> bool {
+        false
+    }
+
     /// Returns the runtime that is to serve the next connection, or `None` for that of its server.
     fn connection_runtime(&self) -> Option<tokio::runtime::Handle> {
         None

@@ -67,16 +67,16 @@ pub(crate) async fn catch_up(
     }
     let passed = tokio::select! {
         biased;
-        passed = timeout(LONG_TIMEOUT, attempts) => passed,
+        passed = barrier::within(&*backend.store, LONG_TIMEOUT, attempts) => passed,
         () = wait_for_same_users(access, backend) => {
             access.forget_logged();
-            Ok(true)
+            Some(true)
         }
     };
     match passed {
-        Ok(is_current) => Ok(is_current),
-        Err(_) if backend.cluster().leader.is_some() && is_diverged(backend).await => Ok(false),
-        Err(_) => Err(timeout_error(backend)),
+        Some(is_current) => Ok(is_current),
+        None if backend.cluster().leader.is_some() && is_diverged(backend).await => Ok(false),
+        None => Err(timeout_error(backend)),
     }
 }
 

@@ -89,6 +89,17 @@ pub struct RunningScript {
     pub command: Vec<Reply>,
 }
 
+/// The name and the client of a script, for operators.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct ScriptIdentity {
+    /// The SHA-1 digest, or the start of the function's name.
+    pub name: Vec<u8>,
+    /// The description of the client, if it is known.
+    pub client: Option<Arc<str>>,
+}
+
 /// Statistics for INFO, as of the last scripting command that this node ran as leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScriptStats {
@@ -126,6 +137,7 @@ pub struct ScriptMonitor {
     /// Changes only while `running` is locked, so that a kill cannot hit the next script.
     is_killed: AtomicBool,
     running: Mutex<Option<RunningScript>>,
+    identity: Mutex<ScriptIdentity>,
     stats: Mutex<ScriptStats>,
     calls: Mutex<BTreeMap<&'static str, CallCounts>>,
     /// Empty in a node. Only the deprecated accessors fill it.
@@ -142,6 +154,7 @@ impl Default for ScriptMonitor {
             is_busy: false.into(),
             is_killed: false.into(),
             running: Mutex::default(),
+            identity: Mutex::default(),
             stats: Mutex::default(),
             calls: Mutex::default(),
             standalone: OnceLock::new(),
@@ -215,6 +228,21 @@ impl ScriptMonitor {
     /// Records the start of a script.
     pub fn begin(&self, script: RunningScript) {
         *lock(&self.running) = Some(script);
+    }
+
+    /// Records the name and the client of the script that is about to start.
+    #[doc(hidden)]
+    pub fn set_identity(&self, name: &[u8], client: Option<&Arc<str>>) {
+        const NAME_BYTES_MAX: usize = 128;
+        let mut identity = lock(&self.identity);
+        name[..name.len().min(NAME_BYTES_MAX)].clone_into(&mut identity.name);
+        identity.client = client.cloned();
+    }
+
+    /// Returns the name and the client of the running script, or else of the last one.
+    #[doc(hidden)]
+    pub fn identity(&self) -> ScriptIdentity {
+        lock(&self.identity).clone()
     }
 
     /// Records that the running script has passed the busy threshold.

@@ -118,6 +118,9 @@ impl<'a, 'h> Calls<'a, 'h> {
             }
             _ => {}
         }
+        if flags.is_some_and(|flags| flags.has("allow-oom")) {
+            host.allow_oom();
+        }
         let denies_growth = flags.is_none() && host.is_out_of_memory();
         services.clock.begin_script(Duration::from_millis(host.time_ms()));
         Ok(Self {
@@ -236,6 +239,11 @@ impl<'a, 'h> Calls<'a, 'h> {
             }
             error => Err(error),
         }
+    }
+
+    /// Returns the description of the script's client.
+    pub(crate) fn client(&self) -> Option<&Arc<str>> {
+        self.host.client()
     }
 
     fn check(&mut self, spec: &Spec, args: &[&[u8]]) -> Result<(), Reply> {

@@ -492,6 +492,7 @@ impl Driver {
         let lacks_address = |leader| cluster.member(leader).is_none_or(|it| it.http_url.is_empty());
         let certificate = self.shared.tls.as_ref().and_then(|tls| tls.current().expiry_alarm());
         let alarms = [self.shared.backup_schedule.alarm(), self.heap.alarm(), certificate];
+        let alarms = alarms.into_iter().chain([self.jobs.scripts.alarm()]);
         let archive = self.durability.archiver.iter().flat_map(Archiver::alarms);
         let shards = self.shared.shard_alarms.borrow().clone();
         let mut facts = LocalFacts::default();
@@ -504,7 +505,7 @@ impl Driver {
         facts.has_bulk_work = self.durability.is_taking_snapshot()
             || self.shared.backup_streams.is_active()
             || script.is_some_and(|script| script.started.elapsed() >= LONG_SCRIPT);
-        facts.alarms = alarms.into_iter().flatten().chain(archive).chain(shards).collect();
+        facts.alarms = alarms.flatten().chain(archive).chain(shards).collect();
         facts.shard_hold = self.shared.shards.as_ref().and_then(|shards| shards.not_ready());
         facts.founding_hold = self.shared.founding.hold.borrow().map(str::to_owned);
         facts

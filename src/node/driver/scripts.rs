@@ -8,8 +8,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raftkv_frontends::task;
+use raftkv_frontends::script_monitor::{ScriptIdentity, ScriptKind};
 use raftkv_frontends::vital::{Vital, in_scope};
+use raftkv_frontends::{Alarm, task};
 use raftkv_lua as lua;
 use raftkv_replica::{Replica, ScriptWork, ScriptsDone};
 use raftkv_storage::keyspace::Reply;
@@ -32,13 +33,17 @@ const SESSION_CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a script may take to stop after its time limit or a kill, before its job is abandoned.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The run time of a job at which the alarm `long_script` is raised. It is below the default time
+/// limit, so that a script that is aborted each time is named too.
+const ALARM_DELAY: Duration = Duration::from_secs(3);
+
 /// The event loop's end of the script thread.
 #[derive(Debug)]
 pub(super) struct ScriptThread {
     shared: Arc<NodeShared>,
     channels: Option<Channels>,
-    /// Whether the thread has a job. The replica may have abandoned it.
-    is_busy: bool,
+    /// When the thread got its job, if it has one. The replica may have abandoned it.
+    busy_since: Option<Instant>,
     /// When the running script was first seen to be killed or over its time limit.
     stopping_since: Option<Instant>,
 }
@@ -53,11 +58,11 @@ struct Channels {
 impl ScriptThread {
     pub(super) fn new(shared: Arc<NodeShared>, replica: &mut Replica) -> Self {
         replica.set_script_control(Arc::new(lua::Control::new(Arc::clone(&shared.script_monitor))));
-        Self { shared, channels: None, is_busy: false, stopping_since: None }
+        Self { shared, channels: None, busy_since: None, stopping_since: None }
     }
 
     pub(super) fn is_idle(&self) -> bool {
-        !self.is_busy
+        self.busy_since.is_none()
     }
 
     /// Starts a job on the idle thread. Fails if the thread cannot be created.
@@ -68,15 +73,34 @@ impl ScriptThread {
         };
         // The thread ends early only together with the node.
         let _ = channels.jobs.send(job);
-        self.is_busy = true;
+        self.busy_since = Some(Instant::now());
         Ok(())
     }
 
     /// Waits for a job to end. Returns `None` if there is none. Cancel-safe.
     pub(super) async fn next_done(&mut self) -> Option<ScriptsDone> {
-        let done = self.channels.as_mut().filter(|_| self.is_busy)?.results.recv().await?;
-        (self.is_busy, self.stopping_since) = (false, None);
+        let done =
+            self.channels.as_mut().filter(|_| self.busy_since.is_some())?.results.recv().await?;
+        (self.busy_since, self.stopping_since) = (None, None);
         Some(done)
+    }
+
+    /// Returns an alarm that names the running script, once writes have waited for some seconds.
+    pub(super) fn alarm(&self) -> Option<Alarm> {
+        let waited = self.busy_since?.elapsed();
+        let monitor = Some(&self.shared.script_monitor).filter(|_| waited >= ALARM_DELAY)?;
+        let (kind, ScriptIdentity { name, client, .. }) =
+            (monitor.running()?.kind, monitor.identity());
+        let message = format!(
+            "all writes have waited {} s for {} {} of client {}; to stop it and discard its \
+             writes, run '{}'",
+            waited.as_secs(),
+            if kind == ScriptKind::Eval { "script" } else { "function" },
+            name.escape_ascii(),
+            client.as_deref().unwrap_or("(unknown)").escape_debug(),
+            kind.kill_command(),
+        );
+        Some(Alarm::new("long_script", None, message))
     }
 
     /// Kills a script whose result will be discarded, and abandons the job of one that does not
@@ -85,7 +109,7 @@ impl ScriptThread {
     pub(super) fn supervise(&mut self, replica: &mut Replica) {
         self.shared.set_script_delay_ms(replica.script_delay_ms());
         let monitor = &self.shared.script_monitor;
-        let Some(script) = self.is_busy.then(|| monitor.running()).flatten() else { return };
+        let Some(script) = self.busy_since.and_then(|_| monitor.running()) else { return };
         let deadline = monitor.time_limit().deadline(script.started, monitor.last_progress());
         let is_overdue = Instant::now() > deadline;
         if !replica.is_running_scripts() {

@@ -353,6 +353,10 @@ impl Store for Handle {
         self.feature_level().has_joined_batches()
     }
 
+    fn is_delayed_by_script(&self) -> bool {
+        self.shared.script_delay_ms() > 0
+    }
+
     fn connection_runtime(&self) -> Option<tokio::runtime::Handle> {
         self.shared.io_threads.next_runtime()
     }

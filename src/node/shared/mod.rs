@@ -221,11 +221,15 @@ impl NodeShared {
         self.script_delay_ms.store(ms, Ordering::Relaxed);
     }
 
+    pub(crate) fn script_delay_ms(&self) -> u64 {
+        self.script_delay_ms.load(Ordering::Relaxed)
+    }
+
     /// Returns how long a request may wait for its outcome. Any write may have to wait for a
     /// script, so the timeout grows with the script time limit, and during a long script.
     pub(crate) fn request_timeout(&self) -> Duration {
         let extra_ms = self.script_monitor.time_limit_ms().saturating_sub(DEFAULT_TIME_LIMIT_MS);
-        let extra_ms = extra_ms.saturating_add(self.script_delay_ms.load(Ordering::Relaxed));
+        let extra_ms = extra_ms.saturating_add(self.script_delay_ms());
         // The cap keeps deadlines representable, whatever CONFIG SET was given.
         REQUEST_TIMEOUT + Duration::from_millis(extra_ms.min(u32::MAX.into()))
     }

@@ -58,7 +58,8 @@ pub enum ToLeader {
         /// The command.
         call: BlockedCall,
     },
-    /// Cancels a blocking command. Its response is the acknowledgement.
+    /// Cancels a blocking command, or a script that has not started. Its response is the
+    /// acknowledgement. Versions up to 0.1.3 ignore it for a script.
     Cancel(Tag),
 }
 

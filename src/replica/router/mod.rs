@@ -249,7 +249,8 @@ impl Router {
         self.sender.cancel(id);
     }
 
-    /// Cancels a request whose client has disconnected, and makes no further attempt.
+    /// Cancels a request whose client has disconnected, and makes no further attempt. A script
+    /// that waits in the leader's queue does not start.
     pub fn abandon(&mut self, id: RequestId) {
         self.sender.abandon(id);
     }

@@ -152,7 +152,10 @@ impl Receiver {
                 }
             }
             ToLeader::Cancel(tag) => {
-                output.extend(self.waiters.cancel(JobId { source, tag }).map(Output::Unblock));
+                let job = JobId { source, tag };
+                let is_batch = |job: &_| self.jobs.contains_key(job) && !self.waiters.contains(job);
+                let batch = Some(job).filter(is_batch);
+                output.extend(batch.or_else(|| self.waiters.cancel(job)).map(Output::Unblock));
             }
         }
     }

@@ -435,11 +435,12 @@ impl Sender {
         self.queued.extend(self.order.successors(id));
     }
 
-    /// Cancels the attempt in flight, if it is a blocking command.
+    /// Cancels the attempt in flight, if it is a blocking command, or a script whose client has
+    /// left.
     fn unblock(&mut self, id: RequestId) {
         let request = self.request(id);
         let tag = Tag { request: id, attempt: request.attempt };
-        match request.in_flight.filter(|_| request.is_blocking()) {
+        match request.in_flight.filter(|_| request.is_blocking() || request.is_abandoned) {
             Some(Destination::Local) => {
                 self.output.push_back(Output::Unblock(JobId { source: None, tag }));
             }

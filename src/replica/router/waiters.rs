@@ -31,6 +31,10 @@ impl Waiters {
         self.waiters.insert(job, Waiter { tag: job.tag, request: None, is_cancelled: false });
     }
 
+    pub(super) fn contains(&self, job: &JobId) -> bool {
+        self.waiters.contains_key(job)
+    }
+
     pub(super) fn note_submitted(&mut self, job: JobId, request: RequestId) {
         if let Some(waiter) = self.waiters.get_mut(&job) {
             waiter.request = Some(request);

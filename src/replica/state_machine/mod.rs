@@ -150,7 +150,8 @@ impl Replica {
             Input::Tick(disk_hangs) => {
                 control.tick(disk_hangs, common, applier);
                 control.raise_versions(writes, common, applier);
-                if self.applier.is_offloaded() && self.script_delay_ms() > 0 {
+                let has_backlog = self.applied() < self.common.raft.last().index;
+                if has_backlog && self.script_delay_ms() > 0 {
                     self.control.monitor.restart_lag_timer(&self.common.clock);
                 }
                 self.tick_timers();
@@ -191,7 +192,7 @@ impl Replica {
             }
             Input::LogRead(read, entries) => raft.finish_log_read(read, entries),
             Input::Digest(checkpoint) => control.monitor.finish_digest(checkpoint, raft),
-            Input::Unblock(request) => writes.blocked.cancel(request, outbox),
+            Input::Unblock(request) => writes.cancel(request, outbox),
             Input::Administer(request, action) => control.administer(request, action, common),
             Input::ChangeMembers(request, change) => {
                 control.change_members(request, change, common, self.applier.keyspace())
@@ -246,6 +247,7 @@ impl Replica {
         // Reads are authorized when they run.
         if batch.has_writes() {
             cx.clock.start();
+            writes.queues.note_request(request, &batch);
             let users = cx.leadership.as_ref().map(|it| it.users(cx.raft, cx.applier));
             batch.reauthorize(users.unwrap_or(cx.applier.users()));
         }

@@ -9,8 +9,9 @@ use super::peers::Peers;
 
 /// A job that makes progress for less time fits into the normal timeouts.
 const LONG_JOB_MS: u64 = 2_000;
-/// Applying a job's effects is expected to take at most this many times as long as the job.
-const APPLY_FACTOR: u64 = 2;
+/// The leader and then a follower apply a job's effects, and reads on that follower wait for both.
+/// Each is expected to take at most twice as long as the job.
+const APPLY_FACTOR: u64 = 4;
 /// The time for committing the effects and serving the waiting requests, or for a failover.
 const GRACE_MS: u64 = 10_000;
 
@@ -24,7 +25,7 @@ pub(super) struct ScriptDelay {
 
 impl ScriptDelay {
     /// The limit of the extension, which bounds the wait behind an endless series of long jobs.
-    const MS_MAX: u64 = 180_000;
+    const MS_MAX: u64 = 300_000;
 
     /// Records the start of the running job, and the time of its last progress.
     pub(super) fn note_progress(&mut self, started_ms: u64, progress_ms: u64) {

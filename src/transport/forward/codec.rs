@@ -76,8 +76,10 @@ impl Message for ToLeader {
                 (NO_TAG, Wire::Ping(proto::Ping { is_eager, wants_progress }))
             }
             Self::Execute { tag, dedup_id, batch } => {
-                let batch = batch.to_wire_with(callers).into();
-                (tag, Wire::Execute(proto::Execute { dedup_id: dedup_id.map(encode_id), batch }))
+                let client = batch.client().map(|it| String::from(&**it)).unwrap_or_default();
+                let (batch, dedup_id) =
+                    (batch.to_wire_with(callers).into(), dedup_id.map(encode_id));
+                (tag, Wire::Execute(proto::Execute { dedup_id, batch, client }))
             }
             Self::Block { tag, call: BlockedCall { call, db, dedup_id, caller } } => {
                 let caller = caller.map(|it| it.to_wire(false)).unwrap_or_default().into();
@@ -107,8 +109,12 @@ fn decode_request(tag: Tag, wire: Wire, callers: &mut CallerDecoder) -> Option<T
         Wire::Ping(proto::Ping { is_eager, wants_progress }) => {
             ToLeader::Ping { is_eager, wants_progress }
         }
-        Wire::Execute(proto::Execute { dedup_id, batch }) => {
-            let batch = Arc::new(Batch::from_wire_with(&batch, callers)?);
+        Wire::Execute(proto::Execute { dedup_id, batch, client }) => {
+            let mut batch = Batch::from_wire_with(&batch, callers)?;
+            if !client.is_empty() {
+                batch.set_client(client.into());
+            }
+            let batch = Arc::new(batch);
             ToLeader::Execute { tag, dedup_id: optional(dedup_id, decode_id)?, batch }
         }
         Wire::Block(proto::Block { dedup_id, db, call, caller }) => {

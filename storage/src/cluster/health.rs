@@ -222,6 +222,7 @@ impl Alarm {
         "learner_too_small",
         "log_time_ahead",
         "log_time_behind",
+        "long_script",
         "max_value_bytes_mismatch",
         "members_mismatch",
         "memory_high",

@@ -165,6 +165,12 @@ pub mod cache {
 /// Errors and size units of the memory limit.
 pub mod memory {
     pub use super::db::scratch::NO_WORKING_MEMORY;
+    #[doc(hidden)]
+    pub use super::engine::handout_rules::Handout;
+    #[doc(hidden)]
+    pub use super::engine::handouts::{HandoutRoute, Handouts};
+    #[doc(hidden)]
+    pub use super::engine::memory::is_out_of_memory;
     pub use super::engine::memory::{OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY, parse_size};
     pub use super::engine::working_memory::{Loan, Pressure, Reservation, WorkingMemory};
 }
@@ -196,6 +202,8 @@ pub mod reshard {
 /// Script execution with effects replication, and the store of script sources.
 pub mod script {
     pub use super::db::scripts::{Libraries, ScriptChange, ScriptStore, Sha};
+    #[doc(hidden)]
+    pub use super::engine::script::cursor::is_killed;
     pub use super::engine::script::host::{Aborted, Host};
     #[doc(hidden)]
     pub use super::engine::script::sharing::SharedEntry;

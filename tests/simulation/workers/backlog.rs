@@ -97,7 +97,10 @@ fn transaction(lines: &str) -> Commands {
 
 fn fill() -> Commands {
     let add = |job| {
-        format!("RPUSH backlog:list {job}; ZADD backlog:zset 1 {job}; XADD backlog:stream * f v; ")
+        // Popping this member frees more than the other two takes add, so the data shrinks.
+        let member = format!("{job:0300}");
+        format!("RPUSH backlog:list {job}; ZADD backlog:zset 1 {member}; ")
+            + "XADD backlog:stream * f v; "
     };
     transaction(&((0..JOBS).map(add).collect::<String>() + "XGROUP CREATE backlog:stream g 0"))
 }

@@ -51,12 +51,25 @@ impl Connection<'_> {
             if self.socket.poll_more(context) {
                 self.note_input();
             }
+            if self.socket.is_at_eof() {
+                self.abandon_writes();
+            }
             // Another thread may have killed the client before it sent these requests.
             if self.has_requests() && !self.context.client.is_killed() {
                 let _ = self.poll_next_batch(context);
             }
         }
         ended
+    }
+
+    /// Tells the store that the client may have left. Its scripts then do not start after a long
+    /// wait.
+    #[cold]
+    fn abandon_writes(&self) {
+        let writes = self.in_flight.iter().filter(|(_, started)| started.has_writes);
+        writes
+            .filter_map(|(_, started)| started.reservation.as_ref())
+            .for_each(Reservation::abandon);
     }
 
     /// Dispatches new requests, and starts their batch at the time that the store has asked for. A

@@ -315,6 +315,9 @@ impl<'a> Executor<'a> {
         let needs_reservation = is_remote || batch.may_need_reservation();
         let reservation = needs_reservation.then(|| self.context.new_reservation())??;
         batch.set_reservation(reservation.clone());
+        if batch.is_speculative() {
+            batch.set_client(self.context.client.description());
+        }
         Some(reservation)
     }
 
@@ -367,7 +370,8 @@ impl<'a> Executor<'a> {
                 if let Some(request) = &self.direct {
                     request.prepare(&mut batch, shared.backend.store.feature_level());
                 }
-                let watched = reservation.as_ref().filter(|_| batch.is_interruptible());
+                let may_take_long = batch.is_interruptible() || batch.is_speculative();
+                let watched = reservation.as_ref().filter(|_| may_take_long);
                 let outcome = shared.backend.store.execute(batch);
                 let result = match watched {
                     Some(reservation) => Box::pin(watch_client(outcome, reservation, sink)).await,

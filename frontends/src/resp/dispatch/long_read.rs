@@ -1,4 +1,5 @@
-//! Tells the store when the client of a long read has left, so that the read stops.
+//! Tells the store when a client has left, so that its long read stops, or its queued script
+//! does not start.
 
 use std::future::pending;
 
@@ -20,7 +21,7 @@ impl Drop for Guard<'_> {
     }
 }
 
-/// Waits for the outcome of a read, and abandons its reservation if the client's input ends.
+/// Waits for the outcome of a batch, and abandons its reservation if the client's input ends.
 pub(super) async fn watch_client<T>(
     outcome: impl Future<Output = T>,
     reservation: &Reservation,

@@ -8,7 +8,7 @@ use std::io;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::Poll;
 use std::time::Instant;
 
@@ -89,6 +89,7 @@ pub(crate) struct Client {
     pub(crate) id: u64,
     pub(crate) peer: String,
     pub(crate) local: String,
+    description: OnceLock<Arc<str>>,
     pub(crate) since: Instant,
     pub(crate) input_bytes: Counter,
     pub(crate) output_bytes: Counter,
@@ -195,6 +196,7 @@ impl Client {
             id,
             peer,
             local,
+            description: OnceLock::new(),
             since: Instant::now(),
             input_bytes: Counter::default(),
             output_bytes: Counter::default(),
@@ -210,6 +212,13 @@ impl Client {
             is_changing_users: AtomicBool::new(false),
             is_muted: AtomicBool::new(false),
         }
+    }
+
+    /// Returns the fields of CLIENT LIST that identify the client and its node.
+    pub(crate) fn description(&self) -> Arc<str> {
+        let Self { id, peer, local, .. } = self;
+        let describe = || format!("id={id} addr={peer} laddr={local}").into();
+        Arc::clone(self.description.get_or_init(describe))
     }
 
     /// Returns the IP address to which the client has connected, if it uses a socket.

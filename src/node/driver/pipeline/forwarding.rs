@@ -18,7 +18,7 @@ use tokio::time::Instant;
 use super::blocked::BlockedClients;
 use super::followers::RelayedProgress;
 use super::offers::{Grant, Offers, Waiting};
-use super::pending::Submission;
+use super::pending::{Submission, has_left};
 use super::replies::Replies;
 use crate::requests::group_commit::BatchId;
 use crate::requests::request::{BlockedClient, BlockingRequest, Request, Ticket};
@@ -33,6 +33,8 @@ struct RoutedBatch {
     _permit: Option<OwnedSemaphorePermit>,
     /// The request's working memory. The connection shares it until the replies are sent.
     reservation: Option<Reservation>,
+    /// When it arrived, if it runs on the leader's script thread and has not been withdrawn.
+    script_since: Option<Instant>,
 }
 
 /// The router, and everything that waits for its output.
@@ -102,15 +104,28 @@ impl Forwarding {
         &mut self,
         Submission { mut batch, reply, permit, batch_id }: Submission,
         replica: &mut Replica,
+        now: Instant,
     ) {
         let id = self.next_id();
         let is_whole = !replica.keyspace().shorten_for_routing(&mut batch);
         let reservation = batch.reservation().cloned();
+        let script_since = batch.is_speculative().then_some(now);
         self.router.submit(id, batch, replica);
         if let Some(position) = self.router.position(id).filter(|_| is_whole) {
             batch_id.place(&reply, position);
         }
-        self.batches.insert(id, RoutedBatch { reply, batch_id, _permit: permit, reservation });
+        let batch = RoutedBatch { reply, batch_id, _permit: permit, reservation, script_since };
+        self.batches.insert(id, batch);
+    }
+
+    /// Withdraws the scripts that have not started, if their clients have left.
+    pub(super) fn withdraw_scripts(&mut self, now: Instant) {
+        for (id, RoutedBatch { reply, reservation, script_since, .. }) in &mut self.batches {
+            if script_since.take_if(|it| has_left(reply, reservation.as_ref(), *it, now)).is_some()
+            {
+                self.router.abandon(*id);
+            }
+        }
     }
 
     pub(super) fn block(&mut self, request: BlockingRequest, replica: &mut Replica) {

@@ -160,6 +160,8 @@ impl RequestPipeline {
         self.shared.working_memory.set_limit(self.shared.limits.working_memory_bytes(data_bytes));
         self.memory.expire(context.now, request_timeout);
         self.pending.expire(context.now, request_timeout);
+        self.pending.withdraw_scripts(context.replica, context.now);
+        self.forwarding.withdraw_scripts(context.now);
         self.forwarding.tick(context.replica, request_timeout);
         self.memory.yield_to_replies(self.forwarding.lacks_memory());
     }
@@ -276,7 +278,7 @@ impl RequestPipeline {
                 let is_routed = !reply.is_job() && self.forwarding.routes(&batch, replica);
                 let submission = Submission { batch, reply, permit, batch_id };
                 if is_routed {
-                    self.forwarding.submit(submission, replica);
+                    self.forwarding.submit(submission, replica, context.now);
                 } else {
                     self.admit(submission, context);
                 }

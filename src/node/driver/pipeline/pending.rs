@@ -20,6 +20,21 @@ use crate::requests::group_commit::BatchId;
 use crate::requests::request::{BlockedClient, Ticket, timeout_error};
 use crate::requests::responder::Responder;
 
+/// The age at which a script whose client has left is withdrawn, unless it has started. A client
+/// that has only half-closed its connection looks the same, and still waits for the reply.
+const WITHDRAWAL_AGE: Duration = Duration::from_secs(1);
+
+/// Returns whether the client of a batch that arrived at `since` is taken to have left.
+pub(super) fn has_left(
+    reply: &Responder,
+    reservation: Option<&Reservation>,
+    since: Instant,
+    now: Instant,
+) -> bool {
+    now - since >= WITHDRAWAL_AGE
+        && (reservation.is_some_and(Reservation::is_abandoned) || reply.is_closed())
+}
+
 /// A batch that has not reached the replica yet.
 #[derive(Debug)]
 pub(super) struct Submission {
@@ -102,10 +117,31 @@ impl PendingRequests {
         self.blocked.job(id)
     }
 
-    /// Cancels a blocking command. It stays pending until the replica reports its outcome.
+    /// Cancels a blocking command, or a job with scripts. It stays pending until the replica
+    /// reports its outcome.
     pub(super) fn unblock(&self, replica: &mut Replica, ticket: Ticket) {
-        if let Some(id) = self.blocked.request(ticket) {
-            replica.stop_waiting(id);
+        let Some(id) = self.blocked.request(ticket).or_else(|| self.batch_of(ticket)) else {
+            return;
+        };
+        replica.stop_waiting(id);
+    }
+
+    fn batch_of(&self, ticket: Ticket) -> Option<RequestId> {
+        let Ticket::Job(job) = ticket else { return None };
+        let is_it = |batch: &InFlight| matches!(&batch.reply, Responder::Job(it, _) if **it == job);
+        self.batches.iter().find(|(_, batch)| is_it(batch)).map(|(id, _)| *id)
+    }
+
+    /// Withdraws the scripts that have not started, if their clients have left. The router does so
+    /// for its jobs.
+    pub(super) fn withdraw_scripts(&self, replica: &mut Replica, now: Instant) {
+        if !replica.is_running_scripts() {
+            return;
+        }
+        for (id, InFlight { reply, reservation, since, .. }) in &self.batches {
+            if !reply.is_job() && has_left(reply, reservation.as_ref(), *since, now) {
+                replica.stop_waiting(*id);
+            }
         }
     }
 

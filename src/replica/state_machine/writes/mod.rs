@@ -7,6 +7,7 @@
 mod attempts;
 mod blocked;
 mod claims;
+mod handouts;
 mod learners;
 mod loan;
 mod memory;
@@ -21,6 +22,7 @@ use raftkv_raft::{NotLeader, Raft, Role, Write};
 use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, Position, time_entry};
+use raftkv_storage::keyspace::memory::{HandoutRoute, OUT_OF_MEMORY};
 use raftkv_storage::keyspace::waits::{BlockedCall, WaitQueue, is_nothing};
 use raftkv_storage::keyspace::{Keyspace, Reply, reshard};
 use raftkv_storage::types::{EntryId, Index, NodeId};
@@ -33,6 +35,7 @@ use super::outbox::{Outbox, RequestId, not_done};
 use super::peers::Peers;
 
 use blocked::{BlockedClients, Selection};
+use handouts::QueueWatch;
 use learners::Learners;
 use memory::{Backpressure, MemoryLimit};
 use pending::PendingWrites;
@@ -61,6 +64,7 @@ pub(crate) struct Writes {
     pub(super) attempts: AttemptFence,
     scripts: Scripts,
     memory: MemoryLimit,
+    pub(super) queues: QueueWatch,
     backpressure: Backpressure,
     learners: Learners,
 }
@@ -74,6 +78,7 @@ impl Writes {
             attempts: AttemptFence::default(),
             scripts: Scripts::default(),
             memory: MemoryLimit::default(),
+            queues: QueueWatch::default(),
             backpressure: Backpressure::default(),
             learners: Learners::new(raft),
         }
@@ -126,6 +131,17 @@ impl Writes {
         {
             cx.outbox.redirect(request, cx.raft.leader());
             return false;
+        }
+        match self.queues.handouts.route(&batch, cx.applier.keyspace()) {
+            HandoutRoute::Speculate if self.scripts.has_thread() && cx.leadership.is_some() => {
+                self.scripts.submit(request, batch, cx.clock, cx.outbox);
+                return true;
+            }
+            HandoutRoute::Refuse if cx.leadership.is_some() => {
+                cx.outbox.respond(request, Ok(vec![OUT_OF_MEMORY; batch.len()]));
+                return false;
+            }
+            _ => {}
         }
         if let Err(replies) = self.memory.reserve(&batch, cx) {
             cx.outbox.respond(request, Ok(replies));
@@ -355,6 +371,7 @@ impl Writes {
     pub(super) fn step_down(&mut self, cx: &mut ReplicaContext<'_>) {
         self.pending.abandon_uncommitted(cx.raft, cx.outbox);
         self.redirect_waiting(cx.raft.leader(), cx.outbox);
+        self.queues = QueueWatch::default();
     }
 
     /// Ends the requests that have no log entry, as not done.
@@ -366,6 +383,14 @@ impl Writes {
 
 /// Blocked clients.
 impl Writes {
+    /// Ends the wait of a blocked client, or withdraws a script that has not started.
+    pub(super) fn cancel(&mut self, request: RequestId, outbox: &mut Outbox) {
+        match self.blocked.call(request) {
+            Some(_) => self.blocked.cancel(request, outbox),
+            None => self.scripts.withdraw(request, outbox),
+        }
+    }
+
     /// Returns whether blocked clients can be retried now. A deposed leader redirects them at the
     /// end of this iteration.
     fn can_retry(&self, cx: &ReplicaContext<'_>) -> bool {
@@ -448,6 +473,7 @@ impl Writes {
     /// Updates the blocked clients after an iteration's entries and reads.
     pub(super) fn update_blocked(&mut self, changes: &[Change], cx: &mut ReplicaContext<'_>) {
         self.end_loan(cx);
+        self.queues.note_outcomes(cx);
         self.blocked.mark_ready(changes);
         self.blocked.finish_attempts(cx.applier.keyspace(), cx.outbox);
         self.blocked.revoke(cx.applier.users(), cx.outbox);
@@ -501,7 +527,8 @@ impl Writes {
     /// Starts a job with the queued scripts, if that is possible now.
     pub(crate) fn start_scripts(&mut self, cx: &mut ReplicaContext<'_>) -> Option<ScriptWork> {
         self.end_loan(cx);
-        self.scripts.start(self.backpressure.holds_scripts, &mut self.blocked, cx)
+        let (awaits_eviction, handouts) = (self.backpressure.holds_scripts, &self.queues.handouts);
+        self.scripts.start(awaits_eviction, &mut self.blocked, handouts, cx)
     }
 
     /// Takes back the blocked clients that were lent to a job, if it has ended in any way.
@@ -513,7 +540,8 @@ impl Writes {
 
     /// Appends the effects of a job.
     pub(super) fn finish_scripts(&mut self, done: ScriptsDone, cx: &mut ReplicaContext<'_>) {
-        let mut results = self.scripts.finish(done, cx).into_iter().peekable();
+        let results = self.scripts.finish(done, &mut self.queues.handouts, cx);
+        let mut results = results.into_iter().peekable();
         while let Some(next) = results.peek_mut().filter(|next| next.after == cx.raft.last()) {
             let has_left = |(request, _): &(RequestId, Reply)| self.blocked.is_cancelled(*request);
             if self.scripts.was_long() && next.served.iter().any(has_left) {

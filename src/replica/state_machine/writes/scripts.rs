@@ -12,18 +12,25 @@
 //!
 //! A and C share one entry if they write different keys.
 //!
+//! After a long job, the next one waits for followers to confirm their woken clients (see
+//! `wakeups`). Those clients' pops could otherwise be proposed only after two more jobs.
+//!
 //! If a job's effects are appended unchanged, the next job reuses its [`Fork`] of the keyspace.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use raftkv_raft::Raft;
 use raftkv_storage::keyspace::command::{Args, Batch, EntryHeader, Spec};
-use raftkv_storage::keyspace::memory::{OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
+use raftkv_storage::keyspace::memory::{
+    Handout, Handouts, OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY,
+};
 use raftkv_storage::keyspace::reshard::is_control;
-use raftkv_storage::keyspace::script::{Evaluated, Interpreter, SharedEntry, Speculation};
+use raftkv_storage::keyspace::script::{
+    Evaluated, Interpreter, SharedEntry, Speculation, is_killed,
+};
 use raftkv_storage::keyspace::{Keyspace, Lookups, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{EntryId, Index, NodeId, Payload};
@@ -99,6 +106,7 @@ pub struct ScriptsDone {
     results: Vec<ScriptResult>,
     not_run: Vec<Queued>,
     fork: Option<Fork>,
+    handouts: Vec<Handout>,
 }
 
 impl ScriptsDone {
@@ -194,8 +202,10 @@ impl ScriptWork {
                 break;
             }
         }
+        let handouts = speculation.take_handouts();
         let fork = speculation.suspend().then_some(Fork { speculation, last: tip });
-        ScriptsDone { job, results, not_run: requests.map(|(queued, _)| queued).collect(), fork }
+        let not_run = requests.map(|(queued, _)| queued).collect();
+        ScriptsDone { job, results, not_run, fork, handouts }
     }
 }
 
@@ -205,6 +215,10 @@ pub(super) struct Scripts {
     queue: VecDeque<Queued>,
     /// The number of the running job, and its requests.
     running: Option<(u64, Vec<RequestId>)>,
+    /// The requests of the running job that must not start if they return to the queue.
+    withdrawn: BTreeSet<RequestId>,
+    /// Until when the next job waits for woken clients, once it has begun to.
+    yields_until_ms: Option<u64>,
     last_job: u64,
     last_job_started_ms: u64,
     last_job_ended_ms: u64,
@@ -278,6 +292,44 @@ impl Scripts {
         }
     }
 
+    /// Refuses a request whose client has left, unless it has started.
+    pub(super) fn withdraw(&mut self, request: RequestId, outbox: &mut Outbox) {
+        if self.running.as_ref().is_some_and(|(_, requests)| requests.contains(&request)) {
+            self.withdrawn.insert(request);
+        } else if let Some(at) = self.queue.iter().position(|queued| queued.request == request) {
+            self.queue.remove(at);
+            outbox.respond(request, Err(Error::Unavailable(Unavailable::Busy)));
+        }
+    }
+
+    /// After a job, refuses the withdrawn requests, and those that repeat a killed one. A client
+    /// that times out often sends its request again, and each attempt would need another kill.
+    fn refuse_unwanted(&mut self, results: &[ScriptResult], outbox: &mut Outbox) {
+        let killed = results.iter().filter(|it| it.evaluated.replies.iter().any(is_killed));
+        let killed: Vec<_> = killed.map(|result| &*result.queued.batch).collect();
+        let withdrawn = std::mem::take(&mut self.withdrawn);
+        if killed.is_empty() && withdrawn.is_empty() {
+            return;
+        }
+        self.queue.retain(|Queued { request, batch, .. }| {
+            let is_unwanted =
+                withdrawn.contains(request) || killed.iter().any(|it| batch.repeats(it));
+            if is_unwanted {
+                outbox.respond(*request, Err(Error::Unavailable(Unavailable::Busy)));
+            }
+            !is_unwanted
+        });
+    }
+
+    /// Returns whether the next job waits for followers to confirm their woken clients. It waits
+    /// at most half as long as the last job ran.
+    fn yields_to_wakeups(&mut self, blocked: &BlockedClients, now_ms: u64) -> bool {
+        let wait_ms = self.last_job_ended_ms.saturating_sub(self.last_job_started_ms) / 2;
+        self.was_long()
+            && blocked.wakeups.awaits_confirmation()
+            && now_ms < *self.yields_until_ms.get_or_insert(now_ms + wait_ms)
+    }
+
     fn intercept(&self, batch: &Batch) -> Option<Reply> {
         let control = self.control.as_ref().filter(|_| batch.len() == 1)?;
         let mut args = Args::default();
@@ -307,6 +359,7 @@ impl Scripts {
         &mut self,
         awaits_eviction: bool,
         blocked: &mut BlockedClients,
+        handouts: &Handouts,
         cx: &mut ReplicaContext<'_>,
     ) -> Option<ScriptWork> {
         self.has_thread = true;
@@ -314,6 +367,10 @@ impl Scripts {
         if self.queue.is_empty() || must_wait || cx.is_paused() {
             let idle_from_ms = self.last_job_ended_ms + FORK_IDLE_MS;
             cx.applier.fork.take_if(|_| cx.clock.monotonic_ms() >= idle_from_ms);
+            return None;
+        }
+        if self.yields_to_wakeups(blocked, cx.clock.monotonic_ms()) {
+            self.is_stalled = false;
             return None;
         }
         let unapplied = unapplied_commands(cx.raft, cx.applier);
@@ -325,18 +382,20 @@ impl Scripts {
             queued.awaited.find(&queued.batch, blocked, cx.applier.proposal_level());
         }
         self.last_job += 1;
-        self.held_ticks = 0;
+        (self.held_ticks, self.yields_until_ms) = (0, None);
         self.last_job_started_ms = cx.clock.monotonic_ms();
         let job = self.last_job;
         self.running = Some((job, requests.iter().map(|(queued, _)| queued.request).collect()));
         // Only another leader can have replaced entries that the fork reflects.
-        let speculation = match cx.applier.fork.take().filter(|fork| fork.last.term == last.term) {
-            Some(Fork { mut speculation, .. }) => {
-                speculation.resume(cx.applier.keyspace());
-                speculation
-            }
-            None => Box::new(Speculation::new(cx.applier.keyspace())),
-        };
+        let mut speculation =
+            match cx.applier.fork.take().filter(|fork| fork.last.term == last.term) {
+                Some(Fork { mut speculation, .. }) => {
+                    speculation.resume(cx.applier.keyspace());
+                    speculation
+                }
+                None => Box::new(Speculation::new(cx.applier.keyspace())),
+            };
+        speculation.follow_handouts(handouts);
         let loan = Loan::new(requests.iter().map(|(queued, _)| &queued.awaited), blocked);
         Some(ScriptWork {
             job,
@@ -355,6 +414,7 @@ impl Scripts {
     pub(super) fn finish(
         &mut self,
         done: ScriptsDone,
+        handouts: &mut Handouts,
         cx: &mut ReplicaContext<'_>,
     ) -> Vec<ScriptResult> {
         if self.running.take_if(|(job, _)| *job == done.job).is_none() {
@@ -364,6 +424,8 @@ impl Scripts {
         }
         (cx.applier.fork, self.last_job_ended_ms) = (done.fork, cx.clock.monotonic_ms());
         self.requeue(done.not_run.into_iter());
+        self.refuse_unwanted(&done.results, cx.outbox);
+        done.handouts.into_iter().for_each(|it| handouts.note(it, cx.applier.keyspace()));
         done.results
     }
 

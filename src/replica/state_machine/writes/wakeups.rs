@@ -92,6 +92,11 @@ impl Wakeups {
         self.is_due
     }
 
+    /// Returns whether a node has yet to confirm a client.
+    pub(super) fn awaits_confirmation(&self) -> bool {
+        self.woken.values().any(|wakeup| wakeup.state == State::Asked)
+    }
+
     pub(super) fn is_slow(&self, node: NodeId) -> bool {
         self.slow_nodes.contains_key(&node)
     }

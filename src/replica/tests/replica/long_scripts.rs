@@ -41,7 +41,9 @@ fn all_nodes_extend_their_timeouts_only_around_a_long_script() {
     evaluate(&mut cluster, leader);
     assert_eq!(cluster.outcome(queued), Some(&Ok(vec![Reply::Integer(2)])));
 
-    cluster.tick(3_600);
+    cluster.tick(4_700);
+    assert!(delays(&cluster).iter().all(|ms| *ms > 48_000), "reads may wait for two slow applies");
+    cluster.tick(1_300);
     assert_eq!(delays(&cluster), [0; 3]);
 }
 
@@ -60,6 +62,6 @@ fn nodes_stay_ready_for_a_limited_time_while_they_apply_a_long_script() {
     cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
     cluster.tick(1_000);
     assert_eq!(ready(&cluster), 3);
-    cluster.tick(1_300);
+    cluster.tick(1_800);
     assert_eq!(ready(&cluster), 0);
 }

@@ -12,6 +12,7 @@ mod elections;
 mod entry_costs;
 mod fitness;
 mod founding;
+mod full_queues;
 mod incarnations;
 mod index_builds;
 mod key_counts;

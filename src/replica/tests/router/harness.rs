@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftkv_raft::{Options, Role};
 use raftkv_replica::limits::Limits;
 use raftkv_replica::router::{Frame, JobId, Output, Progress, Router, Tag, ToFollower};
-use raftkv_replica::{Outcome, Replica, RequestId, ScriptWork, Settings};
+use raftkv_replica::{Input, Outcome, Replica, RequestId, ScriptWork, Settings};
 use raftkv_storage::keyspace::command::{Position, lookup};
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
@@ -28,6 +28,8 @@ pub(super) struct Node {
 pub(super) struct Routed {
     nodes: BTreeMap<NodeId, Node>,
     last_id: u64,
+    wall_ms: u64,
+    now_us: u64,
     /// Nodes that exchange no messages.
     pub(super) isolated: BTreeSet<NodeId>,
     /// Nodes that receive no Raft messages.
@@ -70,7 +72,8 @@ impl Routed {
         cluster.exchanges_reports = true;
         let leader = cluster.elect();
         cluster.tick(20);
-        let mut routed = Self::default();
+        let (wall_ms, now_us) = (cluster.wall_ms[&leader], cluster.now_us);
+        let mut routed = Self { wall_ms, now_us, ..Self::default() };
         for (session, (id, replica)) in (1..).zip(cluster.replicas) {
             assert_eq!(replica.keyspace().cluster().level, level);
             let router = Router::new(session, &replica, Limits::default());
@@ -165,6 +168,17 @@ impl Routed {
                 router.tick(replica);
             }
             self.settle();
+        }
+    }
+
+    /// As [`Routed::tick`], and also advances the replicas' clocks.
+    pub(super) fn tick_with_clocks(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            self.now_us += 10_000;
+            self.wall_ms += 10;
+            let clocks = || Input::Clocks(self.wall_ms, self.now_us);
+            self.nodes.values_mut().for_each(|node| node.replica.handle(clocks()));
+            self.tick(1);
         }
     }
 

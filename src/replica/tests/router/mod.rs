@@ -6,4 +6,5 @@ mod listening;
 mod offers;
 mod order;
 mod retries;
+mod scripts;
 mod wakeups;

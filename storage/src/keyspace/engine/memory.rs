@@ -46,11 +46,14 @@ pub const TRANSACTION_OUT_OF_MEMORY: Reply = Reply::Error(Cow::Borrowed(
 pub(super) fn has_refused_every_write(mut commands: Commands<'_>, replies: &[Reply]) -> bool {
     let mut is_write = || matches!(commands.skip(), Ok(Some((spec, _))) if spec.is_write());
     let mut writes = replies.iter().filter(|_| is_write()).peekable();
-    writes.peek().is_some()
-        && writes.all(|reply| {
-            *reply == TRANSACTION_OUT_OF_MEMORY
-                || matches!(reply, Reply::Error(text) if text.starts_with(b"OOM "))
-        })
+    writes.peek().is_some() && writes.all(is_out_of_memory)
+}
+
+/// Returns whether a reply refuses a command, a script or a transaction for lack of memory.
+#[must_use]
+pub fn is_out_of_memory(reply: &Reply) -> bool {
+    *reply == TRANSACTION_OUT_OF_MEMORY
+        || matches!(reply, Reply::Error(text) if text.starts_with(b"OOM "))
 }
 
 /// Parses a size in Redis' units: `k`, `m` and `g` are powers of 1000; `kb`, `mb` and `gb` of 1024.

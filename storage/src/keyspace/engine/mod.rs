@@ -16,6 +16,8 @@ mod edit_cost;
 pub(super) mod entry;
 pub(super) mod eviction;
 mod execute;
+pub(super) mod handout_rules;
+pub(super) mod handouts;
 mod hits;
 mod indexing;
 mod key_miss;

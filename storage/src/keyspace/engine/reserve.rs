@@ -16,10 +16,14 @@
 //! command needs no trial, because its [`QueueRole`] determines its effects.
 //!
 //! Apply runs the trials of transactions, so changing a rule here needs a new feature level.
+//!
+//! On the leader, a trial also follows the [`handouts`](super::handouts): it fails if it takes a
+//! job off a withheld queue, and passes if it updates the record of a job that was handed out.
 
 use std::collections::BTreeSet;
 
 use super::entry::Commands;
+use super::handout_rules::{Handout, HandoutRules, KeyId};
 use crate::keyspace::commands::internal::import;
 use crate::keyspace::db::item::Item;
 use crate::keyspace::db::writer::Writer;
@@ -42,8 +46,8 @@ const LEASE_BYTES_MAX: usize = 256;
 /// The share of the reserve that requests may use without taking work.
 const LEASE_PERCENT: u64 = 90;
 
-/// A key's database and hash.
-type QueueId = (DbIndex, u64);
+/// The most job records that are remembered of one request.
+const RECORDS_PER_HANDOUT_MAX: usize = 128;
 
 /// Returns the size of the reserve above a limit. A library that keeps finished jobs makes its
 /// smallest ones almost half larger. A large node can spare only a quarter, because it needs
@@ -78,6 +82,11 @@ pub(super) fn admits_command(spec: &Spec, args: &[&[u8]], writer: &Writer<'_>) -
     is_worker
         && writer.database.cluster().level.has_drain_reserve()
         && fits(SMALL_GROWTH_BYTES, writer)
+}
+
+/// Returns the queue from which a command such as LMOVE takes an element.
+pub(super) fn source_of_move(spec: &Spec, args: &[&[u8]], db: DbIndex) -> Option<KeyId> {
+    (spec.queue_role(args) == QueueRole::Moves).then(|| (db, hash::position(at(args, 0))))
 }
 
 /// Returns whether a transaction may take work, judging by its commands. Any other is refused
@@ -129,16 +138,32 @@ fn has_entries(reply: &Reply) -> bool {
     }
 }
 
+/// Returns whether the reply of a command on a queue may contain an element, and not only a count.
+fn may_have_elements(reply: &Reply) -> bool {
+    matches!(reply, Reply::Bulk(_) | Reply::Array(_) | Reply::Pairs(_) | Reply::ByKey(_))
+}
+
 /// The effects so far of a transaction or script that began while memory was full.
 #[derive(Debug, Default)]
 pub(super) struct Trial {
     /// Whether the limit would have refused the request by now.
     pub(super) needs_reserve: bool,
+    /// Whether it is a script with the flag `allow-oom`, from which no queue is withheld.
+    pub(super) allows_oom: bool,
     data_before: u64,
     /// The queues that have lost single elements, and those that have lost a range.
-    shortened: BTreeSet<QueueId>,
-    trimmed: BTreeSet<QueueId>,
-    added_to: BTreeSet<QueueId>,
+    shortened: BTreeSet<KeyId>,
+    trimmed: BTreeSet<KeyId>,
+    added_to: BTreeSet<KeyId>,
+    /// The queues whose elements it has seen, and the streams that have delivered entries to it.
+    seen: BTreeSet<KeyId>,
+    delivering: BTreeSet<KeyId>,
+    /// The hashes that it has named, and those of them to which it has added.
+    hashes: BTreeSet<KeyId>,
+    written_hashes: BTreeSet<KeyId>,
+    has_added_to_sorted_set: bool,
+    /// Whether any of its commands may add data. As in Redis, other requests are never refused.
+    has_growing_command: bool,
     has_consumed: bool,
     has_added_to_queue: bool,
     has_read_queue: bool,
@@ -165,7 +190,9 @@ impl Trial {
         let lengths = queue_lengths(spec, args, writer);
         let reply = run(writer);
         let (role, adds) = (spec.queue_role(args), adds_data(spec, args));
-        self.has_consumed |= role == QueueRole::Consumes && has_entries(&reply);
+        let consumes = role == QueueRole::Consumes && has_entries(&reply);
+        self.has_consumed |= consumes;
+        self.has_growing_command |= spec.growth(args) >= Growth::Arguments;
         self.has_written |= spec.flags.contains(Flags::WRITE) && !lengths.is_empty();
         self.has_added_data |= adds && lengths.is_empty();
         for (key, before) in spec.keys(args).map(|place| at(args, place)).zip(lengths) {
@@ -173,6 +200,19 @@ impl Trial {
             let after = item.and_then(queue_length);
             self.has_added_to_queue |= adds && after.is_some();
             self.has_read_queue |= !adds && before.is_some();
+            if !adds && before.is_some() && after <= before && may_have_elements(&reply) {
+                if consumes { &mut self.delivering } else { &mut self.seen }.insert(id);
+            }
+            match item.map(Item::value) {
+                Some(Value::Collection(Collection::Hash(_))) => {
+                    self.hashes.insert(id);
+                    self.written_hashes.extend(adds.then_some(id));
+                }
+                Some(Value::Collection(Collection::Zset(_))) => {
+                    self.has_added_to_sorted_set |= adds
+                }
+                _ => {}
+            }
             match role {
                 QueueRole::Removes | QueueRole::Moves if after < before => {
                     self.shortened.insert(id);
@@ -223,6 +263,37 @@ impl Trial {
         } else {
             self.only_keeps_leases(growth) && fits_share(LEASE_PERCENT, growth, writer)
         }
+    }
+
+    /// Returns the queues from which the request has taken an element that it has also seen.
+    fn sources(&self) -> impl Iterator<Item = &KeyId> {
+        let is_taken = |id: &&KeyId| self.shortened.contains(id) || self.trimmed.contains(id);
+        self.seen.iter().filter(is_taken).chain(&self.delivering)
+    }
+
+    /// Returns whether the finished request takes a job off a withheld queue, and frees nothing.
+    pub(super) fn is_withheld(&self, rules: &HandoutRules, writer: &Writer<'_>) -> bool {
+        !self.allows_oom
+            && self.has_growing_command
+            && writer.used_memory() >= self.data_before
+            && self.sources().any(|queue| rules.is_withheld(queue))
+    }
+
+    /// Returns whether the finished request may keep its effects as an update of a running job,
+    /// such as its progress or its log. Producers add to the job's queue, or to a schedule.
+    pub(super) fn updates_job(&self, rules: &HandoutRules, writer: &Writer<'_>) -> bool {
+        let mut queues = self.hashes.iter().filter_map(|key| rules.queue_of(key)).peekable();
+        queues.peek().is_some()
+            && queues.all(|queue| !self.added_to.contains(queue))
+            && self.written_hashes.iter().all(|key| rules.queue_of(key).is_some())
+            && !self.has_added_to_sorted_set
+            && fits_share(LEASE_PERCENT, self.growth(writer), writer)
+    }
+
+    /// Returns the handouts of a request that keeps its effects.
+    pub(super) fn handouts(&self) -> impl Iterator<Item = Handout> {
+        let records = || self.written_hashes.iter().copied().take(RECORDS_PER_HANDOUT_MAX);
+        self.sources().map(move |queue| Handout { queue: *queue, records: records().collect() })
     }
 
     /// Producers trim other keys too, so a trim counts only if the request adds little more than

@@ -14,6 +14,7 @@ mod split;
 pub(in crate::keyspace) mod steps;
 
 use std::num::NonZeroU32;
+use std::sync::Arc;
 
 use bytes::Bytes;
 
@@ -57,6 +58,8 @@ struct Extras {
     /// See [`Batch::join`].
     steps: Vec<Step>,
     step_bytes: usize,
+    /// See [`Batch::set_client`].
+    client: Option<Arc<str>>,
 }
 
 impl Batch {

@@ -80,6 +80,27 @@ impl Batch {
         }
     }
 
+    /// Describes the client for operators, in case a script of the batch runs for long. The text is
+    /// forwarded, but not logged.
+    pub fn set_client(&mut self, description: Arc<str>) {
+        self.extras.get_or_insert_default().client = Some(description);
+    }
+
+    /// See [`Batch::set_client`].
+    #[must_use]
+    pub fn client(&self) -> Option<&Arc<str>> {
+        self.extras.as_ref()?.client.as_ref()
+    }
+
+    /// Returns whether two batches write with the same commands and arguments.
+    #[must_use]
+    pub fn repeats(&self, other: &Self) -> bool {
+        let (steps, other_steps) = (self.steps(), other.steps());
+        self.written().rest == other.written().rest
+            && steps.len() == other_steps.len()
+            && steps.iter().zip(other_steps).all(|(step, other)| step.batch.repeats(&other.batch))
+    }
+
     /// Sets the reservation that the batch's working memory is charged to. Its reads are then
     /// subject to that node's limit. It is not logged.
     pub fn set_reservation(&mut self, reservation: Reservation) {

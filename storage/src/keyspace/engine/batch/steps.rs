@@ -112,6 +112,9 @@ impl Batch {
         } else if let Some(first) = kept.first() {
             let mut first = Self::clone(&first.batch);
             first.routing.inherit(&mut self.routing);
+            if let Some(client) = self.client().filter(|_| first.is_speculative()) {
+                first.set_client(Arc::clone(client));
+            }
             // An earlier attempt may have run more steps, so a retry is logged even if it reads.
             if first.has_writes() || self.is_retry() {
                 first.inherit_dedup_id(self);

@@ -14,7 +14,7 @@ use crate::keyspace::engine::logged_replies::Omitted;
 use crate::keyspace::engine::memory::{Admission, OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
 use crate::keyspace::engine::own_limits;
 use crate::keyspace::engine::reply_limits::ReplyLimits;
-use crate::keyspace::engine::reserve::{self, Trial};
+use crate::keyspace::engine::reserve::Trial;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
@@ -120,6 +120,7 @@ impl<'a> Cursor<'a> {
         self.follow(host);
         loop {
             (host.caller, host.is_admitted) = (self.batch.caller(), self.is_admitted);
+            host.client = self.request.client();
             self.run(host, interpreter)?;
             if std::mem::take(&mut self.is_on_trial) && !host.end_trial() {
                 self.refuse_transaction(TRANSACTION_OUT_OF_MEMORY);
@@ -283,11 +284,8 @@ impl<'a> Cursor<'a> {
             return script(host);
         }
         let growth = spec.growth(args);
-        if !is_atomic
-            && host.quota.refuses(growth, &host.writer)
-            && !reserve::admits_command(spec, args, &host.writer)
-        {
-            return Ok(OUT_OF_MEMORY);
+        if !is_atomic && host.quota.refuses(growth, &host.writer) {
+            return host.call_with_reserve(spec, args);
         }
         let reply = match host.call(spec, args) {
             // Match apply, where a transaction that lacks working memory gets the OOM error.
@@ -444,7 +442,9 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// As in Redis, SCRIPT KILL ends only the script, and not its transaction.
-fn is_killed(error: &Reply) -> bool {
+/// Returns whether this is the reply of a script that SCRIPT KILL or FUNCTION KILL has stopped. As
+/// in Redis, that ends only the script, and not its transaction.
+#[must_use]
+pub fn is_killed(error: &Reply) -> bool {
     matches!(error, Reply::Error(text) if text.starts_with(b"ERR Script killed by user"))
 }

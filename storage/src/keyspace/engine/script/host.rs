@@ -17,6 +17,7 @@ use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::engine::blocking::serve::call_args;
 use crate::keyspace::engine::blocking::waits::BlockedCall;
 use crate::keyspace::engine::execute::{self, next_seed};
+use crate::keyspace::engine::handout_rules::{Handout, HandoutRules};
 use crate::keyspace::engine::memory::{OUT_OF_MEMORY, Quota};
 use crate::keyspace::engine::reserve::{self, Trial};
 use crate::keyspace::engine::{cost, key_miss, own_limits};
@@ -52,6 +53,9 @@ pub struct Host<'a> {
     pub(super) quota: Quota,
     /// Present while a script or a transaction runs that may use the memory reserve.
     pub(super) trial: Option<Box<Trial>>,
+    pub(super) handouts: &'a mut HandoutRules,
+    /// The description of the client that has sent the request.
+    pub(super) client: Option<&'a Arc<str>>,
     /// Whether a transaction runs that began below `maxmemory`. As in Redis, its later scripts are
     /// not refused if its earlier commands have reached the limit.
     pub(super) is_admitted: bool,
@@ -76,7 +80,12 @@ pub struct Host<'a> {
 }
 
 impl<'a> Host<'a> {
-    pub(super) fn new(mut writer: Writer<'a>, batch: &'a Batch, effects_bytes_max: usize) -> Self {
+    pub(super) fn new(
+        mut writer: Writer<'a>,
+        batch: &'a Batch,
+        handouts: &'a mut HandoutRules,
+        effects_bytes_max: usize,
+    ) -> Self {
         writer.usage.data_before = writer.used_memory();
         let effects = Batch::for_effects(EFFECTS_BYTES);
         let (quota, read_seed) = (Quota::of(&writer), !writer.seed);
@@ -84,6 +93,8 @@ impl<'a> Host<'a> {
             writer,
             quota,
             trial: None,
+            handouts,
+            client: None,
             is_admitted: false,
             effects,
             caller: batch.caller(),
@@ -116,6 +127,12 @@ impl<'a> Host<'a> {
     #[must_use]
     pub fn origin(&self) -> u64 {
         self.origin
+    }
+
+    /// See [`Batch::set_client`].
+    #[doc(hidden)]
+    pub fn client(&self) -> Option<&'a Arc<str>> {
+        self.client
     }
 
     /// Returns the cluster feature level.
@@ -159,8 +176,38 @@ impl<'a> Host<'a> {
         true
     }
 
-    /// Runs a script on trial for the memory reserve. Rolls it back and returns `None` if it fails
-    /// the trial. Refused producers keep trying, so this uses a savepoint, and replays nothing.
+    /// Declares that the script is to run at `maxmemory`, even if it takes from a withheld queue.
+    #[doc(hidden)]
+    pub fn allow_oom(&mut self) {
+        self.trial.iter_mut().for_each(|trial| trial.allows_oom = true);
+    }
+
+    /// Runs a single command that the memory limit would refuse, if it may use the reserve.
+    #[cold]
+    pub(super) fn call_with_reserve(
+        &mut self,
+        spec: &'static Spec,
+        args: &[&[u8]],
+    ) -> Result<Reply, Aborted> {
+        if !reserve::admits_command(spec, args, &self.writer) {
+            return Ok(OUT_OF_MEMORY);
+        }
+        let Some(queue) = reserve::source_of_move(spec, args, self.writer.db) else {
+            return self.call(spec, args);
+        };
+        if self.handouts.is_withheld(&queue) {
+            return Ok(OUT_OF_MEMORY);
+        }
+        let reply = self.call(spec, args)?;
+        if matches!(reply, Reply::Bulk(_)) {
+            self.handouts.made.push(Handout { queue, records: Vec::new() });
+        }
+        Ok(reply)
+    }
+
+    /// Runs a script on trial for the memory reserve. Rolls it back if it fails the trial, and
+    /// returns `None` if it is then to run without the reserve. Refused producers keep trying, so
+    /// this uses a savepoint, and replays nothing.
     #[cold]
     pub(super) fn run_on_trial(
         &mut self,
@@ -171,7 +218,12 @@ impl<'a> Host<'a> {
         let Writer { db, seed, usage, lookups, .. } = self.writer;
         self.trial = Some(Trial::begin(&self.writer));
         let result = script(self);
-        if self.end_trial() || result.is_err() {
+        if result.is_err() {
+            self.trial = None;
+            return Some(result);
+        }
+        let is_withheld = self.is_withheld();
+        if self.end_trial() {
             return Some(result);
         }
         let writer = &mut self.writer;
@@ -180,12 +232,24 @@ impl<'a> Host<'a> {
         (writer.db, writer.seed, writer.usage, writer.lookups) = (db, seed, usage, lookups);
         (self.effects, self.writes, self.cost) = recorded;
         self.reached_limit = None;
-        None
+        // Without the reserve, a script whose first write adds no data would still take the job.
+        is_withheld.then_some(Ok(OUT_OF_MEMORY))
+    }
+
+    fn is_withheld(&self) -> bool {
+        self.trial.as_ref().is_some_and(|trial| trial.is_withheld(self.handouts, &self.writer))
     }
 
     /// Returns whether the request on trial has passed. False if a rollback has dropped the trial.
     pub(super) fn end_trial(&mut self) -> bool {
-        self.trial.take().is_some_and(|trial| trial.has_passed(&self.writer))
+        let is_withheld = self.is_withheld();
+        let Some(trial) = self.trial.take().filter(|_| !is_withheld) else { return false };
+        let has_passed =
+            trial.has_passed(&self.writer) || trial.updates_job(self.handouts, &self.writer);
+        if has_passed {
+            self.handouts.made.extend(trial.handouts());
+        }
+        has_passed
     }
 
     /// Returns the replicated scripts and libraries.

@@ -5,7 +5,7 @@
 //! entry. By the Log Matching Property that entry can only commit after the prefix that the script
 //! saw, so every replica repeats the writes on the same state. No replica runs the interpreter.
 
-mod cursor;
+pub(crate) mod cursor;
 pub(crate) mod host;
 pub(crate) mod sharing;
 pub(crate) mod speculation;

@@ -22,6 +22,8 @@ use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::engine::dedup::{self, RequestIds};
 use crate::keyspace::engine::entry::{EntryHeader, Prelude};
 use crate::keyspace::engine::execute::WHOLE_BYTES;
+use crate::keyspace::engine::handout_rules::{Handout, HandoutRules};
+use crate::keyspace::engine::handouts::Handouts;
 use crate::keyspace::engine::keyspace::Keyspace;
 use crate::keyspace::engine::logged_replies;
 use crate::keyspace::engine::memory::has_refused_every_write;
@@ -96,6 +98,7 @@ pub struct Speculation {
     entry_bytes: usize,
     lookups: Lookups,
     waiters: Waiters,
+    handouts: HandoutRules,
     is_late: bool,
     /// Whether the replies of the last request may depend on the index of its entry.
     has_seen_version: bool,
@@ -115,6 +118,7 @@ impl Speculation {
             entry_bytes: 0,
             lookups: Lookups::default(),
             waiters: Waiters::default(),
+            handouts: HandoutRules::default(),
             is_late: false,
             has_seen_version: false,
             has_expired_fields: false,
@@ -153,6 +157,18 @@ impl Speculation {
     #[doc(hidden)]
     pub fn set_late(&mut self, is_late: bool) {
         self.is_late = is_late;
+    }
+
+    /// Makes the next batches follow the leader's circuit breaker for queues.
+    #[doc(hidden)]
+    pub fn follow_handouts(&mut self, handouts: &Handouts) {
+        self.handouts = handouts.rules();
+    }
+
+    /// Takes the handouts since [`Speculation::follow_handouts`], and ends its effect.
+    #[doc(hidden)]
+    pub fn take_handouts(&mut self) -> Vec<Handout> {
+        std::mem::take(&mut self.handouts).made
     }
 
     /// Takes the hits and misses of the batches that were evaluated since the last call.
@@ -343,8 +359,8 @@ impl Speculation {
     ) -> Batch {
         interpreter.begin_request();
         let (batch, no_payload) = (cursor.batch, Bytes::new());
-        let mut host =
-            Host::new(self.tip.begin_entry(index, header, &no_payload), batch, bytes_max);
+        let writer = self.tip.begin_entry(index, header, &no_payload);
+        let mut host = Host::new(writer, batch, &mut self.handouts, bytes_max);
         host.writer.lookups = Some(self.lookups);
         host.supervisor = interpreter.supervisor();
         cursor.admit(&mut host);
@@ -353,7 +369,8 @@ impl Speculation {
             self.has_seen_version |= host.has_seen_version;
             let (effects, lookups) = (host.effects, host.writer.lookups);
             self.roll_back();
-            host = Host::new(self.tip.begin_entry(index, header, &no_payload), batch, bytes_max);
+            let writer = self.tip.begin_entry(index, header, &no_payload);
+            host = Host::new(writer, batch, &mut self.handouts, bytes_max);
             let (mut commands, mut args) = (effects.written(), Args::default());
             while host.effects.len() < kept
                 && let Ok(Some(spec)) = commands.next(&mut args)

@@ -1,0 +1,139 @@
+//! At `maxmemory`, the leader withholds the jobs of a queue if they only fail.
+
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::admin::AdminEntry;
+use raftkv_storage::keyspace::memory::is_out_of_memory;
+use raftkv_storage::types::NodeId;
+use raftkv_test_replicas::{Cluster, batch, upgraded};
+use raftkv_test_support::keyspace::interpreter::Steps;
+
+const JOBS: usize = 60;
+/// The ways to take a job: a command, a transaction, a script that needs the reserve, and one that
+/// Redis would run at its limit too.
+const TAKES: [&str; 4] = [
+    "LMOVE jobs active LEFT RIGHT",
+    "MULTI LMOVE jobs active LEFT RIGHT; INCR taken",
+    "EVAL #! 0 INCR taken | LMOVE jobs active LEFT RIGHT",
+    "EVAL s 0 DEL lock | LMOVE jobs active LEFT RIGHT",
+];
+
+struct FullQueue {
+    cluster: Cluster,
+    leader: NodeId,
+}
+
+impl FullQueue {
+    fn new() -> Self {
+        let (mut cluster, leader) = upgraded();
+        let jobs = format!("{} ", "j".repeat(500)).repeat(JOBS);
+        cluster
+            .run(leader, &format!("RPUSH jobs {jobs}; RPUSH other a b; HSET job:1 f v"))
+            .unwrap();
+        assert!(cluster.start_scripts(leader).is_none());
+        let mut queue = Self { cluster, leader };
+        queue.set_limit(1);
+        queue
+    }
+
+    fn set_limit(&mut self, bytes: u64) {
+        self.cluster.run_batch(self.leader, AdminEntry::SetMaxmemory(Some(bytes)).batch()).unwrap();
+    }
+
+    /// Runs a request, which is a transaction after `MULTI`. Returns false if it gets OOM.
+    fn accepts(&mut self, lines: &str) -> bool {
+        let Self { cluster, leader } = self;
+        let mut commands = batch(lines.trim_start_matches("MULTI "));
+        if lines.starts_with("MULTI ") {
+            commands.set_atomic();
+        }
+        let request = cluster.submit_batch(*leader, commands);
+        if let Some(work) = cluster.start_scripts(*leader) {
+            cluster.replica(*leader).finish_scripts(work.run(&mut Steps, || false));
+        }
+        cluster.settle();
+        !cluster.outcome(request).unwrap().iter().flatten().any(is_out_of_memory)
+    }
+
+    /// Takes jobs that each make a refused write, and returns how many were handed out.
+    fn work(&mut self, take: &str, refused: &str) -> usize {
+        (0..JOBS).take_while(|_| self.accepts(take) && !self.accepts(refused)).count()
+    }
+
+    fn waiting(&mut self) -> usize {
+        match self.cluster.run(self.leader, "LLEN jobs").unwrap()[..] {
+            [Reply::Integer(length)] => length as usize,
+            ref other => panic!("{other:?}"),
+        }
+    }
+}
+
+#[test]
+fn jobs_whose_writes_are_refused_wait_until_the_limit_is_raised() {
+    let writes = ["SET result 1", "EVAL #! 0 RPUSH mails a", "MULTI INCR n; INCR m", "SADD done a"];
+    for (take, write) in TAKES.into_iter().zip(writes) {
+        let mut queue = FullQueue::new();
+        let taken = queue.work(take, write);
+        assert!((1..20).contains(&taken), "{take}: {taken}");
+        assert_eq!(queue.waiting(), JOBS - taken, "{take}");
+        assert!(queue.accepts("EVAL #! 0 ZADD failed 1 a | LREM other 1 a"));
+        assert!(queue.accepts("LMOVE other active LEFT RIGHT"));
+        queue.set_limit(1 << 30);
+        assert!(queue.accepts(take) && queue.accepts(write));
+        queue.cluster.assert_converges();
+    }
+}
+
+#[test]
+fn queue_that_shrinks_drains_beside_refused_writes() {
+    for take in TAKES {
+        let mut queue = FullQueue::new();
+        for _ in 0..JOBS {
+            assert!(queue.accepts(take), "{take}");
+            assert!(!queue.accepts("SET unrelated 1") && queue.accepts("LPOP active"));
+        }
+        assert_eq!(queue.waiting(), 0);
+    }
+}
+
+#[test]
+fn queue_that_keeps_finished_jobs_drains_beside_its_refused_producer() {
+    for take in TAKES {
+        assert_eq!(FullQueue::new().work(take, "RPUSH jobs new"), JOBS, "{take}");
+    }
+}
+
+#[test]
+fn worker_that_records_an_oom_failure_gets_no_further_job() {
+    let mut queue = FullQueue::new();
+    assert!(queue.accepts(TAKES[0]));
+    let mut failure = batch("LPOP jobs 0");
+    let hset = raftkv_storage::keyspace::command::lookup(b"hset").unwrap();
+    failure.push(hset, &[b"job:1", b"error", b"Error: OOM command not allowed when used memory"]);
+    queue.cluster.run_batch(queue.leader, failure).unwrap();
+    assert!(TAKES.iter().all(|take| !queue.accepts(take)));
+    assert!(queue.accepts("LPOP jobs"));
+}
+
+#[test]
+fn withheld_queue_is_released_when_the_data_shrinks_and_retried_after_a_minute() {
+    let mut queue = FullQueue::new();
+    queue.work(TAKES[0], "SET result 1");
+    assert!(!queue.accepts(TAKES[0]));
+    queue.cluster.tick(6_010);
+    assert_eq!(queue.work(TAKES[0], "SET result 1"), 1);
+    assert!(queue.accepts("DEL active") && queue.accepts(TAKES[0]));
+}
+
+#[test]
+fn job_that_was_handed_out_may_update_its_own_record() {
+    let progress = "EVAL #! 0 HSET job:1 progress 50 | XADD events * progress 50";
+    let log = "EVAL #! 0 EXISTS job:1 | RPUSH job:1:log line";
+    let mut queue = FullQueue::new();
+    assert!(!queue.accepts(progress) && !queue.accepts(log));
+    assert!(queue.accepts("EVAL #! 0 LMOVE jobs active LEFT RIGHT | HSET job:1 started 1"));
+    assert!(queue.accepts(progress) && queue.accepts(log));
+    for producer in ["RPUSH jobs new", "ZADD delayed 1 new", "HSET job:2 f v"] {
+        assert!(!queue.accepts(&format!("EVAL #! 0 HINCRBY job:1 n 1 | {producer}")), "{producer}");
+    }
+    queue.cluster.assert_converges();
+}

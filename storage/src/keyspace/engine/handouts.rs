@@ -1,0 +1,196 @@
+//! Circuit breaker for queues at `maxmemory`: withholds jobs that would only fail.
+//!
+//! The [`reserve`](super::reserve) lets a worker take a job, but the limit still refuses most of
+//! the job's own writes. A whole backlog could then use up its attempts in seconds. So the leader
+//! counts the *handouts* of each queue, which are the requests that take an element and return it.
+//! It *withholds* a queue if the data has not shrunk, and its jobs appear to fail:
+//!
+//! - Handouts are followed by refused writes. A request that names the queue is a producer or a
+//!   worker, so its refusal does not count.
+//! - Or such a request carries the text of the OOM error, as the record of a failed job does.
+//!
+//! A handout from a withheld queue gets OOM, unless it shrinks the data. The queue is released when
+//! the data is smaller than at any time since its first handout, and for another try after a wait.
+//!
+//! Refused requests are not logged, so this state is not replicated. Only the leader uses it, to
+//! decide what to propose.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::batch::Batch;
+use super::handout_rules::{Handout, HandoutRules, KeyId, Records};
+use super::keyspace::Keyspace;
+use super::reserve;
+use crate::keyspace::primitives::hash;
+use crate::keyspace::spec::args::Args;
+use crate::keyspace::spec::memory::Growth;
+
+/// A refusal adds this much to a queue's score, and a handout subtracts one. The score therefore
+/// rises if more than one job in eight fails.
+const REFUSAL_SCORE: u32 = 8;
+/// The score at which a queue is withheld. Workers that start together need some time to free
+/// their first job, and unrelated writes may be refused meanwhile.
+const WITHHELD_SCORE: u32 = 16 * REFUSAL_SCORE;
+/// The most recent handouts of a queue that later refusals are attributed to.
+const OPEN_HANDOUTS_MAX: u32 = 32;
+/// The wait before a withheld queue gets another try. It doubles each time.
+const FIRST_RETRY_MS: u64 = 60_000;
+/// Further queues are not watched.
+const QUEUES_MAX: usize = 1024;
+/// The job records of at least this many handouts are remembered.
+const RECORDS_MIN: usize = 2048;
+const OOM_TEXT: &[u8] = b"OOM command not allowed";
+
+#[derive(Debug, Default)]
+struct Queue {
+    /// The smallest size of the data since the first handout.
+    lowest_bytes: u64,
+    /// The handouts to which no refusal has been attributed.
+    open: u32,
+    score: u32,
+    /// The time of the next try, while the queue is withheld.
+    retry_at_ms: Option<u64>,
+    retries: u32,
+}
+
+impl Queue {
+    fn is_withheld(&self) -> bool {
+        self.score >= WITHHELD_SCORE
+    }
+
+    fn update(&mut self, used_bytes: u64, refusals: u32, now_ms: u64) {
+        if used_bytes < self.lowest_bytes {
+            *self = Self { lowest_bytes: used_bytes, ..Self::default() };
+        }
+        let attributed = refusals.min(self.open);
+        self.open -= attributed;
+        self.score = WITHHELD_SCORE.min(self.score + attributed * REFUSAL_SCORE);
+        let wait_ms = FIRST_RETRY_MS << self.retries.min(10);
+        if self.is_withheld() && now_ms >= *self.retry_at_ms.get_or_insert(now_ms + wait_ms) {
+            (self.score, self.open) = (WITHHELD_SCORE - REFUSAL_SCORE / 2, 0);
+            (self.retry_at_ms, self.retries) = (None, self.retries + 1);
+        }
+    }
+}
+
+/// How the leader is to run a write without scripts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum HandoutRoute {
+    /// As an ordinary log entry.
+    Log,
+    /// In a speculation, which shows whether the transaction makes a handout.
+    Speculate,
+    /// Not at all: each of its commands gets OOM.
+    Refuse,
+}
+
+/// The queues that have handed out jobs since memory became full.
+#[derive(Debug, Default)]
+pub struct Handouts {
+    queues: BTreeMap<KeyId, Queue>,
+    /// These outlast a moment below the limit, because their jobs may still run.
+    records: Option<Arc<Records>>,
+}
+
+impl Handouts {
+    /// Returns whether any queue is watched.
+    #[inline]
+    #[must_use]
+    pub fn is_active(&self) -> bool {
+        !self.queues.is_empty()
+    }
+
+    /// Returns the rules for a speculation that starts now.
+    #[must_use]
+    pub fn rules(&self) -> HandoutRules {
+        let withheld = self.queues.iter().filter(|(_, queue)| queue.is_withheld());
+        let withheld = withheld.map(|(id, _)| *id).collect();
+        HandoutRules { withheld, records: self.records.clone(), made: Vec::new() }
+    }
+
+    /// Counts a handout that `keyspace` has not applied yet.
+    pub fn note(&mut self, Handout { queue: id, records }: Handout, keyspace: &Keyspace) {
+        if self.queues.len() < QUEUES_MAX || self.queues.contains_key(&id) {
+            let new = Queue { lowest_bytes: keyspace.used_memory(), ..Queue::default() };
+            let queue = self.queues.entry(id).or_insert(new);
+            queue.open = OPEN_HANDOUTS_MAX.min(queue.open + 1);
+            queue.score -= u32::from(queue.score > 0 && !queue.is_withheld());
+        }
+        for record in records {
+            let [current, previous] = Arc::make_mut(self.records.get_or_insert_default());
+            if current.len() >= RECORDS_MIN {
+                *previous = std::mem::take(current);
+            }
+            current.insert(record, id);
+        }
+    }
+
+    /// Follows the size of the data, and counts the refusals of requests that name no watched
+    /// queue. `now_ms` is monotonic.
+    pub fn update(&mut self, keyspace: &Keyspace, refusals: u32, now_ms: u64) {
+        if !keyspace.is_full() {
+            self.queues.clear();
+        }
+        for queue in self.queues.values_mut() {
+            queue.update(keyspace.used_memory(), refusals, now_ms);
+        }
+    }
+
+    /// Returns whether a new request names a watched queue. If it also carries the OOM error,
+    /// withholds that queue.
+    pub fn inspect(&mut self, batch: &Batch) -> bool {
+        let (mut named, mut has_error) = (BTreeSet::new(), false);
+        let (mut call, error) = (Args::default(), memchr::memmem::Finder::new(OOM_TEXT));
+        let batches = batch.steps().iter().map(|step| &*step.batch).chain([batch]);
+        for mut commands in batches.map(Batch::written) {
+            while let Ok(Some(spec)) = commands.next(&mut call) {
+                let args = call.from(0);
+                let keys = spec.keys(args).filter_map(|place| args.get(place));
+                let ids = keys.map(|key| (commands.db(), hash::position(key)));
+                named.extend(ids.filter(|id| self.queues.contains_key(id)));
+                // The source of a script is not data.
+                let mut data = args.iter().skip(spec.is_scripting().into());
+                has_error = has_error || data.any(|arg| error.find(arg).is_some());
+            }
+        }
+        for id in named.iter().filter(|_| has_error) {
+            self.queues.entry(*id).and_modify(|queue| queue.score = WITHHELD_SCORE);
+        }
+        !named.is_empty()
+    }
+
+    /// Decides how a write without scripts runs, and counts the handouts of its single commands.
+    #[inline]
+    pub fn route(&mut self, batch: &Batch, keyspace: &Keyspace) -> HandoutRoute {
+        if keyspace.is_full() { self.route_when_full(batch, keyspace) } else { HandoutRoute::Log }
+    }
+
+    #[cold]
+    fn route_when_full(&mut self, batch: &Batch, keyspace: &Keyspace) -> HandoutRoute {
+        if batch.memory.growth < Growth::Arguments
+            || keyspace.cache_bytes() > 0
+            || !keyspace.cluster().level.has_drain_reserve()
+        {
+            return HandoutRoute::Log;
+        }
+        if batch.is_atomic() {
+            let may_take_work = reserve::may_take_work(batch.written());
+            return if may_take_work { HandoutRoute::Speculate } else { HandoutRoute::Log };
+        }
+        let (mut commands, mut call, mut withheld) = (batch.written(), Args::default(), 0);
+        while let Ok(Some(spec)) = commands.next(&mut call) {
+            let Some(queue) = reserve::source_of_move(spec, call.from(0), commands.db()) else {
+                continue;
+            };
+            if self.queues.get(&queue).is_some_and(Queue::is_withheld) {
+                withheld += 1;
+            } else if keyspace.reader().select(commands.db()).get(call.at(0)).is_some() {
+                self.note(Handout { queue, records: Vec::new() }, keyspace);
+            }
+        }
+        // An earlier attempt may have run, and only the log can tell.
+        let may_refuse = !batch.is_retry() && batch.idempotency_key().is_none();
+        if withheld == batch.len() && may_refuse { HandoutRoute::Refuse } else { HandoutRoute::Log }
+    }
+}
