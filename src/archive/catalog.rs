@@ -248,6 +248,13 @@ impl Catalog {
         *period.expect("every base is in a period")
     }
 
+    /// Returns the index of the first base from `index` on, or else of the end of that period.
+    pub(crate) fn end_of_stretch(&self, index: Index) -> Index {
+        let base = self.bases.iter().map(|base| base.index).find(|base| *base >= index);
+        let period = self.periods.iter().rfind(|period| period.first.index <= index);
+        base.unwrap_or(Index::MAX).min(period.map_or(index, |period| period.last.index))
+    }
+
     /// Finds the way to a target, or explains why there is none.
     pub(crate) fn plan(&self, target: Target) -> Result<Plan, Error> {
         let Some(oldest) = self.bases.first() else {

@@ -8,20 +8,19 @@ use raftkv_replica::persist::state::State;
 use raftkv_replica::timeline::Purpose;
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::Keyspace;
-use raftkv_storage::types::{ClusterId, Entry, EntryId, Index, NodeId, SnapshotMeta};
+use raftkv_storage::types::{ClusterId, Entry, EntryId, NodeId, SnapshotMeta};
 
 use crate::catalog::{Catalog, Plan, Target, unreachable};
 use crate::error::Error;
 use crate::log::evidence::Evidence;
+use crate::log::lookahead::Lookahead;
+pub use crate::log::lookahead::Progress;
 use crate::log::reader::LogReader;
 use crate::objects::clock::LogClock;
 use crate::objects::names::{Base, Point};
 
 /// How often a replay starts, if retention keeps removing its base.
 pub(crate) const ATTEMPTS_MAX: usize = 3;
-
-/// Is told the index that has been reached. It returns false to stop the work.
-pub type Progress<'a> = dyn FnMut(Index) -> bool + 'a;
 
 /// The state of a cluster at a target.
 #[derive(Debug)]
@@ -79,20 +78,28 @@ impl Catalog {
         target: Target,
         progress: &mut Progress<'_>,
     ) -> Result<Replayed, Error> {
-        let (base, mut state, mut damage) = self.load_for(plan)?;
-        let (place, start) = (self.place(), Evidence::State(state.last, clock_of(&state.keyspace)));
-        let mut visit = |entry: &Entry| {
-            if let Target::Time(limit_ms) = target
-                && entry.id.index > plan.at_least
-                && clock_of(&state.keyspace).time_of(entry).is_some_and(|it| it > limit_ms)
-            {
-                return Ok(false);
+        let (place, mut lookahead) = (self.place(), Lookahead::default());
+        let (base, state, mut damage, result) = loop {
+            let (base, mut state, damage) = self.load_for(plan)?;
+            let start = Evidence::State(state.last, clock_of(&state.keyspace));
+            let mut visit = |entry: &Entry| {
+                if let Target::Time(limit_ms) = target
+                    && entry.id.index > plan.at_least
+                    && clock_of(&state.keyspace).time_of(entry).is_some_and(|it| it > limit_ms)
+                {
+                    return Ok(false);
+                }
+                lookahead.apply(&mut state, entry, &place, progress).map(|()| true)
+            };
+            let read = |()| LogReader::new(self, base.index, plan.at_most).read(&mut visit);
+            let result = self.check_log_continues(start, plan.at_most).and_then(read);
+            let pass = (state.last.index, plan.at_most);
+            let may_change = matches!(result, Ok(_) | Err(Error::Refused(_)));
+            if !(may_change && lookahead.needs_second_pass(self, pass, progress)?) {
+                break (base, state, damage, result);
             }
-            apply(&mut state, entry, &place, progress).map(|()| true)
         };
-        let checked = self.check_log_continues(start, plan.at_most);
-        match checked.and_then(|()| LogReader::new(self, base.index, plan.at_most).read(&mut visit))
-        {
+        match result {
             Ok(unneeded) => damage.extend(unneeded),
             Err(Error::Conflict { object, index }) => {
                 let (cause, before) = (Error::Conflict { object, index }, index - 1);
@@ -150,16 +157,4 @@ impl Catalog {
 
 fn clock_of(keyspace: &Keyspace) -> LogClock {
     LogClock { time_ms: keyspace.time_ms(), offset_ms: keyspace.cluster().clock_offset_ms }
-}
-
-pub(crate) fn apply(
-    state: &mut State,
-    entry: &Entry,
-    place: &Place,
-    progress: &mut Progress<'_>,
-) -> Result<(), Error> {
-    if !progress(entry.id.index) {
-        return Err(Error::Interrupted);
-    }
-    state.apply(entry, place).map_err(|error| Error::Refused(error.to_string()))
 }

@@ -158,6 +158,8 @@ pub struct Raft {
 
     /// Volatile, on all servers: the last index known to be committed.
     commit_index: Index,
+    /// See [`Raft::announce_commits_through`].
+    announced_max: Index,
     /// The last index handed out to be applied.
     applied_index: Index,
     /// The bytes of the entries handed out since the newest snapshot.
@@ -265,6 +267,7 @@ impl Raft {
             configurations,
             snapshot,
             commit_index: snapshot.index,
+            announced_max: Index::MAX,
             applied_index: snapshot.index,
             applied_bytes: 0,
             retention_bytes: (0, 0),
@@ -440,6 +443,7 @@ impl Raft {
         self.send_to_followers();
         self.answer_read_index_requests();
         self.advance_transfer();
+        self.withhold_commits();
         self.check();
         if self.hard_state != self.written_hard_state {
             self.request_receipt();

@@ -102,7 +102,8 @@ impl Uploader {
             (self.log, self.base) = (archive.log, archive.base);
         }
         let Some(after) = self.end().continuation(log.base().index) else {
-            let can_freeze = replica.applied() > 0 && !replica.raft().is_recovering();
+            let can_freeze =
+                replica.applied() > 0 && !replica.raft().is_recovering() && replica.can_snapshot();
             let takes_base = task.duty == ArchiveDuty::Upload && can_freeze;
             return takes_base.then(|| Object::Base(replica.applied()));
         };

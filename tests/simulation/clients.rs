@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use raftkv_storage::keyspace;
+use raftkv_storage::keyspace::panics::NOT_EXECUTED;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_test_support::linearizability::{Condition, Op, OpId, Reply};
 use raftkv_test_support::random::Random;
 
 use crate::check::Checks;
+use crate::mechanisms::Case;
 use crate::plan::{Fault, MS, Plan, SECOND, Workload};
 use crate::requests::{Operations, Request};
 use crate::workers::{Heard, Worker};
@@ -301,6 +303,11 @@ impl World {
         // Only a batch of reads is refused in part, so its client can drop the other replies.
         let reply = reply.map(|result| match result {
             Ok(replies) if replies.iter().any(keyspace::command::is_overdue_refusal) => {
+                Err(Error::Unavailable(Unavailable::Busy))
+            }
+            // A request also fails whole if its script has seen a command that is then skipped.
+            Ok(replies) if !replies.is_empty() && replies.iter().all(|it| *it == NOT_EXECUTED) => {
+                self.count(Case::SkippedCommand);
                 Err(Error::Unavailable(Unavailable::Busy))
             }
             result => result,

@@ -85,6 +85,12 @@ cases! {
     OldCluster,
     /// A slow leader handed over, and leadership stayed in the other episodes of `slow_nodes.rs`.
     SlowLeader,
+    /// A server loaded its data again, because an entry had panicked.
+    Reload,
+    /// A client was told that its command had panicked and was not executed.
+    SkippedCommand,
+    /// A follower that could not apply an entry went on from the leader's snapshot.
+    SnapshotAfterPanic,
 }
 
 pub(crate) type Cases = BTreeMap<Case, u64>;

@@ -12,6 +12,7 @@ use crate::applications::Applications;
 use crate::focus::Focus;
 use crate::leases::Leases;
 use crate::mechanisms::Mechanisms;
+use crate::panics::Panics;
 use crate::stored_log::StoredLog;
 use crate::workers::Work;
 
@@ -230,6 +231,7 @@ pub(crate) struct Plan {
     pub(crate) reuses_ids: bool,
     pub(crate) focus: Option<Focus>,
     pub(crate) mechanisms: Mechanisms,
+    pub(crate) panics: Option<Panics>,
     /// The time between two ticks of a server.
     pub(crate) tick: u64,
     pub(crate) options: Options,
@@ -299,7 +301,7 @@ impl Plan {
     pub(crate) fn draw(seed: u64) -> Self {
         let plan = Self::draw_basic(seed);
         let plan = if plan.applications.is_some() { plan.with_failovers() } else { plan };
-        plan.with_membership().with_focus().with_mechanisms()
+        plan.with_membership().with_focus().with_mechanisms().with_panics()
     }
 
     fn draw_basic(seed: u64) -> Self {
@@ -333,6 +335,7 @@ impl Plan {
             reuses_ids: false,
             focus: None,
             mechanisms: Mechanisms::default(),
+            panics: None,
             tick: tick * MS,
             options,
             leases: Leases::draw(seed),

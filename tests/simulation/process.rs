@@ -197,6 +197,7 @@ impl World {
         if is_step && self.crash_in_bootstrap(at) {
             return;
         }
+        self.enter_server(at);
         if self.plan.mechanisms.idle_mode {
             self.handle_event_in_idle_mode(at, event);
         } else {
@@ -227,8 +228,10 @@ impl World {
             ServerEvent::Tick => self.tick(at),
             ServerEvent::Message(envelope, sender) => self.receive(at, envelope, sender),
             ServerEvent::Snapshot { from, term, meta, bytes } => {
+                let was_halted = process.replica.halted_at().is_some();
                 if self.receive_snapshot(at, from, term, meta, &bytes) {
                     self.turn(at);
+                    self.note_snapshot(at, was_halted);
                 }
                 return;
             }
@@ -275,6 +278,11 @@ impl World {
                 }
             }
             ServerEvent::Work(work) => process.replica.handle(Input::Applied(Box::new(work.run()))),
+            ServerEvent::Reload(job) => {
+                if !self.reload(at, *job) {
+                    return;
+                }
+            }
             ServerEvent::Request { client, id, request } => self.request(at, client, id, &request),
             ServerEvent::BatchesDue => self.submit_queued_batches(at),
             ServerEvent::StopWaiting(request) => process.replica.handle(Input::Unblock(request)),
@@ -361,7 +369,8 @@ impl World {
             process.defragmented = Cursor::default();
         }
         let raft = process.replica.raft();
-        let due = raft.bytes_since_snapshot() >= limit || raft.wants_snapshot();
+        let due = raft.bytes_since_snapshot() >= limit || process.replica.wants_snapshot();
+        let due = due && process.replica.can_snapshot();
         let snapshot = (due && !process.is_taking_snapshot).then(|| {
             process.is_taking_snapshot = true;
             Box::new(process.replica.snapshot())
@@ -376,14 +385,18 @@ impl World {
             let delay = self.random.within(&self.plan.sync.clone()) * 4;
             self.notify(at, delay, ServerEvent::TakeSnapshot(snapshot));
         }
+        self.tend_halted_leader(at);
     }
 
     /// Runs one event-loop iteration of the replica, and performs its effects.
     pub(crate) fn turn(&mut self, at: usize) {
+        self.enter_server(at);
         self.retry_postponed(at);
         let read_us = self.time_after_reads(at);
         let Some(process) = &mut self.servers[at].process else { return };
+        let applied = process.replica.applied();
         let effects = process.replica.iterate(|| read_us);
+        self.checks.highest_applied = self.checks.highest_applied.max(process.replica.applied());
         let Effects { messages, write, messages_after_sync, published, script_job, .. } = effects;
         if let Some(view) = effects.digest_job {
             process.reports.digest = Some(view);
@@ -397,7 +410,7 @@ impl World {
         let received = process.incoming.take().filter(|_| installs);
         process.needs_sync |= !write.is_empty();
         if self.plan.stored_log.is_some() {
-            process.queue.set_committed(process.replica.raft().committed());
+            process.queue.set_committed(applied);
         }
         let (job, free) = process.queue.write(write, received, messages_after_sync);
         process.jobs.extend(job);
@@ -409,6 +422,7 @@ impl World {
             let delay = self.work_random.within(&self.plan.work.clone());
             self.notify(at, delay, ServerEvent::Work(work));
         }
+        effects.reload_job.into_iter().for_each(|job| self.start_reload(at, job));
         self.start_log_reads(at, effects.log_reads);
         self.servers[at].note_recovery();
         if installs {
@@ -478,11 +492,9 @@ impl World {
         if replica.keyspace().cluster().level >= FeatureLevel::V3 {
             self.encoder.upgraded_at.get_or_insert(self.now);
         }
-        if let Some(subscriber) = subscriber
-            && (messages.has_gap || !messages.list.is_empty())
-        {
+        if let Some(subscriber) = subscriber {
             self.coverage.messages += messages.list.len() as u64;
-            subscriber.receive(messages, &replica.view());
+            subscriber.receive(messages, replica);
         }
         if let Some(job) = job {
             self.start_scripts(at, *job);
@@ -536,7 +548,8 @@ impl World {
 
     /// Compares a server's state with that of others at the same index.
     pub(crate) fn compare(&mut self, at: usize) {
-        let Some(process) = &self.servers[at].process else { return };
+        let process = self.servers[at].process.as_ref();
+        let Some(process) = process.filter(|it| it.replica.can_snapshot()) else { return };
         let (meta, view) = process.replica.snapshot();
         let digest = view.digest();
         self.checks.states.has(self.names[at], meta.last.index, digest);

@@ -45,6 +45,7 @@ usage: cargo test --test simulation -- [OPTIONS]
   --focused             skip the seeds that do not aim at a rare situation
   --sites               skip the seeds without switches of sites
   --resharding          skip the seeds without online resharding
+  --panics              skip the seeds without planted panics
   --old-clusters        skip the seeds that begin with empty disks
   --no-shrink           report a failure without minimising it
   --seed N              run one seed and print its trace
@@ -74,6 +75,7 @@ struct Arguments {
     only_sites: bool,
     only_resharding: bool,
     only_old_clusters: bool,
+    only_panics: bool,
     quiet: bool,
     /// Whether to run the corruption sweep.
     corruption: bool,
@@ -121,6 +123,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--focused" => arguments.only_focused = true,
             "--sites" => (arguments.only_focused, arguments.only_sites) = (true, true),
             "--resharding" => (arguments.only_focused, arguments.only_resharding) = (true, true),
+            "--panics" => arguments.only_panics = true,
             "--old-clusters" => arguments.only_old_clusters = true,
             "--quiet" => arguments.quiet = true,
             "--no-shrink" => arguments.no_shrink = true,
@@ -323,6 +326,7 @@ fn play_in_parallel(
             && (!arguments.only_sites || plan.has_sites())
             && (!arguments.only_resharding || plan.reshards())
             && (!arguments.only_old_clusters || plan.is_old_cluster())
+            && (!arguments.only_panics || plan.panics.is_some())
     };
     let plans = (arguments.first..).map(|seed| plan_of(seed, arguments)).filter(is_selected);
     let mut plans = plans.take(usize::try_from(arguments.seeds).unwrap_or(usize::MAX));

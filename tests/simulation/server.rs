@@ -270,6 +270,7 @@ impl World {
         if self.servers[at].node.must_join {
             return self.ask_to_join(at);
         }
+        self.enter_server(at);
         let (name, configuration) = (self.names[at], self.bootstrap(at));
         let behaviour = self.options_of_next();
         let (options, limits) = (self.wal_options(at), self.limits());

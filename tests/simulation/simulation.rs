@@ -31,6 +31,7 @@ mod membership;
 mod network;
 mod old_cluster;
 mod operator;
+mod panics;
 mod partial_failure;
 mod plan;
 mod process;
@@ -54,5 +55,6 @@ use raftkv_storage::platform::allocator::Allocator;
 static ALLOCATOR: Allocator = Allocator;
 
 fn main() -> std::process::ExitCode {
+    panics::install_probe();
     runner::main()
 }

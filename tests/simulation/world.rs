@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use raftkv_raft::{Envelope, LogRead, Message};
 use raftkv_replica::router::{Frame, ToFollower, ToLeader};
-use raftkv_replica::{Report, RequestId, Work};
+use raftkv_replica::{Reload, Report, RequestId, Work};
 use raftkv_storage::keyspace::{self, View};
 use raftkv_storage::members::Incarnation;
 use raftkv_storage::outcome::Error;
-use raftkv_storage::types::{NodeId, SnapshotMeta, Term};
+use raftkv_storage::types::{Index, NodeId, SnapshotMeta, Term};
 use raftkv_test_support::linearizability::{Clock, History};
 use raftkv_test_support::random::Random;
 
@@ -132,6 +132,8 @@ pub(crate) enum ServerEvent {
     },
     /// A worker thread has finished applying an offloaded entry.
     Work(Box<Work>),
+    /// A worker thread has loaded the data again.
+    Reload(Box<Reload>),
     /// The script thread has finished a job.
     Scripts(Box<FinishedJob>),
     /// Forwarding frames, with their sender.
@@ -201,6 +203,10 @@ pub(crate) struct World {
     /// The highest index at which each forwarding session has proposed an entry.
     pub(crate) sessions: BTreeMap<u64, u64>,
     pub(crate) resharding: Option<Resharding>,
+    /// Whether the operator has installed a release without the planted panics.
+    pub(crate) is_bug_fixed: bool,
+    /// The entry at which a leader is halted, and since when.
+    pub(crate) halt_seen: Option<(Index, u64)>,
     pub(crate) cases: Cases,
     pub(crate) coverage: Coverage,
 }
@@ -260,6 +266,8 @@ impl World {
             small_tables: SmallTables::draw(&plan),
             sessions: BTreeMap::new(),
             resharding: Resharding::draw(&plan),
+            is_bug_fixed: false,
+            halt_seen: None,
             cases: Cases::new(),
             clients_pause_until: 0,
             clients_patient_from: u64::MAX,
@@ -278,6 +286,7 @@ impl World {
 
     /// Runs the whole plan and returns its statistics. Panics if a check fails.
     pub(crate) fn run(mut self) -> Summary {
+        crate::panics::leave_server();
         self.start_all();
         if !self.plan.split_faults().0.is_empty() {
             self.skew_clocks();
@@ -336,6 +345,7 @@ impl World {
         };
         self.now = time;
         self.handle(event);
+        crate::panics::leave_server();
         true
     }
 

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use axum::body::Body;
-use axum::http::Uri;
+use axum::http::{StatusCode, Uri};
 use raftkv_storage::keyspace::acl::{NO_AUTH, User};
 use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::panics::{NOT_EXECUTED, TRANSACTION_NOT_EXECUTED};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
@@ -109,6 +110,12 @@ impl App {
         let replies = self.submit(requester, db, batch, uri).await.map_err(failure)?;
         match &replies[..] {
             [reply] if *reply == NO_AUTH => Err(Failure::Unauthorized),
+            [reply @ Reply::Error(text)]
+                if *reply == NOT_EXECUTED || *reply == TRANSACTION_NOT_EXECUTED =>
+            {
+                let message = String::from_utf8_lossy(text).into_owned();
+                Err(Failure::Command(StatusCode::INTERNAL_SERVER_ERROR, "internal", message))
+            }
             [Reply::Error(text)] if let Some(reason) = text.strip_prefix(b"NOPERM ") => {
                 Err(Failure::Forbidden(String::from_utf8_lossy(reason).into_owned()))
             }

@@ -12,7 +12,7 @@
 //! | `GET /openapi.json` | Describes the API |
 //! | `POST /txn` | Compares keys, then runs one of two lists of operations |
 //! | `GET /status`, `/livez`, `/readyz` | Node status and health probes; need no leader |
-//! | `POST /cluster/upgrade`, `/cluster/reset-clock` | Administration |
+//! | `POST /cluster/upgrade`, `/cluster/reset-clock`, `/cluster/skip-entry` | Administration |
 //! | `GET /cluster/status`, `/shards` | The members, and the shards; need no leader |
 //! | `POST /cluster/join`, `/remove`, `/promote`, `/transfer-leader` | Membership changes |
 //! | `GET /backup` | Streams a backup |

@@ -29,6 +29,7 @@ use super::{schema, upstash, watch};
         status::status, status::livez, status::readyz, metrics::metrics, index, document,
         members::status, members::join, members::remove, members::promote,
         members::transfer_leader, members::switch_site, admin::upgrade, admin::reset_clock,
+        admin::skip_entry,
         backup::backup, backup::export, shard_map::list, members::site, members::promote_site,
     ),
     components(schemas(schema::Error, schema::Change)),
@@ -187,6 +188,7 @@ pub(super) async fn index() -> Result<Response, Failure> {
         "POST /cluster/switch-site",
         "GET /cluster/site",
         "POST /cluster/promote-site",
+        "POST /cluster/skip-entry",
     ];
     let index = Index { name: "raftkv", version: env!("CARGO_PKG_VERSION"), routes };
     Ok(response::json(StatusCode::OK, body::text(&index)?))

@@ -58,6 +58,7 @@ const ROUTES: &[Route] = &[
     ("/import", Needs::Admin, || get(handlers::import::limits).post(handlers::import::execute)),
     ("/cluster/upgrade", Needs::Admin, || post(admin::upgrade)),
     ("/cluster/reset-clock", Needs::Admin, || post(admin::reset_clock)),
+    ("/cluster/skip-entry", Needs::Admin, || post(admin::skip_entry)),
     ("/cluster/status", Needs::Command("cluster", &[b"nodes"]), || get(members::status)),
     ("/cluster/join", Needs::Admin, || post(members::join)),
     ("/cluster/remove", Needs::Admin, || post(members::remove)),

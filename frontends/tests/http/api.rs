@@ -329,7 +329,7 @@ async fn the_index_lists_the_routes() {
             r#""POST /cluster/promote","POST /cluster/transfer-leader","GET /backup","#,
             r#""GET /export","GET /watch?prefix=&key=&after=","POST /txn","POST /command","#,
             r#""GET /openapi.json","GET /shards","POST /cluster/switch-site","#,
-            r#""GET /cluster/site","POST /cluster/promote-site"]}}"#
+            r#""GET /cluster/site","POST /cluster/promote-site","POST /cluster/skip-entry"]}}"#
         ),
         env!("CARGO_PKG_VERSION")
     );

@@ -9,10 +9,11 @@ use raftkv_storage::types::{Entry, Index};
 
 use crate::catalog::Catalog;
 use crate::error::Error;
+use crate::log::lookahead::Lookahead;
 use crate::log::reader::LogReader;
 use crate::objects::clock::LogClock;
 use crate::objects::names::{Base, Point, timestamp};
-use crate::replay::{ATTEMPTS_MAX, Progress, apply};
+use crate::replay::{ATTEMPTS_MAX, Progress};
 
 /// The result of [`Catalog::verify`].
 #[derive(Debug, Default)]
@@ -95,12 +96,11 @@ impl Catalog {
         progress: &mut Progress<'_>,
     ) -> Result<(), Error> {
         let first = self.bases().iter().rposition(|base| base.time_ms <= since_ms).unwrap_or(0);
-        let (mut replayed, place) = (None, self.place());
+        let mut replayed = None;
         for (base, through) in self.stretches().skip(first) {
             let before = replayed.take().filter(|state: &State| state.last.index == base.index);
             let Some(mut state) = self.verify_base(base, before, verified)? else { continue };
-            let mut visit = |it: &Entry| apply(&mut state, it, &place, progress).map(|()| true);
-            let result = LogReader::new(self, base.index, through).with_markers().read(&mut visit);
+            let result = self.replay_stretch(&mut state, (base, through), progress);
             verified.entries += state.last.index - base.index;
             if self.is_pruned(base, &result)? {
                 continue;
@@ -135,6 +135,28 @@ impl Catalog {
         }
         verified.end = replayed.map(|state| (state.last.index, state.keyspace.view().digest()));
         Ok(())
+    }
+
+    /// Applies the log after a base to its state. Returns the errors of unneeded chunks.
+    fn replay_stretch(
+        &self,
+        state: &mut State,
+        (base, through): (Base, Index),
+        progress: &mut Progress<'_>,
+    ) -> Result<Vec<Error>, Error> {
+        let (place, mut lookahead) = (self.place(), Lookahead::default());
+        loop {
+            let mut visit =
+                |it: &Entry| lookahead.apply(state, it, &place, progress).map(|()| true);
+            let result = LogReader::new(self, base.index, through).with_markers().read(&mut visit);
+            let pass = (state.last.index, through);
+            let is_refused = matches!(result, Err(Error::Refused(_)));
+            if !(is_refused && lookahead.needs_second_pass(self, pass, progress)?) {
+                return result;
+            }
+            drop(std::mem::take(&mut state.keyspace));
+            *state = self.folder().read_base(base, Backup::load)?;
+        }
     }
 
     /// Returns whether reading a base or its log has failed because of retention.

@@ -38,6 +38,7 @@ const RECOVERING: &str = "this node is recovering and may lack acknowledged writ
                           has caught up, or use another node";
 const NOTHING_APPLIED: &str = "this node has applied no entries since it started; use another \
                                node, or after quorum loss see 'raftkv recover'";
+const HALTED: &str = "this node is recovering from a command that has panicked; try again";
 
 /// Returns the applied state. Runs on the event loop.
 pub(crate) fn freeze(replica: &Replica) -> Frozen {
@@ -45,6 +46,8 @@ pub(crate) fn freeze(replica: &Replica) -> Frozen {
         return Err(DIVERGED);
     } else if replica.raft().is_recovering() {
         return Err(RECOVERING);
+    } else if !replica.can_snapshot() {
+        return Err(HALTED);
     } else if replica.applied() == 0 {
         return Err(NOTHING_APPLIED);
     }

@@ -48,7 +48,7 @@ impl Condition {
             | "recovering" | "awaiting_shards" => Self::Unable,
             "loading" => Self::Starting,
             "catching_up" | "awaiting_peers" | "shard_conflict" | "disk_hung" | "disk_full"
-            | "disk_overloaded" => Self::Impaired,
+            | "disk_overloaded" | "apply_halted" => Self::Impaired,
             "no_leader" => Self::Leaderless,
             _ => Self::Waiting,
         }

@@ -75,6 +75,9 @@ impl Durability {
     }
 
     fn schedule_snapshot(&mut self, replica: &Replica) {
+        if !replica.can_snapshot() {
+            return;
+        }
         let (raft, data_bytes) = (replica.raft(), replica.keyspace().used_memory());
         self.snapshots.observe_data(data_bytes);
         self.snapshots.set_feature_level(replica.keyspace().cluster().level);
@@ -84,7 +87,7 @@ impl Durability {
             log_bytes: raft.bytes_above_snapshot(),
             stored_log_bytes: raft.stored_log_bytes(),
         });
-        if self.snapshots.is_due(replica.bytes_since_snapshot(), raft.wants_snapshot()) {
+        if self.snapshots.is_due(replica.bytes_since_snapshot(), replica.wants_snapshot()) {
             let newest = raft.snapshot();
             let (meta, view) = replica.snapshot();
             // An offloaded entry may still be holding back the applied index.

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use raftkv_raft::LogRead;
-use raftkv_replica::{Checkpoint, Effects, Input, Replica};
+use raftkv_replica::{Checkpoint, Effects, Input, Replica, persist};
+use raftkv_storage::fs::Place;
 use raftkv_storage::log::warn;
 use raftkv_storage::wal::Reader;
 use tokio::task::JoinSet;
@@ -21,22 +22,33 @@ pub(super) struct Jobs {
     pub(super) workers: Workers,
     pub(super) scripts: ScriptThread,
     log: Reader,
-    /// Expensive entries, a digest, and one read of evicted entries per follower.
+    snapshot_dir: Place,
+    /// Expensive entries, a digest, a reload, and one read of evicted entries per follower.
     running: JoinSet<Input>,
     /// Whether a job was spawned since the last poll, and so has no waker registered yet.
     pub(super) needs_poll: bool,
 }
 
 impl Jobs {
-    pub(super) fn new(log: Reader, shared: &Arc<NodeShared>, replica: &mut Replica) -> Self {
+    pub(super) fn new(
+        log: Reader,
+        snapshot_dir: Place,
+        shared: &Arc<NodeShared>,
+        replica: &mut Replica,
+    ) -> Self {
         let workers = Workers::new(shared);
         let scripts = ScriptThread::new(Arc::clone(shared), replica);
-        Self { workers, scripts, log, running: JoinSet::new(), needs_poll: false }
+        Self { workers, scripts, log, snapshot_dir, running: JoinSet::new(), needs_poll: false }
     }
 
     pub(super) fn start(&mut self, effects: &mut Effects, now: Instant) -> Result<(), Fatal> {
         if let Some(work) = effects.offloaded_entry.take() {
             self.spawn(Box::new(move || Input::Applied(Box::new(work.run()))));
+        }
+        if let Some(job) = effects.reload_job.take() {
+            let (dir, log) = (self.snapshot_dir.clone(), self.log.clone());
+            warn!(through = %job.through, "loading the data again, because a log entry has panicked");
+            self.spawn(Box::new(move || Input::Reloaded(persist::reload(*job, &dir, &log).into())));
         }
         if let Some(view) = effects.digest_job.take() {
             self.spawn(Box::new(move || Input::Digest(Checkpoint::of(view))));

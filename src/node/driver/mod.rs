@@ -23,6 +23,7 @@ mod load;
 mod members;
 mod monitor;
 mod named_peers;
+mod panics;
 mod peers;
 mod pipeline;
 mod promotion;
@@ -72,6 +73,7 @@ use load::Load;
 pub(crate) use members::Members;
 use monitor::Monitor;
 pub(crate) use named_peers::NamedPeers;
+use panics::PanicLog;
 pub(crate) use peers::Peers;
 pub(crate) use pipeline::Forwarding;
 use pipeline::{PipelineContext, RequestPipeline};
@@ -129,6 +131,7 @@ pub(crate) struct Driver {
     load: Load,
     transfer: LeadershipTransfer,
     monitor: Monitor,
+    panics: PanicLog,
     telemetry: Telemetry,
     ticker: Ticker<Instant>,
     /// The last iteration's effects, kept to reuse their allocations.
@@ -152,13 +155,14 @@ impl Driver {
         let now = Instant::now();
         Self {
             publisher: Publisher::new(&mut replica, &shared),
-            jobs: Jobs::new(log, &shared, &mut replica),
+            jobs: Jobs::new(log, durability.snapshots.dir().clone(), &shared, &mut replica),
             heap: Heap::new(Arc::clone(&shared), now),
             load: Load::new(cpu_probe),
             telemetry: Telemetry::new(Arc::clone(&shared.metrics)),
             pipeline: RequestPipeline::new(forwarding, Arc::clone(&shared), now),
             transfer: LeadershipTransfer::default(),
             monitor: Monitor::new(replica.raft(), now),
+            panics: PanicLog::default(),
             ticker: Ticker::new(now),
             effects: None,
             replica,
@@ -399,6 +403,7 @@ impl Driver {
     }
 
     fn run_housekeeping(&mut self, is_hung: bool) {
+        self.panics.tick(self.now);
         self.replica.handle(Input::LocalFacts(self.local_facts()));
         self.load.tick(&mut self.replica, &self.shared.metrics, self.now);
         self.replica.handle(Input::Tick(is_hung));
@@ -492,7 +497,8 @@ impl Driver {
         let lacks_address = |leader| cluster.member(leader).is_none_or(|it| it.http_url.is_empty());
         let certificate = self.shared.tls.as_ref().and_then(|tls| tls.current().expiry_alarm());
         let alarms = [self.shared.backup_schedule.alarm(), self.heap.alarm(), certificate];
-        let alarms = alarms.into_iter().chain([self.jobs.scripts.alarm()]);
+        let alarms =
+            alarms.into_iter().chain([self.jobs.scripts.alarm(), self.panics.alarm(self.now)]);
         let archive = self.durability.archiver.iter().flat_map(Archiver::alarms);
         let shards = self.shared.shard_alarms.borrow().clone();
         let mut facts = LocalFacts::default();
@@ -518,7 +524,7 @@ impl Driver {
 
     fn handle_status(&self, with_digest: bool, reply: oneshot::Sender<NodeStatus>) {
         let mut node = self.status();
-        if with_digest {
+        if with_digest && self.replica.has_data() {
             let view = self.replica.view();
             self.jobs.workers.read(reply, oneshot::Sender::poll_closed, move |reply, _slot| {
                 node.status.digest = Some(view.digest());
@@ -550,7 +556,8 @@ impl Driver {
         self.monitor.log_replaced_entries(&ready.write, self.replica.raft());
         self.telemetry.record_log(&ready.write, self.replica.raft(), self.now);
         let disk = &mut self.durability.disk;
-        disk.set_committed(self.replica.raft().committed());
+        // A start-up must not apply an entry on its own authority that no leader has applied.
+        disk.set_committed(self.replica.applied());
         if !ready.write.is_empty() || !ready.promises.is_empty() {
             // Dropping a snapshot that Raft declined deletes its file.
             let received = received.filter(|_| ready.write.snapshot.is_some());

@@ -54,12 +54,13 @@ impl Leader {
     }
 
     pub(super) async fn administer(mut self, action: AdminAction) -> Result<Reply, Error> {
-        let action = match action {
-            AdminAction::Upgrade => Action::Upgrade,
-            AdminAction::ResetClock => Action::ResetClock,
-            _ => Action::Unspecified,
+        let (action, index) = match action {
+            AdminAction::Upgrade => (Action::Upgrade, 0),
+            AdminAction::ResetClock => (Action::ResetClock, 0),
+            AdminAction::SkipEntry(index) => (Action::SkipEntry, index),
+            _ => (Action::Unspecified, 0),
         };
-        let request = AdminRequest { cluster: self.cluster, action: action.into() };
+        let request = AdminRequest { cluster: self.cluster, action: action.into(), index };
         let result = decode_result(self.client.administer(request).await);
         result.unwrap_or(Err(Error::NotLeader { leader: self.id }))
     }
@@ -107,6 +108,7 @@ impl Admin for AdminService {
         let action = match request.action() {
             Action::Upgrade => AdminAction::Upgrade,
             Action::ResetClock => AdminAction::ResetClock,
+            Action::SkipEntry => AdminAction::SkipEntry(request.index),
             Action::Unspecified => return Err(Status::unimplemented("unknown action")),
         };
         encode_result(self.0.admin.administer(action).await)

@@ -3,7 +3,7 @@
 use raftkv_config::addresses::{parse_host_port, parse_url};
 use raftkv_proto::report::v1 as proto;
 use raftkv_replica::timeline::{Peer, Standing, VersionFloor, parse_cluster_id};
-use raftkv_replica::{Checkpoint, DiskState, HealthReport, Latencies, Report};
+use raftkv_replica::{ApplyReport, Checkpoint, DiskState, HealthReport, Latencies, Report};
 use raftkv_storage::health::Problem;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::{Addresses, Incarnation};
@@ -101,7 +101,22 @@ pub(super) fn encode(answer: NodeReport) -> proto::Report {
         apply_lag_ms: report.apply_lag_ms,
         script_delay_ms: report.script_delay_ms,
         latencies: report.latencies.as_deref().map(encode_latencies),
+        apply: Some(encode_apply(report.apply)),
     }
+}
+
+fn encode_apply(apply: ApplyReport) -> proto::Apply {
+    let ApplyReport { led_terms, reach, is_halted, would_retry, culprits, .. } = apply;
+    proto::Apply { led_terms, reach, is_halted, would_retry, culprits }
+}
+
+fn decode_apply(wire: &proto::Apply) -> ApplyReport {
+    let mut apply = ApplyReport::default();
+    (apply.reach, apply.is_halted, apply.would_retry) =
+        (wire.reach, wire.is_halted, wire.would_retry);
+    apply.led_terms = wire.led_terms.iter().take(ApplyReport::TERMS_MAX).copied().collect();
+    apply.culprits = wire.culprits.iter().take(ApplyReport::CULPRITS_MAX).copied().collect();
+    apply
 }
 
 fn encode_latencies(latencies: &Latencies) -> proto::Latencies {
@@ -222,6 +237,7 @@ pub(super) fn decode(wire: &proto::Report) -> Option<NodeReport> {
     report.apply_lag_ms = wire.apply_lag_ms;
     report.script_delay_ms = wire.script_delay_ms;
     report.latencies = wire.latencies.as_ref().map(decode_latencies);
+    report.apply = wire.apply.as_ref().map(decode_apply).unwrap_or_default();
     let (node, cluster) = decode_identity(&wire.node, &wire.cluster)?;
     let hint = |wire: &proto::Hint| {
         let addresses = checked_addresses(&wire.grpc_address, &wire.http_url, &wire.resp_address);

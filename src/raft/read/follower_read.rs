@@ -78,6 +78,10 @@ impl ReadIndexRequests {
         self.0.iter().any(|request| request.follower == follower)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns whether to queue a request: it is no duplicate, and its follower is below the limit.
     fn admits(&self, follower: NodeId, nonce: u64) -> bool {
         let mut pending = self.0.iter().filter(|request| request.follower == follower).zip(1..);
@@ -172,10 +176,14 @@ impl Raft {
     /// Responds to the followers that have reached their read index. A follower that is not
     /// receiving entries gets index zero, a refusal: it may be far behind or have lost entries.
     pub(crate) fn answer_read_index_requests(&mut self) {
+        let (announced, term) = (self.announced_commit(), self.term());
         let RoleState::Leader(leader) = &mut self.role else { return };
-        if leader.read_requests.0.is_empty() {
+        if leader.read_requests.is_empty() {
             return;
         }
+        // No server has applied a withheld entry, so a read need not see it. A follower that may be
+        // recovering does need the commit index, and waits until that is announced.
+        let is_current = self.log.term_at(announced) == Some(term);
         let mut answers = Vec::new();
         leader.read_requests.0.retain_mut(|request| {
             let Some(progress) = leader.peers.get(&request.follower) else { return false };
@@ -184,7 +192,12 @@ impl Raft {
             {
                 return true;
             }
-            let index = request.index.get_or_insert(self.commit_index);
+            let may_lag = is_current && request.is_consecutive && progress.fence_index <= announced;
+            let index =
+                request.index.get_or_insert(if may_lag { announced } else { self.commit_index });
+            if *index > announced && progress.is_receiving() {
+                return true;
+            }
             let is_replicating = progress.is_receiving();
             let is_caught_up = progress.match_index.max(progress.received_index) >= *index;
             let is_sent = request.is_consecutive && progress.next_index > *index;

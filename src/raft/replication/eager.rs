@@ -18,6 +18,10 @@ impl EagerFollowers {
         self.0.contains_key(&id)
     }
 
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub(crate) fn note_sent(&mut self, to: NodeId, commit: Index) {
         if let Some(sent) = self.0.get_mut(&to) {
             *sent = commit.max(*sent);
@@ -38,12 +42,15 @@ impl Raft {
 
     /// Sends the commit index to the eager followers that lack it.
     pub(crate) fn send_commit_to_eager(&mut self) {
-        let RoleState::Leader(leader) = &self.role else { return };
-        if leader.eager.0.is_empty() {
+        let announced = self.announced_commit();
+        let RoleState::Leader(leader) = &mut self.role else { return };
+        if leader.eager.is_empty() {
             return;
         }
+        // This turn's other messages will not carry the part of their commit that is withheld.
+        leader.eager.0.iter_mut().for_each(|(_, sent)| *sent = announced.min(*sent));
         let lacking = leader.eager.0.iter().filter_map(|(id, sent)| {
-            let commit = self.commit_index.min(leader.peers.get(id)?.match_index);
+            let commit = announced.min(leader.peers.get(id)?.match_index);
             (commit > *sent).then_some((*id, commit))
         });
         for (to, commit) in lacking.collect::<Vec<_>>() {

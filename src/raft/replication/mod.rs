@@ -16,6 +16,7 @@ pub(crate) mod preferred_quorum;
 pub(crate) mod progress;
 mod snapshot;
 pub(crate) mod stored;
+mod withheld;
 
 use crate::log::size_of_entries;
 use crate::membership::quorum::quorum_reached;

@@ -154,6 +154,16 @@ impl Raft {
         self.send(to, Message::InstallSnapshot { meta });
     }
 
+    /// Sends the newest snapshot to a follower that has the log, but cannot apply it. Replication
+    /// to that follower goes on, and it keeps its log.
+    #[doc(hidden)]
+    pub fn offer_snapshot(&mut self, to: NodeId) {
+        if matches!(self.role, RoleState::Leader(_)) && self.snapshot.index > 0 {
+            let meta = self.meta_of(self.snapshot);
+            self.send(to, Message::InstallSnapshot { meta });
+        }
+    }
+
     /// Reports the result of a snapshot transfer. Call it once for every `InstallSnapshot` in
     /// [`Ready::messages`](crate::Ready::messages); the leader does not retry a transfer before
     /// that.

@@ -12,7 +12,7 @@ use raftkv_storage::{Error, wal};
 
 use super::new_cluster::{self, NewCluster};
 use super::recovery::{check_no_gap, check_segments, holds, read_snapshot};
-use super::replay::replay;
+use super::replay::{find_skips, replay};
 use super::state::State;
 use crate::timeline::{self, Purpose};
 
@@ -67,8 +67,9 @@ impl ForcedRecovery {
             let reason = format!("the snapshot already holds entries after index {through}");
             return Err(Error::refused(&snapshot_dir, reason));
         }
-        let on_disk = EntryId { index: log.base.index.min(through), ..log.base };
-        replay(&mut state, &reader, on_disk, &wal_dir, announce)?;
+        let skips = find_skips(state.last, &reader, &log)?;
+        replay(&mut state, &reader, (log.base.index.min(through), &skips), &wal_dir, announce)
+            .map_err(|error| error.into_error(&wal_dir))?;
         if state.last.index < through {
             check_no_gap(&snapshot_dir, newest.as_ref(), state.last, &wal_dir, &log)?;
         }
@@ -77,7 +78,7 @@ impl ForcedRecovery {
         let is_due = |entry: &&Entry| entry.id.index > applied && entry.id.index <= through;
         for entry in log.entries.iter().filter(is_due).take_while(|_| is_current) {
             announce(entry);
-            state.apply(entry, &wal_dir)?;
+            state.apply_with(entry, &skips, &wal_dir)?;
         }
         let State { keyspace, last: applied, configuration } = state;
         let end = log.entries.last().map_or(log.base, |entry| entry.id);

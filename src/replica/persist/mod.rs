@@ -15,6 +15,7 @@ pub mod forced_recovery;
 pub mod new_cluster;
 mod received;
 mod recovery;
+mod reload;
 mod replay;
 pub mod state;
 mod writer;
@@ -29,6 +30,7 @@ pub use self::received::ReceivedSnapshot;
 pub use self::recovery::{
     Opened, last_configuration, recover, recover_within, repair, repair_within, restore,
 };
+pub use self::reload::reload;
 pub use self::writer::{Progress, Writer, write_snapshot, write_snapshot_with};
 use raftkv_raft::{Envelope, Write};
 
@@ -118,7 +120,7 @@ impl Queue {
         (Some(Job::Write(Box::new(job))), Vec::new())
     }
 
-    /// Sets Raft's commit index as of the next write. The log records it for [`recover_within`].
+    /// Sets a committed index as of the next write. The log records it for [`recover_within`].
     pub fn set_committed(&mut self, committed: Index) {
         self.committed = committed;
     }

@@ -12,10 +12,10 @@ use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::log::{info, warn};
 use raftkv_storage::snapshot::{self, Latest, SnapshotReader};
 use raftkv_storage::types::{ClusterId, Configuration, Entry, EntryId, HardState, Payload};
-use raftkv_storage::wal::{self, Record, Wal, WalOptions};
+use raftkv_storage::wal::{self, Reader, Record, Wal, WalOptions};
 
 use super::new_cluster;
-use super::replay::replay;
+use super::replay::{Interrupted, find_skips, read_pieces, replay};
 use super::state::State;
 
 /// The state recovered from a data directory.
@@ -107,7 +107,7 @@ fn read(data_dir: &DataDir, options: WalOptions, memory_bytes: usize) -> Result<
     let wal_dir = data_dir.wal_dir();
     let uses_threads = options.uses_threads;
     let open_log = || Wal::open_within(&wal_dir, options, memory_bytes);
-    let ((newest, keyspace), (wal, log)) = if uses_threads {
+    let ((newest, keyspace), (wal, mut log)) = if uses_threads {
         // Both reads are CPU-bound, so they run in parallel.
         std::thread::scope(|scope| {
             let thread = std::thread::Builder::new().name("wal-open".into());
@@ -127,9 +127,46 @@ fn read(data_dir: &DataDir, options: WalOptions, memory_bytes: usize) -> Result<
     }
     check_segments(&wal_dir, wal.segment(), data_dir.segment())?;
     let mut state = State::new(keyspace, newest.as_ref().map(|newest| newest.meta.clone()));
-    let replayed = replay(&mut state, &wal.reader(), log.base, &wal_dir, &mut |_| {})?;
+    let replayed = replay_settled(&mut state, &mut log, &wal.reader(), data_dir)?;
     check_no_gap(&data_dir.snapshot_dir(), newest.as_ref(), state.last, &wal_dir, &log)?;
     Ok(OnDisk { newest, state, replayed, wal, log })
+}
+
+/// Applies the entries that are only on the disk, up to one that panics or that an uncommitted skip
+/// entry may change. The entries from there on move into `log`, so that the replica deals with
+/// them.
+fn replay_settled(
+    state: &mut State,
+    log: &mut wal::Recovered,
+    reader: &Reader,
+    data_dir: &DataDir,
+) -> Result<Replayed, Error> {
+    let (wal_dir, start) = (data_dir.wal_dir(), state.last);
+    let skips = find_skips(start, reader, log)?;
+    let is_settled = |index| skips.outside_ranges(index) == index;
+    let mut limit = if is_settled(start.index) { log.base.index } else { start.index };
+    let replayed = loop {
+        let through = skips.outside_ranges(limit);
+        match replay(state, reader, (through, &skips), &wal_dir, &mut |_| {}) {
+            Err(Interrupted::Panic(index, panic)) => {
+                warn!(index, %panic, "a log entry panics; loading the state before it");
+                drop(std::mem::take(&mut state.keyspace));
+                let (newest, keyspace) = read_snapshot(&data_dir.snapshot_dir())?;
+                (*state, limit) = (State::new(keyspace, newest.map(|it| it.meta)), index - 1);
+            }
+            result => break result.map_err(|error| error.into_error(&wal_dir))?,
+        }
+    };
+    let mut unapplied = Vec::new();
+    read_pieces(reader, state.last, log.base.index, |entries| {
+        unapplied.extend(entries);
+        Ok::<(), Error>(())
+    })?;
+    if !unapplied.is_empty() {
+        unapplied.append(&mut log.entries);
+        (log.base, log.entries) = (state.last, unapplied);
+    }
+    Ok(replayed)
 }
 
 /// Fails if the log ends before the segment that VOTE names.
@@ -172,7 +209,10 @@ pub(super) fn check_no_gap(
 
 /// Reads the newest snapshot, if there is one.
 pub(super) fn read_snapshot(dir: &Place) -> Result<(Option<Latest>, Keyspace), Error> {
-    let newest = snapshot::latest(dir)?;
+    load_snapshot(snapshot::latest(dir)?)
+}
+
+pub(super) fn load_snapshot(newest: Option<Latest>) -> Result<(Option<Latest>, Keyspace), Error> {
     let keyspace = match &newest {
         None => Keyspace::default(),
         Some(Latest { place, .. }) => {

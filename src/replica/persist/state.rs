@@ -2,8 +2,10 @@
 
 use raftkv_storage::Error;
 use raftkv_storage::fs::Place;
+use raftkv_storage::keyspace::containment::Skips;
+use raftkv_storage::keyspace::panics::{self, Panic};
 use raftkv_storage::keyspace::{Keyspace, command};
-use raftkv_storage::types::{Configuration, Entry, EntryId, Payload, SnapshotMeta};
+use raftkv_storage::types::{Configuration, Entry, EntryId, Index, Payload, SnapshotMeta};
 
 /// A keyspace, with the entry and configuration that it reflects.
 pub struct State {
@@ -23,12 +25,39 @@ impl State {
         Some(SnapshotMeta { last: self.last, configuration })
     }
 
-    /// Applies the next entry, and discards its statistics and audit events.
+    /// Applies the next entry, and discards its statistics and audit events. If the entry panics,
+    /// the state is unusable.
     pub fn apply(&mut self, entry: &Entry, wal_dir: &Place) -> Result<(), Error> {
-        let keyspace = &mut self.keyspace;
+        self.apply_with(entry, &Skips::default(), wal_dir)
+    }
+
+    /// As [`State::apply`], for a log that may have skip entries after this one.
+    #[doc(hidden)]
+    pub fn apply_with(
+        &mut self,
+        entry: &Entry,
+        skips: &Skips,
+        wal_dir: &Place,
+    ) -> Result<(), Error> {
+        self.try_apply(entry, skips, wal_dir)?
+            .map_err(|panic| refuse(entry.id.index, &panic, wal_dir))
+    }
+
+    /// As [`State::apply_with`], but a panic is a separate result.
+    pub(super) fn try_apply(
+        &mut self,
+        entry: &Entry,
+        skips: &Skips,
+        wal_dir: &Place,
+    ) -> Result<Result<(), Panic>, Error> {
+        let (keyspace, resolved) = (&mut self.keyspace, skips.resolve(entry));
+        let entry = resolved.as_ref().map_or(entry, |it| &it.entry);
         match &entry.payload {
             Payload::Command(bytes) if command::is_valid(bytes) => {
-                keyspace.apply_without_replies(entry.id.index, bytes);
+                let apply = || keyspace.apply_without_replies(entry.id.index, bytes);
+                if let Err(panic) = panics::catch(apply) {
+                    return Ok(Err(panic));
+                }
                 while keyspace.take_garbage().is_some() {}
                 keyspace.take_expired();
                 keyspace.take_expired_fields();
@@ -42,6 +71,16 @@ impl State {
             Payload::Noop => {}
         }
         self.last = entry.id;
-        Ok(())
+        Ok(Ok(()))
     }
+}
+
+/// Returns the error for an entry that has panicked.
+pub(super) fn refuse(index: Index, panic: &Panic, wal_dir: &Place) -> Error {
+    let reason = format!(
+        "entry {index} cannot be applied, because of a bug in raftkv: it panics at {panic}; the \
+         last entry before it is {}",
+        index - 1
+    );
+    Error::refused(wal_dir, reason)
 }

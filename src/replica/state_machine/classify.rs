@@ -12,7 +12,7 @@ use super::writes::Writes;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ServingState {
     Available,
-    /// Its data has diverged, or it is a learner with too little memory.
+    /// Its data has diverged, it is a halted follower, or it is a learner with too little memory.
     Unfit,
     /// The timeline refuses clients.
     Suspended,

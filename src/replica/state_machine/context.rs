@@ -4,7 +4,7 @@ use raftkv_raft::Raft;
 use raftkv_storage::keyspace::command::{EntryHeader, Reads};
 use raftkv_storage::types::{Index, Term};
 
-use super::applier::Applier;
+use super::applier::{Applier, Situation};
 use super::clock::Clock;
 use super::leadership::Leadership;
 use super::outbox::{OffloadedReads, Outbox, RequestId};
@@ -13,7 +13,7 @@ use crate::limits::Limits;
 
 /// The state that all parts use.
 #[derive(Debug)]
-pub(super) struct Common {
+pub(crate) struct Common {
     pub(super) raft: Raft,
     pub(super) clock: Clock,
     pub(super) limits: Limits,
@@ -25,6 +25,12 @@ pub(super) struct Common {
 impl Common {
     pub(super) fn leader_term(&self) -> Option<Term> {
         self.leadership.as_ref().map(|leadership| leadership.term)
+    }
+
+    #[inline]
+    pub(super) fn situation(&mut self) -> Situation<'_> {
+        let (now_ms, leader_term) = (self.clock.monotonic_ms(), self.leader_term());
+        Situation { raft: &self.raft, outbox: &mut self.outbox, now_ms, leader_term }
     }
 
     pub(super) fn context<'a>(

@@ -8,7 +8,7 @@ use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::{Garbage, View};
 use raftkv_storage::types::{EntryId, NodeId};
 
-use super::applier::{AuditEvent, KeyCounts, Work};
+use super::applier::{AuditEvent, KeyCounts, Reload, Work};
 use super::outbox::{OffloadedReads, Outcome, RequestId};
 use super::writes::ScriptWork;
 
@@ -46,6 +46,9 @@ pub struct Effects {
     /// An expensive entry to apply on a worker thread. Pass the result to
     /// [`Input::Applied`](super::Input::Applied).
     pub offloaded_entry: Option<Box<Work>>,
+    /// The keys to load again on a worker thread, with [`reload`](crate::persist::reload), because
+    /// an entry has panicked. Pass the result to [`Input::Reloaded`](super::Input::Reloaded).
+    pub reload_job: Option<Box<Reload>>,
     /// A job for the script thread, if that [is idle](super::Replica::set_script_thread_idle).
     /// Pass the result to [`Input::ScriptsDone`](super::Input::ScriptsDone).
     pub script_job: Option<Box<ScriptWork>>,

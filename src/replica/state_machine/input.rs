@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::cache::KeyId;
 use raftkv_storage::members::{Addresses, Incarnation, MemberRequest};
 use raftkv_storage::types::{Entry, EntryId, Index, NodeId, Term};
 
-use super::applier::Done;
+use super::applier::{Done, Reloaded};
 use super::control::LocalFacts;
 use super::outbox::RequestId;
 use super::peers::latencies::Sample;
@@ -81,6 +81,8 @@ pub enum Input {
     /// The result of an offloaded entry. Its replies are valid even if a snapshot has replaced the
     /// keyspace in the meantime.
     Applied(Box<Done>),
+    /// The result of a reload job.
+    Reloaded(Box<Reloaded>),
     /// The result of a script job, whose effects are appended. An iteration must follow.
     ScriptsDone(ScriptsDone),
     /// The running script job is abandoned: its requests fail unexecuted, and held writes proceed.

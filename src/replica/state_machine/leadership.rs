@@ -59,11 +59,13 @@ impl Leadership {
         }
     }
 
-    /// Returns whether a resharding has [paused](super::pause) this group, or is about to.
+    /// Returns whether a resharding or a panic has [paused](super::pause) this group, or is about
+    /// to.
     #[inline]
     pub(super) fn is_paused(&self, raft: &Raft, applier: &Applier) -> bool {
         applier.keyspace().cluster().is_closed()
             || self.last_step > 0 && self.last_step > applier.applied(raft)
+            || applier.is_containing(raft)
     }
 
     pub(super) fn note_logged(&mut self, id: DedupId, entries_max: usize) {

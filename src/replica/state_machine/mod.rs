@@ -16,7 +16,7 @@
 //!
 //! | Part | State |
 //! |---|---|
-//! | `applier` | the keyspace, unapplied entries, a received snapshot, statistics, audit events |
+//! | `applier` | the keyspace, unapplied entries, a received snapshot, a halt, statistics |
 //! | `writes` | requests that wait for their log entry, blocked clients, the script queue |
 //! | `reads` | requests that wait for ReadIndex, the lease check or the ordered index of keys |
 //! | `control` | peer reports, digests, operator requests, membership, the timeline |
@@ -55,7 +55,7 @@ use raftkv_storage::types::{Configuration, Entry, EntryId, Index, NodeId, Payloa
 use crate::limits::Limits;
 use crate::timeline::{Peer, VersionFloor};
 
-use applier::{Applied, Applier};
+use applier::{Applied, Applier, Guarded};
 use classify::{Class, classify, classify_attempt};
 use clock::Clock;
 use context::{Common, ReplicaContext};
@@ -66,7 +66,7 @@ use pause::Pause;
 use reads::{PendingRead, Reads};
 use writes::{Wakeups, Writes};
 
-pub use applier::{AuditEvent, Done, KeyCounts, Work};
+pub use applier::{AuditEvent, Done, KeyCounts, Reload, ReloadError, Reloaded, Work};
 pub use control::{ArchiveDuty, ArchiveEnd, ArchiveTask, LocalFacts, TimelineControl, admits};
 pub use effects::Effects;
 pub use input::Input;
@@ -74,6 +74,8 @@ pub use outbox::{OffloadedReads, Outcome, RequestId};
 pub use peers::holds;
 #[doc(hidden)]
 pub use peers::latencies::{Latencies, Sample};
+#[doc(hidden)]
+pub use peers::report::ApplyReport;
 pub use peers::report::{Checkpoint, DiskState, HealthReport, Polled, Report, Settings};
 pub use reads::LeaseReads;
 pub(crate) use writes::AttemptFence;
@@ -184,7 +186,11 @@ impl Replica {
                 applier.stage_snapshot(meta.clone(), *keyspace, outbox);
                 raft.step(envelope);
             }
-            Input::SnapshotSent(to, delivered) => raft.report_snapshot(to, delivered),
+            Input::SnapshotSent(to, delivered) => {
+                control.halts.note_snapshot_sent(to, clock.monotonic_ms());
+                raft.report_snapshot(to, delivered)
+            }
+            Input::Reloaded(reloaded) => applier.finish_reload(*reloaded, &mut common.situation()),
             Input::Applied(done) => self.finish_offloaded(*done),
             Input::ScriptsDone(done) => self.finish_script_job(done),
             Input::ScriptsAbandoned => {
@@ -219,7 +225,10 @@ impl Replica {
     }
 
     fn finish_offloaded(&mut self, done: Done) {
-        let applied = self.applier.finish_offloaded(done, &mut self.common.outbox);
+        let applied = match self.applier.finish_offloaded(done, &mut self.common.situation()) {
+            Ok(applied) => applied,
+            Err(write) => return self.writes.put_back(write.map(|write| *write)),
+        };
         // The entry may have changed the clock offset.
         self.common.clock.catch_up(self.applier.keyspace(), self.applied());
         self.finish_entry(applied);
@@ -238,7 +247,11 @@ impl Replica {
             self.pause.hold((request, batch, self.common.clock.monotonic_ms()));
             return has_writes;
         }
-        let service = self.control.service(&self.common.raft);
+        if batch.is_empty() && self.awaits_operator() {
+            self.common.outbox.respond(request, Ok(Vec::new()));
+            return false;
+        }
+        let service = self.control.service(&self.common.raft, &self.applier);
         let (cx, writes, reads) = &mut self.parts();
         writes.retry_blocked(cx);
         let header = cx.stamp();
@@ -290,6 +303,14 @@ impl Replica {
         let (keyspace, clock) = (self.keyspace(), &self.common.clock);
         let overdue_ms = reads::overdue_ms(clock, clock.monotonic_ms());
         keyspace.unmerge(merged).or_else(|| keyspace.unmerge_overdue(merged, overdue_ms))
+    }
+
+    /// Returns whether this node leads, and has no way to apply its next entry. Read barriers then
+    /// pass at once, or an operator could not log in to skip that entry.
+    fn awaits_operator(&self) -> bool {
+        self.common.leadership.is_some()
+            && self.control.monitor.is_halted()
+            && self.applier.containment.halt.as_ref().is_some_and(|it| it.failure().is_some())
     }
 
     #[inline]
@@ -390,9 +411,13 @@ impl Replica {
         writes.advance(cx);
         cx.outbox.clear_iteration_request();
         cx.applier.reset_budget();
+        // No follower may apply an entry before a leader has; see `control/halts.rs`.
+        let applied = cx.applied();
+        cx.raft.announce_commits_through(applied);
         let mut ready = cx.raft.ready();
         writes.observe(&ready.write, cx.outbox);
-        cx.applier.observe(&ready.write, cx.raft, cx.outbox);
+        cx.applier.observe(&ready.write, applied, cx.raft, cx.outbox);
+        cx.applier.keep_commits_outside_skips(&mut ready.messages, cx.raft);
         self.control.observe(&ready.write, &self.common.raft, self.applier.keyspace());
         self.control.timeline.filter(&mut ready);
         ready
@@ -449,7 +474,11 @@ impl Replica {
         effects: &mut Effects,
     ) {
         effects.offloaded_entry = self.apply_committed(&mut ready.committed);
+        effects.reload_job = self.applier.start_reload(&self.common.situation());
         let (cx, writes, reads) = &mut self.parts();
+        if cx.raft.announce_commits_through(cx.applied()) {
+            cx.outbox.request_iteration();
+        }
         // A new leader may just have applied entries of a predecessor whose clock was ahead.
         cx.clock.catch_up(cx.applier.keyspace(), cx.applier.applied(cx.raft));
         reads.serve_confirmed(&ready.reads, writes, cx);
@@ -501,6 +530,9 @@ impl Replica {
         if !committed.is_empty() {
             self.applier.enqueue(std::mem::take(committed));
         }
+        if self.applier.resolve_halt(&mut self.common.situation()) {
+            self.writes.abandon_logged(&mut self.common.outbox);
+        }
         while self.applier.can_apply() {
             if self.reads.has_fences()
                 && let (cx, writes, reads) = &mut self.parts()
@@ -511,12 +543,25 @@ impl Replica {
             let Some(entry) = self.applier.next_entry(&self.common.limits) else { break };
             let mut write = self.writes.take(entry.id, &mut self.common);
             let clock_ms = self.common.clock.now_ms();
-            let applied = self.applier.apply(&entry, &mut write, clock_ms, &self.common.limits);
-            let Some(applied) = applied else {
-                control::note_offloaded(&entry, &mut self.parts().0);
-                return Some(Box::new(self.applier.offload(entry, write, clock_ms)));
+            let Guarded { resolved, needs_copy, refusal } =
+                self.applier.guard(&entry, &mut write, &self.common.situation());
+            let (to_apply, limits) = (resolved.as_ref().unwrap_or(&entry), &self.common.limits);
+            let applied = match refusal {
+                Some(stage) => Err(stage),
+                None if needs_copy => Ok(None),
+                None => self.applier.apply(to_apply, &mut write, clock_ms, limits),
             };
-            self.finish_entry(applied);
+            match applied {
+                Ok(Some(applied)) => self.finish_entry(applied),
+                Ok(None) => {
+                    control::note_offloaded(to_apply, &mut self.parts().0);
+                    return Some(Box::new(self.applier.offload(entry, resolved, write, clock_ms)));
+                }
+                Err(stage) => {
+                    self.writes.put_back(write);
+                    self.applier.halt(entry, stage, &mut self.common.situation());
+                }
+            }
         }
         if self.applier.can_apply() {
             self.common.outbox.request_iteration();
@@ -537,8 +582,13 @@ impl Replica {
 /// Maintenance.
 impl Replica {
     /// Returns the metadata and contents of a snapshot at the applied index.
+    ///
+    /// # Panics
+    ///
+    /// Unless [`Replica::can_snapshot`], which is false only after an entry has panicked.
     #[must_use]
     pub fn snapshot(&self) -> (SnapshotMeta, View) {
+        assert!(self.can_snapshot(), "no snapshot may be taken until a panic is resolved");
         (self.common.raft.snapshot_meta(self.applied()), self.view())
     }
 

@@ -4,7 +4,8 @@
 //! arrived earlier may still run, because it began while this group owned the keys. A follower
 //! cannot know that, and checks the record when it runs a read.
 //!
-//! The leader of a new cluster holds requests here too, while it waits for the other founders.
+//! The leader of a new cluster holds requests here too, while it waits for the other founders. So
+//! does a leader whose next entry has panicked, until it has applied the skip entry.
 
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::outcome::{Error, Unavailable};

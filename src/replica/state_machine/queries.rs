@@ -117,10 +117,38 @@ impl Replica {
         (raft.bytes_since_snapshot() as f64 * applied) as usize
     }
 
+    /// Returns false while the keys are loaded again, after an entry has panicked. The keyspace and
+    /// its views are empty meanwhile.
+    #[must_use]
+    pub fn has_data(&self) -> bool {
+        self.applier.has_data()
+    }
+
+    /// Returns whether [`Replica::snapshot`] may be called. It may not while the keys are loaded
+    /// again after a panic, or between the entry that has panicked and its skip entry.
+    #[must_use]
+    pub fn can_snapshot(&self) -> bool {
+        self.applier.has_data() && self.applier.settled(self.raft()) == self.applied()
+    }
+
+    /// Returns whether a follower waits for a newer snapshot than there is, or this node's disk
+    /// lacks a state that it could not reach by applying its log.
+    #[must_use]
+    pub fn wants_snapshot(&self) -> bool {
+        let wanted = self.control.halts.wanted_snapshot.max(self.applier.containment.adopted);
+        self.raft().wants_snapshot() || wanted > self.raft().snapshot().index
+    }
+
+    /// Returns the index of the committed entry that this replica cannot apply at present.
+    #[must_use]
+    pub fn halted_at(&self) -> Option<Index> {
+        self.applier.containment.halt.as_ref().map(|halt| halt.index)
+    }
+
     /// Returns what to upload; `None` without an archive.
     #[must_use]
     pub fn archive_task(&self) -> Option<ArchiveTask> {
-        self.control.archive_task(&self.common)
+        self.control.archive_task(&self.common, &self.applier)
     }
 
     /// Returns whether unapplied entries have filled the log's memory, so that it must not grow.
@@ -223,6 +251,7 @@ impl Replica {
     /// or index build is in progress.
     pub fn is_calm(&self) -> bool {
         self.control.is_calm(&self.common)
+            && self.halted_at().is_none()
             && !(self.common.leadership.is_some() && self.keyspace().is_building_index())
     }
 

@@ -202,6 +202,7 @@ pub struct Alarm {
 impl Alarm {
     /// The codes of all alarms that a node can raise.
     pub const CODES: &'static [&'static str] = &[
+        "apply_halted",
         "archive_failed",
         "archive_gap",
         "archive_lagging",
@@ -211,6 +212,7 @@ impl Alarm {
         "cache_flags_mismatch",
         "certificate_expiry",
         "clock_skew",
+        "command_panicked",
         "commit_stalled",
         "digest_mismatch",
         "disk_full",
@@ -278,4 +280,6 @@ pub enum AdminAction {
     Upgrade,
     /// Move log time back to the agreed time. The reply is the distance in milliseconds.
     ResetClock,
+    /// Skip the commands that make the log entry with this index panic. The reply is the index.
+    SkipEntry(u64),
 }

@@ -108,6 +108,13 @@ pub mod command {
     pub use crate::deprecated::Stamp;
 }
 
+/// The diagnosis of an entry that panics, and the log entries that skip its commands.
+#[doc(hidden)]
+pub mod containment {
+    pub use super::engine::containment::diagnosis::{Diagnosis, Fingerprint};
+    pub use super::engine::containment::skip::{Resolved, Skip, Skips};
+}
+
 /// Exactly-once execution of retried requests.
 #[doc(hidden)]
 pub mod dedup {

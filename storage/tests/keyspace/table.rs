@@ -110,7 +110,7 @@ fn numbers_in_the_log_never_change() {
             "420=eval 421=evalsha 422=eval_ro 423=evalsha_ro 424=fcall 425=fcall_ro 426=script",
             "427=function 428=script.change 430=cache.configure 431=cache.flags 432=cache.evict",
             "433=cluster.claim-shard 434=reshard.step 435=reshard.load 436=limits.set",
-            "439=cluster.raise-versions",
+            "437=cluster.skip 439=cluster.raise-versions",
             "440=json.set 441=json.get 442=json.mget 443=json.mset 444=json.merge 445=json.del",
             "446=json.forget 447=json.type 448=json.clear 449=json.numincrby 450=json.nummultby",
             "451=json.toggle 452=json.strappend 453=json.strlen 454=json.arrappend",

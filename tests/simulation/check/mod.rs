@@ -26,7 +26,7 @@ pub(crate) use violation;
 
 use std::collections::BTreeMap;
 
-use raftkv_storage::types::EntryId;
+use raftkv_storage::types::{EntryId, Index};
 
 use counters::Counters;
 use elections::Elections;
@@ -54,6 +54,8 @@ pub(crate) struct Checks {
     pub(crate) queues: Queues,
     pub(crate) transactions: Transactions,
     pub(crate) ttls: Ttls,
+    /// The last entry that any replica has ever applied.
+    pub(crate) highest_applied: Index,
     /// Whether any replica has applied the upgrade to feature level 7.
     pub(crate) has_level_7: bool,
     /// The keyspace digests that scripts saw after their entries, until they are compared.

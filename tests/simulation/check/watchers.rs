@@ -164,6 +164,9 @@ impl Watchers {
         }
         let resident = node.resident.as_ref().map(|(_, id)| *id);
         node.feed.publish(recorder, revision, |id| node.is_resident_idle &= Some(id) != resident);
+        if !replica.has_data() {
+            return;
+        }
         self.serve_resident(node, replica);
         for at in 0..ROAMING.len() {
             self.serve_roamer(at, node, replica, coverage);

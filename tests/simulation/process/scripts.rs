@@ -92,6 +92,8 @@ impl World {
     /// Compares a server's state with the one that a script saw after the same entry.
     pub(super) fn compare_with_tip(&mut self, at: usize) {
         let process = self.servers[at].process.as_ref().filter(|_| !self.checks.tips.is_empty());
+        // A skip entry drops the effects in its range.
+        let process = process.filter(|it| it.replica.can_snapshot());
         let Some((meta, view)) = process.map(|process| process.replica.snapshot()) else { return };
         let Some(expected) = self.checks.tips.remove(&meta.last) else { return };
         self.coverage.compared_tips += 1;

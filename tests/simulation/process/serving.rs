@@ -35,7 +35,7 @@ pub(super) struct Waiting {
     caller: Caller,
     late: Error,
     since: u64,
-    /// The cluster's highest commit index when the request arrived.
+    /// The index that a read must reflect.
     committed: Index,
     /// Whether the request may be refused because the feature level is too low. A refused request
     /// reads and writes nothing.
@@ -132,10 +132,12 @@ impl World {
     ) -> bool {
         let process = self.servers[at].process.as_mut().unwrap();
         let late = if batch.has_writes() { Error::Unknown } else { Error::NoLeader };
-        let committed = self.checks.logs.committed();
+        let leads = process.replica.raft().role() == Role::Leader;
+        // A follower is not told of a commit until a leader has applied it.
+        let committed =
+            if leads { self.checks.logs.committed() } else { self.checks.highest_applied };
         let is_gated = batch.required_level() > process.replica.keyspace().cluster().level;
         let waiting = Waiting { caller, late, since: self.now, committed, is_gated };
-        let leads = process.replica.raft().role() == Role::Leader;
         process.note_work();
         if batch.has_writes() && call.is_none() && process.throttle.is_some() {
             process.waiting.insert(key, waiting);
@@ -271,7 +273,11 @@ impl World {
                 }
             }
         }
-        if process.blocked.is_empty() || process.replica.is_running_scripts() {
+        if process.blocked.is_empty()
+            || process.replica.is_running_scripts()
+            || !process.replica.can_snapshot()
+            || process.replica.halted_at().is_some()
+        {
             return;
         }
         let raft = process.replica.raft();

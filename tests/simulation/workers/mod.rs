@@ -9,6 +9,7 @@ mod producers;
 pub(crate) mod pubsub;
 pub(crate) mod queues;
 mod retries;
+mod saboteur;
 mod searches;
 mod transactions;
 mod types;
@@ -34,6 +35,7 @@ use producers::Producer;
 use pubsub::Publisher;
 use queues::Queues;
 use retries::Retrier;
+use saboteur::Saboteur;
 use searches::Searcher;
 use transactions::Transactions;
 use types::Types;
@@ -86,10 +88,12 @@ pub(crate) enum Work {
     Cacher,
     /// Drain queues while memory is full.
     Backlog,
+    /// Send commands that panic.
+    Saboteur,
 }
 
 impl Work {
-    pub(crate) const ALL: [Self; 14] = [
+    pub(crate) const ALL: [Self; 15] = [
         Self::Types,
         Self::Queues,
         Self::Transactions,
@@ -104,6 +108,7 @@ impl Work {
         Self::Searcher,
         Self::Cacher,
         Self::Backlog,
+        Self::Saboteur,
     ];
 
     pub(crate) fn name(self) -> &'static str {
@@ -122,6 +127,7 @@ impl Work {
             Self::Searcher => "Searcher",
             Self::Cacher => "Cacher",
             Self::Backlog => "Backlog",
+            Self::Saboteur => "Saboteur",
         }
     }
 
@@ -200,6 +206,7 @@ pub(crate) enum Worker {
     Searcher(Searcher),
     Cacher(Cacher),
     Backlog(Backlog),
+    Saboteur(Saboteur),
 }
 
 impl Worker {
@@ -218,6 +225,7 @@ impl Worker {
             Work::Consumer => Self::Queues(Queues::consumer(random, at)),
             Work::Searcher => Self::Searcher(Searcher::new(random)),
             Work::Backlog => Self::Backlog(Backlog::new(random)),
+            Work::Saboteur => Self::Saboteur(Saboteur::new(random, at)),
             Work::Cacher => Self::Cacher(Cacher::new(random, plan)),
             Work::Retrier => Self::Retrier(Retrier::new(random, at as u64)),
         }
@@ -238,6 +246,7 @@ impl Worker {
             Self::Searcher(searcher) => searcher.next(),
             Self::Cacher(cacher) => cacher.next(),
             Self::Backlog(backlog) => backlog.next(),
+            Self::Saboteur(saboteur) => saboteur.next(),
             Self::Producer(producer) => producer.next(&mut checks.queues),
         }
     }
@@ -265,6 +274,7 @@ impl Worker {
             Self::Searcher(searcher) => searcher.hears(heard),
             Self::Cacher(cacher) => cacher.hears(heard),
             Self::Backlog(backlog) => backlog.hears(heard),
+            Self::Saboteur(saboteur) => saboteur.hears(heard),
             Self::Producer(producer) => producer.hears(&mut checks.queues, heard),
             Self::Queues(queues) => queues.hears(&mut checks.queues, heard),
             Self::Transactions(transactions) => {
@@ -282,6 +292,7 @@ impl Worker {
             | Self::Pipeliner(_)
             | Self::Cacher(_)
             | Self::Backlog(_)
+            | Self::Saboteur(_)
             | Self::Producer(_) => Tally::default(),
             Self::Queues(queues) => queues.tally,
             Self::Transactions(transactions) => transactions.tally,
@@ -389,6 +400,7 @@ impl World {
             match &client.worker {
                 Some(Worker::Importer(importer)) => importer.check_end(first),
                 Some(Worker::Searcher(searcher)) => searcher.check_end(&views),
+                Some(Worker::Saboteur(saboteur)) => saboteur.check_end(first),
                 Some(Worker::Cacher(_)) => cache::check_end(first),
                 _ => {}
             }

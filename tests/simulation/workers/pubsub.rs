@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use raftkv_replica::Replica;
 use raftkv_storage::keyspace::pubsub::{Audience, ChannelKind, Messages};
 use raftkv_storage::keyspace::{Reply, View};
 use raftkv_test_support::random::Random;
@@ -82,16 +83,28 @@ impl Audience for Everything {
 pub(crate) struct Subscriber {
     position: usize,
     received: BTreeSet<Vec<u8>>,
+    /// The messages that cannot be checked yet, because the replica is loading its data again.
+    unchecked: Messages,
 }
 
 impl Subscriber {
     pub(crate) fn new(view: &View) -> Self {
-        Self { position: committed(view, 0).len(), received: BTreeSet::new() }
+        Self {
+            position: committed(view, 0).len(),
+            received: BTreeSet::new(),
+            unchecked: Messages::default(),
+        }
     }
 
-    /// Checks the messages that were published by the entries applied up to `view`.
-    pub(crate) fn receive(&mut self, Messages { list, has_gap }: Messages, view: &View) {
-        let expected = committed(view, self.position);
+    /// Checks the messages that were published by the entries that the replica has applied.
+    pub(crate) fn receive(&mut self, messages: Messages, replica: &Replica) {
+        self.unchecked.list.extend(messages.list);
+        self.unchecked.has_gap |= messages.has_gap;
+        if !replica.has_data() || !self.unchecked.has_gap && self.unchecked.list.is_empty() {
+            return;
+        }
+        let Messages { list, has_gap } = std::mem::take(&mut self.unchecked);
+        let expected = committed(&replica.view(), self.position);
         self.position += expected.len();
         let payloads: Vec<_> = list.iter().map(|message| Reply::bulk(&message.payload)).collect();
         if !has_gap && payloads != expected {

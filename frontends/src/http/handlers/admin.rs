@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use axum::extract::{Extension, State};
+use axum::extract::{Extension, Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
 use raftkv_storage::health::AdminAction;
 use raftkv_storage::keyspace::Reply;
-use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::http::access::auth::Requester;
@@ -15,6 +16,8 @@ use crate::http::app::App;
 use crate::http::message::error::Failure;
 use crate::http::message::{body, params, response};
 use crate::http::shards;
+
+const BODY_BYTES_MAX: usize = 64 << 10;
 
 #[derive(Serialize, ToSchema)]
 struct Upgraded {
@@ -66,6 +69,40 @@ pub(crate) async fn reset_clock(
     ok(&ClockReset { moved_back_ms })
 }
 
+#[derive(Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct SkipEntry {
+    /// The log index that the leader's alarm `apply_halted` names.
+    index: u64,
+}
+
+#[derive(Serialize, ToSchema)]
+struct EntrySkipped {
+    skipped_index: i64,
+}
+
+/// Skip the command that makes a log entry panic
+#[utoipa::path(
+    post, path = "/cluster/skip-entry", tag = "cluster", operation_id = "skip_entry",
+    request_body = SkipEntry,
+    responses(
+        (status = 200, description = "The entry is applied without it", body = EntrySkipped),
+        (status = 409, description = "`not_leader`, `refused`"),
+        (status = 504, description = "`unknown_outcome`"),
+        (status = 507, description = "`no_space`"),
+    )
+)]
+pub(crate) async fn skip_entry(
+    State(app): State<Arc<App>>,
+    Extension(requester): Extension<Requester>,
+    request: Request,
+) -> Result<Response, Failure> {
+    let (uri, headers) = (request.uri().clone(), request.headers().clone());
+    let SkipEntry { index } = read(&app, request, r#"{"index":1234}"#).await?;
+    let action = AdminAction::SkipEntry(index);
+    ok(&EntrySkipped { skipped_index: run(&app, &requester, &uri, &headers, action).await? })
+}
+
 async fn run(
     app: &App,
     requester: &Requester,
@@ -79,6 +116,23 @@ async fn run(
     let reply =
         app.backend.admin.administer(action).await.map_err(|error| app.failure(error, uri))?;
     integer_result(reply)
+}
+
+/// Checks a request and parses its body. An empty body stands for an empty object.
+pub(super) async fn read<T: DeserializeOwned>(
+    app: &App,
+    request: Request,
+    example: &'static str,
+) -> Result<T, Failure> {
+    let (head, content) = request.into_parts();
+    check_query(app, &head.uri)?;
+    refuse_browsers(&head.headers)?;
+    let received = app.receive(content, BODY_BYTES_MAX).await.map_err(|failure| match failure {
+        Failure::TooLarge(limit) => Failure::OverLimit(format!("the body exceeds {limit} bytes")),
+        failure => failure,
+    })?;
+    let json = if received.bytes.is_empty() { b"{}" } else { &received.bytes[..] };
+    body::parse_object(json, example)
 }
 
 pub(super) fn ok(result: &impl Serialize) -> Result<Response, Failure> {

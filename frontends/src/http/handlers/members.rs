@@ -13,16 +13,14 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::admin::{check_query, integer_result, ok, refuse_browsers};
+use super::admin::{self, check_query, integer_result, ok};
 use crate::backend::SiteState;
 use crate::http::access::auth::Requester;
 use crate::http::app::App;
-use crate::http::message::body;
 use crate::http::message::error::Failure;
 use crate::http::schema;
 use crate::support::address::{is_wildcard, parse_host_port, parse_strict_url};
 
-const BODY_BYTES_MAX: usize = 64 << 10;
 /// How long a node waits to hear from the new leader after a transfer.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -307,17 +305,9 @@ async fn change(app: &App, requester: &Requester, request: MemberRequest) -> Res
     Ok(integer_result(reply)? != 0)
 }
 
-/// Checks a request and parses its body. An empty body stands for an empty object.
+/// Checks a request that names a node, and parses its body.
 async fn read<T: DeserializeOwned>(app: &App, request: Request) -> Result<T, Failure> {
-    let (head, content) = request.into_parts();
-    check_query(app, &head.uri)?;
-    refuse_browsers(&head.headers)?;
-    let received = app.receive(content, BODY_BYTES_MAX).await.map_err(|failure| match failure {
-        Failure::TooLarge(limit) => Failure::OverLimit(format!("the body exceeds {limit} bytes")),
-        failure => failure,
-    })?;
-    let json = if received.bytes.is_empty() { b"{}" } else { &received.bytes[..] };
-    body::parse_object(json, r#"{"id":"D"}"#)
+    admin::read(app, request, r#"{"id":"D"}"#).await
 }
 
 fn node_id(text: &str) -> Result<NodeId, Failure> {

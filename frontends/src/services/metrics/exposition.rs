@@ -1,7 +1,7 @@
 //! The Prometheus text format (version 0.0.4) of a node's metrics, for `GET /metrics`.
 //!
-//! Every label value is a constant, a command of the table, a current member or its site, so the
-//! number of series is bounded.
+//! Every label value is a constant, a command of the table, the place of a panic, a current member
+//! or its site, so the number of series is bounded.
 
 use std::fmt;
 use std::sync::Arc;
@@ -13,6 +13,7 @@ use prometheus_client::encoding::{
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Registry;
 use raftkv_storage::health::{Alarm, Health};
+use raftkv_storage::keyspace::panics;
 use raftkv_storage::platform;
 
 use super::Metrics;
@@ -89,6 +90,16 @@ impl Scrape {
             "When the first certificate in the node's TLS chain or CA file expires.",
             metrics.certificate_expiry_s.get(),
         )
+    }
+
+    fn panics(out: &mut MetricWriter<'_>) -> fmt::Result {
+        let help = "Panics that the node has contained, by command and place in the source.";
+        let mut family = out.describe("command_panics_total", help, MetricType::Counter)?;
+        panics::sites().iter().try_for_each(|site| {
+            let place = site.panic.place().replace(['"', '\\'], "/");
+            let labels = [("command", site.command.as_str()), ("place", &place)];
+            family.encode_family(&labels)?.encode_gauge(&site.count)
+        })
     }
 
     fn process(out: &mut MetricWriter<'_>) -> fmt::Result {
@@ -329,6 +340,7 @@ impl Collector for Scrape {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> fmt::Result {
         let out = &mut MetricWriter(encoder);
         self.node(out)?;
+        Self::panics(out)?;
         Self::process(out)?;
         if let NodeStatus { status, is_partial: false, .. } = &self.node {
             Self::log(status, out)?;

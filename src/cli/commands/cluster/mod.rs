@@ -107,6 +107,12 @@ pub(crate) enum Change {
     /// Move log time (the replicated clock that expires keys) back to the nodes' wall clocks. Keys
     /// keep their remaining TTL
     ResetClock,
+    /// Skip the command that makes a log entry panic, when the alarm apply_halted asks for it. If a
+    /// stopped node has answered that command, its write is undone
+    SkipEntry {
+        /// The log index that the leader's alarm names
+        index: u64,
+    },
 }
 
 /// Runs the command and prints its result.
@@ -158,7 +164,7 @@ impl Change {
         match self {
             Self::Remove { id } | Self::Promote { id } => Some(id),
             Self::TransferLeader { id } => id,
-            Self::Upgrade | Self::ResetClock => None,
+            Self::Upgrade | Self::ResetClock | Self::SkipEntry { .. } => None,
         }
     }
 
@@ -178,8 +184,12 @@ impl Change {
             Self::TransferLeader { .. } => ("/cluster/transfer-leader", "changed"),
             Self::Upgrade => ("/cluster/upgrade", "feature_level"),
             Self::ResetClock => ("/cluster/reset-clock", "moved_back_ms"),
+            Self::SkipEntry { .. } => ("/cluster/skip-entry", "skipped_index"),
         };
-        let body = self.node().map_or(Value::Null, |id| json!({ "id": id.as_str() }));
+        let body = match self {
+            Self::SkipEntry { index } => json!({ "index": index }),
+            _ => self.node().map_or(Value::Null, |id| json!({ "id": id.as_str() })),
+        };
         remote::change(endpoint, path, &body, expected).await
     }
 
@@ -195,6 +205,9 @@ impl Change {
             },
             Self::Upgrade => format!("the cluster is at feature level {}", answer.feature_level),
             Self::ResetClock => format!("log time moved back by {} ms", answer.moved_back_ms),
+            Self::SkipEntry { index } => {
+                format!("skipped the command that panics in entry {index}")
+            }
         }
     }
 }

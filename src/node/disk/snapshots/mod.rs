@@ -138,6 +138,10 @@ impl Snapshots {
         }
     }
 
+    pub(crate) fn dir(&self) -> &Place {
+        &self.dir
+    }
+
     /// Records the current size of the data.
     pub(crate) fn observe_data(&mut self, bytes: u64) {
         self.shrinkage.observe(bytes, Instant::now());

@@ -1,6 +1,8 @@
 //! Applying one entry, on the event loop or on a worker thread.
 
 use raftkv_storage::keyspace::command::Reads;
+use raftkv_storage::keyspace::containment::Diagnosis;
+use raftkv_storage::keyspace::panics::{self, NOT_EXECUTED};
 use raftkv_storage::keyspace::{Audited, Keyspace, Lookups, Reply};
 use raftkv_storage::types::{Entry, EntryId, Payload};
 
@@ -13,6 +15,7 @@ pub(crate) struct PendingWrite {
     pub(crate) request: RequestId,
     /// The client that sent the batch.
     pub(crate) origin: u64,
+    pub(crate) is_transaction: bool,
     /// The reads before the batch's first write. They run just before the entry is applied: its
     /// commit in this leader's term proves as much as a ReadIndex round.
     pub(crate) leading_reads: Reads,
@@ -24,6 +27,20 @@ pub(crate) struct PendingWrite {
     pub(crate) script_replies: Option<Vec<Reply>>,
     /// The later requests whose effects share the entry.
     pub(crate) parts: Vec<Part>,
+}
+
+impl PendingWrite {
+    /// Replaces the replies from the fork by errors, because a skip has dropped the entry's
+    /// effects. The blocked clients go on waiting.
+    pub(super) fn lose_effects(&mut self) {
+        let parts = self.parts.iter_mut().map(|part| &mut part.replies);
+        parts.chain(&mut self.script_replies).for_each(|replies| replies.fill(NOT_EXECUTED));
+        self.served_replies = vec![Reply::NullArray; self.served.len()];
+    }
+
+    fn wants_replies(&self) -> bool {
+        self.script_replies.is_none() || !self.served.is_empty()
+    }
 }
 
 #[derive(Debug)]
@@ -63,17 +80,37 @@ pub struct Work {
 /// The result of [`Work::run`].
 #[derive(Debug)]
 pub struct Done {
-    pub(super) applied: Applied,
+    pub(super) entry: EntryId,
+    pub(super) result: Result<Applied, Panicked>,
     pub(super) keyspace: Keyspace,
 }
 
+/// An entry that has panicked on a worker's copy of the keyspace.
+#[derive(Debug)]
+pub(super) struct Panicked {
+    pub(super) write: Option<PendingWrite>,
+    pub(super) diagnosis: Diagnosis,
+}
+
 impl Work {
-    /// Applies the entry. This may take long.
+    /// Applies the entry, or finds out why it panics. This may take long.
     #[must_use]
     pub fn run(self) -> Done {
         let Self { entry, mut write, clock_ms, mut keyspace } = self;
-        let applied = apply(&mut keyspace, &entry, &mut write, clock_ms, None);
-        Done { applied: applied.expect("a worker thread has no cost limit"), keyspace }
+        let mut before = keyspace.offload();
+        let result = panics::catch(|| apply(&mut keyspace, &entry, &mut write, clock_ms, None));
+        let result = match (result, &entry.payload) {
+            (Ok(applied), _) => Ok(applied.expect("a worker thread has no cost limit")),
+            (Err(panic), Payload::Command(payload)) => {
+                let wants_replies = write.as_ref().is_some_and(PendingWrite::wants_replies);
+                let is_transaction = write.as_ref().map(|it| it.is_transaction);
+                let entry = (entry.id.index, payload);
+                let diagnosis = before.diagnose(entry, wants_replies, is_transaction, panic);
+                Err(Panicked { write, diagnosis })
+            }
+            (Err(panic), _) => unreachable!("an entry without commands has panicked at {panic}"),
+        };
+        Done { entry: entry.id, result, keyspace }
     }
 }
 
@@ -95,8 +132,7 @@ pub(super) fn apply(
     let (read_replies, mut lookups) =
         reads.map(|reads| keyspace.read_counted(reads, clock_ms)).unwrap_or_default();
     let index = entry.id.index;
-    let wants_replies =
-        write.as_ref().is_some_and(|it| it.script_replies.is_none() || !it.served.is_empty());
+    let wants_replies = write.as_ref().is_some_and(PendingWrite::wants_replies);
     let (replies, cost) = match (&entry.payload, cost_max) {
         (Payload::Command(payload), Some(cost_max)) => {
             keyspace.apply_if_light(index, payload, wants_replies, cost_max)?

@@ -13,11 +13,15 @@
 //!
 //! Until `finish`, reads and snapshots see the state before entry 6. A snapshot from the leader is
 //! installed at once, and the keyspace that the worker returns is then discarded.
+//!
+//! An entry that panics stays at the front of the queue, and the applier [halts](halt).
 
 mod audit;
 mod budget;
 mod entry;
 mod fork;
+mod halt;
+mod halting;
 mod key_counts;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -47,6 +51,9 @@ pub(super) use audit::audited_user;
 pub(super) use entry::{Applied, Part, PendingWrite};
 pub use entry::{Done, Work};
 pub(super) use fork::Fork;
+pub(super) use halt::{Containment, Halt, Stage};
+pub use halt::{Reload, ReloadError, Reloaded};
+pub(super) use halting::{Guarded, Situation};
 pub use key_counts::KeyCounts;
 
 /// The keyspace, its apply queue, and the records of what was applied.
@@ -56,6 +63,9 @@ pub(crate) struct Applier {
     pub(super) fork: Option<Fork>,
     /// The entry that a worker thread is applying.
     offloaded: Option<Entry>,
+    /// The last skip entry that the worker takes into account, or zero.
+    offloaded_skip: Index,
+    pub(super) containment: Containment,
     /// Committed entries that wait for the worker or for the next iteration.
     backlog: VecDeque<Entry>,
     /// A received snapshot, until Raft decides in this iteration whether to install it.
@@ -78,10 +88,14 @@ pub(crate) struct Applier {
 
 impl Applier {
     pub(super) fn new(keyspace: Keyspace, raft: &Raft) -> Self {
+        let mut containment = Containment::default();
+        containment.observe(raft.unapplied(), raft.applied());
         Self {
             keyspace,
             fork: None,
             offloaded: None,
+            offloaded_skip: 0,
+            containment,
             backlog: VecDeque::new(),
             staged: None,
             is_observed: false,
@@ -161,9 +175,9 @@ impl Applier {
         self.offloaded.is_some()
     }
 
-    /// Returns whether an entry is queued and no worker has the keyspace.
+    /// Returns whether an entry is queued, no worker has the keyspace, and no panic is unresolved.
     pub(super) fn can_apply(&self) -> bool {
-        !self.is_offloaded() && !self.backlog.is_empty()
+        !self.is_offloaded() && !self.backlog.is_empty() && !self.awaits_resolution()
     }
 
     pub(super) fn enqueue(&mut self, committed: Vec<Entry>) {
@@ -205,7 +219,8 @@ impl Applier {
         self.budget.charge_read(cost);
     }
 
-    /// Applies an entry and takes its `write`, unless it is too expensive for the event loop.
+    /// Applies an entry and takes its `write`, unless it is too expensive for the event loop. After
+    /// a panic, the keys are gone, and the caller must [halt](Applier::halt).
     #[inline(always)]
     pub(super) fn apply(
         &mut self,
@@ -213,19 +228,21 @@ impl Applier {
         write: &mut Option<PendingWrite>,
         clock_ms: u64,
         limits: &Limits,
-    ) -> Option<Applied> {
+    ) -> Result<Option<Applied>, Stage> {
         self.fork.take_if(|fork| !fork.reflects(entry.id));
         self.keyspace.changes().attribute(write.as_ref().map_or(NOBODY, |it| it.origin));
         if self.is_observed {
             attribute(self.keyspace.changes(), entry, write.as_ref(), &self.forwarded_origins);
         }
         let cost_max = Some(limits.entries_on_loop());
-        let applied = entry::apply(&mut self.keyspace, entry, write, clock_ms, cost_max)?;
+        let apply = |keyspace: &mut _| entry::apply(keyspace, entry, write, clock_ms, cost_max);
+        let applied = self.keyspace.contain(&entry.payload, apply).ok_or(Stage::Unloaded(0))?;
+        let Some(applied) = applied else { return Ok(None) };
         self.budget.charge_entry(entry, applied.cost);
         if applied.cost >= step_elements(limits) && self.keyspace.is_building_index() {
             self.budget.exhaust_entries(limits);
         }
-        Some(applied)
+        Ok(Some(applied))
     }
 
     /// Adds an applied entry to the audit events, the key statistics and the relayed messages.
@@ -253,21 +270,30 @@ impl Applier {
     }
 
     /// Packs an entry and the keyspace for a worker thread. A read-only copy stays here.
+    /// `resolved` replaces the entry if a skip has changed it.
     pub(super) fn offload(
         &mut self,
         entry: Entry,
+        resolved: Option<Entry>,
         write: Option<PendingWrite>,
         clock_ms: u64,
     ) -> Work {
+        self.fork.take_if(|fork| !fork.reflects(entry.id));
+        self.offloaded_skip = self.containment.last_skip_of(entry.id.index);
         self.offloaded = Some(entry.clone());
+        let entry = resolved.unwrap_or(entry);
         let mut keyspace = self.keyspace.offload();
         attribute(keyspace.changes(), &entry, write.as_ref(), &self.forwarded_origins);
         Work { entry, write, clock_ms, keyspace }
     }
 
     /// Takes the keyspace back from the worker, unless a snapshot has replaced it.
-    pub(super) fn finish_offloaded(&mut self, done: Done, outbox: &mut Outbox) -> Applied {
-        let Done { applied, mut keyspace } = done;
+    fn take_back(
+        &mut self,
+        applied: Applied,
+        mut keyspace: Keyspace,
+        outbox: &mut Outbox,
+    ) -> Applied {
         if self.offloaded.take_if(|entry| entry.id == applied.entry).is_some() {
             std::mem::swap(&mut self.keyspace, &mut keyspace);
             self.keyspace.feed().prepend(keyspace.feed());
@@ -293,12 +319,22 @@ impl Applier {
         self.staged = Some(Box::new((meta, keyspace)));
     }
 
-    /// Installs the staged snapshot if Raft has accepted it, and otherwise discards it.
-    pub(super) fn observe(&mut self, write: &Write, raft: &Raft, outbox: &mut Outbox) {
+    /// Installs the staged snapshot if Raft has accepted it. Otherwise only a halt has a use for
+    /// it. `applied` is the last index that the keyspace reflected before this iteration.
+    pub(super) fn observe(
+        &mut self,
+        write: &Write,
+        applied: Index,
+        raft: &Raft,
+        outbox: &mut Outbox,
+    ) {
         match &write.snapshot {
             Some(meta) => self.install_staged(meta, outbox),
-            None => self.discard_staged(outbox),
+            None if self.containment.halt.is_none() => self.discard_staged(outbox),
+            None => {}
         }
+        let applied = write.snapshot.as_ref().map_or(applied, |meta| meta.last.index);
+        self.containment.observe(write.entries.iter(), applied);
         self.audit.follow_recovery(raft);
     }
 
@@ -306,8 +342,15 @@ impl Applier {
     fn install_staged(&mut self, meta: &SnapshotMeta, outbox: &mut Outbox) {
         let (staged, keyspace) = *self.staged.take().expect("an installed snapshot must be staged");
         assert!(staged == *meta, "the installed snapshot must be the staged one");
-        (self.offloaded, self.fork) = (None, None);
         self.backlog.clear();
+        self.containment.skips.truncate(0);
+        (self.containment.halt, self.containment.late_skip) = (None, None);
+        self.replace_keyspace(keyspace, outbox);
+    }
+
+    /// Continues with a keyspace that the published changes, events and messages do not lead to.
+    fn replace_keyspace(&mut self, keyspace: Keyspace, outbox: &mut Outbox) {
+        (self.offloaded, self.fork) = (None, None);
         let mut old = std::mem::replace(&mut self.keyspace, keyspace);
         self.keyspace.record_feed(old.feed().capacity());
         std::mem::swap(self.keyspace.changes(), old.changes());

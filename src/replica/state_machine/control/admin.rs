@@ -6,10 +6,12 @@
 use raftkv_raft::Raft;
 use raftkv_storage::health::{AdminAction, Alarm};
 use raftkv_storage::keyspace::admin::AdminEntry;
+use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Entry, Index, NodeId, Payload};
 
+use super::halts;
 use crate::state_machine::clock::Clock;
 use crate::state_machine::context::{Common, ReplicaContext};
 use crate::state_machine::leadership::Leadership;
@@ -81,10 +83,16 @@ impl Admin {
                 continue;
             }
             match decide(&pending, cx) {
-                Some(Ok(entry)) if writes.append(request, entry.batch(), Vec::new(), cx) => {
-                    note_entry(cx.raft.last().index, entry, cx);
+                Some(Ok(batch)) => {
+                    let entry = AdminEntry::of_batch(&batch);
+                    match (writes.append(request, batch, Vec::new(), cx), entry, pending.action) {
+                        (true, Some(entry), _) => note_entry(cx.raft.last().index, entry, cx),
+                        (true, _, AdminAction::SkipEntry(index)) => {
+                            writes.refuse_script_reads(index, cx.outbox);
+                        }
+                        _ => {}
+                    }
                 }
-                Some(Ok(_)) => {}
                 Some(Err(reply)) => cx.outbox.respond(request, Ok(vec![reply])),
                 None => self.pending.push(pending),
             }
@@ -94,17 +102,19 @@ impl Admin {
 
 /// Returns the entry to propose for a request, or the reply if there is none. Returns `None` while
 /// reports are outstanding.
-fn decide(pending: &PendingAction, cx: &ReplicaContext<'_>) -> Option<Result<AdminEntry, Reply>> {
+fn decide(pending: &PendingAction, cx: &ReplicaContext<'_>) -> Option<Result<Batch, Reply>> {
     let is_silent = |id: &NodeId| !cx.peers.has_answered_since(*id, pending.since_ms);
     let silent: Vec<NodeId> = cx.raft.status().peers.into_keys().filter(is_silent).collect();
     if !silent.is_empty() && cx.clock.monotonic_ms() < pending.since_ms + REPORTS_TIMEOUT_MS {
         return None;
     }
-    Some(match pending.action {
+    let entry = match pending.action {
+        AdminAction::SkipEntry(index) => return Some(halts::plan_requested_skip(index, cx)),
         AdminAction::Upgrade => plan_upgrade(cx.applier.keyspace(), cx.peers, &silent),
         AdminAction::ResetClock => plan_clock_reset(cx.applier.proposal_level(), cx.clock),
         _ => Err(Reply::error("ERR unsupported administrative action")),
-    })
+    };
+    Some(entry.map(AdminEntry::batch))
 }
 
 /// Accounts for the entries that a new leader has yet to apply. A founder also sets

@@ -34,8 +34,8 @@ pub enum ArchiveDuty {
 pub struct ArchiveTask {
     /// The role of this node.
     pub duty: ArchiveDuty,
-    /// The last entry that is both committed and durable on this node. The log on disk may be
-    /// uploaded up to here if it contains this entry.
+    /// The last entry that is both applied and durable on this node, so that no later skip entry
+    /// can change it. The log on disk may be uploaded up to here if it contains this entry.
     pub through: EntryId,
     /// The last index of the log, committed or not.
     pub last_index: Index,
@@ -108,9 +108,14 @@ impl Archiving {
         self.advance(peers.reports().filter_map(|report| report.archived).max().unwrap_or(0));
     }
 
-    /// `clocks_ms` are the monotonic time and the log time.
-    pub(super) fn task(&self, raft: &Raft, peers: &Peers, clocks_ms: (u64, u64)) -> ArchiveTask {
-        let index = raft.committed().min(raft.persisted_index());
+    /// `index` is that of [`ArchiveTask::through`]. `clocks_ms` are the monotonic and the log time.
+    pub(super) fn task(
+        &self,
+        index: Index,
+        raft: &Raft,
+        peers: &Peers,
+        clocks_ms: (u64, u64),
+    ) -> ArchiveTask {
         ArchiveTask {
             duty: duty(raft, peers),
             through: raft.term_at(index).map(|term| EntryId { term, index }).unwrap_or_default(),

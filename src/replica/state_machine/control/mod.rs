@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `monitor` | peer reports, divergence detection, leader priority and fitness, readiness |
 //! | `admin` | operator requests, and the replicated feature level, clock offset and memory limit |
+//! | `halts` | the decision to skip a command that panics, and snapshots for halted followers |
 //! | `membership` | the roster, membership requests and learners that are catching up |
 //! | `incarnation` | removed nodes whose id has joined again |
 //! | `founding` | whether a node without data founds a cluster, or joins one |
@@ -18,6 +19,7 @@ mod archive;
 mod backlog;
 mod founder_wait;
 mod founding;
+mod halts;
 mod incarnation;
 mod membership;
 mod monitor;
@@ -34,7 +36,7 @@ use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Keyspace, View};
 use raftkv_storage::members::{ClusterStatus, Incarnation, MemberRequest, Roster, Seconds};
 use raftkv_storage::reshard::Phase;
 use raftkv_storage::timeline::Phase as TimelinePhase;
-use raftkv_storage::types::{Entry, NodeId, Payload};
+use raftkv_storage::types::{Entry, Index, NodeId, Payload};
 
 use super::applier::Applier;
 use super::classify::ServingState;
@@ -52,6 +54,7 @@ use admin::Admin;
 use archive::Archiving;
 use founder_wait::FounderWait;
 use founding::FoundingGuard;
+use halts::Halts;
 use incarnation::OwnIncarnation;
 use membership::Membership;
 use monitor::Monitor;
@@ -75,6 +78,7 @@ pub(crate) struct Control {
     founder_wait: Option<FounderWait>,
     pub(super) incarnation: OwnIncarnation,
     admin: Admin,
+    pub(super) halts: Halts,
     membership: Membership,
     standby: StandbyLag,
     /// The view that the last tick found due for hashing.
@@ -98,6 +102,7 @@ impl Control {
             founder_wait: None,
             incarnation,
             admin,
+            halts: Halts::default(),
             membership,
             standby: StandbyLag::default(),
             digest_job: None,
@@ -200,8 +205,10 @@ impl Control {
         self.membership.roster()
     }
 
-    pub(super) fn service(&self, raft: &Raft) -> ServingState {
-        if self.monitor.diverged_at().is_some() || self.monitor.peers().own_shortage(raft).is_some()
+    pub(super) fn service(&self, raft: &Raft, applier: &Applier) -> ServingState {
+        if self.monitor.diverged_at().is_some()
+            || self.monitor.peers().own_shortage(raft).is_some()
+            || applier.containment.halt.is_some() && raft.role() != Role::Leader
         {
             ServingState::Unfit
         } else if self.timeline.is_suspended {
@@ -212,7 +219,8 @@ impl Control {
     }
 
     /// Runs the periodic checks. They may begin a leadership transfer.
-    pub(super) fn tick(&mut self, disk_hangs: bool, common: &mut Common, applier: &Applier) {
+    pub(super) fn tick(&mut self, disk_hangs: bool, common: &mut Common, applier: &mut Applier) {
+        self.halts.tick(&mut common.context(applier, self.monitor.peers()));
         let Common { raft, clock, .. } = common;
         self.monitor.follow_members(raft, clock);
         self.check_incarnation(raft);
@@ -226,6 +234,7 @@ impl Control {
         self.step_timeline(Event::Tick, common, applier.keyspace());
         let Common { raft, clock, .. } = common;
         self.monitor.set_disk_hangs(disk_hangs);
+        self.monitor.set_halt(halts::explain(raft, applier, clock.monotonic_ms()));
         self.monitor.tick(raft, applier, clock);
         if let Some(archiving) = &mut self.archiving {
             archiving.tick(raft, self.monitor.peers(), clock.monotonic_ms());
@@ -264,9 +273,13 @@ impl Control {
         }
     }
 
-    pub(super) fn archive_task(&self, Common { raft, clock, .. }: &Common) -> Option<ArchiveTask> {
-        let clocks_ms = (clock.monotonic_ms(), clock.now_ms());
-        let mut task = self.archiving.as_ref()?.task(raft, self.monitor.peers(), clocks_ms);
+    pub(super) fn archive_task(&self, common: &Common, applier: &Applier) -> Option<ArchiveTask> {
+        let Common { raft, clock, .. } = common;
+        let (archiving, clocks_ms) =
+            (self.archiving.as_ref()?, (clock.monotonic_ms(), clock.now_ms()));
+        let settled = |index: Index| applier.containment.skips.outside_ranges(index);
+        let through = settled(applier.applied(raft).min(raft.persisted_index()));
+        let mut task = archiving.task(through, raft, self.monitor.peers(), clocks_ms);
         if !matches!(self.timeline.guard.state(), State::Empty | State::Serving) {
             task.duty = ArchiveDuty::Standby;
         }
@@ -318,6 +331,7 @@ impl Control {
         applier: &mut Applier,
     ) {
         let cx = &mut common.context(applier, self.monitor.peers());
+        self.halts.become_leader(cx.raft.term(), cx.clock.monotonic_ms());
         let is_founder = self.admin.is_founding(cx.raft);
         admin::become_leader(is_founder, writes, cx);
         if is_founder {
@@ -353,8 +367,13 @@ impl Control {
     ) {
         if writes.can_propose() {
             let cx = &mut common.context(applier, self.monitor.peers());
+            // A skip that an operator's request appends is unknown until the iteration has begun.
+            let last = cx.raft.last();
             if self.admin.has_requests() {
                 self.admin.decide_requests(writes, cx);
+            }
+            if cx.applier.containment.halt.is_some() && cx.raft.last() == last {
+                self.halts.propose_skip(writes, cx);
             }
             self.membership.advance(writes, cx);
             let level = cx.applier.proposal_level();
@@ -383,8 +402,11 @@ impl Control {
         let health = HealthReport::new(health, raft).map(Box::new);
         let archived = self.archiving.as_ref().map(Archiving::archived);
         let report = self.monitor.report(raft, applier, self.roster(), clock, *limits);
-        let can_lead = report.can_lead && !self.timeline.guard.is_polling_standby();
+        let can_lead = report.can_lead
+            && !self.timeline.guard.is_polling_standby()
+            && applier.containment.halt.is_none();
         Report {
+            apply: self.halts.report(raft, applier, clock.monotonic_ms()),
             can_lead,
             health,
             archived,

@@ -6,7 +6,7 @@ use raftkv_raft::{ProgressState, Raft};
 use raftkv_storage::health::{Health, Problem};
 use raftkv_storage::keyspace::{FeatureLevel, View};
 use raftkv_storage::members::{Addresses, Site};
-use raftkv_storage::types::{EntryId, Index, NodeId};
+use raftkv_storage::types::{EntryId, Index, NodeId, Term};
 
 use super::latencies::Latencies;
 
@@ -109,6 +109,32 @@ pub struct Report {
     /// The speed of its disk, CPU and network; `None` if its release does not report that.
     #[doc(hidden)]
     pub latencies: Option<Box<Latencies>>,
+    /// The entries that it has not applied, and cannot apply.
+    #[doc(hidden)]
+    pub apply: ApplyReport,
+}
+
+/// The facts with which a leader decides about an entry that panics.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ApplyReport {
+    /// The last terms that this process has led, and no longer leads.
+    pub led_terms: Vec<Term>,
+    /// The last entry that it has applied, or may apply unless a leader tells it of a later commit.
+    pub reach: Index,
+    /// Whether it cannot apply the entry after `reach`.
+    pub is_halted: bool,
+    /// Whether it has tried that entry only as a follower.
+    pub would_retry: bool,
+    /// The fingerprints of the commands that it could not apply although a leader could.
+    pub culprits: Vec<u64>,
+}
+
+impl ApplyReport {
+    /// The most terms in a report.
+    pub const TERMS_MAX: usize = 32;
+    /// The most fingerprints in a report.
+    pub const CULPRITS_MAX: usize = 32;
 }
 
 /// The part of a node's [`Health`] that the other members need.

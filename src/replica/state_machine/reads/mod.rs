@@ -227,6 +227,9 @@ impl Reads {
         if self.fences.front().is_some_and(|(entry, _)| entry.index <= applied) {
             return;
         }
+        if !cx.applier.has_data() {
+            return;
+        }
         while let Some(&(_, id)) = self.confirmed.front().filter(|(index, _)| *index <= applied) {
             if !self.serve_through(id, None, writes, cx) {
                 return;
@@ -318,7 +321,7 @@ impl Reads {
 
     /// Offloads the listings whose ordered index is complete.
     pub(super) fn serve_listings(&mut self, cx: &mut ReplicaContext<'_>) {
-        if !self.listings.is_used() {
+        if !self.listings.is_used() || !cx.applier.has_data() {
             return;
         }
         for (request, mut reads) in self.listings.advance(cx) {

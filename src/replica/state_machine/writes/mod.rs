@@ -187,7 +187,7 @@ impl Writes {
         cx: &mut ReplicaContext<'_>,
     ) -> bool {
         let (user, bytes, origin) = (audited_user(&batch), batch.size(), batch.origin());
-        let keyspace = cx.applier.keyspace();
+        let (keyspace, is_transaction) = (cx.applier.keyspace(), batch.is_atomic());
         let growth = keyspace.defers_eviction().then(|| keyspace.estimate_growth(&batch));
         let (mut leading_reads, payload) = batch.into_parts(header);
         leading_reads.precede(header);
@@ -198,6 +198,7 @@ impl Writes {
                     entry,
                     request,
                     origin,
+                    is_transaction,
                     leading_reads,
                     served,
                     served_replies: Vec::new(),
@@ -354,6 +355,16 @@ impl Writes {
     /// Takes the request that proposed a committed entry, if this node has it.
     pub(super) fn take(&mut self, entry: EntryId, common: &mut Common) -> Option<PendingWrite> {
         self.pending.take(entry, &common.raft, &mut common.outbox)
+    }
+
+    /// Takes back the request of an entry that could not be applied.
+    pub(super) fn put_back(&mut self, write: Option<PendingWrite>) {
+        write.into_iter().for_each(|write| self.pending.put_back(write));
+    }
+
+    /// Ends all requests that have a log entry as unknown, because a snapshot has replaced it.
+    pub(super) fn abandon_logged(&mut self, outbox: &mut Outbox) {
+        self.pending.abandon_all(outbox);
     }
 
     /// Answers the clients of an applied entry.
@@ -604,6 +615,11 @@ impl Writes {
             report_script_position(&queued, &replies, cx);
             self.pending.set_replies_of_last(replies, served_replies);
         }
+    }
+
+    /// Refuses the scripts without effects that saw the entry at `index`, which is to be skipped.
+    pub(super) fn refuse_script_reads(&mut self, index: Index, outbox: &mut Outbox) {
+        self.scripts.refuse_reads_from(index, outbox);
     }
 
     /// Takes the replies of a script without effects, once the entries that it saw are applied.

@@ -60,6 +60,11 @@ impl PendingWrites {
         None
     }
 
+    /// Undoes [`PendingWrites::take`].
+    pub(super) fn put_back(&mut self, write: PendingWrite) {
+        self.queue.push_front(write);
+    }
+
     /// Ends the uncommitted writes as unknown, after a loss of leadership. Committed writes still
     /// get their replies when they are applied.
     pub(super) fn abandon_uncommitted(&mut self, raft: &Raft, outbox: &mut Outbox) {

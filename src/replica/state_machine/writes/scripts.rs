@@ -31,7 +31,7 @@ use raftkv_storage::keyspace::reshard::is_control;
 use raftkv_storage::keyspace::script::{
     Evaluated, Interpreter, SharedEntry, Speculation, is_killed,
 };
-use raftkv_storage::keyspace::{Keyspace, Lookups, Reply};
+use raftkv_storage::keyspace::{Keyspace, Lookups, Reply, panics};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{EntryId, Index, NodeId, Payload};
 
@@ -107,6 +107,8 @@ pub struct ScriptsDone {
     not_run: Vec<Queued>,
     fork: Option<Fork>,
     handouts: Vec<Handout>,
+    /// The unapplied entry that has panicked on the fork, or zero.
+    awaited: Index,
 }
 
 impl ScriptsDone {
@@ -152,7 +154,18 @@ impl ScriptWork {
     ) -> ScriptsDone {
         let Self { job, mut speculation, unapplied, last, requests, mut loan, .. } = self;
         for (index, payload) in unapplied {
-            speculation.apply(index, payload);
+            // The keyspace reports the panic when it applies this entry.
+            if panics::catch(|| speculation.apply(index, payload)).is_err() {
+                let not_run = requests.into_iter().map(|(queued, _)| queued).collect();
+                return ScriptsDone {
+                    job,
+                    results: Vec::new(),
+                    not_run,
+                    fork: None,
+                    handouts: Vec::new(),
+                    awaited: index,
+                };
+            }
         }
         let mut results: Vec<ScriptResult> = Vec::with_capacity(requests.len());
         let (mut tip, mut bytes, bytes_max) = (last, 0, self.entry_bytes_max);
@@ -205,7 +218,7 @@ impl ScriptWork {
         let handouts = speculation.take_handouts();
         let fork = speculation.suspend().then_some(Fork { speculation, last: tip });
         let not_run = requests.map(|(queued, _)| queued).collect();
-        ScriptsDone { job, results, not_run, fork, handouts }
+        ScriptsDone { job, results, not_run, fork, handouts, awaited: 0 }
     }
 }
 
@@ -228,6 +241,8 @@ pub(super) struct Scripts {
     /// Whether the next job waits for entries to be applied. Writes are then held too, or they
     /// could starve it.
     is_stalled: bool,
+    /// No job starts before this entry is applied, because it has panicked on a fork.
+    awaited: Index,
     /// The writes that wait for a job, or for evictions.
     held_writes: VecDeque<(RequestId, Batch)>,
     /// The ticks for which the running job has held writes back.
@@ -374,6 +389,7 @@ impl Scripts {
             return None;
         }
         let unapplied = unapplied_commands(cx.raft, cx.applier);
+        let unapplied = unapplied.filter(|it| it.first().is_none_or(|it| it.0 > self.awaited));
         self.is_stalled = unapplied.is_none();
         let (unapplied, last, entry_bytes_max) = (unapplied?, cx.raft.last(), cx.entry_bytes_max());
         let requests = self.queue.drain(..self.queue.len().min(JOB_REQUESTS_MAX));
@@ -423,6 +439,7 @@ impl Scripts {
             return Vec::new();
         }
         (cx.applier.fork, self.last_job_ended_ms) = (done.fork, cx.clock.monotonic_ms());
+        self.awaited = done.awaited;
         self.requeue(done.not_run.into_iter());
         self.refuse_unwanted(&done.results, cx.outbox);
         done.handouts.into_iter().for_each(|it| handouts.note(it, cx.applier.keyspace()));
@@ -447,6 +464,12 @@ impl Scripts {
     pub(super) fn next_committed(&mut self, applied: Index) -> Option<(RequestId, Vec<Reply>)> {
         let read = self.uncommitted_reads.pop_front_if(|(index, ..)| *index <= applied);
         read.map(|(_, request, replies)| (request, replies))
+    }
+
+    pub(super) fn refuse_reads_from(&mut self, index: Index, outbox: &mut Outbox) {
+        while let Some((_, request, _)) = self.uncommitted_reads.pop_back_if(|it| it.0 >= index) {
+            outbox.respond(request, Err(Error::Unavailable(Unavailable::Busy)));
+        }
     }
 
     /// Ends all requests as not done, after a loss of leadership.

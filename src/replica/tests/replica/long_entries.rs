@@ -82,6 +82,7 @@ fn the_cluster_goes_on_and_what_is_asked_meanwhile_waits_its_turn() {
         let members = if lease_reads { 8 } else { 9 };
         assert_eq!(replies(read), Some(vec![Reply::Integer(members), bulk("2")]));
         assert_eq!(status(&cluster, leader), (term, applied + 3, applied + 3));
+        cluster.holds_work = false;
         cluster.assert_converges();
     }
 }
@@ -145,6 +146,8 @@ fn a_snapshot_installed_meanwhile_takes_the_place_of_what_comes_back() {
     cluster.run(leader, "SET k v").unwrap();
     cluster.submit(leader, LONG);
     cluster.tick(10);
+    cluster.finish(leader);
+    cluster.tick(10);
     let old = cluster.work.remove(&follower).unwrap();
     assert_eq!(old.len(), 1);
     cluster.cut_off.insert(follower);
@@ -166,7 +169,8 @@ fn a_snapshot_installed_meanwhile_takes_the_place_of_what_comes_back() {
     assert_eq!(cluster.replicas[&follower].view().digest(), view.digest());
     cluster.submit(leader, LONG);
     cluster.tick(10);
-    finish_all(&mut cluster);
+    cluster.holds_work = false;
+    cluster.tick(10);
     let [ours, theirs] = [follower, leader].map(|id| cluster.replicas[&id].view().digest());
     assert_eq!(ours, theirs);
 }

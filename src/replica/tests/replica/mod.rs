@@ -26,6 +26,7 @@ mod noop_writes;
 mod order;
 mod overdue;
 mod own_limits;
+mod panics;
 mod readiness;
 mod reports;
 mod requests;

@@ -55,6 +55,13 @@ pub struct Latest {
 /// If the newest is corrupt, it returns an intact older one, and the caller checks that the log
 /// covers the difference. If all are corrupt, it returns the error of the newest.
 pub fn latest(dir: impl Into<Place>) -> Result<Option<Latest>, Error> {
+    Ok(find_latest(dir)?.inspect(|latest| latest.place.watch(Check::EverySync)))
+}
+
+/// As [`latest`], but the node does not stop if the file disappears. This is for a running node,
+/// whose next snapshot may replace the file at any time.
+#[doc(hidden)]
+pub fn find_latest(dir: impl Into<Place>) -> Result<Option<Latest>, Error> {
     let dir = dir.into();
     if !dir.is_present()? {
         return Ok(None);
@@ -65,10 +72,7 @@ pub fn latest(dir: impl Into<Place>) -> Result<Option<Latest>, Error> {
     let mut newest_error = None;
     for (_, place) in snapshots {
         match verify(&place) {
-            Ok(meta) => {
-                place.watch(Check::EverySync);
-                return Ok(Some(Latest { place, meta, newest }));
-            }
+            Ok(meta) => return Ok(Some(Latest { place, meta, newest })),
             Err(error) => {
                 warn!(%error, "snapshot failed verification; looking for an older one");
                 newest_error.get_or_insert(error);

@@ -40,7 +40,7 @@ pub(crate) struct ChangeRecorder {
 
 /// The state that [`ChangeRecorder::roll_back`] restores.
 #[derive(Debug)]
-pub(super) struct Savepoint {
+pub(crate) struct Savepoint {
     changed: u64,
     feed: recorder::Savepoint,
     messages: [usize; 2],
@@ -62,7 +62,8 @@ impl ChangeRecorder {
         Self { changes, feed, messages: self.messages.fork(false), ..Self::default() }
     }
 
-    pub(super) fn savepoint(&self) -> Savepoint {
+    #[inline]
+    pub(crate) fn savepoint(&self) -> Savepoint {
         let (changed, messages) = (self.changes.count(), self.messages.lengths());
         let (feed, audit) = (self.feed.savepoint(), self.audit.clone());
         let Self { expired_keys, expired_fields, evicted_keys, .. } = *self;
@@ -73,7 +74,7 @@ impl ChangeRecorder {
         self.changes.count() - savepoint.changed
     }
 
-    pub(super) fn roll_back(&mut self, savepoint: Savepoint) {
+    pub(crate) fn roll_back(&mut self, savepoint: Savepoint) {
         let Savepoint {
             changed,
             feed,

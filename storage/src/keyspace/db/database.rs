@@ -148,6 +148,11 @@ impl Database {
         self.tables = savepoint.tables;
     }
 
+    /// Moves all keys to the garbage, without recording a change.
+    pub(crate) fn drop_tables(&mut self) {
+        self.garbage.push(Box::new(std::mem::take(&mut self.tables)));
+    }
+
     /// Returns the earliest deadline of a key or a hash field.
     pub(crate) fn next_deadline(&self) -> Option<u64> {
         self.tables.next_deadline().map(|(deadline, _)| deadline)

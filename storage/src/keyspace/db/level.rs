@@ -102,6 +102,7 @@ features! {
         has_shared_entries;
     V9: has_drain_reserve, trims_streams_by_size, has_cluster_limits,
         raises_versions, has_wrapping_sequences, counts_swap_as_write, keeps_key_priority;
+    V10: has_skip_entries;
 }
 
 impl Default for FeatureLevel {

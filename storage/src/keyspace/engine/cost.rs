@@ -11,6 +11,7 @@
 use std::collections::BTreeSet;
 
 use super::batch::Batch;
+use super::blame::estimate_or;
 use super::edit_cost;
 use super::entry::{Commands, Prelude};
 use super::reads::Reads;
@@ -126,7 +127,20 @@ impl Estimate {
 /// Estimates commands, or returns `None` above `elements_max`. Each argument also counts as one
 /// element. With `messages`, so does the work of counting the receivers of PUBLISH. The replies to
 /// `leading_reads` may share strings that the commands edit; their own work is not included.
+///
+/// Commands whose estimate panics count as heavy. A worker thread runs them without an estimate.
 pub(super) fn estimate<'a>(
+    reader: &Reader<'_>,
+    leading_reads: Option<&'a Reads>,
+    commands: Commands<'a>,
+    messages: Option<&MessageLog>,
+    elements_max: usize,
+) -> Option<Estimate> {
+    let add_up = || add_up(reader, leading_reads, commands.clone(), messages, elements_max);
+    estimate_or(None, || [commands.clone()], add_up)
+}
+
+fn add_up<'a>(
     reader: &Reader<'_>,
     leading_reads: Option<&'a Reads>,
     mut commands: Commands<'a>,
@@ -260,10 +274,13 @@ pub(super) struct Meter {
 impl Meter {
     /// Adds the command that runs next on `reader`. Returns whether the entry is still light.
     pub(super) fn admit(&mut self, reader: &Reader<'_>, spec: &Spec, call: &Args<'_>) -> bool {
-        let edit = spec.cost.edit_end.map_or(0, |end| edit_cost::of_edit(reader, end, call));
         let left = self.elements_max.saturating_sub(self.spent);
-        let own = of_command(reader, spec, spec.cost.work, call, None, left);
-        let parts = [call.len(), edit, own, of_indexing(reader, spec, call)];
+        let parts = panics::catch(|| {
+            let edit = spec.cost.edit_end.map_or(0, |end| edit_cost::of_edit(reader, end, call));
+            let own = of_command(reader, spec, spec.cost.work, call, None, left);
+            [call.len(), edit, own, of_indexing(reader, spec, call)]
+        });
+        let parts = parts.inspect_err(|panic| panic.report(spec.name)).unwrap_or([usize::MAX; 4]);
         self.spent = parts.into_iter().fold(self.spent, usize::saturating_add);
         self.spent <= self.elements_max
     }

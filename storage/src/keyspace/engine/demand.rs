@@ -6,6 +6,7 @@ use super::batch::Batch;
 use super::execute::PART_BYTES;
 use super::keyspace::Keyspace;
 use crate::keyspace::db::reader::Reader;
+use crate::keyspace::primitives::panics;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::demand::Demand;
@@ -40,7 +41,9 @@ impl Keyspace {
                     }
                     let _ = here.next(&mut args);
                     let reader = self.reader().select(here.db());
-                    let bytes = of_call(&reader, spec, args.from(0), budget).unwrap_or(0);
+                    let bytes = panics::catch(|| of_call(&reader, spec, args.from(0), budget));
+                    let bytes = bytes.inspect_err(|panic| panic.report(spec.name));
+                    let bytes = bytes.map_or(limit, |bytes| bytes.unwrap_or(0));
                     (sum, largest) = (sum.saturating_add(bytes), largest.max(bytes));
                 }
                 here = commands.clone();

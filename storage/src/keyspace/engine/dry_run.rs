@@ -9,6 +9,7 @@
 use bytes::Bytes;
 
 use super::batch::Batch;
+use super::blame::estimate_or;
 use super::cost::{self, Cost};
 use super::entry::EntryHeader;
 use super::execute;
@@ -126,8 +127,10 @@ impl Keyspace {
         let mut replies = Vec::new();
         for commands in wants_replies.then_some(reads).into_iter().chain([entry]) {
             writer.seed = header.seed;
-            let more =
-                execute::entry(&mut writer, commands, wants_replies, batch.is_atomic(), None);
+            let is_atomic = batch.is_atomic();
+            let run =
+                || Some(execute::entry(&mut writer, commands, wants_replies, is_atomic, None));
+            let more = estimate_or(None, || batch.commands(), run)?;
             replies.extend(more.expect("a batch decodes its own encoding"));
         }
         (!writer.database.is_abandoned()).then_some((replies, writer.lookups?))

@@ -241,6 +241,12 @@ impl<'a> Commands<'a> {
         })
     }
 
+    /// Returns the specs of the remaining commands, up to the first malformed one.
+    #[doc(hidden)]
+    pub fn specs(mut self) -> impl Iterator<Item = &'static Spec> {
+        std::iter::from_fn(move || Some(self.skip().ok()??.0))
+    }
+
     /// Ends these effects where those of another request begin, and returns the rest.
     pub(super) fn split_off_later_parts(&mut self) -> Result<Option<Self>, DecodeError> {
         let mut later = self.clone();

@@ -9,6 +9,7 @@
 use std::collections::VecDeque;
 
 use super::batch::Batch;
+use super::blame::estimate_or;
 use super::keyspace::Keyspace;
 use super::lru::{SAMPLES_PER_CANDIDATE, Window};
 use super::memory::{estimate_indirect_growth, slack};
@@ -192,7 +193,10 @@ impl Keyspace {
         let indirect = match batch.memory.growth {
             Growth::None | Growth::Bookkeeping => return 0,
             Growth::Arguments => 0,
-            _ => estimate_indirect_growth(self.database.tables(), batch.written()),
+            _ => {
+                let estimate = || estimate_indirect_growth(self.database.tables(), batch.written());
+                estimate_or(0, || [batch.written()], estimate)
+            }
         };
         let bytes = indirect.saturating_add(batch.size() + COMMAND_BYTES * batch.len());
         u32::try_from(bytes).unwrap_or(u32::MAX)

@@ -94,6 +94,7 @@ fn request<'a>(
         quota: Quota::of(writer),
         trial: None,
         wants_replies: wants_replies || records_replies,
+        records_replies,
         meter,
         effects: prelude.effects.map(|logged| LoggedReplies::new(logged, prelude.omitted)),
     };
@@ -159,6 +160,8 @@ struct Run<'a> {
     quota: Quota,
     trial: Option<Box<Trial>>,
     wants_replies: bool,
+    /// Whether the replies become replicated state.
+    records_replies: bool,
     meter: Option<&'a mut Meter>,
     /// Present if the leader has already run the commands.
     effects: Option<LoggedReplies<'a>>,
@@ -300,9 +303,19 @@ impl Run<'_> {
         match spec.handler {
             Handler::Read(_) if !self.wants_replies || self.effects.is_some() => Reply::Null,
             Handler::Read(_) if self.replies.refuses(spec) => replies_too_large(),
+            Handler::Read(_) if !self.records_replies => call_contained(writer, spec, args),
+            _ if matches!(writer.database, Access::DryRun(..)) => {
+                call_contained(writer, spec, args)
+            }
             _ => call(writer, spec, args),
         }
     }
+}
+
+/// As [`call`], for a command that cannot change replicated state. A panic becomes its reply.
+#[inline(never)]
+fn call_contained(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {
+    panics::catch(|| call(writer, spec, args)).unwrap_or_else(|panic| panic.into_reply(spec.name))
 }
 
 /// Runs the handler of a data command.
@@ -378,8 +391,19 @@ fn tentatively<R>(
     result
 }
 
-/// Runs reads outside the log. Also returns their hits and misses.
+/// Runs reads outside the log. Also returns their hits and misses. A read that panics gets an
+/// error.
 pub(super) fn reads(reader: Reader<'_>, reads: &Reads, clock_ms: u64) -> (Vec<Reply>, Lookups) {
+    // Catching each command's panic would slow down a pipeline, so only a second run does that.
+    panics::catch(|| run_reads::<false>(reader, reads, clock_ms))
+        .unwrap_or_else(|_| run_reads::<true>(reader, reads, clock_ms))
+}
+
+fn run_reads<const CATCHES: bool>(
+    reader: Reader<'_>,
+    reads: &Reads,
+    clock_ms: u64,
+) -> (Vec<Reply>, Lookups) {
     let Reader { cluster, now, .. } = reader;
     let mut reader = Reader { clock: clock_ms.max(now), seed: reads.seed, ..reader };
     if let Some(entry_ms) = reads.next_entry_ms {
@@ -407,10 +431,11 @@ pub(super) fn reads(reader: Reader<'_>, reads: &Reads, clock_ms: u64) -> (Vec<Re
             break;
         }
         reader.memory_left = memory_left.min(limit);
-        let reply = if replies.refuses(spec) {
-            replies_too_large()
-        } else {
-            checked(spec, &args, |args| {
+        let mut read = || {
+            let reply = checked(spec, &args, |args| {
+                if replies.refuses(spec) {
+                    return Err(replies_too_large());
+                }
                 if spec.access.prefixes.is_some()
                     && let Some(caller) = reads.caller.as_deref()
                 {
@@ -421,9 +446,14 @@ pub(super) fn reads(reader: Reader<'_>, reads: &Reads, clock_ms: u64) -> (Vec<Re
                 }
                 spec.check_read(&reader, args.from(0))?;
                 handler(&reader, args)
-            })
+            });
+            hits::count_read(&mut lookups, &reader, spec, args.from(0), &reply);
+            reply
         };
-        hits::count_read(&mut lookups, &reader, spec, args.from(0), &reply);
+        let reply = match CATCHES {
+            true => panics::catch(read).unwrap_or_else(|panic| panic.into_reply(spec.name)),
+            false => read(),
+        };
         if reads.memory_limit.is_some() && !commands.rest.is_empty() {
             memory_left = memory_left.saturating_sub(scratch::held(&reply));
         }

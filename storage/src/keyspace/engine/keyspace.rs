@@ -6,6 +6,7 @@ use bytes::Bytes;
 
 use super::batch::Batch;
 use super::batch::steps::Step;
+use super::blame::estimate_or;
 use super::blocking::waits::{BlockedCall, Call, WaitQueue};
 use super::cost::{self, Cost, Estimate, Meter};
 use super::entry::{DecodeError, EntryHeader, decode};
@@ -30,6 +31,7 @@ use crate::keyspace::db::scratch::Usage;
 use crate::keyspace::db::snapshot::{self, Snapshot};
 use crate::keyspace::db::writer::{Access, Writer};
 use crate::keyspace::primitives::db_index::DbIndex;
+use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::BlocksOn;
@@ -211,7 +213,7 @@ impl Keyspace {
     /// into the log entry. The batch then [has writes](Batch::has_writes).
     pub fn log_key_misses(&self, batch: &mut Batch) {
         // An earlier, unapplied write of the same client may yet delete the keys.
-        if key_miss::occurs_in(self.reader(), batch.commands()[0].clone(), batch.follows_write()) {
+        if self.has_key_misses(batch, batch.follows_write()) {
             batch.log_reads();
         }
     }
@@ -223,8 +225,14 @@ impl Keyspace {
     #[doc(hidden)]
     #[must_use]
     pub fn unmerge(&self, merged: &Batch) -> Option<Vec<Batch>> {
-        let [reads, _] = merged.commands();
-        key_miss::occurs_in(self.reader(), reads, false).then(|| merged.split_reads())
+        self.has_key_misses(merged, false).then(|| merged.split_reads())
+    }
+
+    #[inline]
+    fn has_key_misses(&self, batch: &Batch, may_change: bool) -> bool {
+        let occurs = || key_miss::occurs_in(self.reader(), batch.commands()[0].clone(), may_change);
+        self.cluster().notified_events.publishes(EventClasses::KEY_MISS)
+            && estimate_or(false, || batch.commands(), occurs)
     }
 
     /// Runs reads. `clock_ms` only affects reported times such as TTLs; log time decides expiry. If
@@ -423,7 +431,8 @@ impl Keyspace {
         limit: u64,
         value_bytes_max: usize,
     ) -> Result<u64, Vec<Reply>> {
-        memory::check_growth(self.reader(), batch, pending, limit, value_bytes_max)
+        let check = || memory::check_growth(self.reader(), batch, pending, limit, value_bytes_max);
+        estimate_or(Ok(0), || batch.commands(), check)
     }
 
     /// Estimates the work of reads. Heavy ones should run on a [`View`], off the event loop.
@@ -461,10 +470,12 @@ impl Keyspace {
         // Apply rejects an undecodable entry at once.
         let Ok((header, commands)) = decode(payload) else { return Some(Estimate::default()) };
         let reader = Reader { expiry_time: self.time_at(header), ..self.reader() };
-        let mut removals = cost::of_expiry(&reader, elements_max);
-        if reader.tables.recency().is_some() {
-            removals = removals.saturating_add(memory::eviction_work(&reader, commands.clone()));
-        }
+        let removals = || {
+            let evictions = reader.tables.recency().map(|_| commands.clone());
+            let evictions = evictions.map_or(0, |it| memory::eviction_work(&reader, it));
+            cost::of_expiry(&reader, elements_max).saturating_add(evictions)
+        };
+        let removals = estimate_or(usize::MAX, || [commands.clone()], removals);
         let (messages, left) =
             (&self.database.recorder.messages, elements_max.checked_sub(removals)?);
         let estimate = cost::estimate(&reader, leading_reads, commands, Some(messages), left)?;
@@ -478,7 +489,8 @@ impl Keyspace {
         let (reader, messages) = (self.reader(), &self.database.recorder.messages);
         let mut left = Some(elements_max.saturating_mul(4));
         let is_cheap = |step: &&Step| {
-            let cost = cost::of_step(&reader, &step.batch, messages, elements_max);
+            let cost = || cost::of_step(&reader, &step.batch, messages, elements_max);
+            let cost = estimate_or(None, || step.batch.commands(), cost);
             left = left.and_then(|left| left.checked_sub(cost?));
             left.is_some()
         };
@@ -488,8 +500,9 @@ impl Keyspace {
     /// Returns whether an entry edits a long string, which it must copy if a fork shares it.
     #[must_use]
     pub fn edits_long_string(&self, payload: &[u8]) -> bool {
-        decode(payload)
-            .is_ok_and(|(_, commands)| super::edit_cost::has_long_edit(&self.reader(), commands))
+        let Ok((_, commands)) = decode(payload) else { return false };
+        let has_edit = || super::edit_cost::has_long_edit(&self.reader(), commands.clone());
+        estimate_or(true, || [commands.clone()], has_edit)
     }
 }
 

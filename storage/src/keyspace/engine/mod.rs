@@ -7,7 +7,9 @@
 
 pub(super) mod authorize;
 pub(super) mod batch;
+mod blame;
 pub(super) mod blocking;
+pub(super) mod containment;
 pub(super) mod cost;
 mod dedup;
 mod demand;

@@ -5,6 +5,7 @@
 //! leader's clock may be behind, so the key could return. The read must wait for the log instead.
 
 use super::batch::Batch;
+use super::blame::estimate_or;
 use super::cost::Cost;
 use super::entry::{Commands, EntryHeader};
 use super::execute;
@@ -121,7 +122,15 @@ impl Keyspace {
     }
 }
 
-fn touches(
+fn touches(reader: Reader<'_>, reads: Commands<'_>, time_ms: u64, comparisons: &mut usize) -> bool {
+    estimate_or(
+        false,
+        || [reads.clone()],
+        || find_touch(reader, reads.clone(), time_ms, comparisons),
+    )
+}
+
+fn find_touch(
     reader: Reader<'_>,
     mut reads: Commands<'_>,
     time_ms: u64,

@@ -10,11 +10,13 @@
 use std::borrow::Cow;
 
 use super::batch::Batch;
+use super::blame::estimate_or;
 use super::keyspace::Keyspace;
 use super::reply_limits::ReplyLimits;
 use crate::keyspace::commands::internal::import;
 use crate::keyspace::db::scratch::PART;
 use crate::keyspace::db::writer::Writer;
+use crate::keyspace::primitives::panics::TRANSACTION_NOT_EXECUTED;
 use crate::keyspace::primitives::random::{self, Count};
 use crate::keyspace::primitives::reply::{
     OUT_OF_RANGE, Reply, TOO_LONG, TOO_MANY_STEPS, WRONG_TYPE,
@@ -72,12 +74,13 @@ pub(super) fn discard(error: &Reply, count: usize) -> impl Iterator<Item = Reply
     (1..=count).map(move |number| if [1, count].contains(&number) { reason.clone() } else { SHORT })
 }
 
-/// Returns whether these are the replies of a transaction that a limit has discarded. The last one
-/// is then the reply to EXEC.
+/// Returns whether these are the replies of a transaction that a limit or a panic has discarded.
+/// The last one is then the reply to EXEC.
 #[must_use]
 pub fn is_discarded(replies: &[Reply]) -> bool {
     matches!(replies.last(), Some(Reply::Error(text)) if text.starts_with(DISCARDED.as_bytes()))
-        && replies.first() == replies.last()
+        // The leading reads of a transaction run before a panic in its entry is known.
+        && (replies.first() == replies.last() || replies.last() == Some(&TRANSACTION_NOT_EXECUTED))
 }
 
 impl Keyspace {
@@ -90,7 +93,7 @@ impl Keyspace {
             && batch.first_spec().is_some_and(|first| first.id != import::STEP)
             && (batch.len() > 1
                 && batch.memory.may_reach_own_limit(batch.properties.has_reads, value_bytes_max)
-                || self.may_exceed_reply_limits(batch))
+                || estimate_or(true, || batch.commands(), || self.may_exceed_reply_limits(batch)))
     }
 
     /// Estimates the replies from the keys as they are now, with a wide margin.

@@ -10,7 +10,7 @@ use std::sync::{Mutex, Once, OnceLock, PoisonError};
 
 use super::reply::{Reply, error};
 
-/// The record counts panics of further commands and places under the last of these.
+/// Beyond this many commands and places, a new one replaces the oldest, and takes over its count.
 const SITES_MAX: usize = 64;
 
 static SITES: Mutex<Vec<Site>> = Mutex::new(Vec::new());
@@ -33,11 +33,18 @@ pub struct Panic {
 }
 
 impl Panic {
+    /// Returns the source file and line.
+    #[must_use]
+    pub fn place(&self) -> &str {
+        &self.place
+    }
+
     /// Adds the panic to the process's record. `command` is a name from the command table or a
     /// fixed description of the work, and never a client's text.
     pub fn report(&self, command: &str) {
         let mut sites = SITES.lock().unwrap_or_else(PoisonError::into_inner);
-        let known = sites.iter().position(|it| it.command == command && it.panic == *self);
+        let known =
+            sites.iter().position(|it| it.command == command && it.panic.place == self.place);
         let old = known.or((sites.len() == SITES_MAX).then_some(0)).map(|at| sites.remove(at));
         let count = old.map_or(1, |it| it.count + 1);
         sites.push(Site { command: command.to_owned(), panic: self.clone(), count });
@@ -62,6 +69,12 @@ impl fmt::Display for Panic {
 pub const NOT_EXECUTED: Reply = error(
     "ERR internal error: the command was not executed and changed nothing, because of a bug in \
      raftkv; see the server's log",
+);
+
+/// The reply to each command of a transaction in which a command has panicked, and to its EXEC.
+pub const TRANSACTION_NOT_EXECUTED: Reply = error(
+    "EXECABORT Transaction discarded because of: internal error: the transaction was not executed \
+     and changed nothing, because of a bug in raftkv; see the server's log",
 );
 
 /// The panics of one command at one place.

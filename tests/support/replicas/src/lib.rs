@@ -4,6 +4,7 @@
 #![allow(missing_docs, reason = "items are public only so that the tests can import them")]
 
 pub mod driver;
+mod panics;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -19,7 +20,7 @@ use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::pubsub::Message;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{DbIndex, Keyspace, Reply};
-use raftkv_storage::types::{Configuration, Entry, NodeId};
+use raftkv_storage::types::{Configuration, Entry, NodeId, SnapshotMeta};
 
 /// The correct time at the start of a cluster that exchanges reports.
 const EPOCH_MS: u64 = 1_800_000_000_000;
@@ -96,6 +97,14 @@ pub struct Cluster {
     pub loses: Option<fn(&raftkv_raft::Message) -> bool>,
     /// Every entry that each node has written.
     pub logs: BTreeMap<NodeId, Vec<Entry>>,
+    /// The nodes on which a command panics if its first argument is `panic:` and a
+    /// [`Point`](raftkv_storage::keyspace::panics::Point) in lower case.
+    pub buggy: BTreeSet<NodeId>,
+    /// The reloads that each node has started.
+    pub reloads: BTreeMap<NodeId, usize>,
+    /// Whether a node takes a snapshot when its replica wants one, and sends it.
+    pub sends_snapshots: bool,
+    snapshots: BTreeMap<NodeId, (SnapshotMeta, Vec<u8>)>,
     output: BTreeMap<NodeId, Output>,
 }
 
@@ -247,7 +256,7 @@ impl Cluster {
                 }
                 let ends = [envelope.from, envelope.to];
                 if ends[0] == ends[1] || !ends.iter().any(|id| self.cut_off.contains(id)) {
-                    self.replicas.get_mut(&envelope.to).unwrap().step(envelope);
+                    self.deliver(envelope);
                 }
             }
             if quiet {
@@ -258,6 +267,8 @@ impl Cluster {
 
     /// Runs one event-loop iteration of a replica, and returns whether it did anything.
     pub fn turn(&mut self, id: NodeId) -> bool {
+        self.enter(id);
+        self.take_wanted_snapshot(id);
         let replica = self.replicas.get_mut(&id).unwrap();
         if !self.exchanges_reports {
             replica.set_time(self.wall_ms[&id]);
@@ -271,7 +282,8 @@ impl Cluster {
             && messages_after_sync.is_empty()
             && outcomes.is_empty()
             && offloaded_reads.is_empty()
-            && effects.offloaded_entry.is_none();
+            && effects.offloaded_entry.is_none()
+            && effects.reload_job.is_none();
         let output = self.output.entry(id).or_default();
         output.published.extend(effects.published.list);
         output.key_counts.extend(Some(effects.key_counts).filter(|it| *it != KeyCounts::default()));
@@ -288,6 +300,7 @@ impl Cluster {
         }
         self.logs.entry(id).or_default().extend(write.entries);
         self.work.entry(id).or_default().extend(effects.offloaded_entry.map(|work| *work));
+        effects.reload_job.into_iter().for_each(|job| self.reload(id, *job));
         if !self.holds_work {
             self.finish(id);
         }
@@ -320,6 +333,7 @@ impl Cluster {
 
     /// Applies the offloaded entries.
     pub fn finish(&mut self, id: NodeId) {
+        self.enter(id);
         for work in self.work.remove(&id).unwrap_or_default() {
             self.replicas.get_mut(&id).unwrap().finish(work.run());
         }
@@ -359,6 +373,7 @@ impl Cluster {
     }
 
     pub fn submit_batch(&mut self, to: NodeId, batch: Batch) -> RequestId {
+        self.enter(to);
         self.next += 1;
         let request = RequestId(self.next);
         self.replicas.get_mut(&to).unwrap().submit(request, batch);

@@ -27,7 +27,9 @@ use crate::state_machine::applier::Applier;
 use crate::state_machine::clock::Clock;
 use crate::state_machine::peers::Peers;
 use crate::state_machine::peers::latencies::Sample;
-use crate::state_machine::peers::report::{Checkpoint, DiskState, Polled, Report, Settings};
+use crate::state_machine::peers::report::{
+    ApplyReport, Checkpoint, DiskState, Polled, Report, Settings,
+};
 
 use digests::Digests;
 use fitness::Fitness;
@@ -58,6 +60,8 @@ pub(crate) struct Monitor {
     is_removed: bool,
     /// Whether the timeline refuses clients.
     is_suspended: bool,
+    /// The explanation of a halt that keeps this node from serving.
+    halt: Option<String>,
 }
 
 impl Monitor {
@@ -150,7 +154,11 @@ impl Monitor {
         let mut readiness = std::mem::take(&mut self.readiness);
         readiness.tick(self.readiness_inputs(raft, clock), applier.applied(raft));
         self.readiness = readiness;
-        if self.peers.has_reports() && raft.leader().is_some() && !applier.is_offloaded() {
+        if self.peers.has_reports()
+            && raft.leader().is_some()
+            && !applier.is_offloaded()
+            && applier.has_data()
+        {
             self.digests.tick(applier.keyspace(), clock.monotonic_ms());
         }
     }
@@ -193,6 +201,7 @@ impl Monitor {
             archived: None,
             lags_ms: Vec::new(),
             script_delay_ms: 0,
+            apply: ApplyReport::default(),
             apply_lag_ms: applier.backlog_ms(),
             cache_flags: self.peers.cache_flags.fingerprint(),
             required_maxmemory: self
@@ -230,6 +239,14 @@ impl Monitor {
         self.readiness.restart_lag_timer(clock.monotonic_ms());
     }
 
+    pub(crate) fn is_halted(&self) -> bool {
+        self.halt.is_some()
+    }
+
+    pub(super) fn set_halt(&mut self, halt: Option<String>) {
+        self.halt = halt;
+    }
+
     pub(super) fn set_suspended(&mut self, is_suspended: bool) {
         self.is_suspended = is_suspended;
     }
@@ -252,6 +269,7 @@ impl Monitor {
             is_diverged: self.diverged_at().is_some(),
             is_removed: self.is_removed,
             is_suspended: self.is_suspended,
+            halt: self.halt.as_deref(),
         }
     }
 

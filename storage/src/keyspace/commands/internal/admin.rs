@@ -21,6 +21,7 @@ pub(crate) const SET_MAXMEMORY: u16 = 403;
 pub(crate) const SET_NOTIFIED_EVENTS: u16 = 404;
 pub(crate) const SET_ROSTER: u16 = 405;
 pub(crate) const SET_CLOCK_OFFSET: u16 = 409;
+pub(crate) const SKIP: u16 = 437;
 
 pub(crate) const SPECS: &[Spec] = &[
     Spec::write(UPGRADE, "cluster.upgrade", 2, upgrade).with(&[F::INTERNAL]),
@@ -47,6 +48,10 @@ pub(crate) const SPECS: &[Spec] = &[
     Spec::write(SET_ROSTER, "cluster.set-roster", 2, set_roster)
         .with(&[F::INTERNAL])
         .gated(|_| FeatureLevel::V3),
+    // It has had its effect when the entries before it were applied.
+    Spec::write(SKIP, "cluster.skip", 2, skipped_entry)
+        .with(&[F::INTERNAL])
+        .gated(|_| FeatureLevel::V10),
     super::shard::SPEC,
     super::reshard::STEP,
     super::reshard::LOAD,
@@ -55,6 +60,10 @@ pub(crate) const SPECS: &[Spec] = &[
 
 pub(crate) fn argument<T: std::str::FromStr>(args: &Args<'_>) -> Option<T> {
     str::from_utf8(args.at(0)).ok()?.parse().ok()
+}
+
+fn skipped_entry(_: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
+    Ok(Reply::Integer(i64::from_le_bytes(*args.at(0).first_chunk().ok_or(SYNTAX)?)))
 }
 
 fn upgrade(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

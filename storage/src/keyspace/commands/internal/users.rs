@@ -21,7 +21,7 @@ pub(crate) const SPECS: &[Spec] = &[
     Spec::write(CHANGE_USERS, "acl.change", -4, change_users)
         .with(&[F::INTERNAL])
         .gated(|args| if Change::is_copy(args) { FeatureLevel::V7 } else { FeatureLevel::V3 }),
-    // These stand in for a denied command, and return their argument as an error.
+    // These stand in for a denied or a skipped command, and return their argument as an error.
     Spec::read(DENY_READ, "acl.deny-read", 2, |_, args| Err(error(args))).internal(Needs::Login),
     Spec::write(DENY_WRITE, "acl.deny-write", 2, |_, args| Err(error(args)))
         .internal(Needs::Login)

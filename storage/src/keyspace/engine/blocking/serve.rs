@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use super::waits::{BlockedCall, Call, WaitQueue, is_nothing};
 use crate::keyspace::commands::internal::import;
+use crate::keyspace::commands::internal::users::DENY_WRITE;
 use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::changes::{Followed, NOBODY};
 use crate::keyspace::db::dedup::DedupId;
@@ -27,6 +28,7 @@ use crate::keyspace::db::writer::Writer;
 use crate::keyspace::engine::dedup;
 use crate::keyspace::engine::entry::{Commands, DecodeError};
 use crate::keyspace::primitives::number::parse_u64;
+use crate::keyspace::primitives::panics::{self, NOT_EXECUTED, Point};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::{Handler, checked};
@@ -66,7 +68,8 @@ impl BlockedCalls {
                 blocked.lanes.entry(lane).or_default().push_back(blocked.calls.len());
             }
             blocked.calls.push(call);
-            blocked.replies.push(None);
+            // A skip entry has replaced the call, so its client must stop waiting.
+            blocked.replies.push((spec.id == DENY_WRITE).then_some(NOT_EXECUTED));
         }
         writer.follow(count > 0);
         Ok(blocked)
@@ -189,6 +192,7 @@ fn run_blocked_call(call: &Call, writer: &mut Writer<'_>) -> Reply {
     }
     writer.begin_command();
     let reply = checked(call.spec, &args, |args| import::observe(writer, call.spec, args, handler));
+    panics::probe(Point::Changed, call.spec.name, args.from(0));
     writer.usage.replies += scratch::weight(&reply);
     reply
 }

@@ -22,6 +22,7 @@ use crate::keyspace::engine::memory::{OUT_OF_MEMORY, Quota};
 use crate::keyspace::engine::reserve::{self, Trial};
 use crate::keyspace::engine::{cost, key_miss, own_limits};
 use crate::keyspace::primitives::db_index::DbIndex;
+use crate::keyspace::primitives::panics;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::supervisor::Supervisor;
 use crate::keyspace::spec::args::Args;
@@ -294,8 +295,15 @@ impl<'a> Host<'a> {
     ///
     /// # Errors
     ///
-    /// If the writes exceed the size of a log entry or the memory of the nodes.
+    /// If the writes exceed the size of a log entry or the memory of the nodes, or the command
+    /// panics.
     pub fn call(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Aborted> {
+        // A write joins the effects before it runs, so the abort rolls back its partial changes.
+        panics::catch(|| self.call_unguarded(spec, args))
+            .unwrap_or_else(|panic| Err(Aborted(panic.into_reply(spec.name))))
+    }
+
+    fn call_unguarded(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Aborted> {
         let reply = match self.stored_keys(spec, args) {
             Some(keys) if keys.is_empty() => Reply::Integer(0),
             keys => self.run(spec, keys.as_deref().unwrap_or(args))?,

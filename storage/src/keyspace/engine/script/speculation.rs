@@ -19,6 +19,7 @@ use super::waiters::Waiters;
 use crate::keyspace::db::idempotency::KEY_OUT_OF_MEMORY;
 use crate::keyspace::db::lookups::Lookups;
 use crate::keyspace::engine::batch::Batch;
+use crate::keyspace::engine::blame;
 use crate::keyspace::engine::dedup::{self, RequestIds};
 use crate::keyspace::engine::entry::{EntryHeader, Prelude};
 use crate::keyspace::engine::execute::WHOLE_BYTES;
@@ -28,6 +29,7 @@ use crate::keyspace::engine::keyspace::Keyspace;
 use crate::keyspace::engine::logged_replies;
 use crate::keyspace::engine::memory::has_refused_every_write;
 use crate::keyspace::engine::prefetch::prefetch_requests;
+use crate::keyspace::primitives::panics::{self, NOT_EXECUTED, TRANSACTION_NOT_EXECUTED};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::supervisor::Supervisor;
 use crate::keyspace::spec::args::Args;
@@ -265,8 +267,36 @@ impl Speculation {
         self.entries.push((index, Replayed::Effects(Box::new(effects.clone()), header)));
     }
 
-    /// Runs a batch on the tip, but does not keep its effects for rollbacks.
+    /// Runs a batch on the tip, but does not keep its effects for rollbacks. After a panic outside
+    /// its own commands, none of them is executed.
     fn run_request(
+        &mut self,
+        batch: &Batch,
+        index: Index,
+        header: EntryHeader,
+        bytes_max: usize,
+        interpreter: &mut dyn Interpreter,
+    ) -> Evaluated {
+        loop {
+            let has_waiters = !self.waiters.is_empty();
+            let run = || self.run_unguarded(batch, index, header, bytes_max, interpreter);
+            let panic = match panics::catch(run) {
+                Ok(evaluated) => return evaluated,
+                Err(panic) => panic,
+            };
+            self.roll_back();
+            // A blocked client's call may be the cause. Those clients are served after the entry.
+            self.waiters = Waiters::default();
+            if !has_waiters {
+                let batches = batch.steps().iter().map(|step| &*step.batch).chain([batch]);
+                blame::report(&panic, &mut batches.flat_map(Batch::commands));
+                let reply = if batch.is_atomic() { TRANSACTION_NOT_EXECUTED } else { NOT_EXECUTED };
+                return Evaluated { effects: None, replies: vec![reply; batch.len()] };
+            }
+        }
+    }
+
+    fn run_unguarded(
         &mut self,
         batch: &Batch,
         index: Index,

@@ -85,9 +85,14 @@ pub(super) struct Inputs<'a> {
     pub(super) is_diverged: bool,
     pub(super) is_removed: bool,
     pub(super) is_suspended: bool,
+    pub(super) halt: Option<&'a str>,
 }
 
 impl Inputs<'_> {
+    fn halted(&self) -> Option<Reason> {
+        self.halt.map(|explanation| Reason::Halted(explanation.to_owned()))
+    }
+
     /// Returns the last report of the leader, if it was made in the current term.
     fn leader_report(&self) -> Option<&Report> {
         let report = self.peers.get(self.raft.leader()?)?.report()?;
@@ -153,6 +158,7 @@ impl Readiness {
         let stalled = self.progress.is_commit_stalled(inputs) && quorum.exists;
         let lasting = Reason::of_disk(inputs.disk)
             .into_iter()
+            .chain(inputs.halted())
             .chain(self.founding_hold(inputs))
             .chain(stalled.then_some(Reason::CommitStalled));
         health.alarms.extend(lasting.map(|it| Alarm::new(it.code(), None, it.to_string())));
@@ -189,6 +195,7 @@ impl Readiness {
             (inputs.peers.own_shortage(inputs.raft).is_some(), Reason::LearnerTooSmall),
         ])
         .or_else(|| Reason::of_disk(inputs.disk))
+        .or_else(|| inputs.halted())
         .or_else(|| inputs.raft.is_recovering().then_some(Reason::Recovering))
     }
 

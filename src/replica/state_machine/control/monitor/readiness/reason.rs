@@ -50,6 +50,8 @@ pub(super) enum Reason {
     )]
     AwaitingSites,
     #[error("{0}")]
+    Halted(String),
+    #[error("{0}")]
     FoundingHeld(String),
     #[error("{0}")]
     NoLeader(String),
@@ -109,6 +111,7 @@ impl Reason {
             Self::DiskOverloaded => "disk_overloaded",
             Self::Recovering => "recovering",
             Self::AwaitingPeers | Self::AwaitingSites => "awaiting_peers",
+            Self::Halted(_) => "apply_halted",
             Self::FoundingHeld(_) => "founding_held",
             Self::NoLeader(_) | Self::LeaderAddressUnknown(_) => "no_leader",
             Self::NoQuorum(_) => "no_quorum",
