@@ -47,7 +47,7 @@ impl Store {
     }
 
     /// Restores into a directory that is then deleted, and returns the digest.
-    fn digest_at(&self, index: u64) -> Result<String, String> {
+    pub(crate) fn digest_at(&self, index: u64) -> Result<String, String> {
         let dir = tempfile::tempdir().unwrap();
         let (dir, index) = (dir.path().to_str().unwrap(), index.to_string());
         let flags = ["--node-id=A", "--data-dir", dir, "--to-index", &index, "--json"];

@@ -51,6 +51,7 @@ mod membership;
 mod memory;
 mod metrics;
 mod operator;
+mod panics;
 mod pipelines;
 mod pubsub;
 mod recipes;
