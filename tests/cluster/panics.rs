@@ -77,10 +77,13 @@ fn restore_to_the_index_of_a_skipped_command_leaves_it_out() {
     let node = &cluster.nodes[0];
     wait_until_archived(node);
     assert_eq!(node.say("SET k 1"), "OK");
+    let (before, _) = wait_for("a digest", || node.digest());
     assert_says(&node.say("SET k panic:changed"), NOT_EXECUTED);
     let (skip_entry, digest) = wait_for("a digest", || node.digest());
     wait_until_archived(node);
-    assert_eq!(store.digest_at(skip_entry - 1), Ok(digest));
+    for index in before + 1..skip_entry {
+        assert_eq!(store.digest_at(index), Ok(digest.clone()), "at {index}");
+    }
 }
 
 #[needs("slow-tests")]

@@ -12,6 +12,9 @@
 //! applied the entry, or with another attempt as the leader. `Lost` ends only with a snapshot. The
 //! leader's side of this is in `control/halts.rs`.
 //!
+//! A leader that has logged a hold goes from `Loading` straight to `Failed`, because it has
+//! promised not to run the entry before a skip entry is committed.
+//!
 //! Once a command has panicked, all entries with a command of that name run on a worker's copy
 //! until the process ends. Its next panic then damages only that copy, and needs no reload.
 
@@ -75,7 +78,7 @@ pub(crate) enum Stage {
     Loading,
     /// The keys are dropped, and the disk cannot restore them.
     Lost,
-    /// The keys are intact, and the entry has panicked on a copy.
+    /// The keys are intact, and the entry has panicked on a copy or is under this node's hold.
     Failed(Box<Failure>),
 }
 
@@ -98,6 +101,8 @@ pub(crate) struct Halt {
     pub(crate) since_ms: u64,
     /// The reloads that have been repeated.
     retries: u32,
+    /// If this node has logged a hold, the stage that follows the reload.
+    hold: Option<Box<Failure>>,
 }
 
 impl Halt {
@@ -187,7 +192,21 @@ impl Containment {
     }
 
     pub(super) fn begin(&mut self, index: Index, stage: Stage, now_ms: u64) {
-        self.halt = Some(Halt { index, stage, since_ms: now_ms, retries: 0 });
+        self.halt = Some(Halt { index, stage, since_ms: now_ms, retries: 0, hold: None });
+    }
+
+    /// Returns the entry whose panic has caused the current reload, unless this node has already
+    /// logged a hold on it in `term`.
+    pub(crate) fn needs_hold(&self, term: Term) -> Option<Index> {
+        let halt = self.halt.as_ref().filter(|it| !it.is_final() && it.index == self.retried)?;
+        halt.hold.as_ref().is_none_or(|it| it.leader_term != Some(term)).then_some(halt.index)
+    }
+
+    pub(crate) fn note_hold(&mut self, index: Index, term: Term) {
+        let (diagnosis, last_skip) = (Diagnosis::unexamined(index), self.last_skip_of(index));
+        if let Some(halt) = &mut self.halt {
+            halt.hold = Some(Box::new(Failure { diagnosis, leader_term: Some(term), last_skip }));
+        }
     }
 
     /// Takes the result of a reload, and returns it if it ends the current one.
@@ -203,7 +222,9 @@ impl Containment {
         };
         halt.stage = match reloaded.result {
             Ok(keyspace) => {
+                let (index, hold) = (halt.index, halt.hold.take());
                 self.halt = None;
+                hold.into_iter().for_each(|it| self.begin(index, Stage::Failed(it), now_ms));
                 return Ok(keyspace);
             }
             Err(ReloadError::Disk) if halt.retries < RELOAD_RETRIES => {

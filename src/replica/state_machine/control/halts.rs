@@ -11,6 +11,10 @@
 //! such term. A process that has restarted is no witness, because it cannot know what it had
 //! applied.
 //!
+//! A reload can take long, and the leader may stop meanwhile. So it first logs a *hold*, which is
+//! its testimony as a witness: it will not apply the entry before it has committed a skip entry.
+//! After the reload, a skip entry that names no command ends the hold.
+//!
 //! | Situation | The leader |
 //! |---|---|
 //! | It has all witnesses | Proposes a skip entry |
@@ -23,6 +27,7 @@ use std::collections::{BTreeSet, VecDeque};
 
 use raftkv_raft::{Raft, Role};
 use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::containment::Skip;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::types::{Index, NodeId, Term};
 use raftkv_types::small_map::SmallMap;
@@ -75,10 +80,18 @@ impl Halts {
         }
     }
 
-    /// Proposes a skip entry for the entry that has failed, if all witnesses have reported.
+    /// Proposes a hold or a skip for the entry that has panicked, if all witnesses have reported.
     #[cold]
     pub(super) fn propose_skip(&self, writes: &mut Writes, cx: &mut ReplicaContext<'_>) {
-        if let Ok((index, skip)) = plan_skip(cx)
+        if let Some(term) = cx.leadership.as_ref().map(|it| it.term)
+            && let Some(index) = cx.applier.containment.needs_hold(term)
+            && cx.applier.proposal_level().has_skip_entries()
+            && self.has_witnesses(index, cx)
+            && let (_, Some(payload)) = Skip::hold(index).into_parts(cx.stamp())
+            && writes.propose(payload, cx.raft).is_ok()
+        {
+            cx.applier.containment.note_hold(index, term);
+        } else if let Ok((index, skip)) = plan_skip(cx)
             && self.has_witnesses(index, cx)
             && let (_, Some(payload)) = skip.into_parts(cx.stamp())
             && writes.propose(payload, cx.raft).is_ok()
@@ -91,11 +104,18 @@ impl Halts {
         // A skip entry whose range has this entry already vouches for the leaders before it.
         let from = cx.applier.containment.last_skip_of(index);
         let entries = cx.applier.unapplied(cx.raft).filter(|entry| entry.id.index >= from);
-        let terms = BTreeSet::from_iter(entries.map(|entry| entry.id.term));
+        // A hold vouches for the leaders before it, and for its own until a skip entry follows.
+        let (mut terms, mut held_term) = (BTreeSet::new(), 0);
+        for entry in entries {
+            terms.insert(entry.id.term);
+            if Skip::held_by(entry).is_some_and(|held| held <= index) {
+                held_term = entry.id.term;
+            }
+        }
         let reports = cx.peers.reports().map(|it| &it.apply).filter(|it| it.reach < index);
         let witnessed: Vec<&Term> = reports.flat_map(|it| &it.led_terms).collect();
         let is_own = |term| term == cx.raft.term() || self.led_terms.contains(&term);
-        terms.iter().all(|term| is_own(*term) || witnessed.contains(&term))
+        terms.range(held_term + 1..).all(|term| is_own(*term) || witnessed.contains(&term))
     }
 
     /// Runs the leader's periodic checks. They may begin a leadership transfer.

@@ -1,5 +1,6 @@
 //! Containment: a command that panics costs that command, and an answered one is never undone.
 
+use raftkv_replica::Reload;
 use raftkv_replica::Settings;
 use raftkv_storage::health::AdminAction;
 use raftkv_storage::keyspace::FeatureLevel;
@@ -240,6 +241,47 @@ fn next_leader_skips_once_the_old_one_is_its_witness() {
     cluster.cut_off.clear();
     assert_everywhere(&mut cluster, "panic:changed", &Null);
     assert_eq!(cluster.outcome(request), Some(&Ok(vec![NOT_EXECUTED])));
+}
+
+/// Returns a cluster whose leader is loading its data after a panic, that leader, and its job.
+fn reloading_leader() -> (Cluster, NodeId, Reload) {
+    let (mut cluster, leader) = buggy();
+    cluster.held_reloads = Some(Vec::new());
+    cluster.submit(leader, "INCR n; INCR panic:changed");
+    cluster.tick(5);
+    let job = cluster.held_reloads.take().unwrap().remove(0);
+    (cluster, leader, job)
+}
+
+#[test]
+fn leader_that_is_lost_during_its_reload_needs_no_operator() {
+    let (mut cluster, old, job) = reloading_leader();
+    cluster.cut_off.insert(old);
+    cluster.tick(1_000);
+    let new = cluster.elect();
+    assert_eq!(cluster.run(new, "GET n; EXISTS panic:changed"), Ok(vec![bulk("1"), Integer(0)]));
+    // The old leader knows that the entry is committed, and could now apply it.
+    cluster.buggy.remove(&old);
+    let index = job.through.index + 1;
+    cluster.reload(old, job);
+    cluster.tick(50);
+    assert_eq!(cluster.replica(old).halted_at(), Some(index));
+    cluster.cut_off.clear();
+    assert_everywhere(&mut cluster, "panic:changed", &Null);
+}
+
+#[test]
+fn hold_that_has_ended_is_no_witness() {
+    let (mut cluster, old, job) = reloading_leader();
+    cluster.buggy.remove(&old);
+    cluster.reload(old, job);
+    assert_eq!(cluster.run(old, "GET panic:changed"), Ok(vec![bulk("1")]));
+    cluster.cut_off.insert(old);
+    cluster.tick(1_000);
+    let new = cluster.elect();
+    assert!(cluster.replica(new).halted_at().is_some(), "the old leader has answered");
+    cluster.cut_off.clear();
+    assert_everywhere(&mut cluster, "panic:changed", &bulk("1"));
 }
 
 #[test]

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use raftkv_raft::{ElectionEvent, Envelope, Options, Recovered, Role};
 use raftkv_replica::{
-    Checkpoint, Effects, Input, KeyCounts, Outcome, Polled, Replica, RequestId, ScriptWork,
+    Checkpoint, Effects, Input, KeyCounts, Outcome, Polled, Reload, Replica, RequestId, ScriptWork,
     Settings, Work,
 };
 use raftkv_storage::health::AdminAction;
@@ -87,6 +87,8 @@ pub struct Cluster {
     /// Whether offloaded entries wait until the test calls [`Cluster::finish`].
     pub holds_work: bool,
     pub work: BTreeMap<NodeId, Vec<Work>>,
+    /// If set, reloads wait here until the test passes them to [`Cluster::reload`].
+    pub held_reloads: Option<Vec<Reload>>,
     /// Whether ticks advance the wall clocks, and the replicas exchange reports and digests.
     pub exchanges_reports: bool,
     /// The nodes that answer polls as the first release does.
@@ -300,7 +302,10 @@ impl Cluster {
         }
         self.logs.entry(id).or_default().extend(write.entries);
         self.work.entry(id).or_default().extend(effects.offloaded_entry.map(|work| *work));
-        effects.reload_job.into_iter().for_each(|job| self.reload(id, *job));
+        match &mut self.held_reloads {
+            Some(held) => held.extend(effects.reload_job.map(|job| *job)),
+            None => effects.reload_job.into_iter().for_each(|job| self.reload(id, *job)),
+        }
         if !self.holds_work {
             self.finish(id);
         }

@@ -31,7 +31,7 @@ impl Cluster {
     }
 
     /// Rebuilds a node's keyspace from its snapshot and the entries that it has written.
-    pub(crate) fn reload(&mut self, id: NodeId, job: Reload) {
+    pub fn reload(&mut self, id: NodeId, job: Reload) {
         *self.reloads.entry(id).or_default() += 1;
         let mut log: Vec<&Entry> = Vec::new();
         for entry in &self.logs[&id] {

@@ -61,6 +61,14 @@ pub struct Diagnosis {
 }
 
 impl Diagnosis {
+    /// Returns the diagnosis of an entry whose commands have not been examined yet. Its skip names
+    /// no command, so it only ends a [hold](Skip::hold).
+    #[must_use]
+    pub fn unexamined(entry: Index) -> Self {
+        let skip = Skip { entry, is_transaction: false, commands: Vec::new() };
+        Self { culprits: Vec::new(), skip: Some(skip) }
+    }
+
     /// Returns the diagnosis of an entry that was not run, because `is_culprit` knows some of its
     /// commands to panic. `None` if there are none. See [`Keyspace::diagnose`] for
     /// `is_transaction`.

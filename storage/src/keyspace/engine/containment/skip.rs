@@ -11,6 +11,9 @@
 //! The result depends only on the log, so it is the same in a release in which the command works.
 //! But whoever applies the log must look ahead: [`Skips`] must know a skip entry before the first
 //! entry of its range is applied. A snapshot inside a range is therefore never taken.
+//!
+//! A *hold* is the same command with only an index. It changes no entry. With it, a leader promises
+//! not to apply that entry before it has committed a skip entry for it.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -29,6 +32,7 @@ use crate::types::{Entry, Index, Payload};
 ///
 /// ```text
 /// skip = entry u64 | is_transaction u8 | (start u32 | end u32)*      integers are little-endian
+/// hold = entry u64
 /// ```
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Skip {
@@ -50,13 +54,21 @@ impl Skip {
         Batch::of_id(SKIP, &[&argument])
     }
 
+    /// Returns the batch of a hold on an entry.
+    #[must_use]
+    pub fn hold(entry: Index) -> Batch {
+        Batch::of_id(SKIP, &[&entry.to_le_bytes()])
+    }
+
+    /// Returns the index that a hold names, or `None` for any other entry.
+    #[must_use]
+    pub fn held_by(entry: &Entry) -> Option<Index> {
+        Some(Index::from_le_bytes(argument(entry)?.try_into().ok()?))
+    }
+
     #[inline]
-    fn decode(payload: &[u8]) -> Option<Self> {
-        let (_, mut commands) = decode(payload).ok()?;
-        commands.peek_id().filter(|id| *id == SKIP)?;
-        let mut args = Args::default();
-        commands.next(&mut args).ok()?;
-        let (entry, rest) = args.at(0).split_first_chunk()?;
+    fn decode(entry: &Entry) -> Option<Self> {
+        let (entry, rest) = argument(entry)?.split_first_chunk()?;
         let (is_transaction, bounds) = rest.split_first()?;
         let (pairs, _) = bounds.as_chunks().0.as_chunks();
         let range =
@@ -81,6 +93,17 @@ impl Skip {
     }
 }
 
+/// Returns the argument of an entry's `cluster.skip`, if it has that command.
+#[inline]
+fn argument(entry: &Entry) -> Option<&[u8]> {
+    let Payload::Command(payload) = &entry.payload else { return None };
+    let (_, mut commands) = decode(payload).ok()?;
+    commands.peek_id().filter(|id| *id == SKIP)?;
+    let mut args = Args::default();
+    commands.next(&mut args).ok()?;
+    Some(args.at(0))
+}
+
 /// An entry as the skips have changed it.
 #[derive(Debug)]
 #[non_exhaustive]
@@ -102,8 +125,7 @@ impl Skips {
     /// Records an entry if it is a new skip entry, and then returns the start of its range.
     #[inline]
     pub fn note(&mut self, entry: &Entry) -> Option<Index> {
-        let Payload::Command(payload) = &entry.payload else { return None };
-        let skip = Skip::decode(payload).filter(|it| (1..entry.id.index).contains(&it.entry))?;
+        let skip = Skip::decode(entry).filter(|it| (1..entry.id.index).contains(&it.entry))?;
         let start = skip.entry;
         self.0.insert(entry.id.index, skip).is_none().then_some(start)
     }
