@@ -2,6 +2,7 @@
 //!
 //! A stack overflow or a failed allocation cannot be caught. So a child process replays the log,
 //! and prints each entry before it applies it. If the child dies, its last line names the entry.
+//! An entry that panics and has no skip entry counts too, because no recovery can apply it.
 //!
 //! Only that entry can be the first one that a recovery drops. A mistyped index, or a node that
 //! lacks the entry, therefore cannot make the recovery drop acknowledged writes.
@@ -15,6 +16,7 @@ use anyhow::{Context, bail, ensure};
 use raftkv_replica::persist::forced_recovery::ForcedRecovery;
 use raftkv_storage::data_dir::Survivor;
 use raftkv_storage::keyspace::command::{Args, decode};
+use raftkv_storage::keyspace::panics;
 use raftkv_storage::types::{Entry, Index, Payload};
 use serde_json::json;
 
@@ -26,6 +28,8 @@ use crate::restart::own_program;
 const STACK_BYTES: usize = 8 << 20;
 /// The exit status of the child after an error, as opposed to a crash.
 const FAILED: i32 = 1;
+/// The exit status of the child after a panic. It is that of a panic that nothing catches.
+const PANICKED: i32 = 101;
 
 const NOT_FOUND: &str = "no entry in this node's log aborts the replay, so nothing can be dropped. \
     If another node's log is longer, repeat this command there. Otherwise recover without \
@@ -93,7 +97,11 @@ pub(super) fn trace(dir: PathBuf) -> anyhow::Result<()> {
             Index::MAX,
             &mut announce,
         )
-    })??;
+    })?;
+    if recovery.is_err() && !panics::sites().is_empty() {
+        std::process::exit(PANICKED);
+    }
+    let recovery = recovery?;
     // A crash from here on is not caused by the last entry.
     print_line("end");
     drop(recovery);

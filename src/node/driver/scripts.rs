@@ -4,7 +4,6 @@
 //! loop logs its result, so the process may exit while one runs.
 
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -13,9 +12,9 @@ use raftkv_frontends::vital::{Vital, in_scope};
 use raftkv_frontends::{Alarm, task};
 use raftkv_lua as lua;
 use raftkv_replica::{Replica, ScriptWork, ScriptsDone};
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Spec, Supervisor};
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
+use raftkv_storage::keyspace::{Reply, panics};
 use raftkv_storage::log::{error, warn};
 use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
@@ -199,8 +198,8 @@ impl Interpreter for GuardedEngine {
         host: &mut Host<'_>,
     ) -> Result<Reply, Aborted> {
         // After a panic, the engine is replaced and the host's fork is discarded.
-        let result = catch_unwind(AssertUnwindSafe(|| self.engine.execute(spec, args, host)));
-        result.unwrap_or_else(|_| {
+        panics::catch(|| self.engine.execute(spec, args, host)).unwrap_or_else(|panic| {
+            panic.report(spec.name);
             error!("the script engine panicked; aborting the script");
             self.shared.script_monitor.end();
             *self = Self::new(Arc::clone(&self.shared), self.runtime.clone());

@@ -75,8 +75,9 @@ impl State {
     }
 }
 
-/// Returns the error for an entry that has panicked.
+/// Reports an entry's panic, and returns the error for it.
 pub(super) fn refuse(index: Index, panic: &Panic, wal_dir: &Place) -> Error {
+    panic.report("(replay)");
     let reason = format!(
         "entry {index} cannot be applied, because of a bug in raftkv: it panics at {panic}; the \
          last entry before it is {}",

@@ -9,6 +9,7 @@
 //! | A step is applied, and the next is not committed | Grows by one |
 //! | Committed steps have waited throughout a round trip | Shrinks by their least number |
 //! | A follower reports that it is behind with apply | Is halved, and unused until it catches up |
+//! | A step has panicked | Is one step, and closed for a time that doubles |
 
 use std::collections::VecDeque;
 
@@ -22,6 +23,9 @@ const WINDOW_MAX: usize = 256;
 const APPLY_LAG_MS_MAX: u64 = 200;
 /// While a follower is behind, one step is still proposed at this interval, so the build continues.
 const THROTTLED_INTERVAL_MS: u64 = 100;
+/// The first and the longest pause after a step that has panicked.
+const PAUSE_MS_MIN: u64 = 1_000;
+const PAUSE_MS_MAX: u64 = 60_000;
 
 /// Returns the size of a step. An iteration applies only one, so a request waits for about one step
 /// each time it passes an event loop.
@@ -42,12 +46,23 @@ pub(super) struct BuildWindow {
     least_waiting: usize,
     is_throttled: bool,
     proposed_ms: u64,
+    /// The length and the monotonic end of the last pause.
+    pause_ms: u64,
+    paused_until_ms: u64,
 }
 
 impl BuildWindow {
     /// Shrinks the window to one step for the next build, whose steps may take longer.
     pub(super) fn reset(&mut self) {
-        self.extra = 0;
+        (self.extra, self.pause_ms, self.paused_until_ms) = (0, 0, 0);
+    }
+
+    /// Pauses the build if the skipped entry is a step, because the next step would panic too.
+    pub(super) fn note_skip(&mut self, entry: Index, now_ms: u64) {
+        if self.in_flight.contains(&entry) && now_ms >= self.paused_until_ms {
+            self.pause_ms = (2 * self.pause_ms).clamp(PAUSE_MS_MIN, PAUSE_MS_MAX);
+            (self.extra, self.paused_until_ms) = (0, now_ms + self.pause_ms);
+        }
     }
 
     /// Adapts the window to the leader's progress, and to the longest apply lag of a follower.
@@ -75,7 +90,9 @@ impl BuildWindow {
     /// Returns whether another step may be proposed, at a monotonic time.
     pub(super) fn is_open(&self, applied: Index, now_ms: u64) -> bool {
         let unapplied = self.in_flight.len() - self.in_flight.partition_point(|it| *it <= applied);
-        if self.is_throttled {
+        if now_ms < self.paused_until_ms {
+            false
+        } else if self.is_throttled {
             unapplied == 0 && now_ms.saturating_sub(self.proposed_ms) >= THROTTLED_INTERVAL_MS
         } else {
             unapplied <= self.extra

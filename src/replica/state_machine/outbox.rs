@@ -56,8 +56,11 @@ impl Outbox {
     }
 
     /// Visits the outcomes in order, and drops those for which `keep` returns false.
-    pub(super) fn retain_outcomes(&mut self, mut keep: impl FnMut(RequestId, &Outcome) -> bool) {
-        self.outcomes.retain(|(request, outcome)| keep(*request, outcome));
+    pub(super) fn retain_outcomes(
+        &mut self,
+        mut keep: impl FnMut(RequestId, &mut Outcome) -> bool,
+    ) {
+        self.outcomes.retain_mut(|(request, outcome)| keep(*request, outcome));
     }
 
     /// Exchanges the positions and the outcomes for buffers to reuse.

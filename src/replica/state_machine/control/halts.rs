@@ -97,6 +97,8 @@ impl Halts {
             && writes.propose(payload, cx.raft).is_ok()
         {
             writes.refuse_script_reads(index, cx.outbox);
+            let now_ms = cx.clock.monotonic_ms();
+            cx.leadership.iter_mut().for_each(|it| it.build_window.note_skip(index, now_ms));
         }
     }
 

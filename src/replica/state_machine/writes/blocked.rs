@@ -32,7 +32,7 @@ use raftkv_storage::keyspace::changes::Change;
 use raftkv_storage::keyspace::command::{Args, Batch, Spec};
 use raftkv_storage::keyspace::script::Waiters;
 use raftkv_storage::keyspace::waits::{BlockedCall, WaitQueue, is_nothing};
-use raftkv_storage::keyspace::{DbIndex, Keyspace, Reply};
+use raftkv_storage::keyspace::{DbIndex, Keyspace, Reply, panics};
 use raftkv_storage::types::NodeId;
 
 use super::claims::Claims;
@@ -520,14 +520,20 @@ impl BlockedClients {
     fn finish_attempt(
         &mut self,
         request: RequestId,
-        outcome: &Outcome,
+        outcome: &mut Outcome,
         keyspace: &Keyspace,
     ) -> bool {
         let Some(client) = self.clients.get_mut(&request) else { return true };
         let lanes = client.call.queues();
         self.wakeups.end(request);
         let found_nothing = matches!(outcome.as_deref(), Ok([reply]) if is_nothing(reply));
-        let has_ended = client.is_cancelled || !found_nothing;
+        let mut has_ended = client.is_cancelled || !found_nothing;
+        if !has_ended
+            && !client.has_blocked
+            && let Err(panic) = panics::catch(|| keyspace.pin(&mut client.call))
+        {
+            (*outcome, has_ended) = (Ok(vec![panic.into_reply(client.call.call.spec.name)]), true);
+        }
         if std::mem::take(&mut client.is_speculative) {
             for lane in &lanes {
                 if let Entry::Occupied(mut count) = self.speculative.entry(lane.clone()) {
@@ -543,7 +549,6 @@ impl BlockedClients {
         } else {
             client.is_in_flight = false;
             if !std::mem::replace(&mut client.has_blocked, true) {
-                keyspace.pin(&mut client.call);
                 self.newly_blocked.push(request);
             }
             for lane in &lanes {

@@ -211,7 +211,10 @@ impl ScriptWork {
                 lookups,
                 served,
             });
-            if bytes > JOB_BYTES_MAX || should_yield(tip, speculation.tip()) {
+            if bytes > JOB_BYTES_MAX
+                || speculation.is_broken()
+                || should_yield(tip, speculation.tip())
+            {
                 break;
             }
         }

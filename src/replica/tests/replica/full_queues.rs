@@ -96,6 +96,25 @@ fn queue_that_shrinks_drains_beside_refused_writes() {
 }
 
 #[test]
+fn queue_that_shrinks_goes_on_after_other_data_has_grown() {
+    let mut queue = FullQueue::new();
+    assert!(queue.accepts(TAKES[0]) && queue.accepts("LPOP active"));
+    let growth = format!("EVAL s 0 LMOVE other taken LEFT RIGHT | SET big {}", "x".repeat(40_000));
+    assert!(queue.accepts(&growth));
+    let mut waits = 0;
+    while queue.waiting() > 0 {
+        if queue.accepts(TAKES[0]) {
+            assert!(!queue.accepts("SET unrelated 1") && queue.accepts("LPOP active"));
+        } else {
+            waits += 1;
+            assert_eq!(waits, 1);
+            queue.cluster.tick(210);
+        }
+    }
+    assert_eq!(waits, 1);
+}
+
+#[test]
 fn queue_that_keeps_finished_jobs_drains_beside_its_refused_producer() {
     for take in TAKES {
         assert_eq!(FullQueue::new().work(take, "RPUSH jobs new"), JOBS, "{take}");

@@ -96,6 +96,29 @@ fn panic_in_a_blocked_call_ends_only_that_wait() {
 }
 
 #[test]
+fn panic_in_the_check_for_a_blocked_client_ends_only_that_wait() {
+    let (mut cluster, leader) = buggy();
+    let victim = cluster.wait(leader, "BLPOP panic:wait 0");
+    assert_eq!(cluster.run(leader, "INCR n"), Ok(vec![Integer(1)]));
+    assert_eq!(cluster.outcome(victim), Some(&Ok(vec![NOT_EXECUTED])));
+    assert_eq!(reloads(&cluster), 0);
+}
+
+#[test]
+fn index_build_that_panics_is_retried_ever_more_rarely() {
+    let (mut cluster, leader) = buggy();
+    (0..3_000).for_each(|key| _ = cluster.submit(leader, &format!("HSET doc:{key} t a")));
+    cluster.settle();
+    Cluster::break_command("ft.build");
+    let before = cluster.replica(leader).applied();
+    assert_eq!(cluster.run(leader, "FT.CREATE docs SCHEMA t TEXT"), Ok(vec![Reply::Ok]));
+    cluster.tick(1_000);
+    let entries = cluster.replica(leader).applied() - before;
+    assert!((6..20).contains(&entries), "{entries}");
+    assert_eq!(cluster.run(leader, "FT.DROPINDEX docs"), Ok(vec![Reply::Ok]));
+}
+
+#[test]
 fn reads_dry_runs_estimates_and_scripts_need_no_reload() {
     let (mut cluster, leader) = buggy();
     let (ok, one) = (Reply::Ok, bulk("1"));

@@ -5,6 +5,8 @@ use crate::keyspace::primitives::panics::{self, Panic};
 
 /// The name under which a panic outside all commands is reported.
 pub(super) const NO_COMMAND: &str = "(no command)";
+/// The name under which a panic in a check for blocked clients is reported.
+pub(super) const BLOCKED: &str = "(blocked command)";
 /// A report names at most this many different commands of a batch.
 const NAMES_MAX: usize = 3;
 

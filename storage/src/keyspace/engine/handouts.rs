@@ -11,6 +11,7 @@
 //!
 //! A handout from a withheld queue gets OOM, unless it shrinks the data. The queue is released when
 //! the data is smaller than at any time since its first handout, and for another try after a wait.
+//! That wait is short if the data was shrinking, because another queue may have grown meanwhile.
 //!
 //! Refused requests are not logged, so this state is not replicated. Only the leader uses it, to
 //! decide what to propose.
@@ -19,6 +20,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::batch::Batch;
+use super::blame::estimate_or;
 use super::handout_rules::{Handout, HandoutRules, KeyId, Records};
 use super::keyspace::Keyspace;
 use super::reserve;
@@ -36,6 +38,10 @@ const WITHHELD_SCORE: u32 = 16 * REFUSAL_SCORE;
 const OPEN_HANDOUTS_MAX: u32 = 32;
 /// The wait before a withheld queue gets another try. It doubles each time.
 const FIRST_RETRY_MS: u64 = 60_000;
+/// The first wait if the data shrank during the queue's last handouts.
+const SHRINKING_RETRY_MS: u64 = 2_000;
+/// The size of the data is compared after every this many handouts.
+const SAMPLE_HANDOUTS: u32 = 8;
 /// Further queues are not watched.
 const QUEUES_MAX: usize = 1024;
 /// The job records of at least this many handouts are remembered.
@@ -52,6 +58,10 @@ struct Queue {
     /// The time of the next try, while the queue is withheld.
     retry_at_ms: Option<u64>,
     retries: u32,
+    /// The size of the data at the last sample, and the handouts since.
+    sample: (u64, u32),
+    /// Whether the last sample was smaller than the one before.
+    is_shrinking: bool,
 }
 
 impl Queue {
@@ -59,17 +69,36 @@ impl Queue {
         self.score >= WITHHELD_SCORE
     }
 
+    fn new(used_bytes: u64) -> Self {
+        Self { lowest_bytes: used_bytes, sample: (used_bytes, 0), ..Self::default() }
+    }
+
+    fn note_handout(&mut self, used_bytes: u64) {
+        self.open = OPEN_HANDOUTS_MAX.min(self.open + 1);
+        self.score -= u32::from(self.score > 0 && !self.is_withheld());
+        self.sample.1 += 1;
+        if self.sample.1 == SAMPLE_HANDOUTS {
+            (self.is_shrinking, self.sample) = (used_bytes < self.sample.0, (used_bytes, 0));
+        }
+    }
+
     fn update(&mut self, used_bytes: u64, refusals: u32, now_ms: u64) {
         if used_bytes < self.lowest_bytes {
-            *self = Self { lowest_bytes: used_bytes, ..Self::default() };
+            *self = Self::new(used_bytes);
         }
         let attributed = refusals.min(self.open);
         self.open -= attributed;
         self.score = WITHHELD_SCORE.min(self.score + attributed * REFUSAL_SCORE);
-        let wait_ms = FIRST_RETRY_MS << self.retries.min(10);
+        let wait_ms = match self.is_shrinking {
+            true => SHRINKING_RETRY_MS,
+            false => FIRST_RETRY_MS << self.retries.min(10),
+        };
         if self.is_withheld() && now_ms >= *self.retry_at_ms.get_or_insert(now_ms + wait_ms) {
             (self.score, self.open) = (WITHHELD_SCORE - REFUSAL_SCORE / 2, 0);
             (self.retry_at_ms, self.retries) = (None, self.retries + 1);
+            if std::mem::take(&mut self.is_shrinking) {
+                self.lowest_bytes = used_bytes;
+            }
         }
     }
 }
@@ -112,10 +141,8 @@ impl Handouts {
     /// Counts a handout that `keyspace` has not applied yet.
     pub fn note(&mut self, Handout { queue: id, records }: Handout, keyspace: &Keyspace) {
         if self.queues.len() < QUEUES_MAX || self.queues.contains_key(&id) {
-            let new = Queue { lowest_bytes: keyspace.used_memory(), ..Queue::default() };
-            let queue = self.queues.entry(id).or_insert(new);
-            queue.open = OPEN_HANDOUTS_MAX.min(queue.open + 1);
-            queue.score -= u32::from(queue.score > 0 && !queue.is_withheld());
+            let used_bytes = keyspace.used_memory();
+            self.queues.entry(id).or_insert(Queue::new(used_bytes)).note_handout(used_bytes);
         }
         for record in records {
             let [current, previous] = Arc::make_mut(self.records.get_or_insert_default());
@@ -140,6 +167,10 @@ impl Handouts {
     /// Returns whether a new request names a watched queue. If it also carries the OOM error,
     /// withholds that queue.
     pub fn inspect(&mut self, batch: &Batch) -> bool {
+        estimate_or(false, || batch.commands(), || self.inspect_unguarded(batch))
+    }
+
+    fn inspect_unguarded(&mut self, batch: &Batch) -> bool {
         let (mut named, mut has_error) = (BTreeSet::new(), false);
         let (mut call, error) = (Args::default(), memchr::memmem::Finder::new(OOM_TEXT));
         let batches = batch.steps().iter().map(|step| &*step.batch).chain([batch]);
@@ -163,7 +194,14 @@ impl Handouts {
     /// Decides how a write without scripts runs, and counts the handouts of its single commands.
     #[inline]
     pub fn route(&mut self, batch: &Batch, keyspace: &Keyspace) -> HandoutRoute {
-        if keyspace.is_full() { self.route_when_full(batch, keyspace) } else { HandoutRoute::Log }
+        if !keyspace.is_full() {
+            return HandoutRoute::Log;
+        }
+        estimate_or(
+            HandoutRoute::Log,
+            || batch.commands(),
+            || self.route_when_full(batch, keyspace),
+        )
     }
 
     #[cold]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::batch::Batch;
 use super::batch::steps::Step;
-use super::blame::estimate_or;
+use super::blame::{BLOCKED, estimate_or};
 use super::blocking::waits::{BlockedCall, Call, WaitQueue};
 use super::cost::{self, Cost, Estimate, Meter};
 use super::entry::{DecodeError, EntryHeader, decode};
@@ -32,6 +32,7 @@ use crate::keyspace::db::snapshot::{self, Snapshot};
 use crate::keyspace::db::writer::{Access, Writer};
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::event_classes::EventClasses;
+use crate::keyspace::primitives::panics::{self, Point};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::BlocksOn;
@@ -252,9 +253,14 @@ impl Keyspace {
     ///
     /// # Errors
     ///
-    /// The reply for all of those clients, if their stream or consumer group is gone.
+    /// The reply for all of those clients, if their stream or consumer group is gone, or if this
+    /// check panics.
     pub fn available(&self, queue: &WaitQueue) -> Result<usize, Reply> {
-        queue.available(self.reader())
+        let count = || {
+            panics::probe(Point::Wait, BLOCKED, &[&queue.lane.key]);
+            queue.available(self.reader())
+        };
+        panics::catch(count).unwrap_or_else(|panic| Err(panic.into_reply(BLOCKED)))
     }
 
     /// Returns whether a consuming call would block if the `reserved` elements of each of its
@@ -272,10 +278,13 @@ impl Keyspace {
                 .is_none_or(|it| it.value().type_name() == queue.lane.type_name)
                 && queue.lane.available(&reader).is_ok_and(|count| count <= reserved(queue))
         };
-        (call.spec.blocks_on != Some(BlocksOn::Streams)
-            || read::reads_only_undelivered(&call.args()))
-            && blocked.denial(&self.cluster().users).is_none()
-            && blocked.queues().iter().all(has_nothing)
+        let blocks = || {
+            (call.spec.blocks_on != Some(BlocksOn::Streams)
+                || read::reads_only_undelivered(&call.args()))
+                && blocked.denial(&self.cluster().users).is_none()
+                && blocked.queues().iter().all(has_nothing)
+        };
+        panics::catch(blocks).inspect_err(|panic| panic.report(call.spec.name)) == Ok(true)
     }
 
     /// Returns the longest `count` idle times of the pending entries of a queue's consumer group,
@@ -283,7 +292,8 @@ impl Keyspace {
     /// CLAIM`, and may differ between replicas.
     #[must_use]
     pub fn idle_times(&self, queue: &WaitQueue, now_ms: u64, count: usize) -> Vec<u64> {
-        queue.idle_times(self.reader(), now_ms, count)
+        let times = panics::catch(|| queue.idle_times(self.reader(), now_ms, count));
+        times.inspect_err(|panic| panic.report(BLOCKED)).unwrap_or_default()
     }
 
     pub(super) fn reader(&self) -> Reader<'_> {

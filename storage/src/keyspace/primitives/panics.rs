@@ -137,6 +137,8 @@ pub enum Point {
     Start,
     /// After the handler of a write has changed the data, and before the command has ended.
     Changed,
+    /// A check of what a blocked client can get. The only argument is the key.
+    Wait,
 }
 
 /// A test's function that gets the name and the arguments of a command, and may panic.

@@ -14,14 +14,22 @@ use crate::Cluster;
 
 thread_local! {
     static HAS_BUG: Cell<bool> = const { Cell::new(false) };
+    /// A command that panics with any arguments, on the nodes with the bug.
+    static BUGGY_COMMAND: Cell<&'static str> = const { Cell::new("") };
 }
 
-fn panic_at_marker(point: Point, _: &str, args: &[&[u8]]) {
+fn panic_at_marker(point: Point, command: &str, args: &[&[u8]]) {
     let marker = || format!("panic:{point:?}").to_lowercase().into_bytes();
-    assert!(!HAS_BUG.get() || args.first() != Some(&&marker()[..]), "planted");
+    let is_marked = || args.first() == Some(&&marker()[..]) || command == BUGGY_COMMAND.get();
+    assert!(!(HAS_BUG.get() && is_marked()), "planted");
 }
 
 impl Cluster {
+    /// Makes every call of a command panic on the nodes with the bug, in this thread's clusters.
+    pub fn break_command(name: &'static str) {
+        BUGGY_COMMAND.set(name);
+    }
+
     /// Switches the bug on or off for the node whose code is about to run.
     pub(crate) fn enter(&self, id: NodeId) {
         if !self.buggy.is_empty() {

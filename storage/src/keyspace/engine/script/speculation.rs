@@ -29,7 +29,7 @@ use crate::keyspace::engine::keyspace::Keyspace;
 use crate::keyspace::engine::logged_replies;
 use crate::keyspace::engine::memory::has_refused_every_write;
 use crate::keyspace::engine::prefetch::prefetch_requests;
-use crate::keyspace::primitives::panics::{self, NOT_EXECUTED, TRANSACTION_NOT_EXECUTED};
+use crate::keyspace::primitives::panics::{self, NOT_EXECUTED, Panic, TRANSACTION_NOT_EXECUTED};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::supervisor::Supervisor;
 use crate::keyspace::spec::args::Args;
@@ -106,6 +106,8 @@ pub struct Speculation {
     has_seen_version: bool,
     /// Whether the last entry has expired hash fields. That gives their hashes its version.
     has_expired_fields: bool,
+    /// Whether a rollback has panicked, so that the tip is unusable.
+    is_broken: bool,
 }
 
 impl Speculation {
@@ -124,12 +126,16 @@ impl Speculation {
             is_late: false,
             has_seen_version: false,
             has_expired_fields: false,
+            is_broken: false,
         }
     }
 
     /// Drops the state kept for rollbacks, so that the keyspace can apply the same entries in
     /// place. Returns whether this fork may be [resumed](Speculation::resume). If not, drop it.
     pub fn suspend(&mut self) -> bool {
+        if self.is_broken {
+            return false;
+        }
         // A batch without effects advances imports on the fork only.
         let has_imports = self.base.iter().any(|base| !base.cluster().imports.is_empty());
         (self.base, self.entries) = (None, Vec::new());
@@ -217,10 +223,33 @@ impl Speculation {
         evaluated
     }
 
+    /// Returns whether a panic has made this fork unusable. The earlier results still hold.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_broken(&self) -> bool {
+        self.is_broken
+    }
+
     /// As [`Speculation::evaluate`], but adds the effects to the entry before `index` if that is
     /// possible. The result is then true, and the caller must [append](Batch::append_part) them.
     #[doc(hidden)]
     pub fn evaluate_shared(
+        &mut self,
+        batch: &Batch,
+        next: (Index, EntryHeader),
+        entry_bytes_max: usize,
+        entry: &mut SharedEntry,
+        interpreter: &mut dyn Interpreter,
+    ) -> (Evaluated, bool) {
+        // A rollback applies effects, which is other code than the fork has run for them.
+        let evaluate = || self.extend_or_evaluate(batch, next, entry_bytes_max, entry, interpreter);
+        panics::catch(evaluate).unwrap_or_else(|panic| {
+            (self.is_broken, self.waiters) = (true, Waiters::default());
+            (not_executed(batch, &panic), false)
+        })
+    }
+
+    fn extend_or_evaluate(
         &mut self,
         batch: &Batch,
         (index, header): (Index, EntryHeader),
@@ -288,10 +317,7 @@ impl Speculation {
             // A blocked client's call may be the cause. Those clients are served after the entry.
             self.waiters = Waiters::default();
             if !has_waiters {
-                let batches = batch.steps().iter().map(|step| &*step.batch).chain([batch]);
-                blame::report(&panic, &mut batches.flat_map(Batch::commands));
-                let reply = if batch.is_atomic() { TRANSACTION_NOT_EXECUTED } else { NOT_EXECUTED };
-                return Evaluated { effects: None, replies: vec![reply; batch.len()] };
+                return not_executed(batch, &panic);
             }
         }
     }
@@ -417,4 +443,13 @@ impl Speculation {
         self.has_seen_version |= host.has_seen_version;
         host.effects
     }
+}
+
+/// Reports a panic, and returns the result of the batch that it has ended.
+#[cold]
+fn not_executed(batch: &Batch, panic: &Panic) -> Evaluated {
+    let batches = batch.steps().iter().map(|step| &*step.batch).chain([batch]);
+    blame::report(panic, &mut batches.flat_map(Batch::commands));
+    let reply = if batch.is_atomic() { TRANSACTION_NOT_EXECUTED } else { NOT_EXECUTED };
+    Evaluated { effects: None, replies: vec![reply; batch.len()] }
 }
