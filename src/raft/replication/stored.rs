@@ -105,6 +105,9 @@ pub struct Replayed {
     pub entry_bytes_max: usize,
     #[doc(hidden)]
     pub state_bytes_max: u64,
+    /// Copies of the entries that the caller still needs after the replay. Raft does not use them.
+    #[doc(hidden)]
+    pub kept: Vec<Entry>,
 }
 
 impl Replayed {
@@ -113,7 +116,7 @@ impl Replayed {
     pub fn after(snapshot: Option<SnapshotMeta>) -> Self {
         let last = snapshot.as_ref().map_or(EntryId::default(), |meta| meta.last);
         let evicted = Evicted::new(last, 0, last.index);
-        Self { snapshot, evicted, entry_bytes_max: 0, state_bytes_max: 0 }
+        Self { snapshot, evicted, entry_bytes_max: 0, state_bytes_max: 0, kept: Vec::new() }
     }
 
     /// Records the next entries, and the size of the state after them.

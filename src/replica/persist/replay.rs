@@ -64,6 +64,9 @@ pub(super) fn replay(
             announce(entry);
             let applied = state.try_apply(entry, skips, wal_dir)?;
             applied.map_err(|panic| Interrupted::Panic(entry.id.index, panic))?;
+            if skips.contains(entry.id.index) {
+                replayed.kept.push(entry.clone());
+            }
         }
         replayed.extend(&entries, state.keyspace.used_memory());
         Ok::<(), Interrupted>(())

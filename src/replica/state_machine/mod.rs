@@ -45,6 +45,7 @@ mod writes;
 
 use raftkv_raft::{Envelope, Message, Options, Raft, Ready, Recovered, Role};
 use raftkv_storage::keyspace::command::{self, Batch, Position};
+use raftkv_storage::keyspace::containment::Skips;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::feed::Recorder;
 use raftkv_storage::keyspace::pubsub::Messages;
@@ -108,6 +109,8 @@ impl Replica {
         keyspace: Keyspace,
         seed: u64,
     ) -> Self {
+        let mut skips = Skips::default();
+        recovered.entries.iter().for_each(|entry| _ = skips.note(entry));
         let mut common = Common {
             raft: Raft::new(id, options, bootstrap, recovered, seed),
             clock: Clock::new(seed),
@@ -118,7 +121,7 @@ impl Replica {
         let control = Control::new(&mut common, &keyspace);
         common.clock.catch_up(&keyspace, common.raft.applied());
         Self {
-            applier: Applier::new(keyspace, &common.raft),
+            applier: Applier::new(keyspace, skips, &common.raft),
             writes: Writes::new(&common.raft),
             reads: Reads::default(),
             pause: Pause::default(),

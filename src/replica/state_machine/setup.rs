@@ -59,6 +59,8 @@ impl Replica {
     #[must_use]
     pub fn with_stored_log(mut self, replayed: Replayed) -> Self {
         self.writes.note_replayed(&replayed);
+        // As the leader, this node may send the ranges of these skip entries to a follower.
+        replayed.kept.iter().for_each(|entry| _ = self.applier.containment.skips.note(entry));
         self.common.raft = self.common.raft.with_stored_log(replayed);
         self
     }

@@ -20,6 +20,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
+use raftkv_raft::Raft;
 use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::keyspace::command::decode;
 use raftkv_storage::keyspace::containment::{Diagnosis, Fingerprint, Skips};
@@ -27,7 +28,7 @@ use raftkv_storage::types::{Entry, EntryId, Index, Payload, Term};
 
 use crate::state_machine::peers::report::ApplyReport;
 
-/// The applied skip entries that are kept for lagging followers.
+/// The skip entries that are kept even if a snapshot covers them, for lagging followers.
 const SKIPS_KEPT: usize = 4096;
 /// How often a reload that has failed on the disk is repeated, and the wait before each attempt.
 const RELOAD_RETRIES: u32 = 3;
@@ -138,16 +139,22 @@ pub(crate) struct Containment {
 }
 
 impl Containment {
+    /// Starts with the skip entries of a log that the keyspace reflects up to `applied`.
+    pub(super) fn new(skips: Skips, applied: Index) -> Self {
+        let late_skip = skips.ranges_with(applied).next().map(|range| range.end);
+        Self { skips, late_skip, ..Self::default() }
+    }
+
     /// Follows the entries that Raft has appended. `applied` is the last that the keyspace
     /// reflects.
     #[inline]
-    pub(super) fn observe<'a>(&mut self, entries: impl Iterator<Item = &'a Entry>, applied: Index) {
+    pub(super) fn observe(&mut self, entries: &[Entry], applied: Index, raft: &Raft) {
         for entry in entries {
             let index = entry.id.index;
             if !self.skips.is_empty() {
                 self.skips.truncate(index);
                 self.late_skip.take_if(|late| *late >= index);
-                self.skips.prune(applied, SKIPS_KEPT);
+                self.skips.prune(applied.min(raft.log_floor()), SKIPS_KEPT);
             }
             if self.skips.note(entry).is_some_and(|start| start <= applied) {
                 self.late_skip.get_or_insert(index);

@@ -32,6 +32,7 @@ use raftkv_storage::keyspace::acl::{Users, users_after};
 use raftkv_storage::keyspace::cache::KeyId;
 use raftkv_storage::keyspace::changes::{Change, Changes, NOBODY};
 use raftkv_storage::keyspace::command::{Reads, decode};
+use raftkv_storage::keyspace::containment::Skips;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::pubsub::{Audience, Message, Messages};
 use raftkv_storage::keyspace::waits::BlockedCall;
@@ -87,9 +88,9 @@ pub(crate) struct Applier {
 }
 
 impl Applier {
-    pub(super) fn new(keyspace: Keyspace, raft: &Raft) -> Self {
-        let mut containment = Containment::default();
-        containment.observe(raft.unapplied(), raft.applied());
+    /// `skips` are those of the log in memory.
+    pub(super) fn new(keyspace: Keyspace, skips: Skips, raft: &Raft) -> Self {
+        let containment = Containment::new(skips, raft.applied());
         Self {
             keyspace,
             fork: None,
@@ -334,7 +335,7 @@ impl Applier {
             None => {}
         }
         let applied = write.snapshot.as_ref().map_or(applied, |meta| meta.last.index);
-        self.containment.observe(write.entries.iter(), applied);
+        self.containment.observe(&write.entries, applied, raft);
         self.audit.follow_recovery(raft);
     }
 

@@ -137,6 +137,12 @@ impl Skips {
         self.0.is_empty()
     }
 
+    /// Returns whether the entry at this index is a skip entry.
+    #[must_use]
+    pub fn contains(&self, index: Index) -> bool {
+        self.0.contains_key(&index)
+    }
+
     /// Returns the index of the last skip entry, or zero.
     #[must_use]
     pub fn last(&self) -> Index {
@@ -148,9 +154,9 @@ impl Skips {
         self.0.split_off(&from);
     }
 
-    /// Forgets the oldest skip entries up to `applied`, while more than `count_max` are known.
-    pub fn prune(&mut self, applied: Index, count_max: usize) {
-        while self.0.len() > count_max && self.0.keys().next().is_some_and(|it| *it <= applied) {
+    /// Forgets the oldest skip entries up to `through`, while more than `count_max` are known.
+    pub fn prune(&mut self, through: Index, count_max: usize) {
+        while self.0.len() > count_max && self.0.keys().next().is_some_and(|it| *it <= through) {
             self.0.pop_first();
         }
     }
