@@ -5,12 +5,15 @@
 //! leader's alarm asks for it.
 
 use std::cell::Cell;
+use std::collections::BTreeMap;
 
 use raftkv_raft::Role;
 use raftkv_replica::persist;
 use raftkv_replica::{Input, Reload};
 use raftkv_storage::health::AdminAction;
+use raftkv_storage::keyspace::containment::Skips;
 use raftkv_storage::keyspace::panics::{self, Point};
+use raftkv_storage::types::{Entry, Index};
 use raftkv_test_support::disk::Survival;
 use raftkv_test_support::random::Random;
 
@@ -37,6 +40,27 @@ pub(crate) enum Panics {
     OnServers(u64),
     /// Half of all processes, as if each restart installed a release with or without the bug.
     OnSomeProcesses,
+}
+
+/// Finds the entries whose effects a skip entry drops. A retry of their requests learns no outcome.
+#[derive(Debug, Default)]
+pub(crate) struct DroppedEffects {
+    written: BTreeMap<Index, Entry>,
+    /// The highest index of such an entry.
+    pub(crate) last: Index,
+}
+
+impl DroppedEffects {
+    pub(crate) fn observe(&mut self, entries: &[Entry]) {
+        for entry in entries {
+            let mut skips = Skips::default();
+            let range = skips.note(entry).unwrap_or(entry.id.index)..entry.id.index;
+            let resolved = self.written.range(range).filter_map(|(_, it)| skips.resolve(it));
+            let dropped = resolved.filter(|it| it.has_lost_effects).map(|it| it.entry.id.index);
+            self.last = dropped.fold(self.last, Index::max);
+            self.written.insert(entry.id.index, entry.clone());
+        }
+    }
 }
 
 impl Plan {

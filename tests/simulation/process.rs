@@ -398,6 +398,9 @@ impl World {
         let effects = process.replica.iterate(|| read_us);
         self.checks.highest_applied = self.checks.highest_applied.max(process.replica.applied());
         let Effects { messages, write, messages_after_sync, published, script_job, .. } = effects;
+        if self.plan.panics.is_some() {
+            self.checks.dropped_effects.observe(&write.entries);
+        }
         if let Some(view) = effects.digest_job {
             process.reports.digest = Some(view);
         }

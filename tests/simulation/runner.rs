@@ -390,8 +390,10 @@ fn conclude(total: &Total, started: Instant, arguments: &Arguments) -> ExitCode 
     println!("\nserved through {:?}", total.partial_failures);
     println!("exercised {:?}", total.cases);
     // Full coverage is required only of enough runs that are not restricted to a special kind.
-    let expects_all =
-        total.runs >= ALL_KINDS_AFTER && !arguments.only_focused && !arguments.only_old_clusters;
+    let expects_all = total.runs >= ALL_KINDS_AFTER
+        && !arguments.only_focused
+        && !arguments.only_old_clusters
+        && !arguments.only_panics;
     let missing: Vec<_> =
         Fault::ALL.iter().filter(|kind| !total.faults.contains_key(kind)).collect();
     if expects_all && !missing.is_empty() && arguments.without.is_empty() {

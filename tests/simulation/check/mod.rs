@@ -56,6 +56,7 @@ pub(crate) struct Checks {
     pub(crate) ttls: Ttls,
     /// The last entry that any replica has ever applied.
     pub(crate) highest_applied: Index,
+    pub(crate) dropped_effects: crate::panics::DroppedEffects,
     /// Whether any replica has applied the upgrade to feature level 7.
     pub(crate) has_level_7: bool,
     /// The keyspace digests that scripts saw after their entries, until they are compared.

@@ -206,6 +206,7 @@ impl World {
             Err(Error::Unknown) if is_protected && self.may_forget(routed.committed) => {
                 self.count(Case::SessionsOverflow)
             }
+            Err(Error::Unknown) if self.checks.dropped_effects.last > routed.committed => {}
             Err(error @ (Error::Unknown | Error::NoLeader | Error::NotLeader { .. }))
                 if is_protected =>
             {
