@@ -316,9 +316,14 @@ impl<'a> Executor<'a> {
         let reservation = needs_reservation.then(|| self.context.new_reservation())??;
         batch.set_reservation(reservation.clone());
         if batch.is_speculative() {
-            batch.set_client(self.context.client.description());
+            self.name_client(batch);
         }
         Some(reservation)
+    }
+
+    #[inline(never)]
+    fn name_client(&self, batch: &mut Batch) {
+        batch.set_client(self.context.client.description());
     }
 
     /// Passes a prepared batch to the store, unless [`Executor::submit`] would wait or fail first.

@@ -104,13 +104,12 @@ pub(crate) enum Change {
     /// Raise the cluster feature level. Every node must run the new version, and none can be
     /// downgraded afterwards
     Upgrade,
-    /// Move log time (the replicated clock that expires keys) back to the nodes' wall clocks. Keys
-    /// keep their remaining TTL
+    /// Move log time, which expires keys, back to the wall clocks. TTLs are kept
     ResetClock,
-    /// Skip the command that makes a log entry panic, when the alarm apply_halted asks for it. If a
-    /// stopped node has answered that command, its write is undone
+    /// Skip a command that panics, when the alarm apply_halted asks for it
     SkipEntry {
-        /// The log index that the leader's alarm names
+        /// The log index that the leader's alarm names. If a stopped node has answered that
+        /// command, its write is undone
         index: u64,
     },
 }
