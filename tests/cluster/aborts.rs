@@ -147,12 +147,12 @@ fn recovery_drops_entries_only_from_the_one_that_aborts() {
 fn recovery_drops_an_entry_that_panics_and_was_never_skipped() {
     let mut cluster = Cluster::ready(1, &[]);
     let node = &mut cluster.nodes[0];
-    assert_eq!([node.say("SET kept yes"), node.say("SET k panic:changed")], ["OK", "OK"]);
-    let index = node.say("KEYVERSION k");
+    assert_eq!([node.say("SET kept yes"), node.say("SET lost panic:changed")], ["OK", "OK"]);
+    let index = node.say("KEYVERSION lost");
     node.kill();
     assert_says(&recover(node, &["--yes"]).unwrap_err(), "cannot be applied");
     recover(node, &["--yes", &format!("--drop-from={index}")]).unwrap();
     node.start();
     node.wait_for_write();
-    assert_eq!([node.say("GET kept"), node.say("EXISTS k")], ["yes", "0"]);
+    assert_eq!([node.say("GET kept"), node.say("EXISTS lost")], ["yes", "0"]);
 }
