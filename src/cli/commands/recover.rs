@@ -1,6 +1,6 @@
 //! `raftkv recover`: after quorum loss, turns a stopped node into a new one-node cluster.
 //!
-//! It is also the way back from a log entry that aborts every node; see [`aborting_entry`].
+//! It is also the way back from a log entry that aborts every node; see `aborting_entry.rs`.
 
 use std::path::{Path, PathBuf};
 

@@ -198,10 +198,12 @@ impl World {
         while let Some(work) = self.unsettled() {
             // With few messages in flight, a learner may replicate no faster than clients write.
             // If the leader keeps no entries for it, it may get one snapshot after another. It is
-            // then rightly not promoted until the clients pause.
+            // then rightly not promoted until the clients pause. The same holds for a learner on
+            // which the clients' commands panic.
             let is_throttled = self.plan.options.inflight_messages_max <= 3
                 || self.plan.options.inflight_bytes_max <= 200
-                || self.plan.options.catch_up_bytes == 0;
+                || self.plan.options.catch_up_bytes == 0
+                || self.plan.panics.is_some();
             match (self.now - start) / timeout {
                 0 => {}
                 // The backlog has grown since the run began, and may need as long to shrink.
