@@ -73,6 +73,8 @@ impl Runner {
         let version = concat!("\nversion = \"", env!("CARGO_PKG_VERSION"));
         let manifest = fs::read_to_string(root.join("Cargo.toml"))?;
         let mut manifest = manifest.replacen(version, &format!("{version}+bugs"), 1);
+        // The copy lacks that program.
+        manifest = manifest.replacen("\ndefault-run = \"raftkv\"", "", 1);
         let test = match suite {
             Suite::Simulator => "simulation",
             Suite::Nemesis => "system",
