@@ -36,7 +36,7 @@ pub(crate) enum Panics {
     Everywhere,
     OnFollowers,
     OnLeaders,
-    /// Those whose position is a set bit of this number.
+    /// The servers whose position is a set bit of this number.
     OnServers(u64),
     /// Half of all processes, as if each restart installed a release with or without the bug.
     OnSomeProcesses,

@@ -9,7 +9,7 @@ use super::entry::{Applied, Done, Panicked, PendingWrite};
 use super::halt::{Failure, Halt, Reload, Reloaded, Stage};
 use crate::state_machine::outbox::Outbox;
 
-/// What the transitions need from the rest of the replica.
+/// The parts of the replica that the transitions need.
 pub(crate) struct Situation<'a> {
     pub(crate) raft: &'a Raft,
     pub(in crate::state_machine) outbox: &'a mut Outbox,
