@@ -15,8 +15,11 @@ use raftkv_storage::log::info;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-/// Independent of the election timeout, so that shutdown is never delayed for long.
-const TIMEOUT: Duration = Duration::from_secs(1);
+/// How long requests stay queued after this node has stepped down, if it hears of no new leader.
+const ELECTION_WAIT: Duration = Duration::from_secs(1);
+/// The longest transfer before a shutdown, whatever the election timeout. A transfer takes up to
+/// three round trips.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(super) struct LeadershipTransfer {
@@ -30,8 +33,16 @@ pub(super) struct LeadershipTransfer {
 struct Attempt {
     /// Dropping this wakes the shutdown task.
     _done: Option<oneshot::Sender<()>>,
-    since: Instant,
+    requested_at: Instant,
+    /// When Raft was last seen transferring. Raft itself limits that part of the attempt.
+    transferring_at: Instant,
     has_started: bool,
+}
+
+impl Attempt {
+    fn new(done: Option<oneshot::Sender<()>>, now: Instant) -> Self {
+        Self { has_started: done.is_none(), _done: done, requested_at: now, transferring_at: now }
+    }
 }
 
 impl LeadershipTransfer {
@@ -48,8 +59,7 @@ impl LeadershipTransfer {
     /// Requests a transfer. It starts after the other requests of this iteration are submitted.
     pub(super) fn request_for_shutdown(&mut self, done: oneshot::Sender<()>) {
         self.is_stopping = true;
-        self.attempt =
-            Some(Attempt { _done: Some(done), since: Instant::now(), has_started: false });
+        self.attempt = Some(Attempt::new(Some(done), Instant::now()));
     }
 
     pub(super) fn start_if_requested(&mut self, replica: &mut Replica) {
@@ -71,15 +81,20 @@ impl LeadershipTransfer {
             && let Some(to) = replica.transfer_to_preferred()
         {
             info!(%to, "transferring leadership to a node of higher priority");
-            self.attempt = Some(Attempt { _done: None, since: now, has_started: true });
+            self.attempt = Some(Attempt::new(None, now));
         }
     }
 
     /// Holds client requests during a transfer that the replica has begun by itself.
     pub(super) fn follow(&mut self, raft: &Raft, now: Instant) {
-        if raft.is_transferring() && self.attempt.is_none() && !self.is_stopping {
+        if !raft.is_transferring() {
+            return;
+        }
+        if let Some(attempt) = &mut self.attempt {
+            attempt.transferring_at = now;
+        } else if !self.is_stopping {
             info!("transferring leadership");
-            self.attempt = Some(Attempt { _done: None, since: now, has_started: true });
+            self.attempt = Some(Attempt::new(None, now));
         }
     }
 
@@ -92,14 +107,7 @@ impl LeadershipTransfer {
         now: Instant,
     ) {
         self.follow(raft, now);
-        if let Some(attempt) = &mut self.attempt
-            && raft.is_changing_members()
-            && !self.is_stopping
-        {
-            // Start the timeout only with the election: each step takes a cross-site round trip.
-            if raft.is_transferring() {
-                attempt.since = now;
-            }
+        if self.is_active() && raft.is_changing_members() && !self.is_stopping {
             let refused = outcomes.extract_if(.., |(_, it)| matches!(it, Err(Error::NoLeader)));
             self.refused.extend(refused.map(|(request, _)| request));
         }
@@ -117,7 +125,9 @@ impl LeadershipTransfer {
             Role::Leader => !raft.is_transferring(),
             _ => raft.leader().is_some(),
         };
-        is_decided || attempt.since.elapsed() > TIMEOUT
+        is_decided
+            || attempt.transferring_at.elapsed() > ELECTION_WAIT
+            || self.is_stopping && attempt.requested_at.elapsed() > SHUTDOWN_TIMEOUT
     }
 
     /// Clears the transfer, which resumes client requests and wakes the shutdown task.

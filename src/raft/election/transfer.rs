@@ -6,28 +6,65 @@
 //!    [`Message::TimeoutNow`].
 //! 3. The target starts an election without a pre-vote. Its requests carry the `transfer` flag,
 //!    which overrides leader stickiness and lease grants.
-//! 4. The old leader steps down on seeing the higher term. If that does not happen within an
-//!    election timeout, or the target is unreachable, it accepts proposals again.
+//! 4. The old leader steps down on seeing the higher term.
+//!
+//! If the transfer fails, the leader accepts proposals again. It must not do so while the target's
+//! vote request is on its way, because it would be deposed before it could commit them. So the
+//! catch-up and the wait after TimeoutNow each get their own timeout, which grows with the round
+//! trip to the target. A target that is silent or unreachable gets no extra time.
 //!
 //! Votes are granted and counted as usual, so at worst a transfer causes one needless election.
 
-use crate::message::Message;
+use crate::message::{Message, Round};
+use crate::read::Reads;
 use crate::replication::progress::{Progress, ProgressState};
 use crate::status::events::Cause;
-use crate::{NodeId, Raft, RoleState};
+use crate::{NodeId, Options, Raft, RoleState};
 
 /// Ticks until the first follower campaigns after the leader's stream closes: enough for all
 /// followers to notice.
 const FAST_ELECTION_TICKS: u32 = 2;
 /// Ticks between the campaigns of successive followers: longer than an election takes.
 const STAGGER_TICKS: u32 = 3;
+/// The longest phase of a transfer, in minimum election timeouts.
+const PHASE_TIMEOUTS_MAX: u32 = 5;
 
 /// A transfer under way.
 #[derive(Clone, Copy, Debug, Hash)]
 pub(crate) struct Transfer {
     to: NodeId,
-    elapsed: u32,
+    phase: Phase,
     is_timeout_now_sent: bool,
+}
+
+/// The timer of one phase of a transfer: the target's catch-up, or the wait after TimeoutNow.
+#[derive(Clone, Copy, Debug, Hash)]
+struct Phase {
+    /// Only the heartbeats that are sent after the start of the phase have this round or a later
+    /// one. A target that has acted on TimeoutNow answers none of them in this term.
+    round: Round,
+    elapsed_ticks: u32,
+    /// Ticks until the target answered `round`. It equals `elapsed_ticks` until then.
+    round_trip_ticks: u32,
+}
+
+impl Phase {
+    fn begin(reads: &mut Reads) -> Self {
+        reads.round += 1;
+        Self { round: reads.round, elapsed_ticks: 0, round_trip_ticks: 0 }
+    }
+
+    /// Counts a tick, and returns whether the phase has timed out. It lasts for the minimum
+    /// election timeout, or for two round trips if they take longer and the target still responds.
+    fn tick(&mut self, target: &Progress, options: &Options) -> bool {
+        self.elapsed_ticks += 1;
+        self.round_trip_ticks += u32::from(target.round < self.round);
+        let timeout_ticks = options.election_ticks.start;
+        let ticks_max = timeout_ticks.saturating_mul(PHASE_TIMEOUTS_MAX);
+        let round_trips = if target.is_recently_active(options) { 2 } else { 0 };
+        let wanted_ticks = self.round_trip_ticks.saturating_mul(round_trips);
+        self.elapsed_ticks >= wanted_ticks.clamp(timeout_ticks, ticks_max)
+    }
 }
 
 impl Raft {
@@ -56,7 +93,8 @@ impl Raft {
             let rank =
                 |peer: &Progress| (peer.state() == ProgressState::Replicate, peer.match_index);
             let (to, _) = live.max_by_key(|(_, peer)| rank(peer))?;
-            leader.transfer = Some(Transfer { to: *to, elapsed: 0, is_timeout_now_sent: false });
+            let phase = Phase::begin(&mut leader.reads);
+            leader.transfer = Some(Transfer { to: *to, phase, is_timeout_now_sent: false });
             // The target may be outside the preferred quorum.
             leader.preferred.request_broadcast();
         }
@@ -78,20 +116,20 @@ impl Raft {
         let is_equal = leader.peers.get(&transfer.to).is_some_and(|peer| peer.match_index == last);
         if is_equal && self.commit_index == last && !transfer.is_timeout_now_sent {
             transfer.is_timeout_now_sent = true;
+            transfer.phase = Phase::begin(&mut leader.reads);
             leader.lease.is_revoked = true;
             let to = transfer.to;
             self.send(to, Message::TimeoutNow);
         }
     }
 
-    /// Aborts a transfer that has not completed within the minimum election timeout.
+    /// Aborts a transfer whose current phase has timed out.
     pub(crate) fn tick_transfer(&mut self) {
         let RoleState::Leader(leader) = &mut self.role else { return };
-        if let Some(transfer) = &mut leader.transfer {
-            transfer.elapsed += 1;
-            if transfer.elapsed >= self.options.election_ticks.start {
-                leader.transfer = None;
-            }
+        let Some(transfer) = &mut leader.transfer else { return };
+        let target = leader.peers.get(&transfer.to);
+        if target.is_none_or(|target| transfer.phase.tick(target, &self.options)) {
+            leader.transfer = None;
         }
     }
 

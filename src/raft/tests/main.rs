@@ -13,5 +13,6 @@ mod random;
 mod scenarios;
 mod script;
 mod server;
+mod slow_transfer;
 mod status;
 mod stored_log;
