@@ -6,6 +6,7 @@ mod acceptor;
 mod errors;
 mod port;
 mod stream;
+mod write_retry;
 
 pub use acceptor::Acceptor;
 pub use errors::{explain, explain_io, log_failure};

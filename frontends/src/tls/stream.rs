@@ -5,13 +5,15 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use socket2::Socket;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::TcpStream;
-use tokio::net::tcp::OwnedReadHalf;
+use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio_rustls::TlsStream;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 
 use super::errors::{explained, log_failure};
+use super::write_retry::WriteRetry;
 
 /// The first byte of every TLS connection (RFC 8446, section 5.1).
 pub(super) const HANDSHAKE_RECORD: u8 = 0x16;
@@ -46,7 +48,7 @@ impl Protocol {
 /// `close_notify`: many clients send none, and every protocol here delimits its own messages.
 /// A read reports an alert about our certificate as [`ErrorKind::PermissionDenied`].
 #[derive(Debug)]
-pub struct Stream(Inner);
+pub struct Stream(Inner, WriteRetry);
 
 #[derive(Debug)]
 enum Inner {
@@ -55,23 +57,24 @@ enum Inner {
     Tls(Box<TlsStream<BufReader<TcpStream>>>),
 }
 
+type Writer<'a> = Pin<&'a mut (dyn AsyncWrite + Unpin)>;
 type Halves = (Box<dyn AsyncRead + Unpin + Send>, Box<dyn AsyncWrite + Unpin + Send>);
 
 impl Stream {
     /// Wraps a connection without TLS.
     #[must_use]
     pub fn plain(socket: TcpStream) -> Self {
-        Self(Inner::Plain(socket, None))
+        Self(Inner::Plain(socket, None), WriteRetry::default())
     }
 
     /// Wraps a connection whose handshake is complete.
     #[must_use]
     pub fn tls(stream: TlsStream<BufReader<TcpStream>>) -> Self {
-        Self(Inner::Tls(Box::new(stream)))
+        Self(Inner::Tls(Box::new(stream)), WriteRetry::default())
     }
 
     pub(super) fn expecting(socket: TcpStream, protocol: Protocol) -> Self {
-        Self(Inner::Plain(socket, Some(protocol)))
+        Self(Inner::Plain(socket, Some(protocol)), WriteRetry::default())
     }
 
     /// Returns the socket.
@@ -96,16 +99,40 @@ impl Stream {
     pub(crate) fn split(self) -> Halves {
         if let Inner::Plain(socket, unchecked) = self.0 {
             let (half, writer) = socket.into_split();
-            return (Box::new(PlainReader { half, unchecked }), Box::new(writer));
+            return (
+                Box::new(PlainReader { half, unchecked }),
+                Box::new(PlainWriter(writer, self.1)),
+            );
         }
         let (reader, writer) = tokio::io::split(self);
         (Box::new(reader), Box::new(writer))
     }
 
-    fn writer(&mut self) -> Pin<&mut (dyn AsyncWrite + Unpin)> {
-        match &mut self.0 {
-            Inner::Plain(socket, _) => Pin::new(socket),
-            Inner::Tls(stream) => Pin::new(&mut **stream),
+    /// Polls a write or a flush. `send` is the same operation on a plaintext socket.
+    fn poll_output<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        poll: impl Fn(Writer<'_>, &mut Context<'_>) -> Poll<io::Result<T>>,
+        send: impl FnOnce(&Socket) -> io::Result<T>,
+    ) -> Poll<io::Result<T>> {
+        let Self(inner, retry) = self;
+        let stream = match inner {
+            Inner::Plain(socket, _) => {
+                let polled = poll(Pin::new(socket), context);
+                return retry.poll(context, polled, socket, send);
+            }
+            Inner::Tls(stream) => &mut **stream,
+        };
+        loop {
+            let polled = poll(Pin::new(stream), context);
+            // rustls holds the bytes that the socket has refused. Sending some makes room there.
+            let TlsStream::Server(server) = stream else { return polled };
+            let (socket, session) = server.get_mut();
+            if polled.is_ready() || !session.wants_write() {
+                return polled;
+            }
+            let send = |mut socket: &Socket| session.write_tls(&mut socket);
+            ready!(retry.poll(context, Poll::Pending, socket.get_ref(), send))?;
         }
     }
 }
@@ -138,7 +165,7 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.writer().poll_write(context, bytes)
+        self.poll_output(context, |it, context| it.poll_write(context, bytes), |it| it.send(bytes))
     }
 
     fn poll_write_vectored(
@@ -146,7 +173,11 @@ impl AsyncWrite for Stream {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.writer().poll_write_vectored(context, slices)
+        self.poll_output(
+            context,
+            |it, context| it.poll_write_vectored(context, slices),
+            |it| it.send_vectored(slices),
+        )
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -154,11 +185,11 @@ impl AsyncWrite for Stream {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writer().poll_flush(context)
+        self.poll_output(context, |it, context| it.poll_flush(context), |_| Ok(()))
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.writer().poll_shutdown(context)
+        self.poll_output(context, |it, context| it.poll_shutdown(context), |_| Ok(()))
     }
 }
 
@@ -178,5 +209,28 @@ impl AsyncRead for PlainReader {
         ready!(Pin::new(&mut self.half).poll_read(context, buffer))?;
         let Some(protocol) = self.unchecked.take() else { return Poll::Ready(Ok(())) };
         Poll::Ready(protocol.refuse_tls(self.half.as_ref(), &buffer.filled()[before..]))
+    }
+}
+
+/// The write half of a plaintext [`Stream`].
+struct PlainWriter(OwnedWriteHalf, WriteRetry);
+
+impl AsyncWrite for PlainWriter {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let Self(half, retry) = &mut *self;
+        let polled = Pin::new(&mut *half).poll_write(context, bytes);
+        retry.poll(context, polled, half.as_ref(), |socket| socket.send(bytes))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.0).poll_shutdown(context)
     }
 }

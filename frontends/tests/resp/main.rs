@@ -30,6 +30,7 @@ mod sentinel;
 mod server;
 mod session;
 mod settings;
+mod slow_readers;
 mod sorted_sets;
 mod stats;
 mod tracking;
