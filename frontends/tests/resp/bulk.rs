@@ -148,7 +148,7 @@ async fn restore_payload_may_be_larger_than_a_value() {
 }
 
 #[tokio::test]
-async fn only_data_commands_take_more_than_65536_arguments() {
+async fn blocking_and_connection_commands_take_at_most_65536_arguments() {
     let (kv, args) = (Memory::new(), " 1".repeat(70_000));
     assert_eq!(ask(&kv, &format!("RPUSH list{args}")).await, ":70000\r\n");
     for command in ["BLPOP", "CONFIG GET"] {

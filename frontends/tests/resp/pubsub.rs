@@ -11,7 +11,7 @@ use raftkv_test_support::test_each;
 use tokio::time::sleep;
 
 use crate::conversation::{Client, assert_as_in_redis, assert_contains, server};
-use crate::support::{Memory, id};
+use crate::support::{Memory, id, talk_to, words};
 
 const SUBSCRIBED: &str = "*3 $9 subscribe $1 c :1";
 
@@ -215,4 +215,23 @@ async fn resp2_subscriber_receives_redirected_invalidations() {
         assert_eq!(reader.ask(write).await, "+OK");
         assert_eq!(target.read().await, format!("*3 $7 message $20 __redis__:invalidate {keys}"));
     }
+}
+
+/// Libraries restore all subscriptions of a lost connection with one command.
+#[tokio::test]
+async fn only_memory_limits_the_names_of_one_command() {
+    const NAMES: usize = 65_536;
+    let names = Vec::from_iter((0..NAMES).map(|number| number.to_string())).join(" ");
+    let replies = async |prefix: &str, max_held_bytes| {
+        let options = Options { max_held_bytes, ..Options::default() };
+        let server = Server::new(Memory::upgraded(Routing::Redirect), options, 7001);
+        let input = ["", "UN"].map(|un| words(&format!("{prefix}{un}SUBSCRIBE {names}"))).concat();
+        String::from_utf8(talk_to(&server, &[&input]).await).unwrap()
+    };
+    for prefix in ["", "P", "S"] {
+        let all = replies(prefix, 1 << 30).await;
+        assert_eq!(all.matches("*3\r\n").count(), 2 * NAMES, "{all:.200}");
+        assert!(all.contains(&format!(":{NAMES}\r\n")) && all.ends_with(":0\r\n"));
+    }
+    assert!(replies("", 16 << 20).await.contains("-ERR too many subscriptions"));
 }

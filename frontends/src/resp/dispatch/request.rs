@@ -86,7 +86,9 @@ pub(super) fn check(
 #[cold]
 fn check_limits(call: &Call<'_>, options: &Options) -> Result<(), Reply> {
     let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
+    // A client restores all its subscriptions with one command, which yields between its names.
     if args.len() >= CONTROL_ARGS_MAX
+        && !matches!(kind, CallKind::Subscription(..))
         && (spec.flags.contains(Flags::BLOCKING)
             || kind != CallKind::Data && spec.keys(args).next().is_none())
     {
