@@ -9,7 +9,7 @@ use raftkv_frontends::{Role, Routing, resp};
 use raftkv_test_mock::http::{Client, Memory, node, patiently};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::conversation::connect;
 
@@ -138,6 +138,31 @@ async fn node_without_a_leader_offers_no_master() {
     sentinel.expect(ADDRESS, "*-1").await;
     sentinel.expect("SENTINEL MASTERS", "flags s_down,master").await;
     sentinel.expect("SENTINEL CKQUORUM main", "-NOQUORUM").await;
+}
+
+#[tokio::test]
+async fn instance_has_a_down_time_while_it_is_down() {
+    let sentinel = Sentinel::start(|options| options.leader_timeout = Duration::ZERO).await;
+    let down_ms = async |query| {
+        let reply = flatten(&sentinel.send(&format!("SENTINEL {query};QUIT")).await.rest().await);
+        let (_, rest) = reply.split_once("last-ping-reply 0 s-down-time ")?;
+        Some(rest.split_once(" down-after-milliseconds")?.0.parse::<u64>().unwrap())
+    };
+    let queries = ["MASTERS", "MASTER main", "REPLICAS main", "SLAVES main", "SENTINELS main"];
+    for _ in 0..2 {
+        for query in queries {
+            assert_eq!(down_ms(query).await, None, "{query}");
+        }
+        let began = Instant::now();
+        sentinel.kv.change(|cluster| (cluster.leader, cluster.members[1].live) = (None, false));
+        sentinel.expect("INFO", "status=sdown").await;
+        sleep(Duration::from_millis(50)).await;
+        for query in queries {
+            let down_ms = u128::from(down_ms(query).await.expect(query));
+            assert!((50..=began.elapsed().as_millis()).contains(&down_ms), "{query}: {down_ms}");
+        }
+        sentinel.kv.change(|it| (it.leader, it.members[1].live) = (Some(node("A")), true));
+    }
 }
 
 #[tokio::test]

@@ -15,27 +15,28 @@ use crate::resp::commands::version;
 use crate::resp::errors;
 use raftkv_storage::keyspace::FeatureLevel;
 
-const COMMON_CONSTANTS: [(&str, &str); 6] = [
+const COMMON_CONSTANTS: [(&str, &str); 5] = [
     ("link-pending-commands", "0"),
     ("link-refcount", "1"),
     ("last-ping-sent", "0"),
     ("last-ok-ping-reply", "0"),
     ("last-ping-reply", "0"),
-    ("down-after-milliseconds", "30000"),
 ];
 
 /// Runs a SENTINEL subcommand. `typed` is its name as the client spelled it.
 pub(super) async fn run(monitor: &Monitor, view: &View, typed: &[u8], args: &[&[u8]]) -> Reply {
     let subcommand = String::from_utf8_lossy(typed).to_ascii_lowercase();
-    let (arity, query): (_, fn(&str, &Topology) -> Reply) = match &*subcommand {
-        "masters" => (0, |name, topology| Reply::Array(Vec::from_iter(master(name, topology)))),
-        "master" => (1, |name, topology| master(name, topology).unwrap_or_else(no_quorum)),
+    let (arity, query): (_, fn(&Monitor, &Topology) -> Reply) = match &*subcommand {
+        "masters" => {
+            (0, |monitor, topology| Reply::Array(Vec::from_iter(master(monitor, topology))))
+        }
+        "master" => (1, |monitor, topology| master(monitor, topology).unwrap_or_else(no_quorum)),
         "get-master-addr-by-name" if args.len() == 1 && !is_monitored(monitor, args[0]) => {
             return Reply::NullArray;
         }
         "get-master-addr-by-name" => (1, |_, topology| master_address(topology)),
-        "replicas" | "slaves" => (1, |_, topology| replicas(topology)),
-        "sentinels" => (1, |_, topology| sentinels(topology)),
+        "replicas" | "slaves" => (1, replicas),
+        "sentinels" => (1, sentinels),
         "ckquorum" => (1, |_, topology| check_quorum(topology)),
         "myid" => (0, |_, topology| Reply::bulk(node_id(topology.node))),
         "help" => (0, |_, _| help(HELP)),
@@ -53,7 +54,7 @@ pub(super) async fn run(monitor: &Monitor, view: &View, typed: &[u8], args: &[&[
         return no_such_master();
     }
     monitor.wait_for_election().await;
-    query(&monitor.options.master_name, &view.topology())
+    query(monitor, &view.topology())
 }
 
 /// Transfers leadership to the most up-to-date voter, and replies once that one leads.
@@ -95,7 +96,7 @@ fn master_address(topology: &Topology) -> Reply {
     })
 }
 
-fn master(name: &str, topology: &Topology) -> Option<Reply> {
+fn master(monitor: &Monitor, topology: &Topology) -> Option<Reply> {
     let fields = [
         ("info-refresh", "0"),
         ("role-reported", "master"),
@@ -107,10 +108,16 @@ fn master(name: &str, topology: &Topology) -> Option<Reply> {
         ("failover-timeout", "180000"),
         ("parallel-syncs", "1"),
     ];
-    Some(describe(topology.master.as_ref()?, "master", name, &fields))
+    Some(describe(
+        monitor,
+        topology.master.as_ref()?,
+        "master",
+        &monitor.options.master_name,
+        &fields,
+    ))
 }
 
-fn replicas(topology: &Topology) -> Reply {
+fn replicas(monitor: &Monitor, topology: &Topology) -> Reply {
     let Some(master) = &topology.master else { return Reply::Array(Vec::new()) };
     let replica = |replica: &Instance| {
         let fields = [
@@ -126,18 +133,25 @@ fn replicas(topology: &Topology) -> Reply {
             ("slave-repl-offset", "0"),
             ("replica-announced", "1"),
         ];
-        describe(replica, "slave", &replica.address(), &fields)
+        describe(monitor, replica, "slave", &replica.address(), &fields)
     };
     Reply::Array(topology.replicas.iter().map(replica).collect())
 }
 
-fn sentinels(topology: &Topology) -> Reply {
+fn sentinels(monitor: &Monitor, topology: &Topology) -> Reply {
     let fields = [("last-hello-message", "0"), ("voted-leader", "?"), ("voted-leader-epoch", "0")];
-    let sentinel = |peer: &Instance| describe(peer, "sentinel", &node_id(peer.node), &fields);
+    let sentinel =
+        |peer: &Instance| describe(monitor, peer, "sentinel", &node_id(peer.node), &fields);
     Reply::Array(topology.sentinels.iter().map(sentinel).collect())
 }
 
-fn describe(instance: &Instance, role: &str, name: &str, role_fields: &[(&str, &str)]) -> Reply {
+fn describe(
+    monitor: &Monitor,
+    instance: &Instance,
+    role: &str,
+    name: &str,
+    role_fields: &[(&str, &str)],
+) -> Reply {
     let flags = if instance.is_down { &format!("s_down,{role},disconnected") } else { role };
     let identity = [
         ("name", name),
@@ -146,7 +160,10 @@ fn describe(instance: &Instance, role: &str, name: &str, role_fields: &[(&str, &
         ("runid", &node_id(instance.node)),
         ("flags", flags),
     ];
-    let fields = identity.iter().chain(&COMMON_CONSTANTS).chain(role_fields);
+    let down_ms = monitor.down_times.of(instance).map(|time| time.as_millis().to_string());
+    let down_time = down_ms.as_deref().map(|ms| ("s-down-time", ms));
+    let down = down_time.iter().chain(&[("down-after-milliseconds", "30000")]);
+    let fields = identity.iter().chain(&COMMON_CONSTANTS).chain(down).chain(role_fields);
     Reply::Map(fields.map(|(field, value)| (Reply::bulk(field), Reply::bulk(value))).collect())
 }
 

@@ -14,9 +14,11 @@
 //! | `discovery` | SENTINEL subcommands and INFO |
 //! | `subscriber`, `events` | Subscriptions, and events such as `+switch-master` |
 //! | `monitor` | Options and server-wide state |
+//! | `down_times` | Since when each instance has been down |
 //! | `topology` | The cluster in Sentinel's terms |
 
 mod discovery;
+mod down_times;
 mod events;
 mod listener;
 mod monitor;

@@ -8,6 +8,7 @@ use raftkv_storage::types::NodeId;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use super::down_times::DownTimes;
 use super::topology::{Details, Topology, has_master};
 use crate::backend::topology::{self, GroupView};
 use crate::backend::{Backend, Routing, Services};
@@ -74,6 +75,7 @@ pub(super) struct Monitor {
     /// This port's clients, which are separate from those of the Redis port.
     pub(super) shared: ServerState,
     pub(super) options: Options,
+    pub(super) down_times: DownTimes,
     cluster: watch::Receiver<Arc<Cluster>>,
     peer_table: PeerTable,
     /// Whether the current election has outlasted the timeout. A node that is cut off then answers
@@ -85,6 +87,7 @@ impl Monitor {
     pub(super) fn new(backend: Backend, peer_table: PeerTable, options: Options) -> Self {
         Self {
             options,
+            down_times: DownTimes::default(),
             cluster: backend.store.cluster(),
             shared: ServerState::without_observer(backend, options::Options::default(), 0),
             peer_table,

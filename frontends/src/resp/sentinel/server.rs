@@ -57,7 +57,16 @@ pub async fn serve_backend(
     tokio::select! {
         () = stop => {}
         () = monitor.time_elections() => {}
+        () = record_down_times(&monitor) => {}
         _ = listen(listener, &port, &monitor) => {}
+    }
+}
+
+async fn record_down_times(monitor: &Monitor) {
+    let mut view = monitor.view(String::new());
+    loop {
+        monitor.down_times.update(&view.topology());
+        view.changed().await;
     }
 }
 
