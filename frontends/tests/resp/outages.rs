@@ -61,7 +61,10 @@ async fn node_in_an_outage_names_no_master_until_it_has_a_leader() {
     sleep(Duration::from_secs(11)).await;
     let mut client = Client::connect(&server);
     for command in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES", "CLUSTER REPLICAS id"] {
-        assert_contains(&client.ask(command).await, &["-CLUSTERDOWN This node has no leader"]);
+        let reply = client.ask(command).await;
+        assert_contains(&reply, &["-MASTERDOWN This node has no leader"]);
+        // rueidis would take the node for a server without cluster support.
+        assert!(!reply.to_lowercase().contains("cluster"), "{reply}");
     }
     assert_contains(&client.ask("CLUSTER INFO").await, &["cluster_state:fail"]);
     assert_contains(&client.ask("INFO replication").await, &["master_port:0"]);

@@ -18,6 +18,7 @@ use super::outcome::integer;
 use super::slot_stats::Selection;
 use crate::backend::topology::{GroupView, Obstacle, Topology};
 use crate::cluster::availability::Hold;
+use crate::cluster::shards::Refusal;
 use crate::cluster::status::Status;
 use crate::cluster::{Cluster, Member};
 use crate::login::Login;
@@ -135,14 +136,22 @@ async fn describe(
 
 /// Returns the error that replaces the slot map. Clients believe the first map that they get, but
 /// go on to their next node after an error.
+///
+/// Neither its code nor its text may contain the word "cluster", by which some clients recognise a
+/// standalone server. Libraries retry after MASTERDOWN as they do after CLUSTERDOWN.
 fn ask_another_node(obstacle: &Obstacle) -> Reply {
     let reason = match obstacle {
-        Obstacle::Shard(refusal) => return errors::not_serving(refusal),
-        Obstacle::Held(Hold::Fenced) => "Another cluster has replaced this node's cluster",
-        Obstacle::Held(Hold::Suspended) => "This node is checking that no other cluster serves",
-        Obstacle::CutOff => "This node has no leader, and may be cut off",
+        Obstacle::Shard(Refusal::Waiting(_)) => "LOADING This node does not serve its shard yet",
+        Obstacle::Shard(Refusal::Conflict(_)) => "MASTERDOWN This node does not serve its shard",
+        Obstacle::Held(Hold::Fenced) => {
+            "MASTERDOWN This node is fenced: its group has been replaced"
+        }
+        Obstacle::Held(Hold::Suspended) => {
+            "MASTERDOWN This node is checking that no other group serves its data"
+        }
+        Obstacle::CutOff => "MASTERDOWN This node has no leader, and may be cut off",
     };
-    Reply::error(format!("CLUSTERDOWN {reason}; ask another node, or see /readyz"))
+    Reply::error(format!("{reason}; ask another node, or see /readyz"))
 }
 
 fn slot(text: &[u8]) -> Result<Option<u16>, Reply> {
