@@ -303,7 +303,6 @@ async fn wait_counts_caught_up_followers() {
     assert_eq!(ask(&kv, "WAIT 0 0").await, ":1\r\n");
     // C is one entry behind, and stays there.
     assert_eq!(ask(&kv, "WAIT 2 20").await, ":1\r\n");
-    assert_eq!(ask(&follower(), "WAIT 2 0").await, ":0\r\n");
     assert_eq!(ask(&kv, "WAITAOF 1 2 20").await, "*2\r\n:1\r\n:1\r\n");
     let in_multi = [words("MULTI"), words("WAITAOF 0 2 0"), words("EXEC")].concat();
     assert!(talk(&kv, &in_multi).await.ends_with(b"*1\r\n*2\r\n:1\r\n:1\r\n"));
@@ -341,8 +340,23 @@ async fn wait_ends_when_a_follower_catches_up_or_on_timeout() {
         deposed.change(|cluster| cluster.role = Role::Follower);
     };
     let (answer, ()) = tokio::join!(ask(&kv, "WAIT 2 0"), fall);
-    assert_eq!(answer, ":0\r\n");
+    assert_eq!(answer, ":1\r\n");
     assert_eq!(start.elapsed().as_secs(), 7);
+}
+
+/// After a count of 0, Redisson releases a permit that it may not have acquired.
+#[tokio::test(start_paused = true)]
+async fn wait_counts_the_follower_that_every_commit_needs() {
+    let new_leader = Memory::new();
+    new_leader.change_status(|it| it.peers.iter_mut().for_each(|it| it.match_index = Some(0)));
+    for kv in [follower(), orphan(), new_leader] {
+        let input = "WAIT 2 10\r\nWAITAOF 0 2 10\r\nMULTI\r\nWAIT 2 0\r\nEXEC\r\n";
+        let expected = ":1\r\n*2\r\n:1\r\n:1\r\n+OK\r\n+QUEUED\r\n*1\r\n:1\r\n";
+        assert_eq!(text(&kv, input).await, expected);
+        // A single voter commits without any follower.
+        kv.subscriptions().set_learners([id("B"), id("C")].into());
+        assert_eq!(ask(&kv, "WAIT 2 10").await, ":0\r\n");
+    }
 }
 
 #[tokio::test]

@@ -7,12 +7,13 @@ use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::time::sleep;
 
 use crate::conversation::{Client, server};
-use crate::support::Memory;
+use crate::support::{Memory, id};
 
 const OVERLOADED: Error = Error::Unavailable(Unavailable::Overloaded);
-const LATER: [&str; 12] = [
+const KEYLESS_READS: [&str; 5] =
+    ["DBSIZE", "KEYS *", "SCAN 0", "RANDOMKEY", "CLUSTER COUNTKEYSINSLOT 7629"];
+const LATER: [&str; 13] = [
     "GET k",
-    "DBSIZE",
     "PUBLISH c m",
     "EVAL_RO s 0",
     "SCRIPT FLUSH",
@@ -22,7 +23,9 @@ const LATER: [&str; 12] = [
     "CONFIG SET maxmemory 1gb",
     "MULTI|CONFIG SET maxmemory 1gb|EXEC",
     "ACL SETUSER app on",
-    "CLUSTER COUNTKEYSINSLOT 1",
+    "WAIT 1 0",
+    "WAITAOF 0 1 0",
+    "MULTI|WAIT 1 0|EXEC",
 ];
 
 fn start() -> (Memory, Client) {
@@ -47,7 +50,7 @@ async fn nothing_overtakes_a_redirected_command() {
 #[tokio::test(start_paused = true)]
 async fn nothing_overtakes_a_command_that_the_store_refuses() {
     for first in ["SET k v", "BLPOP q 0", "MULTI|INCR n|EXEC", "CLUSTER GETKEYSINSLOT 1 1"] {
-        for later in LATER {
+        for later in LATER.iter().chain(&KEYLESS_READS) {
             let (kv, mut client) = start();
             kv.fail([OVERLOADED]);
             let replies = client.ask(&format!("{first}|{later}")).await;
@@ -56,6 +59,40 @@ async fn nothing_overtakes_a_command_that_the_store_refuses() {
             assert_eq!(client.ask("SET k v").await, "+OK");
         }
     }
+}
+
+/// Clients do not follow a redirect of a command that they have sent to one particular node.
+#[tokio::test(start_paused = true)]
+async fn keyless_read_is_answered_behind_a_redirected_command() {
+    const MOVED: &str = "-MOVED 7629 127.0.0.1:7002";
+    for (read, knows_leader) in KEYLESS_READS.iter().flat_map(|it| [(it, true), (it, false)]) {
+        let (kv, mut client) = start();
+        let answer = client.ask(&format!("SET k v|{read}")).await.replace("+OK ", "");
+        if knows_leader {
+            kv.follow(Some("B"));
+        } else {
+            kv.fail([Error::NotLeader { leader: id("B") }]);
+        }
+        let replies = client.ask_arrays(&format!("DEL k|{read}|DEL k|{read}")).await;
+        assert_eq!(replies, format!("{MOVED} {answer} {MOVED} {answer}"));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn keyless_read_behind_a_redirect_uses_the_database_of_its_place_in_the_pipeline() {
+    let (kv, mut client) = start();
+    client.ask("SET k v").await;
+    kv.follow(Some("B"));
+    let replies = client.ask("GET k|DBSIZE|SELECT 1|DBSIZE|SELECT 0").await;
+    assert_eq!(replies, "-MOVED 7629 127.0.0.1:7002 :1 +OK :0 +OK");
+}
+
+#[tokio::test(start_paused = true)]
+async fn wait_gives_no_count_for_a_write_whose_outcome_is_unknown() {
+    let (kv, mut client) = start();
+    kv.fail([Error::Unknown]);
+    assert_eq!(client.ask("SET k v|WAIT 1 0").await.matches("-TIMEOUT").count(), 2);
+    assert_eq!(client.ask("SET k v|WAIT 1 0").await, "+OK :1");
 }
 
 #[tokio::test(start_paused = true)]

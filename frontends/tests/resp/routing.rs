@@ -51,12 +51,12 @@ async fn redirecting_follower_forwards_publishes_and_script_management_apart() {
     kv.follow(Some("B"));
     let mut client = Client::connect(&server(&kv));
     let replies = client.ask("DBSIZE|PUBLISH c m|SPUBLISH c m|EVAL s 0|DBSIZE").await;
-    assert_eq!(replies, ":0 :0 :0 -MOVED 0 127.0.0.1:7002 -MOVED 0 127.0.0.1:7002");
+    assert_eq!(replies, ":0 :0 :0 -MOVED 0 127.0.0.1:7002 :0");
     client.ask("SCRIPT LOAD s|FUNCTION LIST|MULTI|PUBLISH c m|SET k v|EXEC").await;
-    assert_eq!(kv.forwardable_batches(), [2, 1, 1]);
+    assert_eq!(kv.forwardable_batches(), [2, 1, 1, 1]);
     assert!(client.ask("EVAL_RO s 1 k").await.starts_with("-MOVED"));
     client.ask("READONLY|EVAL_RO s 1 k|EVAL s 0").await;
-    assert_eq!(kv.forwardable_batches(), [2, 1, 1, 2]);
+    assert_eq!(kv.forwardable_batches(), [2, 1, 1, 1, 2]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -165,7 +165,7 @@ async fn shutdown_interrupts_waiting_commands() {
         ),
         (
             [words("CLIENT PAUSE 100000 WRITE"), words("SET a 1"), words("WAIT 2 0")].concat(),
-            format!("+OK\r\n{stopping}:1\r\n"),
+            format!("+OK\r\n{stopping}{stopping}"),
         ),
     ] {
         let begun = tokio::time::Instant::now();

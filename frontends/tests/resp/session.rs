@@ -440,7 +440,7 @@ async fn a_follower_sends_each_command_to_the_leader_with_its_own_slot() {
 async fn lost_leadership_redirects_each_command_with_its_slot() {
     let kv = Memory::new();
     kv.fail([Error::NotLeader { leader: id("C") }]);
-    let input = [words("PING"), words("GET foo"), b"GET k\r\n".to_vec(), words("DBSIZE")].concat();
+    let input = [words("PING"), words("GET foo"), b"GET k\r\n".to_vec(), words("FLUSHDB")].concat();
     let expected = "+PONG\r\n-MOVED 12182 127.0.0.1:7003\r\n-MOVED 7629 127.0.0.1:7003\r\n\
         -MOVED 0 127.0.0.1:7003\r\n";
     assert_eq!(String::from_utf8(talk(&kv, &input).await).unwrap(), expected);
@@ -450,8 +450,8 @@ async fn lost_leadership_redirects_each_command_with_its_slot() {
 async fn session_commands_work_without_a_leader() {
     let kv = Memory::new();
     kv.change(|cluster| (cluster.role, cluster.leader) = (Role::Candidate, None));
-    let answers = talk(&kv, b"GET k\r\nPING\r\nCLIENT ID\r\nWAIT 1 0\r\n").await;
-    let expected = "-CLUSTERDOWN The cluster is down\r\n+PONG\r\n:1\r\n:0\r\n";
+    let answers = talk(&kv, b"WAIT 1 0\r\nGET k\r\nPING\r\nCLIENT ID\r\n").await;
+    let expected = ":1\r\n-CLUSTERDOWN The cluster is down\r\n+PONG\r\n:1\r\n";
     assert_eq!(String::from_utf8(answers).unwrap(), expected);
     kv.change(|cluster| cluster.loading = true);
     // A loading node does not know the topology, so clients ask another node.

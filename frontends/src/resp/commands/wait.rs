@@ -3,7 +3,11 @@
 //! A write is acknowledged only when a majority has it on disk, so WAIT is never needed for safety.
 //! It returns the number of live followers that have every entry committed before the call. A
 //! follower reports an entry only after syncing it, so WAITAOF has the same count. In redirect mode
-//! only the leader knows it; other nodes return 0 immediately.
+//! only the leader knows it; other nodes do not wait.
+//!
+//! With several voters, the count is at least 1, because no entry commits without a follower. A
+//! node may know of no such follower during a change of leader, but 0 would tell the client that
+//! its write may be lost. Redisson then releases a permit, even if it has acquired none.
 //!
 //! The wait is capped at `Options::max_wait`, even with timeout 0. It also ends when all followers
 //! have caught up or the node stops. In every case the reply is the count at that moment.
@@ -28,7 +32,12 @@ pub(super) async fn run(
 ) -> Reply {
     let Some(wanted) = scanner::integer(args[0]) else { return errors::not_an_integer() };
     match timeout(shared, args[1], may_block) {
-        Ok(timeout) => Reply::Integer(count_followers(shared, client, wanted, timeout).await),
+        Ok(timeout) => {
+            Reply::Integer(match count_followers(shared, client, wanted, timeout).await {
+                0 => has_several_voters(shared).into(),
+                count => count,
+            })
+        }
         Err(error) => error,
     }
 }
@@ -67,6 +76,11 @@ fn timeout(shared: &ServerState, text: &[u8], may_block: bool) -> Result<Option<
         Some(ms) => Duration::from_millis(ms.unsigned_abs()).min(shared.options.max_wait),
     };
     Ok(may_block.then_some(timeout))
+}
+
+fn has_several_voters(shared: &ServerState) -> bool {
+    let cluster = shared.backend.cluster();
+    cluster.members.iter().filter(|member| !shared.directory.is_learner(member.id)).count() > 1
 }
 
 async fn count_followers(

@@ -22,6 +22,7 @@ use super::transaction;
 use crate::resp::commands::{self, classify, info};
 use crate::resp::errors;
 use crate::resp::session::Session;
+use crate::resp::session::call_kind::CallKind;
 use crate::resp::session::command_queue::CommandQueue;
 use crate::services::metrics::commands::CallStatus;
 use crate::services::metrics::slowlog::Words;
@@ -144,6 +145,13 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
             DeferredKind::Watch { step } => Some(self.watch(deferred, words, *step).await),
             DeferredKind::Blocking { timeout_ms, is_tracked } => {
                 Some(self.block(deferred, words, *timeout_ms, *is_tracked).await?)
+            }
+            DeferredKind::Session
+                if classify::Command::new(spec, &args).kind == CallKind::Wait
+                    && let Some(error) = self.executor.take_error_for_wait() =>
+            {
+                Recorder(self.context).reject(resolved);
+                Some(self.executor.error_reply(&error, deferred.slot))
             }
             DeferredKind::Info | DeferredKind::Session => {
                 Some(out_of_line(|| self.run_locally(deferred, words)).await)

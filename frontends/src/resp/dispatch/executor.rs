@@ -94,6 +94,8 @@ pub(super) struct Executor<'a> {
     failure: Option<Error>,
     /// Whether a read of this pipeline was refused for an overdue key. Later reads still run.
     has_refused_read: bool,
+    /// Whether the last request has had an unknown outcome, which no WAIT has reported yet.
+    is_outcome_unknown: bool,
     /// The end of the last request that took longer than [`LONG_WAIT`].
     long_wait_ended: Option<Instant>,
     direct: Option<Box<DirectRequest>>,
@@ -115,6 +117,7 @@ impl<'a> Executor<'a> {
             has_polled: false,
             failure: None,
             has_refused_read: false,
+            is_outcome_unknown: false,
             long_wait_ended: None,
             direct: None,
         }
@@ -161,6 +164,7 @@ impl<'a> Executor<'a> {
         ended: Instant,
     ) {
         self.has_refused_read |= result.iter().flatten().any(is_overdue_refusal);
+        self.is_outcome_unknown = matches!(result, Err(Error::Unknown));
         if ended.duration_since(started) > LONG_WAIT {
             self.long_wait_ended = Some(ended);
         }
@@ -397,6 +401,30 @@ impl<'a> Executor<'a> {
         };
         sink.hold_replies(reservation.inspect(|it| it.hold(&replies)).filter(|it| !it.is_empty()));
         Ok(replies)
+    }
+
+    /// Returns the error that WAIT gets in place of a count, because an earlier command has failed.
+    pub(super) fn take_error_for_wait(&mut self) -> Option<Error> {
+        std::mem::take(&mut self.is_outcome_unknown).then_some(Error::Unknown).or(self.failure())
+    }
+
+    /// Returns whether the client gets MOVED for this error.
+    pub(super) fn redirects(&self, error: &Error) -> bool {
+        matches!(error, Error::NotLeader { .. }) && !self.is_standalone && !self.is_direct()
+    }
+
+    /// Executes a read that is exempt from the refusal of its pipeline, on whichever node can.
+    pub(super) async fn read_despite_refusal(
+        &mut self,
+        sink: &mut impl Sink,
+        mut batch: Batch,
+    ) -> Result<Vec<Reply>, Error> {
+        batch.allow_follower_read();
+        batch.set_forwardable();
+        let failure = self.failure.take();
+        let result = self.submit(sink, batch).await;
+        self.failure = failure;
+        result
     }
 
     /// Returns the reply for a store error. `slot` is that of the command's first key. A node

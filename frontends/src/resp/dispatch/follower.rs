@@ -33,7 +33,7 @@ pub(super) fn serves(
     spec: &'static Spec,
     args: &[&[u8]],
 ) -> bool {
-    let is_read = !spec.in_effect(args).is_write() || spec.flags.contains(Flags::READONLY);
+    let is_read = is_read(spec, args);
     let is_allowed = if reads_keys(context, session) {
         // Whether a script writes is known only once it has run.
         is_read || spec.is_scripting()
@@ -42,6 +42,19 @@ pub(super) fn serves(
         is_read && spec.keys(args).next().is_none()
     };
     is_allowed || classify::is_forwardable(spec)
+}
+
+/// Returns whether a data command is answered even if its pipeline is redirected: a read that names
+/// no key. Clients send it to one particular node, and follow no redirect for it.
+pub(super) fn is_never_redirected(spec: &'static Spec, args: &[&[u8]]) -> bool {
+    is_read(spec, args)
+        && spec.keys(args).next().is_none()
+        && !spec.is_scripting()
+        && !classify::is_forwardable(spec)
+}
+
+fn is_read(spec: &'static Spec, args: &[&[u8]]) -> bool {
+    !spec.in_effect(args).is_write() || spec.flags.contains(Flags::READONLY)
 }
 
 /// Returns whether a command that a follower serves may go to the leader. A plain read needs the

@@ -286,7 +286,10 @@ async fn commit(
     }
     let mut replies = Vec::new();
     let uses_store = |Queued { spec, args, .. }| {
-        matches!(Command::new(spec, &args).kind, CallKind::Data | CallKind::UsesStore { .. })
+        matches!(
+            Command::new(spec, &args).kind,
+            CallKind::Data | CallKind::Wait | CallKind::UsesStore { .. }
+        )
     };
     if let Some(error) = executor.failure().filter(|_| queue.iter().any(uses_store)) {
         return Err((executor.error_reply(&error, slot), CallStatus::of_error(&error)));

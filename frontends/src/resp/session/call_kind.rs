@@ -26,6 +26,8 @@ pub(crate) enum CallKind {
     Setting,
     /// The kind of subscription, and whether the command starts it.
     Subscription(Topic, bool),
+    /// WAIT or WAITAOF, which report on the connection's earlier writes.
+    Wait,
     /// It reads keys or changes replicated state, so it has the same effect after a redirect.
     UsesStore {
         describes_keys: bool,
@@ -64,6 +66,7 @@ impl CallKind {
             "punsubscribe" => Self::Subscription(Topic::Pattern, false),
             "sunsubscribe" => Self::Subscription(Topic::Shard, false),
             "acl|setuser" | "acl|deluser" | "acl|load" => Self::UsesStore { describes_keys },
+            "wait" | "waitaof" => Self::Wait,
             "cluster|countkeysinslot" | "cluster|getkeysinslot" | "cluster|slot-stats" => {
                 Self::UsesStore { describes_keys }
             }

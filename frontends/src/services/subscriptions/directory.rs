@@ -74,6 +74,11 @@ impl Directory {
         self.acknowledged.notify_waiters();
     }
 
+    /// Returns whether a member is among [`Directory::set_learners`].
+    pub(crate) fn is_learner(&self, member: NodeId) -> bool {
+        self.state.lock().learners.contains(&member)
+    }
+
     /// Waits until the connected voters know all local changes so far, for at most 250 ms. A voter
     /// that misses the deadline is not waited for again until it responds promptly.
     pub async fn synced(&self) {

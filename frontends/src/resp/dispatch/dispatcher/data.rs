@@ -116,7 +116,8 @@ impl Dispatcher<'_> {
         }
         pipeline.set_target(session, is_forwarded);
         pipeline.show(*context, session.db, call);
-        Batched { spec: call.command.resolved, start: call.start, is_silent, is_tracked }
+        let spec = call.command.resolved;
+        Batched { spec, start: call.start, db: session.db, is_silent, is_tracked }
     }
 
     /// Queues the pending batch to be joined with the next if allowed, or else executes it.

@@ -309,8 +309,13 @@ impl<'a> Dispatcher<'a> {
 
     #[inline(never)]
     fn serves_as_follower(&self, call: &Call<'_>) -> bool {
+        let (spec, args) = (call.command.spec, &call.args[1..]);
+        if self.executor.failure().is_some_and(|error| self.executor.redirects(&error)) {
+            return self.session.transaction.queued().is_none()
+                && follower::is_never_redirected(spec, args);
+        }
         self.executor.is_serving_follower()
-            && follower::serves(self.context, &self.session, call.command.spec, &call.args[1..])
+            && follower::serves(self.context, &self.session, spec, args)
     }
 
     async fn session_command(
@@ -326,8 +331,15 @@ impl<'a> Dispatcher<'a> {
         }
         let ClientContext { shared, client } = self.context;
         let (args, started) = (&call.args[1..], Instant::now());
-        let uses_store = matches!(kind, CallKind::UsesStore { .. });
-        if let Some(error) = self.executor.failure().filter(|_| uses_store) {
+        let refusal = match kind {
+            CallKind::Wait => self.executor.take_error_for_wait(),
+            CallKind::UsesStore { describes_keys } => self
+                .executor
+                .failure()
+                .filter(|it| !(describes_keys && self.executor.redirects(it))),
+            _ => None,
+        };
+        if let Some(error) = refusal {
             return Box::pin(self.refuse(sink, pipeline, call, error, is_silent)).await;
         }
         let outcome = commands::run(&mut self.session, shared, client, spec, args).await;

@@ -127,6 +127,7 @@ pub(super) struct Batched {
     pub(super) spec: &'static Spec,
     /// The offset of its request in the input, for the slow log and for a redirect.
     pub(super) start: usize,
+    pub(super) db: DbIndex,
     /// Whether CLIENT REPLY suppresses the reply.
     pub(super) is_silent: bool,
     /// Whether its keys are tracked for client-side caching.

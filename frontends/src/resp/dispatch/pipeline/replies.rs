@@ -11,9 +11,11 @@ use raftkv_storage::outcome::Error;
 
 use super::{Batched, PipelineBatch, ReplySource};
 use crate::backend::Slot;
+use crate::resp::commands::classify::Command;
 use crate::resp::dispatch::context::ClientContext;
 use crate::resp::dispatch::deferred::Replier;
 use crate::resp::dispatch::executor::Executor;
+use crate::resp::dispatch::follower;
 use crate::resp::dispatch::gate::Gate;
 use crate::resp::dispatch::recorder::{Finished, Recorder, Submitted};
 use crate::resp::dispatch::reparse::reparse;
@@ -205,16 +207,17 @@ impl PipelineBatch {
         let source = std::mem::replace(&mut self.order[self.sent], ReplySource::Local(0));
         self.sent += 1;
         match source {
-            ReplySource::Store(Batched { spec, start, is_silent, .. }) => {
-                self.send_invalidations(context, session, sink, spec.is_write());
-                let slot = reparse(&input[start..], usize::MAX, |words, _| {
-                    first_slot(spec, words.get(1..)?)
-                });
-                let slot = slot.unwrap_or(errors::NO_KEY_SLOT);
-                let reply =
-                    self.submitter.take().unwrap_or_else(|error| executor.error_reply(error, slot));
+            ReplySource::Store(batched) => {
+                self.send_invalidations(context, session, sink, batched.spec.is_write());
+                let reply = match self.submitter.take() {
+                    Ok(reply) => reply,
+                    Err(error) => {
+                        let failed = (&batched, &input[batched.start..], error);
+                        reply_to_failed(context, session, executor, sink, failed).await
+                    }
+                };
                 context.shared.stats.note_reply(&reply);
-                sink.send(reply, session.protocol, is_silent).await
+                sink.send(reply, session.protocol, batched.is_silent).await
             }
             ReplySource::Deferred(deferred) => {
                 self.send_invalidations(context, session, sink, deferred.may_write());
@@ -304,4 +307,37 @@ impl PipelineBatch {
         });
         Recorder(context).record_batch(submitter.submitted(), count, commands);
     }
+}
+
+/// Returns the reply to a command whose batch has failed. A read that must not be redirected runs
+/// again, on its own.
+async fn reply_to_failed(
+    context: ClientContext<'_>,
+    session: &Session,
+    executor: &mut Executor<'_>,
+    sink: &mut impl Sink,
+    (&Batched { spec, db, .. }, request, error): (&Batched, &[u8], &Error),
+) -> Reply {
+    let (slot, read) = reparse(request, usize::MAX, |words, _| {
+        let args = words.get(1..).unwrap_or_default();
+        let command = Command::find(words).filter(|command| {
+            executor.redirects(error) && follower::is_never_redirected(command.spec, args)
+        });
+        let read = command.map(|command| {
+            let mut batch = Batch::new();
+            batch.select(db);
+            session.login.attach_caller(&mut batch);
+            batch.push(command.spec.in_effect(args), args);
+            batch
+        });
+        (first_slot(spec, args).unwrap_or(errors::NO_KEY_SLOT), read)
+    });
+    let Some(read) = read else { return executor.error_reply(error, slot) };
+    executor.note_refusal(error);
+    let result = executor.read_despite_refusal(sink, read).await;
+    let reply = result.map(|mut replies| replies.pop().expect("the store must reply to a command"));
+    let status = reply.as_ref().map_or_else(CallStatus::of_error, CallStatus::of);
+    let finished = std::iter::once(Finished { spec, status, request });
+    Recorder(context).record_batch(executor.take_submitted(), 1, finished);
+    reply.unwrap_or_else(|error| executor.error_reply(&error, slot))
 }
