@@ -33,8 +33,6 @@ fn assert_serves_reads(cluster: &Cluster, replica: &mut Resp, is_readonly: bool)
     cluster.run("XADD s 1-1 f v");
     assert_eq!(replica.receive().unwrap().to_string(), "[[s [[1-1 [f v]]]]]");
 
-    // A write that the follower applied only during a tracked read would be reported too.
-    assert_replies(replica, "GET k", "w");
     replica.run("HELLO 3");
     assert_replies(replica, "CLIENT TRACKING ON; MULTI; GET k; EXEC", "OK; OK; QUEUED; [w]");
     for value in ["x", "y"] {

@@ -1,8 +1,10 @@
 //! Client-side caching: tracking clients receive an invalidation for every change, whatever its
 //! source, and learn when tracking ends.
 
+use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value, encode, http};
-use raftkv_test_support::process::{Cluster, FORWARD, Node, wait_for, wait_until};
+use raftkv_test_support::process::redis::{CURRENT, Redis};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, Node, wait_for, wait_until};
 
 fn ok() -> Result<Value, String> {
     Ok(Value::Simple("OK".into()))
@@ -20,14 +22,13 @@ fn tracking(node: &Node, options: &[&str]) -> Resp {
     client
 }
 
-fn assert_told(client: &mut Resp, keys: Option<&[&str]>) {
-    let keys =
-        keys.map_or(Value::Null, |keys| Value::Array(keys.iter().map(|k| bulk(k)).collect()));
+fn assert_told(client: &mut Resp, keys: &[&str]) {
+    let keys = Value::Array(keys.iter().map(|key| bulk(key)).collect());
     assert_eq!(client.receive().unwrap(), Value::Push(vec![bulk("invalidate"), keys]));
 }
 
 #[test]
-fn caches_hear_of_every_change_and_of_a_lost_leader() {
+fn caches_hear_of_every_change_also_on_a_deposed_leader() {
     let cluster = Cluster::ready(3, &[]);
     let leader = cluster.leader();
     let node = &cluster.nodes[leader];
@@ -39,14 +40,14 @@ fn caches_hear_of_every_change_and_of_a_lost_leader() {
     // Another connection, its own, and HTTP.
     read(&mut client, Value::Null);
     assert_eq!(other.call(&["SET", "k", "1"]), ok());
-    assert_told(&mut client, Some(&["k"]));
+    assert_told(&mut client, &["k"]);
     read(&mut client, bulk("1"));
     assert_eq!(client.call(&["SET", "k", "2"]), ok());
-    assert_told(&mut client, Some(&["k"]));
+    assert_told(&mut client, &["k"]);
     read(&mut client, bulk("2"));
     let (status, _) = http(node.http, "PUT", "/kv/k", br#"{"value":"3"}"#).unwrap();
     assert_eq!(status, 200);
-    assert_told(&mut client, Some(&["k"]));
+    assert_told(&mut client, &["k"]);
     read(&mut client, bulk("3"));
 
     // Expiry. The TTL doubles until the key is read in time.
@@ -57,23 +58,24 @@ fn caches_hear_of_every_change_and_of_a_lost_leader() {
         let mut reader = tracking(node, &[]);
         (reader.run("GET short") == bulk("v")).then_some(reader)
     });
-    assert_told(&mut reader, Some(&["short"]));
+    assert_told(&mut reader, &["short"]);
     assert_eq!(reader.run("GET short"), Value::Null);
 
     // A follower applies what the leader has committed, and tells of it too.
     let follower = &cluster.nodes[(leader + 1) % 3];
     let mut listener = tracking(follower, &["BCAST", "PREFIX", "p:"]);
     assert_eq!(other.call(&["MSET", "p:b", "1", "p:a", "1", "q", "1"]), ok());
-    assert_told(&mut listener, Some(&["p:a", "p:b"]));
+    assert_told(&mut listener, &["p:a", "p:b"]);
 
-    // While it is paused, others lead, and what they change it cannot know.
+    // The old leader learns from its log what its successor changes.
     node.pause();
     let next = wait_for("another leader", || {
         cluster.nodes.iter().find(|other| other.id != node.id && other.leads())
     });
     next.wait_for_write();
     node.resume();
-    assert_told(&mut client, None);
+    assert_eq!(wait_for("a write", || next.resp().call(&["SET", "k", "4"]).ok()), ok().unwrap());
+    assert_told(&mut client, &["k"]);
     let moved = wait_for("the old leader to know who leads", || {
         client.call(&["GET", "k"]).unwrap().moved_to()
     });
@@ -142,7 +144,6 @@ fn invalidation_precedes_the_reply_to_a_request_that_sees_a_later_write() {
     let cluster = Cluster::ready(3, &[FORWARD]);
     let leader = &cluster.nodes[cluster.leader()];
     let (mut writer, mut round) = (leader.resp(), 0);
-    let everything = Value::Push(vec![bulk("invalidate"), Value::Null]);
     for node in [leader, &cluster.nodes[cluster.follower()]] {
         let script = "EVAL return(redis.call('GET',KEYS[1])) 1 flag";
         for request in ["GET flag", "MULTI;GET flag;EXEC", "GETEX flag EX 900", script] {
@@ -157,7 +158,7 @@ fn invalidation_precedes_the_reply_to_a_request_that_sees_a_later_write() {
                 while replies > 0 {
                     let value = client.receive().unwrap();
                     let is_push = matches!(value, Value::Push(_));
-                    is_invalidated |= is_push && (shows(&value, &key) || value == everything);
+                    is_invalidated |= is_push && shows(&value, &key);
                     is_raised |= shows(&value, &raised);
                     assert!(is_invalidated || !is_raised, "{request}");
                     replies -= usize::from(!is_push);
@@ -181,5 +182,82 @@ fn blocking_read_tracks_its_stream() {
     run_all(&mut client, "XREAD BLOCK 0 STREAMS log 0");
     run_all(&mut writer, "XADD log * field second");
     client.send(&["PING"]).unwrap();
-    assert_told(&mut client, Some(&["log"]));
+    assert_told(&mut client, &["log"]);
+}
+
+/// Sends commands, and returns how many invalidations arrive up to the reply to a later read.
+fn count_invalidations(client: &mut Resp, commands: &str) -> usize {
+    let mut count = 0;
+    for commands in [commands, "EXISTS other"] {
+        let mut replies = send_all(client, commands);
+        while replies > 0 {
+            match client.receive().unwrap() {
+                Value::Push(_) => count += 1,
+                Value::Error(error) => panic!("{commands}: {error}"),
+                _ => replies -= 1,
+            }
+        }
+    }
+    count
+}
+
+/// Requests on an untracked key, with the number of invalidations that each causes, and that the
+/// next write causes. `<get>` and `<set>` stand for a script's calls.
+const REQUESTS: [(&str, [usize; 2]); 15] = [
+    ("GET KEY", [0, 1]),
+    ("SET KEY 2;GET KEY", [0, 1]),
+    ("GET KEY;SET KEY 2", [1, 0]),
+    ("SET KEY 2;GET KEY;PUBLISH news 1", [0, 1]),
+    ("SETNX KEY 2;GET KEY", [0, 1]),
+    ("MULTI;SET KEY 2;GET KEY;EXEC", [0, 1]),
+    ("MULTI;GET KEY;SET KEY 2;EXEC", [1, 0]),
+    ("MULTI;GET KEY;SET KEY 2;GET KEY;EXEC", [1, 1]),
+    ("WATCH KEY;MULTI;SET KEY 2;GET KEY;EXEC;INCR n", [0, 1]),
+    ("EVAL <get> 1 KEY", [0, 1]),
+    ("EVAL <get> 0", [0, 1]),
+    ("EVAL <set> 1 KEY", [0, 0]),
+    ("EVAL <set><get> 1 KEY", [0, 1]),
+    ("EVAL <get><set> 1 KEY", [1, 0]),
+    ("EVAL <get><set><get> 1 KEY", [1, 1]),
+];
+
+/// Runs each of `REQUESTS` right after another client's write of its key.
+fn check_requests(client: &mut Resp, writer: &mut Resp, prefix: &str) {
+    for (number, (request, expected)) in REQUESTS.into_iter().enumerate() {
+        let commands = request
+            .replace("<get>", "redis.call('GET','KEY')")
+            .replace("<set>", "redis.call('SET','KEY',2)")
+            .replace("KEY", &format!("{prefix}{number}"));
+        let write = format!("SET {prefix}{number} 1");
+        run_all(writer, &write);
+        let own = count_invalidations(client, &commands);
+        run_all(writer, &write);
+        assert_eq!([own, count_invalidations(client, "PING")], expected, "{prefix}: {request}");
+    }
+}
+
+#[test]
+fn only_changes_after_a_read_invalidate_also_after_a_change_of_leader() {
+    let cluster = Cluster::ready(3, &[FORWARD, DEFAULT_TIMEOUT]);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let mut writer = cluster.nodes[leader].resp();
+    let mut clients = [leader, follower].map(|node| tracking(&cluster.nodes[node], &[]));
+    for (client, prefix) in clients.iter_mut().zip(["leader", "follower"]) {
+        check_requests(client, &mut writer, prefix);
+        run_all(client, "GET kept");
+    }
+    run_all(&mut writer, "FAILOVER");
+    wait_until("another leader", || cluster.leader() != leader);
+    run_all(&mut writer, "SET kept 1");
+    clients.iter_mut().for_each(|client| assert_told(client, &["kept"]));
+}
+
+#[needs("redis-8.8")]
+#[test]
+fn requests_cause_as_many_invalidations_in_redis() {
+    let redis = Redis::start(CURRENT);
+    let connect = || Resp::connect(redis.port).unwrap();
+    let mut client = connect();
+    run_all(&mut client, "HELLO 3;CLIENT TRACKING ON");
+    check_requests(&mut client, &mut connect(), "redis");
 }

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use raftkv_storage::keyspace::changes::Change;
+use raftkv_storage::keyspace::changes::{Change, Span};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::waits::BlockedCall;
@@ -118,6 +118,12 @@ pub trait Observer: fmt::Debug + Send + Sync {
     /// Receives changes before their writers get a reply. Runs on the store's thread and must not
     /// block.
     fn changed(&self, changes: &[Change]);
+
+    /// As [`Observer::changed`], with the log entries of the changes. The spans cover all changes.
+    #[doc(hidden)]
+    fn applied(&self, changes: &[Change], _spans: &[Span]) {
+        self.changed(changes);
+    }
 
     /// Tells that a client is about to get a reply that may show changes which this node has not
     /// applied yet. `client` is as in [`Batch::set_origin`]. Runs on the store's thread and must

@@ -36,12 +36,14 @@ async fn follower_invalidates_caches_when_it_loses_its_leader() {
         let kv = Memory::upgraded(routing);
         kv.follow(Some("B"));
         let mut client = Client::connect(&server(&kv));
-        client.ask("HELLO 3|READONLY|CLIENT TRACKING ON|GET k").await;
+        client.ask("HELLO 3|READONLY|CLIENT TRACKING ON|GET l").await;
         if routing == Routing::Forward {
+            client.ask("GET k").await;
             assert_eq!(client.ask("SET k 1").await, "+OK >2 $10 invalidate *1 $1 k");
         }
         kv.follow(None);
-        assert_eq!(client.read().await, ">2 $10 invalidate _");
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        assert_eq!(client.read().await, ">2 $10 invalidate *1 $1 l");
     }
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use raftkv_frontends::resp::{Options, Server, serve};
+use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Resp, Value};
 use raftkv_test_support::process::redis::{Redis, SYSTEM};
@@ -192,6 +193,12 @@ impl Talk {
         read.expect("in time").unwrap();
     }
 
+    async fn hear_close(&mut self) {
+        let mut rest = Vec::new();
+        let ended = tokio::time::timeout(TIMEOUT, self.0.read_to_end(&mut rest)).await;
+        assert_eq!(ended.expect("the connection is closed").unwrap(), 0, "{rest:?}");
+    }
+
     async fn ask(&mut self, command: &str, answer: &str) {
         self.say(command).await;
         self.hear(answer).await;
@@ -272,7 +279,7 @@ async fn request_sent_during_a_push_is_answered() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn expiry_and_lost_leadership_invalidate() {
+async fn expiry_invalidates() {
     let (kv, mut a, mut b) = start("on NOLOOP").await;
     b.ask("CLIENT TRACKING on BCAST PREFIX k", "+OK\r\n").await;
     a.ask("SET k v PX 100", "+OK\r\n").await;
@@ -283,9 +290,70 @@ async fn expiry_and_lost_leadership_invalidate() {
     kv.pass(1);
     a.hear(&changed("k")).await;
     b.hear(&changed("k")).await;
-    kv.depose();
-    a.hear(ALL_CHANGED).await;
-    b.hear(ALL_CHANGED).await;
+}
+
+/// Returns a client that has read `count` keys, the messages that name them, and a BCAST client.
+async fn cache_many(count: usize) -> (Memory, Talk, String, Talk) {
+    let (kv, mut a, mut b) = start("on").await;
+    b.ask("CLIENT TRACKING on BCAST PREFIX other", "+OK\r\n").await;
+    let keys: Vec<_> = (0..count).map(|number| format!("{number:05}")).collect();
+    a.ask(&format!("EXISTS {}", keys.join(" ")), ":0\r\n").await;
+    (kv, a, keys.iter().map(|key| changed(key)).collect(), b)
+}
+
+/// The messages exceed the connection's own queue.
+#[tokio::test(start_paused = true)]
+async fn snapshot_invalidates_keys_by_name_and_closes_broadcast_clients() {
+    let (kv, mut a, messages, mut b) = cache_many(10_000).await;
+    kv.skip_changes();
+    a.hear(&messages).await;
+    a.ask("PING", "+PONG\r\n").await;
+    b.hear_close().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn election_invalidates_nothing_unless_the_node_stays_without_a_leader() {
+    let (kv, mut a, messages, mut b) = cache_many(3).await;
+    for (leader, wait_ms) in [(None, 900), (Some("B"), 5_000), (None, 900)] {
+        kv.follow(leader);
+        tokio::time::sleep(Duration::from_millis(wait_ms)).await;
+        a.ask("PING", "+PONG\r\n").await;
+        b.ask("PING", "+PONG\r\n").await;
+    }
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    a.ask("PING", &format!("{messages}+PONG\r\n")).await;
+    b.hear_close().await;
+}
+
+/// The node applies an acknowledged write only while the read waits.
+#[tokio::test(start_paused = true)]
+async fn write_that_precedes_a_read_does_not_end_its_tracking() {
+    for is_redirected in [false, true] {
+        let kv = Memory::new();
+        let server = server(&kv);
+        let [mut a, mut b, mut target] =
+            [Talk::with(&server).await, Talk::with(&server).await, Talk::with(&server).await];
+        target.say("CLIENT ID").await;
+        let id = target.hear_until("\r\n").await;
+        let option =
+            if is_redirected { format!(" REDIRECT {}", id[1..].trim()) } else { "".into() };
+        a.ask(&format!("CLIENT TRACKING on{option}"), "+OK\r\n").await;
+        let mut write = Batch::new();
+        write.push(lookup(b"set").unwrap(), &[b"k", b"1"]);
+        kv.lag_behind(write);
+        a.ask("GET k", "$1\r\n1\r\n").await;
+        let inbox = if is_redirected { &mut target } else { &mut a };
+        inbox.ask("PING", "+PONG\r\n").await;
+        b.ask("SET k 2", "+OK\r\n").await;
+        inbox.ask("PING", &format!("{}+PONG\r\n", changed("k"))).await;
+    }
+}
+
+/// The request is in flight for more changes than the node remembers.
+#[tokio::test(start_paused = true)]
+async fn change_during_a_read_is_reported_after_many_others() {
+    let others: String = (0..20_000).map(|number| format!(" {number} 1")).collect();
+    assert_eq!(overlap("on", "EXISTS j", &format!("MSET j 1{others}")).await, ":0 j!");
 }
 
 #[tokio::test(start_paused = true)]
@@ -387,7 +455,7 @@ async fn invalidation_precedes_replies_in_flight_and_follows_those_that_read_its
         ("on", "EXISTS j", "SET k 1", "k! :0"),
         ("on", "EXISTS k", "SET k 1", "k! :0 k!"),
         ("on", "EXISTS j", "MSET k 1 j 1", "k! :0 j!"),
-        ("on", "EXISTS j", "FLUSHALL", "all! :0 all!"),
+        ("on", "EXISTS j", "FLUSHALL", "all! :0 j!"),
         ("on", "MULTI;EXISTS j;EXEC", "MSET k 1 j 1", "+OK +QUEUED k! *1 :0 j!"),
         ("on BCAST", "EXISTS j", "SET k 1", "k! :0"),
         ("on BCAST", "EXISTS k", "SET k 1", "k! :0 k!"),

@@ -77,7 +77,7 @@ impl Publisher {
         }
         let Some(observer) = shared.observer.get() else { return };
         if is_watching && !effects.changes.is_empty() {
-            observer.changed(&effects.changes);
+            observer.applied(&effects.changes, &effects.spans);
         }
         if !effects.published.list.is_empty() || effects.published.has_gap {
             observer.published(std::mem::take(&mut effects.published));

@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::changes::NOBODY;
+use raftkv_storage::keyspace::command::ReadReport;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Index, NodeId, Term};
@@ -286,7 +287,7 @@ fn limit_size(replies: &mut [Reply], bytes_max: usize) {
     let mut total = 0;
     for reply in replies {
         let bytes = reply.bytes();
-        if bytes <= SMALL_BYTES || total + bytes <= bytes_max {
+        if bytes <= SMALL_BYTES || total + bytes <= bytes_max || ReadReport::is_report(reply) {
             total += bytes;
         } else {
             *reply = Reply::error(format!(

@@ -2,7 +2,7 @@
 
 use raftkv_raft::{ElectionEvent, Envelope, LogRead, Write};
 use raftkv_storage::keyspace::cache::KeyId;
-use raftkv_storage::keyspace::changes::Change;
+use raftkv_storage::keyspace::changes::{Change, Span};
 use raftkv_storage::keyspace::command::Position;
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::{Garbage, View};
@@ -29,6 +29,8 @@ pub struct Effects {
 
     /// The changed keys, if [requested](super::Replica::want_changes).
     pub changes: Vec<Change>,
+    /// The log entries of all `changes`, if those were requested.
+    pub spans: Vec<Span>,
     /// Pub/sub messages for the [audience](super::Replica::set_audience).
     pub published: Messages,
     /// Blocking commands that found nothing and are now blocked.

@@ -257,6 +257,9 @@ impl Replica {
         let service = self.control.service(&self.common.raft, &self.applier);
         let (cx, writes, reads) = &mut self.parts();
         writes.retry_blocked(cx);
+        if batch.wants_read_report() {
+            cx.outbox.begin_report(request, cx.applied());
+        }
         let header = cx.stamp();
         steps::limit(&mut batch, header, cx);
         cx.applier.keyspace().log_key_misses(&mut batch);
@@ -491,6 +494,8 @@ impl Replica {
         self.sync_leadership();
         let (cx, writes, reads) = &mut self.parts();
         reads.submit_script_replies(writes, cx);
+        cx.applier.end_span(cx.raft);
+        overwrite(&mut effects.spans, cx.applier.take_spans());
         let changes = cx.applier.take_changes();
         writes.update_blocked(&changes, cx);
         cx.applier.collect_garbage(cx.outbox);
@@ -517,8 +522,6 @@ impl Replica {
         if cx.leadership.take().is_some() {
             // All pending writes are of the old term, because `submit` calls this function first.
             writes.step_down(cx);
-            // A follower learns of changes too late to keep client caches current.
-            cx.applier.mark_all_changed();
         }
         cx.clock.set_leader(leads, cx.raft.applied());
         cx.applier.forget_upgrades();
@@ -574,6 +577,7 @@ impl Replica {
 
     fn finish_entry(&mut self, mut applied: Applied) {
         self.applier.record(&mut applied, self.common.leader_term());
+        self.applier.end_span(&self.common.raft);
         self.control.monitor.note_applied(self.applier.keyspace(), &self.common.clock);
         if self.pause.is_active() {
             self.common.outbox.request_iteration();

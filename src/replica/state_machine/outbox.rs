@@ -1,10 +1,12 @@
 //! Outbox: collects the replica's outcomes, offloaded reads and garbage of one iteration.
 
-use raftkv_storage::keyspace::command::{Position, Reads};
+use std::collections::BTreeMap;
+
+use raftkv_storage::keyspace::command::{Position, ReadReport, Reads};
 use raftkv_storage::keyspace::dedup::REPLIES_UNAVAILABLE;
 use raftkv_storage::keyspace::{Garbage, Reply, View};
 use raftkv_storage::outcome::Error;
-use raftkv_storage::types::NodeId;
+use raftkv_storage::types::{Index, NodeId};
 
 /// Identifies a request. The caller chooses it and must not reuse it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -38,6 +40,8 @@ pub(super) struct Outbox {
     positions: Vec<(RequestId, Position)>,
     offloaded_reads: Vec<OffloadedReads>,
     garbage: Vec<Garbage>,
+    /// The reports of the unanswered requests that want one.
+    reports: BTreeMap<RequestId, ReadReport>,
     is_iteration_requested: bool,
 }
 
@@ -69,17 +73,43 @@ impl Outbox {
         positions: &mut Vec<(RequestId, Position)>,
         outcomes: &mut Vec<(RequestId, Outcome)>,
     ) {
+        if !self.reports.is_empty() {
+            self.append_reports();
+        }
         positions.clear();
         outcomes.clear();
         std::mem::swap(&mut self.positions, positions);
         std::mem::swap(&mut self.outcomes, outcomes);
     }
 
+    /// Makes a report follow a request's replies. The request sees at least the entry `applied`.
+    pub(super) fn begin_report(&mut self, request: RequestId, applied: Index) {
+        self.reports.insert(request, ReadReport::after(applied));
+    }
+
+    /// Returns the report of a request, if it wants one.
+    #[inline]
+    pub(super) fn report(&mut self, request: RequestId) -> Option<&mut ReadReport> {
+        if self.reports.is_empty() { None } else { self.reports.get_mut(&request) }
+    }
+
+    #[cold]
+    fn append_reports(&mut self) {
+        for (request, outcome) in &mut self.outcomes {
+            if let (Some(report), Ok(replies)) = (self.reports.remove(request), outcome) {
+                report.append_to(replies);
+            }
+        }
+    }
+
     pub(super) fn place(&mut self, request: RequestId, position: Position) {
         self.positions.push((request, position));
     }
 
-    pub(super) fn offload(&mut self, reads: OffloadedReads) {
+    pub(super) fn offload(&mut self, mut reads: OffloadedReads) {
+        if self.reports.remove(&reads.request).is_some() {
+            reads.reads.ask_for_report();
+        }
         self.offloaded_reads.push(reads);
     }
 

@@ -98,6 +98,8 @@ pub mod command {
     #[doc(hidden)]
     pub use super::engine::overdue::is_overdue_refusal;
     pub use super::engine::own_limits::is_discarded;
+    #[doc(hidden)]
+    pub use super::engine::read_report::{Access, AccessKind, ReadReport};
     pub use super::engine::reads::Reads;
     pub use super::primitives::supervisor::Supervisor;
     pub use super::spec::args::Args;

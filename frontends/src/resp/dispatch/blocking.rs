@@ -23,6 +23,7 @@ use crate::resp::session::Session;
 use crate::resp::shared::blocked_keys::BlockedKeys;
 use crate::resp::shared::in_flight::Due;
 use crate::resp::shared::registry::{Client, Unblock};
+use crate::resp::shared::tracking::TrackedRequest;
 use crate::services::metrics::Occupant;
 use crate::services::metrics::commands::CallStatus;
 use crate::services::metrics::slowlog::Words;
@@ -94,8 +95,9 @@ pub(super) async fn run(
     }
     executor.expire_barrier();
     session.publish(context.client);
+    let mut tracked = None;
     if session.caching.is_on() {
-        Box::pin(begin_tracking(context, &call, is_tracked)).await;
+        tracked = Some(Box::pin(begin_tracking(context, &call, is_tracked)).await);
     }
     let (shared, is_write) = (context.shared, call.spec.is_write());
     if is_write && !shared.subscription_changes.is_empty() {
@@ -106,6 +108,9 @@ pub(super) async fn run(
     let wakeup = wait(context, session, sink, call, timeout_ms, is_routed).await?;
     let Some(Wakeup { result, unblocked, duration, has_blocked }) = wakeup else { return Ok(None) };
     sink.release(call_bytes);
+    if let Some(request) = tracked.filter(|_| result.is_ok()) {
+        Box::pin(shared.tracking.answer(context.client.id, *request, 1, None)).await;
+    }
     session.refresh_login(context.shared, context.client);
     let is_empty = result.as_ref().is_ok_and(|reply| is_nothing(reply) || *reply == NO_AUTH);
     if session.login.is_deleted() && is_empty {
@@ -157,15 +162,18 @@ async fn has_left(context: ClientContext<'_>, sink: &mut impl Sink) -> io::Resul
     Ok(true)
 }
 
-async fn begin_tracking(context: ClientContext<'_>, call: &Call, is_tracked: bool) {
-    let ClientContext { shared, client } = context;
-    let args = call.args();
-    shared.tracking.begin(client.id, call.spec, &args, is_tracked).await;
+async fn begin_tracking(
+    ClientContext { shared, client }: ClientContext<'_>,
+    call: &Call,
+    is_tracked: bool,
+) -> Box<TrackedRequest> {
+    let (args, mut request) = (call.args(), Box::<TrackedRequest>::default());
+    request.add(call.spec, &args, is_tracked).await;
     // Only a move names a key on which it does not wait.
     let destination = call.spec.keys(&args).nth(call.waited_keys().len());
-    if let Some(key) = destination.and_then(|at| args.get(at)) {
-        shared.tracking.expect_move(client.id, key);
-    }
+    request.destination = destination.and_then(|at| args.get(at)).map(|key| key.to_vec().into());
+    shared.tracking.begin(client.id, &request);
+    request
 }
 
 /// Waits for the store's result, or returns `None` if the client disconnects while blocked.

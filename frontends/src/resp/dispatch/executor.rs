@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use raftkv_storage::keyspace::command::{Batch, Flags, Spec, is_overdue_refusal};
+use raftkv_storage::keyspace::command::{Batch, Flags, ReadReport, Spec, is_overdue_refusal};
 use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
@@ -32,6 +32,7 @@ use crate::cluster::{Cluster, Role};
 use crate::resp::commands::classify;
 use crate::resp::errors;
 use crate::resp::shared::barrier;
+use crate::resp::shared::tracking::TrackedRequest;
 
 /// A client may have left while it waited this long for the store.
 const LONG_WAIT: Duration = Duration::from_millis(100);
@@ -99,6 +100,8 @@ pub(super) struct Executor<'a> {
     /// The end of the last request that took longer than [`LONG_WAIT`].
     long_wait_ended: Option<Instant>,
     direct: Option<Box<DirectRequest>>,
+    /// The commands of the next batch, if the client has tracking on.
+    tracked: Option<Box<TrackedRequest>>,
 }
 
 impl<'a> Executor<'a> {
@@ -120,11 +123,18 @@ impl<'a> Executor<'a> {
             is_outcome_unknown: false,
             long_wait_ended: None,
             direct: None,
+            tracked: None,
         }
     }
 
     pub(super) fn set_direct(&mut self, request: DirectRequest) {
         self.direct = Some(Box::new(request));
+    }
+
+    /// Makes the next [`Executor::submit`] track the keys that its batch reads.
+    pub(super) fn track_next(&mut self, request: TrackedRequest) {
+        self.context.shared.tracking.begin(self.context.client.id, &request);
+        self.tracked = Some(Box::new(request));
     }
 
     /// In forward mode, lets the store run only a batch's prefix; the caller resubmits the rest.
@@ -357,6 +367,7 @@ impl<'a> Executor<'a> {
         mut batch: Batch,
     ) -> Result<Vec<Reply>, Error> {
         let ClientContext { shared, client } = self.context;
+        let tracked = self.tracked.take().inspect(|_| batch.ask_for_read_report());
         // Waiting for working memory while holding some could deadlock.
         sink.release_replies().await;
         self.failure_for(batch.has_writes()).map_or(Ok(()), Err)?;
@@ -394,7 +405,11 @@ impl<'a> Executor<'a> {
             // A paused batch has not started, so it is safe to reject.
             () = client.asked_to_stop() => Err(Error::Unavailable(Unavailable::Stopping)),
         };
-        let replies = self.redirect_after_election(sink, result).await?;
+        let mut replies = self.redirect_after_election(sink, result).await?;
+        if let Some(request) = tracked {
+            let report = ReadReport::take_from(&mut replies);
+            Box::pin(shared.tracking.answer(client.id, *request, replies.len(), report)).await;
+        }
         let replies = match &mut self.direct {
             Some(request) => request.accept(replies)?,
             None => replies,

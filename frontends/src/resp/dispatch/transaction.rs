@@ -23,6 +23,7 @@ use crate::resp::session::Session;
 use crate::resp::session::call_kind::CallKind;
 use crate::resp::session::command_queue::{CommandQueue, Queued};
 use crate::resp::session::transaction::Watched;
+use crate::resp::shared::tracking::TrackedRequest;
 use crate::services::metrics::commands::{CallStatus, Timing};
 use crate::services::metrics::slowlog::{Selection, Words};
 use crate::support::large::{self, Replies};
@@ -278,12 +279,6 @@ async fn commit(
     let started = subscriptions.start(context, executor, sink, &queue).await;
     started.map_err(|error| (error, CallStatus::Rejected))?;
     let (mut batch, slot) = build_batch(session, &queue, &watched).await;
-    if session.caching.is_on() {
-        for Queued { spec, args, is_tracked, .. } in data_commands(&queue) {
-            context.shared.tracking.begin(context.client.id, spec, &args, is_tracked).await;
-            sink.maybe_yield(REQUEST_COST_BYTES).await;
-        }
-    }
     let mut replies = Vec::new();
     let uses_store = |Queued { spec, args, .. }| {
         matches!(
@@ -298,12 +293,24 @@ async fn commit(
         let serves = |it: Queued<'_>| follower::serves(context, session, it.spec, &it.args);
         let is_served = || is_kept || watched.is_empty() && data_commands(&queue).all(serves);
         executor.route_on_follower(sink, &mut batch, is_served).await;
+        if session.caching.is_on() {
+            executor.track_next(Box::pin(tracked_request(&batch, &queue, watched.len())).await);
+        }
         let result = executor.submit(sink, batch).await;
         replies = result
             .map_err(|error| (executor.error_reply(&error, slot), CallStatus::of_error(&error)))?;
     }
     session.login.note_replies(&replies);
     check_replies(replies, watched.len()).map(|replies| (queue, replies))
+}
+
+/// Returns the commands of a transaction, for client-side caching. Its batch begins with `guards`.
+async fn tracked_request(batch: &Batch, queue: &CommandQueue, guards: usize) -> TrackedRequest {
+    let mut flags = vec![false; guards];
+    flags.extend(data_commands(queue).map(|queued| queued.is_tracked));
+    let mut request = TrackedRequest::default();
+    request.add_batch(batch, &mut flags.into_iter()).await;
+    request
 }
 
 /// Returns the replies of a transaction without those of its `guards`, or else EXEC's whole reply.

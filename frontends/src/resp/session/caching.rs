@@ -1,6 +1,6 @@
 //! Client-side caching state of one connection: decides which of its reads are tracked.
 
-use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::command::{Access, Spec};
 
 use super::call_kind::CallKind;
 use super::transaction::Transaction;
@@ -9,23 +9,21 @@ use crate::resp::shared::tracking::{Mode, Rule};
 /// The connection's own copy of its tracking mode, so that untracked commands take no lock.
 #[derive(Debug, Default)]
 pub(crate) struct Caching {
-    /// `None` if no read is tracked: tracking is off, or in BCAST mode.
+    /// `None` if tracking is off.
     rule: Option<Rule>,
     /// Whether CLIENT CACHING applies to the next command.
     has_override: bool,
-    is_on: bool,
 }
 
 impl Caching {
     /// CLIENT TRACKING ON.
     pub(crate) fn enable(&mut self, mode: &Mode) {
-        self.rule = Some(mode.rule).filter(|_| !mode.is_broadcast);
-        self.is_on = true;
+        self.rule = Some(mode.rule);
     }
 
     /// Returns whether tracking is on, in any mode.
     pub(crate) fn is_on(&self) -> bool {
-        self.is_on
+        self.rule.is_some()
     }
 
     /// CLIENT CACHING: reverses the default of OPTIN or OPTOUT for the next command.
@@ -73,8 +71,6 @@ impl Caching {
             Rule::OptIn => has_override,
             Rule::OptOut => !has_override,
         };
-        // A script may read any of its declared keys.
-        let may_read = |spec: &Spec| spec.is_scripting() || !spec.is_write() && !spec.is_session();
-        is_wanted && next.is_some_and(|(spec, _)| may_read(spec))
+        is_wanted && next.is_some_and(|(spec, _)| Access::may_read(spec))
     }
 }

@@ -208,7 +208,7 @@ impl ServerState {
         let (availability, clients) = (services.availability.clone(), Arc::clone(&self.clients));
         let outages =
             rediscovery::watch_outages(store.cluster(), availability, self.routing, clients);
-        let notifications = self.notifier().run(store.cluster(), self.routing);
+        let notifications = self.notifier().run(store.cluster());
         let (limits, store) = (Arc::clone(&self.limits), Arc::clone(store));
         async move {
             tokio::join!(outages, notifications, limits.retry_pending(&*store));

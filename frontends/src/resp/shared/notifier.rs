@@ -9,22 +9,25 @@ use std::sync::Arc;
 
 use raftkv_storage::keyspace::ClusterLimits;
 use raftkv_storage::keyspace::acl::{Revoked, User};
-use raftkv_storage::keyspace::changes::{Change, NOBODY};
+use raftkv_storage::keyspace::changes::{Change, Span};
 use raftkv_storage::keyspace::pubsub::Messages;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Duration, timeout};
 
 use super::barrier::DEADLINE;
 use super::cluster_limits::Limits;
 use super::monitors;
 use super::pubsub::Broker;
 use super::registry::{Client, Registry};
-use super::tracking::Tracking;
-use crate::backend::{Observer, Routing};
-use crate::cluster::{Cluster, Role};
+use super::tracking::{Closing, Tracking};
+use crate::backend::Observer;
+use crate::cluster::Cluster;
 use crate::services::access::{Access, InForce};
 use crate::services::subscriptions::Topic;
 use crate::support::contain;
+
+/// A node that has no leader for this long counts as cut off, and ends its clients' caching.
+const ELECTION_WAIT: Duration = Duration::from_secs(1);
 
 /// The RESP server's observer of the store.
 #[derive(Clone, Debug)]
@@ -38,28 +41,22 @@ pub(crate) struct Notifier {
 
 impl Notifier {
     /// The server's background task. Never returns.
-    pub(crate) async fn run(self, cluster: watch::Receiver<Arc<Cluster>>, routing: Routing) {
-        tokio::join!(self.broker.run(), self.watch_leader(cluster, routing));
+    pub(crate) async fn run(self, cluster: watch::Receiver<Arc<Cluster>>) {
+        tokio::join!(self.broker.run(), self.watch_leader(cluster));
     }
 
-    async fn watch_leader(&self, mut cluster: watch::Receiver<Arc<Cluster>>, routing: Routing) {
+    /// A node that finds the next leader in time gets every event from its log, and tells nobody.
+    async fn watch_leader(&self, mut cluster: watch::Receiver<Arc<Cluster>>) {
         let has_leader = |cluster: &Arc<Cluster>| cluster.leader.is_some();
         while cluster.wait_for(has_leader).await.is_ok() {
-            let mut was_follower = false;
-            let is_lost = |cluster: &Arc<Cluster>| {
-                if has_leader(cluster) {
-                    was_follower = cluster.role != Role::Leader;
-                }
-                !has_leader(cluster)
-            };
-            if cluster.wait_for(is_lost).await.is_err() {
+            if cluster.wait_for(|cluster| !has_leader(cluster)).await.is_err() {
                 return;
             }
-            // Invalidate all tracked keys. A deposed leader's store does that by itself.
-            if was_follower || routing == Routing::Forward {
-                self.changed(&[Change { key: None, origin: NOBODY }]);
+            if timeout(ELECTION_WAIT, cluster.wait_for(has_leader)).await.is_ok() {
+                continue;
             }
-            if timeout(DEADLINE, cluster.wait_for(has_leader)).await.is_err() {
+            self.invalidate(|tracking| tracking.end_caching(Closing::AtOnce));
+            if timeout(DEADLINE - ELECTION_WAIT, cluster.wait_for(has_leader)).await.is_err() {
                 self.broker.disconnect_all("this node has no leader");
             }
         }
@@ -110,7 +107,11 @@ impl Observer for Notifier {
     }
 
     fn changed(&self, changes: &[Change]) {
-        self.invalidate(|tracking| tracking.changed(changes));
+        self.applied(changes, &[Span::unknown(changes)]);
+    }
+
+    fn applied(&self, changes: &[Change], spans: &[Span]) {
+        self.invalidate(|tracking| tracking.applied(changes, spans));
     }
 
     fn reply_overtakes_changes(&self, client: u64) {
@@ -128,7 +129,7 @@ impl Observer for Notifier {
 
     /// The other connections stay open, so that no reply is lost. They get MOVED.
     fn slots_closed(&self, have_moved: bool) {
-        self.changed(&[Change { key: None, origin: NOBODY }]);
+        self.invalidate(|tracking| tracking.end_caching(Closing::AfterReplies));
         if have_moved {
             self.broker.disconnect_all("the keys have moved to another deployment");
         }

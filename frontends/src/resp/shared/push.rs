@@ -1,37 +1,92 @@
 //! Tracking messages: their encoding, and the queue of each connection.
 //!
-//! Senders never wait for a slow connection, so the queue is bounded. On overflow its contents are
-//! replaced by one message that invalidates the client's whole cache.
+//! Senders never wait for a slow connection, so the queue is bounded. A client that tracks single
+//! keys can get one message for each of them at once, so its queue may borrow from a [`Pool`].
 
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::BytesMut;
 
 use crate::resp::codec::encode::{self, Protocol};
 
-/// The most bytes that wait for one connection.
-pub(super) const WAITING_BYTES_MAX: usize = 256 << 10;
+/// The most bytes that wait in one queue, unless it borrows.
+const OWN_BYTES_MAX: usize = 256 << 10;
+/// The most bytes that all queues together may borrow.
+const POOL_BYTES_MAX: usize = 64 << 20;
 
-/// The pushes that wait for one connection, encoded.
+/// The bytes that the queues of a server have borrowed.
+pub(crate) type Pool = Arc<AtomicUsize>;
+
+/// The size of one queue. Returns the borrowed bytes when it is dropped.
+#[derive(Debug, Default)]
+pub(super) struct Allowance {
+    bytes: usize,
+    borrowed: Option<(Pool, usize)>,
+}
+
+impl Allowance {
+    /// Counts a message, if it fits.
+    pub(super) fn try_add(&mut self, bytes: usize, pool: Option<&Pool>) -> bool {
+        if self.bytes + bytes <= OWN_BYTES_MAX {
+            self.bytes += bytes;
+            return true;
+        }
+        let Some(pool) = pool else { return false };
+        let add = |used| Some(used + bytes).filter(|used| *used <= POOL_BYTES_MAX);
+        let fits = pool.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        if fits {
+            self.borrowed.get_or_insert_with(|| (Arc::clone(pool), 0)).1 += bytes;
+        }
+        fits
+    }
+}
+
+impl Drop for Allowance {
+    fn drop(&mut self) {
+        if let Some((pool, bytes)) = &self.borrowed {
+            pool.fetch_sub(*bytes, Ordering::Relaxed);
+        }
+    }
+}
+
+/// The pushes that wait for one connection.
 #[derive(Debug, Default)]
 pub(crate) struct Pushes {
     is_any: AtomicBool,
-    waiting: Mutex<(BytesMut, Protocol)>,
+    queue: Mutex<Queue>,
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    encoded: BytesMut,
+    protocol: Protocol,
+    allowance: Allowance,
+}
+
+impl Queue {
+    /// Changes the protocol. Waiting messages are replaced by one that invalidates all keys.
+    fn switch_to(&mut self, protocol: Protocol) {
+        if std::mem::replace(&mut self.protocol, protocol) != protocol && !self.encoded.is_empty() {
+            self.encoded.clear();
+            translate(&everything(), protocol, &mut self.encoded);
+        }
+    }
 }
 
 impl Pushes {
-    /// Queues a RESP3 push for a client that uses `protocol`.
-    pub(crate) fn add(&self, message: &[u8], protocol: Protocol) {
-        let (waiting, encoding) = &mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        let has_switched = std::mem::replace(encoding, protocol) != protocol && !waiting.is_empty();
-        if has_switched || waiting.len() + message.len() > WAITING_BYTES_MAX {
-            waiting.clear();
-            translate(&everything(), protocol, waiting);
-        } else {
-            translate(message, protocol, waiting);
+    /// Queues a RESP3 push for a client that uses `protocol`. If it does not fit, drops all
+    /// messages and returns false.
+    pub(crate) fn add(&self, message: &[u8], protocol: Protocol, pool: Option<&Pool>) -> bool {
+        let queue = &mut *self.queue.lock().unwrap_or_else(PoisonError::into_inner);
+        queue.switch_to(protocol);
+        if !queue.allowance.try_add(message.len(), pool) {
+            *queue = Queue::default();
+            return false;
         }
+        translate(message, protocol, &mut queue.encoded);
         self.is_any.store(true, Ordering::Release);
+        true
     }
 
     #[inline]
@@ -42,13 +97,10 @@ impl Pushes {
     /// Takes the queued messages.
     #[cold]
     pub(crate) fn take(&self, protocol: Protocol) -> BytesMut {
-        let (waiting, encoding) = &mut *self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
+        let queue = &mut *self.queue.lock().unwrap_or_else(PoisonError::into_inner);
         self.is_any.store(false, Ordering::Release);
-        if *encoding != protocol {
-            waiting.clear();
-            translate(&everything(), protocol, waiting);
-        }
-        std::mem::take(waiting)
+        queue.switch_to(protocol);
+        std::mem::take(queue).encoded
     }
 }
 

@@ -19,7 +19,7 @@ use raftkv_storage::keyspace::acl::{Caller, DEFAULT_USER};
 use super::blocked_keys::BlockedKeys;
 use super::client_limits::IdleTime;
 use super::mailbox::{Frame, Mailbox, OutputLimit};
-use super::push::Pushes;
+use super::push::{Pool, Pushes};
 use crate::resp::codec::encode::Protocol;
 use crate::services::metrics::Counter;
 use crate::services::subscriptions::Topic;
@@ -298,12 +298,12 @@ impl Client {
         poll_fn(|_| if self.is_stopping() { Poll::Ready(()) } else { Poll::Pending }).await;
     }
 
-    /// Queues a tracking message, if the client can receive one.
-    pub(crate) fn push(&self, message: &[u8]) {
-        if let Some(protocol) = self.push_protocol() {
-            self.pushes.add(message, protocol);
-            self.signal(&self.is_notified);
-        }
+    /// Queues a tracking message, if the client can receive one. Returns false on overflow.
+    pub(super) fn push(&self, message: &[u8], pool: Option<&Pool>) -> bool {
+        let Some(protocol) = self.push_protocol() else { return true };
+        let fits = self.pushes.add(message, protocol, pool);
+        self.signal(&self.is_notified);
+        fits
     }
 
     /// Returns whether invalidations or messages wait to be sent.

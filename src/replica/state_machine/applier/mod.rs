@@ -30,7 +30,7 @@ use std::sync::Arc;
 use raftkv_raft::{Raft, Write};
 use raftkv_storage::keyspace::acl::{Users, users_after};
 use raftkv_storage::keyspace::cache::KeyId;
-use raftkv_storage::keyspace::changes::{Change, Changes, NOBODY};
+use raftkv_storage::keyspace::changes::{Change, Changes, NOBODY, Span};
 use raftkv_storage::keyspace::command::{Reads, decode};
 use raftkv_storage::keyspace::containment::Skips;
 use raftkv_storage::keyspace::dedup::DedupId;
@@ -73,8 +73,10 @@ pub(crate) struct Applier {
     staged: Option<Box<(SnapshotMeta, Keyspace)>>,
     /// Whether the replica's caller wants the changed keys.
     is_observed: bool,
-    /// Changes and messages collected when the worker finished, for the next iteration.
+    /// The changes that were taken from the keyspace in this iteration, and their entries.
     changes: Vec<Change>,
+    spans: Vec<Span>,
+    /// The messages that were collected when the worker finished, for the next iteration.
     messages: Messages,
     /// The messages for other shards, with the term of their entry.
     relayed: Vec<(Term, Message)>,
@@ -101,6 +103,7 @@ impl Applier {
             staged: None,
             is_observed: false,
             changes: Vec::new(),
+            spans: Vec::new(),
             messages: Messages::default(),
             relayed: Vec::new(),
             forwarded_origins: BTreeMap::new(),
@@ -300,7 +303,6 @@ impl Applier {
             self.keyspace.feed().prepend(keyspace.feed());
             keyspace.messages().drain_into(&mut self.messages);
             self.changes.append(&mut keyspace.changes().take());
-            self.changes.append(&mut self.keyspace.changes().take());
         } else {
             // The entry's clients saw the old keyspace, and may have missed the snapshot's changes.
             self.mark_all_changed();
@@ -376,8 +378,25 @@ impl Applier {
         self.keyspace.changes().set_enabled(self.is_observed || has_blocked_clients);
     }
 
-    pub(super) fn mark_all_changed(&mut self) {
+    fn mark_all_changed(&mut self) {
         self.keyspace.changes().note_all();
+    }
+
+    /// Assigns the changes since the last call to the last applied entry, if they are observed.
+    #[inline]
+    pub(super) fn end_span(&mut self, raft: &Raft) {
+        if self.is_observed {
+            let index = self.applied(raft);
+            let span = self.keyspace.changes().drain_into(&mut self.changes, index);
+            if span.end > self.spans.last().map_or(0, |last| last.end) {
+                self.spans.push(span);
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn take_spans(&mut self) -> Vec<Span> {
+        std::mem::take(&mut self.spans)
     }
 
     #[inline]

@@ -343,6 +343,9 @@ impl Reads {
         match (replies, read) {
             (Some((replies, lookups)), _) => {
                 cx.applier.add_lookups(lookups);
+                if let Some(report) = cx.outbox.report(request) {
+                    report.index = cx.applier.applied(cx.raft);
+                }
                 cx.outbox.respond(request, Ok(replies));
             }
             (None, PendingRead::Evaluated(replies)) => cx.outbox.respond(request, Ok(replies)),

@@ -580,9 +580,13 @@ impl Writes {
         is_last: bool,
         cx: &mut ReplicaContext<'_>,
     ) {
-        let ScriptResult { queued, after, stamp, evaluated, is_part, lookups, served } = result;
+        let ScriptResult { queued, after, stamp, evaluated, is_part, lookups, accesses, served } =
+            result;
         cx.applier.add_lookups(lookups);
         let (request, replies) = (queued.request, evaluated.replies);
+        if let Some(report) = cx.outbox.report(request) {
+            (report.index, report.accesses) = (after.index, accesses);
+        }
         if is_part {
             report_script_position(&queued, &replies, cx);
             return self.pending.add_to_last(Part {

@@ -98,9 +98,15 @@ pub(super) fn complete(applied: Applied, outbox: &mut Outbox) {
         read_replies.extend(replies);
         replies = read_replies;
     }
-    outbox.respond(write.request, Ok(write.script_replies.unwrap_or(replies)));
-    for Part { request, replies, .. } in write.parts {
+    let mut respond = |request, replies| {
+        if let Some(report) = outbox.report(request) {
+            report.set_entry(write.entry.index);
+        }
         outbox.respond(request, Ok(replies));
+    };
+    respond(write.request, write.script_replies.unwrap_or(replies));
+    for Part { request, replies, .. } in write.parts {
+        respond(request, replies);
     }
 }
 

@@ -23,7 +23,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use raftkv_raft::Raft;
-use raftkv_storage::keyspace::command::{Args, Batch, EntryHeader, Spec};
+use raftkv_storage::keyspace::command::{Access, Args, Batch, EntryHeader, Spec};
 use raftkv_storage::keyspace::memory::{
     Handout, Handouts, OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY,
 };
@@ -128,6 +128,8 @@ pub(super) struct ScriptResult {
     /// Whether its effects are in the entry `after`, which an earlier request has begun.
     pub(super) is_part: bool,
     pub(super) lookups: Lookups,
+    /// The keys that it has used, for its read report.
+    pub(super) accesses: Option<Vec<Access>>,
     /// The blocked clients that its effects serve.
     pub(super) served: Vec<(RequestId, Reply)>,
 }
@@ -201,7 +203,7 @@ impl ScriptWork {
             }
             let replies = evaluated.replies.iter().chain(served.iter().map(|(_, reply)| reply));
             bytes += replies.map(Reply::bytes).sum::<usize>();
-            let lookups = speculation.take_lookups();
+            let (lookups, accesses) = (speculation.take_lookups(), speculation.take_accesses());
             results.push(ScriptResult {
                 queued,
                 after,
@@ -209,6 +211,7 @@ impl ScriptWork {
                 evaluated,
                 is_part,
                 lookups,
+                accesses,
                 served,
             });
             if bytes > JOB_BYTES_MAX

@@ -236,6 +236,9 @@ fn an_installed_snapshot_replaces_the_keyspace_and_an_unwanted_one_does_not() {
     assert_eq!(cluster.replicas[&away].view().digest(), view.digest());
     let all = Change { key: None, origin: NOBODY };
     assert_eq!(effects.changes, [all], "any key may have changed");
+    assert!(
+        matches!(effects.spans[..], [span] if !span.has_flush && span.index == meta.last.index)
+    );
     // A second time it contains nothing new: the core only answers.
     let effects = install(&mut cluster, meta);
     assert_eq!((effects.write.snapshot, effects.changes), (None, Vec::new()));
@@ -247,10 +250,9 @@ fn an_installed_snapshot_replaces_the_keyspace_and_an_unwanted_one_does_not() {
     cluster.assert_converges();
 }
 
-/// Who caches what it has read here must learn of every change, and that it learns no more when
-/// others lead.
+/// A deposed leader learns the later changes from its log, like any follower.
 #[test]
-fn changes_are_told_until_leadership_is_lost() {
+fn changes_are_reported_by_key_through_a_loss_of_leadership() {
     let (mut cluster, leader) = led();
     let follower = cluster.others(leader)[0];
     cluster.run(leader, "SET unwanted v").unwrap();
@@ -268,11 +270,14 @@ fn changes_are_told_until_leadership_is_lost() {
     assert_eq!(cluster.changes[&leader], expected);
     let told = cluster.changes[&follower].iter().map(|change| change.key.clone());
     assert!(told.eq(expected.iter().map(|change| change.key.clone())), "a follower applies them");
-    let all = Change { key: None, origin: NOBODY };
     cluster.changes.clear();
     cluster.cut_off.insert(leader);
     cluster.tick(200);
-    assert_eq!(cluster.changes[&leader], [all], "what others change now is not heard of");
+    let next = cluster.elect();
+    cluster.run(next, "SET k 2").unwrap();
+    cluster.cut_off.clear();
+    cluster.tick(200);
+    assert_eq!(cluster.changes[&leader], [change("k", NOBODY)]);
 }
 
 /// The process is paused before a read's lease check, and another node may lead by then.

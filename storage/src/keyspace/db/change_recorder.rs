@@ -177,10 +177,10 @@ impl ChangeRecorder {
         self.changes.note_flush(keys);
     }
 
-    /// Records that any key may have changed, and that the contents of `replaced` have.
-    pub(super) fn change_all(&mut self, replaced: &[DbIndex]) {
+    /// Records a swap of databases, which has changed the contents of `replaced`.
+    pub(super) fn swap(&mut self, replaced: &[DbIndex]) {
         replaced.iter().for_each(|db| self.feed.reset(*db));
-        self.changes.note_all();
+        self.changes.note_flush(0);
     }
 
     /// Publishes a keyspace notification, if its class is enabled.

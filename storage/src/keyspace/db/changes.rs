@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 
 use crate::keyspace::primitives::db_index::DbIndex;
+use crate::types::Index;
 
 /// The origin of a change that no client is responsible for.
 pub const NOBODY: u64 = 0;
@@ -28,6 +29,27 @@ pub struct Change {
     pub origin: u64,
 }
 
+/// The changes in a list that belong to one log entry. They follow those of the previous span.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Span {
+    /// The position after its last change.
+    pub end: usize,
+    /// The index of the entry. The span may also hold changes of earlier entries.
+    pub index: Index,
+    /// Whether a command has flushed or swapped a database. Otherwise a change of all keys only
+    /// means that the changed keys are unknown, as after the installation of a snapshot.
+    pub has_flush: bool,
+}
+
+impl Span {
+    /// Returns the span of changes about which nothing else is known.
+    #[must_use]
+    pub fn unknown(changes: &[Change]) -> Self {
+        Self { end: changes.len(), index: Index::MAX, has_flush: true }
+    }
+}
+
 /// A changed key and its database. The database is `None` if WATCH ignores the change.
 pub(crate) type Followed = (Option<DbIndex>, Bytes);
 
@@ -40,6 +62,8 @@ pub struct Changes {
     later_origins: VecDeque<u64>,
     list: Vec<Change>,
     bytes: usize,
+    /// Whether `list` includes a flush or a swap of databases.
+    has_flush: bool,
     count: u64,
     /// While an entry serves blocked clients: the changed keys that it has yet to examine.
     followed: Option<VecDeque<Followed>>,
@@ -103,8 +127,16 @@ impl Changes {
     /// Takes the recorded changes, in order.
     #[must_use]
     pub fn take(&mut self) -> Vec<Change> {
-        self.bytes = 0;
+        (self.bytes, self.has_flush) = (0, false);
         std::mem::take(&mut self.list)
+    }
+
+    /// Moves the recorded changes to the end of `list`, and returns their span. No entry after
+    /// `index` may have been applied.
+    pub fn drain_into(&mut self, list: &mut Vec<Change>, index: Index) -> Span {
+        list.append(&mut self.list);
+        self.bytes = 0;
+        Span { end: list.len(), index, has_flush: std::mem::take(&mut self.has_flush) }
     }
 
     /// Starts or stops queueing the keys that the current entry changes.
@@ -129,9 +161,10 @@ impl Changes {
         }
     }
 
-    /// Records a flush of this many keys.
+    /// Records a flush of this many keys, or a swap of databases.
     pub(super) fn note_flush(&mut self, keys: usize) {
         self.count += keys as u64;
+        self.has_flush |= self.is_enabled;
         self.note_all();
     }
 

@@ -338,7 +338,7 @@ impl Database {
         for db in DbIndex::all().take(self.tables.iter().count()) {
             self.tables.get_mut(db).shift_deadlines(by_ms);
         }
-        self.recorder.change_all(&[]);
+        self.recorder.changes.note_all();
     }
 
     /// Empties all databases in bounded time. As in Redis, that drops their search indexes.
@@ -385,7 +385,7 @@ impl Database {
             }
         }
         let has_keys = both.iter().any(|db| self.tables.get(*db).store.len() > 0);
-        self.recorder.change_all(if has_keys { &both } else { &[] });
+        self.recorder.swap(if has_keys { &both } else { &[] });
     }
 
     /// Adds an empty search index, or replaces the one with its name. The database must have no

@@ -32,6 +32,7 @@ pub(super) mod memory;
 pub(crate) mod overdue;
 pub(super) mod own_limits;
 mod prefetch;
+pub(super) mod read_report;
 pub(super) mod reads;
 mod reply_limits;
 pub(super) mod requests;

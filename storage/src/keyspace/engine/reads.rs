@@ -21,6 +21,7 @@ pub struct Reads {
     /// The timestamp of the committed entry that is applied right after them, if there is one.
     pub(super) next_entry_ms: Option<NonZeroU64>,
     pub(super) caller: Option<Arc<Caller>>,
+    pub(super) wants_report: bool,
 }
 
 impl Reads {
@@ -42,6 +43,12 @@ impl Reads {
     #[doc(hidden)]
     pub fn precede(&mut self, entry: EntryHeader) {
         self.next_entry_ms = NonZeroU64::new(entry.time_ms);
+    }
+
+    /// Makes a [`View`](super::view::View) append a read report to the replies.
+    #[doc(hidden)]
+    pub fn ask_for_report(&mut self) {
+        self.wants_report = true;
     }
 
     pub(super) fn commands(&self) -> Commands<'_> {

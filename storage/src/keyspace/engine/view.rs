@@ -3,6 +3,7 @@
 use std::io;
 
 use super::execute;
+use super::read_report::ReadReport;
 use super::reads::Reads;
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::lookups::Lookups;
@@ -31,7 +32,7 @@ impl View {
     /// As [`View::read`], and also returns the hits and misses.
     #[must_use]
     pub fn read_counted(&self, reads: &Reads, clock_ms: u64) -> (Vec<Reply>, Lookups) {
-        execute::reads(self.reader(), reads, clock_ms)
+        self.run(self.reader(), reads, clock_ms)
     }
 
     /// As [`View::read_counted`]. The commands that the supervisor stops get an error.
@@ -42,7 +43,15 @@ impl View {
         clock_ms: u64,
         supervisor: &dyn Supervisor,
     ) -> (Vec<Reply>, Lookups) {
-        execute::reads(Reader { supervisor: Some(supervisor), ..self.reader() }, reads, clock_ms)
+        self.run(Reader { supervisor: Some(supervisor), ..self.reader() }, reads, clock_ms)
+    }
+
+    fn run(&self, reader: Reader<'_>, reads: &Reads, clock_ms: u64) -> (Vec<Reply>, Lookups) {
+        let (mut replies, lookups) = execute::reads(reader, reads, clock_ms);
+        if reads.wants_report {
+            ReadReport::after(self.applied()).append_to(&mut replies);
+        }
+        (replies, lookups)
     }
 
     fn reader(&self) -> Reader<'_> {

@@ -13,6 +13,8 @@ const BOOLEAN: i64 = 1;
 const BIG_NUMBER: i64 = 2;
 const VERBATIM: i64 = 3;
 const BY_PROTOCOL: i64 = 4;
+/// Not a reply, but the report that may follow the replies to a tracking client.
+pub(crate) const READ_REPORT: i64 = 5;
 
 /// A reply type without a variant in [`Reply`]. Encoders replace line breaks in one-line types.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -21,8 +21,8 @@ use raftkv_frontends::{
 };
 use raftkv_storage::health::SaveStatus;
 use raftkv_storage::keyspace::admin::AdminEntry;
-use raftkv_storage::keyspace::changes::Change;
-use raftkv_storage::keyspace::command::{Batch, EntryHeader, time_entry};
+use raftkv_storage::keyspace::changes::Changes;
+use raftkv_storage::keyspace::command::{Batch, EntryHeader, ReadReport, time_entry};
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::waits::{self, BlockedCall};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
@@ -194,10 +194,14 @@ impl Memory {
         self.apply(0, &time_entry(self.stamp()));
     }
 
-    /// Tells the observer that the node has lost leadership, and may miss later changes.
-    pub fn depose(&self) {
+    /// Tells the observer that unknown keys have changed, as after the installation of a snapshot.
+    pub fn skip_changes(&self) {
         let observer = self.0.observer.lock().unwrap().clone().unwrap();
-        observer.changed(&[Change { key: None, origin: 0 }]);
+        let (mut recorded, mut changes) = (Changes::default(), Vec::new());
+        recorded.set_enabled(true);
+        recorded.reset();
+        let span = recorded.drain_into(&mut changes, self.index());
+        observer.applied(&changes, &[span]);
     }
 
     /// Makes this node a follower of `leader`.
@@ -254,7 +258,9 @@ impl Memory {
         keyspace.changes().attribute(origin);
         let replies = keyspace.apply(index, entry);
         if let Some(observer) = observer {
-            observer.changed(&keyspace.changes().take());
+            let mut changes = Vec::new();
+            let span = keyspace.changes().drain_into(&mut changes, index);
+            observer.applied(&changes, &[span]);
         }
         let mut messages = Messages::default();
         keyspace.messages().drain_into(&mut messages);
@@ -284,14 +290,17 @@ impl Memory {
             }
             Mode::Real => {
                 let (origin, stamp) = (batch.origin(), self.stamp());
+                let mut report = batch.wants_read_report().then(|| ReadReport::after(self.index()));
                 let (reads, entry) = batch.into_parts(stamp);
                 let mut replies = self.0.keyspace.lock().unwrap().read(&reads, stamp.time_ms);
                 if let Some(entry) = entry {
                     replies.extend(self.apply(origin, &entry));
+                    report.iter_mut().for_each(|report| report.set_entry(self.index()));
                 } else {
                     let mut held = self.0.held.subscribe();
                     held.wait_for(|held| !held).await.unwrap();
                 }
+                report.inspect(|report| report.append_to(&mut replies));
                 Ok(replies)
             }
         }

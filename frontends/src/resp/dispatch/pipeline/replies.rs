@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bytes::BytesMut;
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::command::{Args, Batch, Flags, Position};
+use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::outcome::Error;
 
@@ -25,6 +25,7 @@ use crate::resp::dispatch::submitter::remainder;
 use crate::resp::errors;
 use crate::resp::session::Session;
 use crate::resp::shared::in_flight::Due;
+use crate::resp::shared::tracking::TrackedRequest;
 use crate::services::metrics::commands::CallStatus;
 use crate::support::large;
 
@@ -173,7 +174,7 @@ impl PipelineBatch {
                 self.clear();
             } else if self.order[self.sent].awaits(&self.submitter) {
                 if session.caching.is_on() {
-                    Box::pin(self.track(context)).await;
+                    executor.track_next(Box::pin(self.tracked_request()).await);
                 }
                 self.submitter.submit(session, executor, sink).await;
                 self.record(context, input);
@@ -258,12 +259,9 @@ impl PipelineBatch {
         (self.sent, self.sent_bytes, self.is_after_write) = (0, 0, false);
     }
 
-    /// Tracks the keys of the next request. This must not be done earlier: a previous request
-    /// could invalidate the keys before they are read.
-    async fn track(&self, context: ClientContext<'_>) {
+    /// Returns the commands of the next request, for client-side caching.
+    async fn tracked_request(&self) -> TrackedRequest {
         let (position, submitter) = (self.sent, &self.submitter);
-        let (tracking, client) = (&context.shared.tracking, context.client.id);
-        tracking.finish(client);
         let batches = submitter.next_batches();
         let (mut flags, count) = (Vec::new(), batches.iter().map(|batch| batch.len()).sum());
         for source in &self.order[position..] {
@@ -272,17 +270,11 @@ impl PipelineBatch {
             }
             source.list_tracked(&mut flags);
         }
-        let (mut flags, mut args) = (flags.into_iter(), Args::default());
+        let (mut flags, mut request) = (flags.into_iter(), TrackedRequest::default());
         for batch in batches {
-            for mut commands in batch.commands() {
-                while let Ok(Some(spec)) = commands.next(&mut args) {
-                    let is_tracked = flags.next().expect("every command has a reply source");
-                    if !spec.flags.contains(Flags::INTERNAL) {
-                        tracking.begin(client, spec, args.from(0), is_tracked).await;
-                    }
-                }
-            }
+            request.add_batch(batch, &mut flags).await;
         }
+        request
     }
 
     /// Records the batched commands that the store has just answered or failed.

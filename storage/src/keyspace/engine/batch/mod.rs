@@ -220,6 +220,7 @@ impl Batch {
             seed,
             next_entry_ms: None,
             caller,
+            wants_report: false,
         };
         (reads, payload)
     }

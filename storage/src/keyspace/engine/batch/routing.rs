@@ -38,6 +38,7 @@ pub(super) struct Routing {
     allows_follower_read: bool,
     is_forwardable: bool,
     allows_prefix: bool,
+    wants_read_report: bool,
     reply_limits: ReplyLimits,
     reservation: Option<Reservation>,
     predecessor: Option<Box<Position>>,
@@ -54,6 +55,7 @@ impl Routing {
     pub(super) fn inherit(&mut self, joined: &mut Self) {
         (self.origin, self.reply_limits) = (joined.origin, joined.reply_limits);
         self.reservation = joined.reservation.take();
+        self.wants_read_report = joined.wants_read_report;
     }
 }
 
@@ -90,6 +92,20 @@ impl Batch {
     #[must_use]
     pub fn client(&self) -> Option<&Arc<str>> {
         self.extras.as_ref()?.client.as_ref()
+    }
+
+    /// Asks for a [`ReadReport`](crate::keyspace::command::ReadReport) after the replies. Such a
+    /// batch must not be merged. This flag is forwarded, but not logged.
+    pub fn ask_for_read_report(&mut self) {
+        self.routing.wants_read_report = true;
+    }
+
+    /// Returns whether a report is to follow the replies. A retry gets none, because its replies
+    /// may be those of an earlier attempt.
+    #[inline]
+    #[must_use]
+    pub fn wants_read_report(&self) -> bool {
+        self.routing.wants_read_report && !self.is_retry()
     }
 
     /// Returns whether two batches write with the same commands and arguments.

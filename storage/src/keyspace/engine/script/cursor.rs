@@ -208,6 +208,9 @@ impl<'a> Cursor<'a> {
                 }
             }
             host.writer.db = db;
+            if let Some(log) = &mut host.accesses {
+                log.command = self.replies.len();
+            }
             self.may_be_overdue |= spec.is_scripting() || spec.is_heavy();
             host.read_bytes_max = self.read_bytes_max(spec, is_leading, host);
             let (kept, writes, seed) = (host.effects.len(), host.writes, host.writer.seed);

@@ -19,6 +19,7 @@ use crate::keyspace::engine::blocking::waits::BlockedCall;
 use crate::keyspace::engine::execute::{self, next_seed};
 use crate::keyspace::engine::handout_rules::{Handout, HandoutRules};
 use crate::keyspace::engine::memory::{OUT_OF_MEMORY, Quota};
+use crate::keyspace::engine::read_report::AccessLog;
 use crate::keyspace::engine::reserve::{self, Trial};
 use crate::keyspace::engine::{cost, key_miss, own_limits};
 use crate::keyspace::primitives::db_index::DbIndex;
@@ -78,6 +79,8 @@ pub struct Host<'a> {
     read_seed: u64,
     /// Enforces the timeouts of the reads that are not logged as effects.
     pub(super) supervisor: Option<Arc<dyn Supervisor>>,
+    /// Present if the request wants a read report.
+    pub(super) accesses: Option<Box<AccessLog>>,
 }
 
 impl<'a> Host<'a> {
@@ -108,6 +111,7 @@ impl<'a> Host<'a> {
             cost: 0,
             read_seed,
             supervisor: None,
+            accesses: None,
         }
     }
 
@@ -304,6 +308,7 @@ impl<'a> Host<'a> {
     }
 
     fn call_unguarded(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Result<Reply, Aborted> {
+        let changes_before = self.accesses.is_some().then(|| self.key_changes());
         let reply = match self.stored_keys(spec, args) {
             Some(keys) if keys.is_empty() => Reply::Integer(0),
             keys => self.run(spec, keys.as_deref().unwrap_or(args))?,
@@ -311,7 +316,17 @@ impl<'a> Host<'a> {
         if own_limits::is_reached(&self.writer, spec, args, &reply) {
             self.note_limit(reply.clone());
         }
+        if let Some(changes_before) = changes_before {
+            self.record_accesses(spec, args, self.key_changes() != changes_before);
+        }
         Ok(reply)
+    }
+
+    #[cold]
+    fn record_accesses(&mut self, spec: &Spec, args: &[&[u8]], has_written: bool) {
+        if let Some(log) = self.accesses.as_mut().filter(|_| spec.accepts(args.len())) {
+            log.record(spec, args, has_written);
+        }
     }
 
     /// Returns the arguments of a deletion without its missing keys, once the effects are large.

@@ -29,6 +29,7 @@ use crate::keyspace::engine::keyspace::Keyspace;
 use crate::keyspace::engine::logged_replies;
 use crate::keyspace::engine::memory::has_refused_every_write;
 use crate::keyspace::engine::prefetch::prefetch_requests;
+use crate::keyspace::engine::read_report::{Access, AccessLog};
 use crate::keyspace::primitives::panics::{self, NOT_EXECUTED, Panic, TRANSACTION_NOT_EXECUTED};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::supervisor::Supervisor;
@@ -99,6 +100,8 @@ pub struct Speculation {
     data_bytes: u64,
     entry_bytes: usize,
     lookups: Lookups,
+    /// The accesses of the last request, if it wants a read report.
+    accesses: Option<Box<AccessLog>>,
     waiters: Waiters,
     handouts: HandoutRules,
     is_late: bool,
@@ -121,6 +124,7 @@ impl Speculation {
             data_bytes: keyspace.used_memory(),
             entry_bytes: 0,
             lookups: Lookups::default(),
+            accesses: None,
             waiters: Waiters::default(),
             handouts: HandoutRules::default(),
             is_late: false,
@@ -182,6 +186,13 @@ impl Speculation {
     /// Takes the hits and misses of the batches that were evaluated since the last call.
     pub fn take_lookups(&mut self) -> Lookups {
         std::mem::take(&mut self.lookups)
+    }
+
+    /// Takes the accesses of the last batch, if it wants a read report and they are complete.
+    #[doc(hidden)]
+    #[inline]
+    pub fn take_accesses(&mut self) -> Option<Vec<Access>> {
+        self.accesses.take()?.finish()
     }
 
     /// Returns the state after all entries so far.
@@ -419,11 +430,12 @@ impl Speculation {
         let mut host = Host::new(writer, batch, &mut self.handouts, bytes_max);
         host.writer.lookups = Some(self.lookups);
         host.supervisor = interpreter.supervisor();
+        host.accesses = batch.wants_read_report().then(Box::default);
         cursor.admit(&mut host);
         self.has_seen_version = false;
         while let Err(kept) = cursor.run_steps(&mut host, interpreter) {
             self.has_seen_version |= host.has_seen_version;
-            let (effects, lookups) = (host.effects, host.writer.lookups);
+            let (effects, lookups, accesses) = (host.effects, host.writer.lookups, host.accesses);
             self.roll_back();
             let writer = self.tip.begin_entry(index, header, &no_payload);
             host = Host::new(writer, batch, &mut self.handouts, bytes_max);
@@ -435,11 +447,11 @@ impl Speculation {
                 host.record(spec, &args);
             }
             // Set only now, because the repeated writes have been counted.
-            host.writer.lookups = lookups;
+            (host.writer.lookups, host.accesses) = (lookups, accesses);
             host.supervisor = interpreter.supervisor();
         }
         host.quota.evict_excess(&mut host.writer);
-        self.lookups = host.writer.lookups.unwrap_or_default();
+        (self.lookups, self.accesses) = (host.writer.lookups.unwrap_or_default(), host.accesses);
         self.has_seen_version |= host.has_seen_version;
         host.effects
     }
