@@ -10,12 +10,14 @@
 //! key's history, including a final read, must be linearizable; counters must match their
 //! increments; and all nodes must hold the same state. Watchers must have received exactly the
 //! committed changes, and writes that were retried with an `Idempotency-Key` must have been applied
-//! once. With `--membership`, the members change during the faults.
+//! once. Tracking clients must be told of every change after their reads. With `--membership`, the
+//! members change during the faults.
 //!
 //! With `--shards`, each shard has its own clients, watchers and history. A fault affects one shard
 //! or all nodes, and each round ends with one whole shard down, while the others must serve.
 
 mod arguments;
+mod caches;
 mod clients;
 mod deadline;
 mod group;

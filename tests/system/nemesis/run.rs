@@ -12,6 +12,7 @@ use raftkv_test_support::process::{DEFAULT_TIMEOUT, FORWARD, Port};
 use raftkv_test_support::random::Random;
 
 use super::arguments::{self, Arguments};
+use super::caches::{self, CachingClients};
 use super::clients::{self, Round, read_all};
 use super::group::{Group, RECOVERY};
 use super::injector::Nemesis;
@@ -43,6 +44,7 @@ struct Run {
     round: u64,
     faults: BTreeMap<Fault, u64>,
     retries: retries::Counts,
+    caches: caches::Counts,
     watches: watch::Counts,
     term: u64,
     progress: Instant,
@@ -97,6 +99,7 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         round: 1,
         faults: BTreeMap::new(),
         retries: retries::Counts::default(),
+        caches: caches::Counts::default(),
         watches: watch::Counts::default(),
         term: 0,
         progress: start,
@@ -129,6 +132,7 @@ impl Run {
             return Err("too many linearizability checks were undecided".into());
         }
         self.watches.check_coverage()?;
+        self.caches.check()?;
         if figures.ok < self.arguments.operations {
             return Err(format!(
                 "only {} of {} operations succeeded in {DURATION_FACTOR_MAX} times the duration",
@@ -183,14 +187,16 @@ impl Run {
             *number = round.number;
             record.lock().begin_round();
             let watchers = Watchers::start(seed, round, places, record)?;
-            checks.push((watchers, RetryingWriters::start(seed, round, places, record)));
+            let caches = CachingClients::start(seed, round, places, record);
+            checks.push((watchers, RetryingWriters::start(seed, round, places, record), caches));
             clients.push(clients::start(&self.arguments, round, places, record));
         }
         let result = self.inject_faults(nemesis, length);
         clients.into_iter().for_each(Generator::stop);
         result?;
-        for (group, (watchers, writers)) in self.groups.iter().zip(checks) {
+        for (group, (watchers, writers, caches)) in self.groups.iter().zip(checks) {
             group.record.lock().wrong().map_or(Ok(()), Err)?;
+            caches.finish(&mut self.caches)?;
             writers.finish(&mut self.retries)?;
             let read = read_all(&group.places, &group.record, Instant::now() + READING)?;
             group.record.lock().check(&read)?;
@@ -294,7 +300,7 @@ impl Run {
         let kinds: Vec<String> =
             self.faults.iter().map(|(fault, count)| format!("{} {count}", fault.name())).collect();
         println!("faults: {}", kinds.join(", "));
-        println!("retries: {}\nwatches: {}", self.retries, self.watches);
+        println!("retries: {}\nwatches: {}\ncaches: {}", self.retries, self.watches, self.caches);
         println!(
             "ok: {} nodes, {} s, {} rounds: {} operations done ({} by HTTP), {} not done, {} \
              unknown; {count} faults of {} kinds, {terms} elections; the longest time without \
