@@ -23,8 +23,9 @@ mod fork;
 mod halt;
 mod halting;
 mod key_counts;
+mod origins;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use raftkv_raft::{Raft, Write};
@@ -46,6 +47,7 @@ use crate::limits::Limits;
 use audit::Audit;
 use budget::Budget;
 use key_counts::KeyCounter;
+use origins::ForwardedOrigins;
 
 pub use audit::AuditEvent;
 pub(super) use audit::audited_user;
@@ -80,8 +82,7 @@ pub(crate) struct Applier {
     messages: Messages,
     /// The messages for other shards, with the term of their entry.
     relayed: Vec<(Term, Message)>,
-    /// The ID and the client of this node's last forwarded request, by slot.
-    forwarded_origins: BTreeMap<u16, (DedupId, u64)>,
+    forwarded_origins: ForwardedOrigins,
     /// The highest feature level in the entries that are known to precede the next proposal.
     logged_level: FeatureLevel,
     budget: Budget,
@@ -106,7 +107,7 @@ impl Applier {
             spans: Vec::new(),
             messages: Messages::default(),
             relayed: Vec::new(),
-            forwarded_origins: BTreeMap::new(),
+            forwarded_origins: ForwardedOrigins::default(),
             logged_level: FeatureLevel::V1,
             budget: Budget::default(),
             key_counter: KeyCounter::new(raft.last().index),
@@ -270,7 +271,7 @@ impl Applier {
     }
 
     pub(super) fn set_forwarded_origin(&mut self, id: DedupId, origin: u64) {
-        self.forwarded_origins.insert(id.slot, (id, origin));
+        self.forwarded_origins.insert(id, origin, self.is_observed);
     }
 
     /// Packs an entry and the keyspace for a worker thread. A read-only copy stays here.
@@ -448,12 +449,9 @@ fn attribute(
     changes: &mut Changes,
     entry: &Entry,
     write: Option<&PendingWrite>,
-    forwarded: &BTreeMap<u16, (DedupId, u64)>,
+    forwarded: &ForwardedOrigins,
 ) {
-    let origin_of = |id: DedupId| {
-        let (own, origin) = *forwarded.get(&id.slot)?;
-        ((own.session, own.sequence) == (id.session, id.sequence)).then_some(origin)
-    };
+    let origin_of = |id| forwarded.get(id);
     if let Some(write) = write {
         let later = write.parts.iter().map(|part| part.origin);
         changes.attribute_parts([write.origin].into_iter().chain(later));

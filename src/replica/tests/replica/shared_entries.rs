@@ -135,6 +135,20 @@ fn each_request_keeps_its_deduplication_id_and_its_client() {
 }
 
 #[test]
+fn change_keeps_its_client_if_the_slot_is_reused_before_the_apply() {
+    let (mut cluster, leader) = upgraded();
+    let follower = cluster.others(leader)[0];
+    cluster.replica(follower).want_changes(true);
+    cluster.replica(follower).set_forwarded_origin(id(1, 0), 7);
+    cluster.replica(follower).set_forwarded_origin(id(2, 0), 8);
+    for sequence in [1, 2] {
+        cluster.submit_batch(leader, tagged("INCR k", id(sequence, 0)));
+        cluster.tick(20);
+    }
+    assert_eq!(Vec::from_iter(cluster.changes[&follower].iter().map(|it| it.origin)), [7, 8]);
+}
+
+#[test]
 fn applying_shared_entries_reproduces_the_speculative_state() {
     let (mut random, mut shared) = (Random::for_part(seed(), "shared entries"), 0);
     for mut generator in generators::all() {
