@@ -57,6 +57,6 @@ pub use {
     login::log_in_node,
     raftkv_storage::verdict,
     resp::script_syntax,
-    services::{console, subscriptions, watchers},
+    services::{console, disruptions, subscriptions, watchers},
     support::{address, commit, contain, idle, rate_limit, task, text, vital},
 };

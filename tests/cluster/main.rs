@@ -24,6 +24,7 @@ mod client_ids;
 mod cluster_limits;
 mod config_file;
 mod console;
+mod departures;
 mod deployment;
 mod dev;
 mod differential;

@@ -71,6 +71,8 @@ struct Waiting {
     id: u64,
     /// The server to which the request was sent.
     target: usize,
+    /// When the request reaches that server, unless it is lost.
+    arrives_at: Option<u64>,
     request: Request,
     ops: Vec<OpId>,
 }
@@ -274,11 +276,12 @@ impl World {
             Some(laggard) if client.target == laggard => (laggard + 1) % self.servers.len(),
             _ => client.target,
         };
-        client.waiting = Some(Waiting { id, target, request: request.clone(), ops });
+        let arrives_at = self.network.route_client(now, target);
+        client.waiting = Some(Waiting { id, target, arrives_at, request: request.clone(), ops });
         self.trace.note(now, &[9, at as u64, target as u64], || {
             format!("client {at} asks {}: {request:?}", self.names[target])
         });
-        if let Some(time) = self.network.route_client(now, target) {
+        if let Some(time) = arrives_at {
             let life = self.servers[target].life;
             let event = ServerEvent::Request { client: at, id, request };
             self.at(time, Event::Server(target, life, event));
@@ -344,14 +347,12 @@ impl World {
     /// Times out a client's request. The client closes its connection, so the outcome stays
     /// unknown.
     pub(crate) fn client_gives_up(&mut self, at: usize, id: u64) {
-        let may_wait = |waiting: &&Waiting| waiting.id == id && waiting.request.call().is_some();
-        let waiting = self.clients[at].waiting.as_ref().filter(may_wait);
-        if let Some(target) = waiting.map(|waiting| waiting.target)
-            && let Some(time) = self.network.route_client(self.now, target)
-        {
-            let life = self.servers[target].life;
-            let event = ServerEvent::Leave { client: at, id };
-            self.at(time, Event::Server(target, life, event));
+        // Without `clients_leave`, only the end of a blocking command is reported.
+        let is_reported = |it: &&Waiting| {
+            it.id == id && (self.plan.mechanisms.clients_leave || it.request.call().is_some())
+        };
+        if let Some(waiting) = self.clients[at].waiting.as_ref().filter(is_reported) {
+            self.close_connection(waiting.target, (at, id), waiting.arrives_at);
         }
         self.client_hears(at, id, None);
     }

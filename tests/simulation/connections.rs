@@ -18,6 +18,7 @@ use crate::check::violation;
 use crate::commands::{Commands, words};
 use crate::focus::Focus;
 use crate::plan::{MS, Plan};
+use crate::process::departures::ALL_REQUESTS;
 use crate::requests::Request;
 use crate::server::Server;
 use crate::workers::read;
@@ -26,6 +27,7 @@ use crate::world::{Event, ServerEvent, World};
 /// The client number of the first connection. All other clients have lower ones.
 const FIRST_CLIENT: usize = 1_000;
 const OPEN_CONNECTIONS: usize = 3;
+const POLLS_PER_DEPARTURE: u64 = 40;
 const IN_FLIGHT_MAX: usize = 8;
 /// The most batches that one connection sends. The sum of their writes must fit into 63 bits.
 const BATCHES_MAX: u64 = 30;
@@ -226,7 +228,11 @@ impl World {
             if self.small_tables.is_some() { (8, 200 * MS) } else { (20, 50 * MS) };
         let delay = if random.one_in(one_in) { late } else { 0 };
         let forwards = self.plan.applications.is_some_and(|drawn| drawn.forwards);
-        if is_open
+        if self.plan.mechanisms.clients_leave && is_open && random.one_in(POLLS_PER_DEPARTURE) {
+            connection.has_failed = true;
+            let leave = ServerEvent::Leave { client: FIRST_CLIENT + index, id: ALL_REQUESTS };
+            self.after(0, Event::Server(at, life, leave));
+        } else if is_open
             && connection.in_flight.len() < IN_FLIGHT_MAX
             && let Some(batch) = connection.start(commands, forwards)
         {

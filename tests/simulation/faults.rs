@@ -376,6 +376,7 @@ impl World {
     }
 
     fn pause(&mut self, at: usize, length: u64) -> Applied {
+        self.note_pause(at, length);
         let server = &mut self.servers[at];
         server.paused_until = (self.now + length).max(server.stands_still_until);
         Applied::done(self.servers[at].process.is_some())

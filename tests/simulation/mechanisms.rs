@@ -34,6 +34,8 @@ pub(crate) struct Mechanisms {
     pub(crate) holds_frames: bool,
     /// Whether nodes measure their speed, so that a slow leader hands over (`process/probe.rs`).
     pub(crate) measures_speed: bool,
+    /// Whether routers drop the writes of clients that give up (`process/departures.rs`).
+    pub(crate) clients_leave: bool,
 }
 
 macro_rules! cases {
@@ -91,6 +93,11 @@ cases! {
     SkippedCommand,
     /// A follower that could not apply an entry went on from the leader's snapshot.
     SnapshotAfterPanic,
+    /// A client gave up on a request that a paused process had not read yet.
+    LeftInPause,
+    /// All clients of a routed write had left, or only some clients of a merged one.
+    WithdrawnWrite,
+    ShortenedBatch,
 }
 
 pub(crate) type Cases = BTreeMap<Case, u64>;
@@ -113,6 +120,10 @@ impl Plan {
             holds_messages: random.one_in(3) && self.focus.is_none(),
             holds_frames: self.focus == Some(Focus::SmallTables) && self.seed % 100 == 74,
             measures_speed: random.coin(),
+            // Planted bugs depend on the exact runs of the lower seeds.
+            clients_leave: self.seed > 180
+                && self.applications.is_some_and(|drawn| drawn.forwards)
+                && !Random::for_part(self.seed, "departures").one_in(4),
         };
         if self.focus == Some(Focus::SlowNodes) {
             let Mechanisms { idle_mode, .. } = self.mechanisms;

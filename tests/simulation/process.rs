@@ -2,6 +2,7 @@
 //! real node. A *turn* is one iteration of that loop.
 
 mod admission;
+pub(crate) mod departures;
 mod disk;
 mod forwarding;
 mod idle;
@@ -51,6 +52,7 @@ pub(crate) struct Process {
     forwarding: Option<Forwarding>,
     idle: Option<idle::Idle>,
     merging: merging::Merging,
+    departures: departures::Departures,
     throttle: Option<admission::Throttle>,
     subscriber: Option<Subscriber>,
     feed: NodeFeed,
@@ -103,6 +105,7 @@ impl Process {
             forwarding: None,
             idle: None,
             merging: merging::Merging::default(),
+            departures: departures::Departures::default(),
             throttle: None,
             subscriber: None,
             feed,
@@ -157,6 +160,12 @@ impl World {
             process.forwarding = applications
                 .forwards
                 .then(|| Forwarding::new(session, &process.replica, limits, is_listening));
+            if let Some(forwarding) = &mut process.forwarding
+                && mechanisms.clients_leave
+            {
+                // Every other process has a Sentinel port.
+                forwarding.router.hold_after_leading(session % 2 * 500);
+            }
             process.replica.set_script_thread_idle(true);
             if is_listening {
                 process.replica.set_audience(Arc::new(Everything));

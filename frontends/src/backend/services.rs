@@ -15,6 +15,7 @@ use crate::cluster::sites::Sites;
 use crate::cluster::successor::Successor;
 use crate::services::access::{Access, AclLog};
 use crate::services::console::Tunnel;
+use crate::services::disruptions::Disruptions;
 use crate::services::metrics::Metrics;
 use crate::services::script_monitor::ScriptMonitor;
 use crate::services::subscriptions::Directory;
@@ -59,6 +60,8 @@ pub struct Services {
     pub sites: watch::Sender<Sites>,
     #[doc(hidden)]
     pub availability: watch::Sender<Availability>,
+    #[doc(hidden)]
+    pub disruptions: Arc<Disruptions>,
 }
 
 impl Services {
@@ -82,6 +85,7 @@ impl Services {
             successor: Arc::default(),
             sites: watch::Sender::default(),
             availability: watch::Sender::default(),
+            disruptions: Arc::default(),
         }
     }
 

@@ -21,6 +21,8 @@ struct SlotState {
     /// Whether the client has sent all earlier replies, and waits for this outcome.
     is_awaited: bool,
     is_closed: bool,
+    /// Whether the batch must not start, because the client has left.
+    is_withdrawn: bool,
     client: Option<Waker>,
     store: Option<Waker>,
 }
@@ -46,7 +48,14 @@ impl Slot {
             return Poll::Pending;
         };
         (state.position, state.wants_position, state.is_awaited) = (None, false, false);
+        state.is_withdrawn = false;
         Poll::Ready(outcome)
+    }
+
+    /// Asks the store not to start the batch. If it has started, its outcome still arrives. A
+    /// client with several batches in flight must withdraw the newest first.
+    pub(crate) fn withdraw(&self) {
+        self.0.lock().is_withdrawn = true;
     }
 
     /// Polls for the batch's position, and the earliest time to start the next batch.
@@ -93,6 +102,17 @@ impl SlotSender {
     #[must_use]
     pub fn is_awaited(&self) -> bool {
         self.state.lock().is_awaited
+    }
+
+    /// Returns whether the batch must not start, because its client has left.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn is_withdrawn(&self) -> bool {
+        let state = self.state.lock();
+        // Slots are dropped in any order, and a later batch must not run without this one.
+        let may_be_followed = || state.wants_position && state.position.is_some();
+        state.is_withdrawn || state.is_closed && self.has_writes && !may_be_followed()
     }
 
     /// Returns whether the client has dropped its [`Slot`]. A later drop wakes `waker`.

@@ -42,6 +42,13 @@ pub trait Store: Send + Sync + 'static {
     /// the whole batch.
     fn execute(&self, batch: Batch) -> Pending<'_, Vec<Reply>>;
 
+    /// As [`Store::execute`], but the caller can withdraw the batch through `slot`. The default
+    /// ignores a withdrawal.
+    #[doc(hidden)]
+    fn execute_in<'a>(&'a self, batch: Batch, _slot: &'a Slot) -> Pending<'a, Vec<Reply>> {
+        self.execute(batch)
+    }
+
     /// Starts a batch if that needs no wait: empties `batch`, returns true, and later sends the
     /// outcome of [`Store::execute`] to the slot. The batch's [origin](Batch::set_origin) may be
     /// dropped.

@@ -3,7 +3,8 @@
 //! Client libraries decide by the prefix whether and where to retry. Cluster clients retry after
 //! `MOVED`, and many after `CLUSTERDOWN`, `TRYAGAIN` and `LOADING`, so these are used only if the
 //! command did not run. An unknown outcome gets `TIMEOUT`, which libraries do not recognise and
-//! pass to the application.
+//! pass to the application. In forward mode, some of these errors
+//! [close the connection](super::shared::rediscovery::hangs_up) instead.
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::{SHOWN_BYTES, until_nul};
@@ -16,6 +17,10 @@ use crate::login::LoginError;
 
 /// The slot of commands that name no key.
 pub const NO_KEY_SLOT: u16 = 0;
+
+const NO_LEADER: &str = "CLUSTERDOWN The cluster is down";
+const STOPPING: &str = "CLUSTERDOWN The node is shutting down";
+const UNKNOWN: &str = "TIMEOUT The outcome is unknown: the command may have run, or may still run";
 
 /// The encoded last reply of a connection whose code has panicked.
 pub(super) const AFTER_PANIC: &[u8] =
@@ -49,13 +54,11 @@ pub fn reply(error: &Error, cluster: &Cluster, slot: u16) -> Reply {
             // The leader's address is not known yet.
             None => reply(&Error::NoLeader, cluster, slot),
         },
-        Error::NoLeader => Reply::error("CLUSTERDOWN The cluster is down"),
+        Error::NoLeader => Reply::error(NO_LEADER),
         Error::Unavailable(Unavailable::Loading) => {
             Reply::error("LOADING raftkv is loading its log")
         }
-        Error::Unavailable(Unavailable::Stopping) => {
-            Reply::error("CLUSTERDOWN The node is shutting down")
-        }
+        Error::Unavailable(Unavailable::Stopping) => Reply::error(STOPPING),
         Error::Unavailable(Unavailable::Busy) => {
             Reply::error("TRYAGAIN Timed out waiting behind earlier requests, nothing was done")
         }
@@ -71,9 +74,7 @@ pub fn reply(error: &Error, cluster: &Cluster, slot: u16) -> Reply {
             "ERR the request is too large for one log entry, nothing was done; \
              run 'raftkv cluster upgrade', or raise --max-value-bytes on every node",
         ),
-        Error::Unknown => Reply::error(
-            "TIMEOUT The outcome is unknown: the command may have run, or may still run",
-        ),
+        Error::Unknown => Reply::error(UNKNOWN),
     }
 }
 
@@ -95,6 +96,14 @@ pub(super) fn is_not_serving(reply: &Reply) -> bool {
     let Reply::Error(text) = reply else { return false };
     let message = text.splitn(2, |byte| *byte == b' ').nth(1);
     message.is_some_and(|message| message.starts_with(NOT_SERVING.as_bytes()))
+}
+
+/// Returns whether an error says that this node is stopping, cannot serve, or has lost a request.
+pub(super) fn is_outage(text: &[u8]) -> bool {
+    [NO_LEADER, STOPPING, UNKNOWN].iter().any(|known| known.as_bytes() == text)
+        || text
+            .strip_prefix(b"CLUSTERDOWN ")
+            .is_some_and(|it| it.starts_with(NOT_SERVING.as_bytes()))
 }
 
 pub(super) fn unknown_shard(index: u16) -> Reply {

@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod console;
+pub mod disruptions;
 pub mod metrics;
 pub mod script_monitor;
 pub mod subscriptions;

@@ -99,6 +99,11 @@ impl Client {
         self.read().await
     }
 
+    /// Closes the sending side, which is all that a server sees of a client that has left.
+    pub(crate) async fn half_close(&mut self) {
+        self.0.shutdown().await.unwrap();
+    }
+
     /// Reads until the server is idle. The end of the stream is shown as `EOF`.
     pub(crate) async fn read(&mut self) -> String {
         let mut replies = Vec::new();

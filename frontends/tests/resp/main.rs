@@ -8,6 +8,7 @@ mod command;
 mod conversation;
 mod cursors;
 mod databases;
+mod departures;
 mod diagnosis;
 mod differences;
 mod differential;

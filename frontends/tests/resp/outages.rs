@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_frontends::resp::Server;
-use raftkv_frontends::{Error, Routing};
+use raftkv_frontends::resp::{Options, Server};
+use raftkv_frontends::{Error, Routing, Unavailable};
 use tokio::time::sleep;
 
 use crate::conversation::{Client, assert_contains, server};
@@ -90,12 +90,66 @@ async fn client_that_ignores_clusterdown_is_redirected_once_per_interval() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn forwarding_node_disconnects_a_client_that_it_keeps_refusing() {
-    let (kv, server, _) = deposed(Routing::Forward).await;
+async fn forwarding_node_closes_the_connection_in_place_of_a_cluster_error() {
+    for error in [Error::NoLeader, Error::Unknown, Error::Unavailable(Unavailable::Stopping)] {
+        for (requests, replies) in [
+            ("GET k", "EOF"),
+            ("ECHO a|SET k 1|ECHO b", "$1 a EOF"),
+            ("CLIENT REPLY OFF|SET k 1", "EOF"),
+            ("WATCH k", "EOF"),
+            ("ECHO a|MULTI|SET k 1|GET k|EXEC", "$1 a EOF"),
+            ("ACL SETUSER app|SET k 1", "EOF"),
+        ] {
+            let kv = Memory::upgraded(Routing::Forward);
+            let (mut client, index) = (Client::connect(&server(&kv)), kv.index());
+            kv.fail(std::iter::repeat_n(error.clone(), 10_000));
+            let first = client.ask(requests).await;
+            sleep(Duration::from_secs(11)).await;
+            let got = if first.ends_with("EOF") { first } else { first + &client.read().await };
+            assert_eq!((got.as_str(), kv.index()), (replies, index), "{requests}: {error}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn forwarding_node_passes_on_errors_that_a_running_redis_has_too() {
+    let kv = Memory::upgraded(Routing::Forward);
+    let mut client = Client::connect(&server(&kv));
+    kv.fail([Unavailable::NoSpace, Unavailable::Overloaded].map(Error::Unavailable));
+    assert_contains(&client.ask("SET k 1").await, &["-MISCONF"]);
+    assert_contains(&client.ask("SET k 1").await, &["-TRYAGAIN"]);
+    assert_eq!(client.ask("SET k 1").await, "+OK");
+}
+
+#[tokio::test(start_paused = true)]
+async fn stopping_node_closes_a_blocked_client_only_in_forward_mode() {
+    let stopping = "-CLUSTERDOWN The node is shutting down EOF";
+    for (routing, end) in [(Routing::Forward, "EOF"), (Routing::Redirect, stopping)] {
+        let server = server(&Memory::upgraded(routing));
+        let mut client = Client::connect(&server);
+        assert_eq!(client.ask("BLPOP jobs 0").await, "");
+        server.stop();
+        assert_eq!(client.read().await, end);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn forwarding_node_in_an_outage_closes_new_connections_soon_and_still_explains_itself() {
+    let kv = Memory::upgraded(Routing::Forward);
+    let options = Options { leader_patience: Duration::from_secs(1), ..Options::default() };
+    let server = Server::new(kv.clone(), options, 7001);
+    assert_eq!(Client::connect(&server).ask("PING").await, "+PONG");
+    kv.follow(None);
     sleep(Duration::from_secs(11)).await;
-    kv.fail([Error::NoLeader, Error::NoLeader]);
+    for request in ["GET k", "SET k 1", "BLPOP jobs 0", "MULTI|SET k 1|EXEC"] {
+        let mut client = Client::connect(&server);
+        assert_contains(&client.ask("INFO raftkv").await, &["role:follower"]);
+        assert_eq!(client.ask(request).await, "");
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(client.read().await, "EOF", "{request}");
+    }
     let mut client = Client::connect(&server);
-    assert_eq!(client.ask("GET k").await, DOWN);
-    sleep(Duration::from_secs(2)).await;
-    assert_eq!(client.ask("GET k").await, format!("{DOWN} EOF"));
+    assert_eq!(client.ask("SET k 1").await, "");
+    kv.follow(Some("B"));
+    assert_eq!(client.read().await, "+OK");
 }

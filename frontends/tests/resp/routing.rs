@@ -27,7 +27,7 @@ async fn forwarding_follower_is_a_standalone_primary_and_never_redirects() {
         assert_eq!(client.ask("RPUSH q a|BLPOP q 0").await, ":1 *2 $1 q $1 a");
     }
     kv.fail([Error::NotLeader { leader: id("B") }]);
-    assert_eq!(client.ask("GET k").await, "-CLUSTERDOWN The cluster is down");
+    assert_eq!(client.ask("GET k").await, "EOF");
 }
 
 #[tokio::test(start_paused = true)]

@@ -180,7 +180,7 @@ async fn shutdown_interrupts_waiting_commands() {
         let mut answered = String::new();
         client.read_to_string(&mut answered).await.unwrap();
         assert_eq!(answered, answer);
-        task.await.unwrap().unwrap();
         assert_eq!(begun.elapsed(), Duration::ZERO, "{answer}");
+        task.await.unwrap().unwrap();
     }
 }

@@ -137,9 +137,10 @@ pub(crate) struct Driver {
     /// The last iteration's effects, kept to reuse their allocations.
     effects: Option<Box<Effects>>,
     shared: Arc<NodeShared>,
-    /// The start of the current iteration, and the wall clock at that time.
+    /// The start of the current iteration, and the wall and monotonic clocks at that time.
     now: Instant,
     wall_ms: u64,
+    now_us: u64,
 }
 
 impl Driver {
@@ -171,6 +172,7 @@ impl Driver {
             shared,
             now,
             wall_ms: 0,
+            now_us: 0,
         }
     }
 
@@ -231,8 +233,8 @@ impl Driver {
                 self.collect(&mut inbox, &mut sources, &mut events);
                 now = Instant::now();
             }
-            (self.now, self.wall_ms) = (now, clock::wall_ms());
-            self.replica.handle(Input::Clocks(self.wall_ms, clock::now_us()));
+            (self.now, self.wall_ms, self.now_us) = (now, clock::wall_ms(), clock::now_us());
+            self.replica.handle(Input::Clocks(self.wall_ms, self.now_us));
             self.iterate(&mut events, &mut sources.requests, pause)?;
             if is_holding && !self.transfer.is_active() {
                 inbox.mark(EventSource::Requests);
@@ -351,9 +353,10 @@ impl Driver {
     }
 
     fn pipeline(&mut self) -> (&mut RequestPipeline, PipelineContext<'_>) {
-        let Self { pipeline, replica, durability, jobs, now, .. } = self;
-        let Durability { disk, snapshots, .. } = durability;
-        (pipeline, PipelineContext { replica, disk, snapshots, workers: &jobs.workers, now: *now })
+        let (now, now_us) = (self.now, self.now_us);
+        let Self { pipeline, replica, durability, jobs, .. } = self;
+        let (Durability { disk, snapshots, .. }, workers) = (durability, &jobs.workers);
+        (pipeline, PipelineContext { replica, disk, snapshots, workers, now, now_us })
     }
 
     fn handle_event(&mut self, event: LoopEvent) -> Result<(), Fatal> {

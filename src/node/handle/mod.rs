@@ -157,7 +157,7 @@ impl Handle {
         answer.await.map_err(|_| stopping)
     }
 
-    async fn submit(&self, mut batch: Batch) -> Result<Vec<Reply>, Error> {
+    async fn submit(&self, mut batch: Batch, slot: &Slot) -> Result<Vec<Reply>, Error> {
         self.check_loaded()?;
         let stopping = Error::Unavailable(Unavailable::Stopping);
         let permit = match self.byte_limit(&batch) {
@@ -173,8 +173,7 @@ impl Handle {
             });
             batch = prepared.await.map_err(|_| stopping)?;
         }
-        let slot = Slot::default();
-        self.shared.group_commit.push_batch(&mut batch, &slot, permit, false, Instant::now());
+        self.shared.group_commit.push_batch(&mut batch, slot, permit, false, Instant::now());
         poll_fn(|context| slot.poll(context)).await.0
     }
 
@@ -290,7 +289,11 @@ impl Source for Handle {
 
 impl Store for Handle {
     fn execute(&self, batch: Batch) -> Pending<'_, Vec<Reply>> {
-        Box::pin(self.submit(batch))
+        Box::pin(async { self.submit(batch, &Slot::default()).await })
+    }
+
+    fn execute_in<'a>(&'a self, batch: Batch, slot: &'a Slot) -> Pending<'a, Vec<Reply>> {
+        Box::pin(self.submit(batch, slot))
     }
 
     fn try_start(&self, batch: &mut Batch, slot: &Slot, now: std::time::Instant) -> bool {

@@ -66,13 +66,13 @@ impl Request {
     /// Splits a merged request into one per client, if they must now run separately. See
     /// [`Replica::unmerge`].
     pub(crate) fn unmerge(&mut self, replica: &Replica) -> Option<Vec<Self>> {
-        let Self::Execute { batch, reply: Responder::Slots(recipients), .. } = self else {
+        let Self::Execute { batch, reply: Responder::Slots(recipients, _), .. } = self else {
             return None;
         };
         let batches = (recipients.len() > 1).then(|| replica.unmerge(batch))??;
         let request = |(batch, recipient)| Self::Execute {
             batch,
-            reply: Responder::Slots(vec![recipient]),
+            reply: Responder::of_client(recipient),
             permit: None,
         };
         Some(batches.into_iter().zip(recipients.drain(..)).map(request).collect())

@@ -14,6 +14,7 @@ use raftkv_config::Config;
 use raftkv_frontends::access::{self, Access, Authority};
 use raftkv_frontends::availability::Availability;
 use raftkv_frontends::backend::Services;
+use raftkv_frontends::disruptions::Disruptions;
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::resp::check_command_name;
 use raftkv_frontends::resp::sentinel::PeerTable;
@@ -100,6 +101,7 @@ pub(crate) struct NodeShared {
     pub(crate) sentinels: PeerTable,
     pub(crate) sites: watch::Sender<Sites>,
     pub(crate) availability: watch::Sender<Availability>,
+    pub(crate) disruptions: Arc<Disruptions>,
     pub(crate) saves: Saves,
     pub(crate) backup_streams: backup::Streams,
     pub(crate) backup_schedule: backup::Schedule,
@@ -157,6 +159,7 @@ impl NodeShared {
             sentinels: PeerTable::default(),
             sites: watch::Sender::default(),
             availability: watch::Sender::new(availability),
+            disruptions: Arc::default(),
             saves: Saves::new(),
             backup_streams: backup::Streams::new(),
             backup_schedule: backup::Schedule::default(),
@@ -185,6 +188,7 @@ impl NodeShared {
         services.successor = Arc::clone(&self.successor);
         services.sites = self.sites.clone();
         services.availability = self.availability.clone();
+        services.disruptions = Arc::clone(&self.disruptions);
         services.io_threads = self.io_threads.len();
         services
     }

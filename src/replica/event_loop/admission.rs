@@ -25,7 +25,8 @@ pub enum Capacity {
     Available,
     /// Not until the disk or the snapshot in progress catches up.
     Throttled,
-    /// Not here: leadership is about to move, because this node's disk has failed.
+    /// Not now, although the disk is not to blame: leadership is about to move, or the process has
+    /// just been paused and clients may have left.
     Yielding,
     Exhausted(Unavailable),
 }
@@ -49,8 +50,6 @@ impl Capacity {
 pub trait QueuedWrite {
     /// Tells the client that the write was not executed.
     fn reject(self, reason: Unavailable);
-    /// Returns whether the client has disconnected.
-    fn is_abandoned(&self) -> bool;
 }
 
 /// The queue of writes that wait for capacity.
@@ -111,7 +110,6 @@ impl<W: QueuedWrite, T: Time> Admission<W, T> {
     pub fn retry(&mut self, capacity: Capacity, now: T) -> ControlFlow<(), Option<W>> {
         let Some(write) = self.postponed.pop_front() else { return ControlFlow::Break(()) };
         match self.apply_timeout(capacity, now) {
-            _ if write.is_abandoned() => {}
             Capacity::Available => return ControlFlow::Continue(Some(write)),
             Capacity::Throttled | Capacity::Yielding => {
                 self.postponed.push_front(write);
@@ -120,6 +118,17 @@ impl<W: QueuedWrite, T: Time> Admission<W, T> {
             Capacity::Exhausted(reason) => write.reject(reason),
         }
         ControlFlow::Continue(None)
+    }
+
+    /// Rejects the postponed writes for which `is_withdrawn` is true.
+    pub fn withdraw(&mut self, mut is_withdrawn: impl FnMut(&mut W) -> bool) {
+        for mut write in std::mem::take(&mut self.postponed) {
+            if is_withdrawn(&mut write) {
+                write.reject(Unavailable::Busy);
+            } else {
+                self.postponed.push_back(write);
+            }
+        }
     }
 
     /// Rejects the postponed writes at shutdown. They never reached the log, so a retry is safe.

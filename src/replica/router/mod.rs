@@ -24,6 +24,8 @@
 //! - A retry is not executed if the record of an earlier attempt may have been dropped. It ends as
 //!   unknown. Both routers check that, and from feature level 8 every replica checks it at apply.
 //! - A first attempt is not logged after its own retry, however long it was delayed or queued.
+//! - No attempt is made for a client that has left, and the leader drops an attempt that it has
+//!   not started.
 //! - Below feature level 3 there are no IDs, and a write in doubt is not retried.
 //!
 //! | Module | Subject |
@@ -32,11 +34,13 @@
 //! | `receiver`, `waiters` | the requests of a follower, on the leader |
 //! | `upstream`, `link` | the route to the leader, and loss detection |
 //! | `order` | several requests of one client in flight |
+//! | `holds` | the wait for clients that may have left |
 //! | `slots` | deduplication IDs |
 //! | `held`, `watch` | replies that wait for the local apply; progress for WAIT |
 //! | `message`, `output` | the protocol and the effects |
 
 mod held;
+mod holds;
 mod link;
 mod message;
 mod order;
@@ -57,6 +61,7 @@ use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::types::{Index, NodeId};
 use raftkv_types::small_map::SmallMap;
 
+use crate::event_loop::Withdrawal;
 use crate::limits::Limits;
 use crate::state_machine::{Outcome, Replica, RequestId};
 use receiver::{JOB_OVERHEAD_BYTES, Receiver};
@@ -65,6 +70,7 @@ use sender::Sender;
 use upstream::Route;
 use watch::ProgressWatch;
 
+pub use holds::LONG_PAUSE_MS;
 pub use message::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
 pub use output::{JobId, Output};
 pub use receiver::reply_bytes_max;
@@ -134,11 +140,23 @@ impl Router {
         !self.sender.backing_off.is_empty()
     }
 
-    /// Reports that the process was paused. Blocking commands then wait for a moment, so that
-    /// the connections can first report the clients that have left meanwhile.
+    /// Reports that the process was paused. Writes then wait for a moment, so that the connections
+    /// can first report the clients that have left meanwhile.
     pub fn note_pause(&mut self, paused_ms: u64) {
-        self.sender.note_pause(paused_ms);
+        let now_ms = self.now_ms();
+        self.sender.holds.note_pause(paused_ms, now_ms);
         self.receivers.values_mut().for_each(|receiver| receiver.note_pause(paused_ms));
+    }
+
+    /// Makes new writes wait for this long whenever another node has succeeded this one as the
+    /// leader. Sentinel clients leave meanwhile.
+    pub fn hold_after_leading(&mut self, hold_ms: u64) {
+        self.sender.holds.after_leading_ms = hold_ms;
+    }
+
+    /// Returns whether writes wait for the connections to report the clients that have left.
+    pub fn is_holding_writes(&self) -> bool {
+        self.now_ms() < self.sender.holds.end_ms()
     }
 
     /// Advances time by one Raft tick.
@@ -249,10 +267,18 @@ impl Router {
         self.sender.cancel(id);
     }
 
-    /// Cancels a request whose client has disconnected, and makes no further attempt. A script
-    /// that waits in the leader's queue does not start.
+    /// Cancels a request whose client has disconnected, and makes no further attempt. An attempt
+    /// that waits on the leader does not start.
     pub fn abandon(&mut self, id: RequestId) {
         self.sender.abandon(id);
+    }
+
+    /// As [`Router::abandon`], for some or all clients of a batch.
+    pub fn withdraw(&mut self, id: RequestId, withdrawal: &Withdrawal) {
+        match withdrawal {
+            Withdrawal::Whole => self.sender.abandon(id),
+            Withdrawal::Commands(positions) => self.sender.remove_merged(id, positions),
+        }
     }
 
     /// Sets whether this node has subscribers or tracking clients. If so, it asks for eager
@@ -293,6 +319,15 @@ impl Router {
             receiver.waiters.note_submitted(job, request);
         }
         replica.block_for(job.peer(), request, call, origin);
+    }
+
+    /// Returns whether the batch of an [`Output::Execute`] must no longer be submitted. The caller
+    /// then completes the job with [`WITHDRAWN`](crate::event_loop::WITHDRAWN).
+    pub fn is_withdrawn(&self, job: JobId) -> bool {
+        match job.peer() {
+            Some(peer) => self.receivers.get(&peer).is_none_or(|it| it.is_withdrawn(job)),
+            None => self.sender.is_withdrawn(job.tag),
+        }
     }
 
     /// Takes the outcome of a job. Every job must get exactly one.

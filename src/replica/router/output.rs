@@ -16,6 +16,12 @@ pub struct JobId {
 }
 
 impl JobId {
+    /// Returns the request of which this job is an attempt, as its own node numbers it.
+    #[must_use]
+    pub fn request(&self) -> RequestId {
+        self.tag.request
+    }
+
     /// Returns the node that forwarded the request, or `None` for a client of this node.
     #[must_use]
     pub fn peer(self) -> Option<NodeId> {

@@ -4,7 +4,7 @@
 //! follower's blocked clients are cancelled when its link ends or it falls silent for an election
 //! timeout.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use raftkv_storage::keyspace::Reply;
@@ -14,6 +14,7 @@ use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Index, NodeId, Term};
 
+use super::holds::LONG_PAUSE_MS;
 use super::link::Link;
 use super::message::{Frame, Progress, ToFollower, ToLeader};
 use super::output::{JobId, Output};
@@ -48,6 +49,12 @@ pub(super) struct Receiver {
     silent_ticks: u32,
     /// For this many more ticks, a frame may be one that a stall of the link has delayed.
     backlog_ticks: u32,
+    /// Whether the follower has been unreachable since the last frame, and not merely idle.
+    is_cut_off: bool,
+    /// For this many more ticks, a frame may be so old that its client has repeated it elsewhere.
+    stale_ticks: u32,
+    /// The batches among the jobs that the follower has cancelled.
+    withdrawn: BTreeSet<JobId>,
     owes_status: bool,
     /// The progress that was last sent, while the follower wants it.
     progress: Option<Progress>,
@@ -68,6 +75,9 @@ impl Receiver {
             opened_in: 0,
             silent_ticks: 0,
             backlog_ticks: 0,
+            is_cut_off: false,
+            stale_ticks: 0,
+            withdrawn: BTreeSet::new(),
             owes_status: false,
             progress: None,
             jobs: BTreeMap::new(),
@@ -93,6 +103,9 @@ impl Receiver {
                 if std::mem::take(&mut self.silent_ticks) >= STALL_TICKS && sequence > 0 {
                     self.backlog_ticks = BACKLOG_TICKS;
                 }
+                if std::mem::take(&mut self.is_cut_off) && sequence > 0 {
+                    self.stale_ticks = BACKLOG_TICKS;
+                }
                 return self.handle_message(id, message, replica, output);
             }
             self.close(replica, output);
@@ -105,6 +118,16 @@ impl Receiver {
         if paused_ms >= STALL_PAUSE_MS && self.backlog_ticks == 0 {
             self.backlog_ticks = BACKLOG_TICKS;
         }
+        if paused_ms >= LONG_PAUSE_MS && self.stale_ticks == 0 {
+            self.stale_ticks = BACKLOG_TICKS;
+        }
+    }
+
+    /// Returns whether the follower has cancelled a job, or has lost the link for its response. It
+    /// then repeats the request if a client still waits.
+    pub(super) fn is_withdrawn(&self, job: JobId) -> bool {
+        let link = self.link.as_ref().map(|link| (self.peer, link.id()));
+        job.source != link || self.withdrawn.contains(&job)
     }
 
     fn handle_message(
@@ -129,7 +152,10 @@ impl Receiver {
             }
             ToLeader::Execute { tag, dedup_id, batch } => {
                 let job = JobId { source, tag };
-                if self.admit(job, batch.size(), dedup_id, replica, output) {
+                if self.stale_ticks > 0 && batch.has_writes() && !self.jobs.contains_key(&job) {
+                    // The follower retries, unless the client has left.
+                    self.complete(job, 0, Err(Error::NoLeader), output);
+                } else if self.admit(job, batch.size(), dedup_id, replica, output) {
                     let mut batch = Arc::unwrap_or_clone(batch);
                     batch.set_origin(NOBODY);
                     batch.limit_reply_bytes(self.reply_bytes_max);
@@ -156,6 +182,7 @@ impl Receiver {
                 let job = JobId { source, tag };
                 let is_batch = |job: &_| self.jobs.contains_key(job) && !self.waiters.contains(job);
                 let batch = Some(job).filter(is_batch);
+                self.withdrawn.extend(batch);
                 output.extend(batch.or_else(|| self.waiters.cancel(job)).map(Output::Unblock));
             }
         }
@@ -216,6 +243,7 @@ impl Receiver {
         }
         self.job_bytes -= self.jobs.remove(&job).map_or(0, |(bytes, _)| bytes);
         assert_eq!(self.jobs.is_empty(), self.job_bytes == 0, "the size of the jobs is wrong");
+        self.withdrawn.remove(&job);
         let tag = self.waiters.remove(job);
         self.respond(job, ToFollower::Response { tag, applied, outcome }, output);
     }
@@ -256,6 +284,8 @@ impl Receiver {
     pub(super) fn tick(&mut self, replica: &mut Replica, output: &mut VecDeque<Output>) {
         self.silent_ticks = self.silent_ticks.saturating_add(1);
         self.backlog_ticks = self.backlog_ticks.saturating_sub(1);
+        self.stale_ticks = self.stale_ticks.saturating_sub(1);
+        self.is_cut_off |= self.silent_ticks >= STALL_TICKS && !replica.reaches(self.peer);
         // The link stays open: the follower may be idle, or sending a large request.
         if self.silent_ticks == replica.raft().options().election_ticks.start {
             self.release(replica, output);

@@ -10,6 +10,7 @@ use raftkv_storage::keyspace::waits::{BlockedCall, is_nothing};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Index, NodeId, Term};
 
+use crate::event_loop::WITHDRAWN;
 use crate::state_machine::{Outcome, RequestId, SCRIPT_QUEUE_TIMEOUT_MS};
 
 /// A million members take seconds to apply.
@@ -62,7 +63,10 @@ pub(super) struct Request {
     /// The earliest time of the next attempt.
     pub(super) not_before_ms: u64,
     pub(super) is_cancelled: bool,
+    /// Whether all its clients have left.
     pub(super) is_abandoned: bool,
+    /// Whether the attempt in flight has been cancelled, because some of its clients have left.
+    pub(super) is_recalled: bool,
     /// Whether an earlier attempt may have taken effect, or still may.
     pub(super) is_in_doubt: bool,
     /// The term in which an attempt last ended as unknown.
@@ -100,6 +104,7 @@ impl Request {
             not_before_ms: 0,
             is_cancelled: false,
             is_abandoned: false,
+            is_recalled: false,
             is_in_doubt: false,
             unknown_in: None,
         }
@@ -219,6 +224,7 @@ impl Request {
                 | Error::NotLeader { .. }
                 | Error::Unavailable(Unavailable::Loading | Unavailable::Stopping),
             ) => false,
+            Err(&WITHDRAWN) if self.is_recalled => false,
             Err(Error::Unavailable(_)) => !self.is_in_doubt,
         };
         is_final.then_some(outcome)

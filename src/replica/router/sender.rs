@@ -13,12 +13,14 @@ use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Index, NodeId};
 
 use super::held::HeldReplies;
+use super::holds::{DISCONNECT_MS, Holds};
 use super::message::{Tag, ToLeader};
 use super::order::Order;
 use super::output::{JobId, Output};
 use super::request::{Answer, Command, Destination, Request};
 use super::slots::Slots;
 use super::upstream::{Route, Upstream};
+use crate::event_loop::WITHDRAWN;
 use crate::state_machine::{Outcome, Replica, RequestId};
 
 /// The backoff grows by this much per attempt, up to the maximum. A new leader ends it.
@@ -26,13 +28,6 @@ const BACKOFF_STEP_MS: u64 = 10;
 const BACKOFF_MS_MAX: u64 = 250;
 /// The interval between scans for expired requests.
 const SWEEP_MS: u64 = 100;
-/// The time that a connection gets to report that its client has left, before a blocking command
-/// is retried.
-const DISCONNECT_MS: u64 = 50;
-/// During a pause of this length, clients may have sent a blocking command and given up on it. New
-/// blocking commands then wait too, for `AFTER_LONG_PAUSE_MS`.
-const LONG_PAUSE_MS: u64 = 400;
-const AFTER_LONG_PAUSE_MS: u64 = 300;
 
 #[derive(Debug)]
 pub(super) struct Sender {
@@ -47,10 +42,7 @@ pub(super) struct Sender {
     pub(super) held: HeldReplies,
     pub(super) slots: Slots,
     order: Order,
-    /// After a pause, no blocked command is retried, and no blocking command is sent at all, before
-    /// these times.
-    retries_from_ms: u64,
-    blocks_from_ms: u64,
+    pub(super) holds: Holds,
     now_ms: u64,
 }
 
@@ -66,8 +58,7 @@ impl Sender {
             held: HeldReplies::default(),
             slots: Slots::new(session, entries_max),
             order: Order::new(entries_max),
-            retries_from_ms: 0,
-            blocks_from_ms: 0,
+            holds: Holds::default(),
             now_ms: 0,
         }
     }
@@ -117,7 +108,9 @@ impl Sender {
         request.start_deadline(self.now_ms);
         if request.in_flight.is_some() {
             self.unblock(id);
-        } else if let Some(outcome) = request.outcome_without_retry() {
+        } else if let Some(outcome) = request.outcome_without_retry()
+            && request.predecessor.is_none()
+        {
             // The last attempt may have ended with a wake-up, for which an element is reserved.
             if let Some(attempt) = request.attempt.checked_sub(1).filter(|_| request.has_blocked)
                 && let Some(Destination::Peer(leader)) = self.upstream.leader()
@@ -136,28 +129,31 @@ impl Sender {
         }
     }
 
-    pub(super) fn note_pause(&mut self, paused_ms: u64) {
-        // A process that is paused again and again must still serve its clients in between.
-        if self.now_ms > self.retries_from_ms {
-            self.retries_from_ms = self.now_ms + DISCONNECT_MS;
-        }
-        if self.now_ms > self.blocks_from_ms && paused_ms >= LONG_PAUSE_MS {
-            self.blocks_from_ms = self.now_ms + AFTER_LONG_PAUSE_MS;
-        }
+    /// Removes commands from a merged batch. An attempt in flight has them too, so it is cancelled,
+    /// and repeated without them unless it has started.
+    pub(super) fn remove_merged(&mut self, id: RequestId, positions: &[usize]) {
+        let Some(request) = self.requests.get_mut(&id) else { return };
+        let Command::Batch(batch) = &mut request.command else { return };
+        Arc::make_mut(batch).remove_merged(positions);
+        request.is_recalled = request.in_flight.is_some();
+        self.unblock(id);
     }
 
-    /// Delays a blocking command whose client may have left unnoticed, and returns whether it has.
+    /// Returns whether an attempt on the local replica is no longer wanted.
+    pub(super) fn is_withdrawn(&self, tag: Tag) -> bool {
+        let request = self.requests.get(&tag.request);
+        request.is_none_or(|it| it.is_abandoned || it.is_recalled)
+    }
+
+    /// Delays a write whose client may have left unnoticed, and returns whether it has.
     fn await_disconnect(&mut self, id: RequestId) -> bool {
-        let from_ms = match &self.requests[&id] {
-            request if request.has_blocked => self.blocks_from_ms.max(self.retries_from_ms),
-            request if request.is_blocking_write() => {
-                self.blocks_from_ms.max(request.not_before_ms)
-            }
-            _ => 0,
-        };
+        let request = &self.requests[&id];
+        let (from_ms, is_blocking) = (self.holds.end_ms_for(request), request.is_blocking());
         if self.now_ms < from_ms {
             self.backing_off.insert(id, from_ms);
-            self.report_blocked(id);
+            if is_blocking {
+                self.report_blocked(id);
+            }
         }
         self.now_ms < from_ms
     }
@@ -218,10 +214,17 @@ impl Sender {
     }
 
     fn handle_leader_change(&mut self) {
+        if let Some(leader) = self.upstream.leader() {
+            self.holds.note_leader(leader, self.now_ms);
+        }
         self.queued.extend(std::mem::take(&mut self.backing_off).into_keys());
         let relies_on_leader =
             |request: &Request| request.in_flight.is_some() && !request.is_reading_locally();
         for id in self.select(relies_on_leader) {
+            // The successors of an abandoned request have ended with it.
+            if !self.requests.contains_key(&id) {
+                continue;
+            }
             self.unblock(id);
             let now_ms = self.now_ms;
             let request = self.request(id);
@@ -239,8 +242,11 @@ impl Sender {
     pub(super) fn handle_broken_link(&mut self, peer: NodeId) {
         self.upstream.close(peer);
         for id in self.select(|request| request.in_flight == Some(Destination::Peer(peer))) {
-            self.request(id).lose_attempt();
-            self.retry(id, 0);
+            // The successors of an abandoned request have ended with it.
+            if let Some(request) = self.requests.get_mut(&id) {
+                request.lose_attempt();
+                self.retry(id, 0);
+            }
         }
     }
 
@@ -341,8 +347,13 @@ impl Sender {
             Route::Ready(target, level) => {
                 let level = level.max(replica.keyspace().cluster().level);
                 while let Some(id) = self.queued.pop_first() {
-                    let Request { predecessor, dedup_id, is_in_doubt, .. } = self.requests[&id];
+                    let Request { predecessor, dedup_id, is_in_doubt, is_abandoned, .. } =
+                        self.requests[&id];
                     if predecessor.is_some_and(|it| !self.requests[&it].may_be_followed(target)) {
+                        continue;
+                    }
+                    if is_abandoned {
+                        self.fail(id, WITHDRAWN);
                         continue;
                     }
                     if self.await_disconnect(id) {
@@ -396,7 +407,7 @@ impl Sender {
             "a write in doubt was retried without a deduplication ID"
         );
         let target = if request.is_barrier() { Destination::Local } else { target };
-        request.in_flight = Some(target);
+        (request.in_flight, request.is_recalled) = (Some(target), false);
         if request.predecessor.is_none() {
             request.follow(None);
         }
@@ -435,12 +446,12 @@ impl Sender {
         self.queued.extend(self.order.successors(id));
     }
 
-    /// Cancels the attempt in flight, if it is a blocking command, or a script whose client has
-    /// left.
+    /// Cancels the attempt in flight, if it is a blocking command, or a client of it has left.
     fn unblock(&mut self, id: RequestId) {
         let request = self.request(id);
         let tag = Tag { request: id, attempt: request.attempt };
-        match request.in_flight.filter(|_| request.is_blocking() || request.is_abandoned) {
+        let is_unwanted = request.is_blocking() || request.is_abandoned || request.is_recalled;
+        match request.in_flight.filter(|_| is_unwanted) {
             Some(Destination::Local) => {
                 self.output.push_back(Output::Unblock(JobId { source: None, tag }));
             }
@@ -454,11 +465,13 @@ impl Sender {
     /// Schedules the next attempt, or ends the request if there must be none.
     fn retry(&mut self, id: RequestId, backoff_ms: u64) {
         self.recall_successors(id);
-        let (now_ms, is_last) = (self.now_ms, self.order.successors(id).is_empty());
+        let now_ms = self.now_ms;
         let request = self.request(id);
         request.start_deadline(now_ms);
-        // A request with successors is retried even if its own client has left.
-        if let Some(outcome) = request.outcome_without_retry().filter(|_| is_last) {
+        // A successor ends with its predecessor, or when it is next to be sent.
+        if let Some(outcome) = request.outcome_without_retry()
+            && request.predecessor.is_none()
+        {
             return self.finish(id, outcome);
         }
         // The client may have left while the last attempt was in flight, for example to a leader

@@ -93,7 +93,7 @@ pub enum Input {
     Digest(Checkpoint),
 
     /// A blocked client stops waiting. It gets the result of a retry in flight, or else nil.
-    /// A script that has not started is refused.
+    /// Any other request is refused if it has not started.
     Unblock(RequestId),
     /// An operator's request. Its outcome is one reply: an integer as [`AdminAction`] describes it,
     /// or an error with the reason for the refusal.

@@ -201,7 +201,12 @@ impl Replica {
             }
             Input::LogRead(read, entries) => raft.finish_log_read(read, entries),
             Input::Digest(checkpoint) => control.monitor.finish_digest(checkpoint, raft),
-            Input::Unblock(request) => writes.cancel(request, outbox),
+            Input::Unblock(request) => {
+                if writes.blocked.call(request).is_none() {
+                    self.pause.withdraw(request, outbox);
+                }
+                writes.cancel(request, outbox);
+            }
             Input::Administer(request, action) => control.administer(request, action, common),
             Input::ChangeMembers(request, change) => {
                 control.change_members(request, change, common, self.applier.keyspace())
@@ -309,6 +314,14 @@ impl Replica {
         let (keyspace, clock) = (self.keyspace(), &self.common.clock);
         let overdue_ms = reads::overdue_ms(clock, clock.monotonic_ms());
         keyspace.unmerge(merged).or_else(|| keyspace.unmerge_overdue(merged, overdue_ms))
+    }
+
+    /// Removes the commands of clients that have left from a merged batch, unless it has started.
+    #[doc(hidden)]
+    pub fn remove_merged(&mut self, request: RequestId, positions: &[usize]) {
+        if let Some(batch) = self.pause.held(request).or(self.writes.held_write(request)) {
+            batch.remove_merged(positions);
+        }
     }
 
     /// Returns whether this node leads, and has no way to apply its next entry. Read barriers then

@@ -12,7 +12,7 @@ use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::reshard::Phase;
 
 use super::context::ReplicaContext;
-use super::outbox::RequestId;
+use super::outbox::{Outbox, RequestId};
 use super::writes::Writes;
 
 /// A request that has waited so long is refused as not executed. Many clients time out after two
@@ -36,6 +36,17 @@ impl Pause {
 
     pub(super) fn hold(&mut self, request: Held) {
         self.held.push(request);
+    }
+
+    pub(super) fn held(&mut self, request: RequestId) -> Option<&mut Batch> {
+        self.held.iter_mut().find(|held| held.0 == request).map(|held| &mut held.1)
+    }
+
+    /// Refuses a request whose client has left, if it is held here.
+    pub(super) fn withdraw(&mut self, request: RequestId, outbox: &mut Outbox) {
+        if self.held.extract_if(.., |held| held.0 == request).next().is_some() {
+            outbox.respond(request, Err(Error::Unavailable(Unavailable::Busy)));
+        }
     }
 
     /// Refuses the requests if waiting is useless. Returns them once the pause has ended.

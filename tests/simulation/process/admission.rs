@@ -34,10 +34,6 @@ impl QueuedWrite for Write {
     fn reject(self, reason: Unavailable) {
         self.rejections.send((self.request, reason)).unwrap();
     }
-
-    fn is_abandoned(&self) -> bool {
-        false
-    }
 }
 
 pub(super) struct Throttle {
@@ -137,6 +133,16 @@ impl World {
                 ControlFlow::Continue(None) => drop(self.answer_rejected(at)),
                 ControlFlow::Break(()) => break,
             }
+        }
+    }
+
+    /// Withdraws a write, whether it is postponed or the replica holds it.
+    pub(super) fn withdraw_write(&mut self, at: usize, request: RequestId) {
+        let process = self.servers[at].process.as_mut().unwrap();
+        process.replica.stop_waiting(request);
+        if let Some(throttle) = &mut process.throttle {
+            throttle.admission.withdraw(|write| write.request == request);
+            self.answer_rejected(at);
         }
     }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use raftkv_replica::event_loop::Withdrawal;
 use raftkv_replica::limits::Limits;
 use raftkv_replica::router::{Output, Router, ToFollower, ToLeader};
 use raftkv_replica::{Outcome, Replica, RequestId};
@@ -36,6 +37,7 @@ pub(super) struct Forwarding {
 struct Routed {
     /// The client, and its number for the request.
     caller: (usize, u64),
+    is_blocking: bool,
     /// The tick before which a failover must not cause an error.
     protected_until: u64,
     /// The time of its arrival, and this node's commit index at that time.
@@ -50,6 +52,13 @@ impl Forwarding {
         Self { router, requests: BTreeMap::new(), ticks: 0, last_requests: BTreeMap::new() }
     }
 
+    pub(super) fn withdraw(&mut self, request: RequestId, withdrawal: &Withdrawal) {
+        if *withdrawal == Withdrawal::Whole {
+            self.requests.get_mut(&request).unwrap().protected_until = 0;
+        }
+        self.router.withdraw(request, withdrawal);
+    }
+
     pub(super) fn callers(&self) -> impl Iterator<Item = (usize, u64)> {
         self.requests.values().map(|routed| routed.caller)
     }
@@ -58,12 +67,18 @@ impl Forwarding {
 impl World {
     /// Shows an event to the router. Returns it if the rest of the process must handle it too.
     pub(super) fn route_event(&mut self, at: usize, event: ServerEvent) -> Option<ServerEvent> {
+        if let ServerEvent::Leave { client, id } = event {
+            self.withdraw(at, (client, id));
+        }
         let process = self.servers[at].process.as_mut()?;
         let Some(Forwarding { router, requests, ticks, last_requests }) = &mut process.forwarding
         else {
             return Some(event);
         };
         let replica = &mut process.replica;
+        if let Some(paused_ms) = process.departures.unreported_pause_ms.take() {
+            router.note_pause(paused_ms);
+        }
         match &event {
             ServerEvent::Tick => {
                 *ticks += 1;
@@ -87,10 +102,11 @@ impl World {
             }
             ServerEvent::StopWaiting(request) => router.cancel(request),
             ServerEvent::Leave { client, id } => {
-                let (request, routed) =
-                    requests.iter_mut().find(|(_, routed)| routed.caller == (client, id))?;
-                routed.protected_until = 0;
-                router.abandon(*request);
+                let is_theirs = |it: &Routed| it.is_blocking && it.caller == (client, id);
+                if let Some((request, routed)) = requests.iter_mut().find(|it| is_theirs(it.1)) {
+                    routed.protected_until = 0;
+                    router.abandon(*request);
+                }
             }
             event => return Some(event),
         }
@@ -117,7 +133,9 @@ impl World {
         let is_protected = can_retry && batch.predecessor().is_none();
         let protected_until = if is_protected { *ticks + DEADLINE / self.plan.tick } else { 0 };
         let (arrived_at, committed) = (self.now, replica.raft().committed());
-        requests.insert(request, Routed { caller, protected_until, arrived_at, committed });
+        let is_blocking = call.is_some();
+        let routed = Routed { caller, is_blocking, protected_until, arrived_at, committed };
+        requests.insert(request, routed);
         match call {
             Some(call) => router.block(request, call, 0, replica),
             None => router.submit(request, batch, replica),
@@ -161,7 +179,8 @@ impl World {
                 Output::Reply(request, outcome) => self.answer_routed(at, request, outcome),
                 Output::Blocked(_) | Output::Progress(_) => {}
                 Output::ToLeader(to, mut frame) => {
-                    if let ToLeader::Execute { batch, .. } = &mut frame.message {
+                    if let ToLeader::Execute { tag, batch, .. } = &mut frame.message {
+                        self.check_attempt(at, tag.request, batch);
                         *batch = Arc::new(Batch::from_wire(&batch.to_wire()).unwrap());
                     }
                     self.transmit(at, self.position(to), ServerEvent::ToLeader(at, frame.into()));
@@ -184,6 +203,9 @@ impl World {
                 Output::Execute { job, batch, .. } => {
                     self.coverage.retried_writes += is_retry(batch.dedup_id());
                     let request = process.next_request();
+                    if job.peer().is_none() {
+                        self.check_attempt(at, job.request(), &batch);
+                    }
                     self.add_sessions(at, is_retry(batch.dedup_id()) > 0);
                     self.submit(at, request, Caller::Job(job), batch, None);
                 }
@@ -192,7 +214,12 @@ impl World {
                     let request = process.next_request();
                     self.submit(at, request, Caller::Job(job), Batch::attempt(&call), Some(call));
                 }
-                Output::Unblock(job) => process.unblock(Caller::Job(job)),
+                Output::Unblock(job) => {
+                    process.unblock(Caller::Job(job));
+                    if let Some(request) = process.request_of(Caller::Job(job)) {
+                        self.withdraw_write(at, request);
+                    }
+                }
             }
         }
     }

@@ -74,6 +74,11 @@ impl Process {
         !self.blocked.is_empty()
     }
 
+    /// Returns the request of a caller's batch.
+    pub(super) fn request_of(&self, caller: Caller) -> Option<RequestId> {
+        self.waiting.iter().find(|(_, waiting)| waiting.caller == caller).map(|(id, _)| *id)
+    }
+
     /// Cancels the blocking command of a caller.
     pub(super) fn unblock(&mut self, caller: Caller) {
         let theirs = self.blocked.iter().find(|(_, blocked)| blocked.waiting.caller == caller);
@@ -111,13 +116,15 @@ impl World {
         at: usize,
         key: RequestId,
         (client, id): (usize, u64),
-        batch: Batch,
+        mut batch: Batch,
         call: Option<BlockedCall>,
     ) -> bool {
         if self.servers[at].process.as_ref().unwrap().forwarding.is_none() {
             return self.submit(at, key, Caller::Client(client, id), batch, call);
         }
-        self.route(at, key, (client, id), batch, call);
+        if call.is_some() || self.admit_present(at, (key, (client, id)), &mut batch) {
+            self.route(at, key, (client, id), batch, call);
+        }
         true
     }
 
@@ -237,10 +244,11 @@ impl World {
         caller: (usize, u64),
         outcome: Outcome,
     ) {
-        let merging = &mut self.servers[at].process.as_mut().unwrap().merging;
+        let Process { merging, departures, .. } = self.servers[at].process.as_mut().unwrap();
+        let departed = departures.take(request);
         let recipients =
             merging.submitted.remove(&request).unwrap_or_else(|| vec![(request, caller)]);
-        let mut outcome = MergedOutcome::new(outcome, recipients.len());
+        let mut outcome = MergedOutcome::new(outcome, recipients.len(), &departed);
         for (request, (client, id)) in recipients {
             let sender = self.checks.replies.answers((at, self.servers[at].life, request.0));
             assert!(sender as usize == client, "replies: to the wrong client");

@@ -4,7 +4,7 @@
 //! in that order. If a batch fails, all later ones in flight fail too, so that no command overtakes
 //! one that the client will resend.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::pin;
 use std::task::{self, Poll, ready};
@@ -14,9 +14,11 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Position;
 use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::outcome::Error;
-use tokio::time::sleep_until;
+use tokio::time::{sleep, sleep_until};
 
 use super::{Connection, InputBatch, Stop};
+use crate::resp::dispatch::departure::{self, LONG_WAIT};
+use crate::resp::dispatch::pipeline::Started;
 use crate::resp::dispatch::sink::Sink;
 use crate::support::task::out_of_line;
 
@@ -42,8 +44,12 @@ impl Connection<'_> {
         true
     }
 
-    /// Waits for the outcome of the oldest batch, and starts further ones meanwhile.
-    pub(super) fn poll_in_flight(&mut self, context: &mut task::Context<'_>) -> Poll<TimedOutcome> {
+    /// Waits for the outcome of the oldest batch, and starts further ones meanwhile. Returns `None`
+    /// if the wait must go on in [`Connection::watch_departure`].
+    pub(super) fn poll_in_flight(
+        &mut self,
+        context: &mut task::Context<'_>,
+    ) -> Poll<Option<TimedOutcome>> {
         let ended = self.in_flight[0].0.slot.poll(context);
         if ended.is_pending() {
             // Returning `Pending` yields to other tasks, so reset the work since the last yield.
@@ -51,25 +57,41 @@ impl Connection<'_> {
             if self.socket.poll_more(context) {
                 self.note_input();
             }
-            if self.socket.is_at_eof() {
-                self.abandon_writes();
+            if self.socket.is_at_eof()
+                || self.socket.is_input_full() && self.poll_long_wait(context)
+            {
+                return Poll::Ready(None);
             }
             // Another thread may have killed the client before it sent these requests.
             if self.has_requests() && !self.context.client.is_killed() {
                 let _ = self.poll_next_batch(context);
             }
         }
-        ended
+        ended.map(Some)
     }
 
-    /// Tells the store that the client may have left. Its scripts then do not start after a long
-    /// wait.
-    #[cold]
-    fn abandon_writes(&self) {
-        let writes = self.in_flight.iter().filter(|(_, started)| started.has_writes);
-        writes
-            .filter_map(|(_, started)| started.reservation.as_ref())
-            .for_each(Reservation::abandon);
+    /// Returns whether the input buffer has been full for [`LONG_WAIT`], without any outcome.
+    #[inline(never)]
+    fn poll_long_wait(&mut self, context: &mut task::Context<'_>) -> bool {
+        let timer = self.read_ahead_timer.get_or_insert_with(|| Box::pin(sleep(LONG_WAIT)));
+        timer.as_mut().poll(context).is_ready()
+    }
+
+    /// Waits for the outcome of the oldest batch, and withdraws all writes if the client leaves.
+    pub(super) async fn watch_departure(&mut self) -> TimedOutcome {
+        let Self { context, socket, in_flight, .. } = self;
+        let (oldest, Started { at, .. }) = &in_flight[0];
+        let watch = async {
+            departure::wait(*context, socket, at.elapsed()).await;
+            let writes = in_flight.iter().rev().filter(|(_, started)| started.has_writes);
+            writes.for_each(|(part, _)| part.slot.withdraw());
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            outcome = poll_fn(|context| oldest.slot.poll(context)) => outcome,
+            never = watch => never,
+        }
     }
 
     /// Dispatches new requests, and starts their batch at the time that the store has asked for. A
@@ -108,6 +130,7 @@ impl Connection<'_> {
         }
         let (error, at) = (ended.0.as_ref().err().cloned(), ended.1);
         let input_bytes = self.socket.input().0.len();
+        self.read_ahead_timer = None;
         while let Some((mut part, started)) = self.in_flight.pop_front() {
             let held =
                 self.dispatcher.accept(&mut part.pipeline, self.socket.input().0, started, ended);

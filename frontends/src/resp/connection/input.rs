@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::future::poll_fn;
 use std::io;
+use std::mem::MaybeUninit;
 use std::pin::{Pin, pin};
 use std::task::{self, Poll};
 
@@ -93,10 +94,16 @@ impl Input {
         pin!(self.reader.read_buf(&mut (&mut self.buffer).limit(bytes_max))).poll(context)
     }
 
+    /// Returns whether [`Input::poll_more`] reads nothing.
+    #[inline]
+    pub(super) fn is_full(&self) -> bool {
+        self.buffer.len() >= READ_BYTES_MAX || self.backlog.bytes > 0
+    }
+
     /// Appends input after the requests in flight, until the buffer holds `READ_BYTES_MAX`.
     pub(super) fn poll_more(&mut self, context: &mut task::Context<'_>) -> Poll<io::Result<usize>> {
         let length = self.buffer.len();
-        if length >= READ_BYTES_MAX || self.backlog.bytes > 0 {
+        if self.is_full() {
             return Poll::Pending;
         }
         if length == self.buffer.capacity() {
@@ -204,13 +211,13 @@ impl Input {
 
     /// Reads and drops input until the client closes or goes idle, or the allowance is spent.
     pub(super) async fn discard(&mut self, allowance: &Allowance) {
-        let mut scratch = vec![0; READ_BYTES_MAX];
         // The allowance is checked on every wake-up: many connections may be waiting.
         let mut discard = poll_fn(|context| {
             if allowance.is_spent() {
                 return Poll::Ready(0);
             }
-            let mut buffer = ReadBuf::new(&mut scratch);
+            let mut scratch = [MaybeUninit::uninit(); READ_BYTES_MAX];
+            let mut buffer = ReadBuf::uninit(&mut scratch);
             let read = task::ready!(Pin::new(&mut self.reader).poll_read(context, &mut buffer));
             let bytes = read.map_or(0, |()| buffer.filled().len());
             allowance.spend(bytes);

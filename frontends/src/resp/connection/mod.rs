@@ -31,7 +31,7 @@ use socket::Socket;
 use super::codec::scanner::{ProtocolError, Request};
 use super::commands::classify::Command;
 use super::dispatch::context::ClientContext;
-use super::dispatch::deferred::CLIENT_LEFT;
+use super::dispatch::deferred::MUST_CLOSE;
 use super::dispatch::dispatcher::{Dispatcher, Flow};
 use super::dispatch::pipeline::{PipelineBatch, Started};
 use super::dispatch::sink::Sink;
@@ -91,6 +91,8 @@ pub(super) struct Connection<'a> {
     has_large_replies: bool,
     /// Delays the start of the batch being filled, until the time that the store has asked for.
     timer: Option<Pin<Box<Sleep>>>,
+    /// Ends the wait with a full input buffer, after which the connection reads ahead.
+    read_ahead_timer: Option<Pin<Box<Sleep>>>,
     /// When the current pipeline was first refused, and the size of its largest read since then.
     refused: Option<(Instant, usize)>,
 }
@@ -115,6 +117,7 @@ impl<'a> Connection<'a> {
             stop: Stop::End,
             has_large_replies: false,
             timer: None,
+            read_ahead_timer: None,
             refused: None,
         }
     }
@@ -125,6 +128,9 @@ impl<'a> Connection<'a> {
         let served = catching(pin!(self.serve())).await;
         let close = move || async move {
             let flow = match served {
+                Ok(Err(error)) if error.kind() == MUST_CLOSE && !self.socket.is_within_reply() => {
+                    Flow::Close
+                }
                 Ok(flow) => flow?,
                 Err(panic) => self.report(&panic)?,
             };
@@ -164,7 +170,10 @@ impl<'a> Connection<'a> {
                 flow = out_of_line(|| self.drain()).await?;
             }
             while !self.in_flight.is_empty() {
-                let outcome = poll_fn(|context| self.poll_in_flight(context)).await;
+                let outcome = match poll_fn(|context| self.poll_in_flight(context)).await {
+                    Some(outcome) => outcome,
+                    None => out_of_line(|| self.watch_departure()).await,
+                };
                 self.reply(outcome).await?;
             }
         }
@@ -249,10 +258,7 @@ impl<'a> Connection<'a> {
         if result.is_ok() {
             result = self.execute(&mut part.pipeline).await.and(result);
         }
-        let flow = match result {
-            Err(error) if error.kind() == CLIENT_LEFT => return Ok(Flow::Close),
-            result => result?,
-        };
+        let flow = result?;
         let (input_bytes, consumed) =
             (self.socket.input().0.len(), std::mem::take(&mut part.bytes));
         self.open = Some(part);

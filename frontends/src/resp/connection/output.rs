@@ -65,6 +65,20 @@ impl Output {
         self.buffer.len()
     }
 
+    /// Drops the buffered replies to MULTI and the queued commands, if they are the last ones.
+    /// ioredis repeats a transaction only if it has got none of its replies.
+    pub(super) fn discard_open_transaction(&mut self) {
+        let mut rest = &self.buffer[..];
+        while let Some(earlier) = rest.strip_suffix(b"+QUEUED\r\n") {
+            rest = earlier;
+        }
+        if let Some(earlier) =
+            rest.strip_suffix(b"+OK\r\n").filter(|_| rest.len() < self.buffer.len())
+        {
+            self.buffer.truncate(earlier.len());
+        }
+    }
+
     /// Returns the queued bytes. Any that the writer holds count as one.
     pub(super) fn unsent_bytes(&self) -> usize {
         self.unsent.bytes + usize::from(!self.is_flushed)

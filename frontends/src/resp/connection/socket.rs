@@ -29,10 +29,12 @@ use super::output::{Output, Writer};
 use crate::resp::codec::encode::{Protocol, Step};
 use crate::resp::codec::scanner::Scanner;
 use crate::resp::dispatch::context::ClientContext;
+use crate::resp::dispatch::deferred::MUST_CLOSE;
 use crate::resp::dispatch::sink::{Sink, YIELD_BYTES};
 use crate::resp::shared::buffer_usage::BufferShare;
 use crate::resp::shared::linger::Allowance;
 use crate::resp::shared::mailbox::Frame;
+use crate::resp::shared::rediscovery;
 use crate::support::task::{BoxFuture, boxed, out_of_line};
 
 /// How long a connection may make no progress at the client buffer limit before it is closed.
@@ -43,6 +45,8 @@ const WAITERS_STALL_TIME: Duration = Duration::from_secs(3);
 const CRITICAL_STALL_TIME: Duration = Duration::from_millis(500);
 /// Closing a client with less output than this, and no reservation, would free too little.
 const RECLAIMABLE_BYTES_MIN: usize = 1 << 20;
+/// The most input that a client can leave in its own and this node's socket buffers when it closes.
+const UNREAD_BYTES_MAX: usize = 16 << 20;
 /// After writing fewer bytes of messages than this, a subscriber may wait this long for more.
 const COALESCED_BYTES_MAX: u64 = 32 << 10;
 const COALESCING_TIME: Duration = Duration::from_millis(3);
@@ -64,6 +68,8 @@ pub(super) struct Socket<'a> {
     has_overflowed: bool,
     /// Whether reading ahead has reached the end of the stream.
     is_at_eof: bool,
+    /// Whether the connection closes in place of a reply; see [`Sink::hang_up`].
+    has_hung_up: bool,
     work_bytes: usize,
 }
 
@@ -79,6 +85,7 @@ impl<'a> Socket<'a> {
             reservation: None,
             has_overflowed: false,
             is_at_eof: false,
+            has_hung_up: false,
             work_bytes: 0,
         }
     }
@@ -94,10 +101,17 @@ impl<'a> Socket<'a> {
         self.input.clear_backlog();
         self.update_usage();
         timeout(self.context.shared.options.write_timeout, self.output.shutdown()).await??;
-        let Some(allowance) = linger else { return Ok(()) };
-        tokio::select! {
-            _ = timeout(allowance.time(), self.input.discard(allowance)) => {}
-            () = self.context.client.asked_to_stop() => {}
+        let ClientContext { shared, client } = self.context;
+        if let Some(allowance) = linger {
+            tokio::select! {
+                _ = timeout(allowance.time(), self.input.discard(allowance)) => return Ok(()),
+                () = client.asked_to_stop() => {}
+            }
+        }
+        // A client that loses the last replies to a reset would repeat their commands.
+        if client.is_stopping() && !self.is_at_eof {
+            let allowance = &shared.linger.stopping;
+            let _ = timeout(allowance.time(), self.input.discard(allowance)).await;
         }
         Ok(())
     }
@@ -194,6 +208,13 @@ impl Socket<'_> {
             has_read |= read > 0;
         }
         has_read
+    }
+
+    /// Returns whether [`Socket::poll_more`] has stopped reading, so that it cannot find the end of
+    /// the stream.
+    #[inline]
+    pub(super) fn is_input_full(&self) -> bool {
+        self.input.is_full()
     }
 
     pub(super) fn input(&mut self) -> (&[u8], &mut Scanner) {
@@ -303,7 +324,21 @@ impl Sink for Socket<'_> {
         self.output.is_full()
     }
 
+    #[inline]
+    fn hangs_up_on(&self, reply: &Reply) -> bool {
+        rediscovery::hangs_up(self.context.client, reply, None)
+    }
+
+    fn hang_up(&mut self) {
+        self.output.discard_open_transaction();
+        self.has_hung_up = true;
+        self.context.client.ask_to_stop();
+    }
+
     async fn make_room(&mut self) -> io::Result<()> {
+        if self.has_hung_up {
+            return Err(MUST_CLOSE.into());
+        }
         while self.output.is_full() {
             self.flush().await?;
             let Some((step, protocol)) = self.output.take_unfinished() else { break };
@@ -459,6 +494,16 @@ impl Sink for Socket<'_> {
             pending::<()>().await;
         }
         Ok(())
+    }
+
+    async fn wait_for_eof(&mut self) {
+        while !self.is_at_eof {
+            if self.input.backlog_bytes() >= UNREAD_BYTES_MAX {
+                pending::<()>().await;
+            }
+            // An error counts as the end of the stream.
+            self.is_at_eof |= self.watch_input(false).await.is_err();
+        }
     }
 
     fn is_at_eof(&self) -> bool {

@@ -85,9 +85,13 @@ pub(super) async fn run(
     }
     // Earlier replies must not be held back by the wait.
     sink.flush_all().await?;
-    let is_late = executor.has_waited_long() || context.shared.pause.is_active();
-    if is_late && call.spec.is_write() && Box::pin(has_left(context, sink)).await? {
-        return Ok(None);
+    let is_write = call.spec.is_write();
+    executor.refresh_cluster();
+    if executor.must_wait(is_write, true)
+        && let Err(error) = Box::pin(executor.wait_to_start(sink, is_write, true)).await
+    {
+        Recorder(context).record(words, CallStatus::of_error(&error), Duration::ZERO);
+        return Ok((!sink.is_at_eof()).then(|| executor.error_reply(&error, slot)));
     }
     let call_bytes = call.memory_bytes();
     if !sink.try_reserve(call_bytes) {
@@ -99,7 +103,7 @@ pub(super) async fn run(
     if session.caching.is_on() {
         tracked = Some(Box::pin(begin_tracking(context, &call, is_tracked)).await);
     }
-    let (shared, is_write) = (context.shared, call.spec.is_write());
+    let shared = context.shared;
     if is_write && !shared.subscription_changes.is_empty() {
         Box::pin(shared.subscription_changes.settle(&shared.runtimes)).await;
     }
@@ -148,20 +152,6 @@ pub(super) async fn run(
     Ok(Some(reply))
 }
 
-/// Waits for the end of any CLIENT PAUSE, and returns whether the client has disconnected by then.
-/// After a long wait, the end of its input is no longer taken for a half-closed connection.
-async fn has_left(context: ClientContext<'_>, sink: &mut impl Sink) -> io::Result<bool> {
-    while !sink.is_at_eof() {
-        tokio::select! {
-            biased;
-            read = sink.watch_input(false) => read?,
-            () = context.shared.pause.wait(|| true) => return Ok(false),
-            () = context.client.asked_to_stop() => return Ok(false),
-        }
-    }
-    Ok(true)
-}
-
 async fn begin_tracking(
     ClientContext { shared, client }: ClientContext<'_>,
     call: &Call,
@@ -195,10 +185,8 @@ async fn wait(
     let (cancel, cancelled) = oneshot::channel::<()>();
     // A shutdown that has already been signalled is not signalled again.
     let mut cancel = Some(cancel).filter(|_| !client.is_stopping());
-    let is_write = call.spec.is_write();
     let keys = BlockedKeys::of(&call, session.db, deadline.is_some());
     let result = async {
-        shared.pause.wait(|| is_write).await;
         let caller = session.login.caller().cloned();
         let call = BlockedCall { call, db: session.db, dedup_id: None, caller };
         let started = Instant::now();

@@ -28,8 +28,9 @@ use crate::services::metrics::commands::CallStatus;
 use crate::services::metrics::slowlog::Words;
 use crate::support::task::out_of_line;
 
-/// The error that ends a pipeline whose client has left during a blocking command.
-pub(crate) const CLIENT_LEFT: io::ErrorKind = io::ErrorKind::ConnectionAborted;
+/// The error that ends a pipeline and its connection, after the replies so far: the client has left
+/// during a blocking command, or the node [hangs up](Sink::hang_up).
+pub(crate) const MUST_CLOSE: io::ErrorKind = io::ErrorKind::ConnectionAborted;
 
 /// A dispatched command, with the part of the session that later commands may change.
 #[derive(Debug)]
@@ -237,7 +238,7 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
         sink.send_invalidations(session.protocol);
         // The later commands were dispatched before the wait; see `Executor::poll_other_threads`.
         context.shared.runtimes.poll_others().await;
-        reply.ok_or_else(|| CLIENT_LEFT.into())
+        reply.ok_or_else(|| MUST_CLOSE.into())
     }
 
     async fn run_locally(&mut self, deferred: &Deferred, words: Words<'_>) -> Reply {
@@ -259,7 +260,9 @@ impl<S: Sink> Replier<'_, '_, '_, S> {
                     .await
                     .into_element(),
             };
-            Recorder(context).record(words, CallStatus::of(&reply), started.elapsed());
+            let duration = started.elapsed();
+            self.executor.note_wait(duration);
+            Recorder(context).record(words, CallStatus::of(&reply), duration);
             reply
         };
         self.session.transaction = transaction;

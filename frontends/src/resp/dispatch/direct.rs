@@ -14,7 +14,7 @@ use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use super::collector::Collector;
 use super::context::ClientContext;
-use super::deferred::CLIENT_LEFT;
+use super::deferred::MUST_CLOSE;
 use super::dispatcher::{Dispatcher, Flow};
 use super::executor::{DirectRequest, HALTED};
 use super::pipeline::PipelineBatch;
@@ -139,7 +139,7 @@ impl Runner<'_> {
     fn interrupted_by(&mut self, error: &io::Error) -> Option<CommandOutcome> {
         // The replies so far are in the sink, and the other commands have not run.
         drop(self.pipeline.abandon());
-        (error.kind() == CLIENT_LEFT).then_some(CommandOutcome::Halted(Halt::Refused(NO_AUTH)))
+        (error.kind() == MUST_CLOSE).then_some(CommandOutcome::Halted(Halt::Refused(NO_AUTH)))
     }
 
     /// Returns the reason if a reply of this node, as opposed to the store's, ends the request.

@@ -20,10 +20,10 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::Term;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::context::ClientContext;
-use super::long_read::watch_client;
+use super::departure::{self, Doubts, ROUND_TRIP, WITHDRAWN};
 use super::recorder::Submitted;
 use super::sink::Sink;
 use crate::backend::Slot;
@@ -31,11 +31,8 @@ use crate::backend::command_request::{Halt, RetryKey};
 use crate::cluster::{Cluster, Role};
 use crate::resp::commands::classify;
 use crate::resp::errors;
-use crate::resp::shared::barrier;
 use crate::resp::shared::tracking::TrackedRequest;
-
-/// A client may have left while it waited this long for the store.
-const LONG_WAIT: Duration = Duration::from_millis(100);
+use crate::resp::shared::{barrier, rediscovery};
 
 /// The reply to each command of the batch that ends a direct request; see [`Executor::halt`].
 pub(super) const HALTED: Reply = Reply::Error(Cow::Borrowed(b"ERR the request has ended"));
@@ -97,8 +94,7 @@ pub(super) struct Executor<'a> {
     has_refused_read: bool,
     /// Whether the last request has had an unknown outcome, which no WAIT has reported yet.
     is_outcome_unknown: bool,
-    /// The end of the last request that took longer than [`LONG_WAIT`].
-    long_wait_ended: Option<Instant>,
+    doubts: Doubts,
     direct: Option<Box<DirectRequest>>,
     /// The commands of the next batch, if the client has tracking on.
     tracked: Option<Box<TrackedRequest>>,
@@ -121,7 +117,7 @@ impl<'a> Executor<'a> {
             failure: None,
             has_refused_read: false,
             is_outcome_unknown: false,
-            long_wait_ended: None,
+            doubts: Doubts::new(context),
             direct: None,
             tracked: None,
         }
@@ -175,14 +171,61 @@ impl<'a> Executor<'a> {
     ) {
         self.has_refused_read |= result.iter().flatten().any(is_overdue_refusal);
         self.is_outcome_unknown = matches!(result, Err(Error::Unknown));
-        if ended.duration_since(started) > LONG_WAIT {
-            self.long_wait_ended = Some(ended);
-        }
+        self.doubts.note_wait(ended.duration_since(started), || ended);
     }
 
-    /// Returns whether the next command may have waited long behind an earlier one.
-    pub(super) fn has_waited_long(&self) -> bool {
-        self.long_wait_ended.is_some_and(|ended| ended.elapsed() < LONG_WAIT)
+    /// Takes note of the time that a request has just spent outside the store.
+    pub(super) fn note_wait(&mut self, length: Duration) {
+        self.doubts.note_wait(length, Instant::now);
+    }
+
+    /// Returns whether a request needs [`Executor::wait_to_start`].
+    #[inline]
+    pub(super) fn must_wait(&self, is_write: bool, is_blocking: bool) -> bool {
+        self.context.shared.pause.is_active()
+            || is_write
+                && (self.doubts.has_waited(is_blocking) || self.doubts.has_paused(self.context))
+            || self.cluster.leader.is_none()
+                && rediscovery::is_down_for(self.context.client, &self.context.shared.backend)
+    }
+
+    /// Waits for the end of CLIENT PAUSE, and briefly for the end of an outage. Fails a write if its
+    /// client has left by then: after such a wait, a closed input is not taken for a half-close.
+    pub(super) async fn wait_to_start(
+        &mut self,
+        sink: &mut impl Sink,
+        is_write: bool,
+        is_blocking: bool,
+    ) -> Result<(), Error> {
+        let ClientContext { shared, client } = self.context;
+        let is_retransmitted = is_write && self.doubts.take_pause(self.context);
+        let is_down =
+            self.cluster.leader.is_none() && rediscovery::is_down_for(client, &shared.backend);
+        let may_have_left = is_retransmitted
+            || is_down
+            || is_write && (self.doubts.has_waited(is_blocking) || shared.pause.is_active());
+        let mut updates = self.cluster_updates.clone();
+        let ready = async {
+            if is_retransmitted {
+                sleep(ROUND_TRIP).await;
+            }
+            // This wait also limits the rate at which clients reconnect.
+            if is_down {
+                let elected = updates.wait_for(|cluster| cluster.leader.is_some());
+                timeout(shared.options.leader_patience, elected)
+                    .await
+                    .map_err(|_| Error::NoLeader)?
+                    .ok();
+            }
+            shared.pause.wait(|| is_write).await;
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            () = sink.wait_for_eof(), if may_have_left => Err(WITHDRAWN),
+            result = ready => result,
+            () = client.asked_to_stop() => Err(Error::Unavailable(Unavailable::Stopping)),
+        }
     }
 
     /// Returns the refusal that the next command gets because of an earlier one. A write must not
@@ -344,7 +387,7 @@ impl<'a> Executor<'a> {
     #[inline]
     pub(super) fn try_start(&mut self, batch: &mut Batch, slot: &Slot, now: Instant) -> bool {
         let shared = self.context.shared;
-        let is_held = shared.pause.is_active()
+        let is_held = self.must_wait(batch.has_writes(), false)
             || batch.has_writes()
                 && (self.has_refused_read
                     || !shared.subscription_changes.is_empty()
@@ -382,29 +425,27 @@ impl<'a> Executor<'a> {
         if shared.broker.is_congested() && batch.has_writes() {
             Box::pin(shared.broker.throttle()).await;
         }
+        if self.must_wait(batch.has_writes(), false) {
+            Box::pin(self.wait_to_start(sink, classify::may_write(&batch), false)).await?;
+        }
         shared.stats.batches.add(1);
-        let result = tokio::select! {
-            biased;
-            () = shared.pause.wait(|| classify::may_write(&batch)) => {
-                let (started, has_writes) = (Instant::now(), batch.has_writes());
-                if let Some(request) = &self.direct {
-                    request.prepare(&mut batch, shared.backend.store.feature_level());
-                }
-                let may_take_long = batch.is_interruptible() || batch.is_speculative();
-                let watched = reservation.as_ref().filter(|_| may_take_long);
-                let outcome = shared.backend.store.execute(batch);
-                let result = match watched {
-                    Some(reservation) => Box::pin(watch_client(outcome, reservation, sink)).await,
-                    None => outcome.await,
-                };
-                let (duration, is_read) = (started.elapsed(), !has_writes && result.is_ok());
-                self.note_answer(&result, started, started + duration);
-                self.submitted = Submitted { duration, is_read, ..Submitted::default() };
-                result
-            }
-            // A paused batch has not started, so it is safe to reject.
-            () = client.asked_to_stop() => Err(Error::Unavailable(Unavailable::Stopping)),
+        let (started, has_writes) = (Instant::now(), batch.has_writes());
+        if let Some(request) = &self.direct {
+            request.prepare(&mut batch, shared.backend.store.feature_level());
+        }
+        let long_read = reservation.as_ref().filter(|_| batch.is_interruptible());
+        let may_withdraw = has_writes || batch.is_speculative();
+        let (store, context) = (&shared.backend.store, self.context);
+        let result = if may_withdraw || long_read.is_some() {
+            let slot = Slot::default();
+            let (outcome, slot) = (store.execute_in(batch, &slot), may_withdraw.then_some(&slot));
+            Box::pin(departure::watch(context, sink, outcome, slot, long_read)).await
+        } else {
+            store.execute(batch).await
         };
+        let (duration, is_read) = (started.elapsed(), !has_writes && result.is_ok());
+        self.note_answer(&result, started, started + duration);
+        self.submitted = Submitted { duration, is_read, ..Submitted::default() };
         let mut replies = self.redirect_after_election(sink, result).await?;
         if let Some(request) = tracked {
             let report = ReadReport::take_from(&mut replies);

@@ -47,13 +47,23 @@ pub(crate) trait Sink: Send {
         protocol: Protocol,
         is_silent: bool,
     ) -> impl Future<Output = io::Result<()>> + Send {
-        if is_silent {
+        if self.hangs_up_on(&reply) {
+            self.hang_up()
+        } else if is_silent {
             large::discard(reply)
         } else {
             self.put(reply, protocol)
         }
         self.make_room()
     }
+
+    /// Returns whether the connection closes in place of this reply.
+    fn hangs_up_on(&self, _reply: &Reply) -> bool {
+        false
+    }
+
+    /// Ends the output after the replies so far. [`Sink::make_room`] then fails.
+    fn hang_up(&mut self) {}
 
     /// Starts an array whose elements are the next `length` replies.
     fn begin_array(&mut self, length: usize);
@@ -143,6 +153,11 @@ pub(crate) trait Sink: Send {
     /// Reads ahead once while a command waits, to notice a disconnect. With `may_overflow`, it also
     /// ends when the client has been stalled at the buffer limit for too long. Cancel safe.
     fn watch_input(&mut self, _may_overflow: bool) -> impl Future<Output = io::Result<()>> + Send {
+        pending()
+    }
+
+    /// Reads ahead until the client has closed its side of the stream. Cancel safe.
+    fn wait_for_eof(&mut self) -> impl Future<Output = ()> + Send {
         pending()
     }
 

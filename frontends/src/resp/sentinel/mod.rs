@@ -27,7 +27,7 @@ mod session;
 mod subscriber;
 mod topology;
 
-pub use monitor::{Options, PeerTable};
+pub use monitor::{ANNOUNCEMENT_DELAY, Options, PeerTable};
 pub use server::serve_backend;
 
 #[allow(deprecated, reason = "re-export")]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use raftkv_storage::types::NodeId;
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use super::down_times::DownTimes;
 use super::topology::{Details, Topology, has_master};
@@ -17,6 +17,12 @@ use crate::cluster::availability::Availability;
 use crate::cluster::sites::Sites;
 use crate::resp::options;
 use crate::resp::shared::ServerState;
+
+/// In forward mode, a new leader is announced this much later, if its predecessor is alive. Some
+/// libraries close their connections on the announcement, and repeat what has no reply yet. So the
+/// predecessor first answers the writes that it has started, and it starts no others for a while.
+#[doc(hidden)]
+pub const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(100);
 
 /// Settings of the Sentinel server.
 #[derive(Clone, Debug)]
@@ -76,6 +82,7 @@ pub(super) struct Monitor {
     pub(super) shared: ServerState,
     pub(super) options: Options,
     pub(super) down_times: DownTimes,
+    /// The cluster as it is announced.
     cluster: watch::Receiver<Arc<Cluster>>,
     peer_table: PeerTable,
     /// Whether the current election has outlasted the timeout. A node that is cut off then answers
@@ -84,15 +91,31 @@ pub(super) struct Monitor {
 }
 
 impl Monitor {
-    pub(super) fn new(backend: Backend, peer_table: PeerTable, options: Options) -> Self {
-        Self {
+    /// Also returns the task that feeds the monitor, which ends when the store has stopped.
+    pub(super) fn new(
+        backend: Backend,
+        peer_table: PeerTable,
+        options: Options,
+    ) -> (Self, impl Future<Output = ()>) {
+        let (mut cluster, mut feed) = (backend.store.cluster(), None);
+        if backend.store.routing() == Routing::Forward {
+            let (announced, delayed) = watch::channel(Arc::clone(&cluster.borrow()));
+            feed = Some(delay_new_leaders(std::mem::replace(&mut cluster, delayed), announced));
+        }
+        let monitor = Self {
             options,
             down_times: DownTimes::default(),
-            cluster: backend.store.cluster(),
+            cluster,
             shared: ServerState::without_observer(backend, options::Options::default(), 0),
             peer_table,
             is_election_overdue: watch::Sender::new(false),
-        }
+        };
+        (monitor, async {
+            match feed {
+                Some(feed) => feed.await,
+                None => std::future::pending().await,
+            }
+        })
     }
 
     /// Times each election. Returns when the store has stopped.
@@ -155,6 +178,31 @@ impl Monitor {
             services,
             routing: self.shared.backend.store.routing(),
             local_host,
+        }
+    }
+}
+
+/// Copies the cluster's updates, but prolongs an election by [`ANNOUNCEMENT_DELAY`] if it has
+/// replaced a leader that is alive.
+async fn delay_new_leaders(
+    mut updates: watch::Receiver<Arc<Cluster>>,
+    announced: watch::Sender<Arc<Cluster>>,
+) {
+    let mut latest = announced.borrow().leader.or(announced.borrow().last_leader);
+    loop {
+        let cluster = Arc::clone(&updates.borrow_and_update());
+        let former = std::mem::replace(&mut latest, cluster.leader.or(cluster.last_leader));
+        let is_alive = |id| id == cluster.node || cluster.member(id).is_some_and(|it| it.live);
+        if cluster.leader.is_some() && former != latest && former.is_some_and(is_alive) {
+            let electing =
+                Cluster { leader: None, last_leader: former, ..Cluster::clone(&cluster) };
+            announced.send_replace(Arc::new(electing));
+            sleep(ANNOUNCEMENT_DELAY).await;
+            continue;
+        }
+        announced.send_replace(cluster);
+        if updates.changed().await.is_err() {
+            return;
         }
     }
 }

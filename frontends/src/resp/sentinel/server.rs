@@ -53,9 +53,11 @@ pub async fn serve_backend(
     stop: impl Future<Output = ()>,
 ) {
     let port = Port::new("Sentinel", encode_error, tls);
-    let monitor = Arc::new(Monitor::new(backend, peer_table, options));
+    let (monitor, feed) = Monitor::new(backend, peer_table, options);
+    let monitor = Arc::new(monitor);
     tokio::select! {
         () = stop => {}
+        () = feed => {}
         () = monitor.time_elections() => {}
         () = record_down_times(&monitor) => {}
         _ = listen(listener, &port, &monitor) => {}

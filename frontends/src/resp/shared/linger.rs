@@ -1,7 +1,7 @@
 //! Limits of the lingering close.
 //!
 //! Closing a socket with unread input resets the connection, and a client that is still sending
-//! would never see its error. So its input is discarded first, within a server-wide rate limit.
+//! would never see its last replies. So its input is discarded first, within a server-wide rate limit.
 
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};
@@ -14,17 +14,20 @@ pub(crate) struct LingerLimits {
     pub(crate) malformed: Allowance,
     /// Covers the largest argument that Redis accepts.
     pub(crate) oversized: Allowance,
+    /// For a connection that the node closes although the client has done nothing wrong.
+    pub(crate) stopping: Allowance,
 }
 
 impl Default for LingerLimits {
     fn default() -> Self {
-        let allowance = |bytes_per_second, burst_bytes, seconds| Allowance {
+        let allowance = |bytes_per_second, burst_bytes, milliseconds| Allowance {
             limiter: Mutex::new(RateLimiter::new(bytes_per_second, burst_bytes)),
-            time: Duration::from_secs(seconds),
+            time: Duration::from_millis(milliseconds),
         };
         Self {
-            malformed: allowance(4 << 20, 16 << 20, 1),
-            oversized: allowance(32 << 20, 512 << 20, 30),
+            malformed: allowance(4 << 20, 16 << 20, 1_000),
+            oversized: allowance(32 << 20, 512 << 20, 30_000),
+            stopping: allowance(32 << 20, 64 << 20, 100),
         }
     }
 }

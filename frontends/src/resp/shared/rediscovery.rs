@@ -3,7 +3,7 @@
 //! | Clients | Look for another node after | Handled by |
 //! |---|---|---|
 //! | Sentinel clients | a lost connection; they do not follow MOVED | [`Demotion`] |
-//! | Those behind a load balancer | a lost connection | [`watch_outages`], [`Referral`] |
+//! | Clients in forward mode | a lost connection | [`watch_outages`], [`hangs_up`] |
 //! | Cluster clients | MOVED; many ignore CLUSTERDOWN and a single lost connection | [`Referral`] |
 //!
 //! Commands in progress still get their results. HTTP requests are not affected.
@@ -11,6 +11,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::{Flags, Spec};
 use raftkv_storage::log::info;
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::watch;
@@ -21,6 +23,7 @@ use crate::backend::topology::{Topology, is_out_of_service};
 use crate::backend::{Backend, Routing};
 use crate::cluster::availability::{Availability, Hold};
 use crate::cluster::{Cluster, Member, Role};
+use crate::resp::errors;
 
 /// For how long after a leader change clients may still arrive with the old address.
 const STALE_ADDRESS_PERIOD: Duration = Duration::from_secs(5);
@@ -28,6 +31,28 @@ const STALE_ADDRESS_PERIOD: Duration = Duration::from_secs(5);
 const REFERRAL_INTERVAL: Duration = Duration::from_secs(2);
 
 type Updates = watch::Receiver<Arc<Cluster>>;
+
+/// Returns whether a client's connection is closed in place of this reply. `spec` is the command,
+/// if this node has run it by itself.
+///
+/// A client in forward mode must see what it would see of a Redis that is down. Libraries reconnect
+/// and go on after a lost connection, but pass CLUSTERDOWN and TIMEOUT to the application, and
+/// their workers then exit. They do expect LOADING, except from a subscription command.
+#[inline]
+pub(crate) fn hangs_up(client: &Client, reply: &Reply, spec: Option<&Spec>) -> bool {
+    let Reply::Error(text) = reply else { return false };
+    let subscribes = spec.is_some_and(|it| it.is_session() && it.flags.contains(Flags::PUBSUB));
+    (errors::is_outage(text) || subscribes && text.starts_with(b"LOADING "))
+        && client.info().expects_standalone
+}
+
+/// Returns whether a client in forward mode should be disconnected soon, rather than wait for a
+/// leader until its request times out.
+#[cold]
+pub(crate) fn is_down_for(client: &Client, backend: &Backend) -> bool {
+    let expects_standalone = client.info().expects_standalone;
+    expects_standalone && is_out_of_service(backend)
+}
 
 /// Publishes when an outage begins and ends. Closes the connections of a node that has served, once
 /// it is fenced or in an outage. Returns when the store has stopped.
@@ -74,7 +99,8 @@ fn disconnect_all(registry: &Registry) -> usize {
     clients.len()
 }
 
-/// Redirects or disconnects one client that keeps using a node that is out of service.
+/// In redirect mode, redirects or disconnects a client that keeps using a node that is out of
+/// service.
 ///
 /// The client first gets CLUSTERDOWN. If it comes back, it gets MOVED to the likeliest member,
 /// which makes it fetch the slot map again. It gets that at most once per interval, so two nodes
@@ -98,7 +124,7 @@ impl Referral {
     pub(crate) fn target(&mut self, backend: &Backend, client: &Client) -> Option<Member> {
         let is_due = self.is_due(backend);
         self.is_referring = Some(is_due);
-        if !is_due || backend.store.routing() == Routing::Forward {
+        if !is_due {
             return None;
         }
         let (cluster, host) = (backend.cluster(), client.local_host());
@@ -107,15 +133,12 @@ impl Referral {
 
     /// Records the refusal of a pipeline. A client that may not follow MOVED is disconnected.
     pub(crate) fn end_pipeline(&mut self, backend: &Backend, client: &Client, error: &Error) {
-        let is_forwarding = backend.store.routing() == Routing::Forward;
-        let is_down =
-            *error == Error::NoLeader || is_forwarding && matches!(error, Error::NotLeader { .. });
-        if !is_down || !is_out_of_service(backend) {
+        if *error != Error::NoLeader || !is_out_of_service(backend) {
             *self = Self::default();
             return;
         }
         let is_due = self.is_due(backend);
-        if is_due && (is_forwarding || backend.services.has_sentinel) {
+        if is_due && backend.services.has_sentinel {
             client.ask_to_stop();
         }
         let due_at = self.due_at.filter(|_| !is_due).unwrap_or(Instant::now() + REFERRAL_INTERVAL);
@@ -154,7 +177,8 @@ impl Demotion {
     /// Disconnects a client whose command was refused because the master has moved.
     pub(crate) fn handle_error(&self, client: &Client, error: &Error) {
         let is_stopping = *error == Error::Unavailable(Unavailable::Stopping);
-        if !is_stopping && !matches!(error, Error::NotLeader { .. } | Error::NoLeader) {
+        let has_moved = is_stopping || matches!(error, Error::NotLeader { .. } | Error::NoLeader);
+        if !has_moved || client.info().expects_standalone {
             return;
         }
         let phase = *self.phase.borrow();

@@ -144,6 +144,8 @@ pub(crate) struct ClientInfo {
     pub(crate) is_monitor: bool,
     /// Whether it is an HTTP request rather than a connection.
     pub(crate) is_direct: bool,
+    /// Whether it is a network client that takes this node for a standalone Redis.
+    pub(crate) expects_standalone: bool,
     pub(crate) db: DbIndex,
     /// The login, if any. It names the current user.
     pub(crate) caller: Option<Arc<Caller>>,
@@ -181,6 +183,7 @@ impl Default for ClientInfo {
             is_no_touch: false,
             is_monitor: false,
             is_direct: false,
+            expects_standalone: false,
             db: DbIndex::ZERO,
             caller: None,
             leader_term: None,
@@ -283,7 +286,7 @@ impl Client {
     }
 
     /// Ends the connection after the requests that it has read.
-    pub(super) fn ask_to_stop(&self) {
+    pub(crate) fn ask_to_stop(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         self.signal(&self.is_notified);
     }

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftkv_frontends::resp::sentinel::ANNOUNCEMENT_DELAY;
 use raftkv_frontends::{Followers, Routing};
+use raftkv_replica::event_loop::Withdrawal;
 use raftkv_replica::router::{Frame, JobId, Output, Router};
 use raftkv_replica::{Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::admin::AdminEntry;
@@ -18,7 +20,7 @@ use tokio::time::Instant;
 use super::blocked::BlockedClients;
 use super::followers::RelayedProgress;
 use super::offers::{Grant, Offers, Waiting};
-use super::pending::{Submission, has_left};
+use super::pending::Submission;
 use super::replies::Replies;
 use crate::requests::group_commit::BatchId;
 use crate::requests::request::{BlockedClient, BlockingRequest, Request, Ticket};
@@ -33,8 +35,7 @@ struct RoutedBatch {
     _permit: Option<OwnedSemaphorePermit>,
     /// The request's working memory. The connection shares it until the replies are sent.
     reservation: Option<Reservation>,
-    /// When it arrived, if it runs on the leader's script thread and has not been withdrawn.
-    script_since: Option<Instant>,
+    since: Instant,
 }
 
 /// The router, and everything that waits for its output.
@@ -58,6 +59,11 @@ impl Forwarding {
     pub(crate) fn new(mut router: Router, streams: Streams, shared: Arc<NodeShared>) -> Self {
         if shared.routing == Routing::Forward {
             router.keep_link_open();
+            if shared.has_sentinel {
+                // The election timeout stands for the time in which a message reaches any client.
+                let hold = ANNOUNCEMENT_DELAY + shared.availability.borrow().election_timeout;
+                router.hold_after_leading(hold.as_millis().try_into().unwrap_or(u64::MAX));
+            }
         }
         let (finished, outcomes) = mpsc::unbounded_channel();
         Self {
@@ -109,21 +115,30 @@ impl Forwarding {
         let id = self.next_id();
         let is_whole = !replica.keyspace().shorten_for_routing(&mut batch);
         let reservation = batch.reservation().cloned();
-        let script_since = batch.is_speculative().then_some(now);
         self.router.submit(id, batch, replica);
         if let Some(position) = self.router.position(id).filter(|_| is_whole) {
             batch_id.place(&reply, position);
         }
-        let batch = RoutedBatch { reply, batch_id, _permit: permit, reservation, script_since };
+        let batch = RoutedBatch { reply, batch_id, _permit: permit, reservation, since: now };
         self.batches.insert(id, batch);
     }
 
-    /// Withdraws the scripts that have not started, if their clients have left.
-    pub(super) fn withdraw_scripts(&mut self, now: Instant) {
-        for (id, RoutedBatch { reply, reservation, script_since, .. }) in &mut self.batches {
-            if script_since.take_if(|it| has_left(reply, reservation.as_ref(), *it, now)).is_some()
-            {
-                self.router.abandon(*id);
+    /// Returns whether a batch has been waiting since before `time`.
+    pub(super) fn has_older(&self, time: Instant) -> bool {
+        self.batches.values().any(|batch| batch.since < time)
+    }
+
+    /// Withdraws the commands of clients that have left, unless they have started.
+    pub(super) fn withdraw(&mut self) {
+        // A connection withdraws its newest batch first. If a pass has removed its command from a
+        // merged batch, the next pass is sure to find the batches that must not run without it.
+        let mut is_complete = false;
+        while !std::mem::replace(&mut is_complete, true) {
+            for (id, RoutedBatch { reply, .. }) in &mut self.batches {
+                if let Some(withdrawal) = reply.take_withdrawal(&self.router) {
+                    is_complete &= withdrawal == Withdrawal::Whole;
+                    self.router.withdraw(*id, &withdrawal);
+                }
             }
         }
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::{Error, Unavailable};
+use raftkv_replica::router::Router;
 use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
@@ -91,7 +92,22 @@ impl MemoryQueue {
         Some((request, unblock))
     }
 
-    /// Drops the requests of clients that have left, and rejects those that have waited for
+    /// Rejects the batches whose clients have left, wherever they stand.
+    pub(super) fn withdraw(&mut self, router: &Router) {
+        for lane in &mut self.lanes {
+            for mut waiting in std::mem::take(lane) {
+                if let Request::Execute { batch, reply, .. } = &mut waiting.request
+                    && reply.withdraw_from(batch, router)
+                {
+                    reject(waiting.request, Unavailable::Busy);
+                } else {
+                    lane.push_back(waiting);
+                }
+            }
+        }
+    }
+
+    /// Drops the first requests if their clients have left, and rejects those that have waited for
     /// `timeout` in a lane that did not move.
     pub(super) fn expire(&mut self, now: Instant, timeout: Duration) {
         for (lane, advanced_at) in self.lanes.iter_mut().zip(self.advanced_at) {

@@ -9,6 +9,8 @@
 //! A local request takes the router's branch if it may need forwarding. It passes group commit
 //! first, so a follower sends one packet per batch. On the leader, forwarded requests share batches
 //! with all others. After group commit, a request that needs much working memory waits for it.
+//!
+//! A write whose client has left is withdrawn from whichever stage it waits in, and never starts.
 
 mod blocked;
 mod followers;
@@ -24,7 +26,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::{Error, Unavailable};
-use raftkv_replica::event_loop::{Admission, Capacity};
+use raftkv_raft::Role;
+use raftkv_replica::event_loop::{Admission, Capacity, WITHDRAWN};
+use raftkv_replica::router::LONG_PAUSE_MS;
 use raftkv_replica::{Effects, Input, Replica};
 use raftkv_storage::types::NodeId;
 use raftkv_transport::forward;
@@ -46,6 +50,8 @@ use replies::Replies;
 /// The maximum of postponed writes retried per iteration: more than usually arrive in one, so that
 /// the queue drains.
 const RETRIES_MAX: usize = 4096;
+/// The stages are searched for clients that have left only while a request has waited this long.
+const WITHDRAWAL_AGE: Duration = Duration::from_millis(30);
 
 /// The parts of the node that the pipeline uses during one iteration.
 pub(super) struct PipelineContext<'a> {
@@ -53,7 +59,9 @@ pub(super) struct PipelineContext<'a> {
     pub(super) disk: &'a Disk,
     pub(super) snapshots: &'a Snapshots,
     pub(super) workers: &'a Workers,
+    /// The start of the iteration, and [`clock::now_us`] at that time.
     pub(super) now: Instant,
+    pub(super) now_us: u64,
 }
 
 impl PipelineContext<'_> {
@@ -146,7 +154,41 @@ impl RequestPipeline {
     }
 
     pub(super) fn note_pause(&mut self, pause: Duration) {
-        self.forwarding.router.note_pause(pause.as_millis().try_into().unwrap_or(u64::MAX));
+        let paused_ms = pause.as_millis().try_into().unwrap_or(u64::MAX);
+        self.forwarding.router.note_pause(paused_ms);
+        if paused_ms >= LONG_PAUSE_MS {
+            self.shared.disruptions.note_pause(pause);
+        }
+    }
+
+    /// Returns whether writes wait for a leader, or for the end of a hold of the router.
+    fn is_disrupted(&self, replica: &Replica) -> bool {
+        self.forwarding.router.is_holding_writes() || replica.raft().leader().is_none()
+    }
+
+    /// Withdraws the writes of clients that have left from all stages.
+    fn withdraw(&mut self, context: &mut PipelineContext<'_>) {
+        let old = context.now.checked_sub(WITHDRAWAL_AGE).unwrap_or(context.now);
+        if self.is_disrupted(context.replica) || self.forwarding.has_older(old) {
+            self.forwarding.withdraw();
+        }
+        let router = &self.forwarding.router;
+        if self.pending.has_older(old) {
+            self.pending.withdraw(context.replica, router);
+        }
+        self.memory.withdraw(router);
+        self.admission.withdraw(|write| write.reply.withdraw_from(&mut write.batch, router));
+    }
+
+    /// Returns the capacity for writes, which also wait during a hold of the router.
+    fn capacity(&self, context: &PipelineContext<'_>) -> Capacity {
+        match context.capacity() {
+            Capacity::Available if self.forwarding.router.is_holding_writes() => {
+                let leads = context.replica.raft().role() == Role::Leader;
+                if leads { Capacity::Yielding } else { Capacity::Available }
+            }
+            capacity => capacity,
+        }
     }
 
     pub(super) fn leader_silence_ms(&self) -> Option<u64> {
@@ -158,10 +200,9 @@ impl RequestPipeline {
         self.admission.report_disk(context.disk_capacity(), context.replica, context.now);
         let data_bytes = context.replica.keyspace().used_memory();
         self.shared.working_memory.set_limit(self.shared.limits.working_memory_bytes(data_bytes));
+        self.withdraw(context);
         self.memory.expire(context.now, request_timeout);
         self.pending.expire(context.now, request_timeout);
-        self.pending.withdraw_scripts(context.replica, context.now);
-        self.forwarding.withdraw_scripts(context.now);
         self.forwarding.tick(context.replica, request_timeout);
         self.memory.yield_to_replies(self.forwarding.lacks_memory());
     }
@@ -185,9 +226,21 @@ impl RequestPipeline {
         if !self.batch.is_empty() {
             // Other threads add requests while this one is stalled. With the time from the start of
             // the iteration, their TTLs would start before they were sent.
-            context.replica.handle(Input::Clocks(clock::wall_ms(), clock::now_us()));
+            let now_us = clock::now_us();
+            context.replica.handle(Input::Clocks(clock::wall_ms(), now_us));
+            let stall_us = now_us.saturating_sub(context.now_us);
+            if stall_us >= LONG_PAUSE_MS * 1_000 {
+                self.note_pause(Duration::from_micros(stall_us));
+            }
         }
         while let Some((mut request, batch_id)) = self.batch.pop_front() {
+            if let Request::Execute { batch, reply, .. } = &mut request
+                && reply.withdraw_from(batch, &self.forwarding.router)
+                && let Request::Execute { reply, .. } = request
+            {
+                self.replies.send(reply, Err(WITHDRAWN), batch_id);
+                continue;
+            }
             if let Some(parts) = request.unmerge(context.replica) {
                 self.replies.record(batch_id);
                 parts.into_iter().for_each(|part| self.dispatch(part, BatchId::None, context));
@@ -205,7 +258,7 @@ impl RequestPipeline {
         self.admission.observe(context.capacity(), context.now);
         self.admission.report_disk(context.disk_capacity(), context.replica, context.now);
         for _ in 0..RETRIES_MAX {
-            match self.admission.retry(context.capacity(), context.now) {
+            match self.admission.retry(self.capacity(context), context.now) {
                 ControlFlow::Continue(Some(write)) => {
                     self.pending.submit(context.replica, write, context.now);
                 }
@@ -244,6 +297,7 @@ impl RequestPipeline {
         self.followers.publish(context.replica.raft());
         self.needs_iteration = false;
         self.forwarding.advance(context.replica, is_listening);
+        self.shared.disruptions.set_active(self.is_disrupted(context.replica));
         if let Some(observer) = self.shared.observer.get() {
             self.forwarding.early_replies().for_each(|it| observer.reply_overtakes_changes(it));
         }
@@ -312,7 +366,7 @@ impl RequestPipeline {
         let now = context.now;
         if !submission.batch.has_writes() {
             self.pending.submit(context.replica, submission, now);
-        } else if let Some(write) = self.admission.admit(submission, context.capacity(), now) {
+        } else if let Some(write) = self.admission.admit(submission, self.capacity(context), now) {
             self.pending.submit(context.replica, write, now);
         }
     }

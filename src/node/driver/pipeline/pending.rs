@@ -4,8 +4,8 @@
 
 use raftkv_frontends::{Error, Unavailable};
 use raftkv_raft::Role;
-use raftkv_replica::event_loop::QueuedWrite;
-use raftkv_replica::router::JobId;
+use raftkv_replica::event_loop::{QueuedWrite, Withdrawal};
+use raftkv_replica::router::{JobId, Router};
 use raftkv_replica::{OffloadedReads, Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::memory::Reservation;
@@ -20,21 +20,6 @@ use crate::requests::group_commit::BatchId;
 use crate::requests::request::{BlockedClient, Ticket, timeout_error};
 use crate::requests::responder::Responder;
 
-/// The age at which a script whose client has left is withdrawn, unless it has started. A client
-/// that has only half-closed its connection looks the same, and still waits for the reply.
-const WITHDRAWAL_AGE: Duration = Duration::from_secs(1);
-
-/// Returns whether the client of a batch that arrived at `since` is taken to have left.
-pub(super) fn has_left(
-    reply: &Responder,
-    reservation: Option<&Reservation>,
-    since: Instant,
-    now: Instant,
-) -> bool {
-    now - since >= WITHDRAWAL_AGE
-        && (reservation.is_some_and(Reservation::is_abandoned) || reply.is_closed())
-}
-
 /// A batch that has not reached the replica yet.
 #[derive(Debug)]
 pub(super) struct Submission {
@@ -47,10 +32,6 @@ pub(super) struct Submission {
 impl QueuedWrite for Submission {
     fn reject(self, reason: Unavailable) {
         self.reply.send(Err(Error::Unavailable(reason)));
-    }
-
-    fn is_abandoned(&self) -> bool {
-        self.reply.is_closed()
     }
 }
 
@@ -117,7 +98,7 @@ impl PendingRequests {
         self.blocked.job(id)
     }
 
-    /// Cancels a blocking command, or a job with scripts. It stays pending until the replica
+    /// Cancels a blocking command, or a job that has not started. It stays pending until the replica
     /// reports its outcome.
     pub(super) fn unblock(&self, replica: &mut Replica, ticket: Ticket) {
         let Some(id) = self.blocked.request(ticket).or_else(|| self.batch_of(ticket)) else {
@@ -132,15 +113,21 @@ impl PendingRequests {
         self.batches.iter().find(|(_, batch)| is_it(batch)).map(|(id, _)| *id)
     }
 
-    /// Withdraws the scripts that have not started, if their clients have left. The router does so
-    /// for its jobs.
-    pub(super) fn withdraw_scripts(&self, replica: &mut Replica, now: Instant) {
-        if !replica.is_running_scripts() {
-            return;
-        }
-        for (id, InFlight { reply, reservation, since, .. }) in &self.batches {
-            if !reply.is_job() && has_left(reply, reservation.as_ref(), *since, now) {
-                replica.stop_waiting(*id);
+    /// Returns whether a batch has been waiting since before `time`.
+    pub(super) fn has_older(&self, time: Instant) -> bool {
+        self.batches.values().any(|batch| batch.since < time)
+    }
+
+    /// Withdraws the commands of clients that have left, unless they have started. The router does
+    /// so for its jobs.
+    pub(super) fn withdraw(&mut self, replica: &mut Replica, router: &Router) {
+        for (id, InFlight { reply, .. }) in
+            self.batches.iter_mut().filter(|it| !it.1.reply.is_job())
+        {
+            match reply.take_withdrawal(router) {
+                Some(Withdrawal::Whole) => replica.stop_waiting(*id),
+                Some(Withdrawal::Commands(positions)) => replica.remove_merged(*id, &positions),
+                None => {}
             }
         }
     }

@@ -175,14 +175,14 @@ impl GroupCommit {
         let gate = if is_write { &mut state.writes } else { &mut state.reads };
         if may_merge
             && state.is_open[usize::from(is_write)]
-            && let Some(Request::Execute { batch: group, reply: Responder::Slots(all), .. }) =
+            && let Some(Request::Execute { batch: group, reply: Responder::Slots(all, _), .. }) =
                 gate.last_mut()
             && state.merger.merge(group, batch)
         {
             all.push(recipient);
             gate.add_client(now);
         } else {
-            let (batch, reply) = (std::mem::take(batch), Responder::Slots(vec![recipient]));
+            let (batch, reply) = (std::mem::take(batch), Responder::of_client(recipient));
             state.add(Request::Execute { batch, reply, permit }, now);
             state.is_open[usize::from(is_write)] = may_merge;
         }

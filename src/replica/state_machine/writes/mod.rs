@@ -394,12 +394,17 @@ impl Writes {
 
 /// Blocked clients.
 impl Writes {
-    /// Ends the wait of a blocked client, or withdraws a script that has not started.
+    /// Ends the wait of a blocked client, or withdraws a request that has not started.
     pub(super) fn cancel(&mut self, request: RequestId, outbox: &mut Outbox) {
         match self.blocked.call(request) {
             Some(_) => self.blocked.cancel(request, outbox),
             None => self.scripts.withdraw(request, outbox),
         }
+    }
+
+    /// Returns the batch of a write that waits for a script job, or for evictions.
+    pub(super) fn held_write(&mut self, request: RequestId) -> Option<&mut Batch> {
+        self.scripts.held_write(request)
     }
 
     /// Returns whether blocked clients can be retried now. A deposed leader redirects them at the

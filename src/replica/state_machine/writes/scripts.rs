@@ -320,7 +320,14 @@ impl Scripts {
         } else if let Some(at) = self.queue.iter().position(|queued| queued.request == request) {
             self.queue.remove(at);
             outbox.respond(request, Err(Error::Unavailable(Unavailable::Busy)));
+        } else if let Some(at) = self.held_writes.iter().position(|held| held.0 == request) {
+            self.held_writes.remove(at);
+            outbox.respond(request, Err(Error::Unavailable(Unavailable::Busy)));
         }
+    }
+
+    pub(super) fn held_write(&mut self, request: RequestId) -> Option<&mut Batch> {
+        self.held_writes.iter_mut().find(|held| held.0 == request).map(|held| &mut held.1)
     }
 
     /// After a job, refuses the withdrawn requests, and those that repeat a killed one. A client

@@ -6,7 +6,7 @@ use raftkv_raft::{Options, Role};
 use raftkv_replica::limits::Limits;
 use raftkv_replica::router::{Frame, JobId, Output, Progress, Router, Tag, ToFollower};
 use raftkv_replica::{Input, Outcome, Replica, RequestId, ScriptWork, Settings};
-use raftkv_storage::keyspace::command::{Position, lookup};
+use raftkv_storage::keyspace::command::{Batch, Position, lookup};
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
@@ -92,9 +92,13 @@ impl Routed {
     }
 
     pub(super) fn submit(&mut self, at: NodeId, commands: &str) -> RequestId {
+        self.submit_batch(at, batch(commands))
+    }
+
+    pub(super) fn submit_batch(&mut self, at: NodeId, batch: Batch) -> RequestId {
         let id = self.next_id();
         let Node { router, replica, .. } = self.node(at);
-        router.submit(id, batch(commands), replica);
+        router.submit(id, batch, replica);
         self.settle();
         id
     }

@@ -1,6 +1,7 @@
 //! Tests of request routing, on an in-memory cluster.
 
 mod blocking;
+mod departures;
 mod harness;
 mod listening;
 mod offers;

@@ -4,7 +4,7 @@
 //! to. The fast path then gives up. The slow path runs the step, and resumes after it.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
@@ -160,7 +160,9 @@ impl Dispatcher<'_> {
         if caller.is_some_and(|it| it.user().authorize(spec, args).is_ok()) {
             pipeline.begin_subscription_change(self.context);
         }
+        let started = Instant::now();
         let checked = self.gate.authorize(&mut self.session, &call.command, args).await;
+        self.executor.note_wait(started.elapsed());
         if let Some(error) = checked.as_ref().err().and_then(|it| self.executor.error_behind(it)) {
             self.stop_pipeline(sink, pipeline, call, &error).await?;
         }

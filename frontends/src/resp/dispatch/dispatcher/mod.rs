@@ -124,7 +124,8 @@ impl<'a> Dispatcher<'a> {
 
     /// Lets commands run again after a refusal.
     pub(crate) fn end_pipeline(&mut self) {
-        if let Some(error) = self.executor.failure().filter(|_| !self.session.is_standalone) {
+        let is_redirected = !self.session.is_standalone && !self.context.shared.is_standalone();
+        if let Some(error) = self.executor.failure().filter(|_| is_redirected) {
             self.referral.end_pipeline(&self.context.shared.backend, self.context.client, &error);
         }
         self.executor.end_pipeline();
@@ -445,12 +446,13 @@ impl<'a> Dispatcher<'a> {
 
     /// Records a command that has run outside a batch, and shows it to monitors.
     fn finish_local(
-        &self,
+        &mut self,
         pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         status: CallStatus,
         duration: Duration,
     ) {
+        self.executor.note_wait(duration);
         self.recorder().record(call.words(call.command.resolved), status, duration);
         pipeline.show(self.context, self.session.db, call);
     }

@@ -28,6 +28,7 @@ use crate::resp::codec::encode;
 use crate::resp::options::Options;
 use crate::resp::session::Session;
 use crate::resp::shared::pubsub::PendingChange;
+use crate::resp::shared::rediscovery;
 use crate::services::metrics::slowlog::Words;
 
 pub(crate) use replies::Started;
@@ -88,6 +89,8 @@ enum ReplySource {
     Messages(u64),
     /// No reply, but a command to show to monitors.
     Monitor(Box<HeldLine>),
+    /// No reply, but the end of the connection.
+    HangUp,
 }
 
 impl ReplySource {
@@ -96,7 +99,11 @@ impl ReplySource {
         match self {
             Self::Store(_) => 1,
             Self::Deferred(deferred) => deferred.store_replies(),
-            Self::Local(_) | Self::Unencoded | Self::Messages(_) | Self::Monitor(_) => 0,
+            Self::Local(_)
+            | Self::Unencoded
+            | Self::Messages(_)
+            | Self::Monitor(_)
+            | Self::HangUp => 0,
         }
     }
 
@@ -313,7 +320,9 @@ impl PipelineBatch {
         is_silent: bool,
     ) {
         context.shared.stats.note_reply(&reply);
-        if is_silent {
+        if rediscovery::hangs_up(context.client, &reply, Some(session.last_command)) {
+            return self.order.push(ReplySource::HangUp);
+        } else if is_silent {
             return;
         }
         if let Some(local) = &mut self.unencoded {

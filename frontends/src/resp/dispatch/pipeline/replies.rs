@@ -136,7 +136,9 @@ impl PipelineBatch {
                     sink.put(reply.expect("it was added"), session.protocol);
                 }
                 Some(ReplySource::Monitor(line)) => line.show(Recorder(context)),
-                Some(ReplySource::Deferred(_) | ReplySource::Messages(_)) => break,
+                Some(ReplySource::Deferred(_) | ReplySource::Messages(_) | ReplySource::HangUp) => {
+                    break;
+                }
                 None => {
                     self.clear();
                     return true;
@@ -226,6 +228,10 @@ impl PipelineBatch {
                 Replier { context, session, gate, executor, submitter, sink }.reply(&deferred).await
             }
             ReplySource::Messages(end) => sink.send_messages(end, session.protocol).await,
+            ReplySource::HangUp => {
+                sink.hang_up();
+                sink.make_room().await
+            }
             _ => unreachable!("the other replies need no wait"),
         }
     }

@@ -103,6 +103,21 @@ impl Encoder {
         self.len -= count;
     }
 
+    /// Undoes [`Encoder::take_command`] for the writes at these positions. Each write has its own
+    /// marker for the database.
+    pub(super) fn remove_writes(&mut self, positions: &[usize]) {
+        let mut kept = self.entry[..HEADER_BYTES].to_vec();
+        let mut commands = Commands::new(&self.entry[HEADER_BYTES..]);
+        for position in 0..self.len {
+            let from = commands.rest;
+            commands.skip().expect("a batch decodes its own encoding");
+            if !positions.contains(&position) {
+                kept.extend_from_slice(&from[..from.len() - commands.rest.len()]);
+            }
+        }
+        (self.entry, self.len) = (kept, self.len - positions.len());
+    }
+
     /// Returns what two encoders must have in common for [`Encoder::take_command`].
     pub(super) fn kind(&self) -> (bool, DbIndex, FeatureLevel) {
         (self.entry.is_empty(), self.encoded_db, self.required_level)

@@ -57,6 +57,14 @@ impl Merger {
 }
 
 impl Batch {
+    /// Removes the commands at these positions from a merged batch of writes. At least one command
+    /// must remain.
+    #[doc(hidden)]
+    pub fn remove_merged(&mut self, positions: &[usize]) {
+        assert!(self.has_writes() && positions.len() < self.len(), "a write must remain");
+        self.encoder.remove_writes(positions);
+    }
+
     #[inline]
     fn mergeable_key(&self) -> Option<NonZeroU32> {
         // Reads that fall back on the leader would share a limit on their replies.

@@ -1,0 +1,120 @@
+//! Departure: decides that a client has left, so that its waiting writes never start.
+//!
+//! A library that gives up on a request closes its connection, and repeats the request on a new
+//! one. But a client that has only half-closed its connection looks the same, and still waits for
+//! its replies. So the end of the input counts as a departure only if the client had a reason to
+//! give up: the node is [disrupted](crate::disruptions), or a request has waited for
+//! [`GRACE_PERIOD`].
+//!
+//! The store then refuses the requests that it has not started, which stops the rest of the
+//! pipeline. All other requests still get their replies.
+
+use std::future::pending;
+use std::time::{Duration, Instant};
+
+use raftkv_storage::keyspace::memory::Reservation;
+use raftkv_storage::outcome::{Error, Unavailable};
+use tokio::time::sleep;
+
+use super::context::ClientContext;
+use super::sink::Sink;
+use crate::backend::Slot;
+
+/// The error of a write that has not started, because its client has left.
+pub(super) const WITHDRAWN: Error = Error::Unavailable(Unavailable::Busy);
+/// On a node that is not disrupted, no client is taken to have left before it has waited so long.
+const GRACE_PERIOD: Duration = Duration::from_secs(1);
+/// After a wait of this length, a connection reads ahead to find the end of its input.
+pub(crate) const LONG_WAIT: Duration = Duration::from_millis(100);
+/// How long after a retransmitted request the end of its connection may arrive.
+pub(super) const ROUND_TRIP: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The reasons for which a connection's next write may be one whose client has left already.
+#[derive(Debug)]
+pub(super) struct Doubts {
+    /// The end and the length of the last wait of more than [`LONG_WAIT`].
+    long_wait: Option<(Instant, Duration)>,
+    /// The number of the process's pauses before the connection's last write.
+    pauses: u64,
+}
+
+impl Doubts {
+    pub(super) fn new(context: ClientContext<'_>) -> Self {
+        Self { long_wait: None, pauses: context.shared.backend.services.disruptions.pauses() }
+    }
+
+    #[inline]
+    pub(super) fn note_wait(&mut self, length: Duration, ended: impl FnOnce() -> Instant) {
+        if length > LONG_WAIT {
+            self.long_wait = Some((ended(), length));
+        }
+    }
+
+    /// Returns whether the next write has waited behind another request for so long that its client
+    /// may have left. A blocking command takes an element, so a short wait is enough for it.
+    #[inline]
+    pub(super) fn has_waited(&self, is_blocking: bool) -> bool {
+        self.long_wait.is_some_and(|(ended, length)| {
+            (is_blocking || length >= GRACE_PERIOD) && ended.elapsed() < LONG_WAIT
+        })
+    }
+
+    /// Returns whether the process has been paused since the last write.
+    #[inline]
+    pub(super) fn has_paused(&self, context: ClientContext<'_>) -> bool {
+        self.pauses != context.shared.backend.services.disruptions.pauses()
+    }
+
+    /// Returns whether the next write may have been sent during a pause. Only the first one can.
+    pub(super) fn take_pause(&mut self, context: ClientContext<'_>) -> bool {
+        let disruptions = &context.shared.backend.services.disruptions;
+        let pauses = disruptions.pauses();
+        std::mem::replace(&mut self.pauses, pauses) != pauses
+            && disruptions.expects_retransmissions()
+    }
+}
+
+/// Completes once the client has left, which has `waited` for a request so far.
+pub(crate) async fn wait(context: ClientContext<'_>, sink: &mut impl Sink, waited: Duration) {
+    let deadline = tokio::time::Instant::now() + GRACE_PERIOD.saturating_sub(waited);
+    sink.wait_for_eof().await;
+    let disruptions = &context.shared.backend.services.disruptions;
+    while !disruptions.is_active() && tokio::time::Instant::now() < deadline {
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Abandons a reservation on drop, which also covers a killed client or a cancelled HTTP request.
+struct Guard<'a>(&'a Reservation);
+
+impl Drop for Guard<'_> {
+    fn drop(&mut self) {
+        self.0.abandon();
+    }
+}
+
+/// Waits for the outcome of a batch. If the client leaves, withdraws the batch through `slot`, and
+/// stops a long read through its `reservation`.
+pub(super) async fn watch<T>(
+    context: ClientContext<'_>,
+    sink: &mut impl Sink,
+    outcome: impl Future<Output = T>,
+    slot: Option<&Slot>,
+    reservation: Option<&Reservation>,
+) -> T {
+    let guard = reservation.map(Guard);
+    let watch = async move {
+        let delay = if slot.is_some() { LONG_WAIT } else { GRACE_PERIOD };
+        sleep(delay).await;
+        wait(context, sink, delay).await;
+        slot.into_iter().for_each(Slot::withdraw);
+        drop(guard);
+        pending::<T>().await
+    };
+    tokio::select! {
+        biased;
+        outcome = outcome => outcome,
+        never = watch => never,
+    }
+}
