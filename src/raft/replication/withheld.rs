@@ -34,8 +34,8 @@ impl Raft {
         }
     }
 
-    /// Lowers the index up to which an AppendEntries or a heartbeat lets its receiver commit.
-    /// `lower` gets that index, and must not return a higher one.
+    /// Lowers the index up to which a message lets its receiver commit. `lower` gets that index,
+    /// and must not return a higher one. A read index cannot be lowered, and becomes a refusal.
     #[doc(hidden)]
     pub fn lower_commit(&self, message: &mut Message, lower: impl Fn(Index) -> Index) {
         match message {
@@ -50,6 +50,7 @@ impl Raft {
                 let entry = self.log.term_at(index).map(|term| EntryId { term, index });
                 *commit = entry.unwrap_or_default();
             }
+            Message::RequestReadIndexResponse { index, .. } if lower(*index) < *index => *index = 0,
             _ => {}
         }
     }

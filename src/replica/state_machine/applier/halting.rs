@@ -186,8 +186,7 @@ impl Applier {
         {
             self.keyspace.drop_keys();
             self.keyspace.messages().note_gap();
-            let capacity = self.keyspace.feed().capacity();
-            self.keyspace.record_feed(capacity);
+            self.keyspace.revoke_feed();
             self.fork = None;
             self.containment.begin(self.applied(raft) + 1, Stage::Unloaded(0), now_ms);
         }

@@ -1,12 +1,15 @@
 //! Containment: a command that panics costs that command, and an answered one is never undone.
 
+use std::ops::ControlFlow;
+
 use raftkv_replica::Reload;
 use raftkv_replica::Settings;
 use raftkv_storage::health::AdminAction;
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::Reply::{self, Integer, Null};
 use raftkv_storage::keyspace::command::is_discarded;
+use raftkv_storage::keyspace::feed::{Feed, Filter, Position};
 use raftkv_storage::keyspace::panics::NOT_EXECUTED;
+use raftkv_storage::keyspace::{DbIndex, FeatureLevel};
 use raftkv_storage::types::NodeId;
 use raftkv_test_replicas::{Cluster, batch, bulk, pair, upgraded};
 
@@ -248,6 +251,26 @@ fn operator_can_skip_only_the_entry_that_no_reachable_node_has_applied() {
     cluster.cut_off.clear();
     let refusal = cluster.administer(new, AdminAction::SkipEntry(index)).unwrap_err();
     assert!(refusal.contains(&format!("node {old} has applied")), "{refusal}");
+}
+
+#[test]
+fn watch_ends_on_a_node_that_gives_up_a_write() {
+    let (mut cluster, old, index) = answered_by_absent_leader();
+    let (mut feed, key) = (Feed::new(1 << 20), Default::default());
+    cluster.replica(old).record_feed(1 << 20);
+    let publish = |cluster: &mut Cluster, feed: &mut Feed| {
+        let (recorder, revision) = cluster.replica(old).feed();
+        feed.publish(recorder, revision, drop);
+        revision
+    };
+    let seen = Position::end_of(publish(&mut cluster, &mut feed));
+    let watcher = feed.add(Filter { db: DbIndex::ZERO, key, is_prefix: true }, seen);
+    let new = cluster.elect();
+    cluster.administer(new, AdminAction::SkipEntry(index)).unwrap();
+    cluster.cut_off.clear();
+    assert_everywhere(&mut cluster, "panic:changed", &Null);
+    publish(&mut cluster, &mut feed);
+    assert!(feed.read(watcher, |_| ControlFlow::Continue(())).is_err());
 }
 
 #[test]

@@ -343,6 +343,13 @@ impl Keyspace {
         self.database.recorder.feed = Recorder::new(capacity, Position::end_of(self.revision()));
     }
 
+    /// Ends all watches, because events that they may have been sent are undone.
+    #[doc(hidden)]
+    pub fn revoke_feed(&mut self) {
+        let next = self.revision() + 1;
+        self.feed().revoke_before(next);
+    }
+
     /// Returns the recorder of the change feed.
     pub fn feed(&mut self) -> &mut Recorder {
         &mut self.database.recorder.feed

@@ -83,6 +83,11 @@ impl Recorder {
         *self = Self::new(self.capacity(), Position::end_of(self.next.revision));
     }
 
+    /// Drops the history, and leaves a gap that ends the watchers of all earlier revisions.
+    pub(crate) fn revoke_before(&mut self, revision: Index) {
+        *self = Self::new(self.capacity(), Position { revision, sequence: 0 });
+    }
+
     pub(crate) fn begin_command(&mut self) {
         self.is_in_command = false;
     }
