@@ -325,6 +325,19 @@ async fn election_invalidates_nothing_unless_the_node_stays_without_a_leader() {
     b.hear_close().await;
 }
 
+/// A request on a cut-off node waits for seconds, during which the client would use its cache.
+#[tokio::test(start_paused = true)]
+async fn waiting_request_does_not_hold_back_invalidations() {
+    let (kv, mut a, messages, _) = cache_many(3).await;
+    kv.hold(true);
+    a.say("GET k").await;
+    tokio::time::sleep(Duration::from_millis(1)).await;
+    kv.follow(None);
+    a.hear(&messages).await;
+    kv.hold(false);
+    a.hear(&format!("_\r\n{}", changed("k"))).await;
+}
+
 /// The node applies an acknowledged write only while the read waits.
 #[tokio::test(start_paused = true)]
 async fn write_that_precedes_a_read_does_not_end_its_tracking() {

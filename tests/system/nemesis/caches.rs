@@ -284,7 +284,7 @@ impl Client {
         Ok(())
     }
 
-    /// Sets a key, and returns whether that was acknowledged. If not, the next write goes elsewhere.
+    /// Sets a key, and returns whether that was acknowledged. If not, drops the connection.
     fn try_write(&mut self, key: &str, value: &str) -> bool {
         let address = self.places.resp[self.random.pick(&self.places.members())];
         let connect = || Resp::connect_within(address, WRITER_TIMEOUT).ok();

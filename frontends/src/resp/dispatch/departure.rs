@@ -9,12 +9,12 @@
 //! The store then refuses the requests that it has not started, which stops the rest of the
 //! pipeline. All other requests still get their replies.
 
-use std::future::pending;
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::outcome::{Error, Unavailable};
-use tokio::time::sleep;
+use tokio::time::{sleep, sleep_until};
 
 use super::context::ClientContext;
 use super::sink::Sink;
@@ -95,26 +95,41 @@ impl Drop for Guard<'_> {
 }
 
 /// Waits for the outcome of a batch. If the client leaves, withdraws the batch through `slot`, and
-/// stops a long read through its `reservation`.
+/// stops a long read through its `reservation`. A tracking client gets its invalidations during a
+/// long wait, because it goes on using its cache.
 pub(super) async fn watch<T>(
     context: ClientContext<'_>,
     sink: &mut impl Sink,
     outcome: impl Future<Output = T>,
     slot: Option<&Slot>,
     reservation: Option<&Reservation>,
+    is_tracking: bool,
 ) -> T {
-    let guard = reservation.map(Guard);
-    let watch = async move {
-        let delay = if slot.is_some() { LONG_WAIT } else { GRACE_PERIOD };
-        sleep(delay).await;
-        wait(context, sink, delay).await;
-        slot.into_iter().for_each(Slot::withdraw);
-        drop(guard);
-        pending::<T>().await
-    };
-    tokio::select! {
-        biased;
-        outcome = outcome => outcome,
-        never = watch => never,
+    let (mut outcome, mut guard) = (pin!(outcome), reservation.map(Guard));
+    let (started, mut has_left) = (tokio::time::Instant::now(), false);
+    loop {
+        let left = async {
+            sleep_until(started + if slot.is_some() { LONG_WAIT } else { GRACE_PERIOD }).await;
+            wait(context, sink, started.elapsed()).await;
+        };
+        let invalidated = async {
+            context.client.invalidated().await;
+            sleep_until(started + LONG_WAIT).await;
+        };
+        let is_invalidated = tokio::select! {
+            biased;
+            outcome = &mut outcome => return outcome,
+            () = left, if !has_left => false,
+            () = invalidated, if is_tracking => true,
+        };
+        if is_invalidated {
+            sink.send_invalidations(context.client.push_protocol().unwrap_or_default());
+            // A write error recurs at the next write.
+            let _ = sink.flush().await;
+        } else {
+            slot.into_iter().for_each(Slot::withdraw);
+            drop(guard.take());
+            has_left = true;
+        }
     }
 }

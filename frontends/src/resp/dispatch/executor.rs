@@ -436,10 +436,11 @@ impl<'a> Executor<'a> {
         let long_read = reservation.as_ref().filter(|_| batch.is_interruptible());
         let may_withdraw = has_writes || batch.is_speculative();
         let (store, context) = (&shared.backend.store, self.context);
-        let result = if may_withdraw || long_read.is_some() {
+        let result = if may_withdraw || long_read.is_some() || tracked.is_some() {
             let slot = Slot::default();
             let (outcome, slot) = (store.execute_in(batch, &slot), may_withdraw.then_some(&slot));
-            Box::pin(departure::watch(context, sink, outcome, slot, long_read)).await
+            Box::pin(departure::watch(context, sink, outcome, slot, long_read, tracked.is_some()))
+                .await
         } else {
             store.execute(batch).await
         };

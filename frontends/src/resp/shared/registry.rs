@@ -315,6 +315,11 @@ impl Client {
         self.pushes.is_any() || self.mailbox.end().is_some()
     }
 
+    /// Waits until an invalidation is queued. Works only inside [`Client::run_until_killed`].
+    pub(crate) async fn invalidated(&self) {
+        poll_fn(|_| if self.pushes.is_any() { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
     /// Ends a wait in [`Client::notified`].
     pub(super) fn notify(&self) {
         self.signal(&self.is_notified);

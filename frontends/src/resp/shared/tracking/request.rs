@@ -132,7 +132,7 @@ impl KeyUse {
             let is_stale = is_noloop && was_notified && changes.next().is_some();
             return Verdict { is_stale, is_tracked: false };
         }
-        // An earlier request of the same client may commit late, so the origin alone proves nothing.
+        // An earlier request of this client may commit late, so the origin alone proves nothing.
         let own_entry = report.index.checked_add(1).filter(|_| report.has_entry);
         let mut is_written = false;
         for change in changes.filter(|it| it.index > report.index) {
