@@ -191,6 +191,12 @@ impl Replica {
         self.control.monitor.diverged_at()
     }
 
+    /// Returns whether this leader holds writes until evictions have freed memory.
+    #[doc(hidden)]
+    pub fn awaits_evictions(&self) -> bool {
+        self.writes.awaits_evictions()
+    }
+
     /// Returns whether this node is an unfit leader that is about to transfer leadership.
     pub fn should_yield(&self) -> bool {
         self.control.monitor.should_yield(&self.common.raft)

@@ -107,3 +107,22 @@ fn hung_disk_refuses_only_the_reads_of_overdue_keys() {
     shim.set_sync(0, Duration::ZERO);
     wait_until("the key expires", || node.resp().say("EXISTS login") == "0");
 }
+
+#[test]
+fn read_sees_an_unacknowledged_write_of_another_connection_to_the_same_node() {
+    let mut cluster = Cluster::stopped(3, &[FORWARD]);
+    let shim = cluster.add_shim();
+    cluster.start_all();
+    cluster.settle();
+    (0..3).for_each(|node| shim.set_sync(node, Duration::from_millis(40)));
+    for node in [cluster.leader(), cluster.follower()] {
+        let [mut writer, mut reader] = [(); 2].map(|()| cluster.nodes[node].resp());
+        let mut sees_write = || {
+            writer.send_line("INCR counter");
+            std::thread::sleep(Duration::from_millis(2));
+            reader.say("GET counter") == writer.receive().unwrap().to_string()
+        };
+        // On a busy machine, the read may arrive first, or the write may be overdue.
+        wait_until("four reads in a row see the write", || (0..4).all(|_| sees_write()));
+    }
+}

@@ -252,6 +252,10 @@ impl RequestPipeline {
             }
         }
         self.drain_router(context);
+        let is_full = context.disk.is_full() || context.replica.awaits_evictions();
+        if is_full || self.admission.has_postponed() {
+            self.shared.group_commit.record_write_stall(context.now);
+        }
     }
 
     fn retry_postponed(&mut self, context: &mut PipelineContext<'_>) {

@@ -99,6 +99,16 @@ impl<T> Gate<T> {
         self.add_client(now);
     }
 
+    /// Stops waiting for a client that has returned with a request that is held elsewhere.
+    pub(super) fn record_return(&mut self) {
+        self.missing = self.missing.saturating_sub(1);
+    }
+
+    /// Returns the number of the latest batch, and how many clients it has.
+    pub(super) fn latest(&self) -> (u64, usize) {
+        (self.batch.number, self.batch.size)
+    }
+
     pub(super) fn mark_urgent(&mut self) {
         self.is_urgent = true;
     }

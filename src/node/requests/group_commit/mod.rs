@@ -20,8 +20,13 @@
 //! Single commands that wait together are [merged](Merger), and pass all later stages as one
 //! request. Blocking commands and control requests are never held. Nor is a batch whose connection
 //! has an earlier one in flight, because the connection has already waited between the two.
+//!
+//! Before its gate, a read may wait for an earlier write to its key ([`ReadAfterWrite`]).
 
 mod gate;
+mod read_after_write;
+#[cfg(test)]
+mod tests;
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -38,6 +43,7 @@ use super::request::Request;
 use super::responder::Responder;
 use crate::process::io_threads::ThreadIndex;
 use gate::{Gate, WAIT_MAX, smooth};
+use read_after_write::ReadAfterWrite;
 
 const STOPPING: Error = Error::Unavailable(Unavailable::Stopping);
 /// The approximate limit on one connection's batches, or on ReadIndex rounds, per round trip.
@@ -77,6 +83,7 @@ pub(crate) struct GroupCommit(Mutex<QueueState>);
 struct QueueState {
     reads: Gate<Request>,
     writes: Gate<Request>,
+    read_after_write: ReadAfterWrite<Request>,
     /// Blocking commands and control requests, which are never held.
     others: Vec<Request>,
     /// The average duration of an fsync.
@@ -111,6 +118,17 @@ impl QueueState {
         }
     }
 
+    /// Records the keys of a client's write. For a read, returns the batch that it must wait for.
+    #[inline]
+    fn find_conflict(&mut self, batch: &Batch, now: Instant) -> Option<u64> {
+        if batch.has_writes() {
+            let next = self.writes.latest().0 + 1;
+            self.read_after_write.add_write(batch, next, self.writes.latency, now);
+            return None;
+        }
+        self.read_after_write.find_conflict(batch, now).filter(|_| !self.is_closed)
+    }
+
     fn release(&mut self, is_write: bool, batch: &mut VecDeque<(Request, BatchId)>, now: Instant) {
         let gate = if is_write { &mut self.writes } else { &mut self.reads };
         let mut spacing = (gate.latency / OVERLAP).max(SPACING_MIN);
@@ -128,11 +146,15 @@ impl QueueState {
     }
 
     fn due_at(&self, now: Instant) -> Option<Instant> {
-        match (self.reads.due_at(self.read_spacing), self.writes.due_at(self.write_spacing)) {
-            _ if !self.others.is_empty() => Some(now),
-            (Some(reads), Some(writes)) => Some(reads.min(writes)),
-            (reads, writes) => reads.or(writes),
+        if !self.others.is_empty() {
+            return Some(now);
         }
+        let earlier = |a: Option<Instant>, b| match (a, b) {
+            (Some(a), Some(b)) => Some(a.min(b)),
+            (a, b) => a.or(b),
+        };
+        let reads = earlier(self.reads.due_at(self.read_spacing), self.read_after_write.due_at());
+        earlier(reads, self.writes.due_at(self.write_spacing))
     }
 }
 
@@ -141,6 +163,7 @@ impl GroupCommit {
         Self(Mutex::new(QueueState {
             reads: Gate::overlapping(now),
             writes: Gate::new(now),
+            read_after_write: ReadAfterWrite::new(now),
             others: Vec::new(),
             sync_time: Duration::ZERO,
             read_spacing: SPACING_MIN,
@@ -172,8 +195,10 @@ impl GroupCommit {
         let (mut guard, is_write) = (self.lock(), batch.has_writes());
         let recipient = (slot.sender(is_write), ThreadIndex::current());
         let state = &mut *guard;
+        let conflict = state.find_conflict(batch, now);
         let gate = if is_write { &mut state.writes } else { &mut state.reads };
         if may_merge
+            && conflict.is_none()
             && state.is_open[usize::from(is_write)]
             && let Some(Request::Execute { batch: group, reply: Responder::Slots(all, _), .. }) =
                 gate.last_mut()
@@ -183,8 +208,14 @@ impl GroupCommit {
             gate.add_client(now);
         } else {
             let (batch, reply) = (std::mem::take(batch), Responder::of_client(recipient));
-            state.add(Request::Execute { batch, reply, permit }, now);
-            state.is_open[usize::from(is_write)] = may_merge;
+            let request = Request::Execute { batch, reply, permit };
+            if let Some(number) = conflict {
+                state.read_after_write.hold(request, number);
+                state.reads.record_return();
+            } else {
+                state.add(request, now);
+                state.is_open[usize::from(is_write)] = may_merge;
+            }
         }
         Self::signal(guard, now);
     }
@@ -232,6 +263,9 @@ impl GroupCommit {
     ) {
         let state = &mut *self.lock();
         arrivals.for_each(|request| state.add(request, now));
+        if let Some(reads) = state.read_after_write.take_overdue(now) {
+            reads.into_iter().for_each(|read| state.add(read, now));
+        }
         let is_over = |at: Option<Instant>| at.is_some_and(|at| at <= now);
         // A blocking command usually writes, and the held writes can share its sync.
         let writes = is_over(state.writes.due_at(state.write_spacing))
@@ -240,7 +274,12 @@ impl GroupCommit {
             batch.extend(state.others.drain(..).map(|request| (request, BatchId::None)));
         }
         if writes {
+            let before = state.writes.latest().0;
             state.release(true, batch, now);
+            let (number, clients) = state.writes.latest();
+            if number > before {
+                state.read_after_write.record_release(number, clients);
+            }
         }
         if is_over(state.reads.due_at(state.read_spacing)) {
             state.release(false, batch, now);
@@ -254,8 +293,18 @@ impl GroupCommit {
             if let BatchId::Held { is_write, number, clients, .. } = id {
                 let gate = if is_write { &mut state.writes } else { &mut state.reads };
                 gate.record_replies(number, clients, now);
+                if is_write
+                    && let Some(reads) = state.read_after_write.record_replies(number, clients)
+                {
+                    reads.into_iter().for_each(|read| state.add(read, now));
+                }
             }
         }
+    }
+
+    /// Records that writes are postponed or rejected, so that no read waits for them.
+    pub(crate) fn record_write_stall(&self, now: Instant) {
+        self.lock().read_after_write.record_stall(now);
     }
 
     pub(crate) fn record_sync(&self, duration: Duration) {
@@ -267,6 +316,7 @@ impl GroupCommit {
         let state = &mut *self.lock();
         state.is_closed = true;
         let batches = state.reads.clear().chain(state.writes.clear());
+        let batches = batches.chain(state.read_after_write.take_all());
         batches.chain(state.others.drain(..)).for_each(reject);
     }
 

@@ -93,6 +93,10 @@ impl Writes {
         !self.scripts.is_running()
     }
 
+    pub(super) fn awaits_evictions(&self) -> bool {
+        self.backpressure.holds_writes
+    }
+
     /// Appends a payload to Raft's log. [`Writes::can_propose`] must hold.
     pub(super) fn propose(&self, payload: Bytes, raft: &mut Raft) -> Result<EntryId, NotLeader> {
         assert!(self.can_propose(), "an entry was proposed during a script job");

@@ -328,7 +328,7 @@ impl<'a> Commands<'a> {
 
     /// Takes the markers, the ID and the argument count of a command.
     #[inline(always)]
-    fn head(&mut self) -> Result<Option<(&'static Spec, usize)>, DecodeError> {
+    pub(super) fn head(&mut self) -> Result<Option<(&'static Spec, usize)>, DecodeError> {
         self.prelude()?;
         if self.rest.is_empty() {
             return Ok(None);

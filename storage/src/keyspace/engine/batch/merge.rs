@@ -91,12 +91,41 @@ impl Batch {
     }
 }
 
-/// A fast hash, for finding writes to the same key.
+/// A fast hash, for finding commands with the same key.
 #[inline]
 pub(in crate::keyspace) fn key_hash(key: &[u8]) -> u32 {
-    let (words, rest) = key.as_chunks();
-    let mix =
-        |hash: u64, word: u64| (hash.rotate_left(26) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-    let tail = rest.iter().fold(1, |tail, byte| tail << 8 | u64::from(*byte));
-    (words.iter().map(|word| u64::from_le_bytes(*word)).fold(mix(0, tail), mix) >> 32) as u32
+    let mix = |first: u64, second: u64| {
+        let (first, second) = (first ^ 0x9e37_79b9_7f4a_7c15, second ^ 0xd1b5_4a32_d192_ed03);
+        let product = u128::from(first) * u128::from(second);
+        product as u64 ^ (product >> 64) as u64
+    };
+    let (Some(first), Some(last)) = (key.first_chunk(), key.last_chunk()) else {
+        let word = key.iter().fold(1, |word, byte| word << 8 | u64::from(*byte));
+        return mix(word, 0) as u32;
+    };
+    // The last eight bytes may overlap the word before them, which saves a loop over single bytes.
+    let mut hash = u64::from_le_bytes(*first);
+    if key.len() > 16 {
+        let (words, _) = key[8..key.len() - 1].as_chunks();
+        hash = words.iter().map(|word| u64::from_le_bytes(*word)).fold(hash, mix);
+    }
+    (mix(hash, u64::from_le_bytes(*last)) ^ (key.len() as u64) << 4) as u32
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::key_hash;
+
+    #[test]
+    fn similar_keys_have_different_hashes_with_different_low_bits() {
+        for (before, after) in [(0, 0), (4, 0), (12, 0), (0, 12), (14, 3), (5, 40), (40, 5)] {
+            let key = |number| format!("{}{number}{}", "0".repeat(before), "x".repeat(after));
+            let hashes = BTreeSet::from_iter((0..2000).map(|it| key_hash(key(it).as_bytes())));
+            assert_eq!(hashes.len(), 2000, "{}", key(0));
+            let low_bits = BTreeSet::from_iter(hashes.iter().map(|hash| hash % 1024));
+            assert!(low_bits.len() > 750, "{}: {} of 1024", key(0), low_bits.len());
+        }
+    }
 }

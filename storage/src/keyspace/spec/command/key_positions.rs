@@ -119,6 +119,17 @@ impl Spec {
         (self.first_key, self.last_key) == (1, 1) && self.more_keys.is_empty()
     }
 
+    /// If the first argument is a key, and all keys have the same flags and the same distance,
+    /// returns that distance. It is zero if there is only one key.
+    #[inline(always)]
+    pub(crate) fn uniform_key_step(&self) -> Option<u8> {
+        match (self.first_key, self.last_key, self.key_flags, self.more_keys) {
+            (1, 1, _, []) => Some(0),
+            (1, -1, [_], []) => u8::try_from(self.key_step).ok(),
+            _ => None,
+        }
+    }
+
     /// Returns the indexes of the keys at fixed positions, for a call with `args` arguments.
     #[inline]
     pub(crate) fn keys_in_range(&self, args: usize) -> impl Iterator<Item = usize> + use<> {
