@@ -60,7 +60,10 @@ async fn node_in_an_outage_names_no_master_until_it_has_a_leader() {
     kv.change(|cluster| cluster.last_leader = Some(cluster.members[2].id));
     sleep(Duration::from_secs(11)).await;
     let mut client = Client::connect(&server);
-    for command in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES", "CLUSTER REPLICAS id"] {
+    for command in ["CLUSTER NODES", "CLUSTER REPLICAS id"] {
+        assert_contains(&client.ask(command).await, &["-CLUSTERDOWN This node has no leader"]);
+    }
+    for command in ["CLUSTER SLOTS", "CLUSTER SHARDS"] {
         let reply = client.ask(command).await;
         assert_contains(&reply, &["-MASTERDOWN This node has no leader"]);
         // rueidis would take the node for a server without cluster support.

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use raftkv_frontends::backend::SlotSender;
 use raftkv_replica::Outcome;
-use raftkv_replica::event_loop::{DepartedClients, MergedOutcome, Withdrawal};
-use raftkv_replica::router::{JobId, Router};
+use raftkv_replica::event_loop::{DepartedClients, MergedOutcome};
+use raftkv_replica::router::{JobId, Router, Withdrawal};
 use raftkv_storage::keyspace::command::{Batch, Position};
 use tokio::sync::{mpsc, oneshot};
 

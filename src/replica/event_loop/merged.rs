@@ -4,20 +4,10 @@
 //! After a failover, either the full batch or a shortened one may be the attempt that took effect.
 //! Commands are only ever removed, so the number of replies tells which of them it was.
 
-use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::outcome::Error;
 
+use crate::router::{WITHDRAWN, Withdrawal};
 use crate::state_machine::Outcome;
-
-/// The outcome of a request that was withdrawn before it started.
-pub const WITHDRAWN: Error = Error::Unavailable(Unavailable::Busy);
-
-/// The part of a batch that must not start, because its clients have left.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Withdrawal {
-    Whole,
-    /// The positions of commands in a merged batch, after all earlier withdrawals.
-    Commands(Vec<usize>),
-}
 
 /// The original positions of a batch's clients that have left, in the order of their withdrawal.
 #[derive(Debug, Default)]

@@ -6,6 +6,6 @@ mod ticker;
 mod time;
 
 pub use admission::{Admission, Capacity, QueuedWrite};
-pub use merged::{DepartedClients, MergedOutcome, WITHDRAWN, Withdrawal};
+pub use merged::{DepartedClients, MergedOutcome};
 pub use ticker::{TICK, Ticker};
 pub use time::Time;

@@ -34,6 +34,8 @@ pub(super) struct Holds {
     new_writes_from_ms: u64,
     /// The length of the hold after this node has lost leadership to another.
     pub(super) after_leading_ms: u64,
+    /// Until when a write that the leader has refused waits for its next attempt.
+    pub(super) refused_until_ms: u64,
     /// Whether the last known leader was this node.
     has_led: bool,
 }

@@ -34,7 +34,7 @@
 //! | `receiver`, `waiters` | the requests of a follower, on the leader |
 //! | `upstream`, `link` | the route to the leader, and loss detection |
 //! | `order` | several requests of one client in flight |
-//! | `holds` | the wait for clients that may have left |
+//! | `holds`, `withdrawal` | clients that may have left, and clients that have |
 //! | `slots` | deduplication IDs |
 //! | `held`, `watch` | replies that wait for the local apply; progress for WAIT |
 //! | `message`, `output` | the protocol and the effects |
@@ -52,6 +52,7 @@ mod slots;
 mod upstream;
 mod waiters;
 mod watch;
+mod withdrawal;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -61,7 +62,6 @@ use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::types::{Index, NodeId};
 use raftkv_types::small_map::SmallMap;
 
-use crate::event_loop::Withdrawal;
 use crate::limits::Limits;
 use crate::state_machine::{Outcome, Replica, RequestId};
 use receiver::{JOB_OVERHEAD_BYTES, Receiver};
@@ -74,6 +74,7 @@ pub use holds::LONG_PAUSE_MS;
 pub use message::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
 pub use output::{JobId, Output};
 pub use receiver::reply_bytes_max;
+pub use withdrawal::{WITHDRAWN, Withdrawal};
 
 const DEFAULT_TIMEOUT_MS: u64 = 10_000;
 /// An idle link is pinged once per this many heartbeat intervals.
@@ -157,6 +158,13 @@ impl Router {
     /// Returns whether writes wait for the connections to report the clients that have left.
     pub fn is_holding_writes(&self) -> bool {
         self.now_ms() < self.sender.holds.end_ms()
+    }
+
+    /// Returns whether writes are held, or wait for a leader that takes them. A client that closes
+    /// its input meanwhile has probably given up.
+    pub fn is_disrupted(&self) -> bool {
+        let Sender { holds, upstream, .. } = &self.sender;
+        upstream.leader().is_none() || self.now_ms() < holds.end_ms().max(holds.refused_until_ms)
     }
 
     /// Advances time by one Raft tick.
@@ -322,7 +330,7 @@ impl Router {
     }
 
     /// Returns whether the batch of an [`Output::Execute`] must no longer be submitted. The caller
-    /// then completes the job with [`WITHDRAWN`](crate::event_loop::WITHDRAWN).
+    /// then completes the job with [`WITHDRAWN`].
     pub fn is_withdrawn(&self, job: JobId) -> bool {
         match job.peer() {
             Some(peer) => self.receivers.get(&peer).is_none_or(|it| it.is_withdrawn(job)),

@@ -44,6 +44,8 @@ pub fn reply_bytes_max(limits: Limits) -> usize {
 pub(super) struct Receiver {
     peer: NodeId,
     link: Option<Link>,
+    /// The ID of the last link, which may have been closed.
+    last_link: Option<u64>,
     /// The term in which the link was opened.
     opened_in: Term,
     silent_ticks: u32,
@@ -51,7 +53,8 @@ pub(super) struct Receiver {
     backlog_ticks: u32,
     /// Whether the follower has been unreachable since the last frame, and not merely idle.
     is_cut_off: bool,
-    /// For this many more ticks, a frame may be so old that its client has repeated it elsewhere.
+    /// For this many more ticks, a write may be so old that its client has repeated it elsewhere.
+    /// It may have waited in the link, or on a paused follower whose clock has stood still.
     stale_ticks: u32,
     /// The batches among the jobs that the follower has cancelled.
     withdrawn: BTreeSet<JobId>,
@@ -72,6 +75,7 @@ impl Receiver {
         Self {
             peer,
             link: None,
+            last_link: None,
             opened_in: 0,
             silent_ticks: 0,
             backlog_ticks: 0,
@@ -103,7 +107,10 @@ impl Receiver {
                 if std::mem::take(&mut self.silent_ticks) >= STALL_TICKS && sequence > 0 {
                     self.backlog_ticks = BACKLOG_TICKS;
                 }
-                if std::mem::take(&mut self.is_cut_off) && sequence > 0 {
+                // A process numbers its links consecutively, from a random start.
+                let previous = self.last_link.replace(id);
+                let has_restarted = previous.is_none_or(|it| id.wrapping_sub(it) > u32::MAX.into());
+                if std::mem::take(&mut self.is_cut_off) && !has_restarted {
                     self.stale_ticks = BACKLOG_TICKS;
                 }
                 return self.handle_message(id, message, replica, output);

@@ -10,7 +10,7 @@ use raftkv_storage::keyspace::waits::{BlockedCall, is_nothing};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Index, NodeId, Term};
 
-use crate::event_loop::WITHDRAWN;
+use super::withdrawal::WITHDRAWN;
 use crate::state_machine::{Outcome, RequestId, SCRIPT_QUEUE_TIMEOUT_MS};
 
 /// A million members take seconds to apply.

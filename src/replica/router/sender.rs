@@ -20,7 +20,7 @@ use super::output::{JobId, Output};
 use super::request::{Answer, Command, Destination, Request};
 use super::slots::Slots;
 use super::upstream::{Route, Upstream};
-use crate::event_loop::WITHDRAWN;
+use super::withdrawal::WITHDRAWN;
 use crate::state_machine::{Outcome, Replica, RequestId};
 
 /// The backoff grows by this much per attempt, up to the maximum. A new leader ends it.
@@ -478,6 +478,8 @@ impl Sender {
         // that had stopped.
         if request.is_blocking_write() {
             self.report_blocked(id);
+        } else if request.is_write() && backoff_ms > 0 {
+            self.holds.refused_until_ms = self.holds.refused_until_ms.max(now_ms + backoff_ms);
         }
         if backoff_ms == 0 {
             self.queued.insert(id);

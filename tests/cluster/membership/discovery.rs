@@ -126,7 +126,7 @@ fn fenced_node_names_no_master_and_sends_its_clients_away() {
     assert_eq!(idle.receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
     let mut client = cluster.nodes[0].resp();
     for command in ["CLUSTER SLOTS", "CLUSTER SHARDS", "CLUSTER NODES"] {
-        assert_says(&client.say(command), "MASTERDOWN This node is fenced");
+        assert_says(&client.say(command), "DOWN This node is fenced");
     }
     assert_says(&client.say("GET key"), "CLUSTERDOWN");
     let target = wait_for("a redirect", || client.run("GET key").moved_to());

@@ -7,8 +7,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_replica::RequestId;
-use raftkv_replica::event_loop::{DepartedClients, WITHDRAWN, Withdrawal};
-use raftkv_replica::router::LONG_PAUSE_MS;
+use raftkv_replica::event_loop::DepartedClients;
+use raftkv_replica::router::{LONG_PAUSE_MS, WITHDRAWN, Withdrawal};
 use raftkv_storage::keyspace::command::Batch;
 
 use super::Process;

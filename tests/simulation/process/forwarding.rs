@@ -4,9 +4,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use raftkv_replica::event_loop::Withdrawal;
 use raftkv_replica::limits::Limits;
-use raftkv_replica::router::{Output, Router, ToFollower, ToLeader};
+use raftkv_replica::router::{Output, Router, ToFollower, ToLeader, Withdrawal};
 use raftkv_replica::{Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::dedup::DedupId;

@@ -112,11 +112,11 @@ async fn describe(
     args: &[&[u8]],
 ) -> Result<Reply, Reply> {
     if let Some(obstacle) = topology.obstacle().filter(|_| topology.successors().is_none()) {
-        return Err(ask_another_node(&obstacle));
+        return Err(ask_another_node(&obstacle, subcommand));
     }
     let groups = groups(shared, topology).into_iter().collect::<Result<Vec<_>, _>>()?;
     if groups.iter().any(|group| group.master().is_none()) {
-        return Err(ask_another_node(&Obstacle::CutOff));
+        return Err(ask_another_node(&Obstacle::CutOff, subcommand));
     }
     Ok(match subcommand {
         "slots" => Reply::Array(groups.iter().filter_map(slot_range).collect()),
@@ -137,21 +137,20 @@ async fn describe(
 /// Returns the error that replaces the slot map. Clients believe the first map that they get, but
 /// go on to their next node after an error.
 ///
-/// Neither its code nor its text may contain the word "cluster", by which some clients recognise a
-/// standalone server. Libraries retry after MASTERDOWN as they do after CLUSTERDOWN.
-fn ask_another_node(obstacle: &Obstacle) -> Reply {
-    let reason = match obstacle {
-        Obstacle::Shard(Refusal::Waiting(_)) => "LOADING This node does not serve its shard yet",
-        Obstacle::Shard(Refusal::Conflict(_)) => "MASTERDOWN This node does not serve its shard",
-        Obstacle::Held(Hold::Fenced) => {
-            "MASTERDOWN This node is fenced: its group has been replaced"
-        }
+/// Clients probe a server with SLOTS or SHARDS, and some take an error with the word "cluster" for
+/// a standalone server. Libraries retry after MASTERDOWN as they do after CLUSTERDOWN.
+fn ask_another_node(obstacle: &Obstacle, subcommand: &str) -> Reply {
+    let down = if matches!(subcommand, "slots" | "shards") { "MASTERDOWN" } else { "CLUSTERDOWN" };
+    let (code, reason) = match obstacle {
+        Obstacle::Shard(Refusal::Waiting(_)) => ("LOADING", "does not serve its shard yet"),
+        Obstacle::Shard(Refusal::Conflict(_)) => (down, "does not serve its shard"),
+        Obstacle::Held(Hold::Fenced) => (down, "is fenced: its group has been replaced"),
         Obstacle::Held(Hold::Suspended) => {
-            "MASTERDOWN This node is checking that no other group serves its data"
+            (down, "is checking that no other group serves its data")
         }
-        Obstacle::CutOff => "MASTERDOWN This node has no leader, and may be cut off",
+        Obstacle::CutOff => (down, "has no leader, and may be cut off"),
     };
-    Reply::error(format!("{reason}; ask another node, or see /readyz"))
+    Reply::error(format!("{code} This node {reason}; ask another node, or see /readyz"))
 }
 
 fn slot(text: &[u8]) -> Result<Option<u16>, Reply> {

@@ -21,13 +21,13 @@ use super::sink::Sink;
 use crate::backend::Slot;
 
 /// The error of a write that has not started, because its client has left.
-pub(super) const WITHDRAWN: Error = Error::Unavailable(Unavailable::Busy);
+const WITHDRAWN: Error = Error::Unavailable(Unavailable::Busy);
 /// On a node that is not disrupted, no client is taken to have left before it has waited so long.
 const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// After a wait of this length, a connection reads ahead to find the end of its input.
 pub(crate) const LONG_WAIT: Duration = Duration::from_millis(100);
 /// How long after a retransmitted request the end of its connection may arrive.
-pub(super) const ROUND_TRIP: Duration = Duration::from_millis(50);
+const ROUND_TRIP: Duration = Duration::from_millis(50);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The reasons for which a connection's next write may be one whose client has left already.
@@ -54,24 +54,48 @@ impl Doubts {
     /// Returns whether the next write has waited behind another request for so long that its client
     /// may have left. A blocking command takes an element, so a short wait is enough for it.
     #[inline]
-    pub(super) fn has_waited(&self, is_blocking: bool) -> bool {
+    fn has_waited(&self, is_blocking: bool) -> bool {
         self.long_wait.is_some_and(|(ended, length)| {
             (is_blocking || length >= GRACE_PERIOD) && ended.elapsed() < LONG_WAIT
         })
     }
 
-    /// Returns whether the process has been paused since the last write.
+    /// Returns whether a write needs [`Doubts::settle`], even without CLIENT PAUSE.
     #[inline]
-    pub(super) fn has_paused(&self, context: ClientContext<'_>) -> bool {
-        self.pauses != context.shared.backend.services.disruptions.pauses()
+    pub(super) fn has_any(&self, context: ClientContext<'_>, is_blocking: bool) -> bool {
+        self.has_waited(is_blocking)
+            || self.pauses != context.shared.backend.services.disruptions.pauses()
     }
 
-    /// Returns whether the next write may have been sent during a pause. Only the first one can.
-    pub(super) fn take_pause(&mut self, context: ClientContext<'_>) -> bool {
-        let disruptions = &context.shared.backend.services.disruptions;
+    /// Waits for the end of CLIENT PAUSE. Fails a write if its input has ended by then, and it has
+    /// waited for that or any other reason.
+    pub(super) async fn settle(
+        &mut self,
+        ClientContext { shared, client }: ClientContext<'_>,
+        sink: &mut impl Sink,
+        is_write: bool,
+        is_blocking: bool,
+    ) -> Result<(), Error> {
+        let disruptions = &shared.backend.services.disruptions;
         let pauses = disruptions.pauses();
-        std::mem::replace(&mut self.pauses, pauses) != pauses
-            && disruptions.expects_retransmissions()
+        // Only the first write after a pause of the process can have been sent during it.
+        let is_retransmitted = is_write
+            && std::mem::replace(&mut self.pauses, pauses) != pauses
+            && disruptions.expects_retransmissions();
+        let may_have_left = is_retransmitted
+            || is_write && (self.has_waited(is_blocking) || shared.pause.is_active());
+        let ready = async {
+            if is_retransmitted {
+                sleep(ROUND_TRIP).await;
+            }
+            shared.pause.wait(|| is_write).await;
+        };
+        tokio::select! {
+            biased;
+            () = sink.wait_for_eof(), if may_have_left => Err(WITHDRAWN),
+            () = ready => Ok(()),
+            () = client.asked_to_stop() => Err(Error::Unavailable(Unavailable::Stopping)),
+        }
     }
 }
 

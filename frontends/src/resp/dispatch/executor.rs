@@ -20,10 +20,10 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::Term;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::context::ClientContext;
-use super::departure::{self, Doubts, ROUND_TRIP, WITHDRAWN};
+use super::departure::{self, Doubts};
 use super::recorder::Submitted;
 use super::sink::Sink;
 use crate::backend::Slot;
@@ -183,14 +183,19 @@ impl<'a> Executor<'a> {
     #[inline]
     pub(super) fn must_wait(&self, is_write: bool, is_blocking: bool) -> bool {
         self.context.shared.pause.is_active()
-            || is_write
-                && (self.doubts.has_waited(is_blocking) || self.doubts.has_paused(self.context))
-            || self.cluster.leader.is_none()
-                && rediscovery::is_down_for(self.context.client, &self.context.shared.backend)
+            || is_write && self.doubts.has_any(self.context, is_blocking)
+            || self.is_down()
     }
 
-    /// Waits for the end of CLIENT PAUSE, and briefly for the end of an outage. Fails a write if its
-    /// client has left by then: after such a wait, a closed input is not taken for a half-close.
+    /// Returns whether a client in forward mode is about to be disconnected for an outage.
+    #[inline]
+    fn is_down(&self) -> bool {
+        let ClientContext { shared, client } = self.context;
+        self.cluster.leader.is_none() && rediscovery::is_down_for(client, &shared.backend)
+    }
+
+    /// Waits briefly for the end of an outage, and then for the end of CLIENT PAUSE. Fails if the
+    /// client has left by then.
     pub(super) async fn wait_to_start(
         &mut self,
         sink: &mut impl Sink,
@@ -198,34 +203,22 @@ impl<'a> Executor<'a> {
         is_blocking: bool,
     ) -> Result<(), Error> {
         let ClientContext { shared, client } = self.context;
-        let is_retransmitted = is_write && self.doubts.take_pause(self.context);
-        let is_down =
-            self.cluster.leader.is_none() && rediscovery::is_down_for(client, &shared.backend);
-        let may_have_left = is_retransmitted
-            || is_down
-            || is_write && (self.doubts.has_waited(is_blocking) || shared.pause.is_active());
-        let mut updates = self.cluster_updates.clone();
-        let ready = async {
-            if is_retransmitted {
-                sleep(ROUND_TRIP).await;
-            }
+        if self.is_down() {
             // This wait also limits the rate at which clients reconnect.
-            if is_down {
-                let elected = updates.wait_for(|cluster| cluster.leader.is_some());
-                timeout(shared.options.leader_patience, elected)
-                    .await
-                    .map_err(|_| Error::NoLeader)?
-                    .ok();
+            let elected = self.cluster_updates.wait_for(|cluster| cluster.leader.is_some());
+            let elected = async { elected.await.is_ok() };
+            tokio::select! {
+                biased;
+                () = sink.wait_for_eof() => {}
+                _ = timeout(shared.options.leader_patience, elected) => {}
+                () = client.asked_to_stop() => {}
             }
-            shared.pause.wait(|| is_write).await;
-            Ok(())
-        };
-        tokio::select! {
-            biased;
-            () = sink.wait_for_eof(), if may_have_left => Err(WITHDRAWN),
-            result = ready => result,
-            () = client.asked_to_stop() => Err(Error::Unavailable(Unavailable::Stopping)),
+            self.cluster.clone_from(&self.cluster_updates.borrow_and_update());
+            if self.cluster.leader.is_none() || sink.is_at_eof() {
+                return Err(Error::NoLeader);
+            }
         }
+        self.doubts.settle(self.context, sink, is_write, is_blocking).await
     }
 
     /// Returns the refusal that the next command gets because of an earlier one. A write must not

@@ -1,7 +1,8 @@
 //! Limits of the lingering close.
 //!
 //! Closing a socket with unread input resets the connection, and a client that is still sending
-//! would never see its last replies. So its input is discarded first, within a server-wide rate limit.
+//! would never see its last replies. So its input is discarded first, within a server-wide rate
+//! limit.
 
 use parking_lot::Mutex;
 use tokio::time::{Duration, Instant};

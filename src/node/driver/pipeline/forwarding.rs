@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use raftkv_frontends::resp::sentinel::ANNOUNCEMENT_DELAY;
 use raftkv_frontends::{Followers, Routing};
-use raftkv_replica::event_loop::Withdrawal;
-use raftkv_replica::router::{Frame, JobId, Output, Router};
+use raftkv_replica::router::{Frame, JobId, Output, Router, Withdrawal};
 use raftkv_replica::{Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::Batch;

@@ -27,8 +27,8 @@ use std::time::Duration;
 
 use raftkv_frontends::{Error, Unavailable};
 use raftkv_raft::Role;
-use raftkv_replica::event_loop::{Admission, Capacity, WITHDRAWN};
-use raftkv_replica::router::LONG_PAUSE_MS;
+use raftkv_replica::event_loop::{Admission, Capacity};
+use raftkv_replica::router::{LONG_PAUSE_MS, WITHDRAWN};
 use raftkv_replica::{Effects, Input, Replica};
 use raftkv_storage::types::NodeId;
 use raftkv_transport::forward;
@@ -161,15 +161,10 @@ impl RequestPipeline {
         }
     }
 
-    /// Returns whether writes wait for a leader, or for the end of a hold of the router.
-    fn is_disrupted(&self, replica: &Replica) -> bool {
-        self.forwarding.router.is_holding_writes() || replica.raft().leader().is_none()
-    }
-
     /// Withdraws the writes of clients that have left from all stages.
     fn withdraw(&mut self, context: &mut PipelineContext<'_>) {
         let old = context.now.checked_sub(WITHDRAWAL_AGE).unwrap_or(context.now);
-        if self.is_disrupted(context.replica) || self.forwarding.has_older(old) {
+        if self.forwarding.router.is_disrupted() || self.forwarding.has_older(old) {
             self.forwarding.withdraw();
         }
         let router = &self.forwarding.router;
@@ -301,7 +296,7 @@ impl RequestPipeline {
         self.followers.publish(context.replica.raft());
         self.needs_iteration = false;
         self.forwarding.advance(context.replica, is_listening);
-        self.shared.disruptions.set_active(self.is_disrupted(context.replica));
+        self.shared.disruptions.set_active(self.forwarding.router.is_disrupted());
         if let Some(observer) = self.shared.observer.get() {
             self.forwarding.early_replies().for_each(|it| observer.reply_overtakes_changes(it));
         }

@@ -4,8 +4,8 @@
 
 use raftkv_frontends::{Error, Unavailable};
 use raftkv_raft::Role;
-use raftkv_replica::event_loop::{QueuedWrite, Withdrawal};
-use raftkv_replica::router::{JobId, Router};
+use raftkv_replica::event_loop::QueuedWrite;
+use raftkv_replica::router::{JobId, Router, Withdrawal};
 use raftkv_replica::{OffloadedReads, Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::memory::Reservation;
@@ -98,8 +98,8 @@ impl PendingRequests {
         self.blocked.job(id)
     }
 
-    /// Cancels a blocking command, or a job that has not started. It stays pending until the replica
-    /// reports its outcome.
+    /// Cancels a blocking command, or a job that has not started. It stays pending until the
+    /// replica reports its outcome.
     pub(super) fn unblock(&self, replica: &mut Replica, ticket: Ticket) {
         let Some(id) = self.blocked.request(ticket).or_else(|| self.batch_of(ticket)) else {
             return;

@@ -1,6 +1,6 @@
 //! A write whose client has left does not start, wherever it waits.
 
-use raftkv_replica::event_loop::{WITHDRAWN, Withdrawal};
+use raftkv_replica::router::{WITHDRAWN, Withdrawal};
 use raftkv_replica::{Input, RequestId};
 use raftkv_storage::keyspace::command::Merger;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
@@ -99,6 +99,20 @@ fn write_that_waited_for_a_paused_leader_runs_only_if_it_is_repeated() {
     cluster.deliver_delayed();
     cluster.tick(60);
     assert_eq!(cluster.replies[&alive], integer(1));
+}
+
+/// The follower does not know that time has passed, but the leader has missed it.
+#[test]
+fn follower_that_was_frozen_with_its_clock_must_repeat_its_writes() {
+    let (mut cluster, [_, follower, _]) = cluster();
+    cluster.run(follower, "SET link open").unwrap();
+    cluster.freeze(follower, 200);
+    let [gone, alive] = [(); 2].map(|()| cluster.submit(follower, "INCR n"));
+    assert!(cluster.node(follower).router.is_disrupted());
+    cluster.node(follower).router.abandon(gone);
+    cluster.tick(60);
+    assert_eq!(cluster.replies[&alive], integer(1));
+    assert!(!cluster.node(follower).router.is_disrupted());
 }
 
 #[test]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftkv_raft::{Options, Role};
 use raftkv_replica::limits::Limits;
 use raftkv_replica::router::{Frame, JobId, Output, Progress, Router, Tag, ToFollower};
-use raftkv_replica::{Input, Outcome, Replica, RequestId, ScriptWork, Settings};
+use raftkv_replica::{Input, Outcome, Polled, Replica, RequestId, ScriptWork, Settings};
 use raftkv_storage::keyspace::command::{Batch, Position, lookup};
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
@@ -147,6 +147,18 @@ impl Routed {
         assert_ne!(self.leader().unwrap(), old);
         self.isolated.clear();
         self.tick(20);
+    }
+
+    /// Lets ticks pass for all nodes but one, which also receives nothing.
+    pub(super) fn freeze(&mut self, id: NodeId, ticks: usize) {
+        let frozen = self.nodes.remove(&id).unwrap();
+        self.isolated.insert(id);
+        for node in self.nodes.values_mut() {
+            node.replica.handle_polled(id, self.now_us, Polled::Unreachable);
+        }
+        self.tick(ticks);
+        self.isolated.remove(&id);
+        self.nodes.insert(id, frozen);
     }
 
     pub(super) fn release_jobs(&mut self) {
