@@ -99,10 +99,8 @@ pub(super) async fn run(
     }
     executor.expire_barrier();
     session.publish(context.client);
-    let mut tracked = None;
-    if session.caching.is_on() {
-        tracked = Some(Box::pin(begin_tracking(context, &call, is_tracked)).await);
-    }
+    let begin = || Box::pin(begin_tracking(context, &call, is_tracked));
+    let tracked = if session.caching.is_on() { Some(begin().await) } else { None };
     let shared = context.shared;
     if is_write && !shared.subscription_changes.is_empty() {
         Box::pin(shared.subscription_changes.settle(&shared.runtimes)).await;
