@@ -1,10 +1,10 @@
 //! Bitmap commands: exact replies, a bit-level model, and comparison with redis-server.
 
 use proptest::prelude::*;
-use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_test_support::test_each;
 
-use crate::common::script;
+use crate::common::{at_level, script};
 use crate::generators::bitmaps::{KEYS, SHAPES, fill};
 use crate::keyspace_support::Db;
 use crate::keyspace_support::redis::Pair;
@@ -88,6 +88,18 @@ fn fields_are_integers() {
         GET g -> "\x00\x00"
         "#,
     );
+}
+
+/// A script can store an error's text, so the text changes only with the feature level.
+#[test]
+fn offset_beyond_the_longest_value_names_the_limit_from_level_10() {
+    let old = "ERR bit offset is not an integer or out of range";
+    let new = format!("{old}: the string would exceed --max-value-bytes (8388608 bytes)");
+    for command in ["SETBIT b 67108864 1", "BITFIELD b SET u8 67108857 3"] {
+        assert_eq!(at_level(FeatureLevel::V9).run(command), old);
+        assert_eq!(at_level(FeatureLevel::V10).run(command), new);
+    }
+    assert_eq!(at_level(FeatureLevel::V10).run("SETBIT b 4294967296 1"), old);
 }
 
 /// The limit is exact to the bit.
