@@ -32,6 +32,7 @@ jobs:
           persist-credentials: false
       - uses: mamba-org/setup-micromamba@v2
       - run: git config --global --add safe.directory "$PWD"
+      # It installs the other tools, among them a JDK, Maven and Go.
       - run: .ci/run
 
   release:

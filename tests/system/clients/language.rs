@@ -17,6 +17,7 @@ pub(crate) enum Language {
     Ruby,
     Rust,
     Go,
+    Java,
 }
 
 impl Language {
@@ -28,6 +29,7 @@ impl Language {
             Self::Ruby => "ruby",
             Self::Rust => "redis_rs",
             Self::Go => "go",
+            Self::Java => "java",
         }
     }
 
@@ -45,13 +47,13 @@ impl Language {
         self.install_dir().join("installed").exists()
     }
 
-    /// Installs whatever is missing or outdated. Ruby's and Go's libraries come from the system.
+    /// Installs whatever is missing or outdated. Ruby's libraries come from the system.
     pub(crate) fn install(self) -> Result<(), String> {
         let (sources, dir) = (self.source_dir(), self.install_dir());
         let install_packages =
             || run(Command::new(sources.with_file_name("install")).arg(self.dir_name()).arg(&dir));
         match self {
-            Self::Python | Self::PythonSearch => install_packages(),
+            Self::Python | Self::PythonSearch | Self::Go | Self::Java => install_packages(),
             Self::JavaScript => {
                 install_packages()?;
                 // Node.js resolves imports from a program's own directory.
@@ -64,7 +66,6 @@ impl Language {
             }
             Self::Ruby => run(Command::new("sidekiq").arg("--version"))
                 .map_err(|error| format!("{error}; install the Debian package ruby-sidekiq")),
-            Self::Go => run(Command::new(sources.join("build")).arg(dir)),
             Self::Rust => {
                 let mut cargo = Command::new("cargo");
                 cargo.args(["build", "--locked", "--quiet", "--target-dir"]).arg(dir);
@@ -81,6 +82,14 @@ impl Language {
             Self::JavaScript => ("node".into(), dir.join(program)),
             Self::Ruby => ("ruby".into(), sources.join(program)),
             Self::Go => return Command::new(dir.join(program)),
+            Self::Java => {
+                let class_path = [dir.join("classes"), dir.join("dependency/*"), sources];
+                let mut java = Command::new("java");
+                // These flags halve the processor time of a short run.
+                java.args(["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "--class-path"]);
+                java.arg(std::env::join_paths(class_path).unwrap()).arg(program);
+                return java;
+            }
             Self::Rust => return Command::new(dir.join("debug").join(program)),
         };
         let mut command = Command::new(interpreter);

@@ -1,4 +1,5 @@
-//! Client tests: real Redis [`libraries`] and [`applications`] while the leader is killed.
+//! Client tests: real Redis [`libraries`] and [`applications`] while the leader is killed, and
+//! [`services`] in Java and Go while their own node fails.
 //!
 //! ```text
 //! cargo test --test system -- clients --all
@@ -13,6 +14,7 @@ mod failover;
 pub(crate) mod language;
 mod libraries;
 mod program;
+mod services;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -34,12 +36,15 @@ fn clients() -> impl Iterator<Item = (&'static str, Language)> {
     let bullmq = [shards::NAME, full_queue::NAME].map(|name| (name, Language::JavaScript));
     let reshard = reshard::LANGUAGES.map(|language| (reshard::NAME, language));
     let limited = limited_user::LIBRARIES.map(|(_, language, _)| (limited_user::NAME, language));
-    libraries.chain(applications).chain(bullmq).chain(reshard).chain(limited).chain(tls)
+    let services = services::all().map(|service| (service.name, service.language));
+    let others = libraries.chain(applications).chain(bullmq).chain(reshard).chain(limited);
+    others.chain(tls).chain(services)
 }
 
 #[derive(Default)]
 struct Arguments {
     all: bool,
+    services: bool,
     only: Vec<&'static str>,
     kills: usize,
     /// Whether the clients are only to be installed.
@@ -50,20 +55,22 @@ struct Arguments {
 impl Arguments {
     /// Returns whether clients were selected. The short form selects none.
     fn is_explicit(&self) -> bool {
-        self.all || !self.only.is_empty()
+        self.all || self.services || !self.only.is_empty()
     }
 
     fn wants(&self, name: &str) -> bool {
         let is_short = !self.is_explicit() && name == SHORT;
-        let needs_go = clients().any(|client| client == (name, Language::Go));
-        self.all && !needs_go || is_short || self.only.contains(&name)
+        let is_service = services::all().any(|service| service.name == name);
+        let is_in_group = if is_service { self.services } else { self.all };
+        is_in_group || is_short || self.only.contains(&name)
     }
 }
 
 const USAGE: &str = "\
 usage: cargo test --test system -- clients [OPTIONS]
 
-  --all                 test every library and application, except those that need Go
+  --all                 test every library and application, except the services
+  --services            test every service; needs a JDK, Maven, Go and HAProxy
   --only NAME           test this client (repeatable)
   --kills N             kill the leader N times (default 3; 1 in the short form)
   --install             only download and build the selected clients
@@ -78,6 +85,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
     while let Some(word) = words.next() {
         match word.as_str() {
             "--all" => arguments.all = true,
+            "--services" => arguments.services = true,
             "--only" => arguments.only.push(words.choice(&word, &names)?),
             "--kills" => arguments.kills = usize::try_from(words.number(&word)?).unwrap(),
             "--install" => arguments.installs = true,
@@ -87,7 +95,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
         }
     }
     if arguments.installs && !arguments.is_explicit() {
-        return Err(words.error("--install needs --all or --only"));
+        return Err(words.error("--install needs --all, --services or --only"));
     }
     if arguments.kills == 0 {
         arguments.kills = if arguments.is_explicit() { 3 } else { 1 };
@@ -113,6 +121,7 @@ pub(crate) fn main() -> ExitCode {
         if failures.is_empty() && !arguments.installs {
             failures.extend(test_libraries(&arguments));
             failures.extend(test_applications(&arguments));
+            failures.extend(services::test(|name| arguments.wants(name), arguments.is_verbose));
             if arguments.wants(tls::NAME) {
                 failures.extend(test_tls());
             }

@@ -1,7 +1,7 @@
 //! Workload subprocess: starts it, collects its output and stops it.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -46,13 +46,32 @@ impl<L: Log> Program<L> {
 
     /// Reads output until the log meets a condition.
     pub(crate) fn wait_until(&mut self, is_met: impl Fn(&L) -> bool) -> Result<(), String> {
-        let deadline = Instant::now() + TIMEOUT;
+        if self.read_until(Instant::now() + TIMEOUT, is_met)? {
+            Ok(())
+        } else {
+            Err(self.failure("timed out while running"))
+        }
+    }
+
+    /// Like [`Program::wait_until`], but returns false at the deadline.
+    pub(crate) fn read_until(
+        &mut self,
+        deadline: Instant,
+        is_met: impl Fn(&L) -> bool,
+    ) -> Result<bool, String> {
         while !is_met(&self.log) {
-            if !self.read_output(deadline)? {
-                return Err(self.failure("exited early"));
+            match self.read_output(deadline) {
+                Ok(()) => {}
+                Err(RecvTimeoutError::Timeout) => return Ok(false),
+                Err(RecvTimeoutError::Disconnected) => return Err(self.failure("exited early")),
             }
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Writes to the program's standard input. If the program has exited, the next wait says so.
+    pub(crate) fn send_line(&self, line: &str) {
+        let _ = writeln!(self.child.stdin.as_ref().unwrap(), "{line}");
     }
 
     /// Asks the program to finish its work and exit.
@@ -64,25 +83,21 @@ impl<L: Log> Program<L> {
     pub(crate) fn stop(&mut self) -> Result<(), String> {
         self.request_stop();
         let deadline = Instant::now() + TIMEOUT;
-        while self.read_output(deadline)? {}
+        let end = std::iter::repeat_with(|| self.read_output(deadline)).find_map(Result::err);
+        if end == Some(RecvTimeoutError::Timeout) {
+            return Err(self.failure("timed out while stopping"));
+        }
         let status = wait_for("the program to exit", || self.child.try_wait().unwrap());
         self.has_exited = true;
         if status.success() { Ok(()) } else { Err(self.failure(&status.to_string())) }
     }
 
-    /// Waits for a line and records all available ones. Returns false at the end of the output.
-    fn read_output(&mut self, deadline: Instant) -> Result<bool, String> {
+    /// Waits for a line and records all available ones.
+    fn read_output(&mut self, deadline: Instant) -> Result<(), RecvTimeoutError> {
         let timeout = deadline.checked_duration_since(Instant::now());
-        match timeout.map(|timeout| self.lines.recv_timeout(timeout)) {
-            Some(Ok(line)) => self.log.record(&line),
-            Some(Err(RecvTimeoutError::Disconnected)) => return Ok(false),
-            Some(Err(RecvTimeoutError::Timeout)) | None => {
-                let phase = if self.child.stdin.is_some() { "running" } else { "stopping" };
-                return Err(self.failure(&format!("timed out while {phase}")));
-            }
-        }
+        self.log.record(&self.lines.recv_timeout(timeout.ok_or(RecvTimeoutError::Timeout)?)?);
         self.lines.try_iter().for_each(|line| self.log.record(&line));
-        Ok(true)
+        Ok(())
     }
 
     pub(crate) fn stderr(&self) -> String {

@@ -6,7 +6,7 @@
 //!
 //! A plain `cargo test` only checks the syntax of the two configuration files.
 
-mod proxies;
+pub(crate) mod proxies;
 mod writer;
 
 use std::process::ExitCode;

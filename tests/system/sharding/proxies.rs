@@ -11,7 +11,7 @@ const HAPROXY_FILE: &str = "haproxy.cfg";
 const NUTCRACKER_FILE: &str = "nutcracker.yml";
 
 /// Returns a command for a daemon. Debian has them in `/usr/sbin`, which only root's PATH includes.
-fn command(name: &str) -> Command {
+pub(crate) fn command(name: &str) -> Command {
     let debian = Path::new("/usr/sbin").join(name);
     Command::new(if debian.exists() { &debian } else { Path::new(name) })
 }

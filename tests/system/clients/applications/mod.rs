@@ -19,7 +19,7 @@ pub(super) mod tls;
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, Node};
 
 use super::failover::{leader_other_than, restart};
-use super::language::Language::{self, Go, JavaScript, Python, PythonSearch, Ruby};
+use super::language::Language::{self, JavaScript, Python, PythonSearch, Ruby};
 use super::program::{Program, now};
 use journal::Journal;
 
@@ -43,7 +43,7 @@ pub(super) struct Application {
 
 pub(super) const ROUTINGS: &[&str] = &["forward", "redirect"];
 
-pub(super) const ALL: [Application; 19] = [
+pub(super) const ALL: [Application; 18] = [
     by_url("bullmq", JavaScript, "bullmq.mjs"),
     by_url("celery", Python, "celery_jobs.py"),
     by_url("rq", Python, "rq_jobs.py"),
@@ -63,7 +63,6 @@ pub(super) const ALL: [Application; 19] = [
     store("redis-om-node", JavaScript, "redis_om.mjs"),
     by_sentinel("redis-py-sentinel", Python, "sentinel.py"),
     by_sentinel("ioredis-sentinel", JavaScript, "sentinel.mjs"),
-    by_sentinel("go-redis-sentinel", Go, "sentinel"),
     by_rest("upstash-redis", JavaScript, "upstash_redis.mjs"),
     by_rest("upstash-ratelimit", JavaScript, "upstash_ratelimit.mjs"),
 ];
