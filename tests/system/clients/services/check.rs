@@ -193,8 +193,8 @@ impl Checker<'_> {
         (1..).zip(sent.into_iter().flatten()).filter_map(check).collect()
     }
 
-    /// Any node of a cluster accepts PUBLISH, so a cluster client goes on publishing through a former
-    /// leader. When Redisson next reads the slot map, it closes that connection and publishes again.
+    /// Any node accepts PUBLISH, so a cluster client goes on publishing through a former leader.
+    /// When Redisson next reads the slot map, it closes that connection and publishes again.
     fn is_republished(&self, sent: &Operation) -> bool {
         self.connection == Connection::Cluster
             && sent.kind == Kind::Publish

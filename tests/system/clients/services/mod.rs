@@ -72,7 +72,7 @@ pub(super) fn all() -> impl Iterator<Item = Service> {
     libraries.into_iter().flatten()
 }
 
-/// Tests the wanted services, prints a table row for each of their faults, and returns the failures.
+/// Tests the wanted services, prints a table row for each fault, and returns the failures.
 pub(super) fn test(is_wanted: impl Fn(&str) -> bool, is_verbose: bool) -> Vec<String> {
     let wanted: Vec<Service> = all().filter(|service| is_wanted(service.name)).collect();
     if wanted.is_empty() {

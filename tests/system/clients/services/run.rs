@@ -21,7 +21,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(17);
 const AFTER_PAUSE: Duration = Duration::from_secs(1);
 /// The time without progress after which a lock counts as stuck.
 const ROUND_MIN: Duration = Duration::from_secs(3);
-/// The time without progress that fails the test. Lettuce can wait 60 s for a Sentinel that has died.
+/// The time without progress that fails the test. Lettuce can wait 60 s for a dead Sentinel.
 const STALL_MAX: Duration = Duration::from_secs(90);
 /// The number of violations that a failure lists.
 const VIOLATIONS_SHOWN: usize = 20;
@@ -233,8 +233,8 @@ impl Run {
         Ok(())
     }
 
-    /// After a failed or repeated write, a lock may stay taken until it expires, and a semaphore may
-    /// have lost its permit.
+    /// After a failed or repeated write, a lock may stay taken until it expires, and a semaphore
+    /// may have lost its permit.
     fn lock_may_be_stuck(&self) -> bool {
         let operations = self.program.log.operations.iter();
         let mut errors =
