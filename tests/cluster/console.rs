@@ -162,10 +162,10 @@ fn incomplete_body_runs_nothing() {
 fn commands_that_outlive_their_requests_are_limited() {
     let cluster = Cluster::start(1, &[]);
     let node = &cluster.nodes[cluster.leader()];
-    node.resp().call(&["CLIENT", "PAUSE", "600000", "WRITE"]).unwrap();
-    let incr = |time| try_send(node, "POST /ui/api/commands INCR n\n", &[RESP], time);
-    let refusal = wait_for("a refusal", || incr(Duration::from_millis(30)));
+    node.resp().call(&["CLIENT", "PAUSE", "600000", "ALL"]).unwrap();
+    let get = |time| try_send(node, "POST /ui/api/commands GET n\n", &[RESP], time);
+    let refusal = wait_for("a refusal", || get(Duration::from_millis(30)));
     assert_eq!(refusal.status(), 503);
     node.resp().call(&["CLIENT", "UNPAUSE"]).unwrap();
-    wait_for("a free connection", || incr(TIMEOUT).filter(|it| it.status() == 200));
+    wait_for("a free connection", || get(TIMEOUT).filter(|it| it.status() == 200));
 }

@@ -103,7 +103,7 @@ fn pipeline_before_a_half_close_runs_on_a_healthy_node() {
 /// As go-redis does, the client closes its connection on the announcement, and repeats its write.
 #[test]
 fn hand_over_does_not_repeat_the_write_of_a_sentinel_client() {
-    let mut cluster = Cluster::stopped(3, &[FORWARD, "--election-timeout-ms=2000"]);
+    let mut cluster = Cluster::stopped(3, &[FORWARD]);
     let ports: Vec<_> = cluster.nodes.iter_mut().map(Node::add_sentinel).collect();
     cluster.start_all();
     let old = cluster.settle();

@@ -24,6 +24,7 @@ use super::options::Options;
 use super::session::Session;
 use super::shared::ServerState;
 use super::shared::registry::Client;
+use super::shared::tracking::Closing;
 use crate::backend::command_request::{CommandOutcome, CommandRequest, Halt};
 use crate::backend::{Backend, SessionCalls, placement};
 use crate::login::Login;
@@ -126,6 +127,8 @@ impl Server {
 
     /// Asks every connection to finish what it has read and to close.
     pub fn stop(&self) {
+        // Jedis goes on using its cache until it next reads from the closed connection.
+        self.shared.tracking.end_caching(Closing::AfterReplies);
         self.shared.clients.stop();
     }
 }

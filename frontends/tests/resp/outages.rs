@@ -137,6 +137,15 @@ async fn stopping_node_closes_a_blocked_client_only_in_forward_mode() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn stopping_node_invalidates_cached_keys_before_it_closes() {
+    let server = server(&Memory::upgraded(Routing::Forward));
+    let mut client = Client::connect(&server);
+    client.ask("HELLO 3|CLIENT TRACKING ON|GET k").await;
+    server.stop();
+    assert_eq!(client.read().await, ">2 $10 invalidate *1 $1 k EOF");
+}
+
+#[tokio::test(start_paused = true)]
 async fn forwarding_node_in_an_outage_closes_new_connections_soon_and_still_explains_itself() {
     let kv = Memory::upgraded(Routing::Forward);
     let options = Options { leader_patience: Duration::from_secs(1), ..Options::default() };

@@ -55,8 +55,8 @@ impl Holds {
 
     pub(super) fn note_leader(&mut self, leader: Destination, now_ms: u64) {
         let leads = leader == Destination::Local;
-        if std::mem::replace(&mut self.has_led, leads) && !leads {
-            self.new_writes_from_ms = now_ms + self.after_leading_ms;
+        if std::mem::replace(&mut self.has_led, leads) != leads {
+            self.new_writes_from_ms = if leads { 0 } else { now_ms + self.after_leading_ms };
         }
     }
 

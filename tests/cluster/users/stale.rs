@@ -158,8 +158,8 @@ fn open_connections_get_nothing_from_a_node_without_a_quorum() {
     (1..3).for_each(|step| cluster.nodes[(leader + step) % 3].kill());
     converse(&mut other, "ECHO secret => secret");
     thread::scope(|scope| {
-        scope.spawn(|| converse(&mut idle, "CONFIG SET slowlog-max-len 1 => CLUSTERDOWN"));
-        scope.spawn(|| converse(&mut queued, "EXEC => CLUSTERDOWN"));
+        scope.spawn(|| idle.call(&["CONFIG", "SET", "slowlog-max-len", "1"]).unwrap_err());
+        scope.spawn(|| queued.call(&["EXEC"]).unwrap_err());
         assert!(monitor.receive().is_err(), "the monitor is closed without a further line");
     });
 }

@@ -186,6 +186,9 @@ impl<'a> Connection<'a> {
             self.socket.send(error, self.dispatcher.protocol(), false).await?;
             flow = Flow::Oversized;
         }
+        if self.context.client.is_stopping() && flow != Flow::Malformed {
+            self.socket.send_invalidations(self.dispatcher.protocol());
+        }
         let limits = &self.context.shared.linger;
         let linger = match flow {
             Flow::Malformed => Some(&limits.malformed),

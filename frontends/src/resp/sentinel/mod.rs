@@ -27,7 +27,7 @@ mod session;
 mod subscriber;
 mod topology;
 
-pub use monitor::{ANNOUNCEMENT_DELAY, Options, PeerTable};
+pub use monitor::{HOLD_AFTER_LEADING_MS, Options, PeerTable};
 pub use server::serve_backend;
 
 #[allow(deprecated, reason = "re-export")]

@@ -20,9 +20,12 @@ use crate::resp::shared::ServerState;
 
 /// In forward mode, a new leader is announced this much later, if its predecessor is alive. Some
 /// libraries close their connections on the announcement, and repeat what has no reply yet. So the
-/// predecessor first answers the writes that it has started, and it starts no others for a while.
+/// predecessor first answers the writes that it has started.
+const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(100);
+/// For this long, the predecessor starts no other writes. That outlasts libraries that poll for the
+/// master every second, such as Redisson, and ends before the 2 s after which Jedis times out.
 #[doc(hidden)]
-pub const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(100);
+pub const HOLD_AFTER_LEADING_MS: u64 = 1_700;
 
 /// Settings of the Sentinel server.
 #[derive(Clone, Debug)]

@@ -25,7 +25,7 @@ use crate::resp::codec::inline;
 use crate::resp::codec::scanner::{Limits, ProtocolError, Request, Scanner};
 use crate::resp::errors::AFTER_PANIC;
 use crate::resp::server::{TOO_MANY_CLIENTS, encode_error, new_connections, set_socket_options};
-use crate::support::accept::{canonical, linger};
+use crate::support::accept::{Connections, canonical, linger};
 use crate::support::contain::contained;
 use crate::tls::{Acceptor, Port};
 
@@ -41,6 +41,9 @@ const READ_BYTES: usize = 1024;
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Closing a socket with unread input could destroy the last reply, so some is discarded first.
 const LINGER_BYTES: u64 = 1 << 20;
+/// How long open connections are still served at shutdown. Lettuce tries no other sentinel once one
+/// has accepted its connection.
+const STOP_DELAY: Duration = Duration::from_millis(250);
 
 /// Serves Sentinel clients until `stop` is ready or the store stops. Then it closes all
 /// connections. With `tls`, a handshake counts as a connection.
@@ -55,12 +58,19 @@ pub async fn serve_backend(
     let port = Port::new("Sentinel", encode_error, tls);
     let (monitor, feed) = Monitor::new(backend, peer_table, options);
     let monitor = Arc::new(monitor);
+    let serve = async {
+        let mut connections = new_connections();
+        tokio::select! {
+            () = stop => {}
+            _ = listen(listener, &port, &monitor, &mut connections) => return,
+        }
+        connections.drain(STOP_DELAY).await;
+    };
     tokio::select! {
-        () = stop => {}
+        () = serve => {}
         () = feed => {}
         () = monitor.time_elections() => {}
         () = record_down_times(&monitor) => {}
-        _ = listen(listener, &port, &monitor) => {}
     }
 }
 
@@ -73,8 +83,12 @@ async fn record_down_times(monitor: &Monitor) {
 }
 
 /// Accepts connections whenever the options allow it. Returns when the store has stopped.
-async fn listen(mut listener: TcpListener, port: &Port, monitor: &Arc<Monitor>) -> Option<()> {
-    let mut connections = new_connections();
+async fn listen(
+    mut listener: TcpListener,
+    port: &Port,
+    monitor: &Arc<Monitor>,
+    connections: &mut Connections<io::Result<()>>,
+) -> Option<()> {
     let is_gated = monitor.options.refuses_without_master;
     if is_gated {
         listener = wait_for_master(listener, monitor).await?;

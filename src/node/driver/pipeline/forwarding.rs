@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_frontends::resp::sentinel::ANNOUNCEMENT_DELAY;
+use raftkv_frontends::resp::sentinel::HOLD_AFTER_LEADING_MS;
 use raftkv_frontends::{Followers, Routing};
 use raftkv_replica::router::{Frame, JobId, Output, Router, Withdrawal};
 use raftkv_replica::{Outcome, Replica, RequestId};
@@ -59,9 +59,7 @@ impl Forwarding {
         if shared.routing == Routing::Forward {
             router.keep_link_open();
             if shared.has_sentinel {
-                // The election timeout stands for the time in which a message reaches any client.
-                let hold = ANNOUNCEMENT_DELAY + shared.availability.borrow().election_timeout;
-                router.hold_after_leading(hold.as_millis().try_into().unwrap_or(u64::MAX));
+                router.hold_after_leading(HOLD_AFTER_LEADING_MS);
             }
         }
         let (finished, outcomes) = mpsc::unbounded_channel();

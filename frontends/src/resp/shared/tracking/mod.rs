@@ -267,7 +267,7 @@ impl Tracking {
     }
 
     /// Ends all caching, because this node does not learn of changes for now.
-    pub(super) fn end_caching(&self, closing: Closing) {
+    pub(crate) fn end_caching(&self, closing: Closing) {
         let state = &mut *self.state.lock();
         state.recent.record(None, Index::MAX, NOBODY);
         self.invalidate_all(state, closing, |_| true);
