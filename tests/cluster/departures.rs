@@ -100,6 +100,23 @@ fn pipeline_before_a_half_close_runs_on_a_healthy_node() {
     assert!(replies.ends_with(":4\r\n+OK\r\n:5\r\n") && !replies.contains('-'), "{replies}");
 }
 
+/// Redisson goes on using the former leader until it next asks Sentinel, and its locks are scripts.
+#[test]
+fn former_leader_in_redirect_mode_holds_the_scripts_of_sentinel_clients() {
+    let mut cluster = Cluster::stopped(3, &[]);
+    cluster.nodes.iter_mut().for_each(|node| _ = node.add_sentinel());
+    cluster.start_all();
+    let old = &cluster.nodes[cluster.settle()];
+    assert_eq!(old.resp().say("FAILOVER"), "OK");
+    let is_open = |client: &mut Resp| client.say("PING") == "PONG";
+    let mut gone = wait_for("a connection", || Some(old.resp()).take_if(is_open));
+    gone.send_raw(format!("{}\r\n", WRITES[2]).as_bytes()).unwrap();
+    sleep(Duration::from_millis(300));
+    drop(gone);
+    let stayed = ["EVAL", "return redis.call('INCRBY', 'gone', 0)", "0"];
+    assert_eq!(wait_for("a reply", || old.resp().call(&stayed).ok()), Value::Integer(0));
+}
+
 /// As go-redis does, the client closes its connection on the announcement, and repeats its write.
 #[test]
 fn hand_over_does_not_repeat_the_write_of_a_sentinel_client() {

@@ -58,9 +58,10 @@ impl Forwarding {
     pub(crate) fn new(mut router: Router, streams: Streams, shared: Arc<NodeShared>) -> Self {
         if shared.routing == Routing::Forward {
             router.keep_link_open();
-            if shared.has_sentinel {
-                router.hold_after_leading(HOLD_AFTER_LEADING_MS);
-            }
+        }
+        // In redirect mode too, a follower with a Sentinel port forwards scripts that write.
+        if shared.has_sentinel {
+            router.hold_after_leading(HOLD_AFTER_LEADING_MS);
         }
         let (finished, outcomes) = mpsc::unbounded_channel();
         Self {
