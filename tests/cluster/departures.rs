@@ -42,7 +42,11 @@ fn resumed_node_drops_the_requests_of_clients_that_have_left() {
         let node = &cluster.nodes[(cluster.leader() + 1) % size];
         let (mut gone, mut stayer) = (connect_all(node), node.resp());
         gone.iter_mut().for_each(|client| assert_eq!(client.say("PING"), "PONG"));
+        let mut worker = node.resp();
+        assert_eq!(worker.say("RPUSH jobs job"), "1");
         node.pause();
+        let mut workers = [worker, node.resp()];
+        workers.iter_mut().for_each(|worker| worker.send_line("BLMOVE jobs gone LEFT LEFT 0"));
         // These connections wait in the accept queue.
         let mut unaccepted = connect_all(node);
         let mut web = TcpStream::connect(("127.0.0.1", node.http)).unwrap();
@@ -53,7 +57,7 @@ fn resumed_node_drops_the_requests_of_clients_that_have_left() {
         send_all(&mut unaccepted);
         stayer.send_line("INCR stayed");
         sleep(Duration::from_secs(1));
-        drop((gone, unaccepted, web));
+        drop((gone, unaccepted, web, workers));
         node.resume();
         assert_only_stayer_ran(node, stayer);
     }

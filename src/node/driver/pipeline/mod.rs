@@ -175,13 +175,14 @@ impl RequestPipeline {
         self.admission.withdraw(|write| write.reply.withdraw_from(&mut write.batch, router));
     }
 
-    /// Returns the capacity for writes, which also wait during a hold of the router.
+    /// Returns whether this node leads, and waits after a pause for clients that may have left.
+    fn holds_writes(&self, replica: &Replica) -> bool {
+        self.forwarding.router.is_holding_writes() && replica.raft().role() == Role::Leader
+    }
+
     fn capacity(&self, context: &PipelineContext<'_>) -> Capacity {
         match context.capacity() {
-            Capacity::Available if self.forwarding.router.is_holding_writes() => {
-                let leads = context.replica.raft().role() == Role::Leader;
-                if leads { Capacity::Yielding } else { Capacity::Available }
-            }
+            Capacity::Available if self.holds_writes(context.replica) => Capacity::Yielding,
             capacity => capacity,
         }
     }
@@ -336,7 +337,12 @@ impl RequestPipeline {
                     self.admit(submission, context);
                 }
             }
-            Request::Block(request) if request.is_routed => {
+            // The router holds a blocking command and reports it as blocked, so that the end of its
+            // client's input cancels it.
+            Request::Block(request)
+                if request.is_routed
+                    || self.holds_writes(replica) && !request.client.reply.is_job() =>
+            {
                 self.forwarding.block(*request, replica)
             }
             Request::Block(request) => self.admit_blocking(*request, context),
