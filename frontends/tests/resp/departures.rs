@@ -53,6 +53,18 @@ async fn end_of_the_input_is_a_departure_during_a_disruption_even_behind_much_in
 }
 
 #[tokio::test(start_paused = true)]
+async fn connection_that_is_asked_to_stop_still_notices_a_departure() {
+    let (kv, server, disruptions) = start();
+    let (mut client, started) = (Client::connect(&server), kv.intercept());
+    disruptions.set_active(true);
+    client.ask_arrays("INCR n").await;
+    server.stop();
+    client.half_close().await;
+    sleep(Duration::from_millis(150)).await;
+    assert!(started.try_recv().unwrap().1.is_withdrawn());
+}
+
+#[tokio::test(start_paused = true)]
 async fn client_pause_drops_the_write_of_a_client_that_has_left() {
     let (_kv, server, _) = start();
     let [mut admin, mut gone, mut waiting] = [&server; 3].map(Client::connect);

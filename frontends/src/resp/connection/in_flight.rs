@@ -58,7 +58,7 @@ impl Connection<'_> {
                 self.note_input();
             }
             if self.socket.is_at_eof()
-                || self.socket.is_input_full() && self.poll_long_wait(context)
+                || self.socket.has_stopped_reading() && self.poll_long_wait(context)
             {
                 return Poll::Ready(None);
             }
@@ -70,7 +70,7 @@ impl Connection<'_> {
         ended.map(Some)
     }
 
-    /// Returns whether the input buffer has been full for [`LONG_WAIT`], without any outcome.
+    /// Returns whether the connection has read nothing for [`LONG_WAIT`], without any outcome.
     #[inline(never)]
     fn poll_long_wait(&mut self, context: &mut task::Context<'_>) -> bool {
         let timer = self.read_ahead_timer.get_or_insert_with(|| Box::pin(sleep(LONG_WAIT)));

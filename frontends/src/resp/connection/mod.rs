@@ -91,7 +91,7 @@ pub(super) struct Connection<'a> {
     has_large_replies: bool,
     /// Delays the start of the batch being filled, until the time that the store has asked for.
     timer: Option<Pin<Box<Sleep>>>,
-    /// Ends the wait with a full input buffer, after which the connection reads ahead.
+    /// Ends a wait without reading, after which the connection reads ahead.
     read_ahead_timer: Option<Pin<Box<Sleep>>>,
     /// When the current pipeline was first refused, and the size of its largest read since then.
     refused: Option<(Instant, usize)>,

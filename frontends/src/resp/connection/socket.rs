@@ -213,8 +213,8 @@ impl Socket<'_> {
     /// Returns whether [`Socket::poll_more`] has stopped reading, so that it cannot find the end of
     /// the stream.
     #[inline]
-    pub(super) fn is_input_full(&self) -> bool {
-        self.input.is_full()
+    pub(super) fn has_stopped_reading(&self) -> bool {
+        self.input.is_full() || self.context.client.is_stopping()
     }
 
     pub(super) fn input(&mut self) -> (&[u8], &mut Scanner) {
