@@ -7,8 +7,8 @@
 //! | Its node is killed or paused | Yes | Yes |
 //!
 //! Only a write that was in flight at the moment of the kill or pause may repeat, and only once. A
-//! lock may have two holders only if that write was its release. `Checker::is_republished` has the
-//! one exception, for cluster clients.
+//! lock may have two holders only if that write was its release. `Checker::repeats` has two
+//! exceptions, in which a cluster client itself sends a command again.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -18,6 +18,9 @@ use super::history::{History, Kind, Operation};
 
 /// Errors that a standalone Redis never sends, so that its clients do not expect them.
 const CLUSTER_ERRORS: [&str; 4] = ["CLUSTERDOWN", "MOVED", "TRYAGAIN", "TIMEOUT "];
+
+/// The number of redirects that Lettuce follows for one command.
+const LETTUCE_REDIRECTS: usize = 5;
 
 /// What a fault does to the service's connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,13 +86,25 @@ impl Checker<'_> {
         self.effects(nanos).any(|effect| matches!(effect, Effect::Failure(_)))
     }
 
-    /// If the operation was in flight when its node failed, returns the time until which its first
-    /// attempt may take effect.
-    fn interrupted_until(&self, operation: &Operation) -> Option<u64> {
-        self.periods.iter().find_map(|period| match &period.effect {
+    /// Returns, for each time that an operation may repeat, the time until which it may do so.
+    fn repeats(&self, operation: &Operation) -> Vec<u64> {
+        let Operation { kind, nanos, result, .. } = operation;
+        if self.connection == Connection::Cluster {
+            // Lettuce follows MOVED even for a command that it has reported as timed out.
+            if result.as_ref().is_err_and(|error| error.contains("RedisCommandTimeoutException")) {
+                return vec![u64::MAX; LETTUCE_REDIRECTS];
+            }
+            // Any node accepts PUBLISH, so Redisson goes on publishing through a former leader.
+            // When it next reads the slot map, it closes that connection and publishes again.
+            if *kind == Kind::Publish && self.has_reconnect(nanos.clone()) {
+                return vec![u64::MAX];
+            }
+        }
+        let until = |period: &Period| match &period.effect {
             Effect::Failure(moment) if operation.overlaps(moment) => Some(period.nanos.end),
             _ => None,
-        })
+        };
+        self.periods.iter().filter_map(until).collect()
     }
 
     fn check_errors(&self) -> Vec<Finding> {
@@ -118,7 +133,7 @@ impl Checker<'_> {
         // that failed may have run, but not after the next one that succeeds.
         let mut undecided: Vec<u64> = Vec::new();
         for operation in self.history.of(Kind::Increment, workload) {
-            undecided.extend(self.interrupted_until(operation));
+            undecided.extend(self.repeats(operation));
             let Some(value) = operation.number() else {
                 undecided.push(0);
                 continue;
@@ -148,8 +163,7 @@ impl Checker<'_> {
             if let (Kind::Hold, Ok(key)) = (operation.kind, &operation.result) {
                 holds.entry(key).or_default().push(operation);
                 held.insert(&operation.workload, key.as_str());
-            } else if operation.kind == Kind::Release && self.interrupted_until(operation).is_some()
-            {
+            } else if operation.kind == Kind::Release && !self.repeats(operation).is_empty() {
                 released_twice.entry(held[&operation.workload]).or_insert(operation.nanos.start);
             }
         }
@@ -172,9 +186,7 @@ impl Checker<'_> {
             // Messages after the last receipt were still on their way at the end.
             let (next, times) = receipts.range(number..).next()?;
             if *next == number {
-                let may_repeat =
-                    self.interrupted_until(sent).is_some() || self.is_republished(sent);
-                let allowed = 1 + usize::from(may_repeat);
+                let allowed = 1 + self.repeats(sent).len();
                 let text = || format!("{workload} delivered {number} {} times", times.len());
                 return times.get(allowed).map(|time| (*time, text()));
             }
@@ -193,23 +205,14 @@ impl Checker<'_> {
         (1..).zip(sent.into_iter().flatten()).filter_map(check).collect()
     }
 
-    /// Any node accepts PUBLISH, so a cluster client goes on publishing through a former leader.
-    /// When Redisson next reads the slot map, it closes that connection and publishes again.
-    fn is_republished(&self, sent: &Operation) -> bool {
-        self.connection == Connection::Cluster
-            && sent.kind == Kind::Publish
-            && self.has_reconnect(sent.nanos.clone())
-    }
-
-    /// A read may be stale only once for each interrupted write, which can restore an old value.
+    /// A read may be stale only once for each write that may repeat, which can restore an old value.
     fn check_cache(&self, workload: &str) -> Vec<Finding> {
         let mut findings = Vec::new();
-        let mut allowed_until = None;
+        let mut undecided = Vec::new();
         for operation in self.history.of(Kind::Refresh, workload) {
-            allowed_until = self.interrupted_until(operation).or(allowed_until);
-            if operation.result.as_deref() == Ok("stale")
-                && allowed_until.take().is_none_or(|until| until < operation.nanos.start)
-            {
+            undecided.extend(self.repeats(operation));
+            undecided.retain(|until| *until > operation.nanos.start);
+            if operation.result.as_deref() == Ok("stale") && undecided.pop().is_none() {
                 findings.push((operation.nanos.end, format!("{workload} returned an old value")));
             }
         }
