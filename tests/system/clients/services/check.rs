@@ -205,7 +205,7 @@ impl Checker<'_> {
         (1..).zip(sent.into_iter().flatten()).filter_map(check).collect()
     }
 
-    /// A read may be stale only once for each write that may repeat, which can restore an old value.
+    /// Each write that may repeat can restore an old value, and so make one read stale.
     fn check_cache(&self, workload: &str) -> Vec<Finding> {
         let mut findings = Vec::new();
         let mut undecided = Vec::new();
