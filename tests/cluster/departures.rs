@@ -104,6 +104,16 @@ fn pipeline_before_a_half_close_runs_on_a_healthy_node() {
     assert!(replies.ends_with(":4\r\n+OK\r\n:5\r\n") && !replies.contains('-'), "{replies}");
 }
 
+#[test]
+fn pipeline_before_a_half_close_runs_behind_its_own_long_script() {
+    let cluster = Cluster::ready(1, &[FORWARD]);
+    let mut stream = TcpStream::connect(("127.0.0.1", cluster.nodes[0].resp)).unwrap();
+    let script = "local start = os.clock() while os.clock() - start < 1.2 do end return 7";
+    write!(stream, "EVAL \"{script}\" 0\r\nCLIENT SETNAME x\r\nINCR n\r\n").unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    assert_eq!(std::io::read_to_string(stream).unwrap(), ":7\r\n+OK\r\n:1\r\n");
+}
+
 /// Redisson goes on using the former leader until it next asks Sentinel, and its locks are scripts.
 #[test]
 fn former_leader_in_redirect_mode_holds_the_scripts_of_sentinel_clients() {

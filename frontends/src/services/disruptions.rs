@@ -14,6 +14,8 @@ const RETRANSMISSION_MAX: Duration = Duration::from_secs(120);
 #[derive(Debug, Default)]
 pub struct Disruptions {
     is_active: AtomicBool,
+    /// When `is_active` last changed.
+    changed_at: Mutex<Option<Instant>>,
     pauses: AtomicU64,
     /// Until when requests may arrive that were sent during a pause.
     retransmits_until: Mutex<Option<Instant>>,
@@ -24,6 +26,7 @@ impl Disruptions {
     #[inline]
     pub fn set_active(&self, is_active: bool) {
         if self.is_active() != is_active {
+            *self.changed_at.lock() = Some(Instant::now());
             self.is_active.store(is_active, Relaxed);
         }
     }
@@ -40,6 +43,11 @@ impl Disruptions {
     #[inline]
     pub(crate) fn is_active(&self) -> bool {
         self.is_active.load(Relaxed)
+    }
+
+    /// Returns whether there has been a disruption within the last `time`.
+    pub(crate) fn was_active_within(&self, time: Duration) -> bool {
+        self.is_active() || self.changed_at.lock().is_some_and(|at| at.elapsed() < time)
     }
 
     /// Returns the number of pauses so far.

@@ -33,8 +33,8 @@ pub(crate) struct Departures {
     left_in_pause: BTreeSet<Caller>,
     /// The routed writes, with their clients.
     writes: BTreeMap<RequestId, (Vec<Caller>, DepartedClients)>,
-    /// The start of the last long pause.
-    paused_at: Option<u64>,
+    /// The start and the end of the last pause, if that was long.
+    pause: Option<(u64, u64)>,
     /// The length of a pause that the router has not been told of.
     pub(super) unreported_pause_ms: Option<u64>,
 }
@@ -64,7 +64,7 @@ impl World {
         let now = self.now;
         if let Some(Process { departures, .. }) = self.process_with_departures(at) {
             departures.unreported_pause_ms = departures.unreported_pause_ms.max(Some(length / MS));
-            departures.paused_at = (length >= LONG_PAUSE_MS * MS).then_some(now);
+            departures.pause = (length >= LONG_PAUSE_MS * MS).then_some((now, now + length));
         }
     }
 
@@ -73,7 +73,9 @@ impl World {
         let Some(mut time) = self.network.route_client(self.now, at) else { return };
         let (life, resumes_at) = (self.servers[at].life, self.servers[at].paused_until);
         if let Some(Process { departures, .. }) = self.process_with_departures(at)
-            && departures.paused_at.is_some_and(|start| Some(start) < arrived_at)
+            && departures
+                .pause
+                .is_some_and(|(start, end)| Some(start) < arrived_at && end == resumes_at)
             && time < resumes_at
         {
             departures.left_in_pause.insert(caller);

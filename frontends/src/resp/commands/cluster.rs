@@ -140,8 +140,10 @@ async fn describe(
 /// Clients probe a server with SLOTS or SHARDS, and some take an error with the word "cluster" for
 /// a standalone server. Libraries retry after MASTERDOWN as they do after CLUSTERDOWN.
 fn ask_another_node(obstacle: &Obstacle, subcommand: &str) -> Reply {
-    let down = if matches!(subcommand, "slots" | "shards") { "MASTERDOWN" } else { "CLUSTERDOWN" };
+    let is_probe = matches!(subcommand, "slots" | "shards");
+    let down = if is_probe { "MASTERDOWN" } else { "CLUSTERDOWN" };
     let (code, reason) = match obstacle {
+        Obstacle::Shard(refusal) if !is_probe => return errors::not_serving(refusal),
         Obstacle::Shard(Refusal::Waiting(_)) => ("LOADING", "does not serve its shard yet"),
         Obstacle::Shard(Refusal::Conflict(_)) => (down, "does not serve its shard"),
         Obstacle::Held(Hold::Fenced) => (down, "is fenced: its group has been replaced"),

@@ -83,7 +83,7 @@ impl Connection<'_> {
         let (oldest, Started { at, .. }) = &in_flight[0];
         let watch = async {
             departure::wait(*context, socket, at.elapsed()).await;
-            let writes = in_flight.iter().rev().filter(|(_, started)| started.has_writes);
+            let writes = in_flight.iter().rev().filter(|(_, it)| it.has_writes || it.has_scripts);
             writes.for_each(|(part, _)| part.slot.withdraw());
             pending().await
         };

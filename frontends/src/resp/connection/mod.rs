@@ -213,6 +213,12 @@ impl<'a> Connection<'a> {
                 return filled;
             }
         }
+        if self.dispatcher.doubts().is_late() {
+            out_of_line(|| self.socket.probe_input(None)).await;
+            if !self.socket.has_backlog() {
+                self.dispatcher.doubts().note_idle();
+            }
+        }
         self.context.client.idle.set_waiting(true);
         let filled = self.socket.fill(protocol).await;
         self.context.client.idle.set_waiting(false);

@@ -32,32 +32,55 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The reasons for which a connection's next write may be one whose client has left already.
 #[derive(Debug)]
-pub(super) struct Doubts {
-    /// The end and the length of the last wait of more than [`LONG_WAIT`].
-    long_wait: Option<(Instant, Duration)>,
+pub(crate) struct Doubts {
+    /// The end of the last wait of more than [`LONG_WAIT`].
+    long_wait_ended: Option<Instant>,
+    /// Whether the input so far has waited in a way that makes clients give up.
+    is_late: bool,
     /// The number of the process's pauses before the connection's last write.
     pauses: u64,
 }
 
 impl Doubts {
     pub(super) fn new(context: ClientContext<'_>) -> Self {
-        Self { long_wait: None, pauses: context.shared.backend.services.disruptions.pauses() }
+        let disruptions = &context.shared.backend.services.disruptions;
+        // The connection may have spent the pause in the accept queue.
+        let is_older = disruptions.is_active() && disruptions.expects_retransmissions();
+        let pauses = disruptions.pauses().wrapping_sub(is_older.into());
+        Self { long_wait_ended: None, is_late: false, pauses }
     }
 
+    /// Takes note of the time that a request has just taken. `may_be_slow` means that it can take
+    /// long on a healthy node, as a script does.
     #[inline]
-    pub(super) fn note_wait(&mut self, length: Duration, ended: impl FnOnce() -> Instant) {
-        if length > LONG_WAIT {
-            self.long_wait = Some((ended(), length));
+    pub(super) fn note_wait(
+        &mut self,
+        context: ClientContext<'_>,
+        time: Duration,
+        may_be_slow: bool,
+    ) {
+        if time > LONG_WAIT {
+            self.long_wait_ended = Some(Instant::now());
+            self.is_late |= time >= GRACE_PERIOD && !may_be_slow
+                || context.shared.backend.services.disruptions.was_active_within(time);
         }
+    }
+
+    pub(crate) fn is_late(&self) -> bool {
+        self.is_late
+    }
+
+    /// Reports that all input has been answered, and that the client is still there.
+    pub(crate) fn note_idle(&mut self) {
+        self.is_late = false;
     }
 
     /// Returns whether the next write has waited behind another request for so long that its client
     /// may have left. A blocking command takes an element, so a short wait is enough for it.
     #[inline]
     fn has_waited(&self, is_blocking: bool) -> bool {
-        self.long_wait.is_some_and(|(ended, length)| {
-            (is_blocking || length >= GRACE_PERIOD) && ended.elapsed() < LONG_WAIT
-        })
+        self.is_late
+            || is_blocking && self.long_wait_ended.is_some_and(|ended| ended.elapsed() < LONG_WAIT)
     }
 
     /// Returns whether a write needs [`Doubts::settle`], even without CLIENT PAUSE.
@@ -93,7 +116,10 @@ impl Doubts {
         tokio::select! {
             biased;
             () = sink.wait_for_eof(), if may_have_left => Err(WITHDRAWN),
-            () = ready => Ok(()),
+            () = ready => {
+                self.is_late &= !is_write;
+                Ok(())
+            }
             () = client.asked_to_stop() => Err(Error::Unavailable(Unavailable::Stopping)),
         }
     }
@@ -133,7 +159,10 @@ pub(super) async fn watch<T>(
     let (started, mut has_left) = (tokio::time::Instant::now(), false);
     loop {
         let left = async {
-            sleep_until(started + if slot.is_some() { LONG_WAIT } else { GRACE_PERIOD }).await;
+            // Reading ahead at once would slow down pipelines on a healthy node.
+            if slot.is_none() || !context.shared.backend.services.disruptions.is_active() {
+                sleep_until(started + if slot.is_some() { LONG_WAIT } else { GRACE_PERIOD }).await;
+            }
             wait(context, sink, started.elapsed()).await;
         };
         let invalidated = async {

@@ -161,22 +161,26 @@ impl<'a> Executor<'a> {
         self.failure.is_some() || self.has_refused_read
     }
 
-    /// Takes note of the store's answer to a request that began at `started`.
+    /// Takes note of the store's answer to a request, and of how long it has taken.
     #[inline]
     pub(super) fn note_answer(
         &mut self,
         result: &Result<Vec<Reply>, Error>,
-        started: Instant,
-        ended: Instant,
+        duration: Duration,
+        has_scripts: bool,
     ) {
         self.has_refused_read |= result.iter().flatten().any(is_overdue_refusal);
         self.is_outcome_unknown = matches!(result, Err(Error::Unknown));
-        self.doubts.note_wait(ended.duration_since(started), || ended);
+        self.doubts.note_wait(self.context, duration, has_scripts);
     }
 
     /// Takes note of the time that a request has just spent outside the store.
     pub(super) fn note_wait(&mut self, length: Duration) {
-        self.doubts.note_wait(length, Instant::now);
+        self.doubts.note_wait(self.context, length, true);
+    }
+
+    pub(super) fn doubts(&mut self) -> &mut Doubts {
+        &mut self.doubts
     }
 
     /// Returns whether a request needs [`Executor::wait_to_start`].
@@ -427,7 +431,8 @@ impl<'a> Executor<'a> {
             request.prepare(&mut batch, shared.backend.store.feature_level());
         }
         let long_read = reservation.as_ref().filter(|_| batch.is_interruptible());
-        let may_withdraw = has_writes || batch.is_speculative();
+        let has_scripts = batch.is_speculative();
+        let may_withdraw = has_writes || has_scripts;
         let (store, context) = (&shared.backend.store, self.context);
         let result = if may_withdraw || long_read.is_some() || tracked.is_some() {
             let slot = Slot::default();
@@ -438,7 +443,7 @@ impl<'a> Executor<'a> {
             store.execute(batch).await
         };
         let (duration, is_read) = (started.elapsed(), !has_writes && result.is_ok());
-        self.note_answer(&result, started, started + duration);
+        self.note_answer(&result, duration, has_scripts);
         self.submitted = Submitted { duration, is_read, ..Submitted::default() };
         let mut replies = self.redirect_after_election(sink, result).await?;
         if let Some(request) = tracked {

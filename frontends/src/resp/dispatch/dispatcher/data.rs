@@ -189,7 +189,11 @@ impl Dispatcher<'_> {
         started: Started,
         outcome: (Result<Vec<Reply>, Error>, Instant),
     ) -> Option<Reservation> {
-        self.executor.note_answer(&outcome.0, started.at, outcome.1);
+        self.executor.note_answer(
+            &outcome.0,
+            outcome.1.duration_since(started.at),
+            started.has_scripts,
+        );
         pipeline.accept((self.context, &self.session), input, started, outcome)
     }
 

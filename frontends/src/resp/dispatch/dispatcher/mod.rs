@@ -19,6 +19,7 @@ use raftkv_storage::outcome::Error;
 use tokio::time::Instant;
 
 use super::context::ClientContext;
+use super::departure::Doubts;
 use super::executor::{DirectRequest, Executor};
 use super::gate::Gate;
 use super::joiner::Joiner;
@@ -120,6 +121,10 @@ impl<'a> Dispatcher<'a> {
     /// Returns whether the cluster has refused a command of the current pipeline.
     pub(crate) fn is_refusing(&self) -> bool {
         self.executor.is_refusing()
+    }
+
+    pub(crate) fn doubts(&mut self) -> &mut Doubts {
+        self.executor.doubts()
     }
 
     /// Lets commands run again after a refusal.

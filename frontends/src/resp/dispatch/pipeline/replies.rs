@@ -38,6 +38,7 @@ pub(crate) struct Started {
     pub(crate) at: Instant,
     pub(crate) commands: usize,
     pub(crate) has_writes: bool,
+    pub(crate) has_scripts: bool,
     pub(crate) reservation: Option<Reservation>,
     /// See [`Batch::divisible`].
     copy: Option<Box<Batch>>,
@@ -73,13 +74,14 @@ impl PipelineBatch {
         batch.allow_follower_read();
         executor.allow_prefix(batch);
         let (has_writes, copy) = (batch.has_writes(), batch.divisible().map(Box::new));
+        let has_scripts = batch.is_speculative();
         batch.follow(predecessor);
         if !executor.try_start(batch, slot, at) {
             batch.follow(None);
             return None;
         }
         (self.deliveries, self.is_forwarded) = (0, false);
-        Some(Started { at, commands, has_writes, reservation, copy })
+        Some(Started { at, commands, has_writes, has_scripts, reservation, copy })
     }
 
     /// Takes the outcome of a started batch. Returns the working memory that its replies hold.
@@ -91,7 +93,7 @@ impl PipelineBatch {
         started: Started,
         (outcome, ended): (Result<Vec<Reply>, Error>, Instant),
     ) -> Option<Reservation> {
-        let Started { at, commands, has_writes, reservation, copy } = started;
+        let Started { at, commands, has_writes, reservation, copy, .. } = started;
         if let Ok(replies) = &outcome
             && replies.len() != commands
         {
