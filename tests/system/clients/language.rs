@@ -13,6 +13,8 @@ pub(crate) enum Language {
     Python,
     /// Python, in the environment of the libraries that need JSON and search.
     PythonSearch,
+    /// Python, in the environment of arq.
+    PythonArq,
     JavaScript,
     Ruby,
     Rust,
@@ -25,6 +27,7 @@ impl Language {
         match self {
             Self::Python => "python",
             Self::PythonSearch => "python-search",
+            Self::PythonArq => "python-arq",
             Self::JavaScript => "javascript",
             Self::Ruby => "ruby",
             Self::Rust => "redis_rs",
@@ -34,7 +37,8 @@ impl Language {
     }
 
     fn source_dir(self) -> PathBuf {
-        let language = if self == Self::PythonSearch { Self::Python } else { self };
+        let language =
+            if matches!(self, Self::PythonSearch | Self::PythonArq) { Self::Python } else { self };
         Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/clients").join(language.dir_name())
     }
 
@@ -53,7 +57,9 @@ impl Language {
         let install_packages =
             || run(Command::new(sources.with_file_name("install")).arg(self.dir_name()).arg(&dir));
         match self {
-            Self::Python | Self::PythonSearch | Self::Go | Self::Java => install_packages(),
+            Self::Python | Self::PythonSearch | Self::PythonArq | Self::Go | Self::Java => {
+                install_packages()
+            }
             Self::JavaScript => {
                 install_packages()?;
                 // Node.js resolves imports from a program's own directory.
@@ -78,7 +84,9 @@ impl Language {
     pub(crate) fn command(self, program: &str) -> Command {
         let (sources, dir) = (self.source_dir(), self.install_dir());
         let (interpreter, script) = match self {
-            Self::Python | Self::PythonSearch => (dir.join("bin/python"), sources.join(program)),
+            Self::Python | Self::PythonSearch | Self::PythonArq => {
+                (dir.join("bin/python"), sources.join(program))
+            }
             Self::JavaScript => ("node".into(), dir.join(program)),
             Self::Ruby => ("ruby".into(), sources.join(program)),
             Self::Go => return Command::new(dir.join(program)),

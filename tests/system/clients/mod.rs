@@ -15,6 +15,7 @@ pub(crate) mod language;
 mod libraries;
 mod program;
 mod services;
+mod workers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -38,7 +39,7 @@ fn clients() -> impl Iterator<Item = (&'static str, Language)> {
     let limited = limited_user::LIBRARIES.map(|(_, language, _)| (limited_user::NAME, language));
     let services = services::all().map(|service| (service.name, service.language));
     let others = libraries.chain(applications).chain(bullmq).chain(reshard).chain(limited);
-    others.chain(tls).chain(services)
+    others.chain(tls).chain(workers::tests()).chain(services)
 }
 
 #[derive(Default)]
@@ -122,6 +123,7 @@ pub(crate) fn main() -> ExitCode {
             failures.extend(test_libraries(&arguments));
             failures.extend(test_applications(&arguments));
             failures.extend(services::test(|name| arguments.wants(name), arguments.is_verbose));
+            failures.extend(workers::test(|name| arguments.wants(name)));
             if arguments.wants(tls::NAME) {
                 failures.extend(test_tls());
             }
