@@ -194,7 +194,15 @@ fn assert_nothing_overtakes_a_refusal(commands: &[Command], replies: &[Reply]) {
         let is_local =
             spec.is_session() && spec.name != "watch" && !(spec.name == "exec" && has_queued_data);
         let has_run = !matches!(reply, Reply::Error(_) | Reply::Simple("QUEUED"));
-        assert!(is_local || !has_run, "{} has run after a refusal: {reply:?}", spec.name);
+        // Clients follow no redirect for a read that names no key.
+        let args: Vec<&[u8]> = command[1..].iter().map(Vec::as_slice).collect();
+        let is_keyless_read =
+            !spec.is_session() && !spec.is_write() && spec.keys(&args).next().is_none();
+        assert!(
+            is_local || is_keyless_read || !has_run,
+            "{} has run after a refusal: {reply:?}",
+            spec.name
+        );
     }
 }
 

@@ -160,8 +160,12 @@ async fn forwarding_node_in_an_outage_closes_new_connections_soon_and_still_expl
         sleep(Duration::from_secs(1)).await;
         assert_eq!(client.read().await, "EOF", "{request}");
     }
+    let handshake = "CLIENT SETINFO lib-name app|PING";
+    assert_eq!(Client::connect(&server).ask(handshake).await, "EOF");
     let mut client = Client::connect(&server);
+    assert_eq!(client.ask("PING").await, "+PONG");
     assert_eq!(client.ask("SET k 1").await, "");
     kv.follow(Some("B"));
     assert_eq!(client.read().await, "+OK");
+    assert_eq!(Client::connect(&server).ask(handshake).await, "+OK +PONG");
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Instant;
 
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::outcome::Error;
 
 use super::caching;
 use super::client_filter::Filter;
@@ -13,6 +14,7 @@ use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::session::{ReplyMode, Session};
 use crate::resp::shared::ServerState;
+use crate::resp::shared::rediscovery::is_down_for;
 use crate::resp::shared::registry::{Client, ClientInfo, Unblock};
 use crate::resp::shared::tracking::Mode;
 
@@ -43,6 +45,10 @@ pub(in crate::resp) fn run(
             }
             Err(error) => error,
         },
+        // Libraries send it when they connect, and back off only if that fails.
+        "setinfo" if is_down_for(client, &shared.backend) => {
+            errors::reply(&Error::NoLeader, &shared.backend.cluster(), errors::NO_KEY_SLOT)
+        }
         "setinfo" => set_info(client, args[0], args[1]),
         "reply" => return reply(session, args[0]),
         "kill" => return kill(shared, client, args),

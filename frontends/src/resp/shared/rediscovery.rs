@@ -51,7 +51,7 @@ pub(crate) fn hangs_up(client: &Client, reply: &Reply, spec: Option<&Spec>) -> b
 #[cold]
 pub(crate) fn is_down_for(client: &Client, backend: &Backend) -> bool {
     let expects_standalone = client.info().expects_standalone;
-    expects_standalone && is_out_of_service(backend)
+    expects_standalone && backend.cluster().leader.is_none() && is_out_of_service(backend)
 }
 
 /// Publishes when an outage begins and ends. Closes the connections of a node that has served, once
