@@ -18,7 +18,9 @@ final class RedissonService {
     switch (Workloads.CONNECTION) {
       case "sentinel" ->
           config.useSentinelServers().setMasterName("mymaster").addSentinelAddress(urls);
-      case "cluster" -> config.useClusterServers().addNodeAddress(urls);
+      // After a change of leader, Redisson replaces its connections to the new leader, and by
+      // default resends the scripts that were in flight on them.
+      case "cluster" -> config.useClusterServers().addNodeAddress(urls).setRetryAttempts(0);
       default -> config.useSingleServer().setAddress(urls[0]);
     }
     return Redisson.create(config);

@@ -7,8 +7,8 @@
 //! | Its node is killed or paused | Yes | Yes |
 //!
 //! Only a write that was in flight at the moment of the kill or pause may repeat, and only once. A
-//! lock may have two holders only if that write was its release. `Checker::repeats` has two
-//! exceptions, in which a cluster client itself sends a command again.
+//! lock may have two holders only if that write was its release. `Checker::repeats` has one
+//! exception, for Lettuce's cluster client.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -88,17 +88,12 @@ impl Checker<'_> {
 
     /// Returns, for each time that an operation may repeat, the time until which it may do so.
     fn repeats(&self, operation: &Operation) -> Vec<u64> {
-        let Operation { kind, nanos, result, .. } = operation;
-        if self.connection == Connection::Cluster {
-            // Lettuce follows MOVED even for a command that it has reported as timed out.
-            if result.as_ref().is_err_and(|error| error.contains("RedisCommandTimeoutException")) {
-                return vec![u64::MAX; LETTUCE_REDIRECTS];
-            }
-            // Any node accepts PUBLISH, so Redisson goes on publishing through a former leader.
-            // When it next reads the slot map, it closes that connection and publishes again.
-            if *kind == Kind::Publish && self.has_reconnect(nanos.clone()) {
-                return vec![u64::MAX];
-            }
+        // Lettuce follows MOVED even for a command that it has reported as timed out.
+        let is_timeout = |error: &String| error.contains("RedisCommandTimeoutException");
+        if self.connection == Connection::Cluster
+            && operation.result.as_ref().is_err_and(is_timeout)
+        {
+            return vec![u64::MAX; LETTUCE_REDIRECTS];
         }
         let until = |period: &Period| match &period.effect {
             Effect::Failure(moment) if operation.overlaps(moment) => Some(period.nanos.end),
