@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raftkv_storage::types::NodeId;
+use tokio::time::Instant;
 
 /// The outage timeout is the longer of this duration and `OUTAGE_ELECTION_TIMEOUTS` timeouts.
 const OUTAGE_MIN: Duration = Duration::from_secs(10);
@@ -30,9 +31,17 @@ pub struct Availability {
     pub election_timeout: Duration,
     /// Whether this node has been broken or without a leader for the outage timeout.
     pub(crate) is_in_outage: bool,
+    /// When the outage begins or has begun, unless the node serves before that.
+    pub(crate) outage_at: Option<Instant>,
 }
 
 impl Availability {
+    /// Returns whether the outage has begun, or is so near that requests are timing out. Their
+    /// timeouts started before the node noticed the loss of its leader.
+    pub(crate) fn is_outage_near(&self) -> bool {
+        self.outage_at.is_some_and(|at| at <= Instant::now() + 3 * self.election_timeout)
+    }
+
     /// Returns the time after which the lack of a leader is no longer an ordinary election.
     pub(crate) fn outage_timeout(&self) -> Duration {
         OUTAGE_MIN.max(self.election_timeout.saturating_mul(OUTAGE_ELECTION_TIMEOUTS))

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftkv_frontends::backend::Backend;
 use raftkv_frontends::resp::{Options, Server};
 use raftkv_frontends::{Error, Routing, Unavailable};
 use tokio::time::sleep;
@@ -143,6 +144,23 @@ async fn stopping_node_invalidates_cached_keys_before_it_closes() {
     client.ask("HELLO 3|CLIENT TRACKING ON|GET k").await;
     server.stop();
     assert_eq!(client.read().await, ">2 $10 invalidate *1 $1 k EOF");
+}
+
+/// The node notices the loss of its leader late, so a request can time out before the outage.
+#[tokio::test(start_paused = true)]
+async fn client_cannot_reconnect_just_before_an_outage() {
+    let kv = Memory::upgraded(Routing::Forward);
+    let backend = Backend::from(kv.clone());
+    let election_timeout = Duration::from_millis(400);
+    backend.services.availability.send_modify(|it| it.election_timeout = election_timeout);
+    let server = Server::new(backend, Options::default(), 7001);
+    let handshake = async || Client::connect(&server).ask("CLIENT SETINFO lib-name app").await;
+    kv.follow(None);
+    assert_eq!(handshake().await, "+OK");
+    sleep(Duration::from_secs(8)).await;
+    assert_eq!(handshake().await, "+OK");
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(handshake().await, "EOF");
 }
 
 #[tokio::test(start_paused = true)]

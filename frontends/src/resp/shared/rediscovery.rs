@@ -51,7 +51,10 @@ pub(crate) fn hangs_up(client: &Client, reply: &Reply, spec: Option<&Spec>) -> b
 #[cold]
 pub(crate) fn is_down_for(client: &Client, backend: &Backend) -> bool {
     let expects_standalone = client.info().expects_standalone;
-    expects_standalone && backend.cluster().leader.is_none() && is_out_of_service(backend)
+    let is_near = || backend.services.availability.borrow().is_outage_near();
+    expects_standalone
+        && backend.cluster().leader.is_none()
+        && (is_near() || is_out_of_service(backend))
 }
 
 /// Publishes when an outage begins and ends. Closes the connections of a node that has served, once
@@ -75,6 +78,7 @@ pub(super) async fn watch_outages(
             .then(|| deadline.unwrap_or_else(|| Instant::now() + facts.outage_timeout()));
         let is_in_outage = deadline.is_some_and(|deadline| deadline <= Instant::now());
         availability.send_if_modified(|known| {
+            known.outage_at = deadline;
             std::mem::replace(&mut known.is_in_outage, is_in_outage) != is_in_outage
         });
         has_served |= serves;

@@ -1,10 +1,10 @@
-"""A Celery worker with default settings, whose broker is also its result backend."""
+"""A Celery worker with default settings, which include no result backend."""
 
 from celery import Celery
 
 import workers
 
-app = Celery(broker=workers.URL, backend=workers.URL)
+app = Celery(broker=workers.URL)
 app.task(workers.execute, name="execute")
 
 
