@@ -31,6 +31,8 @@ pub(crate) struct Departures {
     left: BTreeSet<Caller>,
     /// The clients that left during a pause, of which the process may not know yet.
     left_in_pause: BTreeSet<Caller>,
+    /// For each of them, how long after the pause the end of its connection arrives.
+    pub(super) late_ends: BTreeMap<Caller, u64>,
     /// The routed writes, with their clients.
     writes: BTreeMap<RequestId, (Vec<Caller>, DepartedClients)>,
     /// The start and the end of the last pause, if that was long.
@@ -70,7 +72,7 @@ impl World {
 
     /// Closes the connection of a client whose request has reached the server at `arrived_at`.
     pub(crate) fn close_connection(&mut self, at: usize, caller: Caller, arrived_at: Option<u64>) {
-        let Some(mut time) = self.network.route_client(self.now, at) else { return };
+        let Some(time) = self.network.route_client(self.now, at) else { return };
         let (life, resumes_at) = (self.servers[at].life, self.servers[at].paused_until);
         if let Some(Process { departures, .. }) = self.process_with_departures(at)
             && departures
@@ -79,7 +81,7 @@ impl World {
             && time < resumes_at
         {
             departures.left_in_pause.insert(caller);
-            time = resumes_at + time % FIN_DELAY_MAX;
+            departures.late_ends.insert(caller, time % FIN_DELAY_MAX);
             self.count(Case::LeftInPause);
         }
         let (client, id) = caller;

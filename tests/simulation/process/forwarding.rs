@@ -67,6 +67,11 @@ impl World {
     /// Shows an event to the router. Returns it if the rest of the process must handle it too.
     pub(super) fn route_event(&mut self, at: usize, event: ServerEvent) -> Option<ServerEvent> {
         if let ServerEvent::Leave { client, id } = event {
+            let departures = &mut self.servers[at].process.as_mut()?.departures;
+            if let Some(delay) = departures.late_ends.remove(&(client, id)) {
+                self.notify(at, delay, event);
+                return None;
+            }
             self.withdraw(at, (client, id));
         }
         let process = self.servers[at].process.as_mut()?;
