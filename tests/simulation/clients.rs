@@ -11,7 +11,7 @@ use raftkv_test_support::linearizability::{Condition, Op, OpId, Reply};
 use raftkv_test_support::random::Random;
 
 use crate::check::Checks;
-use crate::mechanisms::Case;
+use crate::mechanisms::{Case, Mechanisms};
 use crate::plan::{Fault, MS, Plan, SECOND, Workload};
 use crate::requests::{Operations, Request};
 use crate::workers::{Heard, Worker};
@@ -287,7 +287,16 @@ impl World {
             self.at(time, Event::Server(target, life, event));
         }
         let timeout = if self.chaos { plan.timeout } else { TIMEOUT_MAX };
-        let timeout = if now >= self.clients_patient_from { 10 * timeout } else { timeout };
+        let mut timeout = if now >= self.clients_patient_from { 10 * timeout } else { timeout };
+        // Some clients of a merged batch leave while it is in flight.
+        let Mechanisms { clients_leave, merge_window, .. } = plan.mechanisms;
+        let random = &mut self.clients[at].random;
+        if let Some(window) = merge_window.filter(|_| clients_leave && timeout == plan.timeout)
+            && self.chaos
+            && random.one_in(12)
+        {
+            timeout = window + random.below_u64(2 * plan.latency.end);
+        }
         self.after(timeout, Event::GiveUp(at, id));
     }
 

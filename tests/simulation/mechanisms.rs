@@ -135,7 +135,8 @@ impl Plan {
         self.mechanisms.holds_frames |= self.mechanisms.holds_messages && self.seed > 160;
         // Focused runs and membership runs choose their own load.
         let is_basic = self.focus.is_none() && !self.changes_members;
-        if self.mechanisms.merge_window.is_some() && is_basic && random.coin() {
+        let wants_merges = is_basic && (random.coin() || self.mechanisms.clients_leave);
+        if self.mechanisms.merge_window.is_some() && wants_merges {
             // Use more clients, but keep the total request rate the same.
             self.think.end = (self.think.end * 8 / self.clients as u64).min(2 * SECOND);
             self.clients = 8;

@@ -29,8 +29,9 @@ type Caller = (usize, u64);
 pub(crate) struct Departures {
     /// The clients that the process knows to have left.
     left: BTreeSet<Caller>,
-    /// The clients that left during a pause, of which the process may not know yet.
-    left_in_pause: BTreeSet<Caller>,
+    /// The clients that left during a pause, of which the process may not know yet, each with the
+    /// planned end of that pause.
+    left_in_pause: BTreeMap<Caller, u64>,
     /// For each of them, how long after the pause the end of its connection arrives.
     pub(super) late_ends: BTreeMap<Caller, u64>,
     /// The routed writes, with their clients.
@@ -80,7 +81,7 @@ impl World {
                 .is_some_and(|(start, end)| Some(start) < arrived_at && end == resumes_at)
             && time < resumes_at
         {
-            departures.left_in_pause.insert(caller);
+            departures.left_in_pause.insert(caller, resumes_at);
             departures.late_ends.insert(caller, time % FIN_DELAY_MAX);
             self.count(Case::LeftInPause);
         }
@@ -96,9 +97,12 @@ impl World {
         (request, caller): (RequestId, Caller),
         batch: &mut Batch,
     ) -> bool {
+        let resumed_at = self.servers[at].paused_until;
         let Some(process) = self.process_with_departures(at).filter(|_| batch.has_writes()) else {
             return true;
         };
+        // If a pause is cut short, the events that it has deferred still arrive at its planned end.
+        process.departures.left_in_pause.retain(|_, end| *end == resumed_at);
         let callers = [caller].into_iter().chain(process.merging.joined(request)).collect();
         process.departures.writes.insert(request, (callers, DepartedClients::default()));
         match process.departures.update(request) {
@@ -140,7 +144,7 @@ impl World {
         let Departures { left, left_in_pause, writes, .. } =
             &self.servers[at].process.as_ref().unwrap().departures;
         let Some((callers, _)) = writes.get(&request) else { return };
-        let waits = |caller: &&Caller| !contains(left, **caller) && !left_in_pause.contains(caller);
+        let waits = |caller: &&Caller| !contains(left, **caller) && !left_in_pause.contains_key(caller);
         let waiting = callers.iter().filter(waits).count();
         if waiting == 0 || callers.len() > 1 && batch.len() > waiting {
             violation!("departure", "{} sends a write whose client has left", self.names[at]);
