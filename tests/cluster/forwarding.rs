@@ -312,7 +312,7 @@ fn large_requests_and_replies_are_forwarded() {
 
 #[needs("slow-tests")]
 #[test]
-fn requests_fail_at_their_deadline_without_a_quorum() {
+fn connections_close_at_the_deadline_without_a_quorum() {
     let mut cluster = start(&[]);
     let [mut sent, mut unsent, mut reader] = [(); 3].map(|()| cluster.nodes[FORWARDER].resp());
     check(&mut sent, "INCR sent -> 1");
@@ -321,13 +321,13 @@ fn requests_fail_at_their_deadline_without_a_quorum() {
     wait_for("no leader", || cluster.nodes[FORWARDER].status()?["leader"].as_null());
     unsent.send_line("INCR unsent");
     reader.send_line("GET sent");
-    let code = |client| receive(client).split(' ').next().unwrap().to_owned();
-    let codes = [&mut sent, &mut unsent, &mut reader].map(code);
-    assert_eq!(codes, ["TIMEOUT", "CLUSTERDOWN", "CLUSTERDOWN"]);
+    for client in [&mut sent, &mut unsent, &mut reader] {
+        assert_eq!(client.receive().unwrap_err().kind(), std::io::ErrorKind::UnexpectedEof);
+    }
     cluster.nodes[1].kill();
     cluster.nodes[0].resume();
     cluster.leader();
-    // On a busy machine the outage lasts long enough to close the old connections.
+    wait_for("a leader", || cluster.nodes[FORWARDER].status()?["leader"].as_str().map(drop));
     check(&mut cluster.nodes[FORWARDER].resp(), "INCR unsent -> 1");
 }
 
