@@ -327,7 +327,6 @@ fn connections_close_at_the_deadline_without_a_quorum() {
     cluster.nodes[1].kill();
     cluster.nodes[0].resume();
     cluster.leader();
-    wait_for("a leader", || cluster.nodes[FORWARDER].status()?["leader"].as_str().map(drop));
     check(&mut cluster.nodes[FORWARDER].resp(), "INCR unsent -> 1");
 }
 

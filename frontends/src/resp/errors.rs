@@ -4,7 +4,7 @@
 //! `MOVED`, and many after `CLUSTERDOWN`, `TRYAGAIN` and `LOADING`, so these are used only if the
 //! command did not run. An unknown outcome gets `TIMEOUT`, which libraries do not recognise and
 //! pass to the application. In forward mode, some of these errors
-//! [close the connection](super::shared::rediscovery::hangs_up) instead.
+//! close the connection instead; see `rediscovery::hangs_up`.
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::{SHOWN_BYTES, until_nul};
