@@ -47,7 +47,7 @@ impl Responder {
             Self::Job(job, router) => return drop(router.send((*job, outcome))),
         };
         let now = Instant::now();
-        let mut outcome = MergedOutcome::new(outcome, recipients.len(), &departed);
+        let mut outcome = MergedOutcome::without(outcome, recipients.len(), &departed);
         for (slot, thread) in recipients {
             if let Some(waker) = slot.send(outcome.take_next(), now) {
                 wake(thread, waker);

@@ -50,6 +50,8 @@ impl Capacity {
 pub trait QueuedWrite {
     /// Tells the client that the write was not executed.
     fn reject(self, reason: Unavailable);
+    /// Returns whether the client has disconnected.
+    fn is_abandoned(&self) -> bool;
 }
 
 /// The queue of writes that wait for capacity.
@@ -110,6 +112,7 @@ impl<W: QueuedWrite, T: Time> Admission<W, T> {
     pub fn retry(&mut self, capacity: Capacity, now: T) -> ControlFlow<(), Option<W>> {
         let Some(write) = self.postponed.pop_front() else { return ControlFlow::Break(()) };
         match self.apply_timeout(capacity, now) {
+            _ if write.is_abandoned() => {}
             Capacity::Available => return ControlFlow::Continue(Some(write)),
             Capacity::Throttled | Capacity::Yielding => {
                 self.postponed.push_front(write);

@@ -49,11 +49,22 @@ pub struct MergedOutcome<'a> {
 impl<'a> MergedOutcome<'a> {
     /// A batch with only one client is not merged, and that client gets all replies.
     #[inline]
-    pub fn new(mut outcome: Outcome, clients: usize, departed: &'a DepartedClients) -> Self {
+    pub fn new(outcome: Outcome, clients: usize) -> Self {
+        Self::split(outcome, clients, &[])
+    }
+
+    /// As [`MergedOutcome::new`], for a batch from which commands may have been withdrawn.
+    #[inline]
+    pub fn without(outcome: Outcome, clients: usize, departed: &'a DepartedClients) -> Self {
+        Self::split(outcome, clients, &departed.0)
+    }
+
+    #[inline]
+    fn split(mut outcome: Outcome, clients: usize, departed: &'a [u8]) -> Self {
         let (is_merged, mut absent) = (clients > 1, &[][..]);
         if let Some(replies) = outcome.as_mut().ok().filter(|_| is_merged) {
             replies.reverse();
-            match clients.checked_sub(replies.len()).and_then(|count| departed.0.get(..count)) {
+            match clients.checked_sub(replies.len()).and_then(|count| departed.get(..count)) {
                 Some(removed) => absent = removed,
                 // The number of replies is wrong. They may come from a faulty peer, so do not
                 // panic.
@@ -93,7 +104,7 @@ mod tests {
         assert_eq!(departed.update(4, |_| true), Some(Withdrawal::Whole));
         for ran in [&[0, 1, 2, 3][..], &[0, 1, 3], &[1]] {
             let replies = ran.iter().copied().map(Reply::Integer).collect();
-            let mut outcome = MergedOutcome::new(Ok(replies), 4, &departed);
+            let mut outcome = MergedOutcome::without(Ok(replies), 4, &departed);
             for client in 0..4 {
                 let own = ran.contains(&client).then(|| vec![Reply::Integer(client)]);
                 assert_eq!(outcome.take_next(), own.ok_or(WITHDRAWN), "{client} of {ran:?}");

@@ -34,6 +34,10 @@ impl QueuedWrite for Write {
     fn reject(self, reason: Unavailable) {
         self.rejections.send((self.request, reason)).unwrap();
     }
+
+    fn is_abandoned(&self) -> bool {
+        false
+    }
 }
 
 pub(super) struct Throttle {

@@ -144,7 +144,8 @@ impl World {
         let Departures { left, left_in_pause, writes, .. } =
             &self.servers[at].process.as_ref().unwrap().departures;
         let Some((callers, _)) = writes.get(&request) else { return };
-        let waits = |caller: &&Caller| !contains(left, **caller) && !left_in_pause.contains_key(caller);
+        let waits =
+            |caller: &&Caller| !contains(left, **caller) && !left_in_pause.contains_key(caller);
         let waiting = callers.iter().filter(waits).count();
         if waiting == 0 || callers.len() > 1 && batch.len() > waiting {
             violation!("departure", "{} sends a write whose client has left", self.names[at]);

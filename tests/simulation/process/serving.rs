@@ -248,7 +248,7 @@ impl World {
         let departed = departures.take(request);
         let recipients =
             merging.submitted.remove(&request).unwrap_or_else(|| vec![(request, caller)]);
-        let mut outcome = MergedOutcome::new(outcome, recipients.len(), &departed);
+        let mut outcome = MergedOutcome::without(outcome, recipients.len(), &departed);
         for (request, (client, id)) in recipients {
             let sender = self.checks.replies.answers((at, self.servers[at].life, request.0));
             assert!(sender as usize == client, "replies: to the wrong client");

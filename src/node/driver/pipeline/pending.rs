@@ -33,6 +33,10 @@ impl QueuedWrite for Submission {
     fn reject(self, reason: Unavailable) {
         self.reply.send(Err(Error::Unavailable(reason)));
     }
+
+    fn is_abandoned(&self) -> bool {
+        self.reply.is_closed()
+    }
 }
 
 #[derive(Debug)]
