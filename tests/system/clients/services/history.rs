@@ -121,7 +121,9 @@ impl History {
         let mut longest = (Duration::ZERO, "");
         for (kind, workload) in self.workloads.iter().filter(|(kind, _)| *kind != Kind::Hold) {
             let successes = self.of(*kind, workload).filter(|it| it.result.is_ok());
-            let ends: Vec<u64> = successes.map(|it| it.nanos.end).collect();
+            let mut ends: Vec<u64> = successes.map(|it| it.nanos.end).collect();
+            // A listener can run on several threads, which do not print in the order of time.
+            ends.sort_unstable();
             for pair in ends.windows(2).filter(|pair| period.contains(&pair[1])) {
                 longest = longest.max((Duration::from_nanos(pair[1] - pair[0]), workload));
             }
