@@ -33,7 +33,7 @@ const EXTRA_ALLOWANCE: u64 = 10;
 /// The options of CLIENT TRACKING. The client completes the last two.
 const OPTIONS: [&str; 6] = ["", " NOLOOP", " OPTIN", " OPTOUT", " BCAST PREFIX", " REDIRECT"];
 
-/// What a request writes, apart from reading the value `old`.
+/// The position of a request's write, if it has one, relative to its read of the value `old`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Writes {
     Nothing,

@@ -22,7 +22,7 @@ const CLUSTER_ERRORS: [&str; 4] = ["CLUSTERDOWN", "MOVED", "TRYAGAIN", "TIMEOUT 
 /// The number of redirects that Lettuce follows for one command.
 const LETTUCE_REDIRECTS: usize = 5;
 
-/// What a fault does to the service's connections.
+/// The effect of a fault on the service's connections.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Effect {
     None,

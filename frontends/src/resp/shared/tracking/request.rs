@@ -39,7 +39,7 @@ pub(super) struct KeyUse {
     last_write: Option<usize>,
 }
 
-/// What follows from a request's use of a key.
+/// The tracking decision for a key that a request has used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Verdict {
     /// Whether an invalidation must follow the replies.
