@@ -89,6 +89,8 @@ pub mod admin {
 pub mod command {
     pub use super::commands::table::{all, by_id, internal, lookup};
     pub use super::engine::batch::Batch;
+    #[doc(hidden)]
+    pub use super::engine::batch::key_hashes::Key;
     pub use super::engine::batch::merge::Merger;
     pub use super::engine::batch::pieces::Pieces;
     pub use super::engine::batch::routing::Position;

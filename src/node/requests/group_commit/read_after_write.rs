@@ -25,6 +25,8 @@ const OVERDUE_MAX: Duration = Duration::from_secs(2);
 /// The size of the index of written keys, and of the table of contended keys.
 const BUCKETS: usize = 1024;
 const BUCKET_KEYS: usize = 4;
+/// The number of values that the hash of a key's suffix can have.
+const SUFFIXES: usize = 1024;
 /// The reads of a key that may wait before it counts as contended, and for each batch afterwards.
 const BURST_READS: u32 = 1024;
 const CONTENDED_READS: u32 = 4;
@@ -81,6 +83,9 @@ pub(super) struct ReadAfterWrite<T> {
     batches: VecDeque<WriteBatch<T>>,
     /// Each bucket has its latest write first. Entries are never removed, only pushed out.
     written: Box<[[Written; BUCKET_KEYS]; BUCKETS]>,
+    /// For each hash of a suffix, the last batch that writes such a key. With this filter, a read
+    /// seldom needs to hash its whole key.
+    last_by_suffix: Box<[u64; SUFFIXES]>,
     contention: Box<[Contention; BUCKETS]>,
     held_reads: usize,
 }
@@ -90,6 +95,7 @@ impl<T> ReadAfterWrite<T> {
         Self {
             batches: VecDeque::new(),
             written: Box::new([[Written::default(); BUCKET_KEYS]; BUCKETS]),
+            last_by_suffix: Box::new([0; SUFFIXES]),
             contention: Box::new([Contention { met_at: now, batch: 0, reads_left: 0 }; BUCKETS]),
             held_reads: 0,
         }
@@ -112,7 +118,9 @@ impl<T> ReadAfterWrite<T> {
         let origin = write.origin() as u32;
         write.visit_written_keys(
             #[inline(always)]
-            |hash| {
+            |key| {
+                self.last_by_suffix[usize::from(key.suffix_hash())] = number;
+                let hash = key.hash();
                 let bucket = &mut self.written[hash as usize % BUCKETS];
                 if bucket[0].hash != hash {
                     bucket.copy_within(..BUCKET_KEYS - 1, 1);
@@ -129,7 +137,11 @@ impl<T> ReadAfterWrite<T> {
         let mut conflict = None;
         read.visit_read_keys(
             #[inline(always)]
-            |hash| {
+            |key| {
+                if self.last_by_suffix[usize::from(key.suffix_hash())] < oldest {
+                    return;
+                }
+                let hash = key.hash();
                 let bucket = self.written[hash as usize % BUCKETS].iter();
                 let mut recent = bucket.take_while(|it| it.batch >= oldest);
                 // The store itself orders a read after the writes of its own connection.

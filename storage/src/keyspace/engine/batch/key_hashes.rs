@@ -12,18 +12,48 @@ use crate::keyspace::spec::command::Spec;
 /// The search of a batch ends after this many arguments, so that it never takes long.
 const ARGS_MAX: usize = 4096;
 
+/// A key that a batch names.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Key<'a> {
+    name: &'a [u8],
+    db: u32,
+}
+
+impl Key<'_> {
+    /// Returns a hash of the database and the whole name.
+    #[inline(always)]
+    #[must_use]
+    pub fn hash(self) -> u32 {
+        key_hash(self.name) ^ self.db
+    }
+
+    /// Returns a 10-bit hash of at most the last eight bytes, where keys usually differ. It takes a
+    /// fraction of the instructions of [`Key::hash`].
+    #[inline(always)]
+    #[must_use]
+    pub fn suffix_hash(self) -> u16 {
+        let suffix = match (self.name.last_chunk(), self.name.last_chunk()) {
+            (Some(eight), _) => u64::from_le_bytes(*eight),
+            (None, Some(four)) => u64::from(u32::from_le_bytes(*four)),
+            (None, None) => u64::from(self.name.last().copied().unwrap_or(0)),
+        };
+        (suffix.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 54) as u16
+    }
+}
+
 #[doc(hidden)]
 impl Batch {
-    /// Visits a hash of the database and name of each key that the leading reads name.
+    /// Visits each key that the leading reads name.
     #[inline]
-    pub fn visit_read_keys(&self, mut visit: impl FnMut(u32)) {
+    pub fn visit_read_keys(&self, mut visit: impl FnMut(Key<'_>)) {
         let [reads, _] = self.commands();
         visit_keys::<false>(reads, &mut { ARGS_MAX }, &mut visit);
     }
 
     /// As [`Batch::visit_read_keys`], for the keys that the writes may change.
     #[inline]
-    pub fn visit_written_keys(&self, mut visit: impl FnMut(u32)) {
+    pub fn visit_written_keys(&self, mut visit: impl FnMut(Key<'_>)) {
         let mut args_left = ARGS_MAX;
         visit_keys::<true>(self.written(), &mut args_left, &mut visit);
         for step in self.steps() {
@@ -38,7 +68,7 @@ impl Batch {
 fn visit_keys<const WRITES: bool>(
     mut commands: Commands<'_>,
     args_left: &mut usize,
-    visit: &mut impl FnMut(u32),
+    visit: &mut impl FnMut(Key<'_>),
 ) -> Option<()> {
     while !commands.rest.is_empty() {
         let (&id, db) = (commands.rest.first_chunk()?, u32::from(commands.db().get()));
@@ -52,12 +82,12 @@ fn visit_keys<const WRITES: bool>(
             {
                 let mut arg;
                 (arg, rest) = take_arg(args)?;
-                visit(key_hash(arg) ^ db);
+                visit(Key { name: arg, db });
                 let mut next_key = step;
                 for position in 1..*count {
                     (arg, rest) = take_arg(rest)?;
                     if position == next_key {
-                        visit(key_hash(arg) ^ db);
+                        visit(Key { name: arg, db });
                         next_key = position.wrapping_add(step);
                     }
                 }
@@ -86,7 +116,7 @@ fn visit_other<'a>(
     commands: Commands<'a>,
     only_writes: bool,
     args_left: &mut usize,
-    visit: &mut impl FnMut(u32),
+    visit: &mut impl FnMut(Key<'_>),
 ) -> Option<Commands<'a>> {
     let (mut rest, mut args) = (commands.clone(), Args::default());
     rest.prelude().ok()?;
@@ -97,7 +127,7 @@ fn visit_other<'a>(
     let spec = rest.next(&mut args).ok()??;
     let visit_key = |position, flags: &str| {
         if !(only_writes && flags.starts_with("RO")) {
-            visit(key_hash(args.at(position)) ^ u32::from(rest.db().get()));
+            visit(Key { name: args.at(position), db: u32::from(rest.db().get()) });
         }
     };
     if spec.accepts(args.len()) && (spec.is_write() || !only_writes) {

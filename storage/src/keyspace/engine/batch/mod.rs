@@ -4,7 +4,7 @@
 //! separate buffer and never reach the log, so proposing a pipeline copies it at most once.
 
 mod encoder;
-mod key_hashes;
+pub(in crate::keyspace) mod key_hashes;
 mod markers;
 mod memory_needs;
 pub(in crate::keyspace) mod merge;
