@@ -39,7 +39,12 @@ impl Availability {
     /// Returns whether the outage has begun, or is so near that requests are timing out. Their
     /// timeouts started before the node noticed the loss of its leader.
     pub(crate) fn is_outage_near(&self) -> bool {
-        self.outage_at.is_some_and(|at| at <= Instant::now() + 3 * self.election_timeout)
+        self.outage_at.is_some_and(|at| at <= Instant::now() + self.outage_margin())
+    }
+
+    /// Returns how long before an outage the first requests may time out.
+    pub(crate) fn outage_margin(&self) -> Duration {
+        3 * self.election_timeout
     }
 
     /// Returns the time after which the lack of a leader is no longer an ordinary election.

@@ -164,6 +164,22 @@ async fn client_cannot_reconnect_just_before_an_outage() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn forwarding_node_disconnects_subscribers_before_requests_time_out() {
+    let kv = Memory::upgraded(Routing::Forward);
+    let backend = Backend::from(kv.clone());
+    let election_timeout = Duration::from_millis(400);
+    backend.services.availability.send_modify(|it| it.election_timeout = election_timeout);
+    let server = Server::new(backend, Options::default(), 7001);
+    let mut subscriber = Client::connect(&server);
+    assert_contains(&subscriber.ask("SUBSCRIBE news").await, &["subscribe"]);
+    kv.follow(None);
+    sleep(Duration::from_secs(8)).await;
+    assert_contains(&subscriber.ask("PING").await, &["pong"]);
+    sleep(Duration::from_secs(1)).await;
+    assert_eq!(subscriber.read().await, "EOF");
+}
+
+#[tokio::test(start_paused = true)]
 async fn forwarding_node_in_an_outage_closes_new_connections_soon_and_still_explains_itself() {
     let kv = Memory::upgraded(Routing::Forward);
     let options = Options { leader_patience: Duration::from_secs(1), ..Options::default() };

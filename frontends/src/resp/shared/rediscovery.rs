@@ -59,6 +59,10 @@ pub(crate) fn is_down_for(client: &Client, backend: &Backend) -> bool {
 
 /// Publishes when an outage begins and ends. Closes the connections of a node that has served, once
 /// it is fenced or in an outage. Returns when the store has stopped.
+///
+/// Without a leader, forward mode closes them before the first requests time out. A Redis that goes
+/// down ends all connections together, and a client may rely on that: Celery's worker hangs if its
+/// result backend fails before its subscription does.
 pub(super) async fn watch_outages(
     mut updates: Updates,
     availability: watch::Sender<Availability>,
@@ -82,11 +86,15 @@ pub(super) async fn watch_outages(
             std::mem::replace(&mut known.is_in_outage, is_in_outage) != is_in_outage
         });
         has_served |= serves;
-        if (is_in_outage || facts.hold == Some(Hold::Fenced)) && std::mem::take(&mut has_served) {
+        let closes_early = routing == Routing::Forward && !has_leader;
+        let margin = if closes_early { facts.outage_margin() } else { Duration::ZERO };
+        let close_at = deadline.map(|deadline| deadline - margin);
+        let is_due = close_at.is_some_and(|at| at <= Instant::now());
+        if (is_due || facts.hold == Some(Hold::Fenced)) && std::mem::take(&mut has_served) {
             let (clients, reason) = (disconnect_all(&clients), "this node cannot serve");
             info!(clients, reason, "disconnecting clients; see /readyz");
         }
-        let timer = deadline.filter(|_| !is_in_outage);
+        let timer = if is_due { deadline.filter(|_| !is_in_outage) } else { close_at };
         tokio::select! {
             changed = updates.changed() => if changed.is_err() { return },
             _ = changes.changed() => {}
