@@ -19,8 +19,8 @@ use raftkv_frontends::text::read_at_most;
 use crate::output::{CodedError, error_json, print_line, print_note, with_causes};
 use crate::{help, log, tool_config, usage};
 
-/// The subcommands that start nodes. All of their flags are keys of their `--config` file.
-const CONFIGURABLE: [&str; 2] = ["serve", "dev"];
+/// The subcommands that start servers. All of their flags are keys of their `--config` file.
+const CONFIGURABLE: [&str; 3] = ["serve", "dev", "proxy"];
 /// The flags with a value that may precede their subcommand.
 const SHARED_FLAGS: &str = "--endpoint --config --user --password --password-file --cacert --cert \
                             --key --tls-ca-cert-file --tls-cert-file --tls-key-file";

@@ -91,6 +91,9 @@ enum AnyCommand {
     /// Write the configuration and secrets of a secured cluster, or add a node to them
     #[command(display_order = 1)]
     Init(commands::init::InitArgs),
+    /// Give an application one local address that hides the failure of any node
+    #[command(display_order = 1)]
+    Proxy(Box<commands::proxy::ProxyArgs>),
 }
 
 /// Runs the program with the process' arguments, environment and configuration file.
@@ -100,6 +103,7 @@ pub fn main() -> std::process::ExitCode {
         AnyCommand::Public(command) => Cli { command: *command }.run(),
         AnyCommand::Archive(args) => archive::run(&args),
         AnyCommand::Init(args) => commands::init::run(&args),
+        AnyCommand::Proxy(args) => commands::proxy::run(&args),
     })
 }
 

@@ -11,6 +11,7 @@ use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{ClusterLimits, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
+use raftkv_storage::types::Index;
 use tokio::sync::{oneshot, watch};
 
 use super::slot::Slot;
@@ -141,6 +142,13 @@ pub trait Observer: fmt::Debug + Send + Sync {
     /// returns, and before the reply to any read that sees those entries. Runs on the store's
     /// thread and must not block.
     fn published(&self, _messages: Messages) {}
+
+    /// As [`Observer::published`], with the index of each publishing entry and the end of its
+    /// messages. A node that keeps a history also reports each `applied` index without messages.
+    #[doc(hidden)]
+    fn published_by(&self, messages: Messages, _entries: &[(Index, usize)], _applied: Index) {
+        self.published(messages);
+    }
 
     /// Tells that the node has new users, before any later message is published. Runs on the
     /// store's thread and must not block.

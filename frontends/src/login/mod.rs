@@ -73,6 +73,8 @@ impl Credentials<'_> {
 #[derive(Debug, Default)]
 pub(crate) struct Login {
     peer: Option<SocketAddr>,
+    /// Set if `peer` is a proxy whose client is on another host.
+    is_remote: bool,
     caller: Option<Arc<Caller>>,
     /// The [`Access::generation`] that `caller` reflects.
     generation: u64,
@@ -108,6 +110,16 @@ impl Login {
     pub(crate) fn reset(&mut self) {
         self.leader_term = None;
         *self = Self { caller: None, generation: 0, is_accepted: false.into(), ..*self };
+    }
+
+    /// Returns the state of a new client from the same place.
+    pub(crate) fn fresh(&self) -> Self {
+        Self { is_remote: self.is_remote, ..Self::new(self.peer) }
+    }
+
+    /// Logs out, and treats the client as one on another host.
+    pub(crate) fn restart_as_remote(&mut self) {
+        *self = Self { is_remote: true, ..self.fresh() };
     }
 
     pub(crate) fn caller(&self) -> Option<&Arc<Caller>> {
@@ -182,7 +194,7 @@ impl Login {
         user: &[u8],
         password: Option<Hash>,
     ) -> Option<Caller> {
-        let is_remote = self.source().is_some_and(|source| !source.is_loopback());
+        let is_remote = self.is_remote || self.source().is_some_and(|it| !it.is_loopback());
         let is_exposed = |caller: &Caller| {
             access.is_protected && is_remote && user == DEFAULT_USER && caller.user().accepts(None)
         };

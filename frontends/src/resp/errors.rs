@@ -55,26 +55,30 @@ pub fn reply(error: &Error, cluster: &Cluster, slot: u16) -> Reply {
             None => reply(&Error::NoLeader, cluster, slot),
         },
         Error::NoLeader => Reply::error(NO_LEADER),
-        Error::Unavailable(Unavailable::Loading) => {
-            Reply::error("LOADING raftkv is loading its log")
-        }
-        Error::Unavailable(Unavailable::Stopping) => Reply::error(STOPPING),
-        Error::Unavailable(Unavailable::Busy) => {
+        Error::Unavailable(reason) => unavailable(*reason),
+        Error::Unknown => Reply::error(UNKNOWN),
+    }
+}
+
+fn unavailable(reason: Unavailable) -> Reply {
+    match reason {
+        Unavailable::Loading => Reply::error("LOADING raftkv is loading its log"),
+        Unavailable::Stopping => Reply::error(STOPPING),
+        Unavailable::Busy => {
             Reply::error("TRYAGAIN Timed out waiting behind earlier requests, nothing was done")
         }
-        Error::Unavailable(Unavailable::Overloaded) => {
+        Unavailable::Overloaded => {
             Reply::error("TRYAGAIN Too many writes are in flight, nothing was done")
         }
         // A retry cannot succeed until disk space is freed. This is Redis' prefix for a persistence
         // failure.
-        Error::Unavailable(Unavailable::NoSpace) => Reply::error(
+        Unavailable::NoSpace => Reply::error(
             "MISCONF No space left on the disk for the log: writes are refused, nothing was done",
         ),
-        Error::Unavailable(Unavailable::TooLarge) => Reply::error(
+        Unavailable::TooLarge => Reply::error(
             "ERR the request is too large for one log entry, nothing was done; \
              run 'raftkv cluster upgrade', or raise --max-value-bytes on every node",
         ),
-        Error::Unknown => Reply::error(UNKNOWN),
     }
 }
 
@@ -104,6 +108,13 @@ pub(super) fn is_outage(text: &[u8]) -> bool {
         || text
             .strip_prefix(b"CLUSTERDOWN ")
             .is_some_and(|it| it.starts_with(NOT_SERVING.as_bytes()))
+}
+
+/// Returns whether a reply says that this node has not run a command, but that another may.
+pub(super) fn is_temporary(sent: &Reply) -> bool {
+    let reasons = [Unavailable::Loading, Unavailable::Busy, Unavailable::Overloaded];
+    reasons.into_iter().any(|reason| unavailable(reason) == *sent)
+        || login(LoginError::Loading) == *sent
 }
 
 pub(super) fn unknown_shard(index: u16) -> Reply {

@@ -3,6 +3,7 @@
 pub(super) mod caching;
 pub(super) mod call_kind;
 pub(super) mod command_queue;
+mod replay;
 pub(super) mod transaction;
 
 use std::time::Instant;

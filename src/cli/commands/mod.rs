@@ -16,6 +16,7 @@ pub mod inspect;
 mod intent;
 pub mod man;
 mod old_nodes;
+pub(crate) mod proxy;
 pub mod recover;
 mod remote;
 mod reshard;

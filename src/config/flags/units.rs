@@ -36,7 +36,7 @@ fn multiply(number: &str, factor: u64) -> Option<u64> {
     (digits.checked_mul(factor.into())? / scale).try_into().ok()
 }
 
-pub(crate) fn size_in(range: RangeInclusive<u64>) -> impl TypedValueParser<Value = u64> {
+pub fn size_in(range: RangeInclusive<u64>) -> impl TypedValueParser<Value = u64> {
     move |text: &str| checked_size(text, &range)
 }
 

@@ -11,6 +11,7 @@ use raftkv_replica::timeline::shards::Data;
 use raftkv_replica::{Effects, Replica};
 use raftkv_storage::keyspace::ClusterLimits;
 use raftkv_storage::keyspace::acl::{IndexPrefixes, Version};
+use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::slots::ShardRecord;
 use raftkv_storage::reshard::Phase;
 use raftkv_storage::types::Index;
@@ -80,7 +81,12 @@ impl Publisher {
             observer.applied(&effects.changes, &effects.spans);
         }
         if !effects.published.list.is_empty() || effects.published.has_gap {
-            observer.published(std::mem::take(&mut effects.published));
+            let messages = std::mem::take(&mut effects.published);
+            observer.published_by(messages, &effects.publishers, self.applied);
+        }
+        // The history must not begin in the middle of an entry that a worker thread applies.
+        if shared.subscriptions.update_history(replica.raft().committed() <= self.applied) {
+            observer.published_by(Messages::default(), &[], self.applied);
         }
     }
 

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! A request is retried when the leader changes, its link breaks, or it is refused. A write carries
-//! a [`DedupId`](raftkv_storage::keyspace::dedup::DedupId), so it takes effect at most once.
+//! a [`DedupId`], so it takes effect at most once. The router chooses that ID, unless a proxy has.
 //!
 //! The transport may replace a response with large replies by an *offer*, and deliver the replies
 //! later. Responses to other clients overtake them, but not those to the same client.
@@ -58,6 +58,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use raftkv_storage::keyspace::command::{Batch, Position};
+use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::types::{Index, NodeId};
 use raftkv_types::small_map::SmallMap;
@@ -106,7 +107,7 @@ impl Router {
     #[must_use]
     pub fn new(session: u64, replica: &Replica, limits: Limits) -> Self {
         Self {
-            sender: Sender::new(session, limits.forwarding_entries()),
+            sender: Sender::new(DedupId::node_session(session), limits.forwarding_entries()),
             receivers: SmallMap::new(),
             watch: ProgressWatch::default(),
             output: VecDeque::new(),

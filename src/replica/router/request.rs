@@ -89,12 +89,16 @@ impl Request {
             },
             Command::Blocking(_) => (None, 0),
         };
+        let dedup_id = match &command {
+            Command::Batch(batch) => batch.dedup_id(),
+            Command::Blocking(blocked) => blocked.dedup_id,
+        };
         Self {
             predecessor: predecessor.map(RequestId),
             logged_reads,
             command,
             origin,
-            dedup_id: None,
+            dedup_id: dedup_id.filter(|id| id.is_of_proxy()),
             attempt: 0,
             in_flight: None,
             answer: None,

@@ -69,6 +69,9 @@ impl Sender {
 
     pub(super) fn submit(&mut self, id: RequestId, mut request: Request, replica: &mut Replica) {
         request.start_deadline(self.now_ms);
+        if let Some(dedup_id) = request.dedup_id {
+            replica.set_forwarded_origin(dedup_id, request.origin);
+        }
         let ended = request.predecessor.take_if(|it| !self.requests.contains_key(it));
         let predecessor = request.predecessor.map(|it| &self.requests[&it]);
         request.follow(predecessor.and_then(|it| it.dedup_id));
@@ -414,7 +417,8 @@ impl Sender {
         let Request { origin, attempt, is_cancelled, .. } = *request;
         let tag = Tag { request: id, attempt };
         let job = JobId { source: None, tag };
-        let dedup_id = request.dedup_id.map(|first| DedupId { attempt, ..first });
+        let dedup_id =
+            request.dedup_id.map(|id| DedupId { attempt: attempt.max(id.attempt), ..id });
         match (&mut request.command, target) {
             (Command::Batch(batch), Destination::Local) => {
                 let mut batch = match Arc::get_mut(batch) {

@@ -64,7 +64,9 @@ impl Slots {
     }
 
     pub(super) fn release(&mut self, id: DedupId) {
-        self.pool(id.slot >= FIRST_BLOCKING_SLOT).freed.push(id.slot);
+        if !id.is_of_proxy() {
+            self.pool(id.slot >= FIRST_BLOCKING_SLOT).freed.push(id.slot);
+        }
     }
 
     fn pool(&mut self, is_blocking: bool) -> &mut Pool {

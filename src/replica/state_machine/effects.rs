@@ -6,7 +6,7 @@ use raftkv_storage::keyspace::changes::{Change, Span};
 use raftkv_storage::keyspace::command::Position;
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::{Garbage, View};
-use raftkv_storage::types::{EntryId, NodeId};
+use raftkv_storage::types::{EntryId, Index, NodeId};
 
 use super::applier::{AuditEvent, KeyCounts, Reload, Work};
 use super::outbox::{OffloadedReads, Outcome, RequestId};
@@ -33,6 +33,8 @@ pub struct Effects {
     pub spans: Vec<Span>,
     /// Pub/sub messages for the [audience](super::Replica::set_audience).
     pub published: Messages,
+    /// For each entry with messages: its index, and their end in `published`.
+    pub publishers: Vec<(Index, usize)>,
     /// Blocking commands that found nothing and are now blocked.
     pub blocked: Vec<RequestId>,
     /// Requests whose execution order is now fixed, so that their clients may send the next batch.

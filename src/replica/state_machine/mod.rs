@@ -474,6 +474,7 @@ impl Replica {
         let Messages { list, has_gap } = cx.applier.take_messages();
         overwrite(&mut effects.published.list, list);
         effects.published.has_gap = has_gap;
+        overwrite(&mut effects.publishers, std::mem::take(&mut cx.applier.publishers));
         effects.cache_reads = cx.applier.take_cache_reads();
         effects.key_counts = cx.applier.take_key_counts();
         overwrite(&mut effects.audit_events, cx.applier.take_audit_events());

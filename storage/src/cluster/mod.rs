@@ -4,6 +4,8 @@ pub mod health;
 pub mod members;
 pub mod outcome;
 #[doc(hidden)]
+pub mod proxy_protocol;
+#[doc(hidden)]
 pub mod reshard;
 pub mod timeline;
 #[doc(hidden)]

@@ -122,7 +122,7 @@ pub mod containment {
 /// Exactly-once execution of retried requests.
 #[doc(hidden)]
 pub mod dedup {
-    pub use super::db::dedup::{DedupId, REPLIES_UNAVAILABLE};
+    pub use super::db::dedup::{DedupId, NOT_RUN, REPLIES_UNAVAILABLE};
     pub use super::db::idempotency::{
         IdempotencyKey, KEY_OUT_OF_MEMORY, KEY_REUSED, REPLIES_DROPPED, TOO_MANY_KEYS,
     };

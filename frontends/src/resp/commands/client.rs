@@ -195,6 +195,7 @@ fn kill(shared: &ServerState, me: &Client, args: &[&[u8]]) -> Outcome {
             None => Reply::error("ERR No such client").into(),
             Some(client) if client.id == me.id => Outcome::Close(Reply::Ok),
             Some(client) => {
+                client.dismiss();
                 shared.broker.leave(client);
                 Reply::Ok.into()
             }
@@ -213,6 +214,7 @@ fn kill(shared: &ServerState, me: &Client, args: &[&[u8]]) -> Outcome {
         if client.id == me.id {
             also_me = true;
         } else {
+            client.dismiss();
             shared.broker.leave(&client);
         }
     }

@@ -62,7 +62,7 @@ impl Handshake<'_> {
         match args {
             [user, password] => self.log_in(user, password).await,
             [password] => {
-                let fresh = Login::new(self.login.peer());
+                let fresh = self.login.fresh();
                 let before = std::mem::replace(self.login, fresh);
                 let result = self.log_in(DEFAULT_USER, password).await;
                 let is_open = self.access.in_force().is_some_and(|in_force| {
@@ -147,15 +147,19 @@ impl Handshake<'_> {
 
 async fn greeting(shared: &ServerState, client: &Client, protocol: Protocol) -> Reply {
     let redis_version = super::version::current(&shared.backend).await;
-    let role =
-        if info::is_primary(shared, &shared.backend.cluster()) { "master" } else { "replica" };
+    let is_standalone = shared.looks_standalone(client);
+    let role = if info::is_primary(shared, &shared.backend.cluster(), is_standalone) {
+        "master"
+    } else {
+        "replica"
+    };
     let id = i64::try_from(client.id).unwrap_or(i64::MAX);
     Reply::Map(vec![
         (Reply::bulk("server"), Reply::bulk("redis")),
         (Reply::bulk("version"), Reply::bulk(redis_version)),
         (Reply::bulk("proto"), Reply::Integer(protocol.version())),
         (Reply::bulk("id"), Reply::Integer(id)),
-        (Reply::bulk("mode"), Reply::bulk(info::mode_name(shared))),
+        (Reply::bulk("mode"), Reply::bulk(info::mode_name(is_standalone))),
         (Reply::bulk("role"), Reply::bulk(role)),
         (Reply::bulk("modules"), Reply::Array(Vec::new())),
     ])

@@ -69,7 +69,7 @@ pub(super) async fn run(
             let acl = Acl { shared, client, login: &session.login };
             Box::pin(acl.run(session.db, subcommand, args)).await.unwrap_or_else(|error| error)
         }
-        "cluster" | "readonly" | "readwrite" | "asking" if shared.is_standalone() => {
+        "cluster" | "readonly" | "readwrite" | "asking" if shared.looks_standalone(client) => {
             Reply::error("ERR This instance has cluster support disabled")
         }
         "readonly" | "readwrite" => {
@@ -100,7 +100,7 @@ pub(super) async fn run(
         "monitor" => return monitor::start(session, shared, client),
         "memory" if subcommand == "stats" => Box::pin(info::memory::stats(shared, client)).await,
         "module" if subcommand == "list" => Box::pin(version::module_list(backend)).await,
-        "role" => info::role(shared).await,
+        "role" => info::role(shared, client).await,
         "cluster" => cluster::run(shared, client, &session.login, subcommand, &args[1..]).await,
         "failover" => failover::to_replica(shared, &cluster::seen_by(shared, client), args).await,
         "save" => persistence::save(shared).await,

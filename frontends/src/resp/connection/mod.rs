@@ -12,6 +12,7 @@
 mod in_flight;
 pub(super) mod input;
 pub(super) mod output;
+mod proxied;
 mod requests;
 mod socket;
 
@@ -86,6 +87,8 @@ pub(super) struct Connection<'a> {
     /// The batch being filled; reused when empty.
     open: Option<Box<InputBatch>>,
     stop: Stop,
+    /// The most requests that `open` takes without a wait. Only a proxy's request has a limit.
+    batched_max: u64,
     /// Whether the last batch has filled the output buffer. The next then runs alone, to bound the
     /// memory of replies.
     has_large_replies: bool,
@@ -115,6 +118,7 @@ impl<'a> Connection<'a> {
             in_flight: VecDeque::with_capacity(1),
             open: None,
             stop: Stop::End,
+            batched_max: u64::MAX,
             has_large_replies: false,
             timer: None,
             read_ahead_timer: None,
@@ -156,15 +160,8 @@ impl<'a> Connection<'a> {
     async fn serve(&mut self) -> io::Result<Flow> {
         let mut flow = Flow::Continue;
         while flow == Flow::Continue {
-            if !self.has_requests() {
-                if !self.fill().await? {
-                    break;
-                }
-                if self.socket.has_overflowed() || self.socket.grew_past_limit() {
-                    self.socket.overflow();
-                    break;
-                }
-                self.note_input();
+            if !self.has_requests() && !(self.fill().await? && self.accept_input()) {
+                break;
             }
             if !self.try_start() {
                 flow = out_of_line(|| self.drain()).await?;
@@ -177,7 +174,21 @@ impl<'a> Connection<'a> {
                 self.reply(outcome).await?;
             }
         }
+        if flow == Flow::Attached {
+            return out_of_line(|| self.serve_proxy()).await;
+        }
         Ok(flow)
+    }
+
+    /// Takes note of new input. Returns false if it exceeds the client buffer limit.
+    #[inline]
+    fn accept_input(&mut self) -> bool {
+        if self.socket.has_overflowed() || self.socket.grew_past_limit() {
+            self.socket.overflow();
+            return false;
+        }
+        self.note_input();
+        true
     }
 
     async fn close(mut self, mut flow: Flow) -> io::Result<()> {
@@ -189,11 +200,14 @@ impl<'a> Connection<'a> {
         if self.context.client.is_stopping() && flow != Flow::Malformed {
             self.socket.send_invalidations(self.dispatcher.protocol());
         }
+        if flow != Flow::Continue {
+            self.socket.say_close();
+        }
         let limits = &self.context.shared.linger;
         let linger = match flow {
             Flow::Malformed => Some(&limits.malformed),
             Flow::Oversized => Some(&limits.oversized),
-            Flow::Continue | Flow::Close => None,
+            Flow::Continue | Flow::Close | Flow::Attached => None,
         };
         // Closing can take long, so free an open transaction first.
         drop(self.dispatcher);

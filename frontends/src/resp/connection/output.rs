@@ -8,9 +8,11 @@ use std::task::{self, Poll};
 
 use bytes::{Buf, Bytes, BytesMut};
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::proxy_protocol::Notice;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::resp::codec::encode::{self, Encoder, Protocol, Step};
+use crate::resp::shared::mailbox::Frame;
 
 /// The most bytes of replies in one write. Other tasks run between two writes, so that hundreds of
 /// clients fetching large values cannot delay heartbeats.
@@ -120,6 +122,18 @@ impl Output {
 
     pub(super) fn append(&mut self, encoded: &[u8]) {
         self.buffer.extend_from_slice(encoded);
+    }
+
+    pub(super) fn put_notice(&mut self, notice: &Notice) {
+        notice.encode(&mut self.buffer);
+    }
+
+    /// Begins a pub/sub message or a MONITOR line. A proxy first gets the message's position.
+    pub(super) fn begin_frame(&mut self, frame: &Frame, protocol: Protocol, is_proxied: bool) {
+        if let Some(position) = frame.position.filter(|_| is_proxied) {
+            self.put_notice(&Notice::Message(position));
+        }
+        self.append(&[frame.marker(protocol)]);
     }
 
     /// Queues a large value without copying it. The buffer must be empty.

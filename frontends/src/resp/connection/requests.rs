@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Range;
 
 use raftkv_storage::log::warn;
+use raftkv_storage::proxy_protocol::Greeting;
 
 use super::{Connection, InputBatch, Stop};
 use crate::resp::codec::cross_protocol::is_foreign_line;
@@ -19,7 +20,7 @@ use crate::support::large;
 /// Requests with up to this many arguments are batched without an allocation.
 const STACK_ARGS_MAX: usize = 12;
 
-fn word<'a>(frame: &'a [u8], range: &Range<u32>) -> &'a [u8] {
+pub(super) fn word<'a>(frame: &'a [u8], range: &Range<u32>) -> &'a [u8] {
     &frame[range.start as usize..range.end as usize]
 }
 
@@ -64,6 +65,7 @@ impl Connection<'_> {
             };
             let (command, has_successor) = (Command::find(args), length < frame.len());
             let call = command.map(|command| Call { command, args, input, start, has_successor });
+            let call = call.filter(|_| part.uncounted < self.batched_max);
             if !call.is_some_and(|call| self.dispatcher.try_add(&mut part.pipeline, &call)) {
                 break Stop::Request(Request::Array(length), command);
             }
@@ -79,24 +81,30 @@ impl Connection<'_> {
         loop {
             self.socket.maybe_yield(0).await;
             self.dispatch_ready();
-            let found = match self.stop {
+            let flow = match self.stop {
                 Stop::End => return Ok(Flow::Continue),
                 Stop::More => continue,
-                Stop::Request(request, command) => Ok((request, command)),
-                Stop::Error(error) => Err(error),
+                Stop::Request(..) | Stop::Error(_) => self.dispatch_found().await?,
             };
-            let (mut part, input) =
-                (self.open.take().unwrap_or_default(), self.socket.take_input());
-            let flow = match found {
-                Ok((request, command)) => self.dispatch(&mut part, &input, request, command).await,
-                Err(error) => Ok(self.reject(error, &mut part.pipeline)),
-            };
-            self.socket.return_input(input);
-            (self.open, self.stop) = (Some(part), Stop::More);
-            if !matches!(flow, Ok(Flow::Continue)) {
-                return flow;
+            if flow != Flow::Continue {
+                return Ok(flow);
             }
         }
+    }
+
+    /// Handles the request or the error at which [`Connection::dispatch_ready`] has stopped.
+    pub(super) async fn dispatch_found(&mut self) -> io::Result<Flow> {
+        let (mut part, input) = (self.open.take().unwrap_or_default(), self.socket.take_input());
+        let flow = match self.stop {
+            Stop::Request(request, command) => {
+                self.dispatch(&mut part, &input, request, command).await
+            }
+            Stop::Error(error) => Ok(self.reject(error, &mut part.pipeline)),
+            Stop::End | Stop::More => Ok(Flow::Continue),
+        };
+        self.socket.return_input(input);
+        (self.open, self.stop) = (Some(part), Stop::More);
+        flow
     }
 
     /// Dispatches the request that the scanner has just found.
@@ -119,6 +127,12 @@ impl Connection<'_> {
                 self.socket.maybe_yield(ranges.len()).await;
             }
             self.socket.scanner().put_arguments(ranges);
+        } else if let Some(greeting) = Greeting::parse(frame)
+            && start == 0
+            && self.context.client.commands.total() == 0
+        {
+            *uncounted = 0;
+            return Ok(self.dispatcher.attach(greeting, &mut self.socket));
         } else {
             words = match inline::split(frame) {
                 Ok(words) => words,

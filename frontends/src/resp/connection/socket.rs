@@ -21,6 +21,7 @@ use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::{Pressure, Reservation};
 use raftkv_storage::log::warn;
+use raftkv_storage::proxy_protocol::Notice;
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep, sleep_until, timeout};
 
@@ -320,6 +321,10 @@ impl Sink for Socket<'_> {
         self.output.append(replies);
     }
 
+    fn put_notice(&mut self, notice: &Notice) {
+        self.output.put_notice(notice);
+    }
+
     fn is_full(&self) -> bool {
         self.output.is_full()
     }
@@ -442,7 +447,7 @@ impl Sink for Socket<'_> {
         let append = |output: &mut Output, frame: &Frame| {
             let fits = output.buffered_bytes() + frame.body.len() < quantum_bytes;
             if fits {
-                output.append(&[frame.marker(protocol)]);
+                output.begin_frame(frame, protocol, client.is_proxied());
                 output.append(&frame.body);
             }
             fits
@@ -452,7 +457,7 @@ impl Sink for Socket<'_> {
         {
             // The message that does not fit is written without a copy.
             self.output.is_within_reply = true;
-            self.output.append(&[frame.marker(protocol)]);
+            self.output.begin_frame(&frame, protocol, client.is_proxied());
             self.flush().await?;
             self.context.count_output(frame.body.len());
             self.output.queue_large(frame.body.clone());
@@ -520,6 +525,21 @@ impl Socket<'_> {
     /// Returns whether the output may end within a reply or a message.
     pub(super) fn is_within_reply(&self) -> bool {
         self.output.is_within_reply
+    }
+
+    /// Tells a proxy to close its client's connection, unless this node has hung up for a fault.
+    pub(super) fn say_close(&mut self) {
+        if self.context.client.is_proxied() && !self.has_hung_up && !self.is_within_reply() {
+            self.output.put_notice(&Notice::Close);
+        }
+    }
+
+    /// As [`Socket::say_close`], with one write that does not wait.
+    pub(super) fn try_say_close(&mut self, context: &mut task::Context<'_>) {
+        self.say_close();
+        if self.output.fits_one_write() {
+            self.output.write_once(context);
+        }
     }
 
     /// Flushes replies that take a single write. If it returns false, [`Sink::flush`] must follow.

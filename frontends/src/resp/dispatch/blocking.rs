@@ -7,10 +7,14 @@
 use std::io;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::NO_AUTH;
+use raftkv_storage::keyspace::command::{Batch, lookup};
+use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call, is_nothing};
 use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::proxy_protocol::{Notice, put_command};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
@@ -19,6 +23,7 @@ use super::executor::Executor;
 use super::follower;
 use super::recorder::Recorder;
 use super::sink::Sink;
+use crate::resp::codec::encode::{Protocol, encode};
 use crate::resp::session::Session;
 use crate::resp::shared::blocked_keys::BlockedKeys;
 use crate::resp::shared::in_flight::Due;
@@ -77,12 +82,22 @@ pub(super) async fn run(
     session: &mut Session,
     executor: &mut Executor<'_>,
     sink: &mut impl Sink,
-    BlockingCall { words, call, timeout_ms, slot, is_tracked }: BlockingCall<'_>,
+    BlockingCall { words, mut call, mut timeout_ms, slot, is_tracked }: BlockingCall<'_>,
 ) -> io::Result<Option<Reply>> {
-    if let Some(error) = executor.failure_for(call.spec.is_write()) {
-        Recorder(context).record(words, CallStatus::of_error(&error), Duration::ZERO);
-        return Ok(Some(executor.error_reply(&error, slot)));
-    }
+    let prepared = match executor.failure_for(call.spec.is_write()) {
+        Some(error) => Err(error),
+        None if executor.proxied().is_none() => Ok(None),
+        None => {
+            Box::pin(prepare_proxied(session, executor, sink, &mut call, &mut timeout_ms)).await
+        }
+    };
+    let dedup_id = match prepared {
+        Ok(dedup_id) => dedup_id,
+        Err(error) => {
+            Recorder(context).record(words, CallStatus::of_error(&error), Duration::ZERO);
+            return Ok(Some(executor.error_reply(&error, slot)));
+        }
+    };
     // Earlier replies must not be held back by the wait.
     sink.flush_all().await?;
     let is_write = call.spec.is_write();
@@ -107,7 +122,7 @@ pub(super) async fn run(
     }
     let is_routed = session.is_standalone
         || !is_write && executor.is_serving_follower() && follower::reads_keys(context, session);
-    let wakeup = wait(context, session, sink, call, timeout_ms, is_routed).await?;
+    let wakeup = wait(context, session, sink, (call, dedup_id), timeout_ms, is_routed).await?;
     let Some(Wakeup { result, unblocked, duration, has_blocked }) = wakeup else { return Ok(None) };
     sink.release(call_bytes);
     if let Some(request) = tracked.filter(|_| result.is_ok()) {
@@ -150,6 +165,51 @@ pub(super) async fn run(
     Ok(Some(reply))
 }
 
+/// Prepares a proxy's call to continue on another node, and returns its ID. There it must wait only
+/// for the rest of its timeout, and XREAD's `$` must mean the same entry as here.
+async fn prepare_proxied(
+    session: &Session,
+    executor: &mut Executor<'_>,
+    sink: &mut impl Sink,
+    call: &mut Call,
+    timeout_ms: &mut u64,
+) -> Result<Option<DedupId>, Error> {
+    let streams = if call.spec.name == "xread" { call.waited_keys().len() } else { 0 };
+    let ids = call.args.len() - streams..call.args.len();
+    let unpinned = Vec::from_iter(ids.filter(|at| call.args[*at] == b"$"));
+    let range = lookup(b"xrevrange").expect("the table has XREVRANGE");
+    let mut batch = Batch::new();
+    batch.select(session.db);
+    batch.set_atomic();
+    for at in &unpinned {
+        batch.push(range, &[&call.args[at - streams], b"+", b"-", b"COUNT", b"1"]);
+    }
+    if !unpinned.is_empty() {
+        for (at, last) in unpinned.into_iter().zip(executor.submit(sink, batch).await?) {
+            // The call itself reports a wrong type.
+            let Reply::Array(entries) = last else { continue };
+            call.args[at] =
+                entries.first().map_or(Some(b"0-0".into()), entry_id).ok_or(Error::NoLeader)?;
+        }
+        let mut command = BytesMut::new();
+        put_command(&mut command, &[&[call.spec.name.as_bytes()], &call.args()[..]].concat());
+        sink.put_notice(&Notice::Pinned(command.into()));
+    }
+    let Some(request) = executor.proxied() else { return Ok(None) };
+    if *timeout_ms > 0 {
+        *timeout_ms = timeout_ms.saturating_sub(request.waited_ms).max(1);
+    }
+    request.submit(call.spec.is_write())
+}
+
+/// Returns the ID of a stream entry, in any of the forms that a reply can have.
+fn entry_id(entry: &Reply) -> Option<Vec<u8>> {
+    let mut encoded = BytesMut::new();
+    encode(entry.clone(), Protocol::Resp2, &mut encoded);
+    // The lines are the length of the entry, the length of its ID, and the ID.
+    Some(encoded[..].split(|byte| *byte == b'\n').nth(2)?.trim_ascii().to_vec())
+}
+
 async fn begin_tracking(
     ClientContext { shared, client }: ClientContext<'_>,
     call: &Call,
@@ -172,7 +232,7 @@ async fn wait(
     context @ ClientContext { shared, client }: ClientContext<'_>,
     session: &Session,
     sink: &mut impl Sink,
-    call: Call,
+    (call, dedup_id): (Call, Option<DedupId>),
     timeout_ms: u64,
     is_routed: bool,
 ) -> io::Result<Option<Wakeup>> {
@@ -186,7 +246,7 @@ async fn wait(
     let keys = BlockedKeys::of(&call, session.db, deadline.is_some());
     let result = async {
         let caller = session.login.caller().cloned();
-        let call = BlockedCall { call, db: session.db, dedup_id: None, caller };
+        let call = BlockedCall { call, db: session.db, dedup_id, caller };
         let started = Instant::now();
         let store = &shared.backend.store;
         let result = match is_routed {

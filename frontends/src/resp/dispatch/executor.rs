@@ -24,6 +24,7 @@ use tokio::time::timeout;
 
 use super::context::ClientContext;
 use super::departure::{self, Doubts};
+use super::proxied::ProxiedRequest;
 use super::recorder::Submitted;
 use super::sink::Sink;
 use crate::backend::Slot;
@@ -96,6 +97,7 @@ pub(super) struct Executor<'a> {
     is_outcome_unknown: bool,
     doubts: Doubts,
     direct: Option<Box<DirectRequest>>,
+    proxied: Option<Box<ProxiedRequest>>,
     /// The commands of the next batch, if the client has tracking on.
     tracked: Option<Box<TrackedRequest>>,
 }
@@ -119,12 +121,22 @@ impl<'a> Executor<'a> {
             is_outcome_unknown: false,
             doubts: Doubts::new(context),
             direct: None,
+            proxied: None,
             tracked: None,
         }
     }
 
     pub(super) fn set_direct(&mut self, request: DirectRequest) {
         self.direct = Some(Box::new(request));
+    }
+
+    pub(super) fn set_proxied(&mut self, may_write: bool) {
+        (self.is_standalone, self.proxied) = (true, Some(ProxiedRequest::new(may_write).into()));
+    }
+
+    /// Returns the current request, if the connection is a proxy's.
+    pub(super) fn proxied(&mut self) -> Option<&mut ProxiedRequest> {
+        self.proxied.as_deref_mut()
     }
 
     /// Makes the next [`Executor::submit`] track the keys that its batch reads.
@@ -287,9 +299,10 @@ impl<'a> Executor<'a> {
     }
 
     /// Returns whether this node takes joined batches now. A request with an idempotency key has
-    /// none, because its repeat may reach a node that does not.
+    /// none, because its repeat may reach a node that does not. Nor has that of a proxy.
     pub(super) fn can_join(&self) -> bool {
         !self.has_key()
+            && self.proxied.is_none()
             && self.context.shared.backend.store.takes_joined_batches()
             && refusal(&self.cluster, self.is_standalone).is_none()
     }
@@ -411,6 +424,11 @@ impl<'a> Executor<'a> {
         // Waiting for working memory while holding some could deadlock.
         sink.release_replies().await;
         self.failure_for(batch.has_writes()).map_or(Ok(()), Err)?;
+        if let Some(request) = &mut self.proxied
+            && let Some(recorded) = request.prepare(&mut batch)?
+        {
+            return Ok(recorded);
+        }
         let reservation = self.prepare(&mut batch);
         // Only the wait for an election matters here: the store decides whether to take the batch.
         self.refresh_cluster();

@@ -7,6 +7,7 @@ use std::io;
 use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::Reservation;
+use raftkv_storage::proxy_protocol::Notice;
 use tokio::sync::mpsc;
 
 use crate::resp::codec::encode::Protocol;
@@ -28,6 +29,9 @@ pub(crate) trait Sink: Send {
 
     /// Appends replies that are already encoded. The sink must not be full.
     fn put_encoded(&mut self, replies: &[u8]);
+
+    /// Appends a notice for a proxy.
+    fn put_notice(&mut self, _notice: &Notice) {}
 
     /// Returns whether [`Sink::make_room`] must precede any further output.
     fn is_full(&self) -> bool {

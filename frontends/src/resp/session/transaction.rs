@@ -59,6 +59,28 @@ impl Transaction {
         self.watched_keys.len()
     }
 
+    pub(crate) fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
+    pub(crate) fn watched_bytes(&self) -> usize {
+        self.watched_bytes
+    }
+
+    pub(crate) fn versions(&self) -> &Watched {
+        &self.watched
+    }
+
+    /// Gives the watched keys of a database the versions that they had on another node.
+    pub(crate) fn set_versions(&mut self, db: DbIndex, versions: &[&[u8]]) {
+        let watched = self.watched.get_mut(&db).into_iter().flatten();
+        for ((_, version), earlier) in watched.zip(versions) {
+            if earlier.len() <= WATCH_COST_BYTES / 2 {
+                *version = Bytes::copy_from_slice(earlier);
+            }
+        }
+    }
+
     /// Returns how many bytes all that takes.
     pub(crate) fn bytes(&self) -> usize {
         self.queue.as_ref().map_or(0, CommandQueue::bytes) + self.watched_bytes

@@ -58,6 +58,7 @@ impl ClientLimits {
                 if limit > 0 && client.idle.tick().is_some_and(|seconds| seconds > limit) {
                     let info = client.info();
                     if !info.is_subscribed() && !info.is_monitor {
+                        client.dismiss();
                         client.kill();
                     }
                 }

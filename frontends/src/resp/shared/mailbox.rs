@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf, Bytes, BytesMut};
+use raftkv_storage::proxy_protocol::{MessagePosition, NOTICE_MARKER, Notice};
 use tokio::time::{Duration, Instant};
 
 use crate::resp::codec::encode::{self, Protocol};
@@ -34,32 +35,52 @@ impl OutputLimit {
 pub(crate) struct Frame {
     /// All but the first byte, which is the only one that differs between RESP2 and RESP3.
     pub(crate) body: Bytes,
-    /// Whether it is a simple string, and not a push or an array.
-    is_status: bool,
+    /// The first byte, unless it is a pub/sub message.
+    marker: Option<u8>,
+    /// The position of a pub/sub message.
+    pub(crate) position: Option<MessagePosition>,
     cost_bytes: usize,
     usage: Arc<AtomicUsize>,
 }
 
 impl Frame {
     /// Encodes a list of strings. Its memory is added to `usage` until it is dropped.
-    pub(crate) fn new(parts: &[&[u8]], receivers: usize, usage: &Arc<AtomicUsize>) -> Arc<Self> {
+    pub(crate) fn new(
+        parts: &[&[u8]],
+        position: MessagePosition,
+        receivers: usize,
+        usage: &Arc<AtomicUsize>,
+    ) -> Arc<Self> {
         let mut encoded = BytesMut::with_capacity(parts.iter().map(|part| part.len() + 18).sum());
         encode::length(b'*', parts.len(), &mut encoded);
         parts.iter().for_each(|part| encode::bulk(part, &mut encoded));
         let bytes = encoded.capacity() + receivers * REFERENCE_COST_BYTES;
-        Self::counted(encoded.freeze().slice(1..), false, bytes, usage)
+        Self::counted(encoded.freeze().slice(1..), (None, Some(position)), bytes, usage)
     }
 
     /// Makes a simple string of a line that ends with CRLF.
     pub(crate) fn status(line: Vec<u8>, receivers: usize, usage: &Arc<AtomicUsize>) -> Arc<Self> {
         let bytes = line.len() + receivers * REFERENCE_COST_BYTES;
-        Self::counted(line.into_boxed_slice().into(), true, bytes, usage)
+        Self::counted(line.into_boxed_slice().into(), (Some(b'+'), None), bytes, usage)
     }
 
-    fn counted(body: Bytes, is_status: bool, bytes: usize, usage: &Arc<AtomicUsize>) -> Arc<Self> {
+    /// Makes a [`Notice::Position`] for the subscribers of proxies.
+    pub(crate) fn position(position: MessagePosition, usage: &Arc<AtomicUsize>) -> Arc<Self> {
+        let mut encoded = BytesMut::new();
+        Notice::Position(position).encode(&mut encoded);
+        let bytes = encoded.capacity();
+        Self::counted(encoded.freeze().slice(1..), (Some(NOTICE_MARKER), None), bytes, usage)
+    }
+
+    fn counted(
+        body: Bytes,
+        (marker, position): (Option<u8>, Option<MessagePosition>),
+        bytes: usize,
+        usage: &Arc<AtomicUsize>,
+    ) -> Arc<Self> {
         let cost_bytes = FRAME_COST_BYTES + bytes;
         usage.fetch_add(cost_bytes, Ordering::Relaxed);
-        Arc::new(Self { body, is_status, cost_bytes, usage: Arc::clone(usage) })
+        Arc::new(Self { body, marker, position, cost_bytes, usage: Arc::clone(usage) })
     }
 
     /// Returns the strings that [`Frame::new`] has encoded, without a copy.
@@ -76,7 +97,7 @@ impl Frame {
 
     /// Returns the first byte.
     pub(crate) fn marker(&self, protocol: Protocol) -> u8 {
-        if self.is_status { b'+' } else { protocol.push_marker() }
+        self.marker.unwrap_or(protocol.push_marker())
     }
 }
 

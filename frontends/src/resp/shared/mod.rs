@@ -29,6 +29,7 @@ mod notifier;
 mod pacer;
 pub(super) mod parameters;
 pub(super) mod pause;
+mod proxy_reports;
 pub(super) mod pubsub;
 pub(super) mod push;
 pub(super) mod rediscovery;
@@ -52,6 +53,7 @@ use monitors::Monitors;
 use notifier::Notifier;
 use parameters::Parameters;
 use pause::PauseGate;
+use proxy_reports::Reports;
 use pubsub::{Broker, PendingChanges};
 use rediscovery::Demotion;
 use registry::{Client, Registry};
@@ -92,6 +94,7 @@ pub(super) struct ServerState {
     pub(super) limits: Arc<Limits>,
     pub(super) pause: PauseGate,
     pub(super) cursors: Cursors,
+    pub(super) proxy_reports: Reports,
     /// Present if the node has a Sentinel port.
     pub(super) rediscovery: Option<Demotion>,
     /// The port that INFO reports.
@@ -138,6 +141,7 @@ impl ServerState {
             limits: Arc::new(Limits::new(targets)),
             pause: PauseGate::default(),
             cursors: Cursors::new(&options),
+            proxy_reports: Reports::default(),
             options,
             stats: Stats::default(),
             metrics,
@@ -154,6 +158,12 @@ impl ServerState {
     /// Returns whether the node presents itself as a standalone primary, as in forward mode.
     pub(super) fn is_standalone(&self) -> bool {
         self.routing == Routing::Forward
+    }
+
+    /// Returns whether it presents itself so to this client. Through a proxy it does in both modes,
+    /// or a library that detects a cluster would bypass the proxy.
+    pub(super) fn looks_standalone(&self, client: &Client) -> bool {
+        self.is_standalone() || client.info().hides_cluster
     }
 
     /// Returns the reply for a store error. A standalone node never redirects.

@@ -11,6 +11,7 @@ use raftkv_storage::keyspace::ClusterLimits;
 use raftkv_storage::keyspace::acl::{Revoked, User};
 use raftkv_storage::keyspace::changes::{Change, Span};
 use raftkv_storage::keyspace::pubsub::Messages;
+use raftkv_storage::types::Index;
 use tokio::sync::watch;
 use tokio::time::{Duration, timeout};
 
@@ -42,7 +43,7 @@ pub(crate) struct Notifier {
 impl Notifier {
     /// The server's background task. Never returns.
     pub(crate) async fn run(self, cluster: watch::Receiver<Arc<Cluster>>) {
-        tokio::join!(self.broker.run(), self.watch_leader(cluster));
+        tokio::join!(self.broker.run(), self.broker.send_positions(), self.watch_leader(cluster));
     }
 
     /// A node that finds the next leader in time gets every event from its log, and tells nobody.
@@ -119,7 +120,15 @@ impl Observer for Notifier {
     }
 
     fn published(&self, messages: Messages) {
-        self.broker.publish(messages);
+        self.broker.publish(messages, &[]);
+    }
+
+    fn published_by(&self, messages: Messages, entries: &[(Index, usize)], applied: Index) {
+        let has_gap = messages.has_gap;
+        if has_gap || !messages.list.is_empty() {
+            self.broker.publish(messages, entries);
+        }
+        self.broker.note_applied(applied, has_gap);
     }
 
     /// Disconnects all clients: blocked, subscribed and tracking ones would wait forever.

@@ -38,12 +38,14 @@ type Updates = watch::Receiver<Arc<Cluster>>;
 /// A client in forward mode must see what it would see of a Redis that is down. Libraries reconnect
 /// and go on after a lost connection, but pass CLUSTERDOWN and TIMEOUT to the application, and
 /// their workers then exit. They do expect LOADING, except from a subscription command.
+/// A proxy also repeats the commands that this node cannot run at the moment.
 #[inline]
 pub(crate) fn hangs_up(client: &Client, reply: &Reply, spec: Option<&Spec>) -> bool {
     let Reply::Error(text) = reply else { return false };
     let subscribes = spec.is_some_and(|it| it.is_session() && it.flags.contains(Flags::PUBSUB));
     (errors::is_outage(text) || subscribes && text.starts_with(b"LOADING "))
         && client.info().expects_standalone
+        || client.is_proxied() && errors::is_temporary(reply)
 }
 
 /// Returns whether a client in forward mode should be disconnected soon, rather than wait for a

@@ -108,6 +108,9 @@ pub(crate) struct Client {
     is_changing_users: AtomicBool,
     /// Set once it has revoked its own subscriptions. It gets no further messages.
     is_muted: AtomicBool,
+    is_proxied: AtomicBool,
+    /// Set if a proxy must be told that its client is killed; see [`Client::dismiss`].
+    is_dismissed: AtomicBool,
 }
 
 /// How CLIENT UNBLOCK ends a blocking command.
@@ -146,6 +149,8 @@ pub(crate) struct ClientInfo {
     pub(crate) is_direct: bool,
     /// Whether it is a network client that takes this node for a standalone Redis.
     pub(crate) expects_standalone: bool,
+    /// Whether a node in redirect mode must not tell it of the cluster.
+    pub(crate) hides_cluster: bool,
     pub(crate) db: DbIndex,
     /// The login, if any. It names the current user.
     pub(crate) caller: Option<Arc<Caller>>,
@@ -184,6 +189,7 @@ impl Default for ClientInfo {
             is_monitor: false,
             is_direct: false,
             expects_standalone: false,
+            hides_cluster: false,
             db: DbIndex::ZERO,
             caller: None,
             leader_term: None,
@@ -214,6 +220,8 @@ impl Client {
             is_stopping: AtomicBool::new(false),
             is_changing_users: AtomicBool::new(false),
             is_muted: AtomicBool::new(false),
+            is_proxied: AtomicBool::new(false),
+            is_dismissed: AtomicBool::new(false),
         }
     }
 
@@ -238,6 +246,30 @@ impl Client {
         self.signal(&self.is_killed);
     }
 
+    /// Marks the connection as that of a proxy.
+    pub(crate) fn set_proxied(&self, shows_cluster: bool) {
+        self.is_proxied.store(true, Ordering::Relaxed);
+        let mut info = self.info();
+        (info.expects_standalone, info.hides_cluster) = (true, !shows_cluster);
+    }
+
+    #[inline]
+    pub(crate) fn is_proxied(&self) -> bool {
+        self.is_proxied.load(Ordering::Relaxed)
+    }
+
+    /// Announces a [`Client::kill`] that an operator wants. A proxy would take the end of the
+    /// connection for a fault, and keep its client. So the task gets one more poll to tell it.
+    pub(crate) fn dismiss(&self) {
+        self.is_dismissed.store(self.is_proxied(), Ordering::SeqCst);
+    }
+
+    /// Waits for [`Client::dismiss`]. Works only inside [`Client::run_until_killed`].
+    pub(crate) async fn dismissed(&self) {
+        let is_dismissed = || self.is_dismissed.load(Ordering::SeqCst);
+        poll_fn(|_| if is_dismissed() { Poll::Ready(()) } else { Poll::Pending }).await;
+    }
+
     fn signal(&self, flag: &AtomicBool) {
         flag.store(true, Ordering::SeqCst);
         self.task.wake();
@@ -253,6 +285,9 @@ impl Client {
             // Register first, so that no later signal is missed.
             self.task.register(context.waker());
             if self.is_killed() {
+                if self.is_dismissed.load(Ordering::SeqCst) {
+                    let _ = connection.as_mut().poll(context);
+                }
                 return Poll::Ready(Ok(()));
             }
             connection.as_mut().poll(context)

@@ -36,6 +36,9 @@ pub struct Directory {
     state: Mutex<DirectoryState>,
     /// Whether there are local subscribers. Apply reads it without the lock.
     is_listening: AtomicBool,
+    /// Whether a proxy has asked for a history of messages, and whether apply records them for it.
+    wants_history: AtomicBool,
+    keeps_history: AtomicBool,
     /// Wakes the feeds.
     changed: Notify,
     /// Wakes the callers of [`Directory::synced`].
@@ -167,7 +170,27 @@ impl Directory {
     }
 }
 
+/// The history of messages, for the subscribers of proxies.
+impl Directory {
+    pub(crate) fn ask_for_history(&self) {
+        self.wants_history.store(true, Ordering::Relaxed);
+    }
+
+    /// Begins the history if it is wanted and `may_begin` holds. Returns whether it has begun.
+    #[inline]
+    pub fn update_history(&self, may_begin: bool) -> bool {
+        if may_begin && self.wants_history.load(Ordering::Relaxed) && !self.keeps_history() {
+            self.keeps_history.store(true, Ordering::Release);
+        }
+        self.keeps_history()
+    }
+}
+
 impl Audience for Directory {
+    fn keeps_history(&self) -> bool {
+        self.keeps_history.load(Ordering::Acquire)
+    }
+
     fn is_listening(&self) -> bool {
         self.is_listening.load(Ordering::Acquire)
     }

@@ -80,6 +80,8 @@ pub(crate) struct Applier {
     spans: Vec<Span>,
     /// The messages that were collected when the worker finished, for the next iteration.
     messages: Messages,
+    /// See [`Effects::publishers`](super::Effects::publishers).
+    pub(super) publishers: Vec<(Index, usize)>,
     /// The messages for other shards, with the term of their entry.
     relayed: Vec<(Term, Message)>,
     forwarded_origins: ForwardedOrigins,
@@ -106,6 +108,7 @@ impl Applier {
             changes: Vec::new(),
             spans: Vec::new(),
             messages: Messages::default(),
+            publishers: Vec::new(),
             relayed: Vec::new(),
             forwarded_origins: ForwardedOrigins::default(),
             logged_level: FeatureLevel::V1,
@@ -254,6 +257,10 @@ impl Applier {
     pub(super) fn record(&mut self, applied: &mut Applied, leader_term: Option<Term>) {
         self.audit.note_applied(applied.entry, std::mem::take(&mut applied.audited));
         self.key_counter.add_entry(applied, leader_term);
+        let messages = self.messages.list.len() + self.keyspace.messages().count();
+        if messages > self.publishers.last().map_or(0, |(_, end)| *end) {
+            self.publishers.push((applied.entry.index, messages));
+        }
         // Only the leader of the entry's term relays, and a restart ends its term: no duplicates.
         if let Some(messages) = self.keyspace.messages().take_relayed()
             && leader_term == Some(applied.entry.term)

@@ -223,10 +223,11 @@ impl BlockedClients {
 
     /// Returns whether a client needs no confirmation to be served by a request of this forwarding
     /// session. A request from the client's own node shows that this node was still running.
+    /// The session of a proxy names no node.
     fn is_present(&self, request: RequestId, session: Option<u64>) -> bool {
         let client = &self.clients[&request];
         client.node.is_none_or(|node| {
-            client.call.dedup_id.is_some_and(|id| Some(id.session) == session)
+            client.call.dedup_id.is_some_and(|id| Some(id.session) == session && !id.is_of_proxy())
                 && !self.wakeups.is_slow(node)
         })
     }

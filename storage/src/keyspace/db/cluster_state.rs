@@ -23,6 +23,7 @@
 //! tag 26   = version offset u64                          absent if zero
 //! tag 27   = script and buffer limits                    see `limits`
 //! tag 28   = size of the data when maxmemory was set u64  absent if zero
+//! tag 29   = deduplication records of proxies            see `dedup`
 //! ```
 //!
 //! An unknown tag is an error: a replica that skipped a section would diverge.
@@ -75,6 +76,7 @@ const RESHARD: u8 = 25;
 const VERSION_OFFSET: u8 = 26;
 const LIMITS: u8 = 27;
 const DATA_AT_LIMIT: u8 = 28;
+const PROXY_RECORDS: u8 = 29;
 
 /// Cluster-wide state that only log entries change. FLUSHALL drops only its search indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -281,6 +283,7 @@ impl ClusterState {
         if self.data_at_limit > 0 {
             write_section(DATA_AT_LIMIT, &self.data_at_limit.to_le_bytes(), output)?;
         }
+        write_section(PROXY_RECORDS, &self.dedup.encode_proxies(is_snapshot)?, output)?;
         output.write_all(&[END])
     }
 
@@ -338,6 +341,7 @@ impl ClusterState {
                 RESHARD => state.reshard = Some(Arc::new(serde_json::from_reader(&mut *section)?)),
                 VERSION_OFFSET => state.version_offset = read_u64(section)? % INDEX_LIMIT,
                 LIMITS => state.limits = Some(ClusterLimits::decode(section)?.into()),
+                PROXY_RECORDS => state.dedup.decode_proxies(section)?,
                 DATA_AT_LIMIT => state.data_at_limit = read_u64(section)?,
                 _ => return Err(invalid(format!("unknown cluster state section {tag}"))),
             }

@@ -23,6 +23,15 @@
 //! sequence = has wrapped, 1 bit | low 43 bits of the index | counter, 20 bits
 //! session  = random, 55 bits | high 9 bits of the index, if the sequence number has wrapped
 //! ```
+//!
+//! From feature level 10, the sessions whose first byte is 0xFF belong to proxies, with one slot
+//! per client connection. They have limits of their own, so they never displace a node's records.
+//! A hung node can delay a proxy's first attempt without limit, and so that attempt too is refused
+//! if its record may have been dropped. Their records are stored apart:
+//!
+//! ```text
+//! proxies = last use of a dropped session u64 | table
+//! ```
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -43,6 +52,11 @@ use crate::types::{INDEX_LIMIT, Index};
 /// Beyond this number, the least recently used session is dropped. It is twice the member limit.
 const SESSIONS_MAX: usize = 128;
 const SESSIONS_MAX_BELOW_LEVEL_8: usize = 32;
+/// The lowest session of a proxy.
+const FIRST_PROXY_SESSION: u64 = 0xff << 56;
+/// Beyond this many sessions of proxies, or pages of them, the least recently used one is dropped.
+const PROXY_SESSIONS_MAX: usize = 2048;
+const PROXY_PAGES_MAX: usize = 8192;
 /// The low bits of a sequence number, which count the requests that have the same log index.
 const COUNTER_BITS: u32 = 20;
 /// Marks a sequence number whose log index is at least [`INDEXES_PER_WRAP`].
@@ -51,7 +65,7 @@ const HAS_WRAPPED: u64 = 1 << 63;
 const INDEXES_PER_WRAP: Index = HAS_WRAPPED >> COUNTER_BITS;
 /// An upper bound on how often a log index wraps. The session, modulo this number, is the count.
 const WRAPS: u64 = INDEX_LIMIT / INDEXES_PER_WRAP;
-/// Beyond this many bytes, the oldest replies are dropped.
+/// Beyond this many bytes for all nodes, or for all proxies, the oldest replies are dropped.
 pub(crate) const REPLY_BYTES_MAX: usize = 32 << 20;
 /// The slots that are copied together when a snapshot shares the table.
 const PAGE_SLOTS: u16 = 32;
@@ -59,6 +73,9 @@ const PAGE_SLOTS: u16 = 32;
 /// The only reply to a duplicate whose replies are not in the table.
 pub const REPLIES_UNAVAILABLE: Reply =
     Reply::Error(Cow::Borrowed(b"ERR the replies to this duplicate request are not available"));
+
+/// The only reply to a [fence](DedupId::as_fence) of a request that has had no effect.
+pub const NOT_RUN: Reply = Reply::Error(Cow::Borrowed(b"ERR the fenced request has not run"));
 
 /// Identifies one transmission of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,6 +131,35 @@ impl DedupId {
         wraps * INDEXES_PER_WRAP + (self.sequence >> COUNTER_BITS) % INDEXES_PER_WRAP
     }
 
+    /// Returns a node's session for a random number. It stays below those of proxies, although it
+    /// grows while the node runs.
+    #[must_use]
+    pub fn node_session(random: u64) -> u64 {
+        if random >= FIRST_PROXY_SESSION - (1 << 48) { random >> 1 } else { random }
+    }
+
+    /// Returns the ID under which a proxy's request is recorded. `hash` must depend on the user and
+    /// on the session that the proxy has named, so that no user can reach another's records.
+    #[must_use]
+    pub fn for_proxy(self, hash: u64) -> Self {
+        Self {
+            session: FIRST_PROXY_SESSION | (hash / WRAPS * WRAPS + self.session % WRAPS),
+            ..self
+        }
+    }
+
+    /// Returns whether a proxy has chosen the ID, and not the node that routes the request.
+    #[must_use]
+    pub fn is_of_proxy(self) -> bool {
+        self.session >= FIRST_PROXY_SESSION
+    }
+
+    /// Returns the attempt that fences all others of the request.
+    #[must_use]
+    pub fn as_fence(self) -> Self {
+        Self { attempt: u32::MAX, ..self }
+    }
+
     /// Appends the fields in order, little-endian.
     pub fn encode(self, output: &mut Vec<u8>) {
         output.extend(self.session.to_le_bytes());
@@ -162,11 +208,21 @@ impl DedupSession {
     }
 }
 
+/// The sessions of all nodes, or of all proxies.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Sessions {
+    by_id: Arc<BTreeMap<u64, Arc<DedupSession>>>,
+    reply_bytes: usize,
+    pages: usize,
+}
+
 /// The table. A clone is O(1).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DedupTable {
-    sessions: Arc<BTreeMap<u64, Arc<DedupSession>>>,
-    reply_bytes: usize,
+    nodes: Sessions,
+    proxies: Sessions,
+    /// The last log index at which a dropped session of a proxy was used.
+    proxies_dropped_at: Index,
 }
 
 impl DedupTable {
@@ -182,16 +238,27 @@ impl DedupTable {
     }
 
     /// Returns whether the record of another attempt at this request may have been dropped.
-    pub(crate) fn may_have_forgotten(&self, id: DedupId) -> bool {
+    pub(crate) fn may_have_forgotten(&self, id: DedupId, level: FeatureLevel) -> bool {
+        if self.is_of_proxy(id, level) {
+            return self.proxies_dropped_at > id.preceding_index()
+                && self.last_of_slot(id).is_none();
+        }
         // The table may have dropped sessions before level 8 enlarged it.
-        self.sessions.len() >= SESSIONS_MAX_BELOW_LEVEL_8
+        let sessions = &self.nodes.by_id;
+        sessions.len() >= SESSIONS_MAX_BELOW_LEVEL_8
             && self.last_of_slot(id).is_none()
-            && self.sessions.values().all(|session| session.last_used > id.preceding_index())
+            && sessions.values().all(|session| session.last_used > id.preceding_index())
+    }
+
+    /// A node of an earlier release may have drawn a session that now belongs to proxies.
+    fn is_of_proxy(&self, id: DedupId, level: FeatureLevel) -> bool {
+        id.is_of_proxy() && level.has_proxies() && !self.nodes.by_id.contains_key(&id.session)
     }
 
     fn last_of_slot(&self, id: DedupId) -> Option<&SlotRecord> {
-        let page = self.sessions.get(&id.session)?.pages.get(&(id.slot / PAGE_SLOTS))?;
-        page[usize::from(id.slot % PAGE_SLOTS)].as_ref()
+        let session = self.nodes.by_id.get(&id.session);
+        let session = session.or_else(|| self.proxies.by_id.get(&id.session))?;
+        session.pages.get(&(id.slot / PAGE_SLOTS))?[usize::from(id.slot % PAGE_SLOTS)].as_ref()
     }
 
     /// Records an executed request with its encoded replies, or with `None` if it stays blocked.
@@ -204,36 +271,84 @@ impl DedupTable {
     ) {
         let is_done = replies.is_some();
         let replies = replies.filter(|bytes| bytes.len() <= REPLY_BYTES_MAX).unwrap_or_default();
-        self.insert(SlotRecord { id, is_done, index, replies });
+        let record = SlotRecord { id, is_done, index, replies };
+        if self.is_of_proxy(id, level) {
+            return self.record_for_proxy(record);
+        }
+        self.nodes.insert(record);
         let sessions_max =
             if level.checks_retries_at_apply() { SESSIONS_MAX } else { SESSIONS_MAX_BELOW_LEVEL_8 };
-        if self.sessions.len() > sessions_max {
-            self.drop_oldest_session();
+        if self.nodes.by_id.len() > sessions_max {
+            self.nodes.drop_oldest_session();
         }
-        if self.reply_bytes > REPLY_BYTES_MAX {
-            self.drop_oldest_replies();
-        }
+        self.nodes.limit_replies();
     }
 
+    fn record_for_proxy(&mut self, record: SlotRecord) {
+        let proxies = &mut self.proxies;
+        proxies.insert(record);
+        while proxies.by_id.len() > PROXY_SESSIONS_MAX || proxies.pages > PROXY_PAGES_MAX {
+            self.proxies_dropped_at = self.proxies_dropped_at.max(proxies.drop_oldest_session());
+        }
+        proxies.limit_replies();
+    }
+
+    /// Encodes the records of the nodes.
+    pub(crate) fn encode(&self, with_replies: bool) -> io::Result<Vec<u8>> {
+        self.nodes.encode(with_replies, Vec::new())
+    }
+
+    /// Encodes `proxies_dropped_at` and the records of the proxies, if there are any.
+    pub(crate) fn encode_proxies(&self, with_replies: bool) -> io::Result<Vec<u8>> {
+        if self.proxies.by_id.is_empty() {
+            return Ok(Vec::new());
+        }
+        self.proxies.encode(with_replies, self.proxies_dropped_at.to_le_bytes().into())
+    }
+
+    pub(crate) fn decode(input: &mut &[u8]) -> io::Result<Self> {
+        Ok(Self { nodes: Sessions::decode(input, SESSIONS_MAX)?, ..Self::default() })
+    }
+
+    pub(crate) fn decode_proxies(&mut self, input: &mut &[u8]) -> io::Result<()> {
+        self.proxies_dropped_at = read_u64(input)?;
+        self.proxies = Sessions::decode(input, PROXY_SESSIONS_MAX)?;
+        Ok(())
+    }
+}
+
+impl Sessions {
     fn insert(&mut self, record: SlotRecord) {
         let DedupId { session, slot, .. } = record.id;
-        let session = Arc::make_mut(Arc::make_mut(&mut self.sessions).entry(session).or_default());
+        let session = Arc::make_mut(Arc::make_mut(&mut self.by_id).entry(session).or_default());
         session.last_used = session.last_used.max(record.index);
-        let page = Arc::make_mut(session.pages.entry(slot / PAGE_SLOTS).or_default());
+        let page = Arc::make_mut(session.pages.entry(slot / PAGE_SLOTS).or_insert_with(|| {
+            self.pages += 1;
+            Arc::default()
+        }));
         self.reply_bytes += record.replies.len();
         let old = page[usize::from(slot % PAGE_SLOTS)].replace(record);
         self.reply_bytes -= old.map_or(0, |old| old.replies.len());
     }
 
     fn records(&self) -> impl Iterator<Item = &SlotRecord> {
-        self.sessions.values().flat_map(|session| session.records())
+        self.by_id.values().flat_map(|session| session.records())
     }
 
-    fn drop_oldest_session(&mut self) {
-        let oldest = self.sessions.iter().map(|(id, session)| (session.last_used, *id)).min();
-        if let Some(old) = oldest.and_then(|(_, id)| Arc::make_mut(&mut self.sessions).remove(&id))
-        {
-            self.reply_bytes -= old.records().map(|record| record.replies.len()).sum::<usize>();
+    /// Returns the log index at which the dropped session was last used.
+    fn drop_oldest_session(&mut self) -> Index {
+        let oldest = self.by_id.iter().map(|(id, session)| (session.last_used, *id)).min();
+        let old = oldest.and_then(|(_, id)| Arc::make_mut(&mut self.by_id).remove(&id));
+        let old = old.unwrap_or_default();
+        self.reply_bytes -= old.records().map(|record| record.replies.len()).sum::<usize>();
+        self.pages -= old.pages.len();
+        old.last_used
+    }
+
+    #[inline]
+    fn limit_replies(&mut self) {
+        if self.reply_bytes > REPLY_BYTES_MAX {
+            self.drop_oldest_replies();
         }
     }
 
@@ -252,8 +367,7 @@ impl DedupTable {
         }
     }
 
-    pub(crate) fn encode(&self, with_replies: bool) -> io::Result<Vec<u8>> {
-        let mut output = Vec::new();
+    fn encode(&self, with_replies: bool, mut output: Vec<u8>) -> io::Result<Vec<u8>> {
         for record in self.records() {
             record.id.encode(&mut output);
             output.push(record.is_done.into());
@@ -263,7 +377,7 @@ impl DedupTable {
         Ok(output)
     }
 
-    pub(crate) fn decode(input: &mut &[u8]) -> io::Result<Self> {
+    fn decode(input: &mut &[u8], sessions_max: usize) -> io::Result<Self> {
         let (mut table, mut previous) = (Self::default(), None);
         while !input.is_empty() {
             let (id, [is_done]) = (DedupId::decode(input)?, read_array(input)?);
@@ -271,7 +385,7 @@ impl DedupTable {
             table.insert(SlotRecord { id, is_done: is_done == 1, index, replies });
             let key = (id.session, id.slot);
             let is_ordered = previous.replace(key) < Some(key);
-            if is_done > 1 || !is_ordered || table.sessions.len() > SESSIONS_MAX {
+            if is_done > 1 || !is_ordered || table.by_id.len() > sessions_max {
                 return Err(corrupt("invalid deduplication record"));
             }
         }

@@ -35,7 +35,8 @@ impl FeatureLevel {
     /// Adds the memory reserve for queue workers, cluster-wide limits, stream trimming by size,
     /// and raised key versions.
     pub const V9: Self = Self(9);
-    /// Adds the log entries with which replicas agree to skip a command that panics.
+    /// Adds the log entries with which replicas agree to skip a command that panics, and the
+    /// deduplication records of proxies.
     pub const V10: Self = Self(10);
     /// The highest level that this build can apply.
     pub const LATEST: Self = Self::V10;
@@ -102,7 +103,7 @@ features! {
         has_shared_entries;
     V9: has_drain_reserve, trims_streams_by_size, has_cluster_limits,
         raises_versions, has_wrapping_sequences, counts_swap_as_write, keeps_key_priority;
-    V10: has_skip_entries;
+    V10: has_skip_entries, has_proxies;
 }
 
 impl Default for FeatureLevel {

@@ -50,6 +50,12 @@ pub trait Audience: fmt::Debug + Send + Sync {
     /// Returns whether this node has subscribers.
     fn is_listening(&self) -> bool;
 
+    /// Returns whether messages are wanted even without subscribers.
+    #[doc(hidden)]
+    fn keeps_history(&self) -> bool {
+        false
+    }
+
     /// Returns the reply to PUBLISH or SPUBLISH on a channel. It must not block.
     fn receivers(&self, kind: ChannelKind, channel: &[u8]) -> usize;
 
@@ -85,6 +91,14 @@ impl MessageLog {
         }
         output.has_gap |= std::mem::take(&mut self.messages.has_gap);
         self.bytes = 0;
+    }
+
+    /// Returns the number of recorded messages.
+    #[doc(hidden)]
+    #[inline]
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.messages.list.len()
     }
 
     /// Starts recording the messages of PUBLISH separately, with or without subscribers.
@@ -202,8 +216,9 @@ impl MessageLog {
     /// Subscribers come and go on other threads. Recording continues until the messages are taken,
     /// so that a new subscriber sees no gap in them.
     fn is_recording(&self) -> bool {
-        let is_listening = || self.audience.as_ref().is_some_and(|it| it.is_listening());
-        !self.is_muted && (!self.messages.list.is_empty() || is_listening())
+        let is_wanted = |it: &Arc<dyn Audience>| it.is_listening() || it.keeps_history();
+        !self.is_muted
+            && (!self.messages.list.is_empty() || self.audience.as_ref().is_some_and(is_wanted))
     }
 
     fn add(&mut self, kind: ChannelKind, channel: Vec<u8>, payload: &[u8]) {

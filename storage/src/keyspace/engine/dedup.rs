@@ -69,16 +69,17 @@ impl ClusterState {
     /// request. A retry must then not be executed, and its outcome is unknown.
     #[must_use]
     pub fn may_have_forgotten(&self, id: DedupId) -> bool {
-        self.dedup.may_have_forgotten(id)
+        self.dedup.may_have_forgotten(id, self.level)
     }
 }
 
 /// Returns the replies of an attempt that must not be executed. From feature level 8, that includes
 /// a retry whose record may have been dropped. At lower levels, only the router stops such a retry.
+/// No router can tell that the first attempt of a proxy is late, so that is checked too.
 fn replay_attempt(cluster: &ClusterState, id: DedupId) -> Option<Vec<Reply>> {
-    if id.attempt > 0
+    if (id.attempt > 0 || id.is_of_proxy() && cluster.level.has_proxies())
         && cluster.level.checks_retries_at_apply()
-        && cluster.dedup.may_have_forgotten(id)
+        && cluster.may_have_forgotten(id)
     {
         return Some(vec![REPLIES_UNAVAILABLE]);
     }

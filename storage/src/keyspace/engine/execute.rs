@@ -21,6 +21,7 @@ use super::reads::Reads;
 use super::reserve::{self, Trial};
 use super::{dedup, hits, key_miss};
 use crate::keyspace::commands::internal::{import, serve};
+use crate::keyspace::db::dedup::NOT_RUN;
 use crate::keyspace::db::idempotency::KEY_OUT_OF_MEMORY;
 use crate::keyspace::db::lookups::Lookups;
 use crate::keyspace::db::reader::Reader;
@@ -127,7 +128,7 @@ fn request<'a>(
     }
     dedup::record(writer, ids, || match (run.effects, &run.replies.all[..]) {
         (Some(replies), _) => Some(replies.finish()),
-        (None, [reply]) if prelude.is_blocking && is_nothing(reply) => None,
+        (None, [reply]) if prelude.is_blocking && (is_nothing(reply) || *reply == NOT_RUN) => None,
         (None, replies) => Some(dedup::encode(replies)),
     });
     if let Some(mut blocked) = run.blocked {

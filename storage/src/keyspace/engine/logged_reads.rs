@@ -21,7 +21,8 @@ impl Keyspace {
             return false;
         }
         let Some(count) = self.count_before_large_reads(batch) else { return false };
-        *batch = batch.rebuilt(0..count);
+        let whole = std::mem::replace(batch, batch.rebuilt(0..count));
+        whole.dedup_id().into_iter().for_each(|id| batch.set_dedup_id(id));
         true
     }
 

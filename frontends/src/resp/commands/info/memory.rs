@@ -137,7 +137,7 @@ fn human(bytes: u64) -> String {
 }
 
 pub(crate) async fn stats(shared: &ServerState, client: &Client) -> Reply {
-    if shared.is_standalone() {
+    if shared.looks_standalone(client) {
         barrier::catch_up(&shared.backend, client).await;
     }
     let NodeStatus { status, health, .. } = shared.backend.status().await;

@@ -22,17 +22,17 @@ use crate::resp::shared::{ServerState, barrier};
 use crate::services::subscriptions::Topic;
 
 /// Returns whether the node presents itself as a Redis master.
-pub(super) fn is_primary(shared: &ServerState, cluster: &Cluster) -> bool {
-    (shared.is_standalone() || cluster.role == Role::Leader)
+pub(super) fn is_primary(shared: &ServerState, cluster: &Cluster, is_standalone: bool) -> bool {
+    (is_standalone || cluster.role == Role::Leader)
         && !Topology::new(&shared.backend.services, cluster).is_replaced()
 }
 
-fn role_name(shared: &ServerState, cluster: &Cluster) -> &'static str {
-    if is_primary(shared, cluster) { "master" } else { "slave" }
+fn role_name(is_primary: bool) -> &'static str {
+    if is_primary { "master" } else { "slave" }
 }
 
-pub(super) fn mode_name(shared: &ServerState) -> &'static str {
-    if shared.is_standalone() { "standalone" } else { "cluster" }
+pub(super) fn mode_name(is_standalone: bool) -> &'static str {
+    if is_standalone { "standalone" } else { "cluster" }
 }
 
 /// The inputs of all sections.
@@ -40,6 +40,8 @@ struct Sources<'a> {
     shared: &'a ServerState,
     node: NodeStatus,
     level: FeatureLevel,
+    /// See [`ServerState::looks_standalone`].
+    is_standalone: bool,
     /// The key counts, if they are not to be those of `node`.
     counts: Option<KeyCounts>,
 }
@@ -66,7 +68,7 @@ const SECTIONS: [Section; 14] = [
     ("Errorstats", error_stats),
     ("Latencystats", |sources, text| commands::write_percentiles(sources.shared, text)),
     ("Cluster", |sources, text| {
-        write!(text, "cluster_enabled:{}\r\n", u8::from(!sources.shared.is_standalone()))
+        write!(text, "cluster_enabled:{}\r\n", u8::from(!sources.is_standalone))
     }),
     ("Keyspace", keyspace),
     ("Raftkv", raftkv),
@@ -76,15 +78,15 @@ const SECTIONS: [Section; 14] = [
 /// but the optional ones. Unknown sections are empty.
 pub(super) async fn run(shared: &ServerState, client: &Client, args: &[&[u8]]) -> Reply {
     // A primary's key counts include every acknowledged write.
-    if shared.is_standalone() && shows_keyspace(args) {
+    if shared.looks_standalone(client) && shows_keyspace(args) {
         barrier::catch_up(&shared.backend, client).await;
     }
-    describe(shared, None, args).await
+    describe(shared, shared.looks_standalone(client), None, args).await
 }
 
 /// As [`run`], with the key counts from the command's place in a pipeline.
 pub(crate) async fn with_counts(shared: &ServerState, counts: KeyCounts, args: &[&[u8]]) -> Reply {
-    describe(shared, Some(counts), args).await
+    describe(shared, shared.is_standalone(), Some(counts), args).await
 }
 
 pub(super) fn shows_keyspace(args: &[&[u8]]) -> bool {
@@ -97,11 +99,16 @@ fn is_shown(section: &str, args: &[&[u8]]) -> bool {
     is_default || asks("all") || asks("everything") || asks(section)
 }
 
-async fn describe(shared: &ServerState, counts: Option<KeyCounts>, args: &[&[u8]]) -> Reply {
+async fn describe(
+    shared: &ServerState,
+    is_standalone: bool,
+    counts: Option<KeyCounts>,
+    args: &[&[u8]],
+) -> Reply {
     shared.scripts.collect_calls(&shared.metrics);
     let node = shared.backend.status().await;
     let level = version::level(&shared.backend).await;
-    let sources = Sources { shared, node, level, counts };
+    let sources = Sources { shared, node, level, is_standalone, counts };
     let mut text = String::new();
     for (name, write) in SECTIONS {
         if !is_shown(name, args) {
@@ -154,7 +161,7 @@ fn server(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
          io_threads_active:{}\r\n",
         version::text(sources.level),
         crate::support::commit::get().unwrap_or("00000000"),
-        mode_name(shared),
+        mode_name(sources.is_standalone),
         std::env::consts::OS,
         std::env::consts::ARCH,
         usize::BITS,
@@ -257,7 +264,7 @@ fn stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     let ServerState { broker, metrics, monitors, .. } = sources.shared;
     let processed = stats.commands_processed.value() + metrics.script_calls.value();
     // As in Redis, only a primary counts expired and evicted keys.
-    let [expired, expired_fields, evicted] = match sources.shared.is_standalone() {
+    let [expired, expired_fields, evicted] = match sources.is_standalone {
         true => [&metrics.expired_keys, &metrics.expired_fields, &metrics.evicted_keys],
         false => [
             &metrics.expired_keys_as_leader,
@@ -343,12 +350,13 @@ fn error_stats(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
 }
 
 /// ROLE: a primary lists its replicas, and a replica names its primary.
-pub(super) async fn role(shared: &ServerState) -> Reply {
+pub(super) async fn role(shared: &ServerState, client: &Client) -> Reply {
     let NodeStatus { cluster, status, .. } = shared.backend.status().await;
     let group = Topology::new(&shared.backend.services, &cluster).own();
     let offset = |index: Index| Reply::Integer(i64::try_from(index).unwrap_or(i64::MAX));
-    let name = Reply::bulk(role_name(shared, &cluster));
-    if is_primary(shared, &cluster) {
+    let is_primary = is_primary(shared, &cluster, shared.looks_standalone(client));
+    let name = Reply::bulk(role_name(is_primary));
+    if is_primary {
         let replicas = live_replicas(&group, &status).map(|(member, index)| {
             let parts = [member.resp_host.clone(), member.resp_port.to_string(), index.to_string()];
             Reply::Array(parts.into_iter().map(Reply::bulk).collect())
@@ -396,9 +404,10 @@ fn live_replicas<'a>(
 fn replication(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
     let (cluster, status) = (&sources.node.cluster, &sources.node.status);
     let group = &Topology::new(&sources.shared.backend.services, cluster).own();
-    write!(text, "role:{}\r\n", role_name(sources.shared, cluster))?;
+    let is_primary = is_primary(sources.shared, cluster, sources.is_standalone);
+    write!(text, "role:{}\r\n", role_name(is_primary))?;
     let offset = status.applied_index;
-    if is_primary(sources.shared, cluster) {
+    if is_primary {
         write!(text, "connected_slaves:{}\r\n", live_replicas(group, status).count())?;
         for (number, (member, offset)) in live_replicas(group, status).enumerate() {
             let (host, port) = (&member.resp_host, member.resp_port);

@@ -8,6 +8,7 @@
 mod admission;
 mod cursors;
 mod data;
+mod proxied;
 mod slots;
 
 use std::io;
@@ -16,6 +17,7 @@ use std::time::Duration;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::outcome::Error;
+use raftkv_storage::proxy_protocol::SET_VERSIONS;
 use tokio::time::Instant;
 
 use super::context::ClientContext;
@@ -41,6 +43,8 @@ use crate::resp::{commands, errors};
 use crate::services::metrics::commands::CallStatus;
 use crate::services::metrics::slowlog::Words;
 
+pub(crate) use proxied::Settled;
+
 /// Whether the connection stays open after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Flow {
@@ -51,6 +55,8 @@ pub(crate) enum Flow {
     Malformed,
     /// As `Malformed`, for well-formed input over a size limit: much more of it may follow.
     Oversized,
+    /// The client is a proxy, and the rest of the input is in its protocol.
+    Attached,
 }
 
 /// The effect of CLIENT REPLY and CLIENT TRACKING on one command.
@@ -176,6 +182,12 @@ impl<'a> Dispatcher<'a> {
         }
         if is_http_word(name) && !self.executor.is_direct() {
             return Flow::Close;
+        }
+        if *name == SET_VERSIONS.as_bytes()
+            && self.executor.proxied().is_some_and(|it| it.is_restore)
+        {
+            self.session.transaction.set_versions(self.session.db, args);
+            return Flow::Continue;
         }
         self.session.caching.tracks_next(None, &self.session.transaction);
         self.session.transaction.fail();

@@ -177,6 +177,13 @@ impl PipelineBatch {
                 // A direct request ends with the request that has failed. Nothing later has run.
                 self.clear();
             } else if self.order[self.sent].awaits(&self.submitter) {
+                // A proxy sends the rest again, once it has the replies so far.
+                if let Some(request) = executor.proxied().filter(|it| it.has_submitted) {
+                    request.dropped +=
+                        self.order.drain(self.sent..).map(|it| it.store_replies()).sum::<usize>();
+                    self.submitter.load(Vec::new(), None);
+                    continue;
+                }
                 if session.caching.is_on() {
                     executor.track_next(Box::pin(self.tracked_request()).await);
                 }

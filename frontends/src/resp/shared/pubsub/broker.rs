@@ -5,15 +5,18 @@
 //! ahead of the threads that serve the subscribers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftkv_storage::keyspace::pubsub::Messages;
+use raftkv_storage::keyspace::pubsub::{Audience, Messages};
 use raftkv_storage::log::warn;
+use raftkv_storage::proxy_protocol::MessagePosition;
+use raftkv_storage::types::Index;
 use tokio::sync::Notify;
 
 use super::fanout::{Fanout, RECEIVERS_MIN, SLICE_BYTES};
+use super::history::History;
 use super::table::Table;
 use crate::resp::options::Options;
 use crate::resp::shared::mailbox::OutputLimit;
@@ -30,6 +33,8 @@ const THROTTLE_TIME_MAX: Duration = Duration::from_secs(1);
 const COALESCING_SUBSCRIBERS_MIN: usize = 32;
 /// How many subscriptions of closed connections are removed in one slice.
 const REMOVALS_PER_SLICE: usize = 1024;
+/// How often the subscribers of proxies learn their position, although no message is for them.
+const POSITION_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Delivers committed messages to this node's subscribers.
 #[derive(Debug)]
@@ -42,12 +47,17 @@ pub(crate) struct Broker {
     is_congested: AtomicBool,
     has_work: Notify,
     progressed: Notify,
+    directory: Arc<Directory>,
+    /// The messages up to this log entry have been accepted. Zero until the history has begun.
+    applied: AtomicU64,
+    history_begun: Notify,
 }
 
 #[derive(Debug)]
 struct BrokerState {
     table: Table,
     fanout: Fanout,
+    history: History,
     /// The number of messages that have entered the backlog.
     received: u64,
     /// Closed connections that may still have subscriptions.
@@ -72,9 +82,17 @@ impl Broker {
         options: &Options,
     ) -> Self {
         let bytes_max = usize::try_from(options.max_held_bytes / 2).unwrap_or(usize::MAX);
-        let (table, fanout) = (Table::new(directory, bytes_max), Fanout::new(bytes_max));
-        let state =
-            BrokerState { table, fanout, received: 0, departed: Vec::new(), ahead_bytes: 0 };
+        let (table, fanout) =
+            (Table::new(Arc::clone(&directory), bytes_max), Fanout::new(bytes_max));
+        let history = History::new(bytes_max / 32);
+        let state = BrokerState {
+            table,
+            fanout,
+            history,
+            received: 0,
+            departed: Vec::new(),
+            ahead_bytes: 0,
+        };
         Self {
             state: Mutex::new(state),
             runtimes,
@@ -83,6 +101,9 @@ impl Broker {
             is_congested: AtomicBool::new(false),
             has_work: Notify::new(),
             progressed: Notify::new(),
+            directory,
+            applied: AtomicU64::new(0),
+            history_begun: Notify::new(),
         }
     }
 
@@ -94,18 +115,31 @@ impl Broker {
         result
     }
 
-    /// Accepts the messages of applied entries.
-    pub(crate) fn publish(&self, messages: Messages) {
+    /// Accepts the messages of applied entries. Each of `entries` is an index and the end of its
+    /// messages. Without them the messages have no position, and the history omits them.
+    pub(crate) fn publish(&self, messages: Messages, entries: &[(Index, usize)]) {
         if messages.has_gap {
             return self.disconnect_all("messages were skipped by a snapshot or an overflow");
         }
         let mut state = self.state.lock();
-        if state.fanout.backlog_bytes() > self.backlog_bytes_max {
+        let is_overrun = state.fanout.backlog_bytes() > self.backlog_bytes_max;
+        state.received += messages.list.len() as u64;
+        let (mut entries, mut start) = (entries, 0);
+        for (at, message) in messages.list.into_iter().enumerate() {
+            while let [(_, end), later @ ..] = entries
+                && *end <= at
+            {
+                (entries, start) = (later, *end);
+            }
+            let ordinal = (at - start) as u32;
+            let position = entries.first().map(|&(index, _)| MessagePosition { index, ordinal });
+            position.into_iter().for_each(|position| state.history.push(position, &message));
+            state.fanout.enqueue(position.unwrap_or_default(), message);
+        }
+        if is_overrun {
             drop(state);
             return self.disconnect_all("messages arrive faster than this node can deliver them");
         }
-        state.received += messages.list.len() as u64;
-        state.fanout.enqueue(messages.list);
         self.run_slice(&mut state);
     }
 
@@ -225,6 +259,66 @@ impl Broker {
     }
 }
 
+/// The subscribers of proxies, which can continue on another node.
+impl Broker {
+    /// Records that all messages up to an entry have been passed to [`Broker::publish`].
+    #[inline]
+    pub(crate) fn note_applied(&self, index: Index, has_gap: bool) {
+        if !self.directory.keeps_history() {
+            return;
+        }
+        if has_gap || self.applied.load(Ordering::Relaxed) == 0 {
+            self.state.lock().history.restart(MessagePosition { index: index + 1, ordinal: 0 });
+            self.history_begun.notify_one();
+        }
+        self.applied.store(index, Ordering::Release);
+    }
+
+    /// Runs `send` with the position of the first message that has not reached all mailboxes.
+    fn with_position(&self, send: impl FnOnce(&BrokerState, MessagePosition)) {
+        // Read before the lock is taken, so that the backlog has received this entry's messages.
+        let index = self.applied.load(Ordering::Acquire) + 1;
+        let state = self.state.lock();
+        let end = state.history.end().max(MessagePosition { index, ordinal: 0 });
+        send(&state, state.fanout.next_position().unwrap_or(end));
+    }
+
+    /// Queues the current position behind a subscriber's messages.
+    pub(crate) fn send_position(&self, client: &Client) {
+        self.with_position(|state, at| state.fanout.send_position([client].into_iter(), at));
+    }
+
+    /// Keeps the positions of idle subscribers within the history of other nodes. Never returns.
+    pub(crate) async fn send_positions(&self) {
+        self.history_begun.notified().await;
+        let mut last = MessagePosition::default();
+        loop {
+            tokio::time::sleep(POSITION_INTERVAL).await;
+            self.with_position(|BrokerState { table, fanout, .. }, position| {
+                if std::mem::replace(&mut last, position) != position {
+                    fanout.send_position(table.clients().filter(|it| it.is_proxied()), position);
+                }
+            });
+        }
+    }
+
+    /// Replaces a subscriber's queued messages by all of its messages from a position on. Returns
+    /// false if the history lacks some of them.
+    pub(crate) async fn resume(&self, client: &Client, from: MessagePosition) -> bool {
+        loop {
+            let progressed = self.progressed.notified();
+            {
+                let BrokerState { table, fanout, history, .. } = &*self.state.lock();
+                if !fanout.is_within_message() {
+                    client.mailbox.clear();
+                    return history.since(from).is_some_and(|it| fanout.replay(table, client, it));
+                }
+            }
+            progressed.await;
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use raftkv_storage::keyspace::pubsub::{ChannelKind, Message};
@@ -246,7 +340,7 @@ mod tests {
         for _ in 0..64 {
             let (kind, channel, payload) = (ChannelKind::Plain, "c".into(), payload.clone());
             let list = vec![Message { kind, channel, payload }];
-            broker.publish(Messages { list, has_gap: false });
+            broker.publish(Messages { list, has_gap: false }, &[]);
         }
         assert!(!client.is_killed() && broker.is_congested());
         stalled.shutdown_background();

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use raftkv_storage::keyspace::glob;
 use raftkv_storage::keyspace::pubsub::{ChannelKind, Message};
 use raftkv_storage::log::warn;
+use raftkv_storage::proxy_protocol::MessagePosition;
 
 use super::table::{Receivers, Table};
 use crate::resp::shared::mailbox::{Frame, OutputLimit};
@@ -28,11 +29,13 @@ pub(super) const RECEIVERS_MIN: usize = 16;
 const MESSAGE_BYTES: usize = 128;
 /// The work of one step of the pattern matcher.
 const STEP_BYTES: usize = 4;
+/// The most pattern matching steps for the history of one subscriber.
+const REPLAY_STEPS_MAX: u64 = 10_000_000;
 
 /// Undelivered messages, and the limits on delivered ones.
 #[derive(Debug)]
 pub(super) struct Fanout {
-    backlog: VecDeque<Message>,
+    backlog: VecDeque<(MessagePosition, Message)>,
     backlog_bytes: usize,
     /// The next pattern to test, if the first message is partly delivered.
     next_pattern: Option<Bytes>,
@@ -65,9 +68,55 @@ impl Fanout {
         self.backlog_bytes
     }
 
-    pub(super) fn enqueue(&mut self, messages: Vec<Message>) {
-        self.backlog_bytes += messages.iter().map(memory_bytes).sum::<usize>();
-        self.backlog.extend(messages);
+    pub(super) fn enqueue(&mut self, position: MessagePosition, message: Message) {
+        self.backlog_bytes += memory_bytes(&message);
+        self.backlog.push_back((position, message));
+    }
+
+    /// Returns the position of the first message in the backlog.
+    pub(super) fn next_position(&self) -> Option<MessagePosition> {
+        self.backlog.front().map(|(position, _)| *position)
+    }
+
+    /// Returns whether that message has reached some of its subscribers.
+    pub(super) fn is_within_message(&self) -> bool {
+        self.next_pattern.is_some()
+    }
+
+    pub(super) fn send_position<'a>(
+        &self,
+        clients: impl Iterator<Item = &'a Client>,
+        position: MessagePosition,
+    ) {
+        let frame = Frame::position(position, &self.usage);
+        // The next message finds a mailbox that is over its limit.
+        clients.for_each(|client| _ = client.deliver(&frame, self.limit));
+    }
+
+    /// Delivers the messages before the backlog to one subscriber. Returns false at a limit.
+    pub(super) fn replay<'a>(
+        &self,
+        table: &Table,
+        client: &Client,
+        messages: impl Iterator<Item = &'a (MessagePosition, Message)>,
+    ) -> bool {
+        let (patterns, mut steps) = (table.names_of(client.id, Topic::Pattern), REPLAY_STEPS_MAX);
+        let end = self.next_position();
+        let mut messages = messages.take_while(|(position, _)| end.is_none_or(|it| *position < it));
+        messages.all(|(position, Message { kind, channel, payload })| {
+            let send = |parts: &[&[u8]]| {
+                client.deliver(&Frame::new(parts, *position, 1, &self.usage), self.limit)
+            };
+            let receivers = table.names((*kind).into()).get(channel);
+            let is_subscribed = receivers.is_some_and(|all| all.contains_key(&client.id));
+            let mut patterns = patterns.iter().filter(|_| *kind == ChannelKind::Plain);
+            (!is_subscribed || send(&[word_of(*kind), channel, payload]))
+                && patterns.all(|pattern| match glob::matches(pattern, channel, &mut steps) {
+                    true => send(&[b"pmessage", pattern, channel, payload]),
+                    false => steps > 0,
+                })
+                && self.usage.load(Ordering::Relaxed) <= self.usage_max
+        })
     }
 
     pub(super) fn clear(&mut self) {
@@ -78,7 +127,7 @@ impl Fanout {
     pub(super) fn run(&mut self, table: &Table) -> usize {
         let mut work = 0;
         while work < SLICE_BYTES {
-            let Some(message) = self.backlog.front() else {
+            let Some((_, message)) = self.backlog.front() else {
                 self.clear();
                 break;
             };
@@ -102,8 +151,7 @@ impl Fanout {
         Message { kind, channel, payload }: &Message,
     ) -> usize {
         let Some(receivers) = table.names((*kind).into()).get(channel) else { return 0 };
-        let word: &[u8] = if *kind == ChannelKind::Shard { b"smessage" } else { b"message" };
-        self.deliver(table, receivers, &[word, channel, payload])
+        self.deliver(table, receivers, &[word_of(*kind), channel, payload])
     }
 
     /// Returns the first untested pattern if the slice ends.
@@ -134,10 +182,11 @@ impl Fanout {
         None
     }
 
-    /// Queues one frame for all receivers, and returns the work done.
+    /// Queues a frame of the backlog's first message for all receivers, and returns the work done.
     fn deliver(&self, table: &Table, receivers: &Receivers, parts: &[&[u8]]) -> usize {
         self.reclaim_memory(table);
-        let frame = Frame::new(parts, receivers.len(), &self.usage);
+        let position = self.next_position().unwrap_or_default();
+        let frame = Frame::new(parts, position, receivers.len(), &self.usage);
         for client in receivers.values() {
             if !client.deliver(&frame, self.limit) {
                 self.drop_slow(client, "client-output-buffer-limit pubsub");
@@ -169,6 +218,10 @@ impl Fanout {
     }
 }
 
-fn memory_bytes(message: &Message) -> usize {
+fn word_of(kind: ChannelKind) -> &'static [u8] {
+    if kind == ChannelKind::Shard { b"smessage" } else { b"message" }
+}
+
+pub(super) fn memory_bytes(message: &Message) -> usize {
     MESSAGE_BYTES + message.channel.len() + message.payload.len()
 }

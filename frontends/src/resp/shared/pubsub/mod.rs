@@ -8,6 +8,7 @@
 
 mod broker;
 mod fanout;
+mod history;
 mod pending;
 mod table;
 

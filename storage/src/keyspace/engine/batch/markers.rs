@@ -3,6 +3,7 @@
 use bytes::Bytes;
 
 use super::Batch;
+use crate::keyspace::commands::internal::serve;
 use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::db::idempotency::IdempotencyKey;
 use crate::keyspace::db::level::FeatureLevel;
@@ -36,8 +37,20 @@ impl Batch {
     pub fn set_dedup_id(&mut self, id: DedupId) {
         if self.has_writes() {
             self.log_reads();
-            self.extras.get_or_insert_default().markers.dedup_id = Some(id);
+            let markers = &mut self.extras.get_or_insert_default().markers;
+            markers.dedup_id = Some(id);
+            markers.is_blocking |= id == id.as_fence();
         }
+    }
+
+    /// Returns the batch that finds the outcome of a proxy's request, from feature level 10. Its
+    /// replies are those of the request if that has had an effect. Otherwise the only reply is
+    /// [`NOT_RUN`](crate::keyspace::dedup::NOT_RUN), and the request never will have one.
+    #[must_use]
+    pub fn fence(id: DedupId) -> Self {
+        let mut batch = Self::of_id(serve::FENCE, &[]);
+        batch.set_dedup_id(id.as_fence());
+        batch
     }
 
     /// Returns the ID by which the batch is deduplicated.

@@ -1,0 +1,75 @@
+//! The keys that a client may have cached. The node that tracks them cannot invalidate them once it
+//! has failed, so the proxy does.
+
+use std::collections::BTreeSet;
+
+use bytes::BytesMut;
+use raftkv_storage::keyspace::command::{Access, lookup};
+use raftkv_storage::proxy_protocol::put_command;
+
+use crate::values::strings;
+
+/// Beyond this size the keys are dropped, and a move invalidates the whole cache.
+const BYTES_MAX: usize = 4 << 20;
+const KEY_COST_BYTES: usize = 64;
+
+/// A superset of the cached keys.
+#[derive(Debug, Default)]
+pub(crate) struct CachedKeys {
+    keys: BTreeSet<Box<[u8]>>,
+    pub(crate) bytes: usize,
+    may_have_any_key: bool,
+}
+
+impl CachedKeys {
+    /// Adds the keys that an encoded command reads.
+    pub(crate) fn add(&mut self, command: &[u8]) {
+        let words = Vec::from_iter(strings(command));
+        let Some((name, args)) = words.split_first().filter(|_| !self.may_have_any_key) else {
+            return;
+        };
+        let spec = lookup(name).filter(|it| Access::may_read(it) && it.accepts(args.len()));
+        for key in spec.into_iter().flat_map(|it| it.keys(args)).filter_map(|at| args.get(at)) {
+            if self.keys.insert((*key).into()) {
+                self.bytes += key.len() + KEY_COST_BYTES;
+            }
+        }
+        if self.bytes > BYTES_MAX {
+            self.add_all();
+        }
+    }
+
+    pub(crate) fn add_all(&mut self) {
+        *self = Self { may_have_any_key: true, ..Self::default() };
+    }
+
+    /// Removes the keys of a node's invalidation. One without keys covers all.
+    pub(crate) fn remove(&mut self, invalidation: &[u8]) {
+        let mut keys = strings(invalidation).skip(1).peekable();
+        if keys.peek().is_none() {
+            *self = Self::default();
+        }
+        for key in keys {
+            if self.keys.remove(key) {
+                self.bytes -= key.len() + KEY_COST_BYTES;
+            }
+        }
+    }
+
+    /// Writes the invalidation of all keys. It names them if it can, because some libraries take an
+    /// invalidation without keys for a FLUSHALL.
+    pub(crate) fn invalidate(&mut self, output: &mut BytesMut) {
+        let Self { keys, may_have_any_key, .. } = std::mem::take(self);
+        if may_have_any_key {
+            output.extend_from_slice(INVALIDATION);
+            output.extend_from_slice(b"_\r\n");
+        }
+        for key in keys {
+            output.extend_from_slice(INVALIDATION);
+            put_command(output, &[key]);
+        }
+    }
+}
+
+/// The start of an invalidation in RESP3.
+pub(crate) const INVALIDATION: &[u8] = b">2\r\n$10\r\ninvalidate\r\n";

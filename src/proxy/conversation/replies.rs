@@ -1,0 +1,236 @@
+//! The output of a node: passes replies and messages to the client, and follows the notices.
+
+use bytes::{Buf, BytesMut};
+use raftkv_storage::proxy_protocol::{
+    COMMANDS_MAX, Malformed, MessagePosition, NOTICE_MARKER, Notice, SessionState,
+};
+
+use super::{Conversation, Ending, GIVEN_UP_MS, Input, Link, Phase, Request};
+use crate::cache::INVALIDATION;
+use crate::queue::Kind;
+use crate::values::ValueScanner;
+
+/// A subscriber is disconnected once this many nodes in a row have lacked its messages.
+const GAPS_MAX: u32 = 8;
+/// After a short prefix, the next request has this many commands for each that was answered.
+const WINDOW_GROWTH: usize = 4;
+
+/// The position in the output of the current link.
+#[derive(Debug, Default)]
+pub(super) struct Reader {
+    pub(super) input: BytesMut,
+    scanner: ValueScanner,
+    /// Set if the next value is a pub/sub message.
+    position: Option<MessagePosition>,
+    /// Set within a value that is too large to hold: whether the client gets it.
+    pub(super) is_streaming: Option<bool>,
+    /// The description of the session that precedes the end of a request.
+    state: Option<SessionState>,
+}
+
+/// The values of a request that can only be repeated as a whole.
+#[derive(Debug, Default)]
+pub(super) struct Held {
+    /// Each value, with its position if it is a message. An empty one stands for a position alone.
+    values: Vec<(Option<MessagePosition>, Box<[u8]>)>,
+    pub(super) bytes: usize,
+    /// Whether the client has got some of them, because they were too large.
+    pub(super) has_spilled: bool,
+    has_error: bool,
+}
+
+impl Conversation {
+    /// Takes bytes from the node. A value is held until it is complete, unless that takes more than
+    /// `held_bytes_max`. The client then gets it in pieces, and cannot move before its end.
+    pub fn receive(&mut self, bytes: &[u8], held_bytes_max: usize, now_ms: u64) {
+        let mut input = std::mem::take(&mut self.reader.input);
+        input.extend_from_slice(bytes);
+        let mut rest = &input[..];
+        while !rest.is_empty() && self.ending.is_none() && self.link != Link::Failed {
+            match self.read(rest, held_bytes_max, now_ms) {
+                Ok(0) => break,
+                Ok(length) => rest = &rest[length..],
+                Err(Malformed) => self.link = Link::Failed,
+            }
+        }
+        input.advance(input.len() - rest.len());
+        self.reader.input = input;
+    }
+
+    /// Handles the start of the input, and returns how many bytes that has used.
+    fn read(&mut self, input: &[u8], held_max: usize, now_ms: u64) -> Result<usize, Malformed> {
+        if !self.reader.scanner.is_within_value() && input[0] == NOTICE_MARKER {
+            let Some((notice, length)) = Notice::parse(input)? else { return Ok(0) };
+            return self.handle_notice(notice, now_ms).map(|()| length);
+        } else if self.link == Link::Greeting {
+            return Err(Malformed);
+        }
+        let is_complete = self.reader.scanner.scan(input)?;
+        let value = &input[..self.reader.scanner.scanned];
+        let held = self.request.as_ref().and_then(|it| it.held.as_ref()).map_or(0, |it| it.bytes);
+        let is_large = held + value.len() > held_max;
+        let is_wanted = match self.reader.is_streaming {
+            Some(is_wanted) => is_wanted,
+            None if value.is_empty() || !is_complete && !is_large => return Ok(0),
+            // The replies to a restored session are not the client's, and the node repeats the
+            // messages among them.
+            None if self.link == Link::Restoring => false,
+            None => {
+                let position = self.reader.position.take();
+                if is_large {
+                    self.release_held();
+                }
+                !self.hold(position, value) && self.admit(position, value)
+            }
+        };
+        if is_wanted {
+            self.to_client.extend_from_slice(value);
+        }
+        (self.reader.is_streaming, self.reader.position) =
+            ((!is_complete).then_some(is_wanted), None);
+        Ok(std::mem::take(&mut self.reader.scanner.scanned))
+    }
+
+    /// Keeps a value until the end of its request, if that is necessary. Returns whether it has.
+    fn hold(&mut self, position: Option<MessagePosition>, value: &[u8]) -> bool {
+        let Some(held) = self.request.as_mut().and_then(|it| it.held.as_mut()) else {
+            return false;
+        };
+        let is_push = position.is_some() || value.starts_with(INVALIDATION);
+        held.has_error |= value.starts_with(b"-");
+        if held.has_spilled || is_push && held.values.is_empty() {
+            return false;
+        }
+        held.bytes += value.len() + size_of::<(Option<MessagePosition>, Box<[u8]>)>();
+        held.values.push((position, value.into()));
+        true
+    }
+
+    fn release_held(&mut self) {
+        let Some(held) = self.request.as_mut().and_then(|it| it.held.as_mut()) else { return };
+        (held.has_spilled, held.bytes) = (true, 0);
+        for (position, value) in std::mem::take(&mut held.values) {
+            if self.admit(position, &value) {
+                self.to_client.extend_from_slice(&value);
+            }
+        }
+    }
+
+    /// Takes note of a value that is due for the client. Returns false if the client has it already.
+    fn admit(&mut self, position: Option<MessagePosition>, value: &[u8]) -> bool {
+        let session = &mut self.session;
+        match (position, &mut self.request) {
+            (Some(position), _) if value.is_empty() => session.subscriptions.advance_to(position),
+            (Some(position), _) => return session.subscriptions.admit(position),
+            _ if value.starts_with(INVALIDATION) => {
+                session.is_redirect_target |= !session.state().has(SessionState::TRACKS_KEYS);
+                session.cache.remove(value);
+            }
+            (_, Some(request)) if request.group.whole.kind == Kind::Subscription => {
+                session.subscriptions.note_confirmation(value);
+            }
+            (_, Some(request @ Request { held: None, .. })) if !value.starts_with(b">") => {
+                if request.repeats > 0 {
+                    request.repeats -= 1;
+                    return false;
+                }
+                request.delivered = request.group.commands.min(request.delivered + 1);
+            }
+            _ => {}
+        }
+        true
+    }
+
+    fn handle_notice(&mut self, notice: Notice, now_ms: u64) -> Result<(), Malformed> {
+        match (self.link, notice) {
+            (Link::Greeting, Notice::Ready) if self.session.restore(&mut self.to_node) => {
+                self.link = Link::Restoring;
+            }
+            (Link::Greeting, Notice::Ready) => self.begin_service(now_ms),
+            (Link::Greeting, _) | (_, Notice::Ready | Notice::Report(_)) => return Err(Malformed),
+            (_, Notice::State(state)) => self.reader.state = Some(state),
+            (_, Notice::Message(position)) => self.reader.position = Some(position),
+            (_, Notice::Gap) => {
+                self.gaps += 1;
+                if self.gaps >= GAPS_MAX {
+                    self.end(Ending::Broken("no node has the messages that it has missed"));
+                }
+                self.link = Link::Failed;
+            }
+            (Link::Restoring, Notice::End(_) | Notice::Close) => {
+                if self.reader.state.take().as_ref() != Some(self.session.state()) {
+                    self.end(Ending::Broken("the new node has refused its login or its state"));
+                }
+                self.begin_service(now_ms);
+            }
+            (Link::Restoring, _) => {}
+            (_, Notice::Position(position)) => {
+                if !self.hold(Some(position), &[]) {
+                    self.admit(Some(position), &[]);
+                }
+            }
+            (_, Notice::Pinned(command)) => {
+                let request = self.request.as_mut().filter(|it| it.group.commands == 1);
+                request.ok_or(Malformed)?.group.whole.bytes = command.len();
+                self.queue.replace_first(&command);
+            }
+            (_, Notice::End(answered)) => return self.end_request(answered, now_ms),
+            (_, Notice::Close)
+                if self.request.as_ref().is_some_and(|it| it.phase != Phase::Running) =>
+            {
+                self.end(Ending::Broken("the cluster no longer has the outcome of its write"));
+            }
+            (_, Notice::Close) => {
+                self.release_held();
+                self.end(Ending::Closed);
+            }
+        }
+        Ok(())
+    }
+
+    fn begin_service(&mut self, now_ms: u64) {
+        (self.link, self.gaps) = (Link::Up, 0);
+        self.note_wait(self.failing_ms.unwrap_or(now_ms), now_ms);
+        if self.first_sent_ms.is_none() {
+            self.failing_ms = None;
+        }
+        // A broadcast client has missed the invalidations since the last link ended.
+        if self.ending.is_none() {
+            self.session.invalidate(&mut self.to_client);
+        }
+    }
+
+    fn end_request(&mut self, answered: usize, now_ms: u64) -> Result<(), Malformed> {
+        let is_valid = |it: &&Request| it.phase != Phase::InDoubt && answered <= it.group.commands;
+        self.request.as_ref().filter(is_valid).ok_or(Malformed)?;
+        self.release_held();
+        let Request { group, phase, sent_ms, held, delivered, .. } =
+            self.request.take().expect("it was just checked");
+        // A write without an effect may have no record, although the client has some replies.
+        let answered = if phase == Phase::Settling { answered.max(delivered) } else { answered };
+        if group.whole.kind == Kind::Login && answered > 0 && held.is_some_and(|it| !it.has_error) {
+            self.session.note_login(self.queue.encoded(group));
+        }
+        if let Some(state) = self.reader.state.take() {
+            self.session.update(state, self.queue.first(answered));
+        }
+        self.remove_answered(answered);
+        if phase == Phase::Settling {
+            // The new node does not track the keys of recorded replies.
+            self.session.invalidate(&mut self.to_client);
+        }
+        if answered > 0 {
+            let window = if answered < group.commands { answered } else { self.window };
+            (self.window, self.failing_ms) = (COMMANDS_MAX.min(WINDOW_GROWTH * window), None);
+        }
+        self.note_wait(sent_ms, now_ms);
+        Ok(())
+    }
+
+    /// Takes a client to have left, if its input has ended and it has waited for long.
+    fn note_wait(&mut self, since_ms: u64, now_ms: u64) {
+        if self.input == Input::Ended && now_ms - since_ms >= GIVEN_UP_MS {
+            self.input = Input::Abandoned;
+        }
+    }
+}

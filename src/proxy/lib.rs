@@ -1,0 +1,31 @@
+//! The decisions of `raftkv proxy`, which hides the failure of a client's own node.
+//!
+//! Like the replica, this crate is deterministic: it has no socket and no clock, so the simulator
+//! can run it. The command line performs its I/O. docs/internals/proxy.md describes the protocol.
+//!
+//! | Module | Job |
+//! |---|---|
+//! | `conversation` | One client's requests, from one node to the next |
+//! | `queue` | The unanswered commands, and which of them form the next request |
+//! | `session`, `subscriptions`, `cache` | The state that a move repeats or invalidates |
+//! | `values` | Finds the ends of RESP values |
+//! | `nodes` | Judges the nodes by their probes, and ranks them |
+//! | `slots` | The deduplication IDs of the connections |
+
+#![allow(missing_docs, reason = "most items are public only for the crates above this one")]
+
+mod cache;
+mod conversation;
+mod nodes;
+mod queue;
+mod session;
+mod slots;
+mod subscriptions;
+#[cfg(test)]
+mod tests;
+mod values;
+
+pub use conversation::{Conversation, Ending, LinkAction};
+pub use nodes::{Address, Move, Nodes, Route};
+pub use slots::Slots;
+pub use values::strings;

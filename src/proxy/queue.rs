@@ -1,0 +1,175 @@
+//! The commands that a client has sent and that are not answered, and their grouping into requests.
+//!
+//! A node answers only a prefix of a request, and decides where that ends. The groups here follow
+//! its rules, so that few commands are sent twice. A wrong group costs time, and nothing else.
+
+use std::collections::VecDeque;
+
+use bytes::{Buf, BytesMut};
+use raftkv_storage::keyspace::command::{Spec, lookup};
+use raftkv_storage::proxy_protocol::SessionState;
+
+/// A request ends before it exceeds this size, which is that of a node's batch.
+const REQUEST_BYTES_MAX: usize = 1 << 20;
+/// An empty queue keeps at most this much memory for the bytes, and for the list of its commands.
+pub(crate) const IDLE_BYTES_MAX: usize = 2 << 10;
+
+/// How a command is grouped with others, outside a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// It runs in the store.
+    Data,
+    /// It may wait for another client or node, as BLPOP and WAIT do.
+    Waiting,
+    Subscription,
+    /// AUTH, HELLO or RESET.
+    Login,
+    Multi,
+    /// EXEC or DISCARD.
+    EndOfTransaction,
+    /// WATCH, or a command that this release does not know.
+    Alone,
+    /// Any other command that the node's frontend answers.
+    Session,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Command {
+    pub(crate) bytes: usize,
+    pub(crate) kind: Kind,
+    pub(crate) may_write: bool,
+    /// False if it acts on one node, or has an effect that no record covers.
+    pub(crate) is_repeatable: bool,
+}
+
+impl Command {
+    fn new(bytes: usize, words: &[&[u8]]) -> Self {
+        let unknown = Self { bytes, kind: Kind::Alone, may_write: true, is_repeatable: false };
+        let Some((spec, args)) =
+            words.split_first().and_then(|(it, args)| Some((lookup(it)?, args)))
+        else {
+            return unknown;
+        };
+        if !spec.is_session() {
+            let waits = spec.accepts(args.len()) && spec.block_timeout_ms(args).is_some();
+            let kind = if waits { Kind::Waiting } else { Kind::Data };
+            return Self { bytes, kind, may_write: spec.is_write(), is_repeatable: true };
+        }
+        let resolved = args.first().and_then(|name| spec.subcommand(name)).unwrap_or(spec);
+        let (kind, is_repeatable) = (session_kind(spec), is_repeatable(resolved));
+        Self { bytes, kind, may_write: spec.name == "exec", is_repeatable }
+    }
+}
+
+fn session_kind(spec: &Spec) -> Kind {
+    match spec.name {
+        "wait" | "waitaof" => Kind::Waiting,
+        "auth" | "hello" | "reset" => Kind::Login,
+        "multi" => Kind::Multi,
+        "exec" | "discard" => Kind::EndOfTransaction,
+        "watch" => Kind::Alone,
+        name if name.ends_with("subscribe") => Kind::Subscription,
+        _ => Kind::Session,
+    }
+}
+
+fn is_repeatable(resolved: &Spec) -> bool {
+    let is_local = matches!(resolved.name, "sync" | "psync" | "replconf")
+        || resolved.name.starts_with("ft.cursor");
+    !resolved.changes_server() && !is_local
+}
+
+/// The first commands of the queue, which form one request.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Group {
+    pub(crate) commands: usize,
+    /// The total size, and the properties of any or all commands. The kind is that of the first.
+    pub(crate) whole: Command,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Queue {
+    bytes: BytesMut,
+    commands: VecDeque<Command>,
+}
+
+impl Queue {
+    pub(crate) fn push(&mut self, encoded: &[u8], words: &[&[u8]]) {
+        self.bytes.extend_from_slice(encoded);
+        self.commands.push_back(Command::new(encoded.len(), words));
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.commands.is_empty()
+    }
+
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.bytes.len() + self.commands.len() * size_of::<Command>()
+    }
+
+    /// Returns the next request, of at most `window` commands.
+    pub(crate) fn group(&self, state: &SessionState, window: usize) -> Option<Group> {
+        let first = *self.commands.front()?;
+        let mut in_multi = state.has(SessionState::IN_MULTI);
+        // CLIENT CACHING and CLIENT REPLY SKIP apply to the first command only.
+        let is_single = state.has(SessionState::IS_OPEN) && !in_multi && first.kind == Kind::Data;
+        let (mut group, mut last) = (Group { commands: 1, whole: first }, first.kind);
+        for next in self.commands.iter().take(window).skip(1) {
+            in_multi |= last == Kind::Multi;
+            let joins = match (last, next.kind) {
+                (Kind::EndOfTransaction | Kind::Login, _) | (_, Kind::Login) => false,
+                _ if in_multi => true,
+                (Kind::Data, Kind::Data) | (Kind::Subscription, Kind::Subscription) => true,
+                (Kind::Session, Kind::Session | Kind::Multi) => true,
+                _ => false,
+            };
+            if !joins || is_single || group.whole.bytes + next.bytes > REQUEST_BYTES_MAX {
+                break;
+            }
+            let whole = &mut group.whole;
+            whole.bytes += next.bytes;
+            whole.may_write |= next.may_write;
+            whole.is_repeatable &= next.is_repeatable;
+            (group.commands, last) = (group.commands + 1, next.kind);
+        }
+        Some(group)
+    }
+
+    /// Returns the first commands, each with its encoding.
+    pub(crate) fn first(&self, count: usize) -> impl Iterator<Item = (Command, &[u8])> {
+        self.commands.iter().take(count).scan(0, |start, command| {
+            *start += command.bytes;
+            Some((*command, &self.bytes[*start - command.bytes..*start]))
+        })
+    }
+
+    pub(crate) fn encoded(&self, group: Group) -> &[u8] {
+        &self.bytes[..group.whole.bytes]
+    }
+
+    pub(crate) fn remove(&mut self, count: usize) {
+        self.bytes.advance(self.commands.drain(..count).map(|command| command.bytes).sum());
+    }
+
+    /// Replaces the encoding of the first command by an equivalent one.
+    pub(crate) fn replace_first(&mut self, encoded: &[u8]) {
+        let Some(first) = self.commands.front_mut() else { return };
+        let rest = &self.bytes[std::mem::replace(&mut first.bytes, encoded.len())..];
+        self.bytes = BytesMut::from_iter(encoded.iter().chain(rest));
+    }
+
+    pub(crate) fn shrink(&mut self) {
+        shrink(&mut self.bytes);
+        if self.is_empty() {
+            self.commands.shrink_to(IDLE_BYTES_MAX / size_of::<Command>());
+        }
+    }
+}
+
+/// Frees an empty buffer that has grown.
+pub(crate) fn shrink(buffer: &mut BytesMut) {
+    // The capacity excludes the consumed start of the allocation, until that is reclaimed.
+    if buffer.is_empty() && buffer.try_reclaim(IDLE_BYTES_MAX + 1) {
+        *buffer = BytesMut::new();
+    }
+}

@@ -1,0 +1,135 @@
+//! The state that the connections, the probes and the HTTP routes of one proxy have in common.
+
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use anyhow::anyhow;
+use raftkv_frontends::tls::Stream;
+use raftkv_proxy::{Address, Nodes, Route, Slots};
+use ring::rand::{SystemRandom, generate};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
+
+use crate::Options;
+
+/// The longest wait for a connection to a node, with its TLS handshake.
+const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// TCP keepalive finds a single connection that the network has dropped. Probes cannot.
+const KEEPALIVE_TIME: Duration = Duration::from_secs(15);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+
+#[derive(Debug, Default)]
+pub(crate) struct Metrics {
+    pub(crate) clients: AtomicUsize,
+    pub(crate) memory_bytes: AtomicUsize,
+    pub(crate) commands: AtomicU64,
+    pub(crate) moves: AtomicU64,
+    pub(crate) resumed: AtomicU64,
+    pub(crate) broken: AtomicU64,
+}
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) options: Options,
+    pub(crate) metrics: Metrics,
+    pub(crate) started: Instant,
+    nodes: Mutex<Nodes>,
+    slots: Mutex<Slots>,
+    pub(crate) commit_index: AtomicU64,
+    /// It also wakes the connections when the proxy stops.
+    pub(crate) route: watch::Sender<Arc<Route>>,
+    /// Counts those wake-ups, so that a connection need not poll the channel for every request.
+    pub(crate) changes: AtomicU64,
+    is_stopping: AtomicBool,
+    /// The second in which a disconnection was last logged.
+    last_warning_s: AtomicU64,
+}
+
+impl Shared {
+    pub(crate) fn new(options: Options) -> anyhow::Result<Self> {
+        let session = generate(&SystemRandom::new()).map_err(|_| anyhow!("no random numbers"))?;
+        let nodes = Nodes::new(options.seeds.clone(), options.timeout.as_millis() as u64);
+        Ok(Self {
+            options,
+            metrics: Metrics::default(),
+            started: Instant::now(),
+            nodes: Mutex::new(nodes),
+            slots: Mutex::new(Slots::new(u64::from_le_bytes(session.expose()))),
+            commit_index: AtomicU64::new(0),
+            route: watch::Sender::default(),
+            changes: AtomicU64::new(1),
+            is_stopping: AtomicBool::new(false),
+            last_warning_s: AtomicU64::new(u64::MAX),
+        })
+    }
+
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.started.elapsed().as_millis() as u64
+    }
+
+    pub(crate) fn nodes(&self) -> MutexGuard<'_, Nodes> {
+        self.nodes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn slots(&self) -> MutexGuard<'_, Slots> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn refusal(&self) -> Option<String> {
+        let nodes = self.nodes();
+        nodes.refusal(self.now_ms()).map(str::to_owned)
+    }
+
+    pub(crate) fn publish(&self, route: Arc<Route>) {
+        self.route.send_modify(|current| {
+            *current = route;
+            self.changes.fetch_add(1, Ordering::Release);
+        });
+    }
+
+    pub(crate) fn stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+        let route = Arc::clone(&self.route.borrow());
+        self.publish(route);
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.is_stopping.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn has_memory(&self) -> bool {
+        self.metrics.memory_bytes.load(Ordering::Relaxed) < self.options.max_memory_bytes
+    }
+
+    /// Returns true at most once a second. An outage disconnects all clients at the same time.
+    pub(crate) fn may_warn(&self) -> bool {
+        let second = self.started.elapsed().as_secs();
+        self.last_warning_s.swap(second, Ordering::Relaxed) != second
+    }
+
+    /// Connects to a node.
+    pub(crate) async fn dial(&self, address: &Address) -> io::Result<Stream> {
+        let dial = async {
+            let socket = TcpStream::connect((address.host.as_str(), address.port)).await?;
+            set_socket_options(&socket)?;
+            match self.options.tls.as_ref().map(|config| Arc::clone(&config.borrow())) {
+                Some(config) => raftkv_tls::client::connect(config, &address.host, socket).await,
+                None => Ok(Stream::plain(socket)),
+            }
+        };
+        timeout(DIAL_TIMEOUT, dial).await?
+    }
+}
+
+pub(crate) fn set_socket_options(socket: &TcpStream) -> io::Result<()> {
+    socket.set_nodelay(true)?;
+    let keepalive = TcpKeepalive::new()
+        .with_time(KEEPALIVE_TIME)
+        .with_interval(KEEPALIVE_INTERVAL)
+        .with_retries(5);
+    SockRef::from(socket).set_tcp_keepalive(&keepalive)
+}

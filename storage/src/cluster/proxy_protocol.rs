@@ -1,0 +1,331 @@
+//! The protocol between `raftkv proxy` and a node's RESP port; see docs/internals/proxy.md.
+//!
+//! The proxy sends a [`Header`] line before each group of its client's commands. The node puts
+//! [`Notice`] lines between its replies. A notice begins with `@`, which begins no RESP value, so
+//! neither a script nor a stored value can imitate one.
+
+use std::fmt::Write as _;
+use std::str::FromStr;
+
+use bytes::BytesMut;
+use serde::{Deserialize, Serialize};
+
+use crate::keyspace::dedup::DedupId;
+use crate::types::{ClusterId, Index, Term};
+
+/// The first word of a connection. It is not in the command table, and needs no login.
+pub const GREETING: &str = "RAFTKV.PROXY";
+/// A command that only [`Header::Restore`] may carry: pairs of a watched key and its version.
+pub const SET_VERSIONS: &str = "RAFTKV.VERSIONS";
+/// The first byte of a [`Notice`].
+pub const NOTICE_MARKER: u8 = b'@';
+const VERSION: u32 = 1;
+/// The most commands after one header. A [`Header::Restore`] has no limit.
+pub const COMMANDS_MAX: usize = 1024;
+
+/// The first line of a connection. The node answers [`Notice::Ready`], or closes the connection.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Greeting {
+    /// The cluster that the node must belong to. A restore gives a cluster a new ID.
+    pub cluster: Option<ClusterId>,
+    /// Whether the client has come over a network, so that it lacks the rights of a local one.
+    pub is_remote: bool,
+    /// Whether a node in redirect mode may describe itself as a Redis Cluster to this client.
+    pub shows_cluster: bool,
+}
+
+impl Greeting {
+    pub fn encode(self, output: &mut BytesMut) {
+        let cluster = self.cluster.map_or_else(|| "-".to_owned(), |id| id.to_string());
+        let [is_remote, shows_cluster] = [self.is_remote, self.shows_cluster].map(u8::from);
+        let _ = write!(output, "{GREETING} {VERSION} {cluster} {is_remote} {shows_cluster}\r\n");
+    }
+
+    /// Returns `None` for any other line, and for an unknown version.
+    #[must_use]
+    pub fn parse(line: &[u8]) -> Option<Self> {
+        let mut words = Words::of(line)?;
+        (words.text()? == GREETING && words.number::<u32>()? == VERSION).then_some(())?;
+        let cluster = match words.text()? {
+            "-" => None,
+            digits => Some(ClusterId(u128::from_str_radix(digits, 16).ok()?)),
+        };
+        Some(Self { cluster, is_remote: words.flag()?, shows_cluster: words.flag()? })
+    }
+}
+
+/// The place of a pub/sub message in the log, which is the same on every node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct MessagePosition {
+    /// The entry that has published it.
+    pub index: Index,
+    /// The number of that entry's earlier messages, on all channels.
+    pub ordinal: u32,
+}
+
+/// A request of the proxy. It sends the next one only after the answer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Header {
+    /// Asks for a [`Notice::Report`].
+    Probe,
+    /// Runs a prefix of the following commands, with at most one request to the store.
+    Run {
+        commands: usize,
+        /// Required if a command may write.
+        id: Option<DedupId>,
+        /// The part of a blocking command's timeout that has elapsed on other nodes.
+        waited_ms: u64,
+    },
+    /// Finds the outcome of an earlier `Run` with the same ID and commands, and prevents it from
+    /// running later. If it has run, the node repeats its answer. If not, it answers no command.
+    Settle { commands: usize, id: DedupId },
+    /// Runs all following commands, none of which may write, to repeat a session's state. The
+    /// subscriptions then continue at the given message.
+    Restore { commands: usize, from: Option<MessagePosition> },
+}
+
+impl Header {
+    pub fn encode(self, output: &mut BytesMut) {
+        match self {
+            Self::Probe => put_line(output, "PROBE", &[]),
+            Self::Run { commands, id: None, waited_ms } => {
+                put_line(output, "RUN", &[commands as u64, waited_ms]);
+            }
+            Self::Run { commands, id: Some(id), waited_ms } => {
+                let numbers = [commands as u64, waited_ms, id.session, id.slot.into(), id.sequence];
+                put_line(output, "RUN", &numbers);
+            }
+            Self::Settle { commands, id } => {
+                let numbers = [commands as u64, id.session, id.slot.into(), id.sequence];
+                put_line(output, "SETTLE", &numbers);
+            }
+            Self::Restore { commands, from: None } => {
+                put_line(output, "RESTORE", &[commands as u64]);
+            }
+            Self::Restore { commands, from: Some(from) } => {
+                put_line(output, "RESTORE", &[commands as u64, from.index, from.ordinal.into()]);
+            }
+        }
+    }
+
+    /// Returns `None` for a malformed line. Further words are ignored.
+    #[must_use]
+    pub fn parse(line: &[u8]) -> Option<Self> {
+        let mut words = Words::of(line)?;
+        let name = words.text()?;
+        if name == "PROBE" {
+            return Some(Self::Probe);
+        }
+        let commands = words.number()?;
+        match name {
+            "RESTORE" => Some(Self::Restore { commands, from: words.position() }),
+            _ if commands > COMMANDS_MAX => None,
+            "RUN" => Some(Self::Run { commands, waited_ms: words.number()?, id: words.id() }),
+            "SETTLE" => Some(Self::Settle { commands, id: words.id()? }),
+            _ => None,
+        }
+    }
+}
+
+/// What a node knows of itself and its cluster. It holds nothing about keys or users.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NodeReport {
+    pub node: String,
+    /// The cluster's ID in hexadecimal. It is empty until the node knows it.
+    pub cluster: String,
+    pub feature_level: u32,
+    pub is_sharded: bool,
+    pub term: Term,
+    pub has_leader: bool,
+    pub is_leader: bool,
+    /// Whether `/readyz` passes, and the node is not about to stop.
+    pub is_ready: bool,
+    pub commit_index: Index,
+    /// The Redis address of each member, as a host and a port.
+    pub members: Vec<(String, u16)>,
+}
+
+/// The state of a session, apart from its login, its subscriptions and its queued commands.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SessionState {
+    /// The sum of the constants below that apply.
+    pub flags: u32,
+    pub subscriptions: usize,
+    /// A hash of the user's name and of the state of the open transaction.
+    pub checksum: u32,
+    /// The commands that bring a new session of the same user to this state.
+    pub commands: usize,
+    pub script: Vec<u8>,
+}
+
+impl SessionState {
+    /// A transaction is open, or the next command has a special treatment. The script then lacks
+    /// that part, so the commands since the last state without this flag must be repeated.
+    pub const IS_OPEN: u32 = 1;
+    pub const IN_MULTI: u32 = 2;
+    /// CLIENT REPLY suppresses the next reply.
+    pub const IS_SILENT: u32 = 4;
+    /// The state exists only on this node, as that of MONITOR does.
+    pub const IS_LOCAL: u32 = 8;
+    /// Client-side caching is on with RESP3, and is in broadcast mode.
+    pub const TRACKS_KEYS: u32 = 16;
+    pub const TRACKS_PREFIXES: u32 = 32;
+    /// It sends invalidations to another connection, which must be on the same node.
+    pub const REDIRECTS: u32 = 64;
+
+    #[must_use]
+    pub fn has(&self, flags: u32) -> bool {
+        self.flags & flags != 0
+    }
+}
+
+/// A line that a node sends between RESP values.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// Answers the [`Greeting`].
+    Ready,
+    Report(Box<NodeReport>),
+    /// Ends a request. The first so many commands are answered, and the others have not run.
+    End(usize),
+    /// Precedes the end of a request that may have changed the session.
+    State(SessionState),
+    /// The request's blocking command must be repeated in this form: XREAD's `$` has become an ID.
+    Pinned(Vec<u8>),
+    /// The next value is the pub/sub message at this position.
+    Message(MessagePosition),
+    /// All of the client's messages before this position have been sent.
+    Position(MessagePosition),
+    /// This node no longer has the messages that a [`Header::Restore`] has asked for.
+    Gap,
+    /// The client's connection must close. Without this notice, the end of a connection means that
+    /// the client should continue on another node.
+    Close,
+}
+
+/// The input is not a notice.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Malformed;
+
+/// The longest line of a notice, and the longest payload after it.
+const LINE_BYTES_MAX: usize = 256;
+const PAYLOAD_BYTES_MAX: usize = 64 << 20;
+
+impl Notice {
+    pub fn encode(&self, output: &mut BytesMut) {
+        let mut with_payload = |name, numbers: &[u64], payload: &[u8]| {
+            put_line(output, name, &[&[payload.len() as u64], numbers].concat());
+            output.extend_from_slice(payload);
+        };
+        match self {
+            Self::Report(report) => {
+                with_payload("@report", &[], &serde_json::to_vec(report).unwrap_or_default());
+            }
+            Self::State(SessionState { flags, subscriptions, checksum, commands, script }) => {
+                let numbers =
+                    [(*flags).into(), *subscriptions as u64, (*checksum).into(), *commands as u64];
+                with_payload("@state", &numbers, script);
+            }
+            Self::Pinned(command) => with_payload("@pinned", &[], command),
+            Self::Ready => put_line(output, "@ready", &[]),
+            Self::End(answered) => put_line(output, "@end", &[*answered as u64]),
+            Self::Message(at) => put_line(output, "@message", &[at.index, at.ordinal.into()]),
+            Self::Position(at) => put_line(output, "@position", &[at.index, at.ordinal.into()]),
+            Self::Gap => put_line(output, "@gap", &[]),
+            Self::Close => put_line(output, "@close", &[]),
+        }
+    }
+
+    /// Returns the notice at the start of the input with its length, if all of it has arrived.
+    ///
+    /// # Errors
+    ///
+    /// If the input cannot become a notice.
+    pub fn parse(input: &[u8]) -> Result<Option<(Self, usize)>, Malformed> {
+        let Some(end) = input.iter().take(LINE_BYTES_MAX).position(|byte| *byte == b'\n') else {
+            return if input.len() < LINE_BYTES_MAX { Ok(None) } else { Err(Malformed) };
+        };
+        let (line, rest) = input.split_at(end + 1);
+        let mut words = Words::of(line).ok_or(Malformed)?;
+        let name = words.text().ok_or(Malformed)?;
+        let length = match name {
+            "@report" | "@state" | "@pinned" => {
+                words.number().filter(|it| *it <= PAYLOAD_BYTES_MAX).ok_or(Malformed)?
+            }
+            _ => 0,
+        };
+        let Some(payload) = rest.get(..length) else { return Ok(None) };
+        let notice = Self::of_words(name, words, payload).ok_or(Malformed)?;
+        Ok(Some((notice, line.len() + length)))
+    }
+
+    fn of_words(name: &str, mut words: Words<'_>, payload: &[u8]) -> Option<Self> {
+        Some(match name {
+            "@end" => Self::End(words.number()?),
+            "@ready" => Self::Ready,
+            "@report" => Self::Report(serde_json::from_slice(payload).ok()?),
+            "@state" => Self::State(SessionState {
+                flags: words.number()?,
+                subscriptions: words.number()?,
+                checksum: words.number()?,
+                commands: words.number()?,
+                script: payload.to_vec(),
+            }),
+            "@pinned" => Self::Pinned(payload.to_vec()),
+            "@message" => Self::Message(words.position()?),
+            "@position" => Self::Position(words.position()?),
+            "@gap" => Self::Gap,
+            "@close" => Self::Close,
+            _ => return None,
+        })
+    }
+}
+
+/// Appends a command as a RESP array.
+pub fn put_command<W: AsRef<[u8]>>(output: &mut BytesMut, words: &[W]) {
+    let _ = write!(output, "*{}\r\n", words.len());
+    for word in words.iter().map(AsRef::as_ref) {
+        let _ = write!(output, "${}\r\n", word.len());
+        output.extend_from_slice(word);
+        output.extend_from_slice(b"\r\n");
+    }
+}
+
+fn put_line(output: &mut BytesMut, name: &str, numbers: &[u64]) {
+    output.extend_from_slice(name.as_bytes());
+    for number in numbers {
+        output.extend_from_slice(b" ");
+        output.extend_from_slice(itoa::Buffer::new().format(*number).as_bytes());
+    }
+    output.extend_from_slice(b"\r\n");
+}
+
+/// The remaining words of a line.
+struct Words<'a>(std::str::SplitAsciiWhitespace<'a>);
+
+impl<'a> Words<'a> {
+    fn of(line: &'a [u8]) -> Option<Self> {
+        Some(Self(str::from_utf8(line).ok()?.split_ascii_whitespace()))
+    }
+
+    fn text(&mut self) -> Option<&'a str> {
+        self.0.next()
+    }
+
+    fn number<T: FromStr>(&mut self) -> Option<T> {
+        self.text()?.parse().ok()
+    }
+
+    fn flag(&mut self) -> Option<bool> {
+        Some(self.number::<u8>()? != 0)
+    }
+
+    fn id(&mut self) -> Option<DedupId> {
+        let (session, slot, sequence) = (self.number()?, self.number()?, self.number()?);
+        Some(DedupId { session, slot, sequence, attempt: 0 })
+    }
+
+    fn position(&mut self) -> Option<MessagePosition> {
+        Some(MessagePosition { index: self.number()?, ordinal: self.number()? })
+    }
+}
