@@ -68,7 +68,7 @@ impl World {
             let (request, mut batch) =
                 (process.next_request(), commands.batch(&mut Encoder::plain()));
             batch.set_dedup_id(DedupId {
-                session: tables.random.next(),
+                session: DedupId::node_session(tables.random.next()),
                 slot: 0,
                 sequence,
                 attempt: 0,
