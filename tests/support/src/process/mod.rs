@@ -11,6 +11,7 @@ pub mod load;
 mod permit;
 mod ports;
 mod probes;
+pub mod proxy;
 pub mod redis;
 pub mod relay;
 mod scratch;
