@@ -24,9 +24,18 @@ const GROUPS: &[(&str, &str)] = &[
     ("Archive", "archive*"),
 ];
 
+/// The same for `proxy`.
+const PROXY_GROUPS: &[(&str, &str)] = &[
+    ("Proxy", "nodes config listen http-listen timeout"),
+    ("TLS", "tls*"),
+    ("Resource limits", "max-*"),
+    ("Logging", "log log-format"),
+];
+
 /// The flags that the short help (`-h`) always lists. It also lists all flags without a heading.
 const COMMON: &str = "node-id nodes data-dir config check host resp-port http-port grpc-port \
-                      console-port grpc-peers join routing requirepass-file tls to-time to-index";
+                      console-port grpc-peers join routing requirepass-file tls to-time to-index \
+                      listen http-listen timeout";
 
 /// The `-h` of a command with more arguments than this is shortened.
 const UNABRIDGED_ARGS_MAX: usize = 10;
@@ -46,12 +55,13 @@ pub(crate) fn add_examples(command: Command, parents: &str) -> Command {
     command.after_long_help(text).mut_subcommands(|command| add_examples(command, &name))
 }
 
-/// Puts the flags of `serve` or `dev` under their headings.
+/// Puts the flags of `serve`, `dev` or `proxy` under their headings.
 pub(crate) fn group_by_task(mut command: Command) -> Command {
     // A flattened struct would otherwise pass its heading on to the flags that follow it.
     command = command.mut_args(|arg| arg.help_heading(None));
     let mut layout = Vec::new();
-    for &(heading, patterns) in GROUPS {
+    let groups = if command.get_name() == "proxy" { PROXY_GROUPS } else { GROUPS };
+    for &(heading, patterns) in groups {
         for pattern in patterns.split(' ') {
             let flags = command.get_arguments().filter(|arg| is_named(arg, pattern));
             layout.extend(flags.map(|arg| (arg.get_id().clone(), heading)));

@@ -102,7 +102,12 @@ pub(crate) fn definition<C: Parser>() -> Command {
         if !is_configurable(&command) {
             return tool_config::add_flag(command);
         }
-        help::group_by_task(command.arg(file::flag())).mut_args(ignore_empty_variable)
+        // On a node's host, RAFTKV_CONFIG names the node's file.
+        let flag = match command.get_name() {
+            "proxy" => file::flag().env("RAFTKV_PROXY_CONFIG"),
+            _ => file::flag(),
+        };
+        help::group_by_task(command.arg(flag)).mut_args(ignore_empty_variable)
     });
     help::add_examples(help::shorten(with_lenient_values(program)), "")
 }

@@ -33,6 +33,16 @@ fn every_node_flag_is_in_a_group_and_node_comes_first() {
 }
 
 #[test]
+fn every_proxy_flag_is_in_a_group_and_its_file_is_not_that_of_a_node() {
+    let program = invocation::definition::<Program>();
+    let proxy = program.find_subcommand("proxy").unwrap();
+    for arg in proxy.get_opts() {
+        assert!(arg.get_help_heading().is_some(), "list {} in PROXY_GROUPS", arg.get_id());
+        assert_ne!(arg.get_env(), Some("RAFTKV_CONFIG".as_ref()));
+    }
+}
+
+#[test]
 fn archive_and_tls_headings_hold_exactly_their_flags() {
     for command in all_commands() {
         for arg in command.get_arguments() {
