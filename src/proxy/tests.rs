@@ -1,1 +1,322 @@
+//! Scripted exchanges with a node, and scripted probes. The simulator and the cluster tests run the
+//! same code against real replicas.
 
+use raftkv_storage::proxy_protocol::{Greeting, NodeReport, put_command};
+
+use crate::values::ValueScanner;
+use crate::{Address, Conversation, Ending, LinkAction, Nodes, Slots};
+
+const TIMEOUT_MS: u64 = 10_000;
+
+/// A conversation and a clock. In the texts, `|` stands for CRLF.
+struct Script {
+    conversation: Conversation,
+    now_ms: u64,
+    held_bytes_max: usize,
+}
+
+fn take_text(buffer: &mut bytes::BytesMut) -> String {
+    String::from_utf8(buffer.split().into()).unwrap().replace("\r\n", "|")
+}
+
+impl Script {
+    fn new() -> Self {
+        let conversation = Conversation::new(Slots::new(7).acquire().unwrap(), TIMEOUT_MS, 0);
+        let mut script = Self { conversation, now_ms: 0, held_bytes_max: 1 << 20 };
+        script.relink();
+        script
+    }
+
+    /// Replaces the link, and returns what the new node gets.
+    fn relink(&mut self) -> String {
+        self.conversation.disconnect(self.now_ms);
+        self.conversation.connect(Greeting::default(), self.now_ms);
+        self.conversation.to_node.clear();
+        self.conversation.receive(b"@ready\r\n", 0, self.now_ms);
+        self.sent()
+    }
+
+    /// Returns the node's input, without the lengths of the commands.
+    fn sent(&mut self) -> String {
+        self.action();
+        let text = take_text(&mut self.conversation.to_node);
+        let lines = text.split_terminator('|').filter(|line| !line.starts_with(['*', '$']));
+        Vec::from_iter(lines).join(" ")
+    }
+
+    fn action(&mut self) -> LinkAction {
+        self.conversation.advance(0, self.now_ms)
+    }
+
+    fn send(&mut self, lines: &str) -> String {
+        for line in lines.split("; ") {
+            let (words, mut encoded) =
+                (Vec::from_iter(line.split(' ').map(str::as_bytes)), [].as_slice().into());
+            put_command(&mut encoded, &words);
+            self.conversation.push(&encoded, &words);
+        }
+        self.sent()
+    }
+
+    /// Passes the node's output byte by byte, and returns what the client gets.
+    fn answer(&mut self, text: &str) -> String {
+        for byte in text.replace('|', "\r\n").bytes() {
+            self.conversation.receive(&[byte], self.held_bytes_max, self.now_ms);
+        }
+        take_text(&mut self.conversation.to_client)
+    }
+
+    fn is_broken(&self) -> bool {
+        matches!(self.conversation.ending(), Some(Ending::Broken(_)))
+    }
+}
+
+#[test]
+fn scanner_ends_each_value_at_its_last_byte() {
+    for value in
+        ["+OK|", "$-1|", "*-1|", "*0|", "$0||", "$4|@|x|", "%1|+a|*2|:1|_|", ">2|=5|txt:x|,1.5|"]
+    {
+        let (bytes, mut scanner) = (value.replace('|', "\r\n"), ValueScanner::default());
+        let ends = (1..=bytes.len()).map(|end| scanner.scan(&bytes.as_bytes()[..end]).unwrap());
+        assert_eq!(
+            Vec::from_iter(ends).iter().position(|is_end| *is_end),
+            Some(bytes.len() - 1),
+            "{value}"
+        );
+    }
+    for garbage in ["HTTP/1.1 400\r\n", "$-2\r\n", "*99999999999999999999\r\n", "\n"] {
+        assert!(ValueScanner::default().scan(garbage.as_bytes()).is_err(), "{garbage}");
+    }
+}
+
+#[test]
+fn write_in_doubt_is_settled_and_its_delivered_replies_are_skipped() {
+    let mut script = Script::new();
+    assert_eq!(script.send("GET a; INCR a; INCR a"), "RUN 3 0 7 0 1 GET a INCR a INCR a");
+    assert_eq!(script.answer("$1|5|:6"), "$1|5|");
+    assert_eq!(script.relink(), "SETTLE 3 7 0 1 GET a INCR a INCR a");
+    assert_eq!(script.answer("$1|5|:6|@end 2|"), ":6|");
+    assert_eq!(script.sent(), "RUN 1 0 7 0 2 INCR a");
+    assert_eq!(script.relink(), "SETTLE 1 7 0 2 INCR a");
+    assert_eq!(script.answer("@end 0|"), "");
+    assert_eq!(script.sent(), "RUN 1 0 7 0 3 INCR a");
+}
+
+#[test]
+fn reads_are_sent_again_without_a_fence() {
+    let mut script = Script::new();
+    assert_eq!(script.send("GET a; GET b"), "RUN 2 0 GET a GET b");
+    assert_eq!(script.answer("$-1|"), "$-1|");
+    assert_eq!(script.relink(), "RUN 1 0 GET b");
+}
+
+#[test]
+fn blocked_command_continues_with_its_elapsed_time_and_its_pinned_id() {
+    let mut script = Script::new();
+    script.send("XREAD BLOCK 9000 STREAMS s $");
+    script.answer("@pinned 22|*2|$5|xread|$1|7|");
+    script.now_ms = 4_000;
+    assert_eq!(script.relink(), "RUN 1 4000 xread 7");
+}
+
+#[test]
+fn client_that_has_left_gets_its_write_fenced_and_not_repeated() {
+    let mut script = Script::new();
+    script.send("SET lock a; PING");
+    script.conversation.end_input(0);
+    assert_eq!(script.action(), LinkAction::Keep);
+    script.now_ms = 100;
+    assert_eq!(script.action(), LinkAction::HalfClose);
+    assert_eq!(script.relink(), "SETTLE 1 7 0 1 SET lock a");
+    script.answer("@end 0|");
+    assert_eq!(
+        (script.sent(), script.conversation.ending()),
+        (String::new(), Some(Ending::Closed))
+    );
+}
+
+#[test]
+fn stopping_proxy_delivers_the_element_that_a_blocked_command_has_taken() {
+    let mut script = Script::new();
+    script.send("BLPOP q 0");
+    script.conversation.stop();
+    assert_eq!(script.action(), LinkAction::Close);
+    assert_eq!(script.relink(), "SETTLE 1 7 0 1 BLPOP q 0");
+    assert_eq!(script.answer("*2|$1|q|$1|j|@end 1|"), "*2|$1|q|$1|j|");
+}
+
+#[test]
+fn session_that_another_node_describes_differently_ends() {
+    for (checksum, is_broken) in [(1, false), (2, true)] {
+        let mut script = Script::new();
+        script.send("HELLO 2 SETNAME auth AUTH user secret");
+        assert_eq!(script.answer("+OK|@state 0 0 0 1 0|"), "");
+        assert_eq!(script.answer("@end 1|"), "+OK|");
+        script.send("AUTH user wrong");
+        script.answer("-WRONGPASS|@state 0 0 0 1 0|@end 1|");
+        assert_eq!(script.relink(), "RESTORE 1 AUTH user secret");
+        assert_eq!(script.answer(&format!("+OK|@state 0 0 0 {checksum} 0|@end 1|")), "");
+        assert_eq!(script.is_broken(), is_broken);
+    }
+}
+
+#[test]
+fn move_ends_a_client_whose_request_cannot_be_repeated() {
+    for (command, output) in
+        [("SHUTDOWN", ""), ("CLIENT KILL ID 1", ""), ("GET a", "$900|0123456789")]
+    {
+        let mut script = Script { held_bytes_max: 8, ..Script::new() };
+        script.send(command);
+        assert_eq!(script.answer(output), output);
+        script.conversation.plan_move(true, 0);
+        script.now_ms = 1_000;
+        assert_eq!(script.action(), LinkAction::Keep, "{command}");
+        script.conversation.disconnect(1_000);
+        assert!(script.is_broken(), "{command}");
+    }
+}
+
+#[test]
+fn client_ends_if_nodes_keep_dropping_its_request() {
+    let mut script = Script::new();
+    script.send("GET a");
+    for _ in 0..3 {
+        assert!(!script.is_broken());
+        script.now_ms += TIMEOUT_MS / 2;
+        script.conversation.disconnect(script.now_ms);
+        script.action();
+        script.relink();
+    }
+    assert!(script.is_broken());
+}
+
+#[test]
+fn subscriber_gets_each_copy_of_a_message_once() {
+    let mut script = Script::new();
+    script.send("SUBSCRIBE c");
+    script.answer("*3|$9|subscribe|$1|c|:1|@position 5 0|@state 0 0 1 0 0|@end 1|");
+    assert_eq!(script.answer("@message 8 1|+channel|@message 8 1|+patt"), "+channel|");
+    assert_eq!(script.relink(), "RESTORE 1 8 1 subscribe c");
+    let restored = "@message 9 0|+early|@state 0 0 1 0 0|@end 1|@message 8 0|+old|";
+    assert_eq!(script.answer(restored), "");
+    let repeated = "@message 8 1|+channel|@message 8 1|+pattern|@message 9 0|+early|";
+    assert_eq!(script.answer(repeated), "+pattern|+early|");
+}
+
+#[test]
+fn lost_link_invalidates_the_keys_that_no_node_has_invalidated() {
+    let mut script = Script::new();
+    script.send("CLIENT TRACKING ON");
+    script.answer("+OK|@state 0 16 0 0 0|@end 1|");
+    script.send("MGET a b; SET c 1");
+    script.answer("*2|_|_|+OK|@end 2|>2|$10|invalidate|*1|$1|a|");
+    script.conversation.disconnect(0);
+    assert_eq!(script.answer(""), ">2|$10|invalidate|*1|$1|b|");
+}
+
+/// Three nodes, named by their ports. Only the first is a seed.
+struct Probes {
+    nodes: Nodes,
+    now_ms: u64,
+}
+
+fn address(port: u16) -> Address {
+    Address { host: "h".to_owned(), port }
+}
+
+fn report(cluster: &str, term: u64, is_leader: bool) -> NodeReport {
+    NodeReport {
+        cluster: cluster.to_owned(),
+        feature_level: 10,
+        term,
+        has_leader: true,
+        is_leader,
+        is_ready: true,
+        members: Vec::from_iter((1..=3).map(|port| ("h".to_owned(), port))),
+        ..NodeReport::default()
+    }
+}
+
+impl Probes {
+    /// Returns the nodes of the cluster `a`, whose leader has port 2.
+    fn new(seeds: &[u16]) -> Self {
+        let seeds = Vec::from_iter(seeds.iter().copied().map(address));
+        let mut probes = Self { nodes: Nodes::new(seeds, TIMEOUT_MS), now_ms: 0 };
+        (1..=3).for_each(|port| probes.answer(port, report("a", 1, port == 2), 0));
+        assert_eq!(probes.best(), Some(2));
+        probes
+    }
+
+    fn answer(&mut self, port: u16, report: NodeReport, latency_ms: u64) {
+        self.nodes.note_probe(&address(port), self.now_ms);
+        self.now_ms += latency_ms;
+        self.nodes.note_report(&address(port), report, self.now_ms);
+        self.nodes.update(self.now_ms);
+    }
+
+    fn fail(&mut self, port: u16) {
+        self.nodes.note_failure(&address(port), "refused".to_owned(), false, self.now_ms);
+    }
+
+    fn best(&mut self) -> Option<u16> {
+        self.nodes.update(self.now_ms);
+        self.nodes.route().nodes.first().map(|address| address.port)
+    }
+}
+
+#[test]
+fn leader_is_left_if_it_hangs_is_deposed_or_is_slow() {
+    let mut probes = Probes::new(&[1]);
+    probes.nodes.note_probe(&address(2), 0);
+    probes.now_ms = 600;
+    assert_eq!(probes.nodes.update(600).unwrap().reason, "h:2 does not answer");
+    assert!(!probes.nodes.route().nodes.contains(&address(2)));
+
+    let mut probes = Probes::new(&[1]);
+    probes.answer(3, report("a", 2, false), 0);
+    assert_eq!((probes.best(), probes.nodes.route().serving), (Some(3), 1));
+
+    let mut probes = Probes::new(&[1]);
+    (0..10).for_each(|_| probes.answer(2, report("a", 1, true), 200));
+    assert_eq!(probes.best(), Some(1));
+    (0..20).for_each(|_| probes.answer(2, report("a", 1, true), 0));
+    assert_eq!(probes.best(), Some(2));
+}
+
+#[test]
+fn connections_stay_if_all_nodes_hang_together() {
+    let mut probes = Probes::new(&[1]);
+    (1..=3).for_each(|port| probes.nodes.note_probe(&address(port), 0));
+    probes.now_ms = TIMEOUT_MS - 1;
+    assert_eq!(probes.best(), Some(2));
+    probes.now_ms = TIMEOUT_MS;
+    assert_eq!(probes.best(), None);
+}
+
+#[test]
+fn proxy_follows_a_restored_seed_but_not_a_seed_of_another_cluster() {
+    let mut probes = Probes::new(&[1, 9]);
+    probes.answer(9, report("f", 1, true), 0);
+    (1..=3).for_each(|port| probes.fail(port));
+    probes.now_ms = 2 * TIMEOUT_MS;
+    assert_eq!([probes.best(), probes.best()], [None; 2]);
+    probes.answer(1, report("b", 1, true), 0);
+    assert_eq!((probes.best(), probes.nodes.route().cluster.unwrap().0), (Some(1), 0xb));
+}
+
+#[test]
+fn sharded_and_old_clusters_are_refused_by_name() {
+    let (own, mut refusals) = (report("a", 1, true), Vec::new());
+    for report in
+        [NodeReport { is_sharded: true, ..own.clone() }, NodeReport { feature_level: 9, ..own }]
+    {
+        let mut probes = Probes { nodes: Nodes::new(vec![address(1)], TIMEOUT_MS), now_ms: 0 };
+        probes.answer(1, report, 0);
+        assert_eq!((probes.best(), probes.nodes.refusal(0)), (None, None));
+        refusals.push(probes.nodes.refusal(1_000).unwrap().to_owned());
+    }
+    assert!(
+        refusals[0].contains("sharded") && refusals[1].contains("feature level 9"),
+        "{refusals:?}"
+    );
+}

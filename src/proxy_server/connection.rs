@@ -42,7 +42,7 @@ const MEMORY_POLL_MS: u64 = 20;
 /// The delay before a link grows by this much for each one that has failed, up to the maximum.
 const BACKOFF_STEP_MS: u64 = 10;
 const BACKOFF_MS_MAX: u64 = 250;
-/// A link that ends after this time does not count as a failure.
+/// A link that has lasted this long does not count as a failure, even if it has answered nothing.
 const GOOD_LINK_MS: u64 = 1_000;
 /// Closing with unread input would reset the connection, and could destroy the last replies.
 const LINGER_TIME: Duration = Duration::from_secs(1);
@@ -179,7 +179,9 @@ impl Connection {
 
     fn close_link(&mut self, now_ms: u64) {
         let was_good = matches!(self.link, Link::Open { since_ms, was_up: true, .. }
-            if now_ms - since_ms >= GOOD_LINK_MS || self.node.as_ref() != self.route.nodes.first());
+            if self.conversation.has_answered()
+                || now_ms - since_ms >= GOOD_LINK_MS
+                || self.node.as_ref() != self.route.nodes.first());
         self.failures = if was_good { 0 } else { self.failures + 1 };
         let backoff_ms = BACKOFF_MS_MAX.min(BACKOFF_STEP_MS * self.failures as u64);
         (self.link, self.node) = (Link::Down { retry_ms: now_ms + backoff_ms }, None);

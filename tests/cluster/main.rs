@@ -54,6 +54,7 @@ mod metrics;
 mod operator;
 mod panics;
 mod pipelines;
+mod proxy;
 mod pubsub;
 mod recipes;
 mod recovery;

@@ -113,6 +113,8 @@ pub struct Conversation {
     reader: Reader,
     link: Link,
     linked_ms: u64,
+    /// Whether the current link has answered a command.
+    has_answered: bool,
     input: Input,
     last_id: DedupId,
     /// The most commands in the next request. It shrinks if nodes answer only short prefixes.
@@ -144,6 +146,7 @@ impl Conversation {
             reader: Reader::default(),
             link: Link::Down,
             linked_ms: now_ms,
+            has_answered: false,
             input: Input::Open,
             last_id,
             window: COMMANDS_MAX,
@@ -229,6 +232,7 @@ impl Conversation {
     pub fn connect(&mut self, greeting: Greeting, now_ms: u64) {
         assert_eq!(self.link, Link::Down, "a conversation has one link");
         (self.link, self.linked_ms, self.move_ms) = (Link::Greeting, now_ms, None);
+        self.has_answered = false;
         greeting.encode(&mut self.to_node);
     }
 
@@ -236,6 +240,12 @@ impl Conversation {
     #[must_use]
     pub fn is_up(&self) -> bool {
         matches!(self.link, Link::Up | Link::HalfClosed)
+    }
+
+    /// Returns whether the current link has answered a command.
+    #[must_use]
+    pub fn has_answered(&self) -> bool {
+        self.has_answered
     }
 
     /// Sets whether another node is better than the current one, which still works.

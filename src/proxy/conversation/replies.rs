@@ -222,6 +222,7 @@ impl Conversation {
         if answered > 0 {
             let window = if answered < group.commands { answered } else { self.window };
             (self.window, self.failing_ms) = (COMMANDS_MAX.min(WINDOW_GROWTH * window), None);
+            self.has_answered = true;
         }
         self.note_wait(sent_ms, now_ms);
         Ok(())

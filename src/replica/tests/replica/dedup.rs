@@ -1,8 +1,10 @@
 //! Request deduplication: retries, fencing of delayed attempts, and the table's bounds.
 
+use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::keyspace::Reply::{self, Integer, Null};
-use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::admin::AdminEntry;
+use raftkv_storage::keyspace::command::{Batch, EntryHeader};
+use raftkv_storage::keyspace::dedup::{DedupId, NOT_RUN, REPLIES_UNAVAILABLE};
 use raftkv_storage::outcome::Error;
 use raftkv_test_replicas::{batch, bulk, pair, upgraded};
 
@@ -103,4 +105,67 @@ fn table_does_not_grow_with_requests_or_restarts() {
         snapshot.len()
     });
     assert_eq!(sizes[0], sizes[1]);
+}
+
+/// Returns the ID of a request that a proxy begins at this index.
+fn of_proxy(proxy: u64, slot: u16, index: u64) -> DedupId {
+    DedupId { slot, ..id(DedupId::sequences_at(index).start, 0) }.for_proxy(proxy << 9)
+}
+
+#[test]
+fn fence_returns_the_replies_of_a_proxys_request_or_keeps_it_from_running() {
+    let (mut cluster, leader) = upgraded();
+    let [done, late] = [0, 1].map(|slot| of_proxy(1, slot, 0));
+    cluster.run_batch(leader, tagged("GET n; INCR n", done)).unwrap();
+    for _ in 0..2 {
+        assert_eq!(cluster.run_batch(leader, Batch::fence(done)), Ok(vec![Null, Integer(1)]));
+        assert_eq!(cluster.run_batch(leader, Batch::fence(late)), Ok(vec![NOT_RUN]));
+    }
+    for attempt in [0, 9] {
+        let delayed = tagged("INCR n", DedupId { attempt, ..late });
+        assert_eq!(cluster.run_batch(leader, delayed), Err(Error::Unknown));
+    }
+    assert_eq!(cluster.run(leader, "GET n"), Ok(vec![bulk("1")]));
+    cluster.assert_converges();
+}
+
+#[test]
+fn fence_runs_when_memory_is_full() {
+    let (mut cluster, leader) = upgraded();
+    cluster.run(leader, "SETRANGE large 1000000 x").unwrap();
+    cluster.run_batch(leader, AdminEntry::SetMaxmemory(Some(1)).batch()).unwrap();
+    assert_eq!(cluster.run_batch(leader, Batch::fence(of_proxy(1, 0, 0))), Ok(vec![NOT_RUN]));
+}
+
+fn reloaded(keyspace: &Keyspace) -> Keyspace {
+    let mut snapshot = Vec::new();
+    keyspace.view().write_to(&mut snapshot).unwrap();
+    Keyspace::read_from(&mut &snapshot[..]).unwrap()
+}
+
+#[test]
+fn flood_of_proxies_drops_only_the_records_of_proxies() {
+    let (mut cluster, leader) = upgraded();
+    // Many sessions, and then many pages in a few sessions.
+    for (proxies, pages) in [(2048, 1), (8, 1024)] {
+        let mut keyspace = reloaded(cluster.replica(leader).keyspace());
+        let mut index = 100;
+        let mut run = |keyspace: &mut Keyspace, batch: Batch| {
+            index += 1;
+            let payload = batch.into_parts(EntryHeader::new(0, 0)).1.unwrap();
+            keyspace.apply(index, &payload)
+        };
+        let (first, late) = (of_proxy(0, 0, 100), of_proxy(0, 1, 100));
+        run(&mut keyspace, tagged("INCR n", id(1, 0)));
+        run(&mut keyspace, tagged("INCR n", first));
+        run(&mut keyspace, Batch::fence(late));
+        for (proxy, page) in (1..=proxies).flat_map(|it| (0..pages).map(move |page| (it, page))) {
+            run(&mut keyspace, tagged("INCR other", of_proxy(proxy, 32 * page, 103)));
+        }
+        let keyspace = &mut reloaded(&keyspace);
+        assert_eq!(run(keyspace, tagged("INCR n", id(1, 1))), [Integer(1)]);
+        assert_eq!(run(keyspace, Batch::fence(first)), [REPLIES_UNAVAILABLE]);
+        assert_eq!(run(keyspace, tagged("INCR n", late)), [REPLIES_UNAVAILABLE]);
+        assert_eq!(run(keyspace, tagged("INCR n", of_proxy(0, 0, 200))), [Integer(3)]);
+    }
 }
