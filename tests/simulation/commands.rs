@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raftkv_storage::keyspace::acl::{Caller, Change};
 use raftkv_storage::keyspace::command::{Batch, Spec, Step, StepKind, lookup};
-use raftkv_storage::keyspace::dedup::IdempotencyKey;
+use raftkv_storage::keyspace::dedup::{DedupId, IdempotencyKey};
 use raftkv_storage::keyspace::rdb_file::Part;
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{DbIndex, import, watch};
@@ -39,8 +39,10 @@ pub(crate) enum Commands {
     Keyed(IdempotencyKey, Box<Self>),
     /// A request of `raftkv import`: its description for the trace, and its bytes.
     Import(String, Vec<u8>),
-    /// A batch of a shared connection.
+    /// A batch of a shared connection, or of a proxy.
     Built(Box<Batch>),
+    /// A blocking command of a proxy, with its ID and the rest of its timeout in milliseconds.
+    ProxiedCall(Call, DedupId, u64),
 }
 
 /// Splits a line into words.
@@ -63,7 +65,7 @@ impl Commands {
     pub(crate) fn len(&self) -> usize {
         match self {
             Self::Pipeline(commands) | Self::Transaction { commands, .. } => commands.len(),
-            Self::Watch(_) | Self::ChangeUsers(_) | Self::Import(..) => 1,
+            Self::Watch(_) | Self::ChangeUsers(_) | Self::Import(..) | Self::ProxiedCall(..) => 1,
             Self::Joined(steps) => steps.iter().map(|(commands, ..)| commands.len()).sum(),
             Self::Parts(parts) => parts.len(),
             Self::Built(batch) => batch.len(),
@@ -84,6 +86,7 @@ impl Commands {
                 return Batch::join(steps.iter().map(step).collect());
             }
             Self::Built(batch) => return Batch::clone(batch),
+            Self::ProxiedCall(call, ..) => return Batch::attempt(&call.clone().into()),
             Self::ChangeUsers(change) => return Batch::changing_users(change),
             Self::Parts(parts) => {
                 let mut batch = Batch::new();
@@ -149,6 +152,7 @@ impl fmt::Debug for Commands {
             }
             Self::ChangeUsers(change) => return change.fmt(formatter),
             Self::Built(batch) => return batch.fmt(formatter),
+            Self::ProxiedCall(call, ..) => return call.fmt(formatter),
             Self::Import(description, _) => return write!(formatter, "import {description}"),
             Self::Parts(parts) => {
                 return write!(

@@ -24,7 +24,7 @@ use crate::server::Server;
 use crate::workers::read;
 use crate::world::{Event, ServerEvent, World};
 
-/// The client number of the first connection. All other clients have lower ones.
+/// The client number of the first connection. The clients of `clients.rs` have lower ones.
 const FIRST_CLIENT: usize = 1_000;
 const OPEN_CONNECTIONS: usize = 3;
 const POLLS_PER_DEPARTURE: u64 = 40;
@@ -88,7 +88,7 @@ impl Connections {
     }
 
     fn find(&mut self, (client, id): (usize, u64)) -> Option<&mut Sent> {
-        let connection = &mut self.all[client.checked_sub(FIRST_CLIENT)?];
+        let connection = self.all.get_mut(client.checked_sub(FIRST_CLIENT)?)?;
         connection.in_flight.iter_mut().find(|sent| sent.id == id)
     }
 
@@ -257,7 +257,7 @@ fn pipeline(commands: &str) -> Commands {
 }
 
 /// Returns the value of a connection's key after this number of writes.
-fn sum(writes: u32) -> i64 {
+pub(crate) fn sum(writes: u32) -> i64 {
     (4_i64.pow(writes) - 1) / 3
 }
 

@@ -44,6 +44,8 @@ pub(crate) enum Focus {
     Resharding,
     /// Disks, CPUs and links become slow, and no other fault happens (`slow_nodes.rs`).
     SlowNodes,
+    /// Clients use proxies, whose nodes fail and whose links break (`proxy/`).
+    Proxies,
 }
 
 impl Focus {
@@ -64,6 +66,7 @@ impl Focus {
             _ if matches!(seed % 100, 29 | 54 | 74 | 79) => Some(Self::SmallTables),
             _ if matches!(seed % 100, 83 | 87) => Some(Self::Resharding),
             _ if matches!(seed % 100, 40 | 96) => Some(Self::SlowNodes),
+            _ if matches!(seed % 100, 5 | 63 | 69) => Some(Self::Proxies),
             _ => None,
         }
     }
@@ -93,6 +96,10 @@ impl Focus {
             Self::Resharding => (
                 &[F::HandOver, F::IsolateLeader],
                 &[F::Drop, F::LeaderPowerLoss, F::PauseLeader, F::Kill, F::ManySnapshots],
+            ),
+            Self::Proxies => (
+                &[F::HandOver, F::Kill, F::PauseLeader, F::BreakStream],
+                &[F::Drop, F::IsolateLeader, F::CutClients, F::LongPause, F::LeaderPowerLoss],
             ),
             Self::SlowNodes => (&[], &[]),
             Self::HiddenCosts => (&[F::HandOver], &[F::Kill, F::ManySnapshots]),
@@ -196,6 +203,7 @@ impl Plan {
             Focus::SmallTables => plan.with_small_tables(),
             Focus::Resharding => plan.with_resharding(&mut random),
             Focus::SlowNodes => plan.with_slow_nodes(&mut random),
+            Focus::Proxies => plan.with_proxies(&mut random),
             Focus::MinorityReads => plan.with_minority_reads(),
             Focus::SharedConnections => plan.with_shared_connections(),
         }
@@ -230,6 +238,16 @@ impl Plan {
             entries_on_loop: 16 << 10,
             snapshot_bytes: 50_000,
             ..self.with_shared_connections()
+        }
+    }
+
+    fn with_proxies(self, random: &mut Random) -> Self {
+        Self {
+            leases: random.pick(&[Leases::None, Leases::All]),
+            workers: Vec::new(),
+            chaos: 10 * SECOND,
+            fault_length: 200 * MS..SECOND,
+            ..self.with_small_tables()
         }
     }
 

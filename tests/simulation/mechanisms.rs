@@ -98,6 +98,13 @@ cases! {
     /// All clients of a routed write had left, or only some clients of a merged one.
     WithdrawnWrite,
     ShortenedBatch,
+    /// A proxy settled a request that had run, or fenced one that had not.
+    RecordedProxyReplies,
+    FencedProxyRequest,
+    /// A node read a write from a link that the proxy had closed.
+    LateProxyRequest,
+    /// A proxy disconnected a client, because the deduplication table had dropped sessions.
+    ProxySessionsOverflow,
 }
 
 pub(crate) type Cases = BTreeMap<Case, u64>;

@@ -371,6 +371,7 @@ impl World {
     /// Runs the periodic work outside the replica.
     fn tick_background(&mut self, at: usize) {
         self.add_sessions(at, false);
+        self.flood_proxy_sessions(at, None);
         let limit = if self.servers[at].eager_snapshots { 1 } else { self.plan.snapshot_bytes };
         let Some(process) = &mut self.servers[at].process else { return };
         let progress = process.replica.defragment(&mut process.defragmented, 1);

@@ -3,7 +3,7 @@
 use std::fmt;
 
 use raftkv_storage::keyspace::command::{Batch, lookup};
-use raftkv_storage::keyspace::waits::Call;
+use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{self, http};
 use raftkv_test_support::linearizability::{Condition, Op, Reply, Seen};
 
@@ -34,10 +34,13 @@ impl Request {
     }
 
     /// If this is a blocking command, returns it with its timeout in milliseconds.
-    pub(crate) fn call(&self) -> Option<(Call, u64)> {
+    pub(crate) fn call(&self) -> Option<(BlockedCall, u64)> {
         match self {
             Self::Operations(_) => None,
-            Self::Commands(commands) => commands.call(),
+            Self::Commands(Commands::ProxiedCall(call, id, timeout_ms)) => {
+                Some((BlockedCall { dedup_id: Some(*id), ..call.clone().into() }, *timeout_ms))
+            }
+            Self::Commands(commands) => commands.call().map(|(call, ms)| (call.into(), ms)),
         }
     }
 }

@@ -45,6 +45,7 @@ usage: cargo test --test simulation -- [OPTIONS]
   --focused             skip the seeds that do not aim at a rare situation
   --sites               skip the seeds without switches of sites
   --resharding          skip the seeds without online resharding
+  --proxies             skip the seeds without proxies
   --panics              skip the seeds without planted panics
   --old-clusters        skip the seeds that begin with empty disks
   --no-shrink           report a failure without minimising it
@@ -74,6 +75,7 @@ struct Arguments {
     only_focused: bool,
     only_sites: bool,
     only_resharding: bool,
+    only_proxies: bool,
     only_old_clusters: bool,
     only_panics: bool,
     quiet: bool,
@@ -123,6 +125,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--focused" => arguments.only_focused = true,
             "--sites" => (arguments.only_focused, arguments.only_sites) = (true, true),
             "--resharding" => (arguments.only_focused, arguments.only_resharding) = (true, true),
+            "--proxies" => (arguments.only_focused, arguments.only_proxies) = (true, true),
             "--panics" => arguments.only_panics = true,
             "--old-clusters" => arguments.only_old_clusters = true,
             "--quiet" => arguments.quiet = true,
@@ -325,6 +328,7 @@ fn play_in_parallel(
             && (!arguments.only_focused || plan.focus.is_some())
             && (!arguments.only_sites || plan.has_sites())
             && (!arguments.only_resharding || plan.reshards())
+            && (!arguments.only_proxies || plan.has_proxies())
             && (!arguments.only_old_clusters || plan.is_old_cluster())
             && (!arguments.only_panics || plan.panics.is_some())
     };

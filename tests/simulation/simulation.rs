@@ -35,6 +35,7 @@ mod panics;
 mod partial_failure;
 mod plan;
 mod process;
+mod proxy;
 mod queue;
 mod requests;
 mod resharding;

@@ -16,6 +16,7 @@ use crate::commands::{Commands, words};
 use crate::focus::Focus;
 use crate::mechanisms::Case;
 use crate::plan::{MS, Plan};
+use crate::process::Process;
 use crate::world::World;
 
 /// The table recognises a retry until this many sessions have written since its first attempt.
@@ -38,10 +39,25 @@ impl SmallTables {
     }
 }
 
+impl Process {
+    /// Submits a write of another session, whose outcome nobody waits for.
+    pub(crate) fn submit_with_id(&mut self, id: DedupId) {
+        let commands = Commands::Pipeline(vec![words("INCR sessions")]);
+        let (request, mut batch) = (self.next_request(), commands.batch(&mut Encoder::plain()));
+        batch.set_dedup_id(id);
+        self.replica.submit(request, batch);
+    }
+}
+
 impl World {
     /// Returns whether a write that arrived at commit index `committed` may have lost its record.
     pub(crate) fn may_forget(&self, committed: Index) -> bool {
-        self.sessions.values().filter(|index| **index > committed).count() >= SESSIONS_MIN
+        self.sessions_since(committed, false) >= SESSIONS_MIN
+    }
+
+    /// Returns how many sessions of nodes, or else of proxies, have written after an index.
+    pub(crate) fn sessions_since(&self, committed: Index, of_proxies: bool) -> usize {
+        self.sessions[usize::from(of_proxies)].values().filter(|index| **index > committed).count()
     }
 
     pub(crate) fn limits(&self) -> Limits {
@@ -64,16 +80,8 @@ impl World {
         let process = server.process.as_mut().unwrap();
         let sequence = DedupId::sequences_at(process.replica.raft().committed()).start;
         for _ in 0..tables.random.pick(&[10, 60, 120, 127, 130]) {
-            let commands = Commands::Pipeline(vec![words("INCR sessions")]);
-            let (request, mut batch) =
-                (process.next_request(), commands.batch(&mut Encoder::plain()));
-            batch.set_dedup_id(DedupId {
-                session: DedupId::node_session(tables.random.next()),
-                slot: 0,
-                sequence,
-                attempt: 0,
-            });
-            process.replica.submit(request, batch);
+            let session = DedupId::node_session(tables.random.next());
+            process.submit_with_id(DedupId { session, slot: 0, sequence, attempt: 0 });
         }
     }
 
@@ -82,7 +90,7 @@ impl World {
         let Payload::Command(payload) = &entry.payload else { return };
         let ids = Vec::from_iter(decode(payload).unwrap().1.dedup_ids().flatten());
         for id in &ids {
-            let index = self.sessions.entry(id.session).or_default();
+            let index = self.sessions[usize::from(id.is_of_proxy())].entry(id.session).or_default();
             *index = entry.id.index.max(*index);
         }
         let Some(tables) = &mut self.small_tables else { return };

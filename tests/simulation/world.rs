@@ -33,6 +33,7 @@ use crate::network::Network;
 use crate::partial_failure::PartialFailure;
 use crate::plan::{Fault, MS, Plan, SECOND};
 use crate::process::{FinishedJob, Process};
+use crate::proxy::Proxies;
 use crate::queue::Queue;
 use crate::requests::Request;
 use crate::resharding::Resharding;
@@ -64,6 +65,8 @@ pub(crate) enum Event {
     Think(usize),
     /// The task of a shared connection runs.
     Connection(usize),
+    /// The proxies, their clients and their links run.
+    Proxies,
     /// The next fault.
     Fault,
     /// The end of a fault.
@@ -180,6 +183,7 @@ pub(crate) struct World {
     /// The time from which clients wait longer for their replies.
     pub(crate) clients_patient_from: u64,
     pub(crate) connections: Connections,
+    pub(crate) proxies: Option<Box<Proxies>>,
     pub(crate) history: History,
     pub(crate) checks: Checks,
     pub(crate) watchers: Watchers,
@@ -200,8 +204,8 @@ pub(crate) struct World {
     pub(crate) held_frames: HeldFrames,
     pub(crate) held_messages: HeldMessages,
     pub(crate) small_tables: Option<SmallTables>,
-    /// The highest index at which each forwarding session has proposed an entry.
-    pub(crate) sessions: BTreeMap<u64, u64>,
+    /// The highest index at which each session has proposed an entry: of nodes, and of proxies.
+    pub(crate) sessions: [BTreeMap<u64, u64>; 2],
     pub(crate) resharding: Option<Resharding>,
     /// Whether the operator has installed a release without the planted panics.
     pub(crate) is_bug_fixed: bool,
@@ -249,6 +253,7 @@ impl World {
             servers,
             clients: Client::all(&plan),
             connections: Connections::new(&plan),
+            proxies: Proxies::draw(&plan),
             history,
             trace: Trace::new(printed),
             chaos: true,
@@ -264,7 +269,7 @@ impl World {
             held_frames: HeldFrames::new(plan.seed),
             held_messages: HeldMessages::new(plan.seed),
             small_tables: SmallTables::draw(&plan),
-            sessions: BTreeMap::new(),
+            sessions: Default::default(),
             resharding: Resharding::draw(&plan),
             is_bug_fixed: false,
             halt_seen: None,
@@ -300,6 +305,7 @@ impl World {
         self.at(self.plan.chaos, Event::Mend);
         self.run_until(self.plan.chaos.max(self.now));
         self.must_recover();
+        self.must_answer_proxies();
         self.network.mend();
         if self.plan.changes_members {
             self.must_settle_members();
@@ -331,6 +337,7 @@ impl World {
             self.at(delay, Event::Think(at));
         }
         self.open_connections();
+        self.poll_proxies();
     }
 
     pub(crate) fn run_until(&mut self, end: u64) {
@@ -357,6 +364,7 @@ impl World {
             Event::GiveUp(client, id) => self.client_gives_up(client, id),
             Event::Think(client) => self.client_thinks(client),
             Event::Connection(index) => self.poll_connection(index),
+            Event::Proxies => self.poll_proxies(),
             Event::Fault => self.next_fault(),
             Event::End(effect) => self.end_fault(effect),
             Event::Mend => self.mend(),

@@ -134,7 +134,9 @@ impl World {
         let level = if self.plan.is_old_cluster() { FeatureLevel::V9 } else { FeatureLevel::V3 };
         let can_retry = !batch.has_writes() || replica.keyspace().cluster().level >= level;
         // A batch that follows another on its connection may fail at that predecessor's deadline.
-        let is_protected = can_retry && batch.predecessor().is_none();
+        // A proxy's request has an ID already, and is unknown as soon as the proxy has fenced it.
+        let has_id = call.as_ref().map_or(batch.dedup_id(), |call| call.dedup_id).is_some();
+        let is_protected = can_retry && batch.predecessor().is_none() && !has_id;
         let protected_until = if is_protected { *ticks + DEADLINE / self.plan.tick } else { 0 };
         let (arrived_at, committed) = (self.now, replica.raft().committed());
         let is_blocking = call.is_some();
@@ -211,6 +213,7 @@ impl World {
                         self.check_attempt(at, job.request(), &batch);
                     }
                     self.add_sessions(at, is_retry(batch.dedup_id()) > 0);
+                    self.flood_proxy_sessions(at, batch.dedup_id());
                     self.submit(at, request, Caller::Job(job), batch, None);
                 }
                 Output::Block { job, call, .. } => {

@@ -92,7 +92,7 @@ impl World {
     pub(super) fn request(&mut self, at: usize, client: usize, id: u64, request: &Request) {
         let life = self.servers[at].life;
         let Some(process) = &mut self.servers[at].process else { return };
-        let (call, timeout_ms) = request.call().map(|(call, ms)| (call.into(), ms)).unzip();
+        let (call, timeout_ms) = request.call().unzip();
         let batch = call.as_ref().map_or_else(|| request.batch(&mut self.encoder), Batch::attempt);
         let key = process.next_request();
         self.checks.replies.takes((at, life, key.0), u32::try_from(client).expect("few clients"));
@@ -258,7 +258,8 @@ impl World {
 
     /// Sends a client its reply; `None` is a broken connection.
     pub(crate) fn reply(&mut self, at: usize, client: usize, id: u64, reply: Option<Outcome>) {
-        if !self.connections.complete((client, id), reply.as_ref())
+        if !self.proxies.as_mut().is_some_and(|it| it.complete(client, reply.as_ref()))
+            && !self.connections.complete((client, id), reply.as_ref())
             && let Some(time) = self.network.route_client(self.now, at)
         {
             self.at(time, Event::Reply(client, id, reply));

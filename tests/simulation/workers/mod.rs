@@ -395,6 +395,7 @@ impl World {
         let Some((first, others)) = views.split_first() else { return };
         self.checks.queues.ends(&queues::left(first));
         self.connections.check_end(first);
+        self.proxies.iter().for_each(|proxies| proxies.check_end(first));
         transactions::check_end(&mut self.checks.transactions, first);
         for client in &self.clients {
             match &client.worker {

@@ -15,11 +15,11 @@ use crate::commands::{Command, Commands, words};
 
 /// The prefix of all queue keys.
 const PREFIX: &str = "queue:";
-pub(super) const LISTS: [&str; 3] = ["queue:a", "queue:b", "queue:c"];
+pub(crate) const LISTS: [&str; 3] = ["queue:a", "queue:b", "queue:c"];
 pub(super) const SORTED: &str = "queue:sorted";
 pub(super) const STREAM: &str = "queue:stream";
 /// The prefix of element names. No other string in this workload's replies starts with it.
-const ELEMENT: &str = "e";
+pub(crate) const ELEMENT: &str = "e";
 /// Nothing is acknowledged, so every delivered stream entry can be claimed after this time.
 const MIN_IDLE_MS: i64 = 4000;
 

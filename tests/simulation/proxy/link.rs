@@ -1,0 +1,210 @@
+//! A link from a proxy to a node: the bytes in transit, and a stand-in for the RESP frontend, which
+//! serves the data commands of the proxy's protocol.
+
+use bytes::{Buf, BytesMut};
+use raftkv_replica::Outcome;
+use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::command::Batch;
+use raftkv_storage::keyspace::dedup::{DedupId, NOT_RUN};
+use raftkv_storage::outcome::Error;
+use raftkv_storage::proxy_protocol::{Greeting, Header, Notice};
+use raftkv_test_support::random::Random;
+
+use super::resp;
+use crate::applications::Encoder;
+use crate::commands::{Command, Commands};
+use crate::mechanisms::Case;
+use crate::plan::SECOND;
+use crate::requests::Request;
+use crate::world::{Event, ServerEvent, World};
+
+/// As in the frontend, a fence that ends as unknown within this time has lost its record.
+const QUICK_ANSWER: u64 = 2 * SECOND;
+
+#[derive(Default)]
+pub(super) struct Link {
+    /// The client number under which the node knows the link.
+    number: usize,
+    pub(super) server: usize,
+    life: u32,
+    /// The bytes in transit.
+    pub(super) to_node: BytesMut,
+    pub(super) to_proxy: BytesMut,
+    /// The time until which the node gets nothing.
+    pub(super) held_until: u64,
+    /// Whether the node will see the end of the input. The network may lose it.
+    pub(super) has_input_ended: bool,
+    pub(super) is_closed_by_proxy: bool,
+    pub(super) is_closed_by_node: bool,
+    /// The bytes that the node has read.
+    input: BytesMut,
+    is_greeted: bool,
+    requests: u64,
+    pending: Option<Pending>,
+}
+
+/// The request that the store has.
+struct Pending {
+    is_fence: bool,
+    since: u64,
+    outcome: Option<Outcome>,
+}
+
+/// Takes the next bytes of a stream. They may end anywhere.
+pub(super) fn take_some(stream: &mut BytesMut, random: &mut Random) -> BytesMut {
+    let length = if random.one_in(3) { random.below(stream.len() + 1) } else { stream.len() };
+    stream.split_to(length)
+}
+
+impl Link {
+    pub(super) fn new(number: usize, server: usize, life: u32) -> Self {
+        Self { number, server, life, ..Self::default() }
+    }
+
+    /// Returns whether nothing more can happen on the link.
+    pub(super) fn is_finished(&self) -> bool {
+        self.is_closed_by_proxy
+            && (self.is_closed_by_node || self.to_node.is_empty() && self.pending.is_none())
+    }
+
+    /// Stores the outcome of the request in flight; `None` is a crash.
+    pub(super) fn complete(&mut self, outcome: Option<&Outcome>) {
+        if let Some(pending) = &mut self.pending {
+            pending.outcome = outcome.cloned();
+        }
+    }
+
+    /// Runs the node's task for this link.
+    pub(super) fn serve(&mut self, world: &mut World, random: &mut Random) {
+        let server = &world.servers[self.server];
+        self.is_closed_by_node |= server.life != self.life || server.process.is_none();
+        if self.is_closed_by_node || world.now < server.paused_until {
+            return;
+        }
+        if let Some(pending) = self.pending.take_if(|it| it.outcome.is_some()) {
+            self.answer(world, pending);
+        }
+        let is_held = world.chaos && world.now < self.held_until;
+        if self.is_closed_by_node || is_held || world.network.client_cut.contains(&self.server) {
+            return;
+        }
+        if !self.to_node.is_empty() {
+            self.input.extend_from_slice(&take_some(&mut self.to_node, random));
+            self.read(world, random);
+        } else if self.has_input_ended && self.pending.is_none() {
+            self.is_closed_by_node = true;
+        } else if self.has_input_ended {
+            let leave = ServerEvent::Leave { client: self.number, id: self.requests };
+            world.after(0, Event::Server(self.server, self.life, leave));
+            self.is_closed_by_node = true;
+        }
+    }
+
+    /// Starts the next request, if all of it has arrived.
+    fn read(&mut self, world: &mut World, random: &mut Random) -> Option<()> {
+        let mut rest = &self.input[..];
+        let line = resp::take_line(&mut rest)?.as_bytes();
+        if !self.is_greeted {
+            assert!(Greeting::parse(line).is_some() && rest.is_empty(), "proxy: a bad greeting");
+            let level = world.servers[self.server].replica()?.keyspace().cluster().level;
+            (self.is_greeted, self.is_closed_by_node) = (true, !level.has_proxies());
+            self.input.clear();
+            return level.has_proxies().then(|| Notice::Ready.encode(&mut self.to_proxy));
+        }
+        let header = Header::parse(line);
+        let Some(Header::Run { commands, .. } | Header::Settle { commands, .. }) = header else {
+            panic!("proxy: the header {header:?} is unexpected");
+        };
+        let commands = (0..commands).map(|_| resp::take(&mut rest).map(command));
+        let commands: Vec<Command> = commands.collect::<Option<_>>()?;
+        self.input.advance(self.input.len() - rest.len());
+        assert!(self.pending.is_none() && self.input.is_empty(), "proxy: two requests in flight");
+        let (is_fence, commands) = match header? {
+            Header::Run { id, waited_ms, .. } => {
+                if self.is_closed_by_proxy && id.is_some() {
+                    world.count(Case::LateProxyRequest);
+                }
+                (false, run(commands, id.map(recorded_id), waited_ms, random))
+            }
+            Header::Settle { id, .. } => (true, forwardable(Batch::fence(recorded_id(id)))),
+            _ => return None,
+        };
+        self.requests += 1;
+        let (client, id, at) = (self.number, self.requests, self.server);
+        world.trace.note(world.now, &[0xd1, client as u64, id], || {
+            format!("{} reads {header:?} from link {client}", world.names[at])
+        });
+        self.pending = Some(Pending { is_fence, since: world.now, outcome: None });
+        let request = ServerEvent::Request { client, id, request: Request::Commands(commands) };
+        world.after(0, Event::Server(at, self.life, request));
+        Some(())
+    }
+
+    fn answer(&mut self, world: &mut World, Pending { is_fence, since, outcome }: Pending) {
+        let (number, at) = (self.number, self.server);
+        world.trace.note(world.now, &[0xd2, number as u64], || {
+            format!("{} answers {outcome:?} on link {number}", world.names[at])
+        });
+        match outcome.unwrap() {
+            Ok(replies) if is_fence && replies == [NOT_RUN] => {
+                world.count(Case::FencedProxyRequest);
+                Notice::End(0).encode(&mut self.to_proxy);
+            }
+            Ok(replies) => {
+                if is_fence {
+                    world.count(Case::RecordedProxyReplies);
+                }
+                replies.iter().for_each(|reply| resp::put(reply, &mut self.to_proxy));
+                Notice::End(replies.len()).encode(&mut self.to_proxy);
+            }
+            Err(error) => {
+                if is_fence && error == Error::Unknown && world.now - since < QUICK_ANSWER {
+                    Notice::Close.encode(&mut self.to_proxy);
+                }
+                self.is_closed_by_node = true;
+            }
+        }
+    }
+}
+
+fn command(value: Reply) -> Command {
+    let Reply::Array(words) = value else { panic!("proxy: {value:?} is no command") };
+    let word = |word| match word {
+        Reply::Bulk(word) => word.to_vec(),
+        _ => panic!("proxy: {word:?} is no word of a command"),
+    };
+    words.into_iter().map(word).collect()
+}
+
+/// Returns the ID in the deduplication table. All clients are the same user.
+fn recorded_id(id: DedupId) -> DedupId {
+    id.for_proxy(Random::for_part(id.session, "user").next())
+}
+
+/// Returns the request to the store for a prefix of these commands.
+fn run(
+    mut commands: Vec<Command>,
+    id: Option<DedupId>,
+    waited_ms: u64,
+    random: &mut Random,
+) -> Commands {
+    if random.one_in(4) {
+        commands.truncate(1 + random.below(commands.len()));
+    }
+    let commands = Commands::Pipeline(commands);
+    if let Some((call, timeout_ms)) = commands.call() {
+        let timeout_ms = timeout_ms.saturating_sub(waited_ms).max(1);
+        return Commands::ProxiedCall(call, id.expect("proxy: a pop has no ID"), timeout_ms);
+    }
+    let mut batch = commands.batch(&mut Encoder::plain());
+    if batch.has_writes() {
+        batch.set_dedup_id(id.expect("proxy: a write has no ID"));
+    }
+    forwardable(batch)
+}
+
+fn forwardable(mut batch: Batch) -> Commands {
+    batch.allow_follower_read();
+    batch.set_forwardable();
+    Commands::Built(Box::new(batch))
+}

@@ -1,0 +1,288 @@
+//! Proxies: runs the real `Conversation`, `Slots` and `Nodes`, and performs their I/O.
+//!
+//! Links suffer the faults of their nodes, and also break at any byte. The node may then read the
+//! last request seconds later, and may never see the end of the link. The check is that every
+//! client that stays gets all its replies, unless a flood of sessions has dropped its record.
+
+mod client;
+mod flood;
+mod link;
+mod resp;
+
+use std::collections::BTreeMap;
+
+use raftkv_proxy::{Address, Conversation, Ending, LinkAction, Nodes, Route, Slots};
+use raftkv_replica::Outcome;
+use raftkv_storage::keyspace::View;
+use raftkv_storage::proxy_protocol::{Greeting, NodeReport};
+use raftkv_test_support::random::Random;
+
+use crate::check::violation;
+use crate::focus::Focus;
+use crate::mechanisms::Case;
+use crate::plan::{MS, Plan, SECOND};
+use crate::world::{Event, World};
+use client::Client;
+use link::{Link, take_some};
+
+/// The client number of the first link. All other clients have lower ones.
+const FIRST_LINK: usize = 1_000_000;
+const PROXIES: usize = 2;
+const CLIENTS_PER_PROXY: usize = 3;
+/// It outlasts the faults of a run, so no conversation may time out.
+const TIMEOUT: u64 = 30 * SECOND;
+const POLLS_PER_PIPELINE: u64 = 12;
+const POLLS_PER_DEPARTURE: u64 = 500;
+
+/// All proxies of a run, with their links and clients.
+pub(crate) struct Proxies {
+    random: Random,
+    all: Vec<Proxy>,
+    /// The links by their client numbers, including those that only a node still has.
+    links: BTreeMap<usize, Link>,
+    opened_links: usize,
+    opened_clients: usize,
+    former_clients: Vec<Client>,
+    /// A link with bytes in transit breaks at one poll in this many.
+    polls_per_break: u64,
+    /// Whether clients leave before their replies. The queue check then tolerates some lost jobs.
+    clients_leave: bool,
+    next_flood_at: Option<u64>,
+}
+
+struct Proxy {
+    nodes: Nodes,
+    slots: Slots,
+    next_probe_at: u64,
+    connections: Vec<Connection>,
+}
+
+struct Connection {
+    client: Client,
+    conversation: Conversation,
+    link: Option<usize>,
+    has_left: bool,
+}
+
+impl Plan {
+    pub(crate) fn has_proxies(&self) -> bool {
+        self.focus == Some(Focus::Proxies)
+    }
+}
+
+/// Returns a server's address, whose port is its index.
+fn address(at: usize) -> Address {
+    Address { host: "node".into(), port: u16::try_from(at).unwrap() }
+}
+
+impl Proxies {
+    pub(crate) fn draw(plan: &Plan) -> Option<Box<Self>> {
+        let mut random = plan.has_proxies().then(|| Random::for_part(plan.seed, "proxies"))?;
+        let proxy = |_| Proxy {
+            nodes: Nodes::new(vec![address(random.below(plan.nodes))], TIMEOUT / MS),
+            slots: Slots::new(random.next()),
+            next_probe_at: 0,
+            connections: Vec::new(),
+        };
+        Some(Box::new(Self {
+            all: (0..PROXIES).map(proxy).collect(),
+            links: BTreeMap::new(),
+            opened_links: 0,
+            opened_clients: 0,
+            former_clients: Vec::new(),
+            polls_per_break: random.pick(&[8, 20, 60]),
+            clients_leave: plan.seed % 100 == 63,
+            next_flood_at: (plan.seed % 100 == 69).then_some(flood::FLOOD_INTERVAL),
+            random,
+        }))
+    }
+
+    /// Stores an outcome; `None` is a crash. Returns false if the caller is another kind of client.
+    pub(crate) fn complete(&mut self, client: usize, outcome: Option<&Outcome>) -> bool {
+        self.links.get_mut(&client).into_iter().for_each(|link| link.complete(outcome));
+        client >= FIRST_LINK
+    }
+
+    pub(crate) fn check_end(&self, view: &View) {
+        self.former_clients.iter().for_each(|client| client.check_end(view));
+    }
+
+    fn is_busy(&self) -> bool {
+        !self.links.is_empty() || self.all.iter().any(|proxy| !proxy.connections.is_empty())
+    }
+
+    fn poll(&mut self, world: &mut World) {
+        world.checks.queues.now = world.now;
+        self.links.values_mut().for_each(|link| link.serve(world, &mut self.random));
+        self.links.retain(|_, link| !link.is_finished());
+        let mut all = std::mem::take(&mut self.all);
+        all.iter_mut().for_each(|proxy| self.poll_proxy(world, proxy));
+        self.all = all;
+    }
+
+    fn poll_proxy(&mut self, world: &mut World, proxy: &mut Proxy) {
+        let now_ms = world.now / MS;
+        if world.now >= proxy.next_probe_at {
+            proxy.next_probe_at = world.now + self.random.within(&(50 * MS..150 * MS));
+            let before = proxy.nodes.route().clone();
+            probe(world, &mut proxy.nodes);
+            let route = proxy.nodes.route();
+            if *route != before {
+                proxy.connections.iter_mut().for_each(|it| self.follow_route(world, it, route));
+            }
+        }
+        if world.chaos && proxy.connections.len() < CLIENTS_PER_PROXY {
+            self.opened_clients += 1;
+            let (client, id) = (Client::new(self.opened_clients), proxy.slots.acquire().unwrap());
+            let conversation = Conversation::new(id, TIMEOUT / MS, now_ms);
+            let connection = Connection { client, conversation, link: None, has_left: false };
+            proxy.connections.push(connection);
+        }
+        for connection in &mut proxy.connections {
+            self.poll_client(world, connection);
+            self.poll_link(world, connection, &proxy.nodes);
+            let Connection { client, conversation, .. } = connection;
+            client.receive(&conversation.to_client.split(), &mut world.checks.queues);
+        }
+        for ended in proxy.connections.extract_if(.., |it| it.conversation.ending().is_some()) {
+            proxy.slots.release(ended.conversation.last_id());
+            self.end_connection(world, ended);
+        }
+    }
+
+    fn poll_client(&mut self, world: &mut World, connection: &mut Connection) {
+        let Connection { client, conversation, has_left, .. } = connection;
+        let (random, may_send) = (&mut self.random, world.chaos && !client.has_sent_all());
+        if *has_left {
+            return;
+        }
+        let leaves = self.clients_leave && world.chaos && random.one_in(POLLS_PER_DEPARTURE);
+        *has_left = leaves || !may_send && !client.is_waiting();
+        if *has_left && random.coin() {
+            conversation.abandon();
+        } else if *has_left {
+            conversation.end_input(world.now / MS);
+        } else if may_send && random.one_in(POLLS_PER_PIPELINE) {
+            let sent = client.send(conversation, &mut world.checks.queues, random);
+            let text = || format!("{} sends {sent:?}", client.name);
+            world.trace.note(world.now, &[0xd0, sent.len() as u64], text);
+        }
+    }
+
+    /// Opens a link if there is none, and passes bytes between it and the conversation.
+    fn poll_link(&mut self, world: &mut World, connection: &mut Connection, nodes: &Nodes) {
+        let (conversation, now_ms) = (&mut connection.conversation, world.now / MS);
+        // After a failed link, the real proxy also turns to nodes other than the best.
+        if connection.link.is_none()
+            && let Some(node) = nodes.route().candidate(self.random.pick(&[0, 0, 1, 2]))
+        {
+            let (number, at) = (FIRST_LINK + self.opened_links, usize::from(node.port));
+            self.opened_links += 1;
+            self.links.insert(number, Link::new(number, at, world.servers[at].life));
+            connection.link = Some(number);
+            let greeting = Greeting { cluster: nodes.route().cluster, ..Greeting::default() };
+            conversation.connect(greeting, now_ms);
+        }
+        let mut link = connection.link.map(|number| self.links.get_mut(&number).unwrap());
+        let mut has_failed = false;
+        if let Some(link) = &mut link
+            && !world.network.client_cut.contains(&link.server)
+        {
+            has_failed = link.is_closed_by_node && link.to_proxy.is_empty();
+            let bytes = take_some(&mut link.to_proxy, &mut self.random);
+            conversation.receive(&bytes, usize::MAX, now_ms);
+        }
+        let action = conversation.advance(nodes.commit_index(), now_ms);
+        let Some(link) = link else { return };
+        link.to_node.extend_from_slice(&conversation.to_node.split());
+        link.has_input_ended |= action == LinkAction::HalfClose;
+        let is_in_transit = !link.to_node.is_empty() || !link.to_proxy.is_empty();
+        let breaks = world.chaos && is_in_transit && self.random.one_in(self.polls_per_break);
+        if has_failed || breaks || action == LinkAction::Close {
+            self.close_link(world, connection);
+        }
+    }
+
+    fn follow_route(&mut self, world: &mut World, connection: &mut Connection, route: &Route) {
+        let Some(number) = connection.link else { return };
+        match route.nodes.iter().position(|node| *node == address(self.links[&number].server)) {
+            Some(rank) => connection.conversation.plan_move(rank > 0, world.now / MS),
+            None => self.close_link(world, connection),
+        }
+    }
+
+    /// Closes the proxy's side of a link, and draws what the node will still get.
+    fn close_link(&mut self, world: &mut World, connection: &mut Connection) {
+        let Some(number) = connection.link.take() else { return };
+        let (link, random) = (self.links.get_mut(&number).unwrap(), &mut self.random);
+        link.to_node = take_some(&mut link.to_node, random);
+        let delay_max = random.pick(&[1, 50 * MS, SECOND, 5 * SECOND]);
+        link.held_until = world.now + random.below_u64(delay_max);
+        (link.is_closed_by_proxy, link.has_input_ended) = (true, random.coin());
+        connection.conversation.disconnect(world.now / MS);
+        let text = || format!("{} loses link {number}", connection.client.name);
+        world.trace.note(world.now, &[0xd4, number as u64], text);
+    }
+
+    fn end_connection(&mut self, world: &mut World, mut connection: Connection) {
+        self.close_link(world, &mut connection);
+        let Connection { client, conversation, has_left, .. } = connection;
+        let may_forget = || world.may_forget_proxy(conversation.last_id().preceding_index());
+        match conversation.ending() {
+            Some(Ending::Closed) if has_left => {}
+            Some(Ending::Broken(_)) if may_forget() => world.count(Case::ProxySessionsOverflow),
+            ending => violation!("proxy", "{} is disconnected: {ending:?}", client.name),
+        }
+        client.end(&mut world.checks.queues);
+        self.former_clients.push(client);
+    }
+}
+
+/// Probes all known nodes. One that is paused or cut off answers a later probe.
+fn probe(world: &World, nodes: &mut Nodes) {
+    let now_ms = world.now / MS;
+    for node in Vec::from_iter(nodes.addresses().cloned()) {
+        let at = usize::from(node.port);
+        nodes.note_probe(&node, now_ms);
+        if world.now < world.servers[at].paused_until || world.network.client_cut.contains(&at) {
+            continue;
+        }
+        let Some(replica) = world.servers[at].replica() else {
+            nodes.note_failure(&node, "it is down".into(), false, now_ms);
+            continue;
+        };
+        let status = replica.status();
+        let report = NodeReport {
+            node: world.names[at].to_string(),
+            cluster: "1".into(),
+            feature_level: replica.keyspace().cluster().level.0,
+            is_sharded: false,
+            term: status.term,
+            has_leader: status.leader.is_some(),
+            is_leader: world.servers[at].leads(),
+            is_ready: status.leader.is_some(),
+            commit_index: status.commit,
+            members: (0..world.servers.len()).map(address).map(|it| (it.host, it.port)).collect(),
+        };
+        nodes.note_report(&node, report, now_ms);
+    }
+    nodes.update(now_ms);
+}
+
+impl World {
+    pub(crate) fn poll_proxies(&mut self) {
+        let Some(mut proxies) = self.proxies.take() else { return };
+        proxies.poll(self);
+        if self.chaos || proxies.is_busy() {
+            self.after(proxies.random.within(&(MS..6 * MS)), Event::Proxies);
+        }
+        self.proxies = Some(proxies);
+    }
+
+    /// Checks that the clients of the proxies get all their replies once the faults are healed.
+    pub(crate) fn must_answer_proxies(&mut self) {
+        self.run_while(self.now + TIMEOUT, "a client of a proxy lacks a reply", |world| {
+            world.proxies.as_ref().is_some_and(|proxies| proxies.is_busy())
+        });
+    }
+}
