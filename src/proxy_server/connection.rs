@@ -27,7 +27,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep_until, timeout};
 
 use crate::client_input::ClientInput;
-use crate::shared::{Shared, set_socket_options};
+use crate::shared::Shared;
 
 const READ_BYTES: usize = 64 << 10;
 /// Commands are read ahead up to this size while the client reads its replies.
@@ -55,7 +55,7 @@ enum Link {
 
 pub(crate) struct Connection {
     shared: Arc<Shared>,
-    client: TcpStream,
+    client: Stream,
     peer: SocketAddr,
     /// `None` once no further commands are read.
     input: Option<ClientInput>,
@@ -80,10 +80,8 @@ pub(crate) struct Connection {
 
 impl Connection {
     pub(crate) async fn serve(shared: Arc<Shared>, client: TcpStream, peer: SocketAddr) {
-        let Some(id) = set_socket_options(&client).ok().and_then(|()| shared.slots().acquire())
-        else {
-            return;
-        };
+        let Some(client) = Box::pin(shared.open_client(client)).await else { return };
+        let Some(id) = shared.slots().acquire() else { return };
         shared.metrics.clients.fetch_add(1, Ordering::Relaxed);
         let timeout_ms = shared.options.timeout.as_millis() as u64;
         let mut connection = Self {

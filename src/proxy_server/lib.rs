@@ -22,6 +22,7 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftkv_frontends::tls::Acceptor;
 use raftkv_storage::log::{error, info, warn};
 use rustls::ClientConfig;
 use tokio::net::{TcpListener, TcpStream};
@@ -30,6 +31,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use connection::Connection;
+pub use probes::ask;
 pub use raftkv_proxy::Address;
 use shared::Shared;
 
@@ -43,6 +45,8 @@ pub struct Options {
     pub seeds: Vec<Address>,
     /// The current TLS settings for the nodes, if they need TLS.
     pub tls: Option<watch::Receiver<Arc<ClientConfig>>>,
+    /// The TLS settings for the clients, if they must use TLS.
+    pub client_tls: Option<Acceptor>,
     /// How long a client waits for a node that serves it, and the proxy's exit for its requests.
     pub timeout: Duration,
     pub max_clients: usize,
@@ -64,6 +68,7 @@ impl Options {
         Self {
             seeds,
             tls: None,
+            client_tls: None,
             timeout: Self::TIMEOUT,
             max_clients: Self::MAX_CLIENTS,
             max_memory_bytes: Self::MAX_MEMORY_BYTES,

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::anyhow;
-use raftkv_frontends::tls::Stream;
+use raftkv_frontends::tls::{Port, Stream};
 use raftkv_proxy::{Address, Nodes, Route, Slots};
 use ring::rand::{SystemRandom, generate};
 use socket2::{SockRef, TcpKeepalive};
@@ -111,6 +111,13 @@ impl Shared {
         self.last_warning_s.swap(second, Ordering::Relaxed) != second
     }
 
+    /// Prepares a client's socket, with the TLS handshake if there is one.
+    pub(crate) async fn open_client(&self, socket: TcpStream) -> Option<Stream> {
+        set_socket_options(&socket).ok()?;
+        let Some(tls) = self.options.client_tls.clone() else { return Some(Stream::plain(socket)) };
+        Port::new("Redis", |reason| format!("-ERR {reason}\r\n"), Some(tls)).open(socket).await
+    }
+
     /// Connects to a node.
     pub(crate) async fn dial(&self, address: &Address) -> io::Result<Stream> {
         let dial = async {
@@ -125,7 +132,7 @@ impl Shared {
     }
 }
 
-pub(crate) fn set_socket_options(socket: &TcpStream) -> io::Result<()> {
+fn set_socket_options(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
         .with_time(KEEPALIVE_TIME)

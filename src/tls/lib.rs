@@ -13,6 +13,7 @@ pub mod members;
 pub mod node;
 pub mod pem;
 pub mod reload;
+pub mod server;
 mod settings;
 pub mod trust;
 

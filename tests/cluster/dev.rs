@@ -11,6 +11,9 @@ use raftkv_test_support::process::{
 };
 use rustix::process::{Pid, Signal, kill_process};
 
+use crate::deployment::released_data::unpack;
+use crate::tls::pki::Pki;
+
 /// A run of `raftkv dev` with up to four nodes.
 pub(crate) struct Dev {
     child: Child,
@@ -56,6 +59,14 @@ impl Dev {
             let output = self.output();
             output.rsplit_once('\n')?.0.lines().rfind(|it| it.contains(part)).map(str::to_owned)
         })
+    }
+
+    /// Applies a control of the playground to node A, and returns whether that has succeeded.
+    fn control(&self, action: &str) -> bool {
+        let url = self.line("console and playground");
+        let port: u16 = url.rsplit(':').next().unwrap().trim_end_matches("/ui").parse().unwrap();
+        let body = format!(r#"{{"node":"A","action":"{action}"}}"#);
+        http(port, "POST", "/ui/api/control", body.as_bytes()).unwrap().0 == 200
     }
 
     /// Waits for a failing exit, and checks the last line.
@@ -127,13 +138,7 @@ fn killed_node_is_named_and_starts_again_from_the_playground_and_by_the_printed_
     fs::hard_link(program(), &installed).unwrap();
     let dev = Dev::start_program(&installed, dir.path(), "--nodes=3");
     dev.ready();
-    let console = dev.line("console and playground");
-    let port: u16 = console.rsplit(':').next().unwrap().trim_end_matches("/ui").parse().unwrap();
-    let control = |action: &str| {
-        let body = format!(r#"{{"node":"A","action":"{action}"}}"#);
-        http(port, "POST", "/ui/api/control", body.as_bytes()).unwrap().0 == 200
-    };
-    wait_until("the kill", || control("kill"));
+    wait_until("the kill", || dev.control("kill"));
     wait_until("a warning", || dev.output().contains("peer unreachable peer=A"));
 
     let (printed, log) = (dev.line("serve --node-id A"), dir.path().join("A.log"));
@@ -145,34 +150,88 @@ fn killed_node_is_named_and_starts_again_from_the_playground_and_by_the_printed_
     drop(manual);
 
     fs::remove_file(installed).unwrap();
-    assert!(control("restart"));
+    assert!(dev.control("restart"));
 }
 
 #[test]
-fn application_port_follows_the_leader_and_a_restarted_node_ends_with_dev() {
+fn application_port_hides_faults_of_its_node_and_a_restarted_node_ends_with_dev() {
     let (_permit, dir, first) = (Permit::shared(), tempfile::tempdir().unwrap(), port_range());
     let dev = Dev::start(dir.path(), &format!("--nodes=3 --resp-port={}", first + 1));
     dev.ready();
     assert_says(&dev.line("for applications"), &format!("redis://127.0.0.1:{first}"));
     let connect = |port: u16| Resp::connect(port).unwrap();
-    let count = |client: &mut Resp| client.call(&["INCR", "count"]).unwrap();
     let pid_in = |line: String| Pid::from_raw(line.rsplit(' ').next().unwrap().parse().unwrap());
-    assert_eq!(count(&mut connect(first)), Value::Integer(1));
+    let (mut client, mut expected) = (connect(first), 1..);
+    let mut count =
+        || assert_eq!(client.run("INCR count"), Value::Integer(expected.next().unwrap()));
+    count();
+    assert_says(&connect(first).say("CLUSTER INFO"), "cluster_state:ok");
 
     kill_process(pid_in(dev.line("A     leader")).unwrap(), Signal::KILL).unwrap();
-    let supervisor = pid_in(dev.line("kill -USR1")).unwrap();
-    let mut client = connect(first);
-    assert_eq!(count(&mut client), Value::Integer(2));
-
-    // A has the highest priority, so the leadership moves away from the client's node.
-    kill_process(supervisor, Signal::USR1).unwrap();
+    count();
+    kill_process(pid_in(dev.line("kill -USR1")).unwrap(), Signal::USR1).unwrap();
     dev.line("node A starts again");
+    for [fault, repair] in [["pause", "resume"], ["isolate", "reconnect"]] {
+        // A has the highest priority, so the leadership returns to it.
+        wait_until("A to lead again", || dev.line("A     ").contains("leader"));
+        count();
+        wait_until(fault, || dev.control(fault));
+        count();
+        wait_until(repair, || dev.control(repair));
+    }
     wait_until("A to lead again", || dev.line("A     ").contains("leader"));
-    assert_eq!(count(&mut client), Value::Integer(3));
+    count();
     let is_moved = |reply| matches!(reply, Value::Error(text) if text.starts_with("MOVED"));
     wait_until("a redirect", || is_moved(connect(first + 2).call(&["GET", "count"]).unwrap()));
     drop(dev);
     assert!(TcpStream::connect((Ipv4Addr::LOCALHOST, first + 1)).is_err());
+}
+
+#[test]
+fn application_port_has_the_tls_and_the_password_of_the_nodes() {
+    let (_permit, pki, first) = (Permit::shared(), Pki::new("A"), port_range());
+    let dir = tempfile::tempdir().unwrap();
+    fs::create_dir(dir.path().join("data")).unwrap();
+    std::os::unix::fs::symlink(pki.path(""), dir.path().join("data/tls")).unwrap();
+    let flags = format!("--nodes=1 --tls --requirepass=secret --resp-port={}", first + 1);
+    let dev = Dev::start(dir.path(), &flags);
+    assert_says(&dev.ready(), &format!("rediss://127.0.0.1:{first}"));
+    assert_says(&Resp::connect(first).unwrap().say("PING"), "requires TLS");
+    let mut client = pki.resp(first, None).unwrap();
+    assert_says(&client.say("GET k"), "NOAUTH");
+    client.run("AUTH secret");
+    let value = "v".repeat(500_000);
+    client.call(&["SET", "k", &value]).unwrap();
+    assert!(client.run("GET k").text() == Some(&value));
+}
+
+/// With only an ACL file, `raftkv dev` has no login with which it could upgrade the data.
+#[test]
+fn application_port_serves_old_data_before_and_after_its_upgrade() {
+    let (_permit, dir, first) = (Permit::shared(), tempfile::tempdir().unwrap(), port_range());
+    unpack(dir.path(), "format-10", "./data");
+    fs::create_dir(dir.path().join("old")).unwrap();
+    fs::rename(dir.path().join("data"), dir.path().join("old/A")).unwrap();
+    fs::write(dir.path().join("acl"), "user default on >secret ~* &* +@all\n").unwrap();
+    let (resp, http) = (first + 1, port_range());
+    let flags = format!("--nodes=1 --data-dir=old --aclfile=acl --resp-port={resp}");
+    let dev = Dev::start(dir.path(), &format!("{flags} --http-port={http}"));
+    dev.line("as an admin user");
+    let connect = || {
+        let mut client = Resp::connect(first).unwrap();
+        client.run("AUTH secret");
+        client
+    };
+    let mut relayed = connect();
+    assert_eq!(relayed.run("INCR visits"), Value::Integer(1));
+    assert!(relayed.info("feature_level") < 10);
+
+    let endpoint = format!("--endpoint=127.0.0.1:{http}");
+    cli(&["cluster", "upgrade", &endpoint, "--password=secret"]).unwrap();
+    // The relay connects from another loopback address than the proxy.
+    wait_until("the proxy", || connect().say("CLIENT INFO").contains(" addr=127.0.0.1:"));
+    assert_eq!(connect().run("INCR visits"), Value::Integer(2));
+    assert_eq!(relayed.run("INCR visits"), Value::Integer(3));
 }
 
 #[test]

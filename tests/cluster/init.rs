@@ -8,7 +8,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use raftkv_test_support::needs;
-use raftkv_test_support::process::{Permit, Process, assert_says, program, run_to_end, wait_until};
+use raftkv_test_support::process::client::{Resp, Value};
+use raftkv_test_support::process::{
+    Permit, Process, assert_says, program, run_to_end, wait_for, wait_until,
+};
 
 use crate::dev::port_range;
 
@@ -242,11 +245,54 @@ fn variables_do_not_redirect_a_command() {
 }
 
 #[test]
+fn proxy_runs_from_its_file_and_gets_a_certificate_once_the_nodes_require_one() {
+    let (mut site, port) = (Site::running("A"), port_range());
+    let edit = |path: PathBuf, from: &str, to: &str| {
+        fs::write(&path, fs::read_to_string(&path).unwrap().replace(from, to)).unwrap();
+    };
+    edit(site.path("out/proxy/proxy.toml"), "127.0.0.1:6379", &port.to_string());
+    let count = |site: &Site| {
+        let mut command = site.command("proxy --config out/proxy/proxy.toml");
+        let _proxy = Process::spawn(command.stderr(Stdio::null()));
+        let mut client = wait_for("the proxy", || Resp::connect(port).ok());
+        let password = fs::read_to_string(site.path("out/certs/password")).unwrap();
+        client.call(&["AUTH", password.trim()]).unwrap();
+        client.run("INCR count")
+    };
+    assert_eq!(count(&site), Value::Integer(1));
+    let mut beside_a_node = site.command("proxy");
+    beside_a_node.env("RAFTKV_CONFIG", "out/A/raftkv.toml");
+    assert_says(&text_of(beside_a_node).unwrap_err(), "name at least one node");
+
+    site.nodes.clear();
+    edit(site.path("out/A/raftkv.toml"), "auto-join", "tls-auth-clients = 'yes'\nauto-join");
+    site.start("A");
+    site.run("init --out out B").unwrap();
+    let names = names_in(&site.path("out/proxy"));
+    assert_eq!(names, ["ca.pem", "client.key", "client.pem", "proxy.toml"]);
+    assert_eq!(count(&site), Value::Integer(2));
+}
+
+#[test]
 fn files_for_servers_fit_the_package_and_are_valid_from_any_directory() {
     let site = Site::new();
     let printed = site.run("init --out out A=10.0.0.1 b.2=b.example.com,b C=[fd00::3]").unwrap();
     assert_says(&printed, "@[fd00::3]:7001");
-    assert_eq!(names_in(&site.path("out")), ["A", "C", "admin.toml", "b.2", "certs"]);
+    assert_eq!(names_in(&site.path("out")), ["A", "C", "admin.toml", "b.2", "certs", "proxy"]);
+    assert_eq!(names_in(&site.path("out/proxy")), ["ca.pem", "proxy.toml"]);
+    assert_says(&printed, "raftkv proxy --config /etc/raftkv/proxy/proxy.toml");
+    assert_says(include_str!("../../docs/deploy/raftkv-proxy.service"), "/raftkv/proxy/proxy.toml");
+    site.run("init --out out D=d --resp-port 7004").unwrap();
+    let nodes = ["10.0.0.1:7001", "[fd00::3]:7001", "b.example.com:7001", "d:7004"];
+    let expected = format!("nodes = {:?}", nodes.map(|node| format!("rediss://{node}")));
+    let proxy_file = || fs::read_to_string(site.path("out/proxy/proxy.toml")).unwrap();
+    assert_says(&proxy_file(), &expected);
+    // The directory of an older release has no proxy.
+    fs::remove_dir_all(site.path("out/proxy")).unwrap();
+    site.run("init --out out E=e").unwrap();
+    assert_says(&proxy_file(), r#""rediss://d:7004", "rediss://e:7001""#);
+    site.run("init --out named proxy=p").unwrap();
+    assert_eq!(names_in(&site.path("named/proxy+")), ["ca.pem", "proxy.toml"]);
     for id in ["A", "b.2", "C"] {
         let own = site.path("out").join(id);
         let file = fs::read_to_string(own.join("raftkv.toml")).unwrap();

@@ -165,7 +165,12 @@ impl Rehearsal {
         }
         let ports = format!("--local --resp-port {resp} --http-port {http} --grpc-port {grpc}");
         replacements.push(("--local".to_owned(), ports));
-        let mut bash = Bash::start(&[("RAFTKV_ELECTION_TIMEOUT_MS", "2000".into())]);
+        let proxy = free_port().to_string();
+        replacements.push(("-p 6379".to_owned(), format!("-p {proxy}")));
+        let mut bash = Bash::start(&[
+            ("RAFTKV_ELECTION_TIMEOUT_MS", "2000".into()),
+            ("RAFTKV_PROXY_LISTEN", proxy),
+        ]);
         bash.run(SYSTEMCTL);
         Self { bash, replacements, _permit: permit }
     }

@@ -150,6 +150,11 @@ pub(super) fn issue(out: &Path, subjects: &[Subject]) -> anyhow::Result<()> {
     CertDirectory(out).issue(subjects, DAYS_DEFAULT).map(drop)
 }
 
+/// Issues a client certificate in `out`.
+pub(super) fn issue_client(out: &Path, name: &str) -> anyhow::Result<()> {
+    issue(out, &[parse_client(name).map_err(anyhow::Error::msg)?])
+}
+
 /// Returns the flags with which a node uses its files in `out`. The CA's comes last.
 pub(crate) fn node_flags(out: &Path, id: NodeId) -> [(&'static str, String); 3] {
     let ([certificate, key], [ca, _]) =

@@ -1,5 +1,5 @@
 //! What `raftkv dev` and its nodes agree on: the lines that it writes to their standard input for
-//! the playground, and the source address of its proxy.
+//! the playground, and the source address of the connections that it relays.
 
 /// Starts dropping Raft messages and reports, in both directions.
 pub const ISOLATE: &str = "isolate";
@@ -12,5 +12,5 @@ pub const RECORD: &str = "record";
 /// Prefix of a line that gives the URL of the console of `raftkv dev`.
 pub const CONSOLE: &str = "console ";
 
-/// The loopback address from which the application port of `raftkv dev` connects to its nodes.
+/// The loopback address from which `raftkv dev` relays its application port below feature level 10.
 pub const APP_PORT_SOURCE: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 70, 0, 1);

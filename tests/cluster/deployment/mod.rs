@@ -3,7 +3,7 @@
 mod data_dir;
 mod partial_failures;
 mod portable;
-mod released_data;
+pub(crate) mod released_data;
 mod released_shards;
 mod released_timelines;
 mod service_manager;

@@ -238,7 +238,7 @@ pub(super) fn pack(directory: &Path, name: &str) {
 }
 
 /// Extracts a file or folder of a tarball, or with `.` all of it.
-pub(super) fn unpack(directory: &Path, name: &str, member: &str) {
+pub(crate) fn unpack(directory: &Path, name: &str, member: &str) {
     tar(directory, "-xzf", name, &["--no-same-owner", member]);
 }
 

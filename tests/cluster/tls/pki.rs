@@ -25,7 +25,7 @@ impl Pki {
         pki
     }
 
-    pub(super) fn path(&self, file: &str) -> String {
+    pub(crate) fn path(&self, file: &str) -> String {
         self.0.path().join(file).to_str().unwrap().to_owned()
     }
 

@@ -33,6 +33,7 @@ pub(super) struct Host {
     pub(super) address: Ipv4Addr,
     /// The name of its network namespace, and of its port on the bridge.
     link: String,
+    owns_link: bool,
     directory: PathBuf,
 }
 
@@ -47,12 +48,23 @@ impl Host {
         ip(&format!("-n {link} address add {address}/24 dev eth0"));
         ip(&format!("-n {link} link set eth0 up"));
         ip(&format!("-n {link} link set lo up"));
-        let host = Self { name: name.into(), address, link, directory: sandbox.new_directory() };
-        host.mount_root(layer);
-        host.set_domain(DOMAIN);
-        host.write("/etc/hosts", &format!("127.0.0.1 localhost\n{address} {name}\n"));
-        host.write("/etc/nsswitch.conf", "passwd: files\ngroup: files\nhosts: files dns\n");
-        host
+        let directory = sandbox.new_directory();
+        Self { name: name.into(), address, link, owns_link: true, directory }.with_files(layer)
+    }
+
+    /// Creates a host with this one's name and network, like another container of its pod.
+    pub(super) fn sibling(&self, sandbox: &Sandbox, layer: Option<&Path>) -> Self {
+        let (name, link, directory) =
+            (self.name.clone(), self.link.clone(), sandbox.new_directory());
+        Self { name, address: self.address, link, owns_link: false, directory }.with_files(layer)
+    }
+
+    fn with_files(self, layer: Option<&Path>) -> Self {
+        self.mount_root(layer);
+        self.set_domain(DOMAIN);
+        self.write("/etc/hosts", &format!("127.0.0.1 localhost\n{} {}\n", self.address, self.name));
+        self.write("/etc/nsswitch.conf", "passwd: files\ngroup: files\nhosts: files dns\n");
+        self
     }
 
     /// Sets the first entry of the DNS search list.
@@ -156,7 +168,9 @@ impl Host {
 impl Drop for Host {
     fn drop(&mut self) {
         let _ = Command::new("umount").arg("--lazy").arg(self.path("/")).status();
-        let _ = Command::new("ip").args(["link", "delete", &self.link]).status();
+        if self.owns_link {
+            let _ = Command::new("ip").args(["link", "delete", &self.link]).status();
+        }
     }
 }
 

@@ -30,12 +30,13 @@ use sandbox::Sandbox;
 
 type Case = (&'static str, fn(&Sandbox));
 
-const CASES: [Case; 10] = [
+const CASES: [Case; 11] = [
     ("crates", |_| crates::check()),
     ("chart", |_| chart::check()),
     ("manifest", kubernetes::manifest::run),
     ("helm", kubernetes::release::run),
     ("runbooks", kubernetes::runbooks::run),
+    ("sidecar", kubernetes::sidecar::run),
     ("archive", kubernetes::archive::run),
     ("options", kubernetes::options::run),
     ("shards", kubernetes::shards::run),

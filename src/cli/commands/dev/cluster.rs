@@ -16,11 +16,12 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::announce::Elected;
+use super::app_port::AppPort;
 use super::layout::{Layout, node_id};
 use super::playground::{Playground, View};
 use super::preflight::Data;
 use super::process::{Action, Launcher, Node, ProcessState};
-use super::{DevArgs, app_port, restart};
+use super::{DevArgs, restart};
 use crate::output::{print_line, quoted};
 
 const AUTO_JOIN: &str = "--auto-join";
@@ -190,12 +191,11 @@ impl Cluster {
         }
     }
 
-    pub(super) fn serve_app_port(&self, listener: TcpListener) {
-        let nodes = self.endpoints().into_iter().map(|(id, http)| {
-            let address = self.nodes[&id].addresses[0].parse().expect("it is an IPv4 address");
-            (id, address, http)
-        });
-        app_port::spawn(listener, nodes, self.view.subscribe());
+    pub(super) fn serve_app_port(&self, listener: TcpListener) -> anyhow::Result<AppPort> {
+        let address = |node: &Node| node.addresses[0].parse().expect("it is an IPv4 address");
+        let nodes = self.nodes.iter().map(|(id, node)| (*id, address(node))).collect();
+        let has_data = self.nodes.values().any(|node| node.data != Data::Absent);
+        AppPort::spawn(listener, nodes, self.view.subscribe(), &self.launcher.security, has_data)
     }
 
     pub(super) fn playground(&self) -> Playground {

@@ -71,7 +71,7 @@ pub struct DevArgs {
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65526))]
     http_port: u16,
     /// Redis port of the first node; the other nodes use the following ports. Without shards, the
-    /// port below it, or else any free port, always leads to the leader
+    /// port below it, or else any free port, has a proxy that hides the failure of any node
     #[arg(long, env = port_variable("RAFTKV_RESP_PORT"))]
     #[arg(default_value_t = 7001, value_name = "PORT")]
     #[arg(value_parser = clap::value_parser!(u16).range(1..=65526))]
@@ -120,14 +120,13 @@ async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
     let data = Vec::from_iter(ids.iter().map(|id| Data::of(&args.data_dir.join(id.as_str()))));
     preflight::check(&args.data_dir, &data, &ports)?;
     layout.check(&args.data_dir)?;
-    // No single node leads all shards.
+    // The proxy does not support shards.
     let mut app_listener = match layout.shards {
         1 => Some(listen_preferably(Some(args.resp_port - 1), &ports).await?),
         _ => None,
     };
-    let app_address = app_listener.as_ref().map(TcpListener::local_addr).transpose()?;
     restart::listen(&sender)?;
-    let mut groups = Vec::new();
+    let (mut groups, mut app_port) = (Vec::new(), None);
     for (index, listener) in (0..).zip(listeners) {
         let launcher = Launcher {
             security: security.clone(),
@@ -141,14 +140,14 @@ async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
         group.publish();
         serve_console(listener, group.playground(), args);
         if let Some(listener) = app_listener.take() {
-            group.serve_app_port(listener);
+            app_port = Some(group.serve_app_port(listener)?);
         }
         print_line(&group);
         groups.push(group);
     }
     print_line("Ctrl-C stops all nodes.");
     send_timer_and_signals(sender);
-    Supervisor { args, layout, security, groups, app_address }.run(events).await
+    Supervisor { args, layout, security, groups, app_port }.run(events).await
 }
 
 fn serve_console(listener: TcpListener, playground: Playground, args: &DevArgs) {

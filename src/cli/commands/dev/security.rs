@@ -3,13 +3,16 @@
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use raftkv_api_client::{Access, Endpoint, Trust};
 use raftkv_config::UsersConfig;
 use raftkv_config::flags::credentials::Credentials;
 use raftkv_config::flags::users::UsersArgs;
+use raftkv_frontends::tls::Acceptor;
 use raftkv_storage::types::NodeId;
-use raftkv_tls::client;
+use raftkv_tls::{client, server};
+use rustls::ClientConfig;
 use tokio::process::Command;
 
 use crate::commands::certs;
@@ -48,6 +51,14 @@ impl Security {
     pub(super) fn endpoint(&self, url: &str) -> Endpoint {
         let endpoint: Endpoint = url.parse().expect("a loopback address is a valid endpoint");
         endpoint.with_access(self.access.clone())
+    }
+
+    /// Returns the proxy's settings for the nodes, and for its clients, who see node A's
+    /// certificate.
+    pub(super) fn proxy_tls(&self) -> anyhow::Result<Option<(Arc<ClientConfig>, Acceptor)>> {
+        let Some(dir) = &self.tls_dir else { return Ok(None) };
+        let acceptor = Acceptor::new(server::load(&dir.join("A.pem"), &dir.join("A.key"))?, false);
+        Ok(Some((client::load(&dir.join("ca.pem"), None)?, acceptor)))
     }
 
     pub(super) fn scheme(&self) -> &'static str {

@@ -1,6 +1,5 @@
 //! The main loop of `raftkv dev`: passes each event to its node's group, and stops all nodes.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -9,6 +8,7 @@ use rustix::process::Signal;
 use tokio::sync::mpsc;
 
 use super::announce::{announce, wait_until_ready};
+use super::app_port::AppPort;
 use super::cluster::Cluster;
 use super::layout::Layout;
 use super::process::{DevEvent, Node};
@@ -26,8 +26,8 @@ pub(super) struct Supervisor<'a> {
     pub(super) security: Security,
     /// One for each shard.
     pub(super) groups: Vec<Cluster>,
-    /// The address of the application port, if there is one.
-    pub(super) app_address: Option<SocketAddr>,
+    /// There is none with shards.
+    pub(super) app_port: Option<AppPort>,
 }
 
 impl Supervisor<'_> {
@@ -99,14 +99,14 @@ impl Supervisor<'_> {
         let groups: Option<Vec<_>> = self.groups.iter().map(|it| it.elected.clone()).collect();
         let Some(groups) = groups else { return false };
         let (layout, security) = (self.layout, self.security.clone());
-        let (dir, app_address) = (self.args.data_dir.clone(), self.app_address);
+        let (dir, app_port) = (self.args.data_dir.clone(), self.app_port.clone());
         tokio::spawn(async move {
             if layout.shards > 1 {
                 wait_until_ready(&groups).await;
                 // Only now is restored data known to have this layout.
                 layout.record(&dir).unwrap_or_else(|error| print_line(format!("{error:#}")));
             }
-            announce(&groups, &security, app_address).await;
+            announce(&groups, &security, app_port).await;
         });
         true
     }

@@ -4,9 +4,11 @@
 //! |---|---|
 //! | `certs` | The CA, every node's certificate, the password and the key of the backups |
 //! | `ID` | All that one node needs: `raftkv.toml`, and copies of its secrets |
+//! | `proxy` | All that a proxy needs: `proxy.toml`, and the CA's certificate |
 //! | `admin.toml` | The settings of the administrative commands, and the list of nodes |
 
 mod nodes;
+mod proxy;
 mod texts;
 
 use std::fs::{DirBuilder, OpenOptions};
@@ -25,6 +27,7 @@ use crate::tool_config::ToolConfig;
 const ADMIN: &str = "admin.toml";
 const CERTS: &str = "certs";
 const NODE_FILE: &str = "raftkv.toml";
+const PROXY_FILE: &str = "proxy.toml";
 /// The secrets that all nodes share.
 const SECRETS: [&str; 2] = ["password", "backup.key"];
 
@@ -63,7 +66,12 @@ pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
     let cluster = Cluster::plan(args, out.components().collect())?;
     let mut created = Created::default();
     write_files(&cluster, &args.nodes, &mut created)?;
+    let proxy_file = proxy::prepare(&cluster, &mut created)?;
+    let cannot_write = |path: &Path| format!("cannot write {}", path.display());
+    write_admin_file(&cluster).with_context(|| cannot_write(&cluster.out.join(ADMIN)))?;
     created.0.clear();
+    let path = cluster.proxy_dir().join(PROXY_FILE);
+    proxy_file.persist(&path).with_context(|| cannot_write(&path))?;
     cluster.warnings().iter().for_each(|it| print_note(format_args!("warning: {it}")));
     print_line(texts::next_steps(&cluster));
     Ok(())
@@ -97,10 +105,10 @@ fn write_files(
         }
         write_new(&dir.join(NODE_FILE), texts::node_file(cluster, node).as_bytes())?;
     }
-    write_admin_file(cluster).with_context(|| format!("cannot write {}", out.join(ADMIN).display()))
+    Ok(())
 }
 
-/// This is the last step, and it is atomic.
+/// This step is atomic, and makes the added nodes a part of the cluster's directory.
 fn write_admin_file(cluster: &Cluster) -> anyhow::Result<()> {
     let path = cluster.out.join(ADMIN);
     let text = match cluster.is_new() {

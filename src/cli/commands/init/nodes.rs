@@ -81,6 +81,9 @@ impl Cluster {
             cluster.endpoints.push(node.http_url());
             cluster.added.push(node);
         }
+        if cluster.is_new() {
+            check_missing(&cluster.proxy_dir())?;
+        }
         let too_many = format!("a cluster has at most {MEMBERS_MAX} nodes");
         ensure!(cluster.peers.len() <= MEMBERS_MAX, CodedError::usage(too_many));
         Ok(cluster)
@@ -99,8 +102,7 @@ impl Cluster {
         }
         let mut ids = Vec::from_iter(self.peers.iter().map(|(id, (_, port))| (*port, *id)));
         ids.sort_unstable();
-        let load = |id: NodeId| ToolConfig::load(&self.out.join(id.as_str()).join(NODE_FILE)).ok();
-        let sibling = ids.into_iter().find_map(|(_, id)| load(id));
+        let sibling = ids.into_iter().find_map(|(_, id)| self.load_file(id));
         let data_dir = sibling.as_ref().and_then(|it| it.get("data-dir"));
         let is_local = data_dir.map(|dir| Path::new(dir).starts_with(&self.out));
         ensure!(
@@ -110,6 +112,29 @@ impl Cluster {
         );
         self.is_local |= is_local == Some(true);
         Ok(sibling)
+    }
+
+    fn load_file(&self, id: NodeId) -> Option<ToolConfig> {
+        ToolConfig::load(&self.out.join(id.as_str()).join(NODE_FILE)).ok()
+    }
+
+    /// Returns the proxy's directory. A node may be named `proxy`, but no id has a `+`.
+    pub(super) fn proxy_dir(&self) -> PathBuf {
+        let is_taken = self.peers.keys().any(|id| id.as_str().eq_ignore_ascii_case("proxy"));
+        self.out.join(if is_taken { "proxy+" } else { "proxy" })
+    }
+
+    /// Returns the Redis address of a node that has its file.
+    pub(super) fn redis_url(&self, id: NodeId) -> Option<String> {
+        let (file, (host, _)) = (self.load_file(id)?, self.peers.get(&id)?);
+        let port = file.get("resp-port").and_then(|it| it.parse().ok()).unwrap_or(PORTS[0].1);
+        Some(format!("rediss://{}:{port}", url_host(host.trim_matches(['[', ']']))))
+    }
+
+    /// Returns whether the operator has set `tls-auth-clients = "yes"` in a node's file.
+    pub(super) fn requires_client_certificates(&self) -> bool {
+        let mut files = self.peers.keys().filter_map(|id| self.load_file(*id));
+        files.any(|it| it.get("tls-auth-clients").is_some_and(|it| it.eq_ignore_ascii_case("yes")))
     }
 
     /// Returns whether this run creates the cluster, instead of adding nodes to it.

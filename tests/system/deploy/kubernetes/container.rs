@@ -24,7 +24,14 @@ pub(super) struct Container {
 }
 
 impl Container {
-    pub(super) fn start(kubelet: &Kubelet<'_>, pod: &Value, spec: &Value, from: &Volumes) -> Self {
+    /// `first` is the pod's first container, if that is not this one. They share a network.
+    pub(super) fn start(
+        kubelet: &Kubelet<'_>,
+        pod: &Value,
+        spec: &Value,
+        from: &Volumes,
+        first: Option<&Self>,
+    ) -> Self {
         assert_eq!(spec["image"], concat!("raftkv:", env!("CARGO_PKG_VERSION")));
         let [namespace, name] = ["namespace", "name"].map(|key| text(&pod["metadata"][key]));
         let mut settings = kubelet.image.settings.clone();
@@ -33,7 +40,10 @@ impl Container {
         settings.user = Some(format!("{}:{}", context["runAsUser"], context["runAsGroup"]));
         add_variables(&mut settings.environment, pod, spec);
 
-        let host = Host::new(kubelet.sandbox, name, Some(&kubelet.image.layer));
+        let host = match first {
+            Some(first) => first.host.sibling(kubelet.sandbox, Some(&kubelet.image.layer)),
+            None => Host::new(kubelet.sandbox, name, Some(&kubelet.image.layer)),
+        };
         host.set_domain(&format!("{namespace}.svc.cluster.local"));
         // The host's own /tmp would stay writable beside a read-only root.
         fs::set_permissions(host.path("/tmp"), Permissions::from_mode(0o555)).unwrap();
@@ -81,7 +91,7 @@ impl Container {
     }
 
     pub(super) fn failure_threshold(&self) -> u64 {
-        self.spec["readinessProbe"]["failureThreshold"].as_u64().unwrap()
+        self.spec["readinessProbe"]["failureThreshold"].as_u64().unwrap_or(3)
     }
 
     /// Returns a shell script that runs its arguments in the container.
@@ -116,6 +126,9 @@ fn add_variables(variables: &mut Variables, pod: &Value, spec: &Value) {
                 continue;
             };
             text(&map["data"][text(&source["key"])]).to_owned()
+        } else if let Some(source) = variable["valueFrom"].get("secretKeyRef") {
+            let data = secret(namespace, text(&source["name"])).unwrap();
+            String::from_utf8(data[text(&source["key"])].clone()).unwrap()
         } else if variable["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name" {
             name.to_owned()
         } else {

@@ -21,7 +21,8 @@ const API_SERVER: &str = "kube-apiserver --etcd-servers http://127.0.0.1:2379 --
     --service-account-issuer https://127.0.0.1 --service-account-key-file accounts.key \
     --service-account-signing-key-file accounts.key";
 const CONTROLLERS: &str = "kube-controller-manager --kubeconfig kubeconfig --secure-port 0 \
-    --leader-elect=false --controllers statefulset,job,garbagecollector,serviceaccount,pvc-protection";
+    --leader-elect=false --controllers \
+    statefulset,deployment,replicaset,job,garbagecollector,serviceaccount,pvc-protection";
 
 pub(super) struct ControlPlane {
     directory: PathBuf,

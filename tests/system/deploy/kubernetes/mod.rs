@@ -13,6 +13,7 @@ mod pod;
 pub(super) mod release;
 pub(super) mod runbooks;
 pub(super) mod shards;
+pub(super) mod sidecar;
 pub(super) mod sites;
 mod volumes;
 mod workstation;

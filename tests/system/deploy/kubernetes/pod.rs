@@ -58,7 +58,8 @@ impl Pod<'_> {
         let spec = self.object["spec"].clone();
         let mut sidecars = Vec::new();
         for spec in items(&spec["initContainers"]) {
-            let mut container = Container::start(self.kubelet, &self.object, spec, &self.volumes);
+            let mut container =
+                Container::start(self.kubelet, &self.object, spec, &self.volumes, sidecars.first());
             let is_sidecar = spec["restartPolicy"] == "Always";
             while !(is_sidecar && container.passes("startupProbe")) {
                 if let Some(status) = container.process.exit_status() {
@@ -71,11 +72,12 @@ impl Pod<'_> {
             sidecars.push(container);
         }
         let [spec] = items(&spec["containers"]) else { panic!("expected one container") };
-        let mut container = Container::start(self.kubelet, &self.object, spec, &self.volumes);
+        let mut container =
+            Container::start(self.kubelet, &self.object, spec, &self.volumes, sidecars.first());
         let [namespace, name] = ["namespace", "name"].map(|it| text(&self.object["metadata"][it]));
         let entrance = self.kubelet.entrances.join(format!("{name}.{namespace}"));
         fs::write(entrance, container.entrance()).unwrap();
-        self.supervise(&mut container);
+        self.supervise(&mut container, &sidecars);
         if self.kubelet.has_case_failed.load(Ordering::Relaxed) {
             container.print_log("was running");
         }
@@ -88,7 +90,7 @@ impl Pod<'_> {
         Some(())
     }
 
-    fn supervise(&mut self, container: &mut Container) {
+    fn supervise(&mut self, container: &mut Container, sidecars: &[Container]) {
         let (mut probe_at, mut failures) = (Instant::now(), None);
         let (mut ready_since, mut restarts) = (None, 0);
         while self.poll().is_some() {
@@ -113,7 +115,7 @@ impl Pod<'_> {
             } else if failures.is_none() && !container.passes("startupProbe") {
                 // Its address stays unpublished, so a node must start before its name resolves.
                 continue;
-            } else if container.passes("readinessProbe") {
+            } else if sidecars.iter().chain([&*container]).all(|it| it.passes("readinessProbe")) {
                 failures = Some(0);
                 ready_since.get_or_insert_with(SystemTime::now);
             } else {

@@ -107,8 +107,16 @@ raftkv restore cluster.backup --config "$configuration" --replace >/dev/null 2>&
 systemctl start raftkv
 eventually backed-up redis get k
 
-step "a purge stops the node, and keeps the data"
+step "the proxy's service is off by default, serves with the files of raftkv init, and cannot read the node's key"
+expect disabled systemctl show --value --property UnitFileState raftkv-proxy
+install -D -m 640 -g raftkv-proxy -t /etc/raftkv/proxy prod/proxy/*
+systemctl enable --quiet --now raftkv-proxy
+eventually backed-up env REDISCLI_AUTH="$(<prod/certs/password)" redis-cli get k
+runuser -u raftkv-proxy -- test ! -r /etc/raftkv/node.key
+
+step "a purge stops the proxy and the node, and keeps the data"
 expect '*kept the data in /var/lib/raftkv*' dpkg --purge raftkv
 expect inactive unit ActiveState
+expect inactive systemctl show --value --property ActiveState raftkv-proxy
 test ! -e /usr/bin/raftkv -a ! -e "$configuration"
 expect raftkv stat -c %U /var/lib/raftkv/data/IDENTITY
