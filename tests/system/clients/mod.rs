@@ -1,5 +1,6 @@
 //! Client tests: real Redis [`libraries`] and [`applications`] while the leader is killed, and
-//! [`services`] in Java and Go while their own node fails.
+//! [`services`] in Java and Go while their own node fails. With `--proxy`, applications and
+//! [`workers`] connect through `raftkv proxy`, which must hide each fault of its node.
 //!
 //! ```text
 //! cargo test --test system -- clients --all
@@ -14,6 +15,7 @@ mod failover;
 pub(crate) mod language;
 mod libraries;
 mod program;
+mod proxied;
 mod services;
 mod workers;
 
@@ -42,10 +44,18 @@ fn clients() -> impl Iterator<Item = (&'static str, Language)> {
     others.chain(tls).chain(workers::tests()).chain(services)
 }
 
+fn can_use_proxy(name: &str) -> bool {
+    applications::ALL.iter().any(|it| it.name == name && it.takes_url())
+        || workers::can_use_proxy(name)
+        || services::all().any(|it| it.name == name && it.uses_proxy())
+}
+
 #[derive(Default)]
 struct Arguments {
     all: bool,
     services: bool,
+    /// Whether the clients connect through the proxy. Those that cannot are left out.
+    uses_proxy: bool,
     only: Vec<&'static str>,
     kills: usize,
     /// Whether the clients are only to be installed.
@@ -63,7 +73,8 @@ impl Arguments {
         let is_short = !self.is_explicit() && name == SHORT;
         let is_service = services::all().any(|service| service.name == name);
         let is_in_group = if is_service { self.services } else { self.all };
-        is_in_group || is_short || self.only.contains(&name)
+        let is_possible = !self.uses_proxy || can_use_proxy(name);
+        is_possible && (is_in_group || is_short || self.only.contains(&name))
     }
 }
 
@@ -73,6 +84,7 @@ usage: cargo test --test system -- clients [OPTIONS]
   --all                 test every library and application, except the services
   --services            test every service; needs a JDK, Maven, Go and HAProxy
   --only NAME           test this client (repeatable)
+  --proxy               connect through raftkv proxy, and stop, kill and pause each node
   --kills N             kill the leader N times (default 3; 1 in the short form)
   --install             only download and build the selected clients
   --verbose             print more detail
@@ -88,6 +100,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--all" => arguments.all = true,
             "--services" => arguments.services = true,
             "--only" => arguments.only.push(words.choice(&word, &names)?),
+            "--proxy" => arguments.uses_proxy = true,
             "--kills" => arguments.kills = usize::try_from(words.number(&word)?).unwrap(),
             "--install" => arguments.installs = true,
             "--verbose" => arguments.is_verbose = true,
@@ -95,8 +108,11 @@ fn arguments() -> Result<Option<Arguments>, String> {
             _ => {}
         }
     }
-    if arguments.installs && !arguments.is_explicit() {
-        return Err(words.error("--install needs --all, --services or --only"));
+    if (arguments.installs || arguments.uses_proxy) && !arguments.is_explicit() {
+        return Err(words.error("--install and --proxy need --all, --services or --only"));
+    }
+    if let Some(name) = arguments.only.iter().find(|name| !arguments.wants(name)) {
+        return Err(words.error(&format!("{name} cannot use the proxy")));
     }
     if arguments.kills == 0 {
         arguments.kills = if arguments.is_explicit() { 3 } else { 1 };
@@ -123,7 +139,7 @@ pub(crate) fn main() -> ExitCode {
             failures.extend(test_libraries(&arguments));
             failures.extend(test_applications(&arguments));
             failures.extend(services::test(|name| arguments.wants(name), arguments.is_verbose));
-            failures.extend(workers::test(|name| arguments.wants(name)));
+            failures.extend(workers::test(|name| arguments.wants(name), arguments.uses_proxy));
             if arguments.wants(tls::NAME) {
                 failures.extend(test_tls());
             }
@@ -151,7 +167,9 @@ fn test_applications(arguments: &Arguments) -> Vec<String> {
         println!("\n{}", applications::TABLE_HEAD);
     }
     let mut failures = Vec::new();
-    for routing in applications::ROUTINGS {
+    let routings =
+        if arguments.uses_proxy { &[applications::PROXY] } else { applications::ROUTINGS };
+    for routing in routings {
         let mut groups = BTreeMap::<_, Vec<_>>::new();
         for application in wanted.iter().filter(|it| it.routings.contains(routing)) {
             let is_apart = application.is_rest && *routing == "redirect";

@@ -5,13 +5,16 @@
 //! fault, the same process must run jobs again. [`ON_REDIS`] checks the table of expectations
 //! against a real Redis, which is restarted and then stopped for 30 s.
 //!
+//! Through the proxy, every worker must outlive each fault of each node, run as many jobs as it was
+//! given, and log no error.
+//!
 //! A program reads lines with a number of jobs to add, and prints `executed NANOSECONDS` for each
 //! job that its worker has run. It exits when its worker does.
 
 use std::path::Path;
 use std::process::Command;
 use std::thread::{scope, sleep};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use raftkv_test_support::process::client::Resp;
 use raftkv_test_support::process::redis::{self, Redis};
@@ -20,6 +23,7 @@ use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, free_port,
 use super::failure_of;
 use super::language::Language::{self, JavaScript, Python, PythonArq};
 use super::program::{Log, Program, now};
+use super::proxied::{self, Fault};
 
 /// The name of the test that runs all workers on Redis.
 const ON_REDIS: &str = "workers-on-redis";
@@ -30,6 +34,10 @@ const REDIS_RESTART: Duration = Duration::from_secs(2);
 const BACKLOG: usize = 300;
 /// The jobs that a busy worker must run after a fault: more than it may have fetched before.
 const BUSY_JOBS: usize = 10;
+/// The jobs that a busy worker gets before each fault behind the proxy.
+const PROXIED_BACKLOG: usize = 10;
+/// In lower case, the words by which a log shows that a library has noticed a fault.
+const COMPLAINTS: [&str; 5] = ["error", "exception", "traceback", "retry", "reconnect"];
 /// Celery 5.7 exits with this error, on Redis too, if it loses its connection while it has
 /// prefetched jobs and waits for the reply to BRPOP.
 const CELERY_CRASH: &str =
@@ -82,12 +90,17 @@ pub(super) fn tests() -> impl Iterator<Item = (&'static str, Language)> {
     ALL.iter().map(|worker| (worker.test, worker.language)).chain(on_redis)
 }
 
+pub(super) fn can_use_proxy(test: &str) -> bool {
+    ALL.iter().any(|worker| worker.test == test)
+}
+
 /// Runs the wanted tests at once, because they mostly wait. Returns their failures.
-pub(super) fn test(is_wanted: impl Fn(&str) -> bool) -> Vec<String> {
+pub(super) fn test(is_wanted: impl Fn(&str) -> bool, uses_proxy: bool) -> Vec<String> {
     let wanted = Vec::from_iter(ALL.iter().filter(|worker| is_wanted(worker.test)));
+    let run = if uses_proxy { through_proxy } else { on_raftkv };
     scope(|scope| {
         let on_redis = is_wanted(ON_REDIS).then(|| scope.spawn(|| failure_of(ON_REDIS, on_redis)));
-        let failure = (!wanted.is_empty()).then(|| failure_of("workers", || on_raftkv(&wanted)));
+        let failure = (!wanted.is_empty()).then(|| failure_of("workers", || run(&wanted)));
         [failure, on_redis.map(|it| it.join().unwrap())].into_iter().flatten().flatten().collect()
     })
 }
@@ -118,6 +131,42 @@ fn on_raftkv(wanted: &[&'static Worker]) -> Result<(), String> {
     workers.finish()
 }
 
+fn through_proxy(wanted: &[&'static Worker]) -> Result<(), String> {
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
+    let proxy = cluster.proxy(&[]);
+    let mut workers = Workers::spawn(wanted, proxy.address.port(), cluster.dir());
+    workers.add_jobs(1, 1);
+    workers.wait_for_backlog(0)?;
+    for fault in Fault::ALL {
+        for at in 0..cluster.nodes.len() {
+            proxied::move_to(&cluster, at, &proxy);
+            workers.add_jobs(0, PROXIED_BACKLOG);
+            workers.wait_for_backlog(PROXIED_BACKLOG - 1)?;
+            fault.inject(&mut cluster.nodes[at]);
+            workers.add_jobs(1, 1);
+            workers.wait_for_backlog(0)?;
+            fault.heal(&mut cluster, at);
+        }
+    }
+    // A repeated job would be in the queue before these.
+    workers.add_jobs(1, 1);
+    workers.wait_for_backlog(0)?;
+    for (worker, program) in &mut workers.running {
+        let has_extra = |log: &Executions| log.times.len() > log.added;
+        if program.read_until(Instant::now() + Duration::from_millis(500), has_extra)? {
+            return Err(program.failure("has run a job twice"));
+        }
+        let output = format!("{}{}", program.log.other_lines, program.stderr()).to_lowercase();
+        if COMPLAINTS.iter().any(|word| output.contains(word)) {
+            return Err(
+                program.failure(&format!("has logged an error\n{}", program.log.other_lines))
+            );
+        }
+        println!("{} has run {} jobs through the proxy", worker.name, program.log.added);
+    }
+    proxied::check(&proxy)
+}
+
 fn on_redis() -> Result<(), String> {
     let launch = |dir, port| {
         let command = Command::new(redis::program(redis::SYSTEM, "redis-server"));
@@ -143,13 +192,21 @@ fn on_redis() -> Result<(), String> {
     if failures.is_empty() { Ok(()) } else { Err(failures.join("\n")) }
 }
 
-/// The times at which a worker has run its jobs.
 #[derive(Default)]
-struct Executions(Vec<u64>);
+struct Executions {
+    /// The times at which a worker has run its jobs.
+    times: Vec<u64>,
+    /// The number of jobs from [`Workers::add_jobs`].
+    added: usize,
+    other_lines: String,
+}
 
 impl Log for Executions {
     fn record(&mut self, line: &str) {
-        self.0.extend(line.strip_prefix("executed ").map(|nanos| nanos.parse::<u64>().unwrap()));
+        match line.strip_prefix("executed ") {
+            Some(nanos) => self.times.push(nanos.parse().unwrap()),
+            None => self.other_lines.extend([line, "\n"]),
+        }
     }
 }
 
@@ -162,26 +219,45 @@ struct Workers {
 
 impl Workers {
     fn start(wanted: &[&'static Worker], port: u16, dir: &Path) -> Self {
+        let mut workers = Self::spawn(wanted, port, dir);
+        workers.check("its start");
+        workers
+    }
+
+    fn spawn(wanted: &[&'static Worker], port: u16, dir: &Path) -> Self {
         let start = |&worker: &&'static Worker| {
             let mut command = worker.language.command(worker.program);
             command.env("REDIS_URL", format!("redis://127.0.0.1:{port}/{}", database(worker)));
             (worker, Program::start(worker.name, command, dir))
         };
-        let mut workers =
-            Self { running: wanted.iter().map(start).collect(), port, failures: vec![] };
-        workers.check("its start");
-        workers
+        Self { running: wanted.iter().map(start).collect(), port, failures: vec![] }
+    }
+
+    /// Gives each idle and each busy worker so many jobs.
+    fn add_jobs(&mut self, idle: usize, busy: usize) {
+        for (worker, program) in &mut self.running {
+            let jobs = if worker.is_busy { busy } else { idle };
+            program.log.added += jobs;
+            if jobs > 0 {
+                program.send_line(&jobs.to_string());
+            }
+        }
+    }
+
+    /// Waits until no worker has more than so many jobs left.
+    fn wait_for_backlog(&mut self, jobs: usize) -> Result<(), String> {
+        let is_reached = |log: &Executions| log.times.len() + jobs >= log.added;
+        self.running.iter_mut().try_for_each(|(_, program)| program.wait_until(is_reached))
     }
 
     /// Gives each worker new jobs, and removes those that do not run them.
     fn check(&mut self, after: &str) {
         let since = now();
-        for (worker, program) in &self.running {
-            program.send_line(&if worker.is_busy { BACKLOG } else { 1 }.to_string());
-        }
+        self.add_jobs(1, BACKLOG);
         self.running.retain_mut(|(worker, program)| {
             let jobs = if worker.is_busy { BUSY_JOBS } else { 1 };
-            let has_run = |log: &Executions| log.0.iter().filter(|at| **at > since).count() >= jobs;
+            let has_run =
+                |log: &Executions| log.times.iter().filter(|at| **at > since).count() >= jobs;
             let Err(failure) = program.wait_until(has_run) else {
                 println!("{} runs jobs after {after}", worker.name);
                 return true;

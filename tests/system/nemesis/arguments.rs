@@ -21,6 +21,7 @@ usage: cargo test --test system -- nemesis [OPTIONS]
   --forward             start the nodes with --routing forward
   --scripts             send a third of the RESP operations as Lua scripts
   --membership          also add, promote and remove nodes, and transfer leadership
+  --proxy               connect through raftkv proxy, which must hide every fault
   --verbose             print every step
 ";
 
@@ -44,6 +45,8 @@ pub(crate) struct Arguments {
     pub(crate) uses_scripts: bool,
     /// Whether the members change during the faults.
     pub(crate) changes_members: bool,
+    /// Whether RESP clients connect through `raftkv proxy`.
+    pub(crate) uses_proxies: bool,
     /// Whether every step is printed.
     pub(crate) is_verbose: bool,
 }
@@ -62,7 +65,7 @@ impl Arguments {
         if self.operations > 0 {
             words += &format!(" --operations {}", self.operations);
         }
-        if self.faults != Fault::ALL {
+        if self.faults != default_faults(self.uses_proxies) {
             words += &format!(" --faults {}", names(&self.faults, ","));
         }
         if self.forwards {
@@ -74,8 +77,29 @@ impl Arguments {
         if self.changes_members {
             words += " --membership";
         }
+        if self.uses_proxies {
+            words += " --proxy";
+        }
         command_line::replay_command("nemesis", &words)
     }
+
+    fn check(&self) -> Result<(), &'static str> {
+        if !(3..=9).contains(&self.nodes) {
+            return Err("--nodes must be between 3 and 9");
+        }
+        // Clients identify a node by one letter.
+        if !(1..=26).contains(&(usize::from(self.shards) * self.nodes)) {
+            return Err("--shards must be at least 1, with at most 26 nodes in all");
+        }
+        if self.shards > 1 && (self.forwards || self.changes_members || self.uses_proxies) {
+            return Err("--shards excludes --forward, --membership and --proxy");
+        }
+        Ok(())
+    }
+}
+
+fn default_faults(uses_proxies: bool) -> Vec<Fault> {
+    Fault::ALL.into_iter().filter(|fault| !(uses_proxies && fault.is_of_majority())).collect()
 }
 
 fn names(faults: &[Fault], separator: &str) -> String {
@@ -91,10 +115,11 @@ pub(crate) fn parse() -> Result<Option<Arguments>, String> {
         operations: 0,
         seed: 1,
         network: Wanted::Auto,
-        faults: Fault::ALL.to_vec(),
+        faults: Vec::new(),
         forwards: false,
         uses_scripts: false,
         changes_members: false,
+        uses_proxies: false,
         is_verbose: false,
     };
     // Without options, the suite runs beside other tests and possibly without root, so it defaults
@@ -130,21 +155,16 @@ pub(crate) fn parse() -> Result<Option<Arguments>, String> {
             "--forward" => arguments.forwards = true,
             "--scripts" => arguments.uses_scripts = true,
             "--membership" => arguments.changes_members = true,
+            "--proxy" => arguments.uses_proxies = true,
             "--verbose" => arguments.is_verbose = true,
             word if !words.libtest_argument(word)? => return Ok(None),
             _ => continue,
         }
         is_asked = true;
     }
-    if !(3..=9).contains(&arguments.nodes) {
-        return Err(words.error("--nodes must be between 3 and 9"));
-    }
-    // Clients identify a node by one letter.
-    if !(1..=26).contains(&(usize::from(arguments.shards) * arguments.nodes)) {
-        return Err(words.error("--shards must be at least 1, with at most 26 nodes in all"));
-    }
-    if arguments.shards > 1 && (arguments.forwards || arguments.changes_members) {
-        return Err(words.error("--shards excludes --forward and --membership"));
+    arguments.check().map_err(|reason| words.error(reason))?;
+    if arguments.faults.is_empty() {
+        arguments.faults = default_faults(arguments.uses_proxies);
     }
     arguments.network = network.unwrap_or(if is_asked { Wanted::Auto } else { Wanted::Proxy });
     Ok(Some(arguments))

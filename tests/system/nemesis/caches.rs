@@ -5,6 +5,9 @@
 //! it in one of several ways, and changes it again. A later linearizable read on the tracking
 //! connection must then find the invalidation delivered, unless the connection is closed. No client
 //! flushes, so an invalidation of all keys is always wrong.
+//!
+//! Through a proxy, the connection must stay open. REDIRECT is left out, because it cannot move. A
+//! move invalidates all keys of a BCAST client.
 
 use std::fmt;
 use std::thread::{JoinHandle, sleep};
@@ -134,6 +137,7 @@ struct Cache {
     /// The connection that receives the invalidations, with REDIRECT.
     target: Option<Resp>,
     options: &'static str,
+    may_lose_all_keys: bool,
     key: String,
     is_invalidated: bool,
 }
@@ -149,7 +153,11 @@ impl Cache {
         while replies.len() < commands.split(';').count() {
             match resp.receive().map_err(|_| End::Lost)? {
                 Value::Push(parts) if parts[1] == Value::Null => {
-                    return Err(End::Violation("all keys were invalidated without a flush".into()));
+                    if !self.may_lose_all_keys {
+                        let what = "all keys were invalidated without a flush";
+                        return Err(End::Violation(what.into()));
+                    }
+                    self.is_invalidated = true;
                 }
                 // Only the closing of the target breaks the redirection.
                 Value::Push(parts) if parts[0].text() != Some("invalidate") => {
@@ -207,20 +215,25 @@ impl Client {
             sleep(self.places.scaled(PAUSE));
             let Some(mut cache) = self.connect() else { continue };
             let steps = (0..STEPS_PER_CONNECTION).try_for_each(|_| self.step(&mut cache));
-            if let Err(End::Violation(what)) = steps {
-                return Err(format!("caches: TRACKING ON{}, {}: {what}", cache.options, cache.key));
-            }
+            let what = match steps {
+                Err(End::Violation(what)) => what,
+                Err(End::Lost) if self.places.has_proxies() => "the connection is lost".into(),
+                _ => continue,
+            };
+            return Err(format!("caches: TRACKING ON{}, {}: {what}", cache.options, cache.key));
         }
         Ok(self.counts)
     }
 
     fn connect(&mut self) -> Option<Cache> {
-        let address = self.places.resp[self.random.pick(&self.places.members())];
+        let slot = self.random.pick(&self.places.members());
         let open = || {
-            let mut resp = Resp::connect_within(address, READER_TIMEOUT).ok()?;
+            let mut resp = self.places.connect_resp(slot, READER_TIMEOUT).ok()?;
             resp.call(&["HELLO", "3"]).is_ok_and(|reply| !reply.is_error()).then_some(resp)
         };
-        let (options, resp) = (self.random.pick(&OPTIONS), open()?);
+        let has_proxies = self.places.has_proxies();
+        let options = self.random.pick(&OPTIONS[..OPTIONS.len() - usize::from(has_proxies)]);
+        let resp = open()?;
         let (mut target, mut argument) = (None, String::new());
         if options == " REDIRECT" {
             let Ok(Value::Integer(id)) = target.insert(open()?).call(&["CLIENT", "ID"]) else {
@@ -231,7 +244,9 @@ impl Client {
             argument = format!(" {}", self.prefix);
         }
         let key = self.prefix.clone();
-        let mut cache = Cache { resp, target, options, key, is_invalidated: false };
+        let may_lose_all_keys = has_proxies && options == " BCAST PREFIX";
+        let mut cache =
+            Cache { resp, target, options, may_lose_all_keys, key, is_invalidated: false };
         let commands = format!("READONLY;CLIENT TRACKING ON{options}{argument}");
         let replies = cache.ask(&commands, false).ok()?;
         (!replies[1].is_error()).then_some(cache)
@@ -286,8 +301,8 @@ impl Client {
 
     /// Sets a key, and returns whether that was acknowledged. If not, drops the connection.
     fn try_write(&mut self, key: &str, value: &str) -> bool {
-        let address = self.places.resp[self.random.pick(&self.places.members())];
-        let connect = || Resp::connect_within(address, WRITER_TIMEOUT).ok();
+        let slot = self.random.pick(&self.places.members());
+        let connect = || self.places.connect_resp(slot, WRITER_TIMEOUT).ok();
         self.writer = self.writer.take().or_else(connect);
         self.writer.take_if(|writer| !writer.call(&["SET", key, value]).is_ok_and(is_ok));
         self.writer.is_some()

@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::slots::Shard;
 use raftkv_test_support::process::Cluster;
 
 use super::places::Places;
-use super::record::Shared;
+use super::record::{Protocol, Shared};
 
 /// How soon writes must succeed once the group's faults are healed.
 pub(crate) const RECOVERY: Duration = Duration::from_secs(10);
@@ -35,14 +35,15 @@ impl Group {
         (0..shards).map(group).collect()
     }
 
-    /// Waits until writes have succeeded in both protocols after `since`.
+    /// Waits until writes have succeeded in each protocol of the history after `since`.
     pub(crate) fn wait_for_writes(&self, since: Instant, occasion: &str) -> Result<(), String> {
         let limit = self.places.scaled(RECOVERY);
-        while !self.record.lock().works_since(since) {
+        let works = |by| self.record.lock().works_since(since, by);
+        while !(works(Protocol::Resp) && (self.places.has_proxies() || works(Protocol::Http))) {
             if since.elapsed() > limit {
                 let nodes = &self.slots;
                 return Err(format!(
-                    "no writes by RESP and HTTP on nodes {nodes:?} for {limit:?} {occasion}"
+                    "no writes by RESP or none by HTTP on nodes {nodes:?} for {limit:?} {occasion}"
                 ));
             }
             std::thread::sleep(Duration::from_millis(5));

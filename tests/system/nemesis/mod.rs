@@ -2,7 +2,7 @@
 //! faults.
 //!
 //! ```text
-//! cargo test --test system -- nemesis --minutes 5 [--forward] [--scripts] [--membership]
+//! cargo test --test system -- nemesis --minutes 5 [--forward] [--scripts] [--membership] [--proxy]
 //! ```
 //!
 //! A run consists of rounds. In each, RESP and HTTP clients write unique values while a sequence of
@@ -15,6 +15,10 @@
 //!
 //! With `--shards`, each shard has its own clients, watchers and history. A fault affects one shard
 //! or all nodes, and each round ends with one whole shard down, while the others must serve.
+//!
+//! With `--proxy`, all clients of the history use RESP through `raftkv proxy`, and no single fault
+//! stops a majority. Every operation must then succeed, and no connection may close. Further clients
+//! check transactions, blocking commands and subscriptions.
 
 mod arguments;
 mod caches;
@@ -26,9 +30,11 @@ mod links;
 mod members;
 mod places;
 mod plan;
+mod proxies;
 mod record;
 mod retries;
 mod run;
+mod sessions;
 mod watch;
 
 pub(crate) fn main() -> std::process::ExitCode {

@@ -1,5 +1,6 @@
 //! Service discovery for the nemesis clients: the address of each slot, and which hold members.
 
+use std::io;
 use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -7,10 +8,11 @@ use std::time::Duration;
 
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_test_support::process::Port;
-use raftkv_test_support::process::client::Http;
+use raftkv_test_support::process::client::{Http, Resp};
 use raftkv_test_support::random::Random;
 
 use super::links::Links;
+use super::proxies::REPLY_TIMEOUT;
 
 /// Addresses by slot. Clones share the list of members.
 #[derive(Clone, Debug)]
@@ -18,6 +20,8 @@ pub(crate) struct Places {
     pub(crate) grpc: Vec<SocketAddr>,
     pub(crate) http: Vec<SocketAddr>,
     pub(crate) resp: Vec<SocketAddr>,
+    /// The addresses of the proxies. If there are any, RESP clients use only them.
+    pub(crate) proxies: Vec<SocketAddr>,
     /// The shard of the members, in a sharded deployment.
     pub(crate) shard: Option<Shard>,
     members: Arc<Mutex<Vec<usize>>>,
@@ -31,6 +35,7 @@ impl Places {
             grpc,
             http,
             resp,
+            proxies: Vec::new(),
             shard: None,
             members: Arc::new(Mutex::new((0..founders).collect())),
         }
@@ -69,6 +74,19 @@ impl Places {
     ) -> Option<(usize, Http)> {
         let slot = random.pick(&self.members());
         Some((slot, Http::connect_within(self.http[slot], timeout).ok()?))
+    }
+
+    pub(crate) fn has_proxies(&self) -> bool {
+        !self.proxies.is_empty()
+    }
+
+    /// Connects to the RESP port of a slot. With proxies, the slot only selects one of them, and the
+    /// client waits for as long as that does.
+    pub(crate) fn connect_resp(&self, slot: usize, timeout: Duration) -> io::Result<Resp> {
+        match slot.checked_rem(self.proxies.len()) {
+            Some(at) => Resp::connect_within(self.proxies[at], REPLY_TIMEOUT),
+            None => Resp::connect_within(self.resp[slot], timeout),
+        }
     }
 
     pub(crate) fn add_member(&self, slot: usize) {

@@ -153,6 +153,11 @@ impl Fault {
         )
     }
 
+    /// Returns whether the fault stops the processes of a majority.
+    pub(crate) fn is_of_majority(self) -> bool {
+        matches!(self, Self::KillMajority | Self::KillAll | Self::PauseMajority)
+    }
+
     /// Returns the range of its duration, in milliseconds.
     fn lasts(self) -> std::ops::Range<u64> {
         match self {

@@ -176,9 +176,9 @@ impl Record {
         self.wrong.clone()
     }
 
-    /// Returns whether a write has succeeded in each protocol after `since`.
-    pub(crate) fn works_since(&self, since: Instant) -> bool {
-        self.written.iter().all(|written| written.is_some_and(|at| at > since))
+    /// Returns whether a write has succeeded in a protocol after `since`.
+    pub(crate) fn works_since(&self, since: Instant, by: Protocol) -> bool {
+        self.written[by as usize].is_some_and(|at| at > since)
     }
 
     /// Records how long the cluster took to accept writes again.

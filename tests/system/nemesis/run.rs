@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use raftkv_test_support::command_line;
 use raftkv_test_support::process::generator::Generator;
+use raftkv_test_support::process::proxy::Proxy;
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::shim::Shim;
 use raftkv_test_support::process::{DEFAULT_TIMEOUT, FORWARD, Port};
@@ -20,8 +21,10 @@ use super::links;
 use super::members::{Members, SPARE_SLOTS};
 use super::places::Places;
 use super::plan::{self, Fault};
+use super::proxies;
 use super::record::Figures;
 use super::retries::{self, RetryingWriters};
+use super::sessions::{self, Sessions};
 use super::watch::{self, Watchers};
 
 /// The approximate length of a round's fault phase.
@@ -41,10 +44,12 @@ struct Run {
     arguments: Arguments,
     start: Instant,
     groups: Vec<Group>,
+    proxies: Vec<Proxy>,
     round: u64,
     faults: BTreeMap<Fault, u64>,
     retries: retries::Counts,
     caches: caches::Counts,
+    sessions: sessions::Counts,
     watches: watch::Counts,
     term: u64,
     progress: Instant,
@@ -88,7 +93,9 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         links.describe(),
         arguments.faults.len()
     );
-    let places = Places::new(&*links, slots, founders);
+    let mut places = Places::new(&*links, slots, founders);
+    let proxies = if arguments.uses_proxies { proxies::start(&places) } else { Vec::new() };
+    places.proxies = proxies.iter().map(|proxy| proxy.address).collect();
     // `Nemesis` drops the cluster before the network, also on a failure.
     let mut nemesis = Nemesis::new(cluster, links, shim, Members::new(places.clone(), flags));
     let start = Instant::now();
@@ -96,18 +103,23 @@ fn run(arguments: &Arguments) -> Result<(), String> {
         arguments: arguments.clone(),
         start,
         groups: Group::all(&places, arguments.shards, start),
+        proxies,
         round: 1,
         faults: BTreeMap::new(),
         retries: retries::Counts::default(),
         caches: caches::Counts::default(),
+        sessions: sessions::Counts::default(),
         watches: watch::Counts::default(),
         term: 0,
         progress: start,
     };
     let result = run.rounds(&mut nemesis);
     result.map_err(|message| {
-        let logs = nemesis.cluster.keep().display();
-        format!("{message}\nlogs and data of all nodes: {logs}")
+        let dir = nemesis.cluster.keep();
+        for (number, proxy) in run.proxies.iter().enumerate() {
+            std::fs::write(dir.join(format!("proxy-{number}.log")), proxy.log()).unwrap();
+        }
+        format!("{message}\nlogs and data of all nodes: {}", dir.display())
     })
 }
 
@@ -126,6 +138,10 @@ impl Run {
                 return Err("no membership change completed".into());
             }
             println!("completed membership actions: {:?}", nemesis.members.counts);
+        }
+        if self.arguments.uses_proxies {
+            println!("sessions: {}", self.sessions);
+            proxies::check(&self.proxies)?;
         }
         self.report(&figures, self.terms(nemesis).saturating_sub(term_before));
         if figures.undecided * 100 > figures.keys {
@@ -188,15 +204,18 @@ impl Run {
             record.lock().begin_round();
             let watchers = Watchers::start(seed, round, places, record)?;
             let caches = CachingClients::start(seed, round, places, record);
-            checks.push((watchers, RetryingWriters::start(seed, round, places, record), caches));
+            let writers = RetryingWriters::start(seed, round, places, record);
+            let sessions = places.has_proxies().then(|| Sessions::start(round, places, record));
+            checks.push((watchers, writers, caches, sessions.transpose()?));
             clients.push(clients::start(&self.arguments, round, places, record));
         }
         let result = self.inject_faults(nemesis, length);
         clients.into_iter().for_each(Generator::stop);
         result?;
-        for (group, (watchers, writers, caches)) in self.groups.iter().zip(checks) {
+        for (group, (watchers, writers, caches, sessions)) in self.groups.iter().zip(checks) {
             group.record.lock().wrong().map_or(Ok(()), Err)?;
             caches.finish(&mut self.caches)?;
+            sessions.map_or(Ok(()), |sessions| sessions.finish(&mut self.sessions))?;
             writers.finish(&mut self.retries)?;
             let read = read_all(&group.places, &group.record, Instant::now() + READING)?;
             group.record.lock().check(&read)?;
@@ -235,6 +254,10 @@ impl Run {
                 wrong.is_none()
             });
             wrong.take().map_or(Ok(()), Err)?;
+            // Otherwise a series of faults could add up to an outage that no proxy hides.
+            if self.arguments.uses_proxies {
+                self.wait_for_writes(nemesis)?;
+            }
         }
         self.wait_for_writes(nemesis)?;
         if self.groups.len() > 1 {

@@ -1,8 +1,8 @@
 //! Redis compatibility tests: the Tcl test suite of Redis 7.0.15 or 8.0.2, run against a single
-//! node or through a forwarding follower.
+//! node, through a forwarding follower, or through the proxy.
 //!
 //! ```text
-//! cargo test --test system -- redis_suite --all [--redis8] [--resp3] [--forward] [--jobs 2]
+//! cargo test --test system -- redis_suite --all [--redis8] [--resp3] [--forward | --proxy]
 //! cargo test --test system -- redis_suite --file unit/type/hash
 //! ```
 //!
@@ -32,6 +32,7 @@ use raftkv_test_support::command_line::{self, Parser};
 use known::Known;
 use report::{Report, Test, Verdict};
 use run::Runner;
+use servers::Route;
 use source::{Protocol, REDIS_7, REDIS_8, Source};
 
 /// The suite's files that cover features of raftkv, and whether the short form runs each. The
@@ -85,7 +86,7 @@ struct Arguments {
     is_redis8: bool,
     /// Whether all connections are to speak RESP3.
     in_resp3: bool,
-    is_forwarded: bool,
+    route: Route,
     /// The number of files that run in parallel, each against its own cluster.
     jobs: usize,
     /// Whether the output of the suite is shown.
@@ -113,6 +114,7 @@ usage: cargo test --test system -- redis_suite [OPTIONS]
   --redis8              run the tests of Redis 8.0, not those of 7.0
   --resp3               use RESP3 on all connections
   --forward             connect to a follower of three nodes with --routing forward
+  --proxy               connect to raftkv proxy in front of a single node
   --jobs N              run N files in parallel (default 1; at most 8 are active)
   --source DIR          use this Redis source tree instead of downloading one
   --verbose             print the suite's output
@@ -129,7 +131,8 @@ fn arguments() -> Result<Option<Arguments>, String> {
             "--source" => arguments.source = Some(words.value(&word)?.into()),
             "--redis8" => arguments.is_redis8 = true,
             "--resp3" => arguments.in_resp3 = true,
-            "--forward" => arguments.is_forwarded = true,
+            "--forward" => arguments.route = Route::Follower,
+            "--proxy" => arguments.route = Route::Proxy,
             "--jobs" => arguments.jobs = words.number(&word)?.clamp(1, 100) as usize,
             "--verbose" => arguments.is_verbose = true,
             word if !words.libtest_argument(word)? => return Ok(None),
@@ -153,17 +156,18 @@ pub(crate) fn main() -> ExitCode {
 }
 
 fn run(source: Source, arguments: &Arguments) -> ExitCode {
-    let Arguments { in_resp3, is_forwarded, is_verbose, .. } = *arguments;
+    let Arguments { in_resp3, route, is_verbose, .. } = *arguments;
     let mut lists = vec![include_str!("skip.txt"), include_str!("skip_scripting.txt")];
     lists.extend([include_str!("skip_acl.txt"), include_str!("skip_diagnosis.txt")]);
     lists.extend(in_resp3.then_some(include_str!("skip_resp3.txt")));
-    lists.extend(is_forwarded.then_some(include_str!("skip_forward.txt")));
+    lists.extend((route == Route::Follower).then_some(include_str!("skip_forward.txt")));
+    lists.extend((route == Route::Proxy).then_some(include_str!("skip_proxy.txt")));
     let mut known = Known::read(&lists).unwrap();
     if arguments.is_redis8 {
         known.amend(Known::read(&[include_str!("skip_redis8.txt")]).unwrap());
     }
     let protocol = if in_resp3 { Protocol::Resp3 } else { Protocol::Resp2 };
-    let runner = Runner { source, protocol, is_forwarded, is_verbose };
+    let runner = Runner { source, protocol, route, is_verbose };
     let mut failures = Vec::new();
     let mut listed = Vec::new();
     let mut seen = BTreeSet::new();

@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process_group, wa
 
 use super::known::Known;
 use super::report::{End, Report, Verdict};
-use super::servers::Servers;
+use super::servers::{Route, Servers};
 use super::source::{Protocol, Source};
 
 /// The timeout for a test without output. Some tests make 60,000 writes with one sync each, on a
@@ -35,8 +35,7 @@ const OPTIONS: [&str; 4] = ["--ignore-encoding", "--ignore-digest", "--durable",
 pub(crate) struct Runner {
     pub(crate) source: Source,
     pub(crate) protocol: Protocol,
-    /// Whether the suite connects to a forwarding follower of three nodes, not to a single node.
-    pub(crate) is_forwarded: bool,
+    pub(crate) route: Route,
     /// Whether the output of the suite is shown.
     pub(crate) is_verbose: bool,
 }
@@ -69,7 +68,7 @@ fn run(runner: &Runner, file: &str, skipped: &[&str]) -> Report {
     let protocol_option = runner.source.link_into(dir.path(), runner.protocol);
     let skip_file = dir.path().join("skip.txt");
     std::fs::write(&skip_file, skipped.join("\n")).unwrap();
-    let servers = Servers::start(runner.is_forwarded);
+    let servers = Servers::start(runner.route);
     let mut command = Command::new("tclsh");
     command.arg("tests/test_helper.tcl").args(["--host", "127.0.0.1"]).args(OPTIONS);
     command.args(["--port", &servers.first_port.to_string()]).args(["--tags", TAGS]);
@@ -89,7 +88,14 @@ fn run(runner: &Runner, file: &str, skipped: &[&str]) -> Report {
         let tail: String = tail.into_iter().rev().map(|line| format!("{line}\n")).collect();
         report.push("the suite's final output", Verdict::Failed(tail));
     }
-    for node in servers.finish().iter().flat_map(|cluster| &cluster.nodes) {
+    let servers = servers.finish();
+    for proxy in servers.iter().filter_map(|server| server.proxy.as_ref()) {
+        let log = proxy.log();
+        if log.contains("panicked") || http_get(proxy.http, "/livez").is_err() {
+            report.push("the proxy is not running", Verdict::Failed(log));
+        }
+    }
+    for node in servers.iter().flat_map(|server| &server.cluster.nodes) {
         let log = node.log();
         if log.contains("panicked") || http_get(node.http, "/livez").is_err() {
             report.push(&format!("node {} is not running", node.id), Verdict::Failed(log));

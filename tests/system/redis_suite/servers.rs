@@ -8,25 +8,43 @@ use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::thread::JoinHandle;
 
 use raftkv_storage::keyspace::FeatureLevel;
+use raftkv_test_support::process::proxy::Proxy;
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, Node, wait_for};
+
+/// The server to which the suite connects.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Route {
+    /// A single node.
+    #[default]
+    Node,
+    /// A forwarding follower of three nodes.
+    Follower,
+    /// A proxy in front of a single node.
+    Proxy,
+}
+
+pub(super) struct Server {
+    pub(super) proxy: Option<Proxy>,
+    pub(super) cluster: Cluster,
+}
 
 pub(super) struct Servers {
     /// The RESP port of the first cluster.
     pub(super) first_port: u16,
     pub(super) control_port: u16,
-    clusters: JoinHandle<Vec<Cluster>>,
+    clusters: JoinHandle<Vec<Server>>,
 }
 
 impl Servers {
-    pub(super) fn start(is_forwarded: bool) -> Self {
+    pub(super) fn start(route: Route) -> Self {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let control_port = listener.local_addr().unwrap().port();
-        let (first, first_port) = start_cluster(is_forwarded, "");
+        let (first, first_port) = start_cluster(route, "");
         let clusters = std::thread::spawn(move || {
             let mut clusters = vec![first];
             for stream in listener.incoming().map(Result::unwrap) {
                 let Some(Ok(acl_file)) = BufReader::new(&stream).lines().next() else { break };
-                let (cluster, port) = start_cluster(is_forwarded, &acl_file);
+                let (cluster, port) = start_cluster(route, &acl_file);
                 clusters.push(cluster);
                 writeln!(&stream, "{port}").unwrap();
             }
@@ -36,18 +54,18 @@ impl Servers {
     }
 
     /// Stops taking requests, and returns the running clusters.
-    pub(super) fn finish(self) -> Vec<Cluster> {
+    pub(super) fn finish(self) -> Vec<Server> {
         // A connection without a request ends the thread, unless it has panicked.
         let _ = TcpStream::connect((Ipv4Addr::LOCALHOST, self.control_port));
         self.clusters.join().unwrap()
     }
 }
 
-/// Returns a new cluster, and the port of its only node or of a forwarding follower.
-fn start_cluster(is_forwarded: bool, acl_file: &str) -> (Cluster, u16) {
-    let (size, mut flags, role) = match is_forwarded {
-        true => (3, vec![FORWARD], "follower"),
-        false => (1, vec![DEFAULT_TIMEOUT], "leader"),
+/// Returns a new cluster, and the port to test.
+fn start_cluster(route: Route, acl_file: &str) -> (Server, u16) {
+    let (size, mut flags, role) = match route {
+        Route::Follower => (3, vec![FORWARD], "follower"),
+        Route::Node | Route::Proxy => (1, vec![DEFAULT_TIMEOUT], "leader"),
     };
     // Redis aborts no script, and one in its tests can exceed our default limit on a busy machine.
     flags.push("--script-time-limit-ms=120000");
@@ -56,7 +74,9 @@ fn start_cluster(is_forwarded: bool, acl_file: &str) -> (Cluster, u16) {
     }
     let cluster = Cluster::start(size, &flags);
     let port = wait_for(role, || cluster.nodes.iter().find(|node| is_ready_as(node, role))).resp;
-    (cluster, port)
+    let proxy = (route == Route::Proxy).then(|| cluster.proxy(&[]));
+    let port = proxy.as_ref().map_or(port, |proxy| proxy.address.port());
+    (Server { proxy, cluster }, port)
 }
 
 /// Returns whether a node has this role and has applied the latest feature level.

@@ -7,6 +7,8 @@
 //! Each keeps a window of acknowledged jobs whose results it has not collected, so every kill falls
 //! within some jobs. Every job must run exactly once and return its result. No library may raise or
 //! log an error, except that Sentinel clients lose their connection to the killed node.
+//!
+//! Those that take a URL also run through the proxy, while each node is stopped, killed and paused.
 
 mod counters;
 pub(super) mod full_queue;
@@ -16,11 +18,13 @@ pub(super) mod reshard;
 pub(super) mod shards;
 pub(super) mod tls;
 
+use raftkv_test_support::process::proxy::Proxy;
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, Node};
 
 use super::failover::{leader_other_than, restart};
 use super::language::Language::{self, JavaScript, Python, PythonSearch, Ruby};
 use super::program::{Program, now};
+use super::proxied::{self, Fault};
 use journal::Journal;
 
 /// Jobs that each application must complete before each kill, and again before the restart.
@@ -32,7 +36,7 @@ pub(super) struct Application {
     program: &'static str,
     /// Whether a worker executes the jobs. Otherwise a job is a write that is read back.
     has_worker: bool,
-    /// The values of `--routing` in which it follows a failover.
+    /// The values of `--routing` in which it follows a failover, and [`PROXY`] if it can use that.
     pub(super) routings: &'static [&'static str],
     /// Whether it is a REST client. Its node must survive in redirect mode too, so it needs a
     /// cluster of its own.
@@ -41,7 +45,15 @@ pub(super) struct Application {
     pub(super) flags: &'static [&'static str],
 }
 
+impl Application {
+    pub(super) fn takes_url(&self) -> bool {
+        self.routings.contains(&PROXY)
+    }
+}
+
 pub(super) const ROUTINGS: &[&str] = &["forward", "redirect"];
+/// In place of a routing mode: the proxy, in front of nodes in redirect mode.
+pub(super) const PROXY: &str = "proxy";
 
 pub(super) const ALL: [Application; 18] = [
     by_url("bullmq", JavaScript, "bullmq.mjs"),
@@ -73,7 +85,7 @@ const fn by_url(name: &'static str, language: Language, program: &'static str) -
         language,
         program,
         has_worker: true,
-        routings: &["forward"],
+        routings: &["forward", PROXY],
         is_rest: false,
         flags: &[],
     }
@@ -103,7 +115,7 @@ pub(super) fn run(
 ) -> Result<(), String> {
     // In redirect mode, a leader that is deposed rather than killed answers its pending writes with
     // TIMEOUT, except those of REST clients. That cluster must therefore have no other elections.
-    let forwards = routing == "forward" || applications.iter().all(|it| it.is_rest);
+    let forwards = routing != "redirect" || applications.iter().all(|it| it.is_rest);
     let flags: &[&str] = match routing {
         "forward" => &[FORWARD, DEFAULT_TIMEOUT],
         _ if forwards => &[DEFAULT_TIMEOUT],
@@ -114,9 +126,11 @@ pub(super) fn run(
         cluster.nodes.iter_mut().map(Node::add_sentinel).map(|port| port.to_string()).collect();
     cluster.start_all();
     let follower = (cluster.settle() + 1) % 3;
+    let proxy = (routing == PROXY).then(|| cluster.proxy(&[]));
+    let port = proxy.as_ref().map_or(cluster.nodes[follower].resp, |proxy| proxy.address.port());
     let start = |application: &&Application| {
         let mut command = application.language.command(application.program);
-        let url = format!("redis://127.0.0.1:{}", cluster.nodes[follower].resp);
+        let url = format!("redis://127.0.0.1:{port}");
         command.env("REDIS_URL", &url).env("REDIS_OM_URL", &url);
         let http = cluster.nodes[follower].http;
         command.env("UPSTASH_REDIS_REST_URL", format!("http://127.0.0.1:{http}/upstash"));
@@ -129,16 +143,10 @@ pub(super) fn run(
     };
     let mut programs: Vec<Program<Journal>> = applications.iter().map(start).collect();
 
-    let mut kill_times = Vec::new();
-    for _ in 0..kills {
-        wait_for_jobs(&mut programs)?;
-        let leader =
-            if forwards { leader_other_than(&cluster, follower) } else { cluster.leader() };
-        cluster.nodes[leader].kill();
-        kill_times.push(now());
-        wait_for_jobs(&mut programs)?;
-        restart(&mut cluster, leader);
-    }
+    let kill_times = match &proxy {
+        Some(proxy) => fail_each_leader(&mut cluster, proxy, &mut programs)?,
+        None => kill_leaders(&mut cluster, kills, forwards.then_some(follower), &mut programs)?,
+    };
 
     programs.iter_mut().for_each(Program::request_stop);
     for (application, program) in applications.iter().zip(&mut programs) {
@@ -146,6 +154,46 @@ pub(super) fn run(
     }
     cluster.assert_converged();
     Ok(())
+}
+
+/// Kills leaders other than the node that is `spared`, and returns the times of the kills.
+fn kill_leaders(
+    cluster: &mut Cluster,
+    kills: usize,
+    spared: Option<usize>,
+    programs: &mut [Program<Journal>],
+) -> Result<Vec<u64>, String> {
+    let mut times = Vec::new();
+    for _ in 0..kills {
+        wait_for_jobs(programs)?;
+        let leader = spared.map_or_else(|| cluster.leader(), |it| leader_other_than(cluster, it));
+        cluster.nodes[leader].kill();
+        times.push(now());
+        wait_for_jobs(programs)?;
+        restart(cluster, leader);
+    }
+    Ok(times)
+}
+
+/// Gives each node each fault while it serves the proxy, and returns the times of the faults.
+fn fail_each_leader(
+    cluster: &mut Cluster,
+    proxy: &Proxy,
+    programs: &mut [Program<Journal>],
+) -> Result<Vec<u64>, String> {
+    let mut times = Vec::new();
+    for fault in Fault::ALL {
+        for at in 0..cluster.nodes.len() {
+            proxied::move_to(cluster, at, proxy);
+            wait_for_jobs(programs)?;
+            fault.inject(&mut cluster.nodes[at]);
+            times.push(now());
+            wait_for_jobs(programs)?;
+            fault.heal(cluster, at);
+        }
+    }
+    wait_for_jobs(programs)?;
+    proxied::check(proxy).map(|()| times)
 }
 
 /// Waits until every application has submitted and completed [`JOBS`] new jobs.

@@ -32,16 +32,4 @@ impl Balancer {
         wait_for("HAProxy", || Resp::connect(port).ok());
         Self { port, _process: process }
     }
-
-    /// Returns the node to which connections go at present.
-    pub(super) fn node(&self, cluster: &Cluster) -> usize {
-        wait_for("the balancer to reach a node", || {
-            let info = Resp::connect(self.port).ok()?.call(&["INFO", "server"]).ok()?;
-            let info = info.to_string();
-            cluster
-                .nodes
-                .iter()
-                .position(|node| info.contains(&format!("tcp_port:{}\r", node.resp)))
-        })
-    }
 }

@@ -2,7 +2,7 @@
 //!
 //! | Fault | Errors, and lost pub/sub messages | Repeats, and ended or skipping stream consumers |
 //! |---|---|---|
-//! | The service keeps its connections | No | No |
+//! | The service keeps its connections, as the proxy always lets it | No | No |
 //! | Its connections close in an orderly way | Yes | No |
 //! | Its node is killed or paused | Yes | Yes |
 //!

@@ -22,6 +22,8 @@ const THREADS: usize = 3;
 enum Connection {
     /// A standalone client, with a load balancer in front of nodes in forward mode.
     Balancer,
+    /// A standalone client, with `raftkv proxy` in front of nodes in redirect mode.
+    Proxy,
     /// A Sentinel client, with nodes in forward mode.
     Sentinel,
     /// A Sentinel client, with nodes in redirect mode.
@@ -31,8 +33,9 @@ enum Connection {
 }
 
 impl Connection {
+    /// Returns whether any node that the service reaches accepts writes.
     fn forwards(self) -> bool {
-        matches!(self, Self::Balancer | Self::Sentinel)
+        matches!(self, Self::Balancer | Self::Proxy | Self::Sentinel)
     }
 }
 
@@ -43,11 +46,18 @@ pub(super) struct Service {
     connection: Connection,
 }
 
+impl Service {
+    pub(super) fn uses_proxy(&self) -> bool {
+        self.connection == Connection::Proxy
+    }
+}
+
 /// Returns a library's service for each kind of connection.
 macro_rules! services {
     ($library:literal, $language:expr, $program:literal) => {
         [
             (concat!($library, "-balancer"), Connection::Balancer),
+            (concat!($library, "-proxy"), Connection::Proxy),
             (concat!($library, "-sentinel"), Connection::Sentinel),
             (concat!($library, "-sentinel-redirect"), Connection::SentinelRedirect),
             (concat!($library, "-cluster"), Connection::Cluster),

@@ -2,15 +2,17 @@
 
 use std::time::{Duration, Instant};
 
-use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, Node, wait_until};
+use raftkv_test_support::process::proxy::Proxy;
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, Node};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, waitid};
 
 use super::balancer::Balancer;
 use super::check::{Checker, Effect, Period};
 use super::history::{History, Kind};
 use super::{Connection, Service};
-use crate::clients::failover::restart;
+use crate::clients::failover::{node_behind, restart, transfer_leadership};
 use crate::clients::program::{Program, now};
+use crate::clients::proxied::{self, Fault};
 
 /// Operations that each workload must complete after each step of a fault.
 const OPERATIONS: usize = 3;
@@ -34,6 +36,7 @@ struct Run {
     connection: Connection,
     program: Program<History>,
     balancer: Option<Balancer>,
+    proxy: Option<Proxy>,
     cluster: Cluster,
     periods: Vec<Period>,
     /// When the service was last moved to new locks.
@@ -80,10 +83,14 @@ impl Run {
     fn start(service: &Service) -> Self {
         let connection = service.connection;
         // In redirect mode, an election that the test did not plan would leave writes unknown.
-        let flags: &[&str] = if connection.forwards() { &[FORWARD, DEFAULT_TIMEOUT] } else { &[] };
+        let flags: &[&str] = match connection {
+            Connection::Proxy => &[DEFAULT_TIMEOUT],
+            _ if connection.forwards() => &[FORWARD, DEFAULT_TIMEOUT],
+            _ => &[],
+        };
         let mut cluster = Cluster::stopped(3, flags);
         let (kind, mut ports): (_, Vec<u16>) = match connection {
-            Connection::Balancer => ("address", Vec::new()),
+            Connection::Balancer | Connection::Proxy => ("address", Vec::new()),
             Connection::Cluster => ("cluster", cluster.nodes.iter().map(|it| it.resp).collect()),
             Connection::Sentinel | Connection::SentinelRedirect => {
                 ("sentinel", cluster.nodes.iter_mut().map(Node::add_sentinel).collect())
@@ -94,18 +101,25 @@ impl Run {
         cluster.nodes.iter().for_each(|node| node.wait_for_readiness(true));
         let balancer = (connection == Connection::Balancer).then(|| Balancer::start(&cluster));
         ports.extend(balancer.as_ref().map(|balancer| balancer.port));
+        let proxy = service.uses_proxy().then(|| cluster.proxy(&[]));
+        ports.extend(proxy.as_ref().map(|proxy| proxy.address.port()));
         let addresses: Vec<String> = ports.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let mut command = service.language.command(service.program);
         command.env("CONNECTION", kind).env("ADDRESSES", addresses.join(","));
         let program = Program::start(service.name, command, cluster.dir());
         let periods = vec![Period { fault: "start", nanos: 0..u64::MAX, effect: Effect::None }];
-        Self { connection, program, balancer, cluster, periods, round_start: 0 }
+        Self { connection, program, balancer, proxy, cluster, periods, round_start: 0 }
     }
 
     fn inject_faults(&mut self) -> Result<(), String> {
         // The first operation follows the last declaration of a workload.
         self.program.wait_until(|history| !history.operations.is_empty())?;
         self.wait_for_progress()?;
+        if let Some(proxy) = self.proxy.take() {
+            let result = self.fail_each_leader(&proxy);
+            self.proxy = Some(proxy);
+            return result;
+        }
         self.hand_over()?;
         if self.connection == Connection::Balancer {
             self.kill_other_leader()?;
@@ -113,6 +127,22 @@ impl Run {
         self.restart_each_node()?;
         self.kill_own_node()?;
         self.pause_own_node()
+    }
+
+    /// No fault may have an effect on a service behind the proxy.
+    fn fail_each_leader(&mut self, proxy: &Proxy) -> Result<(), String> {
+        for fault in Fault::ALL {
+            self.begin(fault.name(), now(), Effect::None);
+            for at in 0..3 {
+                proxied::move_to(&self.cluster, at, proxy);
+                self.wait_for_progress()?;
+                fault.inject(&mut self.cluster.nodes[at]);
+                self.wait_for_progress()?;
+                fault.heal(&mut self.cluster, at);
+                self.wait_for_progress()?;
+            }
+        }
+        proxied::check(proxy).map_err(|reason| self.program.failure(&reason))
     }
 
     /// Makes each node the leader once.
@@ -197,16 +227,13 @@ impl Run {
     /// Returns the node that gets the service's writes.
     fn own_node(&self) -> usize {
         match &self.balancer {
-            Some(balancer) => balancer.node(&self.cluster),
+            Some(balancer) => node_behind(balancer.port, &self.cluster),
             None => self.cluster.leader(),
         }
     }
 
     fn transfer_leadership(&self, to: usize) {
-        let node = &self.cluster.nodes[to];
-        wait_until("the transfer of leadership", || {
-            node.leads() || node.cli(&["cluster", "transfer-leader", &node.id]).is_ok()
-        });
+        transfer_leadership(&self.cluster.nodes[to]);
     }
 
     fn start_again(&mut self, at: usize) {

@@ -4,6 +4,7 @@
 //! They also try the nodes of other shards, which must refuse or redirect to the owner.
 //! In forward mode the others stay with any node that serves them.
 //! Every operation is recorded as done, not done or unknown; a lost connection means unknown.
+//! Through proxies, all clients use RESP, and any outcome but done fails the run.
 
 mod http;
 mod resp;
@@ -83,7 +84,7 @@ pub(crate) fn start(
         // Open connections by node, which a client may return to.
         let (mut resp, mut http) = (BTreeMap::new(), BTreeMap::new());
         move |_| {
-            let (told, is_well) = if number < RESP {
+            let (told, is_well) = if number < RESP || client.places.has_proxies() {
                 client.send_resp(&mut resp)
             } else {
                 client.send_http(&mut http)
@@ -146,6 +147,9 @@ impl Client {
 
     /// Records how an operation ended, and returns whether it was done.
     fn end(&mut self, id: OpId, key: u32, op: &Op, outcome: Outcome, by: Protocol) -> bool {
+        if self.places.has_proxies() && !matches!(outcome, Outcome::Done(_)) {
+            self.is_wrong(&format!("the outcome of {op:?} of key {key} is {outcome:?}"));
+        }
         let mut record = self.record.lock();
         record.writes.add(&workload::name(key), op, &outcome);
         match outcome {
@@ -169,11 +173,13 @@ impl Client {
         let target = self.target;
         let connection = connections
             .remove(&target)
-            .map_or_else(|| Resp::connect_within(self.places.resp[target], self.timeout()), Ok);
+            .map_or_else(|| self.places.connect_resp(target, self.timeout()), Ok);
         let Ok(mut connection) = connection else { return (None, false) };
         let (told, is_well, is_open) = self.pipeline(&mut connection);
         if is_open {
             connections.insert(target, connection);
+        } else if self.places.has_proxies() {
+            self.is_wrong("its connection to the proxy has closed");
         }
         (told, is_well)
     }
@@ -207,6 +213,9 @@ impl Client {
             let outcome = match &reply {
                 Ok(reply) => {
                     told = told.or(self.moved_to(reply));
+                    if self.places.has_proxies() && reply.is_error() {
+                        self.is_wrong(&format!("{reply} through the proxy"));
+                    }
                     resp::read(op, reply).unwrap_or_else(|| {
                         self.is_wrong(&format!("{reply:?} in answer to {op:?} of key {key}"));
                         Outcome::Unknown
