@@ -1,5 +1,6 @@
-//! Adversity benchmark: latency, errors and lost writes during maintenance and faults, beside Redis
-//! with Sentinel. With `--soak`, raftkv alone repeats the phases, and its resources must level off.
+//! Adversity benchmark: latency, errors and lost writes during maintenance and faults, through
+//! `raftkv proxy` and with Sentinel discovery, beside Redis with Sentinel. With `--soak`, raftkv
+//! alone repeats the phases, and its resources must level off.
 //!
 //! See `cargo bench --bench adversity -- --help`, and the method in `benches/README.md`.
 
@@ -42,8 +43,8 @@ struct Options {
     /// Repeat the phases on raftkv alone for this time, such as 2h, and watch its resources
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     soak: Option<Duration>,
-    /// Spread raftkv's clients over all nodes, as a load balancer would, instead of using Sentinel
-    /// discovery. --soak always does
+    /// In raftkv's run without the proxy, spread the clients over all nodes, as a load balancer
+    /// would, instead of using Sentinel discovery. --soak always does
     #[arg(long)]
     spread: bool,
     /// Use short phases, for a quick trial

@@ -21,6 +21,7 @@ mod compare {
     pub(crate) mod instructions;
     pub(crate) mod options;
     pub(crate) mod plot;
+    pub(crate) mod proxy;
     pub(crate) mod reshard;
     pub(crate) mod shards;
     pub(crate) mod sites;
@@ -36,8 +37,8 @@ use crate::common::Fallible;
 use crate::common::machine::describe;
 use crate::compare::options::{Options, Part};
 use crate::compare::{
-    cache, commands, documents, etcd, fan_out, headline, instructions, reshard, shards, sites,
-    sweep, variants, wakeup,
+    cache, commands, documents, etcd, fan_out, headline, instructions, proxy, reshard, shards,
+    sites, sweep, variants, wakeup,
 };
 
 fn main() -> Fallible<()> {
@@ -56,6 +57,7 @@ fn main() -> Fallible<()> {
         Part::Instructions => instructions::compare(),
         Part::IoThreads => variants::io_threads(options),
         Part::Forward => variants::forward(options),
+        Part::Proxy => proxy::compare(options),
         Part::Acl => variants::acl(options),
         Part::Tls => variants::tls(options),
         Part::Archive => variants::archive(options),

@@ -74,6 +74,8 @@ impl Discovery {
 #[derive(Clone)]
 pub(crate) struct Route {
     pub(crate) servers: [SocketAddr; SERVERS],
+    /// If set, all connections go to this proxy. Discovery then only selects the network delay.
+    pub(crate) proxy: Option<SocketAddr>,
     /// Without discovery, each connection goes to a random server.
     pub(crate) discovery: Option<Arc<Discovery>>,
     pub(crate) network_delays: NetworkDelays,
@@ -87,10 +89,12 @@ impl Route {
     }
 
     fn is_demoted(&self, server: usize) -> bool {
-        self.primary().is_some_and(|primary| primary != server)
+        self.proxy.is_none() && self.primary().is_some_and(|primary| primary != server)
     }
 
     fn cross_network(&self, server: usize) {
+        // The proxy moves its connections to the primary.
+        let server = self.proxy.and_then(|_| self.primary()).unwrap_or(server);
         let round_trip = self.network_delays.lock().unwrap()[server];
         sleep(round_trip / 2);
     }
@@ -141,7 +145,8 @@ impl Client {
             Some(open) if !route.is_demoted(open.0) => open,
             _ => {
                 let server = route.primary().unwrap_or_else(|| self.random.below(SERVERS));
-                let stream = TcpStream::connect_timeout(&route.servers[server], route.timeout)?;
+                let address = route.proxy.unwrap_or(route.servers[server]);
+                let stream = TcpStream::connect_timeout(&address, route.timeout)?;
                 stream.set_nodelay(true)?;
                 stream.set_write_timeout(Some(route.timeout))?;
                 stream.set_read_timeout(Some(POLL_INTERVAL))?;

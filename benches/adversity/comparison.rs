@@ -1,15 +1,19 @@
-//! One pass through the phases on raftkv and then on Redis, and its table.
+//! Three passes through the phases, and their table: raftkv through its proxy, raftkv without it,
+//! and Redis.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
+
+use raftkv_test_support::process::proxy::Proxy;
 
 use super::client::{Discovery, Route};
 use super::machines::{BASE, Machines, SERVERS};
 use super::phases::{Operator, Phase, Servers};
 use super::plot;
 use super::raftkv::Raftkv;
-use super::record::{COLUMNS, Record};
+use super::record::{COLUMNS, Record, Samples};
 use super::redis::{QUORUM, Redis, SENTINEL_SETTINGS, SETTINGS};
 use super::workload::{Settings, Workload};
 use crate::Options;
@@ -20,11 +24,28 @@ use crate::common::report::{ROOT, publish, rounded};
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
 const WARM_UP: Duration = Duration::from_secs(2);
 
+/// How the clients of a pass reach the servers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Entry {
+    Proxy(SocketAddr),
+    Sentinel,
+    RandomServer,
+}
+
 /// The results of one system.
 pub(crate) struct Pass {
     pub(crate) name: String,
     pub(crate) record: Record,
     pub(crate) end: Instant,
+}
+
+impl Pass {
+    fn without_violations(self) -> Fallible<Self> {
+        match self.record.violations {
+            0 => Ok(self),
+            count => Err(format!("{count} violations of an invariant").into()),
+        }
+    }
 }
 
 pub(crate) fn run(options: &Options) -> Fallible<()> {
@@ -34,15 +55,26 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
     let machines = Machines::new()?;
 
     let mut raftkv = Raftkv::launch(&machines)?;
-    let ours = measure("raftkv", &mut raftkv, &machines, settings, options, options.spread);
-    let ours = ours.and_then(|pass| match pass.record.violations {
-        0 => Ok(pass),
-        count => Err(format!("{count} violations of an invariant").into()),
-    });
-    let ours = raftkv.keep_on_error(ours)?;
+    let proxy = Proxy::ready(&raftkv.addresses().servers, &[]);
+    let entry = Entry::Proxy(proxy.address);
+    let proxied =
+        measure("raftkv with its proxy", &mut raftkv, &machines, settings, options, entry);
+    println!("The proxy's log:\n{}", proxy.log());
+    let proxied = raftkv.keep_on_error(proxied.and_then(Pass::without_violations))?;
+    drop((proxy, raftkv));
+
+    let mut raftkv = Raftkv::launch(&machines)?;
+    let (name, entry) = match options.spread {
+        true => ("raftkv with clients on all nodes", Entry::RandomServer),
+        false => ("raftkv with Sentinel discovery", Entry::Sentinel),
+    };
+    let direct = measure(name, &mut raftkv, &machines, settings, options, entry);
+    let direct = raftkv.keep_on_error(direct.and_then(Pass::without_violations))?;
     drop(raftkv);
+
     let mut redis = Redis::launch(&machines)?;
-    let passes = [ours, measure(&redis_name, &mut redis, &machines, settings, options, false)?];
+    let theirs = measure(&redis_name, &mut redis, &machines, settings, options, Entry::Sentinel)?;
+    let passes = [proxied, direct, theirs];
 
     let (text, svg) = (report(&passes, settings)?, plot::svg(&passes)?);
     println!("\n{text}");
@@ -51,10 +83,14 @@ pub(crate) fn run(options: &Options) -> Fallible<()> {
     }
     if options.publish {
         fs::write(format!("{ROOT}/docs/reference/adversity.svg"), svg)?;
-        let image = "![Latency over time, through all phases](adversity.svg)";
+        let image =
+            "![Latency, errors and lost writes over time, through all phases](adversity.svg)";
         publish("docs/reference/performance.md", "adversity", &format!("{text}\n{image}\n"))?;
     }
-    Ok(())
+    match &passes[0].record.error_reasons {
+        reasons if reasons.is_empty() => Ok(()),
+        reasons => Err(format!("the proxy's clients had errors: {reasons:?}").into()),
+    }
 }
 
 fn measure(
@@ -63,13 +99,14 @@ fn measure(
     machines: &Machines,
     settings: Settings,
     options: &Options,
-    spreads_clients: bool,
+    entry: Entry,
 ) -> Fallible<Pass> {
     println!("\n{name}");
     let (mut leader, addresses) = (servers.await_health()?, servers.addresses());
     let route = Route {
         servers: addresses.servers,
-        discovery: (!spreads_clients).then(|| Discovery::start(addresses, leader)),
+        proxy: if let Entry::Proxy(address) = entry { Some(address) } else { None },
+        discovery: (entry != Entry::RandomServer).then(|| Discovery::start(addresses, leader)),
         network_delays: machines.network_delays.clone(),
         timeout: CLIENT_TIMEOUT,
     };
@@ -80,7 +117,7 @@ fn measure(
     leader = servers.await_health()?;
 
     let mut workload = Workload::start(&route, settings);
-    workload.record().samples = Some(Vec::new());
+    workload.record().samples = Some(Samples::default());
     sleep(WARM_UP);
     let mut operator =
         Operator { servers, machines, time_scale: options.time_scale(), spared: None };
@@ -100,11 +137,12 @@ fn measure(
     Ok(Pass { name: name.to_owned(), record, end })
 }
 
-fn report([ours, redis]: &[Pass; 2], settings: Settings) -> Fallible<String> {
+fn report(passes: &[Pass; 3], settings: Settings) -> Fallible<String> {
     let mut lines = vec![format!("| Phase | System | {COLUMNS} |\n|---|---|{}", "--:|".repeat(7))];
     for phase in Phase::ALL {
-        let [first, second] = [ours, redis].map(|pass| pass.record.phases[&phase].cells());
-        lines.push(format!("| {} | raftkv | {first} |\n| | Redis | {second} |", phase.name()));
+        let [proxied, direct, redis] = passes.each_ref().map(|it| it.record.phases[&phase].cells());
+        lines.push(format!("| {} | raftkv proxy | {proxied} |", phase.name()));
+        lines.push(format!("| | raftkv | {direct} |\n| | Redis | {redis} |"));
     }
     let list = |settings: &[[&str; 2]]| {
         let item = |[name, value]: &[&str; 2]| match *value {
@@ -126,7 +164,7 @@ fn report([ours, redis]: &[Pass; 2], settings: Settings) -> Fallible<String> {
         rounded(settings.keys as f64),
         BASE.sync.as_millis(),
         BASE.round_trip.as_millis(),
-        redis.name,
+        passes[2].name,
         list(&SETTINGS),
         list(&SENTINEL_SETTINGS),
     ))

@@ -17,7 +17,7 @@ const PRINTED_MAX: u64 = 10;
 pub(crate) const COLUMNS: &str =
     "p50 ms | p99 ms | p99.9 ms | Maximum ms | Errors | Lost writes | Lock violations";
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Violation {
     LostWrite,
     Lock,
@@ -58,6 +58,16 @@ impl Tally {
     }
 }
 
+/// The single events of a run, for its plot.
+#[derive(Clone, Default)]
+pub(crate) struct Samples {
+    /// Each request's due time and its latency in milliseconds.
+    pub(crate) latencies: Vec<(Instant, f64)>,
+    /// The due times of the requests with a failed attempt.
+    pub(crate) errors: Vec<Instant>,
+    pub(crate) violations: Vec<(Instant, Violation)>,
+}
+
 #[derive(Clone, Default)]
 pub(crate) struct Record {
     /// The latest phases, oldest first.
@@ -65,8 +75,8 @@ pub(crate) struct Record {
     pub(crate) phases: BTreeMap<Phase, Tally>,
     /// The requests of all phases since the caller last took this tally.
     pub(crate) recent: Tally,
-    /// Each request's due time and its latency in milliseconds, if they are to be kept.
-    pub(crate) samples: Option<Vec<(Instant, f64)>>,
+    /// `None` if samples are not to be kept.
+    pub(crate) samples: Option<Samples>,
     pub(crate) error_reasons: BTreeMap<String, u64>,
     pub(crate) violations: u64,
     /// The successful checks of each invariant, which show that the workload exercises it.
@@ -90,7 +100,8 @@ impl Record {
             tally.errors += u64::from(error.is_some());
         }
         if let Some(samples) = &mut self.samples {
-            samples.push((due, latency.as_secs_f64() * 1e3));
+            samples.latencies.push((due, latency.as_secs_f64() * 1e3));
+            samples.errors.extend(error.is_some().then_some(due));
         }
         if let Some(reason) = error {
             *self.error_reasons.entry(reason).or_default() += 1;
@@ -108,6 +119,9 @@ impl Record {
             Violation::LostWrite => tally.lost_writes += 1,
             Violation::Lock => tally.lock_violations += 1,
         }
+        if let Some(samples) = &mut self.samples {
+            samples.violations.push((time, violation));
+        }
         self.violations += 1;
         if self.violations <= PRINTED_MAX {
             println!("violation in the phase \"{}\": {text}", phase.name());
@@ -118,7 +132,7 @@ impl Record {
         format!("passed checks: {:?}; errors: {:?}", self.checks, self.error_reasons)
     }
 
-    fn phase_at(&self, time: Instant) -> Option<Phase> {
+    pub(crate) fn phase_at(&self, time: Instant) -> Option<Phase> {
         self.starts.iter().rev().find(|(start, _)| *start <= time).map(|(_, phase)| *phase)
     }
 }

@@ -75,7 +75,8 @@ fn soak(
 ) -> Fallible<()> {
     raftkv.await_health()?;
     let (servers, network_delays) = (raftkv.addresses().servers, machines.network_delays.clone());
-    let route = Route { servers, discovery: None, network_delays, timeout: CLIENT_TIMEOUT };
+    let route =
+        Route { servers, proxy: None, discovery: None, network_delays, timeout: CLIENT_TIMEOUT };
     let (rate, keys) = (options.rate(), options.keys());
     let settings = Settings { rate, keys, session_bytes: SESSION_BYTES, reconnects: Some(20) };
     settings.preload(&route)?;

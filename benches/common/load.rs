@@ -90,6 +90,8 @@ pub(crate) struct Figures {
     pub(crate) total: f64,
     /// Raft log entries per operation. Only the headline measures them.
     pub(crate) log_entries: f64,
+    /// A proxy's CPU time per operation. Only the comparison of proxies measures it.
+    pub(crate) proxy_cpu_us: f64,
 }
 
 /// The CPU times at the start of a measurement.

@@ -68,7 +68,11 @@ impl Row {
     }
 
     pub(crate) fn ratio(&self, peer: usize, figure: Figure) -> f64 {
-        let rounds = self.runs[0].iter().zip(&self.runs[peer]);
+        self.ratio_between(0, peer, figure)
+    }
+
+    pub(crate) fn ratio_between(&self, dividend: usize, divisor: usize, figure: Figure) -> f64 {
+        let rounds = self.runs[dividend].iter().zip(&self.runs[divisor]);
         median(rounds.map(|(first, other)| figure(first) / figure(other)))
     }
 

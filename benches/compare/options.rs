@@ -101,6 +101,8 @@ pub(crate) enum Part {
     IoThreads,
     /// A forwarding follower against the leader
     Forward,
+    /// raftkv proxy against HAProxy, no proxy and RAFTKV_OTHER_PROGRAM, if set; needs HAProxy
+    Proxy,
     /// A restricted user against none
     Acl,
     /// TLS against plaintext
