@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bytes::BytesMut;
 use raftkv_storage::keyspace::command::{Access, lookup};
-use raftkv_storage::proxy_protocol::put_command;
+use raftkv_storage::keyspace::proxy_protocol::put_command;
 
 use crate::values::strings;
 

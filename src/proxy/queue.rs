@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, BytesMut};
 use raftkv_storage::keyspace::command::{Spec, lookup};
-use raftkv_storage::proxy_protocol::SessionState;
+use raftkv_storage::keyspace::proxy_protocol::SessionState;
 
 /// A request ends before it exceeds this size, which is that of a node's batch.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -40,11 +40,21 @@ pub(crate) struct Command {
     pub(crate) may_write: bool,
     /// False if it acts on one node, or has an effect that no record covers.
     pub(crate) is_repeatable: bool,
+    /// Whether it reports the subscribers of the cluster, as PUBSUB does.
+    pub(crate) counts_subscribers: bool,
 }
 
 impl Command {
     fn new(bytes: usize, words: &[&[u8]]) -> Self {
-        let unknown = Self { bytes, kind: Kind::Alone, may_write: true, is_repeatable: false };
+        // A newer node may know the command, and records it like any write. Libraries also send
+        // unknown commands to find out what the server supports.
+        let unknown = Self {
+            bytes,
+            kind: Kind::Alone,
+            may_write: true,
+            is_repeatable: true,
+            counts_subscribers: false,
+        };
         let Some((spec, args)) =
             words.split_first().and_then(|(it, args)| Some((lookup(it)?, args)))
         else {
@@ -53,11 +63,12 @@ impl Command {
         if !spec.is_session() {
             let waits = spec.accepts(args.len()) && spec.block_timeout_ms(args).is_some();
             let kind = if waits { Kind::Waiting } else { Kind::Data };
-            return Self { bytes, kind, may_write: spec.is_write(), is_repeatable: true };
+            return Self { kind, may_write: spec.is_write(), ..unknown };
         }
         let resolved = args.first().and_then(|name| spec.subcommand(name)).unwrap_or(spec);
         let (kind, is_repeatable) = (session_kind(spec), is_repeatable(resolved));
-        Self { bytes, kind, may_write: spec.name == "exec", is_repeatable }
+        let (may_write, counts_subscribers) = (spec.name == "exec", spec.name == "pubsub");
+        Self { bytes, kind, may_write, is_repeatable, counts_subscribers }
     }
 }
 
@@ -130,6 +141,7 @@ impl Queue {
             whole.bytes += next.bytes;
             whole.may_write |= next.may_write;
             whole.is_repeatable &= next.is_repeatable;
+            whole.counts_subscribers |= next.counts_subscribers;
             (group.commands, last) = (group.commands + 1, next.kind);
         }
         Some(group)

@@ -1,11 +1,11 @@
 //! What the proxy knows of a client's session, to repeat it on another node.
 //!
-//! The node describes most of the state itself. The proxy adds the login, the subscriptions, and the
-//! commands of an open transaction. After a move, the new node describes the result, and that must
-//! equal the last description. So a mistake here disconnects a client, and never misleads it.
+//! The node describes most of the state itself. The proxy adds the login, the subscriptions, and
+//! the commands of an open transaction. After a move, the new node describes the result, and that
+//! must equal the last description. So a mistake here disconnects a client, and never misleads it.
 
 use bytes::BytesMut;
-use raftkv_storage::proxy_protocol::{Header, SessionState, put_command};
+use raftkv_storage::keyspace::proxy_protocol::{Header, SessionState, put_command};
 
 use crate::cache::CachedKeys;
 use crate::queue::{Command, Kind};

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
-use raftkv_storage::proxy_protocol::{MessagePosition, put_command};
+use raftkv_storage::keyspace::proxy_protocol::{MessagePosition, put_command};
 
 use crate::values::strings;
 

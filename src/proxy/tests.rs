@@ -1,7 +1,7 @@
 //! Scripted exchanges with a node, and scripted probes. The simulator and the cluster tests run the
 //! same code against real replicas.
 
-use raftkv_storage::proxy_protocol::{Greeting, NodeReport, put_command};
+use raftkv_storage::keyspace::proxy_protocol::{Greeting, NodeReport, put_command};
 
 use crate::values::ValueScanner;
 use crate::{Address, Conversation, Ending, LinkAction, Nodes, Slots};
@@ -100,6 +100,19 @@ fn write_in_doubt_is_settled_and_its_delivered_replies_are_skipped() {
     assert_eq!(script.relink(), "SETTLE 1 7 0 2 INCR a");
     assert_eq!(script.answer("@end 0|"), "");
     assert_eq!(script.sent(), "RUN 1 0 7 0 3 INCR a");
+}
+
+#[test]
+fn subscribers_are_not_counted_while_they_move() {
+    let mut script = Script::new();
+    assert_eq!(script.send("PUBSUB NUMPAT"), "RUN 1 0 PUBSUB NUMPAT");
+    script.conversation.plan_move(true, 0);
+    assert_eq!(script.answer(":0|@end 1|"), "");
+    assert_eq!(script.action(), LinkAction::Close);
+    assert_eq!(script.relink(), "");
+    script.now_ms = script.conversation.wake_at_ms(0).unwrap();
+    assert_eq!(script.sent(), "RUN 1 500 PUBSUB NUMPAT");
+    assert_eq!(script.answer(":1|@end 1|"), ":1|");
 }
 
 #[test]

@@ -130,7 +130,9 @@ async fn accept(listener: &TcpListener, shared: &Arc<Shared>, connections: &mut 
                 }
                 Ok((socket, peer)) => match shared.refusal() {
                     Some(reason) => refuse(socket, &reason),
-                    None => _ = connections.spawn(Connection::serve(Arc::clone(shared), socket, peer)),
+                    None => {
+                        connections.spawn(Connection::serve(Arc::clone(shared), socket, peer));
+                    }
                 },
                 Err(error) => {
                     warn!(%error, "the proxy cannot accept a client");

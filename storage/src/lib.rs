@@ -49,7 +49,7 @@ pub mod types;
 
 pub use cluster::{health, members, outcome, timeline};
 #[doc(hidden)]
-pub use cluster::{proxy_protocol, reshard, verdict};
+pub use cluster::{reshard, verdict};
 #[doc(hidden)]
 pub use disk::background;
 pub use disk::error::Error;

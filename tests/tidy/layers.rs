@@ -13,7 +13,10 @@ const LAYERS: &[(&str, &str)] = &[
     ("src/cli", "commands invocation tool_config help usage log import output restart runtime"),
     ("src/replica", "event_loop persist router state_machine timeline limits"),
     ("frontends/src", "local http resp login backend services tls cluster support"),
-    ("storage/src/keyspace", "engine commands spec rdb db search users values primitives"),
+    (
+        "storage/src/keyspace",
+        "proxy_protocol engine commands spec rdb db search users values primitives",
+    ),
     (
         "storage/src/keyspace/rdb",
         "join restore file export functions payload legacy decode part value stream ziplist intset \
@@ -68,6 +71,7 @@ const ACYCLIC: &[&str] = &[
 
 /// The code that the simulator relies on to be a pure function of its inputs.
 const DETERMINISTIC: &[&str] = &[
+    "src/proxy",
     "src/raft",
     "src/replica/event_loop",
     "src/replica/router",

@@ -18,7 +18,7 @@ mod replies;
 use bytes::BytesMut;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::dedup::DedupId;
-use raftkv_storage::proxy_protocol::{COMMANDS_MAX, Greeting, Header, SessionState};
+use raftkv_storage::keyspace::proxy_protocol::{COMMANDS_MAX, Greeting, Header, SessionState};
 use raftkv_storage::types::Index;
 
 use crate::queue::{Group, Kind, Queue, shrink};
@@ -27,6 +27,9 @@ use replies::{Held, Reader};
 
 /// A planned move waits this long for the request in flight, and then settles it on the new node.
 const MOVE_GRACE_MS: u64 = 250;
+/// After a move, PUBSUB waits this long for the subscribers of all proxies to move too. Libraries
+/// such as socket.io wait for one answer from each subscriber that it counts.
+const SUBSCRIBERS_MOVE_MS: u64 = 500;
 /// A node is told of the end of the input once a request has taken this long. It then decides, as
 /// for its own clients, whether the client has given up or has only half-closed its connection.
 const LONG_WAIT_MS: u64 = 100;
@@ -64,7 +67,7 @@ enum Link {
     Restoring,
     Up,
     HalfClosed,
-    /// The node has broken the protocol, or cannot continue the subscriptions.
+    /// The node has broken the protocol, cannot continue the subscriptions, or may miscount them.
     Failed,
 }
 
@@ -115,6 +118,8 @@ pub struct Conversation {
     linked_ms: u64,
     /// Whether the current link has answered a command.
     has_answered: bool,
+    /// The number of links that have restored the session.
+    served_links: u64,
     input: Input,
     last_id: DedupId,
     /// The most commands in the next request. It shrinks if nodes answer only short prefixes.
@@ -147,6 +152,7 @@ impl Conversation {
             link: Link::Down,
             linked_ms: now_ms,
             has_answered: false,
+            served_links: 0,
             input: Input::Open,
             last_id,
             window: COMMANDS_MAX,
@@ -315,11 +321,9 @@ impl Conversation {
         if self.request.is_none() && (is_drained || self.input == Input::Abandoned) {
             self.end(Ending::Closed);
         }
-        if self.ending.is_some() || self.link == Link::Failed {
-            return LinkAction::Close;
-        } else if self.link == Link::HalfClosed && self.request.is_none() {
-            return LinkAction::Close;
-        } else if self.is_move_due(now_ms) {
+        let is_spent =
+            self.link == Link::Failed || self.link == Link::HalfClosed && self.request.is_none();
+        if self.ending.is_some() || is_spent || self.is_move_due(now_ms) {
             return LinkAction::Close;
         } else if self.link != Link::Up {
             return LinkAction::Keep;
@@ -341,6 +345,8 @@ impl Conversation {
             timeout,
             self.move_ms.map(|it| it + MOVE_GRACE_MS),
             request.map(|it| it.sent_ms + LONG_WAIT_MS),
+            (self.served_links > 1 && !self.queue.is_empty())
+                .then(|| self.linked_ms + SUBSCRIBERS_MOVE_MS),
         ];
         times.into_iter().flatten().filter(|at_ms| *at_ms > now_ms).min()
     }
@@ -351,7 +357,12 @@ impl Conversation {
         let can_move = self.obstacle().is_none() || self.session.has_redirect();
         can_move
             && self.input == Input::Open
-            && (self.request.is_none() || now_ms >= since_ms + MOVE_GRACE_MS)
+            && (self.request.is_none() || self.is_counting() || now_ms >= since_ms + MOVE_GRACE_MS)
+    }
+
+    /// Returns whether the request in flight counts subscribers, which may be leaving its node.
+    fn is_counting(&self) -> bool {
+        self.request.as_ref().is_some_and(|it| it.group.whole.counts_subscribers)
     }
 
     /// Ends the request in flight if its client has left, or if it would delay the proxy's exit.
@@ -375,6 +386,10 @@ impl Conversation {
     fn run(&mut self, commit_index: Index, now_ms: u64) {
         let state = self.session.state();
         let Some(group) = self.queue.group(state, self.window) else { return };
+        let is_moving = self.served_links > 1 && now_ms < self.linked_ms + SUBSCRIBERS_MOVE_MS;
+        if group.whole.counts_subscribers && is_moving {
+            return;
+        }
         let id = group.whole.may_write.then(|| {
             self.last_id = self.last_id.next_at(commit_index, FeatureLevel::V10);
             self.last_id

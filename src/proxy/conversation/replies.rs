@@ -1,7 +1,7 @@
 //! The output of a node: passes replies and messages to the client, and follows the notices.
 
 use bytes::{Buf, BytesMut};
-use raftkv_storage::proxy_protocol::{
+use raftkv_storage::keyspace::proxy_protocol::{
     COMMANDS_MAX, Malformed, MessagePosition, NOTICE_MARKER, Notice, SessionState,
 };
 
@@ -43,6 +43,9 @@ impl Conversation {
     /// Takes bytes from the node. A value is held until it is complete, unless that takes more than
     /// `held_bytes_max`. The client then gets it in pieces, and cannot move before its end.
     pub fn receive(&mut self, bytes: &[u8], held_bytes_max: usize, now_ms: u64) {
+        if self.is_counting() && self.is_move_due(now_ms) {
+            self.link = Link::Failed;
+        }
         let mut input = std::mem::take(&mut self.reader.input);
         input.extend_from_slice(bytes);
         let mut rest = &input[..];
@@ -116,7 +119,7 @@ impl Conversation {
         }
     }
 
-    /// Takes note of a value that is due for the client. Returns false if the client has it already.
+    /// Notes a value that is due for the client. Returns false if the client has it already.
     fn admit(&mut self, position: Option<MessagePosition>, value: &[u8]) -> bool {
         let session = &mut self.session;
         match (position, &mut self.request) {
@@ -189,7 +192,7 @@ impl Conversation {
     }
 
     fn begin_service(&mut self, now_ms: u64) {
-        (self.link, self.gaps) = (Link::Up, 0);
+        (self.link, self.gaps, self.served_links) = (Link::Up, 0, self.served_links + 1);
         self.note_wait(self.failing_ms.unwrap_or(now_ms), now_ms);
         if self.first_sent_ms.is_none() {
             self.failing_ms = None;

@@ -4,8 +4,6 @@ pub mod health;
 pub mod members;
 pub mod outcome;
 #[doc(hidden)]
-pub mod proxy_protocol;
-#[doc(hidden)]
 pub mod reshard;
 pub mod timeline;
 #[doc(hidden)]

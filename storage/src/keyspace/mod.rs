@@ -11,6 +11,7 @@
 //!
 //! | Layer | Contents |
 //! |---|---|
+//! | `proxy_protocol` | The messages with which a proxy names and settles its requests |
 //! | `engine` | [`Keyspace`], [`View`], batches, execution, dry runs, blocked clients |
 //! | `commands` | The command table, and specs and handlers by family |
 //! | `spec` | The types that describe a command |
@@ -32,6 +33,8 @@ mod commands;
 mod db;
 mod engine;
 mod primitives;
+#[doc(hidden)]
+pub mod proxy_protocol;
 mod rdb;
 mod search;
 mod spec;

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use raftkv_test_support::process::client::Resp;
 use raftkv_test_support::process::proxy::Proxy;
-use raftkv_test_support::process::{Cluster, ONE_LEADER, wait_for, wait_until};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, ONE_LEADER, wait_for, wait_until};
 use rustix::process::Signal;
 
 use super::{check, receive};
@@ -68,6 +68,17 @@ fn sessions_continue_after_their_node_is_killed_and_after_the_next_hangs() {
     let mut client = proxy.resp();
     assert_eq!(client.info("cluster_enabled"), 0);
     assert!(client.say("CLUSTER SLOTS").contains("cluster support disabled"));
+}
+
+#[test]
+fn subscriber_that_has_left_a_hung_node_is_counted_once() {
+    let cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
+    let proxy = cluster.proxy(&[]);
+    let [mut subscriber, mut client] = [(); 2].map(|()| proxy.resp());
+    check(&mut subscriber, "SUBSCRIBE news -> [subscribe news 1]");
+    let port = client.info("tcp_port");
+    cluster.nodes.iter().find(|node| i64::from(node.resp) == port).unwrap().pause();
+    check(&mut client, "PUBSUB NUMSUB news -> [news 1]");
 }
 
 #[test]

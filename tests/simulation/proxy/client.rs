@@ -1,14 +1,15 @@
 //! A client of a proxy, which knows the replies of an exactly-once execution of its commands.
 //!
 //! Its nth increment adds 4ⁿ to a counter of its own, so the value shows which increments took
-//! effect, and how often. Its jobs pass through a list that all clients share, under the queue check.
+//! effect, and how often. Its jobs pass through a list that all clients share, under the queue
+//! check.
 
 use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use raftkv_proxy::Conversation;
+use raftkv_storage::keyspace::proxy_protocol::put_command;
 use raftkv_storage::keyspace::{Reply, View};
-use raftkv_storage::proxy_protocol::put_command;
 use raftkv_test_support::random::Random;
 
 use super::resp;

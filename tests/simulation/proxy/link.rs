@@ -6,8 +6,8 @@ use raftkv_replica::Outcome;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::dedup::{DedupId, NOT_RUN};
+use raftkv_storage::keyspace::proxy_protocol::{Greeting, Header, Notice};
 use raftkv_storage::outcome::Error;
-use raftkv_storage::proxy_protocol::{Greeting, Header, Notice};
 use raftkv_test_support::random::Random;
 
 use super::resp;

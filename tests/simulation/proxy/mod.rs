@@ -14,7 +14,7 @@ use std::collections::BTreeMap;
 use raftkv_proxy::{Address, Conversation, Ending, LinkAction, Nodes, Route, Slots};
 use raftkv_replica::Outcome;
 use raftkv_storage::keyspace::View;
-use raftkv_storage::proxy_protocol::{Greeting, NodeReport};
+use raftkv_storage::keyspace::proxy_protocol::{Greeting, NodeReport};
 use raftkv_test_support::random::Random;
 
 use crate::check::violation;

@@ -25,7 +25,7 @@ pub(super) fn take_line<'a>(input: &mut &'a [u8]) -> Option<&'a str> {
     Some(str::from_utf8(line).unwrap().trim_end())
 }
 
-/// Takes a value from the start of the input. If it is incomplete, the rest of the input is useless.
+/// Takes a value from the start of the input. If it is incomplete, the input is left unusable.
 pub(super) fn take(input: &mut &[u8]) -> Option<Reply> {
     let (kind, number) = take_line(input)?.split_at(1);
     Some(match (kind, number.parse::<i64>()) {

@@ -157,6 +157,8 @@ fn through_proxy(wanted: &[&'static Worker]) -> Result<(), String> {
             return Err(program.failure("has run a job twice"));
         }
         let output = format!("{}{}", program.log.other_lines, program.stderr()).to_lowercase();
+        // Celery's warning about running as root quotes the name of this function.
+        let output = output.replace("_warn_or_raise_security_error", "");
         if COMPLAINTS.iter().any(|word| output.contains(word)) {
             return Err(
                 program.failure(&format!("has logged an error\n{}", program.log.other_lines))

@@ -17,8 +17,8 @@
 //! or all nodes, and each round ends with one whole shard down, while the others must serve.
 //!
 //! With `--proxy`, all clients of the history use RESP through `raftkv proxy`, and no single fault
-//! stops a majority. Every operation must then succeed, and no connection may close. Further clients
-//! check transactions, blocking commands and subscriptions.
+//! stops a majority. Every operation must then succeed, and no connection may close. Further
+//! clients check transactions, blocking commands and subscriptions.
 
 mod arguments;
 mod caches;

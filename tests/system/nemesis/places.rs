@@ -80,8 +80,8 @@ impl Places {
         !self.proxies.is_empty()
     }
 
-    /// Connects to the RESP port of a slot. With proxies, the slot only selects one of them, and the
-    /// client waits for as long as that does.
+    /// Connects to the RESP port of a slot. With proxies, the slot only selects one of them, and
+    /// the client waits for as long as that does.
     pub(crate) fn connect_resp(&self, slot: usize, timeout: Duration) -> io::Result<Resp> {
         match slot.checked_rem(self.proxies.len()) {
             Some(at) => Resp::connect_within(self.proxies[at], REPLY_TIMEOUT),

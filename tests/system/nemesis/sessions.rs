@@ -33,7 +33,7 @@ const PRODUCE: [&str; 5] = [
     "PUBLISH @channel #",
 ];
 
-/// The commands that start a consumer, and the one that waits for its next message, if it needs one.
+/// The commands that start a consumer, and the command, if any, that waits for its next message.
 const CONSUMERS: [(&[&str], Option<&str>); 6] = [
     (&[], Some("BLPOP @popped 0")),
     (&["HELLO 3"], Some("BLPOP @polled 0.02")),

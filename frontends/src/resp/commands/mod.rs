@@ -113,7 +113,7 @@ pub(super) async fn run(
         "shutdown" => return persistence::shut_down(shared, client, args).await,
         "wait" => wait::run(shared, client, args, session.in_exec.is_none()).await,
         "waitaof" => wait::run_aof(shared, client, args, session.in_exec.is_none()).await,
-        "pubsub" => pubsub::run(shared, session, subcommand, args).await,
+        "pubsub" => pubsub::run(shared, client, session, subcommand, args).await,
         _ => run_stateless(shared, spec, subcommand, args),
     }
     .into()

@@ -7,11 +7,13 @@ use raftkv_storage::keyspace::{Reply, glob};
 use super::help::help;
 use crate::resp::session::Session;
 use crate::resp::shared::ServerState;
+use crate::resp::shared::registry::Client;
 use crate::services::subscriptions::{Scope, Topic};
 
 /// `args` begin with the name of the subcommand as the client wrote it.
 pub(super) async fn run(
     shared: &ServerState,
+    client: &Client,
     session: &Session,
     subcommand: &str,
     args: &[&[u8]],
@@ -26,7 +28,10 @@ pub(super) async fn run(
         ("channels", []) => matching(directory.names(scope, topic), b"*").await,
         ("channels", [pattern]) => matching(directory.names(scope, topic), pattern).await,
         ("numsub", names) => {
-            let count = |name| Reply::Integer(directory.count(scope, topic, name) as i64);
+            let count = |name| match client.is_proxied() {
+                true => Reply::Integer(directory.count_responsive(topic, name) as i64),
+                false => Reply::Integer(directory.count(scope, topic, name) as i64),
+            };
             Reply::Array(names.iter().flat_map(|name| [Reply::bulk(name), count(name)]).collect())
         }
         ("numpat", _) => Reply::Integer(directory.pattern_count(scope) as i64),

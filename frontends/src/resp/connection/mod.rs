@@ -160,7 +160,7 @@ impl<'a> Connection<'a> {
     async fn serve(&mut self) -> io::Result<Flow> {
         let mut flow = Flow::Continue;
         while flow == Flow::Continue {
-            if !self.has_requests() && !(self.fill().await? && self.accept_input()) {
+            if !(self.has_requests() || self.fill().await? && self.accept_input()) {
                 break;
             }
             if !self.try_start() {

@@ -8,7 +8,7 @@ use std::task::{self, Poll};
 
 use bytes::{Buf, Bytes, BytesMut};
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::proxy_protocol::Notice;
+use raftkv_storage::keyspace::proxy_protocol::Notice;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::resp::codec::encode::{self, Encoder, Protocol, Step};

@@ -10,7 +10,7 @@ use std::io;
 use std::task::Poll;
 
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::proxy_protocol::{Header, MessagePosition, Notice};
+use raftkv_storage::keyspace::proxy_protocol::{Header, MessagePosition, Notice};
 use tokio::time::Instant;
 
 use super::requests::word;
@@ -50,7 +50,11 @@ impl Connection<'_> {
             flow = self.serve_headers() => return flow,
         }
         // This is the task's last poll.
-        poll_fn(|context| Poll::Ready(self.socket.try_say_close(context))).await;
+        poll_fn(|context| {
+            self.socket.try_say_close(context);
+            Poll::Ready(())
+        })
+        .await;
         Err(io::ErrorKind::ConnectionAborted.into())
     }
 
@@ -91,8 +95,8 @@ impl Connection<'_> {
         self.open.get_or_insert_default()
     }
 
-    /// Returns how to close after the end of the input. A client that has not logged in in time must
-    /// not continue on another node.
+    /// Returns how to close after the end of the input. A client whose login has timed out must not
+    /// continue on another node.
     fn flow_at_end(&mut self) -> Flow {
         let is_late = self.dispatcher.login_deadline().is_some_and(|at| at <= Instant::now());
         if is_late { Flow::Close } else { Flow::Continue }

@@ -3,8 +3,8 @@
 use std::io;
 use std::ops::Range;
 
+use raftkv_storage::keyspace::proxy_protocol::Greeting;
 use raftkv_storage::log::warn;
-use raftkv_storage::proxy_protocol::Greeting;
 
 use super::{Connection, InputBatch, Stop};
 use crate::resp::codec::cross_protocol::is_foreign_line;

@@ -20,8 +20,8 @@ use std::task::{self, Poll};
 use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::{Pressure, Reservation};
+use raftkv_storage::keyspace::proxy_protocol::Notice;
 use raftkv_storage::log::warn;
-use raftkv_storage::proxy_protocol::Notice;
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep, sleep_until, timeout};
 

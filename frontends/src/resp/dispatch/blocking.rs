@@ -12,9 +12,9 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::NO_AUTH;
 use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::proxy_protocol::{Notice, put_command};
 use raftkv_storage::keyspace::waits::{BlockedCall, Call, is_nothing};
 use raftkv_storage::outcome::{Error, Unavailable};
-use raftkv_storage::proxy_protocol::{Notice, put_command};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
@@ -138,23 +138,8 @@ pub(super) async fn run(
     }
     let result = executor.redirect_after_election(sink, result).await;
     let status = result.as_ref().err().map(CallStatus::of_error);
-    let reply = match result {
-        Ok(reply) if !is_nothing(&reply) => {
-            let held =
-                context.new_reservation().inspect(|it| it.hold(std::slice::from_ref(&reply)));
-            sink.hold_replies(held.filter(|it| !it.is_empty()));
-            reply
-        }
-        Ok(_) if unblocked == Some(Unblock::Error) => {
-            Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
-        }
-        Ok(_) if context.client.is_stopping() => {
-            executor.error_reply(&Error::Unavailable(Unavailable::Stopping), slot)
-        }
-        // Redis' timeout reply, even for commands that return a plain null inside a transaction.
-        Ok(_) => Reply::NullArray,
-        Err(error) => executor.error_reply(&error, slot),
-    };
+    let reply = final_reply(context, sink, result, unblocked)
+        .unwrap_or_else(|error| executor.error_reply(&error, slot));
     if status.is_none() {
         session.login.note_replies(std::slice::from_ref(&reply));
     }
@@ -163,6 +148,28 @@ pub(super) async fn run(
         Box::pin(shared.runtimes.pace()).await;
     }
     Ok(Some(reply))
+}
+
+/// Returns the reply for the result of a wait, and reserves its memory.
+fn final_reply(
+    context: ClientContext<'_>,
+    sink: &mut impl Sink,
+    result: Result<Reply, Error>,
+    unblocked: Option<Unblock>,
+) -> Result<Reply, Error> {
+    let reply = result?;
+    if !is_nothing(&reply) {
+        let held = context.new_reservation().inspect(|it| it.hold(std::slice::from_ref(&reply)));
+        sink.hold_replies(held.filter(|it| !it.is_empty()));
+        Ok(reply)
+    } else if unblocked == Some(Unblock::Error) {
+        Ok(Reply::error("UNBLOCKED client unblocked via CLIENT UNBLOCK"))
+    } else if context.client.is_stopping() {
+        Err(Error::Unavailable(Unavailable::Stopping))
+    } else {
+        // Redis' timeout reply, even for commands that return a plain null inside a transaction.
+        Ok(Reply::NullArray)
+    }
 }
 
 /// Prepares a proxy's call to continue on another node, and returns its ID. There it must wait only

@@ -7,7 +7,7 @@ use std::io;
 use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::Reservation;
-use raftkv_storage::proxy_protocol::Notice;
+use raftkv_storage::keyspace::proxy_protocol::Notice;
 use tokio::sync::mpsc;
 
 use crate::resp::codec::encode::Protocol;

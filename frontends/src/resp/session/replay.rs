@@ -5,7 +5,7 @@
 
 use bytes::BytesMut;
 use raftkv_storage::keyspace::DbIndex;
-use raftkv_storage::proxy_protocol::{SET_VERSIONS, SessionState, put_command};
+use raftkv_storage::keyspace::proxy_protocol::{SET_VERSIONS, SessionState, put_command};
 
 use super::{ReplyMode, Session};
 use crate::resp::codec::encode::Protocol;

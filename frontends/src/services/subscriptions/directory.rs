@@ -107,6 +107,18 @@ impl Directory {
         self.state.lock().count(scope, topic, name)
     }
 
+    /// As [`Directory::count`] for the cluster, but without the peers that have stopped responding.
+    /// The subscribers of proxies have left such a peer, and would be counted twice.
+    pub(crate) fn count_responsive(&self, topic: Topic, name: &[u8]) -> usize {
+        let state = self.state.lock();
+        let responds =
+            |outbox: &&Outbox| !outbox.is_lagging || outbox.acknowledged == state.version;
+        let outboxes = || state.outboxes.values().filter(responds);
+        let peers = state.peers.iter().filter(|(id, _)| outboxes().any(|it| it.peer == Some(**id)));
+        let tables = peers.map(|(_, (_, table))| table).chain([&state.local]);
+        tables.map(|table| table.get(topic, name) as usize).sum()
+    }
+
     /// Returns the names that have subscribers, sorted and without duplicates.
     #[must_use]
     pub fn names(&self, scope: Scope, topic: Topic) -> Vec<Bytes> {

@@ -16,8 +16,8 @@ use std::time::Duration;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
+use raftkv_storage::keyspace::proxy_protocol::SET_VERSIONS;
 use raftkv_storage::outcome::Error;
-use raftkv_storage::proxy_protocol::SET_VERSIONS;
 use tokio::time::Instant;
 
 use super::context::ClientContext;

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::dedup::{DedupId, NOT_RUN};
+use raftkv_storage::keyspace::proxy_protocol::{Greeting, Notice};
 use raftkv_storage::outcome::Error;
-use raftkv_storage::proxy_protocol::{Greeting, Notice};
 
 use super::{Dispatcher, Flow};
 use crate::resp::commands::classify::Command;

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use raftkv_storage::keyspace::proxy_protocol::MessagePosition;
 use raftkv_storage::keyspace::pubsub::{Audience, Messages};
 use raftkv_storage::log::warn;
-use raftkv_storage::proxy_protocol::MessagePosition;
 use raftkv_storage::types::Index;
 use tokio::sync::Notify;
 

@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use raftkv_storage::keyspace::glob;
+use raftkv_storage::keyspace::proxy_protocol::MessagePosition;
 use raftkv_storage::keyspace::pubsub::{ChannelKind, Message};
 use raftkv_storage::log::warn;
-use raftkv_storage::proxy_protocol::MessagePosition;
 
 use super::table::{Receivers, Table};
 use crate::resp::shared::mailbox::{Frame, OutputLimit};

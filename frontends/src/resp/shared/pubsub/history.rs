@@ -3,8 +3,8 @@
 
 use std::collections::VecDeque;
 
+use raftkv_storage::keyspace::proxy_protocol::MessagePosition;
 use raftkv_storage::keyspace::pubsub::Message;
-use raftkv_storage::proxy_protocol::MessagePosition;
 
 use super::fanout::memory_bytes;
 

@@ -10,7 +10,7 @@ use std::str::FromStr;
 use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
-use crate::keyspace::dedup::DedupId;
+use super::db::dedup::DedupId;
 use crate::types::{ClusterId, Index, Term};
 
 /// The first word of a connection. It is not in the command table, and needs no login.
