@@ -17,6 +17,8 @@ const HANG_LATENCIES: u64 = 4;
 const SLOW_MARGIN_MS: u64 = 50;
 /// A new cluster raises its feature level within this time.
 const REFUSAL_DELAY_MS: u64 = 1_000;
+/// A former member's cluster is not a restored one, if both clusters have served for this long.
+const FOREIGN_AFTER_MS: u64 = 2_000;
 /// The most addresses that are learned from a report. It is twice the limit of members.
 const MEMBERS_MAX: usize = 128;
 
@@ -77,13 +79,20 @@ struct Node {
     /// The moving average of the probes' round trips.
     latency_ms: u64,
     is_slow: bool,
-    /// Whether it has been in the proxy's cluster, and whether it has only ever served another one
-    /// beside it. The proxy must not turn to such a node when its own cluster is down.
+    /// Whether it has ever been in the proxy's cluster.
     was_member: bool,
+    /// Since when it has served another cluster beside the proxy's.
+    left_ms: Option<u64>,
+    /// Whether that other cluster is unrelated. The proxy must not turn to it when its own is down.
     is_foreign: bool,
 }
 
 impl Node {
+    /// Returns whether its first probe may still be answered.
+    fn is_awaited(&self, now_ms: u64) -> bool {
+        self.report.is_none() && self.failure.is_none() && !self.hangs(now_ms)
+    }
+
     fn hangs(&self, now_ms: u64) -> bool {
         let limit_ms = HANG_MS.max(HANG_LATENCIES * self.latency_ms);
         self.asked_ms.is_some_and(|asked_ms| now_ms - asked_ms > limit_ms)
@@ -100,6 +109,8 @@ impl Node {
 pub struct Nodes {
     /// The addresses that the operator has given, in order.
     seeds: Vec<Address>,
+    /// The addresses that the cluster advertises.
+    members: Vec<Address>,
     nodes: BTreeMap<Address, Node>,
     route: Route,
     commit_index: Index,
@@ -113,7 +124,8 @@ impl Nodes {
     #[must_use]
     pub fn new(seeds: Vec<Address>, timeout_ms: u64) -> Self {
         let nodes = seeds.iter().map(|seed| (seed.clone(), Node::default())).collect();
-        Self { seeds, nodes, route: Route::default(), commit_index: 0, served_ms: 0, timeout_ms }
+        let (members, route) = Default::default();
+        Self { seeds, members, nodes, route, commit_index: 0, served_ms: 0, timeout_ms }
     }
 
     /// Returns the nodes that must be probed.
@@ -160,8 +172,8 @@ impl Nodes {
         let Some(node) = self.nodes.get_mut(address) else { return };
         let since_ms = node.refusal.as_ref().map_or(now_ms, |(_, since_ms)| *since_ms);
         let reason = format!(
-            "the server at {address} is too old for the proxy, or is not raftkv: update every node \
-             to 0.1.4 or later, then run 'raftkv cluster upgrade'"
+            "the server at {address} is too old for the proxy, or is not a raftkv node: update \
+             every node to 0.1.4 or later, then run 'raftkv cluster upgrade'"
         );
         node.refusal = is_too_old.then_some((reason, since_ms));
         (node.report, node.failure, node.asked_ms) = (None, Some(error), None);
@@ -175,6 +187,12 @@ impl Nodes {
         refusal.filter(|_| self.route.nodes.is_empty()).map(|(reason, _)| reason.as_str())
     }
 
+    /// Returns whether a member has never answered at the address that it advertises.
+    #[must_use]
+    pub fn has_unreached_member(&self) -> bool {
+        self.members.iter().any(|address| !self.nodes[address].was_member)
+    }
+
     /// Returns why each node that is not the best one may be unfit, for an operator.
     #[must_use]
     pub fn describe(&self, now_ms: u64) -> String {
@@ -185,9 +203,14 @@ impl Nodes {
     /// Updates the route. Call it after each report or failure, and every few milliseconds.
     pub fn update(&mut self, now_ms: u64) -> Option<Move> {
         self.choose_cluster(now_ms);
+        self.judge_clusters(now_ms);
         self.judge_latencies(now_ms);
+        if self.members.is_empty() {
+            let members = self.answers(now_ms).next().map(|(_, report)| report.members.clone());
+            self.learn(members.unwrap_or_default());
+        }
         let from = self.route.nodes.first().cloned();
-        let own = Vec::from_iter(self.answers(now_ms));
+        let own = self.distinct_answers(now_ms);
         let term = own.iter().filter(|(_, it)| it.has_leader).map(|(_, it)| it.term).max();
         // A leader that is cut off reports an earlier term than the others.
         let serves = |report: &NodeReport| report.has_leader && Some(report.term) == term;
@@ -234,32 +257,61 @@ impl Nodes {
         })
     }
 
-    /// Takes the cluster of the first seed that serves, at the start and after a restore.
-    fn choose_cluster(&mut self, now_ms: u64) {
+    /// As [`Nodes::answers`], but without a seed that is a second address of a member. It may be a
+    /// load balancer, which takes each client to another node than the one that the probe judges.
+    fn distinct_answers(&self, now_ms: u64) -> Vec<(&Address, &NodeReport)> {
+        let (mut members, others): (Vec<_>, Vec<_>) =
+            self.answers(now_ms).partition(|(address, _)| self.members.contains(address));
+        // At the start, waiting for the leader's first answer saves a move.
+        let is_awaited = |address| self.nodes[address].is_awaited(now_ms);
+        let has_leader = members.iter().any(|(_, report)| report.is_leader);
+        if self.route.nodes.is_empty() && !has_leader && self.members.iter().any(is_awaited) {
+            return Vec::new();
+        }
+        for (address, report) in others {
+            if members.iter().all(|(_, member)| member.node != report.node) {
+                members.push((address, report));
+            }
+        }
+        members
+    }
+
+    /// Notes which nodes are in the route's cluster, and which serve another one beside it.
+    fn judge_clusters(&mut self, now_ms: u64) {
         let (current, is_serving) = (self.route.cluster, self.route.serving > 0);
         for node in self.nodes.values_mut() {
             let Some(report) = node.answer(now_ms) else { continue };
-            let (is_own, serves) =
-                (current.is_some() && cluster_of(report) == current, report.is_ready);
-            node.was_member |= is_own;
-            node.is_foreign = !node.was_member && (node.is_foreign || serves && is_serving);
+            if current.is_some() && cluster_of(report) == current {
+                (node.was_member, node.is_foreign, node.left_ms) = (true, false, None);
+            } else if report.is_ready && is_serving {
+                let left_ms = *node.left_ms.get_or_insert(now_ms);
+                node.is_foreign |= !node.was_member || now_ms - left_ms >= FOREIGN_AFTER_MS;
+            }
         }
-        let is_gone =
-            self.answers(now_ms).next().is_none() || now_ms - self.served_ms >= self.timeout_ms;
-        if is_serving || !is_gone {
+    }
+
+    /// Takes the cluster that most seeds serve, at the start and after a restore. In a tie, the
+    /// order of the seeds decides, so that all proxies with the same seeds make the same choice.
+    fn choose_cluster(&mut self, now_ms: u64) {
+        let is_gone = self.route.nodes.is_empty() || now_ms - self.served_ms >= self.timeout_ms;
+        let seeds = || self.seeds.iter().map(|seed| &self.nodes[seed]);
+        if self.route.serving > 0 || !is_gone || seeds().any(|seed| seed.is_awaited(now_ms)) {
             return;
         }
-        for node in self.seeds.iter().map(|seed| &self.nodes[seed]) {
-            let report = node.answer(now_ms).filter(|it| it.has_leader && !node.is_foreign);
-            if let Some(cluster) = report.and_then(cluster_of) {
-                if current != Some(cluster) {
-                    (self.route.cluster, self.commit_index) = (Some(cluster), 0);
-                }
-                return;
-            } else if node.report.is_none() && node.failure.is_none() && !node.hangs(now_ms) {
-                // All proxies with the same seeds should make the same choice.
-                return;
-            }
+        let choose = |needs_leader: bool| {
+            let cluster_at = |node: &Node| {
+                node.answer(now_ms).filter(|it| it.has_leader || !needs_leader).and_then(cluster_of)
+            };
+            let is_trusted = |id: &ClusterId| {
+                self.nodes.values().any(|node| !node.is_foreign && cluster_at(node) == Some(*id))
+            };
+            let named = Vec::from_iter(seeds().filter_map(cluster_at).filter(is_trusted));
+            named.iter().rev().max_by_key(|id| named.iter().filter(|it| it == id).count()).copied()
+        };
+        // A seed that is cut off can still name the other members.
+        let chosen = choose(true).or(self.route.cluster).or_else(|| choose(false));
+        if chosen != self.route.cluster {
+            (self.route.cluster, self.commit_index, self.members) = (chosen, 0, Vec::new());
         }
     }
 
@@ -276,12 +328,14 @@ impl Nodes {
     fn learn(&mut self, members: Vec<(String, u16)>) {
         let members =
             members.into_iter().take(MEMBERS_MAX).map(|(host, port)| Address { host, port });
-        let members = Vec::from_iter(members);
+        self.members = Vec::from_iter(members);
         let is_kept = |address: &Address| {
-            [&self.seeds, &members, &self.route.nodes].iter().any(|list| list.contains(address))
+            [&self.seeds, &self.members, &self.route.nodes]
+                .iter()
+                .any(|list| list.contains(address))
         };
         self.nodes.retain(|address, _| is_kept(address));
-        members.into_iter().for_each(|address| _ = self.nodes.entry(address).or_default());
+        self.members.iter().for_each(|address| _ = self.nodes.entry(address.clone()).or_default());
     }
 
     fn condition(&self, address: &Address, now_ms: u64) -> String {
@@ -293,6 +347,7 @@ impl Nodes {
                 _ if !report.has_leader => "has no leader",
                 _ if cluster_of(report) != self.route.cluster => "belongs to another cluster",
                 _ if !report.is_ready => "is not ready",
+                _ if !self.members.contains(address) => "is not the address of a member",
                 _ if node.is_slow => "answers slowly",
                 _ if report.is_leader => "may no longer lead",
                 _ => "does not lead",

@@ -204,6 +204,36 @@ fn client_ends_if_nodes_keep_dropping_its_request() {
 }
 
 #[test]
+fn blocked_client_outlasts_a_series_of_short_links() {
+    let mut script = Script::new();
+    script.send("BLPOP q 0");
+    for _ in 0..20 {
+        script.now_ms += TIMEOUT_MS / 10;
+        script.conversation.disconnect(script.now_ms);
+        script.action();
+        script.relink();
+        script.answer("@end 0|");
+        script.sent();
+    }
+    assert!(!script.is_broken());
+}
+
+#[test]
+fn error_of_the_proxy_cannot_follow_an_incomplete_output() {
+    let mut script = Script::new();
+    script.send("INCR a");
+    script.conversation.receive(b":1\r\n@end 1\r\n", 100, 0);
+    assert!(script.conversation.has_whole_output());
+    script.conversation.drop_output();
+    assert!(!script.conversation.has_whole_output());
+
+    let mut script = Script { held_bytes_max: 4, ..Script::new() };
+    assert_eq!(script.answer("@message 1 0|*3|$7|mess"), "*3|$7|mess");
+    script.conversation.disconnect(0);
+    assert!(!script.conversation.has_whole_output());
+}
+
+#[test]
 fn subscriber_gets_each_copy_of_a_message_once() {
     let mut script = Script::new();
     script.send("SUBSCRIBE c");
@@ -251,10 +281,15 @@ fn report(cluster: &str, term: u64, is_leader: bool) -> NodeReport {
 }
 
 impl Probes {
+    fn unprobed(seeds: &[u16]) -> Self {
+        let seeds = Vec::from_iter(seeds.iter().copied().map(address));
+        Self { nodes: Nodes::new(seeds, TIMEOUT_MS), now_ms: 0 }
+    }
+
     /// Returns the nodes of the cluster `a`, whose leader has port 2.
     fn new(seeds: &[u16]) -> Self {
-        let seeds = Vec::from_iter(seeds.iter().copied().map(address));
-        let mut probes = Self { nodes: Nodes::new(seeds, TIMEOUT_MS), now_ms: 0 };
+        let mut probes = Self::unprobed(seeds);
+        probes.fail(9);
         (1..=3).for_each(|port| probes.answer(port, report("a", 1, port == 2), 0));
         assert_eq!(probes.best(), Some(2));
         probes
@@ -318,12 +353,57 @@ fn proxy_follows_a_restored_seed_but_not_a_seed_of_another_cluster() {
 }
 
 #[test]
+fn proxy_does_not_follow_a_former_member_into_another_cluster() {
+    let mut probes = Probes::new(&[1]);
+    probes.answer(1, report("f", 1, true), 0);
+    (2..=3).for_each(|port| probes.nodes.note_probe(&address(port), 0));
+    probes.now_ms = 1_000;
+    assert_eq!([probes.best(), probes.best()], [Some(2); 2], "a pause is not a restore");
+
+    (2..=3).for_each(|port| probes.answer(port, report("a", 1, port == 2), 0));
+    probes.answer(1, report("f", 1, true), 0);
+    probes.now_ms = 5_000;
+    probes.best();
+    (2..=3).for_each(|port| probes.fail(port));
+    assert_eq!([probes.best(), probes.best()], [None; 2]);
+    // It was a restore after all, of one node after the other.
+    probes.answer(2, report("f", 1, false), 0);
+    assert_eq!(probes.best(), Some(1));
+}
+
+#[test]
+fn proxy_starts_with_the_cluster_of_most_seeds_or_with_one_that_lacks_a_leader() {
+    let mut probes = Probes::unprobed(&[9, 1, 2]);
+    probes.answer(9, report("f", 1, true), 0);
+    (1..=2).for_each(|port| probes.answer(port, report("a", 1, port == 2), 0));
+    assert_eq!(probes.best(), Some(2));
+
+    let mut probes = Probes::unprobed(&[1]);
+    probes.answer(1, NodeReport { has_leader: false, ..report("a", 1, false) }, 0);
+    probes.answer(2, report("a", 2, true), 0);
+    assert_eq!(probes.best(), Some(2));
+}
+
+#[test]
+fn seed_that_may_be_a_load_balancer_is_used_only_if_its_member_is_unreachable() {
+    let of = |port: u16| NodeReport { node: port.to_string(), ..report("a", 1, port == 2) };
+    let mut probes = Probes::unprobed(&[9]);
+    probes.answer(9, of(2), 0);
+    assert_eq!(probes.best(), None);
+    (1..=3).for_each(|port| probes.fail(port));
+    assert_eq!((probes.best(), probes.nodes.has_unreached_member()), (Some(9), true));
+    (1..=3).for_each(|port| probes.answer(port, of(port), 0));
+    assert_eq!((probes.best(), probes.nodes.route().serving), (Some(2), 3));
+    assert!(!probes.nodes.has_unreached_member());
+}
+
+#[test]
 fn sharded_and_old_clusters_are_refused_by_name() {
     let (own, mut refusals) = (report("a", 1, true), Vec::new());
     for report in
         [NodeReport { is_sharded: true, ..own.clone() }, NodeReport { feature_level: 9, ..own }]
     {
-        let mut probes = Probes { nodes: Nodes::new(vec![address(1)], TIMEOUT_MS), now_ms: 0 };
+        let mut probes = Probes::unprobed(&[1]);
         probes.answer(1, report, 0);
         assert_eq!((probes.best(), probes.nodes.refusal(0)), (None, None));
         refusals.push(probes.nodes.refusal(1_000).unwrap().to_owned());

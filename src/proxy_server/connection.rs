@@ -34,10 +34,12 @@ const READ_BYTES: usize = 64 << 10;
 const QUEUED_BYTES_MAX: usize = 2 << 20;
 /// A connection may hold this much at the memory limit, so that one client cannot stop the others.
 const OWN_BYTES: usize = 64 << 10;
-/// A client is closed if it can make no progress at the memory limit for this long, or if it reads
-/// none of its replies for this long.
+/// A client is closed if it can make no progress at the memory limit for this long.
 const STALL_MS: u64 = 2_000;
+/// A client is closed if it reads none of its replies for this long. At the memory limit the time
+/// is shorter, so that such a client goes before one that waits for its memory.
 const WRITE_TIMEOUT_MS: u64 = 60_000;
+const UNREAD_MS: u64 = STALL_MS / 2;
 const MEMORY_POLL_MS: u64 = 20;
 /// The delay before a link grows by this much for each one that has failed, up to the maximum.
 const BACKOFF_STEP_MS: u64 = 10;
@@ -232,7 +234,7 @@ impl Connection {
         (self.input, self.starved_ms, self.last_reply) = (None, None, Some(Reply::error(error)));
         self.conversation.end(Ending::Broken("the proxy has reached --max-memory"));
         if self.blocked_ms.is_some() {
-            self.conversation.to_client.clear();
+            self.conversation.drop_output();
         }
         true
     }
@@ -314,9 +316,8 @@ impl Connection {
 
     fn write_client(&mut self, context: &mut Context<'_>, now_ms: u64) -> bool {
         let conversation = &mut self.conversation;
-        // An error in place of an unanswered command would tell the client that it has failed.
         if conversation.ending().is_some()
-            && let Some(error) = self.last_reply.take().filter(|_| conversation.queued_bytes() == 0)
+            && let Some(error) = self.last_reply.take().filter(|_| conversation.has_whole_output())
         {
             encode(error, Protocol::Resp2, &mut conversation.to_client);
         }
@@ -325,20 +326,33 @@ impl Connection {
         let since_ms = self.blocked_ms.filter(|_| conversation.to_client.len() == before);
         let was_blocked = self.blocked_ms.is_some();
         self.blocked_ms = written.is_pending().then(|| since_ms.unwrap_or(now_ms));
-        if self.blocked_ms.is_some_and(|since_ms| now_ms - since_ms >= WRITE_TIMEOUT_MS) {
+        let blocked_for_ms = self.blocked_ms.map_or(0, |since_ms| now_ms - since_ms);
+        if blocked_for_ms >= WRITE_TIMEOUT_MS {
             conversation.end(Ending::Broken("it reads no replies"));
+        } else if blocked_for_ms >= UNREAD_MS
+            && self.memory_bytes > OWN_BYTES
+            && !self.shared.has_memory()
+        {
+            conversation
+                .end(Ending::Broken("it reads no replies, and the proxy is at --max-memory"));
         } else if !matches!(written, Poll::Ready(Err(_))) {
             return was_blocked != self.blocked_ms.is_some();
         }
-        conversation.to_client.clear();
+        conversation.drop_output();
         conversation.abandon();
         (self.input, self.blocked_ms) = (None, None);
         true
     }
 
     fn count_memory(&mut self) {
+        if self.memory_bytes > OWN_BYTES && self.shared.is_half_full() {
+            self.conversation.limit_cached_keys(OWN_BYTES / 4);
+        }
         let input = self.input.as_ref().map_or(0, ClientInput::memory_bytes);
-        self.set_memory(input + self.conversation.memory_bytes());
+        let bytes = input + self.conversation.memory_bytes();
+        // The output's buffer keeps its size until the client has read all of it.
+        let is_draining = !self.conversation.to_client.is_empty();
+        self.set_memory(if is_draining { bytes.max(self.memory_bytes) } else { bytes });
     }
 
     fn set_memory(&mut self, bytes: usize) {
@@ -354,7 +368,7 @@ impl Connection {
         let times = [
             retry_ms.filter(|at_ms| *at_ms > now_ms),
             self.conversation.wake_at_ms(now_ms),
-            self.blocked_ms.map(|since_ms| since_ms + WRITE_TIMEOUT_MS),
+            self.blocked_ms.map(|_| (now_ms + 1).next_multiple_of(UNREAD_MS / 4)),
             self.starved_ms.map(|_| now_ms + MEMORY_POLL_MS),
         ];
         let Some(at_ms) = times.into_iter().flatten().min() else {

@@ -29,12 +29,16 @@ const UPDATE_INTERVAL: Duration = Duration::from_millis(50);
 /// The lack of a node that serves is logged after this time, and then at this interval.
 const OUTAGE_LOG_DELAY_MS: u64 = 2_000;
 const OUTAGE_LOG_INTERVAL_MS: u64 = 30_000;
+/// The same for a member that has never answered.
+const UNREACHED_LOG_DELAY_MS: u64 = 5_000;
+const UNREACHED_LOG_INTERVAL_MS: u64 = 600_000;
 const REPORT_BYTES_MAX: usize = 1 << 20;
 
 /// Keeps a probe running for each node. Returns only if the nodes are refused at the start.
 pub(crate) async fn run(shared: &Arc<Shared>) -> anyhow::Error {
     let (mut tasks, mut running) = (JoinSet::new(), BTreeMap::new());
-    let mut warn_at_ms = OUTAGE_LOG_DELAY_MS;
+    let (mut warn_at_ms, mut remind_at_ms) = (OUTAGE_LOG_DELAY_MS, UNREACHED_LOG_DELAY_MS);
+    let mut has_served = false;
     loop {
         update(shared);
         let addresses = Vec::from_iter(shared.nodes().addresses().cloned());
@@ -48,10 +52,22 @@ pub(crate) async fn run(shared: &Arc<Shared>) -> anyhow::Error {
         }
         let (route, now_ms) = (Arc::clone(&shared.route.borrow()), shared.now_ms());
         if let Some(reason) = shared.refusal()
-            && route.cluster.is_none()
+            && !has_served
             && shared.options.exits_on_refusal
         {
             return anyhow!(reason);
+        }
+        has_served |= route.serving > 0;
+        if route.serving == 0 || !shared.nodes().has_unreached_member() {
+            remind_at_ms = now_ms + UNREACHED_LOG_DELAY_MS;
+        } else if now_ms >= remind_at_ms {
+            remind_at_ms = now_ms + UNREACHED_LOG_INTERVAL_MS;
+            let nodes = shared.nodes().describe(now_ms);
+            warn!(
+                nodes,
+                "the proxy has never reached some members, and cannot move clients to them; \
+                 check their --advertise-host or --resp-peers, and the firewall"
+            );
         }
         if route.serving > 0 {
             warn_at_ms = now_ms + OUTAGE_LOG_DELAY_MS;
@@ -173,5 +189,7 @@ fn unexpected(input: &[u8]) -> io::Error {
     let line = input.split(|byte| *byte == b'\r').next().unwrap_or_default();
     let is_too_old = line.starts_with(b"-ERR unknown command") || line.starts_with(b"-NOAUTH");
     let kind = if is_too_old { ErrorKind::Unsupported } else { ErrorKind::InvalidData };
-    io::Error::new(kind, format!("it answers '{}'", line[..line.len().min(200)].escape_ascii()))
+    let line = line[..line.len().min(200)].escape_ascii();
+    let advice = "name a node's Redis port, with rediss:// if it has TLS";
+    io::Error::new(kind, format!("it answers '{line}' ({advice})"))
 }

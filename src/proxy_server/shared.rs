@@ -1,6 +1,7 @@
 //! The state that the connections, the probes and the HTTP routes of one proxy have in common.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -8,6 +9,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use raftkv_frontends::tls::{Port, Stream};
 use raftkv_proxy::{Address, Nodes, Route, Slots};
+use raftkv_storage::platform;
 use ring::rand::{SystemRandom, generate};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;
@@ -18,9 +20,12 @@ use crate::Options;
 
 /// The longest wait for a connection to a node, with its TLS handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// TCP keepalive finds a single connection that the network has dropped. Probes cannot.
-const KEEPALIVE_TIME: Duration = Duration::from_secs(15);
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// Probes cannot find a single link that the network has dropped, so TCP ends one that has had no
+/// acknowledgement for this long. An idle link sends two keepalives within that time.
+const LINK_TIMEOUT: Duration = Duration::from_secs(4);
+const LINK_KEEPALIVE_TIME: Duration = Duration::from_secs(2);
+const CLIENT_KEEPALIVE_TIME: Duration = Duration::from_secs(60);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
@@ -105,6 +110,11 @@ impl Shared {
         self.metrics.memory_bytes.load(Ordering::Relaxed) < self.options.max_memory_bytes
     }
 
+    /// Returns whether the connections should give up the memory that they can do without.
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.metrics.memory_bytes.load(Ordering::Relaxed) > self.options.max_memory_bytes / 2
+    }
+
     /// Returns true at most once a second. An outage disconnects all clients at the same time.
     pub(crate) fn may_warn(&self) -> bool {
         let second = self.started.elapsed().as_secs();
@@ -113,7 +123,7 @@ impl Shared {
 
     /// Prepares a client's socket, with the TLS handshake if there is one.
     pub(crate) async fn open_client(&self, socket: TcpStream) -> Option<Stream> {
-        set_socket_options(&socket).ok()?;
+        set_socket_options(&socket, CLIENT_KEEPALIVE_TIME).ok()?;
         let Some(tls) = self.options.client_tls.clone() else { return Some(Stream::plain(socket)) };
         Port::new("Redis", |reason| format!("-ERR {reason}\r\n"), Some(tls)).open(socket).await
     }
@@ -122,20 +132,24 @@ impl Shared {
     pub(crate) async fn dial(&self, address: &Address) -> io::Result<Stream> {
         let dial = async {
             let socket = TcpStream::connect((address.host.as_str(), address.port)).await?;
-            set_socket_options(&socket)?;
-            match self.options.tls.as_ref().map(|config| Arc::clone(&config.borrow())) {
-                Some(config) => raftkv_tls::client::connect(config, &address.host, socket).await,
-                None => Ok(Stream::plain(socket)),
-            }
+            set_socket_options(&socket, LINK_KEEPALIVE_TIME)?;
+            platform::process().set_tcp_user_timeout(socket.as_fd(), LINK_TIMEOUT)?;
+            let Some(config) = self.options.tls.as_ref().map(|it| Arc::clone(&it.borrow())) else {
+                return Ok(Stream::plain(socket));
+            };
+            raftkv_tls::client::connect(config, &address.host, socket).await.map_err(|error| {
+                let advice = "check that it is a Redis port with TLS, and the certificates";
+                io::Error::new(error.kind(), format!("TLS handshake: {error} ({advice})"))
+            })
         };
         timeout(DIAL_TIMEOUT, dial).await?
     }
 }
 
-fn set_socket_options(socket: &TcpStream) -> io::Result<()> {
+fn set_socket_options(socket: &TcpStream, keepalive_time: Duration) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
-        .with_time(KEEPALIVE_TIME)
+        .with_time(keepalive_time)
         .with_interval(KEEPALIVE_INTERVAL)
         .with_retries(5);
     SockRef::from(socket).set_tcp_keepalive(&keepalive)

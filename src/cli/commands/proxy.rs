@@ -30,7 +30,7 @@ const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ProxyArgs {
     /// Redis address of a node: HOST:PORT, redis://HOST:PORT, or rediss://HOST:PORT for TLS. One is
-    /// enough, because the proxy learns the others
+    /// enough, because the proxy learns the addresses that the others advertise
     #[arg(value_name = "NODE", value_delimiter = ',')]
     node: Vec<String>,
     /// The same as NODE, for a configuration file or a variable. NODE overrides it

@@ -35,8 +35,8 @@ const SUBSCRIBERS_MOVE_MS: u64 = 500;
 const LONG_WAIT_MS: u64 = 100;
 /// A client whose input has ended is taken to have left, if a request has taken this long.
 const GIVEN_UP_MS: u64 = 1_000;
-/// A link that has lasted this long has served a client that is idle or blocked.
-const STABLE_LINK_MS: u64 = 3_000;
+/// A node that has kept a blocking command for this long has served its client.
+const BLOCKED_MS: u64 = 200;
 /// Replies may wait for the client up to this size, or up to that of its waiting commands. The
 /// latter lets a client send a whole pipeline before it reads.
 const OUTPUT_BYTES_MAX: usize = 256 << 10;
@@ -133,6 +133,8 @@ pub struct Conversation {
     move_ms: Option<u64>,
     /// The number of nodes in a row that have lacked the client's messages.
     gaps: u32,
+    /// Whether the client lacks a reply, or the end of one, that it will never get.
+    is_cut: bool,
     ending: Option<Ending>,
 }
 
@@ -161,6 +163,7 @@ impl Conversation {
             timeout_ms,
             move_ms: None,
             gaps: 0,
+            is_cut: false,
             ending: None,
         }
     }
@@ -192,6 +195,27 @@ impl Conversation {
     /// Ends the conversation at once.
     pub fn end(&mut self, ending: Ending) {
         self.ending.get_or_insert(ending);
+    }
+
+    /// Discards the replies that the client has not taken.
+    pub fn drop_output(&mut self) {
+        self.is_cut |= !self.to_client.is_empty();
+        self.to_client = BytesMut::new();
+    }
+
+    /// Returns whether an error of the proxy may follow the output. It must not appear within a
+    /// reply, or in place of the reply to a command that may have run.
+    #[must_use]
+    pub fn has_whole_output(&self) -> bool {
+        self.queue.is_empty() && !self.is_cut && self.reader.is_streaming != Some(true)
+    }
+
+    /// Forgets the keys that the client may have cached, if they take more than `bytes_max`. A move
+    /// then invalidates all keys.
+    pub fn limit_cached_keys(&mut self, bytes_max: usize) {
+        if self.session.cache.bytes > bytes_max {
+            self.session.cache.add_all();
+        }
     }
 
     #[must_use]
@@ -265,11 +289,15 @@ impl Conversation {
             return;
         }
         if let Some(reason) = self.obstacle() {
-            self.end(Ending::Broken(reason));
+            let has_left = self.input == Input::Abandoned;
+            self.end(if has_left { Ending::Closed } else { Ending::Broken(reason) });
         }
-        let is_waiting =
-            self.request.as_ref().is_none_or(|it| it.group.whole.kind == Kind::Waiting);
-        if self.is_up() && is_waiting && now_ms - self.linked_ms >= STABLE_LINK_MS {
+        self.is_cut |= self.reader.is_streaming == Some(true);
+        let has_blocked = |it: &Request| {
+            (it.group.whole.kind, it.phase) == (Kind::Waiting, Phase::Running)
+                && now_ms - it.sent_ms >= BLOCKED_MS
+        };
+        if self.is_up() && self.request.as_ref().is_none_or(has_blocked) {
             self.failing_ms = None;
         }
         self.failing_ms.get_or_insert(now_ms);

@@ -5,7 +5,7 @@ use raftkv_storage::keyspace::proxy_protocol::{
     COMMANDS_MAX, Malformed, MessagePosition, NOTICE_MARKER, Notice, SessionState,
 };
 
-use super::{Conversation, Ending, GIVEN_UP_MS, Input, Link, Phase, Request};
+use super::{Conversation, Ending, GIVEN_UP_MS, Input, Link, OUTPUT_BYTES_MAX, Phase, Request};
 use crate::cache::INVALIDATION;
 use crate::queue::Kind;
 use crate::values::ValueScanner;
@@ -56,7 +56,13 @@ impl Conversation {
                 Err(Malformed) => self.link = Link::Failed,
             }
         }
-        input.advance(input.len() - rest.len());
+        let used = input.len() - rest.len();
+        if used > OUTPUT_BYTES_MAX {
+            // The start of the next value must not keep the memory of a large one.
+            input = rest.into();
+        } else {
+            input.advance(used);
+        }
         self.reader.input = input;
     }
 

@@ -1,6 +1,7 @@
 //! Process clock, resource usage, limits and signals, and their portable implementation.
 
 use std::io;
+use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -82,6 +83,12 @@ pub trait Process {
 
     /// Disables transparent huge pages for this process, if the platform has them.
     fn disable_huge_pages(&self) {}
+
+    /// Makes a TCP connection fail if its data stays unacknowledged for this long, if the platform
+    /// can. Otherwise that takes many minutes.
+    fn set_tcp_user_timeout(&self, _socket: BorrowedFd<'_>, _timeout: Duration) -> io::Result<()> {
+        Ok(())
+    }
 
     /// Keeps the C library to one malloc arena, if it has that setting.
     fn limit_libc_arenas(&self) {}

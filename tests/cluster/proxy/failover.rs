@@ -67,6 +67,7 @@ fn sessions_continue_after_their_node_is_killed_and_after_the_next_hangs() {
     assert_eq!(proxy.metric("disconnected_total"), 0);
     let mut client = proxy.resp();
     assert_eq!(client.info("cluster_enabled"), 0);
+    check(&mut client, "CONFIG GET cluster-enabled -> [cluster-enabled no]");
     assert!(client.say("CLUSTER SLOTS").contains("cluster support disabled"));
 }
 

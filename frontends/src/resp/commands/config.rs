@@ -46,6 +46,9 @@ pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply
             let parameters = shared.parameters.snapshot();
             store_replicated(&parameters, health);
             store_user_settings(&parameters, acl);
+            if client.info().hides_cluster {
+                parameters.store(vec![("cluster-enabled", "no".to_owned())], |_, _| {});
+            }
             parameters.get(args)
         }
         "set" => {

@@ -2,6 +2,8 @@
 
 use std::ffi::CString;
 use std::fs::read_to_string;
+use std::io;
+use std::os::fd::BorrowedFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -43,6 +45,11 @@ impl Process for Linux {
     fn disable_huge_pages(&self) {
         // The call fails harmlessly on kernels without huge pages.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
+    }
+
+    fn set_tcp_user_timeout(&self, socket: BorrowedFd<'_>, timeout: Duration) -> io::Result<()> {
+        let timeout_ms = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
+        Ok(rustix::net::sockopt::set_tcp_user_timeout(socket, timeout_ms)?)
     }
 
     fn program(&self) -> Option<PathBuf> {
