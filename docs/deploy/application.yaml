@@ -11,6 +11,7 @@ spec:
     metadata:
       labels: {app: application}
     spec:
+      automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -27,7 +28,7 @@ spec:
             - --tls-ca-cert-file=/etc/raftkv/ca.pem
             # The kubelet probes the pod's address. The Redis port stays on loopback.
             - --http-listen=[::]:6380
-            # Name pods, not the Service: the proxy must know which node each address leads to.
+            # The proxy learns any further pods from these.
             - raftkv-0.raftkv-peers:7001
             - raftkv-1.raftkv-peers:7001
             - raftkv-2.raftkv-peers:7001
