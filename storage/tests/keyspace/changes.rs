@@ -191,9 +191,8 @@ fn evicted_key_is_reported() {
 fn every_changed_key_is_reported() {
     let mut random = Random(seed());
     let rows = (0..=u16::MAX).filter_map(by_id);
-    let has_no_keys = |name: &str| {
-        ["cluster.", "acl.", "limits.", "serve.fence"].iter().any(|it| name.starts_with(it))
-    };
+    let keyless = ["cluster.", "acl.", "limits.", "serve.fence"];
+    let has_no_keys = |name: &str| keyless.iter().any(|it| name.starts_with(it));
     let rows: Vec<_> =
         rows.filter(|spec| !has_no_keys(spec.name) && !spec.is_scripting()).collect();
     let mut db = Db::upgraded();
