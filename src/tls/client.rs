@@ -51,6 +51,16 @@ pub fn for_source(
     identity: Option<(&Path, &Path)>,
     checks_host_name: bool,
 ) -> anyhow::Result<Arc<ClientConfig>> {
+    for_source_at(&[], ca_file, identity, checks_host_name)
+}
+
+/// As [`for_source`], but any server may also have a certificate for one of `hosts`.
+pub fn for_source_at(
+    hosts: &[&str],
+    ca_file: Option<&Path>,
+    identity: Option<(&Path, &Path)>,
+    checks_host_name: bool,
+) -> anyhow::Result<Arc<ClientConfig>> {
     let (mut roots, mut pinned) = (RootCertStore::empty(), Vec::new());
     match ca_file.map(|file| PemFile::read("--source-cacert", file)).transpose()? {
         Some(file) => (roots, pinned) = (file.roots()?, file.certificates()?),
@@ -61,7 +71,8 @@ pub fn for_source(
         certificate.with_key(&PemFile::read("--source-key", key)?).map(Arc::new)
     });
     let mut config = for_http(roots.clone(), pair.transpose()?)?;
-    let verifier = Arc::new(ExternalVerifier::new(roots, pinned, checks_host_name));
+    let verifier =
+        Arc::new(ExternalVerifier::new(roots, pinned, checks_host_name).accepting(hosts));
     Arc::make_mut(&mut config).dangerous().set_certificate_verifier(verifier);
     Ok(config)
 }

@@ -262,6 +262,20 @@ fn documents_are_copied_with_ordinary_commands() {
     assert_eq!(call(&mut target.nodes[0].resp(), "JSON.GET doc").text(), Some(text));
 }
 
+#[needs("redis-7.0")]
+#[test]
+fn document_is_copied_under_the_type_name_of_upstash() {
+    let (server, (target, _)) = (Server::start(SYSTEM, &[]), start_cluster(1, &[]));
+    server.run(&["SET doc placeholder"]);
+    let url = start_proxy(&server, |command, _| match command[0] {
+        b"TYPE" => Some(b"+json\r\n".to_vec()),
+        b"JSON.GET" => Some(bulk(b"[1]")),
+        _ => None,
+    });
+    target.nodes[0].cli(&["import", &url, "--read-commands"]).unwrap();
+    assert_eq!(call(&mut target.nodes[0].resp(), "JSON.GET doc").text(), Some("[1]"));
+}
+
 #[test]
 fn files_of_version_15_are_read_and_newer_ones_refused() {
     let (cluster, _) = start_cluster(1, &[]);

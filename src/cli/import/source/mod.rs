@@ -98,7 +98,9 @@ impl Source {
         let given = args.address(url)?;
         let identity = args.source_cert.as_deref().zip(args.source_key.as_deref());
         let checks_name = !args.source_skip_hostname_check;
-        let load = || client::for_source(args.source_cacert.as_deref(), identity, checks_name);
+        let hosts = Vec::from_iter(given.servers.iter().map(|(host, _)| host.as_str()));
+        let load =
+            || client::for_source_at(&hosts, args.source_cacert.as_deref(), identity, checks_name);
         let tls = given.uses_tls.then(load).transpose()?;
         let access = Access { tls, login: given.login, sentinel_login: given.sentinel_login };
         let seeds: Vec<_> =

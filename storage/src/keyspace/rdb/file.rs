@@ -25,6 +25,8 @@ use crate::keyspace::primitives::db_index::DbIndex;
 
 /// No version has a type byte from this one on; the opcodes count down from 255.
 const OPCODE_MIN: u8 = 224;
+/// Redis Enterprise puts this and a number before each key of a database that has values on flash.
+const RAM_LRU: u8 = 107;
 const HASH_TEMPLATE: u8 = 242;
 /// Valkey's meaning of the opcode that is [`KEY_METADATA`] in Redis.
 const SLOT_IMPORT: u8 = 243;
@@ -243,7 +245,7 @@ impl<R: BufRead> FileReader<R> {
                 let value = foreign::skip_module(source)?.into_bytes();
                 return Ok(Some(Record::Aux { name: b"module-aux".to_vec(), value }));
             }
-            IDLE_TIME => skip_numbers(source, 1)?,
+            IDLE_TIME | RAM_LRU => skip_numbers(source, 1)?,
             FREQUENCY => source.byte().map(drop)?,
             AUX => {
                 let (name, value) = (read_block(source)?, read_block(source)?);

@@ -77,7 +77,7 @@ pub(super) fn redis_file() -> Vec<u8> {
         b"\xfe\x00\xfb\x09\x01\xf4\x05\x02\x01",
         &[b"\xfc", &DEADLINE.to_le_bytes()[..], b"\xf8\x05", &sample("list", LIST)].concat(),
         &[b"\xf9\x09", KEY_METADATA, &sample("set", SET_LISTPACK)].concat(),
-        &sample("ints", INTSET),
+        &[b"\x6b\x41\x00", &sample("ints", INTSET)[..]].concat(),
         &sample("zset", ZSET),
         &sample("array", ARRAY),
         &sample("small", HASH_LISTPACK),

@@ -43,7 +43,8 @@ impl Kind {
             "set" => Self::Set,
             "zset" => Self::Zset,
             "hash" => Self::Hash,
-            "ReJSON-RL" => Self::Document,
+            // The second name is that of Upstash.
+            "ReJSON-RL" | "json" => Self::Document,
             _ => return None,
         })
     }
