@@ -19,11 +19,13 @@ FROM debian:bookworm-slim
 # The certificates verify object stores, and curl is for health checks.
 RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl \
  && rm -rf /var/lib/apt/lists/*
-# A new volume takes its owner from the directory on which it is mounted.
+# A new volume takes its owner from the directory on which it is mounted. Secrets are mounted below
+# /etc/raftkv, and OpenShift runs the node under a user ID of its choice.
 RUN groupadd --gid 10001 raftkv \
  && useradd --no-log-init --uid 10001 --gid raftkv --home-dir /var/lib/raftkv \
       --shell /usr/sbin/nologin raftkv \
- && install -d -o raftkv -g raftkv -m 0750 /var/lib/raftkv /etc/raftkv
+ && install -d -o raftkv -g raftkv -m 0750 /var/lib/raftkv \
+ && install -d -o raftkv -g raftkv -m 0755 /etc/raftkv
 COPY --from=build /source/target/packaged/raftkv /usr/local/bin/raftkv
 COPY LICENSE /usr/share/doc/raftkv/LICENSE
 USER 10001:10001

@@ -43,8 +43,8 @@ spec:
   selector:
     app.kubernetes.io/name: raftkv
   ports:
-    - {name: grpc, port: 9001, targetPort: grpc}
-    - {name: http, port: 8001, targetPort: http}
+    - {name: grpc, port: 9001, targetPort: grpc, appProtocol: tls}
+    - {name: http, port: 8001, targetPort: http, appProtocol: tls}
 ---
 # The address for clients. Any ready node serves any request.
 apiVersion: v1
@@ -59,8 +59,8 @@ spec:
   selector:
     app.kubernetes.io/name: raftkv
   ports:
-    - {name: resp, port: 7001, targetPort: resp}
-    - {name: http, port: 8001, targetPort: http}
+    - {name: resp, port: 7001, targetPort: resp, appProtocol: tls}
+    - {name: http, port: 8001, targetPort: http, appProtocol: tls}
 ---
 apiVersion: apps/v1
 kind: StatefulSet

@@ -14,10 +14,10 @@ spec:
   publishNotReadyAddresses: true
   selector: {{- include "raftkv.selector" . | nindent 4 }}
   ports:
-    - {name: grpc, port: 9001, targetPort: grpc}
-    - {name: http, port: 8001, targetPort: http}
+    - {name: grpc, port: 9001, targetPort: grpc, appProtocol: tls}
+    - {name: http, port: 8001, targetPort: http, appProtocol: tls}
     {{- if .shard }}
-    - {name: resp, port: 7001, targetPort: resp}
+    - {name: resp, port: 7001, targetPort: resp, appProtocol: tls}
     {{- end }}
 {{- end }}
 {{- include "raftkv.eachGroup" (list . "raftkv.peersService" "\n---\n") }}
@@ -35,5 +35,5 @@ spec:
   type: {{ .Values.service.type }}
   selector: {{- include "raftkv.selector" . | nindent 4 }}
   ports:
-    - {name: resp, port: 7001, targetPort: resp}
-    - {name: http, port: 8001, targetPort: http}
+    - {name: resp, port: 7001, targetPort: resp, appProtocol: tls}
+    - {name: http, port: 8001, targetPort: http, appProtocol: tls}

@@ -66,8 +66,8 @@ spec:
   selector:
     statefulset.kubernetes.io/pod-name: {{ $pod }}
   ports:
-    - {name: resp, port: 7001, targetPort: resp}
-    - {name: http, port: 8001, targetPort: http}
-    - {name: grpc, port: 9001, targetPort: grpc}
+    - {name: resp, port: 7001, targetPort: resp, appProtocol: tls}
+    - {name: http, port: 8001, targetPort: http, appProtocol: tls}
+    - {name: grpc, port: 9001, targetPort: grpc, appProtocol: tls}
 {{- end }}
 {{- end }}

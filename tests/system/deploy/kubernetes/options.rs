@@ -15,8 +15,10 @@ use crate::deploy::sandbox::Sandbox;
 
 const RELEASE: &str = "2nd.release-whose-name-is-as-long-as-helm-will-permit";
 const NAMESPACE: &str = "shop";
+/// The IDs are such as OpenShift assigns, which the image does not know.
 const VALUES: &str = "tls.certManager.enabled=true,metrics.serviceMonitor.enabled=true,\
-    metrics.prometheusRule.enabled=true";
+    metrics.prometheusRule.enabled=true,podSecurityContext.runAsUser=650000,\
+    podSecurityContext.runAsGroup=650000,podSecurityContext.fsGroup=650000";
 
 pub(in crate::deploy) fn run(sandbox: &Sandbox) {
     with_cluster(sandbox, |shell| {
