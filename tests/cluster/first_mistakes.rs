@@ -108,13 +108,15 @@ fn invalid_configuration_ends_a_start_and_a_check_with_status_2() {
         (tls("B").as_str(), "does not name node A"),
         ("data-dir = 'bad.acl'", "--data-dir: cannot write to bad.acl"),
         ("data-dir = 'd'\naclfile = 'bad.acl'", "line 1: Unknown command"),
-        ("data-dir = 'd'\nbackup-dir = 'bad.acl/b'", "--backup-dir: cannot write"),
     ] {
         for flags in [&own_ports().each_ref().map(String::as_str)[..], &["--check"]] {
             let (status, text) = serve_with(dir.path(), lines, flags);
             assert!(status == Some(2) && text.contains(expected), "{lines}: {status:?} {text}");
         }
     }
+    let lines = "data-dir = 'd'\nbackup-dir = 'bad.acl/b'";
+    let (status, text) = serve_with(dir.path(), lines, &["--check"]);
+    assert!(status == Some(2) && text.contains("--backup-dir: cannot write"), "{status:?} {text}");
     let ports = own_ports().join(" ");
     for flags in
         ["--http-port=7001", "--shards=20", &format!("--nodes=1 --aclfile=bad.acl {ports}")]

@@ -4,6 +4,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use raftkv_replica::persist::backup::Backup;
 use raftkv_storage::types::{ClusterId, NodeId};
 
 use super::object::{Unpacked, unpack};
@@ -66,16 +67,30 @@ impl Archive {
 #[derive(Clone, Debug)]
 pub struct Series {
     place: Archive,
-    owner: String,
+    node: NodeId,
+    cluster: ClusterId,
 }
 
 impl Series {
     pub fn new(place: Archive, node: NodeId, cluster: ClusterId) -> Self {
-        Self { place, owner: format!("-{node}-{cluster}") }
+        Self { place, node, cluster }
+    }
+
+    /// Returns this node's backups of another cluster.
+    #[must_use]
+    pub fn of_cluster(&self, cluster: ClusterId) -> Self {
+        Self { cluster, ..self.clone() }
+    }
+
+    /// Returns whether a place has a scheduled backup by `node`, of any cluster.
+    pub fn exists(place: &Archive, node: NodeId) -> Result<bool, Error> {
+        let is_own =
+            |name, cluster| Self::new(place.clone(), node, cluster).time_of(name).is_some();
+        Ok(place.backups()?.iter().any(|it| it.cluster.is_some_and(|id| is_own(&it.name, id))))
     }
 
     pub fn name(&self, time: SystemTime) -> String {
-        backup_name(time, &self.owner)
+        backup_name(time, &format!("-{}-{}", self.node, self.cluster))
     }
 
     fn time_of(&self, name: &str) -> Option<SystemTime> {
@@ -84,10 +99,46 @@ impl Series {
 
     /// Returns the times of the backups, oldest first.
     pub fn list(&self) -> Result<Vec<SystemTime>, Error> {
-        let objects = self.place.store.list().wait()?.objects;
-        let mut times = Vec::from_iter(objects.iter().filter_map(|it| self.time_of(&it.0)));
-        times.sort_unstable();
-        Ok(times)
+        Ok(self.sizes()?.into_iter().map(|it| it.0).collect())
+    }
+
+    /// Returns the time and the size in bytes of each backup, in the order of their times.
+    pub fn sizes(&self) -> Result<Vec<(SystemTime, u64)>, Error> {
+        let objects = self.place.store.list().wait()?.objects.into_iter();
+        let mut sizes = Vec::from_iter(objects.filter_map(|it| Some((self.time_of(&it.0)?, it.1))));
+        sizes.sort_unstable();
+        Ok(sizes)
+    }
+
+    /// As [`Series::sizes`], but in the order of the backups' last log indexes, which a wrong clock
+    /// cannot change. Backups that cannot be opened come first.
+    pub fn sizes_by_index(&self) -> Result<Vec<(SystemTime, u64)>, Error> {
+        let (now, mut ranked) = (SystemTime::now(), Vec::new());
+        for (time, bytes) in self.sizes()? {
+            let rank = match self.read(time, |it| Ok(it.summary().origin.meta.last.index)) {
+                Ok(index) => Some((index, time <= now)),
+                Err(error) if error.is_about_content() => None,
+                Err(error) => return Err(error),
+            };
+            ranked.push((rank, (time, bytes)));
+        }
+        ranked.sort_unstable();
+        Ok(ranked.into_iter().map(|it| it.1).collect())
+    }
+
+    /// Reads a whole backup, and returns whether it is corrupt or truncated.
+    pub fn is_damaged(&self, time: SystemTime) -> bool {
+        matches!(self.read(time, Backup::verify_checksums), Err(Error::Damaged { .. }))
+    }
+
+    fn read<T>(
+        &self,
+        time: SystemTime,
+        read: impl FnOnce(Backup) -> Result<T, raftkv_storage::Error>,
+    ) -> Result<T, Error> {
+        let object = self.name(time);
+        let result = Backup::open(object.as_ref(), self.open(time)?).and_then(read);
+        result.map_err(|error| Error::from_storage(&object, error))
     }
 
     /// Opens one of the backups, and returns its plain bytes.
@@ -108,9 +159,19 @@ impl Series {
         store.join(&self.name(time)).create()?.encrypted(&self.place.keys)
     }
 
-    /// Deletes all but `count` backups. `latest` stays even if the clock was set back.
+    /// Deletes one backup.
+    pub fn delete(&self, time: SystemTime) -> Result<(), Error> {
+        self.place.store.delete(vec![self.name(time)])
+    }
+
+    /// Deletes all but the `count` backups with the newest data. `latest` always stays.
     pub fn retain(&self, count: usize, latest: SystemTime) -> Result<(), Error> {
-        let names = self.list()?.into_iter().rev().map(|time| self.name(time));
+        let mut sizes = self.sizes()?;
+        // A backup that is dated after the latest one shows that the clock is or was wrong.
+        if sizes.len() > count && sizes.last().is_some_and(|it| it.0 > latest) {
+            sizes = self.sizes_by_index()?;
+        }
+        let names = sizes.into_iter().rev().map(|it| self.name(it.0));
         let others = names.filter(|name| *name != self.name(latest));
         self.place.store.delete(others.skip(count.saturating_sub(1)).collect())
     }

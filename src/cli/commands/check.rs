@@ -30,6 +30,7 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<()> {
     settings.file = users.acl_file.clone().map(|path| (path, check_command_name as _));
     Access::new(settings, Arc::default())?;
     checks::check_data_dir(&config)?;
+    // A node would start with an unwritable backup directory, but take no backups.
     if let Some(dir) = config.backups().and_then(|backups| backups.location.as_path()) {
         checks::check_writable("--backup-dir", dir)?;
     }

@@ -3,6 +3,7 @@
 pub(crate) mod archive;
 pub(crate) mod offload;
 mod schedule;
+mod space;
 mod stream;
 
 pub(crate) use schedule::Schedule;

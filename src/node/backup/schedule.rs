@@ -2,13 +2,19 @@
 //!
 //! The interval counts from the newest file, so restarts neither delay nor repeat a backup. A
 //! backup is also due when a resharding has moved data here that the newest file lacks.
+//!
+//! The node never waits for the backups' location, which may be unusable or hang at any time.
 
 use std::io::Write;
+use std::path::Path;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
 use raftkv_archive::{Archive, Series, create_object};
-use raftkv_config::{BackupSchedule, checks};
+use raftkv_config::{BackupSchedule, Config};
 use raftkv_frontends::backend::Backend;
 use raftkv_frontends::{Alarm, task};
 use raftkv_replica::persist::backup::Backup;
@@ -19,47 +25,64 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::offload::offload;
+use super::space::{self, DataDisk, NoRoom, Space};
+use crate::peers::contacts::Contacts;
 
-const ALARM: &str = "backup_failed";
+pub(super) const ALARM: &str = "backup_failed";
 /// The longest wait after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a backup waits for an election or a join before it counts as failed.
 const START_TIMEOUT: Duration = Duration::from_secs(15);
 const START_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the location may take to list its backups, or to create a file.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// A backup is overdue after a minute, plus the time that its data takes at this rate.
+const BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+/// The bytes of a backup that are written between two checks of the free space.
+const SPACE_CHECK_BYTES: u64 = 1 << 20;
+/// The time between two checks of the free space. The shorter one applies while the writes of
+/// clients could use up the space within the longer one.
+const SPACE_INTERVAL: Duration = Duration::from_secs(1);
+const LOW_SPACE_INTERVAL: Duration = Duration::from_millis(100);
+const LOW_SPACE_BYTES: i128 = 1 << 30;
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Schedule {
     /// Raised while the last backup has failed.
     alarm: watch::Sender<Option<Alarm>>,
+    /// Raised while the data disk holds too few backups for lack of space.
+    space_alarm: watch::Sender<Option<Alarm>>,
     /// The attempt of the last resharding that has moved data into this cluster.
     moved_in: watch::Sender<Option<u64>>,
+    data_bytes: Arc<AtomicU64>,
 }
 
 impl Schedule {
-    /// Checks the directory, and takes backups until the result is dropped.
+    /// Takes backups until the result is dropped.
     pub(crate) fn start(
         &self,
-        config: Option<&BackupSchedule>,
+        config: &Config,
         backend: Backend,
+        contacts: watch::Receiver<Contacts>,
     ) -> anyhow::Result<JoinSet<()>> {
         let mut task = JoinSet::new();
-        if let Some(config @ BackupSchedule { location, access, .. }) = config {
-            let probe =
-                location.as_path().map(|dir| create_object(&dir.join("probe").into(), access));
-            let place = probe.transpose().and_then(|_| Archive::open(location, access));
-            if let (Err(_), Some(dir)) = (&place, location.as_path()) {
-                // An unwritable directory is a configuration error, with its own exit status.
-                checks::check_writable("--backup-dir", dir)?;
-            }
-            let place =
-                place.with_context(|| format!("--backup-dir: cannot write to {location}"))?;
-            task::spawn_in(&mut task, self.clone().run(config.clone(), place, backend));
+        if let Some(backups @ BackupSchedule { location, access, .. }) = config.backups() {
+            let place = Archive::open(location, access)
+                .with_context(|| format!("--backup-dir: cannot write to {location}"))?;
+            let disk = DataDisk::new(config, Arc::clone(&self.data_bytes));
+            let run = self.clone().run(backups.clone(), place, disk, backend, contacts);
+            task::spawn_in(&mut task, run);
         }
         Ok(task)
     }
 
     pub(crate) fn alarm(&self) -> Option<Alarm> {
-        self.alarm.borrow().clone()
+        self.alarm.borrow().clone().or_else(|| self.space_alarm.borrow().clone())
+    }
+
+    /// Takes the size of the data in memory.
+    pub(crate) fn note_data_bytes(&self, bytes: u64) {
+        self.data_bytes.store(bytes, Ordering::Relaxed);
     }
 
     /// Takes a newly applied resharding record.
@@ -72,49 +95,138 @@ impl Schedule {
         let _ = self.moved_in.subscribe().wait_for(|it| *it > attempt).await;
     }
 
-    async fn run(self, config: BackupSchedule, place: Archive, backend: Backend) {
+    async fn run(
+        self,
+        config: BackupSchedule,
+        place: Archive,
+        disk: DataDisk,
+        backend: Backend,
+        contacts: watch::Receiver<Contacts>,
+    ) {
+        // The operator learns of an unusable directory now, and not when the next backup is due.
+        if let Err(error) = self.probe(&config).await {
+            self.raise_alarm(&config.dir, &format!("{error:#}; check that location"));
+        }
         let Some(series) = wait_for_cluster(place, &backend).await else { return };
         // A restored node may never serve. Its backup would hide a newer one from the next restore.
         let mut availability = backend.services.availability.subscribe();
         drop(availability.wait_for(|it| it.hold.is_none()).await);
-        let metrics = &backend.services.metrics;
-        if let Some(time) = newest_time(series.clone()).await {
-            metrics.last_backup_s.set_time(time);
-            let outdated = async {
-                // Only a cluster that a resharding has filled needs to read the file.
-                self.wait_for_move(None).await;
-                self.wait_for_move(attempt_in(series.clone(), time).await).await;
-            };
+        let alarm = self.space_alarm.clone();
+        let space = Arc::new(Space::new(disk, config.clone(), series.clone(), contacts, alarm));
+        let backing_up = async {
+            self.wait_until_due(&config, &series, &backend).await;
+            loop {
+                self.back_up_and_wait(&config, &series, &space, &backend).await;
+            }
+        };
+        let maintaining = async {
+            if config.location.as_path().is_some() {
+                maintain(&space).await;
+            }
+        };
+        tokio::join!(backing_up, maintaining);
+    }
+
+    /// Waits for the first backup after a start. After a failure, it is due at once.
+    async fn wait_until_due(&self, config: &BackupSchedule, series: &Series, backend: &Backend) {
+        let newest =
+            self.alarm_after(ANSWER_TIMEOUT, &config.dir, newest_time(series.clone())).await;
+        let Some(time) = newest else { return };
+        backend.services.metrics.last_backup_s.set_time(time);
+        let outdated = async {
+            // Only a cluster that a resharding has filled needs to read the file.
+            self.wait_for_move(None).await;
+            self.wait_for_move(attempt_in(series.clone(), time).await).await;
+        };
+        if self.alarm.borrow().is_none() {
             let age = time.elapsed().unwrap_or_default();
             let _ = timeout(config.interval.saturating_sub(age), outdated).await;
         }
-        loop {
-            let (started, attempt) = (Instant::now(), *self.moved_in.borrow());
-            let wait = match take(&backend, series.clone(), config.retain).await {
-                Ok(name) => {
-                    let (path, elapsed) = (config.dir.join(name), started.elapsed());
-                    info!(path = %path.display(), ?elapsed, "wrote scheduled backup");
-                    metrics.last_backup_s.set_time(SystemTime::now());
-                    if self.alarm.send_replace(None).is_some() {
-                        info!(alarm = ALARM, "alarm cleared");
-                    }
-                    config.interval.saturating_sub(elapsed)
+    }
+
+    /// Takes one backup, and waits until the next is due.
+    async fn back_up_and_wait(
+        &self,
+        config: &BackupSchedule,
+        series: &Series,
+        space: &Arc<Space>,
+        backend: &Backend,
+    ) {
+        let (started, attempt) = (Instant::now(), *self.moved_in.borrow());
+        let metrics = &backend.services.metrics;
+        let taken = async {
+            self.probe(config).await?;
+            let seconds = self.data_bytes.load(Ordering::Relaxed) / BYTES_PER_SECOND_MIN;
+            let taking = take(backend, series.clone(), Arc::clone(space), config.retain);
+            self.alarm_after(Duration::from_secs(60 + seconds), &config.dir, taking).await
+        };
+        let wait = match taken.await {
+            Ok(name) => {
+                let (path, elapsed) = (config.dir.join(name), started.elapsed());
+                info!(path = %path.display(), ?elapsed, "wrote scheduled backup");
+                metrics.last_backup_s.set_time(SystemTime::now());
+                if self.alarm.send_replace(None).is_some() && self.alarm().is_none() {
+                    info!(alarm = ALARM, "alarm cleared");
                 }
-                Err(error) => {
-                    metrics.backup_failures.add(1);
-                    let wait = config.interval.min(RETRY_INTERVAL);
-                    let message = format!(
-                        "the scheduled backup to {} failed: {error:#}; retrying in {wait:?}; check \
-                         that location and the quorum",
-                        config.dir.display()
-                    );
-                    error!(alarm = ALARM, "{message}");
-                    self.alarm.send_replace(Some(Alarm::new(ALARM, None, message)));
-                    wait
-                }
-            };
-            let _ = timeout(wait, self.wait_for_move(attempt)).await;
+                config.interval.saturating_sub(elapsed)
+            }
+            Err(error) => {
+                metrics.backup_failures.add(1);
+                let wait = config.interval.min(RETRY_INTERVAL);
+                let advice = match error.is::<NoRoom>() {
+                    true => space::ADVICE,
+                    false => "check that location and the quorum",
+                };
+                self.raise_alarm(
+                    &config.dir,
+                    &format!("{error:#}; retrying in {wait:?}; {advice}"),
+                );
+                wait
+            }
+        };
+        let _ = timeout(wait, self.wait_for_move(attempt)).await;
+    }
+
+    /// Creates a missing directory, and checks that a file can be created in it.
+    async fn probe(&self, config: &BackupSchedule) -> anyhow::Result<()> {
+        let Some(dir) = config.location.as_path() else { return Ok(()) };
+        let (file, access) = (dir.join("probe").into(), config.access.clone());
+        let probing = offload(move || create_object(&file, &access).map(drop));
+        Ok(self.alarm_after(ANSWER_TIMEOUT, &config.dir, probing).await??)
+    }
+
+    /// Raises the alarm if `work` takes longer than `limit`, and keeps waiting. A call to a hung
+    /// volume cannot be cancelled, so each retry would leave another thread behind.
+    async fn alarm_after<T>(
+        &self,
+        limit: Duration,
+        dir: &Path,
+        work: impl Future<Output = T>,
+    ) -> T {
+        let mut work = pin!(work);
+        if let Ok(result) = timeout(limit, &mut work).await {
+            return result;
         }
+        let cause = format!("it has not finished in {limit:?}; check whether that location hangs");
+        self.raise_alarm(dir, &cause);
+        work.await
+    }
+
+    fn raise_alarm(&self, dir: &Path, cause: &str) {
+        let message = format!("the scheduled backup to {} failed: {cause}", dir.display());
+        error!(alarm = ALARM, "{message}");
+        self.alarm.send_replace(Some(Alarm::new(ALARM, None, message)));
+    }
+}
+
+/// Keeps the reserve of the data disk free between backups, as the data or other files grow.
+async fn maintain(space: &Arc<Space>) {
+    loop {
+        let space = Arc::clone(space);
+        // The next backup reports a directory that cannot be listed or changed.
+        let surplus = offload(move || space.maintain()).await;
+        let is_low = matches!(surplus, Ok(Ok(Some(0..LOW_SPACE_BYTES))));
+        sleep(if is_low { LOW_SPACE_INTERVAL } else { SPACE_INTERVAL }).await;
     }
 }
 
@@ -141,7 +253,12 @@ async fn attempt_in(series: Series, time: SystemTime) -> Option<u64> {
     offload(read).await.ok()?
 }
 
-async fn take(backend: &Backend, series: Series, retain: usize) -> anyhow::Result<String> {
+async fn take(
+    backend: &Backend,
+    series: Series,
+    space: Arc<Space>,
+    retain: usize,
+) -> anyhow::Result<String> {
     let (admin, deadline) = (&backend.admin, Instant::now() + START_TIMEOUT);
     // A restore takes the newest backup of a shard, so only its owner may write one.
     if let Some(shards) = &backend.services.shards {
@@ -163,13 +280,37 @@ async fn take(backend: &Backend, series: Series, retain: usize) -> anyhow::Resul
     let store = move || {
         let time = SystemTime::now();
         let mut upload = series.create(time, data_bytes)?;
+        space.check_start()?;
+        let (mut written, mut checked) = (0, 0);
         // A complete stream ends with an empty chunk.
         while let chunk @ [_, ..] = &*chunks.blocking_recv().context("writing it has stalled")? {
             upload.write_all(chunk)?;
+            written += chunk.len() as u64;
+            if written - checked >= SPACE_CHECK_BYTES {
+                checked = written;
+                space.check_progress(written)?;
+            }
         }
         upload.finish()?;
         series.retain(retain, time).context("it is stored, but older ones remain")?;
         Ok(series.name(time))
     };
     offload(store).await?
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn hung_location_raises_the_alarm_and_is_awaited() {
+        let schedule = Schedule::default();
+        for (delay, is_raised) in [(ANSWER_TIMEOUT / 2, false), (ANSWER_TIMEOUT * 2, true)] {
+            let work = async {
+                sleep(delay).await;
+                schedule.alarm().is_some()
+            };
+            assert_eq!(schedule.alarm_after(ANSWER_TIMEOUT, "dir".as_ref(), work).await, is_raised);
+        }
+    }
 }

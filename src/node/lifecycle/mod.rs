@@ -116,7 +116,8 @@ pub(crate) async fn serve(
     let _sampling = sampler::start(&shared);
     let (handle, requests) = Handle::new(known, Arc::clone(&shared));
     tls_transition::follow(&config, shared.tls.as_ref(), &handle)?;
-    let _schedule = shared.backup_schedule.start(config.backups(), handle.clone().into())?;
+    let contacts = shared.contacts.subscribe();
+    let _schedule = shared.backup_schedule.start(&config, handle.clone().into(), contacts)?;
     // Clients that connect while the log is replayed get an error, rather than a long wait.
     let servers = Servers::start(listeners, &handle, &config, &shared)?;
     shared.host.supervisor.loading();

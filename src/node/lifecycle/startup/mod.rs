@@ -80,6 +80,11 @@ pub(crate) async fn load(
     if let Some(archive) = config.archive().filter(|_| data_dir.cluster().is_none()) {
         survey.check_archive(archive);
     }
+    // The flags that replace a lost shard ask for an empty start.
+    let replaces = config.shards().is_some_and(|it| it.replaces || it.replaced_group.is_some());
+    if let Some(backups) = config.backups().filter(|_| data_dir.cluster().is_none() && !replaces) {
+        survey.check_backups(backups).await;
+    }
     let (mut opened, replayed) =
         directory::recover(config, data_dir, options(config).lease_grant_us()).await?;
     let last = persist::last_configuration(&opened.recovered).filter(|last| last.cluster.is_some());
@@ -120,7 +125,7 @@ pub(crate) async fn load(
         }
         _ => {}
     }
-    gate.hold.send_replace(survey.facts.hold());
+    gate.hold.send_replace(survey.hold());
     let has_joined = cluster.is_some() || opened.recovered.is_recovering;
     let own = Own {
         addresses: joiner.as_ref().map_or_else(|| advertise::own(config), Joiner::addresses),

@@ -1,4 +1,4 @@
-//! Gathers the facts for the start-up decision: polls, the `--join` nodes and the archive.
+//! Gathers the facts for the start-up decision: polls, the `--join` nodes, archive and backups.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use anyhow::bail;
 use raftkv_api_client::{Endpoint, responses};
-use raftkv_config::{ArchiveConfig, Config};
+use raftkv_archive::Series;
+use raftkv_config::{ArchiveConfig, BackupSchedule, Config};
 use raftkv_frontends::vital::vital;
 use raftkv_replica::timeline::Start;
 use raftkv_replica::timeline::startup::{
@@ -28,6 +29,12 @@ use crate::shared::founding::Gate;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(2);
+/// How long an empty node waits for the first listing of its `--backup-dir`.
+const BACKUPS_TIMEOUT: Duration = Duration::from_secs(5);
+const HAS_BACKUPS: &str = "--backup-dir holds this node's backups of an earlier cluster; start a \
+                           node that has that data, or stop all nodes and run 'raftkv restore \
+                           --config FILE --replace' on each; to start empty instead, move the \
+                           backups out of --backup-dir on every node";
 /// While start-up waits, it logs the reason again after listening for polls for this long.
 const LOG_INTERVAL_MS: u64 = 10 * LISTENING_MS;
 
@@ -37,6 +44,8 @@ pub(crate) struct Survey {
     node: NodeId,
     pub(super) facts: Facts,
     pub(super) archive: watch::Sender<Archive>,
+    /// Whether `--backup-dir` holds backups by this node; `None` until it has been listed.
+    has_backups: watch::Sender<Option<bool>>,
     /// Whether the node has left a fenced cluster, which its flags still describe, for a new one.
     pub(super) has_rejoined: bool,
     pub(super) given_up: Option<ClusterId>,
@@ -64,6 +73,7 @@ impl Survey {
             node: config.node,
             facts,
             archive,
+            has_backups: watch::Sender::default(),
             has_rejoined: false,
             given_up: None,
             data_move: None,
@@ -105,6 +115,15 @@ impl Survey {
             Decision::Refuse(reason) => bail!(reason),
             decision => Ok(decision),
         }
+    }
+
+    /// Returns the reason, if any, why this node must not found a cluster.
+    pub(super) fn hold(&self) -> Option<&'static str> {
+        self.facts.hold().or(self.has_backups().then_some(HAS_BACKUPS))
+    }
+
+    fn has_backups(&self) -> bool {
+        *self.has_backups.borrow() == Some(true)
     }
 
     /// Listens for polls and asks the `--join` nodes (`seeds`) for as long as the decision says so.
@@ -156,12 +175,12 @@ impl Survey {
     /// Tells the nodes that ask whether this node would found a cluster with them.
     fn offer_to_found(&self, config: &Config, gate: &Gate) {
         if !config.membership().stays_learner {
-            gate.offer.send_replace(Some(self.facts.may_found()));
+            gate.offer.send_replace(Some(self.facts.may_found() && !self.has_backups()));
         }
     }
 
     fn explain_join(&self, gate: &Gate) {
-        let hold = self.facts.hold();
+        let hold = self.hold();
         let text = format!(
             "this node is empty, and no --join node has accepted it; {}",
             hold.unwrap_or("check that they run")
@@ -219,6 +238,36 @@ impl Survey {
                 sleep(ARCHIVE_INTERVAL).await;
             }
         }));
+    }
+
+    /// Lists `--backup-dir` in the background, until it has no backup by this node.
+    ///
+    /// Unlike an archive, a location that cannot be listed does not hold the node, because backups
+    /// must not keep a cluster from starting. The schedule raises `backup_failed` for it.
+    pub(super) async fn check_backups(&mut self, config: &BackupSchedule) {
+        let Ok(place) = raftkv_archive::Archive::open(&config.location, &config.access) else {
+            return;
+        };
+        let (node, state) = (self.node, self.has_backups.clone());
+        let mut listings = state.subscribe();
+        self.tasks.spawn(vital("backup-check", async move {
+            loop {
+                let place = place.clone();
+                let listed = offload(move || Series::exists(&place, node)).await;
+                let found = listed.ok().and_then(Result::ok);
+                state.send_modify(|known| *known = found.or(*known));
+                if found == Some(false) {
+                    break;
+                }
+                sleep(ARCHIVE_INTERVAL).await;
+            }
+        }));
+        // A hold makes founding unanimous for good, so the node waits here instead of holding.
+        let _ = timeout(BACKUPS_TIMEOUT, listings.changed()).await;
+        if listings.borrow().is_none() {
+            let location = &config.location;
+            warn!(%location, "this node is empty, and cannot check for its earlier backups");
+        }
     }
 }
 

@@ -1,0 +1,246 @@
+//! Keeps scheduled backups out of the disk space that the log and the snapshots need.
+//!
+//! This applies only while `--backup-dir` is on the file system of `--data-dir`. When the free
+//! space falls below the *reserve*, the node deletes its oldest backups, but never the newest. A
+//! backup that would itself take the reserve is skipped, or aborted. Every call blocks.
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::SystemTime;
+
+use anyhow::bail;
+use raftkv_archive::{Error, Series};
+use raftkv_config::{BackupSchedule, Config};
+use raftkv_frontends::Alarm;
+use raftkv_storage::log::{info, warn};
+use tokio::sync::watch;
+
+use super::schedule::ALARM;
+use crate::peers::contacts::Contacts;
+
+/// Backups of this total size are always allowed. Deleting them would not gain a log segment.
+const NEGLIGIBLE_BYTES: u64 = 4 << 20;
+pub(super) const ADVICE: &str =
+    "give --backup-dir another volume or s3://BUCKET/PREFIX, or free space";
+
+/// The settings that bound the size of the log.
+#[derive(Clone, Copy, Debug)]
+struct LogLimits {
+    segment_bytes: u64,
+    /// A snapshot is due after as much log as the last snapshot's size, within these two bounds.
+    threshold_min_bytes: u64,
+    threshold_max_bytes: u64,
+}
+
+impl LogLimits {
+    /// Returns the free space that the data directory may yet need, given its present files.
+    ///
+    /// Its peak is the documented minimum: three snapshots, twice the log that causes a snapshot,
+    /// and two segments. The log can grow further, but only into space that it finds free.
+    fn reserve_bytes(self, data_bytes: u64, snapshots: &[u64], segments: &[u64]) -> u64 {
+        let snapshot = snapshots.iter().copied().fold(data_bytes, u64::max);
+        let threshold = snapshot.min(self.threshold_max_bytes).max(self.threshold_min_bytes);
+        let log = (2 * (threshold + self.segment_bytes)).saturating_sub(segments.iter().sum());
+        (3 * snapshot).saturating_sub(snapshots.iter().sum()) + log.max(self.segment_bytes)
+    }
+}
+
+/// The disk that the data directory may share with the backups.
+#[derive(Clone, Debug)]
+pub(super) struct DataDisk {
+    data_dir: PathBuf,
+    limits: LogLimits,
+    data_bytes: Arc<AtomicU64>,
+}
+
+impl DataDisk {
+    /// `data_bytes` follows the size of the data in memory.
+    pub(super) fn new(config: &Config, data_bytes: Arc<AtomicU64>) -> Self {
+        let limits = LogLimits {
+            segment_bytes: config.wal_segment_bytes as u64,
+            threshold_min_bytes: config.snapshot_log_bytes as u64,
+            threshold_max_bytes: config.limits.log_bytes() as u64,
+        };
+        Self { data_dir: config.data_dir.clone(), limits, data_bytes }
+    }
+
+    /// Returns the free bytes beyond the reserve, or `None` unless `dir` is on this disk.
+    fn surplus_bytes(&self, dir: &Path) -> Option<i128> {
+        if fs::metadata(dir).ok()?.dev() != fs::metadata(&self.data_dir).ok()?.dev() {
+            return None;
+        }
+        let [snapshots, segments] = ["snapshots", "wal"].map(|name| {
+            let files = fs::read_dir(self.data_dir.join(name)).into_iter().flatten();
+            Vec::from_iter(files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())))
+        });
+        let data_bytes = self.data_bytes.load(Ordering::Relaxed);
+        let reserve = self.limits.reserve_bytes(data_bytes, &snapshots, &segments);
+        let disk = rustix::fs::statvfs(&self.data_dir).ok()?;
+        Some(i128::from(disk.f_bavail.saturating_mul(disk.f_frsize)) - i128::from(reserve))
+    }
+}
+
+struct Stored {
+    series: Series,
+    time: SystemTime,
+    bytes: u64,
+}
+
+/// The space of one node's scheduled backups.
+pub(super) struct Space {
+    disk: DataDisk,
+    config: BackupSchedule,
+    series: Series,
+    /// Names the clusters that this one has replaced.
+    contacts: watch::Receiver<Contacts>,
+    /// Raised after a deletion, until there is room for `--backup-retain` backups.
+    alarm: watch::Sender<Option<Alarm>>,
+    /// The estimated size of the last backup if it was aborted, so that retries do not repeat it.
+    aborted_bytes: AtomicU64,
+    /// Keeps two threads from each deleting backups for the same shortage.
+    deleting: Mutex<()>,
+}
+
+impl Space {
+    pub(super) fn new(
+        disk: DataDisk,
+        config: BackupSchedule,
+        series: Series,
+        contacts: watch::Receiver<Contacts>,
+        alarm: watch::Sender<Option<Alarm>>,
+    ) -> Self {
+        let (aborted_bytes, deleting) = Default::default();
+        Self { disk, config, series, contacts, alarm, aborted_bytes, deleting }
+    }
+
+    /// Fails if the next backup would not fit even beside the newest one alone. Deletes nothing.
+    pub(super) fn check_start(&self) -> anyhow::Result<()> {
+        let Some(surplus) = self.surplus_bytes() else { return Ok(()) };
+        let stored = self.list(Series::sizes)?;
+        let newest = stored.last().map_or(0, |it| it.bytes);
+        let expected = newest.max(self.aborted_bytes.load(Ordering::Relaxed));
+        let expected = expected.min(self.disk.data_bytes.load(Ordering::Relaxed));
+        let room = surplus + i128::from(total_bytes(&stored) - newest);
+        if room < expected.into() && newest + expected > NEGLIGIBLE_BYTES {
+            bail!(NoRoom);
+        }
+        self.aborted_bytes.store(0, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Makes room for a backup of which `written_bytes` are on the disk. Fails if it must stop.
+    pub(super) fn check_progress(&self, written_bytes: u64) -> anyhow::Result<()> {
+        if !self.free_reserve(written_bytes)? {
+            self.aborted_bytes.store(written_bytes / 4 * 5, Ordering::Relaxed);
+            bail!(NoRoom);
+        }
+        Ok(())
+    }
+
+    /// Frees the reserve, and clears the alarm if it can. Returns the free bytes beyond the reserve
+    /// before that, or `None` if the backups are on another disk.
+    pub(super) fn maintain(&self) -> Result<Option<i128>, Error> {
+        let surplus = self.surplus_bytes();
+        if surplus.is_some_and(i128::is_negative) {
+            self.free_reserve(0)?;
+        } else if self.alarm.borrow().is_some() {
+            let sizes = self.series.sizes()?;
+            let missing = self.config.retain.saturating_sub(sizes.len()) as i128;
+            let needed = missing * i128::from(sizes.last().map_or(0, |it| it.1));
+            if surplus.is_none_or(|surplus| surplus >= needed) {
+                self.alarm.send_replace(None);
+                info!(alarm = ALARM, "the disk has room for all scheduled backups again");
+            }
+        }
+        Ok(surplus)
+    }
+
+    fn surplus_bytes(&self) -> Option<i128> {
+        self.disk.surplus_bytes(self.config.location.as_path()?)
+    }
+
+    /// Deletes backups until the reserve is free. Returns whether the backups may still grow.
+    fn free_reserve(&self, written_bytes: u64) -> Result<bool, Error> {
+        let _deleting = self.deleting.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(mut surplus @ ..0) = self.surplus_bytes() else { return Ok(true) };
+        let stored = self.list(Series::sizes)?;
+        let is_negligible =
+            |stored: &[Stored]| total_bytes(stored) + written_bytes <= NEGLIGIBLE_BYTES;
+        if stored.len() < 2 || is_negligible(&stored) {
+            return Ok(is_negligible(&stored));
+        }
+        let mut stored = self.list(Series::sizes_by_index)?;
+        while surplus < 0 && stored.len() > 1 && !is_negligible(&stored) {
+            // The only backup that remains must be intact.
+            let is_damaged = matches!(&stored[..], [_, last] if last.series.is_damaged(last.time));
+            let Stored { series, time, bytes } = stored.remove(is_damaged.into());
+            series.delete(time)?;
+            warn!(name = series.name(time), "deleted a backup to leave disk space for the log");
+            // Some file systems report the freed space only later.
+            surplus += i128::from(bytes);
+            if series.name(time) == self.series.name(time) {
+                self.raise_alarm(stored.len());
+            }
+        }
+        Ok(surplus >= 0 || is_negligible(&stored))
+    }
+
+    fn raise_alarm(&self, count: usize) {
+        let BackupSchedule { dir, retain, .. } = &self.config;
+        // The next backup would have replaced one anyway.
+        if count + 1 >= *retain {
+            return;
+        }
+        let message = format!(
+            "the data disk has no room for {retain} backups beside the log and the snapshots, so \
+             this node has deleted its oldest ones in {}; lower --backup-retain, {ADVICE}",
+            dir.display()
+        );
+        if self.alarm.send_replace(Some(Alarm::new(ALARM, None, message.clone()))).is_none() {
+            warn!(alarm = ALARM, "{message}");
+        }
+    }
+
+    /// Lists this node's backups, beginning with those of the clusters that a restore has replaced.
+    fn list(
+        &self,
+        sizes: impl Fn(&Series) -> Result<Vec<(SystemTime, u64)>, Error>,
+    ) -> Result<Vec<Stored>, Error> {
+        let timeline = self.contacts.borrow().caller.clone().and_then(|it| it.standing.timeline);
+        let replaced = timeline.iter().flat_map(|it| it.replaces.iter().rev());
+        let mut stored = Vec::new();
+        for series in replaced.map(|id| self.series.of_cluster(*id)).chain([self.series.clone()]) {
+            let describe = |(time, bytes)| Stored { series: series.clone(), time, bytes };
+            stored.extend(sizes(&series)?.into_iter().map(describe));
+        }
+        Ok(stored)
+    }
+}
+
+fn total_bytes(stored: &[Stored]) -> u64 {
+    stored.iter().map(|it| it.bytes).sum()
+}
+
+/// The error of a backup that would take the reserve.
+#[derive(Debug, thiserror::Error)]
+#[error("the log and the snapshots need the free space of the data disk")]
+pub(super) struct NoRoom;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserve_is_the_documented_minimum_less_the_present_files() {
+        let limits =
+            LogLimits { segment_bytes: 64, threshold_min_bytes: 32, threshold_max_bytes: 512 };
+        assert_eq!(limits.reserve_bytes(0, &[], &[]), 64 + 128);
+        assert_eq!(limits.reserve_bytes(1_000, &[], &[]), 3_000 + 1_024 + 128);
+        assert_eq!(limits.reserve_bytes(1_000, &[900, 100], &[64, 64]), 2_000 + 1_024);
+        // A long log takes nothing from the next snapshot, which may be as large as the last.
+        assert_eq!(limits.reserve_bytes(10, &[1_000], &[64; 100]), 2_000 + 64);
+    }
+}
