@@ -7,6 +7,7 @@ mod faulty_store;
 mod history;
 mod https;
 mod mock_s3;
+mod newest;
 mod replay;
 mod retention;
 mod s3;

@@ -18,13 +18,15 @@ pub fn is_archive(location: &Location, access: &Access) -> Result<bool, Error> {
         Location::S3 { prefix, .. } if prefix.is_empty() => Ok(true),
         Location::S3 { .. } => {
             let (store, started) = (Store::open(location, access)?, Instant::now());
-            // The answer to a HEAD request has no body, so only a listing explains a refusal.
+            // A policy for `PREFIX/*` refuses HEAD for the prefix itself. That answer has no body,
+            // so only a listing explains any other refusal.
             store.size().map(|size| size.is_none()).or_else(|error| {
                 if started.elapsed() > BRIEF_OUTAGE {
                     return Err(error);
                 }
                 let listing = store.list().wait()?;
-                if listing.folders.is_empty() { Err(error) } else { Ok(true) }
+                let is_empty = listing.folders.is_empty() && listing.objects.is_empty();
+                if is_empty { Err(error) } else { Ok(true) }
             })
         }
     }

@@ -45,8 +45,22 @@ impl ListedBackup {
 impl Archive {
     /// Returns the newest backup set here that has a generated name.
     pub fn newest_set(&self) -> Result<Option<String>, Error> {
-        let folders = self.store.list().wait()?.folders.into_iter();
-        Ok(folders.filter(|name| time_in_name(name).is_some()).max())
+        let mut names = self.store.list().wait()?.folders;
+        names.retain(|name| time_in_name(name).is_some());
+        names.sort_unstable();
+        // The caller reads the chosen manifest again, and reports what is wrong with it.
+        let manifest = |name: &str| {
+            Self { store: self.store.join(name), keys: self.keys.clone() }.manifest(true).ok()?
+        };
+        let Some(mut newest) = names.pop() else { return Ok(None) };
+        let Some(mut best) = manifest(&newest) else { return Ok(Some(newest)) };
+        // The last name may come from a clock that was ahead.
+        for name in names.into_iter().rev() {
+            if let Some(ahead) = manifest(&name).filter(|it| it.is_ahead_of(&best)) {
+                (newest, best) = (name, ahead);
+            }
+        }
+        Ok(Some(newest))
     }
 
     /// Returns the name of the newest backup of any node here, up to a time in Unix milliseconds.

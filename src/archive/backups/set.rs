@@ -50,6 +50,14 @@ impl Manifest {
         Self { format: FORMAT, shards }
     }
 
+    /// Returns whether this set is from the same clusters as `other`, and has later entries.
+    pub fn is_ahead_of(&self, other: &Self) -> bool {
+        let mut pairs = self.shards.iter().zip(&other.shards).map(|(a, b)| (&a.backup, &b.backup));
+        self.shards.len() == other.shards.len()
+            && pairs.clone().all(|(a, b)| a.cluster == b.cluster && a.index >= b.index)
+            && pairs.any(|(a, b)| a.index > b.index)
+    }
+
     /// Returns the name of a shard's file: a shard prefix and `name`, the usual name of a backup.
     pub fn file_name(shard: Shard, name: &str) -> String {
         format!("shard-{}-of-{}-{name}", shard.index(), shard.count())
@@ -64,7 +72,8 @@ fn is_file_name(name: &str) -> bool {
 impl Archive {
     /// Returns whether a complete set has been written here.
     pub fn has_manifest(&self) -> Result<bool, Error> {
-        Ok(self.store.join(MANIFEST).size()?.is_some())
+        // S3 refuses HEAD for a missing object, unless the caller may list the whole bucket.
+        Ok(self.store.list().wait()?.objects.iter().any(|(name, _)| name == MANIFEST))
     }
 
     /// Returns whether a file of a set is here.

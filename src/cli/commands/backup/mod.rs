@@ -6,6 +6,7 @@ pub(crate) mod download;
 mod fetch;
 pub mod inspect;
 pub(crate) mod newest;
+mod series;
 mod set;
 pub(crate) mod source;
 pub mod summary;

@@ -1,11 +1,11 @@
 //! Finds the newest saved data: among a node's archive and backups, or in a directory of backups.
 
 use anyhow::{Context, bail};
-use raftkv_archive::{Access, Archive, Group, Layout, ListedBackup, Location, Target, is_archive};
+use raftkv_archive::{Access, Archive, Group, Layout, Location, Target, is_archive};
 use raftkv_config::StoreArgs;
 use raftkv_storage::types::ClusterId;
 
-use super::source::open_file;
+use super::series::Newest;
 use crate::commands::target::TargetArgs;
 use crate::output::print_note;
 
@@ -51,8 +51,14 @@ fn end_ms(place: &Location, access: &Access, target: &TargetArgs) -> anyhow::Res
             ends.push(if target.is_given() { u64::MAX } else { layout.end_ms()? });
             continue;
         }
+        if target.is_given() {
+            ends.push(0);
+            continue;
+        }
         for group in &layout.groups {
-            ends.extend(group.archive.backups()?.last().map(|it| it.time_ms));
+            // An archive's times are log times too.
+            let mut backups = Newest::read(group, access, u64::MAX, None)?;
+            ends.extend(backups.last()?.map(|it| it.summary.preamble.time_ms));
         }
     }
     Ok(ends.into_iter().max())
@@ -83,46 +89,11 @@ pub(super) fn backup_of(
         Target::Time(time_ms) => time_ms,
         Target::Index(_) => bail!("--to-index needs an archive, and {place} has only backups"),
     };
-    let mut backups = group.archive.backups()?;
-    let oldest = backups.first().map(|it| it.name.clone()).unwrap_or_default();
-    // A backup that was taken by hand has no cluster in its name.
-    let cluster_of = |it: &ListedBackup| {
-        let stored = || open_file(&place.join(&it.name), access).ok();
-        it.cluster.or_else(|| stored()?.0.origin.meta.configuration.cluster)
-    };
-    backups.retain(|it| it.time_ms <= until_ms && (cluster.is_none() || cluster_of(it) == cluster));
-    let newest = backups.last().with_context(|| {
-        format!("{place} has no backup of that time or cluster; its oldest is {oldest}")
-    })?;
-    check_successor(place, access, newest, &backups)?;
-    Ok(place.join(&newest.name))
-}
-
-/// Refuses to guess if another cluster's backups lie beside the newest, and were not replaced.
-fn check_successor(
-    place: &Location,
-    access: &Access,
-    newest: &ListedBackup,
-    backups: &[ListedBackup],
-) -> anyhow::Result<()> {
-    let (summary, _) = open_file(&place.join(&newest.name), access)
-        .with_context(|| format!("cannot use the newest backup in {place}; name an older one"))?;
-    let (own, roster) =
-        (summary.origin.meta.configuration.cluster, summary.preamble.cluster.roster);
-    let is_unrelated = |id: ClusterId| Some(id) != own && roster.replaced().all(|it| it != id);
-    let Some(other) = backups.iter().rfind(|it| it.cluster.is_some_and(is_unrelated)) else {
-        return Ok(());
-    };
-    let id = |cluster: Option<ClusterId>| cluster.map(|id| id.to_string()).unwrap_or_default();
-    bail!(
-        "{place} has backups of two clusters, of which the newer may be a copy, or may have \
-         started empty by mistake. Give --cluster {} for {} ({} keys), or --cluster {} for {}",
-        id(own),
-        newest.name,
-        summary.keys,
-        id(other.cluster),
-        other.name
-    )
+    if let Some(newest) = Newest::read(group, access, until_ms, cluster)?.choose()? {
+        return Ok(newest);
+    }
+    let oldest = group.archive.backups()?.first().map(|it| it.name.clone()).unwrap_or_default();
+    bail!("{place} has no backup of that time or cluster; its oldest is {oldest}")
 }
 
 /// Returns the newest backup set in `place`, if that holds nothing else to restore.

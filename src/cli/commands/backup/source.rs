@@ -222,10 +222,7 @@ impl SavedData {
     }
 }
 
-pub(super) fn open_file(
-    location: &Location,
-    access: &Access,
-) -> anyhow::Result<(Summary, Content)> {
+fn open_file(location: &Location, access: &Access) -> anyhow::Result<(Summary, Content)> {
     let name = location.to_string();
     let input: Box<dyn Read + Send> = match location.as_path() {
         None => Box::new(archive::open_backup(location, access)?),
