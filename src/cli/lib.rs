@@ -58,11 +58,11 @@ pub enum Command {
     Cluster(cluster::ClusterArgs),
     /// Copy all data of a running cluster to a file or to S3
     Backup(backup::BackupArgs),
-    /// Create the data directory of a new one-node cluster from a backup or an archive
+    /// Restore a node's data directory from a backup or an archive
     Restore(restore::RestoreArgs),
     /// Write all data of a running cluster to an RDB file for Redis or Valkey
     Export(export::ExportArgs),
-    /// After quorum loss, turn a stopped node into a new one-node cluster
+    /// After quorum loss, start a new cluster from a stopped node's data
     Recover(recover::RecoverArgs),
     /// Copy keys into a running cluster from a backup, an archive, Redis or Valkey
     Import(Box<commands::import::ImportArgs>),

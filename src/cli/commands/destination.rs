@@ -5,6 +5,7 @@ use std::os::unix::fs::{MetadataExt, lchown};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use raftkv_replica::persist::old_members::OldMembers;
 use raftkv_replica::timeline::{PARENT_USES_TLS, Source};
 use raftkv_storage::data_dir;
 use raftkv_storage::members::Roster;
@@ -27,13 +28,17 @@ pub(super) fn check(dir: &Path, intent: &Intent) -> anyhow::Result<bool> {
     }
 }
 
-/// Records whether the node must look for its parent at its first start.
+/// Records whether the node must look for its parent at its first start, and for which peers.
 pub(super) fn mark(
     dir: &Path,
     intent: &Intent,
     source: Source,
     old: &Roster,
+    members: Option<&OldMembers>,
 ) -> anyhow::Result<()> {
+    // A copy must not call the nodes of its source.
+    let members = members.filter(|_| intent.fences()).map(OldMembers::text);
+    data_dir::set_old_members(&dir.into(), members.as_deref())?;
     let uses_tls = old.members.values().any(|it| it.addresses.http.starts_with("https:"));
     let text = match intent.goal {
         Goal::Replace if uses_tls => Some(format!("{} {PARENT_USES_TLS}\n", source.marker())),
@@ -54,6 +59,7 @@ pub(super) fn fill<T>(
     intent: &Intent,
     source: Source,
     old: &Roster,
+    members: Option<&OldMembers>,
     create: impl FnOnce() -> anyhow::Result<T>,
 ) -> anyhow::Result<(T, Option<String>)> {
     let place = &dir.into();
@@ -63,11 +69,11 @@ pub(super) fn fill<T>(
     }
     let kept = if intent.moves_old_data { data_dir::keep_old_data(place)? } else { None };
     let Some(kept) = kept.map(|it| it.display().to_string()) else {
-        return mark(dir, intent, source, old).and_then(|()| Ok((create()?, None)));
+        return mark(dir, intent, source, old, members).and_then(|()| Ok((create()?, None)));
     };
     print_note(format_args!("note: the node's earlier data is kept in the data directory {kept}"));
     data_dir::await_restore(place)?;
-    let created = mark(dir, intent, source, old).and_then(|()| create());
+    let created = mark(dir, intent, source, old, members).and_then(|()| create());
     let created = created.inspect_err(|_| drop(data_dir::await_restore(place)));
     let advice = || format!("the restore is safe to repeat, and the earlier data is in {kept}");
     Ok((created.with_context(advice)?, Some(kept)))

@@ -10,7 +10,7 @@ use super::remote::Login;
 use crate::output::{self, CodedError, quoted};
 
 const PEERS_NOTE: &str =
-    "note: with --grpc-peers, it serves once a majority of the named nodes has joined it";
+    "note: with --grpc-peers, it serves once a majority of the cluster's nodes has joined it";
 
 // The flag that says whether the source's cluster is fenced.
 #[derive(Clone, Copy, Debug, clap::Args)]

@@ -9,6 +9,7 @@ use raftkv_config::sources::environment::unless_empty;
 use raftkv_frontends::task;
 use raftkv_replica::persist::forced_recovery::ForcedRecovery;
 use raftkv_replica::persist::new_cluster::{NewCluster, before_gap};
+use raftkv_replica::persist::old_members::OldMembers;
 use raftkv_replica::timeline::Source;
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::{Marker, Survivor};
@@ -102,7 +103,10 @@ async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
         return Ok(report);
     }
     Plan::approve(&[plan], &intent).await?;
-    destination::mark(&args.data_dir, &intent, Source::Chosen, roster)?;
+    // The log of an earlier attempt, which has not served, lists only this node.
+    let earlier = OldMembers::load(&(&args.data_dir).into())?;
+    let members = earlier.or_else(|| OldMembers::of(&parent, roster));
+    destination::mark(&args.data_dir, &intent, Source::Chosen, roster, members.as_ref())?;
     let new = NewCluster::draw();
     let commit = task::spawn_blocking(move || recovery.commit(new));
     let first = progress.during("writing the new snapshot", commit).await?;

@@ -201,17 +201,22 @@ impl<'a> Restore<'a> {
                 });
             let (new, keys) = (NewCluster::draw(), view.len() as u64);
             let create = || Ok(new.create_with(place, node, old, view)?);
-            let (first, _) = self.planner.fill(&dir, &self.parts[0].roster, create)?;
+            let (first, _) =
+                self.planner.fill((&dir, node), None, &self.parts[0].roster, create)?;
             return Ok(Created { shard, node, dir, new, first, keys });
         }
         let at = self.parts.iter().position(|part| part.shard == shard);
         let (found, content) = self.source.read(at.context("a shard is missing")?, self.stop)?;
         let (new, meta) = (NewCluster::draw(), found.origin.meta);
         let (first, _) =
-            self.planner.fill(&dir, &found.preamble.cluster.roster, || match content {
-                Content::Stream(backup) => backup.create(place, node, new, fences).map_err(advise),
-                Content::Loaded(view) => {
-                    Ok(new.create(place, node, &meta, *view, Purpose::of_request(fences))?)
+            self.planner.fill((&dir, node), Some(&meta), &found.preamble.cluster.roster, || {
+                match content {
+                    Content::Stream(backup) => {
+                        backup.create(place, node, new, fences).map_err(advise)
+                    }
+                    Content::Loaded(view) => {
+                        Ok(new.create(place, node, &meta, *view, Purpose::of_request(fences))?)
+                    }
                 }
             })?;
         mark_users(place, &found.preamble.cluster);

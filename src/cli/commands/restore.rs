@@ -1,5 +1,5 @@
-//! `raftkv restore`: creates the data directory of a new one-node cluster from a backup or an
-//! archive, or one for each shard.
+//! `raftkv restore`: creates a node's data directory from a backup or an archive, or one for each
+//! shard.
 
 use std::path::{Path, PathBuf};
 use std::slice;
@@ -40,7 +40,7 @@ pub struct RestoreArgs {
     /// The archive and the backup directory that --config has named
     #[arg(long, hide = true, value_name = "URL", value_parser = store::location())]
     source_in: Vec<Location>,
-    /// Id of the new cluster's first node. For all shards, one id for each, separated by commas
+    /// Id of the node to restore. For all shards, one id for each, separated by commas
     #[arg(long, env = unless_empty("RAFTKV_NODE_ID"), value_name = "ID")]
     #[arg(required = true, value_delimiter = ',', action = clap::ArgAction::Set)]
     node_id: Vec<NodeId>,
@@ -256,7 +256,7 @@ async fn from_backup(Job { args, file, access, planner }: Job) -> anyhow::Result
         planner.propose([saved], slice::from_ref(&dir))?;
         let (new, fences) = (NewCluster::draw(), planner.intent.fences());
         let create = || backup.create(place, node_id[0], new, fences).map_err(summary::advise);
-        let (first, kept) = planner.fill(&dir, roster, create)?;
+        let (first, kept) = planner.fill((&dir, node_id[0]), Some(meta), roster, create)?;
         mark_users(place, &source.preamble.cluster);
         Ok((source, new, first, kept))
     };
@@ -296,7 +296,7 @@ async fn from_archive(Job { args, file, access, planner }: Job) -> anyhow::Resul
         let (new, view) = (NewCluster::draw(), replayed.keyspace.view());
         let purpose = Purpose::of_request(planner.intent.fences());
         let create = || Ok(new.create(&(&dir).into(), args.node_id[0], meta, view, purpose)?);
-        let (first, kept) = planner.fill(&dir, roster, create)?;
+        let (first, kept) = planner.fill((&dir, args.node_id[0]), Some(meta), roster, create)?;
         Ok(Restored { new, first, keys, lines, source, kept })
     })
     .await

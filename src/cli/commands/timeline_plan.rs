@@ -7,6 +7,7 @@ use anyhow::{bail, ensure};
 use futures_util::future::join_all;
 use raftkv_api_client::printable;
 use raftkv_archive::timestamp;
+use raftkv_replica::persist::old_members::OldMembers;
 use raftkv_replica::timeline::Source;
 use raftkv_storage::members::Roster;
 use raftkv_storage::types::{EntryId, NodeId, SnapshotMeta};
@@ -267,13 +268,16 @@ impl Planner {
         Err(DryRun(Report { text: lines.join("\n") + "\nnothing was changed", json }).into())
     }
 
-    /// See [`destination::fill`].
+    /// See [`destination::fill`]. `parent` is absent if the new group has other slots.
     pub(super) fn fill<T>(
         &self,
-        dir: &Path,
+        (dir, node): (&Path, NodeId),
+        parent: Option<&SnapshotMeta>,
         roster: &Roster,
         create: impl FnOnce() -> anyhow::Result<T>,
     ) -> anyhow::Result<(T, Option<String>)> {
-        destination::fill(dir, &self.intent, self.source, roster, create)
+        let members = parent.and_then(|meta| OldMembers::of(meta, roster));
+        let members = members.map(|it| it.or_later_in(&dir.into(), node));
+        destination::fill(dir, &self.intent, self.source, roster, members.as_ref(), create)
     }
 }

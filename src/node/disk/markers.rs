@@ -97,6 +97,9 @@ impl MarkerState {
         if cluster.is_none() {
             return Ok(());
         }
+        if !guard.is_unconfirmed && !guard.is_replaced && extra.takeover.is_none() {
+            Marker::Peers.write(dir, None)?;
+        }
         // A full disk must not keep the other markers from being deleted.
         let [known, own] = version_floor.revisions();
         let floor = (known > 0).then(|| format!("{known} {own}\n"));

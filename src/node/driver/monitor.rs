@@ -154,7 +154,11 @@ impl Monitor {
             others.iter().any(|other| (other.code, &other.peer) == (alarm.code, &alarm.peer))
         };
         for alarm in alarms.iter().filter(|alarm| !is_among(alarm, &self.alarms)) {
-            error!(alarm = alarm.code, "{}", alarm.message);
+            // Every restore waits for its peers. The other alarms are faults.
+            match alarm.code {
+                "awaiting_peers" => info!(alarm = alarm.code, "{}", alarm.message),
+                _ => error!(alarm = alarm.code, "{}", alarm.message),
+            }
         }
         for alarm in self.alarms.iter().filter(|alarm| !is_among(alarm, &alarms)) {
             info!(alarm = alarm.code, peer = alarm.peer, "alarm cleared");

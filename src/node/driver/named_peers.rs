@@ -15,15 +15,27 @@ use crate::shared::NodeShared;
 pub(crate) struct NamedPeers {
     /// The addresses in `--grpc-peers`.
     addresses: BTreeMap<NodeId, String>,
+    /// For each peer that may have moved, the address that is not being polled now.
+    fallbacks: BTreeMap<NodeId, String>,
     marks: watch::Sender<MarkerState>,
 }
 
 impl NamedPeers {
     pub(crate) fn new(
         addresses: BTreeMap<NodeId, String>,
+        fallbacks: BTreeMap<NodeId, String>,
         marks: watch::Sender<MarkerState>,
     ) -> Self {
-        Self { addresses, marks }
+        Self { addresses, fallbacks, marks }
+    }
+
+    /// Switches to the peer's other address, if it has one.
+    pub(super) fn note_failed_poll(&mut self, peer: NodeId, address: &str) {
+        if let Some(current) = self.addresses.get_mut(&peer).filter(|it| *it == address)
+            && let Some(other) = self.fallbacks.get_mut(&peer)
+        {
+            std::mem::swap(current, other);
+        }
     }
 
     pub(super) fn tick(&self, replica: &Replica, cluster: Option<ClusterId>, shared: &NodeShared) {
@@ -45,7 +57,8 @@ impl NamedPeers {
     fn contacts(&self, replica: &Replica, shared: &NodeShared) -> Contacts {
         let route = |at: &String| Route { current: at.clone(), probe: at.clone() };
         let former = |id: &NodeId| Some(&replica.roster().former(*id)?.addresses.grpc);
-        let address = |id| Some((id, former(id).or(self.addresses.get(id))?));
+        let caller = |id: &NodeId| replica.timeline().guard.caller_address(*id);
+        let address = |id| Some((id, former(id).or(caller(id)).or(self.addresses.get(id))?));
         let awaited = replica.timeline().guard.awaited().iter().filter_map(address);
         // A poll from a reconfigured cluster would tell the recipient that it is a member.
         let caller = shared.contacts.borrow().caller.clone();

@@ -114,6 +114,9 @@ impl Peers {
                 if let Some(peer) = answer.take_if(|it| it.id != peer) {
                     hear(Event::Contact { peer, lists_us: false }, floor, replica);
                 }
+                if answer.is_none() {
+                    self.named.note_failed_poll(peer, &address);
+                }
                 hear(Event::Polled(peer, answer), floor, replica);
                 let polled = self.members.check_poll(peer, &address, result);
                 if !matches!(polled, Polled::Unreachable) {

@@ -96,6 +96,7 @@ pub(crate) async fn serve(
     // A caller may have lowered the segment size of a checked configuration.
     config.limits = config.limits.within_segment(config.wal_segment_bytes);
     checks::check_values(&config)?;
+    let old_peers = startup::OldPeers::load(&mut config);
     let (tls, _reloading) = start_tls(&mut config, &host)?.unzip();
     let (report_events, mut reports) = mpsc::channel(reports::EVENTS_MAX);
     let opening = async {
@@ -107,6 +108,7 @@ pub(crate) async fn serve(
         opened = opening => opened?,
         _ = &mut stop => return Ok(None),
     };
+    survey.old_peers = old_peers;
     let (http, resp) = (listeners.http.local_addr()?, listeners.resp.local_addr()?);
     config.set_bound_ports(grpc.address.port(), http.port(), resp.port());
 

@@ -6,6 +6,7 @@
 //! | Roster | In all other cases. The gRPC flag then remains a fallback |
 //! | Hint, from any member's polls | A fallback if it differs from the logged address |
 //! | The route before the logged address changed | A fallback, in case the new address is wrong |
+//! | The old cluster's roster, until a restored node serves | A fallback |
 //!
 //! A flag may name a proxy, so the address that it replaces is never tried. Fallbacks are probed
 //! only while the current route fails, and one becomes the route only after the right node has
@@ -48,6 +49,8 @@ struct PeerAddresses {
     route: Route,
     /// The last address at which it was verified.
     last_verified: String,
+    /// Its address in the cluster from which this node was restored.
+    restored: String,
 }
 
 impl PeerAddresses {
@@ -71,7 +74,11 @@ impl PeerAddresses {
         let hint = hint.filter(|hint| *hint != logged && !is_flag_exclusive);
         let known =
             [&self.route.current, &self.assigned().grpc, &self.flags.grpc, &self.last_verified];
-        let candidates = known.into_iter().chain(hint).filter(|address| !address.is_empty());
+        let candidates = known
+            .into_iter()
+            .chain([&self.restored])
+            .chain(hint)
+            .filter(|address| !address.is_empty());
         let next = candidates.min_by_key(|address| (**address <= self.route.probe, *address));
         self.route.probe = next.cloned().unwrap_or_default();
     }
@@ -85,6 +92,7 @@ impl PeerAddresses {
 pub(crate) struct AddressBook {
     flags: BTreeMap<NodeId, Addresses>,
     hints: BTreeMap<NodeId, Addresses>,
+    restored: BTreeMap<NodeId, String>,
     peers: SmallMap<NodeId, PeerAddresses>,
     has_changed: bool,
 }
@@ -94,6 +102,11 @@ impl AddressBook {
         Self { flags, ..Self::default() }
     }
 
+    /// Adds the gRPC addresses in the cluster from which this node was restored.
+    pub(crate) fn with_fallbacks(self, restored: BTreeMap<NodeId, String>) -> Self {
+        Self { restored, ..self }
+    }
+
     /// Sets the peers and their logged addresses. A newly assigned address becomes the route.
     pub(crate) fn set_peers(&mut self, ids: &BTreeSet<NodeId>, roster: &Roster) {
         self.peers.retain(|id, _| ids.contains(id));
@@ -101,6 +114,7 @@ impl AddressBook {
             let peer = self.peers.get_or_insert_with(*id, PeerAddresses::default);
             let before = peer.assigned().grpc;
             peer.flags = self.flags.get(id).cloned().unwrap_or_default();
+            peer.restored = self.restored.get(id).cloned().unwrap_or_default();
             peer.record = roster.members.get(id).cloned().unwrap_or_default();
             let assigned = peer.assigned().grpc;
             if assigned != before {
@@ -140,6 +154,8 @@ impl AddressBook {
         let accepted = match answer {
             Answer::Verified(at) | Answer::Plausible(at) if address == before.current => Some(at),
             Answer::Verified(at) if address == before.probe => Some(at),
+            // A node that has dropped its restored data has no cluster id with which to verify.
+            Answer::Plausible(at) if address == peer.restored => Some(at),
             _ => None,
         };
         if accepted.is_some() || address == before.current {

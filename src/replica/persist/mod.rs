@@ -13,6 +13,8 @@ pub mod backup;
 mod committed;
 pub mod forced_recovery;
 pub mod new_cluster;
+#[doc(hidden)]
+pub mod old_members;
 mod received;
 mod recovery;
 mod reload;

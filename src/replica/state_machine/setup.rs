@@ -95,6 +95,14 @@ impl Replica {
         self
     }
 
+    /// Sets the nodes that a restored node waits for. Call it after the timeline is set.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_electorate(mut self, electorate: crate::timeline::Electorate) -> Self {
+        self.control.timeline.guard.set_electorate(electorate);
+        self
+    }
+
     /// Sets the stored incarnation of this node, and lets removed ids join from feature level 6.
     ///
     /// The caller must then send [`Replica::incarnation`] with every message and report, step only

@@ -87,8 +87,8 @@ pub enum Advice {
     )]
     AwaitSite(String),
     #[error(
-        "this restored or recovered cluster does not serve until a majority of the nodes in \
-         --grpc-peers has joined it (missing: {0}); start them with the same backup restored, or \
+        "this restored or recovered cluster does not serve until a majority of its nodes \
+         has joined it (missing: {0}); start them with the same backup restored, or \
          with empty data directories; if they are gone for good, restart this node without the \
          peer flags, or with the new nodes in --shard-peers"
     )]

@@ -2,7 +2,7 @@
 //! so of two candidates that need the same nodes, only one gets it.
 //!
 //! A promotion needs most nodes of its site. A restore or a recovery needs most of the nodes that
-//! its `--grpc-peers` names, and *gathers* them:
+//! its `--grpc-peers` names, or of the old voters (see [`Electorate`]), and *gathers* them:
 //!
 //! - A node with the same first snapshot as a better-ranked cluster *adopts* that cluster: it
 //!   restarts with the same data under that cluster's snapshot header. Neither has served a write.
@@ -13,13 +13,14 @@
 //! while a named peer serves another cluster, and becomes a candidate if it lacks the majority.
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
-use raftkv_storage::members::MemberRequest;
+use raftkv_storage::members::{MEMBERS_MAX, MemberRequest};
+use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{ClusterId, NodeId, RESTORE_TERM_GAP};
 
-use super::guard::{Answers, Effects, Move, Start, Stored};
-use super::peer::{Origin, Peer};
+use super::guard::{Answers, Effects, Guard, Move, Start, Stored};
+use super::peer::{Origin, Peer, State};
 use super::record::View;
 
 /// How long a cluster must be the best before it is adopted, so that nodes which start together
@@ -67,17 +68,114 @@ impl Start {
     pub(super) fn awaits_peers(&self, stored: &Stored) -> bool {
         stored.is_unconfirmed && (self.has_join_flag || !self.named.is_empty())
     }
+}
 
-    /// Returns whether most named nodes are voters, or were removed by this cluster. `--join` gives
-    /// no ids, so any second voter is enough if there are none.
+/// The nodes whose majority a restored cluster needs, where `--grpc-peers` may be out of date.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+pub struct Electorate {
+    /// A majority of any of these groups is enough. Without one, the flags name the only group.
+    groups: Vec<BTreeSet<NodeId>>,
+    /// The old cluster's learners and removed nodes, which must not help to form a majority.
+    former: BTreeSet<NodeId>,
+    /// Those of them that the flags name. They are awaited once the cluster has its majority.
+    deferred: BTreeSet<NodeId>,
+    /// The peers that the flags lack, and that await this node, with their gRPC addresses.
+    callers: BTreeMap<NodeId, String>,
+}
+
+impl Electorate {
+    pub(crate) fn new(groups: Vec<BTreeSet<NodeId>>, former: BTreeSet<NodeId>) -> Self {
+        Self { groups, former, ..Self::default() }
+    }
+
+    pub fn overrides_flags(&self) -> bool {
+        !self.groups.is_empty()
+    }
+}
+
+impl Guard {
+    /// Call it before the first event.
+    pub(crate) fn set_electorate(&mut self, mut electorate: Electorate) {
+        if electorate.overrides_flags() {
+            let counts = |id: &NodeId| electorate.groups.iter().any(|group| group.contains(id));
+            (self.start.named, electorate.deferred) =
+                self.start.named.iter().copied().partition(counts);
+            self.gathering.awaited.retain(counts);
+        }
+        self.electorate = electorate;
+    }
+
+    /// Returns the address of an [awaited](Guard::awaited) node that the flags lack.
+    #[doc(hidden)]
+    pub fn caller_address(&self, id: NodeId) -> Option<&String> {
+        self.electorate.callers.get(&id)
+    }
+
+    /// Takes a replacement that awaits this node for a named peer, if this node is empty or still
+    /// alone. That peer may know of a change of members that this node's flags and backup lack.
+    pub(super) fn name_caller(&mut self, peer: &Peer, view: &View<'_>) {
+        let Self { start, electorate, .. } = self;
+        let Some(theirs) = peer.standing.timeline.as_ref().filter(|_| awaits(peer, view)) else {
+            return;
+        };
+        let is_free = match &self.timeline {
+            None => !start.has_join_flag,
+            Some(ours) => {
+                self.stored.is_unconfirmed
+                    && view.configuration.members().len() == 1
+                    && ours.is_rival_of(theirs)
+            }
+        };
+        if is_free
+            && theirs.purpose == Purpose::Replacement
+            && theirs.shard == start.shard
+            && (peer.standing.is_serving || !electorate.former.contains(&peer.id))
+            && (1..MEMBERS_MAX).contains(&start.named.len())
+            && !start.named.contains(&peer.id)
+            && peer.id != view.id
+            && !peer.addresses.grpc.is_empty()
+        {
+            if electorate.groups.is_empty() {
+                electorate.groups.push(&start.named | &[view.id].into());
+            }
+            start.named.insert(peer.id);
+            electorate.callers.insert(peer.id, peer.addresses.grpc.clone());
+        }
+    }
+
+    /// Advances the gathering of the named nodes.
+    pub(super) fn gather(&mut self, view: &View<'_>, elapsed_ms: u64) -> Effects {
+        let has_majority = self.has_majority(view);
+        let Self { gathering, start, stored, answers, electorate, .. } = self;
+        if has_majority && view.last.index > 0 {
+            start.named.append(&mut electorate.deferred);
+        }
+        if view.last.index == 0 {
+            // An empty node polls only the nodes in its flags by itself.
+            gathering.awaited = electorate.callers.keys().copied().collect();
+        }
+        gathering.step(start, stored, answers, view, (has_majority, elapsed_ms))
+    }
+
+    /// Returns whether most nodes of a group are voters, or were removed by this cluster. `--join`
+    /// gives no ids, so any second voter is enough if there are none.
     fn has_majority(&self, view: &View<'_>) -> bool {
-        let voters = &view.committed.voters;
-        if self.named.is_empty() {
+        let (voters, named) = (&view.committed.voters, &self.start.named);
+        if named.is_empty() && self.electorate.groups.is_empty() {
             return voters.len() > 1;
         }
-        let nodes = self.named.iter().copied().chain([view.id]);
-        let count = nodes.filter(|id| voters.contains(id) || view.roster.is_removed(*id)).count();
-        count * 2 > self.named.len() + 1
+        let counts = |id: &&NodeId| voters.contains(id) || view.roster.is_removed(**id);
+        let is_majority = match &self.electorate.groups[..] {
+            [] => named.iter().chain([&view.id]).filter(counts).count() * 2 > named.len() + 1,
+            groups => groups.iter().any(|it| it.iter().filter(counts).count() * 2 > it.len()),
+        };
+        // A member that has restored the data serves only with its own majority, and may know the
+        // old voters better than this node does.
+        let has_confirmed = |peer: &Peer| {
+            let origin = peer.standing.origin.map(|it| it.cluster);
+            self.is_ours(peer) && origin == peer.cluster && peer.standing.state == State::Serving
+        };
+        is_majority || self.answers.values().flatten().any(has_confirmed)
     }
 }
 
@@ -95,13 +193,13 @@ pub(super) struct Gathering {
 }
 
 impl Gathering {
-    pub(super) fn step(
+    fn step(
         &mut self,
         start: &Start,
         stored: &mut Stored,
         answers: &Answers,
         view: &View<'_>,
-        elapsed_ms: u64,
+        (has_majority, elapsed_ms): (bool, u64),
     ) -> Effects {
         // The flags of a promoted site may name the lost one.
         if stored.is_replaced || stored.can_return || view.roster.predecessor.is_some() {
@@ -128,7 +226,6 @@ impl Gathering {
         let awaited = named.clone().filter(|peer| self.awaited.contains(&peer.id));
         let foreign = awaited.clone().filter(|peer| peer.cluster.is_some() && peer.cluster != ours);
         let has_rival = foreign.clone().any(|peer| names(peer, view) && serves(peer, &members));
-        let has_majority = start.has_majority(view);
         self.is_paused =
             has_rival || !has_majority && self.awaited.iter().any(|id| !answers.contains_key(id));
         if has_majority {

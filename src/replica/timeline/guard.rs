@@ -37,7 +37,7 @@ use raftkv_types::small_map::SmallMap;
 
 use super::advice::Notice;
 use super::automatic::Pause;
-use super::candidate::{Gathering, Promotion};
+use super::candidate::{Electorate, Gathering, Promotion};
 use super::empty::Heard;
 use super::peer::{Origin, Peer, Replacements, Seat, Standing, State, seats};
 use super::record::{Timeline, View};
@@ -150,6 +150,7 @@ pub struct Guard {
     unpolled_standby: BTreeSet<NodeId>,
     is_serving: bool,
     pub(super) gathering: Gathering,
+    pub(super) electorate: Electorate,
     pub(super) promotion: Option<Promotion>,
     pub(super) notice: Option<Notice>,
     pub(crate) heard: Heard,
@@ -202,7 +203,10 @@ impl Guard {
                 slots = Some(self.ownership.step(&facts, self.timeline.as_ref()));
                 (None, false)
             }
-            Event::Contact { peer, lists_us } => (Some(peer), lists_us),
+            Event::Contact { peer, lists_us } => {
+                self.name_caller(&peer, view);
+                (Some(peer), lists_us)
+            }
             Event::Polled(id, answer) => {
                 self.unpolled_standby.remove(&id);
                 self.answers.insert(id, answer.clone());
@@ -214,9 +218,7 @@ impl Guard {
             self.pause.hear(ours, peer, view);
             self.compare_data(peer, lists_us, is_named_answer, view);
         }
-        let Self { gathering, start, stored, answers, .. } = self;
-        let mut effects =
-            Effects { slots, ..gathering.step(start, stored, answers, view, elapsed_ms) };
+        let mut effects = Effects { slots, ..self.gather(view, elapsed_ms) };
         self.state = self.next_state(peer.as_ref(), view, &mut effects);
         self.is_serving = self.can_serve(view);
         self.update_stored(peer.as_ref());

@@ -42,6 +42,8 @@ mod takeover;
 mod versions;
 
 pub use advice::Advice;
+#[doc(hidden)]
+pub use candidate::Electorate;
 pub(crate) use candidate::correct_join;
 pub use empty::Heard;
 pub use guard::{Effects, Event, Guard, Move, Start, Stored};

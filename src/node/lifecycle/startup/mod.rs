@@ -4,6 +4,7 @@ mod archive;
 pub(crate) mod directory;
 pub(crate) mod empty;
 mod join;
+mod old_peers;
 pub(crate) mod promotion;
 pub(crate) mod restoration;
 mod survey;
@@ -46,6 +47,7 @@ use crate::requests::request::Request;
 use crate::shared::NodeShared;
 pub(crate) use join::Joiner;
 use join::Log;
+pub(crate) use old_peers::OldPeers;
 pub(crate) use survey::Survey;
 
 /// Messages from peers that wait for the loop; when it is full, the peers' streams wait.
@@ -94,7 +96,8 @@ pub(crate) async fn load(
     survey.facts.directory.has_lost_log = opened.recovered.is_recovering;
     let mut joiner = Joiner::new(config, shared.tls.clone())?;
     let is_promoted = survey.has_rejoined || opened.keyspace.cluster().roster.predecessor.is_some();
-    joiner.iter_mut().for_each(|joiner| joiner.may_name_old_site = is_promoted);
+    let may_name_others = is_promoted || survey.old_peers.electorate.overrides_flags();
+    joiner.iter_mut().for_each(|joiner| joiner.may_name_old_site = may_name_others);
     let seeds = joiner.as_ref().map(|it| it.endpoints().to_vec()).unwrap_or_default();
     let deciding = async {
         survey.listen_before_joining(config, gate, polls).await;
@@ -185,6 +188,7 @@ fn assemble(
     survey: &mut Survey,
     Links { cluster, shared, requests, reports }: Links,
 ) -> anyhow::Result<(Driver, Sources, Routes)> {
+    let OldPeers { electorate, fallbacks } = std::mem::take(&mut survey.old_peers);
     let snapshot_dir = opened.data_dir.snapshot_dir();
     let options = options(config);
     let (inbound_sender, inbound) = mpsc::channel(INBOUND_MAX);
@@ -202,6 +206,7 @@ fn assemble(
             .with_stored_log(replayed)
             .with_limits(limits)
             .with_stored_timeline(start, (marks.guard, marks.extra))
+            .with_electorate(electorate)
             .with_incarnation(incarnation)
             .with_founding_guard(flags.needs_all_founders())
             .with_founder_wait(survey.facts.named_founders())
@@ -244,9 +249,10 @@ fn assemble(
     let router = Router::new(seed(), &replica, limits);
     let forwarding = Forwarding::new(router, streams, Arc::clone(&shared));
     let cluster = ClusterView::new(cluster, transport.clone());
-    let book = AddressBook::new(advertise::from_flags(config));
+    let book = AddressBook::new(advertise::from_flags(config)).with_fallbacks(fallbacks.clone());
     let members = Members::new(config.node, addresses, book);
-    let named = NamedPeers::new(config.peers.clone(), marks.follow(config.data_dir.clone()));
+    let named =
+        NamedPeers::new(config.peers.clone(), fallbacks, marks.follow(config.data_dir.clone()));
     let peers = Peers::new(transport, cluster, members, named, Arc::clone(&shared));
     let durability = Durability::new(disk, snapshots, archiver, Arc::clone(&shared));
     let probe = CpuProbe::start().context("cannot start the CPU probe's thread")?;

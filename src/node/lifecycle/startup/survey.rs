@@ -21,6 +21,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
+use super::old_peers::OldPeers;
 use super::promotion::DataMove;
 use crate::backup::offload::offload;
 use crate::peers::advertise::{self, to_member};
@@ -50,6 +51,7 @@ pub(crate) struct Survey {
     pub(super) has_rejoined: bool,
     pub(super) given_up: Option<ClusterId>,
     pub(super) data_move: Option<DataMove>,
+    pub(crate) old_peers: OldPeers,
     pub(super) tls: Option<Arc<NodeTls>>,
     /// The HTTP address of the last member that has called.
     caller_url: Option<String>,
@@ -77,6 +79,7 @@ impl Survey {
             has_rejoined: false,
             given_up: None,
             data_move: None,
+            old_peers: OldPeers::default(),
             tls,
             caller_url: None,
             tasks: JoinSet::new(),

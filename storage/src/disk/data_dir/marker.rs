@@ -43,6 +43,8 @@ pub enum Marker {
     Served,
     /// The node was restored or recovered with `--replace`, and has not served yet.
     Replace,
+    /// The members of the cluster that a restored or recovered node replaces, until it serves.
+    Peers,
 }
 
 impl Marker {

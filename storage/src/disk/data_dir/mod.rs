@@ -25,7 +25,7 @@ use self::identity::{FORMAT, FORMAT_MAX, Identity};
 pub use self::marker::Marker;
 #[doc(hidden)]
 pub use self::replace::{
-    await_restore, check_replaceable, discard_restore, keep_old_data, set_takeover,
+    await_restore, check_replaceable, discard_restore, keep_old_data, set_old_members, set_takeover,
 };
 pub use self::reseed::{Survivor, check_unused, create_from_snapshot, discard_interrupted_restore};
 use super::error::Error;

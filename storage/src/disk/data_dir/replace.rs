@@ -82,10 +82,20 @@ pub fn await_restore(dir: &Place) -> Result<(), Error> {
 /// Sets or deletes the marker `REPLACE`. Call it before the new cluster is created, so that a crash
 /// cannot leave a node that takes over without looking for its parent.
 pub fn set_takeover(dir: &Place, text: Option<&str>) -> Result<(), Error> {
+    set_marker(dir, Marker::Replace, text)
+}
+
+/// Sets or deletes the marker `PEERS`, also before the new cluster is created.
+#[doc(hidden)]
+pub fn set_old_members(dir: &Place, text: Option<&str>) -> Result<(), Error> {
+    set_marker(dir, Marker::Peers, text)
+}
+
+fn set_marker(dir: &Place, marker: Marker, text: Option<&str>) -> Result<(), Error> {
     if text.is_some() {
         dir.create_dir()?;
     }
-    if dir.kind()? == Kind::Directory { Marker::Replace.write(dir, text) } else { Ok(()) }
+    if dir.kind()? == Kind::Directory { marker.write(dir, text) } else { Ok(()) }
 }
 
 /// Empties a restored directory whose data has never been served. After a crash, the directory

@@ -109,7 +109,7 @@ pub fn check_unused(dir: &Place) -> Result<(), Error> {
     for (name, entry) in &entries {
         let is_unused = match name.as_str() {
             "lost+found" | "LOCK" => true,
-            _ if *name == Marker::Replace.name() => true,
+            _ if *name == Marker::Replace.name() || *name == Marker::Peers.name() => true,
             "wal" | "snapshots" => has_old_data && !has_files(entry)?,
             _ => has_old_data && entry.kind()? == Kind::Directory,
         };
