@@ -6,7 +6,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use raftkv::archive::{Access, Archive, BackupId, Manifest, SetFile, backup_name};
 use raftkv::persist::backup::{self, Origin};
-use raftkv_storage::keyspace::Keyspace;
+use raftkv_storage::keyspace::{FeatureLevel, Keyspace};
 use raftkv_storage::members::Roster;
 use raftkv_storage::timeline::{Lineage, Purpose};
 use raftkv_storage::types::{ClusterId, Configuration, EntryId, Index, SnapshotMeta};
@@ -30,6 +30,7 @@ fn scheduled(cluster: u128, index: Index, seconds: u64, roster: Roster) -> (Stri
     let (view, mut bytes) = (Keyspace::default().view(), Vec::new());
     let mut state = view.cluster().clone();
     state.roster = roster.into();
+    state.level = FeatureLevel::LATEST;
     let origin = origin(cluster, index, seconds);
     backup::write(&origin, view.with_cluster(state), |chunk| bytes.write_all(&chunk)).unwrap();
     let time = UNIX_EPOCH + Duration::from_secs(seconds);

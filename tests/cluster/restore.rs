@@ -179,6 +179,30 @@ fn recovered_node_does_not_serve_beside_the_old_majority() {
     assert_gone(&cluster, lost);
 }
 
+#[needs("slow-tests")]
+#[test]
+fn restore_needs_a_majority_of_the_last_voters_whatever_the_flags_list() {
+    let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
+    // Only the data directories know that D has replaced C.
+    let file = backup(&cluster, "saved");
+    let added = cluster.join(0, &[]);
+    cluster.nodes[2].kill();
+    cluster.nodes[0].admin("remove", "C");
+    cluster.put("key", "lost");
+    cluster.assert_converged();
+    cluster.kill_all();
+    for at in [0, added] {
+        let Node { id, data_dir, .. } = &cluster.nodes[at];
+        let (file, dir) = (file.to_str().unwrap(), data_dir.to_str().unwrap());
+        let line = ["restore", file, "--replace", "--node-id", id, "--data-dir", dir];
+        // A repeated command finds no old log, and keeps what the first one has found.
+        (0..2).for_each(|_| drop(cli(&line).unwrap()));
+    }
+    [0, added].into_iter().for_each(|at| cluster.nodes[at].start());
+    assert_one_cluster(&cluster, "saved");
+    wait_until("the file's deletion", || !cluster.nodes[0].data_dir.join("PEERS").exists());
+}
+
 #[test]
 fn restored_node_with_join_does_not_serve_alone() {
     let (source, mut cluster) = (Cluster::start(1, &[]), Cluster::stopped(2, &[DEFAULT_TIMEOUT]));

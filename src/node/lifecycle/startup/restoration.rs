@@ -39,6 +39,7 @@ pub(super) async fn load_markers(config: &Config, opened: &Opened) -> anyhow::Re
         if !has_peers {
             // The node may serve writes now, which an adoption would drop.
             marks.guard.origin = None;
+            Marker::Peers.write(&dir, None)?;
         } else if let Some(((file, meta), cluster)) = first
             && let Some(&voter) = meta.configuration.voters.first()
         {

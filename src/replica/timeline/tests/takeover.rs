@@ -7,7 +7,8 @@ use raftkv_storage::types::{ClusterId, Configuration, EntryId, Index, SnapshotMe
 use super::guard::{LAST, Log, id};
 use super::ids;
 use crate::timeline::{
-    Event, Guard, Origin, Peer, Purpose, Source, Start, State, Stored, StoredExtra, View, begin,
+    Electorate, Event, Guard, Origin, Peer, Purpose, Source, Start, State, Stored, StoredExtra,
+    View, begin,
 };
 
 const PARENT: ClusterId = ClusterId(7);
@@ -124,4 +125,44 @@ fn node_that_meets_its_serving_parent_says_so_after_a_restart() {
         message.contains("not taken over, because at 1970-01-02T00:00:00Z node B"),
         "{message}"
     );
+}
+
+#[test]
+fn removed_node_in_the_flags_is_awaited_only_once_the_old_voters_have_a_majority() {
+    let (mut node, removed) =
+        (Restored::new("A", 5, Source::Chosen), Restored::new("C", 5, Source::Chosen));
+    node.guard.set_electorate(Electorate::new(vec![ids("ABD")], ids("C")));
+    node.step(0, Event::Contact { peer: removed.answer(), lists_us: false });
+    assert!(!node.guard.awaited().contains(&id("C")));
+
+    node.log.0.voters = ids("AB");
+    (0..5).for_each(|_| _ = node.step(1_000, Event::Tick));
+    assert_eq!(node.guard.state(), State::Serving);
+    assert!(node.guard.awaited().contains(&id("C")));
+}
+
+#[test]
+fn peer_that_the_flags_lack_offers_its_newer_backup() {
+    let (mut node, added) =
+        (Restored::new("A", 5, Source::Found), Restored::new("D", 9, Source::Found));
+    let mut peer = added.answer();
+    "d:9001".clone_into(&mut peer.addresses.grpc);
+    node.step(0, Event::Contact { peer, lists_us: false });
+    assert!(node.guard.awaited().contains(&id("D")));
+    assert_eq!(node.guard.caller_address(id("D")).unwrap(), "d:9001");
+    node.poll(&added);
+    assert!(node.guard.starts_empty());
+}
+
+#[test]
+fn only_a_member_that_has_restored_the_data_confirms_the_majority() {
+    for (has_restored, expected) in [(true, false), (false, true)] {
+        let mut node = Restored::new("A", 5, Source::Chosen);
+        node.log.0.voters = ids("AD");
+        let mut member = Peer { id: id("D"), ..node.answer() };
+        member.standing.state = State::Serving;
+        member.standing.origin.take_if(|_| !has_restored);
+        node.step(0, Event::Polled(id("D"), Some(member)));
+        assert_eq!(node.guard.stored().is_unconfirmed, expected);
+    }
 }
