@@ -113,16 +113,17 @@ impl Newest {
         Ok(Self { place, clusters, unreadable, future_ms })
     }
 
-    /// Returns the newest backup. Fails if one that cannot be read may be newer.
+    /// Returns the newest backup. Fails if one that cannot be read may be newer: it has a later
+    /// name, or only the name of the newest is in the future.
     pub(super) fn last(&mut self) -> anyhow::Result<Option<&Header>> {
         let newest = self.clusters.last();
-        let newest_ms = newest.map(Header::time_ms).filter(|ms| *ms < self.future_ms);
-        let may_be_newer = |it: &mut (ListedBackup, _)| match newest {
-            Some(found) => it.0.time_ms > newest_ms.unwrap_or(found.listed.time_ms),
-            None => true,
+        let may_be_newer = |listed: &ListedBackup| {
+            newest.map(|it| it.listed.time_ms).is_none_or(|named_ms| {
+                listed.time_ms > named_ms || (listed.time_ms..=named_ms).contains(&self.future_ms)
+            })
         };
-        match self.unreadable.pop_if(may_be_newer) {
-            Some((_, error)) => Err(error).with_context(|| {
+        match self.unreadable.iter().rposition(|it| may_be_newer(&it.0)) {
+            Some(at) => Err(self.unreadable.remove(at).1).with_context(|| {
                 format!("cannot use the newest backup in {}; name an older one", self.place)
             }),
             None => Ok(newest),
