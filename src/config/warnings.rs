@@ -5,10 +5,13 @@ use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::time::Duration;
 
+use raftkv_frontends::address::is_wildcard;
 use raftkv_frontends::text::setting_warnings::{above_memory, warning};
 use raftkv_replica::limits::LimitFlags;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::log::warn;
+use raftkv_tls::certificate::Certificate;
+use raftkv_tls::pem::PemFile;
 
 use crate::validated::Config;
 
@@ -22,6 +25,26 @@ pub(crate) fn log(config: &Config) {
     for warning in times(config).chain(settings).chain(credentials(config)) {
         warn!("--{warning}");
     }
+    if let Some(warning) = uncertified_address(config) {
+        warn!("--{warning}");
+    }
+}
+
+/// Returns a warning if the certificate lacks the host to which this node refers its clients.
+fn uncertified_address(config: &Config) -> Option<String> {
+    let own = config.members.iter().find(|member| member.id == config.node)?;
+    let host = Some(own.resp_host.trim_matches(['[', ']'])).filter(|host| !is_wildcard(host))?;
+    // An unreadable certificate is reported when it is loaded.
+    let file = PemFile::read("--tls-cert-file", &config.tls()?.cert_file).ok()?;
+    let certificate = Certificate::parse(file.certificates().ok()?.first()?).ok()?;
+    (!certificate.is_valid_for(host)).then(|| {
+        format!(
+            "tls-cert-file: the certificate does not name {host}, the address of this node, so \
+             clients that check names cannot connect; issue a new one with 'raftkv init --out DIR \
+             --move {0}={host}' or 'raftkv certs --out DIR --renew {0}={host}'",
+            config.node
+        )
+    })
 }
 
 fn memory(flags: LimitFlags) -> impl Iterator<Item = String> {

@@ -8,6 +8,9 @@ use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
 use raftkv_storage::types::NodeId;
+use rustls::client::verify_server_name;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::server::ParsedCertificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::time::ASN1Time;
 
@@ -78,6 +81,13 @@ impl Certificate {
             let is_id = self.nodes.iter().any(|id| id.as_str() == *host) && self.declares_node;
             !(is_local || is_id || *host == "localhost" || host.starts_with('*'))
         })
+    }
+
+    /// Returns whether a client that connects to this host name or IP address accepts the names.
+    pub fn is_valid_for(&self, host: &str) -> bool {
+        let der = CertificateDer::from(self.der.as_slice());
+        let both = ParsedCertificate::try_from(&der).ok().zip(ServerName::try_from(host).ok());
+        both.is_some_and(|(certificate, host)| verify_server_name(&certificate, &host).is_ok())
     }
 
     /// Fails unless the certificate names this node.
