@@ -88,7 +88,7 @@ enum AnyCommand {
     /// Show, verify or search a log archive, or add a full copy of the data to it
     #[command(display_order = 6)]
     Archive(Box<archive::ArchiveArgs>),
-    /// Write the configuration and secrets of a secured cluster, or add a node to them
+    /// Write the configuration and secrets of a secured cluster, or change its nodes or password
     #[command(display_order = 1)]
     Init(commands::init::InitArgs),
     /// Give an application one local address that hides the failure of any node

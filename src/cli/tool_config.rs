@@ -37,7 +37,29 @@ impl ToolConfig {
     pub(crate) fn load(path: &Path) -> anyhow::Result<Self> {
         let endpoint = Arg::new("endpoint").long("endpoint").value_name("URL,…");
         let keys = ServeArgs::augment_args(Command::new("serve")).arg(endpoint);
-        file::load_all(&keys.mut_args(|arg| arg.env(None)), path).map(Self)
+        let mut config = Self(file::load_all(&keys.mut_args(|arg| arg.env(None)), path)?);
+        if config.get("endpoint").is_some() {
+            config.find_files_beside(&path.canonicalize().unwrap_or_else(|_| path.to_owned()));
+        }
+        Ok(config)
+    }
+
+    /// Makes `admin.toml` use the files in the directory `certs` beside it, wherever the two were
+    /// moved. An absolute path, as version 0.1.3 wrote it, is kept if its file exists.
+    fn find_files_beside(&mut self, admin: &Path) {
+        let beside = |argument: &str| {
+            let (flag, path) = argument.split_once('=').filter(|it| it.0.ends_with("-file"))?;
+            let path = Path::new(path);
+            let own = Path::new("certs").join(path.file_name()?);
+            let moved = admin.with_file_name(&own);
+            let is_meant = path == own || path.ends_with(&own) && !path.exists();
+            (is_meant && moved.exists()).then(|| format!("{flag}={}", moved.display()))
+        };
+        for argument in self.0.iter_mut().filter_map(|it| it.argument.as_mut()) {
+            if let Some(moved) = beside(argument) {
+                *argument = moved;
+            }
+        }
     }
 
     /// Returns a key's value. That of a switch which is on is empty.

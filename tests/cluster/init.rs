@@ -45,6 +45,14 @@ impl Site {
         self.dir.path().join(name)
     }
 
+    fn read(&self, name: &str) -> String {
+        fs::read_to_string(self.path(name)).unwrap()
+    }
+
+    fn edit(&self, name: &str, from: &str, to: &str) {
+        fs::write(self.path(name), self.read(name).replace(from, to)).unwrap();
+    }
+
     fn command(&self, line: &str) -> Command {
         let mut command = Command::new(program());
         command.current_dir(&self.dir).args(line.split(' '));
@@ -245,12 +253,92 @@ fn variables_do_not_redirect_a_command() {
 }
 
 #[test]
+fn admin_file_finds_its_secrets_after_a_move() {
+    let site = Site::running("A");
+    fs::create_dir(site.path("safe")).unwrap();
+    fs::rename(site.path("out/certs"), site.path("safe/certs")).unwrap();
+    let current = site.read("out/admin.toml");
+    let released = current.replace("\"certs/", &format!("\"{}/", site.path("out/certs").display()));
+    for text in [&current, &released] {
+        fs::write(site.path("safe/admin.toml"), text).unwrap();
+        assert_says(&site.run("cluster status --config safe/admin.toml").unwrap(), "leader");
+    }
+    site.run("init --out safe --new-password").unwrap();
+    assert_eq!(site.read("safe/admin.toml"), current);
+}
+
+#[test]
+fn renewal_and_a_new_password_reach_every_copy() {
+    let site = Site::new();
+    site.run("init --out out A=a B=b").unwrap();
+    site.edit("out/A/raftkv.toml", "auto-join", "tls-auth-clients = 'yes'\nauto-join");
+    site.run("init --out out C=c").unwrap();
+    for (line, source, copy, expected) in [
+        ("certs --out out --renew", "A.pem", "A/node.pem", "raftkv-C/node.pem raftkv-C/node.key /"),
+        ("certs --out out/certs --renew B", "B.key", "B/node.key", "ssh -t b "),
+        ("certs --out out --renew", "proxy-client.key", "proxy/client.key", "ssh -t APP "),
+        ("init --out out --new-password", "password", "C/password", "raftkv-C/password /"),
+    ] {
+        let [source, copy] = [format!("out/certs/{source}"), format!("out/{copy}")];
+        let before = site.read(&copy);
+        assert_says(&site.run(line).unwrap(), expected);
+        assert_ne!(site.read(&copy), before, "{line}");
+        assert_eq!(site.read(&copy), site.read(&source), "{line}");
+    }
+}
+
+#[test]
+fn moved_or_replaced_node_keeps_its_settings_and_leaves_no_old_address() {
+    let site = Site::new();
+    site.run("init --out out A=10.0.0.1 B=10.0.0.2 C=10.0.0.3").unwrap();
+    site.edit("out/C/raftkv.toml", "backup-retain = 24", "backup-retain = 7");
+    fs::write(site.path("out/C/users.acl"), "").unwrap();
+    // A new node joins before the old one leaves, unless it needs that node's id or address.
+    for (change, is_added_first) in
+        [("C D=10.0.0.4", true), ("D D=10.0.0.5", false), ("D E=10.0.0.5", false)]
+    {
+        let printed = site.run(&format!("init --out out --replace {change}")).unwrap();
+        let [added, removed] = ["scp ", "cluster remove "].map(|it| printed.find(it).unwrap());
+        assert_eq!(added < removed, is_added_first, "{printed}");
+    }
+    site.run("init --out out --move E=10.0.0.6").unwrap();
+    site.run("init --out out --remove B").unwrap();
+    assert_says(&site.read("out/E/raftkv.toml"), "backup-retain = 7");
+    assert!(site.path("out/E/users.acl").exists());
+    for file in ["admin.toml", "proxy/proxy.toml", "A/raftkv.toml", "E/raftkv.toml"] {
+        let text = site.read(&format!("out/{file}"));
+        let hosts = (1..=6).filter(|host| text.contains(&format!("10.0.0.{host}")));
+        assert_eq!(Vec::from_iter(hosts), [1, 6], "{text}");
+    }
+    let certificates = ["A.key", "A.pem", "E.key", "E.pem", "backup.key", "ca.key", "ca.pem"];
+    assert_eq!(names_in(&site.path("out/certs"))[..7], certificates);
+
+    // The only node's successor must not found a cluster.
+    site.run("init --out one A=a").unwrap();
+    site.run("init --out one --replace A B=b").unwrap();
+    assert_says(&site.read("one/B/raftkv.toml"), r#"{ A = "a:9001", B = "b:9001" }"#);
+    for change in ["--remove B", "--replace B B=c", "--replace B C=b"] {
+        assert_says(&site.run(&format!("init --out one {change}")).unwrap_err(), "only node");
+    }
+}
+
+#[test]
+fn check_warns_of_an_address_that_the_certificate_lacks() {
+    let site = Site::new();
+    site.run("init --out out --local A=127.0.0.2,*.example.com").unwrap();
+    let warns = |host: &str| {
+        let line = format!("serve --check --config out/A/raftkv.toml --advertise-host {host}");
+        site.run(&line).unwrap().contains(&format!("the certificate does not name {host}"))
+    };
+    assert_eq!(["127.0.0.2", "127.0.0.3", "a.example.com"].map(warns), [false, true, false]);
+    site.run("init --out out --move A=127.0.0.3").unwrap();
+    assert_eq!(["127.0.0.2", "127.0.0.3", "a.example.com"].map(warns), [true, false, false]);
+}
+
+#[test]
 fn proxy_runs_from_its_file_and_gets_a_certificate_once_the_nodes_require_one() {
     let (mut site, port) = (Site::running("A"), port_range());
-    let edit = |path: PathBuf, from: &str, to: &str| {
-        fs::write(&path, fs::read_to_string(&path).unwrap().replace(from, to)).unwrap();
-    };
-    edit(site.path("out/proxy/proxy.toml"), "127.0.0.1:6379", &port.to_string());
+    site.edit("out/proxy/proxy.toml", "127.0.0.1:6379", &port.to_string());
     let count = |site: &Site| {
         let mut command = site.command("proxy --config out/proxy/proxy.toml");
         let _proxy = Process::spawn(command.stderr(Stdio::null()));
@@ -265,7 +353,7 @@ fn proxy_runs_from_its_file_and_gets_a_certificate_once_the_nodes_require_one() 
     assert_says(&text_of(beside_a_node).unwrap_err(), "name at least one node");
 
     site.nodes.clear();
-    edit(site.path("out/A/raftkv.toml"), "auto-join", "tls-auth-clients = 'yes'\nauto-join");
+    site.edit("out/A/raftkv.toml", "auto-join", "tls-auth-clients = 'yes'\nauto-join");
     site.start("A");
     site.run("init --out out B").unwrap();
     let names = names_in(&site.path("out/proxy"));
@@ -278,19 +366,20 @@ fn files_for_servers_fit_the_package_and_are_valid_from_any_directory() {
     let site = Site::new();
     let printed = site.run("init --out out A=10.0.0.1 b.2=b.example.com,b C=[fd00::3]").unwrap();
     assert_says(&printed, "@[fd00::3]:7001");
+    assert_eq!(printed.matches("://default:$(cat ").count(), 4);
     assert_eq!(names_in(&site.path("out")), ["A", "C", "admin.toml", "b.2", "certs", "proxy"]);
     assert_eq!(names_in(&site.path("out/proxy")), ["ca.pem", "proxy.toml"]);
     assert_says(&printed, "raftkv proxy --config /etc/raftkv/proxy/proxy.toml");
     assert_says(include_str!("../../docs/deploy/raftkv-proxy.service"), "/raftkv/proxy/proxy.toml");
     site.run("init --out out D=d --resp-port 7004").unwrap();
-    let nodes = ["10.0.0.1:7001", "[fd00::3]:7001", "b.example.com:7001", "d:7004"];
+    let nodes = ["10.0.0.1:7001", "b.example.com:7001", "[fd00::3]:7001", "d:7004"];
     let expected = format!("nodes = {:?}", nodes.map(|node| format!("rediss://{node}")));
     let proxy_file = || fs::read_to_string(site.path("out/proxy/proxy.toml")).unwrap();
     assert_says(&proxy_file(), &expected);
     // The directory of an older release has no proxy.
     fs::remove_dir_all(site.path("out/proxy")).unwrap();
     site.run("init --out out E=e").unwrap();
-    assert_says(&proxy_file(), r#""rediss://d:7004", "rediss://e:7001""#);
+    assert_says(&proxy_file(), r#""rediss://d:7004", "rediss://b.example.com:7001", "rediss://e:"#);
     site.run("init --out named proxy=p").unwrap();
     assert_eq!(names_in(&site.path("named/proxy+")), ["ca.pem", "proxy.toml"]);
     for id in ["A", "b.2", "C"] {
@@ -314,6 +403,9 @@ fn init_overwrites_nothing_and_leaves_nothing_after_an_error() {
         ("A=a B=b a=c", "given twice"),
         ("A=a B=a", "--local"),
         ("A B C", "A=HOST"),
+        ("--add D=d", "admin.toml does not exist"),
+        ("--new-password", "admin.toml does not exist"),
+        ("--backup-key missing A=a", "--backup-key"),
         ("A=a:9001", "without a port"),
         ("A=0.0.0.0", "wildcard"),
         ("certs=a", "cannot be a node's id"),
@@ -331,6 +423,15 @@ fn init_overwrites_nothing_and_leaves_nothing_after_an_error() {
     fs::remove_file(site.path("out/certs/backup.key")).unwrap();
     let before = state();
     assert_says(&site.run("init --out out A=a B=b C=c").unwrap_err(), "already has node A");
-    assert_says(&site.run("init --out out D=d").unwrap_err(), "backup.key");
+    for (change, expected) in [
+        ("D=d", "backup.key"),
+        ("--replace C D=d", "backup.key"),
+        ("--remove D", "has no node D"),
+        ("--move A=b", "both on b"),
+        ("--move A=d A=e", "given twice"),
+        ("--replace C A=d", "already has node A"),
+    ] {
+        assert_says(&site.run(&format!("init --out out {change}")).unwrap_err(), expected);
+    }
     assert_eq!(state(), before);
 }

@@ -55,6 +55,7 @@ mod metrics;
 mod operator;
 mod panics;
 mod pipelines;
+mod printed_commands;
 mod proxy;
 mod pubsub;
 mod recipes;

@@ -223,16 +223,15 @@ fn next_section(page: &mut VecDeque<(String, String)>, title: &str) -> String {
 #[test]
 fn set_up_security_and_backup_pages_work_in_reading_order_with_tls() {
     let (mut shell, mut page) = (Rehearsal::start(), runbooks(SET_UP));
-    // The addresses are not this machine's, so only compare the page with the printed commands.
-    let servers = next_section(&mut page, "Set up three servers");
-    let (init, copy_and_start) = servers.split_once('\n').unwrap();
-    let printed = shell.run(init).replace(shell.run("echo -n $(pwd -P)/").as_str(), "");
-    copy_and_start.lines().for_each(|line| assert_says(&printed, line));
+    assert_says(&shell.follow(&mut page, "Set up three servers"), "ssh -t 10.0.0.3 ");
+    // The addresses are not this machine's, so the printed commands do not run here.
+    let spans = SET_UP.split('`').filter(|span| span.contains(" --out prod --"));
+    spans.for_each(|command| assert_says(&shell.run(command), "raftkv cluster "));
 
     shell.follow(&mut page, "Rehearse on one machine");
     assert_says(&shell.follow(&mut page, "Check the cluster"), "Serving. No action is needed.");
     assert_eq!(shell.follow(&mut page, "Connect"), "OK\nhello\n");
-    shell.follow(&mut page, "Add a node later");
+    shell.follow(&mut page, "Change the cluster later");
     shell.await_members(4);
 
     for rule in SECURITY.lines().filter(|line| line.starts_with("ACL SETUSER app ")) {

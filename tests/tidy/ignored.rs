@@ -16,7 +16,8 @@ const COMMANDS: [(&str, &[&str]); 7] = [
         "tests/cluster/",
         // Any test name passes the filters of at least one of these.
         &[
-            "suite cluster --ignored --skip upgrade",
+            "suite cluster --ignored --skip upgrade --skip printed_commands",
+            "suite cluster --ignored printed_commands",
             "suite cluster --ignored latest_release",
             "suite cluster --ignored upgrade --skip latest_release",
         ],

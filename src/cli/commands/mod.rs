@@ -3,6 +3,7 @@
 mod aborting_entry;
 pub mod archive;
 pub mod backup;
+mod cert_directory;
 pub mod certs;
 mod check;
 pub mod cluster;

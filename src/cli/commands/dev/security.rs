@@ -15,7 +15,7 @@ use raftkv_tls::{client, server};
 use rustls::ClientConfig;
 use tokio::process::Command;
 
-use crate::commands::certs;
+use crate::commands::cert_directory;
 use crate::output::quoted;
 
 /// The security settings that all nodes share.
@@ -41,7 +41,7 @@ impl Security {
         let credentials = users.requirepass.clone().map(Credentials::of_default_user);
         let mut access = Access { credentials, trust: None };
         if let Some(dir) = &tls_dir {
-            certs::prepare_local(dir, nodes)?;
+            cert_directory::prepare_local(dir, nodes)?;
             access.trust = Some(Trust::Fixed(client::load(&dir.join("ca.pem"), None)?));
         }
         let password_file = args.reusable_password_file().map(Path::to_owned);
@@ -70,7 +70,7 @@ impl Security {
         let files =
             [("--requirepass-file", &self.password_file), ("--aclfile", &self.users.acl_file)];
         let files = files.map(|(flag, path)| Some((flag, path.as_ref()?.display().to_string())));
-        let tls = self.tls_dir.iter().flat_map(move |dir| certs::node_flags(dir, id));
+        let tls = self.tls_dir.iter().flat_map(move |dir| cert_directory::node_flags(dir, id));
         files.into_iter().flatten().chain(tls)
     }
 

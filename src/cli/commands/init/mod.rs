@@ -1,4 +1,4 @@
-//! `raftkv init`: writes the configuration and the secrets of a secured cluster.
+//! `raftkv init`: writes the configuration and the secrets of a secured cluster, and updates them.
 //!
 //! | Path in `--out` | Content |
 //! |---|---|
@@ -7,31 +7,38 @@
 //! | `proxy` | All that a proxy needs: `proxy.toml`, and the CA's certificate |
 //! | `admin.toml` | The settings of the administrative commands, and the list of nodes |
 
+mod changes;
+mod edit;
+mod files;
 mod nodes;
 mod proxy;
+mod secrets;
+mod steps;
 mod texts;
 
-use std::fs::{DirBuilder, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
-use ring::rand::SystemRandom;
+use raftkv_archive::Keys;
+use raftkv_storage::types::NodeId;
 
-use self::nodes::{Cluster, Node};
-use super::certs::{self, Subject};
+use self::changes::Changes;
+use self::nodes::Cluster;
+pub(super) use self::secrets::{certs_in, copy_certificates};
+use super::cert_directory::{self, Subject};
 use crate::output::{print_line, print_note};
-use crate::tool_config::ToolConfig;
 
 const ADMIN: &str = "admin.toml";
 const CERTS: &str = "certs";
 const NODE_FILE: &str = "raftkv.toml";
 const PROXY_FILE: &str = "proxy.toml";
-/// The secrets that all nodes share.
-const SECRETS: [&str; 2] = ["password", "backup.key"];
+const CA: &str = "ca.pem";
+const PASSWORD: &str = "password";
+const OLD_PASSWORD: &str = "password.old";
+const BACKUP_KEY: &str = "backup.key";
 
 #[derive(Clone, Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("change"))]
 pub(crate) struct InitArgs {
     /// Directory for the files; created if missing. If it is from an earlier 'raftkv init', the
     /// nodes are added to that cluster
@@ -39,8 +46,29 @@ pub(crate) struct InitArgs {
     out: PathBuf,
     /// A node, and the IP address or host name at which the other nodes and the clients reach it.
     /// Further names, after commas, go into its certificate
-    #[arg(value_name = "ID=HOST,…", value_parser = certs::parse_node, required = true)]
+    #[arg(value_name = "ID=HOST,…", value_parser = cert_directory::parse_node)]
+    #[arg(required_unless_present_any = ["remove", "new_password"])]
     nodes: Vec<Subject>,
+    /// Add the nodes to the cluster in DIR, and fail if DIR has none
+    #[arg(long, group = "change")]
+    add: bool,
+    /// Give existing nodes these new addresses. They keep their data and settings
+    #[arg(long = "move", group = "change")]
+    moves: bool,
+    /// Replace this node with the given one, which gets its settings and starts empty. The new node
+    /// may have the same id or address
+    #[arg(long, value_name = "ID", group = "change")]
+    replace: Option<NodeId>,
+    /// Remove this node
+    #[arg(long, value_name = "ID", group = "change", conflicts_with = "nodes")]
+    remove: Option<NodeId>,
+    /// Change the password of the user "default" to a new random one
+    #[arg(long, group = "change", conflicts_with = "nodes")]
+    new_password: bool,
+    /// Use this key for the backups in a new DIR. If the old DIR is lost, give a copy of a server's
+    /// /etc/raftkv/backup.key, so that the existing backups can still be restored
+    #[arg(long, value_name = "FILE", group = "change")]
+    backup_key: Option<PathBuf>,
     /// Rehearse on this machine: all paths lie in DIR, HOST defaults to 127.0.0.1, and nodes that
     /// share an address get consecutive ports
     #[arg(long)]
@@ -63,100 +91,39 @@ pub(crate) fn run(args: &InitArgs) -> anyhow::Result<()> {
         out.to_str().is_some_and(|it| !it.contains(char::is_control)),
         "--out: the path goes into TOML files, so it must be UTF-8 without control characters"
     );
-    let cluster = Cluster::plan(args, out.components().collect())?;
-    let mut created = Created::default();
-    write_files(&cluster, &args.nodes, &mut created)?;
-    let proxy_file = proxy::prepare(&cluster, &mut created)?;
-    let cannot_write = |path: &Path| format!("cannot write {}", path.display());
-    write_admin_file(&cluster).with_context(|| cannot_write(&cluster.out.join(ADMIN)))?;
-    created.0.clear();
-    let path = cluster.proxy_dir().join(PROXY_FILE);
-    proxy_file.persist(&path).with_context(|| cannot_write(&path))?;
-    cluster.warnings().iter().for_each(|it| print_note(format_args!("warning: {it}")));
-    print_line(texts::next_steps(&cluster));
-    Ok(())
-}
-
-fn write_files(
-    cluster: &Cluster,
-    subjects: &[Subject],
-    created: &mut Created,
-) -> anyhow::Result<()> {
-    let (out, certs) = (&cluster.out, cluster.out.join(CERTS));
-    if cluster.is_new() {
-        let missing = Vec::from_iter(out.ancestors().take_while(|dir| !dir.exists()));
-        missing.into_iter().rev().chain([&*certs]).try_for_each(|dir| created.directory(dir))?;
-        SECRETS.iter().try_for_each(|name| write_new(&certs.join(name), secret()?.as_bytes()))?;
-    }
-    for Node { id, .. } in &cluster.added {
-        created.directory(&out.join(id.as_str()))?;
-        created.0.extend(["pem", "key"].map(|kind| certs.join(format!("{id}.{kind}"))));
-    }
-    certs::issue(&certs, subjects)?;
-    for node in &cluster.added {
-        let dir = out.join(node.id.as_str());
-        let own = ["pem", "key"].map(|it| (format!("{}.{it}", node.id), format!("node.{it}")));
-        let shared = SECRETS.into_iter().chain(["ca.pem"]).map(|it| (it.into(), it.into()));
-        for (from, to) in shared.chain(own) {
-            let from = certs.join(from);
-            let bytes = std::fs::read(&from);
-            let bytes = bytes.with_context(|| format!("cannot read {}", from.display()))?;
-            write_new(&dir.join(to), &bytes)?;
-        }
-        write_new(&dir.join(NODE_FILE), texts::node_file(cluster, node).as_bytes())?;
-    }
-    Ok(())
-}
-
-/// This step is atomic, and makes the added nodes a part of the cluster's directory.
-fn write_admin_file(cluster: &Cluster) -> anyhow::Result<()> {
-    let path = cluster.out.join(ADMIN);
-    let text = match cluster.is_new() {
-        true => texts::admin_file(cluster),
-        false => texts::with_added_nodes(&std::fs::read_to_string(&path)?, cluster),
+    let out: PathBuf = out.components().collect();
+    let is_change = args.add || args.moves || args.new_password || args.retired().is_some();
+    let cluster = match is_change || out.join(ADMIN).exists() {
+        true => Cluster::read(out)?,
+        false => Cluster::empty(out),
     };
-    let mut file = tempfile::NamedTempFile::new_in(&cluster.out)?;
-    file.write_all(text.as_bytes())?;
-    file.as_file().sync_all()?;
-    let peers = ToolConfig::load(file.path()).ok().and_then(|it| nodes::peers_in(&it).ok());
-    ensure!(
-        peers.is_some_and(|it| it.len() == cluster.peers.len()),
-        "its keys endpoint and grpc-peers must each be on one line"
-    );
-    if cluster.is_new() { file.persist_noclobber(path) } else { file.persist(path) }?;
-    Ok(())
+    if args.new_password {
+        print_line(secrets::change_password(&cluster)?);
+        return Ok(());
+    }
+    let cluster = cluster.plan(args)?;
+    let backup_key = args.backup_key.as_deref().map(read_backup_key).transpose()?;
+    let mut changes = Changes::default();
+    files::prepare_nodes(&cluster, backup_key, &mut changes)?;
+    proxy::prepare(&cluster, &mut changes)?;
+    files::prepare_admin(&cluster, &mut changes)?;
+    // The steps read the files of the removed nodes.
+    let steps = steps::for_nodes(&cluster);
+    changes.commit()?;
+    cluster.warnings().iter().for_each(|it| print_note(format_args!("warning: {it}")));
+    print_line(steps);
+    let mut removed = cluster.retired.iter().filter(|node| !cluster.is_added(node.id));
+    removed.try_for_each(|node| files::retire(&cluster, node))
 }
 
-/// Returns a line with 256 random bits in hexadecimal, which is safe in a URL.
-fn secret() -> anyhow::Result<String> {
-    let random = ring::rand::generate::<[u8; 32]>(&SystemRandom::new());
-    let bytes = random.map_err(|_| anyhow!("the system gives no random numbers"))?.expose();
-    Ok(bytes.map(|byte| format!("{byte:02x}")).concat() + "\n")
-}
-
-fn write_new(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-    let written = file.and_then(|mut file| file.write_all(bytes).and_then(|()| file.sync_all()));
-    written.with_context(|| format!("cannot write {}", path.display()))
-}
-
-/// The paths that this run has created. They are deleted when it is dropped.
-#[derive(Default)]
-struct Created(Vec<PathBuf>);
-
-impl Created {
-    fn directory(&mut self, path: &Path) -> anyhow::Result<()> {
-        let result = DirBuilder::new().mode(0o700).create(path);
-        result.with_context(|| format!("cannot create {}", path.display()))?;
-        self.0.push(path.to_owned());
-        Ok(())
+impl InitArgs {
+    /// Returns the node that is replaced or removed.
+    fn retired(&self) -> Option<NodeId> {
+        self.replace.or(self.remove)
     }
 }
 
-impl Drop for Created {
-    fn drop(&mut self) {
-        for path in self.0.iter().rev() {
-            let _ = std::fs::remove_file(path).or_else(|_| std::fs::remove_dir_all(path));
-        }
-    }
+fn read_backup_key(path: &Path) -> anyhow::Result<String> {
+    Keys::read(path).map_err(|reason| anyhow!("--backup-key: {reason}"))?;
+    changes::read(path)
 }

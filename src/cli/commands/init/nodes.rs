@@ -9,8 +9,9 @@ use raftkv_config::addresses::{is_wildcard, parse_host_port, parse_peers, url_ho
 use raftkv_storage::members::MEMBERS_MAX;
 use raftkv_storage::types::NodeId;
 
-use super::{ADMIN, CERTS, InitArgs, NODE_FILE};
-use crate::commands::certs::Subject;
+use super::texts::PACKAGE_DIRS;
+use super::{ADMIN, CA, CERTS, InitArgs, NODE_FILE};
+use crate::commands::cert_directory::{self, Subject};
 use crate::output::CodedError;
 use crate::tool_config::ToolConfig;
 
@@ -18,7 +19,7 @@ use crate::tool_config::ToolConfig;
 const PORTS: [(&str, u16); 3] = [("resp-port", 7001), ("http-port", 8001), ("grpc-port", 9001)];
 
 /// The host and the gRPC port of each node.
-type Peers = BTreeMap<NodeId, (String, u16)>;
+pub(super) type Peers = BTreeMap<NodeId, (String, u16)>;
 
 pub(super) struct Node {
     pub(super) id: NodeId,
@@ -29,20 +30,36 @@ pub(super) struct Node {
 }
 
 impl Node {
-    pub(super) fn http_url(&self) -> String {
-        format!("https://{}:{}", url_host(&self.host), self.ports[1])
+    /// Returns the URL of the port with this index in `ports`.
+    pub(super) fn url(&self, scheme: &str, port: usize) -> String {
+        format!("{scheme}://{}:{}", url_host(&self.host), self.ports[port])
+    }
+
+    fn is_on(&self, host: &str) -> bool {
+        self.host.eq_ignore_ascii_case(host.trim_matches(['[', ']']))
+    }
+
+    fn as_peer(&self) -> (NodeId, (String, u16)) {
+        (self.id, (self.host.clone(), self.ports[2]))
     }
 }
 
+/// The nodes of a directory, and how this run changes them. A moved node is both retired, with its
+/// old address, and added.
+#[derive(Default)]
 pub(super) struct Cluster {
     /// An absolute path.
     pub(super) out: PathBuf,
     pub(super) is_local: bool,
-    /// All nodes, including the added ones.
-    pub(super) peers: Peers,
-    /// The HTTP addresses of all nodes.
-    pub(super) endpoints: Vec<String>,
+    /// Whether this run creates the cluster.
+    pub(super) is_new: bool,
+    /// Whether the added nodes keep the data of the retired ones.
+    pub(super) is_move: bool,
+    pub(super) kept: Vec<Node>,
+    pub(super) retired: Vec<Node>,
     pub(super) added: Vec<Node>,
+    /// What the certificates of the added nodes name, in the same order.
+    pub(super) subjects: Vec<Subject>,
 }
 
 pub(super) fn peers_in(admin: &ToolConfig) -> anyhow::Result<Peers> {
@@ -61,57 +78,168 @@ pub(super) fn listen_address(host: &str) -> Option<IpAddr> {
 }
 
 impl Cluster {
-    /// Decides on everything, and writes nothing.
-    pub(super) fn plan(args: &InitArgs, out: PathBuf) -> anyhow::Result<Self> {
-        let (peers, endpoints, added) = Default::default();
-        let mut cluster = Self { out, is_local: args.local, peers, endpoints, added };
-        let sibling = if cluster.out.join(ADMIN).exists() { cluster.read()? } else { None };
-        if cluster.is_new() {
-            [CERTS, ADMIN].iter().try_for_each(|name| check_missing(&cluster.out.join(name)))?;
+    pub(super) fn empty(out: PathBuf) -> Self {
+        Self { out, is_new: true, ..Self::default() }
+    }
+
+    /// Reads the nodes of an earlier run.
+    pub(super) fn read(out: PathBuf) -> anyhow::Result<Self> {
+        let path = out.join(ADMIN);
+        ensure!(
+            path.exists(),
+            "{} does not exist; give --out the directory that 'raftkv init' has written for this \
+             cluster",
+            path.display()
+        );
+        let peers = peers_in(&ToolConfig::load(&path)?);
+        let peers = peers.with_context(|| format!("cannot update {}", path.display()))?;
+        let mut cluster = Self { out, ..Self::default() };
+        for (id, (host, grpc)) in peers {
+            let file = cluster.load_file(id);
+            let port = |(key, default)| {
+                file.as_ref().and_then(|it| it.get(key)?.parse().ok()).unwrap_or(default)
+            };
+            let data_dir = file.as_ref().and_then(|it| it.get("data-dir"));
+            cluster.is_local |= data_dir.is_some_and(|it| Path::new(it).starts_with(&cluster.out));
+            let host = host.trim_matches(['[', ']']).to_owned();
+            cluster.kept.push(Node { id, host, ports: [port(PORTS[0]), port(PORTS[1]), grpc] });
         }
-        let given = [args.resp_port, args.http_port, args.grpc_port];
-        let ports: [u16; 3] = std::array::from_fn(|at| {
-            let (key, default) = PORTS[at];
-            given[at].or_else(|| sibling.as_ref()?.get(key)?.parse().ok()).unwrap_or(default)
-        });
-        for subject in &args.nodes {
-            cluster.check_id(subject.name)?;
-            let node = cluster.place(subject, ports).map_err(CodedError::usage)?;
-            cluster.peers.insert(node.id, (node.host.clone(), node.ports[2]));
-            cluster.endpoints.push(node.http_url());
-            cluster.added.push(node);
-        }
-        if cluster.is_new() {
-            check_missing(&cluster.proxy_dir())?;
-        }
-        let too_many = format!("a cluster has at most {MEMBERS_MAX} nodes");
-        ensure!(cluster.peers.len() <= MEMBERS_MAX, CodedError::usage(too_many));
         Ok(cluster)
     }
 
-    /// Reads the nodes of an earlier run. Returns the file of the first that still has one.
-    fn read(&mut self) -> anyhow::Result<Option<ToolConfig>> {
-        let path = self.out.join(ADMIN);
-        let admin = ToolConfig::load(&path)?;
-        self.peers =
-            peers_in(&admin).with_context(|| format!("cannot add to {}", path.display()))?;
-        self.endpoints
-            .extend(admin.get("endpoint").iter().flat_map(|it| it.split(',')).map(String::from));
-        for path in ["ca.pem", "ca.key"].map(|name| self.out.join(CERTS).join(name)) {
-            ensure!(path.exists(), "adding a node needs the cluster's {}", path.display());
+    /// Decides on everything, and writes nothing.
+    pub(super) fn plan(mut self, args: &InitArgs) -> anyhow::Result<Self> {
+        self.check_directory(args)?;
+        (self.is_local, self.is_move) = (self.is_local || args.local, args.moves);
+        let siblings = self.kept.iter().filter(|node| self.load_file(node.id).is_some());
+        let usual = siblings.map(|node| node.ports).min_by_key(|ports| ports[2]);
+        let moved = args.nodes.iter().filter(|_| args.moves).map(|subject| subject.name);
+        moved.chain(args.retired()).try_for_each(|id| self.retire(id))?;
+        let given = [args.resp_port, args.http_port, args.grpc_port];
+        for subject in &args.nodes {
+            self.check_id(subject.name)?;
+            let known = self.predecessor(subject.name).map(|node| node.ports).or(usual);
+            let ports = std::array::from_fn(|at| {
+                given[at].or(known.map(|ports| ports[at])).unwrap_or(PORTS[at].1)
+            });
+            let subject = self.with_earlier_names(subject);
+            self.added.push(self.place(&subject, ports).map_err(CodedError::usage)?);
+            self.subjects.push(subject);
         }
-        let mut ids = Vec::from_iter(self.peers.iter().map(|(id, (_, port))| (*port, *id)));
-        ids.sort_unstable();
-        let sibling = ids.into_iter().find_map(|(_, id)| self.load_file(id));
-        let data_dir = sibling.as_ref().and_then(|it| it.get("data-dir"));
-        let is_local = data_dir.map(|dir| Path::new(dir).starts_with(&self.out));
+        if self.is_new {
+            check_missing(&self.proxy_dir())?;
+        }
+        let too_many = format!("a cluster has at most {MEMBERS_MAX} nodes");
+        ensure!(self.nodes().count() <= MEMBERS_MAX, CodedError::usage(too_many));
+        if let Some(last) = self.retired.first().filter(|_| self.kept.is_empty() && !self.is_move) {
+            ensure!(
+                !self.added.is_empty() && !self.is_in_the_way(last),
+                "node {} is the only node, and its data would be lost; replace it with a node that \
+                 has another id and address, or give it a new address with --move",
+                last.id
+            );
+        }
+        Ok(self)
+    }
+
+    fn check_directory(&self, args: &InitArgs) -> anyhow::Result<()> {
+        if self.is_new {
+            return [CERTS, ADMIN].iter().try_for_each(|name| check_missing(&self.out.join(name)));
+        }
+        let out = self.out.display();
+        ensure!(args.backup_key.is_none(), "--backup-key: {out} has its key; give another --out");
+        for path in [CA, "ca.key"].map(|name| self.out.join(CERTS).join(name)) {
+            let is_missing = !args.nodes.is_empty() && !path.exists();
+            ensure!(!is_missing, "a node's certificate needs the cluster's {}", path.display());
+        }
+        let has_file = self.kept.iter().any(|node| self.load_file(node.id).is_some());
         ensure!(
-            !self.is_local || is_local != Some(false),
-            "--local: the cluster in {} is no rehearsal; give another --out",
-            self.out.display()
+            !args.local || self.is_local || !has_file,
+            "--local: the cluster in {out} is no rehearsal; give another --out"
         );
-        self.is_local |= is_local == Some(true);
-        Ok(sibling)
+        Ok(())
+    }
+
+    fn retire(&mut self, id: NodeId) -> anyhow::Result<()> {
+        let is_repeated = self.retired.iter().any(|node| node.id == id);
+        ensure!(!is_repeated, CodedError::usage(format!("node {id} is given twice")));
+        let at = self.kept.iter().position(|node| node.id == id).with_context(|| {
+            let ids = Vec::from_iter(self.kept.iter().map(|node| node.id.as_str())).join(", ");
+            format!("{} has no node {id}; its other nodes are {ids}", self.out.display())
+        })?;
+        self.retired.push(self.kept.remove(at));
+        Ok(())
+    }
+
+    /// Returns the node whose settings an added node gets.
+    pub(super) fn predecessor(&self, id: NodeId) -> Option<&Node> {
+        self.retired.iter().find(|node| node.id == id).or(self.retired.first())
+    }
+
+    /// Completes a node that keeps its id. Without an address it keeps its old one, and without
+    /// further names it keeps those of its old certificate.
+    fn with_earlier_names(&self, subject: &Subject) -> Subject {
+        let mut subject = subject.clone();
+        let earlier = self.retired.iter().find(|node| node.id == subject.name);
+        if let Some(earlier) = earlier.filter(|_| subject.hosts.len() <= 1) {
+            subject.hosts.resize(1, earlier.host.clone());
+            let names = cert_directory::hosts(&self.out.join(CERTS), &subject);
+            subject.hosts.extend(names.into_iter().filter(|name| !earlier.is_on(name)));
+        }
+        subject
+    }
+
+    /// Returns the nodes that the cluster has after this run.
+    pub(super) fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.kept.iter().chain(&self.added)
+    }
+
+    pub(super) fn peers(&self) -> Peers {
+        self.nodes().map(Node::as_peer).collect()
+    }
+
+    /// Returns the `grpc-peers` of an added node. If it replaces the only node, the list names
+    /// that node too, because empty nodes that know no other would found a new cluster.
+    pub(super) fn contacts(&self) -> Peers {
+        let last = self.retired.iter().filter(|_| self.kept.is_empty());
+        last.chain(self.nodes()).map(Node::as_peer).collect()
+    }
+
+    pub(super) fn is_added(&self, id: NodeId) -> bool {
+        self.added.iter().any(|node| node.id == id)
+    }
+
+    /// Returns whether a retired node has the id or the server of an added one.
+    pub(super) fn is_in_the_way(&self, node: &Node) -> bool {
+        self.is_added(node.id) || !self.is_local && self.added.iter().any(|it| it.is_on(&node.host))
+    }
+
+    /// Returns a list of URLs without the retired nodes and with the added ones. `port` is an index
+    /// in a node's `ports`.
+    pub(super) fn update_urls(&self, urls: Vec<String>, scheme: &str, port: usize) -> Vec<String> {
+        let is_retired = |url: &String| {
+            let address = url.rsplit("://").next().unwrap_or_default().trim_end_matches('/');
+            parse_host_port(address).is_ok_and(|(host, number)| {
+                let has_port = |node: &Node| !self.is_local || node.ports[port] == number;
+                self.retired.iter().any(|node| node.is_on(&host) && has_port(node))
+            })
+        };
+        let added = self.added.iter().map(|node| node.url(scheme, port));
+        urls.into_iter().filter(|url| !is_retired(url)).chain(added).collect()
+    }
+
+    pub(super) fn dir(&self, node: &Node) -> PathBuf {
+        self.out.join(node.id.as_str())
+    }
+
+    /// Returns a node's data directory on its server.
+    pub(super) fn data_dir(&self, node: &Node) -> PathBuf {
+        let state = if self.is_local { self.dir(node) } else { PACKAGE_DIRS[1].into() };
+        let file = self.load_file(node.id);
+        state
+            .join(file.as_ref().and_then(|it| it.get("data-dir")).unwrap_or("data"))
+            .iter()
+            .collect()
     }
 
     fn load_file(&self, id: NodeId) -> Option<ToolConfig> {
@@ -120,26 +248,15 @@ impl Cluster {
 
     /// Returns the proxy's directory. A node may be named `proxy`, but no id has a `+`.
     pub(super) fn proxy_dir(&self) -> PathBuf {
-        let is_taken = self.peers.keys().any(|id| id.as_str().eq_ignore_ascii_case("proxy"));
-        self.out.join(if is_taken { "proxy+" } else { "proxy" })
-    }
-
-    /// Returns the Redis address of a node that has its file.
-    pub(super) fn redis_url(&self, id: NodeId) -> Option<String> {
-        let (file, (host, _)) = (self.load_file(id)?, self.peers.get(&id)?);
-        let port = file.get("resp-port").and_then(|it| it.parse().ok()).unwrap_or(PORTS[0].1);
-        Some(format!("rediss://{}:{port}", url_host(host.trim_matches(['[', ']']))))
+        let is_taken = self.nodes().any(|it| it.id.as_str().eq_ignore_ascii_case("proxy"));
+        self.out.join(if is_taken || self.out.join("proxy+").exists() { "proxy+" } else { "proxy" })
     }
 
     /// Returns whether the operator has set `tls-auth-clients = "yes"` in a node's file.
     pub(super) fn requires_client_certificates(&self) -> bool {
-        let mut files = self.peers.keys().filter_map(|id| self.load_file(*id));
+        let mut files =
+            self.kept.iter().chain(&self.retired).filter_map(|it| self.load_file(it.id));
         files.any(|it| it.get("tls-auth-clients").is_some_and(|it| it.eq_ignore_ascii_case("yes")))
-    }
-
-    /// Returns whether this run creates the cluster, instead of adding nodes to it.
-    pub(super) fn is_new(&self) -> bool {
-        self.peers.len() == self.added.len()
     }
 
     fn check_id(&self, id: NodeId) -> anyhow::Result<()> {
@@ -152,11 +269,14 @@ impl Cluster {
             bail!(CodedError::usage(format!("node {id} is given twice")));
         }
         ensure!(
-            !self.peers.keys().any(|known| is_id(known.as_str())),
-            "{} already has node {id}, and nothing is overwritten; name only the nodes to add, or \
-             give another --out for another cluster",
+            !self.kept.iter().any(|node| is_id(node.id.as_str())),
+            "{} already has node {id}, and nothing is overwritten; name only the nodes to add, \
+             give --move for a new address, or give --replace {id} for a new server",
             self.out.display()
         );
+        if self.retired.iter().any(|node| node.id == id) {
+            return Ok(());
+        }
         let names = [id.to_string(), format!("{CERTS}/{id}.pem"), format!("{CERTS}/{id}.key")];
         names.iter().try_for_each(|name| check_missing(&self.out.join(name)))
     }
@@ -173,8 +293,7 @@ impl Cluster {
             }
             Some(host) => host,
         };
-        let is_same = |other: &str| other.trim_matches(['[', ']']).eq_ignore_ascii_case(host);
-        if let Some((other, _)) = self.peers.iter().find(|(_, (it, _))| is_same(it))
+        if let Some(Node { id: other, .. }) = self.nodes().find(|node| node.is_on(host))
             && !self.is_local
         {
             return Err(format!(
@@ -186,8 +305,10 @@ impl Cluster {
             let both = listen_address(host).zip(listen_address(other));
             self.is_local && both.is_none_or(|(own, other)| own == other)
         };
-        let neighbours = self.peers.values().filter(|(other, _)| shares_ports(other));
-        let taken = BTreeSet::from_iter(neighbours.map(|(_, port)| *port));
+        // A replaced node runs until its successor has joined.
+        let replaced = self.retired.iter().filter(|node| !self.is_move && node.id != id);
+        let neighbours = self.nodes().chain(replaced).filter(|node| shares_ports(&node.host));
+        let taken = BTreeSet::from_iter(neighbours.map(|node| node.ports[2]));
         let steps = (first_ports[2]..=u16::MAX).take_while(|port| taken.contains(port)).count();
         let ports = first_ports.map(|port| port.checked_add(steps as u16).unwrap_or(0));
         let used = self.added.iter().filter(|it| shares_ports(&it.host)).flat_map(|it| it.ports);
@@ -201,14 +322,18 @@ impl Cluster {
     }
 
     pub(super) fn warnings(&self) -> Vec<String> {
-        let count = self.peers.len();
+        let count = self.nodes().count();
         let is_loopback = |it: &Node| listen_address(&it.host).is_some_and(|it| it.is_loopback());
         let loopback = self.added.iter().find(|it| !self.is_local && is_loopback(it));
         let loopback = loopback.map(|Node { host, .. }| {
             format!("other servers cannot reach {host}; for a rehearsal, give --local")
         });
         let small = (count < 3).then(|| "fewer than three nodes survive no failure".to_owned());
-        loopback.into_iter().chain(small).collect()
+        let new = (self.is_new && count < 3).then(|| {
+            "this is a new cluster; to add to an existing one, give --add and that cluster's --out"
+                .to_owned()
+        });
+        loopback.into_iter().chain(small).chain(new).collect()
     }
 }
 
