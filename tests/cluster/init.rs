@@ -340,7 +340,7 @@ fn proxy_runs_from_its_file_and_gets_a_certificate_once_the_nodes_require_one() 
     let (mut site, port) = (Site::running("A"), port_range());
     site.edit("out/proxy/proxy.toml", "127.0.0.1:6379", &port.to_string());
     let count = |site: &Site| {
-        let mut command = site.command("proxy --config out/proxy/proxy.toml");
+        let mut command = site.command("proxy --timeout 60s --config out/proxy/proxy.toml");
         let _proxy = Process::spawn(command.stderr(Stdio::null()));
         let mut client = wait_for("the proxy", || Resp::connect(port).ok());
         let password = fs::read_to_string(site.path("out/certs/password")).unwrap();
