@@ -5,6 +5,10 @@
 //!
 //! It sleeps for long while it is punctual. After a late wake-up it takes short sleeps for a while,
 //! which shows nearly every pause.
+//!
+//! The kernel enforces a quota for each period of about 100 ms, so bursts can use it up although
+//! the average over a second is low. If the kernel's throttling explains the pauses, a sample
+//! therefore reports the whole quota as used.
 
 use std::convert::Infallible;
 use std::num::NonZeroUsize;
@@ -52,6 +56,7 @@ impl CpuProbe {
 
 fn run(samples: &SyncSender<Sample>, stopped: &Receiver<Infallible>) {
     let (mut sleep, mut allowed_millicores, mut stall_us) = (SHORT_SLEEP, 0, 0);
+    let mut throttled_before = platform::process().throttled_time();
     for number in 0.. {
         if number % QUOTA_SAMPLES[usize::from(stall_us < STALL_US_MIN)] == 0 {
             allowed_millicores = read_allowed_millicores();
@@ -71,26 +76,46 @@ fn run(samples: &SyncSender<Sample>, stopped: &Receiver<Infallible>) {
         }
         stall_us = pauses.stall_us(now - started);
         let used = cpu_time().saturating_sub(used_before);
-        let used_millicores = (used.div_duration_f64(now - started) * 1e3) as u64;
+        let mut used_millicores = (used.div_duration_f64(now - started) * 1e3) as u64;
+        if stall_us >= STALL_US_MIN {
+            let total = platform::process().throttled_time();
+            let throttled = total.zip(throttled_before).map(|(total, it)| total.saturating_sub(it));
+            throttled_before = total;
+            if throttled.is_some_and(|it| pauses.are_explained_by(it)) {
+                used_millicores = used_millicores.max(allowed_millicores);
+            }
+        }
         // An event loop that has not taken the last sample yet misses this one.
         let _ = samples.try_send(Sample::Cpu { stall_us, used_millicores, allowed_millicores });
         sleep = if stall_us >= STALL_US_MIN { SHORT_SLEEP } else { LONG_SLEEP };
     }
 }
 
-/// The sum of the squared lengths of pauses, in square seconds.
 #[derive(Default)]
-struct Pauses(f64);
+struct Pauses {
+    /// The sum of their squared lengths, in square seconds.
+    squares: f64,
+    /// The total length of those that are at least [`LATE`].
+    late: Duration,
+}
 
 impl Pauses {
     fn add(&mut self, pause: Duration) {
-        self.0 += pause.as_secs_f64().powi(2);
+        self.squares += pause.as_secs_f64().powi(2);
+        if pause >= LATE {
+            self.late += pause;
+        }
+    }
+
+    /// Returns whether this much throttling accounts for at least half of the pauses.
+    fn are_explained_by(&self, throttled: Duration) -> bool {
+        !throttled.is_zero() && throttled >= self.late / 2
     }
 
     /// Returns the delay that the pauses within `elapsed` add to a write. A message that arrives
     /// during a pause waits for half of it on average, and a write passes the leader twice.
     fn stall_us(&self, elapsed: Duration) -> u64 {
-        (self.0 / elapsed.as_secs_f64() * 1e6) as u64
+        (self.squares / elapsed.as_secs_f64() * 1e6) as u64
     }
 }
 
@@ -116,5 +141,14 @@ mod tests {
             pauses.stall_us(SAMPLE_TIME).next_multiple_of(10)
         };
         assert_eq!([stall_us(10, 80), stall_us(800, 1)], [64_000, 800]);
+    }
+
+    #[test]
+    fn quota_counts_as_used_up_only_if_throttling_explains_the_pauses() {
+        let mut pauses = Pauses::default();
+        assert!(!pauses.are_explained_by(Duration::ZERO));
+        (0..4).for_each(|_| pauses.add(Duration::from_millis(90)));
+        assert!(pauses.are_explained_by(Duration::from_millis(300)));
+        assert!(!pauses.are_explained_by(Duration::from_millis(20)));
     }
 }

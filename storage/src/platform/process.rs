@@ -76,6 +76,11 @@ pub trait Process {
         None
     }
 
+    /// Returns for how long that quota has kept the container from running, if the OS counts it.
+    fn throttled_time(&self) -> Option<Duration> {
+        None
+    }
+
     /// Returns the limit on open files that applies in addition to `RLIMIT_NOFILE`, if any.
     fn open_files_max(&self) -> Option<u64> {
         None

@@ -41,6 +41,7 @@ pub enum Sample {
         /// The share of the time in which it could not run, times the length of those pauses.
         stall_us: u64,
         /// The CPU time that it has used, and the most that it may use, in thousandths of a core.
+        /// They are equal if it has paused because its bursts have used up its quota.
         used_millicores: u64,
         allowed_millicores: u64,
     },

@@ -1,26 +1,31 @@
 //! The memory and CPU limits of the process' cgroup, in versions 1 and 2.
 
 use std::fs::read_to_string;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// Returns the smallest limit in bytes on the process' cgroup and its ancestors. See cgroups(7) and
 /// proc_pid_mountinfo(5) for the formats.
 pub(super) fn memory_limit(cgroups: &str, mountinfo: &str) -> Option<u64> {
-    let limit = |mount| limit_in_mount(cgroups, mount, "memory", memory_of_group);
-    mountinfo.lines().filter_map(limit).min()
+    groups(cgroups, mountinfo, "memory").filter_map(|group| memory_of_group(&group)).min()
 }
 
 /// As [`memory_limit`], for the CPU quota in thousandths of a core.
 pub(super) fn cpu_limit(cgroups: &str, mountinfo: &str) -> Option<u64> {
-    mountinfo.lines().filter_map(|mount| limit_in_mount(cgroups, mount, "cpu", cpu_of_group)).min()
+    groups(cgroups, mountinfo, "cpu").filter_map(|group| cpu_of_group(&group)).min()
 }
 
-fn limit_in_mount(
-    cgroups: &str,
-    mount: &str,
-    controller: &str,
-    limit_of_group: fn(&Path) -> Option<u64>,
-) -> Option<u64> {
+/// Returns for how many microseconds the CPU quotas of those cgroups have throttled them in total.
+pub(super) fn throttled_us(cgroups: &str, mountinfo: &str) -> Option<u64> {
+    let times = groups(cgroups, mountinfo, "cpu").filter_map(|group| throttled_us_of_group(&group));
+    times.reduce(u64::saturating_add)
+}
+
+/// Returns the directories of the process' cgroup and of its ancestors, for one controller.
+fn groups(cgroups: &str, mountinfo: &str, controller: &str) -> impl Iterator<Item = PathBuf> {
+    mountinfo.lines().filter_map(move |mount| groups_in_mount(cgroups, mount, controller)).flatten()
+}
+
+fn groups_in_mount(cgroups: &str, mount: &str, controller: &str) -> Option<Vec<PathBuf>> {
     let (location, filesystem) = mount.split_once(" - ")?;
     let controller = match filesystem.split(' ').next()? {
         "cgroup2" => "",
@@ -35,7 +40,14 @@ fn limit_in_mount(
     let (root, mount_point) = (fields.next()?, Path::new(fields.next()?));
     // A container may see its own cgroup at the mount point, and the host's path in `cgroups`.
     let below = path.strip_prefix(root).unwrap_or(Path::new(""));
-    below.ancestors().filter_map(|group| limit_of_group(&mount_point.join(group))).min()
+    Some(below.ancestors().map(|group| mount_point.join(group)).collect())
+}
+
+fn throttled_us_of_group(directory: &Path) -> Option<u64> {
+    let stat = read_to_string(directory.join("cpu.stat")).ok()?;
+    let field = |name| stat.lines().find_map(|line| line.strip_prefix(name)?.parse::<u64>().ok());
+    // Version 1 counts nanoseconds.
+    field("throttled_usec ").or_else(|| Some(field("throttled_time ")? / 1_000))
 }
 
 fn cpu_of_group(directory: &Path) -> Option<u64> {
@@ -87,6 +99,18 @@ mod tests {
         let files = |quota| [("cpu.cfs_quota_us", quota), ("cpu.cfs_period_us", "50000\n")];
         assert_eq!(query(cpu_limit, version_1, &files("75000\n")), Some(1_500));
         assert_eq!(query(cpu_limit, version_1, &files("-1\n")), None);
+    }
+
+    #[test]
+    fn throttled_time_is_read_in_both_versions() {
+        let version_2 = ["0::/pod/app\n", "/", "cgroup2 cgroup2 rw"];
+        let stat = "nr_throttled 2\nthrottled_usec 70\n";
+        let files = [("pod/app/cpu.stat", stat), ("pod/cpu.stat", stat), ("cpu.stat", "")];
+        assert_eq!(query(throttled_us, version_2, &files), Some(140));
+        assert_eq!(query(throttled_us, version_2, &files[2..]), None);
+        let version_1 = ["5:cpu,cpuacct:/docker/1\n", "/docker/1", "cgroup cgroup rw,cpu,cpuacct"];
+        let files = [("cpu.stat", "throttled_time 9000\n")];
+        assert_eq!(query(throttled_us, version_1, &files), Some(9));
     }
 
     #[test]

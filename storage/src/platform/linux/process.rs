@@ -42,6 +42,12 @@ impl Process for Linux {
         cgroup::cpu_limit(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
     }
 
+    fn throttled_time(&self) -> Option<Duration> {
+        let read = |path| read_to_string(path).unwrap_or_default();
+        cgroup::throttled_us(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"))
+            .map(Duration::from_micros)
+    }
+
     fn disable_huge_pages(&self) {
         // The call fails harmlessly on kernels without huge pages.
         let _ = rustix::thread::disable_transparent_huge_pages(true);
