@@ -273,6 +273,7 @@ fn cluster_status_without_an_endpoint_asks_the_local_node() {
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     assert_says(&run("status"), "no --endpoint is given");
+    assert_says(&run("status"), "--config /etc/raftkv/raftkv.toml");
     let dev = Dev::start(dir.path(), &format!("--nodes=1 --http-port={port}"));
     dev.ready();
     assert_says(&run("status"), "leader");

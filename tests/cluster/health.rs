@@ -14,7 +14,7 @@ use serde_json::Value as Json;
 use crate::metrics::await_samples;
 
 /// Runs `cluster status`. Returns whether it succeeds, and its standard output.
-fn status(node: &Node, flags: &[&str]) -> (bool, String) {
+pub(crate) fn status(node: &Node, flags: &[&str]) -> (bool, String) {
     let mut command = Command::new(program());
     let output =
         run_to_end(command.args(["cluster", "status", "--endpoint", &node.endpoint()]).args(flags));
@@ -39,7 +39,7 @@ fn status_follows_a_cluster_into_an_outage() {
     resp.call(&["CONFIG", "SET", "maxmemory", "1"]).unwrap();
     wait_until("the alarm of each node", || {
         let (is_ok, text) = status(b, &[]);
-        is_ok && text.matches("has an alarm (out_of_memory)").count() == 3
+        is_ok && text.contains("nodes A, B and C have an alarm (out_of_memory)")
     });
     assert!(!status(b, &["--check"]).0);
     b.wait_for_readiness(true);

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 
 use raftkv_frontends::ClusterStatus;
 use raftkv_storage::health::Problem;
-use raftkv_storage::verdict::Verdict;
+use raftkv_storage::verdict::{Cause, Verdict};
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, End, Node, Port, assert_says, wait_for,
@@ -88,6 +88,41 @@ fn detail_decides_and_text_counts_only_without_one() {
 }
 
 #[test]
+fn each_cause_is_listed_once_and_the_worst_first() {
+    let headings = |states, alarms: &[(usize, &str, Option<&str>, &str)]| {
+        let mut view = view("A", Some("A"), states);
+        for (at, code, peer, message) in alarms {
+            let alarm = json!({"code": code, "peer": peer, "message": message});
+            view.members[*at].alarms.push(serde_json::from_value(alarm).unwrap());
+        }
+        let verdict = Verdict::of(vec![view]).unwrap();
+        let conclusion = verdict.conclusion();
+        assert!(!conclusion.contains(&verdict.causes[0].problem.message), "{conclusion}");
+        Vec::from_iter(verdict.causes.iter().map(Cause::heading))
+    };
+    let alarms = [
+        (0, "clock_skew", Some("C"), "C is 5002 ms ahead"),
+        (0, "backup_failed", None, "failed 9 times"),
+        (1, "backup_failed", None, "failed 10 times"),
+        (1, "clock_skew", Some("C"), "C is 5003 ms ahead"),
+        (2, "clock_skew", Some("A"), "A is 5004 ms behind"),
+        (2, "clock_skew", Some("B"), "B is 5005 ms behind"),
+        (2, "disk_full", None, "the disk is full"),
+    ];
+    let expected = [
+        "node C is not ready (disk_full)",
+        "nodes A and B have an alarm (backup_failed)",
+        "nodes A and B have an alarm (clock_skew)",
+    ];
+    assert_eq!(headings(["ok", "ok", "disk_full"], &alarms), expected);
+    let states = ["commit_stalled", "leader_not_ready", "leader_not_ready"];
+    assert_eq!(headings(states, &[]), ["node A is not ready (commit_stalled)"]);
+    // The advice for a silent node, to start it, would be wrong for a node of another cluster.
+    let split = [(0, "split_cluster", Some("C"), "C waits")];
+    assert_eq!(headings(["ok", "ok", "down"], &split), ["node A has an alarm (split_cluster)"]);
+}
+
+#[test]
 fn status_through_a_node_that_is_cut_off_blames_that_node() {
     let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     cluster.settle();
@@ -103,7 +138,8 @@ fn status_through_a_node_that_is_cut_off_blames_that_node() {
     for node in &cluster.nodes {
         let text = wait_for("the verdict", || {
             let text = node.cli(&["cluster", "status"]).ok()?;
-            text.contains("Serving. Node C is not ready: it is cut off").then_some(text)
+            let is_blamed = text.contains("Serving. Node C is not ready: see above");
+            (is_blamed && text.matches("it is cut off").count() == 1).then_some(text)
         });
         assert!(!text.contains("recover") && !text.contains("repair"), "{text}");
     }

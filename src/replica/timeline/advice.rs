@@ -74,10 +74,9 @@ pub enum Advice {
     )]
     StopOne(NodeId),
     #[error(
-        "node {0} is in --grpc-peers, but belongs to another cluster: it has older data, or was \
-         restored or recovered separately; choose the cluster to keep, which lacks any writes that \
-         only the other has acknowledged; then stop the nodes of the other, move their data aside, \
-         and start them with empty data directories"
+        "node {0} is in --grpc-peers, but belongs to another cluster, and neither cluster serves \
+         now; each may have acknowledged writes that the other lacks; choose the cluster to keep, \
+         then stop the nodes of the other, move their data aside, and start them empty"
     )]
     ChooseCluster(NodeId),
     #[error(
@@ -87,9 +86,9 @@ pub enum Advice {
     )]
     AwaitSite(String),
     #[error(
-        "this restored or recovered cluster does not serve until a majority of its nodes \
-         has joined it (missing: {0}); start them with the same backup restored, or \
-         with empty data directories; if they are gone for good, restart this node without the \
+        "this restored or recovered cluster does not serve until a majority of its nodes has \
+         joined it (missing: {0}); if they are down, start them with the same backup restored, \
+         or with empty data directories; if they are gone for good, restart this node without the \
          peer flags, or with the new nodes in --shard-peers"
     )]
     StartPeers(String),
@@ -107,15 +106,17 @@ pub enum Advice {
     StopReplaced(NodeId),
     #[error(
         "this cluster was restored automatically, and pauses while the earlier cluster {1} serves \
-         (its node {0} answers); each may have acknowledged writes that the other lacks; stop the \
-         cluster that you do not want, and move its data directories and its archive folder \
-         aside; after an hour, this cluster is fenced"
+         (its node {0} answers); each may have acknowledged writes that the other lacks; to keep \
+         the serving cluster, stop this one, and move its data directories and its archive folder \
+         aside; to keep this one, first back up the other and stop it; after an hour, this cluster \
+         is fenced"
     )]
     StopParent(NodeId, ClusterId),
     #[error(
         "cluster {1} (node {0}) was restored automatically from this cluster's archive, and may \
-         have writes that this one lacks; a promotion would fence it; stop the cluster that you \
-         do not want, and move its data directories and its archive folder aside"
+         have writes that this one lacks; a promotion would fence it; to keep this cluster, stop \
+         that one, and move its data directories and its archive folder aside; to keep that one, \
+         first back up this cluster and stop it"
     )]
     StopRestored(NodeId, ClusterId),
 }
@@ -130,9 +131,9 @@ impl Advice {
     pub fn of_shared_archive(other: ClusterId) -> Alarm {
         let message = format!(
             "cluster {other} has the same origin as this one, and also writes to the archive, so \
-             both may be serving; give a copy its own archive, or else stop the cluster that you \
-             do not want, whose acknowledged writes the other lacks, and move its data \
-             directories and its archive folder aside"
+             both may be serving; give a copy its own archive, or else take a backup of both, \
+             stop the cluster that you do not want, whose acknowledged writes the other lacks, and \
+             then move its data directories and its archive folder aside"
         );
         Alarm::new("split_cluster", None, message)
     }
@@ -155,6 +156,14 @@ impl Notice {
                 Some(Advice::StopReplaced(id))
             }
             _ if guard.state != State::Serving || guard.is_ours(peer) => None,
+            // A restored or recovered node waits for this one, which will not leave its cluster.
+            _ if guard.is_serving()
+                && peer.standing.state.is_candidate()
+                && peer.cluster.is_some()
+                && peer.standing.awaited.contains(&view.id) =>
+            {
+                Some(Advice::ChooseCluster(id))
+            }
             (Some(ours), Some(theirs)) if theirs.outranks(ours) => {
                 (!is_stopped).then_some(Advice::StopLeftover(id))
             }
@@ -231,16 +240,51 @@ impl Guard {
         })
     }
 
+    /// Returns the named peers that belong to another cluster, and will stay there.
+    fn foreign_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.gathering.foreign.iter().copied().filter(|id| !self.will_merge_with(*id))
+    }
+
+    fn is_serving_peer(&self, id: NodeId) -> bool {
+        matches!(self.answers.get(&id), Some(Some(peer)) if peer.standing.is_serving)
+    }
+
+    /// Returns the message for an advice. The advice to start nodes empty gives way to one that
+    /// keeps the data of a cluster that serves, whether that is this one or a named peer's.
+    fn message(&self, advice: &Advice) -> String {
+        let serving = self.foreign_peers().filter(|id| self.is_serving_peer(*id));
+        let serving = Vec::from_iter(serving.map(|id| id.to_string())).join(", ");
+        match *advice {
+            Advice::ChooseCluster(id) if self.is_serving() && self.is_serving_peer(id) => {
+                Advice::StopOne(id).to_string()
+            }
+            Advice::ChooseCluster(id) if self.is_serving() => format!(
+                "node {id} belongs to another cluster, which does not serve there, and may have \
+                 writes that this one lacks; to keep this cluster, stop that node, move its data \
+                 directory aside, and start it empty; to replace this cluster, which loses its \
+                 later writes, first back it up and stop it"
+            ),
+            Advice::ChooseCluster(_) | Advice::StartPeers(_) if !serving.is_empty() => format!(
+                "another cluster serves on nodes in --grpc-peers ({serving}), and may have newer \
+                 writes than this node; to keep that cluster, stop this node, move its data \
+                 directory aside, and start it empty; to replace that cluster, which loses those \
+                 writes, first back it up and stop it"
+            ),
+            _ => advice.to_string(),
+        }
+    }
+
     /// Adds the alarms to this node's health.
     pub(crate) fn check(&self, view: &View<'_>, health: &mut Health) {
         health.suspended = self.is_suspended(view);
         if self.is_looking() && self.state.is_candidate() {
             return health.alarms.push(Alarm::new("awaiting_peers", None, LOOKING.to_owned()));
         }
-        let foreign = self.gathering.foreign.iter().filter(|id| !self.will_merge_with(**id));
-        let foreign = foreign.copied().map(Advice::ChooseCluster);
-        for advice in self.advice(view).into_iter().chain(foreign) {
-            let message = advice.to_string();
+        let first = self.advice(view);
+        let foreign = self.foreign_peers().map(Advice::ChooseCluster);
+        let foreign = foreign.filter(|advice| first.as_ref() != Some(advice));
+        for advice in first.clone().into_iter().chain(foreign) {
+            let message = self.message(&advice);
             health.alarms.push(match advice {
                 Advice::Rejoin | Advice::StartEmpty => {
                     let message = self.explain_stop(message);

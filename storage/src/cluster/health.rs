@@ -152,6 +152,8 @@ impl Problem {
     pub const OTHER_SERVES: &'static str = "other_serves";
     /// A detail of `awaiting_shards`: the node serves its slots, but cannot redirect all others.
     pub const OWNER_UNKNOWN: &'static str = "owner_unknown";
+    /// A detail of `slow_network`: the node has always been far from the others, which is no fault.
+    pub const DISTANT: &'static str = "distant";
     /// A detail of `loading`: the node is empty, and no `--join` node has accepted it.
     pub const AWAITS_JOIN: &'static str = "awaits_join";
 }

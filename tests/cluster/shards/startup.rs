@@ -274,7 +274,7 @@ fn shard_from_a_backup_older_than_the_deployment_pauses_while_the_lost_group_is_
     assert_says(&new.say(&get), "does not know the nodes of shard 2");
     assert_eq!(new.say(&set), "OK");
     let status = || new.cli(&["cluster", "status", "--shard=0"]).unwrap_or_default();
-    wait_until("the verdict", || status().contains("Serving. Node A is not ready"));
+    wait_until("the verdict", || status().contains("Serving. Node A"));
     wait_for_stored_address(new, old);
     late.kill();
     old.start();

@@ -61,7 +61,8 @@ fn drill_is_given_up_and_its_forgotten_node_stops_nobody() {
     [&*forgotten, &*east].iter().for_each(|node| node.wait_for_alarm("split_cluster", true));
     east.wait_for_write();
     wait_until("advice that does not bring the drill back", || {
-        run(forgotten, "status").is_err_and(|it| it.contains("there is a second cluster"))
+        let (is_ok, text) = crate::health::status(forgotten, &[]);
+        !is_ok && text.contains("there is a second cluster")
     });
     run(east, "promote-site west --give-up --yes").unwrap();
     for node in &cluster.nodes {

@@ -1,15 +1,17 @@
 //! `raftkv cluster status`: prints the members and their problems, and checks the cluster's health.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use comfy_table::{Table, presets};
 use futures_util::future::join_all;
 use raftkv_api_client::responses::is_leader;
 use raftkv_api_client::shards::Deployment;
-use raftkv_api_client::{Endpoint, printable};
+use raftkv_api_client::{Endpoint, Error, printable};
 use raftkv_archive::timestamp;
 use raftkv_frontends::http::ShardMember;
+use raftkv_storage::health::Problem;
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
 use raftkv_storage::timeline::{Purpose, TimelineStatus};
@@ -46,6 +48,9 @@ impl Checked {
     }
 }
 
+/// The messages that earlier shards have printed, each with the heading that it had there.
+type Printed = BTreeMap<String, String>;
+
 struct GroupReport {
     status: Checked,
     is_serving: bool,
@@ -59,11 +64,26 @@ pub(super) async fn run(target: &Target, shard: Option<u16>, is_check: bool) -> 
     let local = target.local_default();
     let mut result = Box::pin(report(local.as_ref().unwrap_or(target), shard, is_check)).await;
     if local.is_some() {
-        result = result.context("no --endpoint is given, and asking the local node failed");
+        result = result.map_err(explain_local_failure);
     }
     let failure = result.as_mut().ok().and_then(|status| status.failure.take());
     output::finish(target.json, result.map(|status| status.report))?;
     failure.map_or(Ok(()), |failure| Err(anyhow!(failure.message)))
+}
+
+/// A node that `raftkv init` has set up listens on its own address, with TLS and a password. So a
+/// failure at the default address does not show that the node is down.
+fn explain_local_failure(error: anyhow::Error) -> anyhow::Error {
+    let CodedError { code, message } = CodedError::of(&error);
+    let cause = match error.downcast_ref() {
+        Some(Error::Connect { node, .. }) => format!("nothing listens at the default, {node}"),
+        _ => format!("asking the local node failed ({message})"),
+    };
+    let message = format!(
+        "no --endpoint is given, and {cause}; on a server, run 'sudo raftkv cluster status \
+         --config /etc/raftkv/raftkv.toml'; elsewhere, give --config admin.toml or --endpoint"
+    );
+    CodedError { code, message }.into()
 }
 
 async fn report(target: &Target, shard: Option<u16>, is_check: bool) -> anyhow::Result<Checked> {
@@ -71,14 +91,22 @@ async fn report(target: &Target, shard: Option<u16>, is_check: bool) -> anyhow::
     let finding = Box::pin(Scope::find(endpoint, shard, &[]));
     let scope = Progress::start().during(&format!("waiting for {endpoint}"), finding).await?;
     match scope {
-        Scope::Group(node) => Ok(report_group(&node, is_check).await?.status),
+        Scope::Group(node) => {
+            let verdict = Box::pin(fetch_verdict(&node)).await?;
+            Ok(report_group(&verdict, is_check, &mut Printed::new()).status)
+        }
         Scope::All(deployment) => Ok(report_shards(&deployment, is_check).await),
     }
 }
 
 async fn report_shards(deployment: &Deployment, is_check: bool) -> Checked {
     let (own, map) = (deployment.own, &deployment.map);
-    let groups = join_all(own.all().map(|it| report_shard(deployment, it, is_check))).await;
+    let fetch = |shard| async move { fetch_verdict(&deployment.endpoint(shard).await?).await };
+    let verdicts = join_all(own.all().map(|shard| Box::pin(fetch(shard)))).await;
+    let mut printed = Printed::new();
+    let report =
+        |(shard, verdict)| report_shard(deployment, shard, verdict, is_check, &mut printed);
+    let groups = Vec::from_iter(own.all().zip(verdicts).map(report));
     let serving = groups.iter().filter(|group| group.is_serving).count();
     let id = printable(map.deployment.as_deref().unwrap_or(UNKNOWN));
     let mut text =
@@ -100,10 +128,16 @@ async fn report_shards(deployment: &Deployment, is_check: bool) -> Checked {
     Checked::new(text, json, failure)
 }
 
-async fn report_shard(deployment: &Deployment, shard: Shard, is_check: bool) -> GroupReport {
+fn report_shard(
+    deployment: &Deployment,
+    shard: Shard,
+    verdict: anyhow::Result<Verdict>,
+    is_check: bool,
+    printed: &mut Printed,
+) -> GroupReport {
     let group = deployment.group(shard);
-    let ask = async { report_group(&deployment.endpoint(shard).await?, is_check).await };
-    let mut result = Box::pin(ask).await.unwrap_or_else(|error| {
+    let result = verdict.map(|verdict| report_group(&verdict, is_check, printed));
+    let mut result = result.unwrap_or_else(|error| {
         let mut text = output::with_causes(&error);
         for ShardMember { id, http, .. } in &group.members {
             text += &format!("\nnode {} was last at {}", printable(id), printable(http));
@@ -119,23 +153,23 @@ async fn report_shard(deployment: &Deployment, shard: Shard, is_check: bool) -> 
     result
 }
 
-async fn report_group(endpoint: &Endpoint, is_check: bool) -> anyhow::Result<GroupReport> {
-    let verdict = Box::pin(fetch_verdict(endpoint)).await?;
+fn report_group(verdict: &Verdict, is_check: bool, printed: &mut Printed) -> GroupReport {
     let is_serving = !verdict.is_outage();
     let Verdict { cluster: status, tone, title, advice, .. } = verdict;
-    let text = format!("{}\n\n{}", render(&status), printable(&format!("{title} {advice}")));
+    let (causes, conclusion) = (render_causes(verdict, printed), printable(&verdict.conclusion()));
+    let text = format!("{}\n\n{causes}{conclusion}", render(status));
     let mut json = json!(status);
     json["verdict"] = json!({"tone": tone, "title": title, "advice": advice});
-    let problems = problems(&status);
-    let has_leader = has_reachable_leader(&status);
+    let problems = problems(status);
+    let has_leader = has_reachable_leader(status);
     let is_unhealthy = has_leader && is_check && !problems.is_empty();
     let (code, message) = match has_leader {
-        false => ("no_leader", format!("no leader is reachable. {advice}")),
+        false => ("no_leader", "no leader is reachable".to_owned()),
         true => ("unhealthy", format!("the cluster is unhealthy: {}", problems.join("; "))),
     };
     let error = CodedError { code: code.to_owned(), message: printable(&message) };
     let failure = (!has_leader || is_unhealthy).then_some(error);
-    Ok(GroupReport { status: Checked::new(text, json, failure), is_serving, is_unhealthy })
+    GroupReport { status: Checked::new(text, json, failure), is_serving, is_unhealthy }
 }
 
 fn has_reachable_leader(status: &ClusterStatus) -> bool {
@@ -152,8 +186,10 @@ fn problems(status: &ClusterStatus) -> Vec<String> {
             None if is_healthy(member) => {}
             None => problems.push(format!("node {id} is {health}")),
         }
-        problems.extend(alarms.iter().map(|alarm| format!("node {id} has alarm {}", alarm.code)));
+        let faults = alarms.iter().filter(|it| it.detail.as_deref() != Some(Problem::DISTANT));
+        problems.extend(faults.map(|alarm| format!("node {id} has alarm {}", alarm.code)));
     }
+    problems.dedup();
     let voters = status.members.iter().filter(|member| member.voter).count();
     let expected = voters.saturating_sub(1) / 2;
     if let Some(tolerated) = status.failures_tolerated.filter(|it| (*it as usize) < expected) {
@@ -254,7 +290,6 @@ fn render(status: &ClusterStatus) -> String {
     for member in status.members.iter().filter(|member| member.awaits_promotion) {
         text += &format!("\nnode {} will be promoted when it has caught up", printable(&member.id));
     }
-    text.extend(status.members.iter().map(render_problems));
     text
 }
 
@@ -267,17 +302,20 @@ fn render_tolerance(status: &ClusterStatus) -> String {
     }
 }
 
-/// Returns a line that says why a member is not ready, and one for each of its other alarms.
-fn render_problems(member: &MemberStatus) -> String {
-    let reason = member.not_ready.iter().map(|reason| ("is not ready", reason));
-    let alarms = member.alarms.iter().filter(|alarm| member.not_ready.as_ref() != Some(alarm));
-    let lines =
-        reason.chain(alarms.map(|alarm| ("has an alarm", alarm))).map(|(state, problem)| {
-            let line =
-                format!("node {} {state} ({}): {}", member.id, problem.code, problem.message);
-            format!("\n{}", printable(&line))
-        });
-    lines.collect()
+/// Returns a paragraph for each cause: what is wrong, what is at risk, and the next command.
+fn render_causes(verdict: &Verdict, printed: &mut Printed) -> String {
+    let paragraphs = verdict.causes.iter().map(|cause| {
+        let (heading, message) = (printable(&cause.heading()), printable(&cause.problem.message));
+        // Only an alarm or a reason from a node can be about the same fault in several shards.
+        if let Some(first) = printed.get(&message).filter(|_| cause.problem.detail.is_some()) {
+            return format!("{heading}: see above, where {first}\n\n");
+        }
+        let (risk, next) = (cause.risk(), printable(&cause.next_command()));
+        let paragraph = format!("{heading}: {message}\n  at risk: {risk}\n  next: {next}\n\n");
+        printed.insert(message, heading);
+        paragraph
+    });
+    paragraphs.collect()
 }
 
 fn row(member: &MemberStatus) -> [String; 12] {

@@ -1,6 +1,7 @@
 //! The guard's rules that the search leaves out: peer flags, older releases and suspended
 //! processes.
 
+use raftkv_storage::health::Health;
 use raftkv_storage::members::{Addresses, MemberRequest, Roster};
 use raftkv_storage::reshard::{Ancestry, Group, Phase, Record};
 use raftkv_storage::types::{
@@ -448,4 +449,31 @@ fn request_for_a_promotion_lasts_longer_on_a_slow_disk() {
         let mut guard = Guard::new(start, Stored { can_return: true, ..Stored::default() }, &view);
         assert_eq!(guard.step(&view, 60_000, Event::Tick).moves, moves);
     }
+}
+
+#[test]
+fn restored_node_never_advises_emptying_a_peer_that_serves() {
+    for is_serving in [false, true] {
+        let log = Log::new("A");
+        let (mut guard, mut health) = (log.start("BC", UNCONFIRMED), Health::default());
+        let standing = Standing { state: State::Serving, is_serving, ..Standing::default() };
+        guard.step(&log.view(), 0, Event::Polled(id("C"), foreign("ABC", Some(standing))));
+        guard.check(&log.view(), &mut health);
+        let codes = Vec::from_iter(health.alarms.iter().map(|alarm| alarm.code));
+        assert_eq!(codes, ["awaiting_peers", "split_cluster"]);
+        for message in health.alarms.iter().map(|alarm| &alarm.message) {
+            assert_eq!(message.starts_with("another cluster serves on"), is_serving, "{message}");
+            assert_eq!(message.contains("start them"), !is_serving, "{message}");
+        }
+    }
+}
+
+#[test]
+fn serving_node_reports_a_restored_node_that_waits_for_it() {
+    let log = Log::new("A");
+    let mut guard = log.start("", Stored::default());
+    let state = State::Candidate { holds_request: false };
+    let standing = Standing { state, awaited: ids("A"), ..Standing::default() };
+    guard.step(&log.view(), 0, Event::Polled(id("C"), foreign("C", Some(standing))));
+    assert_eq!(guard.advice(&log.view()), Some(Advice::ChooseCluster(id("C"))));
 }

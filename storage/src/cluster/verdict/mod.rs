@@ -4,6 +4,8 @@
 //! A minority cannot tell a partition from a stopped majority. So silence never leads to the advice
 //! to run `raftkv recover`, which would start a second cluster beside one that serves.
 
+mod causes;
+mod kinds;
 mod merge;
 
 use std::collections::BTreeSet;
@@ -12,6 +14,7 @@ use crate::cluster::health::Problem;
 use crate::cluster::members::{ClusterStatus, MemberStatus};
 use serde::Serialize;
 
+pub use causes::Cause;
 use merge::{answers, is_unreachable, merge};
 
 const NOT_SERVING: &str = "Not serving.";
@@ -28,7 +31,10 @@ pub struct Verdict {
     pub title: String,
     /// The cause and the next step.
     pub advice: String,
-    /// A sentence for each member that cannot serve, and then for each alarm.
+    /// The members' problems: each cause once, and the worst first.
+    #[serde(skip)]
+    pub causes: Vec<Cause>,
+    /// A sentence for each cause.
     troubles: Vec<String>,
     #[serde(skip)]
     is_outage: bool,
@@ -51,7 +57,8 @@ impl Verdict {
         let id = views.iter().find_map(|view| view.cluster.clone());
         views.retain(|view| view.cluster.is_none() || view.cluster == id);
         let cluster = merge(&views)?;
-        let troubles = troubles(&cluster, &views);
+        let causes = causes::find(&cluster, &views);
+        let troubles = Vec::from_iter(causes.iter().map(Cause::sentence));
         let (tone, title, advice) = superseded(&cluster)
             .or_else(|| (cluster.quorum == Some(false)).then(|| without_quorum(&cluster, &views)))
             .or_else(|| without_leader(&cluster))
@@ -61,7 +68,26 @@ impl Verdict {
             Tone::Warn => ("warn", false),
             Tone::Error => ("error", true),
         };
-        Some(Self { cluster, tone, title, advice, troubles, is_outage })
+        Some(Self { cluster, tone, title, advice, causes, troubles, is_outage })
+    }
+
+    /// Returns the title and the advice for a text that has already listed the causes. It refers to
+    /// that list in place of repeating a message.
+    #[must_use]
+    pub fn conclusion(&self) -> String {
+        let listed = self.causes.iter().map(|cause| &cause.problem);
+        let messages = listed.chain(self.cluster.members.iter().flat_map(problems));
+        let advice = self.advice.to_ascii_lowercase();
+        let quotes = messages.filter_map(|Problem { message, .. }| {
+            let start = advice.find(&message.to_ascii_lowercase())?;
+            Some(start..start + message.len()).filter(|it| !it.is_empty())
+        });
+        let mut advice = self.advice.clone();
+        if let Some(quote) = quotes.max_by_key(ExactSizeIterator::len) {
+            let reference = if quote.start == 0 { "See above" } else { "see above" };
+            advice.replace_range(quote, reference);
+        }
+        format!("{} {advice}", self.title)
     }
 
     /// Returns whether the cluster is out of service.
@@ -221,28 +247,4 @@ fn standby_lag(cluster: &ClusterStatus) -> String {
         }
     };
     sites.into_iter().map(describe).collect()
-}
-
-fn troubles(cluster: &ClusterStatus, views: &[ClusterStatus]) -> Vec<String> {
-    let (mut faults, mut alarms) = (Vec::new(), Vec::new());
-    for member in &cluster.members {
-        let (id, node) = (&member.id, &cluster.reported_by);
-        let reason = member.not_ready.as_ref().map(|reason| &reason.message);
-        if let Some(reason) = reason {
-            faults.push(format!("Node {id} is not ready: {reason}."));
-        } else if is_unreachable(member) {
-            faults.push(if answers(member, views) {
-                format!("Node {id} is unreachable from node {node}; check the network.")
-            } else if cluster.quorum == Some(false) {
-                format!("Node {id} is unreachable from node {node}, so its state is unknown.")
-            } else {
-                format!("Node {id} is unreachable; start it, or check its network.")
-            });
-        }
-        let is_new = |alarm: &&Problem| reason.is_none_or(|it| !it.ends_with(&alarm.message));
-        let new = member.alarms.iter().filter(is_new);
-        alarms.extend(new.map(|alarm| format!("Node {id}: {}.", alarm.message)));
-    }
-    faults.append(&mut alarms);
-    faults
 }

@@ -40,8 +40,7 @@ pub(super) enum Reason {
     Recovering,
     #[error(
         "this cluster was restored or recovered, and the nodes in its flags have not joined it or \
-         serve another one; start them with the same backup restored or with empty data \
-         directories, and see the alarms in /status"
+         serve another one; 'raftkv cluster status' and the alarms in /status give the next step"
     )]
     AwaitingPeers,
     #[error(

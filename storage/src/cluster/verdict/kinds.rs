@@ -1,0 +1,152 @@
+//! The kinds of problems, worst first: what each puts at risk, and the operator's next command.
+//!
+//! No command here changes or deletes data, because a code alone does not say which node is right.
+
+/// The problems that share a risk and a next command.
+#[derive(Debug)]
+pub(super) struct Kind {
+    /// The codes of alarms and of reasons against readiness, separated by spaces.
+    codes: &'static str,
+    pub(super) risk: &'static str,
+    /// `NODE` stands for the first node that has the problem.
+    pub(super) next: &'static str,
+}
+
+const fn kind(codes: &'static str, risk: &'static str, next: &'static str) -> Kind {
+    Kind { codes, risk, next }
+}
+
+const READ_LOG: &str = "read the log of node NODE: journalctl -u raftkv";
+const WAIT: &str = "wait, and then repeat: raftkv cluster status";
+
+/// A cause precedes its effects: a full disk comes before the quorum that it costs.
+const KINDS: &[Kind] = &[
+    kind(
+        "superseded",
+        "writes that only the replaced cluster has acknowledged, so keep its data directories",
+        "check the cluster that serves: raftkv cluster status --endpoint URL",
+    ),
+    kind(
+        "split_cluster shard_conflict",
+        "acknowledged writes that only one of the two clusters has",
+        "back up each cluster that serves: raftkv backup FILE --endpoint URL",
+    ),
+    kind(
+        "diverged digest_mismatch",
+        "the data on one of the nodes is wrong",
+        "take a backup before you replace that node's data: raftkv backup FILE",
+    ),
+    kind("apply_halted", "all requests, until the log entry is applied or skipped", READ_LOG),
+    kind(
+        "disk_full disk_overloaded",
+        "all writes, once a majority of the voters cannot store them",
+        "check the free space on node NODE: df -h",
+    ),
+    kind(
+        "disk_hung",
+        "all writes, once a majority of the voters cannot sync",
+        "look for disk errors on node NODE: dmesg",
+    ),
+    kind(
+        "founding_held members_mismatch awaiting_peers awaiting_shards",
+        "the cluster may not start to serve",
+        READ_LOG,
+    ),
+    kind(
+        "no_quorum",
+        "all requests to these nodes; no acknowledged write is lost by waiting",
+        "check the service on each missing voter: systemctl status raftkv",
+    ),
+    kind("no_leader commit_stalled leader_not_ready", "requests wait or fail", READ_LOG),
+    kind(
+        "out_of_memory",
+        "writes that need memory are refused",
+        "see what uses the memory: redis-cli INFO memory",
+    ),
+    kind("long_script", "all writes wait for the script", "to end it: redis-cli SCRIPT KILL"),
+    kind(
+        "resharded awaiting_switch",
+        "clients that still use these nodes",
+        "check the other deployment: raftkv cluster status --endpoint URL",
+    ),
+    kind(
+        "unreachable",
+        "the cluster has fewer copies of new writes, and may tolerate fewer failures",
+        "check the service on node NODE: systemctl status raftkv",
+    ),
+    kind(
+        "leader_unreachable peer_unreachable",
+        "requests that need this connection, and the next election",
+        READ_LOG,
+    ),
+    kind("shard_unreachable", "requests for the keys of the other shard", READ_LOG),
+    kind("stalled stopping removed", "requests to this node", READ_LOG),
+    kind(
+        "recovering catching_up loading awaiting_promotion",
+        "the cluster has one current copy of the data fewer",
+        WAIT,
+    ),
+    kind(
+        "memory_high learner_too_small",
+        "the node may run out of memory, or fall behind",
+        "see what uses the memory: redis-cli INFO memory",
+    ),
+    kind(
+        "backup_failed archive_failed archive_gap archive_lagging",
+        "a restore would lack recent writes",
+        "take a backup by hand: raftkv backup FILE",
+    ),
+    kind("standby_lag", "a promotion of the standby would lose recent writes", READ_LOG),
+    kind(
+        "replace_shard_armed",
+        "the shard's data, if its nodes start empty",
+        "after you have removed the flag on node NODE: systemctl restart raftkv",
+    ),
+    kind(
+        "certificate_expiry",
+        "all connections, once the certificate has expired",
+        "see how to renew it: raftkv certs --help",
+    ),
+    kind("command_panicked", "that request fails each time", READ_LOG),
+    kind(
+        "clock_skew log_time_ahead",
+        "keys and locks may expire at the wrong time",
+        "check the clock of each node: timedatectl",
+    ),
+    kind(
+        "log_time_behind versions_behind",
+        "expiry times or key versions may be wrong",
+        "when all nodes run the new version: raftkv cluster upgrade",
+    ),
+    kind(
+        "version_too_old max_value_bytes_mismatch cache_flags_mismatch",
+        "a feature or a setting is not in force on all nodes",
+        "after you have corrected a node: systemctl restart raftkv",
+    ),
+    kind("slow_disk", "writes that wait for this disk are slow", "on node NODE: iostat -x 1"),
+    kind("slow_cpu", "requests that wait for this node are slow", "on node NODE: top"),
+    kind("slow_network", "requests through this node are slow", "on node NODE: ping PEER"),
+    kind("resharding", "clients pause briefly at the switch", WAIT),
+];
+
+/// The kind of a code that only a newer release knows.
+const UNKNOWN: Kind = kind("", "unknown to this version of raftkv", READ_LOG);
+
+/// Returns the kind of a code, and its position in the order of severity.
+pub(super) fn find(code: &str) -> (usize, &'static Kind) {
+    let has_code = |(_, kind): &(usize, &Kind)| kind.codes.split(' ').any(|it| it == code);
+    KINDS.iter().enumerate().find(has_code).unwrap_or((KINDS.len(), &UNKNOWN))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::health::Alarm;
+
+    #[test]
+    fn every_alarm_has_a_risk_and_a_next_command() {
+        for code in Alarm::CODES {
+            assert!(find(code).0 < KINDS.len(), "add {code} to KINDS");
+        }
+    }
+}
