@@ -182,6 +182,8 @@ pub struct Raft {
     fence: Option<recovery::disk_loss::Fence>,
     /// See [`Raft::set_may_campaign`].
     may_campaign: bool,
+    /// See [`Raft::rank_successors`].
+    successor_ranks: Vec<(NodeId, usize)>,
     /// Ticks since the leader was heard from, a vote was given, or a campaign began.
     election_elapsed: u32,
     /// The randomized election timeout, in ticks. Redrawn whenever the timer is reset.
@@ -285,6 +287,7 @@ impl Raft {
             receipts_due: 0,
             vote_wait_ticks: 0,
             lease_grant_ticks: 0,
+            successor_ranks: Vec::new(),
             now_us: None,
             follower_reads: FollowerReads::default(),
             written_hard_state: recovered.hard_state,

@@ -1,7 +1,7 @@
 //! Leadership transfer (thesis §3.10), and fast failover when the leader's stream closes.
 //!
-//! 1. [`Raft::transfer_leadership`] picks the most up-to-date voter. The leader stops accepting
-//!    proposals, so that this target can catch up.
+//! 1. [`Raft::transfer_leadership`] picks the most up-to-date voter, unless the caller has ranked
+//!    the voters. The leader stops accepting proposals, so that this target can catch up.
 //! 2. Once the target has the whole log and all of it is committed, the leader sends
 //!    [`Message::TimeoutNow`].
 //! 3. The target starts an election without a pre-vote. Its requests carry the `transfer` flag,
@@ -75,6 +75,13 @@ impl Raft {
         self.transfer_leadership_among(|_| true)
     }
 
+    /// Ranks the voters as targets of every later transfer, including that of a membership change.
+    /// The highest rank wins, and among equal ranks the most up-to-date voter. The default is zero.
+    #[doc(hidden)]
+    pub fn rank_successors(&mut self, ranks: Vec<(NodeId, usize)>) {
+        self.successor_ranks = ranks;
+    }
+
     /// As [`Raft::transfer_leadership`], but only to a voter that `is_eligible` accepts.
     pub fn transfer_leadership_among(
         &mut self,
@@ -90,9 +97,10 @@ impl Raft {
                 live.filter(|(id, peer)| voters.contains(id) && peer.is_recently_active(options));
             // Prefer the Replicate state: a follower that has just crashed may still count as
             // active and have the highest match index.
-            let rank =
-                |peer: &Progress| (peer.state() == ProgressState::Replicate, peer.match_index);
-            let (to, _) = live.max_by_key(|(_, peer)| rank(peer))?;
+            let (to, _) = live.max_by_key(|(id, peer)| {
+                let rank = self.successor_ranks.iter().find(|it| it.0 == **id).map_or(0, |it| it.1);
+                (peer.state() == ProgressState::Replicate, rank, peer.match_index)
+            })?;
             let phase = Phase::begin(&mut leader.reads);
             leader.transfer = Some(Transfer { to: *to, phase, is_timeout_now_sent: false });
             // The target may be outside the preferred quorum.

@@ -30,6 +30,8 @@ pub(crate) struct Peer {
     is_reachable: bool,
     /// Our commit index when the answer arrived.
     pub(crate) committed: Index,
+    /// The same for the answer before it. A follower that keeps up has long reached this index.
+    pub(super) committed_before: Index,
 }
 
 impl Peer {
@@ -128,7 +130,9 @@ impl Peers {
         polled_ms: u64,
         committed: Index,
     ) {
-        self.known.insert(id, Peer { report, polled_ms, committed, is_reachable: true });
+        let committed_before = self.get(id).map_or(committed, |peer| peer.committed);
+        let peer = Peer { report, polled_ms, committed, committed_before, is_reachable: true };
+        self.known.insert(id, peer);
     }
 
     pub(super) fn mark_unreachable(&mut self, id: NodeId) {

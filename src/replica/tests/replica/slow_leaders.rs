@@ -3,6 +3,7 @@
 
 use raftkv_raft::{ElectionEvent, Message, Unfitness};
 use raftkv_replica::{Input, Sample, Settings};
+use raftkv_storage::health::Problem;
 use raftkv_storage::types::NodeId;
 use raftkv_test_replicas::{Cluster, node};
 
@@ -205,4 +206,65 @@ fn slow_leader_backs_off_after_each_failed_transfer() {
     assert_eq!(run(&mut cluster, speeds, 60), node("A"));
     // The first begins after 4 s. The waits are 1.6 s, 3.2 s, 6.4 s, 12.8 s and 25.6 s.
     assert_eq!(transfers(&mut cluster).len(), 6);
+}
+
+#[test]
+fn stopping_leader_hands_over_by_priority_and_then_to_the_fastest_voter() {
+    for (priorities, speeds, expected) in [
+        ([2, 0, 0], [FAST, FAST, FAR], "B"),
+        ([2, 0, 0], [FAST, FAR, FAST], "C"),
+        ([2, 0, 0], [FAST, FAST, SLOW_DISK], "B"),
+        ([2, 1, 0], [FAST; 3], "B"),
+        ([2, 0, 1], [FAST; 3], "C"),
+        ([2, 0, 1], [FAST, FAST, FAR], "B"),
+    ] {
+        let mut cluster = Cluster::reporting(&priorities);
+        assert_eq!(cluster.elect(), node("A"));
+        assert_eq!(run(&mut cluster, speeds, 3), node("A"));
+        assert_eq!(cluster.replica(node("A")).transfer_leadership(), Some(node(expected)));
+    }
+}
+
+#[test]
+fn distant_node_that_was_elected_hands_over_without_an_alarm() {
+    let mut cluster = Cluster::reporting(&[0; 3]);
+    let far = cluster.elect();
+    let speeds = ["A", "B", "C"].map(|id| if node(id) == far { FAR } else { FAST });
+    assert_ne!(run(&mut cluster, speeds, 10), far);
+    assert!(cluster.alarms(far).is_empty());
+}
+
+#[test]
+fn alarm_of_a_distant_node_with_the_highest_priority_is_marked_as_no_fault() {
+    let mut cluster = led_by_a(false);
+    assert_ne!(run(&mut cluster, [FAR, FAST, FAST], 10), node("A"));
+    assert_eq!(cluster.replica(node("A")).health().alarms[0].detail, Problem::DISTANT);
+}
+
+#[test]
+fn node_that_every_leader_would_wait_for_raises_an_alarm_without_a_hand_over() {
+    let (disk, cpu) = (Speed { sync_us: Some(30_000), ..FAST }, Speed { stall_us: 30_000, ..FAST });
+    let throttled = Speed { used_millicores: 1_000, ..cpu };
+    for (speeds, expected) in [
+        ([disk, FAST, FAR], ["slow_disk", "", ""]),
+        ([FAST, disk, FAR], ["", "slow_disk", ""]),
+        ([disk, disk, FAR], ["slow_disk", "slow_disk", ""]),
+        ([FAST, cpu, FAR], ["", "slow_cpu", ""]),
+        ([FAST, throttled, FAR], [""; 3]),
+        ([disk, disk, Speed { network_us: FAR.network_us, ..disk }], [""; 3]),
+    ] {
+        let mut cluster = Cluster::reporting(&[1, 0, 0]);
+        assert_eq!(cluster.elect(), node("A"));
+        run(&mut cluster, [FAST, FAST, FAR], 6);
+        assert_eq!(run(&mut cluster, speeds, 12), node("A"));
+        assert_eq!(transfers(&mut cluster), []);
+        assert_eq!(["A", "B", "C"].map(|id| cluster.alarms(node(id)).concat()), expected);
+    }
+}
+
+#[test]
+fn one_fast_disk_does_not_make_the_usual_ones_slow() {
+    let mut cluster = led_by_a(false);
+    assert_eq!(run(&mut cluster, [SLOW_DISK, SLOW_DISK, FAST], 12), node("A"));
+    assert!(cluster.ids().into_iter().all(|id| cluster.alarms(id).is_empty()));
 }

@@ -11,8 +11,9 @@
 //! The leader's own sync counts although its followers can commit without it, because such a leader
 //! depends on one more follower. Only a node's own round trips count for it, so a slow node cannot
 //! make the others look slow.
-
-use std::cmp::Reverse;
+//!
+//! A node can also slow down every leader, if the majority without it is far away. So each node
+//! also compares the latency with what it would be if its disk or CPU were as fast as the others'.
 
 use raftkv_raft::Unfitness;
 use raftkv_storage::health::Alarm;
@@ -30,11 +31,25 @@ const LATENCY_US_MAX: u64 = 3_600_000_000;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Estimate {
     id: NodeId,
-    total_us: u64,
+    pub(super) total_us: u64,
     sync_us: u64,
     stall_us: u64,
     /// The time in which it reaches a majority and hears back.
     pub(super) round_trip_us: u64,
+}
+
+/// Upper limits for every node's figures in an estimate.
+#[derive(Clone, Copy)]
+struct Caps {
+    sync_us: u64,
+    stall_us: u64,
+}
+
+const NO_CAPS: Caps = Caps { sync_us: LATENCY_US_MAX, stall_us: LATENCY_US_MAX };
+
+/// Returns whether `us` is at most `percent` of `slow_us`, and the difference matters.
+fn is_clearly_less(us: u64, slow_us: u64, percent: u64) -> bool {
+    us * 100 <= slow_us * percent && us + GAIN_US_MIN <= slow_us
 }
 
 /// The finding that this node is clearly slower than some other voters.
@@ -42,8 +57,10 @@ pub(super) struct Estimate {
 pub(super) struct Deficit {
     pub(super) cause: Unfitness,
     pub(super) own: Estimate,
-    /// The estimates for the faster voters, fastest first. There is at least one.
-    faster: Vec<Estimate>,
+    /// The voter that the alarm names for comparison, and its figure for the cause.
+    other: (NodeId, u64),
+    /// The voters under which a write is faster. There is none if each would wait for this node.
+    pub(super) faster: Vec<NodeId>,
 }
 
 /// This node's view of the voters' latencies.
@@ -74,11 +91,15 @@ impl<'a> Comparison<'a> {
 
     /// Returns `None` if the voter reports no latencies, or reaches no majority that can sync.
     pub(super) fn estimate(&self, leader: NodeId) -> Option<Estimate> {
+        self.estimate_with(leader, NO_CAPS)
+    }
+
+    fn estimate_with(&self, leader: NodeId, caps: Caps) -> Option<Estimate> {
         let of_leader = self.latencies(leader)?;
         let capped = |us: Option<u64>| us.unwrap_or(0).min(LATENCY_US_MAX);
         // A voter gets no credit for something that it has not measured.
-        let sync_us = capped(of_leader.sync_us.or(self.own.sync_us));
-        let stall_us = capped(of_leader.stall_us.or(self.own.stall_us));
+        let sync_us = capped(of_leader.sync_us.or(self.own.sync_us)).min(caps.sync_us);
+        let stall_us = capped(of_leader.stall_us.or(self.own.stall_us)).min(caps.stall_us);
         let round_trip_us = |id| match id == leader {
             true => Some(0),
             false => of_leader.round_trips_us.get(&id).map(|us| capped(Some(*us))),
@@ -89,8 +110,8 @@ impl<'a> Comparison<'a> {
             }
             // A follower of an older release is assumed to have a disk like its leader's.
             let follower = self.latencies(id);
-            let local_us = capped(follower.and_then(|it| it.sync_us).or(Some(sync_us)))
-                + capped(follower.and_then(|it| it.stall_us));
+            let local_us = follower.and_then(|it| it.sync_us).unwrap_or(sync_us).min(caps.sync_us)
+                + follower.and_then(|it| it.stall_us).unwrap_or(0).min(caps.stall_us);
             round_trip_us(id).filter(|_| self.topology.can_sync(id)).map(|us| us + local_us)
         };
         let commit_us = self.majority_us(acknowledgement_us)?.max(sync_us);
@@ -105,6 +126,10 @@ impl<'a> Comparison<'a> {
         self.majority_us(|id| {
             (id == own).then_some(0).or(latencies.round_trips_us.get(&id).copied())
         })
+    }
+
+    pub(super) fn own_sync_us(&self) -> Option<u64> {
+        self.own.sync_us
     }
 
     /// Returns the voters under which a write takes at most `percent` of its time under this node.
@@ -132,14 +157,48 @@ impl<'a> Comparison<'a> {
         let voters = self.topology.raft.configuration().voters.iter().copied();
         let others =
             voters.filter(|id| *id != own.id && self.topology.can_sync(*id) && is_eligible(*id));
-        let is_faster = |other: &Estimate| {
-            other.total_us * 100 <= own.total_us * percent
-                && other.total_us + GAIN_US_MIN <= own.total_us
+        let is_faster = |other: &Estimate| is_clearly_less(other.total_us, own.total_us, percent);
+        let faster = Vec::from_iter(others.filter_map(|id| self.estimate(id)).filter(is_faster));
+        let fastest = faster.iter().min_by_key(|other| other.total_us)?;
+        let cause = own.cause(fastest);
+        let other = (fastest.id, fastest.part_us(cause));
+        Some(Deficit { cause, own, other, faster: faster.iter().map(|it| it.id).collect() })
+    }
+
+    /// Returns a deficit without faster voters, if a write would take at most `percent` of its time
+    /// with a normal CPU or disk in this node. Normal is the figure that a majority reaches. For a
+    /// disk it is also `best_sync_us`, this node's earlier figure, if another voter still has that.
+    pub(super) fn deficit_for_all(
+        &self,
+        own: Estimate,
+        percent: u64,
+        best_sync_us: Option<u64>,
+    ) -> Option<Deficit> {
+        let find = |cause| {
+            let is_disk = cause == Unfitness::SlowDisk;
+            let figure_us = |id| {
+                let latencies = self.latencies(id)?;
+                let us = if is_disk { latencies.sync_us } else { latencies.stall_us };
+                Some(us?.min(LATENCY_US_MAX))
+            };
+            let voters = self.topology.raft.configuration().voters.iter();
+            let others = voters.filter(|id| **id != own.id);
+            let other =
+                others.filter_map(|id| Some((*id, figure_us(*id)?))).min_by_key(|it| it.1)?;
+            let earlier_us = best_sync_us.filter(|_| is_disk).map(|us| us.max(other.1));
+            let normal_us = self.majority_us(figure_us).into_iter().chain(earlier_us).min()?;
+            // A stall also prolongs the syncs that it interrupts.
+            let (caps, explained_us) = match is_disk {
+                true => (Caps { sync_us: normal_us, ..NO_CAPS }, normal_us + 2 * own.stall_us),
+                false => (Caps { stall_us: normal_us, ..NO_CAPS }, normal_us),
+            };
+            let normal = self.estimate_with(own.id, caps)?;
+            (is_clearly_less(explained_us, own.part_us(cause), percent)
+                && is_clearly_less(normal.total_us, own.total_us, percent))
+            .then(|| Deficit { cause, own, other, faster: Vec::new() })
         };
-        let mut faster: Vec<_> =
-            others.filter_map(|id| self.estimate(id)).filter(is_faster).collect();
-        faster.sort_by_key(|other| other.total_us);
-        Some(Deficit { cause: own.cause(faster.first()?), own, faster })
+        find(Unfitness::SlowDisk)
+            .or_else(|| find(Unfitness::SlowCpu).filter(|_| !self.is_cpu_exhausted))
     }
 }
 
@@ -148,6 +207,14 @@ impl Estimate {
     /// pause that interrupts a round trip lasts about twice the stall, which is an average.
     fn without_stall(self) -> Self {
         Self { total_us: self.total_us.saturating_sub(5 * self.stall_us), stall_us: 0, ..self }
+    }
+
+    fn part_us(&self, cause: Unfitness) -> u64 {
+        match cause {
+            Unfitness::SlowDisk => self.sync_us,
+            Unfitness::SlowCpu => self.stall_us,
+            _ => self.round_trip_us,
+        }
     }
 
     /// Returns the part that explains most of the difference from a faster voter.
@@ -167,39 +234,28 @@ impl Estimate {
 }
 
 impl Deficit {
-    /// Returns the eligible faster voter of the highest priority, and among those the fastest.
-    /// `priority` is `None` for a voter that is not eligible.
-    pub(super) fn successor(&self, priority: impl Fn(NodeId) -> Option<u32>) -> Option<NodeId> {
-        let eligible = self.faster.iter().filter_map(|it| Some((it.id, priority(it.id)?)));
-        eligible.min_by_key(|(_, priority)| Reverse(*priority)).map(|(id, _)| id)
-    }
-
     pub(super) fn alarm(&self) -> Alarm {
-        let (own, other) = (&self.own, &self.faster[0]);
-        let (code, subject, times_us, advice) = match self.cause {
-            Unfitness::SlowDisk => (
-                "slow_disk",
-                "slow disk: a sync takes",
-                [own.sync_us, other.sync_us],
-                "the disk, and what else uses it",
-            ),
+        let (own, (other, other_us)) = (&self.own, self.other);
+        let (code, subject, advice) = match self.cause {
+            Unfitness::SlowDisk => {
+                ("slow_disk", "slow disk: a sync takes", "the disk, and what else uses it")
+            }
             Unfitness::SlowCpu => (
                 "slow_cpu",
                 "slow CPU: the process waits to run for",
-                [own.stall_us, other.stall_us],
                 "its CPU quota, and the other load on its machine",
             ),
             _ => (
                 "slow_network",
                 "slow network: a round trip to a majority takes",
-                [own.round_trip_us, other.round_trip_us],
                 "its links to the other nodes",
             ),
         };
-        let [own_ms, other_ms] = times_us.map(|us| us as f64 / 1_000.0);
+        let [own_ms, other_ms] = [own.part_us(self.cause), other_us].map(|us| us as f64 / 1_000.0);
         let message = format!(
-            "{subject} {own_ms:.1} ms on node {}, and {other_ms:.1} ms on node {}; check {advice}",
-            own.id, other.id
+            "{subject} {own_ms:.1} ms on node {}, and {other_ms:.1} ms on node {other}; check \
+             {advice}",
+            own.id
         );
         Alarm::new(code, None, message)
     }

@@ -62,15 +62,14 @@ impl Topology<'_> {
         (!is_futile).then_some((reason, successors))
     }
 
-    /// Returns the cause of this leader's slowness, and the faster voter that should take over.
-    fn diagnose_slowness(&self, deficit: &Deficit) -> Option<(Unfitness, NodeId)> {
+    /// Returns the cause of this leader's slowness, and the faster voters that could take over.
+    fn diagnose_slowness(&self, deficit: &Deficit) -> (Unfitness, Vec<NodeId>) {
         let served = self.served_by(self.raft.id());
         let keeps_up =
             |id| self.raft.peer(id).is_some_and(|it| it.state == ProgressState::Replicate);
         // `diagnose` would move leadership back from a node that fewer voters can reach.
         let is_eligible = |id| self.is_viable(id) && keeps_up(id) && self.served_by(id) >= served;
-        let priority = |id| Some(self.report(id).filter(|_| is_eligible(id))?.settings.priority);
-        Some((deficit.cause, deficit.successor(priority)?))
+        (deficit.cause, deficit.faster.iter().copied().filter(|id| is_eligible(*id)).collect())
     }
 
     /// Returns whether this node leads, is unfit, and has a successor.
@@ -113,7 +112,7 @@ impl Fitness {
         let diagnosis = (raft.role() == Role::Leader).then(|| topology.diagnose()).flatten();
         let Some((reason, successors)) = diagnosis else {
             (self.unfit_ticks, self.attempts) = (0, 0);
-            let diagnosis = deficit.and_then(|deficit| topology.diagnose_slowness(deficit));
+            let diagnosis = deficit.map(|deficit| topology.diagnose_slowness(deficit));
             return self.yield_if_slow(diagnosis, raft);
         };
         if raft.is_transferring() {
@@ -146,14 +145,14 @@ impl Fitness {
     }
 
     /// Begins a transfer to a faster voter, unless an earlier one of this term has just failed.
-    fn yield_if_slow(&mut self, diagnosis: Option<(Unfitness, NodeId)>, raft: &mut Raft) {
+    fn yield_if_slow(&mut self, diagnosis: Option<(Unfitness, Vec<NodeId>)>, raft: &mut Raft) {
         if raft.role() != Role::Leader {
             (self.slow_attempts, self.slow_backoff_ticks) = (0, 0);
         }
         self.slow_backoff_ticks = self.slow_backoff_ticks.saturating_sub(1);
         let may_begin = self.slow_backoff_ticks == 0 && !raft.is_transferring();
-        if let Some((cause, successor)) = diagnosis.filter(|_| may_begin)
-            && raft.transfer_leadership_among(|id| id == successor).is_some()
+        if let Some((cause, faster)) = diagnosis.filter(|_| may_begin)
+            && let Some(successor) = raft.transfer_leadership_among(|id| faster.contains(&id))
         {
             raft.note_unfit(cause, Some(successor));
             let timeouts = SLOW_RETRY_TIMEOUTS << self.slow_attempts.min(BACKOFF_DOUBLINGS_MAX);

@@ -3,8 +3,8 @@
 //! Each node polls all others, outside of Raft and whatever its role. A candidate counts a vote
 //! only once it has the voter's report, so a leader always knows a majority's clocks and feature
 //! levels before it proposes its first entry. The reports also drive divergence detection
-//! (`digests`), leader priority (`priority`), fitness (`fitness`) and speed (`slowness`), readiness
-//! (`readiness`) and alarms (`health`).
+//! (`digests`), leader priority (`priority`), fitness (`fitness`) and speed (`slowness`), the
+//! choice of the next leader (`successors`), readiness (`readiness`) and alarms (`health`).
 
 mod comparison;
 mod digests;
@@ -13,6 +13,7 @@ mod health;
 mod priority;
 pub(super) mod readiness;
 mod slowness;
+mod successors;
 mod topology;
 
 use raftkv_raft::{Envelope, Message, Raft, Refusal, Role};
@@ -305,15 +306,24 @@ impl Monitor {
             Polled::Unreachable => {
                 clock.expire_sample(from);
                 self.peers.mark_unreachable(from);
-                return;
+                return self.rank_successors(raft);
             }
         };
         self.peers.record(from, report, polled_ms, raft.committed());
         self.follow_members(raft, clock);
         self.compare_digests(raft);
+        self.rank_successors(raft);
         if let Some(vote) = self.held_votes.remove(&from) {
             self.step_or_hold(vote, raft, clock);
         }
+    }
+
+    /// Gives Raft the current ranking, because a membership change begins a transfer by itself.
+    fn rank_successors(&self, raft: &mut Raft) {
+        let topology = Topology { raft, peers: &self.peers, disk: self.disk() };
+        let leads = raft.role() == Role::Leader;
+        let ranks = leads.then(|| successors::rank(topology, self.slowness.meter()));
+        raft.rank_successors(ranks.unwrap_or_default());
     }
 
     /// Passes a message to Raft, unless it is a vote that has to wait for its sender's report.
@@ -385,14 +395,16 @@ impl Monitor {
 
     /// Transfers leadership to a stable peer of higher priority, if there is one.
     pub(crate) fn transfer_to_preferred(&mut self, raft: &mut Raft) -> Option<NodeId> {
-        let successor = self.priority.take_successor(raft)?;
-        raft.transfer_leadership_among(|id| id == successor)
+        let successors = self.priority.take_successors(raft)?;
+        raft.transfer_leadership_among(|id| successors.contains(&id))
     }
 
     /// Transfers leadership, if possible to a peer that reports itself fit to lead.
     pub(crate) fn transfer_leadership(&self, raft: &mut Raft) -> Option<NodeId> {
         let report = |id| self.peers.get(id)?.report();
         let is_fit = |id| report(id).is_none_or(|report| report.can_lead);
+        // A node that has just been elected has no ranking yet.
+        self.rank_successors(raft);
         // A report may be out of date, and any successor is better than an election timeout.
         raft.transfer_leadership_among(is_fit).or_else(|| raft.transfer_leadership())
     }

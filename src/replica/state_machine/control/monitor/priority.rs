@@ -40,7 +40,6 @@ pub(super) struct Priority {
 
 #[derive(Clone, Copy, Debug)]
 struct Candidate {
-    priority: u32,
     stable_ticks: u32,
     /// The index that it must reach within the current election timeout.
     target: Index,
@@ -54,10 +53,9 @@ fn fit<'a>(raft: &Raft, peers: &'a Peers) -> impl Iterator<Item = (NodeId, &'a R
 }
 
 /// Returns the fit peers that have a higher priority than this node.
-fn preferred(raft: &Raft, peers: &Peers) -> impl Iterator<Item = (NodeId, u32)> {
+fn preferred(raft: &Raft, peers: &Peers) -> impl Iterator<Item = NodeId> {
     let own = peers.own().unwrap_or_default().priority;
-    let priorities = fit(raft, peers).map(|(id, report)| (id, report.settings.priority));
-    priorities.filter(move |(_, priority)| *priority > own)
+    fit(raft, peers).filter(move |(_, report)| report.settings.priority > own).map(|(id, _)| id)
 }
 
 impl Priority {
@@ -90,7 +88,7 @@ impl Priority {
         if raft.role() != Role::Leader {
             self.attempts = 0;
         }
-        let advance = |(id, priority)| {
+        let advance = |id| {
             let peer = raft.peer(id)?;
             if !peer.active || peer.state != ProgressState::Replicate {
                 return None;
@@ -99,7 +97,7 @@ impl Priority {
             if !topology.is_viable(id) || topology.served_by(id) < topology.served_by(raft.id()) {
                 return None;
             }
-            let new = Candidate { priority, stable_ticks: 0, target: raft.committed() };
+            let new = Candidate { stable_ticks: 0, target: raft.committed() };
             let mut candidate = self.candidates.get(&id).copied().unwrap_or(new);
             candidate.stable_ticks = candidate.stable_ticks.saturating_add(1);
             if candidate.stable_ticks.is_multiple_of(raft.options().election_ticks.start)
@@ -116,15 +114,18 @@ impl Priority {
         !self.candidates.is_empty()
     }
 
-    /// Returns the stable candidate of the highest priority, and counts a transfer attempt.
-    pub(super) fn take_successor(&mut self, raft: &Raft) -> Option<NodeId> {
+    /// Returns the stable candidates if there are any, and then counts a transfer attempt.
+    pub(super) fn take_successors(&mut self, raft: &Raft) -> Option<Vec<NodeId>> {
         let timeouts = STABLE_TIMEOUTS << self.attempts.min(BACKOFF_DOUBLINGS_MAX);
         let ticks = timeouts.saturating_mul(raft.options().election_ticks.start);
         let stable = self.candidates.iter().filter(|(_, peer)| peer.stable_ticks >= ticks);
-        let (&successor, _) = stable.max_by_key(|(_, peer)| peer.priority)?;
+        let successors = Vec::from_iter(stable.map(|(id, _)| *id));
+        if successors.is_empty() {
+            return None;
+        }
         self.candidates.clear();
         self.attempts = self.attempts.saturating_add(1);
-        Some(successor)
+        Some(successors)
     }
 
     /// Returns whether a message is a pre-vote that this starting node would grant, but ignores

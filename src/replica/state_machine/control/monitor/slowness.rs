@@ -1,8 +1,8 @@
 //! Slowness: decides whether this node has been slower than another voter for long enough to act.
 //!
 //! Every voter compares itself with the others (`comparison.rs`), whatever its role. Once a deficit
-//! is confirmed, the node raises an alarm and, if it leads, hands over (`fitness.rs`). These rules
-//! keep leadership from moving back and forth:
+//! is confirmed, the node raises an alarm and, if it leads and another leader would be faster,
+//! hands over (`fitness.rs`). These rules keep leadership from moving back and forth:
 //!
 //! - Time counts only while new measurements confirm the deficit, and not during bulk work such as
 //!   a snapshot. Time without a deficit counts backwards.
@@ -14,7 +14,7 @@
 //! All times are monotonic milliseconds.
 
 use raftkv_raft::{ProgressState, Role, Unfitness};
-use raftkv_storage::health::Alarm;
+use raftkv_storage::health::{Alarm, Problem};
 
 use super::comparison::{Comparison, Deficit};
 use super::topology::Topology;
@@ -44,8 +44,6 @@ const PROBATION_DOUBLINGS_MAX: u32 = 5;
 const RELAPSE_MS: u64 = 3_600_000;
 /// An alarm that no measurement has confirmed for this long is cleared.
 const ALARM_EXPIRY_MS: u64 = 60_000;
-/// A node that was always far from the others keeps its alarm for this long after a hand-over.
-const DISTANCE_ALARM_MS: u64 = 600_000;
 /// The time between two comparisons, and the most time that one of them counts for.
 const CHECK_INTERVAL_MS: u64 = 100;
 const STEP_MS_MAX: u64 = 500;
@@ -91,12 +89,18 @@ pub(super) struct Slowness {
     carried_bytes_per_s: u64,
     /// The shortest round trip to a majority since the start.
     best_round_trip_us: Option<u64>,
+    /// The shortest time of a sync since the start.
+    best_sync_us: Option<u64>,
 }
 
 impl Slowness {
     pub(super) fn set_bulk_work(&mut self, has_bulk_work: bool) {
         self.has_bulk_work = has_bulk_work;
         self.is_disturbed |= has_bulk_work;
+    }
+
+    pub(super) fn meter(&self) -> &Meter {
+        &self.meter
     }
 
     pub(super) fn measure(&mut self, sample: Sample, now_ms: u64) {
@@ -138,6 +142,7 @@ impl Slowness {
             self.slow_predecessors = 0;
         }
         self.is_due = leads
+            && self.deficit.as_ref().is_some_and(|(deficit, _)| !deficit.faster.is_empty())
             && peers.own().is_some_and(|own| !own.keeps_slow_leader)
             && self.slow_ms >= CONFIRM_MS << self.slow_predecessors.min(CONFIRM_DOUBLINGS_MAX);
     }
@@ -152,8 +157,10 @@ impl Slowness {
         // A busy event loop makes the round trips of `own` shorter than they are.
         let round_trip_us = comparison.own_round_trip_us(&self.meter.report());
         self.best_round_trip_us = self.best_round_trip_us.into_iter().chain(round_trip_us).min();
-        comparison
-            .deficit(own, if self.probation_ms > 0 { STILL_SLOW_PERCENT } else { SLOW_PERCENT })
+        self.best_sync_us = self.best_sync_us.into_iter().chain(comparison.own_sync_us()).min();
+        let percent = if self.probation_ms > 0 { STILL_SLOW_PERCENT } else { SLOW_PERCENT };
+        let deficit = comparison.deficit(own, percent);
+        deficit.or_else(|| comparison.deficit_for_all(own, percent, self.best_sync_us))
     }
 
     fn is_fresh(&self, cause: Unfitness, now_ms: u64) -> bool {
@@ -237,18 +244,21 @@ impl Slowness {
     }
 
     /// Returns the alarm of a confirmed deficit. A node that has always been far from the others
-    /// has no fault, so it raises one only if its distance keeps it from leading.
+    /// has no fault, so it raises one only if its distance overrides its priority. That alarm is
+    /// marked, so that health checks can ignore it.
     pub(super) fn alarm(&self, topology: Topology<'_>, now_ms: u64) -> Option<Alarm> {
         let (deficit, found_ms) = self.deficit.as_ref().filter(|_| self.is_confirmed)?;
         let Topology { raft, peers, .. } = topology;
         let is_distant = deficit.cause == Unfitness::SlowNetwork
             && self.best_round_trip_us.is_some_and(|best| deficit.own.round_trip_us < 2 * best);
         let leader = raft.leader().and_then(|id| peers.current_report(id));
-        let would_lead = raft.role() == Role::Leader
-            || self.hand_over.is_some_and(|it| now_ms < it.at_ms + DISTANCE_ALARM_MS)
-            || leader
-                .is_some_and(|it| Some(it.settings.priority) < peers.own().map(|it| it.priority));
-        let is_barred = would_lead && peers.own().is_some_and(|own| !own.keeps_slow_leader);
-        (now_ms < found_ms + ALARM_EXPIRY_MS && (is_barred || !is_distant)).then(|| deficit.alarm())
+        let is_barred = leader.zip(peers.own()).is_some_and(|(leader, own)| {
+            leader.settings.priority < own.priority && !own.keeps_slow_leader
+        });
+        let mut alarm = deficit.alarm();
+        if is_distant {
+            alarm.detail = Problem::DISTANT;
+        }
+        (now_ms < found_ms + ALARM_EXPIRY_MS && (is_barred || !is_distant)).then_some(alarm)
     }
 }
