@@ -15,10 +15,8 @@ use serde_json::{Value as Json, json};
 
 use crate::shell::{Bash, blocks};
 
-const PAGES: &str = concat!(
-    include_str!("../../docs/operate/members.md"),
-    include_str!("../../docs/operate/upgrades.md"),
-);
+const MEMBERS: &str = include_str!("../../docs/operate/members.md");
+const UPGRADES: &str = include_str!("../../docs/operate/upgrades.md");
 const SET_UP: &str = include_str!("../../docs/operate/cluster.md");
 const SECURITY: &str = include_str!("../../docs/operate/security.md");
 const BACKUP: &str = include_str!("../../docs/operate/backup.md");
@@ -104,8 +102,8 @@ impl Shell {
 
 #[needs("curl", "slow-tests")]
 #[test]
-fn membership_and_upgrade_pages_work_as_written() {
-    let mut shell = Shell::start(PAGES);
+fn membership_page_works_as_written() {
+    let mut shell = Shell::start(MEMBERS);
     let original = shell.run("Start a practice cluster").assert_members("A1 B2 C3");
     shell.put("kept");
     for (title, members) in [
@@ -115,8 +113,6 @@ fn membership_and_upgrade_pages_work_as_written() {
         ("Replace a live node", "A1 B2 F6"),
         ("Replace a dead node", "A1 F6 G7"),
         ("Move a node", "A1 F6 G8"),
-        ("Replace the binaries", "A1 F6 G8"),
-        ("Raise the feature level", "A1 F6 G8"),
     ] {
         assert_eq!(shell.run(title).assert_members(members), original);
         assert_eq!(shell.request("GET", "")["value"], "kept");
@@ -211,6 +207,15 @@ impl Rehearsal {
             (status.ends_with("ok\n") && status.matches(" yes ").count() == count).then_some(status)
         })
     }
+}
+
+#[needs("slow-tests")]
+#[test]
+fn upgrade_page_works_on_its_own() {
+    let (mut shell, mut page) = (Rehearsal::start(), runbooks(UPGRADES));
+    shell.follow(&mut page, "Replace the binaries");
+    assert_says(&shell.follow(&mut page, "Raise the feature level"), "feature level");
+    assert!(page.is_empty(), "untested sections: {page:?}");
 }
 
 fn next_section(page: &mut VecDeque<(String, String)>, title: &str) -> String {
