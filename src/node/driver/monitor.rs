@@ -85,8 +85,8 @@ impl Monitor {
         if now >= self.alarms_due {
             self.alarms_due = now + ALARM_INTERVAL;
             let mut health = replica.health();
-            // In a restore, an empty node is held for a moment, until it hears the restored ones.
-            let has_lasted = self.logged_not_ready.is_some();
+            // In a restore, an empty node is held until the restored ones admit it.
+            let has_lasted = self.logged_not_ready.is_some_and(|code| code != "awaiting_peers");
             health.alarms.retain(|it| it.code != "founding_held" || has_lasted);
             self.log_alarms(health.alarms);
             self.log_readiness(health.readiness.and_then(|it| it.not_ready), now);
