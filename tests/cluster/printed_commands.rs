@@ -5,6 +5,7 @@
 
 use raftkv_test_support::needs;
 use raftkv_test_support::process::{Permit, assert_says, free_port};
+use raftkv_test_support::small_disk::SmallDisk;
 
 use crate::shell::{Bash, blocks};
 
@@ -90,6 +91,20 @@ impl Operator {
         self.bash.run(&format!("until reply=$({client}); do sleep 0.2; done; echo -n $reply"))
     }
 
+    /// Fills the disk of a server, writes until its log needs more space, and frees the space.
+    fn fill_disk(&mut self, host: &str, other_host: &str) {
+        let ballast = format!("servers/{host}/lib/ballast");
+        self.bash.run(&format!("cat /dev/zero > {ballast} || head -c 1M /dev/urandom > value"));
+        let status = "! raftkv cluster status --check --config prod/admin.toml";
+        let is_reported = (0..20).any(|_| {
+            self.redis(other_host, "-r 20 -x SET large < value");
+            self.bash.run(status).contains("disk_full")
+        });
+        assert!(is_reported);
+        assert_eq!(self.redis(other_host, "DEL large"), "1");
+        self.bash.run(&format!("rm {ballast}; {HEALTHY}"));
+    }
+
     /// Takes a backup on the last of these servers, and restores the cluster on all of them.
     fn back_up_and_restore(&mut self, hosts: &[String], value: &str) {
         let last = hosts.last().unwrap();
@@ -115,7 +130,7 @@ impl Operator {
     }
 }
 
-#[needs("redis-cli")]
+#[needs("redis-cli", "mount-namespaces")]
 #[test]
 #[ignore = "heavy"]
 fn cluster_is_restored_after_each_change_of_a_year() {
@@ -130,6 +145,8 @@ fn cluster_is_restored_after_each_change_of_a_year() {
     let fail = "ssh -t 127.0.0.2 'systemctl stop raftkv'";
     let relocate = "ssh -t 127.0.0.4 'systemctl stop raftkv'; mkdir servers/127.0.0.7; \
                     mv servers/127.0.0.4/lib servers/127.0.0.7";
+    let disk = SmallDisk::new(400 << 20);
+    let mount = format!("mkdir servers/127.0.0.8; ln -s {:?} servers/127.0.0.8/lib", disk.path());
     let steps = [
         (":", "init --replace A D=127.0.0.4", [2, 3, 4]),
         (":", "certs --renew", [2, 3, 4]),
@@ -138,6 +155,7 @@ fn cluster_is_restored_after_each_change_of_a_year() {
         (":", "init --replace C C=127.0.0.6", [4, 5, 6]),
         (relocate, "init --move D=127.0.0.7", [5, 6, 7]),
         (":", "init --replace E F=127.0.0.5", [6, 7, 5]),
+        (&mount, "init --replace F G=127.0.0.8", [6, 7, 8]),
     ];
     for (number, (event, change, hosts)) in steps.into_iter().enumerate() {
         let hosts = hosts.map(|host| format!("127.0.0.{host}"));
@@ -147,4 +165,7 @@ fn cluster_is_restored_after_each_change_of_a_year() {
         assert_eq!(operator.redis(&hosts[2], "GET key"), format!("before-{number}"));
         operator.back_up_and_restore(&hosts, &format!("after-{number}"));
     }
+    operator.fill_disk("127.0.0.8", "127.0.0.7");
+    operator
+        .back_up_and_restore(&[6, 7, 8].map(|host| format!("127.0.0.{host}")), "after-full-disk");
 }
