@@ -123,6 +123,18 @@ fn each_cause_is_listed_once_and_the_worst_first() {
 }
 
 #[test]
+fn next_step_follows_the_detail_and_the_answers_of_other_clusters() {
+    let mut leader = view("A", Some("A"), ["ok", "ok", "down"]);
+    let alarm = json!({"code": "slow_network", "detail": Problem::DISTANT, "message": "far"});
+    leader.members[1].alarms.push(serde_json::from_value(alarm).unwrap());
+    let mut foreign = view("C", Some("C"), ["ok"; 3]);
+    foreign.cluster = Some("2".to_owned());
+    let causes = Verdict::of(vec![leader, foreign]).unwrap().causes;
+    assert_says(&causes[0].problem.message, "the data of another cluster");
+    assert_says(&causes[1].next_command(), "lower its --priority");
+}
+
+#[test]
 fn status_through_a_node_that_is_cut_off_blames_that_node() {
     let mut cluster = Cluster::ready(3, &[DEFAULT_TIMEOUT]);
     cluster.settle();

@@ -175,8 +175,7 @@ fn alarms(state: &ShardState, since: &mut BTreeMap<u16, Instant>) -> Vec<Alarm> 
     }
     let lost = since.iter().filter(|(_, since)| now - **since >= OUTAGE);
     let lost = Vec::from_iter(lost.map(|(index, _)| index.to_string())).join(", ");
-    let message =
-        format!("this node reaches no leader of shard {lost}; see 'raftkv cluster status'");
+    let message = format!("this node reaches no leader of shard {lost}; check that shard's nodes");
     Vec::from_iter((!lost.is_empty()).then(|| Alarm::new("shard_unreachable", None, message)))
 }
 

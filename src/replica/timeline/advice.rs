@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use chrono::{DateTime, SecondsFormat};
-use raftkv_storage::health::{Alarm, Health, NotReady, Readiness};
+use raftkv_storage::health::{Alarm, Health, NotReady, Problem, Readiness};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::members::MemberRequest;
 use raftkv_storage::timeline::{Phase, Purpose, TimelineStatus};
@@ -88,8 +88,8 @@ pub enum Advice {
     #[error(
         "this restored or recovered cluster does not serve until a majority of its nodes has \
          joined it (missing: {0}); if they are down, start them with the same backup restored, \
-         or with empty data directories; if they are gone for good, restart this node without the \
-         peer flags, or with the new nodes in --shard-peers"
+         or with empty data directories, also on new servers; if they are gone for good, restart \
+         this node without the peer flags, or with the new nodes in --shard-peers"
     )]
     StartPeers(String),
     #[error(
@@ -278,7 +278,9 @@ impl Guard {
     pub(crate) fn check(&self, view: &View<'_>, health: &mut Health) {
         health.suspended = self.is_suspended(view);
         if self.is_looking() && self.state.is_candidate() {
-            return health.alarms.push(Alarm::new("awaiting_peers", None, LOOKING.to_owned()));
+            let mut alarm = Alarm::new("awaiting_peers", None, LOOKING.to_owned());
+            alarm.detail = Problem::CHECKING;
+            return health.alarms.push(alarm);
         }
         let first = self.advice(view);
         let foreign = self.foreign_peers().map(Advice::ChooseCluster);

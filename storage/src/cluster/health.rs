@@ -154,6 +154,8 @@ impl Problem {
     pub const OWNER_UNKNOWN: &'static str = "owner_unknown";
     /// A detail of `slow_network`: the node has always been far from the others, which is no fault.
     pub const DISTANT: &'static str = "distant";
+    /// A detail of `awaiting_peers`: the checks that every restored node makes at its first start.
+    pub const CHECKING: &'static str = "checking";
     /// A detail of `loading`: the node is empty, and no `--join` node has accepted it.
     pub const AWAITS_JOIN: &'static str = "awaits_join";
 }

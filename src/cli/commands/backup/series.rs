@@ -124,7 +124,10 @@ impl Newest {
         };
         match self.unreadable.iter().rposition(|it| may_be_newer(&it.0)) {
             Some(at) => Err(self.unreadable.remove(at).1).with_context(|| {
-                format!("cannot use the newest backup in {}; name an older one", self.place)
+                let example =
+                    newest.map(|it| format!(", such as {}", self.place.join(&it.listed.name)));
+                let (place, example) = (&self.place, example.unwrap_or_default());
+                format!("cannot use the newest backup in {place}; name an older one{example}")
             }),
             None => Ok(newest),
         }

@@ -142,6 +142,8 @@ fn report_shard(
         for ShardMember { id, http, .. } in &group.members {
             text += &format!("\nnode {} was last at {}", printable(id), printable(http));
         }
+        text += "\n  at risk: all requests for this shard's keys\
+                 \n  next: check the service on these nodes: systemctl status raftkv";
         let status = Checked::new(text, json!({}), Some(CodedError::of(&error)));
         GroupReport { status, is_serving: false, is_unhealthy: false }
     });
@@ -169,7 +171,12 @@ fn report_group(verdict: &Verdict, is_check: bool, printed: &mut Printed) -> Gro
     };
     let error = CodedError { code: code.to_owned(), message: printable(&message) };
     let failure = (!has_leader || is_unhealthy).then_some(error);
-    GroupReport { status: Checked::new(text, json, failure), is_serving, is_unhealthy }
+    let mut status = Checked::new(text, json, failure);
+    if !has_leader {
+        // The text has just printed the advice, so only the JSON repeats it.
+        status.report.json["message"] = json!(printable(&format!("{message}. {advice}")));
+    }
+    GroupReport { status, is_serving, is_unhealthy }
 }
 
 fn has_reachable_leader(status: &ClusterStatus) -> bool {

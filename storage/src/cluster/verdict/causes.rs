@@ -46,13 +46,13 @@ impl Cause {
     /// Returns what the fault puts at risk.
     #[must_use]
     pub fn risk(&self) -> &'static str {
-        kinds::find(&self.problem.code).1.risk
+        kinds::find(&self.problem).1.risk
     }
 
     /// Returns the operator's next command, and where to run it.
     #[must_use]
     pub fn next_command(&self) -> String {
-        kinds::find(&self.problem.code).1.next.replace("NODE", &self.nodes[0])
+        kinds::find(&self.problem).1.next.replace("NODE", &self.nodes[0])
     }
 
     pub(super) fn sentence(&self) -> String {
@@ -120,9 +120,16 @@ fn reports_of(member: &MemberStatus) -> Vec<Cause> {
     reason.map(|it| Cause::new(member, it.clone(), true)).into_iter().chain(alarms).collect()
 }
 
-fn silence_of(member: &MemberStatus, cluster: &ClusterStatus, views: &[ClusterStatus]) -> Cause {
+fn silence_of(
+    member: &MemberStatus,
+    cluster: &ClusterStatus,
+    views: &[ClusterStatus],
+    foreign: &[ClusterStatus],
+) -> Cause {
     let node = &cluster.reported_by;
-    let message = if answers(member, views) {
+    let message = if foreign.iter().any(|view| view.reported_by == member.id) {
+        "it runs with the data of another cluster; check its data directory".to_owned()
+    } else if answers(member, views) {
         format!("other nodes reach it, so check the network to node {node}")
     } else if cluster.quorum == Some(false) {
         format!("its state is unknown, because node {node} may itself be cut off")
@@ -136,14 +143,21 @@ fn silence_of(member: &MemberStatus, cluster: &ClusterStatus, views: &[ClusterSt
     )
 }
 
-pub(super) fn find(cluster: &ClusterStatus, views: &[ClusterStatus]) -> Vec<Cause> {
+/// `foreign` has the views of the nodes that have answered for another cluster.
+pub(super) fn find(
+    cluster: &ClusterStatus,
+    views: &[ClusterStatus],
+    foreign: &[ClusterStatus],
+) -> Vec<Cause> {
     let mut reports = Vec::from_iter(cluster.members.iter().flat_map(reports_of));
     // Without a quorum, the report of that fault lists the silent voters.
-    let lacks_quorum = cluster.quorum == Some(false)
-        && reports.iter().any(|it| matches!(&*it.problem.code, "no_quorum" | "no_leader"));
+    let lacks_quorum = (cluster.quorum == Some(false) || cluster.cluster.is_none())
+        && reports
+            .iter()
+            .any(|it| matches!(&*it.problem.code, "no_quorum" | "no_leader" | "founding_held"));
     let silent = cluster.members.iter().filter(|it| is_unreachable(it) && it.not_ready.is_none());
     let silent = silent.filter(|it| !(lacks_quorum && it.voter));
-    reports.extend(silent.map(|member| silence_of(member, cluster, views)));
+    reports.extend(silent.map(|member| silence_of(member, cluster, views, foreign)));
     let all = reports.clone();
     reports.retain(|effect| !all.iter().any(|it| it.explains(effect, cluster.leader.as_ref())));
     // If two nodes blame each other, the fault is more likely with the one that more nodes blame.
@@ -153,7 +167,7 @@ pub(super) fn find(cluster: &ClusterStatus, views: &[ClusterStatus]) -> Vec<Caus
                 && problem.peer.is_some()
                 && it.problem.peer == problem.peer
         };
-        (kinds::find(&problem.code).0, Reverse(all.iter().filter(blames).count()))
+        (kinds::find(problem).0, Reverse(all.iter().filter(blames).count()))
     });
     let mut causes: Vec<Cause> = Vec::new();
     for report in reports {

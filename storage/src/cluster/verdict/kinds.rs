@@ -2,10 +2,13 @@
 //!
 //! No command here changes or deletes data, because a code alone does not say which node is right.
 
+use crate::cluster::health::Problem;
+
 /// The problems that share a risk and a next command.
 #[derive(Debug)]
 pub(super) struct Kind {
-    /// The codes of alarms and of reasons against readiness, separated by spaces.
+    /// The codes of alarms and of reasons against readiness, separated by spaces. `CODE:DETAIL`
+    /// takes precedence for a problem with that detail.
     codes: &'static str,
     pub(super) risk: &'static str,
     /// `NODE` stands for the first node that has the problem.
@@ -17,6 +20,7 @@ const fn kind(codes: &'static str, risk: &'static str, next: &'static str) -> Ki
 }
 
 const READ_LOG: &str = "read the log of node NODE: journalctl -u raftkv";
+const INFO_MEMORY: &str = "see what uses the memory, in a Redis client: INFO memory";
 const WAIT: &str = "wait, and then repeat: raftkv cluster status";
 
 /// A cause precedes its effects: a full disk comes before the quorum that it costs.
@@ -29,12 +33,12 @@ const KINDS: &[Kind] = &[
     kind(
         "split_cluster shard_conflict",
         "acknowledged writes that only one of the two clusters has",
-        "back up each cluster that serves: raftkv backup FILE --endpoint URL",
+        "back up each cluster that serves: raftkv backup FILE --config admin.toml --endpoint URL",
     ),
     kind(
         "diverged digest_mismatch",
         "the data on one of the nodes is wrong",
-        "take a backup before you replace that node's data: raftkv backup FILE",
+        "take a backup before you replace that node's data: raftkv backup FILE --config admin.toml",
     ),
     kind("apply_halted", "all requests, until the log entry is applied or skipped", READ_LOG),
     kind(
@@ -48,7 +52,13 @@ const KINDS: &[Kind] = &[
         "look for disk errors on node NODE: dmesg",
     ),
     kind(
-        "founding_held members_mismatch awaiting_peers awaiting_shards",
+        "founding_held",
+        "the data in the backups, if the nodes start a new cluster without it",
+        "on node NODE: raftkv restore --config /etc/raftkv/raftkv.toml --replace --dry-run",
+    ),
+    kind("awaiting_peers:checking", "nothing; the check takes at most half a minute", WAIT),
+    kind(
+        "members_mismatch awaiting_peers awaiting_shards",
         "the cluster may not start to serve",
         READ_LOG,
     ),
@@ -58,12 +68,12 @@ const KINDS: &[Kind] = &[
         "check the service on each missing voter: systemctl status raftkv",
     ),
     kind("no_leader commit_stalled leader_not_ready", "requests wait or fail", READ_LOG),
+    kind("out_of_memory", "writes that need memory are refused", INFO_MEMORY),
     kind(
-        "out_of_memory",
-        "writes that need memory are refused",
-        "see what uses the memory: redis-cli INFO memory",
+        "long_script",
+        "all writes wait for the script",
+        "to end it, in a Redis client: SCRIPT KILL",
     ),
-    kind("long_script", "all writes wait for the script", "to end it: redis-cli SCRIPT KILL"),
     kind(
         "resharded awaiting_switch",
         "clients that still use these nodes",
@@ -79,7 +89,11 @@ const KINDS: &[Kind] = &[
         "requests that need this connection, and the next election",
         READ_LOG,
     ),
-    kind("shard_unreachable", "requests for the keys of the other shard", READ_LOG),
+    kind(
+        "shard_unreachable",
+        "requests for the keys of the other shard",
+        "check the service on that shard's nodes: systemctl status raftkv",
+    ),
     kind("stalled stopping removed", "requests to this node", READ_LOG),
     kind(
         "recovering catching_up loading awaiting_promotion",
@@ -89,12 +103,12 @@ const KINDS: &[Kind] = &[
     kind(
         "memory_high learner_too_small",
         "the node may run out of memory, or fall behind",
-        "see what uses the memory: redis-cli INFO memory",
+        INFO_MEMORY,
     ),
     kind(
         "backup_failed archive_failed archive_gap archive_lagging",
         "a restore would lack recent writes",
-        "take a backup by hand: raftkv backup FILE",
+        "take a backup by hand: raftkv backup FILE --config admin.toml",
     ),
     kind("standby_lag", "a promotion of the standby would lose recent writes", READ_LOG),
     kind(
@@ -125,17 +139,30 @@ const KINDS: &[Kind] = &[
     ),
     kind("slow_disk", "writes that wait for this disk are slow", "on node NODE: iostat -x 1"),
     kind("slow_cpu", "requests that wait for this node are slow", "on node NODE: top"),
-    kind("slow_network", "requests through this node are slow", "on node NODE: ping PEER"),
+    kind(
+        "slow_network",
+        "requests through this node are slow",
+        "on node NODE, check the links to the other nodes: ping",
+    ),
+    kind(
+        "slow_network:distant",
+        "nothing, but this node does not become the leader",
+        "if its distance is intended, lower its --priority",
+    ),
     kind("resharding", "clients pause briefly at the switch", WAIT),
 ];
 
 /// The kind of a code that only a newer release knows.
 const UNKNOWN: Kind = kind("", "unknown to this version of raftkv", READ_LOG);
 
-/// Returns the kind of a code, and its position in the order of severity.
-pub(super) fn find(code: &str) -> (usize, &'static Kind) {
-    let has_code = |(_, kind): &(usize, &Kind)| kind.codes.split(' ').any(|it| it == code);
-    KINDS.iter().enumerate().find(has_code).unwrap_or((KINDS.len(), &UNKNOWN))
+/// Returns the kind of a problem, and its position in the order of severity.
+pub(super) fn find(Problem { code, detail, .. }: &Problem) -> (usize, &'static Kind) {
+    let detailed = detail.as_ref().and_then(|detail| find_code(&format!("{code}:{detail}")));
+    detailed.or_else(|| find_code(code)).unwrap_or((KINDS.len(), &UNKNOWN))
+}
+
+fn find_code(code: &str) -> Option<(usize, &'static Kind)> {
+    KINDS.iter().enumerate().find(|(_, kind)| kind.codes.split(' ').any(|it| it == code))
 }
 
 #[cfg(test)]
@@ -146,7 +173,7 @@ mod tests {
     #[test]
     fn every_alarm_has_a_risk_and_a_next_command() {
         for code in Alarm::CODES {
-            assert!(find(code).0 < KINDS.len(), "add {code} to KINDS");
+            assert!(find_code(code).is_some(), "add {code} to KINDS");
         }
     }
 }

@@ -52,12 +52,13 @@ type Finding = (Tone, String, String);
 impl Verdict {
     /// Returns the verdict on the first cluster that the views name, or `None` if there is no view.
     #[must_use]
-    pub fn of(mut views: Vec<ClusterStatus>) -> Option<Self> {
+    pub fn of(views: Vec<ClusterStatus>) -> Option<Self> {
         // A member's address may have passed to a node of another cluster.
         let id = views.iter().find_map(|view| view.cluster.clone());
-        views.retain(|view| view.cluster.is_none() || view.cluster == id);
+        let (views, foreign): (Vec<_>, Vec<_>) =
+            views.into_iter().partition(|view| view.cluster.is_none() || view.cluster == id);
         let cluster = merge(&views)?;
-        let causes = causes::find(&cluster, &views);
+        let causes = causes::find(&cluster, &views, &foreign);
         let troubles = Vec::from_iter(causes.iter().map(Cause::sentence));
         let (tone, title, advice) = superseded(&cluster)
             .or_else(|| (cluster.quorum == Some(false)).then(|| without_quorum(&cluster, &views)))
