@@ -40,7 +40,7 @@ pub struct CertsArgs {
 
 /// Writes the files, and prints how to use them.
 pub fn run(args: &CertsArgs) -> anyhow::Result<()> {
-    let out = init::certs_in(&args.out).filter(|_| args.renew).unwrap_or_else(|| args.out.clone());
+    let out = init::certs_in(&args.out).unwrap_or_else(|| args.out.clone());
     let directory = CertDirectory(&out);
     let mut subjects = [args.nodes.as_slice(), &args.client].concat();
     if subjects.is_empty() {

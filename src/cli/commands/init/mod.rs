@@ -34,6 +34,7 @@ const NODE_FILE: &str = "raftkv.toml";
 const PROXY_FILE: &str = "proxy.toml";
 const CA: &str = "ca.pem";
 const PASSWORD: &str = "password";
+/// The earlier passwords, one on each line and the newest first.
 const OLD_PASSWORD: &str = "password.old";
 const BACKUP_KEY: &str = "backup.key";
 

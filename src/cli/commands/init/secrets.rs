@@ -22,9 +22,12 @@ pub(super) fn change_password(cluster: &Cluster) -> anyhow::Result<String> {
     let (certs, password) = (cluster.out.join(CERTS), generate()?);
     let mut changes = Changes::default();
     // This command also replaces a lost password.
-    let old = std::fs::read(certs.join(PASSWORD)).ok();
+    let old = read(&certs.join(PASSWORD)).ok();
     if let Some(old) = &old {
-        changes.write(certs.join(OLD_PASSWORD), old)?;
+        // The cluster still has an earlier one if the commands of the last change were not run.
+        let earlier = read(&certs.join(OLD_PASSWORD)).unwrap_or_default();
+        let old = old.trim_end_matches(['\r', '\n']);
+        changes.write(certs.join(OLD_PASSWORD), format!("{old}\n{earlier}"))?;
     }
     for dir in cluster.kept.iter().map(|node| cluster.dir(node)).chain([certs]) {
         changes.write(dir.join(PASSWORD), &password)?;

@@ -46,18 +46,29 @@ fn scp(dir: &Path, host: &str, name: &str) -> String {
     format!("scp -rp {} {}", word(dir), quoted(&format!("{}:{name}", url_host(host))))
 }
 
+/// Returns the start of a script, which stops if the copy of `dir` existed before the [`scp`]. That
+/// has then written into a subdirectory, and left the outdated files in place.
+fn refuse_leftover(dir: &Path, copy: &str) -> String {
+    let nested = word(&Path::new(copy).join(dir.file_name().unwrap_or_default()));
+    format!(
+        "test ! -d {nested} || {{ rm -r {copy}; echo \"deleted an old {copy}; repeat scp\"; exit 1; }};"
+    )
+}
+
 /// Returns the commands that replace only these files on a node's server.
 fn install(cluster: &Cluster, node: &Node, names: &[&str]) -> [String; 2] {
     let copy = format!("raftkv-{}", node.id);
     let files = Vec::from_iter(names.iter().map(|name| format!("{copy}/{name}"))).join(" ");
-    let script = format!("sudo install -m 640 -g raftkv {files} {ETC} && rm -r {copy}");
+    let guard = refuse_leftover(&cluster.dir(node), &copy);
+    let script = format!("{guard} sudo install -m 640 -g raftkv {files} {ETC} && rm -r {copy}");
     [scp(&cluster.dir(node), &node.host, &copy), ssh(&node.host, &script)]
 }
 
 fn install_proxy(cluster: &Cluster, names: &[&str], then: &str) -> [String; 2] {
     let files = Vec::from_iter(names.iter().map(|name| format!("raftkv-proxy/{name}"))).join(" ");
+    let guard = refuse_leftover(&cluster.proxy_dir(), "raftkv-proxy");
     let script = format!(
-        "sudo install -D -m 640 -g raftkv-proxy -t {PACKAGE_PROXY_DIR} {files} && \
+        "{guard} sudo install -D -m 640 -g raftkv-proxy -t {PACKAGE_PROXY_DIR} {files} && \
          rm -r raftkv-proxy{then}"
     );
     [scp(&cluster.proxy_dir(), "APP", "raftkv-proxy"), ssh("APP", &script)]
@@ -69,20 +80,22 @@ fn serve(cluster: &Cluster, node: &Node) -> String {
 }
 
 /// Returns the commands that install all of a node's files and start it. They refuse a server
-/// with another backup key, which may be the last copy of that key.
+/// with another backup key, which may be the last copy of that key. Other files that they replace
+/// remain as `NAME~`.
 fn start(cluster: &Cluster, node: &Node) -> Vec<String> {
     if cluster.is_local {
         return vec![serve(cluster, node)];
     }
     let (copy, key) = (format!("raftkv-{}", node.id), format!("{ETC}/{BACKUP_KEY}"));
-    let (options, start) = match cluster.is_move {
-        true => ("-b ", "enable raftkv && sudo systemctl restart raftkv"),
-        false => ("", "enable --now raftkv"),
+    let start = match cluster.is_move {
+        true => "enable raftkv && sudo systemctl restart raftkv",
+        false => "enable --now raftkv",
     };
+    let guard = refuse_leftover(&cluster.dir(node), &copy);
     let script = format!(
-        "sudo test ! -e {key} || sudo cmp -s {copy}/{BACKUP_KEY} {key} || {{ rm -r {copy}; \
+        "{guard} sudo test ! -e {key} || sudo cmp -s {copy}/{BACKUP_KEY} {key} || {{ rm -r {copy}; \
          echo \"refused: older backups need {key}; see --backup-key of raftkv init\"; exit 1; }}; \
-         sudo install {options}-m 640 -g raftkv {copy}/* {ETC} && rm -r {copy} && \
+         sudo install -b -m 640 -g raftkv {copy}/* {ETC} && rm -r {copy} && \
          sudo systemctl {start}"
     );
     vec![scp(&cluster.dir(node), &node.host, &copy), ssh(&node.host, &script)]
@@ -179,7 +192,7 @@ fn for_changed_cluster(cluster: &Cluster) -> Vec<String> {
             true => "Stop each moved node, and start it again".to_owned(),
             false => format!(
                 "If a node changes its server, first stop and disable it on the old one, and copy \
-                 {}\nwith its owner. A server without that data needs --replace instead.\n\
+                 {}\nwith its owner. While the cluster serves, a server without that data needs --replace.\n\
                  Install the files, and start the node at its new address",
                 PACKAGE_DIRS[1]
             ),
@@ -224,12 +237,16 @@ pub(super) fn for_password(cluster: &Cluster, has_old: bool) -> String {
             false => String::new(),
         };
         steps.push(step(
-            "If applications log in as \"default\", make the cluster accept both passwords, and \
-             then give\nthem the new one",
-            [format!(
-                "echo \"ACL SETUSER default >$(cat {new})\" | REDISCLI_AUTH=$(cat {old}) \
-                 redis-cli --tls --cacert {ca}{login} -h {host} -p {port}"
-            )],
+            "Make the cluster accept both passwords, unless the old one is lost. Then give the new \
+             one to\nthe applications that log in as \"default\"",
+            [
+                format!(
+                    "while read -r old; do echo \"ACL SETUSER default >$(cat {new})\" | \
+                     REDISCLI_AUTH=$old redis-cli --tls --cacert {ca}{login} -h {host} -p {port} | \
+                     grep -x OK && break; done < {old}"
+                ),
+                admin(cluster, "status --check"),
+            ],
         ));
     }
     let wait = repeat(&admin(cluster, "status --check"));
