@@ -69,6 +69,24 @@ fn second_set_up_never_overwrites_the_backup_key() {
     assert_eq!(files(&bash, "prod/certs")[0], first[0]);
 }
 
+#[cfg(target_os = "linux")]
+#[test]
+fn leftover_copy_on_a_server_is_not_installed() {
+    let mut bash = Bash::start(&[]);
+    bash.run(&format!("{SERVERS}\nsystemctl() {{ :; }}"));
+    let set_up = printed_by(&mut bash, "raftkv init --out prod A=a");
+    bash.run(&format!("{}; {}; {}", set_up[0], set_up[1], set_up[0]));
+    let renewal = printed_by(&mut bash, "raftkv certs --out prod --renew");
+    let install = format!("{}; {} || echo failed", renewal[0], renewal[1]);
+    assert_says(&bash.run(&install), "repeat scp\nfailed");
+    assert_eq!(bash.run(&install), "");
+    assert_eq!(bash.read("servers/a/etc/node.pem"), bash.read("prod/certs/A.pem"));
+
+    bash.run(
+        "raftkv certs --out prod --client app; test -e prod/certs/app.pem -a ! -e prod/ca.pem",
+    );
+}
+
 /// A cluster whose operator runs only printed commands, and the restore of the manual.
 struct Operator {
     bash: Bash,
@@ -76,6 +94,27 @@ struct Operator {
 }
 
 impl Operator {
+    /// Sets up the nodes A, B and C, on 127.0.0.1 to 127.0.0.3.
+    fn set_up() -> Self {
+        let [resp_port, http, grpc] = [(); 3].map(|()| free_port());
+        let mut operator = Self { bash: Bash::start(&[]), resp_port };
+        operator.bash.run(SERVERS);
+        operator.follow(&format!(
+            "raftkv init --out prod A=127.0.0.1 B=127.0.0.2 C=127.0.0.3 --resp-port {resp_port} \
+             --http-port {http} --grpc-port {grpc}"
+        ));
+        operator
+    }
+
+    /// Finishes each of these commands on all of these servers before it begins the next.
+    fn run_on(&mut self, hosts: &[u8], commands: &[&str]) {
+        for command in commands {
+            for host in hosts {
+                self.bash.run(&format!("ssh -t 127.0.0.{host} '{command}'"));
+            }
+        }
+    }
+
     fn follow(&mut self, command: &str) {
         // The status fails while the nodes elect a leader, so wait for it instead.
         for command in printed_by(&mut self.bash, command) {
@@ -135,13 +174,7 @@ impl Operator {
 #[ignore = "heavy"]
 fn cluster_is_restored_after_each_change_of_a_year() {
     let _permit = Permit::shared();
-    let [resp_port, http, grpc] = [(); 3].map(|()| free_port());
-    let mut operator = Operator { bash: Bash::start(&[]), resp_port };
-    operator.bash.run(SERVERS);
-    operator.follow(&format!(
-        "raftkv init --out prod A=127.0.0.1 B=127.0.0.2 C=127.0.0.3 --resp-port {resp_port} \
-         --http-port {http} --grpc-port {grpc}"
-    ));
+    let mut operator = Operator::set_up();
     let fail = "ssh -t 127.0.0.2 'systemctl stop raftkv'";
     let relocate = "ssh -t 127.0.0.4 'systemctl stop raftkv'; mkdir servers/127.0.0.7; \
                     mv servers/127.0.0.4/lib servers/127.0.0.7";
@@ -151,7 +184,8 @@ fn cluster_is_restored_after_each_change_of_a_year() {
         (":", "init --replace A D=127.0.0.4", [2, 3, 4]),
         (":", "certs --renew", [2, 3, 4]),
         (fail, "init --replace B E=127.0.0.5", [3, 4, 5]),
-        (":", "init --new-password", [3, 4, 5]),
+        // The operator has not run the commands of an earlier change.
+        ("raftkv init --out prod --new-password", "init --new-password", [3, 4, 5]),
         (":", "init --replace C C=127.0.0.6", [4, 5, 6]),
         (relocate, "init --move D=127.0.0.7", [5, 6, 7]),
         (":", "init --replace E F=127.0.0.5", [6, 7, 5]),
@@ -168,4 +202,33 @@ fn cluster_is_restored_after_each_change_of_a_year() {
     operator.fill_disk("127.0.0.8", "127.0.0.7");
     operator
         .back_up_and_restore(&[6, 7, 8].map(|host| format!("127.0.0.{host}")), "after-full-disk");
+}
+
+#[needs("redis-cli")]
+#[test]
+#[ignore = "heavy"]
+fn restore_and_recovery_find_nodes_that_have_moved() {
+    let _permit = Permit::shared();
+    let (stop, start) = ("systemctl stop raftkv", "systemctl start raftkv");
+    let mut operator = Operator::set_up();
+    operator.redis("127.0.0.1", "SET key kept");
+    operator.bash.run("raftkv backup old.backup --config prod/admin.toml");
+    for (id, from, to) in [("B", 2, 4), ("C", 3, 5)] {
+        operator
+            .run_on(&[from], &[stop, &format!("mkdir ../127.0.0.{to}; mv lib ../127.0.0.{to}")]);
+        operator.follow(&format!("raftkv init --out prod --move {id}=127.0.0.{to}"));
+    }
+
+    // Both the backup and the file of node A have the old addresses of B and C.
+    let restore = "raftkv restore ../../old.backup --config etc/raftkv.toml --replace";
+    operator.run_on(&[1, 4, 5], &[stop, "rm -r lib/*", restore, start]);
+    operator.bash.run(HEALTHY);
+    operator.run_on(&[1, 4, 5], &[stop, start]);
+    operator.bash.run(HEALTHY);
+
+    // Only A survives, and B and C start empty on other servers.
+    operator.run_on(&[1, 4, 5], &[stop]);
+    operator.run_on(&[1], &["raftkv recover --config etc/raftkv.toml --replace --yes", start]);
+    operator.follow("raftkv init --out prod --move B=127.0.0.6 C=127.0.0.7");
+    assert_eq!(operator.redis("127.0.0.7", "GET key"), "kept");
 }

@@ -166,6 +166,10 @@ impl Members {
         self.book.add_hint(peer, addresses);
     }
 
+    pub(super) fn set_fallback(&mut self, peer: NodeId, address: &str) {
+        self.book.set_fallback(peer, address);
+    }
+
     fn is_foreign(&self, cluster: Option<ClusterId>) -> bool {
         cluster.zip(self.own.cluster).is_some_and(|(theirs, ours)| theirs != ours)
     }

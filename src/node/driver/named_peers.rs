@@ -1,6 +1,6 @@
 //! The I/O of the timeline's guard: polls the nodes that it awaits, and stores its state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_replica::Replica;
 use raftkv_storage::types::{ClusterId, NodeId};
@@ -15,8 +15,10 @@ use crate::shared::NodeShared;
 pub(crate) struct NamedPeers {
     /// The addresses in `--grpc-peers`.
     addresses: BTreeMap<NodeId, String>,
-    /// For each peer that may have moved, the address that is not being polled now.
+    /// The other address of each peer that may have moved.
     fallbacks: BTreeMap<NodeId, String>,
+    /// The peers that are being polled at their fallback.
+    switched: BTreeSet<NodeId>,
     marks: watch::Sender<MarkerState>,
 }
 
@@ -26,15 +28,30 @@ impl NamedPeers {
         fallbacks: BTreeMap<NodeId, String>,
         marks: watch::Sender<MarkerState>,
     ) -> Self {
-        Self { addresses, fallbacks, marks }
+        Self { addresses, fallbacks, switched: BTreeSet::new(), marks }
+    }
+
+    /// Sets the address to try if a peer does not answer at the one in the flags. Returns false if
+    /// the flags do not name that peer.
+    pub(super) fn set_fallback(&mut self, peer: NodeId, address: &str) -> bool {
+        let is_named = self.addresses.contains_key(&peer);
+        if is_named {
+            self.fallbacks.insert(peer, address.to_owned());
+        }
+        is_named
+    }
+
+    fn address(&self, peer: &NodeId) -> Option<&String> {
+        if self.switched.contains(peer) { &self.fallbacks } else { &self.addresses }.get(peer)
     }
 
     /// Switches to the peer's other address, if it has one.
     pub(super) fn note_failed_poll(&mut self, peer: NodeId, address: &str) {
-        if let Some(current) = self.addresses.get_mut(&peer).filter(|it| *it == address)
-            && let Some(other) = self.fallbacks.get_mut(&peer)
+        if self.address(&peer).is_some_and(|it| it == address)
+            && self.fallbacks.contains_key(&peer)
+            && !self.switched.remove(&peer)
         {
-            std::mem::swap(current, other);
+            self.switched.insert(peer);
         }
     }
 
@@ -58,7 +75,7 @@ impl NamedPeers {
         let route = |at: &String| Route { current: at.clone(), probe: at.clone() };
         let former = |id: &NodeId| Some(&replica.roster().former(*id)?.addresses.grpc);
         let caller = |id: &NodeId| replica.timeline().guard.caller_address(*id);
-        let address = |id| Some((id, former(id).or(caller(id)).or(self.addresses.get(id))?));
+        let address = |id| Some((id, former(id).or(caller(id)).or(self.address(id))?));
         let awaited = replica.timeline().guard.awaited().iter().filter_map(address);
         // A poll from a reconfigured cluster would tell the recipient that it is a member.
         let caller = shared.contacts.borrow().caller.clone();

@@ -146,6 +146,13 @@ impl Peers {
             // If this node joins the caller's cluster, any of those voters may send it the log.
             tls.members.add(caller.standing.seats.iter().map(|seat| seat.id));
         }
+        // The caller may have moved since the backup, and since this node's flags were written.
+        let is_gathering = caller.standing.awaited.contains(&replica.raft().id())
+            || replica.timeline().guard.awaited().contains(&caller.id);
+        let address = &caller.addresses.grpc;
+        if is_gathering && !address.is_empty() && self.named.set_fallback(caller.id, address) {
+            self.members.set_fallback(caller.id, address);
+        }
         hear(Event::Contact { peer: caller.peer(), lists_us }, caller.version_floor, replica);
         let before = replica.incarnation();
         self.members.note_caller(caller, replica);

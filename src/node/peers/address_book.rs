@@ -7,6 +7,7 @@
 //! | Hint, from any member's polls | A fallback if it differs from the logged address |
 //! | The route before the logged address changed | A fallback, in case the new address is wrong |
 //! | The old cluster's roster, until a restored node serves | A fallback |
+//! | A poll, while one of the two nodes awaits the other after a restore | Replaces that fallback |
 //!
 //! A flag may name a proxy, so the address that it replaces is never tried. Fallbacks are probed
 //! only while the current route fails, and one becomes the route only after the right node has
@@ -49,7 +50,8 @@ struct PeerAddresses {
     route: Route,
     /// The last address at which it was verified.
     last_verified: String,
-    /// Its address in the cluster from which this node was restored.
+    /// Its address in the cluster from which this node was restored, or the one from which it has
+    /// called during a restore.
     restored: String,
 }
 
@@ -105,6 +107,14 @@ impl AddressBook {
     /// Adds the gRPC addresses in the cluster from which this node was restored.
     pub(crate) fn with_fallbacks(self, restored: BTreeMap<NodeId, String>) -> Self {
         Self { restored, ..self }
+    }
+
+    /// Replaces one of the addresses of [`AddressBook::with_fallbacks`].
+    pub(crate) fn set_fallback(&mut self, id: NodeId, address: &str) {
+        self.restored.insert(id, address.to_owned());
+        if let Some(peer) = self.peers.get_mut(&id) {
+            address.clone_into(&mut peer.restored);
+        }
     }
 
     /// Sets the peers and their logged addresses. A newly assigned address becomes the route.
