@@ -18,11 +18,22 @@ pub(crate) fn read_bytes(
     input: &mut (impl Read + ?Sized),
     length_max: usize,
 ) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    read_bytes_into(input, length_max, &mut bytes).map(|()| bytes)
+}
+
+/// As [`read_bytes`], but replaces the contents of a buffer.
+pub(crate) fn read_bytes_into(
+    input: &mut (impl Read + ?Sized),
+    length_max: usize,
+    bytes: &mut Vec<u8>,
+) -> io::Result<()> {
     let length = u32::from_le_bytes(read_array(input)?) as usize;
     if length > length_max {
         return Err(corrupt(format!("field of {length} bytes exceeds the limit of {length_max}")));
     }
-    let mut bytes = Vec::new();
+    bytes.truncate(length);
+    input.read_exact(bytes)?;
     while bytes.len() < length {
         // The buffer becomes the stored value, so it must end without spare capacity.
         let start = bytes.len();
@@ -31,7 +42,7 @@ pub(crate) fn read_bytes(
         bytes.resize(start + more, 0);
         input.read_exact(&mut bytes[start..])?;
     }
-    Ok(bytes)
+    Ok(())
 }
 
 pub(crate) fn read_u64(input: &mut (impl Read + ?Sized)) -> io::Result<u64> {

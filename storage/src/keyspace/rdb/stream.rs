@@ -21,10 +21,10 @@ use std::io;
 use super::encoding::{put_length, put_string};
 use super::listpack::Builder;
 use crate::keyspace::values::content::Content;
-use crate::keyspace::values::sequence::{Piece, Ranges};
 use crate::keyspace::values::stream::Stream;
+use crate::keyspace::values::stream::entries::Entry;
 use crate::keyspace::values::stream::group::{Delivery, Group};
-use crate::keyspace::values::stream::id::{ID_BYTES, Id};
+use crate::keyspace::values::stream::id::Id;
 use crate::keyspace::values::stream::producers::Producers;
 
 /// The type of Redis 7.0. It omits idempotent producers, and gives released entries to the consumer
@@ -65,11 +65,11 @@ pub(super) fn write(
     flush: &mut Flush<'_>,
 ) -> io::Result<()> {
     put_length(output, count_nodes(stream));
-    let mut pieces = stream.iter(0..stream.len()).peekable();
-    while pieces.peek().is_some() {
+    let mut entries = stream.iter(0..stream.len()).peekable();
+    while entries.peek().is_some() {
         let mut node = StreamNode::default();
-        while let Some(piece) = pieces.next_if(|_| !node.fill.is_full()) {
-            node.push(&piece);
+        while let Some(entry) = entries.next_if(|_| !node.fill.is_full()) {
+            node.push(&entry);
         }
         node.put(output);
         flush(output)?;
@@ -110,12 +110,12 @@ fn put_producers(output: &mut Vec<u8>, producers: &Producers) {
 
 fn count_nodes(stream: &Stream) -> u64 {
     let (mut nodes, mut fill) = (0, Fill::default());
-    for piece in stream.iter(0..stream.len()) {
+    for entry in stream.iter(0..stream.len()) {
         if fill.is_full() {
             fill = Fill::default();
         }
         nodes += u64::from(fill.count == 0);
-        fill.add(&piece);
+        fill.add(&entry);
     }
     nodes
 }
@@ -132,9 +132,9 @@ impl Fill {
         self.count >= NODE_ENTRIES || self.bytes >= NODE_BYTES
     }
 
-    fn add(&mut self, piece: &Piece<'_>) {
+    fn add(&mut self, entry: &Entry<'_>) {
         self.count += 1;
-        self.bytes += piece.as_bytes().len();
+        self.bytes += entry.canonical_bytes();
     }
 }
 
@@ -149,15 +149,14 @@ struct StreamNode<'a> {
 }
 
 impl<'a> StreamNode<'a> {
-    fn push(&mut self, piece: &Piece<'a>) {
-        let entry = piece.as_bytes();
-        let texts: Vec<&[u8]> = Ranges::from(entry, ID_BYTES).map(|part| &entry[part]).collect();
+    fn push(&mut self, entry: &Entry<'a>) {
+        let texts: Vec<&[u8]> = entry.texts().collect();
         if self.entries.is_empty() {
-            self.id = Id::of(entry);
+            self.id = entry.id();
             self.names = texts.iter().step_by(2).copied().collect();
         }
-        self.fill.add(piece);
-        self.entries.push((Id::of(entry), texts));
+        self.fill.add(entry);
+        self.entries.push((entry.id(), texts));
     }
 
     fn put(&self, output: &mut Vec<u8>) {

@@ -20,7 +20,7 @@ use crate::keyspace::primitives::reply::{Reply, WRONG_TYPE};
 /// limit; otherwise a 40-byte SETRANGE could allocate this much on every node.
 pub(crate) const VALUE_BYTES_MAX: usize = 512 << 20;
 
-const TAG_STRING: u8 = 1;
+pub(crate) const TAG_STRING: u8 = 1;
 
 /// A borrowed value of any type.
 #[derive(Clone, Copy, Debug)]

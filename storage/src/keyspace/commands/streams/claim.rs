@@ -7,12 +7,13 @@ use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::number::parse_i64;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::spec::args::{Args, at, from, upper};
-use crate::keyspace::values::sequence::{Piece, Sharer};
+use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::stream::Stream;
+use crate::keyspace::values::stream::entries::Entry;
 use crate::keyspace::values::stream::group::{Delivery, Group};
 use crate::keyspace::values::stream::history::History;
 use crate::keyspace::values::stream::id::{self, Id};
-use crate::keyspace::values::stream::search::{self, entry};
+use crate::keyspace::values::stream::search;
 
 /// The default COUNT of XAUTOCLAIM, and the entries that it examines per claimed entry.
 const COUNT: i64 = 100;
@@ -116,9 +117,9 @@ pub(super) fn xclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
             group.see_consumer(consumer, now);
         }
         for id in ids {
-            let piece = entry(entries, id);
+            let entry = entries.find(id);
             // A rewritten AOF also lists the pending IDs whose entry is deleted.
-            if piece.is_none() && (group.acknowledge(id) || !is_replay) {
+            if entry.is_none() && (group.acknowledge(id) || !is_replay) {
                 continue;
             }
             let delivery = match group.delivery(id) {
@@ -134,7 +135,7 @@ pub(super) fn xclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, 
             };
             let consumer = group.touch_consumer(consumer, now);
             group.deliver(Delivery { id, consumer, time, count });
-            claimed.extend(piece.map(|piece| claim(&piece, options.is_just_id, &mut sharer)));
+            claimed.extend(entry.map(|entry| claim(&entry, options.is_just_id, &mut sharer)));
         }
         Reply::Array(claimed)
     })
@@ -168,8 +169,8 @@ pub(super) fn exact_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let (stream, ids) = claimed(reader, args)?;
     let (budget, mut sum) = (reader.cluster.working_memory(), 0usize);
     for id in ids.iter().filter_map(|text| id::parse(text, 0).ok()) {
-        let piece = stream.iter(stream.places(id, id)).next();
-        sum = sum.saturating_add(piece.map_or(0, |piece| common::cost(&piece)));
+        let entry = stream.iter(stream.places(id, id)).next();
+        sum = sum.saturating_add(entry.map_or(0, |entry| common::cost(&entry)));
         if sum > budget {
             break;
         }
@@ -178,8 +179,8 @@ pub(super) fn exact_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
 }
 
 /// Returns the reply for a claimed entry.
-fn claim(piece: &Piece<'_>, is_just_id: bool, sharer: &mut Sharer) -> Reply {
-    if is_just_id { Id::of(piece.as_bytes()).reply() } else { entry_reply(piece, sharer) }
+fn claim(entry: &Entry<'_>, is_just_id: bool, sharer: &mut Sharer) -> Reply {
+    if is_just_id { entry.id().reply() } else { entry_reply(entry, sharer) }
 }
 
 /// The arguments of XAUTOCLAIM.
@@ -243,7 +244,7 @@ pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
         while attempts > 0 && left > 0 && spent <= budget {
             let Some(delivery) = group.delivery_at(place) else { break };
             attempts -= 1;
-            let Some(piece) = entry(entries, delivery.id) else {
+            let Some(entry) = entries.find(delivery.id) else {
                 group.acknowledge(delivery.id);
                 deleted.push(delivery.id.reply());
                 spent += 2 * PART;
@@ -258,8 +259,8 @@ pub(super) fn xautoclaim(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Rep
                 if sweep.is_just_id { delivery.count } else { count_again(delivery.count, level) };
             let consumer = group.touch_consumer(consumer, now);
             group.deliver(Delivery { consumer, time: now, count, ..delivery });
-            claimed.push(claim(&piece, sweep.is_just_id, &mut sharer));
-            spent += common::cost(&piece);
+            claimed.push(claim(&entry, sweep.is_just_id, &mut sharer));
+            spent += common::cost(&entry);
             left -= 1;
         }
         let next = group.delivery_at(place).map_or(Id::MIN, |delivery| delivery.id);

@@ -11,9 +11,10 @@ use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::reply::{Reply, until_nul};
 use crate::keyspace::spec::args::upper;
 use crate::keyspace::values::content::Content;
-use crate::keyspace::values::sequence::{Piece, Ranges, Sharer};
+use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::stream::Stream;
-use crate::keyspace::values::stream::id::{self, ID_BYTES, Id};
+use crate::keyspace::values::stream::entries::Entry;
+use crate::keyspace::values::stream::id::{self, Id};
 use crate::keyspace::values::stream::trim::References;
 
 /// Returns whether streams behave as in Redis 8.4, and not as in 7.0.
@@ -98,16 +99,14 @@ pub(super) fn ids(args: &[&[u8]]) -> Result<Vec<Id>, Reply> {
 }
 
 /// Returns the reply for an entry: its ID, then its fields and values.
-pub(super) fn entry_reply(piece: &Piece<'_>, sharer: &mut Sharer) -> Reply {
-    let entry = piece.as_bytes();
-    let texts = Ranges::from(entry, ID_BYTES).map(|part| Reply::Bulk(sharer.share(piece, part)));
-    let texts = texts.collect();
-    Reply::Array(vec![Id::of(entry).reply(), Reply::Array(texts)])
+pub(super) fn entry_reply(entry: &Entry<'_>, sharer: &mut Sharer) -> Reply {
+    let texts = entry.share_texts(sharer).map(Reply::Bulk).collect();
+    Reply::Array(vec![entry.id().reply(), Reply::Array(texts)])
 }
 
 /// Returns the working memory that delivering an entry takes: its reply and its pending record.
-pub(super) fn cost(piece: &Piece<'_>) -> usize {
-    (6 + Ranges::from(piece.as_bytes(), ID_BYTES).count()) * PART
+pub(super) fn cost(entry: &Entry<'_>) -> usize {
+    (6 + entry.texts().count()) * PART
 }
 
 /// Estimates that for `count` entries, from a sample that starts at `start`.
@@ -115,7 +114,7 @@ pub(super) fn cost_from(stream: &Stream, start: Id, count: usize) -> usize {
     let places = stream.places(start, Id::MAX);
     let count = count.min(places.len());
     let sample = count.min(8);
-    let sum: usize = stream.iter(places).take(sample).map(|piece| cost(&piece)).sum();
+    let sum: usize = stream.iter(places).take(sample).map(|entry| cost(&entry)).sum();
     sum / sample.max(1) * count
 }
 
@@ -132,8 +131,8 @@ pub(super) fn check_entries<'a>(
         return Ok(());
     }
     let mut entries = ranges.flat_map(|(stream, places)| stream.iter(places));
-    let add = |sum: usize, piece: Piece<'_>| {
-        let sum = sum + cost(&piece);
+    let add = |sum: usize, entry: Entry<'_>| {
+        let sum = sum + cost(&entry);
         reader.check_memory(sum).map(|()| sum)
     };
     entries.try_fold(0, add).map(drop)

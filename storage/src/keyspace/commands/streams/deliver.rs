@@ -8,12 +8,13 @@ use crate::keyspace::db::scratch::PART;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
-use crate::keyspace::values::sequence::{Piece, Sequence, Sharer};
+use crate::keyspace::values::sequence::Sharer;
 use crate::keyspace::values::stream::Stream;
+use crate::keyspace::values::stream::entries::{Entries, Entry};
 use crate::keyspace::values::stream::group::{Delivery, Group};
 use crate::keyspace::values::stream::history::History;
 use crate::keyspace::values::stream::id::{self, Id};
-use crate::keyspace::values::stream::search::{entry, places};
+use crate::keyspace::values::stream::search::places;
 
 /// The entries that a consumer asks for.
 #[derive(Clone, Copy)]
@@ -131,12 +132,12 @@ struct StreamReply {
 
 impl StreamReply {
     /// Adds an entry. `claim` is its idle time and delivery count, which a read with CLAIM shows.
-    fn push(&mut self, piece: &Piece<'_>, claim: Option<[i64; 2]>) {
-        let mut reply = entry_reply(piece, &mut self.sharer);
+    fn push(&mut self, entry: &Entry<'_>, claim: Option<[i64; 2]>) {
+        let mut reply = entry_reply(entry, &mut self.sharer);
         if let (Reply::Array(parts), Some(claim)) = (&mut reply, claim) {
             parts.extend(claim.map(Reply::Integer));
         }
-        self.spent += cost(piece);
+        self.spent += cost(entry);
         self.all.push(reply);
     }
 }
@@ -144,7 +145,7 @@ impl StreamReply {
 /// A consumer's read of one stream.
 struct Reading<'a> {
     group: &'a mut Group,
-    entries: &'a Sequence,
+    entries: &'a Entries,
     history: History,
     call: &'a ReadArgs<'a, 'a>,
     consumer: &'a [u8],
@@ -163,10 +164,10 @@ impl Reading<'_> {
         let Some(min_idle_ms) = self.call.min_idle_ms else { return };
         let (now, last_id) = (self.now, self.history.last);
         for delivery in self.group.idle(self.entries, last_id, now, min_idle_ms, self.call.count) {
-            let Some(piece) = entry(self.entries, delivery.id).filter(|_| !self.is_full()) else {
+            let Some(entry) = self.entries.find(delivery.id).filter(|_| !self.is_full()) else {
                 break;
             };
-            self.reply.push(&piece, Some([delivery.idle(now), delivery.count]));
+            self.reply.push(&entry, Some([delivery.idle(now), delivery.count]));
             let consumer = self.group.touch_consumer(self.consumer, now);
             let count = count_again(delivery.count, self.level);
             self.group.deliver(Delivery { consumer, time: now, count, ..delivery });
@@ -176,7 +177,7 @@ impl Reading<'_> {
     /// Delivers entries that are new to the group.
     fn deliver_new(&mut self) {
         let Some(next) = self.group.last_id.next() else { return };
-        let (places, now) = (places(self.entries, next, Id::MAX), self.now);
+        let (places, now) = (self.entries.places(next, Id::MAX), self.now);
         if places.is_empty() || self.is_full() {
             return;
         }
@@ -185,16 +186,16 @@ impl Reading<'_> {
         } else {
             self.group.touch_consumer(self.consumer, now)
         };
-        for piece in self.entries.iter_from(places.start) {
+        for entry in self.entries.iter_from(places.start) {
             if self.is_full() {
                 break;
             }
-            let id = Id::of(piece.as_bytes());
+            let id = entry.id();
             self.group.advance(id, &self.history);
             if !self.call.is_acknowledged {
                 self.group.deliver(Delivery { id, consumer, time: now, count: 1 });
             }
-            self.reply.push(&piece, self.call.min_idle_ms.map(|_| [0, 0]));
+            self.reply.push(&entry, self.call.min_idle_ms.map(|_| [0, 0]));
         }
     }
 
@@ -210,7 +211,7 @@ impl Reading<'_> {
                 break;
             }
             let id = Id::of(pending.as_bytes());
-            let Some(piece) = entry(self.entries, id) else {
+            let Some(entry) = self.entries.find(id) else {
                 self.reply.spent += 4 * PART;
                 self.reply.all.push(Reply::Array(vec![id.reply(), Reply::NullArray]));
                 continue;
@@ -219,7 +220,7 @@ impl Reading<'_> {
                 let count = count_again(delivery.count, self.level);
                 self.group.deliver(Delivery { time: self.now, count, ..delivery });
             }
-            self.reply.push(&piece, None);
+            self.reply.push(&entry, None);
         }
     }
 }

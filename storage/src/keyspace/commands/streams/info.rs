@@ -171,8 +171,8 @@ fn head(reader: &Reader<'_>, stream: &Stream) -> Vec<(&'static str, Reply)> {
 
 fn outline(reader: &Reader<'_>, stream: &Stream) -> Reply {
     let (all, mut sharer) = (stream.places(Id::MIN, Id::MAX), Sharer::default());
-    let first = stream.iter(all.clone()).next().map(|piece| entry_reply(&piece, &mut sharer));
-    let last = stream.iter_back(all).next().map(|piece| entry_reply(&piece, &mut sharer));
+    let first = stream.iter(all.clone()).next().map(|entry| entry_reply(&entry, &mut sharer));
+    let last = stream.iter_back(all).next().map(|entry| entry_reply(&entry, &mut sharer));
     map(head(reader, stream).into_iter().chain([
         ("groups", number::reply(stream.groups().len())),
         ("first-entry", first.unwrap_or(Reply::Null)),
@@ -183,7 +183,7 @@ fn outline(reader: &Reader<'_>, stream: &Stream) -> Reply {
 fn in_full(reader: &Reader<'_>, stream: &Stream, history: &History, count: usize) -> Reply {
     let (all, mut sharer) = (stream.places(Id::MIN, Id::MAX), Sharer::default());
     let entries =
-        stream.iter(all).take(count).map(|piece| entry_reply(&piece, &mut sharer)).collect();
+        stream.iter(all).take(count).map(|entry| entry_reply(&entry, &mut sharer)).collect();
     let groups = stream.groups().iter().map(|(name, group)| {
         let mut fields = vec![
             ("name", Reply::Bulk(name.clone())),

@@ -228,9 +228,9 @@ fn range(reader: &Reader<'_>, args: &Args<'_>, is_reverse: bool) -> Result<Reply
     let first = if is_reverse { places.end - count } else { places.start };
     common::check_entries(reader, [(stream, first..first + count)].into_iter())?;
     Ok(Reply::Array(if is_reverse {
-        stream.iter_back(places).take(most).map(|piece| entry_reply(&piece, &mut sharer)).collect()
+        stream.iter_back(places).take(most).map(|entry| entry_reply(&entry, &mut sharer)).collect()
     } else {
-        stream.iter(places).take(most).map(|piece| entry_reply(&piece, &mut sharer)).collect()
+        stream.iter(places).take(most).map(|entry| entry_reply(&entry, &mut sharer)).collect()
     }))
 }
 

@@ -238,7 +238,7 @@ pub(super) fn xread(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply
         if !places.is_empty() {
             let mut sharer = Sharer::default();
             let entries = stream.iter(places).take(call.count);
-            let entries = entries.map(|piece| entry_reply(&piece, &mut sharer)).collect();
+            let entries = entries.map(|entry| entry_reply(&entry, &mut sharer)).collect();
             found.push((Reply::bulk(key), Reply::Array(entries)));
         }
     }

@@ -7,7 +7,6 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::{Args, at, from, upper};
 use crate::keyspace::values::stream::Stream;
 use crate::keyspace::values::stream::id::Id;
-use crate::keyspace::values::stream::search::place;
 
 /// The change to a released entry's delivery count.
 #[derive(Clone, Copy)]
@@ -93,7 +92,7 @@ pub(super) fn xnack(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, R
             let before = match group.delivery(id) {
                 Some(delivery) => delivery.count,
                 // A rewritten AOF also lists the pending IDs whose entry is deleted.
-                None if call.is_forced && (is_replay || place(entries, id).is_ok()) => 0,
+                None if call.is_forced && (is_replay || entries.place(id).is_ok()) => 0,
                 None => continue,
             };
             group.release(id, call.count.after(before));

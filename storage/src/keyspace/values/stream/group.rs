@@ -25,6 +25,7 @@ use std::io::{self, Read, Write};
 
 use bytes::Bytes;
 
+use super::entries::Entries;
 use super::history::History;
 use super::id::{ID_BYTES, Id};
 use super::idle::IdleIndex;
@@ -303,7 +304,7 @@ impl Group {
     /// `entries`, the longest idle first. `last_id` is that of the stream.
     pub(crate) fn idle(
         &mut self,
-        entries: &Sequence,
+        entries: &Entries,
         last_id: Id,
         now: u64,
         min_idle_ms: u64,
@@ -318,7 +319,7 @@ impl Group {
         for (_, id) in index.until(latest) {
             if found.len() == count {
                 break;
-            } else if place(entries, id).is_ok() {
+            } else if entries.place(id).is_ok() {
                 found.push(id);
             } else if id <= last_id {
                 // Only XSETID lets such an ID be added again, and it drops the index.
@@ -332,7 +333,7 @@ impl Group {
 
     /// Estimates the extra work of [`Self::idle`] for entries delivered by the time `latest`:
     /// building the idle index, or dropping deleted entries from it.
-    pub(super) fn idle_work(&self, entries: &Sequence, latest: u64, count: usize) -> usize {
+    pub(super) fn idle_work(&self, entries: &Entries, latest: u64, count: usize) -> usize {
         const PER_RECORD: usize = 4;
         const FEW: usize = 256;
         let all = self.pending.len() * PER_RECORD;
@@ -343,7 +344,7 @@ impl Group {
                 break;
             } else if deleted == FEW || found == 8 * FEW {
                 return all;
-            } else if place(entries, id).is_ok() {
+            } else if entries.place(id).is_ok() {
                 found += 1;
             } else {
                 deleted += 1;

@@ -9,11 +9,14 @@
 //!          | producers?                           see `producers`
 //! ```
 //!
+//! This is the canonical form of an entry. In memory, [`entries`] has a denser one.
+//!
 //! The highest bit of the number of groups says whether producers follow.
 //!
 //! No entry's ID exceeds the last ID, which survives the deletion of its entry. An empty stream
 //! keeps its key, to preserve the last ID and the groups.
 
+pub(crate) mod entries;
 pub(crate) mod group;
 pub(crate) mod history;
 pub(crate) mod id;
@@ -33,18 +36,16 @@ use triomphe::Arc;
 
 use super::content::Content;
 use super::cow_map::CowMap;
-use super::sequence::{Piece, Sequence};
 use crate::keyspace::primitives::encoding::{
     corrupt, read_array, read_bytes, read_u64, write_bytes,
 };
-use crate::keyspace::primitives::varint;
 use crate::keyspace::values::relocation::{self, Relocation};
+use entries::{Entries, Entry};
 use group::Group;
 use history::History;
-use id::{ID_BYTES, Id};
+use id::Id;
 use nodes::NodeSize;
 use producers::Producers;
-use search::{place, places};
 use trim::{References, Retain, Trim};
 
 /// Set in the number of groups of a snapshot if the state of producers follows.
@@ -53,7 +54,7 @@ const HAS_PRODUCERS: u64 = 1 << 63;
 /// A stream value: its entries and consumer groups.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Stream {
-    entries: Sequence,
+    entries: Entries,
     /// The greatest ID ever added, or the one that XSETID has set.
     pub(crate) last_id: Id,
     /// The greatest ID that was deleted explicitly, or the one that XSETID has set.
@@ -61,17 +62,18 @@ pub(crate) struct Stream {
     /// The number of entries ever added.
     pub(crate) entries_added: u64,
     groups: Arc<Groups>,
-    producers: Option<Arc<Producers>>,
 }
 
+/// The consumer groups, and other state that few streams have. As fields of [`Stream`], they would
+/// enlarge the values of all collection types.
 #[derive(Clone, Debug, Default)]
 struct Groups {
     by_name: CowMap<Bytes, Group>,
     /// The counted bytes of all groups and their names.
     footprint: usize,
     /// A cache, so that each XADD with `~` measures only one more entry. Every removal resets it.
-    /// As a field of [`Stream`], it would enlarge the values of all collection types.
     first_node: NodeSize,
+    producers: Option<Arc<Producers>>,
 }
 
 /// Mutable access to a group. Its footprint is added back to the stream's on drop.
@@ -115,34 +117,27 @@ impl Stream {
 
     /// Returns the ID of the first entry, or the smallest one.
     pub(crate) fn first_id(&self) -> Id {
-        self.entries.get(0).map_or(Id::MIN, |piece| Id::of(piece.as_bytes()))
+        self.entries.get(0).map_or(Id::MIN, |entry| entry.id())
     }
 
     /// Returns the ID of the last entry, which may be smaller than the last ID.
     pub(crate) fn top_id(&self) -> Option<Id> {
         let last = self.entries.len().checked_sub(1)?;
-        self.entries.get(last).map(|piece| Id::of(piece.as_bytes()))
+        self.entries.get(last).map(|entry| entry.id())
     }
 
     /// Appends an entry. Its ID must exceed all existing ones.
     pub(crate) fn append(&mut self, id: Id, fields: &[&[u8]]) {
-        let bytes: usize = fields.iter().map(|text| text.len() + varint::len(text.len())).sum();
-        let mut entry = Vec::with_capacity(ID_BYTES + bytes);
-        entry.extend_from_slice(&id.to_bytes());
-        for text in fields {
-            varint::put(&mut entry, text.len());
-            entry.extend_from_slice(text);
-        }
-        self.entries.push(&entry);
+        self.entries.push(id, fields);
         self.last_id = id;
         self.entries_added = self.entries_added.saturating_add(1);
     }
 
     /// Removes an entry, and returns whether it was there.
     pub(crate) fn remove(&mut self, id: Id) -> bool {
-        let place = place(&self.entries, id);
+        let place = self.entries.place(id);
         if let Ok(place) = place {
-            self.entries.remove(place);
+            self.entries.remove_range(place..place + 1);
             self.set_first_node(NodeSize::default());
             self.max_deleted_id = self.max_deleted_id.max(id);
         }
@@ -151,7 +146,7 @@ impl Stream {
 
     /// Removes entries from the beginning, and returns how many.
     pub(crate) fn trim(&mut self, trim: &Trim) -> usize {
-        let before = |id| place(&self.entries, id).unwrap_or_else(|place| place);
+        let before = |id| self.entries.place(id).unwrap_or_else(|place| place);
         let (len, mut first_node) = (self.entries.len(), self.groups.first_node);
         let boundary = |end| nodes::last_boundary(&self.entries, end, &mut first_node);
         let count = match trim.limits_node_bytes {
@@ -227,25 +222,25 @@ impl Stream {
     }
 
     pub(crate) fn contains(&self, id: Id) -> bool {
-        place(&self.entries, id).is_ok()
+        self.entries.place(id).is_ok()
     }
 
     fn ids(&self) -> impl Iterator<Item = Id> {
-        self.entries.iter().map(|piece| Id::of(piece.as_bytes()))
+        self.entries.iter_from(0).map(|entry| entry.id())
     }
 
     /// Returns the positions of the entries in an ID range.
     pub(crate) fn places(&self, start: Id, end: Id) -> Range<usize> {
-        places(&self.entries, start, end)
+        self.entries.places(start, end)
     }
 
     /// Returns entries in order.
-    pub(crate) fn iter(&self, places: Range<usize>) -> impl Iterator<Item = Piece<'_>> {
+    pub(crate) fn iter(&self, places: Range<usize>) -> impl Iterator<Item = Entry<'_>> {
         self.entries.iter_from(places.start).take(places.len())
     }
 
     /// Returns entries, the last one first.
-    pub(crate) fn iter_back(&self, places: Range<usize>) -> impl Iterator<Item = Piece<'_>> {
+    pub(crate) fn iter_back(&self, places: Range<usize>) -> impl Iterator<Item = Entry<'_>> {
         self.entries.iter_back_from(places.end).take(places.len())
     }
 
@@ -284,7 +279,7 @@ impl Stream {
     }
 
     /// Returns a group for modification, and the stream's entries.
-    pub(crate) fn group_mut(&mut self, name: &[u8]) -> Option<(GroupMut<'_>, &Sequence)> {
+    pub(crate) fn group_mut(&mut self, name: &[u8]) -> Option<(GroupMut<'_>, &Entries)> {
         let groups = Arc::make_mut(&mut self.groups);
         let group = groups.by_name.get_mut(name)?;
         groups.footprint -= group.footprint();
@@ -293,11 +288,11 @@ impl Stream {
 
     /// Returns the state of idempotent producers, unless it is the default.
     pub(crate) fn producers(&self) -> Option<&Producers> {
-        self.producers.as_deref().filter(|producers| !producers.is_unused())
+        self.groups.producers.as_deref().filter(|producers| !producers.is_unused())
     }
 
     pub(crate) fn producers_mut(&mut self) -> &mut Producers {
-        Arc::make_mut(self.producers.get_or_insert_default())
+        Arc::make_mut(Arc::make_mut(&mut self.groups).producers.get_or_insert_default())
     }
 
     /// Removes some of the producers' expired receipts.
@@ -309,7 +304,8 @@ impl Stream {
 
     /// Moves its allocations; see [`Relocation`].
     pub(crate) fn relocate(&mut self, relocation: &mut Relocation) {
-        if let Some(producers) = self.producers.as_mut().and_then(Arc::get_mut) {
+        let producers = Arc::get_mut(&mut self.groups).and_then(|it| it.producers.as_mut());
+        if let Some(producers) = producers.and_then(Arc::get_mut) {
             producers.relocate(relocation);
         }
         self.entries.relocate(relocation);
@@ -318,19 +314,6 @@ impl Stream {
             groups.by_name.unshared_values_mut().for_each(|group| group.relocate(relocation));
         }
     }
-}
-
-/// Returns whether bytes are an entry: an ID, and at least one field with its value.
-fn is_entry(entry: &[u8]) -> bool {
-    let Some(mut rest) = entry.get(ID_BYTES..) else { return false };
-    let mut texts = 0usize;
-    while !rest.is_empty() {
-        let Ok((length, behind)) = varint::take(rest) else { return false };
-        let Some(behind) = behind.get(length..) else { return false };
-        rest = behind;
-        texts += 1;
-    }
-    texts > 0 && texts.is_multiple_of(2)
 }
 
 impl Content for Stream {
@@ -379,19 +362,8 @@ impl Stream {
         let last_id = Id::from_bytes(read_array(input)?);
         let max_deleted_id = Id::from_bytes(read_array(input)?);
         let entries_added = read_u64(input)?;
-        let mut entries = Sequence::default();
-        let mut top = Id::MIN;
-        Sequence::read_from(input, |entry| {
-            if !is_entry(entry) {
-                return Err(corrupt("stream entry is malformed"));
-            }
-            if Id::of(entry) <= top {
-                return Err(corrupt("stream entries are out of order"));
-            }
-            top = Id::of(entry);
-            entries.push(entry);
-            Ok(())
-        })?;
+        let entries = Entries::read_from(input)?;
+        let top = entries.iter_back_from(entries.len()).next().map_or(Id::MIN, |it| it.id());
         if top > last_id || entries_added < entries.len() as u64 {
             return Err(corrupt("stream entries exceed its last ID or entries-added count"));
         }
@@ -406,7 +378,7 @@ impl Stream {
             stream.add_group(&name, Group::read_from(input)?);
         }
         if groups & HAS_PRODUCERS != 0 {
-            stream.producers = Some(Arc::new(Producers::read_from(input)?));
+            *stream.producers_mut() = Producers::read_from(input)?;
         }
         Ok(stream)
     }

@@ -6,10 +6,9 @@
 //! computes the listpack sizes, starting at the first remaining entry. The result depends only on
 //! the entries, and is therefore the same after a snapshot is loaded.
 
-use super::id::{ID_BYTES, Id};
+use super::entries::{Entries, Entry};
 use super::trim::NODE_ENTRIES;
 use crate::keyspace::primitives::number::parse_i64;
-use crate::keyspace::values::sequence::{Ranges, Sequence};
 
 /// Redis' `stream-node-max-bytes`.
 const NODE_BYTES: usize = 4096;
@@ -27,44 +26,43 @@ pub(super) struct NodeSize {
 
 /// Returns the last node boundary at or before the position `end`. `node` is the measured part of
 /// the first node, and becomes that of the node at the boundary.
-pub(super) fn last_boundary(entries: &Sequence, end: usize, node: &mut NodeSize) -> usize {
+pub(super) fn last_boundary(entries: &Entries, end: usize, node: &mut NodeSize) -> usize {
     let mut start = end.saturating_sub(MEASURED_MAX) / NODE_ENTRIES * NODE_ENTRIES;
     if start > 0 {
         *node = NodeSize::default();
     }
-    let Some(mut first) = entries.get(start).map(|piece| piece.as_bytes()) else { return start };
+    let Some(mut first) = entries.get(start) else { return start };
     let next = start + node.entries;
-    for (place, piece) in (next..=end).zip(entries.iter_from(next)) {
-        let entry = piece.as_bytes();
-        if !node.has_space_for(entry) {
-            (start, first, *node) = (place, entry, NodeSize::default());
+    for (place, entry) in (next..=end).zip(entries.iter_from(next)) {
+        if !node.has_space_for(&entry) {
+            (start, first, *node) = (place, entry.clone(), NodeSize::default());
         }
-        node.add(entry, first);
+        node.add(&entry, &first);
     }
     start
 }
 
 impl NodeSize {
-    fn has_space_for(self, entry: &[u8]) -> bool {
-        let bytes = self.bytes + texts(entry).map(<[u8]>::len).sum::<usize>();
+    fn has_space_for(self, entry: &Entry<'_>) -> bool {
+        let bytes = self.bytes + entry.texts().map(<[u8]>::len).sum::<usize>();
         self.entries == 0 || self.entries < NODE_ENTRIES && bytes < NODE_BYTES
     }
 
     /// Adds an entry. Redis stores its ID as a difference to the node's `first` entry, and omits
     /// its field names if they are the same as in that entry.
-    fn add(&mut self, entry: &[u8], first: &[u8]) {
+    fn add<'a>(&mut self, entry: &Entry<'a>, first: &Entry<'a>) {
         const FLAGS_BYTES: usize = 2;
-        let names = |entry| texts(entry).step_by(2);
+        let names = |entry: &Entry<'a>| entry.texts().step_by(2);
         let fields = names(entry).count() as i64;
         let name_bytes = || integer_bytes(fields) + names(entry).map(text_bytes).sum::<usize>();
         if self.entries == 0 {
             self.bytes = EMPTY_NODE_BYTES + name_bytes();
         }
-        let (id, base) = (Id::of(entry), Id::of(first));
+        let (id, base) = (entry.id(), first.id());
         self.bytes += FLAGS_BYTES
             + integer_bytes(id.ms.wrapping_sub(base.ms).cast_signed())
             + integer_bytes(id.sequence.wrapping_sub(base.sequence).cast_signed())
-            + texts(entry).skip(1).step_by(2).map(text_bytes).sum::<usize>();
+            + entry.texts().skip(1).step_by(2).map(text_bytes).sum::<usize>();
         // An entry ends with the number of its listpack elements.
         self.bytes += match names(entry).eq(names(first)) {
             true => integer_bytes(fields + 3),
@@ -72,11 +70,6 @@ impl NodeSize {
         };
         self.entries += 1;
     }
-}
-
-/// Returns the field names and values of an entry, in turn.
-fn texts(entry: &[u8]) -> impl Iterator<Item = &[u8]> {
-    Ranges::from(entry, ID_BYTES).map(|part| &entry[part])
 }
 
 /// Returns the size of a listpack element. It is exact for texts that do not fill a node alone.

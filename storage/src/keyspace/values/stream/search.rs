@@ -5,7 +5,7 @@ use std::ops::Range;
 use super::id::{ID_BYTES, Id};
 use crate::keyspace::values::sequence::{Piece, Sequence};
 
-pub(crate) fn entry(entries: &Sequence, id: Id) -> Option<Piece<'_>> {
+pub(super) fn entry(entries: &Sequence, id: Id) -> Option<Piece<'_>> {
     entries.get(place(entries, id).ok()?)
 }
 
@@ -17,7 +17,12 @@ pub(crate) fn place(entries: &Sequence, id: Id) -> Result<usize, usize> {
 
 /// Returns the positions in an ID range, which is empty if the IDs are reversed.
 pub(crate) fn places(entries: &Sequence, start: Id, end: Id) -> Range<usize> {
-    let start = place(entries, start).unwrap_or_else(|place| place);
-    let end = place(entries, end).map_or_else(|place| place, |place| place + 1);
+    between(place(entries, start), place(entries, end))
+}
+
+/// Returns the positions in an ID range, given the results of a search for both of its ends.
+pub(super) fn between(start: Result<usize, usize>, end: Result<usize, usize>) -> Range<usize> {
+    let start = start.unwrap_or_else(|place| place);
+    let end = end.map_or_else(|place| place, |place| place + 1);
     start..end.max(start)
 }
