@@ -12,6 +12,7 @@ use bytes::{Bytes, BytesMut};
 use super::record::{Content, Exclusive, Form, Record, SHORT_BYTES_MAX};
 use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::values::collection::{Collection, Kind};
+use crate::keyspace::values::content::Content as _;
 use crate::keyspace::values::footprint;
 use crate::keyspace::values::long_str::LongStr;
 use crate::keyspace::values::patched_str::PatchedStr;
@@ -100,6 +101,16 @@ impl Item {
         let content = collection.content();
         let is_large = content.len() >= LARGE_ENTRIES || content.footprint() >= LARGE_BYTES;
         is_large.then(|| collection.clone())
+    }
+
+    /// Returns a copy with [less to hold](crate::keyspace::values::zset::Zset::for_encoding) while
+    /// it is encoded, if the value is a large sorted set.
+    pub(super) fn for_encoding(&self) -> Option<Self> {
+        let Owned::Collection(Collection::Zset(zset)) = self.record.boxed()? else { return None };
+        let light = (zset.len() >= LARGE_ENTRIES).then(|| Collection::Zset(zset.for_encoding()))?;
+        let value = Value::Collection(&light);
+        let (version, deadline) = (self.version(), self.stored_deadline());
+        Some(Self::new(self.position, self.key(), Written { value, version, deadline }))
     }
 
     /// Returns the bytes that count toward the memory limit.

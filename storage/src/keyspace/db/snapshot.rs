@@ -17,18 +17,23 @@
 
 use std::io::{self, BufWriter, Read, Write};
 
+use bytes::Bytes;
+use triomphe::Arc;
+
 use super::cluster_state::ClusterState;
 use super::database::Database;
 use super::item::{Item, Written};
+use super::record::SHORT_BYTES_MAX;
 use super::tables::Tables;
+use super::trie::Store;
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::deadline::Deadline;
 use crate::keyspace::primitives::digest::digest_of;
 use crate::keyspace::primitives::encoding::{
-    corrupt, invalid, read_array, read_bytes, read_u64, write_bytes,
+    corrupt, invalid, read_array, read_bytes, read_bytes_into, read_u64, write_bytes,
 };
 use crate::keyspace::primitives::hash;
-use crate::keyspace::values::value::Owned;
+use crate::keyspace::values::value::{Owned, TAG_STRING, VALUE_BYTES_MAX};
 use crate::types::{INDEX_LIMIT, Index};
 
 const VERSION: u8 = 1;
@@ -109,7 +114,7 @@ pub(crate) fn write_to(snapshot: Snapshot, output: &mut impl Write) -> io::Resul
     let count = snapshot.tables.keys() as u64;
     for (db, store) in snapshot.tables.into_stores() {
         output.write_all(&selector(db))?;
-        for items in store {
+        for items in leaves(store) {
             for item in &*items {
                 write_head(item.key(), &fields(item), &mut output)?;
                 item.value().write_to(&mut output)?;
@@ -119,6 +124,19 @@ pub(crate) fn write_to(snapshot: Snapshot, output: &mut impl Write) -> io::Resul
     output.write_all(&[END])?;
     output.write_all(&count.to_le_bytes())?;
     output.flush()
+}
+
+/// Returns the leaves of a store in order, and releases the parts that the encoding does not need.
+///
+/// A few thousand writes touch every leaf of a sorted set's index by member. If the index stayed
+/// shared while its set is encoded, they would copy all of it.
+fn leaves(store: Store) -> impl Iterator<Item = Arc<Vec<Item>>> {
+    store.into_iter().map(|items| {
+        if items.iter().all(|item| item.for_encoding().is_none()) {
+            return items;
+        }
+        Arc::new(items.iter().map(|it| it.for_encoding().unwrap_or_else(|| it.clone())).collect())
+    })
 }
 
 /// Returns the bytes that precede the items of a database.
@@ -169,7 +187,9 @@ pub(crate) fn read_keys(
     mut visit: impl FnMut(DbIndex, &[u8], Written<'_>) -> io::Result<()>,
 ) -> io::Result<u64> {
     let mut count = 0;
-    let mut last: Option<(u64, Vec<u8>)> = None;
+    // The buffers are reused, because the keyspace copies keys and short strings.
+    let (mut key, mut last_key, mut string) = (Vec::new(), Vec::new(), Vec::new());
+    let mut last_position = None;
     let mut db = DbIndex::ZERO;
     loop {
         let [mut tag] = read_array(input)?;
@@ -180,16 +200,25 @@ pub(crate) fn read_keys(
             let [number, first_tag] = read_array(input)?;
             let next = DbIndex::new(number).filter(|next| *next > db);
             db = next.ok_or_else(|| corrupt(format!("unexpected database number {number}")))?;
-            (tag, last) = (first_tag, None);
+            (tag, last_position) = (first_tag, None);
         }
-        let (key, value, version, deadline) = read_item(tag, input)?;
-        let place = Some((hash::position(&key), key));
-        if place <= last {
+        let (version, deadline) = read_version_and_deadline(input)?;
+        read_bytes_into(input, usize::MAX, &mut key)?;
+        let owned = if tag == TAG_STRING {
+            read_bytes_into(input, VALUE_BYTES_MAX, &mut string)?;
+            (string.len() > SHORT_BYTES_MAX)
+                .then(|| Owned::Str(Bytes::from(std::mem::take(&mut string)).into()))
+        } else {
+            Some(Owned::read_from(tag, input)?)
+        };
+        let position = Some(hash::position(&key));
+        if (position, &key) <= (last_position, &last_key) {
             return Err(corrupt("keys out of order"));
         }
-        last = place;
-        let (_, key) = last.as_ref().ok_or_else(|| corrupt("no key"))?;
-        visit(db, key, Written { value: value.as_value(), version, deadline })?;
+        let value = owned.as_ref().map_or(string[..].into(), Owned::as_value);
+        visit(db, &key, Written { value, version, deadline })?;
+        last_position = position;
+        std::mem::swap(&mut key, &mut last_key);
         count += 1;
     }
     let announced = read_u64(input)?;
@@ -200,11 +229,17 @@ pub(crate) fn read_keys(
 }
 
 /// Decodes an item after its type: its key, value, version and deadline.
-#[inline]
 pub(crate) fn read_item(
     tag: u8,
     input: &mut impl Read,
 ) -> io::Result<(Vec<u8>, Owned, Index, Option<Deadline>)> {
+    let (version, deadline) = read_version_and_deadline(input)?;
+    let key = read_bytes(input, usize::MAX)?;
+    Ok((key, Owned::read_from(tag, input)?, version, deadline))
+}
+
+#[inline]
+fn read_version_and_deadline(input: &mut impl Read) -> io::Result<(Index, Option<Deadline>)> {
     let [has_deadline] = read_array(input)?;
     let version = read_u64(input)?;
     if version >= INDEX_LIMIT {
@@ -218,9 +253,7 @@ pub(crate) fn read_item(
         },
         other => return Err(corrupt(format!("invalid expiry flag {other}"))),
     };
-    let key = read_bytes(input, usize::MAX)?;
-    let value = Owned::read_from(tag, input)?;
-    Ok((key, value, version, deadline))
+    Ok((version, deadline))
 }
 
 /// The sum of the hashes of the cluster state and of each unexpired key. The layout in memory does
@@ -258,9 +291,39 @@ pub(crate) fn digest(snapshot: Snapshot) -> u128 {
     let mut digest = Digest::new(&snapshot.cluster, snapshot.now);
     for (db, store) in snapshot.tables.into_stores() {
         let selector = selector(db);
-        for items in store {
+        for items in leaves(store) {
             items.iter().for_each(|item| digest.add(&selector, item.key(), &fields(item)));
         }
     }
     digest.sum
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::keyspace::values::collection::Collection;
+    use crate::keyspace::values::value::Value;
+    use crate::keyspace::values::zset::Zset;
+
+    #[test]
+    fn large_sorted_set_is_encoded_without_holding_its_index() {
+        let members = (0..10_000).map(|score| (f64::from(score), score.to_string()));
+        let (zset, mut store) = (Collection::Zset(Zset::from_ordered(members)), Store::default());
+        let deadline = Some(Deadline::from_bits(7));
+        store.put(b"z", Written { value: Value::Collection(&zset), version: 3, deadline });
+        store.put(b"s", Written { value: b"text"[..].into(), version: 4, deadline: None });
+        let encode = |item: &Item| {
+            let mut bytes = Vec::new();
+            write_head(item.key(), &fields(item), &mut bytes).expect("it is a Vec");
+            item.value().write_to(&mut bytes).expect("it is a Vec");
+            bytes
+        };
+        let items = Vec::from_iter(leaves(store.clone()).flat_map(|items| items.to_vec()));
+        assert!(items.iter().map(encode).eq(store.iter().map(encode)));
+        let indexed = items.iter().filter_map(|item| match item.value() {
+            Value::Collection(Collection::Zset(zset)) => Some(zset.ordered()?.len()),
+            _ => None,
+        });
+        assert!(indexed.eq([0]));
+    }
 }

@@ -134,6 +134,13 @@ impl Zset {
         }
     }
 
+    /// Returns a copy that is only good for [`Content::write_to`], because its index by member is
+    /// empty. Unlike a clone, it does not make later changes copy the leaves of that index.
+    pub(crate) fn for_encoding(&self) -> Self {
+        let by_member = self.by_member.as_ref().map(|_| Sequence::default());
+        Self { by_score: self.by_score.clone(), by_member }
+    }
+
     /// Returns the members in the order that cursors point into, once it is large.
     pub(crate) fn ordered(&self) -> Option<&Sequence> {
         self.by_member.as_ref()

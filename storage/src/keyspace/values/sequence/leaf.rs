@@ -147,7 +147,14 @@ impl Leaf {
 
     pub(super) fn split_off(&mut self, index: usize) -> Self {
         let start = self.start(index);
-        let rest = self.bytes[start..].to_vec();
+        // Both halves are likely to fill up again. Growing in steps would leave freed blocks of
+        // every size behind, because the leaves of a hash-ordered sequence all grow together.
+        let mut rest = Vec::with_capacity(if self.size() - start >= BYTES_MAX / 8 * 3 {
+            BYTES_MAX
+        } else {
+            0
+        });
+        rest.extend_from_slice(&self.bytes[start..]);
         let kept = index as u32;
         let rest = Self { bytes: Arc::new(rest), count: self.count - kept, mark: Mark::default() };
         self.splice(start..self.bytes.len(), None);
@@ -195,14 +202,16 @@ impl Leaf {
     /// copied.
     fn owned(&mut self, more: usize) -> &mut Vec<u8> {
         if !Arc::is_unique(&self.bytes) {
-            let mut copy = Vec::with_capacity(self.bytes.len() + more);
+            let capacity = self.bytes.capacity().min(BYTES_MAX).max(self.bytes.len() + more);
+            let mut copy = Vec::with_capacity(capacity);
             copy.extend_from_slice(&self.bytes);
             self.bytes = Arc::new(copy);
         }
         let bytes = Arc::get_mut(&mut self.bytes).expect("bytes that were made unique");
         if bytes.capacity() - bytes.len() < more {
             // Doubling the capacity would waste memory in many small leaves.
-            bytes.reserve_exact(more.max(BYTES_MORE).max(bytes.len() / 4));
+            let step = BYTES_MORE.max(bytes.len() / 4).min(BYTES_MAX.saturating_sub(bytes.len()));
+            bytes.reserve_exact(more.max(step));
         }
         bytes
     }

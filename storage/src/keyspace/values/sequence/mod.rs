@@ -26,7 +26,7 @@ use std::ops::Range;
 use triomphe::Arc;
 
 use super::footprint;
-use crate::keyspace::primitives::encoding::{read_bytes, read_u64, write_bytes};
+use crate::keyspace::primitives::encoding::{read_bytes_into, read_u64, write_bytes};
 use crate::keyspace::values::relocation::Relocation;
 pub(crate) use iter::{Backward, Forward, Piece, Sharer};
 pub(crate) use leaf::Ranges;
@@ -229,8 +229,10 @@ impl Sequence {
         input: &mut (impl Read + ?Sized),
         mut take: impl FnMut(&[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
+        let mut entry = Vec::new();
         for _ in 0..read_u64(input)? {
-            take(&read_bytes(input, usize::MAX)?)?;
+            read_bytes_into(input, usize::MAX, &mut entry)?;
+            take(&entry)?;
         }
         Ok(())
     }
