@@ -15,7 +15,7 @@ const LOG_MEMORY_BYTES: usize = 16 << 20;
 
 #[derive(Debug, clap::Args)]
 pub struct WritesArgs {
-    /// Data directory of a stopped or fenced node, or a superseded-* directory in one
+    /// Data directory of a stopped or superseded node, or a superseded-* directory in one
     #[arg(value_name = "DIR")]
     data_dir: PathBuf,
     /// List the entries after this index, which 'raftkv cluster promote-site' prints

@@ -11,8 +11,8 @@ use crate::system;
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub struct MemoryArgs {
     /// Data size above which writes that add data are rejected, in bytes or with a unit (500mb,
-    /// 4gb); 0 for no limit. The cluster uses the smallest value among its nodes, unless CONFIG SET
-    /// maxmemory overrides it [default: up to 40% of --node-memory]
+    /// 4gb); 0 for no limit. The cluster uses the smallest value among its voters, unless CONFIG
+    /// SET maxmemory overrides it [default: up to 40% of --node-memory]
     #[arg(long, env = "RAFTKV_MAXMEMORY", value_name = "SIZE", value_parser = size)]
     maxmemory: Option<u64>,
     /// Total memory available to one node, in bytes or with a unit (at least 64mb). Sizes the

@@ -68,8 +68,8 @@ enum Action {
     PromoteSite {
         #[command(flatten)]
         site: disaster::SiteArgs,
-        /// Undo the promotion, unless it has fenced the old voters. The site becomes their standby
-        /// again, and its later writes move to DATA_DIR/superseded-*
+        /// Undo the promotion, unless it has superseded the old voters. The site becomes their
+        /// standby again, and its later writes move to DATA_DIR/superseded-*
         #[arg(long)]
         give_up: bool,
     },

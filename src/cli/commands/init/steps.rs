@@ -192,7 +192,8 @@ fn for_changed_cluster(cluster: &Cluster) -> Vec<String> {
             true => "Stop each moved node, and start it again".to_owned(),
             false => format!(
                 "If a node changes its server, first stop and disable it on the old one, and copy \
-                 {}\nwith its owner. While the cluster serves, a server without that data needs --replace.\n\
+                 {}\nwith its owner. While the cluster serves, a server without that data \
+                 needs --replace.\n\
                  Install the files, and start the node at its new address",
                 PACKAGE_DIRS[1]
             ),
