@@ -1,12 +1,13 @@
 //! The gRPC service: validates incoming Raft messages and snapshots, and delivers them to the event
 //! loop.
 
+use std::io;
 use std::sync::{Arc, Mutex};
 
 use proto::raft_server::{Raft, RaftServer};
 use raftkv_frontends::task;
 use raftkv_raft::Message;
-use raftkv_replica::persist::ReceivedSnapshot;
+use raftkv_replica::persist::{ReceivedSnapshot, restore};
 use raftkv_storage::background::{Schedule, Throttle};
 use raftkv_storage::log::{debug, error, info};
 use raftkv_storage::members::Incarnation;
@@ -28,9 +29,10 @@ use crate::wire::{self, Header, Malformed, proto};
 const RESPONSES_MAX: usize = 4096;
 /// The most snapshot chunks that may wait to be written.
 const CHUNKS_WAITING_MAX: usize = 4;
-/// Unless a transfer is urgent, the follower sleeps this many times as long as each chunk took to
-/// receive and write. That leaves CPU and disk for clients of the leader and of co-located nodes.
-const THROTTLE_FACTOR: u32 = 5;
+/// Unless a transfer is urgent, the follower leaves its disk idle for this many times as long as it
+/// uses it. It writes and reads each chunk, and the leader only reads it, so a leader with an equal
+/// disk keeps most of it for its clients. A link that is slower than that is used in full.
+const THROTTLE_FACTOR: u32 = 1;
 
 /// The gRPC service of a node.
 pub type Server = RaftServer<Service>;
@@ -254,8 +256,8 @@ impl Service {
         Ok((slot, cancelled))
     }
 
-    /// Writes the chunks to a temporary file and has `persist` verify and decode it, on a worker
-    /// thread and before Raft sees the snapshot.
+    /// Writes the chunks to a temporary file, which `persist` verifies and decodes as it grows.
+    /// That happens on a worker thread, and before Raft sees the snapshot.
     async fn receive_snapshot(
         &self,
         header: Header,
@@ -268,42 +270,41 @@ impl Service {
             mpsc::channel::<proto::InstallSnapshotRequest>(CHUNKS_WAITING_MAX);
         let dir = self.shared.snapshot_dir.clone();
         let writing = task::spawn_blocking(move || {
-            let mut file = SnapshotReceiver::create(&dir, &meta)?;
-            let mut done = false;
-            let due = Schedule::default();
+            let (due, mut is_done) = (Schedule::default(), false);
             // The total size is unknown, so throttling is either on or off.
             let mut throttle = Throttle::new(due.clone(), 0).with_sleep_ratio(THROTTLE_FACTOR);
-            while let Some(chunk) = chunks.blocking_recv() {
-                file.write(chunk.offset, &chunk.data)?;
-                done = chunk.done;
+            let next_chunk = move |busy| {
+                if is_done {
+                    return Ok(None);
+                }
+                let chunk = chunks.blocking_recv().ok_or(io::ErrorKind::ConnectionAborted)?;
+                is_done = chunk.done;
                 if chunk.hurry {
                     due.set_all_due();
                 } else {
                     due.set_nothing_due();
                 }
-                throttle.pause_after(chunk.data.len());
-            }
-            if !done {
-                return Ok(None);
-            }
+                throttle.pause_after_io(chunk.data.len(), busy);
+                Ok(Some((chunk.offset, chunk.data)))
+            };
+            let decoded = SnapshotReceiver::create(&dir, &meta)?.finish_from(next_chunk, restore);
             let envelope = header.envelope(Message::InstallSnapshot { meta });
-            // Decoding is not throttled: the leader can no longer signal urgency. The permit
-            // stays with the snapshot even if the call is cancelled.
-            ReceivedSnapshot::finish(file, envelope, permit).map(Some)
+            // The permit stays with the snapshot even if the call is cancelled.
+            decoded.map(|decoded| ReceivedSnapshot::new(decoded, envelope, permit))
         });
-        let mut next = Some(first);
-        while let Some(chunk) = next {
-            let done = chunk.done;
+        let mut chunk = first;
+        loop {
+            let is_done = chunk.done;
             // If the writer has failed, its error is collected below.
-            if sender.send(chunk).await.is_err() || done {
+            if sender.send(chunk).await.is_err() || is_done {
                 break;
             }
-            next = next_chunk(&self.shared, &mut inbound, Some(header)).await?;
+            let next = next_chunk(&self.shared, &mut inbound, Some(header)).await?;
+            chunk = next.ok_or_else(|| {
+                Status::cancelled("the snapshot stream ended before its last chunk")
+            })?;
         }
-        drop(sender);
         let written = writing.await.map_err(|error| Status::internal(error.to_string()))?;
-        written
-            .map_err(|error| Status::internal(error.to_string()))?
-            .ok_or_else(|| Status::cancelled("the snapshot stream ended before its last chunk"))
+        written.map_err(|error| Status::internal(error.to_string()))
     }
 }

@@ -253,11 +253,13 @@ impl<'a> Runner<'a> {
             }
             Step::Install(meta) => {
                 let dir = opened.data_dir.snapshot_dir();
-                let mut receiver = SnapshotReceiver::create(dir, meta)?;
-                for chunk in file_of(meta).chunks(700) {
-                    receiver.write(receiver.offset(), chunk)?;
-                }
-                let read = receiver.finish(|reader| reader.read_to_end(&mut Vec::new()));
+                let file = file_of(meta);
+                let chunks = Vec::from_iter(file.chunks(700).map(|chunk| chunk.to_vec().into()));
+                let mut chunks = (0..).step_by(700).zip(chunks);
+                let read = SnapshotReceiver::create(dir, meta)?.finish_from(
+                    move |_| Ok(chunks.next()),
+                    |reader| reader.read_to_end(&mut Vec::new()),
+                );
                 read?.0.install().map(|_| ())
             }
             Step::RecordCluster => {

@@ -292,8 +292,10 @@ impl DiskThread {
             (self.checked, check) = (now, Check::Periodic);
             let dir = self.writer.data_dir().wal_dir();
             let system = rustix::fs::statvfs(&*dir);
-            let free = system.map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
-            self.free_bytes.store(free.saturating_add(dir.reclaimable_bytes()), Ordering::Relaxed);
+            let free = system.ok().map(|it| it.f_bavail.saturating_mul(it.f_frsize));
+            let usable = free.unwrap_or(u64::MAX).saturating_add(dir.reclaimable_bytes());
+            self.free_bytes.store(usable, Ordering::Relaxed);
+            self.writer.set_free_bytes(free.unwrap_or(0));
         }
         self.writer.data_dir().check_files(check)
     }

@@ -68,8 +68,14 @@ impl ForcedRecovery {
             return Err(Error::refused(&snapshot_dir, reason));
         }
         let skips = find_skips(state.last, &reader, &log)?;
-        replay(&mut state, &reader, (log.base.index.min(through), &skips), &wal_dir, announce)
-            .map_err(|error| error.into_error(&wal_dir))?;
+        replay(
+            &mut state,
+            (&reader, false),
+            (log.base.index.min(through), &skips),
+            &wal_dir,
+            announce,
+        )
+        .map_err(|error| error.into_error(&wal_dir))?;
         if state.last.index < through {
             check_no_gap(&snapshot_dir, newest.as_ref(), state.last, &wal_dir, &log)?;
         }

@@ -29,8 +29,16 @@ impl ReceivedSnapshot {
         envelope: Envelope,
         permit: impl Debug + Send + Sync + 'static,
     ) -> Result<Self, Error> {
-        let (mut file, keyspace) = receiver.finish(restore)?;
+        Ok(Self::new(receiver.finish(restore)?, envelope, permit))
+    }
+
+    /// As [`ReceivedSnapshot::finish`], for a file that [`restore`] has already decoded.
+    pub fn new(
+        (mut file, keyspace): (Received, Keyspace),
+        envelope: Envelope,
+        permit: impl Debug + Send + Sync + 'static,
+    ) -> Self {
         file.feature_level = keyspace.cluster().level.0;
-        Ok(Self { envelope, file, keyspace, _permit: Box::new(permit) })
+        Self { envelope, file, keyspace, _permit: Box::new(permit) }
     }
 }

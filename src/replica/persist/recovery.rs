@@ -1,7 +1,7 @@
 //! Crash recovery and repair: loads the snapshot, the log and VOTE, and checks that they agree.
 
 use std::collections::BTreeSet;
-use std::io::{self, BufRead, BufReader};
+use std::io::{self, Read};
 use std::panic::resume_unwind;
 
 use raftkv_raft::{Recovered, Replayed};
@@ -9,6 +9,7 @@ use raftkv_storage::Error;
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::Keyspace;
+use raftkv_storage::keyspace::containment::Skips;
 use raftkv_storage::log::{info, warn};
 use raftkv_storage::snapshot::{self, Latest, SnapshotReader};
 use raftkv_storage::types::{ClusterId, Configuration, Entry, EntryId, HardState, Payload};
@@ -107,18 +108,35 @@ fn read(data_dir: &DataDir, options: WalOptions, memory_bytes: usize) -> Result<
     let wal_dir = data_dir.wal_dir();
     let uses_threads = options.uses_threads;
     let open_log = || Wal::open_within(&wal_dir, options, memory_bytes);
-    let ((newest, keyspace), (wal, mut log)) = if uses_threads {
+    let snapshot_dir = data_dir.snapshot_dir();
+    let ((newest, keyspace), (wal, mut log), mut skips) = if uses_threads {
         // Both reads are CPU-bound, so they run in parallel.
         std::thread::scope(|scope| {
+            let (started, start) = std::sync::mpsc::channel();
+            let open_and_scan = move || {
+                let (wal, log) = open_log()?;
+                // The result counts only if the state does start at that entry.
+                let scan = |start| Some((start, find_skips(start, &wal.reader(), &log).ok()?));
+                let skips = start.recv().ok().and_then(scan);
+                Ok::<_, Error>(((wal, log), skips))
+            };
             let thread = std::thread::Builder::new().name("wal-open".into());
-            let log = thread.spawn_scoped(scope, open_log);
+            let log = thread.spawn_scoped(scope, open_and_scan);
             let log = log.map_err(Error::io("start a thread for", &wal_dir))?;
-            let snapshot = read_snapshot(&data_dir.snapshot_dir());
+            let loaded = snapshot::load_newest(&snapshot_dir, move |reader| {
+                let _ = started.send(reader.meta().last);
+                restore(reader)
+            });
+            let snapshot = match loaded {
+                Some((newest, keyspace)) => Ok((Some(newest), keyspace)),
+                None => read_snapshot(&snapshot_dir),
+            };
             let log = log.join().unwrap_or_else(|panic| resume_unwind(panic));
-            Ok((snapshot?, log?))
+            let (snapshot, (log, skips)) = (snapshot?, log?);
+            Ok((snapshot, log, skips))
         })?
     } else {
-        (read_snapshot(&data_dir.snapshot_dir())?, open_log()?)
+        (read_snapshot(&snapshot_dir)?, open_log()?, None)
     };
     let is_known = data_dir.cluster().is_some() && !data_dir.is_recovering();
     if is_known && log == wal::Recovered::default() {
@@ -127,8 +145,13 @@ fn read(data_dir: &DataDir, options: WalOptions, memory_bytes: usize) -> Result<
     }
     check_segments(&wal_dir, wal.segment(), data_dir.segment())?;
     let mut state = State::new(keyspace, newest.as_ref().map(|newest| newest.meta.clone()));
-    let replayed = replay_settled(&mut state, &mut log, &wal.reader(), data_dir)?;
-    check_no_gap(&data_dir.snapshot_dir(), newest.as_ref(), state.last, &wal_dir, &log)?;
+    let reader = wal.reader();
+    let skips = match skips.take_if(|(start, _)| *start == state.last) {
+        Some((_, skips)) => skips,
+        None => find_skips(state.last, &reader, &log)?,
+    };
+    let replayed = replay_settled(&mut state, &mut log, (&reader, uses_threads), &skips, data_dir)?;
+    check_no_gap(&snapshot_dir, newest.as_ref(), state.last, &wal_dir, &log)?;
     Ok(OnDisk { newest, state, replayed, wal, log })
 }
 
@@ -138,16 +161,16 @@ fn read(data_dir: &DataDir, options: WalOptions, memory_bytes: usize) -> Result<
 fn replay_settled(
     state: &mut State,
     log: &mut wal::Recovered,
-    reader: &Reader,
+    (reader, reads_ahead): (&Reader, bool),
+    skips: &Skips,
     data_dir: &DataDir,
 ) -> Result<Replayed, Error> {
     let (wal_dir, start) = (data_dir.wal_dir(), state.last);
-    let skips = find_skips(start, reader, log)?;
     let is_settled = |index| skips.outside_ranges(index) == index;
     let mut limit = if is_settled(start.index) { log.base.index } else { start.index };
     let replayed = loop {
         let through = skips.outside_ranges(limit);
-        match replay(state, reader, (through, &skips), &wal_dir, &mut |_| {}) {
+        match replay(state, (reader, reads_ahead), (through, skips), &wal_dir, &mut |_| {}) {
             Err(Interrupted::Panic(index, panic)) => {
                 warn!(index, %panic, "a log entry panics; loading the state before it");
                 drop(std::mem::take(&mut state.keyspace));
@@ -296,8 +319,7 @@ fn latest_hard_state(data_dir: &DataDir, logged: HardState) -> Result<HardState,
 pub fn restore(snapshot: &mut SnapshotReader) -> io::Result<Keyspace> {
     let invalid = |reason: String| Err(io::Error::new(io::ErrorKind::InvalidData, reason));
     let last = snapshot.meta().last;
-    let mut reader = BufReader::new(snapshot);
-    let mut keyspace = Keyspace::read_from(&mut reader)?;
+    let mut keyspace = Keyspace::read_from(snapshot)?;
     if keyspace.applied() > last.index {
         let applied = keyspace.applied();
         return invalid(format!(
@@ -305,7 +327,7 @@ pub fn restore(snapshot: &mut SnapshotReader) -> io::Result<Keyspace> {
         ));
     }
     // Reading to the end makes the reader verify the footer.
-    if !reader.fill_buf()?.is_empty() {
+    if snapshot.read(&mut [0])? > 0 {
         return invalid("corrupt snapshot: trailing bytes after the keyspace".to_owned());
     }
     new_cluster::skip_gap(&mut keyspace, last);

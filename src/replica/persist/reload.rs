@@ -50,7 +50,7 @@ fn load(
     if job.skips.ranges_with(state.last.index).next().is_some() {
         return Ok(None);
     }
-    replay(&mut state, log, (job.through.index, &job.skips), snapshot_dir, &mut |_| {})?;
+    replay(&mut state, (log, false), (job.through.index, &job.skips), snapshot_dir, &mut |_| {})?;
     if state.last != job.through {
         // A newer snapshot has just replaced this one, or a part of the log.
         return Err(Error::missing(snapshot_dir, "the log does not continue the snapshot").into());

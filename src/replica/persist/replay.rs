@@ -50,16 +50,17 @@ pub(super) fn find_skips(
 }
 
 /// Applies the entries up to `through` from the disk, if the log continues the state. `announce`
-/// is given each entry before it is applied.
+/// is given each entry before it is applied. With `reads_ahead`, another thread reads the log.
 pub(super) fn replay(
     state: &mut State,
-    reader: &Reader,
+    (reader, reads_ahead): (&Reader, bool),
     (through, skips): (Index, &Skips),
     wal_dir: &Place,
     announce: &mut dyn FnMut(&Entry),
 ) -> Result<Replayed, Interrupted> {
     let mut replayed = Replayed::after(state.meta());
-    read_pieces(reader, state.last, through, |entries| {
+    for entries in pieces(reader, state.last, through, reads_ahead)? {
+        let entries = entries?;
         for entry in &entries {
             announce(entry);
             let applied = state.try_apply(entry, skips, wal_dir)?;
@@ -69,8 +70,7 @@ pub(super) fn replay(
             }
         }
         replayed.extend(&entries, state.keyspace.used_memory());
-        Ok::<(), Interrupted>(())
-    })?;
+    }
     if state.configuration.is_none() && state.last.index > 0 {
         return Err(Error::missing(wal_dir, "the log does not begin with a configuration").into());
     }
@@ -84,16 +84,17 @@ pub(super) fn read_pieces<E: From<Error>>(
     through: Index,
     mut visit: impl FnMut(Vec<Entry>) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut next = last.index + 1;
-    if through < next || !holds(reader, last)? {
-        return Ok(());
-    }
-    while next <= through {
-        let entries = reader.read(next, through)?;
-        next += entries.len() as Index;
-        visit(entries)?;
-    }
-    Ok(())
+    pieces(reader, last, through, false)?.try_for_each(|entries| visit(entries?))
+}
+
+fn pieces(
+    reader: &Reader,
+    last: EntryId,
+    through: Index,
+    reads_ahead: bool,
+) -> Result<impl Iterator<Item = Result<Vec<Entry>, Error>>, Error> {
+    let has_any = through > last.index && holds(reader, last)?;
+    Ok(has_any.then(|| reader.read_all(last.index + 1, through, reads_ahead)).into_iter().flatten())
 }
 
 /// Returns whether the log on disk contains an entry that is not beyond its end.

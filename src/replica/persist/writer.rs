@@ -88,6 +88,11 @@ impl Writer {
         self.wal.trim_spares();
     }
 
+    /// See [`Wal::set_free_bytes`].
+    pub fn set_free_bytes(&mut self, bytes: u64) {
+        self.wal.set_free_bytes(bytes);
+    }
+
     /// See [`Wal::set_idle`].
     pub fn set_idle(&mut self) {
         self.wal.set_idle();

@@ -101,6 +101,14 @@ impl Throttle {
         self.since = Instant::now();
     }
 
+    /// As [`Throttle::pause_after`], for a task that must only leave time on the disk. `busy` is
+    /// the disk time of the last step. The rest of that step counts as sleep.
+    pub fn pause_after_io(&mut self, bytes: usize, busy: Duration) {
+        let sleep = (busy * (self.sleep_ratio + 1)).saturating_sub(self.since.elapsed());
+        std::thread::park_timeout(sleep.min(SLEEP_MAX).mul_f64(self.advance(bytes)));
+        self.since = Instant::now();
+    }
+
     /// Records progress, and returns the fraction of a full sleep that the schedule allows.
     fn advance(&mut self, bytes: usize) -> f64 {
         self.done_bytes += bytes as u64;

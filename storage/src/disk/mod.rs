@@ -5,6 +5,7 @@ pub mod background;
 pub mod data_dir;
 pub mod error;
 pub mod fs;
+mod read_ahead;
 pub mod snapshot;
 mod vote;
 pub mod wal;

@@ -4,6 +4,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use raftkv_storage::Error;
 use raftkv_storage::snapshot::{self, Received, SnapshotReader, SnapshotReceiver, SnapshotWriter};
 use raftkv_storage::types::{ClusterId, Configuration, SnapshotMeta};
@@ -211,12 +212,54 @@ fn two_snapshots_can_finish_concurrently() {
     assert_eq!((read(&path).unwrap().1, last), (b"k".to_vec(), meta(399)));
 }
 
+/// Returns the chunks of a file, with their offsets.
+fn chunks(file: &[u8]) -> std::vec::IntoIter<(u64, Bytes)> {
+    let chunks = file.chunks(1000).map(Bytes::copy_from_slice);
+    Vec::from_iter((0..).step_by(1000).zip(chunks)).into_iter()
+}
+
 fn receive(dir: &Path, file: &[u8]) -> Result<(Received, Vec<u8>), Error> {
-    let mut receiver = SnapshotReceiver::create(dir, &meta(9))?;
-    for chunk in file.chunks(1000) {
-        receiver.write(receiver.offset(), chunk)?;
+    let mut chunks = chunks(file);
+    SnapshotReceiver::create(dir, &meta(9))?.finish_from(move |_| Ok(chunks.next()), read_out)
+}
+
+#[test]
+fn decoding_begins_before_the_last_chunk_and_a_broken_transfer_leaves_nothing() {
+    let (leader, dir) = (directory(), directory());
+    let (data, mut seen) = (bytes(1_000_000), Vec::new());
+    let file = std::fs::read(write(leader.path(), 9, &data)).unwrap();
+    // The transfer breaks in the middle, or just before it would have ended.
+    for length in [600_000, file.len()] {
+        let mut chunks = chunks(&file[..length]);
+        let next = move |_| chunks.next().map(Some).ok_or(io::ErrorKind::ConnectionAborted.into());
+        let receiver = SnapshotReceiver::create(dir.path(), &meta(9)).unwrap();
+        seen.clear();
+        assert!(receiver.finish_from(next, |reader| reader.read_to_end(&mut seen)).is_err());
+        assert!(seen.len() > 200_000 && data.starts_with(&seen));
+        // A large file is freed in the background, under that name.
+        assert!(names(dir.path()).iter().all(|name| name.starts_with("removed-")));
     }
-    receiver.finish(read_out)
+}
+
+#[test]
+fn newest_snapshot_is_loaded_in_one_pass_only_if_it_is_intact() {
+    let (dir, data) = (directory(), bytes(2_000_000));
+    write(dir.path(), 2, &bytes(2_000_001));
+    let path = write(dir.path(), 9, &data);
+    let load = || snapshot::load_newest(&dir.path().into(), read_out);
+    let (latest, seen) = load().unwrap();
+    assert!(latest.meta == meta(9) && seen == data);
+    assert!(snapshot::load_newest(&dir.path().into(), |_| Ok(())).is_none(), "it is unverified");
+    let file = std::fs::read(&path).unwrap();
+    for at in [30, 1_000_000, file.len() - 1] {
+        let mut damaged = file.clone();
+        damaged[at] ^= 1;
+        std::fs::write(&path, damaged).unwrap();
+        assert!(load().is_none(), "byte {at}");
+    }
+    std::fs::write(&path, file).unwrap();
+    std::fs::rename(&path, path.with_file_name(format!("snap-{:020}-{:020}", 10, 3))).unwrap();
+    assert!(load().is_none(), "the name does not match");
 }
 
 fn read_out(reader: &mut SnapshotReader) -> io::Result<Vec<u8>> {

@@ -172,6 +172,11 @@ impl FileWriter {
         self.chunk.next_offset()
     }
 
+    /// Returns how many of them have left the buffer: a number of whole chunks.
+    pub(crate) fn written(&self) -> u64 {
+        self.chunk.offset
+    }
+
     /// Buffers or writes all bytes. After an error, the length of the file is unknown.
     pub fn write(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         while !bytes.is_empty() {

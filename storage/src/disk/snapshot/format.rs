@@ -226,7 +226,7 @@ impl Blocks {
         }
         let end = self.offset + FOOTER as u64;
         let mut more = [0];
-        if self.file.read(&mut more).map_err(Error::io("read", &self.path))? != 0 {
+        if self.file.read(&mut more).map_err(Error::reading(&self.path))? != 0 {
             return Err(Error::corrupt(&self.path, end, "trailing bytes after the footer"));
         }
         self.ended = true;
@@ -239,11 +239,6 @@ impl Blocks {
 
     pub(super) fn meta(&self) -> &SnapshotMeta {
         &self.meta
-    }
-
-    /// Returns whether the footer has been read and verified.
-    pub(super) fn has_ended(&self) -> bool {
-        self.ended
     }
 
     /// Returns the offset of the next block or the footer.

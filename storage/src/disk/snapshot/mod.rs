@@ -82,6 +82,23 @@ pub fn find_latest(dir: impl Into<Place>) -> Result<Option<Latest>, Error> {
     newest_error.map_or(Ok(None), Err)
 }
 
+/// Decodes the newest snapshot in one pass, while another thread reads and verifies it. `decode`
+/// must read to the end. After `None`, [`latest`] finds an older snapshot or the error.
+#[doc(hidden)]
+pub fn load_newest<T>(
+    dir: &Place,
+    decode: impl FnOnce(&mut SnapshotReader) -> io::Result<T>,
+) -> Option<(Latest, T)> {
+    let (newest, place) = list(dir).ok()?.into_iter().next()?;
+    let mut reader = SnapshotReader::open_ahead(&place).ok()?;
+    let meta = Some(reader.meta().clone()).filter(|meta| meta.last == newest)?;
+    // If the second attempt succeeds, this is the only sign of failing hardware.
+    let report = |error: &io::Error| warn!(%error, "cannot load the newest snapshot; verifying it");
+    let state = decode(&mut reader).inspect_err(report).ok().filter(|_| reader.has_ended())?;
+    place.watch(Check::EverySync);
+    Some((Latest { place, meta, newest }, state))
+}
+
 /// Verifies the newest snapshot, for a caller that cannot use the fallback of [`latest`].
 pub fn verify_newest(dir: impl Into<Place>) -> Result<(), Error> {
     let newest = list(&dir.into())?.into_iter().next();

@@ -382,6 +382,11 @@ impl Wal {
         self.preparer.trim(if is_slow { 0 } else { appended.saturating_mul(12).div_ceil(segment) });
     }
 
+    /// Takes the free space on the disk. With more of it, more segments are kept for reuse.
+    pub fn set_free_bytes(&mut self, bytes: u64) {
+        self.preparer.set_free_bytes(bytes);
+    }
+
     /// Lets the file system free removed files faster, until the next append.
     pub fn set_idle(&mut self) {
         self.is_idle = true;

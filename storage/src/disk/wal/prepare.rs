@@ -15,9 +15,9 @@
 //!   being filled     ready or spare         in the log    spare or removed
 //! ```
 //!
-//! Spare files are kept across restarts, but only while the log grows fast enough to need them.
-//! A partly filled file is refilled in place, because
-//! deleting it would cost the disk as much as filling it.
+//! Spare files are kept only while the log grows fast enough to need them. A restart keeps up to
+//! [`SPARE_BYTES_MAX`] of them. A partly filled file is refilled in place, because deleting it
+//! would cost the disk as much as filling it.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,6 +40,9 @@ const READY: usize = 50;
 /// The limit on the total size of spare files, which take space from snapshots. A single larger
 /// file is allowed.
 const SPARE_BYTES_MAX: usize = 256 << 20;
+/// On a disk with much free space, the limit is instead one part in this many of that space. Each
+/// file that is deleted for lack of a spare costs a second write of its size, for the zeros.
+const FREE_SPACE_PARTS: u64 = 8;
 /// The suffix of spare files, which are fully allocated and unused.
 const SPARE: &str = ".wal.tmp";
 /// The name of the file that is being preallocated.
@@ -107,6 +110,8 @@ pub(super) struct Preparer {
     next: u64,
     /// Files to recycle.
     spare: VecDeque<Place>,
+    /// The free space on the disk, or zero if it is unknown.
+    free_bytes: u64,
     ready: VecDeque<Prepared>,
     running: Option<Running>,
     /// The schedule of the running preallocation.
@@ -121,6 +126,7 @@ impl Preparer {
             bytes,
             next: 1,
             spare: VecDeque::new(),
+            free_bytes: 0,
             ready: VecDeque::new(),
             running: None,
             due: Schedule::default(),
@@ -265,11 +271,21 @@ impl Preparer {
         self.spare.drain(count.min(self.spare.len())..).for_each(|place| place.discard());
     }
 
+    /// Takes the free space on the disk, and removes the spare files that no longer fit.
+    pub(super) fn set_free_bytes(&mut self, bytes: u64) {
+        self.free_bytes = bytes;
+        self.trim(self.spares_max());
+    }
+
+    fn spares_max(&self) -> usize {
+        let share = usize::try_from(self.free_bytes / FREE_SPACE_PARTS).unwrap_or(usize::MAX);
+        (share.max(SPARE_BYTES_MAX) / self.bytes).max(1)
+    }
+
     /// Returns whether a file can be recycled as a segment, within the limit on spare files.
     fn can_recycle(&self, file: &Place) -> bool {
         let length = file.open().ok().and_then(|file| file.len().ok());
-        self.spare.len() < (SPARE_BYTES_MAX / self.bytes).max(1)
-            && length == Some(self.bytes as u64)
+        self.spare.len() < self.spares_max() && length == Some(self.bytes as u64)
     }
 
     fn put(&mut self, prepared: Prepared) {
@@ -384,6 +400,13 @@ mod tests {
             assert_eq!((preparer.spare.len(), left.len()), (kept, kept));
             left.iter().for_each(|(_, file)| file.discard());
         }
+        let (bytes, mut preparer) =
+            (SPARE_BYTES_MAX / 4, Preparer::new(&place, SPARE_BYTES_MAX / 4));
+        preparer.set_free_bytes(7 * bytes as u64 * FREE_SPACE_PARTS);
+        (10..20).for_each(|number| retire(&mut preparer, number, bytes));
+        assert_eq!(preparer.spare.len(), 7);
+        preparer.set_free_bytes(bytes as u64);
+        assert_eq!(preparer.spare.len(), 4, "the disk has filled up");
     }
 
     #[test]

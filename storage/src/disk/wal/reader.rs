@@ -15,6 +15,7 @@ use super::outline::Outline;
 use super::record::{self, Decoded};
 use crate::disk::error::Error;
 use crate::disk::fs::{FileReader, Place};
+use crate::disk::read_ahead::read_ahead;
 use crate::encoding::Fields;
 use crate::types::{Entry, EntryId, Index};
 
@@ -111,6 +112,36 @@ impl Reader {
         let extents = self.extents();
         let later = extents.list.iter().rev().take_while(|extent| extent.last > index);
         later.map(|extent| extent.bytes.len() as u64).sum()
+    }
+
+    /// Returns the results of [`Reader::read`] for all entries from `from` through `through`. With
+    /// `is_ahead`, another thread reads them a few steps before they are needed. The caller must
+    /// stop at an error.
+    #[doc(hidden)]
+    pub fn read_all(
+        &self,
+        mut from: Index,
+        through: Index,
+        is_ahead: bool,
+    ) -> impl Iterator<Item = Result<Vec<Entry>, Error>> {
+        let (reader, mut next) = (self.clone(), from);
+        let pieces = std::iter::from_fn(move || {
+            let extent = reader.extents().find(next).filter(|_| next <= through)?;
+            let first = std::mem::replace(&mut next, extent.last + 1);
+            // Several very large batches at once would take too much memory.
+            let is_small = extent.bytes.len() as u64 <= 4 * EXTENT_BYTES;
+            Some(is_small.then(|| reader.read(first, through).ok()).flatten())
+        });
+        let mut ahead = is_ahead.then(|| read_ahead(pieces).ok()).flatten().into_iter().flatten();
+        std::iter::from_fn(move || {
+            // This thread reads what the other one has left out, and so meets any error itself.
+            let is_next = |entries: &Vec<Entry>| entries[0].id.index == from;
+            let read = || {
+                ahead.next().flatten().filter(is_next).map_or_else(|| self.read(from, through), Ok)
+            };
+            let entries = (from <= through).then(read)?;
+            Some(entries.inspect(|entries| from += entries.len() as Index))
+        })
     }
 
     /// Reads consecutive entries from `from` on and up to `through`: at least one, and at most a
