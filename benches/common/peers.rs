@@ -5,7 +5,8 @@
 //! (a snapshot, an AOF rewrite) does not slow another.
 
 use std::net::SocketAddr;
-use std::process::Stdio;
+use std::path::Path;
+use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use clap::ValueEnum;
@@ -77,6 +78,46 @@ enum Servers {
     /// The primary, and then its replicas.
     Redis(Vec<Redis>),
     Etcd(Vec<(Process, u16, TempDir)>),
+}
+
+/// A server that the benchmark stops and starts.
+pub(crate) enum Follower {
+    Raftkv(Box<Node>),
+    Redis(Box<Replica>),
+}
+
+pub(crate) struct Replica {
+    server: Redis,
+    command: Command,
+}
+
+impl Follower {
+    /// Kills the server. With `aside`, its data then moves into that empty directory.
+    pub(crate) fn kill(&mut self, aside: Option<&Path>) -> Fallible<()> {
+        let data = match self {
+            Self::Raftkv(node) => {
+                node.kill();
+                node.data_dir.clone()
+            }
+            Self::Redis(replica) => {
+                replica.server.process.0.kill()?;
+                replica.server.process.0.wait()?;
+                replica.server.dir.path().join("appendonlydir")
+            }
+        };
+        Ok(aside.map_or(Ok(()), |aside| std::fs::rename(data, aside))?)
+    }
+}
+
+impl Replica {
+    pub(crate) fn start(&mut self) {
+        self.server.process = Process::spawn(&mut self.command);
+    }
+
+    pub(crate) fn info(&self) -> Option<String> {
+        let reply = Resp::connect(self.server.port).ok()?.call(&["INFO"]).ok()?;
+        reply.text().map(str::to_owned)
+    }
 }
 
 impl Peer {
@@ -174,6 +215,34 @@ impl Peer {
         cluster
     }
 
+    /// Returns the ports of Redis' servers, or none for another system.
+    pub(crate) fn redis_ports(&self) -> Vec<u16> {
+        let Servers::Redis(servers) = &self.servers else { return Vec::new() };
+        servers.iter().map(|server| server.port).collect()
+    }
+
+    /// Hands a running follower of raftkv or replica of Redis to the caller.
+    pub(crate) fn take_follower(&mut self) -> Fallible<Follower> {
+        let at = usize::from(self.leader == 0);
+        if let Servers::Redis(servers) = &mut self.servers {
+            let server = servers.remove(at);
+            // The replica keeps its route to the primary, which may be a relay.
+            let info = Resp::connect(server.port)?.call(&["INFO", "replication"])?;
+            let host = info.text().and_then(|it| it.split("master_host:").nth(1)?.lines().next());
+            let route = SocketAddr::new(host.ok_or("no replica")?.parse()?, servers[0].port);
+            let (port, primary) = (server.port.to_string(), replica_flags(route));
+            let mut command = self.injector.command(redis_server());
+            command.args(["--bind", "127.0.0.1", "--port", &port, "--save", ""]).args(primary);
+            command.args(["--appendonly", "yes", "--appendfsync", "always"]);
+            command.current_dir(&server.dir).stdout(Stdio::null());
+            return Ok(Follower::Redis(Box::new(Replica { server, command })));
+        }
+        self.addresses.remove(at);
+        self.leader -= usize::from(at < self.leader);
+        self.entry = self.leader;
+        Ok(Follower::Raftkv(Box::new(self.cluster().nodes.remove(at))))
+    }
+
     /// Fails if the leader has changed since the start.
     pub(crate) fn check_leader(&self) -> Fallible<()> {
         if self.find_leader() == self.leader { Ok(()) } else { Err("the leader changed".into()) }
@@ -264,7 +333,7 @@ fn start_redis(appendonly: &str, hz: &str, nodes: usize, injector: &Injector) ->
     let primary = servers[0].port.address();
     let route = injector.route(primary);
     for _ in 1..nodes {
-        servers.push(launch(&["--replicaof", &route.ip().to_string(), &route.port().to_string()])?);
+        servers.push(launch(&replica_flags(route).each_ref().map(String::as_str))?);
     }
     let mut client = Resp::connect(primary)?;
     wait_for("the replicas of redis-server", || {
@@ -272,6 +341,10 @@ fn start_redis(appendonly: &str, hz: &str, nodes: usize, injector: &Injector) ->
         (info.text()?.matches("state=online").count() == nodes - 1).then_some(())
     });
     Ok(Servers::Redis(servers))
+}
+
+fn replica_flags(primary: SocketAddr) -> [String; 3] {
+    ["--replicaof".to_owned(), primary.ip().to_string(), primary.port().to_string()]
 }
 
 fn start_etcd(setup: Setup<'_>, injector: &Injector) -> Fallible<Servers> {

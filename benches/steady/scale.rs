@@ -8,11 +8,12 @@ use std::io;
 use std::time::{Duration, Instant};
 
 use super::servers::{
-    save, save_and_load_redis, status_of, wait_until, wait_until_applied, wait_until_idle,
+    disk_bytes, save, save_and_load_redis, status_of, wait_until, wait_until_applied,
+    wait_until_idle,
 };
 use crate::common::Fallible;
 use crate::common::load::{Figures, Load, fill, measure, measure_during};
-use crate::common::machine::{describe, field, files_below};
+use crate::common::machine::{describe, files_below};
 use crate::common::peers::{Peer, Setup, System, THREE_NODES};
 use crate::common::report::rounded;
 
@@ -83,15 +84,10 @@ fn writes(Figures { per_second, p99_ms, refused, .. }: Figures) -> String {
 
 /// Returns the bytes of values written per second, and the leader's disk bytes for each of them.
 fn overwrite(peer: &Peer, load: Load) -> Fallible<(f64, f64)> {
-    let counters = format!("/proc/{}/io", peer.pids()[0]);
-    let disk_bytes = || {
-        wait_until_idle(peer)?;
-        Fallible::Ok(field(&counters, "write_bytes")?.parse::<f64>()?)
-    };
-    let (before, started) = (disk_bytes()?, Instant::now());
+    let (before, started) = (disk_bytes(peer)?, Instant::now());
     (0..OVERWRITES).try_for_each(|_| fill(peer, load))?;
     let bytes = load.keys as f64 * VALUE_BYTES as f64 * f64::from(OVERWRITES);
-    Ok((bytes / started.elapsed().as_secs_f64(), (disk_bytes()? - before) / bytes))
+    Ok((bytes / started.elapsed().as_secs_f64(), (disk_bytes(peer)? - before) / bytes))
 }
 
 /// Measures writes while all nodes write a snapshot.

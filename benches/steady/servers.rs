@@ -8,7 +8,7 @@ use raftkv_test_support::process::redis::Redis;
 use raftkv_test_support::process::{Node, free_port, wait_for};
 
 use crate::common::Fallible;
-use crate::common::machine::redis_server;
+use crate::common::machine::{field, redis_server};
 use crate::common::peers::{Peer, settle};
 
 const TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -37,8 +37,15 @@ pub(crate) fn wait_for_keys(port: u16, keys: u64) {
     });
 }
 
-/// Waits until all nodes have caught up and none writes a snapshot.
+/// Waits until all nodes have caught up and none writes a snapshot, or until Redis has rewritten
+/// its log.
 pub(crate) fn wait_until_idle(peer: &Peer) -> Fallible<()> {
+    for port in peer.redis_ports() {
+        wait_until("a rewrite to end", || {
+            let info = Resp::connect(port).ok()?.call(&["INFO", "persistence"]).ok()?;
+            Some(info.text()?.contains("aof_rewrite_in_progress:0"))
+        });
+    }
     for node in peer.nodes() {
         wait_until_applied(node, status_of(&peer.nodes()[peer.leader], "applied_index"));
         let mut client = node.resp();
@@ -48,6 +55,13 @@ pub(crate) fn wait_until_idle(peer: &Peer) -> Fallible<()> {
         });
     }
     settle(std::slice::from_ref(peer))
+}
+
+/// Waits until the system is idle, and returns the bytes that its leader has written to the disk.
+/// They include those of child processes that have ended.
+pub(crate) fn disk_bytes(peer: &Peer) -> Fallible<f64> {
+    wait_until_idle(peer)?;
+    Ok(field(&format!("/proc/{}/io", peer.pids()[0]), "write_bytes")?.parse()?)
 }
 
 /// Has a server write a snapshot, and waits for it.
