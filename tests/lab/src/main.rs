@@ -2,7 +2,7 @@
 
 use std::ffi::OsString;
 use std::fs;
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{self, Command, ExitCode};
@@ -38,6 +38,9 @@ enum Action {
     Solve {
         /// Replace only the functions of this exercise [default: the whole copy]
         step: Option<String>,
+        /// Do not ask before the real code is shown on a terminal
+        #[arg(long, short)]
+        yes: bool,
     },
     /// Run `raftkv dev` on your Raft, with its data in DIR/data
     Run {
@@ -53,7 +56,7 @@ fn main() -> ExitCode {
     let result = match command {
         Action::Start { step } => start(&dir, step.as_deref()),
         Action::Check => check(&dir),
-        Action::Solve { step } => solve(&dir, step.as_deref()),
+        Action::Solve { step, yes } => solve(&dir, step.as_deref(), yes),
         Action::Run { flags } => run(&dir, &flags),
     };
     result.unwrap_or_else(|error| {
@@ -110,9 +113,25 @@ fn check(dir: &Path) -> Result<ExitCode> {
     }
 }
 
-fn solve(dir: &Path, step: Option<&str>) -> Result<ExitCode> {
+/// Asks a question if the command runs on a terminal. Without a terminal, the answer is yes.
+fn confirm(question: &str) -> Result<bool> {
+    if !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(true);
+    }
+    eprint!("{question} [y/N] ");
+    let mut answer = String::new();
+    io::stdin().read_line(&mut answer).context("cannot read the answer")?;
+    Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
+}
+
+fn solve(dir: &Path, step: Option<&str>, is_confirmed: bool) -> Result<ExitCode> {
     let copy = Copy::open(dir)?;
     let changes = copy.solution(step.map(exercise::find).transpose()?.as_ref())?;
+    let question = "This shows the answer, and replaces your code after saving it. Continue?";
+    if !changes.is_empty() && !is_confirmed && !confirm(question)? {
+        say("Nothing was changed.");
+        return Ok(ExitCode::FAILURE);
+    }
     let backup = copy.apply(&changes)?;
     if step.is_none() {
         copy.write_settings()?;

@@ -1,7 +1,9 @@
 //! `start` and `solve` lose none of a learner's work, and stay within the learner's directory.
 
 use std::fs;
+use std::io::Write;
 use std::os::unix::fs::symlink;
+use std::process::{Command, Stdio};
 
 use raftkv_lab::copy::{Copy, Files, real_files};
 use raftkv_lab::{exercise, root};
@@ -110,6 +112,31 @@ fn solve_shows_the_difference_and_keeps_every_attempt() {
     assert_has(&lab.expect(0, &["solve"]), "already has the real code");
     assert_has(&lab.read("mine/1/election/mod.rs"), "first_attempt");
     assert_has(&lab.read("mine/2/election/mod.rs"), "second_attempt");
+}
+
+/// Runs `solve` on a terminal, types a line, and returns all that the terminal shows.
+fn solve_on_terminal(lab: &Lab, flags: &str, typed: &str) -> String {
+    let mut script = Command::new("script");
+    script.env("PROGRAM", lab.command(&["solve"]).get_program()).env("LAB", &lab.dir);
+    script.args(["-qc", &format!(r#""$PROGRAM" solve --dir "$LAB" {flags}"#), "/dev/null"]);
+    let mut script = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    // A command that asks nothing may have ended already.
+    let _ = writeln!(script.stdin.as_mut().unwrap(), "{typed}");
+    String::from_utf8(script.wait_with_output().unwrap().stdout).unwrap()
+}
+
+#[test]
+fn solve_on_a_terminal_asks_before_it_shows_the_answer() {
+    for (flags, typed, is_solved) in
+        [("", "", false), ("3", "n", false), ("", "y", true), ("--yes", "n", true)]
+    {
+        let lab = Lab::started("3");
+        let before = files(&lab);
+        let output = solve_on_terminal(&lab, flags, typed);
+        assert_eq!(output.contains("[y/N]"), flags != "--yes", "{output}");
+        assert_eq!(output.contains("last >= self.log.last()"), is_solved, "{output}");
+        assert_eq!(files(&lab), if is_solved { real_files().unwrap() } else { before });
+    }
 }
 
 #[test]
