@@ -8,6 +8,7 @@ import { card, html, patch } from "../../../frontends/src/http/console/page/dom.
 /** @type {Trace & {headline: string, how: string, rule: string}} */
 const failure = JSON.parse(document.getElementById("trace")?.textContent ?? "");
 const { scenes } = expand(failure);
+const isMarked = Object.values(scenes[scenes.length - 1].end.nodes).some((it) => it.offending);
 const player = new Player("Your code, with scripted clocks and network.", show);
 const outcome = html("div", { "aria-live": "polite" });
 
@@ -20,10 +21,8 @@ function show(scene, mode) {
   if (!scenes[scene]) return;
   player.show(scenes, scene, mode);
   const isLast = scene === scenes.length - 1;
-  patch(
-    outcome,
-    isLast && html("p", { class: "notice" }, html("b", {}, "Failure:"), ` ${failure.how}.`),
-  );
+  const text = ` ${failure.how}.${isMarked ? " The logs mark the entries in red." : ""}`;
+  patch(outcome, isLast && html("p", { class: "notice" }, html("b", {}, "Failure:"), text));
 }
 
 const bar = html("div", { class: "row diagram-bar" }, ...player.controls);
@@ -39,4 +38,7 @@ document
       player.stage,
     ),
   );
-show(0, "jump");
+show(scenes.length - 1, "jump");
+// A long log is wider than its card.
+document.querySelector(".offending")?.scrollIntoView({ block: "nearest", inline: "center" });
+scrollTo(0, 0);

@@ -15,6 +15,15 @@ use crate::{Lab, assert_has, expect};
 const ELECTION: &str = "src/election/mod.rs";
 /// A schedule that is longer than this does not fit on a screen.
 const REPORT_LINES_MAX: usize = 70;
+/// Wrong variants, with a text that the report must have.
+const CAUSES: &[(&str, &str)] = &[
+    ("2-no-no-op", "has appended no entry of its own term"),
+    ("3-repeated-grant-before-sync", "The Durability Rule is violated"),
+    ("3-term-or-index", "nextIndex=[n"),
+    ("3-vote-not-recorded", "has not recorded that vote"),
+    ("5-commit-only-whole-log", "of steady load, n"),
+    ("6-reads-wait-for-whole-log", "has not answered read #"),
+];
 
 fn load(directory: &str) -> Vec<Bug> {
     bug::load_all(&root().join(directory)).unwrap()
@@ -87,6 +96,18 @@ fn check_exercise(step: &str, planted: &str) {
         assert_has(&output, "\n  2. ");
         assert!(output.contains(" is violated: ") || output.contains("causes a panic"), "{output}");
         assert!(output.lines().count() <= REPORT_LINES_MAX, "{output}");
+        assert!(!output.contains("Liveness is") || !output.contains("  lost: "), "{output}");
+        for (_, cause) in CAUSES.iter().filter(|(name, _)| *name == variant.name) {
+            assert_has(&output, cause);
+        }
+    }
+}
+
+#[test]
+fn each_expected_cause_belongs_to_a_variant() {
+    let wrong = load("tests/lab/variants/wrong");
+    for (name, _) in CAUSES {
+        assert!(wrong.iter().any(|it| it.name == *name), "{name}");
     }
 }
 

@@ -44,14 +44,26 @@ async function openFailure(t, old, wrong) {
   t.after(() => assert.deepEqual(faults, []));
   await page.goto(url);
   const sentences = [...String(stdout).matchAll(/^ +\d+\. (.*)$/gm)].map((match) => match[1]);
-  return { page, sentences };
+  return { page, sentences, report: String(stdout) };
 }
 
-test("the page plays the schedule that was printed, and ends with the failure", async (t) => {
+test("the page opens at the failure, and plays the schedule that was printed", async (t) => {
   const old = "last >= self.log.last()";
-  const { page, sentences } = await openFailure(t, old, "last.term >= self.log.last().term");
+  const wrong = "last.index >= self.log.last().index";
+  const { page, sentences, report } = await openFailure(t, old, wrong);
   await see(page, "The Vote Rule is violated");
   assert.ok(sentences.length > 2);
+  assert.equal(await page.locator(".scene-sentence").textContent(), sentences.at(-1));
+  const [, voter, own] = /violated: (n\d)@.* its own, (\d+@\d+)/.exec(report);
+  const log = page.locator(".log-grid tr", { hasText: voter });
+  assert.equal(await log.locator(`.offending[title^="${own} "]`).count(), 1);
+  const [, next, match] = /nextIndex=\[(.*)\] matchIndex=\[(.*)\]/.exec(report);
+  const rows = next.split(" ").map((it, at) => [...it.split(":"), match.split(/[ :]/)[2 * at + 1]]);
+  assert.deepEqual(await page.locator(".peer-indexes td").allTextContents(), rows.flat());
+
+  await page.getByRole("slider").press("Home");
+  await page.getByRole("slider").blur();
+  assert.equal(await page.locator(".offending").count(), 0);
   for (const [at, sentence] of sentences.entries()) {
     if (at > 0) await page.keyboard.press("ArrowRight");
     await see(page, `${at + 1} of ${sentences.length}`);
@@ -71,7 +83,6 @@ test("the page plays the schedule that was printed, and ends with the failure", 
 test("the message of a panic stays text", async (t) => {
   const markup = "</script><img src=x>";
   const { page } = await openFailure(t, "granted.insert(from);", `panic!("${markup}");`);
-  await page.getByRole("slider").press("End");
   await see(page.locator(".notice"), markup);
   assert.equal(await page.locator("img").count(), 0);
 });

@@ -62,6 +62,10 @@ pub(crate) const SEARCHES: &[Search] = &[
     search("overlaps", THREE, [4, 5], &[Write, Read, Restart, Transfer, Overlap]),
 ];
 
+/// The search that follows each opening. The lab's checker begins with the same openings.
+pub(crate) const AFTER_OPENING: &Search =
+    &search("openings", ONE_ENTRY, [2, 3], &[Write, Read, Retry, Restart, Snapshot, Loss, Delay]);
+
 impl Search {
     /// Returns the commands that create the cluster. All its servers are empty.
     pub(crate) fn setup(&self) -> Vec<String> {

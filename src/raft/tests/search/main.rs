@@ -20,9 +20,10 @@ use std::time::Instant;
 use std::{env, thread};
 
 use raftkv_test_raft::explore::{Counterexample, Explored, explore};
+use raftkv_test_raft::search::openings::{self, Opening};
 use raftkv_test_raft::search::{RaftModel, World};
 
-use bounds::{SEARCHES, Search};
+use bounds::{AFTER_OPENING, SEARCHES, Search};
 
 /// Each thread needs up to a gigabyte.
 const THREADS_MAX: usize = 4;
@@ -43,9 +44,14 @@ fn start(search: &'static Search) -> (RaftModel, World) {
 }
 
 /// Runs one search. An error has a summary line, and then the counterexample as a scenario.
-fn run(search: &'static Search, bound: u8) -> Result<Explored, String> {
+fn run(search: &'static Search, opening: Opening, bound: u8) -> Result<Explored, String> {
     let (mut model, mut world) = start(search);
-    explore(&mut model, &world, bound).map_err(|Counterexample { steps, cost, violation }| {
+    let (mut opened, mut steps) = (world.clone(), Vec::new());
+    let result = openings::play(opening, &mut model, &mut opened, &mut steps)
+        .map_err(|violation| Counterexample { steps: Vec::new(), cost: 0, violation })
+        .and_then(|()| explore(&mut model, &opened, bound));
+    result.map_err(|Counterexample { steps: found, cost, violation }| {
+        steps.extend(found);
         let (scenario, _) = report::play(&report::script(search, &mut model, &mut world, &steps));
         let (name, (property, how)) = (search.name, violation);
         format!("# Counterexample of cost {cost} in `{name}`. {property}: {how}\n{scenario}")
@@ -63,7 +69,7 @@ fn run_all(size: usize) {
         while let Some((search, less)) = next() {
             let (began, name) = (Instant::now(), search.name);
             let bound = bound.unwrap_or(search.bounds[size]).saturating_sub(less);
-            match run(search, bound) {
+            match run(search, &[], bound) {
                 Ok(Explored { states, steps }) if less == 0 => println!(
                     "{name:15} bound {bound:2} {states:9} states {steps:11} steps {:6.1} s",
                     began.elapsed().as_secs_f64()
@@ -84,6 +90,15 @@ fn run_all(size: usize) {
     }
 }
 
+/// Runs the search after each opening, with its small (0) or large (1) bound.
+fn run_openings(size: usize) {
+    for opening in openings::ALL {
+        if let Err(report) = run(AFTER_OPENING, opening, AFTER_OPENING.bounds[size]) {
+            panic!("the search found a counterexample:\n{report}");
+        }
+    }
+}
+
 #[test]
 fn manual_states_the_bounds() {
     let manual = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/internals/testing.md");
@@ -101,7 +116,18 @@ fn no_violation_within_small_bounds() {
 }
 
 #[test]
+fn no_violation_after_openings_within_small_bounds() {
+    run_openings(0);
+}
+
+#[test]
 #[ignore = "takes minutes; the full tier runs it"]
 fn no_violation_within_large_bounds() {
     run_all(1);
+}
+
+#[test]
+#[ignore = "takes longer; the full tier runs it"]
+fn no_violation_after_openings_within_large_bounds() {
+    run_openings(1);
 }

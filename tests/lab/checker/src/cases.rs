@@ -13,11 +13,15 @@ use raftkv_test_raft::search::Kind::{
     self, Change, Delay, FollowerRead, Loss, Overlap, Read, Restart, Retry, SlowDisk, Snapshot,
     Tick, Transfer, Write,
 };
-use raftkv_test_raft::search::{RaftModel, TIMEOUT_TICKS, World};
+use raftkv_test_raft::search::openings::{
+    FIGURE_8, LATER_TERM_CONFLICTS, LOGS_CONFLICT, LOGS_CONFLICT_AFTER_SNAPSHOT, N1, N2, Opening,
+    SNAPSHOT_IS_NEEDED,
+};
+use raftkv_test_raft::search::{At, RaftModel, TIMEOUT_TICKS, World};
 use raftkv_types::Configuration;
 
 use crate::run::{Checked, Run};
-use crate::{guard, openings, scenarios};
+use crate::{guard, load, requests, scenarios};
 use Method::{Recovery, Scenario, Search, Walks};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -42,7 +46,9 @@ pub(crate) struct Case {
     pub(crate) servers: usize,
     pub(crate) method: Method,
     /// The fixed steps with which every run of this case begins.
-    opening: fn(&mut Run<'_>) -> Checked,
+    opening: Opening,
+    /// The leader after the opening, if all requests that it may send are to be tried.
+    requester: Option<At>,
     /// The steps of a search or a walk, besides election timeouts and partitions.
     kinds: &'static [Kind],
     /// Whether an AppendEntries has room for only one entry.
@@ -50,7 +56,7 @@ pub(crate) struct Case {
 }
 
 const fn case(servers: usize, method: Method, kinds: &'static [Kind]) -> Case {
-    Case { servers, method, opening: |_| Ok(()), kinds, has_small_appends: false }
+    Case { servers, method, opening: &[], requester: None, kinds, has_small_appends: false }
 }
 
 /// Without follower reads, because a follower may drop them.
@@ -86,17 +92,26 @@ pub(crate) const CASES: &[Case] = &[
     case(4, Scenario(scenarios::leader_barely_lacks_a_majority), &[]),
     case(5, Scenario(scenarios::leader_barely_lacks_a_majority), &[]),
     case(3, Scenario(scenarios::next_leader_serves_a_learner), &[]),
+    case(3, Scenario(load::writes), &[]),
+    case(3, Scenario(load::reads), &[]),
+    case(3, Scenario(load::follower_catches_up), &[]),
+    case(3, Scenario(load::follower_needs_a_snapshot), &[]),
+    case(5, Scenario(load::disks_lag), &[]),
     case(3, Recovery(2), RECOVERY_KINDS),
-    case(3, Recovery(1), RECOVERY_KINDS).after(openings::snapshot_is_needed),
-    case(3, Recovery(2), RECOVERY_KINDS).after(openings::logs_conflict).with_small_appends(),
-    case(3, Recovery(2), &[Write, Read, Snapshot, Loss]).after(openings::logs_conflict),
-    case(3, Search(2), COMMON_KINDS).after(openings::requests_overlap),
+    case(3, Recovery(1), RECOVERY_KINDS).after(SNAPSHOT_IS_NEEDED),
+    case(3, Recovery(2), RECOVERY_KINDS).after(LOGS_CONFLICT).with_small_appends(),
+    case(3, Recovery(2), &[Write, Read, Snapshot, Loss]).after(LOGS_CONFLICT),
+    case(3, Recovery(1), RECOVERY_KINDS).after(LATER_TERM_CONFLICTS),
+    case(3, Recovery(1), RECOVERY_KINDS).after(FIGURE_8).with_small_appends(),
+    case(3, Search(2), COMMON_KINDS).after(LOGS_CONFLICT_AFTER_SNAPSHOT).with_requests_of(N2),
+    case(3, Search(2), COMMON_KINDS).after(LATER_TERM_CONFLICTS).with_requests_of(N1),
+    case(3, Search(2), &[Write, Read, Retry, Loss, Delay]).after(FIGURE_8).with_small_appends(),
     case(4, Search(2), &[Write, Read, Loss, Delay]),
     case(5, Search(2), &[Write, Read]),
     case(3, Search(3), COMMON_KINDS),
     case(3, Search(3), &[Write, Retry, Loss, Delay]).with_small_appends(),
-    case(3, Search(3), &[Write, Retry, Loss]).after(openings::logs_conflict).with_small_appends(),
-    case(3, Search(3), COMMON_KINDS).after(openings::snapshot_is_needed),
+    case(3, Search(3), &[Write, Retry, Loss]).after(LOGS_CONFLICT).with_small_appends(),
+    case(3, Search(3), COMMON_KINDS).after(SNAPSHOT_IS_NEEDED),
     case(3, Search(2), &[Change, Read, Loss]),
     case(3, Walks(200), &[Write, Retry, Restart, Loss, Delay]).with_small_appends(),
     case(3, Walks(200), &[Write, Retry, Restart, Snapshot, SlowDisk, Loss, Delay]),
@@ -120,8 +135,12 @@ pub(crate) fn numbers(stage: Stage) -> Vec<usize> {
 }
 
 impl Case {
-    const fn after(self, opening: fn(&mut Run<'_>) -> Checked) -> Self {
+    const fn after(self, opening: Opening) -> Self {
         Self { opening, ..self }
+    }
+
+    const fn with_requests_of(self, leader: At) -> Self {
+        Self { requester: Some(leader), ..self }
     }
 
     const fn with_small_appends(self) -> Self {
@@ -131,7 +150,9 @@ impl Case {
     /// Starts the servers, and plays the opening.
     pub(crate) fn begin(&self, run: &mut Run<'_>) -> Checked {
         run.start_servers()?;
-        (self.opening)(run)
+        run.open(self.opening)?;
+        self.requester.into_iter().for_each(|leader| requests::hold_all(run, leader));
+        Ok(())
     }
 
     /// Returns the model, and a cluster whose servers have not started yet.

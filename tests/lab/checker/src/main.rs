@@ -11,8 +11,9 @@
 
 mod cases;
 mod guard;
-mod openings;
+mod load;
 mod properties;
+mod requests;
 mod run;
 mod scenarios;
 mod search;

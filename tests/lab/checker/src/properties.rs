@@ -31,7 +31,7 @@ const RULES: &[(&str, &str)] = &[
     (
         "Liveness",
         "A majority of servers that reach each other must elect a leader, commit and apply its \
-         log, and answer reads.",
+         log, and answer reads, even if new requests never stop arriving.",
     ),
     (
         "Stability",
@@ -63,9 +63,9 @@ const RULES: &[(&str, &str)] = &[
     ),
     (
         "Vote Rule",
-        "A server must vote at most once per term, and only for a log at least as up-to-date as \
-         its own (§5.2, §5.4.1). Otherwise a term can have two leaders, or a leader can lack \
-         committed entries.",
+        "A server must record its vote, vote at most once per term, and vote only for a log at \
+         least as up-to-date as its own (§5.2, §5.4.1). Otherwise a term can have two leaders, or \
+         a leader can lack committed entries.",
     ),
     (
         "Election Rule",

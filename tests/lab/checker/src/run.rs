@@ -1,14 +1,15 @@
 //! One run of a cluster, divided into scenes, and the check that a cluster makes progress.
 
-use raftkv_raft::{Raft, Role};
+use raftkv_raft::{Raft, ReadId, Role};
 use raftkv_test_raft::explore::Model;
 use raftkv_test_raft::notation;
 use raftkv_test_raft::safety::Violation;
+use raftkv_test_raft::search::openings::{self, Opening};
 use raftkv_test_raft::search::{At, Input, RaftModel, Set, Step, World};
-use raftkv_types::NodeId;
+use raftkv_types::{Index, NodeId};
 
 /// How many of the longest election timeouts the cluster gets for each goal.
-const TIMEOUTS_MAX: u32 = 10;
+pub(crate) const TIMEOUTS_MAX: u32 = 10;
 
 pub(crate) type Checked = Result<(), Violation>;
 
@@ -48,6 +49,14 @@ impl<'a> Run<'a> {
         let names = Vec::from_iter(self.model.servers.ids.iter().map(ToString::to_string));
         self.scene(|| format!("A new cluster starts: {}.", names.join(", ")));
         self.exchange(&Vec::from_iter(self.model.positions().map(|at| (at, Input::Restart))))
+    }
+
+    /// Finds the steps of an opening on a copy of the cluster, and then takes them with scenes.
+    pub(crate) fn open(&mut self, opening: Opening) -> Checked {
+        let (journal, mut steps) = (self.model.journal.take(), Vec::new());
+        let result = openings::play(opening, self.model, &mut self.world.clone(), &mut steps);
+        self.model.journal = journal;
+        steps.into_iter().try_for_each(|step| self.step(step)).and(result)
     }
 
     pub(crate) fn exchange(&mut self, inputs: &[(At, Input)]) -> Checked {
@@ -97,7 +106,7 @@ impl<'a> Run<'a> {
         self.exchange(&[(at, input)])
     }
 
-    fn describe_input(&self, at: At, input: Input) -> String {
+    pub(crate) fn describe_input(&self, at: At, input: Input) -> String {
         let id = self.id(at);
         let names = |set| {
             Vec::from_iter(self.model.servers.members(set).map(|it| it.to_string())).join(" ")
@@ -198,23 +207,37 @@ impl<'a> Run<'a> {
         let leaders = self.connected().filter(|at| self.raft(*at).role() == Role::Leader);
         let newest = leaders.max_by_key(|at| self.raft(*at).term());
         let at = newest.ok_or("the connected servers have no leader")?;
+        self.has_served(at, self.raft(at).last().index, ReadId(u64::MAX)).map(|()| at)
+    }
+
+    /// Checks that all connected servers follow this leader and have applied its log up to `index`,
+    /// and that it has answered the reads up to `read`. The error says what is still missing.
+    pub(crate) fn has_served(&self, at: At, index: Index, read: ReadId) -> Result<(), String> {
         let (leader, id) = (self.raft(at), self.id(at));
-        let (last, commit) = (leader.last().index, leader.committed());
-        if commit < last {
-            return Err(format!("{id} has entries up to {last}, but has committed up to {commit}"));
+        let (term, commit) = (leader.term(), leader.committed());
+        let cause = if leader.last().term < term {
+            format!(", because it has appended no entry of its own term {term}, such as a no-op")
+        } else {
+            String::new()
+        };
+        if commit < index {
+            return Err(format!("{id} has not committed index {}{cause}", commit + 1));
         }
         for other in self.connected().map(|at| self.raft(at)) {
             let (name, applied) = (other.id(), other.applied());
-            if (other.leader(), other.term()) != (Some(id), leader.term()) {
+            if (other.leader(), other.term()) != (Some(id), term) {
                 return Err(format!("{name} does not follow the leader {id}"));
             }
-            if applied < commit {
-                return Err(format!("{name} has applied only {applied} of {commit} entries"));
+            if applied < index {
+                let next = applied + 1;
+                return Err(format!(
+                    "{name} has not applied index {next}, which {id} has committed"
+                ));
             }
         }
-        if self.world.safety.has_unanswered_read(leader.term()) {
-            return Err(format!("{id} has not answered a read"));
+        match self.world.safety.unanswered_read(term).filter(|oldest| oldest.0 <= read.0) {
+            Some(oldest) => Err(format!("{id} has not answered read #{}{cause}", oldest.0)),
+            None => Ok(()),
         }
-        Ok(at)
     }
 }

@@ -3,30 +3,45 @@
 use raftkv_raft::Role;
 use raftkv_test_raft::explore::Model;
 use raftkv_test_raft::search::{At, Input, Step};
+use raftkv_types::Term;
 
 use crate::run::{Checked, Run};
 
 /// How many election timeouts a working leader must last, and a cut-off leader may last.
-const TIMEOUTS: u32 = 3;
+pub(crate) const TIMEOUTS: u32 = 3;
 
-/// Lets time pass, and checks that no connected server changes its role or its term.
-fn expect_stability(run: &mut Run<'_>) -> Checked {
-    let state = |run: &Run<'_>, at: At| (run.raft(at).role(), run.raft(at).term());
-    let before = Vec::from_iter(run.connected().map(|at| (at, state(run, at))));
-    for _ in 0..run.ticks(TIMEOUTS) {
-        for ticking in run.model.positions() {
-            run.exchange(&[(ticking, Input::Tick)])?;
-            let changed = before.iter().find(|(at, old)| state(run, *at) != *old);
-            let Some(&(at, (old_role, _))) = changed else { continue };
-            let (id, (role, term)) = (run.id(at), state(run, at));
+/// The role and the term of each server that was connected at one moment.
+pub(crate) struct Roles(Vec<(At, Role, Term)>);
+
+impl Roles {
+    pub(crate) fn of(run: &Run<'_>) -> Self {
+        Self(run.connected().map(|at| (at, run.raft(at).role(), run.raft(at).term())).collect())
+    }
+
+    pub(crate) fn expect_unchanged(&self, run: &Run<'_>) -> Checked {
+        for &(at, old_role, old_term) in &self.0 {
+            let (id, role, term) = (run.id(at), run.raft(at).role(), run.raft(at).term());
+            if (role, term) == (old_role, old_term) {
+                continue;
+            }
             return Err(if old_role == Role::Leader {
                 ("Check-Quorum", format!("{id} steps down, although it reaches a majority"))
             } else {
-                (
-                    "Stability",
-                    format!("{id} becomes {role} in term {term}, although the leader works"),
-                )
+                let how = format!("{id} becomes {role} in term {term}, although the leader works");
+                ("Stability", how)
             });
+        }
+        Ok(())
+    }
+}
+
+/// Lets time pass, and checks that no connected server changes its role or its term.
+fn expect_stability(run: &mut Run<'_>) -> Checked {
+    let roles = Roles::of(run);
+    for _ in 0..run.ticks(TIMEOUTS) {
+        for ticking in run.model.positions() {
+            run.exchange(&[(ticking, Input::Tick)])?;
+            roles.expect_unchanged(run)?;
         }
     }
     Ok(())

@@ -1,11 +1,12 @@
 //! Turns the journal of a failed run into a report for the terminal, and a trace for the player.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use raftkv_test_raft::Node;
 use raftkv_test_raft::safety::Violation;
 use raftkv_test_raft::search::{Addressed, At, Input, MessageId, Record, Servers, World};
 use raftkv_test_raft::trace::{self, Delivery, Frame, Scene, State};
-use raftkv_types::NodeId;
+use raftkv_types::{Index, NodeId};
 use serde_json::{Value, json};
 
 use crate::properties::explain;
@@ -29,7 +30,7 @@ impl Story {
     /// `initial` is the state before the journal's first record.
     pub(crate) fn new(run: &Run<'_>, initial: &World, violation: Violation) -> Self {
         let (servers, journal) = (&run.model.servers, run.model.journal.as_deref().unwrap());
-        let nodes = initial.servers.iter().map(|it| (it.node.id, State::of(&it.node, false)));
+        let nodes = initial.servers.iter().map(|it| (it.node.id, state_of(&it.node)));
         let nodes = BTreeMap::from_iter(nodes);
         let (isolated, messages, sent, notes, frames) = Default::default();
         let shown = nodes.clone();
@@ -39,7 +40,10 @@ impl Story {
             let frames = framer.frames_of(&journal[*start..end]);
             shorten(Scene { sentence: sentence.clone(), frames, violations: Vec::new() })
         });
-        Self { scenes: scenes.collect(), violation }
+        let mut scenes = Vec::from_iter(scenes);
+        let end = scenes.last_mut().and_then(|scene| scene.frames.last_mut()).unwrap();
+        mark_entries(&mut end.nodes, &violation.1);
+        Self { scenes, violation }
     }
 
     /// Lists each scene with the servers that it has changed, and the events of the last scene.
@@ -48,11 +52,15 @@ impl Story {
         for (number, scene) in (1..).zip(&self.scenes) {
             text += &format!("{number:3}. {}\n", scene.sentence);
             let is_last = number == self.scenes.len();
-            let mut lines = if is_last && number > 1 { events(scene) } else { Vec::new() };
+            // The connected servers must make progress without the messages of a cut-off server.
+            let lists_lost = self.violation.0 != "Liveness";
+            let mut lines =
+                if is_last && number > 1 { events(scene, lists_lost) } else { Vec::new() };
             for (id, state) in &scene.frames.last().unwrap().nodes {
                 let summary = summarize(*id, state);
                 let is_new = summaries.insert(*id, summary.clone()).is_some_and(|it| it != summary);
                 lines.extend((is_new || is_last).then_some(summary));
+                lines.extend(summarize_peers(state).filter(|_| is_last));
             }
             text.extend(lines.iter().map(|line| format!("       {line}\n")));
         }
@@ -71,6 +79,43 @@ pub(crate) fn to_json(story: &Story) -> Value {
     json!({ "report": report, "trace": trace })
 }
 
+/// Returns a server's state, with the nextIndex and matchIndex of a leader.
+fn state_of(node: &Node) -> State {
+    let peers = node.raft.iter().flat_map(|raft| raft.status().peers);
+    let peers = peers.map(|(id, peer)| (id.to_string(), [peer.next_index, peer.match_index]));
+    let mut state = State::of(node, false);
+    state.peers = Some(BTreeMap::from_iter(peers)).filter(|peers| !peers.is_empty());
+    state
+}
+
+/// Marks the entries that a violation's text names. `index 3` is marked on each server that the
+/// text names, and `3@1` on the last server before it that has this entry.
+fn mark_entries(nodes: &mut BTreeMap<NodeId, State>, how: &str) {
+    let words = Vec::from_iter(how.split(|it: char| !it.is_alphanumeric() && it != '@'));
+    let server = |word: &&str| word.split('@').next()?.parse::<NodeId>().ok();
+    for (at, word) in words.iter().enumerate().skip(1) {
+        let Some(Ok(index)) = word.split('@').next().map(str::parse::<Index>) else { continue };
+        let (prefix, names, count) = match words[at - 1] {
+            "index" | "matchIndex" => (format!("{word}@"), &words[..], usize::MAX),
+            _ => (format!("{word} "), &words[..at], 1),
+        };
+        let has_it = |state: &State| state.log.iter().any(|entry| entry.starts_with(&prefix));
+        let holders = names.iter().rev().filter_map(server);
+        let holders = holders.filter(|id| nodes.get(id).is_some_and(has_it)).take(count);
+        for id in Vec::from_iter(holders) {
+            nodes.get_mut(&id).unwrap().offending.get_or_insert_default().push(index);
+        }
+    }
+}
+
+fn summarize_peers(state: &State) -> Option<String> {
+    let peers = state.peers.as_ref()?;
+    let [next, matched] = [0, 1].map(|field| {
+        Vec::from_iter(peers.iter().map(|(id, indexes)| format!("{id}:{}", indexes[field])))
+    });
+    Some(format!("{:18}nextIndex=[{}] matchIndex=[{}]", "", next.join(" "), matched.join(" ")))
+}
+
 fn summarize(id: NodeId, state: &State) -> String {
     let State { role, term, vote, commit, snapshot, log, unsynced, .. } = state;
     let mut ids = Vec::from_iter(log.iter().filter_map(|entry| entry.split(' ').next()));
@@ -86,22 +131,28 @@ fn summarize(id: NodeId, state: &State) -> String {
     )
 }
 
-fn events(scene: &Scene) -> Vec<String> {
+/// Lists the messages and the changes of a scene. Of equal lines, only the last is kept.
+fn events(scene: &Scene, lists_lost: bool) -> Vec<String> {
     let mut lines = Vec::new();
     for Frame { messages, notes, .. } in &scene.frames {
-        for Delivery { from, to, term, text, is_lost } in messages {
+        let listed = messages.iter().filter(|it| lists_lost || !it.is_lost);
+        for Delivery { from, to, term, text, is_lost } in listed {
             let lost = if *is_lost { "lost: " } else { "" };
             lines.push(format!("{lost}{from}@{term} → {to} {text}"));
         }
         lines.extend(notes.iter().map(|(id, note)| format!("{id} {note}")));
     }
+    let mut seen = BTreeSet::new();
+    lines.reverse();
+    lines.retain(|line| seen.insert(line.clone()));
+    lines.reverse();
     if lines.len() > EVENTS_MAX {
         lines.splice(..=lines.len() - EVENTS_MAX, ["…".to_owned()]);
     }
     lines
 }
 
-/// Removes heartbeats that change nothing from a long scene, and then the middle of the scene.
+/// Removes the frames of a long scene that only repeat earlier messages, and then its middle.
 fn shorten(mut scene: Scene) -> Scene {
     let frames = &mut scene.frames;
     let last = frames.pop().unwrap();
@@ -111,12 +162,11 @@ fn shorten(mut scene: Scene) -> Scene {
         changes_links || !frame.messages.is_empty() || !frame.notes.is_empty()
     });
     if frames.len() >= FRAMES_MAX {
-        let mut routine = 0..;
+        let mut seen = BTreeSet::new();
         frames.retain(|frame| {
-            let is_heartbeat = |it: &Delivery| it.text.starts_with("Heartbeat");
-            let is_routine = !frame.messages.is_empty() && frame.messages.iter().all(is_heartbeat);
-            // One round of heartbeats stays, because the fault may be in it.
-            !is_routine || !frame.notes.is_empty() || routine.next() < Some(2)
+            let count = seen.len();
+            seen.extend(frame.messages.iter().map(|it| (it.from, it.to, it.term, it.text.clone())));
+            seen.len() > count || frame.messages.is_empty() || !frame.notes.is_empty()
         });
     }
     if frames.len() >= FRAMES_MAX {
@@ -171,7 +221,7 @@ impl Framer<'_> {
                     _ if !self.messages.is_empty() => self.end_frame(),
                     _ => {}
                 }
-                self.nodes.insert(id, State::of(&reaction.server.node, false));
+                self.nodes.insert(id, state_of(&reaction.server.node));
                 self.sent.extend(&reaction.sent);
             }
             Record::Drop(message) | Record::Block(message) => self.add_message(message, true),

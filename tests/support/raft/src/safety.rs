@@ -222,9 +222,9 @@ impl Safety {
         ReadId(self.reads.iter().map(|(read, ..)| read.0).max().unwrap_or(0) + 1)
     }
 
-    /// Returns whether a read that has arrived at a server in `term` is still unanswered.
-    pub fn has_unanswered_read(&self, term: Term) -> bool {
-        self.reads.iter().any(|it| it.2 == term)
+    /// Returns the oldest unanswered read that has arrived at a server in `term`.
+    pub fn unanswered_read(&self, term: Term) -> Option<ReadId> {
+        self.reads.iter().find(|it| it.2 == term).map(|it| it.0)
     }
 
     /// Records that a read arrives at a server in `term`, after `sent_count` distinct messages.

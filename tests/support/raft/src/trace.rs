@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use raftkv_raft::Raft;
 use raftkv_types::{Index, NodeId, Term};
+use rustc_hash::FxHashSet;
 use serde_json::{Value, json};
 
 use crate::safety::Violation;
@@ -50,6 +51,10 @@ pub struct State {
     timer: Option<[u64; 2]>,
     pub unsynced: bool,
     is_isolated: bool,
+    /// A leader's nextIndex and matchIndex for each other member. Only the lab sets this.
+    pub peers: Option<BTreeMap<String, [Index; 2]>>,
+    /// The indexes of the entries that a violation is about. Only the lab sets this.
+    pub offending: Option<Vec<Index>>,
 }
 
 impl State {
@@ -76,6 +81,8 @@ impl State {
             timer,
             unsynced: !node.disk.pending.is_empty(),
             is_isolated,
+            peers: None,
+            offending: None,
         }
     }
 
@@ -83,7 +90,7 @@ impl State {
         json!({
             "role": self.role, "term": self.term, "vote": self.vote, "commit": self.commit,
             "snapshot": self.snapshot, "log": self.log, "timer": self.timer,
-            "unsynced": self.unsynced,
+            "unsynced": self.unsynced, "peers": self.peers, "offending": self.offending,
         })
     }
 
@@ -111,7 +118,8 @@ impl State {
     }
 
     fn entries_not_in(&self, other: &Self) -> String {
-        let entries = self.log.iter().filter(|entry| !other.log.contains(entry));
+        let others = FxHashSet::from_iter(&other.log);
+        let entries = self.log.iter().filter(|entry| !others.contains(entry));
         match Vec::from_iter(entries.filter_map(|entry| entry.split(' ').next())).as_slice() {
             [first, _, .., last] => format!("{first} to {last}"),
             ids => ids.join(" and "),

@@ -331,17 +331,35 @@ fn compared(turn: &Turn<'_>, received: Option<&Message>) -> Index {
     if turn.after.covers(last) { last.index } else { 0 }
 }
 
+/// Returns whether `stored` has the vote for a candidate. Fails if no write has that vote at all.
+fn is_vote_durable(
+    turn: &Turn<'_>,
+    stored: &Image,
+    term: Term,
+    candidate: NodeId,
+) -> Result<bool, Violation> {
+    let has_vote =
+        |image: &Image| image.recovered.hard_state == HardState { term, vote: Some(candidate) };
+    require!(
+        has_vote(stored) || has_vote(turn.after),
+        "Vote Rule",
+        "votes for {candidate}, but has not recorded that vote in votedFor"
+    );
+    Ok(has_vote(stored))
+}
+
 /// Checks that votes and acknowledgements are accurate, and durable before they are sent (Figure
 /// 2).
 fn check_messages(turn: &Turn<'_>, received: Option<&Message>) -> Checked {
     for (&Envelope { from, to, term, ref message }, stored) in turn.sent() {
-        let has_voted = |id| stored.recovered.hard_state == HardState { term, vote: Some(id) };
         let is_durable = match *message {
             Message::RequestVote { pre: false, last, .. } => {
                 require!(last <= turn.after.last(), "Vote Rule", "claims a log up to {last}");
-                has_voted(from)
+                is_vote_durable(turn, stored, term, from)?
             }
-            Message::RequestVoteResponse { pre: false, granted: true } => has_voted(to),
+            Message::RequestVoteResponse { pre: false, granted: true } => {
+                is_vote_durable(turn, stored, term, to)?
+            }
             Message::AppendEntriesResponse { matched }
             | Message::InstallSnapshotResponse { matched } => {
                 // An entry of this term can only have come from this leader.

@@ -2,6 +2,7 @@
 //! `src/raft/tests/search` run it on the real code, and the lab's checker on a learner's code.
 
 mod model;
+pub mod openings;
 mod servers;
 mod steps;
 pub mod walks;

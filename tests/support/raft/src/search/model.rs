@@ -22,6 +22,8 @@ use crate::safety::{Safety, Violation};
 const SERVERS_MAX: usize = 5;
 /// No exchange between correct servers has this many messages.
 const EXCHANGE_MAX: u16 = 400;
+/// Under steady load, correct servers never have this many messages in flight.
+const IN_FLIGHT_MAX: usize = 4_000;
 /// How far a leader's clock advances during another server's tick of 10 ms. It is a tenth slower,
 /// which is the most drift that leases tolerate.
 const DRIFTED_TICK_MS: u64 = 9;
@@ -205,13 +207,34 @@ impl RaftModel {
     /// Passes the inputs to their servers, and then delivers messages until none is in flight.
     /// Unlike a [`Step`], this closes no stream and ends no partition.
     pub fn exchange(&mut self, world: &mut World, inputs: &[(At, Input)]) -> Result<(), Violation> {
-        inputs.iter().try_for_each(|&(at, input)| self.act(world, at, input))?;
+        self.pass(world, inputs)?;
         self.lose_blocked(world)?;
         while !world.in_flight.is_empty() {
             self.deliver_next(world)?;
             self.lose_blocked(world)?;
         }
         (world.involved, world.exchanged) = (0, 0);
+        Ok(())
+    }
+
+    /// Passes the inputs to their servers, and leaves their messages in flight.
+    pub fn pass(&mut self, world: &mut World, inputs: &[(At, Input)]) -> Result<(), Violation> {
+        inputs.iter().try_for_each(|&(at, input)| self.act(world, at, input))
+    }
+
+    /// Delivers the oldest `count` messages in flight, but not the messages that they cause.
+    pub fn deliver(&mut self, world: &mut World, count: usize) -> Result<(), Violation> {
+        if count > IN_FLIGHT_MAX {
+            return Err(("Termination", "the servers send more and more messages".into()));
+        }
+        for _ in 0..count {
+            world.exchanged = 0;
+            if self.is_next_blocked(world) {
+                self.lose_next(world, Record::Block)?;
+            } else {
+                self.deliver_next(world)?;
+            }
+        }
         Ok(())
     }
 
@@ -351,12 +374,15 @@ impl RaftModel {
 
     /// Loses the oldest messages in flight, for as long as their sender or receiver is cut off.
     fn lose_blocked(&mut self, world: &mut World) -> Result<(), Violation> {
-        while let Some(&Addressed { from, to, .. }) = self.next_message(world)
-            && world.isolated & ((1 << from) | (1 << to)) != 0
-        {
+        while self.is_next_blocked(world) {
             self.lose_next(world, Record::Block)?;
         }
         Ok(())
+    }
+
+    fn is_next_blocked(&self, world: &World) -> bool {
+        let next = self.next_message(world);
+        next.is_some_and(|it| world.isolated & ((1 << it.from) | (1 << it.to)) != 0)
     }
 
     /// Removes the oldest message in flight, and returns its number.

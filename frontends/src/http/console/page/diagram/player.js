@@ -2,14 +2,16 @@
 // and so does the page that `cargo lab check` writes.
 
 import { Diagram, family, messageItem, reducedMotion } from "./diagram.js";
-import { button, card, html, patch } from "../dom.js";
+import { button, card, html, patch, table } from "../dom.js";
 import { termClass } from "../raft.js";
 
 /** @import { Message } from "./diagram.js" */
 /** @import { Violation } from "./lesson.js" */
 /**
  * @typedef {{role: string, term: number, vote?: string | null, commit: number, snapshot: number,
- *   log: string[], timer?: number[] | null, unsynced: boolean}} State
+ *   log: string[], timer?: number[] | null, unsynced: boolean, offending?: number[],
+ *   peers?: Record<string, number[]> | null}} State only the lab has the indexes of offending
+ *   entries, and a leader's nextIndex and matchIndex for its peers
  * @typedef {{messages?: Array<[string, string, number, string, boolean]>, cut?: string[][],
  *   nodes?: Record<string, Partial<State>>}} Changes
  * @typedef {{scenes: Array<[string, Changes[], ...Violation[]]>}} Trace
@@ -202,7 +204,7 @@ export class Player {
     this.#diagram.drawCluster(shapes, cut);
     const states = this.#scenes.flatMap(({ end }) => Object.values(end.nodes));
     const length = Math.max(...states.map(({ snapshot, log }) => snapshot + log.length));
-    patch(this.#logs, logGrid(nodes, length));
+    patch(this.#logs, logGrid(nodes, length), ...Object.entries(nodes).map(peerTable));
   }
 }
 
@@ -214,14 +216,14 @@ export class Player {
  */
 function logGrid(nodes, length) {
   const indexes = Array.from({ length }, (_, at) => html("th", { scope: "col" }, at + 1));
-  const rows = Object.entries(nodes).map(([id, { role, snapshot, log, commit }]) =>
+  const rows = Object.entries(nodes).map(([id, { role, snapshot, log, commit, offending = [] }]) =>
     html(
       "tr",
       { class: role === "stopped" && "outdated" },
       html("th", { scope: "row" }, id),
       snapshot > 0 &&
         html("td", { colspan: snapshot }, html("div", { class: "entry" }, "snapshot")),
-      ...log.map((entry) => html("td", {}, entryBox(entry, commit))),
+      ...log.map((entry) => html("td", {}, entryBox(entry, commit, offending))),
     ),
   );
   const head = html("thead", {}, html("tr", {}, html("th", { scope: "col" }, "Index"), ...indexes));
@@ -229,11 +231,23 @@ function logGrid(nodes, length) {
 }
 
 /**
+ * @param {[string, State]} node
+ * @returns {HTMLElement | null} a leader's nextIndex and matchIndex, if the trace has them
+ */
+function peerTable([leader, { peers }]) {
+  if (!peers) return null;
+  const rows = Object.entries(peers).map(([id, indexes]) => [id, ...indexes]);
+  const headings = [`Follower of ${leader}`, "nextIndex", "matchIndex"];
+  return html("div", { class: "peer-indexes" }, table(headings, rows));
+}
+
+/**
  * @param {string} entry such as `3@1 x`
  * @param {number} commit
+ * @param {number[]} offending
  * @returns {HTMLElement}
  */
-function entryBox(entry, commit) {
+function entryBox(entry, commit, offending) {
   const [index, term, content = ""] = entry.split(/[@ (]/);
   const kind = Number(index) > commit ? "uncommitted" : "committed";
   const name = entry.includes("outgoing(")
@@ -241,9 +255,10 @@ function entryBox(entry, commit) {
     : entry.includes("learners(")
       ? "learner"
       : content;
+  const marks = offending.includes(Number(index)) ? [kind, "offending"] : [kind];
   const attributes = {
-    class: `entry ${termClass(Number(term))} ${kind}`,
-    title: `${entry}, ${kind}`,
+    class: `entry ${termClass(Number(term))} ${marks.join(" ")}`,
+    title: [entry, ...marks].join(", "),
   };
   return html("div", attributes, html("b", {}, `T${term}`), name);
 }
