@@ -4,6 +4,7 @@
 //! values, commands with 8,000 arguments, and limits that they cannot catch, which the high-level
 //! API does not offer.
 
+mod layout;
 pub(crate) mod meter;
 pub(crate) mod stack;
 pub(crate) mod state;

@@ -3,11 +3,10 @@
 //! Stock Lua samples at most 32 bytes. Long keys that differ elsewhere then share one bucket, and
 //! creating them takes quadratic time. Lua has no hook for the hash, so this file defines all three
 //! symbols of its `lstring.c`. The linker finds them here first, and leaves that member of the
-//! static library out.
+//! static library out. If it needed that member for another symbol, these three would be defined
+//! twice, and the link would fail.
 //!
-//! The structs mirror the leading fields of those in `lstate.h` and `lobject.h`, which have not
-//! changed since 5.1.5 ended that series. An allocation may raise a Lua error, so no function here
-//! has anything to drop.
+//! An allocation may raise a Lua error, so no function here has anything to drop.
 
 #![allow(unsafe_code)]
 
@@ -16,68 +15,11 @@ use std::{ptr, slice};
 
 use mlua::ffi;
 
+use super::layout::{Global, SWEEPING_STRINGS, Text, Thread, Userdata, WHITE_BITS};
+
 /// Up to this length the hash is that of Redis, so `pairs` visits such keys in the same order.
 /// Longer strings get one that is ten times as fast.
 const BYTEWISE_HASH_BYTES_MAX: usize = 1024;
-/// The collector's two colours for unmarked objects. They swap roles in each cycle.
-const WHITE_BITS: u8 = 0b11;
-/// `GCSsweepstring`: the collector is walking the buckets.
-const SWEEPING_STRINGS: u8 = 2;
-
-/// `TString`. Its bytes and a NUL follow.
-#[repr(C, align(8))]
-struct Text {
-    next: *mut Text,
-    tag: u8,
-    marks: u8,
-    reserved_word: u8,
-    hash: c_uint,
-    len: usize,
-}
-
-/// `Udata`. Its bytes follow.
-#[repr(C, align(8))]
-struct Userdata {
-    next: *mut c_void,
-    tag: u8,
-    marks: u8,
-    metatable: *mut c_void,
-    environment: *mut c_void,
-    len: usize,
-}
-
-/// `lua_State`.
-#[repr(C)]
-struct Thread {
-    next: *mut c_void,
-    _tag_marks_status: [u8; 3],
-    _top_base: [*mut c_void; 2],
-    global: *mut Global,
-}
-
-/// `global_State`.
-#[repr(C)]
-struct Global {
-    buckets: *mut *mut Text,
-    strings: u32,
-    /// A power of two.
-    bucket_count: c_int,
-    _allocator: [*mut c_void; 2],
-    current_white: u8,
-    collector_phase: u8,
-    _sweep_position: c_int,
-    _object_lists: [*mut c_void; 6],
-    _concat_buffer: [usize; 3],
-    _heap_sizes: [usize; 4],
-    _collector_settings: [c_int; 2],
-    _panic: *mut c_void,
-    _registry: TaggedValue,
-    main_thread: *mut Thread,
-}
-
-/// `TValue`.
-#[repr(C)]
-struct TaggedValue(f64, c_int);
 
 unsafe extern "C-unwind" {
     /// Counts the change towards the next collection. Raises an error if it is refused.
