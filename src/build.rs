@@ -1,32 +1,26 @@
-//! Tells `src/main.rs` where git records the current commit.
+//! Passes the checked-out commit to `src/main.rs`, as `SOURCE_COMMIT`.
+//!
+//! Outside a git checkout, that variable keeps the value from the environment, if any.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Command;
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
+fn main() {
     println!("cargo:rerun-if-changed=src/build.rs");
-    println!("cargo:rustc-env=GIT_REFLOG={}", reflog()?.display());
-    Ok(())
-}
-
-/// Returns the path of HEAD's reflog as seen from `src`, or of an empty file.
-fn reflog() -> Result<PathBuf, Box<dyn std::error::Error>> {
-    if let Some(reflog) = git_file("logs/HEAD") {
-        // Run again if the repository is deleted. Commits do not change this file.
-        if let Some(description) = git_file("description") {
-            println!("cargo:rerun-if-changed={}", description.display());
+    let Some(commit) = rev_parse(&["HEAD"]) else { return };
+    println!("cargo:rustc-env=SOURCE_COMMIT={commit}");
+    // A checkout changes the first, and a commit one of the others.
+    for name in ["HEAD", "refs/heads", "reftable"] {
+        // Cargo would take a missing file for a change at every build.
+        if let Some(path) = rev_parse(&["--git-path", name]).filter(|it| Path::new(it).exists()) {
+            println!("cargo:rerun-if-changed={path}");
         }
-        return Ok(Path::new("..").join(reflog));
     }
-    let empty = Path::new(&std::env::var("OUT_DIR")?).join("reflog");
-    std::fs::write(&empty, "")?;
-    Ok(empty)
 }
 
-/// Finds a file of this package's own repository. A repository that encloses it does not count.
-fn git_file(name: &str) -> Option<PathBuf> {
-    let arguments = ["--git-dir=.git", "rev-parse", "--git-path", name];
-    let output = Command::new("git").args(arguments).output().ok()?;
-    let path = PathBuf::from(str::from_utf8(&output.stdout).ok()?.trim_end());
-    path.is_file().then_some(path)
+/// Asks this package's own repository. A repository that encloses it does not count.
+fn rev_parse(arguments: &[&str]) -> Option<String> {
+    let mut git = Command::new("git");
+    let output = git.args(["--git-dir=.git", "rev-parse"]).args(arguments).output().ok()?;
+    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
 }

@@ -22,6 +22,8 @@ pub fn get() -> Option<&'static str> {
 }
 
 /// Returns the start of the newest hash in a git reflog, whose lines are `OLD NEW AUTHOR …`.
+#[deprecated = "ask `git rev-parse HEAD` in a build script"]
+#[doc(hidden)]
 pub const fn newest_in(reflog: &[u8]) -> Option<[u8; DIGITS]> {
     let mut at = reflog.len().saturating_sub(1);
     while at > 0 && reflog[at - 1] != b'\n' {
@@ -38,6 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[allow(deprecated)]
     fn newest_hash_is_the_second_word_of_the_last_line() {
         let first = "0000000000 1111111111 A <a@b> 1 +0000\tclone\n";
         let both = format!("{first}1111111111 0123456789 A <a@b> 2 +0000\tcommit: Fix it\n");
