@@ -1,15 +1,17 @@
 //! Admission checks: one list for the fast and the slow path, in the order of Redis' errors.
 //!
 //! [`Dispatcher::check`] is that list. It never waits, so it stops at a [`SlowCheck`] that has
-//! to. The fast path then gives up. The slow path runs the step, and resumes after it.
+//! to. The fast path then gives up. The slow path runs the step, and resumes after it. Neither
+//! path has a check of its own.
 
 use std::io;
+use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::{Duration, Instant};
 
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
 
-use super::{Dispatcher, slots};
+use super::{Dispatcher, Flow, slots};
 use crate::resp::commands::classify::Command;
 use crate::resp::commands::scripting;
 use crate::resp::dispatch::follower;
@@ -24,6 +26,8 @@ use crate::services::metrics::commands::CallStatus;
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 pub(super) enum SlowCheck {
     Start,
+    /// Counts a request without a login, which must happen only once for each request.
+    Login,
     Permission,
     OtherThreads,
     Leadership,
@@ -40,7 +44,13 @@ pub(super) enum NotAdmitted {
 }
 
 impl Dispatcher<'_> {
-    /// Runs the checks that follow `done`. `is_batched` is true for a data command outside MULTI.
+    /// Returns whether a call is a data command outside MULTI, and so goes to the store by itself.
+    #[inline(always)]
+    pub(super) fn is_batched(&self, command: &Command) -> bool {
+        command.kind == CallKind::Data && !self.session.transaction.queues(command.kind)
+    }
+
+    /// Runs the checks that follow `done`. `is_batched` is the result of [`Self::is_batched`].
     /// Sets `is_forwarded` if this follower may pass the call to the leader.
     #[inline(always)]
     pub(super) fn check(
@@ -54,6 +64,11 @@ impl Dispatcher<'_> {
         let (shared, services) = (self.context.shared, &self.context.shared.backend.services);
         let is_queued = !is_batched && self.session.transaction.queues(kind);
         let unless = |passes, step| if passes { Ok(()) } else { Err(NotAdmitted::Needs(step)) };
+        if done < SlowCheck::Login {
+            self.session.refresh_login(shared, self.context.client);
+            let login = &mut self.session.login;
+            unless(login.caller().is_some() && login.admit(), SlowCheck::Login)?;
+        }
         if done < SlowCheck::Permission {
             call.command.check_arity(args).map_err(|it| slots::reject(services, call, it))?;
             unless(self.gate.permits(&self.session, &call.command, args), SlowCheck::Permission)?;
@@ -87,20 +102,23 @@ impl Dispatcher<'_> {
         Ok(())
     }
 
-    /// Runs all checks. Returns whether the call is forwarded, or `None` if it has been answered.
+    /// Runs all checks. Continues with whether the call is forwarded, unless it has been refused.
     pub(super) async fn admit(
         &mut self,
         sink: &mut impl Sink,
         pipeline: &mut PipelineBatch,
         call: &Call<'_>,
         is_silent: bool,
-    ) -> io::Result<Option<bool>> {
+    ) -> io::Result<ControlFlow<Flow, bool>> {
         let Command { spec, resolved, kind, is_known } = call.command;
-        let is_batched = kind == CallKind::Data && !self.session.transaction.queues(kind);
+        let is_batched = self.is_batched(&call.command);
         let (mut stop, mut is_forwarded) = (NotAdmitted::Needs(SlowCheck::Start), false);
         while let NotAdmitted::Needs(step) = stop {
             let checked = match step {
-                SlowCheck::Start => Ok(()),
+                SlowCheck::Login if !self.session.login.admit() => {
+                    return Ok(Break(Flow::Malformed));
+                }
+                SlowCheck::Start | SlowCheck::Login => Ok(()),
                 SlowCheck::Permission => Box::pin(self.authorize(sink, pipeline, call)).await?,
                 SlowCheck::OtherThreads => {
                     self.executor.poll_other_threads().await;
@@ -114,14 +132,14 @@ impl Dispatcher<'_> {
                     is_forwarded = refusal.is_some() && follower::forwards(self.context, spec);
                     if let Some(error) = refusal.filter(|_| !self.serves_as_follower(call)) {
                         Box::pin(self.refuse(sink, pipeline, call, error, is_silent)).await?;
-                        return Ok(None);
+                        return Ok(Break(Flow::Continue));
                     }
                     Ok(())
                 }
                 SlowCheck::Level => self.check_level(call, is_batched).await.map_or(Ok(()), Err),
             };
             match checked.and_then(|()| self.check(call, step, is_batched, &mut is_forwarded)) {
-                Ok(()) => return Ok(Some(is_forwarded)),
+                Ok(()) => return Ok(Continue(is_forwarded)),
                 Err(next) => stop = next,
             }
         }
@@ -143,7 +161,7 @@ impl Dispatcher<'_> {
             let reply = self.refer(reply, call);
             self.queue_reply(pipeline, reply, is_silent);
         }
-        Ok(None)
+        Ok(Break(Flow::Continue))
     }
 
     /// Checks a call against the latest users, which may take a round trip to the leader.

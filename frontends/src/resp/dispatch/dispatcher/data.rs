@@ -11,45 +11,54 @@ use raftkv_storage::outcome::Error;
 use super::admission::SlowCheck;
 use super::{CallFlags, Dispatcher, Flow};
 use crate::backend::Slot;
-use crate::resp::commands::classify::Command;
 use crate::resp::dispatch::blocking::{self, BlockingCall};
 use crate::resp::dispatch::deferred::DeferredKind;
 use crate::resp::dispatch::joiner;
 use crate::resp::dispatch::pipeline::{Batched, PipelineBatch, Started};
 use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::sink::Sink;
-use crate::resp::session::call_kind::CallKind;
 use crate::resp::shared::cursors::Paging;
 use crate::support::large;
 
+/// Where an admitted data command runs.
+enum Placement {
+    /// Outside the batch, with this timeout in milliseconds.
+    Blocking(u64),
+    /// Outside the batch, because it opens a cursor.
+    Cursor(Paging),
+    Batch(BatchPlace),
+}
+
+/// How a command goes into a batch.
+struct BatchPlace {
+    /// The spec for the call's arguments.
+    spec: &'static Spec,
+    bytes: usize,
+    /// Whether it needs a batch of its own.
+    is_alone: bool,
+    /// Whether the pending batch must end first.
+    ends_batch: bool,
+}
+
 impl Dispatcher<'_> {
-    /// Adds a data command to the batch, if it passes all checks without a wait. Otherwise returns
-    /// false, and leaves the call to [`Dispatcher::dispatch`].
+    /// Adds a data command to the batch, if that needs no wait. Otherwise returns false, and leaves
+    /// the call to [`Dispatcher::dispatch`].
     #[inline]
     pub(crate) fn try_add(&mut self, pipeline: &mut PipelineBatch, call: &Call<'_>) -> bool {
-        let (Command { spec, kind, .. }, args) = (call.command, &call.args[1..]);
         self.latest = Some(call.command.resolved);
         let mut is_forwarded = false;
-        let is_admitted = kind == CallKind::Data
-            && self.session.transaction.queued().is_none()
-            && self.login_deadline().is_none()
-            && self.session.login.admit()
-            && self.check(call, SlowCheck::Start, true, &mut is_forwarded).is_ok();
-        if !is_admitted {
-            return false;
-        }
-        let (effective, bytes) = (spec.in_effect(args), call.size());
-        let is_ready = spec.block_timeout_ms(args).is_none()
-            && !runs_alone(effective, args)
+        if self.is_batched(&call.command)
+            && self.check(call, SlowCheck::Start, true, &mut is_forwarded).is_ok()
+            && let Placement::Batch(BatchPlace { spec, bytes, is_alone: false, ends_batch: false }) =
+                self.place(pipeline, call, is_forwarded)
             && bytes <= Pieces::BYTES
-            && (!pipeline.has_batch()
-                || self.fits(pipeline, bytes, is_forwarded) && pipeline.can_add(effective, args));
-        if is_ready {
+        {
             let flags = self.begin_call(&call.command);
             let batched = self.announce(pipeline, call, flags, is_forwarded);
-            pipeline.add_command(effective, args, batched, bytes);
+            pipeline.add_command(spec, &call.args[1..], batched, bytes);
+            return true;
         }
-        is_ready
+        false
     }
 
     /// Runs an admitted data command. Unlike [`Dispatcher::try_add`], it may wait.
@@ -61,35 +70,53 @@ impl Dispatcher<'_> {
         flags: CallFlags,
         is_forwarded: bool,
     ) -> io::Result<Flow> {
-        let (Command { spec, resolved, .. }, args) = (call.command, &call.args[1..]);
-        if let Some(timeout_ms) = spec.block_timeout_ms(args) {
-            return self.blocking_command(sink, pipeline, call, timeout_ms, flags).await;
-        }
-        if let Some(options) = spec.cursor_options(args) {
-            let paging = Paging::default().with(options);
-            return Box::pin(self.open_cursor(sink, pipeline, call, paging, flags.is_silent)).await;
-        }
-        let (spec, bytes) = (spec.in_effect(args), call.size());
-        let is_alone = runs_alone(spec, args);
+        let placement = self.place(pipeline, call, is_forwarded);
+        let BatchPlace { spec, bytes, is_alone, ends_batch } = match placement {
+            Placement::Blocking(timeout_ms) => {
+                return self.blocking_command(sink, pipeline, call, timeout_ms, flags).await;
+            }
+            Placement::Cursor(paging) => {
+                let opened = self.open_cursor(sink, pipeline, call, paging, flags.is_silent);
+                return Box::pin(opened).await;
+            }
+            Placement::Batch(place) => place,
+        };
         // SCRIPT KILL must not wait for the script thread, which runs joined batches. And the
         // leader cannot take a heavy command out of a WATCH block.
-        let cannot_join = resolved.flags.contains(Flags::ALLOW_BUSY)
+        let cannot_join = call.command.resolved.flags.contains(Flags::ALLOW_BUSY)
             || spec.is_heavy() && self.session.transaction.deferred_watch.is_some();
         let is_joinable = !(is_alone && cannot_join);
-        if pipeline.has_batch() {
+        if ends_batch {
             let fits = self.fits(pipeline, bytes, is_forwarded);
-            if !fits || is_alone || !pipeline.can_add(spec, args) {
-                self.end_batch(sink, pipeline, call, fits && is_joinable).await?;
-            }
+            self.end_batch(sink, pipeline, call, fits && is_joinable).await?;
         }
         let batched = self.announce(pipeline, call, flags, is_forwarded);
-        if let Some(pieces) = pipeline.add_command(spec, args, batched, bytes) {
+        if let Some(pieces) = pipeline.add_command(spec, &call.args[1..], batched, bytes) {
             large::push(pieces).await;
         }
         if is_alone {
             self.end_batch(sink, pipeline, call, is_joinable).await?;
         }
         Ok(Flow::Continue)
+    }
+
+    /// Decides where an admitted data command runs, for both paths.
+    #[inline(always)]
+    fn place(&self, pipeline: &PipelineBatch, call: &Call<'_>, is_forwarded: bool) -> Placement {
+        let (spec, args) = (call.command.spec, &call.args[1..]);
+        if let Some(timeout_ms) = spec.block_timeout_ms(args) {
+            return Placement::Blocking(timeout_ms);
+        }
+        if let Some(options) = spec.cursor_options(args) {
+            return Placement::Cursor(Paging::default().with(options));
+        }
+        let (spec, bytes) = (spec.in_effect(args), call.size());
+        let is_alone = spec.is_heavy() || spec.is_alone() && spec.runs_alone(args);
+        let ends_batch = pipeline.has_batch()
+            && (is_alone
+                || !self.fits(pipeline, bytes, is_forwarded)
+                || !pipeline.can_add(spec, args));
+        Placement::Batch(BatchPlace { spec, bytes, is_alone, ends_batch })
     }
 
     #[inline]
@@ -211,9 +238,4 @@ impl Dispatcher<'_> {
             .await;
         error
     }
-}
-
-#[inline]
-fn runs_alone(spec: &Spec, args: &[&[u8]]) -> bool {
-    spec.is_heavy() || spec.is_alone() && spec.runs_alone(args)
 }

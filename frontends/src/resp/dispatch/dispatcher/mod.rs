@@ -12,6 +12,7 @@ mod proxied;
 mod slots;
 
 use std::io;
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use raftkv_storage::keyspace::Reply;
@@ -217,13 +218,10 @@ impl<'a> Dispatcher<'a> {
         {
             self.execute(sink, pipeline, call.input).await?;
         }
-        self.session.refresh_login(self.context.shared, self.context.client);
-        if !self.session.login.admit() {
-            return Ok(Flow::Malformed);
-        }
         let flags @ CallFlags { is_silent, is_tracked } = self.begin_call(&call.command);
-        let Some(is_forwarded) = self.admit(sink, pipeline, call, is_silent).await? else {
-            return Ok(Flow::Continue);
+        let is_forwarded = match self.admit(sink, pipeline, call, is_silent).await? {
+            ControlFlow::Continue(is_forwarded) => is_forwarded,
+            ControlFlow::Break(flow) => return Ok(flow),
         };
         let reply = if self.session.transaction.queues(kind) {
             if let Some(error) = self.redirect_of_queued(call) {

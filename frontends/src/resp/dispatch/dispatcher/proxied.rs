@@ -13,7 +13,6 @@ use super::{Dispatcher, Flow};
 use crate::resp::commands::classify::Command;
 use crate::resp::dispatch::proxied::ProxiedRequest;
 use crate::resp::dispatch::sink::Sink;
-use crate::resp::session::call_kind::CallKind;
 
 /// A fence that ends as unknown within this time has not timed out: its record or replies are lost.
 const QUICK_ANSWER: Duration = Duration::from_secs(2);
@@ -70,9 +69,7 @@ impl Dispatcher<'_> {
 
     /// Returns whether a command would run by itself, and not be queued or change the session.
     pub(crate) fn runs_in_store(&self, command: Option<Command>) -> bool {
-        command.is_some_and(|it| {
-            it.kind == CallKind::Data && !self.session.transaction.queues(it.kind)
-        })
+        command.is_some_and(|it| self.is_batched(&it))
     }
 
     /// Fences the request that has just begun, and returns its outcome.
