@@ -28,6 +28,9 @@ pub(super) async fn run(
         ("channels", []) => matching(directory.names(scope, topic), b"*").await,
         ("channels", [pattern]) => matching(directory.names(scope, topic), pattern).await,
         ("numsub", names) => {
+            if client.is_proxied() {
+                directory.probe_peers(topic, names).await;
+            }
             let count = |name| match client.is_proxied() {
                 true => Reply::Integer(directory.count_responsive(topic, name) as i64),
                 false => Reply::Integer(directory.count(scope, topic, name) as i64),

@@ -107,6 +107,16 @@ impl Directory {
         self.state.lock().count(scope, topic, name)
     }
 
+    /// Finds out which peers have stopped responding, if a subscriber of one of these names may
+    /// have moved and be counted on two nodes. That takes a round trip, or at most 250 ms.
+    pub(crate) async fn probe_peers(&self, topic: Topic, names: &[&[u8]]) {
+        if self.state.lock().needs_probe(topic, names) {
+            // An update that changes nothing.
+            self.adjust(topic, b"", 0);
+        }
+        self.synced().await;
+    }
+
     /// As [`Directory::count`] for the cluster, but without the peers that have stopped responding.
     /// The subscribers of proxies have left such a peer, and would be counted twice.
     pub(crate) fn count_responsive(&self, topic: Topic, name: &[u8]) -> usize {
@@ -234,6 +244,15 @@ impl DirectoryState {
             let is_learner = outbox.peer.is_some_and(|peer| learners.contains(&peer));
             !is_learner && !outbox.is_lagging && outbox.acknowledged < version
         })
+    }
+
+    /// No probe is sent while a peer lags. It would make a peer that is only far away look as if it
+    /// had stopped responding, because [`Directory::synced`] does not wait for such a peer.
+    fn needs_probe(&self, topic: Topic, names: &[&[u8]]) -> bool {
+        let nodes_with =
+            |name| self.tables(Scope::Cluster).filter(|table| table.get(topic, name) > 0).count();
+        !self.outboxes.values().any(|outbox| outbox.is_lagging)
+            && names.iter().copied().any(|name| nodes_with(name) > 1)
     }
 
     fn tables(&self, scope: Scope) -> impl Iterator<Item = &Counts> {

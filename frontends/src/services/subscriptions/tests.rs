@@ -62,6 +62,27 @@ async fn subscriber_waits_for_a_peer_only_while_it_is_a_voter() {
     assert_eq!(subscribe(&directory).await, SYNC_TIMEOUT);
 }
 
+#[tokio::test(start_paused = true)]
+async fn subscriber_that_has_moved_between_two_peers_is_counted_once() {
+    let directory = Arc::<Directory>::default();
+    let [hung, healthy] = ["B", "C"].map(|id| id.parse().expect("a valid id"));
+    let (_unanswered, mut feed) = (directory.feed_to(hung), directory.feed_to(healthy));
+    tokio::spawn(async move {
+        loop {
+            feed.next().await;
+            feed.acknowledge();
+        }
+    });
+    let mirrors = [hung, healthy].map(|peer| directory.mirror(peer));
+    // The hung peer's count stands in for the subscriber until it has arrived on the other peer.
+    for (mirror, wait) in mirrors.iter().zip([Duration::ZERO, SYNC_TIMEOUT]) {
+        assert_eq!(mirror.apply(&channel_update("a", 1)), Ok(()));
+        let start = Instant::now();
+        directory.probe_peers(Topic::Channel, &[b"a"]).await;
+        assert_eq!((directory.count_responsive(Topic::Channel, b"a"), start.elapsed()), (1, wait));
+    }
+}
+
 #[test]
 fn replaced_mirror_cannot_change_the_counts() {
     let directory = Arc::default();
