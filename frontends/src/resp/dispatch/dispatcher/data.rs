@@ -49,8 +49,8 @@ impl Dispatcher<'_> {
         let mut is_forwarded = false;
         if self.is_batched(&call.command)
             && self.check(call, SlowCheck::Start, true, &mut is_forwarded).is_ok()
-            && let Placement::Batch(BatchPlace { spec, bytes, is_alone: false, ends_batch: false }) =
-                self.place(pipeline, call, is_forwarded)
+            && let Placement::Batch(place) = self.place(pipeline, call, is_forwarded)
+            && let BatchPlace { spec, bytes, is_alone: false, ends_batch: false } = place
             && bytes <= Pieces::BYTES
         {
             let flags = self.begin_call(&call.command);
