@@ -25,6 +25,8 @@ const AFTER_PAUSE: Duration = Duration::from_secs(1);
 const ROUND_MIN: Duration = Duration::from_secs(3);
 /// The time without progress that fails the test. Lettuce can wait 60 s for a dead Sentinel.
 const STALL_MAX: Duration = Duration::from_secs(90);
+/// Spring needs more than a minute to start while other jobs of the gate load the machine.
+const START_MAX: Duration = Duration::from_secs(300);
 /// The number of violations that a failure lists.
 const VIOLATIONS_SHOWN: usize = 20;
 
@@ -113,7 +115,10 @@ impl Run {
 
     fn inject_faults(&mut self) -> Result<(), String> {
         // The first operation follows the last declaration of a workload.
-        self.program.wait_until(|history| !history.operations.is_empty())?;
+        let has_started = |history: &History| !history.operations.is_empty();
+        if !self.program.read_until(Instant::now() + START_MAX, has_started)? {
+            return Err(self.program.failure("timed out while starting"));
+        }
         self.wait_for_progress()?;
         if let Some(proxy) = self.proxy.take() {
             let result = self.fail_each_leader(&proxy);
