@@ -94,8 +94,13 @@ impl Leaf {
     }
 
     pub(super) fn insert(&mut self, index: usize, entry: &[u8]) {
-        let start = self.start(index);
-        self.splice(start..start, Some(entry));
+        if index == self.count() {
+            // Queues append all the time, and then no bytes have to move.
+            varint::put_bytes(self.owned(size(entry)), entry);
+        } else {
+            let start = self.start(index);
+            self.splice(start..start, Some(entry));
+        }
         self.count += 1;
     }
 

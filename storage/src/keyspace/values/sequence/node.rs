@@ -224,8 +224,10 @@ impl Node {
                     (at, start) = (at + 1, 0);
                 }
                 let emptied = children[first..at].iter().filter(|child| child.count == 0).count();
-                let start = first + usize::from(children[first].count > 0);
-                children.drain(start..start + emptied);
+                if emptied > 0 {
+                    let start = first + usize::from(children[first].count > 0);
+                    children.drain(start..start + emptied);
+                }
                 // The child on either side of the gap may now be small.
                 join(children, first + 1);
                 join(children, first);
@@ -298,7 +300,8 @@ impl Node {
 
 /// Returns the first eight bytes of an entry, padded with zeros, as a big-endian number.
 pub(super) fn prefix(entry: &[u8]) -> u64 {
-    u64::from_be_bytes(std::array::from_fn(|at| entry.get(at).copied().unwrap_or(0)))
+    let padded = || std::array::from_fn(|at| entry.get(at).copied().unwrap_or(0));
+    u64::from_be_bytes(entry.first_chunk().copied().unwrap_or_else(padded))
 }
 
 /// Merges a small child with a neighbour, if both fit into one node.

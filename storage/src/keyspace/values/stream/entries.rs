@@ -177,6 +177,10 @@ impl Entries {
     }
 
     fn canonical_bytes(&self, places: Range<usize>) -> usize {
+        // A capped stream removes one entry for each that it adds, and an iterator would allocate.
+        if places.len() == 1 {
+            return self.get(places.start).map_or(0, |entry| framed(entry.canonical_bytes()));
+        }
         let mut sum = 0;
         self.packed.iter_from(places.start).visit(places.len(), |entry| {
             sum += framed(self.layout.texts(entry).canonical_entry_bytes());
