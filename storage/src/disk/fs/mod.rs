@@ -451,15 +451,15 @@ pub(crate) fn is_numbered(name: &str, prefix: &str) -> bool {
 pub(crate) fn fill(
     file: &dyn File,
     bytes: usize,
-    is_awaited: &AtomicBool,
+    is_urgent: impl Fn() -> bool,
     throttle: &mut Throttle,
     stop: &AtomicBool,
 ) -> io::Result<()> {
     file.allocate(bytes as u64)?;
     let mut offset = 0;
     while offset < bytes {
-        // Small steps keep the log's own syncs fast. A log that waits for the file makes none.
-        let step_bytes = if is_awaited.load(Ordering::Relaxed) { 16 * CHUNK } else { CHUNK };
+        // Small steps keep other syncs on the disk fast, and large ones need fewer syncs.
+        let step_bytes = if is_urgent() { 16 * CHUNK } else { CHUNK };
         let end = (offset + 1).next_multiple_of(step_bytes).min(bytes);
         erase(file, std::mem::replace(&mut offset, end)..end, step_bytes, || {
             throttle.pause_after(step_bytes);

@@ -193,7 +193,7 @@ impl Wal {
         let active = if let Some((place, header, end, highest)) = found.last {
             Segment::resume(place, header, end, highest)?
         } else {
-            preparer.ensure(1)?;
+            preparer.ensure_first()?;
             let header = Header {
                 version: header::VERSION,
                 sequence: 1,

@@ -24,7 +24,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread::Thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::log::warn;
 
@@ -53,6 +53,9 @@ const READY_NAME: &str = "prepared-";
 /// The longest wait for a preallocated segment at start-up; 64 MiB take 0.1 to 0.3 seconds. The log
 /// works without one until its active segment is full.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the first segment of a log is filled in small steps. No write waits for it, but other
+/// nodes may share the disk. After that the disk counts as slow, and large steps shorten the start.
+const FIRST_SEGMENT_PATIENCE: Duration = Duration::from_millis(500);
 /// How often a thread that waits for a segment passes on the progress of its preallocation.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -169,6 +172,14 @@ impl Preparer {
             self.running = None;
             self.handle_prepared(made);
         }
+    }
+
+    /// Makes the file for the first segment of a new log ready.
+    pub(super) fn ensure_first(&mut self) -> Result<(), Error> {
+        self.due.set_all_due();
+        let work = Work { patience: FIRST_SEGMENT_PATIENCE, ..self.work() };
+        self.spare.pop_front();
+        work.run().map(|prepared| self.put(prepared))
     }
 
     /// Waits until this many files are ready. An error leaves the log unchanged.
@@ -301,6 +312,7 @@ impl Preparer {
             ready: self.dir.join(format!("{READY_NAME}{}{SPARE}", self.next)),
             bytes: self.bytes,
             is_awaited: Arc::new(true.into()),
+            patience: Duration::ZERO,
             throttle: Throttle::new(self.due.clone(), self.bytes as u64),
             stop: Arc::clone(&self.stop),
         }
@@ -325,6 +337,8 @@ struct Work {
     ready: Place,
     bytes: usize,
     is_awaited: Arc<AtomicBool>,
+    /// How long the work may take before it is urgent, even if it is awaited.
+    patience: Duration,
     throttle: Throttle,
     stop: Arc<AtomicBool>,
 }
@@ -346,10 +360,12 @@ impl Work {
     }
 
     fn make(mut self) -> Result<Prepared, Error> {
-        let Self { new: place, ready, bytes, stop, .. } = self;
+        let Self { new: place, ready, bytes, stop, is_awaited, patience, .. } = self;
+        let started = Instant::now();
+        let is_urgent = || is_awaited.load(Ordering::Relaxed) && started.elapsed() >= patience;
         let begun = open_free(&place, |length| length <= bytes as u64);
         let file = begun.map_or_else(|| place.create(), Ok)?;
-        let made = fs::fill(&*file, bytes, &self.is_awaited, &mut self.throttle, &stop)
+        let made = fs::fill(&*file, bytes, is_urgent, &mut self.throttle, &stop)
             .map_err(Error::io("allocate", &place))
             .and_then(|()| file.sync_all().map_err(Error::io("sync", &place)))
             .and_then(|()| place.rename(&ready));
@@ -416,6 +432,22 @@ mod tests {
         fs::observe_syncs(move || sender.send(()).expect("the test is running"));
         Preparer::new(&Place::from(dir.path()), 8 << 20).ensure(1).expect("there is free space");
         assert!((1..8).contains(&syncs.try_iter().count()));
+    }
+
+    #[test]
+    fn first_segment_is_filled_in_small_steps_until_the_disk_proves_slow() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let (sender, syncs) = channel();
+        let mut delay = Some(FIRST_SEGMENT_PATIENCE);
+        fs::observe_syncs(move || {
+            delay.take().into_iter().for_each(std::thread::sleep);
+            sender.send(()).expect("the test is running");
+        });
+        let mut preparer = Preparer::new(&Place::from(dir.path()), 8 << 20);
+        preparer.ensure_first().expect("there is free space");
+        let slow = syncs.try_iter().count();
+        preparer.ensure(2).expect("there is free space");
+        assert_eq!(slow, syncs.try_iter().count() + 1, "only the first step is small");
     }
 
     /// Otherwise a node in a restart loop would keep the disk busy creating and removing files.
