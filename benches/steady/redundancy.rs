@@ -26,7 +26,8 @@ pub(crate) fn measure_redundancy(gigabytes: f64) -> Fallible<String> {
         "| Phase | raftkv | Redis | ÷ Redis | p99 ms | Redis | Maximum ms | Redis |\n|---|{}\n",
         "--:|".repeat(7)
     );
-    let labels = ["Baseline", "A follower restarts", "A follower is replaced"];
+    let labels =
+        ["Baseline", "A follower restarts", "A follower is down", "A follower is replaced"];
     for ((label, (ours, our_s)), (theirs, their_s)) in labels.into_iter().zip(ours?).zip(theirs?) {
         let times = match our_s.zip(their_s) {
             Some((ours, theirs)) => format!(" {ours:.1} s | {theirs:.1} s | {:.2} ", ours / theirs),
@@ -40,7 +41,7 @@ pub(crate) fn measure_redundancy(gigabytes: f64) -> Fallible<String> {
     Ok(format!("{table}\nMeasured on {machine} The figures are from one run with {keys} keys.\n"))
 }
 
-/// Returns the clients' figures in each phase, and its seconds unless it is the baseline.
+/// Returns the clients' figures in each phase, and its seconds if it waits for the follower.
 fn phases(system: System, keys: u64) -> Fallible<Vec<(Figures, Option<f64>)>> {
     let delays = Delays { round_trip: ROUND_TRIP, ..Delays::NONE };
     let mut peer = Peer::start(system, Setup { flags: &["--maxmemory=0"], delays, ..THREE_NODES })?;
@@ -55,6 +56,9 @@ fn phases(system: System, keys: u64) -> Fallible<Vec<(Figures, Option<f64>)>> {
         let index = peer.nodes().get(peer.leader).map(|leader| status_of(leader, "commit_index"));
         // Deleting the files would load the disk that the other servers share.
         follower.kill(is_empty.then(|| set_aside.path()))?;
+        if is_empty {
+            phases.push((measure(&peer, load)?, None));
+        }
         let (figures, seconds) = measure_during(&peer, load, || match &mut follower {
             Follower::Raftkv(node) => {
                 node.start();

@@ -17,7 +17,8 @@ pub(crate) fn wait_until(what: &str, mut is_done: impl FnMut() -> Option<bool>) 
     let started = Instant::now();
     while is_done() != Some(true) {
         assert!(started.elapsed() < TIMEOUT, "timed out waiting for {what}");
-        std::thread::sleep(Duration::from_millis(10));
+        // Frequent status requests would be a load of their own. This misses the end by 1% at most.
+        std::thread::sleep((started.elapsed() / 100).max(Duration::from_millis(10)));
     }
 }
 

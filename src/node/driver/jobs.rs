@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use raftkv_raft::LogRead;
+use raftkv_raft::Raft;
 use raftkv_replica::{Checkpoint, Effects, Input, Replica, persist};
 use raftkv_storage::fs::Place;
 use raftkv_storage::log::warn;
@@ -12,6 +12,7 @@ use raftkv_storage::wal::Reader;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use super::catch_up::CatchUp;
 use super::fatal::Fatal;
 use super::scripts::ScriptThread;
 use super::workers::Workers;
@@ -21,6 +22,7 @@ use crate::shared::NodeShared;
 pub(super) struct Jobs {
     pub(super) workers: Workers,
     pub(super) scripts: ScriptThread,
+    pub(super) catch_up: CatchUp,
     log: Reader,
     snapshot_dir: Place,
     /// Expensive entries, a digest, a reload, and one read of evicted entries per follower.
@@ -38,10 +40,16 @@ impl Jobs {
     ) -> Self {
         let workers = Workers::new(shared);
         let scripts = ScriptThread::new(Arc::clone(shared), replica);
-        Self { workers, scripts, log, snapshot_dir, running: JoinSet::new(), needs_poll: false }
+        let (catch_up, running) = (CatchUp::new(log.clone()), JoinSet::new());
+        Self { workers, scripts, catch_up, log, snapshot_dir, running, needs_poll: false }
     }
 
-    pub(super) fn start(&mut self, effects: &mut Effects, now: Instant) -> Result<(), Fatal> {
+    pub(super) fn start(
+        &mut self,
+        effects: &mut Effects,
+        raft: &Raft,
+        now: Instant,
+    ) -> Result<(), Fatal> {
         if let Some(work) = effects.offloaded_entry.take() {
             self.spawn(Box::new(move || Input::Applied(Box::new(work.run()))));
         }
@@ -54,8 +62,8 @@ impl Jobs {
             self.spawn(Box::new(move || Input::Digest(Checkpoint::of(view))));
         }
         while let Some(read) = effects.log_reads.pop() {
-            let log = self.log.clone();
-            self.spawn(Box::new(move || read_log(&log, read)));
+            let job = self.catch_up.job(read, raft, now);
+            self.spawn(job);
         }
         if !effects.garbage.is_empty() {
             self.workers.free(std::mem::take(&mut effects.garbage), now);
@@ -81,13 +89,4 @@ impl Jobs {
             _ => pin!(self.scripts.next_done()).poll(cx).map(|done| done.map(Input::ScriptsDone)),
         }
     }
-}
-
-fn read_log(log: &Reader, read: LogRead) -> Input {
-    let entries = log.read(read.from, read.through).unwrap_or_else(|error| {
-        let peer = read.follower;
-        warn!(%error, %peer, "cannot read old log entries; using a snapshot");
-        Vec::new()
-    });
-    Input::LogRead(read, entries)
 }

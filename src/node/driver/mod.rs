@@ -12,6 +12,7 @@
 
 mod audit_log;
 mod availability;
+mod catch_up;
 mod cluster;
 mod durability;
 mod election_log;
@@ -415,6 +416,7 @@ impl Driver {
         self.peers.run_housekeeping(&mut self.replica, self.monitor.not_ready(), self.now);
         self.monitor.log_lost_peers(self.replica.raft(), &self.peers.cluster.current().members);
         self.jobs.workers.purge_if_due(self.now);
+        self.jobs.catch_up.forget_idle(self.now);
         if !self.monitor.is_healthy() || !self.replica.has_healthy_peers() {
             self.ticker.unsettle(self.now);
         }
@@ -587,6 +589,6 @@ impl Driver {
         self.transfer.hold_refusals(&mut effects.outcomes, self.replica.raft(), self.now);
         let (pipeline, mut context) = self.pipeline();
         pipeline.complete(&mut effects, is_listening, &mut context);
-        self.jobs.start(self.effects.insert(effects), self.now)
+        self.jobs.start(self.effects.insert(effects), self.replica.raft(), self.now)
     }
 }

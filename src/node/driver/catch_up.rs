@@ -1,0 +1,246 @@
+//! Catch-up: reads evicted log entries for a follower that is far behind, at a limited rate.
+//!
+//! At full speed, such a follower gets megabytes at once, and the clients' requests wait behind
+//! them wherever they share a link, a disk or a core. So it gets small pieces, only a fixed rate
+//! faster than the log grows. There is no limit while commits may depend on the follower, or while
+//! no client writes.
+//!
+//! This only delays and divides the results of reads. Raft checks each entry that it is given.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use raftkv_raft::{LogRead, Raft};
+use raftkv_replica::Input;
+use raftkv_storage::log::warn;
+use raftkv_storage::types::{Entry, Index, NodeId};
+use raftkv_storage::wal::Reader;
+use tokio::time::Instant;
+
+/// The lowest rate at which a follower's lag shrinks, if the follower is fast enough.
+const BYTES_PER_SECOND_MIN: f64 = (32 << 20) as f64;
+/// A larger lag gets the rate that ends it in this time, because the cluster lacks redundancy.
+const SECONDS_MAX: f64 = 30.0;
+/// The least that a read waits for. A follower applies it in about a millisecond.
+const PIECE_BYTES: f64 = (64 << 10) as f64;
+/// The most unused allowance that is kept. With that much, a read returns all that it has found.
+const SAVED_BYTES_MAX: f64 = (1 << 20) as f64;
+/// The most that a very large entry is charged, which keeps each pause below 70 ms.
+const OWED_BYTES_MAX: f64 = (2 << 20) as f64;
+/// Commits count as stalled if an entry is still not committed after this long.
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(100);
+/// No client counts as writing if the log has not grown for this long.
+const WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A follower's state is dropped if it has asked for nothing for this long.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+
+#[derive(Debug)]
+pub(super) struct CatchUp {
+    log: Reader,
+    followers: BTreeMap<NodeId, Follower>,
+}
+
+#[derive(Debug)]
+struct Follower {
+    feed: Arc<Mutex<Feed>>,
+    bytes_per_second: f64,
+    /// When the log was last seen to grow.
+    grown_at: Instant,
+    /// The time of the previous read, and the total size of the log then.
+    previous: (Instant, usize),
+    /// A recent time, and the last index of the log then.
+    sample: (Instant, Index),
+    are_commits_stalled: bool,
+}
+
+impl CatchUp {
+    pub(super) fn new(log: Reader) -> Self {
+        Self { log, followers: BTreeMap::new() }
+    }
+
+    /// Returns the job for a read. It blocks on the disk, and until the entries are due.
+    pub(super) fn job(
+        &mut self,
+        read: LogRead,
+        raft: &Raft,
+        now: Instant,
+    ) -> Box<dyn FnOnce() -> Input + Send> {
+        let (current, sample) = ((now, raft.total_log_bytes()), (now, raft.last().index));
+        let follower = self.followers.entry(read.follower).or_insert_with(|| Follower {
+            feed: Arc::default(),
+            bytes_per_second: rate_for(self.log.bytes_after(read.from)),
+            grown_at: now,
+            previous: current,
+            sample,
+            are_commits_stalled: false,
+        });
+        if now - follower.sample.0 >= COMMIT_TIMEOUT {
+            follower.are_commits_stalled = raft.committed() < follower.sample.1;
+            follower.sample = sample;
+        }
+        let (then, log_bytes) = std::mem::replace(&mut follower.previous, current);
+        let (rate, growth) = (follower.bytes_per_second, current.1.wrapping_sub(log_bytes));
+        if growth > 0 {
+            follower.grown_at = now;
+        }
+        let is_unlimited = follower.are_commits_stalled
+            || now - follower.grown_at >= WRITE_TIMEOUT
+            || is_needed(raft, read.follower);
+        let earned =
+            if is_unlimited { f64::INFINITY } else { earned_bytes(rate, now - then, growth) };
+        let (log, feed) = (self.log.clone(), Arc::clone(&follower.feed));
+        Box::new(move || {
+            let mut feed = feed.lock().unwrap_or_else(PoisonError::into_inner);
+            let (entries, pause) = feed.next(read.from, rate, earned, || read_log(&log, read));
+            std::thread::park_timeout(pause.saturating_sub(now.elapsed()));
+            Input::LogRead(read, entries)
+        })
+    }
+
+    /// Frees the entries that were read for followers that no longer ask for any.
+    pub(super) fn forget_idle(&mut self, now: Instant) {
+        self.followers.retain(|_, follower| now - follower.previous.0 < IDLE_TIMEOUT);
+    }
+}
+
+/// Returns whether the voters that are reachable and up to date lack a quorum without `follower`.
+fn is_needed(raft: &Raft, follower: NodeId) -> bool {
+    let is_current =
+        |id| raft.peer(id).is_some_and(|peer| peer.active && peer.match_index >= raft.committed());
+    !raft.is_quorum(|id| id == raft.id() || id != follower && is_current(id))
+}
+
+/// Returns the bytes per second by which a lag of this size is to shrink.
+fn rate_for(lag_bytes: u64) -> f64 {
+    (lag_bytes as f64 / SECONDS_MAX).max(BYTES_PER_SECOND_MIN)
+}
+
+fn earned_bytes(rate: f64, elapsed: Duration, log_growth: usize) -> f64 {
+    elapsed.as_secs_f64() * rate + log_growth as f64
+}
+
+fn read_log(log: &Reader, read: LogRead) -> Vec<Entry> {
+    log.read(read.from, read.through).unwrap_or_else(|error| {
+        let peer = read.follower;
+        warn!(%error, %peer, "cannot read old log entries; using a snapshot");
+        Vec::new()
+    })
+}
+
+/// A token bucket, with the entries that have been read from the disk but not handed out yet.
+#[derive(Debug, Default)]
+struct Feed {
+    unsent: VecDeque<Entry>,
+    /// The bytes that may be handed out without a pause. It is negative while some are owed.
+    allowance: f64,
+}
+
+impl Feed {
+    /// Returns the next entries from an index on, and the pause before they are due. Returns none
+    /// only if `read` has failed.
+    fn next(
+        &mut self,
+        from: Index,
+        rate: f64,
+        earned: f64,
+        read: impl FnOnce() -> Vec<Entry>,
+    ) -> (Vec<Entry>, Duration) {
+        if self.unsent.front().is_none_or(|entry| entry.id.index != from) {
+            self.unsent = read().into();
+        }
+        self.allowance = (self.allowance + earned).min(SAVED_BYTES_MAX);
+        if self.allowance >= SAVED_BYTES_MAX {
+            self.allowance = 0.0;
+            return (std::mem::take(&mut self.unsent).into(), Duration::ZERO);
+        }
+        let pause = (PIECE_BYTES - self.allowance).max(0.0) / rate;
+        let (limit, mut bytes, mut entries) = (self.allowance.max(PIECE_BYTES), 0.0, Vec::new());
+        while let Some(entry) = self.unsent.pop_front_if(|_| bytes < limit) {
+            bytes += entry.payload.size() as f64;
+            entries.push(entry);
+        }
+        self.allowance = (self.allowance - bytes).max(-OWED_BYTES_MAX);
+        (entries, Duration::from_secs_f64(pause))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raftkv_raft::{Options, Recovered};
+    use raftkv_storage::types::{Configuration, EntryId, Payload};
+
+    use super::*;
+
+    const MEBIBYTE: usize = 1 << 20;
+    const RATE: f64 = BYTES_PER_SECOND_MIN;
+
+    /// Reads a mebibyte of an endless log, or one larger entry.
+    fn extent(from: Index, entry_bytes: usize) -> Vec<Entry> {
+        let payload = Payload::Command(vec![0; entry_bytes].into());
+        let entry = |index| Entry { id: EntryId { term: 1, index }, payload: payload.clone() };
+        (from..).take((MEBIBYTE / entry_bytes).max(1)).map(entry).collect()
+    }
+
+    /// Simulates one second, in which the log grows by `growth` bytes and each read takes at least
+    /// `turn`. Returns the mebibytes handed out, the largest piece and the longest pause.
+    fn second(entry_bytes: usize, growth: usize, turn: Duration) -> (usize, usize, Duration) {
+        let (mut feed, mut from, mut total, mut largest) = (Feed::default(), 1, 0, 0);
+        let [mut now, mut step, mut longest] = [Duration::ZERO; 3];
+        while now < Duration::from_secs(1) {
+            let earned = earned_bytes(RATE, step, (step.as_secs_f64() * growth as f64) as usize);
+            let (entries, pause) = feed.next(from, RATE, earned, || extent(from, entry_bytes));
+            let end = from + entries.len() as Index;
+            assert!(end > from && entries.iter().map(|it| it.id.index).eq(from..end));
+            let bytes = entries.len() * entry_bytes;
+            (from, total, largest) = (end, total + bytes, largest.max(bytes));
+            (step, longest) = (pause.max(turn), longest.max(pause));
+            now += step;
+        }
+        (total / MEBIBYTE, largest, longest)
+    }
+
+    #[test]
+    fn lag_shrinks_at_the_same_rate_under_any_load() {
+        for (growth, turn_us) in [(0, 100), (50, 100), (300, 100), (0, 5_000), (50, 5_000)] {
+            let (sent, ..) = second(4096, growth * MEBIBYTE, Duration::from_micros(turn_us));
+            assert!((26..=34).contains(&(sent - growth)), "{sent} for {growth}, {turn_us} µs");
+        }
+    }
+
+    #[test]
+    fn large_lag_raises_the_rate() {
+        assert_eq!([0, 30 << 30].map(rate_for), [RATE, f64::from(1 << 30)]);
+    }
+
+    #[test]
+    fn pieces_are_small_and_pauses_are_short() {
+        let turn = Duration::from_micros(100);
+        assert!(second(4096, 0, turn).1 <= 68 << 10);
+        assert!(second(32 * MEBIBYTE, 0, turn).2 < Duration::from_millis(70));
+    }
+
+    #[test]
+    fn urgent_read_gets_all_entries_at_once() {
+        let mut feed = Feed { allowance: -OWED_BYTES_MAX, ..Feed::default() };
+        let (entries, pause) = feed.next(1, RATE, f64::INFINITY, || extent(1, 4096));
+        assert_eq!((entries.len(), pause), (256, Duration::ZERO));
+    }
+
+    #[test]
+    fn unsent_entries_serve_only_the_read_that_continues_them() {
+        let mut feed = Feed::default();
+        let end = 1 + feed.next(1, RATE, 0.0, || extent(1, 4096)).0.len() as Index;
+        assert_eq!(feed.next(end, RATE, 0.0, || unreachable!()).0[0].id.index, end);
+        assert_eq!(feed.next(5, RATE, 0.0, || extent(5, 4096)).0[0].id.index, 5);
+        assert_eq!(feed.next(1, RATE, 0.0, Vec::new).0, [], "a failed read must reach Raft");
+    }
+
+    #[test]
+    fn follower_is_needed_unless_the_others_are_a_quorum() {
+        let [own, other] = ["n1", "n2"].map(|id| id.parse::<NodeId>().unwrap());
+        let server = |voters| Raft::new(own, Options::default(), voters, Recovered::default(), 1);
+        assert!(!is_needed(&server(Configuration::bootstrap([own])), other));
+        assert!(is_needed(&server(Configuration::bootstrap([own, other])), other));
+    }
+}
