@@ -7,7 +7,7 @@ use std::time::Duration;
 use raftkv_frontends::{Alarm, Member};
 use raftkv_raft::{ProgressState, Raft, Write};
 use raftkv_replica::{Effects, Replica};
-use raftkv_storage::health::NotReady;
+use raftkv_storage::health::{NotReady, Problem};
 use raftkv_storage::log::{error, info, warn};
 use raftkv_storage::types::{EntryId, Index, NodeId};
 use tokio::time::Instant;
@@ -157,9 +157,11 @@ impl Monitor {
             others.iter().any(|other| (other.code, &other.peer) == (alarm.code, &alarm.peer))
         };
         for alarm in alarms.iter().filter(|alarm| !is_among(alarm, &self.alarms)) {
-            // Every restore waits for its peers. The other alarms are faults.
-            match alarm.code {
-                "awaiting_peers" => info!(alarm = alarm.code, "{}", alarm.message),
+            // A restore checks for other clusters by itself, but an operator must start its peers.
+            // The other alarms are faults.
+            match (alarm.code, alarm.detail) {
+                (_, Problem::CHECKING) => info!(alarm = alarm.code, "{}", alarm.message),
+                ("awaiting_peers", _) => warn!(alarm = alarm.code, "{}", alarm.message),
                 _ => error!(alarm = alarm.code, "{}", alarm.message),
             }
         }
