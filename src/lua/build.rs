@@ -15,6 +15,10 @@ use mlua_sys as ffi;
 
 fn main() {
     println!("cargo:rerun-if-changed=vm/layout.rs");
+    // This script runs on the host, so its result holds only for a target with the same C types.
+    let width = std::env::var("CARGO_CFG_TARGET_POINTER_WIDTH").expect("Cargo sets this variable");
+    let is_alike = width == usize::BITS.to_string();
+    assert!(is_alike, "cannot check Lua's layout: build on a host with {width}-bit pointers");
     // SAFETY: The layout is what is being checked. If it is so wrong that this script crashes, the
     // build fails too.
     unsafe {
