@@ -438,16 +438,17 @@ mod tests {
     fn first_segment_is_filled_in_small_steps_until_the_disk_proves_slow() {
         let dir = tempfile::tempdir().expect("a directory");
         let (sender, syncs) = channel();
-        let mut delay = Some(FIRST_SEGMENT_PATIENCE);
+        let delay = std::cell::Cell::new(Some(FIRST_SEGMENT_PATIENCE));
         fs::observe_syncs(move || {
             delay.take().into_iter().for_each(std::thread::sleep);
             sender.send(()).expect("the test is running");
         });
         let mut preparer = Preparer::new(&Place::from(dir.path()), 8 << 20);
         preparer.ensure_first().expect("there is free space");
-        let slow = syncs.try_iter().count();
-        preparer.ensure(2).expect("there is free space");
-        assert_eq!(slow, syncs.try_iter().count() + 1, "only the first step is small");
+        assert!((1..9).contains(&syncs.try_iter().count()), "the first sync was slow");
+        let patient = Work { patience: Duration::MAX, ..preparer.work() };
+        patient.run().expect("there is free space");
+        assert!(syncs.try_iter().count() >= 32);
     }
 
     /// Otherwise a node in a restart loop would keep the disk busy creating and removing files.
