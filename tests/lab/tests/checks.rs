@@ -21,8 +21,11 @@ const CAUSES: &[(&str, &str)] = &[
     ("3-repeated-grant-before-sync", "The Durability Rule is violated"),
     ("3-term-or-index", "nextIndex=[n"),
     ("3-vote-not-recorded", "has not recorded that vote"),
+    ("4-later-term-kept", "which conflicts with the leader's"),
     ("5-commit-only-whole-log", "of steady load, n"),
+    ("6-follower-reads-get-no-round", "the read index for read #"),
     ("6-reads-wait-for-whole-log", "has not answered read #"),
+    ("9-later-term-kept", "which conflicts with the leader's"),
 ];
 
 fn load(directory: &str) -> Vec<Bug> {

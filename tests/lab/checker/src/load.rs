@@ -8,7 +8,7 @@ use raftkv_test_raft::safety::Violation;
 use raftkv_test_raft::search::{At, Input};
 
 use crate::run::{Checked, Run, TIMEOUTS_MAX};
-use crate::scenarios::{Roles, TIMEOUTS};
+use crate::scenarios::{Roles, TIMEOUTS, expect_no_leader_at};
 
 /// The requests that the leader gets on each tick.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -100,6 +100,20 @@ pub(crate) fn disks_lag(run: &mut Run<'_>) -> Checked {
     let mut load = Load::new(run, Requests::Both)?;
     run.exchange(&Vec::from_iter(run.model.positions().map(|at| (at, Input::SlowDisk))))?;
     load.serve(run, TIMEOUTS, "Each sync takes a tick. ")
+}
+
+pub(crate) fn leader_is_cut_off(run: &mut Run<'_>) -> Checked {
+    let mut load = Load::new(run, Requests::Both)?;
+    load.serve(run, 1, "")?;
+    let id = run.id(load.leader);
+    run.scene(|| format!("{id} is cut off, and its clients keep sending writes and reads."));
+    run.isolate(Some(load.leader));
+    load.roles = Roles::default();
+    for _ in 0..run.ticks(TIMEOUTS) {
+        load.tick(run)?;
+    }
+    expect_no_leader_at(run, load.leader)?;
+    run.settle(None).map(drop)
 }
 
 pub(crate) fn follower_catches_up(run: &mut Run<'_>) -> Checked {

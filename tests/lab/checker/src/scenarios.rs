@@ -11,6 +11,7 @@ use crate::run::{Checked, Run};
 pub(crate) const TIMEOUTS: u32 = 3;
 
 /// The role and the term of each server that was connected at one moment.
+#[derive(Default)]
 pub(crate) struct Roles(Vec<(At, Role, Term)>);
 
 impl Roles {
@@ -81,6 +82,11 @@ pub(crate) fn follower_is_cut_off(run: &mut Run<'_>) -> Checked {
 /// Lets time pass, and checks that a leader without a majority steps down.
 fn expect_step_down(run: &mut Run<'_>, leader: At) -> Checked {
     (0..run.ticks(TIMEOUTS)).try_for_each(|_| run.tick())?;
+    expect_no_leader_at(run, leader)
+}
+
+/// Fails if a leader that has had no majority for [`TIMEOUTS`] election timeouts still leads.
+pub(crate) fn expect_no_leader_at(run: &Run<'_>, leader: At) -> Checked {
     if run.raft(leader).role() == Role::Leader {
         let id = run.id(leader);
         let how = format!("{id} still leads after {TIMEOUTS} election timeouts without a majority");
@@ -149,6 +155,21 @@ pub(crate) fn leader_hands_over(run: &mut Run<'_>) -> Checked {
         return Err(("Leadership Transfer", format!("no server takes over from {id}")));
     }
     run.settle(None).map(drop)
+}
+
+pub(crate) fn follower_serves_a_read(run: &mut Run<'_>) -> Checked {
+    let leader = run.settle(None)?;
+    let (follower, term) = (usize::from(leader == 0), run.raft(leader).term());
+    run.input(follower, Input::Read(run.world.safety.unused_read()))?;
+    // After one more tick, the follower would give up and refuse the read.
+    let ticks = run.model.servers.launch.options.election_ticks.start - 1;
+    (0..ticks).try_for_each(|_| run.tick())?;
+    run.world.safety.unanswered_read(term).map_or(Ok(()), |read| {
+        let (leader, follower) = (run.id(leader), run.id(follower));
+        let missing =
+            format!("{leader} has not given {follower} the read index for read #{}", read.0);
+        Err(("Liveness", format!("after an election timeout, {missing}")))
+    })
 }
 
 pub(crate) fn next_leader_serves_a_learner(run: &mut Run<'_>) -> Checked {

@@ -308,6 +308,7 @@ fn check_follower(turn: &Turn<'_>, received: Option<&Message>) -> Checked {
         );
     }
     if let Some(last) = turn.ready.committed.last().map(|entry| entry.id) {
+        check_no_conflict(turn, received, last.index)?;
         let is_proven = last.term == turn.raft.term() || last.index <= compared(turn, received);
         require!(
             is_proven,
@@ -329,6 +330,25 @@ fn compared(turn: &Turn<'_>, received: Option<&Message>) -> Index {
         _ => EntryId::default(),
     };
     if turn.after.covers(last) { last.index } else { 0 }
+}
+
+/// Fails if the log differs from an entry that the leader's message names, at or below `matched`.
+fn check_no_conflict(turn: &Turn<'_>, received: Option<&Message>, matched: Index) -> Checked {
+    let (first, entries) = match received {
+        Some(Message::AppendEntries { prev, entries, .. }) => (*prev, &entries[..]),
+        Some(Message::InstallSnapshot { meta }) => (meta.last, &[][..]),
+        _ => return Ok(()),
+    };
+    let named = std::iter::once(first).chain(entries.iter().map(|entry| entry.id));
+    for theirs in named.filter(|id| id.index <= matched) {
+        let own = turn.after.id_at(theirs.index).unwrap_or(theirs);
+        require!(
+            own == theirs,
+            "Log Rule",
+            "keeps {own}, which conflicts with the leader's {theirs}"
+        );
+    }
+    Ok(())
 }
 
 /// Returns whether `stored` has the vote for a candidate. Fails if no write has that vote at all.
@@ -362,6 +382,7 @@ fn check_messages(turn: &Turn<'_>, received: Option<&Message>) -> Checked {
             }
             Message::AppendEntriesResponse { matched }
             | Message::InstallSnapshotResponse { matched } => {
+                check_no_conflict(turn, received, matched)?;
                 // An entry of this term can only have come from this leader.
                 let is_proven = matched <= compared(turn, received).max(turn.applied)
                     || turn.after.id_at(matched).is_some_and(|id| id.term == term);
