@@ -22,11 +22,14 @@ use tokio::time::Instant;
 const BYTES_PER_SECOND_MIN: f64 = (32 << 20) as f64;
 /// A larger lag gets the rate that ends it in this time, because the cluster lacks redundancy.
 const SECONDS_MAX: f64 = 30.0;
-/// The least that a read waits for. A follower applies it in about a millisecond.
+/// The limit ends after this long, in case the follower has been slower than planned.
+const LIMIT_TIMEOUT: Duration = Duration::from_secs(40);
+/// A read waits until the allowance covers this many bytes, which a follower applies in about a
+/// millisecond.
 const PIECE_BYTES: f64 = (64 << 10) as f64;
-/// The most unused allowance that is kept. With that much, a read returns all that it has found.
+/// Time raises the allowance only up to this many bytes, so that no large burst follows a stall.
 const SAVED_BYTES_MAX: f64 = (1 << 20) as f64;
-/// The most that a very large entry is charged, which keeps each pause below 70 ms.
+/// The largest debt that a very large entry leaves, which keeps each pause below 70 ms.
 const OWED_BYTES_MAX: f64 = (2 << 20) as f64;
 /// Commits count as stalled if an entry is still not committed after this long.
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(100);
@@ -45,6 +48,7 @@ pub(super) struct CatchUp {
 struct Follower {
     feed: Arc<Mutex<Feed>>,
     bytes_per_second: f64,
+    started: Instant,
     /// When the log was last seen to grow.
     grown_at: Instant,
     /// The time of the previous read, and the total size of the log then.
@@ -70,6 +74,7 @@ impl CatchUp {
         let follower = self.followers.entry(read.follower).or_insert_with(|| Follower {
             feed: Arc::default(),
             bytes_per_second: rate_for(self.log.bytes_after(read.from)),
+            started: now,
             grown_at: now,
             previous: current,
             sample,
@@ -86,13 +91,15 @@ impl CatchUp {
         }
         let is_unlimited = follower.are_commits_stalled
             || now - follower.grown_at >= WRITE_TIMEOUT
+            || now - follower.started >= LIMIT_TIMEOUT
+            || raft.is_transferring()
             || is_needed(raft, read.follower);
-        let earned =
-            if is_unlimited { f64::INFINITY } else { earned_bytes(rate, now - then, growth) };
+        let limit = Limit { rate, elapsed: now - then, log_growth: growth };
+        let limit = (!is_unlimited).then_some(limit);
         let (log, feed) = (self.log.clone(), Arc::clone(&follower.feed));
         Box::new(move || {
             let mut feed = feed.lock().unwrap_or_else(PoisonError::into_inner);
-            let (entries, pause) = feed.next(read.from, rate, earned, || read_log(&log, read));
+            let (entries, pause) = feed.next(read.from, limit, || read_log(&log, read));
             std::thread::park_timeout(pause.saturating_sub(now.elapsed()));
             Input::LogRead(read, entries)
         })
@@ -116,10 +123,6 @@ fn rate_for(lag_bytes: u64) -> f64 {
     (lag_bytes as f64 / SECONDS_MAX).max(BYTES_PER_SECOND_MIN)
 }
 
-fn earned_bytes(rate: f64, elapsed: Duration, log_growth: usize) -> f64 {
-    elapsed.as_secs_f64() * rate + log_growth as f64
-}
-
 fn read_log(log: &Reader, read: LogRead) -> Vec<Entry> {
     log.read(read.from, read.through).unwrap_or_else(|error| {
         let peer = read.follower;
@@ -136,24 +139,32 @@ struct Feed {
     allowance: f64,
 }
 
+/// The limit on one read, and what has happened since the previous one.
+#[derive(Clone, Copy)]
+struct Limit {
+    /// In bytes per second, in addition to the log's growth.
+    rate: f64,
+    elapsed: Duration,
+    log_growth: usize,
+}
+
 impl Feed {
     /// Returns the next entries from an index on, and the pause before they are due. Returns none
     /// only if `read` has failed.
     fn next(
         &mut self,
         from: Index,
-        rate: f64,
-        earned: f64,
+        limit: Option<Limit>,
         read: impl FnOnce() -> Vec<Entry>,
     ) -> (Vec<Entry>, Duration) {
         if self.unsent.front().is_none_or(|entry| entry.id.index != from) {
             self.unsent = read().into();
         }
-        self.allowance = (self.allowance + earned).min(SAVED_BYTES_MAX);
-        if self.allowance >= SAVED_BYTES_MAX {
-            self.allowance = 0.0;
+        let Some(Limit { rate, elapsed, log_growth }) = limit else {
             return (std::mem::take(&mut self.unsent).into(), Duration::ZERO);
-        }
+        };
+        let saved = (self.allowance + elapsed.as_secs_f64() * rate).min(SAVED_BYTES_MAX);
+        self.allowance = self.allowance.max(saved) + log_growth as f64;
         let pause = (PIECE_BYTES - self.allowance).max(0.0) / rate;
         let (limit, mut bytes, mut entries) = (self.allowance.max(PIECE_BYTES), 0.0, Vec::new());
         while let Some(entry) = self.unsent.pop_front_if(|_| bytes < limit) {
@@ -174,6 +185,8 @@ mod tests {
 
     const MEBIBYTE: usize = 1 << 20;
     const RATE: f64 = BYTES_PER_SECOND_MIN;
+    const AT_ONCE: Option<Limit> =
+        Some(Limit { rate: RATE, elapsed: Duration::ZERO, log_growth: 0 });
 
     /// Reads a mebibyte of an endless log, or one larger entry.
     fn extent(from: Index, entry_bytes: usize) -> Vec<Entry> {
@@ -182,14 +195,19 @@ mod tests {
         (from..).take((MEBIBYTE / entry_bytes).max(1)).map(entry).collect()
     }
 
-    /// Simulates one second, in which the log grows by `growth` bytes and each read takes at least
-    /// `turn`. Returns the mebibytes handed out, the largest piece and the longest pause.
+    /// Simulates one second, in which the log grows by `growth` mebibytes, one entry at a time, and
+    /// each read takes at least `turn`. Returns the mebibytes handed out, the largest piece and the
+    /// longest pause.
     fn second(entry_bytes: usize, growth: usize, turn: Duration) -> (usize, usize, Duration) {
         let (mut feed, mut from, mut total, mut largest) = (Feed::default(), 1, 0, 0);
         let [mut now, mut step, mut longest] = [Duration::ZERO; 3];
+        let entries_at = |time: Duration| {
+            (time.as_secs_f64() * (growth * MEBIBYTE) as f64) as usize / entry_bytes
+        };
         while now < Duration::from_secs(1) {
-            let earned = earned_bytes(RATE, step, (step.as_secs_f64() * growth as f64) as usize);
-            let (entries, pause) = feed.next(from, RATE, earned, || extent(from, entry_bytes));
+            let log_growth = (entries_at(now) - entries_at(now - step)) * entry_bytes;
+            let limit = Limit { rate: RATE, elapsed: step, log_growth };
+            let (entries, pause) = feed.next(from, Some(limit), || extent(from, entry_bytes));
             let end = from + entries.len() as Index;
             assert!(end > from && entries.iter().map(|it| it.id.index).eq(from..end));
             let bytes = entries.len() * entry_bytes;
@@ -203,8 +221,16 @@ mod tests {
     #[test]
     fn lag_shrinks_at_the_same_rate_under_any_load() {
         for (growth, turn_us) in [(0, 100), (50, 100), (300, 100), (0, 5_000), (50, 5_000)] {
-            let (sent, ..) = second(4096, growth * MEBIBYTE, Duration::from_micros(turn_us));
+            let (sent, ..) = second(4096, growth, Duration::from_micros(turn_us));
             assert!((26..=34).contains(&(sent - growth)), "{sent} for {growth}, {turn_us} µs");
+        }
+    }
+
+    #[test]
+    fn lag_shrinks_under_a_load_of_large_entries() {
+        for mebibytes in [1, 2, 8] {
+            let (sent, ..) = second(mebibytes * MEBIBYTE, 300, Duration::from_micros(100));
+            assert!(sent > 300, "{sent} for entries of {mebibytes} MiB");
         }
     }
 
@@ -223,17 +249,17 @@ mod tests {
     #[test]
     fn urgent_read_gets_all_entries_at_once() {
         let mut feed = Feed { allowance: -OWED_BYTES_MAX, ..Feed::default() };
-        let (entries, pause) = feed.next(1, RATE, f64::INFINITY, || extent(1, 4096));
+        let (entries, pause) = feed.next(1, None, || extent(1, 4096));
         assert_eq!((entries.len(), pause), (256, Duration::ZERO));
     }
 
     #[test]
     fn unsent_entries_serve_only_the_read_that_continues_them() {
         let mut feed = Feed::default();
-        let end = 1 + feed.next(1, RATE, 0.0, || extent(1, 4096)).0.len() as Index;
-        assert_eq!(feed.next(end, RATE, 0.0, || unreachable!()).0[0].id.index, end);
-        assert_eq!(feed.next(5, RATE, 0.0, || extent(5, 4096)).0[0].id.index, 5);
-        assert_eq!(feed.next(1, RATE, 0.0, Vec::new).0, [], "a failed read must reach Raft");
+        let end = 1 + feed.next(1, AT_ONCE, || extent(1, 4096)).0.len() as Index;
+        assert_eq!(feed.next(end, AT_ONCE, || unreachable!()).0[0].id.index, end);
+        assert_eq!(feed.next(5, AT_ONCE, || extent(5, 4096)).0[0].id.index, 5);
+        assert_eq!(feed.next(1, AT_ONCE, Vec::new).0, [], "a failed read must reach Raft");
     }
 
     #[test]

@@ -55,7 +55,7 @@ const READY_NAME: &str = "prepared-";
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the first segment of a log is filled in small steps. No write waits for it, but other
 /// nodes may share the disk. After that the disk counts as slow, and large steps shorten the start.
-const FIRST_SEGMENT_PATIENCE: Duration = Duration::from_millis(500);
+const SMALL_STEPS_TIMEOUT: Duration = Duration::from_millis(500);
 /// How often a thread that waits for a segment passes on the progress of its preallocation.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -177,7 +177,7 @@ impl Preparer {
     /// Makes the file for the first segment of a new log ready.
     pub(super) fn ensure_first(&mut self) -> Result<(), Error> {
         self.due.set_all_due();
-        let work = Work { patience: FIRST_SEGMENT_PATIENCE, ..self.work() };
+        let work = Work { urgent_after: SMALL_STEPS_TIMEOUT, ..self.work() };
         self.spare.pop_front();
         work.run().map(|prepared| self.put(prepared))
     }
@@ -312,7 +312,7 @@ impl Preparer {
             ready: self.dir.join(format!("{READY_NAME}{}{SPARE}", self.next)),
             bytes: self.bytes,
             is_awaited: Arc::new(true.into()),
-            patience: Duration::ZERO,
+            urgent_after: Duration::ZERO,
             throttle: Throttle::new(self.due.clone(), self.bytes as u64),
             stop: Arc::clone(&self.stop),
         }
@@ -338,7 +338,7 @@ struct Work {
     bytes: usize,
     is_awaited: Arc<AtomicBool>,
     /// How long the work may take before it is urgent, even if it is awaited.
-    patience: Duration,
+    urgent_after: Duration,
     throttle: Throttle,
     stop: Arc<AtomicBool>,
 }
@@ -360,9 +360,9 @@ impl Work {
     }
 
     fn make(mut self) -> Result<Prepared, Error> {
-        let Self { new: place, ready, bytes, stop, is_awaited, patience, .. } = self;
+        let Self { new: place, ready, bytes, stop, is_awaited, urgent_after, .. } = self;
         let started = Instant::now();
-        let is_urgent = || is_awaited.load(Ordering::Relaxed) && started.elapsed() >= patience;
+        let is_urgent = || is_awaited.load(Ordering::Relaxed) && started.elapsed() >= urgent_after;
         let begun = open_free(&place, |length| length <= bytes as u64);
         let file = begun.map_or_else(|| place.create(), Ok)?;
         let made = fs::fill(&*file, bytes, is_urgent, &mut self.throttle, &stop)
@@ -438,7 +438,7 @@ mod tests {
     fn first_segment_is_filled_in_small_steps_until_the_disk_proves_slow() {
         let dir = tempfile::tempdir().expect("a directory");
         let (sender, syncs) = channel();
-        let delay = std::cell::Cell::new(Some(FIRST_SEGMENT_PATIENCE));
+        let delay = std::cell::Cell::new(Some(SMALL_STEPS_TIMEOUT));
         fs::observe_syncs(move || {
             delay.take().into_iter().for_each(std::thread::sleep);
             sender.send(()).expect("the test is running");
@@ -446,8 +446,8 @@ mod tests {
         let mut preparer = Preparer::new(&Place::from(dir.path()), 8 << 20);
         preparer.ensure_first().expect("there is free space");
         assert!((1..9).contains(&syncs.try_iter().count()), "the first sync was slow");
-        let patient = Work { patience: Duration::MAX, ..preparer.work() };
-        patient.run().expect("there is free space");
+        let never_urgent = Work { urgent_after: Duration::MAX, ..preparer.work() };
+        never_urgent.run().expect("there is free space");
         assert!(syncs.try_iter().count() >= 32);
     }
 
