@@ -13,8 +13,9 @@ const OVERLAP_MIN: usize = 16;
 const WAIT_MIN: Duration = Duration::from_millis(1);
 /// The longest wait for clients to return, and for a batch in flight on a fast disk.
 pub(super) const WAIT_MAX: Duration = Duration::from_millis(5);
-/// The longest time between two attempts to wait for clients.
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
+/// The longest time between two attempts to wait for clients. Under open-loop load, each attempt
+/// delays the requests of up to [`WAIT_MAX`], and those must be far fewer than 1 % of all requests.
+const BACKOFF_MAX: Duration = WAIT_MAX.saturating_mul(800);
 
 /// Adds a sample to an exponential moving average.
 pub(super) fn smooth(average: &mut Duration, sample: Duration) {
@@ -226,8 +227,12 @@ mod tests {
     }
 
     impl Model {
-        /// Returns the sorted latencies of the second half of a run, in steps.
         fn run(&self) -> Vec<u32> {
+            self.run_for(STEPS)
+        }
+
+        /// Returns the sorted latencies of the second half of a run, in steps.
+        fn run_for(&self, steps: u32) -> Vec<u32> {
             let start = Instant::now();
             let (mut gate, mut random) = (Gate::new(start), Random(1));
             let mut arrivals: BTreeMap<u32, Vec<Option<usize>>> = BTreeMap::new();
@@ -236,13 +241,13 @@ mod tests {
                 .for_each(|at| arrivals.entry(at as u32 * 37).or_default().push(Some(at)));
             let mut running: VecDeque<(u32, (Option<usize>, u32), u64)> = VecDeque::new();
             let mut latencies = Vec::new();
-            for step in 0..STEPS {
+            for step in 0..steps {
                 let now = start + STEP * step;
                 while let Some((_, (client, sent), batch)) =
                     running.pop_front_if(|(done, ..)| *done == step)
                 {
                     gate.record_replies(batch, 1, now);
-                    latencies.extend((step > STEPS / 2).then_some(step - sent));
+                    latencies.extend((step > steps / 2).then_some(step - sent));
                     if let Some(at) = client {
                         arrivals.entry(step + self.returns[at]).or_default().push(client);
                     }
@@ -282,6 +287,16 @@ mod tests {
                 Model { latency: 50, spacing: 100, returns: vec![], gap: Some(gap) }.run();
             assert!(percentile(&latencies, 95) <= 100, "a request every {gap} steps");
             assert!(percentile(&latencies, 100) <= 200, "a request every {gap} steps");
+        }
+    }
+
+    #[test]
+    fn attempts_to_wait_delay_too_few_open_loop_requests_to_raise_their_p99() {
+        for gap in [20, 200] {
+            let model = Model { latency: 250, spacing: 100, returns: vec![], gap: Some(gap) };
+            let latencies = model.run_for(10 * STEPS);
+            let delayed = latencies.iter().filter(|latency| **latency > 250 + 100).count();
+            assert!(delayed * 400 < latencies.len(), "{delayed} of {}", latencies.len());
         }
     }
 
