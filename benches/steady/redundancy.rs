@@ -81,5 +81,11 @@ fn phases(system: System, keys: u64) -> Fallible<Vec<(Figures, Option<f64>)>> {
             });
         }
     }
+    // Work that is left over from the fill must not raise the baseline.
+    wait_until_idle(&peer)?;
+    let again = measure(&peer, load)?;
+    if again.p99_ms < phases[0].0.p99_ms {
+        phases[0].0 = again;
+    }
     Ok(phases)
 }
