@@ -58,6 +58,51 @@ struct Follower {
     are_commits_stalled: bool,
 }
 
+/// What a limit depends on, at the time of a read.
+#[derive(Clone, Copy)]
+struct LeaderState {
+    now: Instant,
+    log_bytes: usize,
+    last: Index,
+    committed: Index,
+    /// Whether a quorum or a leadership transfer may wait for the follower.
+    needs_follower: bool,
+}
+
+impl Follower {
+    fn new(LeaderState { now, log_bytes, last, .. }: LeaderState, lag_bytes: u64) -> Self {
+        Self {
+            feed: Arc::default(),
+            bytes_per_second: rate_for(lag_bytes),
+            started: now,
+            grown_at: now,
+            previous: (now, log_bytes),
+            sample: (now, last),
+            are_commits_stalled: false,
+        }
+    }
+
+    /// Returns the limit on the next read, or `None` if it is to run at full speed.
+    fn next_limit(&mut self, leader: LeaderState) -> Option<Limit> {
+        let now = leader.now;
+        if now - self.sample.0 >= COMMIT_TIMEOUT {
+            self.are_commits_stalled = leader.committed < self.sample.1;
+            self.sample = (now, leader.last);
+        }
+        let (then, log_bytes) = std::mem::replace(&mut self.previous, (now, leader.log_bytes));
+        let log_growth = leader.log_bytes.wrapping_sub(log_bytes);
+        if log_growth > 0 {
+            self.grown_at = now;
+        }
+        let is_unlimited = leader.needs_follower
+            || self.are_commits_stalled
+            || now - self.grown_at >= WRITE_TIMEOUT
+            || now - self.started >= LIMIT_TIMEOUT;
+        let limit = Limit { rate: self.bytes_per_second, elapsed: now - then, log_growth };
+        (!is_unlimited).then_some(limit)
+    }
+}
+
 impl CatchUp {
     pub(super) fn new(log: Reader) -> Self {
         Self { log, followers: BTreeMap::new() }
@@ -70,32 +115,17 @@ impl CatchUp {
         raft: &Raft,
         now: Instant,
     ) -> Box<dyn FnOnce() -> Input + Send> {
-        let (current, sample) = ((now, raft.total_log_bytes()), (now, raft.last().index));
-        let follower = self.followers.entry(read.follower).or_insert_with(|| Follower {
-            feed: Arc::default(),
-            bytes_per_second: rate_for(self.log.bytes_after(read.from)),
-            started: now,
-            grown_at: now,
-            previous: current,
-            sample,
-            are_commits_stalled: false,
-        });
-        if now - follower.sample.0 >= COMMIT_TIMEOUT {
-            follower.are_commits_stalled = raft.committed() < follower.sample.1;
-            follower.sample = sample;
-        }
-        let (then, log_bytes) = std::mem::replace(&mut follower.previous, current);
-        let (rate, growth) = (follower.bytes_per_second, current.1.wrapping_sub(log_bytes));
-        if growth > 0 {
-            follower.grown_at = now;
-        }
-        let is_unlimited = follower.are_commits_stalled
-            || now - follower.grown_at >= WRITE_TIMEOUT
-            || now - follower.started >= LIMIT_TIMEOUT
-            || raft.is_transferring()
-            || is_needed(raft, read.follower);
-        let limit = Limit { rate, elapsed: now - then, log_growth: growth };
-        let limit = (!is_unlimited).then_some(limit);
+        let state = LeaderState {
+            now,
+            log_bytes: raft.total_log_bytes(),
+            last: raft.last().index,
+            committed: raft.committed(),
+            needs_follower: raft.is_transferring() || is_needed(raft, read.follower),
+        };
+        let follower = self.followers.entry(read.follower);
+        let follower =
+            follower.or_insert_with(|| Follower::new(state, self.log.bytes_after(read.from)));
+        let limit = follower.next_limit(state);
         let (log, feed) = (self.log.clone(), Arc::clone(&follower.feed));
         Box::new(move || {
             let mut feed = feed.lock().unwrap_or_else(PoisonError::into_inner);
@@ -260,6 +290,52 @@ mod tests {
         assert_eq!(feed.next(end, AT_ONCE, || unreachable!()).0[0].id.index, end);
         assert_eq!(feed.next(5, AT_ONCE, || extent(5, 4096)).0[0].id.index, 5);
         assert_eq!(feed.next(1, AT_ONCE, Vec::new).0, [], "a failed read must reach Raft");
+    }
+
+    /// Reads every 10 ms for a minute, while one entry is written and committed per read, unless
+    /// `change` alters that. Returns the times in milliseconds at which the limit ends or resumes.
+    fn switches(change: impl Fn(u64, &mut LeaderState)) -> Vec<u64> {
+        let start = Instant::now();
+        let state_at = |ms: u64| {
+            let (now, last) = (start + Duration::from_millis(ms), ms / 10);
+            let (log_bytes, needs_follower) = (last as usize * 100, false);
+            let mut state = LeaderState { now, log_bytes, last, committed: last, needs_follower };
+            change(ms, &mut state);
+            state
+        };
+        let (mut follower, mut was_limited) = (Follower::new(state_at(0), 0), true);
+        let has_switched = |ms: &u64| {
+            let is_limited = follower.next_limit(state_at(*ms)).is_some();
+            std::mem::replace(&mut was_limited, is_limited) != is_limited
+        };
+        (0..60_000).step_by(10).filter(has_switched).collect()
+    }
+
+    #[test]
+    fn limit_ends_after_its_timeout() {
+        assert_eq!(switches(|_, state| state.committed = state.last.saturating_sub(8)), [40_000]);
+    }
+
+    #[test]
+    fn limit_is_lifted_while_the_follower_is_needed() {
+        let times = switches(|ms, state| state.needs_follower = (1_000..3_000).contains(&ms));
+        assert_eq!(times, [1_000, 3_000, 40_000]);
+    }
+
+    #[test]
+    fn limit_is_lifted_while_commits_stall() {
+        let stall = |ms, state: &mut LeaderState| {
+            state.committed = if (1_000..3_000).contains(&ms) { 99 } else { state.last };
+        };
+        assert_eq!(switches(stall), [1_100, 3_000, 40_000]);
+    }
+
+    #[test]
+    fn limit_is_lifted_while_no_client_writes() {
+        let idle = |ms, state: &mut LeaderState| {
+            state.log_bytes = if (1_000..3_000).contains(&ms) { 10_000 } else { state.log_bytes };
+        };
+        assert_eq!(switches(idle), [2_000, 3_000, 40_000]);
     }
 
     #[test]
