@@ -30,7 +30,7 @@ use raftkv_storage::log::info;
 use raftkv_storage::members::{Incarnation, Roster};
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
 use raftkv_tls::node::NodeTls;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tonic::transport::Endpoint;
 
 use connection::empty_reports::EmptyReports;
@@ -40,6 +40,7 @@ pub use connection::timeouts::Timeouts;
 pub use events::Inbound;
 use peer::Peer;
 use raftkv_raft::{Envelope, Message};
+use raftkv_replica::persist::DisklessSnapshot;
 pub use raftkv_replica::persist::ReceivedSnapshot;
 use raftkv_types::small_map::SmallMap;
 use shared::TransportState;
@@ -107,6 +108,7 @@ impl Transport {
             network: OnceLock::new(),
             log_bytes: AtomicUsize::new(0),
             has_quorum: AtomicBool::new(false),
+            is_memory_short: watch::Sender::new(false),
             snapshot: Mutex::new(None),
         });
         let start = |(id, endpoint)| (id, Peer::start(id, endpoint, &shared));
@@ -192,6 +194,11 @@ impl Transport {
         self.shared.has_quorum.store(has_quorum, Ordering::Relaxed);
     }
 
+    /// Sets whether free memory is short. If so, diskless snapshots are aborted, and files are sent.
+    pub fn set_memory_short(&self, is_short: bool) {
+        self.shared.is_memory_short.send_if_modified(|it| std::mem::replace(it, is_short) != *it);
+    }
+
     /// Sets the snapshot to send to peers, unless a newer one is set. A local snapshot may finish
     /// after a newer one from the leader was installed.
     pub fn set_snapshot(&self, path: Place, meta: SnapshotMeta) {
@@ -207,20 +214,24 @@ impl Transport {
         self.shared.stop_snapshots.notify_waiters();
     }
 
+    /// Performs an `InstallSnapshot` message, with `diskless` if possible, or else the newest file.
+    pub fn send_snapshot(&self, envelope: Envelope, diskless: Option<DisklessSnapshot>) {
+        self.shared.empty_reports.cancel_outdated(&envelope);
+        match self.peers.get(&envelope.to).filter(|_| !self.shared.network().is_cut(envelope.to)) {
+            Some(peer) => peer.send_snapshot(&self.shared, envelope, diskless),
+            None => peer::fail_snapshot(&self.shared, envelope.to),
+        }
+    }
+
     /// Sends a message, or drops it.
     pub fn send(&self, mut envelope: Envelope) {
+        if matches!(envelope.message, Message::InstallSnapshot { .. }) {
+            return self.send_snapshot(envelope, None);
+        }
         self.shared.empty_reports.cancel_outdated(&envelope);
         let (to, empty_in) = (envelope.to, EmptyReports::reported_term(&envelope));
         let peer = self.peers.get(&to);
-        let is_cut = self.shared.network().is_cut(to);
-        if matches!(envelope.message, Message::InstallSnapshot { .. }) {
-            match peer.filter(|_| !is_cut) {
-                Some(peer) => peer.send_snapshot(&self.shared, envelope),
-                None => peer::fail_snapshot(&self.shared, to),
-            }
-            return;
-        }
-        if is_cut {
+        if self.shared.network().is_cut(to) {
             return;
         }
         let header = Header::of(&envelope, self.shared.cluster());

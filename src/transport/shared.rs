@@ -13,7 +13,7 @@ use raftkv_storage::members::Incarnation;
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
 use raftkv_tls::node::NodeTls;
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, mpsc, watch};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
 
@@ -59,6 +59,8 @@ pub(crate) struct TransportState {
     pub(crate) log_bytes: AtomicUsize,
     /// Whether writes can commit without the followers that are receiving a snapshot.
     pub(crate) has_quorum: AtomicBool,
+    /// Whether the process has too little free memory for a diskless snapshot.
+    pub(crate) is_memory_short: watch::Sender<bool>,
     /// The newest snapshot on disk, which lagging followers are sent.
     pub(crate) snapshot: Mutex<Option<(Place, SnapshotMeta)>>,
 }

@@ -64,6 +64,28 @@ fn a_follower_behind_the_log_catches_up_by_a_snapshot() {
 }
 
 #[test]
+fn replaced_follower_gets_a_diskless_snapshot_instead_of_a_long_log() {
+    let mut cluster = Cluster::ready(3, &["--snapshot-log-bytes=1gb"]);
+    let (leader, follower) = (cluster.leader(), cluster.follower());
+    let (mut client, value) = (cluster.nodes[leader].resp(), "v".repeat(1 << 19));
+    client.call(&["SET", "old", "v"]).unwrap();
+    client.call(&["WAIT", "2", "15000"]).unwrap();
+    client.call(&["SAVE"]).unwrap();
+    for at in 0..34 {
+        client.call(&["SET", &format!("k{}", at % 4), &value]).unwrap();
+    }
+    let written = cluster.nodes[leader].number("applied_index");
+    cluster.nodes[follower].wipe();
+    cluster.nodes[follower].start();
+    cluster.assert_converged();
+    assert!(cluster.nodes[leader].number("snapshot_index") < written);
+    assert!(cluster.nodes[follower].number("snapshot_index") >= written);
+    cluster.nodes[follower].restart();
+    cluster.run("SET after v");
+    cluster.assert_converged();
+}
+
+#[test]
 fn wait_hears_of_a_follower_that_catches_up() {
     let cluster = Cluster::ready(3, &[]);
     let (leader, follower) = (cluster.leader(), cluster.follower());

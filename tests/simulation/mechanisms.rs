@@ -55,6 +55,7 @@ cases! {
     /// Several ticks were delivered at once.
     Sleep,
     QuietHeartbeat,
+    DisklessSnapshot,
     MergedRead,
     MergedWrite,
     /// The effects of several requests formed one log entry.

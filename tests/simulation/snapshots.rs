@@ -1,29 +1,38 @@
 //! Snapshots: written in the background, streamed to followers that are too far behind, installed.
 
-use std::io::Read;
+use std::io::{Read, Write};
 use std::sync::Arc;
 
 use raftkv_raft::{Envelope, Message};
 use raftkv_replica::Input;
-use raftkv_replica::persist::{self, Job};
+use raftkv_replica::persist::{self, DisklessSnapshot, Job};
 use raftkv_storage::fs::FileReader;
 use raftkv_storage::keyspace::{Keyspace, View};
 use raftkv_storage::snapshot::{Received, SnapshotReceiver};
 use raftkv_storage::types::{SnapshotMeta, Term};
 
+use crate::mechanisms::Case;
 use crate::plan::{MS, SECOND};
 use crate::world::{Event, ServerEvent, World};
 
 impl World {
-    /// Sends the newest snapshot, as the bytes of its file.
+    /// Sends the bytes of the newest snapshot file, or with every second seed a diskless snapshot.
     pub(crate) fn send_snapshot(&mut self, at: usize, to: usize, term: Term) {
         let now = self.now;
         let Some(process) = &mut self.servers[at].process else { return };
         if !process.sending.insert(to) {
             return;
         }
+        let diskless = DisklessSnapshot::of(&process.replica, 0);
+        let diskless = diskless.filter(|_| self.plan.seed.is_multiple_of(2));
+        let is_diskless = diskless.is_some();
         let read = process.snapshot.as_ref().and_then(|(place, meta)| {
             let mut bytes = Vec::new();
+            if let Some(snapshot) = diskless {
+                let meta = snapshot.meta().clone();
+                snapshot.encode(|chunk| bytes.write_all(&chunk)).expect("memory takes any bytes");
+                return Some((meta, bytes));
+            }
             FileReader::new(place.open().ok()?).read_to_end(&mut bytes).ok()?;
             Some((meta.clone(), bytes))
         });
@@ -34,6 +43,9 @@ impl World {
         let Some((time, meta, bytes)) = arrival else {
             return self.notify(at, SECOND, ServerEvent::SnapshotSent { to, delivered: false });
         };
+        if is_diskless {
+            self.count(Case::DisklessSnapshot);
+        }
         let life = self.servers[to].life;
         let event = ServerEvent::Snapshot { from: at, term, meta, bytes };
         self.at(time, Event::Server(to, life, event));

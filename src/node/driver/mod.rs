@@ -400,6 +400,7 @@ impl Driver {
         self.jobs.scripts.supervise(&mut self.replica);
         self.durability.tick(&mut self.replica);
         self.heap.tick(&mut self.replica, self.ticker.is_busy(), self.now);
+        self.peers.transport.set_memory_short(self.heap.is_short());
         if self.heap.is_defragmenting() {
             self.ticker.note_work();
         }
@@ -579,6 +580,7 @@ impl Driver {
         if !ready.promises.is_empty() {
             self.peers.send_after_sync(std::mem::take(&mut ready.promises), &mut self.replica);
         }
+        self.peers.start_transfers(&self.replica);
         if self.peers.cluster.publish_if_changed(self.replica.raft(), &self.durability.disk) {
             // Clients fetch the slot map as soon as the leader changes.
             self.peers.publish_unfit(&self.replica, self.monitor.not_ready(), self.now);

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use raftkv_raft::Envelope;
+use raftkv_raft::{Envelope, Message};
+use raftkv_replica::persist::DisklessSnapshot;
 use raftkv_replica::timeline::{Event, VersionFloor};
 use raftkv_replica::{Input, Polled, Replica};
 use raftkv_transport::Transport;
@@ -20,6 +21,10 @@ use crate::peers::contacts::Caller;
 use crate::peers::reports::ReportEvent;
 use crate::shared::{NodeShared, StopRequest};
 
+/// A shorter log after the newest snapshot file delays a follower by less than a second, so the
+/// file is sent.
+const DISKLESS_LOG_BYTES_MIN: usize = 16 << 20;
+
 #[derive(Debug)]
 pub(crate) struct Peers {
     pub(super) transport: Transport,
@@ -29,6 +34,8 @@ pub(crate) struct Peers {
     removal: Removal,
     unfit: UnfitMembers,
     recorder: Option<Box<Recorder>>,
+    /// The `InstallSnapshot` messages of this iteration.
+    transfers: Vec<Envelope>,
     shared: Arc<NodeShared>,
 }
 
@@ -41,7 +48,8 @@ impl Peers {
         shared: Arc<NodeShared>,
     ) -> Self {
         let (removal, unfit) = (Removal::default(), UnfitMembers::default());
-        Self { transport, cluster, members, named, removal, unfit, recorder: None, shared }
+        let (recorder, transfers) = (None, Vec::new());
+        Self { transport, cluster, members, named, removal, unfit, recorder, transfers, shared }
     }
 
     /// Publishes any change of members or addresses, and returns whether there was one.
@@ -178,7 +186,19 @@ impl Peers {
 
     pub(super) fn send(&mut self, envelope: Envelope) {
         self.record(|recorder| recorder.record_sent(&envelope));
-        self.transport.send(envelope);
+        match envelope.message {
+            Message::InstallSnapshot { .. } => self.transfers.push(envelope),
+            _ => self.transport.send(envelope),
+        }
+    }
+
+    /// Starts the snapshot transfers of an iteration. They wait for its end, because the keyspace
+    /// agrees with Raft's applied index only then.
+    pub(super) fn start_transfers(&mut self, replica: &Replica) {
+        while let Some(envelope) = self.transfers.pop() {
+            let diskless = DisklessSnapshot::of(replica, DISKLESS_LOG_BYTES_MIN);
+            self.transport.send_snapshot(envelope, diskless);
+        }
     }
 
     /// Passes an event to the console's recorder, which exists only under `raftkv dev`.

@@ -11,6 +11,7 @@
 pub mod adoption;
 pub mod backup;
 mod committed;
+mod diskless;
 pub mod forced_recovery;
 pub mod new_cluster;
 #[doc(hidden)]
@@ -28,6 +29,8 @@ use raftkv_storage::snapshot::Received;
 use raftkv_storage::types::{ClusterId, Entry, EntryId, Index, Payload, SnapshotMeta};
 
 pub use self::committed::read_committed;
+#[doc(hidden)]
+pub use self::diskless::DisklessSnapshot;
 pub use self::received::ReceivedSnapshot;
 pub use self::recovery::{
     Opened, last_configuration, recover, recover_within, repair, repair_within, restore,

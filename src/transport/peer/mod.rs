@@ -6,22 +6,21 @@
 
 mod codec;
 mod sent;
+mod snapshot;
 
 use std::convert::Infallible;
-use std::io::Read;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
 use hyper::http::uri::PathAndQuery;
 use proto::raft_client::RaftClient;
 use raftkv_frontends::task;
 use raftkv_frontends::vital::vital;
 use raftkv_raft::{Envelope, Message};
-use raftkv_storage::fs::{DirectReader, Place};
+use raftkv_replica::persist::DisklessSnapshot;
 use raftkv_storage::log::{debug, info, warn};
-use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
+use raftkv_storage::types::{ClusterId, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -37,7 +36,7 @@ use crate::connection::connector::Connector;
 use crate::connection::responses::lock;
 use crate::events::Inbound;
 use crate::shared::{CLUSTER_METADATA, TransportState};
-use crate::wire::{self, Header, proto};
+use crate::wire::{self, proto};
 
 /// The gRPC path of AppendEntries, called directly: the generated client takes no custom codec.
 const APPEND_ENTRIES: &str = "/raftkv.raft.v1.Raft/AppendEntries";
@@ -56,11 +55,6 @@ const SNAPSHOT_RETRY: Duration = Duration::from_secs(1);
 /// How long the stream to a removed peer stays open. Its end would make the peer forget the leader,
 /// to which it redirects its last clients.
 const LINGER: Duration = Duration::from_secs(3);
-const CHUNK_BYTES: usize = 512 << 10;
-/// A snapshot transfer should finish before the log grows by this many bytes. The install and the
-/// catch-up take about as long again, and must end well before the retained log is compacted.
-const LOG_GROWTH_MAX: usize = 64 << 20;
-const PREFETCH_CHUNKS: usize = 4;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Peer(Arc<PeerLink>);
@@ -80,6 +74,8 @@ struct PeerLink {
     /// Whether the peer has been logged as unreachable.
     is_reported: AtomicBool,
     sends_snapshot: AtomicBool,
+    /// Whether the latest snapshot transfer has not succeeded.
+    has_snapshot_failed: AtomicBool,
     is_retired: watch::Sender<bool>,
     runtime: Handle,
 }
@@ -112,6 +108,7 @@ impl Peer {
             votes_missed: AtomicU32::new(0),
             is_reported: AtomicBool::new(false),
             sends_snapshot: AtomicBool::new(false),
+            has_snapshot_failed: AtomicBool::new(false),
             is_retired: watch::Sender::new(false),
             runtime: Handle::current(),
         });
@@ -200,8 +197,13 @@ impl Peer {
         Some(call.abort_handle())
     }
 
-    /// Streams the newest snapshot on a connection of its own, unless that is under way already.
-    pub(crate) fn send_snapshot(&self, shared: &Arc<TransportState>, envelope: Envelope) {
+    /// Streams a snapshot on a connection of its own, unless that is under way already.
+    pub(crate) fn send_snapshot(
+        &self,
+        shared: &Arc<TransportState>,
+        envelope: Envelope,
+        diskless: Option<DisklessSnapshot>,
+    ) {
         if self.0.sends_snapshot.swap(true, Ordering::AcqRel) {
             return;
         }
@@ -210,7 +212,7 @@ impl Peer {
             &self.0.runtime,
             vital("snapshot-sender", async move {
                 let answer = tokio::select! {
-                    answer = link.stream_snapshot(&shared, &envelope) => answer,
+                    answer = link.stream_snapshot(&shared, &envelope, diskless) => answer,
                     () = shared.stop_snapshots.notified() => {
                         Err(Status::cancelled("not the leader"))
                     }
@@ -362,31 +364,19 @@ impl PeerLink {
         Err(Status::aborted("the peer closed the stream"))
     }
 
-    /// Streams the newest snapshot and waits until it is installed.
+    /// Streams a snapshot and waits until it is installed. The attempt after a failed diskless one
+    /// sends the file, which the leader can do with any amount of free memory.
     async fn stream_snapshot(
         &self,
         shared: &Arc<TransportState>,
         envelope: &Envelope,
+        diskless: Option<DisklessSnapshot>,
     ) -> Result<proto::InstallSnapshotResponse, Status> {
-        let (path, meta) =
-            shared.snapshot().ok_or_else(|| Status::not_found("there is no snapshot yet"))?;
-        let channel = self.connector.new_channel();
-        info!(peer = %self.id, snapshot = %meta.last, "sending snapshot");
-        let header = Header::of(envelope, shared.cluster());
-        let (sender, receiver) = mpsc::channel(PREFETCH_CHUNKS);
-        let urgency = Urgency::new(shared);
-        let reading = self
-            .runtime
-            .spawn_blocking(move || read_chunks(&path, header, &meta, &urgency, &sender));
-        let mut client = RaftClient::new(channel);
-        let answer = client.install_snapshot(ReceiverStream::new(receiver)).await;
-        // A failed read ends the stream early, which the peer reports only as an incomplete file.
-        // A read that hangs must not block the next attempt.
-        if let Ok(read) = tokio::time::timeout(shared.timeouts.call(), reading).await {
-            let read = read.map_err(|error| Status::internal(error.to_string()))?;
-            read.map_err(|error| Status::internal(format!("cannot read the snapshot: {error}")))?;
-        }
-        Ok(answer?.into_inner())
+        let has_failed = self.has_snapshot_failed.swap(true, Ordering::Relaxed);
+        let diskless = diskless.filter(|_| !has_failed && !*shared.is_memory_short.borrow());
+        let answer = snapshot::send(self.connector.new_channel(), shared, envelope, diskless).await;
+        self.has_snapshot_failed.store(answer.is_err(), Ordering::Relaxed);
+        answer
     }
 
     /// Notifies the event loop if the peer has rejected this node's cluster id.
@@ -400,61 +390,6 @@ impl PeerLink {
     }
 }
 
-/// Decides when a snapshot transfer must not be throttled: commits depend on the follower, or the
-/// log is growing faster than the transfer progresses.
-struct Urgency {
-    shared: Arc<TransportState>,
-    log_bytes_at_start: usize,
-}
-
-impl Urgency {
-    fn new(shared: &Arc<TransportState>) -> Self {
-        Self { log_bytes_at_start: shared.log_bytes(), shared: Arc::clone(shared) }
-    }
-
-    fn is_due(&self, sent: u64, length: u64) -> bool {
-        let grown = self.shared.log_bytes().wrapping_sub(self.log_bytes_at_start);
-        !self.shared.has_quorum() || is_late(grown, sent, length)
-    }
-}
-
-/// Returns whether the fraction of the file sent is below the fraction of [`LOG_GROWTH_MAX`] used.
-fn is_late(log_growth: usize, sent: u64, length: u64) -> bool {
-    log_growth as u128 * u128::from(length) > u128::from(sent) * LOG_GROWTH_MAX as u128
-}
-
-/// Reads a snapshot file into messages. A closed receiver is not an error here: the gRPC call
-/// reports the cause.
-fn read_chunks(
-    path: &Place,
-    header: Header,
-    meta: &SnapshotMeta,
-    urgency: &Urgency,
-    sender: &mpsc::Sender<proto::InstallSnapshotRequest>,
-) -> std::io::Result<()> {
-    let file = path.open().map_err(std::io::Error::other)?;
-    let length = file.len()?;
-    let mut file = DirectReader::new(file)?;
-    let mut offset = 0;
-    let mut first = Some(meta);
-    while offset < length || first.is_some() {
-        let mut data = Vec::with_capacity(CHUNK_BYTES);
-        let read = (&mut file).take(CHUNK_BYTES as u64).read_to_end(&mut data)? as u64;
-        if read == 0 && offset < length {
-            return Err(std::io::ErrorKind::UnexpectedEof.into());
-        }
-        let done = offset + read == length;
-        let (data, is_urgent) = (Bytes::from(data), urgency.is_due(offset, length));
-        let mut chunk = wire::encode_chunk(header, first.take(), offset, data, done, is_urgent);
-        wire::stamp(&mut chunk.header, urgency.shared.incarnation());
-        if sender.blocking_send(chunk).is_err() {
-            return Ok(());
-        }
-        offset += read;
-    }
-    Ok(())
-}
-
 /// Returns the message of a status, followed by its root cause.
 fn reason(status: &Status) -> String {
     let mut cause = std::error::Error::source(status);
@@ -465,18 +400,5 @@ fn reason(status: &Status) -> String {
     match cause.map(ToString::to_string) {
         Some(cause) if !message.contains(&cause) => format!("{message}: {cause}"),
         _ => message.to_owned(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn transfer_is_late_when_the_log_grows_faster_than_it_progresses() {
-        assert!(!is_late(0, 0, 1_000), "the log has not grown");
-        assert!(!is_late(LOG_GROWTH_MAX / 2, 500, 1_000));
-        assert!(is_late(LOG_GROWTH_MAX / 2, 499, 1_000));
-        assert!(is_late(usize::MAX, u64::MAX, u64::MAX), "there is no time left");
     }
 }

@@ -29,6 +29,8 @@ const STEP_BYTES: usize = 64 << 10;
 /// The alarm is raised and cleared at these percentages of the node's memory.
 const RAISE_PERCENT: u64 = 90;
 const CLEAR_PERCENT: u64 = 85;
+/// From this percentage on, work that has an alternative which needs no memory gives way.
+const SHORT_PERCENT: u64 = 75;
 
 #[derive(Debug)]
 pub(super) struct Heap {
@@ -80,6 +82,11 @@ impl Heap {
 
     pub(super) fn is_defragmenting(&self) -> bool {
         self.pass.is_some()
+    }
+
+    /// Returns whether so little memory is free that optional uses of it must end.
+    pub(super) fn is_short(&self) -> bool {
+        self.sample.heap >= self.shared.limits.node_memory_bytes() / 100 * SHORT_PERCENT
     }
 
     pub(super) fn alarm(&self) -> Option<Alarm> {

@@ -2,6 +2,7 @@
 
 use raftkv_raft::{Envelope, Message, Options, Recovered, Role};
 use raftkv_replica::limits::Limits;
+use raftkv_replica::persist::DisklessSnapshot;
 use raftkv_replica::{Polled, Replica, Settings};
 use raftkv_storage::health::AdminAction;
 use raftkv_storage::keyspace::admin::AdminEntry;
@@ -208,6 +209,16 @@ fn diverge(cluster: &mut Cluster, leader: NodeId, followers: &[NodeId]) {
 fn diverged(cluster: &Cluster) -> Vec<NodeId> {
     let replicas = cluster.replicas.iter();
     replicas.filter(|(_, replica)| replica.diverged_at().is_some()).map(|(id, _)| *id).collect()
+}
+
+#[test]
+fn diverged_replica_offers_no_diskless_snapshot() {
+    let (mut cluster, c) = (Cluster::reporting(&[1, 0, 0]), node("C"));
+    let leader = cluster.elect();
+    diverge(&mut cluster, leader, &[c]);
+    cluster.tick(200);
+    let offers = |id| DisklessSnapshot::of(&cluster.replicas[&id], 0).is_some();
+    assert_eq!([leader, c].map(offers), [true, false]);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::io::{self, Write};
 
-use super::format::{self, BACKUP, BLOCK, BLOCK_HEAD, FileKind, Sums};
+use super::format::{self, BACKUP, BLOCK, BLOCK_HEAD, FileKind, SNAPSHOT, Sums};
 use crate::types::SnapshotMeta;
 
 /// Passes a file to `sink` in non-empty chunks of at most one block. After an error the output is
@@ -18,6 +18,12 @@ impl<S: FnMut(Vec<u8>) -> io::Result<()>> Encoder<S> {
     /// Begins a backup.
     pub fn backup(meta: &SnapshotMeta, sink: S) -> io::Result<Self> {
         Self::new(BACKUP, meta, sink)
+    }
+
+    /// Begins a snapshot.
+    #[doc(hidden)]
+    pub fn snapshot(meta: &SnapshotMeta, sink: S) -> io::Result<Self> {
+        Self::new(SNAPSHOT, meta, sink)
     }
 
     pub(super) fn new(kind: FileKind, meta: &SnapshotMeta, mut sink: S) -> io::Result<Self> {
