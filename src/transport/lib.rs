@@ -107,6 +107,7 @@ impl Transport {
             tls: OnceLock::new(),
             network: OnceLock::new(),
             log_bytes: AtomicUsize::new(0),
+            log_retention_bytes: AtomicUsize::new(0),
             has_quorum: AtomicBool::new(false),
             is_memory_short: watch::Sender::new(false),
             snapshot: Mutex::new(None),
@@ -188,6 +189,12 @@ impl Transport {
         self.shared.log_bytes.store(bytes, Ordering::Relaxed);
     }
 
+    /// Sets how many bytes of log are retained for a follower that receives a snapshot.
+    #[doc(hidden)]
+    pub fn set_log_retention(&self, bytes: usize) {
+        self.shared.log_retention_bytes.store(bytes, Ordering::Relaxed);
+    }
+
     /// Sets whether a quorum exists without the followers that are receiving a snapshot. If not,
     /// snapshot transfers are not throttled.
     pub fn set_has_replicating_quorum(&self, has_quorum: bool) {
@@ -195,6 +202,7 @@ impl Transport {
     }
 
     /// Sets whether free memory is short. If so, diskless snapshots are aborted, and files are sent.
+    #[doc(hidden)]
     pub fn set_memory_short(&self, is_short: bool) {
         self.shared.is_memory_short.send_if_modified(|it| std::mem::replace(it, is_short) != *it);
     }
@@ -215,6 +223,7 @@ impl Transport {
     }
 
     /// Performs an `InstallSnapshot` message, with `diskless` if possible, or else the newest file.
+    #[doc(hidden)]
     pub fn send_snapshot(&self, envelope: Envelope, diskless: Option<DisklessSnapshot>) {
         self.shared.empty_reports.cancel_outdated(&envelope);
         match self.peers.get(&envelope.to).filter(|_| !self.shared.network().is_cut(envelope.to)) {

@@ -57,6 +57,8 @@ pub(crate) struct TransportState {
     pub(crate) network: OnceLock<Arc<Network>>,
     /// Total bytes appended to the log, including compacted entries.
     pub(crate) log_bytes: AtomicUsize,
+    /// How far a follower may be behind for the leader to retain its entries.
+    pub(crate) log_retention_bytes: AtomicUsize,
     /// Whether writes can commit without the followers that are receiving a snapshot.
     pub(crate) has_quorum: AtomicBool,
     /// Whether the process has too little free memory for a diskless snapshot.
@@ -98,6 +100,10 @@ impl TransportState {
 
     pub(crate) fn log_bytes(&self) -> usize {
         self.log_bytes.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn log_retention_bytes(&self) -> usize {
+        self.log_retention_bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn snapshot(&self) -> Option<(Place, SnapshotMeta)> {

@@ -101,11 +101,14 @@ impl Durability {
         }
     }
 
-    /// Drops the segments that neither Raft nor the archive needs. A full disk retains none for
-    /// followers.
+    /// Returns [`Snapshots::retention_bytes`], except that a full disk retains nothing.
+    pub(super) fn retention_bytes(&self) -> (usize, usize) {
+        if self.disk.is_full() { (0, 0) } else { self.snapshots.retention_bytes() }
+    }
+
+    /// Drops the segments that neither Raft nor the archive needs.
     fn compact_log(&mut self, replica: &mut Replica) {
-        let (active, silent) =
-            if self.disk.is_full() { (0, 0) } else { self.snapshots.retention_bytes() };
+        let (active, silent) = self.retention_bytes();
         replica.handle(Input::LogRetention(active, silent));
         let space_bytes = if self.disk.is_full() { 0 } else { self.snapshots.log_space_bytes() };
         let archived = self.archiver.as_ref().map(|it| it.log_floor(replica, space_bytes));

@@ -400,7 +400,6 @@ impl Driver {
         self.jobs.scripts.supervise(&mut self.replica);
         self.durability.tick(&mut self.replica);
         self.heap.tick(&mut self.replica, self.ticker.is_busy(), self.now);
-        self.peers.transport.set_memory_short(self.heap.is_short());
         if self.heap.is_defragmenting() {
             self.ticker.note_work();
         }
@@ -416,6 +415,8 @@ impl Driver {
         self.transfer.start_if_outranked(&mut self.replica, self.now);
         self.peers.run_housekeeping(&mut self.replica, self.monitor.not_ready(), self.now);
         self.monitor.log_lost_peers(self.replica.raft(), &self.peers.cluster.current().members);
+        self.peers.transport.set_memory_short(self.heap.may_be_short());
+        self.peers.transport.set_log_retention(self.durability.retention_bytes().0);
         self.jobs.workers.purge_if_due(self.now);
         self.jobs.catch_up.forget_idle(self.now);
         if !self.monitor.is_healthy() || !self.replica.has_healthy_peers() {

@@ -197,6 +197,8 @@ impl Peers {
     pub(super) fn start_transfers(&mut self, replica: &Replica) {
         while let Some(envelope) = self.transfers.pop() {
             let diskless = DisklessSnapshot::of(replica, DISKLESS_LOG_BYTES_MIN);
+            // A follower ignores a snapshot with entries of a later term than its message.
+            let diskless = diskless.filter(|it| it.meta().last.term <= envelope.term);
             self.transport.send_snapshot(envelope, diskless);
         }
     }

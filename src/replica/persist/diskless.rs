@@ -4,8 +4,8 @@
 //! than it loads a snapshot. A diskless snapshot covers that log, and takes no I/O on the leader.
 //! The follower cannot tell it from a file.
 //!
-//! Raft is not told the later index. It retains the log from the file's index on, which includes
-//! all that the follower needs, and it learns the index from the follower's response.
+//! Raft is not told the later index. It retains the log as if the file were being sent, which
+//! includes all that the follower needs, and it learns the index from the follower's response.
 
 use std::io;
 
@@ -35,8 +35,9 @@ impl DisklessSnapshot {
     pub fn of(replica: &Replica, log_bytes_min: usize) -> Option<Self> {
         let (log_bytes, data) = (replica.bytes_since_snapshot(), replica.keyspace().used_memory());
         let is_useful = log_bytes >= log_bytes_min && log_bytes as u64 > data / DATA_PARTS;
-        // The file and the log of a diverged replica may still be right.
-        if !is_useful || !replica.can_snapshot() || replica.diverged_at().is_some() {
+        // A copy of a wrong state would outvote the right one. The file and the log may still be
+        // right, and a follower that applies them computes its digest independently.
+        if !is_useful || !replica.can_snapshot() || replica.may_have_diverged() {
             return None;
         }
         let (meta, view) = replica.snapshot();
@@ -49,7 +50,7 @@ impl DisklessSnapshot {
         &self.meta
     }
 
-    /// Returns roughly how many bytes its encoding has.
+    /// Returns the size of its data in memory. The encoding of small keys is shorter than that.
     #[must_use]
     pub fn estimated_bytes(&self) -> u64 {
         self.estimated_bytes

@@ -191,6 +191,11 @@ impl Replica {
         self.control.monitor.diverged_at()
     }
 
+    /// Returns whether the digest of the majority, or of any voter, differs from this replica's.
+    pub(crate) fn may_have_diverged(&self) -> bool {
+        self.control.monitor.may_have_diverged(self.raft())
+    }
+
     /// Returns whether this leader holds writes until evictions have freed memory.
     #[doc(hidden)]
     pub fn awaits_evictions(&self) -> bool {

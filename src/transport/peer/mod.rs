@@ -74,8 +74,8 @@ struct PeerLink {
     /// Whether the peer has been logged as unreachable.
     is_reported: AtomicBool,
     sends_snapshot: AtomicBool,
-    /// Whether the latest snapshot transfer has not succeeded.
-    has_snapshot_failed: AtomicBool,
+    /// Whether the latest snapshot transfer was diskless, and has failed.
+    has_diskless_failed: AtomicBool,
     is_retired: watch::Sender<bool>,
     runtime: Handle,
 }
@@ -108,7 +108,7 @@ impl Peer {
             votes_missed: AtomicU32::new(0),
             is_reported: AtomicBool::new(false),
             sends_snapshot: AtomicBool::new(false),
-            has_snapshot_failed: AtomicBool::new(false),
+            has_diskless_failed: AtomicBool::new(false),
             is_retired: watch::Sender::new(false),
             runtime: Handle::current(),
         });
@@ -372,10 +372,11 @@ impl PeerLink {
         envelope: &Envelope,
         diskless: Option<DisklessSnapshot>,
     ) -> Result<proto::InstallSnapshotResponse, Status> {
-        let has_failed = self.has_snapshot_failed.swap(true, Ordering::Relaxed);
+        let has_failed = self.has_diskless_failed.swap(false, Ordering::Relaxed);
         let diskless = diskless.filter(|_| !has_failed && !*shared.is_memory_short.borrow());
+        let is_diskless = diskless.is_some();
         let answer = snapshot::send(self.connector.new_channel(), shared, envelope, diskless).await;
-        self.has_snapshot_failed.store(answer.is_err(), Ordering::Relaxed);
+        self.has_diskless_failed.store(is_diskless && answer.is_err(), Ordering::Relaxed);
         answer
     }
 

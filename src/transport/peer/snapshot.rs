@@ -4,13 +4,14 @@
 
 use std::io::{self, Read};
 use std::sync::Arc;
+use std::time::Duration;
 
 use raftkv_raft::Envelope;
 use raftkv_replica::persist::DisklessSnapshot;
 use raftkv_storage::fs::{DirectReader, Place};
 use raftkv_storage::log::info;
 use raftkv_storage::types::SnapshotMeta;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::Channel;
@@ -20,15 +21,14 @@ use crate::wire::proto::raft_client::RaftClient;
 use crate::wire::{self, Header, proto};
 
 const CHUNK_BYTES: usize = 256 << 10;
-/// A snapshot transfer should finish before the log grows by this many bytes. The install and the
-/// catch-up take about as long again, and must end well before the retained log is compacted.
-const LOG_GROWTH_MAX: usize = 64 << 20;
+/// A transfer should finish before the log has grown by one part in this many of what the leader
+/// retains for a follower. The log between two snapshots takes up to four fifths of that.
+const RETENTION_PARTS: usize = 8;
+/// The least that the log may grow during a throttled transfer.
+const LOG_GROWTH_MIN: usize = 64 << 20;
 const PREFETCH_CHUNKS: usize = 4;
 
 /// Sends `diskless`, or else the newest file, and waits until the follower has installed it.
-///
-/// A diskless transfer fails when memory gets short, because it keeps old values of keys in memory
-/// for as long as the follower takes.
 pub(super) async fn send(
     channel: Channel,
     shared: &Arc<TransportState>,
@@ -41,7 +41,7 @@ pub(super) async fn send(
     let is_diskless = diskless.is_some();
     info!(peer = %envelope.to, snapshot = %meta.last, diskless = is_diskless, "sending snapshot");
     let (sender, receiver) = mpsc::channel(PREFETCH_CHUNKS);
-    let (call, is_running) = oneshot::channel();
+    let (progress, mut progressed) = watch::channel(());
     let mut chunks = Chunks {
         header: Header::of(envelope, shared.cluster()),
         meta: Some(meta),
@@ -50,7 +50,7 @@ pub(super) async fn send(
         log_bytes_at_start: shared.log_bytes(),
         shared: Arc::clone(shared),
         sender,
-        call,
+        progress,
     };
     let producing = shared.runtime.spawn_blocking(move || match diskless {
         Some(snapshot) => chunks.encode(snapshot),
@@ -58,19 +58,13 @@ pub(super) async fn send(
             io::Error::new(error.kind(), format!("cannot read the snapshot: {error}"))
         }),
     });
-    let (mut client, mut memory) = (RaftClient::new(channel), shared.is_memory_short.subscribe());
-    // The view is gone once the producer has ended, while the follower may still be installing.
-    let shortage = async {
-        let _ = memory.wait_for(|is_short| *is_short).await;
-        is_diskless && !producing.is_finished()
-    };
+    let mut client = RaftClient::new(channel);
+    let (memory, stall) = (shared.is_memory_short.subscribe(), shared.timeouts.install());
     let answer = tokio::select! {
         answer = client.install_snapshot(ReceiverStream::new(receiver)) => answer,
-        true = shortage => {
-            Err(Status::resource_exhausted("memory is short, so the next attempt sends the file"))
-        }
+        Some(status) = supervise(memory, &mut progressed, stall), if is_diskless => Err(status),
     };
-    drop(is_running);
+    drop(progressed);
     // A failed producer ends the stream early, which the peer reports only as an incomplete file.
     // A read that hangs must not block the next attempt.
     if let Ok(produced) = tokio::time::timeout(shared.timeouts.call(), producing).await
@@ -80,6 +74,30 @@ pub(super) async fn send(
         return Err(Status::internal(error.to_string()));
     }
     Ok(answer?.into_inner())
+}
+
+/// Returns the reason to abort a diskless transfer, or `None` once all of it is encoded. Until then
+/// it keeps old values of keys in memory, for as long as the follower takes.
+async fn supervise(
+    mut is_memory_short: watch::Receiver<bool>,
+    progress: &mut watch::Receiver<()>,
+    stall: Duration,
+) -> Option<Status> {
+    loop {
+        tokio::select! {
+            _ = is_memory_short.wait_for(|is_short| *is_short) => {
+                let reason = "memory is short, so the next attempt sends the file";
+                return Some(Status::resource_exhausted(reason));
+            }
+            changed = tokio::time::timeout(stall, progress.changed()) => {
+                let Ok(changed) = changed else {
+                    let reason = format!("the follower has taken no data for {stall:?}");
+                    return Some(Status::deadline_exceeded(reason));
+                };
+                changed.ok()?;
+            }
+        }
+    }
 }
 
 /// Turns the bytes of a snapshot into messages. It fails with `BrokenPipe` once the call has ended,
@@ -94,8 +112,9 @@ struct Chunks {
     log_bytes_at_start: usize,
     shared: Arc<TransportState>,
     sender: mpsc::Sender<proto::InstallSnapshotRequest>,
-    /// Closed when the call has ended. The connection may keep `sender` open for longer.
-    call: oneshot::Sender<()>,
+    /// Notified of each chunk, and closed when the call has ended. The connection may keep `sender`
+    /// open for longer.
+    progress: watch::Sender<()>,
 }
 
 impl Chunks {
@@ -120,44 +139,66 @@ impl Chunks {
         self.push(None, length)
     }
 
-    /// Takes the next chunk of about `length` bytes in all, or `None` after the last. Waits until
-    /// the previous chunk is queued.
-    fn push(&mut self, next: Option<Vec<u8>>, length: u64) -> io::Result<()> {
+    /// Takes the next chunk, or `None` after the last, and waits until the previous one is queued.
+    /// `total_bytes` estimates the size of the whole snapshot.
+    fn push(&mut self, next: Option<Vec<u8>>, total_bytes: u64) -> io::Result<()> {
         let Some(data) = std::mem::replace(&mut self.pending, next) else { return Ok(()) };
         let (shared, offset, is_last) = (&self.shared, self.offset, self.pending.is_none());
         self.offset += data.len() as u64;
         // The follower must not throttle a transfer on which commits depend, or one that progresses
         // more slowly than the log grows.
         let log_growth = shared.log_bytes().wrapping_sub(self.log_bytes_at_start);
-        let is_urgent = !shared.has_quorum() || is_late(log_growth, offset, length);
+        let is_urgent = !shared.has_quorum()
+            || is_late((log_growth, shared.log_retention_bytes()), (offset, total_bytes));
         let (header, meta) = (self.header, self.meta.take());
         let mut chunk =
             wire::encode_chunk(header, meta.as_ref(), offset, data.into(), is_last, is_urgent);
         wire::stamp(&mut chunk.header, shared.incarnation());
+        self.progress.send_replace(());
         shared.runtime.block_on(async {
             tokio::select! {
                 biased;
-                () = self.call.closed() => Err(io::ErrorKind::BrokenPipe.into()),
+                () = self.progress.closed() => Err(io::ErrorKind::BrokenPipe.into()),
                 sent = self.sender.send(chunk) => sent.or(Err(io::ErrorKind::BrokenPipe.into())),
             }
         })
     }
 }
 
-/// Returns whether the fraction of the file sent is below the fraction of [`LOG_GROWTH_MAX`] used.
-fn is_late(log_growth: usize, sent: u64, length: u64) -> bool {
-    log_growth as u128 * u128::from(length) > u128::from(sent) * LOG_GROWTH_MAX as u128
+/// Returns whether the fraction of the snapshot that is sent is below the fraction of its allowance
+/// by which the log has grown.
+fn is_late((log_growth, retention_bytes): (usize, usize), (sent, length): (u64, u64)) -> bool {
+    let allowance = (retention_bytes / RETENTION_PARTS).max(LOG_GROWTH_MIN);
+    log_growth as u128 * u128::from(length) > u128::from(sent) * allowance as u128
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    #[tokio::test(start_paused = true)]
+    async fn diskless_transfer_may_be_slow_but_must_not_stall() {
+        let (second, memory) = (Duration::from_secs(1), watch::Sender::new(false));
+        for (pause, expected) in [(59, None), (61, Some(tonic::Code::DeadlineExceeded))] {
+            let (progress, mut progressed) = watch::channel(());
+            tokio::spawn(async move {
+                for _ in 0..5 {
+                    progress.send_replace(());
+                    tokio::time::sleep(pause * second).await;
+                }
+            });
+            let status = supervise(memory.subscribe(), &mut progressed, 60 * second).await;
+            assert_eq!(status.map(|status| status.code()), expected);
+        }
+    }
+
     #[test]
     fn transfer_is_late_when_the_log_grows_faster_than_it_progresses() {
-        assert!(!is_late(0, 0, 1_000), "the log has not grown");
-        assert!(!is_late(LOG_GROWTH_MAX / 2, 500, 1_000));
-        assert!(is_late(LOG_GROWTH_MAX / 2, 499, 1_000));
-        assert!(is_late(usize::MAX, u64::MAX, u64::MAX), "there is no time left");
+        assert!(!is_late((0, 0), (0, 1_000)), "the log has not grown");
+        for (half, retention) in [(32 << 20, 0), (1 << 30, 16 << 30)] {
+            assert!(!is_late((half, retention), (500, 1_000)));
+            assert!(is_late((half, retention), (499, 1_000)));
+        }
+        assert!(is_late((usize::MAX, usize::MAX), (u64::MAX, u64::MAX)), "there is no time left");
     }
 }

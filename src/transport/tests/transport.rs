@@ -216,7 +216,7 @@ async fn leader_that_is_short_of_memory_sends_its_file() {
 }
 
 #[tokio::test]
-async fn diskless_transfer_to_a_hung_follower_ends_when_memory_gets_short() {
+async fn diskless_transfer_ends_when_memory_gets_short_and_its_retry_sends_the_file() {
     let mut transfers = Transfers::start(16).await;
     // This relay forwards nothing of its first connection.
     let relay = TcpListener::bind("127.0.0.1:0").await.unwrap();

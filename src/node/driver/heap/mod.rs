@@ -29,7 +29,7 @@ const STEP_BYTES: usize = 64 << 10;
 /// The alarm is raised and cleared at these percentages of the node's memory.
 const RAISE_PERCENT: u64 = 90;
 const CLEAR_PERCENT: u64 = 85;
-/// From this percentage on, work that has an alternative which needs no memory gives way.
+/// Diskless snapshots are aborted from this percentage on, before requests are refused.
 const SHORT_PERCENT: u64 = 75;
 
 #[derive(Debug)]
@@ -84,9 +84,10 @@ impl Heap {
         self.pass.is_some()
     }
 
-    /// Returns whether so little memory is free that optional uses of it must end.
-    pub(super) fn is_short(&self) -> bool {
-        self.sample.heap >= self.shared.limits.node_memory_bytes() / 100 * SHORT_PERCENT
+    /// Returns whether too little memory is free for a diskless snapshot, or that is not known.
+    pub(super) fn may_be_short(&self) -> bool {
+        self.sample.heap == 0
+            || self.sample.heap >= self.shared.limits.node_memory_bytes() / 100 * SHORT_PERCENT
     }
 
     pub(super) fn alarm(&self) -> Option<Alarm> {

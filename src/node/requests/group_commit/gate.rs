@@ -14,7 +14,8 @@ const WAIT_MIN: Duration = Duration::from_millis(1);
 /// The longest wait for clients to return, and for a batch in flight on a fast disk.
 pub(super) const WAIT_MAX: Duration = Duration::from_millis(5);
 /// The longest time between two attempts to wait for clients. Under open-loop load, each attempt
-/// delays the requests of up to [`WAIT_MAX`], and those must be far fewer than 1 % of all requests.
+/// delays the requests that arrive within [`WAIT_MAX`], which must be far fewer than 1 % of all.
+/// In return, closed-loop clients that follow such a load may share fewer syncs for this long.
 const BACKOFF_MAX: Duration = WAIT_MAX.saturating_mul(800);
 
 /// Adds a sample to an exponential moving average.

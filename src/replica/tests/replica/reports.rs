@@ -212,13 +212,15 @@ fn diverged(cluster: &Cluster) -> Vec<NodeId> {
 }
 
 #[test]
-fn diverged_replica_offers_no_diskless_snapshot() {
-    let (mut cluster, c) = (Cluster::reporting(&[1, 0, 0]), node("C"));
-    let leader = cluster.elect();
-    diverge(&mut cluster, leader, &[c]);
+fn leader_that_differs_from_its_only_follower_offers_no_diskless_snapshot() {
+    let (mut cluster, leader) = Cluster::reporting(&[1, 0, 0]).elected();
+    cluster.cut_off.insert(node("B"));
+    let offers = |cluster: &Cluster| DisklessSnapshot::of(&cluster.replicas[&leader], 0).is_some();
+    cluster.run(leader, "SET k a").unwrap();
+    assert!(offers(&cluster));
+    diverge(&mut cluster, leader, &[node("C")]);
     cluster.tick(200);
-    let offers = |id| DisklessSnapshot::of(&cluster.replicas[&id], 0).is_some();
-    assert_eq!([leader, c].map(offers), [true, false]);
+    assert_eq!((diverged(&cluster), offers(&cluster)), (vec![], false));
 }
 
 #[test]

@@ -374,6 +374,12 @@ impl Monitor {
         self.digests.diverged_at()
     }
 
+    /// Returns whether this replica has diverged from the majority, or differs from any voter.
+    pub(crate) fn may_have_diverged(&self, raft: &Raft) -> bool {
+        let mut reports = self.peers.voters(raft).filter_map(|(_, peer)| peer.report());
+        self.diverged_at().is_some() || reports.any(|it| self.digests.mismatch_with(it).is_some())
+    }
+
     pub(crate) fn set_diverged_at(&mut self, index: Option<Index>, raft: &mut Raft) {
         self.digests.set_diverged_at(index);
         self.update_candidacy(raft);
