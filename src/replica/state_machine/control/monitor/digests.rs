@@ -28,8 +28,8 @@ pub(super) struct Digests {
     /// The view to be hashed, until the caller takes it.
     due: Option<View>,
     is_running: bool,
-    /// The log time after the previous entry.
-    log_ms: u64,
+    /// The index of the previous entry, and the log time after it.
+    previous: (Index, u64),
     /// The applied index, and the monotonic time at which a tick first saw it.
     applied_since: (Index, u64),
     /// A pause before this monotonic time is not hashed.
@@ -49,9 +49,11 @@ impl Digests {
 
     /// Starts a digest if the entry that was just applied is the first of its period.
     pub(super) fn note_entry(&mut self, keyspace: &Keyspace, now_ms: u64) {
-        let log_ms = keyspace.time_ms();
-        let before_ms = std::mem::replace(&mut self.log_ms, log_ms);
-        if before_ms / PERIOD_MS_MIN == log_ms / PERIOD_MS_MIN {
+        let (index, log_ms) = (keyspace.applied(), keyspace.time_ms());
+        let (before, before_ms) = std::mem::replace(&mut self.previous, (index, log_ms));
+        // After a restart or a snapshot, the time of the entry before this one is unknown. A digest
+        // would take seconds of CPU time, and most likely no other replica has one at this index.
+        if before + 1 != index || before_ms / PERIOD_MS_MIN == log_ms / PERIOD_MS_MIN {
             return;
         }
         let period_ms = period_ms(keyspace);
@@ -131,4 +133,31 @@ impl Digests {
 
 fn digest_at(report: &Report, index: Index) -> Option<u128> {
     Some(report.checkpoints.iter().find(|checkpoint| checkpoint.index == index)?.digest)
+}
+
+#[cfg(test)]
+mod tests {
+    use raftkv_storage::keyspace::FeatureLevel;
+    use raftkv_storage::keyspace::admin::AdminEntry;
+    use raftkv_storage::keyspace::command::EntryHeader;
+
+    use super::*;
+
+    #[test]
+    fn only_the_first_entry_of_a_period_starts_a_digest() {
+        let (mut digests, mut keyspace) = (Digests::default(), Keyspace::default());
+        let mut starts_digest = |index: Index, period: u64| {
+            let time_ms = period * PERIOD_MS_MIN;
+            let batch = AdminEntry::Upgrade(FeatureLevel::V2).batch();
+            keyspace.skip_to(index - 1);
+            keyspace.apply(index, &batch.into_parts(EntryHeader::new(time_ms, 0)).1.unwrap());
+            digests.note_entry(&keyspace, time_ms);
+            digests.take_due().map(|view| digests.finish(Checkpoint::of(view))).is_some()
+        };
+        assert!(!starts_digest(10, 5), "the first entry after a restart");
+        assert!(!starts_digest(11, 5));
+        assert!(starts_digest(12, 6));
+        assert!(!starts_digest(50, 9), "the first entry after a snapshot");
+        assert!(starts_digest(51, 10));
+    }
 }
