@@ -40,6 +40,8 @@ pub(super) struct Gate<T> {
     /// Each request with the number of its clients.
     held: VecDeque<(T, usize)>,
     clients: usize,
+    /// When a client last arrived or was answered.
+    active_at: Instant,
     /// Whether the held requests are due at once.
     is_urgent: bool,
     may_overlap: bool,
@@ -62,6 +64,7 @@ impl<T> Gate<T> {
         Self {
             held: VecDeque::new(),
             clients: 0,
+            active_at: now,
             is_urgent: false,
             may_overlap: false,
             sample: None,
@@ -125,7 +128,13 @@ impl<T> Gate<T> {
         self.clients += 1;
         self.missing = self.missing.saturating_sub(1);
         let ReleasedBatch { size, unanswered, is_complete, .. } = self.batch;
-        if is_complete && unanswered > 0 && is_many(self.clients, size) {
+        // Clients that were answered together return together. Evenly spaced requests do not, but
+        // would otherwise pass for returning clients, and keep waiting for each other.
+        let gap = now - std::mem::replace(&mut self.active_at, now);
+        let is_long = gap > (self.latency / 2).max(WAIT_MIN);
+        let has_idled = self.is_waiting && self.clients > 1 && unanswered == 0 && is_long;
+        let has_missed = is_complete && unanswered > 0 && is_many(self.clients, size);
+        if has_missed || has_idled {
             self.back_off(now);
         }
     }
@@ -184,6 +193,7 @@ impl<T> Gate<T> {
             }
         }
         self.missing += clients;
+        self.active_at = now;
         self.deadline = now + (self.latency * 2).clamp(WAIT_MIN, WAIT_MAX);
     }
 
@@ -299,6 +309,26 @@ mod tests {
             let delayed = latencies.iter().filter(|latency| **latency > 250 + 100).count();
             assert!(delayed * 400 < latencies.len(), "{delayed} of {}", latencies.len());
         }
+    }
+
+    /// Each request arrives just after the reply to the previous batch, like a returning client.
+    #[test]
+    fn evenly_spaced_requests_are_not_held_for_each_other() {
+        let (start, interval) = (Instant::now(), STEP * 200);
+        let (mut gate, mut held) = (Gate::new(start), 0);
+        gate.latency = STEP * 190;
+        for number in 0..1_000 {
+            let now = start + interval * number;
+            // After a stall, two requests arrive together.
+            (0..if number == 100 { 2 } else { 1 }).for_each(|_| gate.push((), now));
+            if gate.due_at(STEP).is_some_and(|at| at > now) {
+                held += 1;
+                continue;
+            }
+            let batch: Vec<_> = gate.release(now).collect();
+            gate.record_replies(batch[0].1, batch.len(), now + STEP * 190);
+        }
+        assert!(held < 15, "{held} were held, but the backoff doubles with each");
     }
 
     #[test]

@@ -11,8 +11,9 @@
 //!
 //! The second rule helps only if those clients return promptly and few others arrive. The gate
 //! counts the requests that miss a batch despite its wait. If they are many, as under open-loop
-//! load, it stops waiting, and tries again after an exponential backoff. While it does wait, it
-//! allows the batch in flight at least [`WAIT_MAX`].
+//! load, or if no request arrives for half a batch latency, it stops waiting, and tries again
+//! after an exponential backoff. While it does wait, it allows the batch in flight at least
+//! [`WAIT_MAX`].
 //!
 //! Many readers do form two groups, so that the leader serves one during the other's round trip.
 //! For writers, the second sync would cost more than that gains.
