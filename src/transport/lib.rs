@@ -201,7 +201,7 @@ impl Transport {
         self.shared.has_quorum.store(has_quorum, Ordering::Relaxed);
     }
 
-    /// Sets whether free memory is short. If so, diskless snapshots are aborted, and files are sent.
+    /// Sets whether memory is short. If so, diskless snapshots are aborted, and files are sent.
     #[doc(hidden)]
     pub fn set_memory_short(&self, is_short: bool) {
         self.shared.is_memory_short.send_if_modified(|it| std::mem::replace(it, is_short) != *it);

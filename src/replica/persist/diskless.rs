@@ -13,7 +13,7 @@ use raftkv_storage::keyspace::View;
 use raftkv_storage::snapshot::Encoder;
 use raftkv_storage::types::SnapshotMeta;
 
-use crate::Replica;
+use crate::state_machine::Replica;
 
 /// The newest file is sent if the log after it is smaller than one part in this many of the data.
 /// A file costs the leader less CPU time and no memory.
