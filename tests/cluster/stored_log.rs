@@ -80,6 +80,6 @@ fn corrupt_old_entry_is_replaced_by_a_snapshot() {
 
     cluster.nodes[away].start();
     cluster.assert_converged();
-    assert!(cluster.nodes[leader].log().contains("cannot read old log entries"));
+    cluster.nodes[leader].wait_for_log("cannot read old log entries");
     assert!(has_installed_snapshot(&cluster.nodes[away]));
 }

@@ -4,7 +4,9 @@ use std::time::{Duration, Instant};
 
 use raftkv_test_support::process::client::Resp;
 use raftkv_test_support::process::proxy::Proxy;
-use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, ONE_LEADER, wait_for, wait_until};
+use raftkv_test_support::process::{
+    Cluster, DEFAULT_TIMEOUT, ONE_LEADER, assert_says, wait_for, wait_until,
+};
 use rustix::process::Signal;
 
 use super::{check, receive};
@@ -112,7 +114,8 @@ fn client_of_the_cluster_before_a_restore_is_disconnected() {
     node.start();
     assert_eq!(receive(&mut client), "closed");
     assert_eq!(wait_for("a new client", || proxy.resp().call(&["GET", "n"]).ok()).to_string(), "1");
-    assert!(proxy.log().contains("the cluster has been restored or replaced"));
+    wait_until("the warning", || proxy.log().contains("disconnecting a client"));
+    assert_says(&proxy.log(), "the cluster has been restored or replaced");
 }
 
 #[test]
