@@ -58,7 +58,7 @@ struct Follower {
     are_commits_stalled: bool,
 }
 
-/// What a limit depends on, at the time of a read.
+/// The leader's state at the time of a log read, which decides whether that read is limited.
 #[derive(Clone, Copy)]
 struct LeaderState {
     now: Instant,

@@ -15,7 +15,7 @@ use raftkv_storage::types::SnapshotMeta;
 
 use crate::state_machine::Replica;
 
-/// The newest file is sent if the log after it is smaller than one part in this many of the data.
+/// The newest file is sent if the log after it is smaller than the data divided by this number.
 /// A file costs the leader less CPU time and no memory.
 const DATA_PARTS: u64 = 16;
 

@@ -21,10 +21,10 @@ use crate::wire::proto::raft_client::RaftClient;
 use crate::wire::{self, Header, proto};
 
 const CHUNK_BYTES: usize = 256 << 10;
-/// A transfer should finish before the log has grown by one part in this many of what the leader
-/// retains for a follower. The log between two snapshots takes up to four fifths of that.
+/// A transfer should finish before the log has grown by the leader's log retention divided by this
+/// number. The log between two snapshots already takes up to four fifths of the retention.
 const RETENTION_PARTS: usize = 8;
-/// The least that the log may grow during a throttled transfer.
+/// The log may grow by this many bytes during a throttled transfer, however small the retention is.
 const LOG_GROWTH_MIN: usize = 64 << 20;
 const PREFETCH_CHUNKS: usize = 4;
 
@@ -165,8 +165,8 @@ impl Chunks {
     }
 }
 
-/// Returns whether the fraction of the snapshot that is sent is below the fraction of its allowance
-/// by which the log has grown.
+/// Returns whether, at the rates so far, the log will exceed its allowed growth before the transfer
+/// ends.
 fn is_late((log_growth, retention_bytes): (usize, usize), (sent, length): (u64, u64)) -> bool {
     let allowance = (retention_bytes / RETENTION_PARTS).max(LOG_GROWTH_MIN);
     log_growth as u128 * u128::from(length) > u128::from(sent) * allowance as u128

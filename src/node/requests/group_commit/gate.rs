@@ -128,8 +128,8 @@ impl<T> Gate<T> {
         self.clients += 1;
         self.missing = self.missing.saturating_sub(1);
         let ReleasedBatch { size, unanswered, is_complete, .. } = self.batch;
-        // Clients that were answered together return together. Evenly spaced requests do not, but
-        // would otherwise pass for returning clients, and keep waiting for each other.
+        // Clients that were answered together return together. A long gap therefore indicates an
+        // evenly spaced open loop, whose requests must not be held for each other.
         let gap = now - std::mem::replace(&mut self.active_at, now);
         let is_long = gap > (self.latency / 2).max(WAIT_MIN);
         let has_idled = self.is_waiting && self.clients > 1 && unanswered == 0 && is_long;
