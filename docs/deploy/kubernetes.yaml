@@ -119,7 +119,7 @@ spec:
             weight: 100
       containers:
         - name: raftkv
-          image: "raftkv:0.1.4"
+          image: "raftkv:0.2.0"
           imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false

@@ -11,7 +11,7 @@ use crate::types::{ClusterId, NodeId};
 /// so a version that does not know the format refuses the directory.
 pub(super) const FORMAT: u8 = 3;
 /// The format for the highest feature level. Each level raises the format by one.
-pub(super) const FORMAT_MAX: u8 = 12;
+pub(super) const FORMAT_MAX: u8 = 13;
 /// The oldest format that is read. Start-up raises it to [`FORMAT`].
 const FORMAT_MIN: u8 = 2;
 const FORMAT_LINE: &str = "raftkv data directory, format ";

@@ -38,8 +38,10 @@ impl FeatureLevel {
     /// Adds the log entries with which replicas agree to skip a command that panics, and the
     /// deduplication records of proxies.
     pub const V10: Self = Self(10);
+    /// The level of release 0.2.0.
+    pub const V11: Self = Self(11);
     /// The highest level that this build can apply.
-    pub const LATEST: Self = Self::V10;
+    pub const LATEST: Self = Self::V11;
 
     /// Returns the Redis version whose commands a cluster at this level has.
     #[must_use]
