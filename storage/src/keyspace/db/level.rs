@@ -106,6 +106,7 @@ features! {
     V9: has_drain_reserve, trims_streams_by_size, has_cluster_limits,
         raises_versions, has_wrapping_sequences, counts_swap_as_write, keeps_key_priority;
     V10: has_skip_entries, has_proxies;
+    V11: authenticates_peers, hides_key_names, has_client_orders;
 }
 
 impl Default for FeatureLevel {
