@@ -83,9 +83,6 @@ use recorder::Recorder;
 use telemetry::Telemetry;
 use transfer::LeadershipTransfer;
 
-/// If the loop wakes this long after its deadline, the process was probably paused.
-const PAUSE_MIN: Duration = Duration::from_millis(50);
-
 /// A leader does not hand over for slowness while a script has run for this long.
 const LONG_SCRIPT: Duration = Duration::from_millis(250);
 
@@ -207,6 +204,8 @@ impl Driver {
     ) -> Result<(), Fatal> {
         let (mut inbox, mut events) = (Inbox::new(self.now), Events::default());
         let mut has_yielded = false;
+        // The rest of the start-up was not a pause.
+        self.ticker = Ticker::new(Instant::now());
         loop {
             let (deadline, now) = self.prepare_wait(&mut inbox);
             has_yielded |= inbox.wait(deadline, now).await;
@@ -227,7 +226,7 @@ impl Driver {
             }
             // Yield, at the cost of an `epoll_wait`, only if the wait did not, or after a pause of
             // the process: the sockets must then be read before any timeout fires.
-            let pause = (now > deadline).then(|| now - deadline).filter(|late| *late > PAUSE_MIN);
+            let pause = self.ticker.pause(now);
             if !std::mem::take(&mut has_yielded) || pause.is_some() {
                 tokio::task::yield_now().await;
                 inbox.refresh();

@@ -19,6 +19,8 @@ const HOUSEKEEPING_TICKS: u32 = 20;
 const BUSY_TICKS: u32 = 3;
 /// A steady node is quiet after this long without work.
 const QUIET_TICKS: u32 = 30;
+/// If the loop runs this long after its planned tick, the process was probably paused.
+const PAUSE_MIN: Duration = Duration::from_millis(50);
 
 #[derive(Debug)]
 pub struct Ticker<T> {
@@ -85,6 +87,16 @@ impl<T: Time> Ticker<T> {
         if self.planned == 1 { self.next } else { self.next + TICK * (self.planned - 1) }
     }
 
+    /// Returns for how long the process was paused, if it was. Call it before
+    /// [`Ticker::take_ticks`].
+    ///
+    /// Only the planned tick is evidence of a pause. The loop's other deadlines may lie far in the
+    /// past when they are set, as a way of saying that work is due at once.
+    pub fn pause(&self, now: T) -> Option<Duration> {
+        let wake_at = self.wake_at();
+        (now > wake_at + PAUSE_MIN).then(|| now - wake_at)
+    }
+
     /// Takes the elapsed ticks, but no more than were planned. A paused process has missed messages
     /// as well as ticks, and replaying the ticks would start an election at once.
     pub fn take_ticks(&mut self, now: T) -> u32 {
@@ -135,6 +147,17 @@ mod tests {
         let resumed = now + TICK * 1_000;
         assert_eq!([0, 0, 1].map(|later| ticker.take_ticks(resumed + TICK * later)), [5, 0, 1]);
         assert!(ticker.take_housekeeping(resumed));
+    }
+
+    #[test]
+    fn only_the_time_after_the_planned_tick_is_a_pause() {
+        let (mut ticker, now) = steady();
+        assert_eq!(ticker.pause(now), None);
+        assert_eq!(ticker.pause(ticker.wake_at() + PAUSE_MIN), None);
+        let resumed = ticker.wake_at() + TICK * 100;
+        assert_eq!(ticker.pause(resumed), Some(TICK * 100));
+        ticker.take_ticks(resumed);
+        assert_eq!(ticker.pause(resumed), None);
     }
 
     #[test]
