@@ -42,6 +42,8 @@ pub(crate) struct Command {
     pub(crate) is_repeatable: bool,
     /// Whether it reports the subscribers of the cluster, as PUBSUB does.
     pub(crate) counts_subscribers: bool,
+    /// Whether it runs a script, which can take long on a healthy cluster.
+    pub(crate) has_script: bool,
 }
 
 impl Command {
@@ -54,6 +56,7 @@ impl Command {
             may_write: true,
             is_repeatable: true,
             counts_subscribers: false,
+            has_script: false,
         };
         let Some((spec, args)) =
             words.split_first().and_then(|(it, args)| Some((lookup(it)?, args)))
@@ -63,12 +66,17 @@ impl Command {
         if !spec.is_session() {
             let waits = spec.accepts(args.len()) && spec.block_timeout_ms(args).is_some();
             let kind = if waits { Kind::Waiting } else { Kind::Data };
-            return Self { kind, may_write: spec.is_write(), ..unknown };
+            return Self {
+                kind,
+                may_write: spec.is_write(),
+                has_script: spec.is_scripting(),
+                ..unknown
+            };
         }
         let resolved = args.first().and_then(|name| spec.subcommand(name)).unwrap_or(spec);
         let (kind, is_repeatable) = (session_kind(spec), is_repeatable(resolved));
         let (may_write, counts_subscribers) = (spec.name == "exec", spec.name == "pubsub");
-        Self { bytes, kind, may_write, is_repeatable, counts_subscribers }
+        Self { bytes, kind, may_write, is_repeatable, counts_subscribers, has_script: false }
     }
 }
 
@@ -142,6 +150,7 @@ impl Queue {
             whole.may_write |= next.may_write;
             whole.is_repeatable &= next.is_repeatable;
             whole.counts_subscribers |= next.counts_subscribers;
+            whole.has_script |= next.has_script;
             (group.commands, last) = (group.commands + 1, next.kind);
         }
         Some(group)

@@ -149,6 +149,29 @@ fn client_that_has_left_gets_its_write_fenced_and_not_repeated() {
 }
 
 #[test]
+fn commands_of_an_unreachable_client_run_until_one_would_block() {
+    let mut script = Script::new();
+    script.send("INCR a; PING; BLPOP q 0");
+    script.conversation.note_unreachable();
+    script.conversation.end_input(0);
+    script.answer(":1|@end 1|");
+    assert_eq!(script.sent(), "RUN 1 0 PING");
+    script.answer("+PONG|@end 1|");
+    assert_eq!(script.sent(), "");
+    assert_eq!(script.conversation.ending(), Some(Ending::Closed));
+}
+
+#[test]
+fn half_closed_client_is_served_after_its_own_slow_script() {
+    let mut script = Script::new();
+    script.send("EVAL slow 0; PING");
+    script.conversation.end_input(0);
+    script.now_ms = 2_000;
+    script.answer(":1|@end 1|");
+    assert_eq!(script.sent(), "RUN 1 0 PING");
+}
+
+#[test]
 fn stopping_proxy_delivers_the_element_that_a_blocked_command_has_taken() {
     let mut script = Script::new();
     script.send("BLPOP q 0");

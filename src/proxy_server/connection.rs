@@ -205,7 +205,10 @@ impl Connection {
         };
         match read.map(|()| buffer.filled()) {
             Ok([]) => self.conversation.end_input(now_ms),
-            Err(_) => self.conversation.abandon(),
+            Err(_) => {
+                self.conversation.note_unreachable();
+                self.conversation.end_input(now_ms);
+            }
             Ok(bytes) => match input.push(bytes, &mut self.conversation) {
                 Ok(commands) => {
                     self.shared.metrics.commands.fetch_add(commands, Ordering::Relaxed);
@@ -335,7 +338,11 @@ impl Connection {
         {
             conversation
                 .end(Ending::Broken("it reads no replies, and the proxy is at --max-memory"));
-        } else if !matches!(written, Poll::Ready(Err(_))) {
+        } else if matches!(written, Poll::Ready(Err(_))) {
+            // The input is still read to its end. A flush may fail again without any new output.
+            conversation.note_unreachable();
+            return before > 0;
+        } else {
             return was_blocked != self.blocked_ms.is_some();
         }
         conversation.drop_output();

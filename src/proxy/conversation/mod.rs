@@ -121,6 +121,8 @@ pub struct Conversation {
     /// The number of links that have restored the session.
     served_links: u64,
     input: Input,
+    /// Whether the client's connection has failed, so that it gets no further reply.
+    is_unreachable: bool,
     last_id: DedupId,
     /// The most commands in the next request. It shrinks if nodes answer only short prefixes.
     window: usize,
@@ -156,6 +158,7 @@ impl Conversation {
             has_answered: false,
             served_links: 0,
             input: Input::Open,
+            is_unreachable: false,
             last_id,
             window: COMMANDS_MAX,
             first_sent_ms: None,
@@ -182,7 +185,14 @@ impl Conversation {
         self.input = self.input.max(if has_waited { Input::Abandoned } else { Input::Ended });
     }
 
-    /// Reports that the client's connection has failed.
+    /// Reports that the client's connection has failed. That also happens to a client that closes
+    /// without reading its replies, so its commands still run, up to the first that would block.
+    pub fn note_unreachable(&mut self) {
+        self.is_unreachable = true;
+        self.drop_output();
+    }
+
+    /// Sends no further command of this client.
     pub fn abandon(&mut self) {
         self.input = Input::Abandoned;
     }
@@ -344,6 +354,10 @@ impl Conversation {
     pub fn advance(&mut self, commit_index: Index, now_ms: u64) -> LinkAction {
         if !self.is_up() && self.failing_ms.is_some_and(|it| now_ms - it >= self.timeout_ms) {
             self.end(Ending::Broken("no node has served it within the timeout"));
+        }
+        let next = self.queue.first(1).next();
+        if self.is_unreachable && next.is_some_and(|(it, _)| it.kind == Kind::Waiting) {
+            self.abandon();
         }
         let is_drained = self.queue.is_empty() && self.input != Input::Open;
         if self.request.is_none() && (is_drained || self.input == Input::Abandoned) {

@@ -233,7 +233,9 @@ impl Conversation {
             (self.window, self.failing_ms) = (COMMANDS_MAX.min(WINDOW_GROWTH * window), None);
             self.has_answered = true;
         }
-        self.note_wait(sent_ms, now_ms);
+        if !group.whole.has_script || phase == Phase::Settling || answered < group.commands {
+            self.note_wait(sent_ms, now_ms);
+        }
         Ok(())
     }
 
