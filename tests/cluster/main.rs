@@ -25,6 +25,7 @@ mod client_ids;
 mod cluster_limits;
 mod config_file;
 mod console;
+mod defences;
 mod departures;
 mod deployment;
 mod dev;

@@ -28,11 +28,13 @@
 //! Requests that a page of another origin has caused are refused before authentication.
 //!
 //! Each layer imports only from later ones: `server`, `router`, `openapi`, `upstash`, `watch`,
-//! `handlers`, `console`, `idempotency`, `app`, `shards`, `access`, `message`, `schema`, `options`.
+//! `handlers`, `console`, `idempotency`, `app`, `shards`, `access`, `message`, `schema`, `options`,
+//! `departure`.
 
 mod access;
 mod app;
 mod console;
+mod departure;
 mod handlers;
 mod idempotency;
 mod message;

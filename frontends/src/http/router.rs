@@ -111,6 +111,10 @@ impl Service {
         self.app.backend.store.connection_runtime()
     }
 
+    pub(super) fn services(&self) -> &crate::backend::Services {
+        &self.app.backend.services
+    }
+
     /// Counts a connection in the metrics until the result is dropped.
     pub(super) fn count_connection(&self) -> Occupant<'_> {
         self.app.metrics.http_clients.enter()

@@ -7,6 +7,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+/// On a node that is not disrupted, no client is taken to have left before it has waited so long.
+pub(crate) const GRACE_PERIOD: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The longest interval between two retransmissions of TCP on Linux.
 const RETRANSMISSION_MAX: Duration = Duration::from_secs(120);
 
@@ -43,6 +46,15 @@ impl Disruptions {
     #[inline]
     pub(crate) fn is_active(&self) -> bool {
         self.is_active.load(Relaxed)
+    }
+
+    /// Completes once a client whose input has ended is taken to have left: when the node is
+    /// disrupted, or its request has waited for [`GRACE_PERIOD`]. It has `waited` so far.
+    pub(crate) async fn until_left(&self, waited: Duration) {
+        let deadline = tokio::time::Instant::now() + GRACE_PERIOD.saturating_sub(waited);
+        while !self.is_active() && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
     }
 
     /// Returns whether there has been a disruption within the last `time`.

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use raftkv_frontends::metrics::Metrics;
+use raftkv_frontends::metrics::{Defence, Metrics};
 use raftkv_raft::{ElectionEvent, Raft, Role, Write};
 use raftkv_replica::{Effects, KeyCounts};
 use raftkv_storage::types::{Index, Term};
@@ -78,6 +78,9 @@ impl Telemetry {
         for &event in events {
             self.metrics.elections.add(matches!(event, ElectionEvent::Campaign(..)).into());
             self.elections.log(event, raft.term(), now);
+            if matches!(event, ElectionEvent::Unfit { .. }) {
+                self.metrics.defences.record(Defence::HandOver, &"giving up leadership");
+            }
         }
         if raft.leader().is_some() {
             self.elections.note_leader();

@@ -150,6 +150,12 @@ impl Router {
         self.receivers.values_mut().for_each(|receiver| receiver.note_pause(paused_ms));
     }
 
+    /// Returns how many forwarded writes this leader has sent back since the last call, because
+    /// they may have been delayed until their clients had left.
+    pub fn take_repeats(&mut self) -> u32 {
+        self.receivers.values_mut().map(|receiver| std::mem::take(&mut receiver.repeats)).sum()
+    }
+
     /// Makes new writes wait for this long whenever another node has succeeded this one as the
     /// leader. Sentinel clients leave meanwhile.
     pub fn hold_after_leading(&mut self, hold_ms: u64) {

@@ -56,6 +56,8 @@ pub(super) struct Receiver {
     /// For this many more ticks, a write may be so old that its client has repeated it elsewhere.
     /// It may have waited in the link, or on a paused follower whose clock has stood still.
     stale_ticks: u32,
+    /// The number of writes refused for those two reasons, since the router last took it.
+    pub(super) repeats: u32,
     /// The batches among the jobs that the follower has cancelled.
     withdrawn: BTreeSet<JobId>,
     owes_status: bool,
@@ -81,6 +83,7 @@ impl Receiver {
             backlog_ticks: 0,
             is_cut_off: false,
             stale_ticks: 0,
+            repeats: 0,
             withdrawn: BTreeSet::new(),
             owes_status: false,
             progress: None,
@@ -161,6 +164,7 @@ impl Receiver {
                 let job = JobId { source, tag };
                 if self.stale_ticks > 0 && batch.has_writes() && !self.jobs.contains_key(&job) {
                     // The follower retries, unless the client has left.
+                    self.repeats = self.repeats.saturating_add(1);
                     self.complete(job, 0, Err(Error::NoLeader), output);
                 } else if self.admit(job, batch.size(), dedup_id, replica, output) {
                     let mut batch = Arc::unwrap_or_clone(batch);
@@ -179,6 +183,7 @@ impl Receiver {
                     self.respond(job, ToFollower::Blocked { tag, pinned: None }, output);
                 } else if self.backlog_ticks > 0 && tag.attempt == 0 && call.call.spec.is_write() {
                     // The client may have left meanwhile. If not, the follower retries.
+                    self.repeats = self.repeats.saturating_add(1);
                     self.complete(job, 0, Err(Error::NoLeader), output);
                 } else if self.admit(job, call.size(), call.dedup_id, replica, output) {
                     self.waiters.insert(job);

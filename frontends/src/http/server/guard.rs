@@ -10,6 +10,7 @@
 //! - Hyper answers a malformed request with a bare status. Anything written while no request is
 //!   being handled is such a response, and the connection's last. It is suppressed and its status
 //!   recorded, so that the server can send a JSON error instead.
+//! - The end of the input reaches hyper only once it [may cancel](Departure) the active request.
 
 use std::io::{self, Error, ErrorKind};
 use std::pin::Pin;
@@ -25,6 +26,8 @@ use hyper::body::{Frame, SizeHint};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
+use crate::http::departure::Departure;
+
 /// How a HEAD request begins.
 const HEAD: &[u8] = b"HEAD ";
 
@@ -38,6 +41,8 @@ pub(crate) type Stream = Box<dyn Transport>;
 pub(crate) struct Guard {
     stream: Stream,
     phases: Phases,
+    /// `None` if the stream is not a client's connection to a node.
+    departure: Option<Departure>,
     /// The phase number at the last read.
     last_phase: usize,
     head: Timeout,
@@ -210,10 +215,17 @@ impl Timeout {
 
 impl Guard {
     /// Wraps a stream. The caller reports each request through `phases`.
-    pub(crate) fn new(stream: Stream, head: Duration, stall: Duration, phases: Phases) -> Self {
+    pub(super) fn new(
+        stream: Stream,
+        head: Duration,
+        stall: Duration,
+        phases: Phases,
+        departure: Option<Departure>,
+    ) -> Self {
         Self {
             stream,
             phases,
+            departure,
             last_phase: 0,
             head: Timeout::new(head),
             stall: Timeout::new(stall),
@@ -294,6 +306,13 @@ impl AsyncRead for Guard {
         let read = Pin::new(&mut self.stream).poll_read(context, buffer);
         if read.is_pending() {
             self.head.check(context)?;
+        }
+        let has_ended = read.is_ready() && buffer.filled().len() == before;
+        if let Some(departure) = &mut self.departure
+            && has_ended
+            && !phases.is_multiple_of(2)
+        {
+            ready!(departure.poll(context));
         }
         ready!(read)?;
         if phases.is_multiple_of(2) && buffer.filled().len() > before {

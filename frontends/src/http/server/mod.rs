@@ -28,6 +28,7 @@ use tokio::time::{sleep, timeout};
 use guard::{End, Guard, Phases, ResponseBody, Stream};
 
 use super::console::playground::{self, Playground};
+use super::departure::{self, Departure};
 use super::message::error::Failure;
 use super::options::Options;
 use super::router::Service;
@@ -218,7 +219,7 @@ fn serve_boxed(
         };
         // The original holds the slots through the lingering close.
         let serve = serve_requests(stream, client.clone(), Arc::clone(&routes), options, stopped);
-        contained("HTTP connection", pin!(serve)).await;
+        contained("HTTP connection", pin!(departure::scope(serve))).await;
     })
 }
 
@@ -231,7 +232,11 @@ async fn serve_requests(
 ) {
     let phases = Phases::default();
     let (head, stall) = (options.header_timeout, options.write_timeout);
-    let guard = Guard::new(stream, head, stall, phases.clone());
+    let departure = match &*routes {
+        Routes::Node(service) if peer.is_some() => Some(Departure::new(service.services())),
+        _ => None,
+    };
+    let guard = Guard::new(stream, head, stall, phases.clone(), departure);
     let service_phases = phases.clone();
     let mut silence = pin!(silence(Arc::clone(&routes), phases.clone()));
     let service = service_fn(move |mut request: Request<Incoming>| {
@@ -240,6 +245,9 @@ async fn serve_requests(
         }
         let (routes, slots) = (Arc::clone(&routes), Arc::clone(&slots));
         let active = service_phases.begin();
+        // Upstash's protocol also writes with GET.
+        let is_read = request.method().is_safe() && !request.uri().path().starts_with("/upstash");
+        departure::set_outlasts_input(!is_read);
         Box::pin(async move {
             let request = request.map(Body::new);
             let mut response = match &*routes {

@@ -19,16 +19,14 @@ use tokio::time::{sleep, sleep_until};
 use super::context::ClientContext;
 use super::sink::Sink;
 use crate::backend::Slot;
+use crate::services::disruptions::GRACE_PERIOD;
 
 /// The error of a write that has not started, because its client has left.
 const WITHDRAWN: Error = Error::Unavailable(Unavailable::Busy);
-/// On a node that is not disrupted, no client is taken to have left before it has waited so long.
-const GRACE_PERIOD: Duration = Duration::from_secs(1);
 /// After a wait of this length, a connection reads ahead to find the end of its input.
 pub(crate) const LONG_WAIT: Duration = Duration::from_millis(100);
 /// How long after a retransmitted request the end of its connection may arrive.
 const ROUND_TRIP: Duration = Duration::from_millis(50);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The reasons for which a connection's next write may be one whose client has left already.
 #[derive(Debug)]
@@ -115,7 +113,10 @@ impl Doubts {
         };
         tokio::select! {
             biased;
-            () = sink.wait_for_eof(), if may_have_left => Err(WITHDRAWN),
+            () = sink.wait_for_eof(), if may_have_left => {
+                shared.backend.services.metrics.record_departure();
+                Err(WITHDRAWN)
+            }
             () = ready => {
                 self.is_late &= !is_write;
                 Ok(())
@@ -127,12 +128,10 @@ impl Doubts {
 
 /// Completes once the client has left, which has `waited` for a request so far.
 pub(crate) async fn wait(context: ClientContext<'_>, sink: &mut impl Sink, waited: Duration) {
-    let deadline = tokio::time::Instant::now() + GRACE_PERIOD.saturating_sub(waited);
+    let (started, services) = (tokio::time::Instant::now(), &context.shared.backend.services);
     sink.wait_for_eof().await;
-    let disruptions = &context.shared.backend.services.disruptions;
-    while !disruptions.is_active() && tokio::time::Instant::now() < deadline {
-        sleep(POLL_INTERVAL).await;
-    }
+    services.disruptions.until_left(waited + started.elapsed()).await;
+    services.metrics.record_departure();
 }
 
 /// Abandons a reservation on drop, which also covers a killed client or a cancelled HTTP request.

@@ -216,8 +216,9 @@ impl ServerState {
     pub(super) fn background_task(&self) -> impl Future<Output = ()> + use<> {
         let Backend { store, services, .. } = &self.backend;
         let (availability, clients) = (services.availability.clone(), Arc::clone(&self.clients));
+        let (updates, metrics) = (store.cluster(), Arc::clone(&services.metrics));
         let outages =
-            rediscovery::watch_outages(store.cluster(), availability, self.routing, clients);
+            rediscovery::watch_outages(updates, availability, self.routing, clients, metrics);
         let notifications = self.notifier().run(store.cluster());
         let (limits, store) = (Arc::clone(&self.limits), Arc::clone(store));
         async move {

@@ -24,6 +24,7 @@ use crate::backend::{Backend, Routing};
 use crate::cluster::availability::{Availability, Hold};
 use crate::cluster::{Cluster, Member, Role};
 use crate::resp::errors;
+use crate::services::metrics::{Defence, Metrics};
 
 /// For how long after a leader change clients may still arrive with the old address.
 const STALE_ADDRESS_PERIOD: Duration = Duration::from_secs(5);
@@ -70,6 +71,7 @@ pub(super) async fn watch_outages(
     availability: watch::Sender<Availability>,
     routing: Routing,
     clients: Arc<Registry>,
+    metrics: Arc<Metrics>,
 ) {
     let (mut changes, mut deadline, mut has_served) = (availability.subscribe(), None, false);
     loop {
@@ -95,6 +97,7 @@ pub(super) async fn watch_outages(
         if (is_due || facts.hold == Some(Hold::Fenced)) && std::mem::take(&mut has_served) {
             let (clients, reason) = (disconnect_all(&clients), "this node cannot serve");
             info!(clients, reason, "disconnecting clients; see /readyz");
+            metrics.defences.record(Defence::Disconnect, &reason);
         }
         let timer = if is_due { deadline.filter(|_| !is_in_outage) } else { close_at };
         tokio::select! {

@@ -273,6 +273,12 @@ impl Scrape {
             "Clients that wait in a blocking command.",
             metrics.blocked_clients.get(),
         )?;
+        out.counters(
+            "defences_total",
+            "The actions of each defence; all are zero on a healthy cluster.",
+            "defence",
+            metrics.defences.totals(),
+        )?;
         out.gauge("watchers", "Open streams of GET /watch.", self.watchers as u64)?;
         let called = metrics.commands.called();
         let by_command = |count: fn(&Calls) -> u64| {

@@ -10,6 +10,7 @@
 
 pub(crate) mod commands;
 mod counter;
+mod defences;
 pub(crate) mod exposition;
 mod histogram;
 pub(crate) mod latency;
@@ -30,6 +31,7 @@ use slowlog::SlowLog;
 
 pub use counter::{Counter, Gauge};
 pub(crate) use counter::{Occupancy, Occupant};
+pub use defences::{Defence, Defences};
 pub use histogram::Buckets;
 
 /// Everything that one node measures. The node writes the public fields.
@@ -80,6 +82,8 @@ pub struct Metrics {
     pub last_backup_s: Gauge,
     /// 1 while the keyspace is being defragmented, otherwise 0.
     pub defragmenting: Gauge,
+    /// The actions of this node's defences.
+    pub defences: Defences,
 
     dataset_peak_bytes: AtomicU64,
     pub(crate) keyspace_hits: Counter,
@@ -144,6 +148,7 @@ impl Default for Metrics {
             certificate_expiry_s: Gauge::default(),
             last_backup_s: Gauge::default(),
             defragmenting: Gauge::default(),
+            defences: Defences::default(),
             dataset_peak_bytes: AtomicU64::new(0),
             keyspace_hits: Counter::default(),
             keyspace_misses: Counter::default(),
@@ -201,6 +206,13 @@ impl Metrics {
     /// Records a snapshot that this node has written.
     pub fn record_snapshot(&self, duration: Duration) {
         self.snapshot.record(duration, 1);
+    }
+
+    /// Records that a request is withdrawn, because its client has left.
+    pub(crate) fn record_departure(&self) {
+        let action =
+            "a client has left during a delay; dropping its requests that have not started";
+        self.defences.record(Defence::Withdraw, &action);
     }
 
     /// Records keyspace hits and misses.

@@ -25,6 +25,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftkv_frontends::metrics::Defence;
 use raftkv_frontends::{Error, Unavailable};
 use raftkv_raft::Role;
 use raftkv_replica::event_loop::{Admission, Capacity};
@@ -110,6 +111,8 @@ pub(super) struct RequestPipeline {
     pub(super) controls: VecDeque<Control>,
     /// Whether a job was submitted after the replica's last iteration.
     needs_iteration: bool,
+    /// Whether the router's current hold has been counted.
+    has_counted_hold: bool,
 }
 
 impl RequestPipeline {
@@ -125,6 +128,7 @@ impl RequestPipeline {
             batch: VecDeque::new(),
             controls: VecDeque::new(),
             needs_iteration: false,
+            has_counted_hold: false,
         }
     }
 
@@ -158,6 +162,24 @@ impl RequestPipeline {
         self.forwarding.router.note_pause(paused_ms);
         if paused_ms >= LONG_PAUSE_MS {
             self.shared.disruptions.note_pause(pause);
+            self.has_counted_hold = true;
+            let action = format!("holding writes, as this process was paused for {paused_ms} ms");
+            self.record(Defence::Hold, &action);
+        }
+    }
+
+    fn record(&self, defence: Defence, action: &str) {
+        self.shared.metrics.defences.record(defence, &action);
+    }
+
+    /// Records the defences that the router has begun by itself.
+    fn record_router_defences(&mut self) {
+        let is_holding = self.forwarding.router.is_holding_writes();
+        if !std::mem::replace(&mut self.has_counted_hold, is_holding) && is_holding {
+            self.record(Defence::Hold, "holding writes until Sentinel clients have left");
+        }
+        for _ in 0..self.forwarding.router.take_repeats() {
+            self.record(Defence::Repeat, "asking a follower to repeat a write that was delayed");
         }
     }
 
@@ -244,7 +266,10 @@ impl RequestPipeline {
             }
             match self.memory.admit(request, context.replica.keyspace(), context.now) {
                 Some(request) => self.dispatch(request, batch_id, context),
-                None => self.replies.record(batch_id),
+                None => {
+                    self.record(Defence::Throttle, "a request waits for working memory");
+                    self.replies.record(batch_id);
+                }
             }
         }
         self.drain_router(context);
@@ -298,6 +323,7 @@ impl RequestPipeline {
         self.needs_iteration = false;
         self.forwarding.advance(context.replica, is_listening);
         self.shared.disruptions.set_active(self.forwarding.router.is_disrupted());
+        self.record_router_defences();
         if let Some(observer) = self.shared.observer.get() {
             self.forwarding.early_replies().for_each(|it| observer.reply_overtakes_changes(it));
         }
@@ -370,8 +396,13 @@ impl RequestPipeline {
     fn admit(&mut self, submission: Submission, context: &mut PipelineContext<'_>) {
         let now = context.now;
         if !submission.batch.has_writes() {
-            self.pending.submit(context.replica, submission, now);
-        } else if let Some(write) = self.admission.admit(submission, self.capacity(context), now) {
+            return self.pending.submit(context.replica, submission, now);
+        }
+        let capacity = self.capacity(context);
+        if matches!(capacity, Capacity::Throttled) {
+            self.record(Defence::Throttle, "writes wait for the disk, a snapshot or the followers");
+        }
+        if let Some(write) = self.admission.admit(submission, capacity, now) {
             self.pending.submit(context.replica, write, now);
         }
     }

@@ -27,6 +27,7 @@ use results::{Dialect, Results};
 use crate::backend::command_request::{CommandRequest, Commands, Purpose};
 use crate::http::access::auth::Requester;
 use crate::http::app::App;
+use crate::http::departure;
 use crate::http::idempotency::Idempotency;
 use crate::http::message::body::Received;
 use crate::http::message::error::Failure;
@@ -89,6 +90,9 @@ pub(in crate::http) async fn run<D: Dialect>(
     let Parsed { commands, is_pipeline, is_transaction, has_effect, may_wait, unrepeatable } =
         parsed;
     let _permit = if may_wait { app.begin_waiting_request() } else { app.begin_request() }?;
+    if may_wait {
+        departure::cancel_at_end_of_input().await;
+    }
     app.open_database(&requester, db, &head.uri).await?;
     let key = Idempotency::of(app, &requester, &head, &received.bytes).await?;
     let key = key.filter(|_| has_effect.contains(&true));
