@@ -192,6 +192,18 @@ impl Info {
         })
     }
 
+    /// Returns whether the server reports a Redis version below this major and minor version.
+    pub(super) fn is_older_than(&self, version: [u64; 2]) -> bool {
+        let numbers = self.field("redis_version").unwrap_or_default().split('.').take(2);
+        let numbers = numbers.map(str::parse).collect::<Result<Vec<u64>, _>>();
+        numbers.is_ok_and(|numbers| numbers[..] < version[..])
+    }
+
+    /// Returns the names of the loaded modules.
+    pub(super) fn modules(&self) -> impl Iterator<Item = &str> {
+        self.0.lines().filter_map(|line| line.strip_prefix("module:name=")?.split(',').next())
+    }
+
     /// Returns `standalone`, `cluster` or `sentinel`.
     pub(super) fn mode(&self) -> Option<&str> {
         let is_cluster = self.field("cluster_enabled") == Some("1");
