@@ -122,7 +122,14 @@ impl Publisher {
         if let Some(term) = replica.raft().term_at(replica.applied()) {
             shared.access.set_applied_term(term);
         }
-        shared.set_feature_level(replica.keyspace().cluster().level);
+        let level = replica.keyspace().cluster().level;
+        if (self.applied == 0 || level != shared.feature_level())
+            && replica.raft().last().index > 0
+            && let Some(keyring) = shared.host.network.keyring()
+        {
+            keyring.note_log(level);
+        }
+        shared.set_feature_level(level);
         if let Some(record) = &replica.keyspace().cluster().reshard
             && self.reshard.replace((record.id, record.phase)) != self.reshard
         {

@@ -1,6 +1,7 @@
 //! The life cycle of a node: start-up, serving and shutdown, on the runtime of the Raft thread.
 
 pub(crate) mod embedded;
+mod keyring;
 mod sampler;
 mod scheduling;
 pub(crate) mod startup;
@@ -98,6 +99,7 @@ pub(crate) async fn serve(
     checks::check_values(&config)?;
     let old_peers = startup::OldPeers::load(&mut config);
     let (tls, _reloading) = start_tls(&mut config, &host)?.unzip();
+    let keyring = keyring::open(&config, &host.network)?;
     let (report_events, mut reports) = mpsc::channel(reports::EVENTS_MAX);
     let opening = async {
         let (network, events) = (Arc::clone(&host.network), report_events.clone());
@@ -131,6 +133,7 @@ pub(crate) async fn serve(
     };
     driver.set_loaded();
     users::start(&config, &handle);
+    keyring::follow(&config, keyring, &handle);
     let uploader = driver.archiver().map(|archiver| archiver.start(handle.clone()));
     let services = start_peer_tasks(&config, &handle, &shared, report_events.clone(), services);
     let services = services.add_service(shards::start(&config, &handle, &shared, report_events)?);
@@ -280,7 +283,8 @@ fn start_peer_tasks(
         let (is_steady, events) = (shared.is_steady.subscribe(), report_events.clone());
         reports::start_polling(peers, is_steady, election_timeout, tls, network, events);
     }
-    task::spawn(reports::fence(contacts.clone(), shared.tls.clone(), report_events.clone()));
+    let (tls, network) = (shared.tls.clone(), Arc::clone(&shared.host.network));
+    task::spawn(reports::fence(contacts.clone(), tls, network, report_events.clone()));
     if contacts.borrow().caller.as_ref().is_some_and(|own| own.addresses.grpc.is_empty()) {
         let discovery =
             advertise::discover(config.host.clone(), config.grpc_port, contacts.clone());

@@ -19,6 +19,7 @@ use raftkv_storage::types::{ClusterId, NodeId};
 use raftkv_tls::node::NodeTls;
 use raftkv_transport::connection::connector::{Connector, Traffic};
 use raftkv_transport::connection::identity::Identity;
+use raftkv_transport::connection::keyring::Trust;
 use raftkv_transport::connection::network::Network;
 use raftkv_transport::wire::proto::RequestVoteRequest;
 use raftkv_transport::wire::proto::raft_client::RaftClient;
@@ -91,12 +92,13 @@ pub(crate) fn start_polling(
 pub(crate) async fn fence(
     mut contacts: watch::Receiver<Contacts>,
     tls: Option<Arc<NodeTls>>,
+    network: Arc<Network>,
     events: mpsc::Sender<ReportEvent>,
 ) {
     loop {
         let (fenced, mut tasks) = (contacts.borrow().fenced.clone(), JoinSet::new());
         for (cluster, peer, address) in fenced.clone() {
-            let poller = Poller::new(peer, tls.clone(), Arc::default(), FENCE_TIMEOUT);
+            let poller = Poller::new(peer, tls.clone(), network.for_other_cluster(), FENCE_TIMEOUT);
             let polling = poller.fence(cluster, address, contacts.clone(), events.clone());
             task::spawn_in(&mut tasks, polling);
         }
@@ -232,7 +234,8 @@ impl Poller {
             let mut answer = report.map(|it| it.peer());
             let rivals = answer.as_mut().map(|it| std::mem::take(&mut it.standing.seats));
             for Seat { id, grpc, .. } in rivals.iter().flatten().take(REPLACEMENTS_MAX) {
-                let mut rival = Self::new(*id, self.tls.clone(), Arc::default(), FENCE_INTERVAL);
+                let network = self.network.for_other_cluster();
+                let mut rival = Self::new(*id, self.tls.clone(), network, FENCE_INTERVAL);
                 let request = proto::ReportRequest { recipient: id.to_string(), ..request.clone() };
                 if let Ok(answer) = rival.poll(grpc, request).await {
                     let met = ReportEvent::Met(answer.peer().into(), answer.version_floor);
@@ -288,6 +291,7 @@ impl Poller {
         let connector = kept.unwrap_or_else(|| {
             let (tls, network) = (self.tls.clone(), Arc::clone(&self.network));
             Connector::new(self.peer, endpoint, tls, network, Traffic::Calls(self.timeout))
+                .allowing_strangers()
         });
         let mut client =
             ReportsClient::new(connector.channel()).max_decoding_message_size(MESSAGE_BYTES_MAX);
@@ -304,6 +308,11 @@ impl Poller {
             }
             Err(_) => Err(unreachable()),
         };
+        if connector.has_met_stranger() {
+            // A stranger is no member, but it can tell whether another cluster still serves.
+            let is_ignored = ours.is_some() && self.network.is_closed();
+            return if is_ignored { Err(unreachable()) } else { result };
+        }
         let is_peer = result.as_ref().is_ok_and(|answer| {
             let clusters = answer.cluster.zip(ours);
             answer.node == self.peer && clusters.is_none_or(|(theirs, ours)| theirs == ours)
@@ -345,6 +354,7 @@ impl Reports for ReportService {
         &self,
         request: Request<proto::ReportRequest>,
     ) -> Result<Response<proto::Report>, Status> {
+        let is_stranger = request.extensions().get::<Trust>() == Some(&Trust::Stranger);
         let (identity, request) = (Identity::of(&request), request.into_inner());
         if let Ok(sender) = request.node.parse() {
             identity.check_sender(sender)?;
@@ -357,6 +367,7 @@ impl Reports for ReportService {
         let is_fence = request.cluster.is_empty() && (has_timeline || !request.fenced.is_empty());
         let caller =
             decode_caller(&request).filter(|_| is_fence || request.recipient == self.node.as_str());
+        let caller = caller.filter(|_| !(is_stranger && self.network.is_closed()));
         let ((reply, report), is_steady) = (oneshot::channel(), request.steady);
         // If the event loop has ended, the sender is dropped, and the next line fails.
         let _ = self.events.send(ReportEvent::Requested { caller, is_steady, reply }).await;

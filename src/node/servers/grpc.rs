@@ -1,5 +1,5 @@
 //! The gRPC server for peers. It starts before the log is loaded, so that start-up can see polls.
-//! Calls to the other services wait until those exist.
+//! Calls to the other services wait until those exist. A stranger can only poll.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -10,6 +10,7 @@ use raftkv_config::Config;
 use raftkv_storage::log::info;
 use raftkv_tls::node::NodeTls;
 use raftkv_transport::Timeouts;
+use raftkv_transport::connection::keyring::Trust;
 use raftkv_transport::connection::listener;
 use raftkv_transport::connection::login::Login;
 use raftkv_transport::connection::network::Network;
@@ -55,9 +56,13 @@ impl GrpcServer {
         }
         let timeouts = Timeouts::from_election_ms(config.election_timeout_ms);
         let (services, later) = watch::channel(None::<Routes>);
-        let when_loaded = service_fn(move |request| {
+        let when_loaded = service_fn(move |request: tonic::codegen::http::Request<_>| {
             let mut later = later.clone();
             async move {
+                if request.extensions().get::<Trust>() != Some(&Trust::Member) {
+                    let reason = "the caller has not proved that it knows the cluster's password";
+                    return Ok(Status::unauthenticated(reason).into_http());
+                }
                 let routes = later.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
                 match routes {
                     Some(routes) => routes.oneshot(request).await,
@@ -65,12 +70,15 @@ impl GrpcServer {
                 }
             }
         });
+        let keyring = network.keyring();
         let early = Routes::new(reports::service(config.node, network, polls)).into_axum_router();
         let routes = early.fallback_service(when_loaded).into();
         let mut task = JoinSet::new();
         let shards = config.shards().map_or(0, |shards| shards.peers.len());
         let (received, logins) = mpsc::channel(LOGINS_MAX);
-        task.spawn(listener::serve_grpc(listener, tls, routes, received, timeouts, shards));
+        task.spawn(listener::serve_grpc(
+            listener, tls, keyring, routes, received, timeouts, shards,
+        ));
         Ok(Self { address, services, logins: logins.into(), task })
     }
 

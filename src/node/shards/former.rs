@@ -104,7 +104,8 @@ async fn ask(
         return None;
     }
     let (at, tls) = (endpoint(grpc)?, state.shared.tls.clone());
-    let connector = Connector::new(*id, at, tls, Arc::default(), Traffic::Calls(TIMEOUT));
+    let network = state.shared.host.network.for_other_cluster();
+    let connector = Connector::new(*id, at, tls, network, Traffic::Calls(TIMEOUT));
     let wanted = (0..own.shard.count().into()).collect();
     let caller = Some(Report { record: None, ..own }.encode());
     let poll = Poll { caller, wanted, wants_history: true, seen: None };

@@ -209,6 +209,7 @@ impl Poller {
         self.attempts += 1;
         let (id, at) = &self.group.members[self.attempts.checked_rem(self.group.members.len())?];
         let (tls, traffic) = (shared.tls.clone(), Traffic::Calls(TIMEOUT));
-        Some(Connector::new(id.parse().ok()?, endpoint(&at.grpc)?, tls, Arc::default(), traffic))
+        let network = shared.host.network.for_other_cluster();
+        Some(Connector::new(id.parse().ok()?, endpoint(&at.grpc)?, tls, network, traffic))
     }
 }

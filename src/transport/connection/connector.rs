@@ -1,11 +1,13 @@
 //! The connector: opens and replaces every gRPC connection to a peer.
 //!
-//! A connection is TCP, then TLS and the check of the peer's node id. Each one resolves the host
-//! name again. A gRPC channel reconnects only when its socket fails, and a server that is not the
-//! peer keeps the socket open. So a caller must give up its connection when a call fails.
+//! A connection is TCP, then either TLS and the check of the peer's node id, or the [handshake].
+//! Each one resolves the host name again. A gRPC channel reconnects only when its socket fails, and
+//! a server that is not the peer keeps the socket open. So a caller must give up its connection
+//! when a call fails.
 
 use std::io::{self, ErrorKind};
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -30,11 +32,12 @@ use tonic::{ConnectError, Status};
 use tower::util::BoxCloneService;
 use tower::{BoxError, ServiceExt, service_fn};
 
-use super::login;
+use super::keyring::Trust;
 use super::network::Network;
 use super::responses::lock;
 use super::socket::Socket;
 use super::timeouts::Timeouts;
+use super::{handshake, login};
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -65,9 +68,21 @@ impl Connector {
         network: Arc<Network>,
         traffic: Traffic,
     ) -> Self {
-        let dialer =
-            Dialer { peer, tls, network, connected: Arc::default(), dialing: Arc::default() };
+        let (connected, dialing) = (Arc::default(), Arc::default());
+        let dialer = Dialer { peer, tls, network, connected, dialing, met_stranger: None };
         Self { endpoint, traffic, dialer, shared: Mutex::default() }
+    }
+
+    /// Lets the connector also connect to a [stranger](Trust::Stranger). It must send no data.
+    #[must_use]
+    pub fn allowing_strangers(mut self) -> Self {
+        self.dialer.met_stranger = Some(Arc::default());
+        self
+    }
+
+    /// Returns whether any of its connections has led to a stranger.
+    pub fn has_met_stranger(&self) -> bool {
+        self.dialer.met_stranger.as_ref().is_some_and(|it| it.load(Ordering::Relaxed))
     }
 
     pub fn is_at(&self, endpoint: &Endpoint) -> bool {
@@ -209,13 +224,15 @@ struct Dialer {
     /// The IP address of the connector's last TCP connection.
     connected: Arc<Mutex<Option<IpAddr>>>,
     dialing: Arc<Notify>,
+    /// Set if strangers are allowed, and true once one was reached.
+    met_stranger: Option<Arc<AtomicBool>>,
 }
 
 impl Dialer {
     async fn connect(self, uri: Uri, timeout: Duration) -> Result<Stream, BoxError> {
         self.dialing.notify_waiters();
         let socket = self.connect_tcp(&uri, timeout).await?;
-        let Some(tls) = &self.tls else { return Ok(Stream::plain(socket)) };
+        let Some(tls) = &self.tls else { return self.open_plain(socket, &uri, timeout).await };
         let config = Arc::clone(&tls.current().to_peers);
         let handshake = client::connect(config, uri.host().unwrap_or_default(), socket);
         let cause = match tokio::time::timeout(timeout, handshake).await {
@@ -229,7 +246,8 @@ impl Dialer {
             // A bad certificate is never a reason to fall back: it must be fixed before the end of
             // the move to TLS.
             Ok(Err(error)) if is_closed(&error) && tls.may_fall_back(self.peer) => {
-                return Ok(Stream::plain(self.connect_tcp(&uri, timeout).await?));
+                let socket = self.connect_tcp(&uri, timeout).await?;
+                return self.open_plain(socket, &uri, timeout).await;
             }
             Ok(Err(error)) if is_closed(&error) => {
                 "it closed the connection; if it has no TLS yet, see --tls-mode mixed".to_owned()
@@ -240,6 +258,34 @@ impl Dialer {
         let what = format!("the TLS handshake with node {} failed", self.peer);
         log_failure(&what, uri.authority().map_or("", |it| it.as_str()), &cause);
         Err(format!("{what}: {cause}").into())
+    }
+
+    /// Runs the handshake of a connection without TLS, and fails if the peer is a stranger.
+    async fn open_plain(
+        &self,
+        mut socket: TcpStream,
+        uri: &Uri,
+        timeout: Duration,
+    ) -> Result<Stream, BoxError> {
+        let Some(keyring) = self.network.keyring() else { return Ok(Stream::plain(socket)) };
+        let dialing = handshake::dial(&mut socket, &keyring, self.peer);
+        let answer = tokio::time::timeout(timeout, dialing).await;
+        let (trust, cause) = match answer.map_err(|_| "the handshake timed out")?? {
+            Some(trust) => (trust, handshake::NO_SHARED_SECRET),
+            None => {
+                socket = self.connect_tcp(uri, timeout).await?;
+                let cause = "it does not answer the handshake; it requires TLS, or runs a release \
+                             before 0.2.0 and must be updated";
+                (keyring.trust_without_handshake(), cause)
+            }
+        };
+        if trust == Trust::Stranger {
+            let what = format!("cannot authenticate with node {}", self.peer);
+            log_failure(&what, uri.authority().map_or("", |it| it.as_str()), cause);
+            let met = self.met_stranger.as_ref().ok_or_else(|| format!("{what}: {cause}"))?;
+            met.store(true, Ordering::Relaxed);
+        }
+        Ok(Stream::plain(socket))
     }
 
     fn check(&self, stream: &Stream) -> Result<(), String> {

@@ -2,8 +2,10 @@
 
 pub mod connector;
 pub(crate) mod empty_reports;
+mod handshake;
 pub mod identity;
 pub(crate) mod incoming;
+pub mod keyring;
 pub mod listener;
 pub mod login;
 pub mod network;

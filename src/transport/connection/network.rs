@@ -3,11 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use raftkv_storage::types::NodeId;
 use raftkv_types::small_map::SmallMap;
 
+use super::keyring::Keyring;
 use super::ranking::Ranking;
 use super::responses::lock;
 
@@ -18,9 +19,31 @@ pub struct Network {
     /// The peers whose links the playground has cut. Unset outside `raftkv dev`.
     cut: OnceLock<Mutex<BTreeSet<NodeId>>>,
     rankings: Mutex<SmallMap<NodeId, Ranking>>,
+    /// Without a keyring, connections begin without a handshake.
+    keyring: Mutex<Option<Arc<Keyring>>>,
 }
 
 impl Network {
+    /// Sets the keyring for connections without TLS.
+    pub fn set_keyring(&self, keyring: Arc<Keyring>) {
+        *lock(&self.keyring) = Some(keyring);
+    }
+
+    pub fn keyring(&self) -> Option<Arc<Keyring>> {
+        lock(&self.keyring).clone()
+    }
+
+    /// Returns whether the cluster's users require a password.
+    pub fn is_closed(&self) -> bool {
+        self.keyring().is_some_and(|keyring| keyring.is_closed())
+    }
+
+    /// Returns the network for calls to another cluster, whose node IDs may equal those of this
+    /// one. It shares only the keyring.
+    pub fn for_other_cluster(&self) -> Arc<Self> {
+        Arc::new(Self { keyring: self.keyring().into(), ..Self::default() })
+    }
+
     /// Simulates a partition for the playground: drops Raft messages and reports, in both
     /// directions.
     pub fn set_isolated(&self, is_isolated: bool) {

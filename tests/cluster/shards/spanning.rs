@@ -118,6 +118,10 @@ fn empty_replacement_of_shard_0_inherits_the_users() {
         let mut admin = log_in(b, "default first");
         assert_eq!([admin.say(ADD_APP), admin.say("CONFIG SET requirepass new")], ["OK"; 2]);
         a.wipe();
+        // An empty node needs a password that the other shard knows, from its users or its flags.
+        if flags.is_empty() {
+            a.add_flag("--requirepass=new");
+        }
         a.start();
         wait_until("a conflict", || a.readiness().is_some_and(|code| code == "shard_conflict"));
         a.add_flag(

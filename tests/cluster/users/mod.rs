@@ -4,6 +4,7 @@ mod coverage;
 mod documents;
 mod lifecycle;
 mod paths;
+mod peers;
 mod reports;
 mod retries;
 mod revocation;

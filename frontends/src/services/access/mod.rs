@@ -10,6 +10,7 @@
 mod dialects;
 mod file;
 mod log;
+mod protection;
 mod seeds;
 mod throttle;
 mod token;
@@ -30,6 +31,7 @@ pub use file::{FileError, NameCheck};
 pub(crate) use file::{line, log_deleted_users};
 pub(crate) use log::Clients;
 pub use log::{AclLog, Event};
+pub use protection::Protection;
 use seeds::{Flag, History, Seed};
 pub(crate) use throttle::Throttle;
 use token::Token;

@@ -2,6 +2,7 @@
 //!
 //! With TLS, a connection reaches the services only after it has shown a peer's certificate. Each
 //! request carries that [`Identity`], against which a service checks the sender of a message.
+//! Without TLS, the [handshake] decides the peer's [`Trust`], which each request carries as well.
 //!
 //! A connection must send the HTTP/2 preface soon, and is closed when it goes silent (`Socket`).
 //! A busy connection yields to other tasks, and control frames are rate-limited (`Frames`).
@@ -17,7 +18,7 @@ use std::time::Duration;
 use anyhow::anyhow;
 use raftkv_frontends::rate_limit::RateLimiter;
 use raftkv_frontends::task;
-use raftkv_frontends::tls::{Port, log_failure};
+use raftkv_frontends::tls::{Port, Stream, log_failure};
 use raftkv_storage::log::warn;
 use raftkv_tls::client::READ_AHEAD_BYTES;
 use raftkv_tls::node::NodeTls;
@@ -31,8 +32,10 @@ use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
 
+use super::handshake;
 use super::identity::Identity;
 use super::incoming::BulkBytes;
+use super::keyring::{Keyring, Trust};
 use super::login::{self, Login};
 use super::socket::Socket;
 use super::timeouts::Timeouts;
@@ -62,13 +65,14 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 pub async fn serve_grpc(
     listener: TcpListener,
     tls: Option<Arc<NodeTls>>,
+    keyring: Option<Arc<Keyring>>,
     services: Routes,
     logins: mpsc::Sender<Login>,
     timeouts: Timeouts,
     shards: usize,
 ) -> anyhow::Error {
     let (sender, connections) = mpsc::channel(1);
-    let accepting = accept(listener, tls, sender, logins, timeouts, shards);
+    let accepting = accept(listener, tls, keyring, sender, logins, timeouts, shards);
     let serving = Server::builder()
         .initial_stream_window_size(8 << 20)
         .initial_connection_window_size(16 << 20)
@@ -93,10 +97,12 @@ pub async fn serve_grpc(
 /// Runs before every call: checks that the connection is still a peer's, and attaches its identity
 /// to the request.
 fn admit(mut request: Request<()>) -> Result<Request<()>, tonic::Status> {
-    let info = request.extensions_mut().remove::<(Identity, BulkBytes)>();
-    let (identity, bulk_bytes) = info.ok_or_else(|| tonic::Status::internal("no identity"))?;
+    let info = request.extensions_mut().remove::<(Identity, Trust, BulkBytes)>();
+    let (identity, trust, bulk_bytes) =
+        info.ok_or_else(|| tonic::Status::internal("no identity"))?;
     identity.check_peer()?;
     request.extensions_mut().insert(identity);
+    request.extensions_mut().insert(trust);
     request.extensions_mut().insert(bulk_bytes);
     Ok(request)
 }
@@ -104,6 +110,7 @@ fn admit(mut request: Request<()>) -> Result<Request<()>, tonic::Status> {
 async fn accept(
     listener: TcpListener,
     tls: Option<Arc<NodeTls>>,
+    keyring: Option<Arc<Keyring>>,
     sender: mpsc::Sender<io::Result<Connection>>,
     logins: mpsc::Sender<Login>,
     timeouts: Timeouts,
@@ -115,8 +122,10 @@ async fn accept(
         match listener.accept().await {
             Ok((stream, _)) => {
                 let (sender, tls, logins) = (sender.clone(), tls.clone(), logins.clone());
+                let keyring = keyring.clone();
                 task::spawn(async move {
-                    let connection = check(stream, tls, &logins, slot, timeouts);
+                    let connection =
+                        check(stream, tls, keyring.as_deref(), &logins, slot, timeouts);
                     let connection = tokio::time::timeout(timeouts.stall(), connection);
                     if let Ok(Ok(Some(connection))) = connection.await {
                         let _ = sender.send(Ok(connection)).await;
@@ -135,6 +144,7 @@ async fn accept(
 async fn check(
     stream: TcpStream,
     tls: Option<Arc<NodeTls>>,
+    keyring: Option<&Keyring>,
     logins: &mpsc::Sender<Login>,
     slot: OwnedSemaphorePermit,
     timeouts: Timeouts,
@@ -159,10 +169,11 @@ async fn check(
             .await
             .map(|()| None);
     }
-    let mut begin = [0; PREFACE.len()];
-    stream.read_exact(&mut begin).await?;
-    let connection = Connection {
+    let keyring = keyring.filter(|_| identity.0.is_none());
+    let Some(trust) = read_preface(&mut stream, keyring, log).await? else { return Ok(None) };
+    Ok(Some(Connection {
         identity,
+        trust,
         unread: PREFACE,
         stream: Socket::new(stream, timeouts.silence() + timeouts.ping()),
         timeouts,
@@ -176,13 +187,36 @@ async fn check(
         read_bytes: 0,
         waiting: None,
         _slot: slot,
+    }))
+}
+
+/// Reads the HTTP/2 preface, after the handshake if there is one. `keyring` is `None` with TLS.
+async fn read_preface(
+    stream: &mut Stream,
+    keyring: Option<&Keyring>,
+    log_refusal: impl Fn(&str),
+) -> io::Result<Option<Trust>> {
+    let mut begin = [0; PREFACE.len()];
+    stream.read_exact(&mut begin).await?;
+    let trust = match keyring {
+        Some(keyring) if begin == *handshake::GREETING => {
+            let trust = handshake::accept(stream, keyring).await?;
+            if trust == Trust::Stranger {
+                log_refusal(handshake::NO_SHARED_SECRET);
+            }
+            stream.read_exact(&mut begin).await?;
+            trust
+        }
+        Some(keyring) => keyring.trust_without_handshake(),
+        None => Trust::Member,
     };
-    Ok((begin == *PREFACE).then_some(connection))
+    Ok((begin == *PREFACE).then_some(trust))
 }
 
 /// A connection whose preface has been checked. Dropping it frees its slot in the connection limit.
 struct Connection {
     identity: Identity,
+    trust: Trust,
     /// The part of the preface that must still be replayed to the HTTP/2 server.
     unread: &'static [u8],
     stream: Socket,
@@ -228,10 +262,10 @@ impl Connection {
 }
 
 impl Connected for Connection {
-    type ConnectInfo = (Identity, BulkBytes);
+    type ConnectInfo = (Identity, Trust, BulkBytes);
 
     fn connect_info(&self) -> Self::ConnectInfo {
-        (self.identity.clone(), self.bulk_bytes.clone())
+        (self.identity.clone(), self.trust, self.bulk_bytes.clone())
     }
 }
 
@@ -335,7 +369,7 @@ mod tests {
         let slot = Arc::new(Semaphore::new(1)).acquire_owned().await.expect("one is free");
         peer.write_all(PREFACE).await?;
         peer.write_all(&sent).await?;
-        let connection = check(stream, None, &mpsc::channel(1).0, slot, Timeouts::default())
+        let connection = check(stream, None, None, &mpsc::channel(1).0, slot, Timeouts::default())
             .await?
             .expect("the preface is valid");
         Ok((peer, connection))

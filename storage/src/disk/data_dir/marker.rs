@@ -15,6 +15,8 @@ pub enum Marker {
     Diverged,
     /// How often the node's id had been removed before it joined.
     Incarnation,
+    /// The keys by which nodes without TLS recognise each other.
+    Keyring,
     /// The node was removed from its cluster.
     Removed,
     /// Whether a restored cluster still waits for its peers.
@@ -50,12 +52,13 @@ pub enum Marker {
 impl Marker {
     /// The markers that are deleted before the data. Without `Tls`, a node that rejoins would
     /// accept plaintext for a time.
-    pub(super) const OF_DATA: [Self; 13] = {
+    pub(super) const OF_DATA: [Self; 14] = {
         use Marker::*;
         [
             Candidate,
             Diverged,
             Incarnation,
+            Keyring,
             Replace,
             Restored,
             Return,
