@@ -26,7 +26,7 @@ const GROUPS: &[(&str, &str)] = &[
 
 /// The same for `proxy`.
 const PROXY_GROUPS: &[(&str, &str)] = &[
-    ("Proxy", "nodes config listen http-listen timeout"),
+    ("Proxy", "nodes config listen http-listen timeout insecure-listen"),
     ("TLS", "tls*"),
     ("Resource limits", "max-*"),
     ("Logging", "log log-format"),

@@ -16,8 +16,8 @@ use raftkv_config::sources::{environment, paths};
 use raftkv_frontends::access::FileError;
 use raftkv_frontends::text::read_at_most;
 
-use crate::output::{CodedError, error_json, print_line, print_note, with_causes};
-use crate::{help, log, tool_config, usage};
+use crate::output::{CodedError, error_json, print_line, with_causes};
+use crate::{arguments, help, log, tool_config, usage};
 
 /// The subcommands that start servers. All of their flags are keys of their `--config` file.
 const CONFIGURABLE: [&str; 3] = ["serve", "dev", "proxy"];
@@ -28,23 +28,18 @@ pub(crate) const USAGE_EXIT_CODE: u8 = 2;
 
 struct Parsed<C> {
     cli: C,
-    /// Whether warnings belong in a node's log. The nodes of `raftkv dev` inherit its environment.
-    starts_nodes: bool,
     /// Whether a flag names a file that is missing, empty or unreadable.
     lacks_file: bool,
 }
 
 /// Parses the process' arguments, and passes them to `run`.
 pub(crate) fn main<C: Parser>(run: impl FnOnce(C) -> anyhow::Result<()>) -> ExitCode {
-    let args: Vec<OsString> = std::env::args_os().collect();
+    let command = definition::<C>();
+    arguments::hide_secrets(&command);
+    let args = arguments::original().to_vec();
     let is_json = args.iter().any(|arg| arg == "--json");
-    let (mut settings, mut warnings) = (Vec::new(), environment::misspelt(&definition::<C>()));
-    let parsed = parse(args, &mut settings, &mut warnings);
-    if parsed.as_ref().is_ok_and(|parsed| parsed.starts_nodes) {
-        log::warn_at_start(warnings);
-    } else {
-        warnings.iter().for_each(|warning| print_note(format_args!("warning: {warning}")));
-    }
+    let mut settings = Vec::new();
+    let parsed = parse(&command, args, &mut settings);
     // Decided before the run, because the file may arrive just after the run has failed to read it.
     let lacks_file =
         parsed.as_ref().map_or_else(|it| it.is::<std::io::Error>(), |it| it.lacks_file);
@@ -125,31 +120,33 @@ fn with_lenient_values(command: Command) -> Command {
 
 /// Parses the arguments. Stores the configuration file's settings in `settings`.
 fn parse<C: Parser>(
+    command: &Command,
     mut args: Vec<OsString>,
     settings: &mut Vec<Setting>,
-    warnings: &mut Vec<String>,
 ) -> anyhow::Result<Parsed<C>> {
-    let command = definition::<C>();
     move_subcommand_first(&mut args);
-    let subcommand = args.get(1).and_then(|name| command.find_subcommand(name));
-    warnings.extend(subcommand.into_iter().flat_map(environment::misread));
-    *settings = load_settings(&command, &args, warnings)?;
+    // The help must stay available, because it lists the variables.
+    if let Some(subcommand) = args.get(1).and_then(|name| command.find_subcommand(name))
+        && !args.iter().any(|arg| arg == "--help" || arg == "-h")
+    {
+        environment::check(command, subcommand)?;
+    }
+    *settings = load_settings(command, &args)?;
     for argument in settings.iter().filter_map(|setting| setting.argument.as_ref()) {
         args.insert(2, argument.into());
     }
-    settings.extend(tool_config::apply(&command, &mut args)?);
+    settings.extend(tool_config::apply(command, &mut args)?);
     let explain = |error: clap::Error| match error.kind() {
         ErrorKind::DisplayHelp
         | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand
         | ErrorKind::DisplayVersion => error.exit(),
-        _ => anyhow!(usage::describe(&error, &command, &args)),
+        _ => anyhow!(usage::describe(&error, command, &args)),
     };
     let matches =
         hide_variable_values(command.clone()).try_get_matches_from(&args).map_err(explain)?;
     usage::check_import_source(&matches)?;
-    let starts_nodes = matches.subcommand_name().is_some_and(|name| CONFIGURABLE.contains(&name));
     let lacks_file = matches.subcommand_matches("serve").is_some_and(lacks_file);
-    Ok(Parsed { cli: C::from_arg_matches(&matches).map_err(explain)?, starts_nodes, lacks_file })
+    Ok(Parsed { cli: C::from_arg_matches(&matches).map_err(explain)?, lacks_file })
 }
 
 fn lacks_file(given: &ArgMatches) -> bool {
@@ -194,15 +191,11 @@ fn move_subcommand_first(args: &mut [OsString]) {
     }
 }
 
-fn load_settings(
-    command: &Command,
-    args: &[OsString],
-    warnings: &mut Vec<String>,
-) -> anyhow::Result<Vec<Setting>> {
+fn load_settings(command: &Command, args: &[OsString]) -> anyhow::Result<Vec<Setting>> {
     if args.get(1).is_some_and(|arg| arg.to_string_lossy().starts_with("--config")) {
         // The subcommand is missing, but a redis.conf is translated all the same.
         let with_serve = [&args[..1], &["serve".into()], &args[1..]].concat();
-        return load_settings(command, &with_serve, warnings).map(|_| Vec::new());
+        return load_settings(command, &with_serve).map(|_| Vec::new());
     }
     let subcommand = args.get(1).and_then(|name| command.find_subcommand(name));
     let Some(subcommand) = subcommand.filter(|command| is_configurable(command)) else {
@@ -210,7 +203,7 @@ fn load_settings(
     };
     // The file may supply required flags. The final parse reports any other error.
     match subcommand.clone().mut_args(|arg| arg.required(false)).try_get_matches_from(&args[1..]) {
-        Ok(given) => file::load(subcommand, &given, warnings),
+        Ok(given) => file::load(subcommand, &given),
         Err(_) => Ok(Vec::new()),
     }
 }

@@ -5,6 +5,7 @@
 
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 
+mod arguments;
 pub mod commands;
 mod help;
 mod import;

@@ -12,13 +12,12 @@ use std::fs::File;
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Mutex, OnceLock, PoisonError, mpsc};
+use std::sync::{Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
 use raftkv_config::{ConfigError, LogFormat, invalid};
 use raftkv_frontends::vital;
 use raftkv_node::console::recent_log;
-use raftkv_storage::log::warn;
 use tracing::{Level, Metadata};
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
@@ -31,12 +30,6 @@ const QUEUED_LINES_MAX: usize = 4096;
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
 
 static QUEUE: Mutex<Option<LogQueue>> = Mutex::new(None);
-static EARLY_WARNINGS: OnceLock<Vec<String>> = OnceLock::new();
-
-/// Keeps warnings until [`init`] has installed the logger, so that they have its format.
-pub(crate) fn warn_at_start(warnings: Vec<String>) {
-    let _ = EARLY_WARNINGS.set(warnings);
-}
 
 #[must_use]
 pub(crate) struct FlushGuard;
@@ -69,9 +62,6 @@ pub(crate) fn init(filter: &str, format: LogFormat) -> anyhow::Result<FlushGuard
         LogFormat::Json => lines.json().flatten_event(true).boxed(),
     };
     tracing_subscriber::registry().with(lines.with_filter(filter)).with(recent_log::layer()).init();
-    for warning in EARLY_WARNINGS.get().into_iter().flatten() {
-        warn!("{warning}");
-    }
     Ok(FlushGuard)
 }
 
@@ -208,6 +198,8 @@ impl<W: Write> Write for LogSink<W> {
 mod tests {
     use std::process::Command;
     use std::time::Instant;
+
+    use raftkv_storage::log::warn;
 
     use super::*;
 

@@ -75,7 +75,8 @@ pub(crate) fn with_causes(error: &anyhow::Error) -> String {
         if line.contains(&cause) { line } else { format!("{line}: {cause}") }
     });
     let variables = std::env::vars_os().filter(|(name, _)| name.as_bytes().starts_with(b"RAFTKV_"));
-    let inputs = std::env::args_os().chain(variables.map(|(_, value)| value));
+    let inputs =
+        crate::arguments::original().iter().cloned().chain(variables.map(|(_, value)| value));
     inputs.fold(line, |line, input| hide_credentials(line, &input.to_string_lossy()))
 }
 

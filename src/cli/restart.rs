@@ -30,7 +30,10 @@ pub(crate) fn own_program() -> Command {
 #[must_use]
 pub(crate) fn exec() -> io::Error {
     raftkv_archive::abort_uploads();
-    own_program().args(std::env::args_os().skip(1)).envs(file::restart_variable()).exec()
+    own_program()
+        .args(crate::arguments::original().iter().skip(1))
+        .envs(file::restart_variable())
+        .exec()
 }
 
 /// Calls `spawn`, whose new threads never receive a stop signal.

@@ -4,16 +4,24 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use raftkv_replica::limits::LimitFlags;
 use raftkv_storage::data_dir::DataDir;
+use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::platform;
 
 use crate::error::{ConfigError, invalid};
 use crate::validated::Config;
 use crate::warnings;
 
-/// Logs a warning for each likely mistake, and refuses a peer address that gRPC cannot use.
+/// Refuses the values that this machine cannot honour, and those that are almost surely mistakes.
 pub fn check_values(config: &Config) -> Result<(), ConfigError> {
     warnings::log(config);
+    check_memory(config.limits.flags())?;
+    check_prefixes(&config.clients.cache.get(CacheScope::PREFIXES))?;
+    if let Some(member) = config.members.iter().find(|member| member.http_url.contains('@')) {
+        let reason = "has credentials, which redirects would show to clients; remove them";
+        return Err(invalid("--http-peers", format!("the URL of {} {reason}", member.id)));
+    }
     let is_invalid = |address| format!("http://{address}").parse::<hyper::Uri>().is_err();
     match config.peers.iter().find(|(_, address)| is_invalid(*address)) {
         Some((id, address)) => {
@@ -21,6 +29,39 @@ pub fn check_values(config: &Config) -> Result<(), ConfigError> {
         }
         None => Ok(()),
     }
+}
+
+/// Refuses a limit that the node would be killed before it reaches.
+fn check_memory(flags: LimitFlags) -> Result<(), ConfigError> {
+    let machine = crate::system::shared_memory().unwrap_or(u64::MAX);
+    let node = flags.node_memory.unwrap_or(machine);
+    for (flag, bytes, available) in [
+        ("--node-memory", flags.node_memory, machine),
+        ("--maxmemory", flags.maxmemory, node),
+        ("--watch-history", flags.watch_history, node),
+        ("--script-memory-limit", flags.script_memory, node),
+    ] {
+        if let Some(bytes) = bytes.filter(|bytes| *bytes > available) {
+            let (asked_mib, available_mib) = (bytes.div_ceil(1 << 20), available >> 20);
+            let reason = format!(
+                "is {asked_mib} MiB, but the node has only {available_mib} MiB of memory; lower \
+                 the value, or remove the setting"
+            );
+            return Err(invalid(flag, reason));
+        }
+    }
+    Ok(())
+}
+
+/// Refuses a prefix that was meant as a list, as a pattern or as no prefix. It would match no key.
+fn check_prefixes(prefixes: &str) -> Result<(), ConfigError> {
+    let is_mistake = |prefix: &&str| *prefix == "none" || prefix.contains([',', ';', '*']);
+    let Some(prefix) = prefixes.split(' ').find(is_mistake) else { return Ok(()) };
+    let reason = format!(
+        "{prefix:?} would be one literal prefix; separate prefixes with spaces, write them without \
+         '*', and omit the setting for no prefix"
+    );
+    Err(invalid("--cache-prefixes", reason))
 }
 
 /// Fails if the data directory cannot be written, or is that of another node.

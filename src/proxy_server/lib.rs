@@ -38,6 +38,11 @@ use shared::Shared;
 /// The delay after an accept error that will recur, such as running out of file descriptors.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
+/// Why the proxy does not use a node. It follows the node's address.
+pub const PLAINTEXT_REFUSAL: &str = "is not a loopback address, and the proxy would send passwords \
+    and data there in plaintext; use TLS with --tls-ca-cert-file or rediss://, or pass \
+    --insecure-listen to allow this";
+
 /// The settings of a proxy.
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -45,6 +50,8 @@ pub struct Options {
     pub seeds: Vec<Address>,
     /// The current TLS settings for the nodes, if they need TLS.
     pub tls: Option<watch::Receiver<Arc<ClientConfig>>>,
+    /// Whether the proxy may use nodes beyond loopback without TLS.
+    pub allows_plaintext: bool,
     /// The TLS settings for the clients, if they must use TLS.
     pub client_tls: Option<Acceptor>,
     /// How long a client waits for a node that serves it, and the proxy's exit for its requests.
@@ -68,6 +75,7 @@ impl Options {
         Self {
             seeds,
             tls: None,
+            allows_plaintext: false,
             client_tls: None,
             timeout: Self::TIMEOUT,
             max_clients: Self::MAX_CLIENTS,

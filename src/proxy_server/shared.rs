@@ -135,6 +135,11 @@ impl Shared {
             set_socket_options(&socket, LINK_KEEPALIVE_TIME)?;
             platform::process().set_tcp_user_timeout(socket.as_fd(), LINK_TIMEOUT)?;
             let Some(config) = self.options.tls.as_ref().map(|it| Arc::clone(&it.borrow())) else {
+                // A name may resolve differently now, and members advertise their own addresses.
+                let peer = socket.peer_addr()?.ip().to_canonical();
+                if !peer.is_loopback() && !self.options.allows_plaintext {
+                    return Err(io::Error::other(format!("{peer} {}", crate::PLAINTEXT_REFUSAL)));
+                }
                 return Ok(Stream::plain(socket));
             };
             raftkv_tls::client::connect(config, &address.host, socket).await.map_err(|error| {

@@ -118,7 +118,8 @@ fn redis_conf_is_translated_without_its_passwords() {
     let toml = translate(&["serve"], conf, more);
     assert_eq!(
         settings(&toml).replace('"', "'"),
-        "node-id = 'A'; data-dir = '/var/lib/my redis/raftkv-data'; host = '127.0.0.1'; \
+        "not-translated = true; \
+         node-id = 'A'; data-dir = '/var/lib/my redis/raftkv-data'; host = '127.0.0.1'; \
          resp-port = 6380; routing = 'forward'; requirepass-file = 'raftkv.password'; \
          aclfile = 'raftkv.acl'; log = 'warn'; maxmemory = '2gb'"
     );
@@ -130,8 +131,10 @@ fn redis_conf_is_translated_without_its_passwords() {
     assert_says(&toml, "cache-prefixes and cache-databases");
     assert_says(&toml, "more.conf, line 3: not of the form");
     assert!(!toml.contains("hunter2"), "{toml}");
-    // The translation is valid, and starts no node without the password.
-    assert_says(&error_of(&toml, &[], &[]), "cannot read raftkv.password");
+    // The translation starts no node until it is complete, and none without the password.
+    assert_says(&error_of(&toml, &[], &[]), "and then delete the line");
+    let completed = toml.replace("not-translated = true", "");
+    assert_says(&error_of(&completed, &[], &[]), "cannot read raftkv.password");
     assert_eq!(translate(&[], conf, more), toml);
     assert!(!settings(&translate(&["dev"], conf, more)).contains("host"));
 }
@@ -139,6 +142,7 @@ fn redis_conf_is_translated_without_its_passwords() {
 #[test]
 fn translation_says_how_each_directive_can_be_set() {
     for (line, advice) in [
+        ("rename-command FLUSHALL \"\"", "such as -flushall\nnot-translated = true"),
         ("timeout 300", "CONFIG SET changes it on one node"),
         ("client-query-buffer-limit 64mb", "it is replicated"),
         ("lua-time-limit 100", "it is replicated"),

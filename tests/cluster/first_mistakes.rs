@@ -130,35 +130,39 @@ fn invalid_configuration_ends_a_start_and_a_check_with_status_2() {
 }
 
 #[test]
-fn likely_mistakes_get_a_warning_that_says_how_they_were_read() {
+fn values_that_would_be_misread_end_a_start_and_a_check() {
     let dir = tempfile::tempdir().unwrap();
     let base = "archive = 'a'\nbackup-dir = 'b'\njoin = '127.0.0.1:1'\nlearner = true";
-    for (line, reading) in [
-        ("archive-retain = 7", "--archive-retain is read as 7 seconds"),
-        ("archive-retain = '6M'", "--archive-retain is read as 6 minutes"),
-        ("archive-base-interval = 1", "--archive-base-interval is read as 1 second,"),
-        ("backup-interval = '60ms'", "--backup-interval is read as 60 milliseconds"),
-        ("backup-interval = 3600000", "--backup-interval is read as 1000 hours"),
-        ("replace-dead-after = 10", "--replace-dead-after is read as 10 seconds"),
-        ("maxmemory = 512", "--maxmemory is read as 512 bytes"),
-        ("maxmemory = '512tb'", "--maxmemory is read as 536870912 MiB"),
-        ("node-memory = '512tb'", "--node-memory is read as 536870912 MiB"),
-        ("script-time-limit-ms = 5", "--script-time-limit-ms is read as 5 milliseconds"),
-        ("cache-prefixes = 'a,b'", r#"the literal prefix "a,b""#),
-        ("requirepass = '${hunter2}'", "a variable in it is not expanded"),
+    for (line, expected) in [
+        ("archive-retain = 7", "needs a unit: write 7s, 7min, 7h or 7d"),
+        ("archive-retain = '6M'", "minutes or months"),
+        ("archive-retain = '6m'", "minutes or months"),
+        ("archive-base-interval = 1", "needs a unit"),
+        ("backup-interval = 3600", "needs a unit"),
+        ("replace-dead-after = 10", "needs a unit"),
+        ("maxmemory = 512", "needs a unit: write 512mb"),
+        ("maxmemory = '512tb'", "--maxmemory: is 536870912 MiB"),
+        ("node-memory = '64mb'\nwatch-history = '1gb'", "the node has only 64 MiB"),
+        ("node-memory = '512tb'", "--node-memory: is 536870912 MiB"),
+        ("cache-prefixes = 'a,b'", r#""a,b" would be one literal prefix"#),
+        ("requirepass = '${hunter2}'", "a variable that was not expanded"),
+        ("requirepass = '/etc/hunter2'", "the path of a file"),
+        ("requirepass = '--hunter2'", "the name of a flag"),
+        ("http-peers = 'A=http://u:hunter2@127.0.0.1:1'", "has credentials"),
+        ("archive-endpoint = 'http://127.0.0.1:1'", "write s3://b for a bucket"),
         ("[grpc-peers]\nsite = '127.0.0.1:1'", "site is read as a node id"),
     ] {
-        let (_, log) = serve_with(dir.path(), &format!("{base}\n{line}"), &[]);
-        let warnings = Vec::from_iter(log.lines().filter(|line| line.contains(" WARN ")));
-        assert!(matches!(warnings[..], [only] if only.contains(reading)), "{line}: {log}");
-        assert!(!log.contains("hunter2"), "{log}");
+        for flags in [&[][..], &["--check"]] {
+            let (status, text) = serve_with(dir.path(), &format!("{base}\n{line}"), flags);
+            assert!(status == Some(2) && text.contains(expected), "{line}: {status:?} {text}");
+            assert!(!text.contains("hunter2"), "{text}");
+        }
     }
-    let usual = "archive-retain = '7d'\nbackup-interval = 3600\nmaxmemory = '16mb'\n\
-                 cache-prefixes = ['a:', 'b:']\nreplace-dead-after = '10m'";
-    let (_, log) = serve_with(dir.path(), &format!("{base}\n{usual}"), &[]);
-    assert!(!log.contains("WARN"), "{log}");
-    let quoted = [("RAFTKV_INSECURE_LISTEN", "\"false\"")];
-    assert_says(&error_of(SERVE, &quoted), "RAFTKV_INSECURE_LISTEN is read as true");
+    let usual = "data-dir = 'd'\narchive-retain = '7d'\nbackup-interval = '30m'\n\
+                 maxmemory = '16mb'\ncache-prefixes = ['a:', 'b:']\nreplace-dead-after = '10m'\n\
+                 requirepass = '$2b/x'\ngrpc-peers = { site = '127.0.0.1:1' }";
+    let (status, text) = serve_with(dir.path(), &format!("{base}\n{usual}"), &["--check"]);
+    assert!(status == Some(0) && !text.contains("WARN"), "{text}");
 }
 
 #[test]
@@ -177,9 +181,9 @@ fn check_runs_beside_the_node_and_creates_nothing() {
     assert!(output.status.success(), "{output:?}");
 
     let dir = tempfile::tempdir().unwrap();
-    let lines = "data-dir = 'd'\nbackup-dir = 'b'\narchive = 'a'\narchive-retain = 7\nlog = 'off'";
+    let lines = "data-dir = 'd'\nbackup-dir = 'b'\narchive = 'a'\nscript-time-limit-ms = 5";
     let (status, text) = serve_with(dir.path(), lines, &["--check"]);
-    assert!(status == Some(0) && text.contains("is valid") && text.contains("7 seconds"), "{text}");
+    assert!(status == Some(0) && text.contains("is valid") && text.contains("5 millis"), "{text}");
     assert_eq!(fs::read_dir(&dir).unwrap().count(), 1);
     assert_says(&cli(&["serve", "-h"]).unwrap(), "--check");
 }
@@ -215,18 +219,90 @@ fn usage_errors_name_the_cause_and_the_next_step() {
 }
 
 #[test]
-fn misspelt_variables_are_logged_without_their_values() {
-    for name in ["RAFTKV_REQUIRE_PASS", "raftkv_requirepass", "RAFTKV_PASSWD", "RAFTKV_PASSWORD"] {
-        let log = error_of(&format!("{SERVE} --log-format=json"), &[(name, "hunter2")]);
-        let warning = log.lines().find(|line| line.contains(name)).expect(name);
-        assert_says(warning, r#""level":"WARN""#);
-        assert_says(warning, "RAFTKV_REQUIREPASS");
-        assert!(!log.contains("hunter2"), "{log}");
+fn variables_that_would_be_ignored_or_misread_end_a_start_and_a_check() {
+    let dir = tempfile::tempdir().unwrap();
+    let serve = format!("{SERVE} --backup-dir=b");
+    let check = format!("{serve} --check");
+    for (name, value, expected) in [
+        ("RAFTKV_REQUIRE_PASS", "hunter2", "did you mean RAFTKV_REQUIREPASS?"),
+        ("raftkv_requirepass", "hunter2", "did you mean RAFTKV_REQUIREPASS?"),
+        ("RAFTKV_PASSWD", "hunter2", "a node's password is RAFTKV_REQUIREPASS"),
+        ("RAFTKV_PASSWORD", "hunter2", "set RAFTKV_REQUIREPASS, or unset"),
+        ("REQUIREPASS", "hunter2", "lacks the prefix"),
+        ("RAFTKV_REQUIREPASS", "", "is empty"),
+        ("RAFTKV_ACLFILE", "", "is empty"),
+        ("RAFTKV_CONFIG_FILE", "hunter2", "unknown variable"),
+        ("RAFTKV_INSECURE_LISTEN", "\"false\"", "must be true or false"),
+        ("RAFTKV_REPAIR", "disabled", "must be true or false"),
+    ] {
+        for args in [&serve, &check, "dev --console-port=0 --data-dir=/dev/null"] {
+            let args = Vec::from_iter(args.split(' '));
+            let (status, text) = run_in(dir.path(), &args, &[(name, value)]);
+            assert!(status == Some(2) && text.contains(expected), "{args:?} {name}: {text}");
+            assert!(text.contains(name) && !text.contains("hunter2"), "{text}");
+        }
     }
-    assert_says(&error_of(SERVE, &[("RAFTKV_REQUIREPASS", "")]), "sets no password");
+    assert_says(&error_of(&serve, &[("RAFTKV_ARCHIVE_KEY_FILE", "")]), "would not be encrypted");
     assert_says(&error_of("cluster upgrade", &[("RAFTKV_ENDPIONT", "x")]), "mean RAFTKV_ENDPOINT?");
-    let valid = [("RAFTKV_REQUIREPASS", "p"), ("RAFTKV_PORT", "tcp://10.0.0.1:1")];
-    assert!(!error_of(SERVE, &valid).contains("RAFTKV_"));
+    let unencrypted = [("RAFTKV_ARCHIVE_ALLOW_UNENCRYPTED", "never")];
+    assert_says(&error_of("archive status a", &unencrypted), "must be true or false");
+    assert_eq!(run_in(dir.path(), &["serve", "--help"], &[("RAFTKV_NODEID", "A")]).0, Some(0));
+}
+
+#[test]
+fn variables_of_tools_tests_and_container_runtimes_do_not_stop_a_node() {
+    let names = "PASSWORD REQUIREPASS ENDPOINT USER SERVICE_HOST PEERS_SERVICE_PORT_GRPC BIN \
+                 PORT_7001_TCP_ADDR SERVERS PROGRAM OTHER_PROGRAM RELEASED RECORD VERSION \
+                 CONTROL_PORT DEPLOY_DIRECTORY DISKS_INSIDE PROXY_LISTEN SOURCE_PASSWORD";
+    let names = Vec::from_iter(names.split(' ').map(|name| format!("RAFTKV_{name}")));
+    let mut variables = Vec::from_iter(names.iter().map(|name| (name.as_str(), "1")));
+    variables.extend(["RAFTKV_PORT", "RAFTKV_HTTP_PORT"].map(|name| (name, "tcp://10.0.0.1:1")));
+    variables.push(("RAFTKV_REQUIREPASS_FILE", ""));
+    let dir = tempfile::tempdir().unwrap();
+    let check = ["serve", "--node-id=A", "--data-dir=d", "--check"];
+    let (status, text) = run_in(dir.path(), &check, &variables);
+    assert!(status == Some(0) && !text.contains("RAFTKV_"), "{text}");
+
+    // A password in the data needs no flag.
+    let cluster = Cluster::ready(1, &[]);
+    let node = &cluster.nodes[0];
+    let passes =
+        || run_to_end(node.command().arg("--check").env("RAFTKV_PASSWORD", "p")).status.success();
+    assert!(!passes());
+    assert_eq!(node.say("CONFIG SET requirepass p"), "OK");
+    wait_for("the check to see the users", || passes().then_some(()));
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn password_is_erased_from_the_process_list_and_still_works() {
+    let cluster = Cluster::start(1, &["--requirepass", "hunter2"]);
+    let node = &cluster.nodes[0];
+    wait_for("the login", || (node.try_resp()?.say("AUTH hunter2") == "OK").then_some(()));
+    let shown = fs::read_to_string(format!("/proc/{}/cmdline", node.pid())).unwrap();
+    let is_erased = shown.contains("--requirepass\0*******\0");
+    assert!(is_erased || raftkv_storage::platform::is_portable(), "{shown}");
+}
+
+#[test]
+fn proxy_refuses_plaintext_beyond_loopback_and_settings_in_a_url() {
+    let dir = tempfile::tempdir().unwrap();
+    // The proxy would fail at this port before it connects to any node.
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let http = format!("--http-listen={}", taken.local_addr().unwrap());
+    for (args, expected_status, expected) in [
+        ("--listen=0.0.0.0:1 127.0.0.1:1", 2, "--listen: 0.0.0.0 is not a loopback address"),
+        ("--listen=0 127.0.0.1:1 192.0.2.1:1", 2, "192.0.2.1:1 is not a loopback address"),
+        ("--listen=0 redis://:hunter2@127.0.0.1:1", 2, "uses no login"),
+        ("--listen=0 redis://127.0.0.1:1/2", 2, "uses no login, database"),
+        ("--listen=0 --insecure-listen 192.0.2.1:1", 1, "(--http-listen)"),
+        ("--listen=0 localhost:1", 1, "(--http-listen)"),
+    ] {
+        let args = Vec::from_iter(["proxy", &http].into_iter().chain(args.split(' ')));
+        let (status, text) = run_in(dir.path(), &args, &[]);
+        assert!(status == Some(expected_status) && text.contains(expected), "{args:?}: {text}");
+        assert!(!text.contains("hunter2"), "{text}");
+    }
 }
 
 #[test]

@@ -10,7 +10,10 @@ use crate::sources::{assert_none, production};
 /// The layers of a folder, from top to bottom. A module imports only modules that are listed
 /// after it. The folder's `mod.rs` is above all of them.
 const LAYERS: &[(&str, &str)] = &[
-    ("src/cli", "commands invocation tool_config help usage log import output restart runtime"),
+    (
+        "src/cli",
+        "commands invocation tool_config help usage log import output restart runtime arguments",
+    ),
     ("src/replica", "event_loop persist router state_machine timeline limits"),
     ("frontends/src", "local http resp login backend services tls cluster support"),
     (

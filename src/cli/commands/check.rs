@@ -9,7 +9,6 @@ use raftkv_config::sources::environment;
 use raftkv_config::{ServeArgs, checks};
 use raftkv_frontends::access::{Access, Settings};
 use raftkv_frontends::resp::check_command_name;
-use raftkv_storage::log::warn;
 use raftkv_tls::reload;
 
 use crate::log;
@@ -19,7 +18,7 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<()> {
     log::parse_filter(&args.log)?;
     let flush = log::init("warn", args.log_format)?;
     let config = args.check()?;
-    environment::warn_of_ineffective_password(&config);
+    environment::check_protection(&config)?;
     checks::check_values(&config)?;
     if let Some(files) = config.tls() {
         reload::check(config.node, files)?;
@@ -30,14 +29,12 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<()> {
     settings.file = users.acl_file.clone().map(|path| (path, check_command_name as _));
     Access::new(settings, Arc::default())?;
     checks::check_data_dir(&config)?;
-    // A node would start with an unwritable backup directory, but take no backups.
+    // A node would start, because the directory may return, but it would take no backups.
     if let Some(dir) = config.backups().and_then(|backups| backups.location.as_path()) {
         checks::check_writable("--backup-dir", dir)?;
     }
-    // Only a warning: a node with an unwritable archive still starts, and raises an alarm.
-    let archive = config.archive().and_then(|archive| archive.location.as_path());
-    if let Some(Err(error)) = archive.map(|dir| checks::check_writable("--archive", dir)) {
-        warn!("{error}");
+    if let Some(dir) = config.archive().and_then(|archive| archive.location.as_path()) {
+        checks::check_writable("--archive", dir)?;
     }
     drop(flush);
     let _ = writeln!(std::io::stdout(), "the configuration of node {} is valid", config.node);

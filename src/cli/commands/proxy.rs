@@ -6,12 +6,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use clap::builder::RangedU64ValueParser;
+use clap::builder::{FalseyValueParser, RangedU64ValueParser};
+use futures_util::future::join_all;
 use raftkv_config::addresses::parse_host_port;
 use raftkv_config::flags::units::{size_in, time_in};
-use raftkv_config::{LogFormat, invalid};
+use raftkv_config::{ConfigError, LogFormat, invalid, resolver};
 use raftkv_frontends::address::bind;
-use raftkv_proxy_server::{Address, Options};
+use raftkv_proxy_server::{Address, Options, PLAINTEXT_REFUSAL};
 use raftkv_storage::log::{info, warn};
 use raftkv_storage::platform;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -19,6 +20,7 @@ use rustls::ClientConfig;
 use tokio::net::{TcpListener, lookup_host};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use crate::{log, runtime};
 
@@ -26,6 +28,8 @@ const BACKLOG: u32 = 4096;
 /// The descriptors that clients cannot take: listeners, probes and HTTP connections.
 const OWN_FILES: u64 = 256;
 const TLS_RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+/// How long the start waits for the addresses of a node's name. Each connection checks them again.
+const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 
 #[derive(Clone, Debug, clap::Args)]
 pub(crate) struct ProxyArgs {
@@ -44,6 +48,10 @@ pub(crate) struct ProxyArgs {
     #[arg(long, env = "RAFTKV_PROXY_HTTP_LISTEN", value_name = "ADDRESS")]
     #[arg(value_parser = listen_address)]
     http_listen: Option<(String, u16)>,
+    /// Allow plaintext beyond loopback: a --listen address that other hosts can reach, and nodes on
+    /// other hosts without TLS. Anyone on the network can then read passwords and data
+    #[arg(long, env = "RAFTKV_PROXY_INSECURE_LISTEN", value_parser = FalseyValueParser::new())]
+    insecure_listen: bool,
     /// How long a client waits for a node that can serve it, before it is disconnected
     #[arg(long, env = "RAFTKV_PROXY_TIMEOUT", value_name = "TIME", default_value = "10s")]
     #[arg(value_parser = time_in(1_000..=3_600_000, 1_000))]
@@ -124,7 +132,36 @@ impl ProxyArgs {
         let has_files = self.tls_ca_cert_file.is_some() || self.tls_cert_file.is_some();
         let mixed = "redis:// has no TLS; with rediss:// or a certificate, use rediss:// for all";
         ensure!(!(has(false) && (has(true) || has_files)), invalid("NODE", mixed));
+        let ignored = "the proxy uses no login, database or option from a node's URL; remove them \
+                       here, and put them in the URL with which the application connects";
+        ensure!(!seeds.iter().any(|seed| seed.has_client_settings), invalid("NODE", ignored));
         Ok(seeds)
+    }
+
+    /// Refuses plaintext beyond loopback, from clients and to the seeds.
+    async fn check_exposure(&self, options: &Options) -> Result<(), ConfigError> {
+        if self.insecure_listen {
+            return Ok(());
+        }
+        let host = &self.listen.0;
+        if host != "localhost" && !resolver::literal(host).is_some_and(|ip| ip.is_loopback()) {
+            let reason = format!(
+                "{host} is not a loopback address, and clients send their passwords and data to \
+                 the proxy in plaintext; run a proxy on each application's host, or pass \
+                 --insecure-listen to allow this"
+            );
+            return Err(invalid("--listen", reason));
+        }
+        let seeds = options.seeds.iter().filter(|_| options.tls.is_none());
+        let lookups = seeds.map(|seed| async move {
+            let found = timeout(LOOKUP_TIMEOUT, resolver::resolve(&seed.host, seed.port)).await;
+            let is_remote = |address: &SocketAddr| !address.ip().to_canonical().is_loopback();
+            found.ok()?.ok()?.iter().any(is_remote).then_some(seed)
+        });
+        match join_all(lookups).await.into_iter().flatten().next() {
+            Some(seed) => Err(invalid("NODE", format!("{seed} {PLAINTEXT_REFUSAL}"))),
+            None => Ok(()),
+        }
     }
 
     fn load_tls(&self) -> anyhow::Result<Arc<ClientConfig>> {
@@ -158,11 +195,6 @@ pub(crate) fn run(args: &ProxyArgs) -> anyhow::Result<()> {
     let seeds = args.seeds()?;
     let _flush = log::init(&args.log, args.log_format)?;
     platform::process().disable_huge_pages();
-    if seeds.iter().any(|seed| seed.has_client_settings) {
-        warn!(
-            "the proxy ignores the login and the database in a node's URL; its clients send them"
-        );
-    }
     let uses_tls = seeds.iter().any(|seed| seed.uses_tls == Some(true))
         || args.tls_ca_cert_file.is_some()
         || args.tls_cert_file.is_some();
@@ -170,7 +202,8 @@ pub(crate) fn run(args: &ProxyArgs) -> anyhow::Result<()> {
     let options = Options {
         tls: tls.as_ref().map(watch::Sender::subscribe),
         timeout: Duration::from_millis(args.timeout),
-        max_clients: fit_open_files(args.max_clients),
+        max_clients: fit_open_files(args.max_clients)?,
+        allows_plaintext: args.insecure_listen,
         max_memory_bytes: usize::try_from(args.max_memory).unwrap_or(usize::MAX),
         ..Options::new(seeds.into_iter().map(|seed| seed.address).collect())
     };
@@ -179,6 +212,7 @@ pub(crate) fn run(args: &ProxyArgs) -> anyhow::Result<()> {
         let stop = runtime::stop_signal()?;
         // With a handler, SIGHUP does not end the process.
         let _hangups = signal(SignalKind::hangup()).context("cannot install the SIGHUP handler")?;
+        args.check_exposure(&options).await?;
         let listener = listen(&args.listen, "--listen").await?;
         let http = match &args.http_listen {
             Some(address) => Some(listen(address, "--http-listen").await?),
@@ -186,9 +220,6 @@ pub(crate) fn run(args: &ProxyArgs) -> anyhow::Result<()> {
         };
         let address = listener.local_addr()?;
         info!(%address, tls = uses_tls, "the proxy listens for Redis clients");
-        if uses_tls && !address.ip().is_loopback() {
-            warn!("clients on other hosts send their passwords to the proxy without TLS");
-        }
         tls.into_iter().for_each(|config| _ = tokio::spawn(args.clone().reload_tls(config)));
         Box::pin(raftkv_proxy_server::serve(listener, http, options, stop)).await
     });
@@ -206,18 +237,26 @@ async fn listen((host, port): &(String, u16), flag: &str) -> anyhow::Result<TcpL
     binding.await.with_context(|| format!("cannot listen on {host}:{port} ({flag})"))
 }
 
-/// Raises the limit on open files, and returns the clients that it allows. Each takes two.
-fn fit_open_files(clients: usize) -> usize {
+/// Raises the limit on open files, and returns the clients that it allows. Each takes two. Only
+/// the default of `--max-clients` is lowered to fit.
+fn fit_open_files(clients: usize) -> Result<usize, ConfigError> {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let limits = [maximum, platform::process().open_files_max()].into_iter().flatten();
     let wanted = limits.fold(2 * clients as u64 + OWN_FILES, u64::min);
     let raise = || setrlimit(Resource::Nofile, Rlimit { current: Some(wanted), maximum }).is_ok();
     let files = current.filter(|current| *current < wanted && !raise()).unwrap_or(wanted);
     let allowed = (files.saturating_sub(OWN_FILES) / 2).max(1) as usize;
+    if allowed < clients && clients != Options::MAX_CLIENTS {
+        let reason = format!(
+            "the limit of {files} open files allows only {allowed} clients; raise it with \
+             'ulimit -n' or LimitNOFILE=, or lower this flag"
+        );
+        return Err(invalid("--max-clients", reason));
+    }
     if allowed < clients {
         warn!(clients = allowed, files, "the open file limit (ulimit -n) lowers --max-clients");
     }
-    allowed
+    Ok(allowed)
 }
 
 #[cfg(test)]

@@ -50,7 +50,7 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
     let watch_stdin = || without_signals(|| stdin::watch(Arc::clone(&host)));
     let stdin_end = args.stop_on_stdin_end.then(watch_stdin).transpose()?;
     let config = args.check()?;
-    environment::warn_of_ineffective_password(&config);
+    environment::check_protection(&config)?;
     // The Raft thread's runtime. The node starts its I/O threads itself.
     let runtime =
         vital::runtime(config.limits.worker_threads()).context("cannot start the async runtime")?;

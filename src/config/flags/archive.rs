@@ -7,7 +7,7 @@ use raftkv_archive::{Access, Archive, Catalog, Error, Group, Layout, Location, T
 use raftkv_storage::keyspace::slots::Shard;
 
 use super::store::{self, StoreArgs};
-use super::units::{size_in, time_in};
+use super::units::{retention, size_in, time_with_unit};
 use crate::error::{ConfigError, invalid};
 use crate::sources::environment::unless_empty;
 
@@ -20,14 +20,14 @@ pub(crate) struct ArchiveArgs {
     #[arg(long, env = unless_empty("RAFTKV_ARCHIVE"), value_name = "URL")]
     #[arg(value_parser = store::location(), hide_env_values = true)]
     archive: Option<Location>,
-    /// How far back a restore from the archive must reach [default: 7d]
+    /// How far back a restore from the archive must reach, with a unit (12h, 30d) [default: 7d]
     #[arg(long, env = unless_empty("RAFTKV_ARCHIVE_RETAIN"), value_name = "TIME")]
-    #[arg(value_parser = time_in(1_000..=36_500 * DAY_MS, 1_000))]
+    #[arg(value_parser = retention(1_000..=36_500 * DAY_MS))]
     archive_retain: Option<u64>,
     /// Longest time between two full copies of the data in the archive [default: 1d, or
     /// --archive-retain if that is shorter]
     #[arg(long, env = unless_empty("RAFTKV_ARCHIVE_BASE_INTERVAL"), value_name = "TIME")]
-    #[arg(value_parser = time_in(1_000..=366 * DAY_MS, 1_000))]
+    #[arg(value_parser = time_with_unit(1_000..=366 * DAY_MS))]
     archive_base_interval: Option<u64>,
     /// Most log that a node keeps on its disk while the archive fails. Beyond it, or if the disk
     /// is short of space, the archive gets a gap [default: twice the data, at least 4GiB]
@@ -94,6 +94,7 @@ impl ArchiveConfig {
 
 impl ArchiveArgs {
     pub(crate) fn access(&self, location: &Location) -> Result<Access, ConfigError> {
+        self.store.check_scheme(location)?;
         self.store.resolve(location).map(Access::on_node)
     }
 

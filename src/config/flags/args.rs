@@ -480,7 +480,7 @@ mod tests {
             ("--advertise-host 0.0.0.0", "wildcard"),
             ("--advertise-host a:1", "without a scheme or port"),
             ("--backup-interval 1h", "--backup-interval: needs --backup-dir"),
-            ("--backup-dir b --backup-interval 0", "must be from 10ms to 1year"),
+            ("--backup-dir b --backup-interval 0s", "must be from 10ms to 1year"),
             ("--backup-dir b --backup-retain 0", "--backup-retain"),
             ("--routing proxy", "--routing"),
             ("--script-time-limit-ms 0", "--script-time-limit-ms"),

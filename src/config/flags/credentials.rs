@@ -25,8 +25,7 @@ pub struct CredentialsArgs {
     #[arg(long, global = true, env = unless_empty("RAFTKV_USER"), value_name = "NAME")]
     #[arg(help_heading = HEADING)]
     user: Option<String>,
-    /// Password of --user. Other users of this machine can see a command line, so prefer the
-    /// variable or --password-file
+    /// Password of --user. It is erased from the process list at start-up
     #[arg(long, global = true, env = unless_empty("RAFTKV_PASSWORD"), hide_env_values = true)]
     #[arg(value_name = "PASSWORD", value_parser = Secret::parser(), allow_hyphen_values = true)]
     #[arg(help_heading = HEADING)]

@@ -13,7 +13,7 @@ pub struct MemoryArgs {
     /// Data size above which writes that add data are rejected, in bytes or with a unit (500mb,
     /// 4gb); 0 for no limit. The cluster uses the smallest value among its voters, unless CONFIG
     /// SET maxmemory overrides it [default: up to 40% of --node-memory]
-    #[arg(long, env = "RAFTKV_MAXMEMORY", value_name = "SIZE", value_parser = size)]
+    #[arg(long, env = "RAFTKV_MAXMEMORY", value_name = "SIZE", value_parser = data_size)]
     maxmemory: Option<u64>,
     /// Total memory available to one node, in bytes or with a unit (at least 64mb). Sizes the
     /// buffers and the log [default: the smallest of the cgroup limit, the rlimits and physical
@@ -58,7 +58,7 @@ impl MemoryArgs {
             ("--watch-history", self.watch_history),
         ]
         .into_iter()
-        .filter_map(|(flag, bytes)| Some((flag, bytes?.to_string())))
+        .filter_map(|(flag, bytes)| Some((flag, format!("{}b", bytes?))))
     }
 }
 
@@ -87,6 +87,16 @@ impl ScriptArgs {
 }
 
 const NODE_MEMORY_MIN: u64 = 64 << 20;
+
+/// Refuses a small number without a unit, at which a whole cache would be evicted.
+fn data_size(text: &str) -> Result<u64, String> {
+    match text.trim().parse::<u64>() {
+        Ok(number @ 1..100_000) => {
+            Err(format!("needs a unit: write {number}mb or {number}gb, or {number}b for bytes"))
+        }
+        _ => Ok(size(text)?),
+    }
+}
 
 fn node_size(text: &str) -> Result<u64, &'static str> {
     Some(size(text)?).filter(|bytes| *bytes >= NODE_MEMORY_MIN).ok_or("must be at least 64mb")

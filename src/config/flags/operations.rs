@@ -15,7 +15,7 @@ use super::credentials::CredentialsArgs;
 use super::security::Security;
 use super::shards::ShardArgs;
 use super::tls::TlsArgs;
-use super::units::time_in;
+use super::units::time_with_unit;
 use super::users::UsersConfig;
 use crate::addresses::{parse_advertised_host, parse_endpoint, with_https};
 use crate::error::{ConfigError, invalid};
@@ -50,9 +50,9 @@ pub struct OperationsArgs {
     #[arg(long, env = "RAFTKV_LEARNER", value_parser = FalseyValueParser::new())]
     learner: bool,
     /// With --learner: be a spare, which replaces a voter that has been unreachable for this long,
-    /// in seconds or with a unit (10m). That voter is removed
+    /// with a unit (10m). That voter is removed
     #[arg(long, env = unless_empty("RAFTKV_REPLACE_DEAD_AFTER"), value_name = "TIME")]
-    #[arg(value_parser = time_in(1_000..=YEAR_MS, 1_000))]
+    #[arg(value_parser = time_with_unit(1_000..=YEAR_MS))]
     replace_dead_after: Option<u64>,
     /// Keep leading, and claim --priority, even while this node's disk, CPU or network makes it
     /// much slower than another voter
@@ -71,9 +71,9 @@ pub struct OperationsArgs {
     #[arg(long, env = unless_empty("RAFTKV_BACKUP_DIR"), value_name = "DIR")]
     #[arg(hide_env_values = true)]
     backup_dir: Option<PathBuf>,
-    /// Time between scheduled backups, in seconds or with a unit (30m, 6h) [default: 1h]
+    /// Time between scheduled backups, with a unit (30m, 6h) [default: 1h]
     #[arg(long, env = unless_empty("RAFTKV_BACKUP_INTERVAL"), value_name = "TIME")]
-    #[arg(value_parser = time_in(10..=YEAR_MS, 1_000))]
+    #[arg(value_parser = time_with_unit(10..=YEAR_MS))]
     backup_interval: Option<u64>,
     /// Number of scheduled backups to keep; older ones are deleted [default: 24]
     #[arg(long, env = unless_empty("RAFTKV_BACKUP_RETAIN"), value_name = "N")]

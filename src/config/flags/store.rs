@@ -92,6 +92,21 @@ impl StoreArgs {
         Ok(Access { keys, s3 })
     }
 
+    /// Refuses `BUCKET/PREFIX` without `s3://`, which would keep a node's backups on its own disk.
+    pub(crate) fn check_scheme(&self, location: &Location) -> Result<(), ConfigError> {
+        match location.as_path().filter(|path| path.is_relative() && !path.starts_with(".")) {
+            Some(path) if self.archive_endpoint.is_some() => {
+                let path = path.display();
+                let reason = format!(
+                    "is set, but {path} is a local directory; write s3://{path} for a bucket, or \
+                     ./{path} for the directory"
+                );
+                Err(invalid("--archive-endpoint", reason))
+            }
+            _ => Ok(()),
+        }
+    }
+
     fn keys(&self) -> Result<Keys, ConfigError> {
         let keys = self.archive_key_file.as_deref().map(Keys::read).transpose();
         let keys = keys.map_err(|reason| invalid("--archive-key-file", reason))?;

@@ -61,10 +61,40 @@ pub fn time_in(
     range: RangeInclusive<u64>,
     plain_unit_ms: u64,
 ) -> impl TypedValueParser<Value = u64> {
+    move |text: &str| checked_time(time_ms(text, plain_unit_ms)?, &range)
+}
+
+/// As [`time_in`], for a time after which data is deleted or a member is removed. Refuses a value
+/// whose unit would be a guess.
+pub(crate) fn time_with_unit(range: RangeInclusive<u64>) -> impl TypedValueParser<Value = u64> {
+    move |text: &str| checked_time(explicit_time_ms(text)?, &range)
+}
+
+/// As [`time_with_unit`], for a retention period, in which a small number of `m` may be months.
+pub(crate) fn retention(range: RangeInclusive<u64>) -> impl TypedValueParser<Value = u64> {
+    move |text: &str| match text.trim().strip_suffix('m').map(|it| it.trim_end().parse::<u64>()) {
+        Some(Ok(1..=24)) => Err(MINUTES_OR_MONTHS.to_owned()),
+        _ => checked_time(explicit_time_ms(text)?, &range),
+    }
+}
+
+const MINUTES_OR_MONTHS: &str = "the unit could be minutes or months; write min or months";
+
+fn explicit_time_ms(text: &str) -> Result<u64, String> {
+    if let Ok(number) = text.trim().parse::<u64>() {
+        return Err(format!("needs a unit: write {number}s, {number}min, {number}h or {number}d"));
+    }
+    if text.split(|it: char| !it.is_alphabetic()).any(|unit| unit == "M") {
+        return Err(MINUTES_OR_MONTHS.to_owned());
+    }
+    Ok(time_ms(text, 1)?)
+}
+
+fn checked_time(ms: u64, range: &RangeInclusive<u64>) -> Result<u64, String> {
     let shown = |ms: &u64| format_duration(Duration::from_millis(*ms));
-    move |text: &str| match time_ms(text, plain_unit_ms)? {
-        ms if range.contains(&ms) => Ok(ms),
-        _ => Err(format!("must be from {} to {}", shown(range.start()), shown(range.end()))),
+    match range.contains(&ms) {
+        true => Ok(ms),
+        false => Err(format!("must be from {} to {}", shown(range.start()), shown(range.end()))),
     }
 }
 
@@ -101,6 +131,17 @@ mod tests {
         for text in ["", "mb", "-1", "2i", "2s", "50%", "99999999999gb", "1 2"] {
             assert!(size(text).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn times_that_delete_data_need_an_unambiguous_unit() {
+        for text in ["7", " 7 ", "+7", "3600", "6M", "1h 6 M", "1.5"] {
+            assert!(explicit_time_ms(text).is_err(), "{text}");
+        }
+        for text in ["6m", "6min", "6MIN", "360S", "360000MS"] {
+            assert_eq!(explicit_time_ms(text), Ok(360_000), "{text}");
+        }
+        assert!(explicit_time_ms("6months").unwrap() > 180 * 86_400_000);
     }
 
     #[test]

@@ -1,9 +1,17 @@
-//! Mistakes in environment variables: values that are ignored or misread, and misspelt names.
+//! Refuses environment variables that would be ignored or misread. No message shows a value.
+//!
+//! Scripts, tests and container runtimes also set variables that begin with `RAFTKV_`, so a name is
+//! refused only if it resembles a setting of the subcommand that runs.
 
+use std::path::Path;
+
+use anyhow::{bail, ensure};
 use clap::builder::{BoolishValueParser, TypedValueParser};
 use clap::{Arg, Command};
-use raftkv_storage::log::warn;
+use raftkv_storage::data_dir::Marker;
 
+use crate::error::{ConfigError, invalid};
+use crate::flags::users::UsersConfig;
 use crate::validated::Config;
 
 /// Returns the name of a port's environment variable, unless it holds a service link. Kubernetes
@@ -19,10 +27,13 @@ pub fn unless_empty(name: &'static str) -> Option<&'static str> {
     std::env::var_os(name).is_none_or(|value| !value.is_empty()).then_some(name)
 }
 
-/// Parts of a name which suggest that a variable is meant to protect the node.
-const SECURITY_WORDS: [&str; 8] = ["PASS", "PWD", "AUTH", "ACL", "SECRET", "TLS", "SSL", "CERT"];
+/// A word in a name that begins or ends like this suggests that the variable is meant to protect
+/// the data.
+const PROTECTIVE_WORDS: &str =
+    "PASS PASSWORD PWD AUTH ACL SECRET TOKEN TLS SSL CERT KEY ENCRYPT BACKUP RETENTION";
 /// Names from Redis and from other programs, and the variables that were probably meant.
-const SYNONYMS: [(&str, &str); 6] = [
+const SYNONYMS: [(&str, &str); 7] = [
+    ("RAFTKV_CONF", "RAFTKV_CONFIG"),
     ("RAFTKV_BIND", "RAFTKV_HOST"),
     ("RAFTKV_DIR", "RAFTKV_DATA_DIR"),
     ("RAFTKV_PEERS", "RAFTKV_GRPC_PEERS"),
@@ -31,131 +42,214 @@ const SYNONYMS: [(&str, &str); 6] = [
     ("RAFTKV_LOGLEVEL", "RAFTKV_LOG"),
 ];
 
-/// Returns a warning for each variable that looks like a setting, but that no flag of `program`
-/// reads. A value is never shown.
-pub fn misspelt(program: &Command) -> Vec<String> {
-    let mut known = Vec::new();
-    collect_variables(program, &mut known);
+/// Fails if a variable is misspelt, or if that of a switch is neither true nor false. `command` is
+/// the subcommand that runs.
+pub fn check(program: &Command, command: &Command) -> anyhow::Result<()> {
+    let mut flags = flags_of(command);
+    if command.get_name() == "dev" {
+        // Its nodes inherit the environment.
+        flags.extend(program.find_subcommand("serve").into_iter().flat_map(flags_of));
+    }
+    for flag in flags.iter().filter(|flag| !flag.get_action().takes_values()) {
+        let Some(name) = flag.get_env() else { continue };
+        let value = std::env::var_os(name).unwrap_or_default();
+        ensure!(
+            value.is_empty() || BoolishValueParser::new().parse_ref(command, None, &value).is_ok(),
+            "{} must be true or false, without quotes or spaces",
+            name.display()
+        );
+    }
+    let names = Names {
+        known: variables(&flags_of(program)),
+        read: variables(&flags),
+        is_server: matches!(command.get_name(), "serve" | "dev" | "proxy"),
+    };
     let given = std::env::vars_os()
         .filter(|(_, value)| !value.is_empty() && !is_service_link(&value.to_string_lossy()));
-    given.filter_map(|(name, _)| explain(name.to_str()?, &known)).collect()
-}
-
-/// Returns a warning for each variable that turns on a flag of `command` although its value is not
-/// a word for true, such as `disabled`, or `"false"` with the quotes.
-pub fn misread(command: &Command) -> Vec<String> {
-    let explain = |arg: &Arg| {
-        let name = arg.get_env().filter(|_| !arg.get_action().takes_values())?;
-        let value = std::env::var(name).ok().filter(|value| !value.is_empty())?;
-        BoolishValueParser::new().parse_ref(command, None, value.as_ref()).is_err().then(|| {
-            format!(
-                "{} is read as true; to turn it off, write false, without quotes",
-                name.display()
-            )
-        })
-    };
-    command.get_arguments().filter_map(explain).collect()
-}
-
-/// Warns if authentication is off although an environment variable seems meant to set a password.
-pub fn warn_of_ineffective_password(config: &Config) {
-    if config.users().requirepass.is_none()
-        && config.users().acl_file.is_none()
-        && let Some(warning) = ineffective_password(!config.membership().join.is_empty())
-    {
-        warn!("{warning}");
+    let mistakes = Vec::from_iter(given.filter_map(|(name, _)| names.explain(name.to_str()?)));
+    if !mistakes.is_empty() {
+        bail!("{}. Correct the name, or unset the variable", mistakes.join("; "));
     }
+    Ok(())
 }
 
-/// Returns a warning if a node without `--requirepass` has a variable that seems to set one.
-pub fn ineffective_password(joins: bool) -> Option<String> {
-    let is_empty = |name: &&str| std::env::var_os(name).is_some_and(|it| it.is_empty());
-    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|it| !it.is_empty()) && !joins;
-    if let Some(name) = ["RAFTKV_REQUIREPASS", "RAFTKV_REQUIREPASS_FILE"].into_iter().find(is_empty)
-    {
-        return Some(format!("{name} is empty, and so sets no password"));
+/// Fails if a variable seems meant to protect the node or its backups, and does not.
+pub fn check_protection(config: &Config) -> Result<(), ConfigError> {
+    const KEY_FILE: &str = "RAFTKV_ARCHIVE_KEY_FILE";
+    let joins = !config.membership().join.is_empty();
+    check_password(config.users(), joins || has_stored_users(&config.data_dir))?;
+    let archive = config.archive().map(|archive| &archive.access);
+    let access = archive.or(config.backups().map(|backups| &backups.access));
+    if unless_empty(KEY_FILE).is_none() && access.is_some_and(|it| it.keys.is_empty()) {
+        let reason = "is empty, so backups and the archive would not be encrypted; name the file \
+                      with the keys, or unset the variable";
+        return Err(invalid(KEY_FILE, reason));
     }
-    let name = ["RAFTKV_PASSWORD", "RAFTKV_PASSWORD_FILE"].into_iter().find(is_set)?;
-    let meant = name.replace("PASSWORD", "REQUIREPASS");
-    Some(format!("{name} is only for the tools and --join; to require a password, set {meant}"))
+    Ok(())
+}
+
+/// Returns whether the cluster of this data directory is known to have users.
+pub fn has_stored_users(data_dir: &Path) -> bool {
+    matches!(Marker::Users.read(data_dir), Ok(Some(_)))
+}
+
+/// Fails if a node without a password or an ACL file has a variable that seems to set one.
+/// `has_other_users` says that its data or the cluster that it joins has users, as whom a tool or
+/// `--join` may log in.
+pub fn check_password(users: &UsersConfig, has_other_users: bool) -> Result<(), ConfigError> {
+    const OPEN: &str = "so this node would not require a password";
+    if users.requirepass.is_some() || users.acl_file.is_some() {
+        return Ok(());
+    }
+    for name in ["RAFTKV_REQUIREPASS", "RAFTKV_REQUIREPASS_FILE", "RAFTKV_ACLFILE"] {
+        if unless_empty(name).is_none() {
+            return Err(invalid(name, format!("is empty, {OPEN}; give it a value, or unset it")));
+        }
+    }
+    let for_tools = "is only for the tools and --join";
+    for (name, cause, meant) in [
+        ("RAFTKV_PASSWORD", for_tools, "RAFTKV_REQUIREPASS"),
+        ("RAFTKV_PASSWORD_FILE", for_tools, "RAFTKV_REQUIREPASS_FILE"),
+        ("REQUIREPASS", "lacks the prefix", "RAFTKV_REQUIREPASS"),
+        ("REQUIREPASS_FILE", "lacks the prefix", "RAFTKV_REQUIREPASS_FILE"),
+    ] {
+        if !has_other_users && std::env::var_os(name).is_some_and(|value| !value.is_empty()) {
+            return Err(invalid(name, format!("{cause}, {OPEN}; set {meant}, or unset {name}")));
+        }
+    }
+    Ok(())
 }
 
 fn is_service_link(value: &str) -> bool {
     matches!(value.split_once("://"), Some(("tcp" | "udp" | "sctp", _)))
 }
 
-fn collect_variables<'a>(command: &'a Command, known: &mut Vec<&'a str>) {
-    known.extend(command.get_arguments().filter_map(|arg| arg.get_env()?.to_str()));
-    command.get_subcommands().for_each(|command| collect_variables(command, known));
+/// Returns the flags of a command and of its subcommands at every depth.
+fn flags_of(command: &Command) -> Vec<&Arg> {
+    command.get_arguments().chain(command.get_subcommands().flat_map(flags_of)).collect()
 }
 
-fn explain(name: &str, known: &[&str]) -> Option<String> {
-    let letters = |name: &str| name.to_ascii_uppercase().replace(['_', '-', '.'], "");
-    let (upper, given) = (name.to_ascii_uppercase(), letters(name));
-    // Kubernetes describes each service in variables such as RAFTKV_TLS_SERVICE_HOST.
-    let is_service =
-        upper.contains("_SERVICE_") || upper.contains("_TCP") || upper.contains("_UDP");
-    if known.contains(&name) || is_service || name.len() > 100 {
-        return None;
+fn variables<'a>(flags: &[&'a Arg]) -> Vec<&'a str> {
+    flags.iter().filter_map(|flag| flag.get_env()?.to_str()).collect()
+}
+
+/// The names of the variables with which a given name is compared.
+struct Names<'a> {
+    /// Those of all subcommands.
+    known: Vec<&'a str>,
+    /// Those that the running subcommand reads.
+    read: Vec<&'a str>,
+    /// A server also refuses a name that only has the subject of a setting. A tool does not,
+    /// because scripts keep its arguments in variables such as `RAFTKV_ADMIN_PASSWORD`.
+    is_server: bool,
+}
+
+impl Names<'_> {
+    /// Returns why a variable is refused, if it is.
+    fn explain(&self, name: &str) -> Option<String> {
+        let upper = name.to_ascii_uppercase();
+        // Kubernetes and Docker describe each service in variables such as RAFTKV_TLS_SERVICE_HOST.
+        let is_link =
+            ["_SERVICE_", "_TCP", "_UDP", "_SCTP", "_ENV_"].iter().any(|it| upper.contains(it));
+        if self.known.contains(&name) || is_link || name.len() > 100 {
+            return None;
+        }
+        let advice = match self.closest(&upper) {
+            Some(meant) if !self.read.contains(&meant) => return None,
+            Some(meant) if self.is_server && meant.starts_with("RAFTKV_PASSWORD") => {
+                "a node's password is RAFTKV_REQUIREPASS, and the tools' is RAFTKV_PASSWORD".into()
+            }
+            Some(meant) => format!("did you mean {meant}?"),
+            None if self.is_server && self.has_subject_of_setting(&upper) => {
+                "--help lists the variables, such as RAFTKV_REQUIREPASS for a node's password"
+                    .into()
+            }
+            None => return None,
+        };
+        Some(format!("unknown variable {} ({advice})", name.escape_debug()))
     }
-    // Skip other programs' variables. A name within two edits of ours has four letters of RAFTKV.
-    let start = &given[..given.floor_char_boundary(8)];
-    let is_ours = "RAFTKV".chars().filter(|it| start.contains(*it)).count() >= 4;
-    if !is_ours && !upper.starts_with("REQUIREPASS") {
-        return None;
+
+    /// Returns the variable of which an upper-case name is a misspelling, a synonym or the start.
+    fn closest(&self, name: &str) -> Option<&str> {
+        let letters = |name: &str| name.replace(['_', '-', '.'], "");
+        let given = letters(name);
+        // Skip other programs' variables. A name within two edits of ours has four of its letters.
+        let start = &given[..given.floor_char_boundary(8)];
+        if "RAFTKV".chars().filter(|it| start.contains(*it)).count() < 4 {
+            return None;
+        }
+        let distance = |known: &&str| strsim::damerau_levenshtein(&given, &letters(known));
+        // Each edit brings in at most one new letter. This test is much cheaper than the distance.
+        let is_related = |known: &str| given.chars().filter(|it| !known.contains(*it)).count() <= 2;
+        let is_close = |known: &&str| {
+            is_related(known) && distance(known) <= if known.len() > 12 { 2 } else { 1 }
+        };
+        let is_start = |known: &&str| given.len() >= 10 && known.starts_with(&format!("{name}_"));
+        let synonym = SYNONYMS.iter().find(|(other, _)| letters(other) == given).map(|it| it.1);
+        synonym
+            .or_else(|| self.known.iter().copied().filter(is_close).min_by_key(distance))
+            .or_else(|| self.known.iter().copied().find(is_start))
     }
-    let distance = |known: &&str| strsim::damerau_levenshtein(&given, &letters(known));
-    // Each edit brings in at most one new letter. This test is much cheaper than the distance.
-    let is_related = |known: &str| given.chars().filter(|it| !known.contains(*it)).count() <= 2;
-    let is_close =
-        |known: &&str| is_related(known) && distance(known) <= if known.len() > 12 { 2 } else { 1 };
-    // Only a part of the name, such as RAFTKV_ELECTION_TIMEOUT, or the name without its prefix.
-    let is_part = |known: &&str| {
-        let is_start = given.len() >= 10 && known.starts_with(&format!("{upper}_"));
-        is_start
-            || upper.starts_with("REQUIREPASS") && known.strip_prefix("RAFTKV_") == Some(&upper)
-    };
-    let synonym = SYNONYMS.iter().find(|(other, _)| letters(other) == given).map(|it| it.1);
-    let meant = synonym
-        .or_else(|| known.iter().copied().filter(is_close).min_by_key(distance))
-        .or_else(|| known.iter().copied().find(is_part));
-    let is_security =
-        given.starts_with("RAFTKV") && SECURITY_WORDS.iter().any(|it| given.contains(it));
-    let advice = match meant {
-        Some(meant) if !meant.starts_with("RAFTKV_PASSWORD") => format!("did you mean {meant}?"),
-        None if !is_security => return None,
-        _ => "a node's password is RAFTKV_REQUIREPASS, that of the tools is RAFTKV_PASSWORD, and \
-              --help lists the other variables"
-            .to_owned(),
-    };
-    Some(format!("ignoring the unknown variable {}; {advice}", name.escape_debug()))
+
+    /// Returns whether an upper-case name is about protection, or has the first word of a setting,
+    /// as `RAFTKV_DATA_PATH` has.
+    fn has_subject_of_setting(&self, name: &str) -> bool {
+        let Some(words) = name.strip_prefix("RAFTKV_").map(|rest| rest.split('_')) else {
+            return false;
+        };
+        let is_protective = |word: &str| {
+            PROTECTIVE_WORDS.split(' ').any(|it| word.starts_with(it) || word.ends_with(it))
+        };
+        let first = words.clone().next();
+        self.read.iter().any(|read| read.split('_').nth(1) == first)
+            || words.into_iter().any(is_protective)
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn names(read: &'static str, is_server: bool) -> Names<'static> {
+        let read = Vec::from_iter(read.split(' '));
+        Names { known: NODE.split(' ').chain(["RAFTKV_ENDPOINT"]).collect(), read, is_server }
+    }
+
+    const NODE: &str = "RAFTKV_REQUIREPASS RAFTKV_PASSWORD RAFTKV_NODE_ID RAFTKV_LOG RAFTKV_JOIN \
+                        RAFTKV_ELECTION_TIMEOUT_MS RAFTKV_HTTP_PORT RAFTKV_HOST RAFTKV_DATA_DIR";
+
     #[test]
     fn misspelt_variables_are_told_from_unrelated_ones() {
-        let known = "RAFTKV_REQUIREPASS RAFTKV_PASSWORD RAFTKV_NODE_ID RAFTKV_LOG RAFTKV_JOIN \
-                     RAFTKV_ELECTION_TIMEOUT_MS RAFTKV_HTTP_PORT RAFTKV_HOST";
-        let known: Vec<_> = known.split(' ').collect();
+        let node = names(NODE, true);
         for (names, meant) in [
             ("RAFTKV_REQUIRE_PASS raftkv_requirepass RAFTKV_REQIUREPASS", "RAFTKV_REQUIREPASS"),
-            ("RAFT_KV_REQUIREPASS RAFKTV_REQUIREPASS REQUIREPASS", "RAFTKV_REQUIREPASS"),
+            ("RAFT_KV_REQUIREPASS RAFKTV_REQUIREPASS", "RAFTKV_REQUIREPASS"),
             ("RAFTKV_PASSWD RAFTKV_AUTH RAFTKV_REQUIRE_PASSWORD", "RAFTKV_REQUIREPASS"),
             ("RAFTKV_NODEID RAFTKV_NODE", "RAFTKV_NODE_ID"),
             ("RAFTKV_ELECTION_TIMEOUT", "RAFTKV_ELECTION_TIMEOUT_MS"),
             ("RAFTKV_LOG_LEVEL", "RAFTKV_LOG?"),
+            ("RAFTKV_DATA_PATH RAFTKV_BACKUP_RETENTION RAFTKV_ENCRYPTION_KEY", "--help lists"),
         ] {
             for name in names.split(' ') {
-                assert!(explain(name, &known).is_some_and(|it| it.contains(meant)), "{name}");
+                assert!(node.explain(name).is_some_and(|it| it.contains(meant)), "{name}");
             }
         }
         let unrelated = "RAFTKV_LOG PATH RAFTKV RAFTKV_BIN RAFTKV_VERSION RAFTKV_TLS_SERVICE_HOST \
-                         RAFTKV_PORT_7001_TCP_ADDR DB_PASSWORD RUST_LOG";
+                         RAFTKV_PORT_7001_TCP_ADDR DB_PASSWORD RUST_LOG RAFTKV_ENDPIONT \
+                         RAFTKV_ENV_RAFTKV_REQUIREPASS_FILE RAFTKV_ORACLE";
         for name in unrelated.split(' ') {
-            assert_eq!(explain(name, &known), None, "{name}");
+            assert_eq!(node.explain(name), None, "{name}");
+        }
+    }
+
+    #[test]
+    fn tool_refuses_only_misspellings_of_its_own_variables() {
+        let tool = names("RAFTKV_ENDPOINT RAFTKV_PASSWORD", false);
+        for name in ["RAFTKV_ENDPIONT", "RAFTKV_PASSWD"] {
+            assert!(tool.explain(name).is_some(), "{name}");
+        }
+        for name in ["RAFTKV_PORT", "RAFTKV_NODEID", "RAFTKV_ADMIN_PASSWORD"] {
+            assert_eq!(tool.explain(name), None, "{name}");
         }
     }
 }

@@ -60,11 +60,7 @@ pub struct Setting {
 }
 
 /// Checks the whole file that `given` names, if any, and returns the settings that take effect.
-pub fn load(
-    command: &Command,
-    given: &ArgMatches,
-    warnings: &mut Vec<String>,
-) -> anyhow::Result<Vec<Setting>> {
+pub fn load(command: &Command, given: &ArgMatches) -> anyhow::Result<Vec<Setting>> {
     let Some(path) = given.get_one::<PathBuf>(FLAG) else { return Ok(Vec::new()) };
     let bytes = match std::env::var(INHERITED_VARIABLE) {
         Ok(text) => text.into_bytes(),
@@ -74,7 +70,7 @@ pub fn load(
         let source = given.value_source(arg.get_id().as_str());
         source.is_some_and(|source| source != ValueSource::DefaultValue)
     };
-    let settings = parse(command, path, &bytes, is_given, warnings)?;
+    let settings = parse(command, path, &bytes, is_given)?;
     LOADED.get_or_init(|| String::from_utf8_lossy(&bytes).into_owned());
     Ok(settings)
 }
@@ -82,7 +78,7 @@ pub fn load(
 /// Checks a file whose keys are the flags of `command`, and returns all of its settings.
 pub fn load_all(command: &Command, path: &Path) -> anyhow::Result<Vec<Setting>> {
     let bytes = read(path).with_context(|| cannot_read(path))?;
-    parse(command, path, &bytes, |_| false, &mut Vec::new())
+    parse(command, path, &bytes, |_| false)
 }
 
 fn cannot_read(path: &Path) -> String {
@@ -94,7 +90,6 @@ fn parse(
     path: &Path,
     bytes: &[u8],
     is_given: impl Fn(&Arg) -> bool,
-    warnings: &mut Vec<String>,
 ) -> anyhow::Result<Vec<Setting>> {
     refuse_redis_conf(command, path, &String::from_utf8_lossy(bytes))?;
     let text = as_text(bytes).with_context(|| cannot_read(path))?;
@@ -109,6 +104,7 @@ fn parse(
     entries.sort_by_key(|(key, _)| key.span().start);
     let mut settings = Vec::<Setting>::new();
     for (key, value) in entries {
+        let is_inline = text[value.span().start..].starts_with('{');
         let (origin, key, value) = (origin_at(key.span().start), key.get_ref(), value.get_ref());
         let (name, arg) = find(command, key, value).with_context(|| origin.clone())?;
         let flag = format!("--{name}");
@@ -119,14 +115,14 @@ fn parse(
         for (id, address) in value.as_table().filter(|_| is_peer_list(arg)).into_iter().flatten() {
             let (origin, id) = (origin_at(id.span().start), excerpt(id.get_ref()));
             let advice = format!("move it above [{key}], which takes all lines that follow it");
-            let is_setting = find(command, id, address.get_ref()).is_ok();
+            ensure!(
+                is_inline || find(command, id, address.get_ref()).is_err(),
+                "{origin}: {id} is read as a node id; {advice}. For a node with this id, write \
+                 {key} = {{ {id} = ... }}"
+            );
             if !is_overridden && let Err(form) = check_peer(name, id, address.get_ref()) {
-                ensure!(!is_setting, "{origin}: {id} is read as a node id; {advice}");
                 bail!("{origin}: {key}: the entry {id:?} {form}. If it is a setting, {advice}");
             }
-            warnings.extend(is_setting.then(|| {
-                format!("{origin}: {id} is read as a node id; if it is a setting, {advice}")
-            }));
         }
         let argument =
             argument(arg, &flag, value).map_err(|error| anyhow!("{origin}: {key}: {error}"))?;
@@ -193,6 +189,11 @@ fn find<'a>(
     value: &DeValue<'_>,
 ) -> anyhow::Result<(&'a str, &'a Arg)> {
     ensure!(key != FLAG, "a configuration file cannot set {FLAG}");
+    ensure!(
+        key != redis_conf::UNTRANSLATED_KEY,
+        "the translation of redis.conf lacks settings that may protect the data; deal with the \
+         comments above this line, and then delete the line"
+    );
     let key = excerpt(key);
     let wanted = key.replace('_', "-");
     let lower = wanted.to_lowercase();

@@ -8,7 +8,7 @@ use std::io;
 use std::time::Duration;
 
 use super::files::Files;
-use super::process::{Process, ResidentMemory, peak_resident_bytes, read_clock};
+use super::process::{Process, ResidentMemory, overwrite_strings, peak_resident_bytes, read_clock};
 
 pub(super) struct MacOs;
 
@@ -49,6 +49,11 @@ impl Process for MacOs {
             (written == size).then_some(task.pti_resident_size)?
         };
         Some(ResidentMemory { current, peak: peak_resident_bytes()?.max(current) })
+    }
+
+    fn overwrite_arguments(&self, given: &[&[u8]], shown: &[Vec<u8>]) {
+        // SAFETY: The call returns the address of `argv`, which has at least its final null.
+        unsafe { overwrite_strings(**libc::_NSGetArgv(), given, shown) }
     }
 
     /// The hard `RLIMIT_NOFILE` is usually unlimited, but the kernel enforces this setting. Some

@@ -1,5 +1,6 @@
 //! Process clock, resource usage, limits and signals, and their portable implementation.
 
+use std::ffi::{CStr, c_char};
 use std::io;
 use std::os::fd::BorrowedFd;
 use std::path::{Path, PathBuf};
@@ -118,6 +119,11 @@ pub trait Process {
     /// Call it on the main thread.
     fn restore_name(&self) {}
 
+    /// Replaces the arguments that `ps` shows, if the platform can. `given` are the process'
+    /// arguments, and each of `shown` has the length of the one that it replaces. Call it before
+    /// any other thread starts.
+    fn overwrite_arguments(&self, _given: &[&[u8]], _shown: &[Vec<u8>]) {}
+
     /// Blocks or unblocks SIGTERM, SIGINT and SIGHUP for the calling thread, and for the threads
     /// that it starts later. Returns whether SIGTERM was blocked before.
     #[allow(unsafe_code)]
@@ -146,6 +152,31 @@ pub(super) fn read_clock(clock: libc::clockid_t) -> Duration {
     };
     assert_eq!(result, 0, "the kernel lacks clock {clock}");
     Duration::new(time.tv_sec.try_into().unwrap_or(0), time.tv_nsec.try_into().unwrap_or(0))
+}
+
+/// Overwrites the process' arguments, which the kernel has stored one after the other from `first`
+/// on. Stops at a string that is not the expected one.
+///
+/// # Safety
+///
+/// `first` must be null or `argv[0]`, and no other thread may read the arguments.
+#[allow(unsafe_code)]
+pub(super) unsafe fn overwrite_strings(first: *mut c_char, given: &[&[u8]], shown: &[Vec<u8>]) {
+    let mut next = first;
+    for (given, shown) in given.iter().zip(shown) {
+        // SAFETY: `next` is the start of a string, because all earlier strings were arguments. The
+        // copy stays within that string, and leaves its NUL.
+        unsafe {
+            if next.is_null()
+                || CStr::from_ptr(next).to_bytes() != *given
+                || shown.len() != given.len()
+            {
+                return;
+            }
+            next.cast::<u8>().copy_from_nonoverlapping(shown.as_ptr(), shown.len());
+            next = next.add(given.len() + 1);
+        }
+    }
 }
 
 pub(super) fn peak_resident_bytes() -> Option<u64> {

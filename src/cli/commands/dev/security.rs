@@ -48,6 +48,10 @@ impl Security {
         Ok(Self { users, password_file, tls_dir, access })
     }
 
+    pub(super) fn users(&self) -> &UsersConfig {
+        &self.users
+    }
+
     pub(super) fn endpoint(&self, url: &str) -> Endpoint {
         let endpoint: Endpoint = url.parse().expect("a loopback address is a valid endpoint");
         endpoint.with_access(self.access.clone())
@@ -95,6 +99,10 @@ impl Security {
 
     /// Passes the password in the environment, which other users cannot read.
     pub(super) fn pass_password(&self, command: &mut Command) {
+        if self.users.requirepass.is_none() && self.users.acl_file.is_none() {
+            // They are for the tools. A new node has no users yet, and would refuse them.
+            command.env_remove("RAFTKV_PASSWORD").env_remove("RAFTKV_PASSWORD_FILE");
+        }
         if let Some(password) = &self.users.requirepass
             && self.needs_password_variable()
         {

@@ -15,6 +15,9 @@ use directives::reason_for;
 pub(crate) use parse::is_redis_conf;
 use parse::{Directive, Directives, Reader};
 
+/// The key that keeps a translation from being used until the operator has completed it.
+pub(crate) const UNTRANSLATED_KEY: &str = "not-translated";
+
 /// Returns why the command does not take a key with this value, if it does not.
 type Check<'a> = &'a dyn Fn(&str, &str) -> Result<(), String>;
 
@@ -44,6 +47,10 @@ pub(crate) fn translate(path: &Path, text: &str, read: Reader<'_>, check: Check<
     output.add_listener(&conf);
     output.add_users(&conf);
     output.add_others(&conf);
+    if conf.last("rename-command").is_some() {
+        let reason = reason_for("rename-command").unwrap_or_default();
+        conf.problems.push(format!("rename-command: {reason}"));
+    }
     let path = path.display().to_string();
     RedisConf { toml: output.render(&path, &conf.problems), path }
 }
@@ -144,8 +151,9 @@ impl TomlOutput<'_> {
     }
 
     fn add_others(&mut self, conf: &Directives) {
-        const DONE: &str = "bind cluster-enabled dir port requirepass tls-auth-clients \
-                            tls-ca-cert-file tls-cert-file tls-key-file tls-port user";
+        const DONE: &str = "bind cluster-enabled dir port rename-command requirepass \
+                            tls-auth-clients tls-ca-cert-file tls-cert-file tls-key-file tls-port \
+                            user";
         let last: BTreeMap<_, _> = conf.all.iter().map(|it| (&*it.name, it.value())).collect();
         for (name, value) in last {
             match (name, &*value.to_ascii_lowercase(), key_for(name)) {
@@ -188,6 +196,7 @@ impl TomlOutput<'_> {
     fn render(mut self, path: &str, problems: &[String]) -> String {
         let mut lines = vec![comment(&format!("raftkv.toml, translated from {path}"))];
         lines.extend(problems.iter().map(|it| comment(&format!("NOT TRANSLATED: {it}"))));
+        lines.extend((!problems.is_empty()).then(|| format!("{UNTRANSLATED_KEY} = true")));
         lines.push(String::new());
         for (key, value, note) in &self.settings {
             lines.extend((!note.is_empty()).then(|| comment(note)));

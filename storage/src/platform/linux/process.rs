@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::{Linux, cgroup};
-use crate::platform::process::{Process, ResidentMemory, read_clock};
+use crate::platform::process::{Process, ResidentMemory, overwrite_strings, read_clock};
 
 impl Process for Linux {
     fn monotonic_time(&self) -> Duration {
@@ -70,6 +70,15 @@ impl Process for Linux {
         {
             let _ = rustix::thread::set_name(name.as_c_str());
         }
+    }
+
+    #[allow(unsafe_code)]
+    fn overwrite_arguments(&self, given: &[&[u8]], shown: &[Vec<u8>]) {
+        unsafe extern "C" {
+            static program_invocation_name: *mut libc::c_char;
+        }
+        // SAFETY: The C library sets this variable to `argv[0]` before `main` runs.
+        unsafe { overwrite_strings(program_invocation_name, given, shown) }
     }
 
     #[cfg(target_env = "gnu")]

@@ -51,6 +51,10 @@ impl Proxy {
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).arg("proxy").args(nodes.iter().map(ToString::to_string));
         command.args([format!("--listen={address}"), format!("--http-listen={http}")]).args(extra);
+        if !host.address.is_loopback() || nodes.iter().any(|it| !it.to_string().contains("127.")) {
+            // An older program, as the benchmarks may run, would refuse the flag.
+            command.env("RAFTKV_PROXY_INSECURE_LISTEN", "true");
+        }
         command.envs(host.variables.iter().cloned());
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log.reopen().unwrap());
         let mut proxy = Self { process: Process::spawn(&mut command), address, http, log };
