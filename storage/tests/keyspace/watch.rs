@@ -2,10 +2,10 @@
 
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, lookup};
-use raftkv_storage::keyspace::{Reply, watch};
+use raftkv_storage::keyspace::{FeatureLevel, Reply, watch};
 use raftkv_test_support::test_each;
 
-use crate::common::{batch, bytes_of, items, restart, slices, snapshot};
+use crate::common::{at_level, batch, bytes_of, items, restart, slices, snapshot};
 use crate::generators;
 use crate::keyspace_support::redis::Pair;
 use crate::keyspace_support::{Db, Random, seed};
@@ -89,13 +89,36 @@ fn step_of_the_clocks_does_not_abort() {
 }
 
 #[test]
-fn touches_are_bounded_and_versions_decide_beyond_them() {
+fn watch_that_is_older_than_the_kept_touches_aborts_from_level_11() {
+    for (level, commits_in_doubt) in [(FeatureLevel::V10, true), (FeatureLevel::V11, false)] {
+        let mut db = at_level(level);
+        let [undone, changed] = [b"a", b"b"].map(|key| watch(&mut db, key));
+        db.execute(batch("MSET a v b v other v; DEL a"));
+        let touches = batch(&"EXPIRE other 100; ".repeat(1_000));
+        (0..10).for_each(|_| drop(db.execute(touches.clone())));
+        let recent = watch(&mut db, b"a");
+        (0..130).for_each(|_| drop(db.execute(touches.clone())));
+        restart(&mut db);
+        assert!(snapshot(&db.keyspace).len() < 1_060_000);
+        assert_eq!(commits(&mut db, undone), commits_in_doubt);
+        assert!(commits(&mut db, recent) && !commits(&mut db, changed));
+    }
+}
+
+#[test]
+fn key_that_came_with_a_large_database_and_was_deleted_aborts() {
     let mut db = Db::upgraded();
-    let [same, changed] = [b"a", b"b"].map(|key| watch(&mut db, key));
-    db.run("MSET b v other v");
-    let touches = batch(&"EXPIRE other 100; ".repeat(1_000));
-    (0..140).for_each(|_| drop(db.execute(touches.clone())));
-    restart(&mut db);
-    assert!(snapshot(&db.keyspace).len() < 1_060_000);
-    assert!(commits(&mut db, same) && !commits(&mut db, changed));
+    let others: String = (0..2_000).map(|key| format!(" {key} v")).collect();
+    db.execute(batch(&format!("SELECT 1; MSET k v{others}")));
+    let before = watch(&mut db, b"k");
+    db.execute(batch("SWAPDB 0 1; DEL k"));
+    let after = watch(&mut db, b"k");
+    assert!(!commits(&mut db, before) && commits(&mut db, after));
+}
+
+#[test]
+fn watch_from_a_longer_history_aborts() {
+    let mut other = Db::upgraded();
+    other.run("SET other v");
+    assert!(!commits(&mut Db::upgraded(), watch(&mut other, b"k")));
 }

@@ -376,6 +376,9 @@ impl Database {
             for item in store.iter().take_while(|_| store.len() <= SWAPPED_KEYS_MAX) {
                 both.iter().for_each(|db| self.cluster.touch(Touch::of_key(*db, item.position)));
             }
+            if store.len() > SWAPPED_KEYS_MAX && self.cluster.level.fails_watch_in_doubt() {
+                both.iter().for_each(|db| self.cluster.touch(Touch::of_unlisted_keys(*db)));
+            }
             let outdated = std::mem::take(&mut self.tables.get_mut(db).indexes);
             if !outdated.is_empty() {
                 self.discard(outdated);

@@ -2,11 +2,13 @@
 //!
 //! A *touch* is the creation of a key, which may be deleted again, or a change of its deadline,
 //! which keeps its version. SWAPDB touches a whole database, and the keys of a small one. WATCH
-//! notes the number of touches so far, and EXEC looks for its keys among the later ones.
+//! notes the number of touches so far, and EXEC looks for its keys among the later ones. From level
+//! 11, EXEC also fails if some of those touches are no longer kept, or were never listed.
 //!
 //! ```text
 //! touches = count u64 | touch u64*          the latest, oldest first
-//! touch   = database, 4 bits | key position, 60 bits; all ones for the whole database
+//! touch   = database, 4 bits | key position, 60 bits; all ones for the whole database,
+//!           and one less for keys that are not listed
 //! ```
 
 use std::collections::VecDeque;
@@ -33,6 +35,11 @@ impl Touch {
 
     pub(crate) fn of_database(db: DbIndex) -> Self {
         Self::of_key(db, (1 << hash::BITS) - 1)
+    }
+
+    /// Returns the touch that stands for any key of a database, even one that does not exist.
+    pub(crate) fn of_unlisted_keys(db: DbIndex) -> Self {
+        Self::of_key(db, (1 << hash::BITS) - 2)
     }
 }
 
@@ -66,6 +73,13 @@ impl Touches {
     /// Returns the kept touches after the first `count`, newest first, with their numbers.
     pub(crate) fn since(&self, count: u64) -> impl Iterator<Item = (u64, Touch)> {
         (count..self.count).rev().zip(self.iter().rev())
+    }
+
+    /// Returns whether every touch after the first `count` is kept. A higher count than the log's
+    /// own comes from another history.
+    pub(crate) fn is_complete_since(&self, count: u64) -> bool {
+        let kept = (self.full.len() * PAGE_TOUCHES + self.open.len()) as u64;
+        self.count.checked_sub(count).is_some_and(|later| later <= kept)
     }
 
     /// Returns an upper bound of the length of [`Touches::since`].

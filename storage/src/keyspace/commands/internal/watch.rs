@@ -66,13 +66,19 @@ fn split_token(token: &[u8]) -> Option<(&[u8], u64)> {
     version.len().is_multiple_of(2).then(|| (version, u64::from_le_bytes(*count)))
 }
 
-/// Returns whether no key has changed since its token or version was read.
+/// Returns whether no key has changed since its token or version was read. From level 11, returns
+/// false if the log of touches cannot tell.
 pub(crate) fn is_unchanged(reader: &Reader<'_>, seen: &[[&[u8]; 2]]) -> bool {
-    let mut watched = Vec::new();
+    let (mut watched, touches) = (Vec::new(), &reader.cluster.touches);
+    let fails_in_doubt = reader.cluster.level.fails_watch_in_doubt();
     for &[key, token] in seen {
         match split_token(token) {
+            Some((_, count)) if fails_in_doubt && !touches.is_complete_since(count) => {
+                return false;
+            }
             Some((version, count)) if steady_version(reader, key) == version => {
                 watched.push((Touch::of_key(reader.db, hash::position(key)), count));
+                watched.push((Touch::of_unlisted_keys(reader.db), count));
                 if !version.is_empty() || was_swapped_out(reader, key) {
                     watched.push((Touch::of_database(reader.db), count));
                 }
@@ -84,7 +90,7 @@ pub(crate) fn is_unchanged(reader: &Reader<'_>, seen: &[[&[u8]; 2]]) -> bool {
     watched.sort_unstable();
     watched.dedup_by_key(|(touch, _)| *touch);
     let Some(oldest) = watched.iter().map(|(_, count)| *count).min() else { return true };
-    !reader.cluster.touches.since(oldest).any(|(number, touch)| {
+    !touches.since(oldest).any(|(number, touch)| {
         let found = watched.binary_search_by_key(&touch, |(touch, _)| *touch);
         found.is_ok_and(|at| watched[at].1 <= number)
     })
