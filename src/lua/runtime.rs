@@ -220,14 +220,14 @@ impl Runtime {
                 stack.push_nil();
                 stack.set(GLOBALS_SLOT);
             }
-            let reply = match result {
+            let mut reply = match result {
                 Ok(_) => Ok(from_lua::reply(stack, calls.protocol).unwrap_or(Reply::Null)),
                 Err(_) => Err(errors::script_error(stack, name)),
             };
             if let Some(message) = stack.meter().budget().take_reached_limit() {
                 calls.note_limit(&message);
             }
-            let (Ok(last) | Err(last)) = &reply;
+            let (Ok(last) | Err(last)) = &mut reply;
             calls.end(last);
             reply
         })

@@ -161,6 +161,23 @@ fn scripts_and_functions_that_take_a_job_run_over_maxmemory() {
 }
 
 #[test]
+fn text_of_a_returned_error_decides_nothing() {
+    let mut leader = Leader::new();
+    let script = "redis.call('incr', 'n') return redis.error_reply(ARGV[1])";
+    let oom = "OOM command not allowed when used memory > 'maxmemory'.";
+    assert_eq!(leader.call(&["EVAL", script, "0", oom]), format!("-{oom}"));
+    for text in [
+        "EXECABORT Transaction discarded because a watched key changed",
+        "CLUSTERDOWN The cluster is down",
+        "TRYAGAIN Timed out waiting behind earlier requests, nothing was done",
+        "ERR Script killed by user",
+    ] {
+        assert_eq!(leader.call(&["EVAL", script, "0", text]), format!("-ERR {text}"));
+    }
+    assert_eq!(leader.call(&["GET", "n"]), "5");
+}
+
+#[test]
 fn random_seed_lasts_for_one_script() {
     let mut leader = Leader::new();
     let [first, second] = [(); 2].map(|()| {

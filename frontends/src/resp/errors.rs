@@ -7,7 +7,10 @@
 //! close the connection instead; see `rediscovery::hangs_up`.
 
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::acl::NO_AUTH;
+use raftkv_storage::keyspace::command::is_overdue_refusal;
 use raftkv_storage::keyspace::reply::{SHOWN_BYTES, until_nul};
+use raftkv_storage::keyspace::script::is_killed;
 use raftkv_storage::outcome::{Error, Unavailable};
 use redis_protocol::redis_keyslot;
 
@@ -115,6 +118,19 @@ pub(super) fn is_temporary(sent: &Reply) -> bool {
     let reasons = [Unavailable::Loading, Unavailable::Busy, Unavailable::Overloaded];
     reasons.into_iter().any(|reason| unavailable(reason) == *sent)
         || login(LoginError::Loading) == *sent
+}
+
+/// Returns whether an error is one from which the node concludes that a request has not run, or
+/// must be repeated. The reply of a script must never be one of them.
+#[must_use]
+pub fn is_reserved(reply: &Reply) -> bool {
+    let Reply::Error(text) = reply else { return false };
+    is_outage(text)
+        || is_temporary(reply)
+        || is_overdue_refusal(reply)
+        || is_killed(reply)
+        || *reply == NO_AUTH
+        || text.starts_with(b"EXECABORT Transaction discarded")
 }
 
 pub(super) fn unknown_shard(index: u16) -> Reply {

@@ -14,6 +14,7 @@ use raftkv_frontends::access::{AclLog, Event};
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::resp::differences::is_absent_from_scripts;
 use raftkv_frontends::resp::encode::Protocol;
+use raftkv_frontends::resp::errors::is_reserved;
 use raftkv_frontends::script_monitor::ScriptMonitor;
 use raftkv_frontends::script_syntax::ScriptFlags;
 use raftkv_storage::keyspace::command::{Flags, Spec, lookup};
@@ -178,7 +179,15 @@ impl<'a, 'h> Calls<'a, 'h> {
     }
 
     /// Discards the script's writes if it has failed after a call that only raftkv refuses.
-    pub(crate) fn end(&mut self, reply: &Reply) {
+    ///
+    /// A script can return any text as an error. If the node would take that text for its own
+    /// report that the request has not run, the error gets the code ERR in front.
+    pub(crate) fn end(&mut self, reply: &mut Reply) {
+        if let Reply::Error(text) = &*reply
+            && is_reserved(reply)
+        {
+            *reply = Reply::error_quoting("ERR ", text, "");
+        }
         if self.has_unhandled_refusal && matches!(reply, Reply::Error(_)) {
             self.host.note_limit(reply.clone());
         }
@@ -260,7 +269,7 @@ impl<'a, 'h> Calls<'a, 'h> {
         {
             Reply::error("ERR Write commands are not allowed from read-only scripts.")
         } else if self.denies_growth && has(Flags::DENYOOM) && !self.host.request_reserve() {
-            OUT_OF_MEMORY
+            self.host.refuse_for_memory()
         } else if args.iter().any(|arg| arg.len() > bytes_max) {
             self.note_limit(&format!(
                 "argument is longer than {bytes_max} bytes (--max-value-bytes)"

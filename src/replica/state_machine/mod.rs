@@ -271,7 +271,7 @@ impl Replica {
         // Reads are authorized when they run.
         if batch.has_writes() {
             cx.clock.start();
-            writes.queues.note_request(request, &batch);
+            writes.queues.note_request(request, &mut batch, cx);
             let users = cx.leadership.as_ref().map(|it| it.users(cx.raft, cx.applier));
             batch.reauthorize(users.unwrap_or(cx.applier.users()));
         }

@@ -186,6 +186,7 @@ pub mod memory {
     #[doc(hidden)]
     pub use super::engine::memory::is_out_of_memory;
     pub use super::engine::memory::{OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY, parse_size};
+    pub use super::engine::taken_jobs::TakenJobs;
     pub use super::engine::working_memory::{Loan, Pressure, Reservation, WorkingMemory};
 }
 

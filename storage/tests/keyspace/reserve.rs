@@ -211,3 +211,19 @@ fn transaction_that_begins_below_the_limit_runs_all_its_scripts() {
     assert!(!is_refused(&mut db, ATOMIC[1], &scripts));
     assert!(is_refused(&mut db, ATOMIC[1], &scripts));
 }
+
+#[test]
+fn fields_can_be_replaced_from_level_11_if_they_do_not_grow() {
+    for form in PIPELINES.iter().chain(&ATOMIC[..3]) {
+        for level in [FeatureLevel::V10, FeatureLevel::V11] {
+            let mut db = at_level(level);
+            db.run("HSET worker state idle heartbeat 10");
+            db.execute(AdminEntry::SetMaxmemory(Some(1)).batch());
+            let replaces = "HSET worker state busy heartbeat 11";
+            assert_eq!(is_refused(&mut db, *form, replaces), level < FeatureLevel::V11);
+            for grows in ["HSET worker heartbeat 100", "HSET worker job 1", "HSET other state a"] {
+                assert!(is_refused(&mut db, *form, grows), "{grows}");
+            }
+        }
+    }
+}

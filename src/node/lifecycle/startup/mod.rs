@@ -276,6 +276,7 @@ fn settings(config: &Config) -> Settings {
     let mut settings = Settings::default();
     settings.priority = config.priority;
     settings.maxmemory = config.limits.maxmemory();
+    settings.node_memory = config.limits.flags().node_memory.unwrap_or(0);
     settings.replace_after_ms = config.membership().replace_after_ms;
     settings.site = config.membership().site;
     settings.keeps_slow_leader = config.membership().keeps_slow_leader;

@@ -17,7 +17,8 @@ use crate::state_machine::context::{Common, ReplicaContext};
 use crate::state_machine::leadership::Leadership;
 use crate::state_machine::outbox::{Outbox, RequestId};
 use crate::state_machine::peers::Peers;
-use crate::state_machine::writes::Writes;
+use crate::state_machine::peers::report::Settings;
+use crate::state_machine::writes::{Writes, capacity};
 
 /// How long a request waits for the reports of all members.
 const REPORTS_TIMEOUT_MS: u64 = 2_000;
@@ -151,6 +152,7 @@ pub(super) fn replicate_cache_flags(writes: &Writes, cx: &mut ReplicaContext<'_>
 
 /// On the leader, keeps the cluster's default equal to the voters' smallest `--maxmemory`.
 pub(super) fn replicate_maxmemory(writes: &Writes, cx: &mut ReplicaContext<'_>) {
+    bound_configured_maxmemory(writes, cx);
     let is_replicated = cx.applier.proposal_level().has_cluster_state();
     let Some(leadership) = cx.leadership.as_ref().filter(|_| is_replicated) else { return };
     let applied = cx.applier.keyspace().cluster().default_maxmemory;
@@ -163,6 +165,22 @@ pub(super) fn replicate_maxmemory(writes: &Writes, cx: &mut ReplicaContext<'_>) 
     let is_lower = current == 0 || (1..current).contains(&wanted);
     if is_lower || cx.peers.knows_all_voters(cx.raft) {
         propose(AdminEntry::DefaultMaxmemory(wanted), writes, cx);
+    }
+}
+
+/// On the leader, lowers a `CONFIG SET maxmemory` that the voters cannot hold. It may come from a
+/// backup, or from a time when they had more memory.
+fn bound_configured_maxmemory(writes: &Writes, cx: &mut ReplicaContext<'_>) {
+    let state = cx.applier.keyspace().cluster();
+    let is_due = cx.leadership.is_some() && state.level.bounds_maxmemory();
+    let Some(configured) = state.configured_maxmemory.filter(|_| is_due) else { return };
+    let most = cx.peers.smallest_bound(cx.raft, Settings::maxmemory_max);
+    let is_change = |(_, entry)| matches!(entry, AdminEntry::SetMaxmemory(_));
+    if most.is_some_and(|most| !(1..=most).contains(&configured))
+        && !cx.applier.is_offloaded()
+        && !cx.applier.unapplied(cx.raft).filter_map(decode).any(is_change)
+    {
+        capacity::lower_maxmemory(configured, writes, cx);
     }
 }
 

@@ -246,6 +246,17 @@ impl Peers {
         (!is_unlimited).then_some(bytes)
     }
 
+    /// Returns the smallest bound among the known voters that have one.
+    pub(crate) fn smallest_bound(
+        &self,
+        raft: &Raft,
+        bound: fn(Settings) -> Option<u64>,
+    ) -> Option<u64> {
+        let own = self.own.filter(|_| raft.configuration().is_voter(raft.id()));
+        let others = self.voters(raft).filter_map(|(_, peer)| Some(peer.report()?.settings));
+        own.into_iter().chain(others).filter_map(bound).min()
+    }
+
     /// Returns the largest entry that every voter accepts at a feature level.
     pub(crate) fn entry_bytes_max(
         &self,

@@ -20,6 +20,8 @@ pub struct Settings {
     pub priority: u32,
     /// The most bytes of data that the node can hold; zero for no limit.
     pub maxmemory: u64,
+    /// The bytes that its process may use; zero if they are unknown.
+    pub node_memory: u64,
     /// As a learner, the node replaces a voter that has been dead for this long; zero for never.
     pub replace_after_ms: u64,
     /// Its `--site`.
@@ -28,12 +30,29 @@ pub struct Settings {
     pub keeps_slow_leader: bool,
 }
 
+impl Settings {
+    /// Returns the highest `maxmemory` that CONFIG SET may give this node, if it has a bound. Two
+    /// copies of the data must fit beside the buffers, unless its own flag is higher.
+    pub(crate) fn maxmemory_max(self) -> Option<u64> {
+        let memory = self.node_memory;
+        let fitting = (memory.saturating_sub(192 << 20) / 2).max(memory / 4);
+        (memory > 0 && self.maxmemory > 0).then_some(fitting.max(self.maxmemory))
+    }
+
+    /// Returns the highest `script-memory-limit` that CONFIG SET may give this node, if it has a
+    /// bound. A script's heap and its reply may each reach that limit.
+    pub(crate) fn script_memory_max(self) -> Option<u64> {
+        (self.node_memory > 0).then_some(self.node_memory / 4)
+    }
+}
+
 impl Default for Settings {
     fn default() -> Self {
         Self {
             supported_level: FeatureLevel::LATEST,
             priority: 0,
             maxmemory: 0,
+            node_memory: 0,
             replace_after_ms: 0,
             site: None,
             keeps_slow_leader: false,

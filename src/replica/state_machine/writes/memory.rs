@@ -16,6 +16,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 
 use crate::state_machine::context::ReplicaContext;
 use crate::state_machine::peers::Peers;
+use crate::state_machine::peers::report::Settings;
 
 /// Returns the sizes and the remedy for a node that cannot hold the data.
 pub fn explain_shortage(maxmemory: u64, required: u64) -> String {
@@ -64,7 +65,7 @@ fn is_eviction_behind(cx: &mut ReplicaContext<'_>) -> bool {
 /// This node's enforcement of the limit at feature level 1.
 #[derive(Debug, Default)]
 pub(super) struct MemoryLimit {
-    /// Whether `CONFIG SET maxmemory 0` has turned this node's check off.
+    /// Whether `CONFIG SET maxmemory 0` has raised this node's limit to what the voters can hold.
     is_unlimited: bool,
 }
 
@@ -72,7 +73,9 @@ impl MemoryLimit {
     /// Returns the limit in force, in bytes. Zero means no limit.
     fn maxmemory(&self, raft: &Raft, keyspace: &Keyspace, peers: &Peers) -> u64 {
         match keyspace.cluster().level {
-            FeatureLevel::V1 if self.is_unlimited => 0,
+            FeatureLevel::V1 if self.is_unlimited => {
+                peers.smallest_bound(raft, Settings::maxmemory_max).unwrap_or(0)
+            }
             FeatureLevel::V1 => peers.smallest_maxmemory(raft).unwrap_or(0),
             _ => keyspace.cluster().maxmemory(),
         }

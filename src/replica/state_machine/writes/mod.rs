@@ -6,6 +6,7 @@
 
 mod attempts;
 mod blocked;
+pub(super) mod capacity;
 mod claims;
 mod handouts;
 mod learners;
@@ -136,6 +137,13 @@ impl Writes {
             cx.outbox.redirect(request, cx.raft.leader());
             return false;
         }
+        let configured = match capacity::check(&batch, cx) {
+            Ok(configured) => configured,
+            Err(reply) => {
+                cx.outbox.respond(request, Ok(vec![reply]));
+                return false;
+            }
+        };
         match self.queues.handouts.route(&batch, cx.applier.keyspace()) {
             HandoutRoute::Speculate if self.scripts.has_thread() && cx.leadership.is_some() => {
                 self.scripts.submit(request, batch, cx.clock, cx.outbox);
@@ -166,6 +174,9 @@ impl Writes {
             }
             (Some(_), None) if is_small => report_write_position(request, cx),
             _ => {}
+        }
+        if let Some(bytes) = configured.filter(|_| is_appended) {
+            capacity::lower_maxmemory(bytes, self, cx);
         }
         is_appended
     }
@@ -493,7 +504,7 @@ impl Writes {
     /// Updates the blocked clients after an iteration's entries and reads.
     pub(super) fn update_blocked(&mut self, changes: &[Change], cx: &mut ReplicaContext<'_>) {
         self.end_loan(cx);
-        self.queues.note_outcomes(cx);
+        self.queues.note_outcomes(&self.blocked, cx);
         self.blocked.mark_ready(changes);
         self.blocked.finish_attempts(cx.applier.keyspace(), cx.outbox);
         self.blocked.revoke(cx.applier.users(), cx.outbox);

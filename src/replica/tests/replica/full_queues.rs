@@ -122,15 +122,56 @@ fn queue_that_keeps_finished_jobs_drains_beside_its_refused_producer() {
 }
 
 #[test]
-fn worker_that_records_an_oom_failure_gets_no_further_job() {
+fn request_that_quotes_the_oom_error_withholds_nothing() {
     let mut queue = FullQueue::new();
     assert!(queue.accepts(TAKES[0]));
-    let mut failure = batch("LPOP jobs 0");
-    let hset = raftkv_storage::keyspace::command::lookup(b"hset").unwrap();
-    failure.push(hset, &[b"job:1", b"error", b"Error: OOM command not allowed when used memory"]);
-    queue.cluster.run_batch(queue.leader, failure).unwrap();
-    assert!(TAKES.iter().all(|take| !queue.accepts(take)));
-    assert!(queue.accepts("LPOP jobs"));
+    let mut report = batch("LPOP jobs 0");
+    let rpush = raftkv_storage::keyspace::command::lookup(b"rpush").unwrap();
+    report.push(rpush, &[b"jobs", b"Error: OOM command not allowed when used memory"]);
+    queue.cluster.run_batch(queue.leader, report).unwrap();
+    assert!(TAKES.iter().all(|take| queue.accepts(take)));
+}
+
+#[test]
+fn job_that_was_popped_can_be_recorded_by_a_later_request() {
+    let job = "j".repeat(500);
+    let records = [
+        format!("MULTI ZADD index 1 tag; HSET unacked tag [{job},queue]"),
+        format!("MULTI HSET job:{job} status started; EXPIRE job:{job} 90; SADD running tag"),
+        format!("ZADD started 1 {job}"),
+    ];
+    for pop in ["LPOP jobs", "RPOP jobs 1", "LMPOP 1 jobs LEFT", "BRPOP jobs 0", TAKES[0]] {
+        let mut queue = FullQueue::new();
+        assert!(records.iter().all(|record| !queue.accepts(record)), "nothing was popped");
+        if pop.starts_with('B') {
+            queue.cluster.wait(queue.leader, pop);
+        } else {
+            assert!(queue.accepts(pop));
+        }
+        assert!(records.iter().all(|record| queue.accepts(record)), "{pop}");
+        for other in [
+            "MULTI ZADD index 1 other; HSET unacked other jobs".to_owned(),
+            format!("MULTI HSET unacked new {job}; RPUSH jobs new"),
+            format!("RPUSH jobs {job}"),
+            format!("SET copy {job}"),
+        ] {
+            assert!(!queue.accepts(&other), "{pop}: {other}");
+        }
+        let repeats = (0..20).take_while(|n| queue.accepts(&format!("HSET copies {n} {job}")));
+        assert!(repeats.count() < 8);
+        queue.cluster.assert_converges();
+    }
+}
+
+#[test]
+fn job_that_fills_the_memory_can_be_recorded_by_the_worker_that_waited() {
+    let mut queue = FullQueue::new();
+    queue.set_limit(1 << 30);
+    queue.cluster.wait(queue.leader, "BRPOP mails 0");
+    queue.set_limit(100_000);
+    assert!(queue.accepts("MULTI RPUSH mails mail:1; SETRANGE large 100000 x"));
+    assert!(!queue.accepts("HSET unacked tag mail:2"));
+    assert!(queue.accepts("MULTI ZADD index 1 tag; HSET unacked tag mail:1"));
 }
 
 #[test]

@@ -96,6 +96,7 @@ impl Keyspace {
         if !(batch.may_be_no_op() || self.is_full())
             || is_due()
             || batch.is_retry()
+            || batch.records_job()
             || batch.predecessor().is_some()
             || batch.idempotency_key().is_some()
             || batch.is_speculative()

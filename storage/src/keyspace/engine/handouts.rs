@@ -3,11 +3,8 @@
 //! The [`reserve`](super::reserve) lets a worker take a job, but the limit still refuses most of
 //! the job's own writes. A whole backlog could then use up its attempts in seconds. So the leader
 //! counts the *handouts* of each queue, which are the requests that take an element and return it.
-//! It *withholds* a queue if the data has not shrunk, and its jobs appear to fail:
-//!
-//! - Handouts are followed by refused writes. A request that names the queue is a producer or a
-//!   worker, so its refusal does not count.
-//! - Or such a request carries the text of the OOM error, as the record of a failed job does.
+//! It *withholds* a queue if the data has not shrunk, and its handouts are followed by refused
+//! writes. A request that names the queue is a producer or a worker, so its refusal does not count.
 //!
 //! A handout from a withheld queue gets OOM, unless it shrinks the data. The queue is released when
 //! the data is smaller than at any time since its first handout, and for another try after a wait.
@@ -16,7 +13,7 @@
 //! Refused requests are not logged, so this state is not replicated. Only the leader uses it, to
 //! decide what to propose.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::batch::Batch;
@@ -46,7 +43,6 @@ const SAMPLE_HANDOUTS: u32 = 8;
 const QUEUES_MAX: usize = 1024;
 /// The job records of at least this many handouts are remembered.
 const RECORDS_MIN: usize = 2048;
-const OOM_TEXT: &[u8] = b"OOM command not allowed";
 
 #[derive(Debug, Default)]
 struct Queue {
@@ -108,7 +104,7 @@ impl Queue {
 pub enum HandoutRoute {
     /// As an ordinary log entry.
     Log,
-    /// In a speculation, which shows whether the transaction makes a handout.
+    /// In a speculation, which shows whether the request makes a handout, or lets it record a job.
     Speculate,
     /// Not at all: each of its commands gets OOM.
     Refuse,
@@ -164,36 +160,34 @@ impl Handouts {
         }
     }
 
-    /// Returns whether a new request names a watched queue. If it also carries the OOM error,
-    /// withholds that queue.
-    pub fn inspect(&mut self, batch: &Batch) -> bool {
-        estimate_or(false, || batch.commands(), || self.inspect_unguarded(batch))
+    /// Returns whether a new request names a watched queue.
+    #[must_use]
+    pub fn names_queue(&self, batch: &Batch) -> bool {
+        estimate_or(false, || batch.commands(), || self.names_queue_unguarded(batch))
     }
 
-    fn inspect_unguarded(&mut self, batch: &Batch) -> bool {
-        let (mut named, mut has_error) = (BTreeSet::new(), false);
-        let (mut call, error) = (Args::default(), memchr::memmem::Finder::new(OOM_TEXT));
+    fn names_queue_unguarded(&self, batch: &Batch) -> bool {
+        let mut call = Args::default();
         let batches = batch.steps().iter().map(|step| &*step.batch).chain([batch]);
         for mut commands in batches.map(Batch::written) {
             while let Ok(Some(spec)) = commands.next(&mut call) {
                 let args = call.from(0);
-                let keys = spec.keys(args).filter_map(|place| args.get(place));
-                let ids = keys.map(|key| (commands.db(), hash::position(key)));
-                named.extend(ids.filter(|id| self.queues.contains_key(id)));
-                // The source of a script is not data.
-                let mut data = args.iter().skip(spec.is_scripting().into());
-                has_error = has_error || data.any(|arg| error.find(arg).is_some());
+                let mut keys = spec.keys(args).filter_map(|place| args.get(place));
+                if keys.any(|key| self.queues.contains_key(&(commands.db(), hash::position(key)))) {
+                    return true;
+                }
             }
         }
-        for id in named.iter().filter(|_| has_error) {
-            self.queues.entry(*id).and_modify(|queue| queue.score = WITHHELD_SCORE);
-        }
-        !named.is_empty()
+        false
     }
 
     /// Decides how a write without scripts runs, and counts the handouts of its single commands.
     #[inline]
     pub fn route(&mut self, batch: &Batch, keyspace: &Keyspace) -> HandoutRoute {
+        // Unapplied entries may fill the memory before a transaction runs.
+        if batch.records_job() && (batch.is_atomic() || batch.len() == 1 && keyspace.is_full()) {
+            return HandoutRoute::Speculate;
+        }
         if !keyspace.is_full() {
             return HandoutRoute::Log;
         }

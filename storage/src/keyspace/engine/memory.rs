@@ -240,7 +240,10 @@ impl Quota {
         let mut holds_copies = !limits_memory;
         while let Ok(Some(spec)) = commands.next(&mut args) {
             let growth = spec.growth(args.from(0));
-            if used > self.limit && self.refuses(growth, writer) {
+            if used > self.limit
+                && self.refuses(growth, writer)
+                && !reserve::only_replaces_fields(spec, args.from(0), writer)
+            {
                 return Admission::Refused;
             }
             may_be_costly |= spec.may_be_costly(args.from(0));

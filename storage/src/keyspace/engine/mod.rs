@@ -39,6 +39,7 @@ pub(super) mod requests;
 mod reserve;
 pub(super) mod reshard;
 pub(super) mod script;
+pub(super) mod taken_jobs;
 pub(super) mod view;
 mod wire;
 pub(super) mod working_memory;

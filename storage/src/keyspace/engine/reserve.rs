@@ -18,7 +18,8 @@
 //! Apply runs the trials of transactions, so changing a rule here needs a new feature level.
 //!
 //! On the leader, a trial also follows the [`handouts`](super::handouts): it fails if it takes a
-//! job off a withheld queue, and passes if it updates the record of a job that was handed out.
+//! job off a withheld queue, and passes if it updates the record of a job that was handed out. It
+//! also passes if it records one of the [`taken_jobs`](super::taken_jobs).
 
 use std::collections::BTreeSet;
 
@@ -35,6 +36,7 @@ use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::memory::{Growth, QueueRole};
 use crate::keyspace::values::collection::Collection;
+use crate::keyspace::values::hash::Hash;
 use crate::keyspace::values::value::Value;
 
 /// Twice the smallest margin of the ceiling, up to which other requests can take the data.
@@ -45,6 +47,9 @@ const SMALL_GROWTH_BYTES: u64 = 4 << 10;
 const LEASE_BYTES_MAX: usize = 256;
 /// The share of the reserve that requests may use without taking work.
 const LEASE_PERCENT: u64 = 90;
+/// The share up to which a taken job may be recorded. It exceeds the reserve, so that a job that
+/// was taken just before the reserve ran out is not lost.
+const RECORD_PERCENT: u64 = 110;
 
 /// The most job records that are remembered of one request.
 const RECORDS_PER_HANDOUT_MAX: usize = 128;
@@ -77,11 +82,51 @@ pub(super) fn admits_command(spec: &Spec, args: &[&[u8]], writer: &Writer<'_>) -
     let is_worker = match spec.queue_role(args) {
         QueueRole::Moves | QueueRole::Consumes => true,
         QueueRole::Joins => queue_lengths(spec, args, writer).iter().all(Option::is_some),
+        QueueRole::SetsFields => return only_replaces_fields(spec, args, writer),
         QueueRole::None | QueueRole::Removes | QueueRole::Trims => false,
     };
     is_worker
         && writer.database.cluster().level.has_drain_reserve()
         && fits(SMALL_GROWTH_BYTES, writer)
+}
+
+/// Returns whether a command only gives existing fields of a hash values that are not longer. From
+/// level 11 the limit admits it, because workers write a heartbeat before they record their job.
+#[cold]
+pub(super) fn only_replaces_fields(spec: &Spec, args: &[&[u8]], writer: &Writer<'_>) -> bool {
+    let is_replaced = |hash: &Hash, [name, value]: &[&[u8]; 2]| {
+        hash.get(name).is_some_and(|field| field.value().len() >= value.len())
+    };
+    let Some((key, pairs)) = args.split_first() else { return false };
+    spec.queue_role(args) == QueueRole::SetsFields
+        && writer.database.cluster().level.replaces_fields_when_full()
+        && (writer.get(key).and_then(|item| item.value().as_kind::<Hash>().ok()))
+            .is_some_and(|hash| pairs.as_chunks().0.iter().all(|pair| is_replaced(hash, pair)))
+}
+
+/// Returns whether a command adds its arguments to a hash, a set or a sorted set.
+pub(super) fn adds_to_record(spec: &Spec, args: &[&[u8]]) -> bool {
+    let kinds = [Flags::CAT_HASH, Flags::CAT_SET, Flags::CAT_SORTEDSET];
+    spec.growth(args) == Growth::Arguments && kinds.iter().any(|kind| spec.flags.contains(*kind))
+}
+
+/// Returns whether a transaction adds to nothing but possible job records. A producer adds to a
+/// list or a stream.
+#[cold]
+pub(super) fn only_adds_to_records(mut commands: Commands<'_>) -> bool {
+    let mut call = Args::default();
+    while let Ok(Some(spec)) = commands.next(&mut call) {
+        let args = call.from(0);
+        if spec.is_scripting() || adds_data(spec, args) && !adds_to_record(spec, args) {
+            return false;
+        }
+    }
+    true
+}
+
+/// Returns whether the record of a taken job fits into the reserve.
+pub(super) fn fits_record(writer: &Writer<'_>) -> bool {
+    fits_share(RECORD_PERCENT, SMALL_GROWTH_BYTES, writer)
 }
 
 /// Returns the queue from which a command such as LMOVE takes an element.
@@ -150,6 +195,8 @@ pub(super) struct Trial {
     pub(super) needs_reserve: bool,
     /// Whether it is a script with the flag `allow-oom`, from which no queue is withheld.
     pub(super) allows_oom: bool,
+    /// Whether it is a transaction that records a taken job.
+    pub(super) records_job: bool,
     data_before: u64,
     /// The queues that have lost single elements, and those that have lost a range.
     shortened: BTreeSet<KeyId>,
@@ -256,7 +303,7 @@ impl Trial {
     pub(super) fn has_passed(&self, writer: &Writer<'_>) -> bool {
         let growth = self.growth(writer);
         let is_freeing = writer.used_memory() < self.data_before && !self.has_added_to_queue;
-        if !self.needs_reserve || is_freeing {
+        if !self.needs_reserve || is_freeing || self.records_job && fits_record(writer) {
             true
         } else if self.has_taken_work(growth) {
             fits(growth, writer)

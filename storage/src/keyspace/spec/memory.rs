@@ -39,6 +39,8 @@ pub(crate) enum QueueRole {
     Consumes,
     /// Adds a group or a consumer to a stream.
     Joins,
+    /// Sets fields of a hash, such as the worker's heartbeat.
+    SetsFields,
 }
 
 /// An element that is popped from a list or set, and one from a sorted set.

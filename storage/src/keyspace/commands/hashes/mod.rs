@@ -21,7 +21,7 @@ use crate::keyspace::spec::command::{ANY, Spec};
 use crate::keyspace::spec::demand::{self, Demand};
 use crate::keyspace::spec::family::Family;
 use crate::keyspace::spec::flags::Flags as F;
-use crate::keyspace::spec::memory;
+use crate::keyspace::spec::memory::{self, QueueRole};
 use crate::keyspace::values::hash::{Field, Hash, LiveHash};
 use crate::keyspace::values::members;
 use crate::keyspace::values::sequence::Sharer;
@@ -46,6 +46,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("hash", &[F::CAT_HASH]).of([
         .with(&[F::FAST])
         .since("2.0.0"),
     Spec::write_key(169, "hmset", -4, hmset)
+        .on_queue(QueueRole::SetsFields)
         .with(&[F::DENYOOM, F::FAST])
         .since("2.0.0")
         .validated_by(|args| pairs(args, "hmset").map(drop)),
@@ -56,6 +57,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("hash", &[F::CAT_HASH]).of([
         .gated(|args| ScanTarget::Hash.required_level(args))
         .tips(&["nondeterministic_output"]),
     Spec::write_key(172, "hset", -4, hset)
+        .on_queue(QueueRole::SetsFields)
         .with(&[F::DENYOOM, F::FAST])
         .since("2.0.0")
         .validated_by(|args| pairs(args, "hset").map(drop)),

@@ -61,6 +61,8 @@ struct Extras {
     step_bytes: usize,
     /// See [`Batch::set_client`].
     client: Option<Arc<str>>,
+    /// See [`Batch::records_job`].
+    records_job: bool,
 }
 
 impl Batch {

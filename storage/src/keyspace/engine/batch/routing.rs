@@ -88,6 +88,16 @@ impl Batch {
         self.extras.get_or_insert_default().client = Some(description);
     }
 
+    /// Returns whether the leader has found a [taken job](crate::keyspace::engine::taken_jobs) in
+    /// this request. The mark is neither forwarded nor logged.
+    pub(crate) fn records_job(&self) -> bool {
+        self.extras.as_ref().is_some_and(|extras| extras.records_job)
+    }
+
+    pub(crate) fn set_records_job(&mut self) {
+        self.extras.get_or_insert_default().records_job = true;
+    }
+
     /// See [`Batch::set_client`].
     #[must_use]
     pub fn client(&self) -> Option<&Arc<str>> {

@@ -7,6 +7,8 @@ use crate::keyspace::db::cache::scope::CacheScope;
 use crate::keyspace::db::limits::ClusterLimits;
 use crate::keyspace::db::settings::ClusterSettings;
 use crate::keyspace::engine::batch::Batch;
+use crate::keyspace::primitives::number::parse_u64;
+use crate::keyspace::spec::args::Args;
 
 impl ClusterSettings {
     /// Returns the batch for CONFIG SET, given the names and values of some settings.
@@ -43,6 +45,16 @@ impl ClusterLimits {
         let time = set_at_us.to_string();
         let pairs = limits.iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
         Batch::of_id(SET_LIMITS, &Vec::from_iter([time.as_bytes()].into_iter().chain(pairs)))
+    }
+
+    /// Returns the number that a batch of [`ClusterLimits::config_batch`] gives a limit.
+    #[must_use]
+    pub fn number_in(batch: &Batch, name: &str) -> Option<u64> {
+        let (mut commands, mut args) = (batch.written(), Args::default());
+        commands.next(&mut args).ok()?.filter(|spec| spec.id == SET_LIMITS)?;
+        let pairs = args.from(1).as_chunks().0;
+        let [_, value] = pairs.iter().find(|[given, _]| *given == name.as_bytes())?;
+        parse_u64(value)
     }
 }
 

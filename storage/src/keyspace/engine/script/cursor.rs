@@ -11,10 +11,12 @@ use crate::keyspace::engine::blocking::waits::is_nothing;
 use crate::keyspace::engine::entry::Commands;
 use crate::keyspace::engine::execute::{SMALL_BYTES, replies_too_large};
 use crate::keyspace::engine::logged_replies::Omitted;
-use crate::keyspace::engine::memory::{Admission, OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY};
+use crate::keyspace::engine::memory::{
+    Admission, OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY, is_out_of_memory,
+};
 use crate::keyspace::engine::own_limits;
 use crate::keyspace::engine::reply_limits::ReplyLimits;
-use crate::keyspace::engine::reserve::Trial;
+use crate::keyspace::engine::reserve::{self, Trial};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
@@ -99,10 +101,19 @@ impl<'a> Cursor<'a> {
         if !self.batch.is_atomic() || self.replies.len() != self.replies_before {
             return;
         }
-        match host.quota.admit_transaction(self.batch.written(), &host.writer) {
+        let records_job = self.request.records_job()
+            && host.quota.offers_reserve(&host.writer)
+            && reserve::only_adds_to_records(self.batch.written());
+        let admission = match records_job {
+            true => Admission::OnTrial,
+            false => host.quota.admit_transaction(self.batch.written(), &host.writer),
+        };
+        match admission {
             Admission::Refused => self.refuse_transaction(TRANSACTION_OUT_OF_MEMORY),
             Admission::OnTrial => {
-                (self.is_on_trial, host.trial) = (true, Some(Trial::begin(&host.writer)));
+                let mut trial = Trial::begin(&host.writer);
+                trial.records_job = records_job;
+                (self.is_on_trial, host.trial) = (true, Some(trial));
             }
             Admission::Unchecked | Admission::WithSavepoint => {}
         }
@@ -216,7 +227,7 @@ impl<'a> Cursor<'a> {
             let (kept, writes, seed) = (host.effects.len(), host.writes, host.writer.seed);
             let result = self.command(spec, args.from(0), host, interpreter);
             let has_written = host.writes > writes;
-            match self.check_limits(spec, result, host.reached_limit.take(), has_written) {
+            match self.check_limits(spec, result, host, has_written) {
                 // The command runs again, as the first of the next request.
                 Ok(reply) if self.would_log_reads(spec, &reply, has_written, host) => {
                     self.stop();
@@ -288,7 +299,14 @@ impl<'a> Cursor<'a> {
         }
         let growth = spec.growth(args);
         if !is_atomic && host.quota.refuses(growth, &host.writer) {
-            return host.call_with_reserve(spec, args);
+            let records_job = self.request.records_job()
+                && reserve::adds_to_record(spec, args)
+                && reserve::fits_record(&host.writer);
+            return if records_job {
+                host.call(spec, args)
+            } else {
+                host.call_with_reserve(spec, args)
+            };
         }
         let reply = match host.call(spec, args) {
             // Match apply, where a transaction that lacks working memory gets the OOM error.
@@ -319,21 +337,22 @@ impl<'a> Cursor<'a> {
         self.batch.is_speculative() || self.batch.memory.may_be_costly()
     }
 
-    /// Aborts a transaction or a script that writes, if it has `reached` one of our own limits or
+    /// Aborts a transaction or a script that writes, if it has reached one of our own limits or
     /// its reply cannot be delivered.
     fn check_limits(
         &mut self,
         spec: &Spec,
         result: Result<Reply, Aborted>,
-        reached: Option<Reply>,
+        host: &mut Host<'_>,
         has_written: bool,
     ) -> Result<Reply, Aborted> {
+        let (reached, was_refused) =
+            (host.reached_limit.take(), std::mem::take(&mut host.was_refused));
         let reply = result?;
         let is_writing_script = spec.is_scripting() && has_written;
         // Over `maxmemory` a script can publish before it is refused. Clients take OOM to mean that
         // nothing happened, so those effects are discarded.
-        let is_refused = is_writing_script
-            && matches!(&reply, Reply::Error(text) if text.starts_with(b"OOM command not allowed"));
+        let is_refused = is_writing_script && was_refused && is_out_of_memory(&reply);
         let undeliverable = self.reply_limits.deduct(&reply).err();
         match reached.or(undeliverable) {
             Some(error) if self.batch.is_atomic() && self.batch.has_writes() => Err(Aborted(error)),

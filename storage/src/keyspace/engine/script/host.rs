@@ -69,6 +69,8 @@ pub struct Host<'a> {
     pub(super) read_bytes_max: Option<usize>,
     /// The first of our [own limits](own_limits) that the current command or script has reached.
     pub(super) reached_limit: Option<Reply>,
+    /// Whether the memory limit has refused a call of the current script.
+    pub(super) was_refused: bool,
     /// The number of effects that change keys or publish.
     pub(super) writes: usize,
     /// Whether a reply may depend on the index of the entry.
@@ -106,6 +108,7 @@ impl<'a> Host<'a> {
             effects_bytes_max,
             read_bytes_max: None,
             reached_limit: None,
+            was_refused: false,
             writes: 0,
             has_seen_version: false,
             cost: 0,
@@ -179,6 +182,13 @@ impl<'a> Host<'a> {
         let Some(trial) = &mut self.trial else { return false };
         trial.needs_reserve = true;
         true
+    }
+
+    /// Returns the error for a call that the memory limit refuses. If the script then fails with
+    /// OOM, its effects are discarded.
+    pub fn refuse_for_memory(&mut self) -> Reply {
+        self.was_refused = true;
+        OUT_OF_MEMORY
     }
 
     /// Declares that the script is to run at `maxmemory`, even if it takes from a withheld queue.
