@@ -15,8 +15,9 @@ use std::process::Command;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
+use raftkv_test_support::process::proxy::Proxy;
 use raftkv_test_support::process::{
-    Cluster, Node, assert_says, cli, run_to_end, wait_for, wait_until,
+    Cluster, Node, Port, assert_says, cli, run_to_end, wait_for, wait_until,
 };
 use raftkv_test_support::releases::Release;
 
@@ -30,6 +31,8 @@ const FIRST_FORMAT: u8 = 2;
 const BACKUP_FORMAT: u8 = 7;
 /// The first format whose tarball also has `archive`, `encrypted/backup` and `encrypted/archive`.
 const ARCHIVE_FORMAT: u8 = 8;
+/// The first format that holds the deduplication records of a proxy.
+const PROXY_FORMAT: u8 = 12;
 /// The key of the encrypted samples.
 const KEY: &str = "000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f";
 
@@ -224,6 +227,9 @@ fn assert_whole(cluster: &Cluster, format: u8) {
         assert_eq!(call(node, "", read), *expected, "format {format}, {read}");
     }
     assert_eq!(call(node, "", "STRLEN fill:7"), (256 << 10).to_string());
+    if format >= PROXY_FORMAT {
+        assert_eq!(call(node, "", "GET proxied"), PREFIXES.len().to_string());
+    }
     let cache_keys = if format >= 9 { PREFIXES.len() } else { 0 };
     assert_eq!(node.resp().info("cache_keys"), cache_keys as i64);
 }
@@ -280,6 +286,9 @@ fn record_run(program: &str, files: &Path, flags: &[&str]) -> u8 {
         write_data(node, PREFIXES[phase], 0..=format);
         for (_, writes, ..) in CHANGES.iter().filter(|row| row.0 <= format) {
             call(node, "", writes[phase]);
+        }
+        if format >= PROXY_FORMAT {
+            Proxy::ready(&[node.address(Port::Resp)], &[]).resp().run("INCR proxied");
         }
     };
     write(&cluster.nodes[0], 0);
@@ -383,6 +392,31 @@ fn released_encrypted_archives_restore_whole() {
 #[test]
 fn released_encrypted_backups_restore_whole() {
     assert_restores_whole("encrypted/backup");
+}
+
+const SKIP_SAMPLE: &str = "skipped-12";
+
+/// To write the sample again, give the test program `planted` of version 0.1.4 in `RAFTKV_RECORD`.
+#[test]
+fn command_that_a_release_has_skipped_stays_skipped() {
+    if let Ok(program) = std::env::var("RAFTKV_RECORD") {
+        let mut cluster = Cluster::stopped_on_disk(1, &[]);
+        cluster.nodes[0].plant_faults();
+        cluster.nodes[0].program = program;
+        cluster.start_all();
+        cluster.run("SET before 1");
+        assert_says(&cluster.nodes[0].say("MSET skipped 1 panic:changed 1"), "not executed");
+        cluster.run("SET after 1");
+        cluster.nodes[0].kill();
+        return pack(&cluster.nodes[0].data_dir, SKIP_SAMPLE);
+    }
+    let mut cluster = Cluster::stopped(1, &[]);
+    std::fs::create_dir(&cluster.nodes[0].data_dir).unwrap();
+    unpack(&cluster.nodes[0].data_dir, SKIP_SAMPLE, ".");
+    cluster.start_all();
+    let node = &cluster.nodes[cluster.leader()];
+    assert_eq!(call(node, "", "EXISTS before after"), "2");
+    assert_eq!(call(node, "", "EXISTS skipped panic:changed"), "0");
 }
 
 /// Version 0.1.3 panicked on this committed command, and again at each start.
