@@ -147,6 +147,7 @@ fn values_that_would_be_misread_end_a_start_and_a_check() {
         ("cache-prefixes = 'a,b'", r#""a,b" would be one literal prefix"#),
         ("requirepass = '${hunter2}'", "a variable that was not expanded"),
         ("requirepass = '/etc/hunter2'", "the path of a file"),
+        ("requirepass = ' '", "is blank"),
         ("requirepass = '--hunter2'", "the name of a flag"),
         ("http-peers = 'A=http://u:hunter2@127.0.0.1:1'", "has credentials"),
         ("archive-endpoint = 'http://127.0.0.1:1'", "write s3://b for a bucket"),
@@ -365,15 +366,23 @@ fn endpoint_takes_several_addresses_and_skips_dead_and_silent_nodes() {
 }
 
 #[test]
-fn valkey_acl_file_is_loaded_and_one_that_protects_nothing_is_reported() {
+fn valkey_acl_file_is_loaded_and_one_that_protects_nothing_is_refused() {
     let mut cluster = Cluster::stopped(1, &[]);
     let file = cluster.dir().join("users.acl");
     let node = &mut cluster.nodes[0];
     node.add_flag(&format!("--aclfile={}", file.display()));
-    fs::write(&file, "").unwrap();
-    node.start();
-    node.wait_for_log("defines no users");
-    node.kill();
+    for (text, expected) in [
+        ("", "it defines no users"),
+        ("user app on >p ~* +@all", "does not define the user default"),
+        ("user Default off", "does not define the user default"),
+    ] {
+        fs::write(&file, text).unwrap();
+        for flags in [&[][..], &["--check"]] {
+            let output = run_to_end(node.command().args(flags));
+            assert_eq!(output.status.code(), Some(2), "{text}: {output:?}");
+            assert_says(&String::from_utf8_lossy(&output.stderr), expected);
+        }
+    }
 
     fs::write(&file, "user default off\nuser app on >p db=1 +@all\n").unwrap();
     let error = String::from_utf8(run_to_end(node.command()).stderr).unwrap();
@@ -381,7 +390,7 @@ fn valkey_acl_file_is_loaded_and_one_that_protects_nothing_is_reported() {
     assert_says(&error, "'db=1'");
 
     let user = "user app on >p ~a alldbs +@all -commandlog -@json (~b alldbs -@all +get)";
-    let text = format!("\u{feff}# Saved as UTF-16\r{user}\r");
+    let text = format!("\u{feff}# Saved as UTF-16\ruser default on ~* +@all\r{user}\r");
     fs::write(&file, text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>()).unwrap();
     node.start();
     wait_for("a change by that user", || {
@@ -389,5 +398,5 @@ fn valkey_acl_file_is_loaded_and_one_that_protects_nothing_is_reported() {
         (client.say("AUTH app p") == "OK" && client.say("ACL SETUSER b alldbs") == "OK")
             .then_some(())
     });
-    node.wait_for_log("not define the user default");
+    assert_says(&node.say("DBSIZE"), "NOAUTH");
 }

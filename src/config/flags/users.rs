@@ -68,7 +68,8 @@ fn mistake_in_password(value: &[u8]) -> Option<&'static str> {
     let is_name = |name: &[u8]| name.iter().all(|it| it.is_ascii_uppercase() || *it == b'_');
     let path = Path::new(OsStr::from_bytes(value));
     let is_in_directory = || path.parent().is_some_and(|dir| dir != Path::new("/") && dir.is_dir());
-    match value {
+    match value.trim_ascii() {
+        b"" | b"\"\"" | b"''" => Some("is blank"),
         [b'-', b'-', b'a'..=b'z', ..] => Some("is the name of a flag"),
         [b'$', b'{' | b'(', .., b'}' | b')'] | [b'{', b'{', .., b'}', b'}'] => Some(UNEXPANDED),
         [b'$', name @ ..] if is_name(name) => Some(UNEXPANDED),

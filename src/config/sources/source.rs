@@ -18,8 +18,8 @@ pub struct SourceArgs {
     #[arg(long, env = unless_empty("RAFTKV_SOURCE_USER"), value_name = "NAME")]
     #[arg(help_heading = HEADING)]
     source_user: Option<String>,
-    /// Password on the source, unless the URL has one. Other users of this machine can see a
-    /// command line, so prefer the variable or --source-password-file
+    /// Password on the source, unless the URL has one. Either is erased from the process list at
+    /// start-up
     #[arg(long, env = unless_empty("RAFTKV_SOURCE_PASSWORD"), hide_env_values = true)]
     #[arg(value_name = "PASSWORD", value_parser = Secret::parser(), allow_hyphen_values = true)]
     #[arg(help_heading = HEADING)]

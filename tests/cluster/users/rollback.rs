@@ -3,7 +3,7 @@
 use std::fs;
 
 use raftkv_test_support::needs;
-use raftkv_test_support::process::{Cluster, FORWARD, Node, wait_until};
+use raftkv_test_support::process::{Cluster, FORWARD, Node, run_to_end, wait_until};
 
 use super::{converse, log_in};
 
@@ -90,17 +90,18 @@ fn acl_file_without_users_deletes_none_and_other_deletions_are_logged() {
     restart(node);
 
     fs::write(&file, "\u{feff}# No users\n\n").unwrap();
-    node.restart();
     converse(
         &mut log_in(node, "first"),
         "ACL USERS => [app default jobs]
          ACL LOAD => ERR The ACL file defines no users
          ACL USERS => [app default jobs]",
     );
-    node.wait_for_log("an existing cluster keeps its users");
+    node.kill();
+    let refusal = String::from_utf8(run_to_end(node.command()).stderr).unwrap();
+    assert!(refusal.contains("it defines no users"), "{refusal}");
 
     fs::write(&file, format!("{BASE}user jobs on\n")).unwrap();
-    restart(node);
+    node.start();
     node.wait_for_log("not in the ACL file user=app");
     fs::write(&file, BASE).unwrap();
     converse(&mut log_in(node, "first"), "ACL LOAD => OK\n ACL USERS => [default]");

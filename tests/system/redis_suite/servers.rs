@@ -70,6 +70,12 @@ fn start_cluster(route: Route, acl_file: &str) -> (Server, u16) {
     // Redis aborts no script, and one in its tests can exceed our default limit on a busy machine.
     flags.push("--script-time-limit-ms=120000");
     if !acl_file.is_empty() {
+        // Redis leaves the user `default` open if the file omits it. A node refuses such a file.
+        let users = std::fs::read_to_string(acl_file).unwrap();
+        if !users.contains("user default ") {
+            let default = "user default on nopass ~* &* +@all";
+            std::fs::write(acl_file, format!("{users}\n{default}\n")).unwrap();
+        }
         flags.extend(["--aclfile", acl_file]);
     }
     let cluster = Cluster::start(size, &flags);

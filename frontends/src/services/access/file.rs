@@ -46,20 +46,23 @@ pub(super) fn read(path: &Path, check: NameCheck) -> Result<Definitions, FileErr
     parse(&text, check).map_err(failed)
 }
 
-/// Warns about a file without users, and about one that leaves the user `default` without a
-/// password by not mentioning it.
-pub(super) fn warn_if_open(path: &Path, users: &Definitions, has_password: bool) {
-    let (path, open) = (path.display(), "in a new cluster, anyone can connect without a password");
-    let ignored = "defines no users, and is ignored; an existing cluster keeps its users";
-    match (users.is_empty(), has_password) {
-        (true, true) => warn!("ACL file {path} {ignored}"),
-        (true, false) => warn!("ACL file {path} {ignored}, but {open}"),
-        (false, false) if users.iter().all(|(name, _)| name != DEFAULT_USER) => warn!(
-            "ACL file {path} does not define the user default; {open}. Add 'user default off', or \
-             set --requirepass"
-        ),
-        _ => {}
-    }
+/// Refuses to start with a file without users, which usually results from a failed deployment, or
+/// with one that would leave the user `default` without a password by not mentioning it.
+pub(super) fn check_complete(
+    path: &Path,
+    users: &Definitions,
+    has_password: bool,
+) -> Result<(), FileError> {
+    let reason = if users.is_empty() {
+        "it defines no users; write the users to it, at least the user default, or remove --aclfile"
+    } else if !has_password && users.iter().all(|(name, _)| name != DEFAULT_USER) {
+        "it does not define the user default, so a new cluster would let anyone in without a \
+         password; add 'user default off' or 'user default on >PASSWORD ~* &* +@all', or set \
+         --requirepass"
+    } else {
+        return Ok(());
+    };
+    Err(FileError { path: path.to_owned(), reason: reason.to_owned() })
 }
 
 /// Logs each user that was deleted when an ACL file changed the users from `before` to `after`.

@@ -170,7 +170,7 @@ impl Access {
     ///
     /// # Errors
     ///
-    /// If the ACL file cannot be read or is invalid.
+    /// If the ACL file cannot be read, is invalid, or would leave the node open by mistake.
     pub fn new(settings: Settings, log: Arc<AclLog>) -> Result<Self, FileError> {
         let Settings { password, file, is_protected, has_users, data_dir, http_port, authority } =
             settings;
@@ -179,12 +179,11 @@ impl Access {
             Self { file, has_password, is_protected, log, is_replicated: true, ..Self::default() };
         let file = access.read_file().transpose()?;
         if let Some((path, users)) = access.file_path().zip(file.as_ref()) {
-            file::warn_if_open(path, users, has_password);
+            file::check_complete(path, users, has_password)?;
         }
         access.history =
             History::open(data_dir.as_deref().filter(|_| authority != Authority::Copied));
         let seeds = access.history.begin(password.as_deref(), file);
-        // Even an empty ACL file suggests that the cluster has users.
         let is_loading = has_users
             || access.file.is_some()
             || authority != Authority::Own

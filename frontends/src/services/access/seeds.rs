@@ -7,9 +7,6 @@
 //! The file has a line `requirepass FINGERPRINT` or `aclfile FINGERPRINT` for each value since the
 //! last one that is known to have reached the cluster, and `without-aclfile` if the node first ran
 //! without that flag.
-//!
-//! An ACL file without users is no seed. It usually results from a failed deployment, and would
-//! delete the users of the whole cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -136,10 +133,7 @@ impl History {
         };
         self.edit(|record| {
             record.began_without_file |= !has_file && record.of(Flag::File).next().is_none();
-            let file = match file {
-                Some(users) => Some(users).filter(|users| !users.is_empty()),
-                None => record.began_without_file.then(Vec::new),
-            };
+            let file = file.or_else(|| record.began_without_file.then(Vec::new));
             let file = file.map(|users| file_seed(users, has_password));
             let password = password.map(|seed| record.begin(Flag::Password, seed, has_password));
             let file = file.map(|seed| record.begin(Flag::File, seed, has_file));

@@ -66,8 +66,8 @@ expect inactive unit ActiveState
 
 step "the node serves once its address arrives, however many starts have failed"
 mark
-# A misspelt variable causes a warning.
-configure_unit Environment=RAFTKV_PRIORITI=1
+# Such a short limit causes a warning.
+configure_unit Environment=RAFTKV_SCRIPT_TIME_LIMIT_MS=99
 ip address delete "$address/24" dev lan
 expect '*failed*' sh -c '! systemctl start raftkv'
 eventually '' has_restarted 12
@@ -76,7 +76,7 @@ eventually v redis get k
 
 step "the journal has errors and warnings under their priorities"
 expect "*cannot listen on $address*" journal --priority err
-expect '*WARN*RAFTKV_PRIORITI*' journal --priority warning..warning
+expect '*WARN*script-time-limit-ms*' journal --priority warning..warning
 expect '*INFO*serving*' journal --priority info..info
 if journal --priority warning | grep -E 'INFO|<[0-7]>'; then false; fi
 
