@@ -21,6 +21,17 @@ use crate::services::console::NodeState;
 /// incomplete. Dropping it cancels the work.
 pub type Download = Result<mpsc::Receiver<Bytes>, String>;
 
+/// The outcome of a CLIENT subcommand on the other members.
+#[derive(Clone, Debug, Default)]
+pub struct PeerOutcome {
+    /// The number of clients that were killed or unblocked.
+    pub clients: i64,
+    /// The members that have not confirmed the command.
+    pub missing: Vec<NodeId>,
+    /// Whether the command was sent to no member, because some could not be reached.
+    pub is_cancelled: bool,
+}
+
 /// Reports on a node and administers it. By default every request but the status is refused.
 pub trait Admin: Send + Sync + 'static {
     /// Returns the node's status. With `digest` it includes the keyspace digest, which costs a full
@@ -110,6 +121,16 @@ pub trait Admin: Send + Sync + 'static {
     #[doc(hidden)]
     fn reshard<'a>(&'a self, _request: Request, _chunk: &'a [u8]) -> Pending<'a, Vec<Reply>> {
         Box::pin(async { Ok(vec![Reply::error("this store cannot be resharded")]) })
+    }
+
+    /// Runs a subcommand of CLIENT on all other members. With `needs_all`, it is sent only if all of
+    /// them can be reached. The default is for a store without other members.
+    fn control_peer_clients(
+        &self,
+        _words: Vec<Bytes>,
+        _needs_all: bool,
+    ) -> Pending<'_, PeerOutcome> {
+        Box::pin(async { Ok(PeerOutcome::default()) })
     }
 
     /// Starts a backup. Unless `allows_stale`, it has every write acknowledged before the call.

@@ -23,7 +23,7 @@ pub(crate) mod topology;
 
 use std::sync::Arc;
 
-pub use admin::{Admin, Download};
+pub use admin::{Admin, Download, PeerOutcome};
 pub use services::{DispatcherSlot, Services, SessionCalls};
 #[doc(hidden)]
 pub use site_state::{LogEnd, SiteState};

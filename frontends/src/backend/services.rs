@@ -3,6 +3,7 @@
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::memory::WorkingMemory;
@@ -109,6 +110,25 @@ pub trait SessionCalls: Send + Sync {
         spec: &'static Spec,
         args: Vec<Vec<u8>>,
     ) -> Pin<Box<dyn Future<Output = Reply> + Send + '_>>;
+
+    /// Runs CLIENT PAUSE, UNPAUSE, KILL or UNBLOCK for another member. `words` begin with the
+    /// subcommand. The reply is an error, or the number of clients that were killed or unblocked.
+    fn control_clients(
+        &self,
+        _words: Vec<Bytes>,
+    ) -> Pin<Box<dyn Future<Output = Reply> + Send + '_>> {
+        Box::pin(async { Reply::Integer(0) })
+    }
+
+    /// Returns the words that give another member the rest of the cluster's pause, if there is one.
+    fn cluster_pause(&self) -> Option<Vec<Bytes>> {
+        None
+    }
+
+    /// Returns the wait for the end of CLIENT PAUSE, if a pause is in effect.
+    fn hold(&self, _is_write: bool) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+        None
+    }
 
     /// Serves a connection of the web console in a new task. The default closes it.
     #[doc(hidden)]

@@ -133,6 +133,7 @@ impl App {
         uri: &Uri,
     ) -> Result<Vec<Reply>, Error> {
         let (metrics, spec, has_writes) = (&self.metrics, batch.first_spec(), batch.has_writes());
+        self.wait_for_pause(has_writes).await?;
         let started = Instant::now();
         let (store, slot, mut batch) =
             (&self.backend.store, Slot::default(), batch.in_database(db));
@@ -155,6 +156,17 @@ impl App {
             }
         }
         result
+    }
+
+    /// Waits for the end of CLIENT PAUSE. A stopping server does not wait for it.
+    pub(super) async fn wait_for_pause(&self, is_write: bool) -> Result<(), Error> {
+        let held = self.backend.services.dispatcher.current().and_then(|it| it.hold(is_write));
+        let Some(held) = held else { return Ok(()) };
+        tokio::select! {
+            biased;
+            () = held => Ok(()),
+            () = Box::pin(self.stopping()) => Err(Error::Unavailable(Unavailable::Stopping)),
+        }
     }
 
     /// Fails unless the user may select the database, and the cluster has it.

@@ -26,7 +26,7 @@ use super::console::{self, Mode};
 use super::handlers::{self, admin, backup, kv, members, metrics, status};
 use super::message::error::Failure;
 use super::message::params::Form;
-use super::message::response;
+use super::message::{response, unsupported};
 use super::options::Options;
 use super::{openapi, upstash};
 use crate::backend::Backend;
@@ -136,6 +136,7 @@ impl Service {
         };
         check_initiator(head, needs)?;
         let requester = auth::admit(access, backend, head, needs).await?;
+        unsupported::check_head(head)?;
         // The probes are outside the limit: an operator must see a node that is busy.
         if !matches!(needs, Needs::Key | Needs::Listing) {
             return Ok((requester, None));

@@ -6,6 +6,7 @@ use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::log::{debug, error, warn};
@@ -161,6 +162,30 @@ impl SessionCalls for DirectCalls {
             let reply = catching(pin!(direct::run_for_script(&server.shared, spec, &args))).await;
             reply.unwrap_or_else(|panic| panic.into_reply(spec.name))
         })
+    }
+
+    fn control_clients(
+        &self,
+        words: Vec<Bytes>,
+    ) -> Pin<Box<dyn Future<Output = Reply> + Send + '_>> {
+        Box::pin(async move {
+            let Some(server) = self.0.upgrade() else {
+                return Reply::error("ERR the node is shutting down");
+            };
+            let words = Vec::from_iter(words.iter().map(|word| &word[..]));
+            commands::client_control::run_for_peer(&server.shared, &words).await
+        })
+    }
+
+    fn cluster_pause(&self) -> Option<Vec<Bytes>> {
+        let (milliseconds, only_writes) = self.0.upgrade()?.shared.pause.rest_of_cluster_pause()?;
+        let mode = if only_writes { "write" } else { "all" };
+        Some(vec!["pause".into(), milliseconds.to_string().into(), mode.into()])
+    }
+
+    fn hold(&self, is_write: bool) -> Option<Pin<Box<dyn Future<Output = ()> + Send>>> {
+        let server = self.0.upgrade().filter(|server| server.shared.pause.is_active())?;
+        Some(Box::pin(async move { server.shared.pause.wait(|| is_write).await }))
     }
 
     fn connect(&self, Tunnel { stream, peer, caller, db, permit }: Tunnel) {

@@ -34,6 +34,8 @@ pub(crate) struct Task {
     pub(crate) waker: Option<Waker>,
     /// Set when this node can no longer deliver events.
     pub(crate) error: Option<Error>,
+    pub(crate) is_killed: bool,
+    user: Vec<u8>,
 }
 
 impl Task {
@@ -73,12 +75,23 @@ impl Watchers {
         Arc::clone(&self.connections).try_acquire_owned().ok()
     }
 
-    pub(crate) fn add(&self, filter: Filter, after: Position) -> WatcherId {
+    pub(crate) fn add(&self, filter: Filter, after: Position, user: &[u8]) -> WatcherId {
         let mut state = self.lock();
         let id = state.feed.add(filter, after);
-        state.tasks.insert(id, Task::default());
+        state.tasks.insert(id, Task { user: user.to_vec(), ..Task::default() });
         self.count.store(state.tasks.len(), Ordering::Relaxed);
         id
+    }
+
+    /// Ends the watches of a user for CLIENT KILL, and returns their number.
+    pub(crate) fn kill_user(&self, user: &[u8]) -> usize {
+        let mut killed = 0;
+        for task in self.lock().tasks.values_mut().filter(|it| it.user == user && !it.is_killed) {
+            task.is_killed = true;
+            task.wake();
+            killed += 1;
+        }
+        killed
     }
 
     pub(crate) fn remove(&self, id: WatcherId) {

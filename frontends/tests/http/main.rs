@@ -18,6 +18,7 @@ mod property;
 mod rejected;
 mod server;
 mod txn;
+mod unsupported;
 mod upstash;
 mod writes;
 

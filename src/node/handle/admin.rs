@@ -5,10 +5,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use proto::admin_client::AdminClient;
 use proto::admin_server::{Admin, AdminServer};
 use proto::change_request::Change;
-use proto::{Action, AdminRequest, AdminResponse, ChangeRequest, StatusRequest, StatusResponse};
+use proto::{
+    Action, AdminRequest, AdminResponse, ChangeRequest, ClientsRequest, StatusRequest,
+    StatusResponse,
+};
 use raftkv_api_client::responses;
 use raftkv_frontends::backend::{Backend, Store};
 use raftkv_frontends::console::NodeState;
@@ -34,7 +38,8 @@ fn cluster_id(store: &dyn Store) -> String {
     store.cluster().borrow().cluster.map(|id| id.to_string()).unwrap_or_default()
 }
 
-/// A connection to the leader. The caller limits the duration of a call.
+/// A connection to the leader, or to any member for a call about its clients. The caller
+/// limits the duration of a call.
 pub(super) struct Leader {
     id: NodeId,
     cluster: String,
@@ -69,6 +74,20 @@ impl Leader {
         let request = ChangeRequest { cluster: self.cluster, change: encode_change(request) };
         let result = decode_result(self.client.change_members(request).await);
         result.unwrap_or(Ok(Reply::error(OLD_LEADER)))
+    }
+
+    /// Returns the number of affected clients, or `None` unless the member confirms the command.
+    pub(super) async fn control_clients(mut self, words: Vec<Bytes>) -> Option<i64> {
+        let request = ClientsRequest { cluster: self.cluster, words };
+        match decode_result(self.client.control_clients(request).await)? {
+            Ok(Reply::Integer(count)) => Some(count),
+            _ => None,
+        }
+    }
+
+    pub(super) async fn pause(mut self) -> Option<Vec<Bytes>> {
+        let request = StatusRequest { cluster: self.cluster, is_linearizable: false };
+        Some(self.client.get_pause(request).await.ok()?.into_inner().words)
     }
 
     pub(super) async fn status(mut self, is_linearizable: bool) -> Option<ClusterStatus> {
@@ -139,6 +158,23 @@ impl Admin for AdminService {
         prepared.await.map_err(|error| encode_error(&error))?;
         let status = self.0.admin.cluster_status().await.map_err(|error| encode_error(&error))?;
         status_response(serde_json::to_string(&(status, self.1.reshard.borrow().as_deref())))
+    }
+
+    async fn control_clients(&self, request: Request<ClientsRequest>) -> CallResult {
+        let ClientsRequest { cluster, words } = request.into_inner();
+        self.check_cluster(&cluster)?;
+        let calls = self.1.session_calls.get().ok_or_else(|| Status::unavailable("starting"))?;
+        encode_result(Ok(calls.control_clients(words).await))
+    }
+
+    async fn get_pause(&self, request: Request<StatusRequest>) -> CallResult<ClientsRequest> {
+        // An empty node does not know the cluster's ID yet.
+        let cluster = request.into_inner().cluster;
+        if !cluster.is_empty() {
+            self.check_cluster(&cluster)?;
+        }
+        let words = self.1.session_calls.get().and_then(|calls| calls.cluster_pause());
+        Ok(Response::new(ClientsRequest { cluster, words: words.unwrap_or_default() }))
     }
 
     async fn inspect(&self, request: Request<StatusRequest>) -> CallResult<StatusResponse> {

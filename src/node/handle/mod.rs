@@ -2,6 +2,7 @@
 
 mod admin;
 mod blocking;
+mod clients;
 mod inspect;
 mod members;
 mod promotion;
@@ -12,9 +13,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use raftkv_frontends::access::Access;
 use raftkv_frontends::backend::{
-    Admin, Backend, Download, NodeStatus, SessionCalls, SiteState, Slot, Store,
+    Admin, Backend, Download, NodeStatus, PeerOutcome, SessionCalls, SiteState, Slot, Store,
 };
 use raftkv_frontends::console::NodeState;
 use raftkv_frontends::{
@@ -381,6 +383,10 @@ impl Admin for Handle {
             }
             self.query(|reply| Request::Control(Control::Inspect { reply })).await.map(Some)
         })
+    }
+
+    fn control_peer_clients(&self, words: Vec<Bytes>, needs_all: bool) -> Pending<'_, PeerOutcome> {
+        Box::pin(async move { Ok(clients::control(self, words, needs_all).await) })
     }
 
     fn cluster_status(&self) -> Pending<'_, ClusterStatus> {

@@ -1,5 +1,6 @@
 //! Passwords and ACLs on real clusters.
 
+mod client_control;
 mod coverage;
 mod documents;
 mod lifecycle;

@@ -14,6 +14,7 @@ use utoipa::ToSchema;
 use crate::http::access::auth::Requester;
 use crate::http::app::App;
 use crate::http::message::error::Failure;
+use crate::http::message::unsupported;
 use crate::http::message::{body, params, response};
 use crate::http::shards;
 
@@ -42,10 +43,9 @@ struct ClockReset {
 pub(crate) async fn upgrade(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,
-    uri: Uri,
-    headers: HeaderMap,
+    request: Request,
 ) -> Result<Response, Failure> {
-    let feature_level = run(&app, &requester, &uri, &headers, AdminAction::Upgrade).await?;
+    let feature_level = run_without_body(&app, &requester, request, AdminAction::Upgrade).await?;
     ok(&Upgraded { feature_level })
 }
 
@@ -62,10 +62,10 @@ pub(crate) async fn upgrade(
 pub(crate) async fn reset_clock(
     State(app): State<Arc<App>>,
     Extension(requester): Extension<Requester>,
-    uri: Uri,
-    headers: HeaderMap,
+    request: Request,
 ) -> Result<Response, Failure> {
-    let moved_back_ms = run(&app, &requester, &uri, &headers, AdminAction::ResetClock).await?;
+    let moved_back_ms =
+        run_without_body(&app, &requester, request, AdminAction::ResetClock).await?;
     ok(&ClockReset { moved_back_ms })
 }
 
@@ -101,6 +101,19 @@ pub(crate) async fn skip_entry(
     let SkipEntry { index } = read(&app, request, r#"{"index":1234}"#).await?;
     let action = AdminAction::SkipEntry(index);
     ok(&EntrySkipped { skipped_index: run(&app, &requester, &uri, &headers, action).await? })
+}
+
+async fn run_without_body(
+    app: &App,
+    requester: &Requester,
+    request: Request,
+    action: AdminAction,
+) -> Result<i64, Failure> {
+    let (head, content) = request.into_parts();
+    refuse_browsers(&head.headers)?;
+    let received = app.receive(content, BODY_BYTES_MAX).await?;
+    unsupported::check_empty(&received.bytes, "it has no options")?;
+    run(app, requester, &head.uri, &head.headers, action).await
 }
 
 async fn run(

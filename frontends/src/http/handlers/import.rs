@@ -89,6 +89,7 @@ pub(crate) async fn execute(
     .await?;
     requester.authorize(&app.access, |user| user.authorize_batch(&batch))?;
     requester.login.attach_caller(&mut batch);
+    app.wait_for_pause(batch.has_writes()).await.map_err(Failure::Store)?;
     // Check again: the node may have stopped serving its shard while the body arrived.
     shards::check_serving(&app.backend.services)?;
     let is_step = batch.is_atomic();

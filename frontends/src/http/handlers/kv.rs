@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use axum::body::HttpBody;
 use axum::extract::{Extension, Request, State};
 use axum::http::{HeaderValue, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
@@ -25,7 +26,7 @@ use crate::http::idempotency::Idempotency;
 use crate::http::message::body::{self, Budget, Deleted, Item, MAX_TTL_MS, Put, WholeNumber};
 use crate::http::message::error::Failure;
 use crate::http::message::params::{self, Form};
-use crate::http::message::response;
+use crate::http::message::{response, unsupported};
 use crate::http::{schema, shards};
 
 /// The default page size, in keys.
@@ -255,7 +256,7 @@ pub(crate) async fn delete(
     requester: &Requester,
     request: Request,
 ) -> Result<Response, Failure> {
-    let (head, _) = request.into_parts();
+    let (head, content) = request.into_parts();
     let uri = &head.uri;
     let key = params::key(uri)?;
     shards::check_key(&app.backend.services, &key, uri)?;
@@ -265,6 +266,10 @@ pub(crate) async fn delete(
     let db = params::database(db.as_deref())?;
     params::check_write(&head.headers)?;
     let conditions = Preconditions::parse_for_write(&head.headers)?;
+    if !content.is_end_stream() {
+        let received = Box::pin(app.receive(content, app.options.max_body_bytes())).await?;
+        unsupported::check_empty(&received.bytes, "send a condition in the header If-Match")?;
+    }
     let idempotency = Idempotency::of(app, requester, &head, &[]).await?;
     let attempt = |versions| {
         let batch = keyed(http::delete_if(&key, &versions), idempotency);

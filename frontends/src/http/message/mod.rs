@@ -4,3 +4,4 @@ pub(crate) mod body;
 pub(crate) mod error;
 pub(crate) mod params;
 pub(crate) mod response;
+pub(crate) mod unsupported;

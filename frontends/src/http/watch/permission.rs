@@ -44,6 +44,10 @@ impl Permission {
         Ok(())
     }
 
+    pub(super) fn user_name(&self) -> Result<&[u8], Failure> {
+        Ok(self.requester.caller()?.name())
+    }
+
     pub(super) fn filter(&self) -> &Filter {
         &self.filter
     }

@@ -46,7 +46,7 @@ impl EventStream {
         permission: Permission,
         after: Position,
     ) -> Result<Self, Failure> {
-        let id = watchers.add(permission.filter().clone(), after);
+        let id = watchers.add(permission.filter().clone(), after, permission.user_name()?);
         let mut stream = Self {
             app,
             watchers: Arc::clone(&watchers),
@@ -119,6 +119,9 @@ impl EventStream {
         self.permission.refresh(&self.app.access)?;
         let task = state.tasks.get_mut(&self.id).expect("the watcher is registered");
         task.waker.get_or_insert_with(|| waker.clone()).clone_from(waker);
+        if task.is_killed {
+            return Err(Failure::Busy("CLIENT KILL has ended the watch"));
+        }
         if let Some(error) = &task.error {
             return Err(Failure::Store(error.clone()));
         }

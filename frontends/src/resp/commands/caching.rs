@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
+use raftkv_storage::keyspace::acl::User;
 use raftkv_storage::keyspace::reply::until_nul;
 
 use crate::resp::codec::scanner;
@@ -33,6 +34,12 @@ pub(super) fn tracking(
     let requested = TrackingOptions::read(shared, options)?;
     if switch.eq_ignore_ascii_case(b"on") {
         let mode = mode(shared.tracking.mode(client.id), &requested)?;
+        let sees_nothing = |user: &User| user.readable_patterns().next().is_none();
+        if mode.is_broadcast && client.info().viewer().is_some_and(sees_nothing) {
+            return Err(Reply::error(
+                "NOPERM BCAST reports only keys that the user may read, and it may read none",
+            ));
+        }
         session.caching.enable(&mode);
         shared.tracking.start(client.id, mode);
     } else if switch.eq_ignore_ascii_case(b"off") {

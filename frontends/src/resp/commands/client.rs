@@ -80,7 +80,7 @@ pub(in crate::resp) fn run(
                 Reply::Integer(client.is_some_and(|client| client.unblock(how)).into())
             }
         },
-        "pause" => pause(shared, typed, args),
+        "pause" => pause(shared, typed, args).err().unwrap_or(Reply::Ok),
         "unpause" => {
             shared.pause.end();
             Reply::Ok
@@ -144,25 +144,31 @@ fn reply(session: &mut Session, mode: &[u8]) -> Outcome {
     errors::syntax().into()
 }
 
-/// CLIENT PAUSE. `typed` is the subcommand as the client spelled it.
-fn pause(shared: &ServerState, typed: &[u8], args: &[&[u8]]) -> Reply {
+fn pause(shared: &ServerState, typed: &[u8], args: &[&[u8]]) -> Result<(), Reply> {
+    let (milliseconds, only_writes) = parse_pause(typed, args)?;
+    shared.pause.begin(milliseconds, only_writes);
+    Ok(())
+}
+
+/// Returns the milliseconds of a CLIENT PAUSE, and whether it holds only writes. `typed` is the
+/// subcommand as the client spelled it.
+pub(super) fn parse_pause(typed: &[u8], args: &[&[u8]]) -> Result<(u64, bool), Reply> {
     if args.len() > 2 {
-        return Reply::unknown_subcommand_or_arity("client", typed);
+        return Err(Reply::unknown_subcommand_or_arity("client", typed));
     }
     let only_writes = match args.get(1) {
         None => false,
         Some(mode) if mode.eq_ignore_ascii_case(b"all") => false,
         Some(mode) if mode.eq_ignore_ascii_case(b"write") => true,
-        Some(_) => return Reply::error("ERR CLIENT PAUSE mode must be WRITE or ALL"),
+        Some(_) => return Err(Reply::error("ERR CLIENT PAUSE mode must be WRITE or ALL")),
     };
     let Some(milliseconds) = scanner::integer(args[0]) else {
-        return Reply::error("ERR timeout is not an integer or out of range");
+        return Err(Reply::error("ERR timeout is not an integer or out of range"));
     };
     let Ok(milliseconds) = u64::try_from(milliseconds) else {
-        return Reply::error("ERR timeout is negative");
+        return Err(Reply::error("ERR timeout is negative"));
     };
-    shared.pause.begin(milliseconds, only_writes);
-    Reply::Ok
+    Ok((milliseconds, only_writes))
 }
 
 fn list(shared: &ServerState, me: &Client, args: &[&[u8]]) -> Reply {
@@ -217,6 +223,11 @@ fn kill(shared: &ServerState, me: &Client, args: &[&[u8]]) -> Outcome {
             client.dismiss();
             shared.broker.leave(&client);
         }
+    }
+    if let Some((user, watchers)) =
+        filter.whole_user().zip(shared.backend.services.watchers.as_ref())
+    {
+        killed += watchers.kill_user(user) as i64;
     }
     let reply = Reply::Integer(killed);
     if also_me { Outcome::Close(reply) } else { reply.into() }

@@ -50,6 +50,12 @@ impl<'a> Filter<'a> {
         Ok(filter)
     }
 
+    /// Returns the user, if the filter selects all of that user's clients.
+    pub(super) fn whole_user(&self) -> Option<&'a [u8]> {
+        let is_narrower = self.id.is_some() || self.kind.is_some() || self.age_seconds_min > 0;
+        self.user.filter(|_| !is_narrower && self.peer.or(self.local).is_none())
+    }
+
     pub(super) fn matches(&self, client: &Client, me: &Client) -> bool {
         self.kind.is_none_or(|is_of_type| is_of_type(&client.info()))
             && self.user.is_none_or(|user| client.info().user() == user)

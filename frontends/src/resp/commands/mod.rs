@@ -8,6 +8,7 @@ mod basic;
 mod caching;
 pub(super) mod classify;
 pub(super) mod client;
+pub(super) mod client_control;
 mod client_filter;
 pub(super) mod cluster;
 pub(super) mod command;
@@ -84,12 +85,11 @@ pub(super) async fn run(
         "lolwut" => basic::lolwut(&version::current(backend).await, shared.options.version, args),
         "client" => {
             session.publish(client);
-            let outcome = client::run(session, shared, client, subcommand, args);
-            if subcommand == "kill" {
-                // A killed client's thread must cancel its blocking command before the reply.
-                shared.runtimes.poll_others().await;
+            if client_control::SUBCOMMANDS.contains(&subcommand) {
+                return Box::pin(client_control::run(session, shared, client, subcommand, args))
+                    .await;
             }
-            return outcome;
+            return client::run(session, shared, client, subcommand, args);
         }
         "config" => {
             let acl = Acl { shared, client, login: &session.login };

@@ -1,6 +1,7 @@
 //! PUBSUB subcommands. They cover the cluster in forward mode, and this node in redirect mode.
 
 use bytes::Bytes;
+use raftkv_storage::keyspace::pubsub::Message;
 use raftkv_storage::keyspace::reply::TOO_MANY_STEPS;
 use raftkv_storage::keyspace::{Reply, glob};
 
@@ -24,9 +25,15 @@ pub(super) async fn run(
     let is_standalone = shared.is_standalone() || session.is_standalone;
     let scope = if is_standalone { Scope::Cluster } else { Scope::Local };
     let topic = if subcommand.starts_with("shard") { Topic::Shard } else { Topic::Channel };
+    let channels = || {
+        let (mut names, caller) = (directory.names(scope, topic), session.login.caller());
+        let is_hidden = |key: &[u8]| caller.is_some_and(|caller| !caller.user().may_see(key));
+        names.retain(|name| !Message::notified_key(name, b"").is_some_and(is_hidden));
+        names
+    };
     match (subcommand.trim_start_matches("shard"), &args[1..]) {
-        ("channels", []) => matching(directory.names(scope, topic), b"*").await,
-        ("channels", [pattern]) => matching(directory.names(scope, topic), pattern).await,
+        ("channels", []) => matching(channels(), b"*").await,
+        ("channels", [pattern]) => matching(channels(), pattern).await,
         ("numsub", names) => {
             if client.is_proxied() {
                 directory.probe_peers(topic, names).await;

@@ -65,7 +65,7 @@ impl Notifier {
 
     /// Closes a client whose user has changed, if it may no longer get what is pushed to it.
     pub(super) fn enforce_users(&self, client: &Client, InForce { users, revision }: &InForce) {
-        let info = client.info();
+        let mut info = client.info();
         let Some(caller) = info.caller.as_ref().filter(|it| it.is_outdated(users)) else { return };
         let refreshed = match info.leader_term {
             Some(term) if !self.access.has_changed_after(term) => {
@@ -73,8 +73,16 @@ impl Notifier {
             }
             _ => caller.refreshed(users, *revision),
         };
+        let has_other_keys = refreshed
+            .as_ref()
+            .is_ok_and(|it| !it.user().readable_patterns().eq(caller.user().readable_patterns()));
+        info.refreshed = Some(Arc::clone(caller)).zip(refreshed.clone().ok());
         let (is_subscribed, is_monitor) = (info.is_subscribed(), info.is_monitor);
         drop(info);
+        // Its cache may hold keys of whose changes it will no longer be told.
+        if has_other_keys && self.tracking.mode(client.id).is_some_and(|mode| mode.is_broadcast) {
+            client.ask_to_stop();
+        }
         match refreshed {
             Ok(caller)
                 if self.permits_subscriptions(client, caller.user())

@@ -1,7 +1,7 @@
 //! CLIENT PAUSE state: delays all data commands, or only writes, until a deadline.
 //!
-//! It affects only this node's RESP clients. Session commands still run, so PING keeps working as a
-//! health check.
+//! It holds this node's RESP and HTTP clients. Session commands still run, so PING keeps working as
+//! a health check.
 
 use std::time::Duration;
 
@@ -15,6 +15,8 @@ const CENTURY_MS: u64 = 100 * 365 * 24 * 60 * 60 * 1000;
 struct Pause {
     until: Instant,
     only_writes: bool,
+    /// Whether all members have it, so that a member that starts must take it over.
+    is_cluster_wide: bool,
 }
 
 /// Holds batches back while a pause is active.
@@ -58,8 +60,20 @@ impl PauseGate {
             *pause = Some(Pause {
                 until: earlier.map_or(until, |earlier| earlier.until.max(until)),
                 only_writes: only_writes && earlier.is_none_or(|earlier| earlier.only_writes),
+                is_cluster_wide: earlier.is_some_and(|earlier| earlier.is_cluster_wide),
             });
         });
+    }
+
+    /// Records that all members have the current pause.
+    pub(crate) fn set_cluster_wide(&self) {
+        self.0.send_modify(|pause| pause.iter_mut().for_each(|it| it.is_cluster_wide = true));
+    }
+
+    /// Returns the remaining milliseconds of a pause of all members, and whether reads go on.
+    pub(crate) fn rest_of_cluster_pause(&self) -> Option<(u128, bool)> {
+        let pause = self.0.borrow().filter(|pause| pause.is_cluster_wide)?;
+        Some((pause.until.checked_duration_since(Instant::now())?.as_millis(), pause.only_writes))
     }
 
     /// CLIENT UNPAUSE.

@@ -14,7 +14,7 @@ use std::time::Instant;
 
 use atomic_waker::AtomicWaker;
 use raftkv_storage::keyspace::DbIndex;
-use raftkv_storage::keyspace::acl::{Caller, DEFAULT_USER};
+use raftkv_storage::keyspace::acl::{Caller, DEFAULT_USER, User};
 
 use super::blocked_keys::BlockedKeys;
 use super::client_limits::IdleTime;
@@ -154,6 +154,9 @@ pub(crate) struct ClientInfo {
     pub(crate) db: DbIndex,
     /// The login, if any. It names the current user.
     pub(crate) caller: Option<Arc<Caller>>,
+    /// A value of `caller`, and the same login after a later change of its user. An idle connection
+    /// does not refresh its login, but is still sent key names.
+    pub(super) refreshed: Option<(Arc<Caller>, Caller)>,
     /// See [`Login::leader_term`](crate::login::Login::leader_term).
     pub(crate) leader_term: Option<u64>,
     /// The number of confirmed subscriptions by [`Topic`]. It is always current.
@@ -164,6 +167,19 @@ impl ClientInfo {
     /// Returns the user's name. As in Redis, a client without a login is shown as `default`.
     pub(crate) fn user(&self) -> &[u8] {
         self.caller.as_deref().map_or(DEFAULT_USER, Caller::name)
+    }
+
+    /// Returns the client's latest permissions, unless it may learn the names of all keys.
+    pub(crate) fn viewer(&self) -> Option<&User> {
+        let caller = self.caller.as_ref()?;
+        let refreshed = self.refreshed.as_ref().filter(|(of, _)| Arc::ptr_eq(of, caller));
+        let user = refreshed.map_or(caller.user(), |(_, latest)| latest.user());
+        Some(user).filter(|user| !user.sees_all_keys())
+    }
+
+    /// Returns whether the client may learn the name of a key.
+    pub(crate) fn may_see(&self, key: &[u8]) -> bool {
+        self.viewer().is_none_or(|user| user.may_see(key))
     }
 
     pub(crate) fn is_subscribed(&self) -> bool {
@@ -192,6 +208,7 @@ impl Default for ClientInfo {
             hides_cluster: false,
             db: DbIndex::ZERO,
             caller: None,
+            refreshed: None,
             leader_term: None,
             subscriptions: Default::default(),
         }

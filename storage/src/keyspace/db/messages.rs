@@ -35,6 +35,31 @@ pub struct Message {
     pub payload: Bytes,
 }
 
+impl Message {
+    /// Returns the key that a keyspace notification names, or `None` for any other message. With an
+    /// empty payload, it returns the key that the name of a channel contains.
+    #[must_use]
+    pub fn notified_key<'a>(channel: &'a [u8], payload: &'a [u8]) -> Option<&'a [u8]> {
+        let split = |text: &'a [u8], separator: u8| {
+            let at = text.iter().position(|byte| *byte == separator)?;
+            Some((&text[..at], &text[at + 1..]))
+        };
+        let (kind, rest) = split(channel.strip_prefix(b"__")?, b'@')?;
+        let (_, suffix) = split(rest, b':').filter(|(db, _)| db.ends_with(b"__"))?;
+        match kind {
+            b"keyspace" | b"subkeyspace" => Some(suffix),
+            b"keyevent" => Some(payload).filter(|key| !key.is_empty()),
+            b"subkeyspaceitem" => Some(split(suffix, b'\n')?.0),
+            b"subkeyspaceevent" => Some(split(suffix, b'|')?.1),
+            b"subkeyevent" => {
+                let (length, rest) = split(payload, b':')?;
+                rest.get(..std::str::from_utf8(length).ok()?.parse::<usize>().ok()?)
+            }
+            _ => None,
+        }
+    }
+}
+
 /// The messages of consecutive log entries.
 #[derive(Debug, Default)]
 pub struct Messages {

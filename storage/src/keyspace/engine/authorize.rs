@@ -108,6 +108,15 @@ impl Batch {
         Self::of_id(CHANGE_USERS, &Vec::from_iter(args.iter().map(Vec::as_slice)))
     }
 
+    /// Returns a write that changes nothing. Its reply, which is an error, shows that the node's
+    /// earlier writes have been applied.
+    #[must_use]
+    pub fn write_barrier() -> Self {
+        let mut batch = Self::of_id(DENY_WRITE, &[b"ERR write barrier"]);
+        batch.set_forwardable();
+        batch
+    }
+
     /// Checks the batch again if `users` has a newer definition of its caller.
     #[inline]
     pub fn reauthorize(&mut self, users: &Users) {

@@ -2,7 +2,7 @@
 
 use super::password::Hash;
 use super::rule::{Rule, RuleError, Rules};
-use super::selector::{Redundant, Selector};
+use super::selector::{Redundant, Selector, matches};
 
 const PASSWORDS_MAX: usize = 256;
 const SELECTORS_MAX: usize = 256;
@@ -114,6 +114,23 @@ impl User {
     /// Returns the root selector, then the others.
     pub fn selectors(&self) -> impl Iterator<Item = &Selector> + Clone {
         std::iter::once(&self.root).chain(&self.selectors)
+    }
+
+    /// Returns whether the user may learn the name of a key: whether a pattern lets it read the key.
+    #[must_use]
+    pub fn may_see(&self, key: &[u8]) -> bool {
+        self.readable_patterns().any(|pattern| matches(pattern, key))
+    }
+
+    /// Returns whether [`User::may_see`] holds for every key.
+    #[must_use]
+    pub fn sees_all_keys(&self) -> bool {
+        self.readable_patterns().any(|pattern| pattern == b"*")
+    }
+
+    /// Returns the patterns that grant read access, in all selectors.
+    pub fn readable_patterns(&self) -> impl Iterator<Item = &[u8]> {
+        self.selectors().flat_map(Selector::readable)
     }
 
     /// Returns whether every call is permitted.

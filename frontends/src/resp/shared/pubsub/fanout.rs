@@ -110,6 +110,10 @@ impl Fanout {
             let receivers = table.names((*kind).into()).get(channel);
             let is_subscribed = receivers.is_some_and(|all| all.contains_key(&client.id));
             let mut patterns = patterns.iter().filter(|_| *kind == ChannelKind::Plain);
+            if Message::notified_key(channel, payload).is_some_and(|it| !client.info().may_see(it))
+            {
+                return true;
+            }
             (!is_subscribed || send(&[word_of(*kind), channel, payload]))
                 && patterns.all(|pattern| match glob::matches(pattern, channel, &mut steps) {
                     true => send(&[b"pmessage", pattern, channel, payload]),
@@ -187,8 +191,11 @@ impl Fanout {
         self.reclaim_memory(table);
         let position = self.next_position().unwrap_or_default();
         let frame = Frame::new(parts, position, receivers.len(), &self.usage);
+        let message = self.backlog.front().map(|(_, message)| message);
+        let key = message.and_then(|it| Message::notified_key(&it.channel, &it.payload));
         for client in receivers.values() {
-            if !client.deliver(&frame, self.limit) {
+            let is_visible = key.is_none_or(|key| client.info().may_see(key));
+            if is_visible && !client.deliver(&frame, self.limit) {
                 self.drop_slow(client, "client-output-buffer-limit pubsub");
             }
         }

@@ -29,7 +29,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use parking_lot::Mutex;
 use raftkv_storage::keyspace::changes::{Change, NOBODY, Span};
 use raftkv_storage::keyspace::command::ReadReport;
@@ -37,7 +37,7 @@ use raftkv_storage::types::Index;
 
 use super::in_flight::{Due, InFlight};
 use super::push;
-use super::registry::Registry;
+use super::registry::{Client, Registry};
 use crate::support::large;
 use recent::RecentChanges;
 use request::{KeyUse, Reader};
@@ -355,10 +355,16 @@ impl Tracking {
             let changes = || keys.iter().map(|(key, origin)| (Some(*key), *origin));
             for client in listeners {
                 let Some(tracker) = state.clients.get_mut(client) else { continue };
-                if !tracker.mode.is_noloop {
+                let Some(listener) = self.receivers.registry.find(*client) else { continue };
+                let is_noloop = tracker.mode.is_noloop;
+                if !is_noloop && listener.info().viewer().is_none() {
                     tracker.notify(&self.receivers, &all, changes());
-                } else if let Some(message) = of_others(keys, *client) {
-                    let changes = changes().filter(|(_, origin)| origin != client);
+                    continue;
+                }
+                let wanted = for_listener(keys, &listener, is_noloop);
+                if !wanted.is_empty() {
+                    let message = push::invalidate(wanted.iter().map(|(key, _)| *key));
+                    let changes = wanted.into_iter().map(|(key, origin)| (Some(key), origin));
                     tracker.notify(&self.receivers, &message, changes);
                 }
             }
@@ -369,8 +375,11 @@ impl Tracking {
 /// The keys, each with the origin of all its changes, or [`NOBODY`] if those differ.
 type Changed<'a> = BTreeMap<&'a [u8], u64>;
 
-fn of_others(keys: &Changed<'_>, client: u64) -> Option<BytesMut> {
-    let keys = keys.iter().filter(|(_, origin)| **origin != client).map(|(key, _)| *key);
-    let keys: Vec<_> = keys.collect();
-    (!keys.is_empty()).then(|| push::invalidate(keys.into_iter()))
+/// Returns the changes of the keys that a client may see, with NOLOOP only those by other clients.
+fn for_listener<'a>(keys: &Changed<'a>, client: &Client, is_noloop: bool) -> Vec<(&'a [u8], u64)> {
+    let info = client.info();
+    let changes = keys.iter().map(|(key, origin)| (*key, *origin));
+    changes
+        .filter(|(key, origin)| !(is_noloop && *origin == client.id) && info.may_see(key))
+        .collect()
 }
