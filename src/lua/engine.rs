@@ -7,9 +7,9 @@ use raftkv_frontends::backend;
 use raftkv_frontends::script_monitor::{
     DEFAULT_TIME_LIMIT_MS, REQUEST_TIME_LIMIT_MS, ScriptKind, ScriptMonitor, ScriptStats, TimeLimit,
 };
-use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
+use raftkv_storage::keyspace::{Reply, panics};
 
 use crate::calls::{Services, SessionCall};
 use crate::functions::{self, Functions};
@@ -116,6 +116,8 @@ impl Interpreter for Engine {
         self.scripts.set_redis_version(host.level().redis_version());
         self.functions.set_redis_version(host.level().redis_version());
         let result = self.dispatch(spec, args, host);
+        // The panic of a native function has become a Lua error, which the script may have caught.
+        panics::resume_pending();
         let (eval_heap_bytes, function_heap_bytes) = (self.scripts.trim(), self.functions.trim());
         self.services.monitor.set_stats(ScriptStats {
             eval_heap_bytes,

@@ -69,6 +69,32 @@ fn panic_costs_one_command_also_after_an_upgrade_and_in_the_archive() {
     cli(&["archive", "verify", &store.url]).unwrap();
 }
 
+#[test]
+fn panic_in_a_lua_library_undoes_the_script_and_is_reported() {
+    let cluster = planted(1, &[]);
+    let (node, mut client) = (&cluster.nodes[0], cluster.nodes[0].resp());
+    let calls = [
+        "struct.size(ARGV[1])",
+        "pcall(cjson.decode, ARGV[1])",
+        "xpcall(function() string.find(ARGV[1], 'a') end, function() end)",
+        "coroutine.resume(coroutine.create(cmsgpack.unpack), ARGV[1])",
+        "string.gsub('a', 'a', function() pcall(struct.size, ARGV[1]) end)",
+        "while not pcall(struct.size, ARGV[1]) do end",
+    ];
+    for call in calls {
+        let script = format!("redis.call('SET', 'k', 'half') {call} return 1");
+        let reply = client.call(&["EVAL", &script, "0", "panic:library"]).unwrap();
+        assert_says(&format!("{reply:?}"), NOT_EXECUTED);
+        assert_eq!(client.say("EXISTS k"), "0", "{call}");
+    }
+    assert_eq!(client.say("EVAL return(struct.size('i4')) 0"), "4");
+    node.wait_for_alarm("command_panicked", true);
+    node.wait_for_log("command=eval place=tests/support/planted.rs:");
+    let metrics = String::from_utf8(http_get(node.http, "/metrics").unwrap().1).unwrap();
+    let count = metrics.lines().find(|it| it.starts_with("raftkv_command_panics_total"));
+    assert!(count.unwrap().ends_with(&format!(" {}", calls.len())), "{count:?}");
+}
+
 /// The restored state ends between a command and its skip entry, in a release that has no bug.
 #[test]
 fn restore_to_the_index_of_a_skipped_command_leaves_it_out() {

@@ -1,8 +1,8 @@
 //! A variant of the `raftkv` program in which tests can make commands panic or abort.
 //!
 //! If the environment variable `PLANT_FAULTS` is set, a command fails when one of its arguments is
-//! exactly `FAULT:POINT`. The fault is `panic` or `abort`. The point is `estimate`, `start` or
-//! `changed`; see [`Point`]. Packages and `cargo install` do not build this program.
+//! exactly `FAULT:POINT`. The fault is `panic` or `abort`. The point is `estimate`, `start`,
+//! `changed` or `library`; see [`Point`]. Packages and `cargo install` do not build this program.
 
 use std::process::ExitCode;
 
@@ -17,6 +17,7 @@ fn fail_at_marker(point: Point, _command: &str, args: &[&[u8]]) {
         Point::Estimate => b"estimate",
         Point::Start => b"start",
         Point::Changed => b"changed",
+        Point::Library => b"library",
         _ => return,
     };
     let has_marker = |fault: &[u8]| args.iter().any(|arg| arg.strip_prefix(fault) == Some(name));

@@ -16,7 +16,9 @@ use std::rc::{Rc, Weak};
 use std::{ptr, slice};
 
 use mlua::ffi::{self, lua_State};
+use raftkv_storage::keyspace::panics::{self, NOT_EXECUTED};
 use raftkv_storage::keyspace::reply::until_nul;
+use raftkv_storage::keyspace::script::Aborted;
 
 use super::meter::Meter;
 use super::state::{Vm, VmState, raise_abort};
@@ -463,13 +465,20 @@ unsafe extern "C-unwind" fn read_source(
 }
 
 unsafe extern "C-unwind" fn trampoline(thread: *mut lua_State) -> c_int {
-    // SAFETY: `define` set the upvalues. No local here has a destructor.
+    // SAFETY: `define` set the upvalues. No local has a destructor left when an error is raised.
     unsafe {
         let shared = VmState::of(thread);
         let native = &*ffi::lua_touserdata(thread, ffi::lua_upvalueindex(3)).cast::<Native>();
         let capacity = ffi::lua_gettop(thread) + ffi::LUA_MINSTACK;
         shared.may_raise.set(false);
-        let result = native(&mut Stack { thread, shared, capacity });
+        // Unwinding through Lua's frames would leave it with a dangling `longjmp` target, which
+        // mlua would use if this call is nested in a library function such as `string.gsub`.
+        let result = panics::catch(|| native(&mut Stack { thread, shared, capacity }));
+        let result = result.unwrap_or_else(|panic| {
+            panic.defer();
+            shared.meter.abort(Aborted(NOT_EXECUTED));
+            Err(Raised)
+        });
         shared.may_raise.set(true);
         if shared.meter.is_aborted() {
             raise_abort(thread, shared);

@@ -13,6 +13,8 @@ use std::rc::Rc;
 
 use mlua::Lua;
 use mlua::ffi::{self, lua_State};
+use raftkv_storage::keyspace::panics::{self, NOT_EXECUTED};
+use raftkv_storage::keyspace::script::Aborted;
 
 use super::meter::Meter;
 
@@ -167,6 +169,10 @@ unsafe extern "C-unwind" fn hook(thread: *mut lua_State, record: *mut ffi::lua_D
         } else if (*record).event == ffi::LUA_HOOKCOUNT {
             steps = ffi::lua_gethookcount(thread) as usize;
             set_hook(thread, meter.poll_interval());
+        }
+        // mlua raises the panic of a library function as an error that `pcall` can catch.
+        if panics::is_pending() {
+            meter.abort(Aborted(NOT_EXECUTED));
         }
         if meter.spend(steps) {
             raise_abort(thread, shared);

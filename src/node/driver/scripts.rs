@@ -204,10 +204,7 @@ impl Interpreter for GuardedEngine {
             self.shared.script_monitor.end();
             *self = Self::new(Arc::clone(&self.shared), self.runtime.clone());
             self.engine.begin_request();
-            Err(Aborted(Reply::error(
-                "ERR internal error in the script engine; none of the script's writes were \
-                 applied",
-            )))
+            Err(Aborted(panics::NOT_EXECUTED))
         })
     }
 }

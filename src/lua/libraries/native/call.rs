@@ -1,6 +1,7 @@
 //! Arguments of a library call, with the coercions and messages of Lua's auxiliary library.
 
 use mlua::{BorrowedBytes, Lua, LuaString, MultiValue, Table, Value};
+use raftkv_storage::keyspace::panics::{self, Point};
 
 use super::error::{Error, Result};
 use crate::budget::Budget;
@@ -35,7 +36,9 @@ impl Call<'_> {
 
     /// Returns the contents of a string argument.
     pub(crate) fn bytes(&self, position: usize) -> Result<BorrowedBytes> {
-        Ok(self.string(position)?.as_bytes())
+        let bytes = self.string(position)?.as_bytes();
+        panics::probe(Point::Library, "", &[&bytes[..]]);
+        Ok(bytes)
     }
 
     /// Returns a number argument. A numeric string is converted.

@@ -1,12 +1,16 @@
 //! Applying one entry, on the event loop or on a worker thread.
 
 use raftkv_storage::keyspace::command::Reads;
-use raftkv_storage::keyspace::containment::Diagnosis;
+use raftkv_storage::keyspace::containment::{Diagnosis, Fingerprint};
 use raftkv_storage::keyspace::panics::{self, NOT_EXECUTED};
 use raftkv_storage::keyspace::{Audited, Keyspace, Lookups, Reply};
 use raftkv_storage::types::{Entry, EntryId, Payload};
 
 use crate::state_machine::outbox::RequestId;
+
+/// How often a worker runs an entry whose panic the diagnosis cannot reproduce. After that, the
+/// command whose handler has panicked is blamed.
+const ATTEMPTS_MAX: u32 = 3;
 
 /// A request of this node whose entry is in the log and not yet applied.
 #[derive(Debug)]
@@ -97,18 +101,28 @@ impl Work {
     #[must_use]
     pub fn run(self) -> Done {
         let Self { entry, mut write, clock_ms, mut keyspace } = self;
-        let mut before = keyspace.offload();
-        let result = panics::catch(|| apply(&mut keyspace, &entry, &mut write, clock_ms, None));
-        let result = match (result, &entry.payload) {
-            (Ok(applied), _) => Ok(applied.expect("a worker thread has no cost limit")),
-            (Err(panic), Payload::Command(payload)) => {
-                let wants_replies = write.as_ref().is_some_and(PendingWrite::wants_replies);
-                let is_transaction = write.as_ref().map(|it| it.is_transaction);
-                let entry = (entry.id.index, payload);
-                let diagnosis = before.diagnose(entry, wants_replies, is_transaction, panic);
-                Err(Panicked { write, diagnosis })
+        let (mut before, mut attempts) = (keyspace.offload(), 0);
+        let result = loop {
+            let run = || apply(&mut keyspace, &entry, &mut write, clock_ms, None);
+            let panic = match panics::catch(run) {
+                Ok(applied) => break Ok(applied.expect("a worker thread has no cost limit")),
+                Err(panic) => panic,
+            };
+            let Payload::Command(payload) = &entry.payload else {
+                unreachable!("an entry without commands has panicked at {panic}");
+            };
+            let wants_replies = write.as_ref().is_some_and(PendingWrite::wants_replies);
+            let is_transaction = write.as_ref().map(|it| it.is_transaction);
+            let (index, command) = (entry.id.index, panic.command());
+            let diagnosis = before.diagnose((index, payload), wants_replies, is_transaction, panic);
+            attempts += 1;
+            if diagnosis.is_some() || attempts == ATTEMPTS_MAX {
+                let was_running = |it: &Fingerprint| Some(it.spec.id) == command;
+                let by_name = || Diagnosis::of_known((index, payload), is_transaction, was_running);
+                let diagnosis = diagnosis.or_else(by_name).unwrap_or_default();
+                break Err(Panicked { write, diagnosis });
             }
-            (Err(panic), _) => unreachable!("an entry without commands has panicked at {panic}"),
+            keyspace = before.offload();
         };
         Done { entry: entry.id, result, keyspace }
     }

@@ -16,7 +16,8 @@
 //! promised not to run the entry before a skip entry is committed.
 //!
 //! Once a command has panicked, all entries with a command of that name run on a worker's copy
-//! until the process ends. Its next panic then damages only that copy, and needs no reload.
+//! until the process ends. Its next panic then damages only that copy, and needs no reload. The
+//! other commands of its entry stay on the event loop.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -194,8 +195,8 @@ impl Containment {
         entry.id.index == self.retried || commands.specs().any(|it| self.suspects.contains(&it.id))
     }
 
-    pub(super) fn suspect(&mut self, commands: impl IntoIterator<Item = Fingerprint>) {
-        self.suspects.extend(commands.into_iter().map(|it| it.spec.id));
+    pub(super) fn suspect(&mut self, command_ids: impl IntoIterator<Item = u16>) {
+        self.suspects.extend(command_ids);
     }
 
     pub(super) fn begin(&mut self, index: Index, stage: Stage, now_ms: u64) {

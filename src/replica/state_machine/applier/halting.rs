@@ -1,7 +1,7 @@
 //! The applier's transitions into and out of a [halt](super::halt), and its use of skip entries.
 
 use raftkv_raft::{Envelope, Raft};
-use raftkv_storage::keyspace::containment::{Diagnosis, Fingerprint};
+use raftkv_storage::keyspace::containment::Diagnosis;
 use raftkv_storage::types::{Entry, EntryId, Index, Payload, Term};
 
 use super::Applier;
@@ -135,16 +135,13 @@ impl Applier {
         let has_new_skip = self.containment.last_skip_of(id.index) > self.offloaded_skip;
         let (write, diagnosis) = match result {
             Ok(applied) if is_current && has_new_skip => (applied.write, None),
-            Ok(applied) => {
-                self.suspect_retried();
-                return Ok(self.take_back(applied, keyspace, node.outbox));
-            }
+            Ok(applied) => return Ok(self.take_back(applied, keyspace, node.outbox)),
             Err(Panicked { write, diagnosis }) => (write, Some(diagnosis)),
         };
         node.outbox.discard(Box::new(keyspace));
         match (self.offloaded.take_if(|_| is_current), diagnosis) {
             (Some(entry), Some(diagnosis)) => {
-                self.containment.suspect(diagnosis.culprits.iter().copied());
+                self.containment.suspect(diagnosis.culprits.iter().map(|it| it.spec.id));
                 self.containment.retried = 0;
                 self.halt(entry, failed(diagnosis, self.offloaded_skip, node), node);
             }
@@ -152,15 +149,6 @@ impl Applier {
             (None, _) => {}
         }
         Err(write.map(Box::new))
-    }
-
-    /// Suspects all commands of the offloaded entry, if that has panicked only on the event loop.
-    fn suspect_retried(&mut self) {
-        if let Some(Entry { id, payload: Payload::Command(payload) }) = &self.offloaded
-            && id.index == self.containment.retried
-        {
-            self.containment.suspect(Fingerprint::all(payload));
-        }
     }
 
     /// Ends a halt if the log or a snapshot allows it, or begins one for a late skip. Returns

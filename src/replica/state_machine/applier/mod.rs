@@ -244,7 +244,11 @@ impl Applier {
         }
         let cost_max = Some(limits.entries_on_loop());
         let apply = |keyspace: &mut _| entry::apply(keyspace, entry, write, clock_ms, cost_max);
-        let applied = self.keyspace.contain(&entry.payload, apply).ok_or(Stage::Unloaded(0))?;
+        let applied = self.keyspace.contain(&entry.payload, apply).map_err(|panic| {
+            // If the reload fails, only the command's next panic, on a copy, can be diagnosed.
+            self.containment.suspect(panic.command());
+            Stage::Unloaded(0)
+        })?;
         let Some(applied) = applied else { return Ok(None) };
         self.budget.charge_entry(entry, applied.cost);
         if applied.cost >= step_elements(limits) && self.keyspace.is_building_index() {

@@ -2,11 +2,11 @@
 
 use std::ops::ControlFlow;
 
-use raftkv_replica::Reload;
-use raftkv_replica::Settings;
+use raftkv_replica::{Input, Reload, ReloadError, Settings};
 use raftkv_storage::health::AdminAction;
 use raftkv_storage::keyspace::Reply::{self, Integer, Null};
-use raftkv_storage::keyspace::command::is_discarded;
+use raftkv_storage::keyspace::command::{EntryHeader, is_discarded};
+use raftkv_storage::keyspace::containment::Diagnosis;
 use raftkv_storage::keyspace::feed::{Feed, Filter, Position};
 use raftkv_storage::keyspace::panics::NOT_EXECUTED;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel};
@@ -57,6 +57,66 @@ fn panic_costs_only_its_command_and_one_reload() {
     }
     assert_everywhere(&mut cluster, "panic:changed", &Null);
     assert_eq!(cluster.reloads, [(leader, 2)].into(), "one for INCR, and one for INCRBY");
+}
+
+/// Returns whether the leader applies a write on a worker's copy of the keyspace.
+fn runs_on_a_copy(cluster: &mut Cluster, leader: NodeId, write: &str) -> bool {
+    cluster.holds_work = true;
+    let request = cluster.submit(leader, write);
+    cluster.settle();
+    let is_offloaded = cluster.outcome(request).is_none();
+    cluster.holds_work = false;
+    cluster.settle();
+    is_offloaded
+}
+
+#[test]
+fn other_commands_of_the_entry_stay_on_the_event_loop() {
+    let (mut cluster, leader) = buggy();
+    let replies = cluster.run(leader, "SET a 1; ZADD panic:changed 1 m; INCR n");
+    assert_eq!(replies, Ok(vec![Reply::Ok, NOT_EXECUTED, Integer(1)]));
+    assert!(!runs_on_a_copy(&mut cluster, leader, "SET a 2; INCR n"));
+    assert!(runs_on_a_copy(&mut cluster, leader, "ZADD z 1 m"));
+}
+
+#[test]
+fn panic_that_does_not_recur_fails_no_command() {
+    let (mut cluster, leader) = buggy();
+    // The first panic is on the event loop, and the second on a worker thread.
+    for round in 1..=2 {
+        Cluster::limit_panics(1);
+        let replies = cluster.run(leader, "INCR panic:changed; APPEND k a");
+        assert_eq!(replies, Ok(vec![Integer(round), Integer(round)]));
+        assert!(!runs_on_a_copy(&mut cluster, leader, "APPEND other a"));
+        assert!(runs_on_a_copy(&mut cluster, leader, "INCR n"));
+    }
+    assert_everywhere(&mut cluster, "panic:changed", &bulk("2"));
+    assert_eq!(reloads(&cluster), 1);
+}
+
+#[test]
+fn fingerprint_has_the_keys_of_a_call_wherever_they_are() {
+    let key = |command: &str| {
+        let payload = batch(command).into_parts(EntryHeader::new(0, 0)).1.unwrap();
+        Diagnosis::of_known((1, &payload), None, |_| true).unwrap().culprits[0].key
+    };
+    for (call, same_key, other) in [
+        ("SET a 1", "SET a 2", "SET b 1"),
+        (
+            "XREADGROUP GROUP g c STREAMS a >",
+            "XREADGROUP GROUP g d COUNT 1 STREAMS a >",
+            "XREADGROUP GROUP g c STREAMS b >",
+        ),
+        ("XGROUP CREATE a g $", "XGROUP create a h 0", "XGROUP CREATE b g $"),
+        ("XGROUP DESTROY a g", "XGROUP DESTROY a h", "XGROUP CREATE a g $"),
+        ("LMPOP 1 a LEFT", "LMPOP 1 a RIGHT", "LMPOP 1 b LEFT"),
+        ("BITOP AND a b", "BITOP OR a b", "BITOP AND c b"),
+        ("MSET a 1 b 1", "MSET a 2 b 2", "MSET a 1 c 1"),
+        ("PUBLISH c a", "PUBLISH c a", "PUBLISH c b"),
+    ] {
+        assert_eq!(key(call), key(same_key), "{call}");
+        assert_ne!(key(call), key(other), "{call}");
+    }
 }
 
 #[test]
@@ -193,6 +253,29 @@ fn followers_that_panic_get_a_snapshot_and_the_leader_then_refuses_the_command()
     );
     assert_everywhere(&mut cluster, "panic:changed", &bulk("1"));
     assert_eq!(reloads(&cluster), 2);
+}
+
+/// A follower cannot reload past a snapshot that it has only in memory. If each panic dropped its
+/// keys again, it would never name the command, and would stay halted and unable to lead.
+#[test]
+fn followers_that_cannot_reload_still_make_the_leader_refuse_the_command() {
+    let (mut cluster, leader) = buggy();
+    cluster.buggy.remove(&leader);
+    cluster.held_reloads = Some(Vec::new());
+    assert_eq!(cluster.run(leader, "INCR panic:changed"), Ok(vec![Integer(1)]));
+    cluster.tick(20);
+    let jobs = cluster.held_reloads.take().unwrap();
+    assert_eq!(jobs.len(), 2);
+    for (follower, job) in cluster.others(leader).into_iter().zip(jobs) {
+        let failed = job.finish(Err(ReloadError::Unreachable));
+        cluster.replica(follower).handle(Input::Reloaded(Box::new(failed)));
+    }
+    for reply in [Integer(2), NOT_EXECUTED] {
+        cluster.tick(300);
+        assert_eq!(cluster.run(leader, "INCR panic:changed"), Ok(vec![reply]));
+    }
+    assert_everywhere(&mut cluster, "panic:changed", &bulk("2"));
+    assert_eq!(reloads(&cluster), 0);
 }
 
 #[test]

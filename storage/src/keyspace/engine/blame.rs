@@ -1,6 +1,7 @@
-//! Reports a panic in work on a whole batch, where the failing command is not known.
+//! Reports a panic in work on a whole batch, where the failing command may not be known.
 
 use super::entry::Commands;
+use crate::keyspace::commands::table::by_id;
 use crate::keyspace::primitives::panics::{self, Panic};
 
 /// The name under which a panic outside all commands is reported.
@@ -24,9 +25,13 @@ pub(super) fn estimate_or<'a, T, I: IntoIterator<Item = Commands<'a>>>(
     })
 }
 
-/// Reports a panic in work on several commands, under the names of the first few.
+/// Reports a panic in work on several commands. If it is outside their handlers, the report names
+/// the first few.
 #[cold]
 pub(super) fn report<'a>(panic: &Panic, commands: &mut dyn Iterator<Item = Commands<'a>>) {
+    if let Some(spec) = panic.command().and_then(by_id) {
+        return panic.report(spec.name);
+    }
     let mut names = Vec::new();
     for spec in commands.flat_map(Commands::specs) {
         if !names.contains(&spec.name) && names.len() < NAMES_MAX {

@@ -321,7 +321,7 @@ fn call_contained(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Repl
 
 /// Runs the handler of a data command.
 pub(super) fn call(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {
-    call_supervised(writer, spec, args, None)
+    panics::attribute(spec.id, || call_supervised(writer, spec, args, None))
 }
 
 /// As [`call`], with a supervisor. Only a read that no other replica executes may have one.

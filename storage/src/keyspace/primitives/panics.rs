@@ -3,9 +3,9 @@
 //! The record is shared by the whole process. Logs, alarms and metrics read it, and no replicated
 //! decision does. It never holds a formatted panic message, which may quote a user's data.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::fmt;
-use std::panic::{AssertUnwindSafe, catch_unwind, set_hook, take_hook};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind, set_hook, take_hook};
 use std::sync::{Mutex, Once, OnceLock, PoisonError};
 
 use super::reply::{Reply, error};
@@ -18,8 +18,8 @@ static PROBE: OnceLock<Probe> = OnceLock::new();
 
 thread_local! {
     static IS_CATCHING: Cell<bool> = const { Cell::new(false) };
-    /// The place of this thread's last caught panic.
-    static PLACE: Cell<String> = const { Cell::new(String::new()) };
+    /// This thread's last panic, from its start until [`catch`] returns it.
+    static PENDING: RefCell<Option<Panic>> = const { RefCell::new(None) };
 }
 
 /// A panic that was caught.
@@ -30,9 +30,26 @@ pub struct Panic {
     place: String,
     /// The message, if it is a literal.
     message: Option<&'static str>,
+    /// The ID of the command whose handler was running.
+    command: Option<u16>,
 }
 
 impl Panic {
+    pub(super) fn new(place: String, message: Option<&'static str>) -> Self {
+        Self { place, message, command: None }
+    }
+
+    /// Returns the ID of the command whose handler was running, if the panic was in a log entry.
+    #[must_use]
+    pub fn command(&self) -> Option<u16> {
+        self.command
+    }
+
+    /// Keeps the panic for [`resume_pending`], because it must not unwind the caller's frames.
+    pub fn defer(self) {
+        PENDING.set(Some(self));
+    }
+
     /// Returns the source file and line.
     #[must_use]
     pub fn place(&self) -> &str {
@@ -112,17 +129,50 @@ pub fn catch<T>(work: impl FnOnce() -> T) -> Result<T, Panic> {
 
 #[cold]
 fn caught(payload: Box<dyn std::any::Any + Send>) -> Panic {
-    // The place is missing if the program has replaced the hook.
-    let place = Some(PLACE.take()).filter(|it| !it.is_empty());
-    let message = payload.downcast_ref::<&'static str>().copied();
-    Panic { place: place.unwrap_or_else(|| "an unknown place".to_owned()), message }
+    // No panic is pending if the program has replaced the hook.
+    let unknown = || Panic::new("an unknown place".to_owned(), payload.downcast_ref().copied());
+    PENDING.take().unwrap_or_else(unknown)
+}
+
+/// Returns whether a panic inside the current [`catch`] has not reached it: the panic was
+/// [deferred](Panic::defer), or a library has caught it, as mlua does with those of callbacks.
+#[must_use]
+pub fn is_pending() -> bool {
+    PENDING.with_borrow(Option::is_some)
+}
+
+/// Unwinds to the current [`catch`] if a panic [is pending](is_pending).
+pub fn resume_pending() {
+    if is_pending() {
+        resume_unwind(Box::new(()));
+    }
+}
+
+/// Runs the handler of the command with this ID, so that its panic [names it](Panic::command).
+/// This costs nothing unless the handler panics.
+#[inline(always)]
+pub(crate) fn attribute<T>(command: u16, handler: impl FnOnce() -> T) -> T {
+    struct Unwinding(u16);
+    impl Drop for Unwinding {
+        #[cold]
+        fn drop(&mut self) {
+            PENDING.with_borrow_mut(|it| it.iter_mut().for_each(|it| it.command = Some(self.0)));
+        }
+    }
+    let unwinding = Unwinding(command);
+    let result = handler();
+    std::mem::forget(unwinding);
+    result
 }
 
 /// Makes caught panics record their place. All others still reach the previous hook.
 fn install_hook() {
     let previous = take_hook();
     set_hook(Box::new(move |info| match info.location().filter(|_| IS_CATCHING.get()) {
-        Some(place) => PLACE.set(format!("{}:{}", place.file(), place.line())),
+        Some(place) => {
+            let place = format!("{}:{}", place.file(), place.line());
+            Panic::new(place, info.payload().downcast_ref().copied()).defer();
+        }
         None => previous(info),
     }));
 }
@@ -139,6 +189,8 @@ pub enum Point {
     Changed,
     /// A check of what a blocked client can get. The only argument is the key.
     Wait,
+    /// A Lua library function reads a string, which is the only argument.
+    Library,
 }
 
 /// A test's function that gets the name and the arguments of a command, and may panic.
@@ -149,8 +201,9 @@ pub fn set_probe(probe: Probe) {
     PROBE.get_or_init(|| probe);
 }
 
+/// Calls the process's probe, if a test has set one.
 #[inline(always)]
-pub(crate) fn probe(point: Point, name: &str, args: &[&[u8]]) {
+pub fn probe(point: Point, name: &str, args: &[&[u8]]) {
     if let Some(probe) = PROBE.get() {
         probe(point, name, args);
     }

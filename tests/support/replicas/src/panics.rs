@@ -16,18 +16,27 @@ thread_local! {
     static HAS_BUG: Cell<bool> = const { Cell::new(false) };
     /// A command that panics with any arguments, on the nodes with the bug.
     static BUGGY_COMMAND: Cell<&'static str> = const { Cell::new("") };
+    static PANICS_LEFT: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
 fn panic_at_marker(point: Point, command: &str, args: &[&[u8]]) {
     let marker = || format!("panic:{point:?}").to_lowercase().into_bytes();
     let is_marked = || args.first() == Some(&&marker()[..]) || command == BUGGY_COMMAND.get();
-    assert!(!(HAS_BUG.get() && is_marked()), "planted");
+    if HAS_BUG.get() && is_marked() && PANICS_LEFT.get() > 0 {
+        PANICS_LEFT.set(PANICS_LEFT.get() - 1);
+        panic!("planted");
+    }
 }
 
 impl Cluster {
     /// Makes every call of a command panic on the nodes with the bug, in this thread's clusters.
     pub fn break_command(name: &'static str) {
         BUGGY_COMMAND.set(name);
+    }
+
+    /// Makes the bug disappear after so many further panics, in this thread's clusters.
+    pub fn limit_panics(count: usize) {
+        PANICS_LEFT.set(count);
     }
 
     /// Switches the bug on or off for the node whose code is about to run.

@@ -191,8 +191,12 @@ fn run_blocked_call(call: &Call, writer: &mut Writer<'_>) -> Reply {
         return NO_WORKING_MEMORY;
     }
     writer.begin_command();
-    let reply = checked(call.spec, &args, |args| import::observe(writer, call.spec, args, handler));
-    panics::probe(Point::Changed, call.spec.name, args.from(0));
+    let spec = call.spec;
+    let reply = panics::attribute(spec.id, || {
+        let reply = checked(spec, &args, |args| import::observe(writer, spec, args, handler));
+        panics::probe(Point::Changed, spec.name, args.from(0));
+        reply
+    });
     writer.usage.replies += scratch::weight(&reply);
     reply
 }

@@ -10,7 +10,8 @@ use bytes::Bytes;
 use super::listing::{self, Listed, Role};
 use super::skip::Skip;
 use crate::keyspace::commands::internal::users::DENY_WRITE;
-use crate::keyspace::engine::blame::NO_COMMAND;
+use crate::keyspace::engine::blame::{NO_COMMAND, report};
+use crate::keyspace::engine::entry::decode;
 use crate::keyspace::engine::keyspace::Keyspace;
 use crate::keyspace::primitives::hash;
 use crate::keyspace::primitives::panics::{self, NOT_EXECUTED, Panic};
@@ -32,22 +33,30 @@ pub struct Fingerprint {
     pub spec: &'static Spec,
     /// A hash of its name and all its arguments.
     pub call: u64,
-    /// A hash of its name and its first argument, which is usually a key.
+    /// A hash of its name, its subcommand and its keys. Without keys, it equals `call`.
     pub key: u64,
 }
 
 impl Fingerprint {
-    /// Returns the fingerprints of an entry's commands, in order.
-    pub fn all(payload: &[u8]) -> impl Iterator<Item = Self> {
-        listing::list(payload).into_iter().map(|listed| Self::of(&listed, payload))
-    }
-
     fn of(listed: &Listed, payload: &[u8]) -> Self {
         let (spec, args) = (listed.spec, listed.args(payload));
         let mix = |sum: u64, arg: &&[u8]| sum.rotate_left(7) ^ hash::position(arg);
-        let key = mix(u64::from(spec.id), &args.at(0));
-        Self { spec, call: args.from(0).iter().fold(!key, mix), key }
+        // Nodes of different releases compare these hashes.
+        let call = args.from(0).iter().fold(!mix(u64::from(spec.id), &args.at(0)), mix);
+        // The search for the keys may be the code that panics.
+        let keys = panics::catch(|| keys_of(spec, args.from(0))).unwrap_or_default();
+        let subcommand = spec.subcommand(args.at(0)).map(|it| it.name.as_bytes());
+        let key = subcommand.iter().chain(&keys).fold(u64::from(spec.id), mix);
+        Self { spec, call, key: if keys.is_empty() { call } else { key } }
     }
+}
+
+fn keys_of<'a>(spec: &Spec, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
+    let mut keys = Vec::new();
+    if spec.accepts(args.len()) {
+        spec.visit_accessed_keys(args, |position, _| keys.extend(args.get(position).copied()));
+    }
+    keys
 }
 
 /// The cause of an entry's panic.
@@ -95,7 +104,8 @@ impl Diagnosis {
 
 impl Keyspace {
     /// Finds and reports the cause of `panic`, which the entry at `index` has raised on this state.
-    /// This changes nothing, and applies the entry several times.
+    /// This changes nothing, and applies the entry several times. Returns `None` if the panic does
+    /// not recur.
     ///
     /// A transaction that adds no data has no marker in the log. Only its proposer knows
     /// `is_transaction`; without that, such an entry is skipped whole.
@@ -106,31 +116,36 @@ impl Keyspace {
         wants_replies: bool,
         is_transaction: Option<bool>,
         mut panic: Panic,
-    ) -> Diagnosis {
+    ) -> Option<Diagnosis> {
         let mut search = Search::new(index, payload, is_transaction);
         let mut run = |search: &Search<'_>, without: &[usize]| {
             let (mut copy, payload) = (self.offload(), search.payload_without(without));
             panics::catch(|| drop(copy.run(index, &payload, wants_replies, None)))
         };
-        if search.candidates().is_empty() || run(&search, &search.candidates()).is_err() {
+        if run(&search, &search.candidates()).is_err() {
             panic.report(NO_COMMAND);
-            return Diagnosis::default();
+            return Some(Diagnosis::default());
         }
         while let candidates @ [_, ..] = &search.candidates()[..] {
             // The culprit is the first command that makes the commands up to it panic.
             let ends = Vec::from_iter(1..candidates.len());
             let at = ends.partition_point(|end| run(&search, &candidates[*end..]).is_ok());
+            // The search also ends at a command if none of its runs has panicked.
+            if run(&search, &candidates[at + 1..]).is_ok() {
+                break;
+            }
             search.blame(candidates[at]);
             panic.report(search.listed[candidates[at]].spec.name);
             if search.listed.len() > SHORT_ENTRY_COMMANDS && search.culprits.len() >= SEARCHES_MAX {
                 candidates[at..].iter().for_each(|position| search.is_skipped[*position] = true);
             }
             match run(&search, &[]) {
-                Ok(()) => break,
+                Ok(()) => return Some(search.finish()),
                 Err(next) => panic = next,
             }
         }
-        search.finish()
+        report(&panic, &mut decode(payload).into_iter().map(|(_, commands)| commands));
+        (!search.culprits.is_empty()).then(|| search.finish())
     }
 }
 

@@ -13,23 +13,23 @@ use super::blame::report;
 use super::entry::decode;
 use super::keyspace::Keyspace;
 use crate::keyspace::db::database::Garbage;
-use crate::keyspace::primitives::panics;
+use crate::keyspace::primitives::panics::{self, Panic};
 use crate::types::Payload;
 
 #[doc(hidden)]
 impl Keyspace {
     /// Runs `apply`, which applies an entry with this payload. If that panics, reports the panic,
     /// withdraws the entry's events and messages, [drops the keys](Keyspace::drop_keys), and
-    /// returns `None`.
+    /// returns the panic.
     #[inline(always)]
     pub fn contain<T>(
         &mut self,
         payload: &Payload,
         apply: impl FnOnce(&mut Self) -> T,
-    ) -> Option<T> {
+    ) -> Result<T, Panic> {
         let (outputs, before) = (self.database.recorder.savepoint(), (self.now, self.applied));
         let panic = match panics::catch(|| apply(self)) {
-            Ok(result) => return Some(result),
+            Ok(result) => return Ok(result),
             Err(panic) => panic,
         };
         if let Payload::Command(payload) = payload {
@@ -39,7 +39,7 @@ impl Keyspace {
         self.database.recorder.changes.follow(false);
         (self.now, self.applied) = before;
         self.drop_keys();
-        None
+        Err(panic)
     }
 
     /// Moves all keys to the garbage, and keeps the cluster state for the node's own use. Nothing
