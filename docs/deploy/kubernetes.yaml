@@ -143,6 +143,9 @@ spec:
             # An empty pod joins the others, or founds the cluster if all are empty.
             - name: RAFTKV_AUTO_JOIN
               value: "true"
+            # A pod reads the current list at each start, so it needs no restart before scaling.
+            - name: RAFTKV_ALLOW_UNLISTED_VOTERS
+              value: "true"
             - name: RAFTKV_ROUTING
               value: forward
             - name: RAFTKV_DATA_DIR

@@ -8,7 +8,11 @@ use clap::{Arg, Command};
 /// The headings of `serve` and `dev` and their flags, in display order. `*` matches any suffix.
 const GROUPS: &[(&str, &str)] = &[
     ("Node", "node-id nodes data-dir config check host resp-port http-port grpc-port console-port"),
-    ("Membership", "grpc-peers join auto-join learner replace-dead-after site advertise-host"),
+    (
+        "Membership",
+        "grpc-peers join auto-join learner replace-dead-after site advertise-host \
+         allow-unlisted-voters",
+    ),
     ("Shards", "shard* replace-shard* strict-slots"),
     ("Client routing", "routing resp-peers http-peers sentinel-*"),
     ("Access control", "requirepass* aclfile insecure-listen"),

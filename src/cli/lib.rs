@@ -95,6 +95,9 @@ enum AnyCommand {
     /// Give an application one local address that hides the failure of any node
     #[command(display_order = 1)]
     Proxy(Box<commands::proxy::ProxyArgs>),
+    /// Make a starting node go on without the nodes that it waits for, whose data may be lost
+    #[command(display_order = 8)]
+    ForceStart(commands::force_start::ForceStartArgs),
 }
 
 /// Runs the program with the process' arguments, environment and configuration file.
@@ -105,6 +108,7 @@ pub fn main() -> std::process::ExitCode {
         AnyCommand::Archive(args) => archive::run(&args),
         AnyCommand::Init(args) => commands::init::run(&args),
         AnyCommand::Proxy(args) => commands::proxy::run(&args),
+        AnyCommand::ForceStart(args) => commands::force_start::run(&args),
     })
 }
 

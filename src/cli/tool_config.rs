@@ -14,8 +14,17 @@ use raftkv_config::addresses::{is_wildcard, parse_host_port, parse_peers, url_ho
 use raftkv_config::sources::file::{self, Setting};
 
 /// The subcommands that take the flag.
-const TOOLS: [&str; 8] =
-    ["cluster", "backup", "restore", "recover", "export", "import", "archive", "inspect"];
+const TOOLS: [&str; 9] = [
+    "cluster",
+    "backup",
+    "restore",
+    "recover",
+    "export",
+    "import",
+    "archive",
+    "inspect",
+    "force-start",
+];
 const FLAG: &str = "config";
 
 /// Adds `--config` to an administrative command.
@@ -197,7 +206,7 @@ pub(crate) fn apply(program: &Command, args: &mut Vec<OsString>) -> anyhow::Resu
     let mut additions = Additions { config: &config, command, given, flags: Vec::new() };
     additions.add_login();
     additions.add_store();
-    if matches!(tool, "restore" | "recover") {
+    if matches!(tool, "restore" | "recover" | "force-start") {
         let has_dir = config.get("data-dir").is_some() || given.contains_id("data_dir");
         anyhow::ensure!(
             has_dir || config.get("endpoint").is_none(),

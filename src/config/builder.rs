@@ -55,8 +55,8 @@ impl ConfigBuilder {
         self.set("resp-port", port.to_string())
     }
 
-    /// Adds another founding node, with its gRPC address as `HOST:PORT`. Also call
-    /// `enable("auto-join")`, or a majority that has lost its disks can found an empty cluster.
+    /// Adds another founding node, with its gRPC address as `HOST:PORT`. The cluster is founded
+    /// once all these nodes run.
     pub fn peer(mut self, node_id: &str, grpc_address: impl fmt::Display) -> Self {
         self.peers.push(format!("{node_id}={grpc_address}"));
         self

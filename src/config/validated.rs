@@ -76,8 +76,10 @@ pub struct MembershipConfig {
     pub replace_after_ms: u64,
     /// The name of this node's region or data centre, from `--site`.
     pub site: Option<Site>,
-    /// Whether founding needs all founders, and a removed node waits to be added again.
+    /// Whether the peer list may name future members, and a removed node waits to be added again.
     pub auto_join: bool,
+    /// `--allow-unlisted-voters`.
+    pub allows_unlisted_voters: bool,
     /// `--keep-slow-leader`: whether this node leads even while another voter would be much faster.
     pub keeps_slow_leader: bool,
     /// `--advertise-host`, without brackets for IPv6.

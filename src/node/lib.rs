@@ -27,6 +27,7 @@ mod shared;
 mod spanning;
 
 pub use lifecycle::embedded::{Node, NodeError, StoreHandle};
+pub use lifecycle::startup::force::force_start;
 pub use lifecycle::startup::restoration::Restart;
 pub use lifecycle::{Stop, run, run_on};
 pub use process::host::Host;

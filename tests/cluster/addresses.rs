@@ -232,6 +232,7 @@ fn leader_that_joined_finds_a_late_founder_and_a_moved_one() {
     for has_moved in [false, true] {
         let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
         cluster.nodes[..2 + usize::from(has_moved)].iter_mut().for_each(Node::start);
+        cluster.nodes[..2].iter().filter(|_| !has_moved).for_each(Node::force_start);
         cluster.leader();
         if has_moved {
             assert_settled(&cluster);

@@ -29,6 +29,14 @@ pub(crate) fn next_version(node: &Node) -> i64 {
     version
 }
 
+/// Returns a cluster that has restored the archive although its parent is silent.
+fn forced(store: &Store) -> Cluster {
+    let cluster = Cluster::start(1, &flags(store));
+    cluster.nodes[0].force_start();
+    cluster.settle();
+    cluster
+}
+
 fn parent(store: &Store) -> Cluster {
     let cluster = Cluster::ready(1, &flags(store));
     set_archived(&cluster.nodes[0], "early");
@@ -44,6 +52,8 @@ fn restore_waits_while_its_parent_serves_and_then_has_its_last_writes() {
     new.nodes[0].wait_for_alarm("founding_held", true);
     set_archived(&old.nodes[0], "late");
     old.kill_all();
+    new.nodes[0].wait_for_log("(missing: A)");
+    new.nodes[0].force_start();
     new.nodes[0].wait_for_write();
     assert_eq!(new.nodes[0].say("GET key"), "late");
 }
@@ -65,6 +75,8 @@ fn restore_that_has_waited_for_a_founder_reads_the_archive_again() {
     set_archived(old, "late");
     old.kill();
     new.nodes[2].start();
+    new.nodes[2].wait_for_log("serving");
+    new.nodes[0].force_start();
     assert_eq!(new.run("GET key").text(), Some("late"));
 }
 
@@ -74,7 +86,7 @@ fn restore_pauses_beside_its_returned_parent_and_its_replacement_fences_that() {
     let store = Store::new();
     let old = &mut parent(&store).nodes[0];
     old.kill();
-    let new = &mut Cluster::ready(1, &flags(&store)).nodes[0];
+    let new = &mut forced(&store).nodes[0];
     set_archived(new, "late");
     let restored = next_version(new);
 
@@ -125,7 +137,7 @@ fn restore_and_an_unreachable_parent_find_each_other_in_the_archive() {
     let store = Store::new();
     let old = &mut parent(&store).nodes[0];
     old.kill();
-    let new = &Cluster::ready(1, &flags(&store)).nodes[0];
+    let new = &forced(&store).nodes[0];
     let restored = next_version(new);
     old.grpc = free_port();
     old.set_flags(&flags(&store));

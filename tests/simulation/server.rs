@@ -312,7 +312,7 @@ impl World {
             replica.enable_archive();
         }
         if self.plan.reuses_ids {
-            replica = replica.with_incarnation(server.node.incarnation).with_founding_guard(true);
+            replica = replica.with_incarnation(server.node.incarnation).with_founding_guard();
         }
         if self.plan.changes_members {
             replica.handle(Input::Advertise(server.node.addresses.clone()));

@@ -10,7 +10,6 @@ mod layers;
 mod links;
 mod page_lengths;
 mod platform;
-mod recipes;
 mod reference;
 mod releases;
 mod sources;

@@ -11,6 +11,7 @@ pub mod completions;
 mod destination;
 pub mod dev;
 pub mod export;
+pub(crate) mod force_start;
 pub mod import;
 pub(crate) mod init;
 pub mod inspect;

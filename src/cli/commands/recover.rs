@@ -115,7 +115,8 @@ async fn recover(args: &RecoverArgs) -> anyhow::Result<Report> {
     let next = match intent.node_config {
         Some(_) => "start this node, and then the other nodes with empty data directories",
         None => {
-            "start it with 'raftkv serve', then add nodes with --join and empty data directories"
+            "start it with 'raftkv serve'; for more voters, start it and the new, empty nodes with \
+             --auto-join and one --grpc-peers that lists them all"
         }
     };
     report.text += &format!(

@@ -147,7 +147,10 @@ async fn report(args: &RestoreArgs, planner: &Planner, restored: Restored) -> Re
     wait_for_clock(new, before_gap(first)).await;
     let (node, cluster, dir) = (args.node_id[0], new.id, args.data_dir.display());
     let next = intent.configured_start(planner.source).unwrap_or_else(|| {
-        format!("run 'raftkv serve --node-id {node} --data-dir {dir}', then add nodes with --join")
+        format!(
+            "run 'raftkv serve --node-id {node} --data-dir {dir}'; for more voters, give it and \
+             the new, empty nodes --auto-join and one --grpc-peers that lists them all"
+        )
     });
     let text = format!(
         "restored {keys} keys: node {node} is the only member of the new cluster {cluster}\n\
@@ -213,7 +216,7 @@ async fn restore_shards(job: Job, source: SavedData) -> anyhow::Result<Report> {
             "set PEERS to the SHARD:ID=HOST:PORT,… of all nodes, and run the following. Then start \
              each shard's other nodes with empty directories and --auto-join"
         }
-        false => "run the following, then add nodes with --join",
+        false => "run the following; for more voters, add --auto-join and a --grpc-peers of all",
     };
     let next = start.unwrap_or(format!("{next}\n{}", commands.join("\n")));
     let lines = lines.join("\n");

@@ -54,7 +54,7 @@ pub struct ServeArgs {
     #[arg(long, env = "RAFTKV_DATA_DIR", value_name = "DIR")]
     pub data_dir: PathBuf,
     /// Comma-separated gRPC addresses of the nodes, the same on all. An empty node joins their
-    /// cluster, or founds one with them. Use it with --auto-join. Omit for a single-node cluster
+    /// cluster, or founds one once all of them run. Omit for a single-node cluster
     #[arg(long, env = "RAFTKV_GRPC_PEERS", default_value = "", value_name = "ID=HOST:PORT,…")]
     pub grpc_peers: String,
     /// Comma-separated HTTP URLs to use in redirects. By default each node advertises its own, so

@@ -42,10 +42,14 @@ pub struct OperationsArgs {
     #[arg(long, env = unless_empty("RAFTKV_JOIN"), value_name = "URL,…")]
     #[arg(value_delimiter = ',', value_parser = parse_endpoint)]
     join: Vec<String>,
-    /// Never found a cluster while a node in --grpc-peers is missing. If this node is removed, wait
-    /// instead of exiting; once its id is added again, delete its old data and join
+    /// Let --grpc-peers name nodes that have yet to join. If this node is removed, wait instead of
+    /// exiting; once its id is added again, delete its old data and join
     #[arg(long, env = "RAFTKV_AUTO_JOIN", value_parser = FalseyValueParser::new())]
     auto_join: bool,
+    /// Let the cluster grow until the nodes in this node's --grpc-peers or --join are a minority of
+    /// the voters. If those nodes then lose their disks, they can found an empty cluster
+    #[arg(long, env = "RAFTKV_ALLOW_UNLISTED_VOTERS", value_parser = FalseyValueParser::new())]
+    allow_unlisted_voters: bool,
     /// With --join: stay a learner (a read replica without a vote) until `raftkv cluster promote`
     #[arg(long, env = "RAFTKV_LEARNER", value_parser = FalseyValueParser::new())]
     learner: bool,
@@ -132,6 +136,7 @@ impl OperationsArgs {
             replace_after_ms: self.replace_dead_after.unwrap_or(0),
             site: self.site,
             auto_join: self.auto_join,
+            allows_unlisted_voters: self.allow_unlisted_voters,
             keeps_slow_leader: self.keep_slow_leader,
             advertise_host: self.advertise_host.clone(),
             own_grpc,

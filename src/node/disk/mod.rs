@@ -4,6 +4,7 @@
 
 pub(crate) mod markers;
 pub(crate) mod snapshots;
+pub(crate) mod stamp;
 
 use std::num::NonZeroUsize;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

@@ -519,7 +519,8 @@ impl Driver {
             || script.is_some_and(|script| script.started.elapsed() >= LONG_SCRIPT);
         facts.alarms = alarms.flatten().chain(archive).chain(shards).collect();
         facts.shard_hold = self.shared.shards.as_ref().and_then(|shards| shards.not_ready());
-        facts.founding_hold = self.shared.founding.hold.borrow().map(str::to_owned);
+        facts.founding_hold = self.shared.founding.hold.borrow().clone();
+        facts.is_forced = *self.shared.founding.is_forced.borrow();
         facts
     }
 

@@ -79,7 +79,7 @@ impl Peers {
         if let Some(output) = self.shared.host.recording.get() {
             self.recorder.get_or_insert_with(|| Box::new(Recorder::new(output.clone())));
         }
-        self.shared.founding.publish(replica.outlook(), replica.raft());
+        self.shared.founding.publish(replica);
         self.removal.tick(replica, &self.shared, now);
         self.follow_timeline(replica);
         self.publish_unfit(replica, not_ready, now);

@@ -1,15 +1,18 @@
 //! The state that start-up shares with the event loop and the frontends.
 
-use raftkv_raft::Raft;
+use raftkv_replica::Replica;
 use raftkv_replica::timeline::startup::Outlook;
 use raftkv_storage::health::{NotReady, Problem};
-use raftkv_storage::log::warn;
 use tokio::sync::watch;
 
 #[derive(Debug, Default)]
 pub(crate) struct Gate {
     /// Why neither this node nor the nodes that list it as a peer may found a cluster.
-    pub(crate) hold: watch::Sender<Option<&'static str>>,
+    pub(crate) hold: watch::Sender<Option<String>>,
+    /// Whether an operator has run `raftkv force-start`.
+    pub(crate) is_forced: watch::Sender<bool>,
+    /// Whether the node is past all waits that this command ends.
+    pub(crate) has_started: watch::Sender<bool>,
     /// The reason why the node does not run Raft yet.
     pub(crate) wait: watch::Sender<Option<NotReady>>,
     has_join_flag: bool,
@@ -34,24 +37,17 @@ impl Gate {
         Some(reason)
     }
 
-    /// Takes the replica's outlook after a tick.
-    pub(crate) fn publish(&self, outlook: Option<Outlook>, raft: &Raft) {
-        if self.offer.borrow().is_some() && (outlook.is_none() || raft.is_recovering()) {
+    /// Takes the replica's state after a tick.
+    pub(crate) fn publish(&self, replica: &Replica) {
+        let outlook = replica.outlook();
+        if self.offer.borrow().is_some() && (outlook.is_none() || replica.raft().is_recovering()) {
             self.offer.send_replace(None);
         }
-        if *self.outlook.borrow() == outlook {
-            return;
+        if !*self.has_started.borrow() && !replica.may_await_nodes() {
+            self.has_started.send_replace(true);
         }
-        if let Some(Outlook { is_blank: true, silent, .. }) = self.outlook.send_replace(outlook)
-            && !silent.is_empty()
-            && raft.term() > 0
-            && !raft.is_recovering()
-        {
-            warn!(
-                missing = ?silent,
-                "founding a cluster with a majority of --grpc-peers; if a missing node has data, \
-                 this is a second cluster, which --auto-join prevents"
-            );
+        if *self.outlook.borrow() != outlook {
+            self.outlook.send_replace(outlook);
         }
     }
 }

@@ -90,6 +90,20 @@ impl Raft {
         self.request_terms();
     }
 
+    /// Ends recovery without a leader, in at least `term`. The caller has asked the other voters
+    /// for their logs. Until this server's log is as up-to-date as the best of them, the caller
+    /// must keep it from campaigning, and from voting for any log that is not. The recovery mark
+    /// stays on the disk until [`Raft::clear_recovery_mark`], so a restart repeats all this.
+    pub fn resume_voting(&mut self, term: Term) {
+        self.become_follower(term.max(self.term()));
+        (self.recovering, self.fence) = (None, None);
+    }
+
+    /// Deletes the mark that [`Raft::resume_voting`] has left, unless recovery has begun again.
+    pub fn clear_recovery_mark(&mut self) {
+        self.effects.write.recovered |= !self.is_recovering();
+    }
+
     /// Handles bootstrap and fence messages before the term rules of §5.1 apply. Returns whether
     /// the message is consumed.
     pub(crate) fn step_disk_loss(&mut self, envelope: &Envelope) -> bool {

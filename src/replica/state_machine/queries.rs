@@ -213,6 +213,11 @@ impl Replica {
         self.control.roster()
     }
 
+    /// Returns whether this node is in a stage of its start in which it waits for missing nodes.
+    pub fn may_await_nodes(&self) -> bool {
+        self.control.may_await_nodes(&self.common.raft)
+    }
+
     /// Returns what this node knows of the other founders, unless it has a log.
     pub fn outlook(&self) -> Option<Outlook> {
         self.control.outlook(&self.common.raft)

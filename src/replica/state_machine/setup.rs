@@ -65,11 +65,29 @@ impl Replica {
         self
     }
 
-    /// Makes an empty node listen for an existing cluster before it founds one. With `needs_all`,
-    /// it also waits until all other founders are known to be empty, and not only a majority.
+    /// Makes an empty node listen for an existing cluster before it founds one, and wait until all
+    /// other founders are known to be empty.
     #[must_use]
-    pub fn with_founding_guard(mut self, needs_all: bool) -> Self {
-        self.control.guard_founding(needs_all, &mut self.common.raft);
+    pub fn with_founding_guard(mut self) -> Self {
+        self.control.guard_founding(&mut self.common.raft);
+        self
+    }
+
+    /// Sets how many nodes the flags list as those to ask before founding a cluster. As the leader,
+    /// this node adds no voter that would make those nodes a minority. `None` sets no limit.
+    #[must_use]
+    pub fn with_listed_nodes(mut self, count: Option<usize>) -> Self {
+        self.control.limit_voters(count);
+        self
+    }
+
+    /// Says whether this node recovers because its directory is a copy. Such a node also votes
+    /// again without a leader, once all other voters have reported their logs.
+    #[must_use]
+    pub fn with_copied_log(mut self, is_copy: bool) -> Self {
+        if is_copy {
+            self.control.monitor.note_copied_log();
+        }
         self
     }
 

@@ -13,11 +13,13 @@ use raftkv_storage::types::{ClusterId, NodeId};
 use super::guard::{CONTACT_MS, Guard};
 use super::peer::{Peer, State};
 use super::record::{View, root_of};
+use super::startup::explain_wait;
 use super::takeover::StoppedBy;
 
 const LOOKING: &str = "this node was restored or recovered with --replace, and first checks that \
-    the old cluster does not serve, and waits briefly for the other nodes' backups; no action is \
-    needed";
+    the old cluster does not serve, and compares the other nodes' backups; no action is needed";
+const AWAITS_BACKUPS: &str = "this node has restored its newest backup, and serves only after all \
+    other nodes have answered, because they may have a newer one";
 
 /// A problem with the next step. `/readyz` shows the texts to anyone, so they name no address.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
@@ -277,6 +279,11 @@ impl Guard {
     /// Adds the alarms to this node's health.
     pub(crate) fn check(&self, view: &View<'_>, health: &mut Health) {
         health.suspended = self.is_suspended(view);
+        let awaited = self.awaited_backups();
+        if let Some(&first) = awaited.first().filter(|_| self.state.is_candidate()) {
+            let message = explain_wait(AWAITS_BACKUPS, awaited);
+            return health.alarms.push(Alarm::new("awaiting_peers", Some(first), message));
+        }
         if self.is_looking() && self.state.is_candidate() {
             let mut alarm = Alarm::new("awaiting_peers", None, LOOKING.to_owned());
             alarm.detail = Problem::CHECKING;
@@ -349,7 +356,11 @@ impl Guard {
             return Some(Reply::error("TRYAGAIN another cluster has replaced this one; join that"));
         }
         if self.is_looking() {
-            return Some(Reply::error(format!("TRYAGAIN {LOOKING}")));
+            let reason = match self.awaited_backups() {
+                awaited if awaited.is_empty() => LOOKING.to_owned(),
+                awaited => explain_wait(AWAITS_BACKUPS, awaited),
+            };
+            return Some(Reply::error(format!("TRYAGAIN {reason}")));
         }
         (self.stored.is_unconfirmed && !named.is_empty() && !named.contains(id)).then(|| {
             Reply::error(format!(

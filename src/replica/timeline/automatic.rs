@@ -8,12 +8,14 @@ use raftkv_storage::members::Roster;
 use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{ClusterId, Configuration, NodeId};
 
+use super::advice::Advice;
 use super::guard::CONTACT_MS;
 use super::peer::{Peer, State};
 use super::record::{Timeline, View, is_quorum, overlap};
+use super::startup::explain_wait;
 
-/// How long a deployment must be silent before its archive is restored. A serving cluster stores an
-/// idle marker every 10 s.
+/// How long a deployment must be silent before even a forced start restores its archive. A serving
+/// cluster stores an idle marker every 10 s.
 const SILENCE_MS: u64 = 15_000;
 /// A serving cluster stores at least two idle markers in its archive in this time.
 const TWO_MARKERS_MS: u64 = 20_000;
@@ -90,6 +92,8 @@ pub struct Inquiry {
     active_ms: u64,
     /// The time since which the parent has served.
     serving_ms: Option<u64>,
+    /// Whether an operator has declared the silent nodes lost. They may only be cut off.
+    pub is_forced: bool,
 }
 
 impl Inquiry {
@@ -100,6 +104,7 @@ impl Inquiry {
             is_replaced: false,
             active_ms: 0,
             serving_ms: None,
+            is_forced: false,
         }
     }
 
@@ -108,7 +113,26 @@ impl Inquiry {
         !self.has_grown || matches!(finding, Finding::Wiped | Finding::Silent)
     }
 
-    pub fn has_found_running(&self) -> bool {
+    /// Returns why the node waits, after a step with `finding` and these answers of the old nodes.
+    pub fn explain(
+        &self,
+        finding: Finding,
+        parent: &Configuration,
+        answers: &[Option<Peer>],
+    ) -> Option<String> {
+        if finding != Finding::Silent || self.is_replaced {
+            return self.has_found_running().then(|| Advice::PARENT_RUNS.to_owned());
+        }
+        if self.is_forced {
+            return Some("restoring the archive once it has not grown for 15 s".to_owned());
+        }
+        let reason = "the archived cluster does not answer, but may still run and have writes that \
+                      the archive lacks, so this node does not restore the archive yet";
+        let is_silent = |id: &NodeId| answers.iter().flatten().all(|it| it.id != *id);
+        Some(explain_wait(reason, parent.voters.iter().copied().filter(is_silent)))
+    }
+
+    fn has_found_running(&self) -> bool {
         self.age_ms.is_none()
     }
 
@@ -137,7 +161,10 @@ impl Inquiry {
         }
         let since = |time_ms| round_ms.start.saturating_sub(time_ms);
         let silent_ms = self.age_ms.unwrap_or(0).saturating_add(since(self.active_ms));
-        if silent_ms >= SILENCE_MS || finding == Finding::Wiped && !self.has_found_running() {
+        let is_gone = finding == Finding::Wiped || self.is_forced;
+        if is_gone && silent_ms >= SILENCE_MS
+            || finding == Finding::Wiped && !self.has_found_running()
+        {
             return Some(Purpose::AutomaticRestore);
         }
         (since(self.serving_ms?) >= TWO_MARKERS_MS).then_some(Purpose::Copy)

@@ -91,16 +91,21 @@ impl Electorate {
     pub fn overrides_flags(&self) -> bool {
         !self.groups.is_empty()
     }
+
+    /// Returns whether a named node can help to form the majority.
+    pub(super) fn counts(&self, id: NodeId) -> bool {
+        self.groups.is_empty() || self.groups.iter().any(|group| group.contains(&id))
+    }
 }
 
 impl Guard {
     /// Call it before the first event.
     pub(crate) fn set_electorate(&mut self, mut electorate: Electorate) {
         if electorate.overrides_flags() {
-            let counts = |id: &NodeId| electorate.groups.iter().any(|group| group.contains(id));
+            let counts = |id: &NodeId| electorate.counts(*id);
+            self.gathering.awaited.retain(counts);
             (self.start.named, electorate.deferred) =
                 self.start.named.iter().copied().partition(counts);
-            self.gathering.awaited.retain(counts);
         }
         self.electorate = electorate;
     }

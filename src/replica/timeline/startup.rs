@@ -23,6 +23,9 @@ const REPAIR_TIMEOUT_MS: u64 = 3_000;
 const SITE_LISTENING_MS: u64 = 6 * LISTENING_MS;
 /// The operator's next step for a removed node.
 pub const REMOVED_ADVICE: &str = "to add it again, start it with an empty --data-dir";
+/// The operator's override for every wait for a missing node.
+pub const FORCE_ADVICE: &str = "to go on without them and lose any writes that only they have, run \
+    'raftkv force-start --data-dir DIR' for each waiting node";
 
 #[derive(Clone, Debug, Default)]
 pub struct Facts {
@@ -264,7 +267,8 @@ impl Facts {
             }
             Archive::HasData if self.flags.archive_restore => {
                 "the archive holds the data of an earlier cluster; once all nodes run and are \
-                 empty, the one with the lowest id restores it"
+                 empty, the one with the lowest id restores it; to go on without a missing node, \
+                 run 'raftkv force-start --data-dir DIR' for the lowest id that runs"
             }
             Archive::HasData => {
                 "the archive holds the data of an earlier cluster; start a node that has that \
@@ -291,9 +295,14 @@ impl Facts {
     }
 }
 
-impl Flags {
-    /// Returns whether founding needs all founders. A majority may miss the only node with data.
-    pub fn needs_all_founders(&self) -> bool {
-        self.auto_join || self.join
-    }
+/// Returns the message of a node that waits for `missing`, which may have data that it lacks.
+pub fn explain_wait(reason: &str, missing: impl IntoIterator<Item = NodeId>) -> String {
+    let names = Vec::from_iter(missing.into_iter().map(|id| id.to_string())).join(", ");
+    format!("{reason} (missing: {names}); start those nodes, or {FORCE_ADVICE}")
+}
+
+/// Returns whether flags that list this many nodes are unsafe among this many voters, because a
+/// minority that has lost its disks would found a cluster. A node without a list asks nobody.
+pub fn lists_too_few(listed: usize, voters: usize) -> bool {
+    voters > 1 && listed * 2 < voters
 }

@@ -2,7 +2,8 @@
 //! that it can see serving. It is a candidate while it looks, and becomes replaced if it finds one.
 //!
 //! Each server may have restored the newest backup on its own disk, and those backups differ. The
-//! nodes then compare their data, and those with older data start empty and copy the newest.
+//! nodes then wait for each other, compare their data, and those with older data start empty and
+//! copy the newest.
 
 use raftkv_storage::types::{ClusterId, Index, NodeId};
 use raftkv_types::small_map::SmallMap;
@@ -10,10 +11,6 @@ use raftkv_types::small_map::SmallMap;
 use super::guard::{CONTACT_MS, Guard};
 use super::peer::{Peer, State};
 use super::record::View;
-
-/// How long a node with found data waits for a named peer, which may have a newer backup. An
-/// operator starts the servers one after another, and one of them may be lost.
-const PEERS_MS: u64 = 20_000;
 
 /// The word in the marker file `REPLACE` which says that the parent accepts only TLS.
 pub const PARENT_USES_TLS: &str = "tls";
@@ -91,12 +88,17 @@ pub(super) struct Lookout {
     starts_empty: bool,
     /// The end of that data, if it differs from the peer's and is not known to be older.
     dropped_index: Option<Index>,
+    /// Whether an operator has told the node not to wait for the backups of silent peers.
+    is_forced: bool,
 }
 
 impl Guard {
     pub(super) fn pass_lookout_time(&mut self, elapsed_ms: u64) {
-        let limit_ms = if self.has_found_data() { PEERS_MS } else { CONTACT_MS };
-        self.lookout.polled_ms = limit_ms.min(self.lookout.polled_ms + elapsed_ms);
+        self.lookout.polled_ms = CONTACT_MS.min(self.lookout.polled_ms + elapsed_ms);
+    }
+
+    pub(crate) fn set_forced(&mut self, is_forced: bool) {
+        self.lookout.is_forced = is_forced;
     }
 
     fn has_found_data(&self) -> bool {
@@ -141,10 +143,20 @@ impl Guard {
 
     /// Returns whether the node may neither serve nor admit other nodes yet.
     pub(super) fn is_looking(&self) -> bool {
-        let is_silent = |id| self.answers.get(id).is_none_or(Option::is_none);
-        let awaits_backup = self.has_found_data() && self.start.named.iter().any(is_silent);
-        let duration_ms = if awaits_backup { PEERS_MS } else { CONTACT_MS };
-        self.is_taking_over() && (self.lookout.polled_ms < duration_ms || self.starts_empty())
+        let is_early = self.lookout.polled_ms < CONTACT_MS;
+        self.is_taking_over()
+            && (is_early || self.starts_empty() || !self.awaited_backups().is_empty())
+    }
+
+    /// Returns the silent peers that may have a newer backup, once the parent has been polled.
+    pub(super) fn awaited_backups(&self) -> Vec<NodeId> {
+        let Lookout { polled_ms, is_forced, starts_empty, .. } = self.lookout;
+        if !self.has_found_data() || polled_ms < CONTACT_MS || is_forced || starts_empty {
+            return Vec::new();
+        }
+        let is_silent = |id: &NodeId| self.answers.get(id).is_none_or(Option::is_none);
+        let awaited = self.gathering.awaited.iter().copied();
+        awaited.filter(|id| is_silent(id) && self.electorate.counts(*id)).collect()
     }
 
     /// Returns whether a named peer's other cluster is about to merge with this one.

@@ -8,13 +8,13 @@ use raftkv_storage::members::ClusterStatus;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::{
-    Cluster, DEFAULT_TIMEOUT, Host, Node, Port, Process, assert_says, cli, program, wait_for,
-    wait_until,
+    ALLOW_UNLISTED_VOTERS, Cluster, DEFAULT_TIMEOUT, Host, Node, Port, Process, assert_says, cli,
+    program, wait_for, wait_until,
 };
 use tonic::service::Routes;
 use tonic::transport::Server;
 
-use super::assert_members;
+use super::{assert_members, assert_refused, start_and_exit};
 use crate::deployment::relay::Relay;
 
 /// Returns stopped nodes without flags. Their tests wait for elections after starts and wipes.
@@ -69,19 +69,48 @@ fn wiped_founders_find_the_nodes_that_their_list_does_not_name() {
 }
 
 #[test]
-fn peer_list_without_auto_join_gets_a_warning() {
-    for flags in [&[][..], &["--auto-join"]] {
-        let mut cluster = Cluster::stopped(3, flags);
-        cluster.nodes[0].start();
-        cluster.nodes[0].wait_for_log("serving");
-        let warns = cluster.nodes[0].log_of_this_run().contains("can found an empty cluster");
-        assert_eq!(warns, flags.is_empty());
-    }
+fn node_without_a_list_takes_voters_only_after_a_restart_with_one() {
+    let mut cluster = nodes(3);
+    let (peers, url) = (peer_list(&cluster.nodes), cluster.nodes[0].endpoint());
+    cluster.nodes[0].host.variables.push((ALLOW_UNLISTED_VOTERS.to_owned(), "false".to_owned()));
+    cluster.nodes[0].set_flags(&[]);
+    cluster.nodes[0].start();
+    cluster.put("key", "kept");
+    cluster.nodes[1].set_flags(&["--join", &url]);
+    assert_eq!(start_and_exit(&mut cluster.nodes[1], "name too few of the voters A, B"), Some(1));
+    cluster.nodes[1].add_flag("--learner");
+    cluster.nodes[1].start();
+    cluster.nodes[1].wait_until_joined();
+    assert_refused(&cluster.nodes[0], "promote", "B", "name too few");
+
+    set_flags(&mut cluster, &["--grpc-peers", &peers, "--auto-join"]);
+    cluster.nodes[0].restart();
+    cluster.start_all();
+    cluster.nodes[2].wait_until_joined();
+    cluster.nodes[0].admin("promote", "B");
+    assert_members(&cluster, "ABC", "");
+
+    cluster.kill_all();
+    restart_empty(&mut cluster.nodes[..1]);
+    cluster.nodes[0].wait_for_log("missing: B, C");
+    cluster.start_all();
+    assert_eq!(cluster.nodes[0].read("key"), "kept");
+}
+
+#[test]
+fn join_list_founds_a_cluster_without_a_silent_node_only_when_forced() {
+    let mut cluster = nodes(2);
+    let urls = join_list(&cluster.nodes);
+    set_flags(&mut cluster, &["--join", &urls]);
+    cluster.nodes[0].start();
+    cluster.nodes[0].wait_for_log("raftkv force-start");
+    cluster.nodes[0].force_start();
+    cluster.put("key", "kept");
 }
 
 #[test]
 fn wiped_majority_waits_for_the_node_that_is_down() {
-    let mut cluster = Cluster::ready(3, &["--auto-join", "--election-timeout-ms=100"]);
+    let mut cluster = Cluster::ready(3, &["--election-timeout-ms=100"]);
     cluster.nodes[2].kill();
     restart_empty(&mut cluster.nodes[..2]);
     // The alarm takes far longer than a majority would wait.
@@ -232,6 +261,7 @@ async fn other_grpc_service_at_a_listed_address_does_not_lower_the_feature_level
     let founding = tokio::task::spawn_blocking(move || {
         wait_for("the other service", || TcpStream::connect(address).ok());
         cluster.nodes[..2].iter_mut().for_each(Node::start);
+        cluster.nodes[..2].iter().for_each(Node::force_start);
         cluster.put("key", "kept");
         let node = &cluster.nodes[cluster.leader()];
         node.wait_for_status("feature_level", node.number("supported_feature_level"));

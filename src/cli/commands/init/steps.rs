@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use raftkv_config::addresses::url_host;
+use raftkv_replica::timeline::startup::lists_too_few;
 
 use super::nodes::{Cluster, Node};
 use super::texts::{PACKAGE_DIRS, PACKAGE_PROXY_DIR};
@@ -184,9 +185,32 @@ fn for_new_cluster(cluster: &Cluster) -> Vec<String> {
     vec![summary, start_added(cluster, heading)]
 }
 
+/// Returns the step that gives the running nodes the longer list, without which they refuse to add
+/// so many voters.
+fn restart_with_list(cluster: &Cluster) -> String {
+    let wait = repeat(&admin(cluster, "status --check"));
+    let commands = |node: &Node| match cluster.is_local {
+        true => vec![serve(cluster, node), wait.clone()],
+        false => {
+            let restart = [ssh(&node.host, "sudo systemctl restart raftkv"), wait.clone()];
+            [install(cluster, node, &[NODE_FILE]), restart].concat()
+        }
+    };
+    let heading = match cluster.is_local {
+        true => "The running nodes need the longer list. Stop each just before you start it again",
+        false => "The running nodes need the longer list. Install it, and restart one at a time",
+    };
+    step(heading, cluster.kept.iter().flat_map(commands))
+}
+
 fn for_changed_cluster(cluster: &Cluster) -> Vec<String> {
     let out = cluster.out.display();
-    let mut steps = vec![format!("Updated {out}. The other nodes need no change.\n{IN_ORDER}")];
+    let before = cluster.kept.len() + cluster.retired.len();
+    let needs_list =
+        !cluster.is_move && lists_too_few(before, cluster.kept.len() + cluster.added.len());
+    let others = if needs_list { "" } else { " The other nodes need no change." };
+    let mut steps = vec![format!("Updated {out}.{others}\n{IN_ORDER}")];
+    steps.extend(needs_list.then(|| restart_with_list(cluster)));
     if cluster.is_move {
         let heading = match cluster.is_local {
             true => "Stop each moved node, and start it again".to_owned(),

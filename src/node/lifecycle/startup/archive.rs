@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use raftkv_archive::{Catalog, Replayed, Target};
 use raftkv_config::ArchiveConfig;
 use raftkv_replica::timeline::automatic::{Finding, Inquiry};
-use raftkv_replica::timeline::{Advice, begin};
+use raftkv_replica::timeline::begin;
 use raftkv_storage::log::warn;
 use raftkv_storage::types::ClusterId;
 use tokio::time::{Instant, sleep};
@@ -22,7 +22,7 @@ const ASK_INTERVAL: Duration = Duration::from_secs(1);
 /// The newest cluster in the archive, and the time of its last object.
 type End = (ClusterId, u64);
 
-/// Returns the state to restore. Waits for as long as the archived deployment runs.
+/// Returns the state to restore. Waits for as long as the archived deployment may run.
 pub(super) async fn prepare(
     config: &ArchiveConfig,
     shared: &NodeShared,
@@ -63,6 +63,7 @@ async fn wait(
             Finding::ParentServes if members.any(|it| cannot_archive(&it)) => Finding::Running,
             finding => finding,
         };
+        inquiry.is_forced = *shared.founding.is_forced.borrow();
         let (before, archive) = (end, config.clone());
         if inquiry.needs_listing(finding) {
             match offload(move || archive.newest_catalog()).await? {
@@ -88,9 +89,10 @@ async fn wait(
             }
             return Ok(Some(state));
         }
-        let hold = Some(Advice::PARENT_RUNS);
-        if inquiry.has_found_running() && shared.founding.hold.send_replace(hold) != hold {
-            warn!(%cluster, "{}", Advice::PARENT_RUNS);
+        if let Some(hold) = inquiry.explain(finding, &parent.configuration, &peers)
+            && shared.founding.hold.send_replace(Some(hold.clone())).as_ref() != Some(&hold)
+        {
+            warn!(%cluster, "{hold}");
         }
         sleep(ASK_INTERVAL).await;
     }

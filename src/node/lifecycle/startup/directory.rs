@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use super::promotion;
 use super::survey::{Polls, Survey};
 use crate::disk::markers;
+use crate::disk::stamp::{self, Provenance};
 use crate::peers::reports::ReportEvent;
 use crate::servers::grpc::GrpcServer;
 use crate::shards;
@@ -130,6 +131,37 @@ pub(super) async fn recover(
     let result = task::spawn_blocking(open).await;
     let result = result.context("recovery from the data directory failed")?;
     result.map_err(|error| advise(error, config))
+}
+
+/// Makes a node whose directory is a copy recover, and stamps the directory. Returns whether the
+/// node recovers for that reason.
+pub(super) fn check_for_copy(
+    config: &Config,
+    opened: &mut persist::Opened,
+) -> anyhow::Result<bool> {
+    let path = &config.data_dir;
+    let found = stamp::check(path).with_context(|| format!("{}/STAMP", path.display()))?;
+    // A sole voter has no other node to ask, and an empty node asks the others anyway.
+    let has_other_voter = persist::last_configuration(&opened.recovered)
+        .is_some_and(|last| last.voters.iter().chain(&last.outgoing).any(|id| *id != config.node));
+    let is_copy = match found {
+        Provenance::Original => false,
+        Provenance::Copy => has_other_voter,
+        Provenance::EarlierCopy => has_other_voter && opened.recovered.is_recovering,
+    };
+    if is_copy {
+        warn!(
+            "the data directory is a copy, which may lack acknowledged writes; not voting until a \
+             leader or all other voters have answered"
+        );
+        opened.data_dir.record_vote(opened.data_dir.hard_state(), true)?;
+        opened.recovered.is_recovering = true;
+    }
+    // A node must start on a full disk, so that it can free space.
+    if let Err(error) = stamp::renew(path, is_copy) {
+        warn!(%error, "cannot write the STAMP file");
+    }
+    Ok(is_copy)
 }
 
 /// Adds recovery advice to a corruption error.

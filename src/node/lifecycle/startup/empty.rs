@@ -33,7 +33,7 @@ pub(crate) async fn run(
         let Some(outlook) = outlooks.borrow().clone() else { return Ok(None) };
         survey.facts.founders = Some(outlook.clone());
         let decision = survey.decide(config)?;
-        gate.hold.send_replace(survey.hold());
+        gate.hold.send_replace(survey.hold(gate).map(str::to_owned));
         if let (Decision::Restore, Some(archive)) = (decision, config.archive()) {
             // Restore only on the second pass, when the decision was confirmed after the replay.
             if replayed.is_some() {
@@ -46,7 +46,7 @@ pub(crate) async fn run(
             if let Err(cause) = result.map(|state| replayed = Some(state)) {
                 error!(location = %archive.location, "founding no cluster: {cause:#}");
                 survey.facts.archive = Archive::RestoreFailed;
-                gate.hold.send_replace(survey.hold());
+                gate.hold.send_replace(survey.hold(gate).map(str::to_owned));
                 sleep(RESTORE_RETRY_INTERVAL).await;
             }
             continue;

@@ -3,6 +3,7 @@
 mod archive;
 pub(crate) mod directory;
 pub(crate) mod empty;
+pub(crate) mod force;
 mod join;
 mod old_peers;
 pub(crate) mod promotion;
@@ -22,7 +23,7 @@ use raftkv_replica::persist::{self, Writer};
 use raftkv_replica::router::Router;
 use raftkv_replica::timeline::Start;
 use raftkv_replica::timeline::shards::Data;
-use raftkv_replica::timeline::startup::{Decision, Via};
+use raftkv_replica::timeline::startup::{Decision, Via, lists_too_few};
 use raftkv_replica::{Replica, Settings};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::log::{info, warn};
@@ -79,6 +80,7 @@ pub(crate) async fn load(
     let shared = Arc::clone(&links.shared);
     let (gate, polls, supervisor) = (&shared.founding, &mut links.reports, &shared.host.supervisor);
     let (data_dir, request) = change_directory(config, data_dir, survey, &shared, polls).await?;
+    task::spawn(force::watch(config.data_dir.clone(), Arc::downgrade(&shared)));
     if let Some(archive) = config.archive().filter(|_| data_dir.cluster().is_none()) {
         survey.check_archive(archive);
     }
@@ -89,6 +91,7 @@ pub(crate) async fn load(
     }
     let (mut opened, replayed) =
         directory::recover(config, data_dir, options(config).lease_grant_us()).await?;
+    survey.is_copy = directory::check_for_copy(config, &mut opened)?;
     let last = persist::last_configuration(&opened.recovered).filter(|last| last.cluster.is_some());
     let log = Log::with_members(last.map(|last| last.members().len()));
     let mut cluster = opened.data_dir.cluster().or(last.and_then(|last| last.cluster));
@@ -128,7 +131,7 @@ pub(crate) async fn load(
         }
         _ => {}
     }
-    gate.hold.send_replace(survey.hold());
+    gate.hold.send_replace(survey.hold(gate).map(str::to_owned));
     let has_joined = cluster.is_some() || opened.recovered.is_recovering;
     let own = Own {
         addresses: joiner.as_ref().map_or_else(|| advertise::own(config), Joiner::addresses),
@@ -199,8 +202,7 @@ fn assemble(
     let snapshots =
         Snapshots::new(dir, config.snapshot_log_bytes, limits, last, taken_sender, saves);
     let newest = opened.snapshot.zip(replayed.snapshot().cloned());
-    let (flags, bootstrap) =
-        (&survey.facts.flags, bootstrap(config, start.has_join_flag || survey.has_rejoined));
+    let bootstrap = bootstrap(config, start.has_join_flag || survey.has_rejoined);
     let mut replica =
         Replica::new(config.node, options, bootstrap, opened.recovered, opened.keyspace, seed())
             .with_stored_log(replayed)
@@ -208,14 +210,16 @@ fn assemble(
             .with_stored_timeline(start, (marks.guard, marks.extra))
             .with_electorate(electorate)
             .with_incarnation(incarnation)
-            .with_founding_guard(flags.needs_all_founders())
+            .with_founding_guard()
+            .with_listed_nodes(survey.listed_nodes(config, &shared.host))
+            .with_copied_log(survey.is_copy)
             .with_founder_wait(survey.facts.named_founders())
             .with_settings(settings(config))
             .with_flags(config.clients.cache.clone())
             .with_diverged_at(marks.diverged_at);
     replica.note_version_floor(marks.version_floor, None);
     check_members(config, &replica, &shared, survey)?;
-    shared.founding.publish(replica.outlook(), replica.raft());
+    shared.founding.publish(&replica);
     let archiver = config.archive().cloned().map(|archive| {
         replica.enable_archive();
         Archiver::new(archive, opened.wal.reader(), Arc::clone(&shared.metrics))
@@ -295,16 +299,16 @@ fn check_members(
     shared: &NodeShared,
     survey: &mut Survey,
 ) -> anyhow::Result<()> {
+    let listed = survey.listed_nodes(config, &shared.host);
     let (known, facts) = (replica.raft().configuration(), &mut survey.facts);
     let is_founder =
         known.is_voter(config.node) && !replica.roster().is_reconfigured && !survey.has_rejoined;
     facts.directory.founders = is_founder.then(|| known.members());
     facts.directory.data = Data::of(replica.keyspace());
-    let misses_voters = config.peers.len() > 1 || known.voters.len() > config.peers.len() + 1;
-    if misses_voters && !facts.flags.needs_all_founders() && !shared.host.is_dev {
+    if listed.is_some_and(|it| lists_too_few(it, known.voters.len())) {
         warn!(
-            "with these flags, nodes that lose their disks can found an empty cluster while those \
-             with data are down; give all nodes --auto-join, and all voters in --grpc-peers"
+            "with these flags, this node can found an empty cluster if it loses its disk while \
+             the voters that they do not name are down; list all voters in --grpc-peers"
         );
     }
     survey.decide(config).map(drop)

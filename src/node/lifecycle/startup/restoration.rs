@@ -15,6 +15,7 @@ use raftkv_storage::log::{error, info, warn};
 use raftkv_storage::types::Index;
 
 use crate::disk::markers::MarkerState;
+use crate::disk::stamp;
 
 /// The error with which a node ends in order to start again, as after an adoption. It is not a
 /// failure.
@@ -62,7 +63,8 @@ pub(crate) async fn restore(
     let create = move || {
         DataDir::open(&dir, node)?.discard()?;
         Marker::Tls.write(&dir, None)?;
-        state.create_directory(&dir.into(), node, new)
+        stamp::remove(&dir)?;
+        anyhow::Ok(state.create_directory(&dir.into(), node, new)?)
     };
     let first = task::spawn_blocking(create).await?.context("cannot store the restored archive")?;
     warn!(%source, index = old.index, cluster = %new.id, ?purpose, "restored the archive");
@@ -92,7 +94,11 @@ pub(crate) fn announce_empty_start(dropped: Option<Index>) {
 
 /// Empties the closed data directory, whose restored data has never been served.
 pub(crate) async fn start_empty(dir: PathBuf) -> anyhow::Result<Restart> {
-    let discarded = task::spawn_blocking(move || data_dir::discard_restore(&dir.into())).await?;
+    let discard = move || {
+        stamp::remove(&dir)?;
+        anyhow::Ok(data_dir::discard_restore(&dir.into())?)
+    };
+    let discarded = task::spawn_blocking(discard).await?;
     discarded.context("cannot delete the restored copy of this node's backup")?;
     Ok(Restart)
 }

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use anyhow::bail;
 use raftkv_api_client::{Endpoint, responses};
-use raftkv_archive::Series;
+use raftkv_archive::{Location, Series};
 use raftkv_config::{ArchiveConfig, BackupSchedule, Config};
 use raftkv_frontends::vital::vital;
 use raftkv_replica::timeline::Start;
 use raftkv_replica::timeline::startup::{
-    Archive, Decision, Directory, Facts, Flags, LISTENING_MS, Seeds, Via, Wait, decide,
+    Archive, Decision, Directory, FORCE_ADVICE, Facts, Flags, LISTENING_MS, Seeds, Via, Wait,
+    decide,
 };
 use raftkv_storage::health::NotReady;
 use raftkv_storage::log::{error, warn};
@@ -26,6 +27,7 @@ use super::promotion::DataMove;
 use crate::backup::offload::offload;
 use crate::peers::advertise::{self, to_member};
 use crate::peers::reports::ReportEvent;
+use crate::process::host::Host;
 use crate::shared::founding::Gate;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,6 +38,9 @@ const HAS_BACKUPS: &str = "--backup-dir holds this node's backups of an earlier 
                            node that has that data, or stop all nodes and run 'raftkv restore \
                            --config FILE --replace' on each; to start empty instead, move the \
                            backups out of --backup-dir on every node";
+const BACKUPS_UNREADABLE: &str = "--backup-dir cannot be listed, and may hold this node's backups of \
+                                  an earlier cluster; repair it, or to start empty run 'raftkv \
+                                  force-start --data-dir DIR' for each waiting node";
 /// While start-up waits, it logs the reason again after listening for polls for this long.
 const LOG_INTERVAL_MS: u64 = 10 * LISTENING_MS;
 
@@ -45,16 +50,22 @@ pub(crate) struct Survey {
     node: NodeId,
     pub(super) facts: Facts,
     pub(super) archive: watch::Sender<Archive>,
-    /// Whether `--backup-dir` holds backups by this node; `None` until it has been listed.
-    has_backups: watch::Sender<Option<bool>>,
+    /// Whether `--backup-dir` holds backups by this node.
+    backups: watch::Sender<Archive>,
+    /// Whether the system chooses the gRPC port, so that no list can name this node.
+    has_ephemeral_port: bool,
     /// Whether the node has left a fenced cluster, which its flags still describe, for a new one.
     pub(super) has_rejoined: bool,
+    /// Whether the node recovers because its directory is a copy.
+    pub(super) is_copy: bool,
     pub(super) given_up: Option<ClusterId>,
     pub(super) data_move: Option<DataMove>,
     pub(crate) old_peers: OldPeers,
     pub(super) tls: Option<Arc<NodeTls>>,
     /// The HTTP address of the last member that has called.
     caller_url: Option<String>,
+    /// The `--join` nodes that are silent, if this node is one of the others, which are all empty.
+    awaited_seeds: Vec<String>,
     tasks: JoinSet<()>,
 }
 
@@ -75,13 +86,16 @@ impl Survey {
             node: config.node,
             facts,
             archive,
-            has_backups: watch::Sender::default(),
+            backups: watch::Sender::default(),
+            has_ephemeral_port: config.grpc_port == 0,
             has_rejoined: false,
+            is_copy: false,
             given_up: None,
             data_move: None,
             old_peers: OldPeers::default(),
             tls,
             caller_url: None,
+            awaited_seeds: Vec::new(),
             tasks: JoinSet::new(),
         }
     }
@@ -121,12 +135,32 @@ impl Survey {
     }
 
     /// Returns the reason, if any, why this node must not found a cluster.
-    pub(super) fn hold(&self) -> Option<&'static str> {
-        self.facts.hold().or(self.has_backups().then_some(HAS_BACKUPS))
+    pub(super) fn hold(&self, gate: &Gate) -> Option<&'static str> {
+        self.facts.hold().or(self.backups_hold(gate))
     }
 
-    fn has_backups(&self) -> bool {
-        *self.has_backups.borrow() == Some(true)
+    fn backups_hold(&self, gate: &Gate) -> Option<&'static str> {
+        match *self.backups.borrow() {
+            Archive::Empty => None,
+            Archive::HasData => Some(HAS_BACKUPS),
+            _ => (!*gate.is_forced.borrow()).then_some(BACKUPS_UNREADABLE),
+        }
+    }
+
+    /// Returns how many nodes the flags list as those to ask before founding a cluster. Returns
+    /// `None` if the flags never found one, or if the list need not cover the voters.
+    pub(super) fn listed_nodes(&self, config: &Config, host: &Host) -> Option<usize> {
+        let (membership, own) = (config.membership(), advertise::own(config).http);
+        let is_own = |url: &String| {
+            let is_local = |host| url.ends_with(&format!("//{host}:{}", config.http_port));
+            *url == own || ["localhost", "127.0.0.1", "[::1]"].into_iter().any(is_local)
+        };
+        let Flags { ref peers, is_listed, join, .. } = self.facts.flags;
+        let may_found =
+            !membership.stays_learner && (!join || is_listed || membership.join.iter().any(is_own));
+        let is_exempt = membership.allows_unlisted_voters || host.is_dev || self.has_ephemeral_port;
+        let in_peers = peers.len() + usize::from(is_listed || !peers.is_empty());
+        (may_found && !is_exempt).then(|| in_peers.max(membership.join.len()))
     }
 
     /// Listens for polls and asks the `--join` nodes (`seeds`) for as long as the decision says so.
@@ -151,7 +185,8 @@ impl Survey {
                 Decision::Join(Via::Seeds) => {
                     self.explain_join(gate);
                     // The polls that arrive while the seeds answer count too.
-                    let answers = ask_seeds(config, seeds).await;
+                    let is_forced = *gate.is_forced.borrow();
+                    let answers = self.ask_seeds(config, seeds, is_forced).await;
                     self.listen(polls, false).await;
                     self.offer_to_found(config, gate);
                     self.facts.seeds = answers.filter(|_| !config.membership().stays_learner);
@@ -178,16 +213,23 @@ impl Survey {
     /// Tells the nodes that ask whether this node would found a cluster with them.
     fn offer_to_found(&self, config: &Config, gate: &Gate) {
         if !config.membership().stays_learner {
-            gate.offer.send_replace(Some(self.facts.may_found() && !self.has_backups()));
+            let may_found = self.facts.may_found() && self.backups_hold(gate).is_none();
+            gate.offer.send_replace(Some(may_found));
         }
     }
 
     fn explain_join(&self, gate: &Gate) {
-        let hold = self.hold();
-        let text = format!(
-            "this node is empty, and no --join node has accepted it; {}",
-            hold.unwrap_or("check that they run")
-        );
+        let hold = self.hold(gate);
+        let awaits_seeds = !self.awaited_seeds.is_empty();
+        let step = match hold {
+            Some(hold) => hold.to_owned(),
+            None if awaits_seeds => format!(
+                "it founds a cluster only when all of them have answered that they are empty; \
+                 start the missing nodes, which its log names, or {FORCE_ADVICE}"
+            ),
+            None => "check that they run".to_owned(),
+        };
+        let text = format!("this node is empty, and no --join node has accepted it; {step}");
         if (self.facts.listened_ms + LISTENING_MS).is_multiple_of(LOG_INTERVAL_MS) {
             match &self.caller_url {
                 Some(url) => warn!(
@@ -195,6 +237,7 @@ impl Survey {
                      restart it with --join {url}"
                 ),
                 None if hold.is_some() => warn!("{text}"),
+                None if awaits_seeds => warn!(missing = self.awaited_seeds.join(","), "{text}"),
                 None => {}
             }
         }
@@ -244,48 +287,72 @@ impl Survey {
     }
 
     /// Lists `--backup-dir` in the background, until it has no backup by this node.
-    ///
-    /// Unlike an archive, a location that cannot be listed does not hold the node, because backups
-    /// must not keep a cluster from starting. The schedule raises `backup_failed` for it.
     pub(super) async fn check_backups(&mut self, config: &BackupSchedule) {
-        let Ok(place) = raftkv_archive::Archive::open(&config.location, &config.access) else {
-            return;
-        };
-        let (node, state) = (self.node, self.has_backups.clone());
+        let (node, state, config) = (self.node, self.backups.clone(), config.clone());
+        state.send_replace(Archive::Unchecked);
         let mut listings = state.subscribe();
         self.tasks.spawn(vital("backup-check", async move {
-            loop {
-                let place = place.clone();
-                let listed = offload(move || Series::exists(&place, node)).await;
-                let found = listed.ok().and_then(Result::ok);
-                state.send_modify(|known| *known = found.or(*known));
-                if found == Some(false) {
-                    break;
+            while *state.borrow() != Archive::Empty {
+                let own = config.clone();
+                let listed = offload(move || has_backups(&own, node)).await.and_then(|it| it);
+                let before = *state.borrow();
+                state.send_replace(match &listed {
+                    Ok(false) => Archive::Empty,
+                    Ok(true) => Archive::HasData,
+                    Err(_) if before == Archive::HasData => before,
+                    Err(_) => Archive::Unreadable,
+                });
+                if let Some(cause) = listed.err().filter(|_| before == Archive::Unchecked) {
+                    error!(location = %config.location, "founding no cluster: {cause:#}");
                 }
                 sleep(ARCHIVE_INTERVAL).await;
             }
         }));
-        // A hold makes founding unanimous for good, so the node waits here instead of holding.
+        // A listing that is merely under way must raise no alarm.
         let _ = timeout(BACKUPS_TIMEOUT, listings.changed()).await;
-        if listings.borrow().is_none() {
-            let location = &config.location;
-            warn!(%location, "this node is empty, and cannot check for its earlier backups");
+    }
+
+    /// Returns the `--join` nodes if all report in `/livez`, which needs no login, that they are
+    /// empty. With `is_forced`, the silent ones are left out.
+    async fn ask_seeds(
+        &mut self,
+        config: &Config,
+        endpoints: &[Endpoint],
+        is_forced: bool,
+    ) -> Option<Seeds> {
+        let ask = |endpoint: Endpoint| async move {
+            let answer = timeout(ANSWER_TIMEOUT, endpoint.get("/livez")).await;
+            (endpoint.to_string(), answer.ok().and_then(Result::ok))
+        };
+        let calls: JoinSet<_> = endpoints.iter().cloned().map(ask).collect();
+        let (mut silent, mut offers) = (Vec::new(), Vec::<(NodeId, bool)>::new());
+        self.awaited_seeds.clear();
+        for (url, answer) in calls.join_all().await {
+            match answer {
+                Some(answer) => offers.push(
+                    responses::decode_empty_node(&answer)
+                        .and_then(|it| Some((it.id.parse().ok()?, it.may_found)))?,
+                ),
+                None => silent.push(url),
+            }
         }
+        let ids: BTreeSet<_> = offers.iter().map(|(id, _)| *id).collect();
+        if !silent.is_empty() && (!is_forced || ids.is_empty()) {
+            self.awaited_seeds = if ids.contains(&self.node) { silent } else { Vec::new() };
+            return None;
+        }
+        let may_hide_others =
+            ids.len() == 1 && !is_forced && !reach_only_self(config, endpoints).await;
+        Some(Seeds { ids, agree: offers.iter().all(|(_, agrees)| *agrees), may_hide_others })
     }
 }
 
-/// Returns the `--join` nodes if all report in `/livez`, which needs no login, that they are empty.
-async fn ask_seeds(config: &Config, endpoints: &[Endpoint]) -> Option<Seeds> {
-    let ask = |endpoint: Endpoint| async move {
-        let answer = timeout(ANSWER_TIMEOUT, endpoint.get("/livez")).await.ok()?.ok()?;
-        responses::decode_empty_node(&answer)
-            .and_then(|it| Some((it.id.parse().ok()?, it.may_found)))
-    };
-    let calls: JoinSet<_> = endpoints.iter().cloned().map(ask).collect();
-    let offers: Vec<_> = calls.join_all().await.into_iter().collect::<Option<_>>()?;
-    let ids: BTreeSet<_> = offers.iter().map(|(id, _)| *id).collect();
-    let may_hide_others = ids.len() == 1 && !reach_only_self(config, endpoints).await;
-    Some(Seeds { ids, agree: offers.iter().all(|(_, agrees)| *agrees), may_hide_others })
+/// Returns whether `--backup-dir` has a backup by `node`. A path that is no directory has none.
+fn has_backups(config: &BackupSchedule, node: NodeId) -> anyhow::Result<bool> {
+    if matches!(&config.location, Location::Path(dir) if !dir.is_dir()) {
+        return Ok(false);
+    }
+    Ok(Series::exists(&raftkv_archive::Archive::open(&config.location, &config.access)?, node)?)
 }
 
 /// Returns whether the addresses can only mean this node. A load balancer, or a name with several

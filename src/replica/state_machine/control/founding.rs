@@ -1,6 +1,7 @@
 //! Founding guard: when a node without data may found a cluster, and when it should join one.
 //!
-//! `raft/recovery/bootstrap.rs` asks the nodes in the flags. This adds what Raft cannot see:
+//! `raft/recovery/bootstrap.rs` asks the nodes in the flags, which must all be empty unless an
+//! operator forces the start. This adds what Raft cannot see:
 //!
 //! - A cluster that has grown has members that the flags do not name. They poll this node, so it
 //!   listens before it founds anything, and recovers if one calls.
@@ -9,6 +10,7 @@
 
 use raftkv_raft::{Founding, Raft};
 
+use super::LocalFacts;
 use crate::state_machine::peers::Peers;
 use crate::state_machine::peers::report::Report;
 use crate::timeline::Heard;
@@ -16,34 +18,33 @@ use crate::timeline::startup::{LISTENING_MS, Outlook};
 
 #[derive(Debug)]
 pub(crate) struct FoundingGuard {
-    needs_all: bool,
     listening_ticks: u64,
     is_held: bool,
+    /// Whether an operator has allowed a majority of the founders to go on without the others.
+    is_forced: bool,
 }
 
 impl FoundingGuard {
-    pub(super) fn new(needs_all: bool, raft: &mut Raft) -> Self {
+    pub(super) fn new(raft: &mut Raft) -> Self {
         // A sole founder has listened before it opened its log.
         let listening_ms = if raft.configuration().voters.len() > 1 { LISTENING_MS } else { 0 };
-        raft.set_founding(Founding { needs_all, is_held: true });
+        raft.set_founding(Founding { needs_all: true, is_held: true });
         let listening_ticks = listening_ms * 1_000 / raft.options().tick_us;
-        Self { needs_all, listening_ticks, is_held: false }
+        Self { listening_ticks, is_held: false, is_forced: false }
     }
 
-    /// A majority must not found a cluster without a node that holds, so a hold implies unanimity.
-    pub(super) fn set_held(&mut self, is_held: bool) {
-        self.is_held = is_held;
-        self.needs_all |= is_held;
+    pub(super) fn set_local_facts(&mut self, facts: &LocalFacts) {
+        (self.is_held, self.is_forced) = (facts.founding_hold.is_some(), facts.is_forced);
     }
 
     pub(super) fn tick(&mut self, raft: &mut Raft, peers: &Peers, heard: &Heard) {
         if raft.is_blank() && heard.hold().is_some() {
-            self.set_held(true);
+            self.is_held = true;
         }
         self.listening_ticks = self.listening_ticks.saturating_sub(1);
         let has_host = raft.is_blank() && peers.reports().any(|report| is_host(report, raft));
         let is_held = self.is_held || self.listening_ticks > 0 || has_host;
-        raft.set_founding(Founding { needs_all: self.needs_all, is_held });
+        raft.set_founding(Founding { needs_all: !self.is_forced, is_held });
     }
 
     /// Returns `None` once the node has a log.
@@ -57,12 +58,13 @@ impl FoundingGuard {
             |id, holds: &dyn Fn(&Report) -> bool| peers.current_report(id).is_some_and(holds);
         let is_empty =
             |it: &Report| it.last.index == 0 && !it.is_recovering && it.members == members;
+        let is_left_out = |id| self.is_forced && peers.current_report(id).is_none();
         Some(Outlook {
             is_blank: raft.is_blank(),
             hold: heard.hold().filter(|_| raft.is_blank()),
             is_first_founder: raft.is_blank()
                 && self.listening_ticks == 0
-                && others().all(|id| id > raft.id() && reports(id, &is_empty)),
+                && others().all(|id| is_left_out(id) || id > raft.id() && reports(id, &is_empty)),
             hosts: others().filter(|id| reports(*id, &|it| is_host(it, raft))).collect(),
             silent: others()
                 .filter(|id| !peers.get(*id).is_some_and(|it| it.is_reachable()))

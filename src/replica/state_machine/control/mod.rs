@@ -110,8 +110,16 @@ impl Control {
         }
     }
 
-    pub(super) fn guard_founding(&mut self, needs_all: bool, raft: &mut Raft) {
-        self.founding = Some(FoundingGuard::new(needs_all, raft));
+    pub(super) fn guard_founding(&mut self, raft: &mut Raft) {
+        self.founding = Some(FoundingGuard::new(raft));
+    }
+
+    pub(super) fn limit_voters(&mut self, listed_nodes: Option<usize>) {
+        self.membership.listed_nodes = listed_nodes;
+    }
+
+    pub(super) fn may_await_nodes(&self, raft: &Raft) -> bool {
+        raft.is_blank() || self.monitor.has_copied_log() || self.timeline.guard.is_taking_over()
     }
 
     pub(super) fn await_founders(&mut self, founders: BTreeSet<NodeId>, raft: &Raft) {
@@ -130,8 +138,9 @@ impl Control {
 
     pub(super) fn set_local_facts(&mut self, facts: LocalFacts) {
         if let Some(founding) = &mut self.founding {
-            founding.set_held(facts.founding_hold.is_some());
+            founding.set_local_facts(&facts);
         }
+        self.timeline.guard.set_forced(facts.is_forced);
         self.monitor.set_local_facts(facts);
     }
 

@@ -7,7 +7,10 @@ use raftkv_test_replicas::{Cluster, node};
 fn guarded(size: usize, needs_all: bool) -> Cluster {
     let mut cluster = Cluster::reporting(&vec![0; size]);
     for id in cluster.ids() {
-        cluster.configure(id, |replica| replica.with_founding_guard(needs_all));
+        cluster.configure(id, |replica| replica.with_founding_guard());
+        let mut facts = LocalFacts::default();
+        facts.is_forced = !needs_all;
+        cluster.replica(id).set_local_facts(facts);
     }
     cluster
 }
@@ -24,7 +27,7 @@ fn hold(cluster: &mut Cluster, name: &str, reason: Option<&str>) {
 }
 
 #[test]
-fn majority_founds_a_cluster_unless_all_founders_are_needed() {
+fn majority_founds_a_cluster_only_if_the_start_is_forced() {
     for needs_all in [false, true] {
         let mut cluster = guarded(3, needs_all);
         cluster.cut_off.insert(node("C"));

@@ -55,7 +55,7 @@ fn deployment_runs_if_its_voters_have_a_quorum_or_a_relative_serves() {
 }
 
 #[test]
-fn wait_ends_once_the_nodes_and_the_archive_have_been_silent() {
+fn forced_wait_ends_once_the_nodes_and_the_archive_have_been_silent() {
     use Finding::{ParentServes, Running, Silent, Wiped};
     use Purpose::{AutomaticRestore, Copy};
     // The archive's age, the usual finding, the finding and the growth in second 5, and the end.
@@ -71,6 +71,7 @@ fn wait_ends_once_the_nodes_and_the_archive_have_been_silent() {
         (3, Silent, (Finding::Replaced, false), None),
     ] {
         let mut inquiry = Inquiry::new(age * 1_000);
+        inquiry.is_forced = true;
         let end = (0..100).find_map(|second| {
             let (finding, grows) = if second == 5 { fifth } else { (usual, false) };
             Some((second, inquiry.step(second * 1_000..second * 1_000, finding, Some(grows))?))
@@ -80,10 +81,21 @@ fn wait_ends_once_the_nodes_and_the_archive_have_been_silent() {
 }
 
 #[test]
+fn silence_alone_never_ends_the_wait() {
+    let (mut inquiry, day_ms) = (Inquiry::new(u64::MAX), 86_400_000);
+    assert_eq!(inquiry.step(day_ms..day_ms, Finding::Silent, Some(false)), None);
+    let answers = [Some(Peer::new(id("A"), None, Default::default())), None, None];
+    let message = inquiry.explain(Finding::Silent, &Log::new("ABC").0, &answers).unwrap();
+    assert!(message.contains("(missing: B, C)") && message.contains("force-start"), "{message}");
+    assert!(inquiry.step(day_ms..day_ms, Finding::Wiped, Some(false)).is_some());
+}
+
+#[test]
 fn slow_or_failed_listing_does_not_shorten_the_wait() {
     use Finding::{ParentServes, Silent};
     for (finding, end_ms) in [(Silent, 45_000), (ParentServes, 50_000)] {
         let mut inquiry = Inquiry::new(u64::MAX);
+        inquiry.is_forced = true;
         assert_eq!(inquiry.step(0..30_000, ParentServes, None), None);
         assert_eq!(inquiry.step(end_ms - 1..end_ms, finding, Some(false)), None);
         assert_eq!(inquiry.step(end_ms..end_ms, finding, None), None);

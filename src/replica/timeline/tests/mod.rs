@@ -149,7 +149,7 @@ enum Recipe {
     /// `--auto-join` and `--archive-restore`.
     Archive,
     /// `--grpc-peers` alone.
-    Majority,
+    PeerList,
 }
 
 /// The disks and a backup after each of two writes.
@@ -281,9 +281,9 @@ fn one_cluster_serves_for_all_directories_in_every_order() {
 }
 
 #[test]
-fn peer_list_without_auto_join_is_unsafe() {
-    let (recipe, fates) = (Recipe::Majority, [Fate::Lost, Fate::Lost, Fate::Kept]);
-    assert_eq!(run(recipe, &history(recipe), fates, [0, 1, 2], 0), Some("an empty cluster serves"));
+fn empty_majority_founds_no_cluster_with_a_plain_peer_list() {
+    let (recipe, fates) = (Recipe::PeerList, [Fate::Lost, Fate::Lost, Fate::Kept]);
+    assert_eq!(run(recipe, &history(recipe), fates, [0, 1, 2], 0), None);
 }
 
 #[test]

@@ -95,13 +95,23 @@ fn newer_data_gives_way_to_a_cluster_that_has_grown() {
 }
 
 #[test]
-fn empty_peer_is_admitted_only_after_the_parent_and_a_late_peer_have_had_time_to_answer() {
-    for (source, expected_s) in [(Source::Chosen, 5), (Source::Found, 20)] {
+fn found_backup_waits_for_a_silent_peer_until_the_start_is_forced() {
+    for (source, is_forced, expected_s) in [
+        (Source::Chosen, false, Some(5)),
+        (Source::Found, false, None),
+        (Source::Found, true, Some(5)),
+    ] {
         let mut node = Restored::new("A", 5, source);
+        node.guard.set_forced(is_forced);
         let mut empty = Peer::new(id("B"), None, Default::default());
         (empty.standing.chosen, empty.addresses.grpc) = (node.log.0.cluster, "b:9001".to_owned());
         let admits = |_: &u64| node.step(1_000, Event::Polled(id("B"), Some(empty.clone()))) > 0;
-        assert_eq!((1..60).find(admits), Some(expected_s), "{source:?}");
+        assert_eq!((1..60).find(admits), expected_s, "{source:?}");
+        let mut health = Health::default();
+        node.guard.check(&view("A", &node.log), &mut health);
+        let message = &health.alarms[0].message;
+        let names_both = message.contains("(missing: C)") && message.contains("force-start");
+        assert_eq!(names_both, expected_s.is_none(), "{message}");
     }
 }
 

@@ -109,7 +109,7 @@ impl Node {
         let mut replica = Replica::new(*id, options, founders, disk.log.clone(), keyspace, seed)
             .with_timeline(start, disk.guard)
             .with_incarnation(0)
-            .with_founding_guard(flags.needs_all_founders())
+            .with_founding_guard()
             .with_settings(Settings::default());
         replica.handle(Input::Advertise(self.addresses()));
         self.replica = Some(Box::new(replica));

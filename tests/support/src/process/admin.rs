@@ -83,6 +83,12 @@ impl Node {
         });
     }
 
+    /// Runs `raftkv force-start` until the node, which must be waiting, takes the request.
+    pub fn force_start(&self) {
+        let command = ["force-start", "--data-dir", self.data_dir.to_str().unwrap()];
+        wait_for(&format!("the forced start of {}", self.id), || cli(&command).ok());
+    }
+
     /// Returns `/cluster/status`, if the node answers.
     pub fn cluster_status(&self) -> Option<ClusterStatus> {
         let (status, body) = http_get(self.address(Port::Http), "/cluster/status").ok()?;

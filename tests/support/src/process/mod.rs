@@ -57,6 +57,9 @@ pub const DEFAULT_TIMEOUT: &str = "(default election timeout)";
 /// The flag with which any node serves any request.
 pub const FORWARD: &str = "--routing=forward";
 
+/// The variable of `--allow-unlisted-voters`. A node gets it unless its host's variables set it.
+pub const ALLOW_UNLISTED_VOTERS: &str = "RAFTKV_ALLOW_UNLISTED_VOTERS";
+
 #[track_caller]
 pub fn assert_says(text: &str, expected: &str) {
     assert!(text.contains(expected), "expected {expected:?} in {text:?}");
@@ -439,6 +442,8 @@ impl Node {
         let words = [self.host.enter.as_slice(), std::slice::from_ref(&self.program)].concat();
         let mut command = Command::new(&words[0]);
         command.args(&words[1..]).arg("serve").args(flags);
+        // Most tests grow a cluster without restarting its first nodes with a longer list.
+        command.env(ALLOW_UNLISTED_VOTERS, "true");
         command.envs(self.host.variables.iter().cloned());
         // A node that must stop when the test dies reads from a pipe that the test holds open.
         let is_bound = self.flags.iter().any(|flag| flag == "--stop-on-stdin-end");

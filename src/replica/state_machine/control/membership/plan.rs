@@ -11,6 +11,7 @@ use raftkv_storage::types::NodeId;
 use super::catch_up::CatchUp;
 use crate::state_machine::peers::{Peer, Peers, holds};
 use crate::state_machine::writes::explain_shortage;
+use crate::timeline::startup::lists_too_few;
 
 /// The action for an accepted request.
 #[allow(clippy::large_enum_variant, reason = "a step is returned, and never stored")]
@@ -47,6 +48,8 @@ pub(super) struct Planner<'a> {
     pub(super) data_bytes: u64,
     /// The other nodes in the leader's `--grpc-peers`.
     pub(super) named: &'a BTreeSet<NodeId>,
+    /// How many nodes the leader's flags list, if it would found a cluster with them.
+    pub(super) listed_nodes: Option<usize>,
 }
 
 impl Planner<'_> {
@@ -56,7 +59,11 @@ impl Planner<'_> {
                 self.join(id, addresses, stays_learner)
             }
             MemberRequest::Remove(id) => self.remove(id),
-            MemberRequest::Promote(id) => self.promote(id),
+            MemberRequest::Promote(id) => {
+                self.check_member(id)?;
+                self.check_listed(id)?;
+                self.promote(id)
+            }
             MemberRequest::TransferLeader(to) => self.transfer(to),
             MemberRequest::SwitchSite(site) | MemberRequest::CheckSite(site) => self.switch(site),
             _ => Err(Permanent("unsupported membership request".to_owned())),
@@ -80,11 +87,32 @@ impl Planner<'_> {
         record.awaits_promotion = (!stays_learner || is_invited)
             && !self.raft.configuration().is_voter(id)
             && !self.denies_vote(id);
+        if record.awaits_promotion {
+            self.check_listed(id)?;
+        }
         if roster == *self.roster {
             return Ok(MemberStep::Nothing);
         }
         roster.is_reconfigured |= is_new;
         Ok(MemberStep::Append(is_new.then_some(Change::AddLearner(id)), Some(roster)))
+    }
+
+    /// Refuses a further voter if a minority could then found an empty cluster with these flags.
+    fn check_listed(&self, id: NodeId) -> Result<(), Obstacle> {
+        let Some(listed) = self.listed_nodes else { return Ok(()) };
+        let waiting = self.roster.members.iter().filter(|(_, member)| member.awaits_promotion);
+        let mut voters = self.raft.configuration().voters.clone();
+        voters.extend(waiting.map(|(id, _)| *id));
+        if !voters.insert(id) || !lists_too_few(listed, voters.len()) {
+            return Ok(());
+        }
+        let (leader, voters) = (self.raft.id(), names(&voters));
+        Err(Permanent(format!(
+            "cannot make node {id} a voter: the flags of node {leader} name too few of the \
+             voters {voters}, so after a disk loss it could found an empty cluster beside the \
+             others; first restart each present voter with --auto-join and a --grpc-peers that \
+             lists all voters, or accept that risk with --allow-unlisted-voters"
+        )))
     }
 
     fn check_join(&self, id: NodeId, grpc: &str) -> Result<(), String> {

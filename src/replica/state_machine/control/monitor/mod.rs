@@ -7,6 +7,7 @@
 //! choice of the next leader (`successors`), readiness (`readiness`) and alarms (`health`).
 
 mod comparison;
+mod copied_log;
 mod digests;
 mod fitness;
 mod health;
@@ -32,6 +33,7 @@ use crate::state_machine::peers::report::{
     ApplyReport, Checkpoint, DiskState, Polled, Report, Settings,
 };
 
+use copied_log::CopiedLog;
 use digests::Digests;
 use fitness::Fitness;
 use health::HealthCheck;
@@ -55,6 +57,7 @@ pub(crate) struct Monitor {
     /// The leader, if this node's forwarding stream to it has failed.
     undialable_leader: Option<NodeId>,
     readiness: Readiness,
+    copied_log: CopiedLog,
     /// The latest vote of each peer whose report is still missing.
     held_votes: SmallMap<NodeId, Envelope>,
     /// Whether a peer has reported that this node was removed.
@@ -76,6 +79,15 @@ impl Monitor {
 
     pub(crate) fn advertise(&mut self, addresses: Addresses) {
         self.peers.advertise(addresses);
+    }
+
+    pub(crate) fn note_copied_log(&mut self) {
+        self.copied_log = CopiedLog::Unchecked(0);
+    }
+
+    /// Returns whether this node runs on a copy of its directory, and has not caught up.
+    pub(super) fn has_copied_log(&self) -> bool {
+        !matches!(self.copied_log, CopiedLog::Current)
     }
 
     pub(crate) fn is_removed(&self) -> bool {
@@ -151,6 +163,7 @@ impl Monitor {
             raft.step_down();
         }
         self.priority.tick(Topology { raft, peers: &self.peers, disk });
+        self.copied_log.tick(raft, &self.peers, self.readiness.is_forced());
         self.update_candidacy(raft);
         let mut readiness = std::mem::take(&mut self.readiness);
         readiness.tick(self.readiness_inputs(raft, clock), applier.applied(raft));
@@ -270,6 +283,7 @@ impl Monitor {
             is_diverged: self.diverged_at().is_some(),
             is_removed: self.is_removed,
             is_suspended: self.is_suspended,
+            has_copied_log: self.has_copied_log(),
             halt: self.halt.as_deref(),
         }
     }
@@ -332,6 +346,9 @@ impl Monitor {
         let is_vote = matches!(message, Message::RequestVoteResponse { granted: true, .. });
         if is_vote && from != to && !self.counts_vote_of(from, raft, clock) {
             self.held_votes.insert(from, envelope);
+        } else if self.copied_log.withholds_vote(message, raft) {
+            let is_pre_vote = matches!(message, Message::RequestVote { pre: true, .. });
+            raft.note_refusal(from, is_pre_vote, Refusal::BetterCandidate);
         } else if self.priority.defers_pre_vote(message, raft, &self.peers) {
             raft.note_refusal(from, true, Refusal::BetterCandidate);
         } else {
@@ -387,7 +404,8 @@ impl Monitor {
 
     /// Tells Raft whether it may campaign.
     fn update_candidacy(&self, raft: &mut Raft) {
-        let defers = self.priority.defers_campaign(raft, &self.peers);
+        let defers = self.priority.defers_campaign(raft, &self.peers)
+            || self.copied_log.rules_out(raft.last());
         // A reconfigured peer ignores strangers, so they would found a second cluster beside it.
         let would_split =
             raft.last().index == 0 && self.peers.reports().any(|report| report.is_reconfigured);

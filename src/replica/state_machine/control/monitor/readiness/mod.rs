@@ -56,6 +56,8 @@ pub struct LocalFacts {
     ///
     /// [`Replica::with_founding_guard`]: crate::Replica::with_founding_guard
     pub founding_hold: Option<String>,
+    /// An operator has run `raftkv force-start`, so the node stops waiting for missing nodes.
+    pub is_forced: bool,
     /// The reason why a sharded node cannot serve or redirect every slot.
     pub shard_hold: Option<NotReady>,
 }
@@ -85,6 +87,7 @@ pub(super) struct Inputs<'a> {
     pub(super) is_diverged: bool,
     pub(super) is_removed: bool,
     pub(super) is_suspended: bool,
+    pub(super) has_copied_log: bool,
     pub(super) halt: Option<&'a str>,
 }
 
@@ -127,6 +130,10 @@ pub(super) struct Readiness {
 impl Readiness {
     pub(super) fn set_facts(&mut self, facts: LocalFacts) {
         self.facts = facts;
+    }
+
+    pub(super) fn is_forced(&self) -> bool {
+        self.facts.is_forced
     }
 
     pub(super) fn restart_lag_timer(&mut self, now_ms: u64) {
@@ -173,7 +180,7 @@ impl Readiness {
 
     fn founding_hold(&self, inputs: Inputs<'_>) -> Option<Reason> {
         let hold = self.facts.founding_hold.as_ref().filter(|_| inputs.raft.is_blank());
-        hold.cloned().map(Reason::FoundingHeld)
+        hold.map(|hold| Reason::FoundingHeld(outages::explain_hold(hold, inputs)))
     }
 
     fn quorum(&self, inputs: Inputs<'_>) -> Quorum {
@@ -196,6 +203,7 @@ impl Readiness {
         ])
         .or_else(|| Reason::of_disk(inputs.disk))
         .or_else(|| inputs.halted())
+        .or_else(|| outages::explain_copy(inputs).map(Reason::Copied))
         .or_else(|| inputs.raft.is_recovering().then_some(Reason::Recovering))
     }
 

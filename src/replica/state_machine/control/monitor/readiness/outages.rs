@@ -7,10 +7,12 @@ use raftkv_storage::health::Alarm;
 use raftkv_storage::types::NodeId;
 use raftkv_types::small_map::SmallMap;
 
+use super::super::copied_log::awaited_voters;
 use super::quorum::Quorum;
 use super::reason::Reason;
 use super::{Inputs, Period};
 use crate::state_machine::peers::Peer;
+use crate::timeline::startup::explain_wait;
 
 /// How long a condition must last. Elections, restarts and the start of a cluster take less.
 const ALARM_DELAY: Period = Period { ms_min: 5_000, election_timeouts: 5 };
@@ -106,15 +108,33 @@ pub(super) fn explain_no_quorum(quorum: &Quorum) -> String {
     )
 }
 
+/// Adds the founders that do not answer to the reason why this node founds no cluster.
+pub(super) fn explain_hold(hold: &str, Inputs { raft, peers, .. }: Inputs<'_>) -> String {
+    let mut silent = raft.awaited_founders();
+    silent.retain(|id| !peers.get(*id).is_some_and(Peer::is_reachable));
+    match Vec::from_iter(silent.iter().map(NodeId::as_str)).join(", ") {
+        names if names.is_empty() => hold.to_owned(),
+        names => format!("{hold} (not answering: {names})"),
+    }
+}
+
+/// Returns whom a node on a copy of its directory waits for, unless it has found a leader.
+pub(super) fn explain_copy(inputs: Inputs<'_>) -> Option<String> {
+    let Inputs { raft, peers, .. } = inputs;
+    let waits = inputs.has_copied_log && raft.is_recovering() && raft.leader().is_none();
+    let awaited = waits.then(|| awaited_voters(raft, peers)).filter(|it| !it.is_empty())?;
+    let reason = "this node's data directory is a copy, which may lack acknowledged writes, so it \
+                  votes only after a leader or all other voters have answered with their data";
+    Some(explain_wait(reason, awaited))
+}
+
 pub(super) fn explain_no_leader(inputs: Inputs<'_>, quorum: &Quorum) -> String {
     let awaited = inputs.raft.awaited_founders();
     if !awaited.is_empty() && inputs.serving_peer().is_none() {
-        let names: Vec<_> = awaited.iter().map(NodeId::as_str).collect();
-        format!(
-            "this node is empty, and founds a cluster only when all nodes in --grpc-peers have \
-             agreed (missing: {}), because they may hold data; start them, or see their logs",
-            names.join(", ")
-        )
+        let reason = "this node is empty, and founds a cluster only when all nodes in \
+                      --grpc-peers have answered that they are empty too; if it should have data, \
+                      check its --data-dir";
+        explain_wait(reason, awaited)
     } else if is_joining(inputs.raft) || inputs.serving_peer().is_some() {
         "no leader is known: none has reached this node; if this lasts, check that the other nodes \
          can connect to its gRPC port"

@@ -38,6 +38,8 @@ pub(super) enum Reason {
          majority of the other voters runs"
     )]
     Recovering,
+    #[error("{0}")]
+    Copied(String),
     #[error(
         "this cluster was restored or recovered, and the nodes in its flags have not joined it or \
          serve another one; 'raftkv cluster status' and the alarms in /status give the next step"
@@ -108,7 +110,7 @@ impl Reason {
             Self::DiskHung => "disk_hung",
             Self::DiskFull => "disk_full",
             Self::DiskOverloaded => "disk_overloaded",
-            Self::Recovering => "recovering",
+            Self::Recovering | Self::Copied(_) => "recovering",
             Self::AwaitingPeers | Self::AwaitingSites => "awaiting_peers",
             Self::Halted(_) => "apply_halted",
             Self::FoundingHeld(_) => "founding_held",
