@@ -58,5 +58,5 @@ pub use {
     raftkv_storage::verdict,
     resp::script_syntax,
     services::{console, disruptions, subscriptions, watchers},
-    support::{address, commit, contain, idle, rate_limit, task, text, vital},
+    support::{address, commit, contain, idle, rate_limit, resolver, task, text, vital},
 };

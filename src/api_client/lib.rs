@@ -13,7 +13,6 @@ pub mod shards;
 
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -25,6 +24,7 @@ use hyper::header::HeaderValue;
 use hyper::{Method, Request, Response, StatusCode, Uri, header};
 use hyper_util::rt::TokioIo;
 use raftkv_frontends::access::TOKEN_HEADER;
+use raftkv_frontends::resolver;
 use raftkv_frontends::task::BoxFuture;
 use raftkv_frontends::tls::{Stream, explain_io};
 use raftkv_storage::keyspace::slots::Shard;
@@ -37,7 +37,6 @@ pub use connection::Connection;
 pub use error::{Error, ErrorCode, printable};
 
 use raftkv_config::addresses::{parse_endpoint, with_https};
-use raftkv_config::resolver::resolve;
 use raftkv_tls::client;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -133,14 +132,25 @@ impl Endpoint {
         Ok(Download(response.into_body()))
     }
 
+    /// Gives a `call` to this node a time limit that begins after the lookup of its host name. The
+    /// resolver keeps the result of a slow lookup for the call.
+    pub async fn limit<T>(
+        &self,
+        limit: Duration,
+        call: impl Future<Output = T>,
+    ) -> Result<T, tokio::time::error::Elapsed> {
+        // The call reports a failed lookup.
+        drop(resolver::resolve(self.uri.host().unwrap_or_default(), 0).await);
+        timeout(limit, call).await
+    }
+
     /// Opens a TCP connection to the node.
     pub fn connect(&self) -> BoxFuture<'_, Result<TcpStream, Error>> {
         Box::pin(async move {
             let host = self.uri.host().unwrap_or_default();
             let port = self.uri.port_u16().unwrap_or(if self.uses_tls() { 443 } else { 80 });
-            let connect = async { Ok(connect_any(&resolve(host, port).await?).await?) };
-            let connected = within(CONNECT_TIMEOUT, connect);
-            connected.await.map_err(|cause| {
+            resolver::connect(host, port, CONNECT_TIMEOUT).await.map_err(|cause| {
+                let cause = anyhow::Error::from(cause);
                 let cause = match self.uri.port_u16() {
                     Some(_) => cause,
                     None => cause.context(format!("tried port {port}; a node's default is 8001")),
@@ -312,20 +322,6 @@ impl Download {
             within(REQUEST_TIMEOUT, async { Ok(self.0.frame().await.transpose()?) }).await?;
         Ok(frame.and_then(|frame| frame.into_data().ok()))
     }
-}
-
-/// Tries the addresses in turn. They share the timeout, so that a silent one does not use it up.
-async fn connect_any(addresses: &[SocketAddr]) -> std::io::Result<TcpStream> {
-    let Some((last, others)) = addresses.split_last() else {
-        return Err(std::io::Error::other("the host name has no address"));
-    };
-    let share = CONNECT_TIMEOUT.div_f64(addresses.len() as f64);
-    for address in others {
-        if let Ok(Ok(socket)) = tokio::time::timeout(share, TcpStream::connect(address)).await {
-            return Ok(socket);
-        }
-    }
-    TcpStream::connect(last).await
 }
 
 async fn within<T>(

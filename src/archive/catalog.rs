@@ -6,7 +6,9 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use raftkv_storage::types::Index;
+use raftkv_storage::keyspace::ClusterState;
+use raftkv_storage::keyspace::acl::users_after;
+use raftkv_storage::types::{Index, Payload, SnapshotMeta};
 
 use crate::error::Error;
 use crate::folder::{Chunks, Folder};
@@ -170,6 +172,23 @@ impl Catalog {
     #[must_use]
     pub fn bases(&self) -> &[Base] {
         &self.bases
+    }
+
+    /// Returns the last intact entry after the newest base, with the users at that entry. The rest
+    /// of the state is that of the base. No entry is applied.
+    pub fn last_users(&self) -> Result<Option<(SnapshotMeta, ClusterState)>, Error> {
+        let Some(&base) = self.bases.last() else { return Ok(None) };
+        let found = self.folder().read_base(base, |it| Ok(it.summary().clone()))?;
+        let (mut meta, mut state) = (found.origin.meta, found.preamble.cluster);
+        self.scan(u64::MAX, &mut |entry, _| {
+            meta.last = entry.id;
+            if let Payload::Command(bytes) = &entry.payload
+                && let Some(users) = users_after(&state.users, [&**bytes].into_iter())
+            {
+                state.users = users.into();
+            }
+        })?;
+        Ok(Some((meta, state)))
     }
 
     /// Returns the periods that can be restored, oldest first.

@@ -24,7 +24,11 @@ use object_store::ObjectStore;
 use raftkv_replica::timeline::choice::supersedes;
 use raftkv_storage::types::ClusterId;
 
-pub use backups::object::{Unpacked, create_object, create_sized, is_archive, open_backup, unpack};
+pub use backups::object::{
+    Unpacked, copy_object, create_object, create_sized, is_archive, object_size, open_backup,
+    open_object, unpack,
+};
+pub use backups::rotation::{Amount, Generation};
 pub use backups::series::{ListedBackup, Series, backup_name};
 pub use backups::set::{BackupId, Manifest, SetFile};
 pub use catalog::{Catalog, Gap, Period, Target};

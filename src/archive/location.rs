@@ -64,6 +64,21 @@ impl Location {
         }
     }
 
+    /// Returns the location whose name is this one's, followed by `suffix`.
+    #[must_use]
+    pub fn with_suffix(&self, suffix: &str) -> Self {
+        match self {
+            Self::Path(path) => {
+                let mut name = path.components().as_path().as_os_str().to_owned();
+                name.push(suffix);
+                Self::Path(name.into())
+            }
+            Self::S3 { bucket, prefix } => {
+                Self::S3 { bucket: bucket.clone(), prefix: format!("{prefix}{suffix}") }
+            }
+        }
+    }
+
     /// Returns the path of a local location.
     #[must_use]
     pub fn as_path(&self) -> Option<&Path> {

@@ -7,6 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::anyhow;
+use raftkv_frontends::resolver;
 use raftkv_frontends::tls::{Port, Stream};
 use raftkv_proxy::{Address, Nodes, Route, Slots};
 use raftkv_storage::platform;
@@ -130,8 +131,8 @@ impl Shared {
 
     /// Connects to a node.
     pub(crate) async fn dial(&self, address: &Address) -> io::Result<Stream> {
+        let socket = resolver::connect(&address.host, address.port, DIAL_TIMEOUT).await?;
         let dial = async {
-            let socket = TcpStream::connect((address.host.as_str(), address.port)).await?;
             set_socket_options(&socket, LINK_KEEPALIVE_TIME)?;
             platform::process().set_tcp_user_timeout(socket.as_fd(), LINK_TIMEOUT)?;
             let Some(config) = self.options.tls.as_ref().map(|it| Arc::clone(&it.borrow())) else {

@@ -92,3 +92,42 @@ fn virtual_hosted_requests_name_the_bucket_in_the_host() {
     shell.env.push(("AWS_VIRTUAL_HOSTED_STYLE_REQUEST", "true".into()));
     check(&shell, url("bucket.localhost"));
 }
+
+#[test]
+fn backup_replaces_only_its_own_clusters_object() {
+    let ((s3, flags, own), other, shell) = (start(1), Cluster::ready(1, &[]), Shell::new());
+    let backup = |it: &Cluster| {
+        format!("backup s3://bucket/b {flags} --endpoint {}", it.nodes[0].endpoint())
+    };
+    shell.run(&backup(&own));
+    shell.assert_fails(&backup(&other), "another cluster");
+    own.nodes[0].run("FLUSHALL");
+    shell.run(&backup(&own));
+    assert_eq!(Vec::from_iter(s3.bucket().objects.keys().cloned()), ["b", "b.kept"]);
+}
+
+/// Runs itself again in namespaces in which each lookup first waits 6 s for a silent name server.
+#[raftkv_test_support::needs("mount-namespaces")]
+#[test]
+fn backup_waits_for_lookups_that_take_longer_than_connecting_may() {
+    const ENTER: &str = r#"cd "$1" && shift && ip link set lo up &&
+        echo 'hosts: dns files' > nsswitch.conf && mount --bind nsswitch.conf /etc/nsswitch.conf &&
+        printf 'nameserver 127.0.0.1\nsearch .\noptions timeout:6 attempts:1\n' > resolv.conf &&
+        mount --bind resolv.conf /etc/resolv.conf && HAS_SLOW_DNS=1 exec "$@""#;
+    if std::env::var_os("HAS_SLOW_DNS").is_none() {
+        let (dir, thread) = (tempfile::tempdir().unwrap(), std::thread::current());
+        let mut inner = std::process::Command::new("unshare");
+        inner
+            .args(["--map-root-user", "--mount", "--net", "sh", "-c", ENTER, "sh"])
+            .arg(dir.path());
+        inner.arg(std::env::current_exe().unwrap()).args(["--exact", thread.name().unwrap()]);
+        let output = inner.output().unwrap();
+        return assert_says(&String::from_utf8_lossy(&output.stdout), "1 passed");
+    }
+    let _name_server = std::net::UdpSocket::bind("127.0.0.1:53").unwrap();
+    let (s3, flags, cluster) = start(0);
+    let backup =
+        format!("backup s3://bucket/b/ {flags} --endpoint {}", cluster.nodes[0].endpoint());
+    Shell::new().run(&backup.replace("127.0.0.1", "localhost"));
+    assert_eq!(s3.bucket().objects.len(), 1);
+}

@@ -289,6 +289,7 @@ fn find_sees_every_kind_of_write_to_a_key() {
         (&33.into(), &1.into())
     );
     assert_eq!(shell.run("archive find archive --since 2027-01-15T08:00:35Z").lines().count(), 2);
+    shell.assert_fails("archive find archive --key absent", "no archived command matches");
     let (_, found, notes) = shell.output("archive find archive --key absent");
     assert_eq!(found, "no match\n");
     assert_says(&notes, "to index 36 (2027-01-15T08:00:36.000Z)");

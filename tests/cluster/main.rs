@@ -16,6 +16,7 @@ mod archiving;
 mod audit;
 mod automatic_restore;
 mod backup;
+mod backup_losses;
 mod backup_safety;
 mod bad_input;
 mod browsers;

@@ -107,6 +107,15 @@ service:
   type: ClusterIP
   annotations: {}
 
+# Scheduled backups of each node; see docs/operate/backup.md.
+backup:
+  enabled: true
+  # s3://BUCKET/PREFIX, which uses the endpoint, the credentials and the key under `archive`. The
+  # default is /var/lib/raftkv/backups on each node's volume, which is lost with that volume.
+  url: ""
+  interval: 1h
+  retain: 24
+
 # Continuous archiving for point-in-time recovery; see docs/operate/archive.md.
 # Set `url` or `existingClaim`.
 archive:
@@ -122,8 +131,11 @@ archive:
   credentialsSecret: ""
   # Takes credentials from the cloud's metadata service instead.
   instanceCredentials: false
-  # A Secret whose key `key` encrypts the archive and backups. Keep a copy outside the cluster.
+  # A Secret whose key `key` encrypts the archive and backups. Without one, the chart generates
+  # NAME-archive-key for an archive or a `backup.url`. Keep a copy outside the cluster.
   keySecret: ""
+  # With false, the chart generates no key, and whoever can read the store can read the data.
+  encrypt: true
   retain: 7d
   # If all volumes are empty, restores the end of the archive. Otherwise the nodes wait.
   restore: false
@@ -136,7 +148,7 @@ metrics:
     labels: {}
     interval: 15s
     # A Secret whose key `token` is USER:PASSWORD, for a user who may run INFO. Without one,
-    # Prometheus gets the password of `default`.
+    # the chart generates NAME-metrics, and creates the user `raftkv-metrics` through an ACL file.
     existingSecret: ""
   # The rules of docs/monitoring/alerts.yml. They cover all clusters, so one release is enough.
   prometheusRule:

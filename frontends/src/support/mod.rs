@@ -10,6 +10,7 @@ pub mod contain;
 pub mod idle;
 pub(crate) mod large;
 pub mod rate_limit;
+pub mod resolver;
 #[doc(hidden)]
 pub mod task;
 pub mod text;

@@ -40,6 +40,35 @@ pub fn open_backup(location: &Location, access: &Access) -> Result<Unpacked, Err
     input.check_encrypted(&access.keys).map(|()| input)
 }
 
+/// Returns the size of an object, if it exists.
+pub fn object_size(location: &Location, access: &Access) -> Result<Option<u64>, Error> {
+    Store::open(location, access)?.size().or_else(|error| {
+        // S3 refuses HEAD for a missing object, unless the caller may list the whole bucket.
+        let Location::S3 { bucket, prefix } = location else { return Err(error) };
+        let (folder, name) = prefix.rsplit_once('/').unwrap_or(("", prefix));
+        let folder = Location::S3 { bucket: bucket.clone(), prefix: folder.to_owned() };
+        let objects = Store::open(&folder, access)?.list().wait().map_err(|_| error)?.objects;
+        Ok(objects.into_iter().find(|it| it.0 == name).map(|it| it.1))
+    })
+}
+
+/// Returns the plain bytes of an object of `size` bytes, which need not be encrypted.
+pub fn open_object(location: &Location, size: u64, access: &Access) -> Result<Unpacked, Error> {
+    unpack(&location.to_string(), Store::open(location, access)?.read(size)?, &access.keys)
+}
+
+/// Copies an object of `size` bytes as it is stored.
+pub fn copy_object(
+    (from, size): (&Location, u64),
+    to: &Location,
+    access: &Access,
+) -> Result<(), Error> {
+    let mut input = Store::open(from, access)?.read(size)?;
+    let mut output = create_sized(to, access, size)?;
+    io::copy(&mut input, &mut output).map_err(|error| Error::from_io(&from.to_string(), error))?;
+    output.finish().map(drop)
+}
+
 /// The plain bytes of a file. Its errors wrap an [`Error`].
 pub struct Unpacked {
     object: String,

@@ -2,15 +2,26 @@
 //!
 //! A series touches only the names with its own node and cluster id, so a location can be shared.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use raftkv_replica::persist::backup::Backup;
-use raftkv_storage::types::{ClusterId, NodeId};
+use raftkv_storage::log::warn;
+use raftkv_storage::types::{ClusterId, Index, NodeId};
 
 use super::object::{Unpacked, unpack};
+use super::rotation::{self, Amount, Generation};
 use crate::Archive;
 use crate::error::Error;
 use crate::store::{Upload, target_of_partial};
+
+/// Ends the name of an empty object that marks the last backup before a loss. The backups that
+/// showed the loss may be deleted long before it.
+const LOSS_SUFFIX: &str = ".before-loss";
+
+/// The last log index and the data of a backup, if it can be read.
+type Header = Option<(Index, Amount)>;
 
 /// Returns a name that sorts by time. It has no colon, which some file systems and tools reject.
 pub fn backup_name(time: SystemTime, owner: &str) -> String {
@@ -83,17 +94,19 @@ pub struct Series {
     place: Archive,
     node: NodeId,
     cluster: ClusterId,
+    /// The headers that have been read, by the time and the size of their backups.
+    headers: Arc<Mutex<BTreeMap<(SystemTime, u64), Header>>>,
 }
 
 impl Series {
     pub fn new(place: Archive, node: NodeId, cluster: ClusterId) -> Self {
-        Self { place, node, cluster }
+        Self { place, node, cluster, headers: Arc::default() }
     }
 
     /// Returns this node's backups of another cluster.
     #[must_use]
     pub fn of_cluster(&self, cluster: ClusterId) -> Self {
-        Self { cluster, ..self.clone() }
+        Self::new(self.place.clone(), self.node, cluster)
     }
 
     /// Returns whether a place has a scheduled backup by `node`, of any cluster.
@@ -124,20 +137,46 @@ impl Series {
         Ok(sizes)
     }
 
-    /// As [`Series::sizes`], but in the order of the backups' last log indexes, which a wrong clock
-    /// cannot change. Backups that cannot be opened come first.
-    pub fn sizes_by_index(&self) -> Result<Vec<(SystemTime, u64)>, Error> {
+    /// Returns the backups in the order of their last log indexes, which a wrong clock cannot
+    /// change. Those that cannot be opened come first. `count` is the number that a rotation keeps.
+    pub fn generations(&self, count: usize) -> Result<Vec<Generation>, Error> {
+        let (sizes, marked) = (self.sizes()?, self.marked()?);
+        let mut headers = self.headers.lock().unwrap_or_else(PoisonError::into_inner);
+        headers.retain(|key, _| sizes.binary_search(key).is_ok());
         let (now, mut ranked) = (SystemTime::now(), Vec::new());
-        for (time, bytes) in self.sizes()? {
-            let rank = match self.read(time, |it| Ok(it.summary().origin.meta.last.index)) {
-                Ok(index) => Some((index, time <= now)),
-                Err(error) if error.is_about_content() => None,
-                Err(error) => return Err(error),
+        for (time, bytes) in sizes {
+            let header = match headers.get(&(time, bytes)) {
+                Some(header) => *header,
+                None => self.read_header(time, bytes)?,
             };
-            ranked.push((rank, (time, bytes)));
+            headers.insert((time, bytes), header);
+            let amount = header.map_or(Amount { bytes, ..Amount::default() }, |it| it.1);
+            let precedes_loss = marked.contains(&time);
+            let backup = Generation { time, amount, precedes_loss, is_held: false };
+            ranked.push((header.map(|(index, _)| (index, time <= now)), backup));
         }
-        ranked.sort_unstable();
-        Ok(ranked.into_iter().map(|it| it.1).collect())
+        ranked.sort_by_key(|it| it.0);
+        let mut backups = Vec::from_iter(ranked.into_iter().map(|it| it.1));
+        rotation::hold(&mut backups, count);
+        Ok(backups)
+    }
+
+    fn read_header(&self, time: SystemTime, bytes: u64) -> Result<Header, Error> {
+        match self.read(time, |it| Ok(it.summary().clone())) {
+            Ok(found) => Ok(Some((found.origin.meta.last.index, Amount::of(&found, bytes)))),
+            Err(error) if error.is_about_content() => Ok(None),
+            Err(error) => Err(error),
+        }
+    }
+
+    fn marker(&self, time: SystemTime) -> String {
+        self.name(time) + LOSS_SUFFIX
+    }
+
+    /// Returns the times of the backups that have a marker.
+    fn marked(&self) -> Result<Vec<SystemTime>, Error> {
+        let objects = self.place.store.list().wait()?.objects.into_iter();
+        Ok(objects.filter_map(|it| self.time_of(it.0.strip_suffix(LOSS_SUFFIX)?)).collect())
     }
 
     /// Reads a whole backup, and returns whether it is corrupt or truncated.
@@ -178,15 +217,25 @@ impl Series {
         self.place.store.delete(vec![self.name(time)])
     }
 
-    /// Deletes all but the `count` backups with the newest data. `latest` always stays.
+    /// Deletes all but the `count` backups with the newest data, and those that are held because
+    /// data was lost after them. `latest` always stays.
     pub fn retain(&self, count: usize, latest: SystemTime) -> Result<(), Error> {
-        let mut sizes = self.sizes()?;
-        // A backup that is dated after the latest one shows that the clock is or was wrong.
-        if sizes.len() > count && sizes.last().is_some_and(|it| it.0 > latest) {
-            sizes = self.sizes_by_index()?;
+        let (mut backups, marked) = (self.generations(count)?, self.marked()?);
+        backups.retain(|it| it.time != latest);
+        let (old, new) = backups.split_at(backups.len().saturating_sub(count.saturating_sub(1)));
+        let (held, deleted): (Vec<&Generation>, Vec<_>) = old.iter().partition(|it| it.is_held);
+        let losses = new.iter().chain(held).filter(|it| it.precedes_loss);
+        let losses = Vec::from_iter(losses.map(|it| it.time));
+        for time in losses.iter().filter(|time| !marked.contains(time)) {
+            self.place.store.join(&self.marker(*time)).create()?.finish()?;
+            warn!(
+                name = self.name(*time),
+                "keys were flushed, or a quarter of the data has gone, since this backup; it is \
+                 held beyond --backup-retain"
+            );
         }
-        let names = sizes.into_iter().rev().map(|it| self.name(it.0));
-        let others = names.filter(|name| *name != self.name(latest));
-        self.place.store.delete(others.skip(count.saturating_sub(1)).collect())
+        let markers = marked.into_iter().filter(|time| !losses.contains(time));
+        let names = deleted.into_iter().map(|it| self.name(it.time));
+        self.place.store.delete(names.chain(markers.map(|time| self.marker(time))).collect())
     }
 }

@@ -2,9 +2,12 @@
 //!
 //! The newest intact base before the cutoff stays, with everything after it. Older bases go first
 //! and the log last, so that an interruption leaves no base without its log.
+//!
+//! After the loss of half of the data, the last base before the loss stays for up to 30 more days.
 
 use raftkv_replica::persist::backup::Backup;
 
+use crate::backups::rotation::{Amount, HOLD_TIME};
 use crate::error::Error;
 use crate::folder::{Bases, Chunks, Folder};
 use crate::objects::names::{BASES, Base, Chunk, Point, RENEW, group_path};
@@ -17,6 +20,21 @@ pub struct Pruned {
     pub bases: usize,
     /// The number of chunks and idle markers.
     pub chunks: usize,
+}
+
+/// Returns the position of the oldest base that is twice as large as every later one, unless its
+/// hold has ended. Data that shrinks and grows again therefore holds nothing.
+fn held_base(bases: &[Base], cutoff_ms: u64) -> Option<usize> {
+    let amount = |bytes| Amount { bytes, ..Amount::default() };
+    let since_ms = cutoff_ms.saturating_sub(HOLD_TIME.as_millis() as u64);
+    let (mut held, mut later_bytes) = (None, 0);
+    for (at, pair) in bases.windows(2).enumerate().rev() {
+        later_bytes = pair[1].bytes.max(later_bytes);
+        if pair[1].time_ms > since_ms && amount(pair[0].bytes).has_shrunk(amount(later_bytes), 2) {
+            held = Some(at);
+        }
+    }
+    held
 }
 
 impl Folder {
@@ -34,6 +52,7 @@ impl Folder {
     ) -> Result<Pruned, Error> {
         let Bases { own: bases, to_renew, .. } = self.list_bases()?;
         let before = bases.iter().rposition(|it| it.time_ms <= cutoff_ms).map_or(0, |at| at + 1);
+        let before = held_base(&bases, cutoff_ms).map_or(before, |at| before.min(at + 1));
         let (mut kept, mut damage) = (0, None);
         for at in (1..before).rev() {
             if *intact != Some(bases[at]) {
@@ -76,5 +95,23 @@ impl Folder {
             self.store.join(&group_path(group)).delete(names)?;
         }
         Ok(removed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn base_before_a_lasting_loss_is_held_for_30_days() {
+        const DAY_MS: u64 = 86_400_000;
+        let held = |sizes: &[u64], cutoff_day: u64| {
+            let base = |(day, size)| Base { index: day, time_ms: day * DAY_MS, bytes: size << 10 };
+            let bases = Vec::from_iter((0..).zip(sizes.iter().copied()).map(base));
+            held_base(&bases, cutoff_day * DAY_MS)
+        };
+        assert_eq!(held(&[100, 100, 40, 1, 2], 9), Some(1));
+        assert_eq!(held(&[100, 100, 1, 2], 32), None);
+        assert_eq!(held(&[100, 10, 100, 90], 9), None);
     }
 }

@@ -4,6 +4,7 @@
 //! order. No conditional write is needed, and no modification time decides what is restored.
 
 mod directory;
+mod lookup;
 mod objects;
 mod policy;
 mod runtime;

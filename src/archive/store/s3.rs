@@ -14,6 +14,7 @@ use reqwest::Url;
 use rustls::pki_types::CertificateDer;
 use rustls::{ClientConfig, RootCertStore};
 
+use super::lookup::Lookups;
 use super::transport::{Reachability, Transport};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -73,11 +74,14 @@ impl HttpConnector for Connector {
 impl S3Settings {
     /// Returns a client, and a second one that deletes objects singly.
     pub(super) fn clients(&self, bucket: &str) -> anyhow::Result<(AmazonS3, AmazonS3)> {
-        let tls = self.tls()?;
+        let (tls, lookups) = (self.tls()?, Lookups::default());
         let http = || {
             let builder = reqwest::Client::builder().tls_backend_preconfigured(tls.clone());
             let builder = builder.http1_only().no_gzip().no_brotli().no_zstd().no_deflate();
-            builder.user_agent(USER_AGENT).connect_timeout(CONNECT_TIMEOUT)
+            builder
+                .dns_resolver(lookups.clone())
+                .user_agent(USER_AGENT)
+                .connect_timeout(CONNECT_TIMEOUT)
         };
         // The transport signs and repeats requests.
         let mut builder = AmazonS3Builder::new()
@@ -99,6 +103,7 @@ impl S3Settings {
         let transport = HttpClient::new(Transport {
             client: http().https_only(!is_plain).build()?,
             credentials: Arc::clone(&credentials),
+            lookups: lookups.clone(),
             region: self.region.clone(),
             contact: Arc::clone(&self.contact),
             is_on_node: self.is_on_node,

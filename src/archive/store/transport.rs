@@ -24,12 +24,15 @@ use tokio::sync::watch;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::lookup::Lookups;
 use super::policy::{BRIEF_OUTAGE, Outage, is_transient, stall_timeout};
 
 /// Request bodies are sent in frames of this size, so that upload progress can be measured.
 const FRAME_BYTES: usize = 16 << 10;
 /// Response size limit: several times the largest range request or listing page.
 const RESPONSE_BYTES_MAX: usize = 32 << 20;
+/// The host names that one request may need: those of the credentials and of the store.
+const LOOKUPS_MAX: u32 = 2;
 const REASON_CHARS_MAX: usize = 500;
 
 type Cause = dyn std::error::Error + 'static;
@@ -53,6 +56,7 @@ impl Reachability {
 pub(super) struct Transport {
     pub(super) client: reqwest::Client,
     pub(super) credentials: AwsCredentialProvider,
+    pub(super) lookups: Lookups,
     pub(super) region: String,
     pub(super) contact: Arc<Reachability>,
     pub(super) is_on_node: bool,
@@ -86,12 +90,16 @@ impl Transport {
         let is_transfer = request.headers().contains_key(RANGE)
             || request.uri().query().is_some_and(|query| query.contains("uploadId="));
         let caller_retries = self.is_on_node && !is_transfer;
-        let (mut received, mut stalls) = (Received::default(), 0);
+        let (mut received, mut stalls, mut lookups) = (Received::default(), 0, 0);
         let (mut failed_at, mut retries, mut notice) = (None, 0, None);
         loop {
             let kept_bytes = received.bytes.len();
             let result = self.attempt(&request, &mut received, stalls).await;
             let Some(cause) = transient_cause(request.method(), &result) else { return result };
+            if result.is_err() && lookups < LOOKUPS_MAX && self.lookups.finish().await {
+                lookups += 1;
+                continue;
+            }
             stalls += u32::from(result.as_ref().is_err_and(anyhow::Error::is::<Elapsed>));
             if received.bytes.len() > kept_bytes {
                 (failed_at, retries, notice) = (None, 0, None);

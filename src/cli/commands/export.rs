@@ -11,13 +11,15 @@ use anyhow::{Context, ensure};
 use bytes::Bytes;
 use futures_util::future::try_join_all;
 use raftkv_api_client::{Download, Endpoint, Error, ErrorCode, shards};
-use raftkv_archive::{Access, Location};
+use raftkv_archive::{Access, Amount, Location};
 use raftkv_frontends::script_syntax::parse_library;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::rdb_file::{FileReader, Joiner, Limits, Record};
+use raftkv_storage::timeline::ExportOrigin;
 use serde_json::json;
 
-use super::backup::download::{self, Chunks};
+use super::backup::download::{self, Chunks, Destination};
+use super::backup::previous::{LOSS, OverwriteArgs, Previous};
 use super::backup::transfer;
 use super::remote::{self, Target};
 use crate::output::{CodedError, Progress, Report, print_note};
@@ -29,11 +31,14 @@ const LIMITS: Limits =
 /// The arguments of `raftkv export`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ExportArgs {
-    /// File to write, or - for standard output. An existing file is replaced only on success
+    /// File to write, or - for standard output. It replaces only an earlier export of this cluster,
+    /// and only on success
     file: PathBuf,
     /// Server that is to load the file. It matters only if hash fields have TTLs
     #[arg(long, value_enum, default_value_t = Format::Redis)]
     format: Format,
+    #[command(flatten)]
+    existing: OverwriteArgs,
     #[command(flatten)]
     target: Target,
 }
@@ -56,6 +61,8 @@ struct Contents {
     /// The number of streams that lack their idempotent producers.
     omitted: u64,
     has_documents: bool,
+    /// With shards, that of the first. Nodes before 0.2.0 write none.
+    origin: Option<ExportOrigin>,
 }
 
 /// Runs the command and prints its result.
@@ -79,9 +86,10 @@ async fn export(args: &ExportArgs, file: &Location) -> anyhow::Result<Report> {
         let call = Box::pin(Export::start(endpoint, path));
         Progress::start().during(&format!("waiting for {endpoint} to start the export"), call).await
     };
-    let (Contents { version, keys, databases, libraries, omitted, has_documents }, bytes) =
-        download::save("export", (file, Access::default()), endpoint, Box::pin(request), verify)
-            .await?;
+    let overwrites = args.existing.overwrite;
+    let destination = Destination { location: file, access: Access::default(), overwrites };
+    let (Contents { version, keys, databases, libraries, omitted, has_documents, .. }, bytes) =
+        download::save("export", destination, endpoint, Box::pin(request), verify, check).await?;
     if omitted > 0 {
         print_note(format_args!(
             "warning: {omitted} streams are exported without their idempotent producers and \
@@ -112,6 +120,44 @@ async fn export(args: &ExportArgs, file: &Location) -> anyhow::Result<Report> {
             "libraries": libraries,
         }),
     })
+}
+
+/// Fails unless the new export, which has `bytes`, may replace the previous file.
+fn check(previous: &Previous<'_>, new: &Contents, bytes: u64) -> anyhow::Result<()> {
+    let fields = leading_fields(previous).unwrap_or_default();
+    // Redis and Valkey begin with their version.
+    if fields.first().is_none_or(|(name, _)| name != b"ctime") {
+        return Err(previous.refusal("it is not an export of raftkv"));
+    }
+    let amount = |bytes| Amount { bytes, ..Amount::default() };
+    let has_loss = amount(previous.bytes).precedes_loss(amount(bytes));
+    let old = fields.iter().find_map(|(name, value)| ExportOrigin::parse(name, value));
+    match old.zip(new.origin) {
+        Some((old, new)) if old.deployment != new.deployment => {
+            Err(previous.refusal("it is an export of another cluster"))
+        }
+        Some((old, new)) if old.index > new.index => {
+            Err(previous.refusal("it has later writes than this cluster"))
+        }
+        Some((old, new)) if has_loss || new.flushed_at > old.flushed_at => previous.keep(LOSS),
+        Some(_) => Ok(()),
+        None if has_loss || new.keys == 0 && previous.bytes > bytes => {
+            Err(previous.refusal("it has more data, and may be an export of another cluster"))
+        }
+        None => previous.keep("an export of raftkv 0.1 does not name its cluster"),
+    }
+}
+
+/// Returns the names and values of the first auxiliary fields of an RDB file.
+fn leading_fields(file: &Previous<'_>) -> anyhow::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+    let (mut input, mut fields) = (BufReader::new(file.open()?), Vec::new());
+    let mut reader = FileReader::new(&mut input, LIMITS)?;
+    while fields.len() < 3
+        && let Ok(Some(Record::Aux { name, value })) = reader.next_record()
+    {
+        fields.push((name, value));
+    }
+    Ok(fields)
 }
 
 /// The RDB file of a whole deployment.
@@ -227,6 +273,10 @@ fn verify(mut input: impl Read) -> anyhow::Result<Contents> {
             Record::Aux { name, value } if name == b"raftkv-omitted-producers" => {
                 let omitted = String::from_utf8_lossy(&value).parse().unwrap_or(0);
                 contents.omitted = contents.omitted.saturating_add(omitted);
+                continue;
+            }
+            Record::Aux { name, value } => {
+                contents.origin = contents.origin.or(ExportOrigin::parse(&name, &value));
                 continue;
             }
             Record::Library(source) => {

@@ -8,7 +8,6 @@ use raftkv_frontends::backend::{LogEnd, SiteState};
 use raftkv_storage::members::Roster;
 use raftkv_storage::timeline::{Phase, Purpose};
 use raftkv_storage::types::{NodeId, SnapshotMeta};
-use tokio::time::timeout;
 
 /// How long a node outside the new cluster has to answer. It is probably down.
 pub(super) const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -73,14 +72,14 @@ impl Inquiry<'_> {
         };
         let silent = format!("node {id} does not answer; it may have later writes");
         let running = format!("node {id} runs, and may serve or have a longer log");
-        match timeout(ASK_TIMEOUT, call).await {
+        match node.limit(ASK_TIMEOUT, call).await {
             Ok(Ok(answer)) => serde_json::from_value(answer)
                 .map_or((Seen::Idle, None), |state| self.judge(id, &state)),
             _ if self.survivor == Some(id) => (Seen::NotAsked, None),
             Ok(Err(Error::Tls { .. })) => (Seen::Unreadable, Some(running)),
             // Every release answers this probe, and it needs no login.
             Ok(Err(error @ (Error::Response { .. } | Error::TooOld { .. }))) => {
-                match timeout(ASK_TIMEOUT, node.get("/readyz")).await {
+                match node.limit(ASK_TIMEOUT, node.get("/readyz")).await {
                     Ok(Ok(_)) => (Seen::Serving, Some(running)),
                     _ => (Seen::Idle, Some(if error.is_about_access() { running } else { silent })),
                 }

@@ -200,9 +200,10 @@ impl<'a> Restore<'a> {
                     EntryId { index: max.index.max(last.index), term: max.term.max(last.term) }
                 });
             let (new, keys) = (NewCluster::draw(), view.len() as u64);
+            let (state, parent) = (view.cluster().clone(), &self.parts[0]);
             let create = || Ok(new.create_with(place, node, old, view)?);
-            let (first, _) =
-                self.planner.fill((&dir, node), None, &self.parts[0].roster, create)?;
+            let (first, _) = self.planner.fill((&dir, node), None, &parent.roster, create)?;
+            self.planner.keep_later_users((&dir, node), (&parent.meta, &parent.roster), &state)?;
             return Ok(Created { shard, node, dir, new, first, keys });
         }
         let at = self.parts.iter().position(|part| part.shard == shard);
@@ -219,7 +220,9 @@ impl<'a> Restore<'a> {
                     }
                 }
             })?;
-        mark_users(place, &found.preamble.cluster);
+        let state = &found.preamble.cluster;
+        mark_users(place, state);
+        self.planner.keep_later_users((&dir, node), (&meta, &state.roster), state)?;
         Ok(Created { shard, node, dir, new, first, keys: found.keys })
     }
 

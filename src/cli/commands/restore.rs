@@ -19,6 +19,7 @@ use raftkv_storage::timeline::Purpose;
 use raftkv_storage::types::{EntryId, NodeId};
 use serde_json::{Value, json};
 
+use super::backup::later_users::UserSearch;
 use super::backup::source::SavedData;
 use super::backup::{newest, summary, transfer};
 use super::destination::{self, Handover};
@@ -55,6 +56,10 @@ pub struct RestoreArgs {
     /// Restore only this shard, counted from 0
     #[arg(long, value_name = "N")]
     shard: Option<u16>,
+    /// With --replace: also go back to the users and passwords of the restored data. By default the
+    /// cluster keeps its latest ones, so that a deleted user stays deleted
+    #[arg(long)]
+    restore_users: bool,
     /// Print the plan, and create no directory
     #[arg(long)]
     dry_run: bool,
@@ -107,16 +112,22 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
         Some(file) => newest::set_in(file, &args.store)?.unwrap_or_else(|| file.clone()),
         None => newest::place(&args.source_in, &args.store, &args.target)?,
     };
+    let keeps_users = intent.fences() && !args.restore_users;
     let planner = Planner {
         runtime: tokio::runtime::Handle::current(),
         configured: intent.node_config.as_ref().map(|_| args.node_id[0]),
         intent,
         source: if args.file.is_none() { Source::Found } else { Source::Chosen },
         is_dry_run: args.dry_run,
+        users: keeps_users.then_some(UserSearch { source: None }),
     };
     let mut job = Job { args: args.clone(), access: args.store.resolve(&file)?, file, planner };
     let is_stdin = job.file.as_path().is_some_and(|path| path == "-");
     let mut is_archive = !is_stdin && archive::is_archive(&job.file, &job.access)?;
+    if let Some(users) = job.planner.users.as_mut().filter(|_| is_archive && args.target.is_given())
+    {
+        users.source = Some((job.file.clone(), job.access.clone()));
+    }
     if is_archive && let Some(source) = SavedData::sharded(&job.file, &job.access, &args.target)? {
         // The operator has chosen a point in an archive exactly, so no peer's data replaces it.
         if source.is_archive() && args.target.is_given() {
@@ -261,6 +272,7 @@ async fn from_backup(Job { args, file, access, planner }: Job) -> anyhow::Result
         let create = || backup.create(place, node_id[0], new, fences).map_err(summary::advise);
         let (first, kept) = planner.fill((&dir, node_id[0]), Some(meta), roster, create)?;
         mark_users(place, &source.preamble.cluster);
+        planner.keep_later_users((&dir, node_id[0]), (meta, roster), &source.preamble.cluster)?;
         Ok((source, new, first, kept))
     };
     let ((found, new, first, kept), bytes) =
@@ -300,6 +312,8 @@ async fn from_archive(Job { args, file, access, planner }: Job) -> anyhow::Resul
         let purpose = Purpose::of_request(planner.intent.fences());
         let create = || Ok(new.create(&(&dir).into(), args.node_id[0], meta, view, purpose)?);
         let (first, kept) = planner.fill((&dir, args.node_id[0]), Some(meta), roster, create)?;
+        let state = replayed.keyspace.cluster();
+        planner.keep_later_users((&dir, args.node_id[0]), (meta, roster), state)?;
         Ok(Restored { new, first, keys, lines, source, kept })
     })
     .await

@@ -9,11 +9,13 @@ use raftkv_api_client::printable;
 use raftkv_archive::timestamp;
 use raftkv_replica::persist::old_members::OldMembers;
 use raftkv_replica::timeline::Source;
+use raftkv_storage::keyspace::ClusterState;
 use raftkv_storage::members::Roster;
 use raftkv_storage::types::{EntryId, NodeId, SnapshotMeta};
 use serde_json::{Value, json};
 use tokio::runtime::Handle;
 
+use super::backup::later_users::UserSearch;
 use super::destination;
 use super::intent::{Goal, Intent};
 pub(super) use super::old_nodes::ASK_TIMEOUT;
@@ -232,6 +234,8 @@ pub(super) struct Planner {
     /// The node, if it restores with its own configuration, which names its peers.
     pub(super) configured: Option<NodeId>,
     pub(super) is_dry_run: bool,
+    /// Present if the new cluster keeps the latest users of the old one.
+    pub(super) users: Option<UserSearch>,
 }
 
 impl Planner {
@@ -266,6 +270,19 @@ impl Planner {
             json["refused"] = refusal.message.into();
         }
         Err(DryRun(Report { text: lines.join("\n") + "\nnothing was changed", json }).into())
+    }
+
+    /// Gives a filled directory the old cluster's latest users. `state` is the restored state at
+    /// `meta`. Other shards than the first copy their users from that one.
+    pub(super) fn keep_later_users(
+        &self,
+        node: (&Path, NodeId),
+        (meta, roster): (&SnapshotMeta, &Roster),
+        state: &ClusterState,
+    ) -> anyhow::Result<()> {
+        let decides_users = state.shard.is_none_or(|it| it.shard.index() == 0);
+        let search = self.users.as_ref().filter(|_| decides_users);
+        search.map_or(Ok(()), |search| search.carry_over(node, (meta, roster), &state.users))
     }
 
     /// See [`destination::fill`]. `parent` is absent if the new group has other slots.

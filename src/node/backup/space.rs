@@ -1,18 +1,19 @@
 //! Keeps scheduled backups out of the disk space that the log and the snapshots need.
 //!
 //! This applies only while `--backup-dir` is on the file system of `--data-dir`. When the free
-//! space falls below the *reserve*, the node deletes its oldest backups, but never the newest. A
-//! backup that would itself take the reserve is skipped, or aborted. Every call blocks.
+//! space falls below the *reserve*, the node deletes its oldest backups. It never deletes the
+//! newest, or the largest that is held from before a loss of data. A backup that would itself take
+//! the reserve is skipped, or aborted. Every call blocks.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::bail;
-use raftkv_archive::{Error, Series};
+use raftkv_archive::{Error, Generation, Series};
 use raftkv_config::{BackupSchedule, Config};
 use raftkv_frontends::Alarm;
 use raftkv_storage::log::{info, warn};
@@ -23,6 +24,8 @@ use crate::peers::contacts::Contacts;
 
 /// Backups of this total size are always allowed. Deleting them would not gain a log segment.
 const NEGLIGIBLE_BYTES: u64 = 4 << 20;
+/// How long a file system may take to report freed space. btrfs commits every 30 s.
+const REPORT_DELAY_MAX: Duration = Duration::from_secs(60);
 pub(super) const ADVICE: &str =
     "give --backup-dir another volume or s3://BUCKET/PREFIX, or free space";
 
@@ -67,8 +70,8 @@ impl DataDisk {
         Self { data_dir: config.data_dir.clone(), limits, data_bytes }
     }
 
-    /// Returns the free bytes beyond the reserve, or `None` unless `dir` is on this disk.
-    fn surplus_bytes(&self, dir: &Path) -> Option<i128> {
+    /// Returns the bytes that must stay free, or `None` unless `dir` is on this disk.
+    fn reserve_bytes(&self, dir: &Path) -> Option<u64> {
         if fs::metadata(dir).ok()?.dev() != fs::metadata(&self.data_dir).ok()?.dev() {
             return None;
         }
@@ -77,9 +80,36 @@ impl DataDisk {
             Vec::from_iter(files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())))
         });
         let data_bytes = self.data_bytes.load(Ordering::Relaxed);
-        let reserve = self.limits.reserve_bytes(data_bytes, &snapshots, &segments);
+        Some(self.limits.reserve_bytes(data_bytes, &snapshots, &segments))
+    }
+
+    fn free_bytes(&self) -> Option<u64> {
         let disk = rustix::fs::statvfs(&self.data_dir).ok()?;
-        Some(i128::from(disk.f_bavail.saturating_mul(disk.f_frsize)) - i128::from(reserve))
+        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+    }
+}
+
+/// The space of deleted backups that the file system has not yet reported as free. Without it,
+/// each check would delete more backups for the same shortage.
+#[derive(Debug, Default)]
+struct Unreported {
+    /// The time and the bytes of each deletion, oldest first.
+    deletions: Vec<(Instant, u64)>,
+    last_free_bytes: u64,
+}
+
+impl Unreported {
+    /// Takes the reported free bytes, and returns them together with the unreported ones.
+    fn add_to(&mut self, free_bytes: u64, now: Instant) -> u64 {
+        let mut gained = free_bytes.saturating_sub(self.last_free_bytes);
+        self.last_free_bytes = free_bytes;
+        self.deletions.retain(|(time, bytes)| {
+            // Other files have grown meanwhile, so the gain is less than the size of the backup.
+            let is_reported = gained > bytes / 2;
+            gained = gained.saturating_sub(if is_reported { *bytes } else { 0 });
+            !is_reported && now.duration_since(*time) < REPORT_DELAY_MAX
+        });
+        self.deletions.iter().fold(free_bytes, |sum, it| sum.saturating_add(it.1))
     }
 }
 
@@ -87,6 +117,7 @@ struct Stored {
     series: Series,
     time: SystemTime,
     bytes: u64,
+    is_held: bool,
 }
 
 /// The space of one node's scheduled backups.
@@ -102,6 +133,7 @@ pub(super) struct Space {
     aborted_bytes: AtomicU64,
     /// Keeps two threads from each deleting backups for the same shortage.
     deleting: Mutex<()>,
+    unreported: Mutex<Unreported>,
 }
 
 impl Space {
@@ -112,18 +144,19 @@ impl Space {
         contacts: watch::Receiver<Contacts>,
         alarm: watch::Sender<Option<Alarm>>,
     ) -> Self {
-        let (aborted_bytes, deleting) = Default::default();
-        Self { disk, config, series, contacts, alarm, aborted_bytes, deleting }
+        let (aborted_bytes, deleting, unreported) = Default::default();
+        Self { disk, config, series, contacts, alarm, aborted_bytes, deleting, unreported }
     }
 
-    /// Fails if the next backup would not fit even beside the newest one alone. Deletes nothing.
+    /// Fails if the next backup would not fit even beside those that must stay. Deletes nothing.
     pub(super) fn check_start(&self) -> anyhow::Result<()> {
         let Some(surplus) = self.surplus_bytes() else { return Ok(()) };
-        let stored = self.list(Series::sizes)?;
+        let stored = self.list()?;
         let newest = stored.last().map_or(0, |it| it.bytes);
         let expected = newest.max(self.aborted_bytes.load(Ordering::Relaxed));
         let expected = expected.min(self.disk.data_bytes.load(Ordering::Relaxed));
-        let room = surplus + i128::from(total_bytes(&stored) - newest);
+        let held = largest_held(&stored).map_or(0, |at| stored[at].bytes);
+        let room = surplus + i128::from(total_bytes(&stored) - newest - held);
         if room < expected.into() && newest + expected > NEGLIGIBLE_BYTES {
             bail!(NoRoom);
         }
@@ -158,28 +191,35 @@ impl Space {
         Ok(surplus)
     }
 
+    /// Returns the free bytes beyond the reserve, or `None` if the backups are on another disk.
     fn surplus_bytes(&self) -> Option<i128> {
-        self.disk.surplus_bytes(self.config.location.as_path()?)
+        let reserve = self.disk.reserve_bytes(self.config.location.as_path()?)?;
+        let mut unreported = self.unreported.lock().unwrap_or_else(PoisonError::into_inner);
+        let free = unreported.add_to(self.disk.free_bytes()?, Instant::now());
+        Some(i128::from(free) - i128::from(reserve))
     }
 
     /// Deletes backups until the reserve is free. Returns whether the backups may still grow.
     fn free_reserve(&self, written_bytes: u64) -> Result<bool, Error> {
         let _deleting = self.deleting.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(mut surplus @ ..0) = self.surplus_bytes() else { return Ok(true) };
-        let stored = self.list(Series::sizes)?;
+        let mut stored = self.list()?;
         let is_negligible =
             |stored: &[Stored]| total_bytes(stored) + written_bytes <= NEGLIGIBLE_BYTES;
-        if stored.len() < 2 || is_negligible(&stored) {
-            return Ok(is_negligible(&stored));
-        }
-        let mut stored = self.list(Series::sizes_by_index)?;
-        while surplus < 0 && stored.len() > 1 && !is_negligible(&stored) {
-            // The only backup that remains must be intact.
-            let is_damaged = matches!(&stored[..], [_, last] if last.series.is_damaged(last.time));
-            let Stored { series, time, bytes } = stored.remove(is_damaged.into());
+        while surplus < 0
+            && !is_negligible(&stored)
+            && let Some(at) = next_to_delete(&stored)
+        {
+            let Stored { series, time, bytes, .. } = stored.remove(at);
+            // Locked first, so that no check sees the freed space before the deletion is recorded.
+            let mut unreported = self.unreported.lock().unwrap_or_else(PoisonError::into_inner);
             series.delete(time)?;
+            unreported.deletions.push((Instant::now(), bytes));
+            if let Some(free_bytes) = self.disk.free_bytes() {
+                unreported.add_to(free_bytes, Instant::now());
+            }
+            drop(unreported);
             warn!(name = series.name(time), "deleted a backup to leave disk space for the log");
-            // Some file systems report the freed space only later.
             surplus += i128::from(bytes);
             if series.name(time) == self.series.name(time) {
                 self.raise_alarm(stored.len());
@@ -205,19 +245,37 @@ impl Space {
     }
 
     /// Lists this node's backups, beginning with those of the clusters that a restore has replaced.
-    fn list(
-        &self,
-        sizes: impl Fn(&Series) -> Result<Vec<(SystemTime, u64)>, Error>,
-    ) -> Result<Vec<Stored>, Error> {
+    fn list(&self) -> Result<Vec<Stored>, Error> {
         let timeline = self.contacts.borrow().caller.clone().and_then(|it| it.standing.timeline);
         let replaced = timeline.iter().flat_map(|it| it.replaces.iter().rev());
         let mut stored = Vec::new();
         for series in replaced.map(|id| self.series.of_cluster(*id)).chain([self.series.clone()]) {
-            let describe = |(time, bytes)| Stored { series: series.clone(), time, bytes };
-            stored.extend(sizes(&series)?.into_iter().map(describe));
+            for Generation { time, amount, is_held, .. } in
+                series.generations(self.config.retain)?
+            {
+                stored.push(Stored { series: series.clone(), time, bytes: amount.bytes, is_held });
+            }
         }
         Ok(stored)
     }
+}
+
+/// Returns the position of the largest backup from before a loss of data, unless it is the newest.
+fn largest_held(stored: &[Stored]) -> Option<usize> {
+    let older = 0..stored.len().saturating_sub(1);
+    older.filter(|at| stored[*at].is_held).max_by_key(|at| stored[*at].bytes)
+}
+
+/// Returns the position of the oldest backup that may be deleted. Held backups come last.
+fn next_to_delete(stored: &[Stored]) -> Option<usize> {
+    let (newest, older) = stored.split_last()?;
+    let kept = largest_held(stored);
+    let others = Vec::from_iter((0..older.len()).filter(|at| Some(*at) != kept));
+    // The newest backup that remains must be intact.
+    if others.len() == 1 && newest.series.is_damaged(newest.time) {
+        return Some(older.len());
+    }
+    others.into_iter().min_by_key(|at| older[*at].is_held)
 }
 
 fn total_bytes(stored: &[Stored]) -> u64 {
@@ -232,6 +290,18 @@ pub(super) struct NoRoom;
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn deleted_backups_count_as_free_until_the_file_system_reports_them() {
+        let (mut unreported, now) = (Unreported::default(), Instant::now());
+        assert_eq!(unreported.add_to(100, now), 100);
+        unreported.deletions.extend([(now, 10), (now, 10), (now, 10)]);
+        assert_eq!(unreported.add_to(100, now), 130);
+        assert_eq!(unreported.add_to(90, now), 120);
+        assert_eq!(unreported.add_to(109, now), 119);
+        // A snapshot of the file system keeps the space of the third.
+        assert_eq!(unreported.add_to(109, now + REPORT_DELAY_MAX), 109);
+    }
 
     #[test]
     fn reserve_is_the_documented_minimum_less_the_present_files() {

@@ -13,9 +13,11 @@ use raftkv_frontends::vital::in_scope;
 use raftkv_frontends::{Error, barrier, task};
 use raftkv_replica::Replica;
 use raftkv_replica::persist::backup::{self, Origin};
+use raftkv_replica::timeline::root_of;
 use raftkv_storage::keyspace::View;
 use raftkv_storage::keyspace::rdb_file::ExportOptions;
 use raftkv_storage::log::{info, warn};
+use raftkv_storage::timeline::ExportOrigin;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
 
@@ -139,7 +141,10 @@ fn encode(
         let (last, keys) = (origin.meta.last, view.len());
         let (noun, written) = match content {
             Content::Backup { .. } => ("backup", backup::write(&origin, view, send)),
-            Content::Export(options) => ("export", view.export(options, send)),
+            Content::Export(mut options) => {
+                options.origin = export_origin(&origin, &view);
+                ("export", view.export(options, send))
+            }
             Content::ExportWithLength(options) => {
                 let sent = export_bytes(view.clone(), options)
                     .and_then(|bytes| send(bytes.to_string().into_bytes()));
@@ -153,6 +158,12 @@ fn encode(
         }
     }))?;
     Ok(with_stall_timeout(chunks))
+}
+
+fn export_origin(Origin { meta, .. }: &Origin, view: &View) -> Option<ExportOrigin> {
+    let state = view.cluster();
+    let deployment = root_of(meta.configuration.cluster?, &state.roster);
+    Some(ExportOrigin { deployment, index: meta.last.index, flushed_at: state.flushed_at })
 }
 
 /// Returns the length of an export. A view never changes, so encoding it again gives the same file.

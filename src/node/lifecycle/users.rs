@@ -1,17 +1,21 @@
 //! Start-up of access control: unlocks the node once it knows the users, and replicates the users
-//! from its flags.
+//! from its flags and those that a restore has carried over.
 
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use raftkv_config::Config;
 use raftkv_frontends::access::Authority;
 use raftkv_frontends::backend::{Admin, Store};
 use raftkv_frontends::{barrier, task};
+use raftkv_replica::persist::later_users::{self, LaterUsers};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::log::{error, info, warn};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::backup::archive::Source;
 use crate::handle::Handle;
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -23,10 +27,16 @@ const LEADER_TIMEOUT_MIN: Duration = Duration::from_secs(1);
 pub(crate) fn start(config: &Config, handle: &Handle) {
     let election_timeout = Duration::from_millis(config.election_timeout_ms.into());
     let leader_timeout = LEADER_TIMEOUT_MIN.max(3 * election_timeout);
-    let handle = handle.clone();
+    let (handle, dir) = (handle.clone(), config.data_dir.clone());
     task::spawn(async move {
         let work = async {
-            if handle.access().is_locked() {
+            let own_dir = dir.clone();
+            let later =
+                task::spawn_blocking(move || read_later_users(&own_dir)).await.ok().flatten();
+            if handle.access().is_locked() || later.is_some() {
+                if let Some(later) = later {
+                    take_later_users(&handle, &later, dir, leader_timeout).await;
+                }
                 unlock(&handle, leader_timeout).await;
                 if handle.access().authority() != Authority::Copied {
                     replicate_seeds(&handle).await;
@@ -38,6 +48,57 @@ pub(crate) fn start(config: &Config, handle: &Handle) {
             () = handle.closed() => {}
         }
     });
+}
+
+fn read_later_users(dir: &Path) -> Option<LaterUsers> {
+    let path = dir.join(later_users::FILE);
+    let found = match std::fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => return None,
+        read => read.ok().and_then(|bytes| LaterUsers::decode(&bytes)),
+    };
+    if found.is_none() {
+        error!(path = %path.display(), "cannot read the users from before the restore; check ACL LIST");
+    }
+    found
+}
+
+/// Returns once the cluster has the users that a restore has carried over, or later ones. While the
+/// node cannot commit them, clients authenticate against them.
+async fn take_later_users(
+    handle: &Handle,
+    later: &LaterUsers,
+    dir: PathBuf,
+    leader_timeout: Duration,
+) {
+    let started = Instant::now();
+    loop {
+        let attempt = async {
+            barrier::attempt(handle).await.ok()?;
+            let (_, view) = *handle.freeze().await.ok()?.ok()?;
+            let Some(change) = later.change_for(view.cluster()) else { return Some(()) };
+            drop(view);
+            let mut batch = Batch::changing_users(&change);
+            batch.set_forwardable();
+            if let Ok([Reply::Ok]) = handle.execute(batch).await.as_deref() {
+                info!("replicated the users that the old cluster had after the restored data");
+            }
+            None
+        };
+        if timeout(leader_timeout, attempt).await == Ok(Some(())) {
+            break;
+        }
+        if started.elapsed() > leader_timeout && handle.access().is_locked() {
+            handle.access().unlock(Some(later.users.clone()));
+        }
+        sleep(RETRY_INTERVAL).await;
+    }
+    // Until the cluster has served, this node may still drop its log for that of a peer.
+    let remove = move || {
+        if !later_users::is_unserved(&(&dir).into()) {
+            let _ = std::fs::remove_file(dir.join(later_users::FILE));
+        }
+    };
+    let _ = task::spawn_blocking(remove).await;
 }
 
 /// Unlocks the node after a read barrier. Without a leader that would never happen, so clients then

@@ -8,10 +8,11 @@ use raftkv_config::Config;
 use raftkv_config::addresses::{parse_host_port, url_host};
 use raftkv_frontends::Member;
 use raftkv_frontends::address::is_wildcard;
+use raftkv_frontends::resolver::resolve;
 use raftkv_storage::members::Addresses;
 use raftkv_storage::types::NodeId;
 use raftkv_tls::certificate::Certificate;
-use tokio::net::{UdpSocket, lookup_host};
+use tokio::net::UdpSocket;
 use tokio::sync::watch;
 
 use super::contacts::Contacts;
@@ -79,7 +80,8 @@ pub(crate) async fn discover(
 /// Returns the local IP address of the route to `target` (`HOST:PORT`), of a family that a listener
 /// on `wildcard` accepts. Connecting a UDP socket sends no packet.
 pub(crate) async fn local_ip(wildcard: &str, target: &str) -> Option<IpAddr> {
-    for address in lookup_host(target).await.ok()? {
+    let (host, port) = parse_host_port(target).ok()?;
+    for address in resolve(&host, port).await.ok()? {
         let any: IpAddr = match address {
             SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
             SocketAddr::V6(_) if wildcard.contains(':') => Ipv6Addr::UNSPECIFIED.into(),

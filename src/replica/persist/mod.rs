@@ -13,6 +13,7 @@ pub mod backup;
 mod committed;
 mod diskless;
 pub mod forced_recovery;
+pub mod later_users;
 pub mod new_cluster;
 #[doc(hidden)]
 pub mod old_members;

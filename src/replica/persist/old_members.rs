@@ -7,8 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_storage::data_dir::Marker;
 use raftkv_storage::fs::Place;
-use raftkv_storage::keyspace::Preamble;
+use raftkv_storage::keyspace::acl::users_after;
 use raftkv_storage::keyspace::admin::decode_roster;
+use raftkv_storage::keyspace::{ClusterState, Preamble};
 use raftkv_storage::members::Roster;
 use raftkv_storage::snapshot::{self, SnapshotReader};
 use raftkv_storage::types::{ClusterId, Entry, Index, NodeId, Payload, SnapshotMeta};
@@ -75,7 +76,10 @@ impl OldMembers {
     /// damaged directory is ignored, because it is a usual reason for a restore.
     #[must_use]
     pub fn or_later_in(self, dir: &Place, node: NodeId) -> Self {
-        let logged = || read_log(dir, node).ok().flatten();
+        let logged = || {
+            let (meta, ClusterState { roster, .. }) = read_log(dir, node).ok()??;
+            Self::of(&meta, &roster).filter(|_| roster.members.contains_key(&node))
+        };
         let found = Self::load(dir).ok().flatten().or_else(logged);
         found.filter(|it| it.deployment == self.deployment && it.index > self.index).unwrap_or(self)
     }
@@ -160,13 +164,16 @@ impl OldMembers {
     }
 }
 
-/// Finds the last members in a stopped node's directory. It applies no entry, because one of them
-/// may abort the process, and reads none of the snapshot's keys.
-fn read_log(dir: &Place, node: NodeId) -> Result<Option<OldMembers>, Error> {
-    let (mut meta, mut roster) = (None, Roster::default());
+/// Finds the last members and users in a stopped node's directory. The rest of the state is that of
+/// its snapshot. It applies no entry, because one of them may abort the process, and reads no key.
+pub(super) fn read_log(
+    dir: &Place,
+    node: NodeId,
+) -> Result<Option<(SnapshotMeta, ClusterState)>, Error> {
+    let (mut meta, mut state) = (None, ClusterState::default());
     if let Some(newest) = snapshot::latest(dir.join("snapshots"))? {
         let preamble = Preamble::read_from(&mut SnapshotReader::open(&newest.place)?);
-        roster.clone_from(&preamble.map_err(Error::reading(&newest.place))?.cluster.roster);
+        state = preamble.map_err(Error::reading(&newest.place))?.cluster;
         meta = Some(newest.meta);
     }
     let first = meta.as_ref().map(|it| it.last).unwrap_or_default();
@@ -177,8 +184,14 @@ fn read_log(dir: &Place, node: NodeId) -> Result<Option<OldMembers>, Error> {
                 Payload::Configuration(configuration) => {
                     meta = Some(SnapshotMeta { last: id, configuration });
                 }
-                Payload::Command(bytes) if let Some(next) = decode_roster(&bytes) => roster = next,
-                _ => {}
+                Payload::Command(bytes) => {
+                    if let Some(roster) = decode_roster(&bytes) {
+                        state.roster = roster.into();
+                    } else if let Some(users) = users_after(&state.users, [&*bytes].into_iter()) {
+                        state.users = users.into();
+                    }
+                }
+                Payload::Noop => {}
             }
         }
         Ok::<(), Error>(())
@@ -186,8 +199,7 @@ fn read_log(dir: &Place, node: NodeId) -> Result<Option<OldMembers>, Error> {
     let (log, _, reader) = wal::read_within(&dir.join("wal"), node, LOG_MEMORY_BYTES)?;
     read_pieces(&reader, first, log.base.index, &mut visit)?;
     visit(log.entries)?;
-    let meta = meta.filter(|_| roster.members.contains_key(&node));
-    Ok(meta.and_then(|meta| OldMembers::of(&meta, &roster)))
+    Ok(meta.map(|meta| (meta, state)))
 }
 
 #[cfg(test)]

@@ -168,3 +168,29 @@ pub struct TimelineStatus {
     /// Whether the reporting node is carrying out `raftkv cluster promote-site`.
     pub holds_request: bool,
 }
+
+/// The point of a deployment's history that an export holds. It tells whether a later export may replace the file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExportOrigin {
+    /// The first cluster of the deployment.
+    pub deployment: ClusterId,
+    /// The last log index that the export contains.
+    pub index: Index,
+    /// The index of the last flush that has deleted keys, or zero.
+    pub flushed_at: Index,
+}
+
+impl ExportOrigin {
+    /// The name of its auxiliary field in an RDB file.
+    pub(crate) const FIELD: &str = "raftkv-origin";
+
+    /// Decodes an auxiliary field. Returns `None` for any other field.
+    #[must_use]
+    pub fn parse(name: &[u8], value: &[u8]) -> Option<Self> {
+        let text = str::from_utf8(value).ok().filter(|_| name == Self::FIELD.as_bytes())?;
+        let mut words = text.split(' ');
+        let deployment = ClusterId(u128::from_str_radix(words.next()?, 16).ok()?);
+        let (index, flushed_at) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+        Some(Self { deployment, index, flushed_at })
+    }
+}

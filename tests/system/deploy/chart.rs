@@ -24,6 +24,8 @@ pub(super) fn check() {
     any_release_name_gives_valid_and_distinct_names();
     bad_values_are_named();
     cache_values_become_variables();
+    backups_are_taken_and_whatever_leaves_the_volume_is_encrypted();
+    service_monitor_has_a_user_of_its_own();
     hook_fails_on_a_stopped_cluster_only_if_it_scales();
     hook_refuses_a_rolling_update_that_would_lose_the_quorum();
     pods_take_the_values_for_a_mesh_and_for_openshift();
@@ -97,6 +99,11 @@ fn bad_values_are_named() {
         ("cache.databases={16}", "/cache/databases"),
         ("archive.url=bucket/prefix", "/archive/url"),
         ("archive.restore=true", "without an archive"),
+        ("archive.url=s3://a/b,auth.existingSecret=own", "set archive.keySecret"),
+        ("archive.keySecret=own,archive.encrypt=false", "choose one"),
+        ("backup.url=s3://a/b,backup.enabled=false", "choose one"),
+        ("backup.interval=60", "/backup/interval"),
+        ("metrics.serviceMonitor.enabled=true,auth.existingSecret=own", "serviceMonitor.existing"),
         ("tls.existingSecret=own,tls.certManager.enabled=true", "choose one"),
     ] {
         let failure = helm(&format!("template raftkv --set {values}")).unwrap_err();
@@ -111,6 +118,40 @@ fn cache_values_become_variables() {
     for (name, value) in [("RAFTKV_CACHE_PREFIXES", "a: $$(b)"), ("RAFTKV_CACHE_DATABASES", "0")] {
         assert!(variables.contains(&json!({"name": name, "value": value})), "{variables:?}");
     }
+}
+
+/// Returns the values that the nodes' container has for a variable.
+fn variable(name: &str, values: &str) -> Vec<String> {
+    let set = render("StatefulSet", &format!("raftkv --set {values}"));
+    let variables = items(&set["spec"]["template"]["spec"]["containers"][0]["env"]);
+    let named = variables.iter().filter(|it| it["name"] == name);
+    named.map(|it| text(&it["value"]).to_owned()).collect()
+}
+
+fn backups_are_taken_and_whatever_leaves_the_volume_is_encrypted() {
+    // An upgrade with --reuse-values from 0.1.4 has no `backup` and no `archive.encrypt`.
+    for values in ["replicas=3", "backup=null"] {
+        assert_eq!(variable("RAFTKV_BACKUP_DIR", values), ["/var/lib/raftkv/backups"]);
+    }
+    let own = "extraEnv[0].name=RAFTKV_BACKUP_DIR,extraEnv[0].value=/own";
+    assert_eq!(variable("RAFTKV_BACKUP_DIR", own), ["/own"]);
+    for (values, keys) in [
+        ("replicas=3", 0),
+        ("backup.url=s3://a/b", 1),
+        ("archive.existingClaim=a", 1),
+        ("archive.url=s3://a/b,archive.encrypt=null", 1),
+        ("archive.url=s3://a/b,archive.encrypt=false", 0),
+    ] {
+        assert_eq!(variable("RAFTKV_ARCHIVE_KEY_FILE", values).len(), keys, "{values}");
+    }
+}
+
+fn service_monitor_has_a_user_of_its_own() {
+    let values = "metrics.serviceMonitor.enabled=true";
+    let monitor = render("ServiceMonitor", &format!("raftkv --set {values}"));
+    let credentials = &monitor["spec"]["endpoints"][0]["authorization"]["credentials"];
+    assert_eq!(*credentials, json!({"name": "raftkv-metrics", "key": "token"}));
+    assert_eq!(variable("RAFTKV_ACLFILE", values).len(), 1);
 }
 
 fn prometheus_rule_has_the_alert_rules() {
@@ -249,7 +290,8 @@ fn bad_site_values_are_named() {
         ("site.join[0]=https://east.test:9001", "HTTP port"),
         ("site.standby=false", "site.standby=true"),
         ("shards=2", "lacks {shard}"),
-        ("archive.url=s3://a/b,archive.restore=true", "choose one"),
+        ("archive.url=s3://a/b,archive.keySecret=k,archive.restore=true", "choose one"),
+        ("archive.url=s3://a/b", "other site's Secret raftkv-archive-key"),
         ("auth.existingSecret=", "other site's password"),
         ("tls.existingSecret=", "other site's CA"),
         ("tls.existingSecret=,tls.certManager.enabled=true", "issuerRef"),

@@ -103,6 +103,13 @@ neither restarts a pod nor races with the update of a Secret.
 {{ default (print (include "raftkv.name" .) "-password") .Values.auth.existingSecret }}
 {{- end }}
 
+{{/* The Secret with the user that the chart creates for the ServiceMonitor, if it does. */}}
+{{- define "raftkv.metricsSecret" -}}
+{{- with .Values.metrics.serviceMonitor }}
+{{- if and .enabled (not .existingSecret) }}{{ include "raftkv.baseName" $ }}-metrics{{ end }}
+{{- end }}
+{{- end }}
+
 {{- define "raftkv.tlsSecret" -}}
 {{ default (print (include "raftkv.name" .) "-tls") .Values.tls.existingSecret }}
 {{- end }}

@@ -25,8 +25,8 @@ spec:
           secret: {{ include "raftkv.caCertificate" $ }}
       authorization:
         credentials:
-          name: {{ default (include "raftkv.passwordSecret" $) .existingSecret | quote }}
-          key: {{ empty .existingSecret | ternary "password" "token" }}
+          name: {{ default (include "raftkv.metricsSecret" $) .existingSecret | quote }}
+          key: token
 {{- end }}
 {{- end }}
 {{- with .Values.metrics.prometheusRule }}

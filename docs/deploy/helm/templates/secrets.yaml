@@ -30,6 +30,20 @@ data: {{- toYaml .data | nindent 2 }}
 {{- end }}
 {{- end }}
 
+{{- /*
+Fails if the chart must not generate a Secret, because both sites need the same one, or because each
+rendering would replace it. Tools that render repeatedly already need their own password and
+certificates. Another key would make the archive unreadable, so either of those signs is enough for it.
+*/}}
+{{- define "raftkv.checkGenerated" }}
+{{- $namespace := .root.Release.Namespace }}
+{{- if and (.root.Values.site).standby (not (lookup "v1" "Secret" $namespace .name)) }}
+{{- fail (printf "a standby needs the other site's Secret %s; copy it, or %s" .name .advice) }}
+{{- else if and (or .root.Values.auth.existingSecret .hasOwnTls) (not (lookup "v1" "Secret" $namespace "")) }}
+{{- fail (printf "'helm template' cannot read Secrets, and would generate another %s each time; %s" .name .advice) }}
+{{- end }}
+{{- end }}
+
 {{- if not .Values.auth.existingSecret }}
 {{- $name := include "raftkv.passwordSecret" . }}
 {{- if and (.Values.site).join (not (lookup "v1" "Secret" .Release.Namespace $name)) }}
@@ -37,6 +51,24 @@ data: {{- toYaml .data | nindent 2 }}
 {{- end }}
 {{- $password := lookup "v1" "Secret" .Release.Namespace $name | dig "data" "password" (randAlphaNum 43 | b64enc) }}
 {{- include "raftkv.secret" (dict "root" . "name" $name "data" (dict "password" $password)) }}
+{{- end }}
+
+{{- $keySecret := include "raftkv.keySecret" . }}
+{{- if and $keySecret (not .Values.archive.keySecret) }}
+{{- include "raftkv.checkGenerated" (dict "root" . "name" $keySecret "hasOwnTls" (or .Values.tls.existingSecret .Values.tls.certManager.enabled) "advice" "set archive.keySecret, or archive.encrypt=false") }}
+{{- $key := lookup "v1" "Secret" .Release.Namespace $keySecret | dig "data" "key" (randBytes 32 | b64enc) }}
+{{- include "raftkv.secret" (dict "root" . "name" $keySecret "data" (dict "key" $key)) }}
+{{- end }}
+
+{{- with include "raftkv.metricsSecret" . }}
+{{- $advice := "set metrics.serviceMonitor.existingSecret" }}
+{{- if include "raftkv.hasVariable" (list $ "RAFTKV_ACLFILE") }}
+{{- fail (print "the chart cannot add the ServiceMonitor's user to your RAFTKV_ACLFILE; add a user with +info, and " $advice) }}
+{{- end }}
+{{- include "raftkv.checkGenerated" (dict "root" $ "name" . "advice" $advice) }}
+{{- $token := lookup "v1" "Secret" $.Release.Namespace . | dig "data" "token" (print "raftkv-metrics:" (randAlphaNum 43) | b64enc) }}
+{{- $user := printf "user raftkv-metrics on #%s +info\n" (b64dec $token | trimPrefix "raftkv-metrics:" | sha256sum) }}
+{{- include "raftkv.secret" (dict "root" $ "name" . "data" (dict "token" $token "users.acl" (b64enc $user))) }}
 {{- end }}
 
 {{- if not (or .Values.tls.existingSecret .Values.tls.certManager.enabled) }}

@@ -122,6 +122,10 @@ spec:
               value: /var/lib/raftkv/data
             - name: RAFTKV_REQUIREPASS_FILE
               value: /etc/raftkv/password/password
+            {{- if include "raftkv.metricsSecret" . }}
+            - name: RAFTKV_ACLFILE
+              value: /etc/raftkv/metrics/users.acl
+            {{- end }}
             - name: RAFTKV_TLS_CA_CERT_FILE
               value: /etc/raftkv/tls/ca.pem
             - name: RAFTKV_TLS_CERT_FILE
@@ -196,7 +200,10 @@ spec:
             {{- if .Values.archive.existingClaim }}
             - {name: archive, mountPath: /mnt/archive}
             {{- end }}
-            {{- if .Values.archive.keySecret }}
+            {{- if include "raftkv.metricsSecret" . }}
+            - {name: metrics-user, mountPath: /etc/raftkv/metrics, readOnly: true}
+            {{- end }}
+            {{- if include "raftkv.keySecret" . }}
             - {name: archive-key, mountPath: /etc/raftkv/archive, readOnly: true}
             {{- end }}
             {{- with .Values.extraVolumeMounts }}
@@ -233,7 +240,11 @@ spec:
         - name: archive
           persistentVolumeClaim: {claimName: {{ quote . }}}
         {{- end }}
-        {{- with .Values.archive.keySecret }}
+        {{- with include "raftkv.metricsSecret" . }}
+        - name: metrics-user
+          secret: {secretName: {{ quote . }}, defaultMode: 288}
+        {{- end }}
+        {{- with include "raftkv.keySecret" . }}
         - name: archive-key
           secret: {secretName: {{ quote . }}, defaultMode: 288}
         {{- end }}

@@ -119,6 +119,12 @@ impl Search<'_> {
     }
 }
 
+/// Returns whether the JSON report of an archive, or that of one of its shards, has a match.
+pub(super) fn has_match(report: &Value) -> bool {
+    let shards = report["shards"].as_array().into_iter().flatten();
+    shards.chain([report]).any(|it| it["matches"].get(0).is_some())
+}
+
 pub(super) fn run(catalogs: &[Catalog], filter: &Filter) -> anyhow::Result<Findings> {
     let mut search =
         Search { filter, matches: VecDeque::new(), omitted: 0, wholesale: None, undecodable: None };

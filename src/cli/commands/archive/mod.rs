@@ -40,7 +40,8 @@ enum Tool {
         #[command(flatten)]
         source: Source,
     },
-    /// Print the index and time of logged commands, to choose the target of a restore
+    /// Print the index and time of logged commands, to choose the target of a restore. Fails if
+    /// none matches
     Find {
         #[command(flatten)]
         filter: find::Filter,
@@ -159,10 +160,13 @@ pub fn run(args: &ArchiveArgs) -> anyhow::Result<()> {
     | Tool::Verify { source, .. }
     | Tool::Find { source, .. }
     | Tool::Base { source, .. }) = &args.tool;
-    let Findings { mut report, problems } = match args.tool.run(source) {
+    let Findings { mut report, mut problems } = match args.tool.run(source) {
         Ok(findings) => findings,
         Err(error) => return output::finish(source.json, Err(error)),
     };
+    if matches!(args.tool, Tool::Find { .. }) && !find::has_match(&report.json) {
+        problems.push("no archived command matches; check the filters and the period".to_owned());
+    }
     let failure = problems.first().map(|first| match problems.len() {
         1 => first.clone(),
         count => format!("{count} problems; the first: {first}"),

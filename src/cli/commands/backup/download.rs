@@ -15,6 +15,7 @@ use raftkv_archive::{Access, Location, Upload};
 use raftkv_replica::persist::backup::Tee;
 use tokio::task::spawn_blocking;
 
+use super::previous::Previous;
 use super::transfer::{self, Input};
 use crate::output::{self, CodedError, Report};
 
@@ -44,14 +45,24 @@ impl Chunks for Download {
     }
 }
 
-/// Awaits `request` and writes its response to `location`, which is replaced only if `verify`
-/// accepts it. `verify` must read all of it. Returns its result and the number of stored bytes.
+/// Where a response is saved.
+pub(crate) struct Destination<'a> {
+    pub(crate) location: &'a Location,
+    pub(crate) access: Access,
+    /// Whether an existing file is replaced without a check.
+    pub(crate) overwrites: bool,
+}
+
+/// Awaits `request` and writes its response to the destination, if `verify` accepts it. `verify`
+/// must read all of it. `check` gets an existing file, that result and the number of received
+/// bytes, and may forbid the replacement. Returns the result and the number of stored bytes.
 pub(crate) async fn save<T: Send + 'static>(
     noun: &str,
-    (location, access): (&Location, Access),
+    Destination { location, access, overwrites }: Destination<'_>,
     endpoint: &Endpoint,
     request: impl Future<Output = Result<impl Chunks, Error>>,
     verify: impl FnOnce(Tee<Input, SharedUpload>) -> anyhow::Result<T> + Send + 'static,
+    check: fn(&Previous<'_>, &T, u64) -> anyhow::Result<()>,
 ) -> anyhow::Result<(T, u64)> {
     let mut signals = crate::runtime::Signals::install()?;
     let status = match location.as_path() {
@@ -60,7 +71,8 @@ pub(crate) async fn save<T: Send + 'static>(
     };
     let data_bytes =
         status.and_then(|it| responses::decode_status(it).used_memory_dataset).unwrap_or(0);
-    let place = location.clone();
+    let is_checked = !overwrites && location.as_path().is_none_or(|it| as_stdout(it).is_none());
+    let (place, checked) = (location.clone(), (location.clone(), access.clone()));
     // Opening a named pipe waits for its reader.
     let open = spawn_blocking(move || {
         anyhow::Ok(open(&place, &access, data_bytes)?.encrypted(&access.keys)?)
@@ -72,7 +84,14 @@ pub(crate) async fn save<T: Send + 'static>(
     let output = SharedUpload(Arc::clone(&upload));
     let copy = move |input| verify(Tee { input, output });
     let copied = transfer::run("received", &mut signals, next, copy).await;
-    let (result, _) = copied.with_context(|| format!("the {noun} failed"))?;
+    let (result, bytes) = copied.with_context(|| format!("the {noun} failed"))?;
+    let checking = spawn_blocking(move || {
+        if is_checked && let Some(previous) = Previous::at(&checked.0, &checked.1)? {
+            check(&previous, &result, bytes)?;
+        }
+        anyhow::Ok(result)
+    });
+    let result = signals.interrupt(checking).await???;
     let upload = Arc::into_inner(upload).and_then(|it| it.into_inner().ok());
     let upload = upload.expect("the verifier has returned");
     let committed = signals.interrupt(spawn_blocking(|| upload.finish())).await??;

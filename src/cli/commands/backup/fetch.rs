@@ -3,10 +3,11 @@
 use std::path::{Path, PathBuf};
 
 use raftkv_api_client::{Download, Endpoint, Error, ErrorCode};
-use raftkv_archive::{Access, Location};
 use raftkv_replica::persist::backup::{Backup, Summary};
 
-use super::{download, summary, token};
+use super::download::{self, Destination};
+use super::previous::{LOSS, Previous};
+use super::{summary, token};
 use crate::commands::remote;
 use crate::output::Progress;
 
@@ -21,8 +22,7 @@ pub(super) struct Query {
 pub(super) async fn save(
     endpoint: &Endpoint,
     query: Query,
-    location: &Location,
-    access: &Access,
+    destination: Destination<'_>,
 ) -> anyhow::Result<(Summary, u64)> {
     let name = PathBuf::from(format!("{endpoint}/backup"));
     let verify = move |input| {
@@ -32,8 +32,12 @@ pub(super) async fn save(
         Ok(summary)
     };
     let request = Box::pin(request(endpoint, query));
-    let save = download::save("backup", (location, access.clone()), endpoint, request, verify);
+    let save = download::save("backup", destination, endpoint, request, verify, check);
     Box::pin(save).await.inspect(|(found, _)| summary::warn_if_stale(found))
+}
+
+fn check(previous: &Previous<'_>, new: &Summary, bytes: u64) -> anyhow::Result<()> {
+    if previous.check_backup(&[(new.clone(), bytes)])? { previous.keep(LOSS) } else { Ok(()) }
 }
 
 async fn request(endpoint: &Endpoint, query: Query) -> Result<Download, Error> {

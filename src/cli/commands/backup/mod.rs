@@ -5,7 +5,9 @@
 pub(crate) mod download;
 mod fetch;
 pub mod inspect;
+pub(crate) mod later_users;
 pub(crate) mod newest;
+pub(crate) mod previous;
 mod series;
 mod set;
 pub(crate) mod source;
@@ -23,16 +25,19 @@ use raftkv_api_client::{Error, ErrorCode};
 use raftkv_archive::{Access, Archive, Group, Location, backup_name};
 use raftkv_config::StoreArgs;
 
+use self::download::Destination;
 use self::fetch::Query;
+use self::previous::OverwriteArgs;
 use super::remote::Target;
 use crate::output::Report;
 
 /// The arguments of `raftkv backup`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct BackupArgs {
-    /// File or `s3://BUCKET/KEY` to write, or - for standard output. An existing one is replaced
-    /// only on success. In a directory, or a prefix that ends with /, the name has the time. A
-    /// sharded deployment gives a set: a directory or prefix with a file for each shard
+    /// File or `s3://BUCKET/KEY` to write, or - for standard output. It replaces only an earlier
+    /// backup of this cluster, and only on success. In a directory, or a prefix that ends with /,
+    /// the name has the time. A sharded deployment gives a set: a directory or prefix with a file
+    /// for each shard
     file: PathBuf,
     /// Back up only this shard, into one file
     #[arg(long, value_name = "N")]
@@ -44,6 +49,8 @@ pub struct BackupArgs {
     /// The TOKEN file of the node's data directory, or a copy of it
     #[arg(long, value_name = "FILE", requires = "stale")]
     token_file: Option<PathBuf>,
+    #[command(flatten)]
+    existing: OverwriteArgs,
     #[command(flatten)]
     target: Target,
     #[command(flatten)]
@@ -85,13 +92,27 @@ fn with_name(location: Location, argument: &Path, access: &Access) -> anyhow::Re
     })
 }
 
+/// Returns the destination at `location`, which is the `given` one or has a generated name.
+fn destination<'a>(
+    args: &BackupArgs,
+    given: &Location,
+    location: &'a Location,
+    access: &Access,
+) -> Destination<'a> {
+    // A generated name is new, and the user may not be allowed to read there.
+    let overwrites = args.existing.overwrite || location != given;
+    Destination { location, access: access.clone(), overwrites }
+}
+
 async fn back_up(args: &BackupArgs, given: Location, access: &Access) -> anyhow::Result<Report> {
     let location = &with_name(given.clone(), &args.file, access)?;
     let mut endpoint = args.target.endpoint()?;
     if let Some(path) = &args.token_file {
         endpoint = endpoint.with_node_token(&token::read(path).context("--token-file")?);
     }
-    let write_set = |location| Box::pin(set::write(&endpoint, args.stale, location, access));
+    let write_set = |location| {
+        Box::pin(set::write(&endpoint, args.stale, destination(args, &given, location, access)))
+    };
     // A restore from a set's directory reads only the set, so never add a single backup there.
     if given.as_path().is_some() && set::exists(&given, access) {
         ensure!(args.shard.is_none(), "{given} is a backup set; give --shard another destination");
@@ -99,12 +120,14 @@ async fn back_up(args: &BackupArgs, given: Location, access: &Access) -> anyhow:
     }
     let query = Query { allows_stale: args.stale, shard: args.shard };
     let needs_shard = |error: &Error| error.has_code(ErrorCode::ShardRequired);
-    let (summary, bytes) = match fetch::save(&endpoint, query, location, access).await {
-        Err(error) if error.downcast_ref().is_some_and(needs_shard) => {
-            return write_set(if set::exists(&given, access) { &given } else { location }).await;
-        }
-        saved => saved?,
-    };
+    let (summary, bytes) =
+        match fetch::save(&endpoint, query, destination(args, &given, location, access)).await {
+            Err(error) if error.downcast_ref().is_some_and(needs_shard) => {
+                return write_set(if set::exists(&given, access) { &given } else { location })
+                    .await;
+            }
+            saved => saved?,
+        };
     summary::note_if_shard(&summary.preamble.cluster);
     let is_encrypted = !access.keys.is_empty();
     let (keys, index) = (summary.keys, summary.origin.meta.last.index);

@@ -113,6 +113,11 @@ impl Newest {
         Ok(Self { place, clusters, unreadable, future_ms })
     }
 
+    /// Returns the summary of each cluster's newest backup.
+    pub(super) fn into_summaries(self) -> impl Iterator<Item = Summary> {
+        self.clusters.into_iter().map(|it| it.summary)
+    }
+
     /// Returns the newest backup. Fails if one that cannot be read may be newer: it has a later
     /// name, or only the name of the newest is in the future.
     pub(super) fn last(&mut self) -> anyhow::Result<Option<&Header>> {

@@ -17,7 +17,7 @@ use raftkv_storage::members::{ClusterStatus, MemberStatus};
 use raftkv_storage::timeline::{Purpose, TimelineStatus};
 use raftkv_storage::verdict::Verdict;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::plan::{is_healthy, is_unreachable};
 use super::scope::Scope;
@@ -223,7 +223,7 @@ async fn fetch_verdict(endpoint: &Endpoint) -> anyhow::Result<Verdict> {
 
 async fn fetch_from(member: &MemberStatus, via: &Endpoint) -> Option<ClusterStatus> {
     let endpoint = via.redirect(&member.addresses.http)?;
-    let answer = timeout(MEMBER_TIMEOUT, endpoint.get("/cluster/status")).await;
+    let answer = endpoint.limit(MEMBER_TIMEOUT, endpoint.get("/cluster/status")).await;
     serde_json::from_value(answer.ok()?.ok()?).ok()
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::net::{IpAddr, TcpStream, ToSocketAddrs};
+use std::net::{IpAddr, TcpStream};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -124,7 +124,7 @@ impl Access {
         timeout: Duration,
     ) -> anyhow::Result<Connection> {
         let mut socket = Err(io::Error::from(ErrorKind::NotFound));
-        for address in (host.as_str(), *port).to_socket_addrs()? {
+        for address in raftkv_frontends::resolver::resolve_blocking(host, *port)? {
             let connect = |_| TcpStream::connect_timeout(&address, timeout.min(CONNECT_TIMEOUT));
             socket = socket.or_else(connect);
         }

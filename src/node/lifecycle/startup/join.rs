@@ -25,7 +25,7 @@ use raftkv_storage::types::{ClusterId, NodeId};
 use raftkv_tls::node::NodeTls;
 use serde_json::json;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::restoration::Restart;
 use crate::disk::markers;
@@ -163,7 +163,7 @@ impl Joiner {
         views.retain(|(_, view)| is_leaders(view));
         let Some((endpoint, view)) = views.first() else {
             if let Some(via) = self.endpoints.first().filter(|_| Instant::now() >= self.log_at) {
-                let answer = timeout(CHECK_TIMEOUT, via.get("/cluster/status")).await;
+                let answer = via.limit(CHECK_TIMEOUT, via.get("/cluster/status")).await;
                 if let Ok(Err(error)) = answer
                     && error.is_about_access()
                 {
@@ -203,7 +203,7 @@ impl Joiner {
     /// Fails if the cluster has other slots than this node's flags. Without an answer the node
     /// joins, and exits when it applies the log.
     async fn check_shard(&self, endpoint: &Endpoint) -> anyhow::Result<()> {
-        let Ok(Ok(map)) = timeout(CHECK_TIMEOUT, endpoint.get("/shards")).await else {
+        let Ok(Ok(map)) = endpoint.limit(CHECK_TIMEOUT, endpoint.get("/shards")).await else {
             return Ok(());
         };
         let theirs = responses::decode_shards(&map).and_then(|it| Shard::new(it.shard, it.count));
@@ -310,7 +310,8 @@ impl Joiner {
     }
 
     async fn view(endpoint: Endpoint) -> Option<(Endpoint, ClusterStatus)> {
-        let view = timeout(CHECK_TIMEOUT, endpoint.get("/cluster/status")).await.ok()?.ok()?;
+        let view =
+            endpoint.limit(CHECK_TIMEOUT, endpoint.get("/cluster/status")).await.ok()?.ok()?;
         Some((endpoint, responses::decode_cluster(&view.to_string())?))
     }
 

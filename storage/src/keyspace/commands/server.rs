@@ -75,6 +75,7 @@ fn dbsize(reader: &Reader<'_>, _: &Args<'_>) -> Result<Reply, Reply> {
 fn flushall(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     validate_flush(args.from(0))?;
     check_whole_databases(writer, DbIndex::all())?;
+    record_flush(writer, writer.reader().tables.keys());
     if let Some(database) = writer.database.change() {
         database.clear();
     }
@@ -84,8 +85,20 @@ fn flushall(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 fn flushdb(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     validate_flush(args.from(0))?;
     check_whole_databases(writer, std::iter::once(writer.db))?;
+    record_flush(writer, writer.reader().store.len());
     writer.database.change().ok_or(Reply::Null)?.clear_one(writer.db);
     Ok(Reply::Ok)
+}
+
+/// Records a flush that is about to delete `keys` keys.
+fn record_flush(writer: &mut Writer<'_>, keys: usize) {
+    let index = writer.index;
+    if keys > 0
+        && writer.database.cluster().level.records_flushes()
+        && let Some(database) = writer.database.change()
+    {
+        database.cluster_mut().flushed_at = index;
+    }
 }
 
 fn validate_flush(args: &[&[u8]]) -> Result<(), Reply> {

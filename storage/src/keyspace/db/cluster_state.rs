@@ -77,6 +77,7 @@ const VERSION_OFFSET: u8 = 26;
 const LIMITS: u8 = 27;
 const DATA_AT_LIMIT: u8 = 28;
 const PROXY_RECORDS: u8 = 29;
+const FLUSHED_AT: u8 = 30;
 
 /// Cluster-wide state that only log entries change. FLUSHALL drops only its search indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -110,6 +111,9 @@ pub struct ClusterState {
     /// The script and buffer limits, once CONFIG SET has changed one.
     #[doc(hidden)]
     pub limits: Option<Arc<ClusterLimits>>,
+    /// The index of the last FLUSHALL or FLUSHDB that has deleted keys, so that the backup before it
+    /// can be kept. Zero below feature level 11.
+    pub flushed_at: Index,
     /// The bytes of data at the last `CONFIG SET maxmemory`, if they exceeded the new limit. The
     /// reserve for queue workers begins there. Zero below feature level 9.
     pub(crate) data_at_limit: u64,
@@ -284,6 +288,9 @@ impl ClusterState {
             write_section(DATA_AT_LIMIT, &self.data_at_limit.to_le_bytes(), output)?;
         }
         write_section(PROXY_RECORDS, &self.dedup.encode_proxies(is_snapshot)?, output)?;
+        if is_snapshot && self.flushed_at > 0 {
+            write_section(FLUSHED_AT, &self.flushed_at.to_le_bytes(), output)?;
+        }
         output.write_all(&[END])
     }
 
@@ -342,6 +349,7 @@ impl ClusterState {
                 VERSION_OFFSET => state.version_offset = read_u64(section)? % INDEX_LIMIT,
                 LIMITS => state.limits = Some(ClusterLimits::decode(section)?.into()),
                 PROXY_RECORDS => state.dedup.decode_proxies(section)?,
+                FLUSHED_AT => state.flushed_at = read_u64(section)?,
                 DATA_AT_LIMIT => state.data_at_limit = read_u64(section)?,
                 _ => return Err(invalid(format!("unknown cluster state section {tag}"))),
             }

@@ -106,7 +106,7 @@ features! {
     V9: has_drain_reserve, trims_streams_by_size, has_cluster_limits,
         raises_versions, has_wrapping_sequences, counts_swap_as_write, keeps_key_priority;
     V10: has_skip_entries, has_proxies;
-    V11: guards_client_writes;
+    V11: records_flushes, guards_client_writes;
     V11: authenticates_peers, hides_key_names, has_client_orders;
     V11: bounds_maxmemory, replicates_all_parameters, fails_watch_in_doubt,
         replaces_fields_when_full;

@@ -14,6 +14,7 @@ use super::value::{
     DOCUMENT_MODULE_ID, FIELD_DEADLINE_MAX, HASH, HASH_WITH_DEADLINES, LIST, MODULE, MODULE_END,
     MODULE_STRING, SET, STRING, ZSET,
 };
+use crate::cluster::timeline::ExportOrigin;
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::snapshot::{Preamble, Snapshot, read_keys};
 use crate::keyspace::primitives::db_index::DbIndex;
@@ -59,6 +60,8 @@ pub struct ExportOptions {
     /// Keeps the idempotent producers, released entries and consumers' active times of streams. The
     /// file then has version 14, of Redis 8.8, whatever the format.
     pub keeps_stream_state: bool,
+    /// Written as an auxiliary field, which Redis ignores.
+    pub origin: Option<ExportOrigin>,
 }
 
 /// Writes the state as an RDB file, and passes it to `sink` in non-empty chunks.
@@ -188,6 +191,9 @@ impl<'a> File<'a> {
         let output = RdbOutput { checksum: crc64::digest(), sink };
         let mut file = Self { buffer: header.to_vec(), output, options, now, omitted: 0 };
         file.aux("ctime", &(now / 1000).to_string());
+        if let Some(ExportOrigin { deployment, index, flushed_at }) = options.origin {
+            file.aux(ExportOrigin::FIELD, &format!("{deployment} {index} {flushed_at}"));
+        }
         file
     }
 

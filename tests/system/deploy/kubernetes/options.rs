@@ -99,6 +99,7 @@ fn scrape(shell: &Workstation<'_>, name: &str) {
         [&endpoint["tlsConfig"]["ca"]["secret"], &endpoint["authorization"]["credentials"]]
             .map(|it| secret(NAMESPACE, text(&it["name"])).unwrap()[text(&it["key"])].clone());
     std::fs::write(shell.directory.join("scrape.pem"), ca).unwrap();
+    assert!(token.starts_with(b"raftkv-metrics:"), "the administrator's password is exposed");
     let pod = shell.get(&format!("pod {name}-2"));
     let metrics = shell.run(&format!(
         "curl -fsS --cacert scrape.pem --oauth2-bearer {} --connect-to ::{}: {}://{}:{}{}",

@@ -135,7 +135,7 @@ fn unfinished(cause: &str) -> anyhow::Error {
 }
 
 async fn state_of(node: &Endpoint) -> Result<SiteState, Error> {
-    let answer = timeout(ANSWER_TIMEOUT, node.get("/cluster/site")).await;
+    let answer = node.limit(ANSWER_TIMEOUT, node.get("/cluster/site")).await;
     let answer = answer.map_err(|_| node.no_answer(anyhow!("timed out")))??;
     serde_json::from_str(&answer.to_string()).map_err(|error| node.no_answer(error.into()))
 }

@@ -13,7 +13,7 @@ use raftkv_storage::members::{ClusterStatus, MemberStatus, Site};
 use raftkv_storage::timeline::{Phase, Purpose, TimelineStatus};
 use raftkv_storage::types::EntryId;
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{
     GroupOutcome, POLL_INTERVAL, SiteArgs, add_log, describe, is_in, is_restarting, list, state_of,
@@ -94,7 +94,7 @@ impl SiteNode {
         let endpoint = group.redirect(&member.addresses.http).context("no HTTP address")?;
         let state = match is_needed {
             true => loaded_state(&endpoint).await?,
-            false => timeout(ASK_TIMEOUT, loaded_state(&endpoint)).await??,
+            false => endpoint.limit(ASK_TIMEOUT, loaded_state(&endpoint)).await??,
         };
         ensure!(state.view.reported_by == member.id, "another node answers at {endpoint}");
         Ok(Self { id: member.id.clone(), endpoint, state })
