@@ -10,6 +10,7 @@ use anyhow::ensure;
 use raftkv_storage::keyspace::import::{Record, StepKind};
 
 use super::input::Input;
+use super::libraries::Libraries;
 use super::source::Layout;
 use super::state::{CombinedState, FINISHED, STALE, is_finished, recorded};
 use super::steps::Steps;
@@ -124,6 +125,15 @@ pub(super) fn load_snapshot(
     origin: Origin<'_>,
 ) -> anyhow::Result<Extras> {
     steps.history = identity::history(origin.ids);
+    let mut client_libraries = Vec::new();
+    // This process has had a copy, so the application may have switched to the cluster.
+    if let Some(libraries) = &steps.libraries {
+        client_libraries = libraries.of_clients(&mut steps.cluster)?;
+        steps.refuse_client_writes()?;
+        steps.replaces_keys = false;
+        let conflicts = load::library_conflicts(steps, survey, |it| client_libraries.contains(it))?;
+        load::refuse(&conflicts)?;
+    }
     let (owns_libraries, has_stale_keys) = steps.attempt(|steps| {
         let (state, owns_libraries, has_stale_keys) = prepare(steps, input, survey, origin)?;
         load::run(steps, input, survey, &state, has_stale_keys)?;
@@ -134,7 +144,8 @@ pub(super) fn load_snapshot(
     if has_stale_keys {
         print_note(STALE_KEYS);
     }
-    let mut has_other_libraries = false;
+    let mut has_other_libraries = survey.inventory.lacks_libraries;
+    let owns_libraries = owns_libraries && !has_other_libraries && client_libraries.is_empty();
     for (source, _) in steps.cluster.libraries()? {
         match name_of(&source)? {
             name if survey.libraries.contains_key(&name) => {}
@@ -142,6 +153,7 @@ pub(super) fn load_snapshot(
             _ => has_other_libraries = true,
         }
     }
+    steps.libraries = Some(Libraries::of(&mut steps.cluster)?);
     Ok(Extras { has_other_libraries, has_stale_keys })
 }
 
@@ -247,6 +259,9 @@ fn replace(
 ) -> anyhow::Result<Earlier> {
     let is_continued = identity::continues(recorded(record).0, &origin.replication_ids());
     if steps.replaces_all || is_continued || has_most_keys(steps, input, survey)? {
+        if !steps.replaces_keys && !record.old_dbs.is_empty() {
+            load::refuse_keys_of_others(steps, input, survey)?;
+        }
         return remove(steps, record, is_stale);
     }
     ensure!(!origin.is_resync, LOST_DATA);

@@ -24,6 +24,7 @@ use crate::output::{CodedError, Progress, print_note};
 /// An auxiliary field of the importer's own RDB data: its deadlines are only approximate.
 pub(super) const RELATIVE_TTLS: &[u8] = b"raftkv-relative-ttls";
 const BUFFER_BYTES: usize = 256 << 10;
+const END_MARK_BYTES: usize = 40;
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 /// The first bytes of RDB data, an AOF, a backup, gzip, Zstandard and pzstd.
 const KNOWN_STARTS: [&[u8]; 8] = [b"RE", b"VA", b"*", b"#", b"ra", b"\x1f\x8b", b"\x28\xb5", b"P*"];
@@ -241,7 +242,7 @@ fn read_file(
     read.with_context(|| format!("cannot read {name}"))?;
     let is_rdb = !matches!(first[..], [] | [b'*' | b'#']);
     let mut content = BufReader::with_capacity(BUFFER_BYTES, first.chain(content));
-    let mut offset = 0;
+    let (mut offset, mut is_preamble) = (0, false);
     if is_rdb {
         let reader = FileReader::new(&mut content, limits.rdb()).context(name.clone())?;
         let mut reader = reader.for_level(limits.level);
@@ -253,6 +254,9 @@ fn read_file(
                     *version = Some(value.clone())
                 }
                 Record::Aux { name, .. } if name == b"valkey-ver" => *version = Some(b"7.2".into()),
+                Record::Aux { name, value } if name == b"aof-preamble" => {
+                    is_preamble = value == b"1"
+                }
                 _ => {}
             }
             let record = match record {
@@ -269,11 +273,41 @@ fn read_file(
             })?;
         }
         offset = reader.offset();
+        let rest = content.fill_buf().with_context(|| format!("cannot read {name}"))?;
+        // Zeros in an AOF take the place of commands that a crash has lost.
+        if !is_preamble && !matches!(rest, [] | [b'*' | b'#', ..]) {
+            ensure!(
+                is_padding(content).with_context(|| format!("cannot read {name}"))?,
+                "{name}: the RDB data ends at offset {offset}, and is followed by bytes that are \
+                 neither padding nor commands"
+            );
+            return Ok(());
+        }
     }
-    let mut reader = aof::Reader::new(content, offset, 0, limits.aof())
+    let reader = aof::Reader::new(content, offset, 0, limits.aof())
         .for_level(limits.level)
         .for_shards(limits.shards)
         .for_version(version.as_deref());
+    read_commands(&name, reader, visit)
+}
+
+/// Returns whether the rest of an RDB file carries no data. Azure pads an export with zeros, and
+/// `redis-cli --rdb -` cannot remove the mark that ends a diskless transfer.
+fn is_padding(mut rest: impl BufRead) -> io::Result<bool> {
+    let mut start = Vec::new();
+    (&mut rest).take(END_MARK_BYTES as u64).read_to_end(&mut start)?;
+    if start.len() == END_MARK_BYTES && start.iter().all(u8::is_ascii_hexdigit) {
+        start.clear();
+    }
+    let mut bytes = BufReader::new(start.chain(rest)).bytes();
+    Ok(bytes.find(|byte| !matches!(byte, Ok(0))).transpose()?.is_none())
+}
+
+fn read_commands(
+    name: &str,
+    mut reader: aof::Reader<impl BufRead>,
+    visit: &mut dyn FnMut(Item) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
     loop {
         match reader.next_unit() {
             Ok(Some(unit)) => visit(Item::Unit(unit))?,

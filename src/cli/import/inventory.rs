@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::aof::IndexChange;
 use super::cluster::{Cluster, Limits};
+use super::configuration::Configuration;
 use crate::output::{CodedError, Report, print_note};
 
 /// The auxiliary field in which an export has the definition of one index.
@@ -94,6 +95,9 @@ pub(super) struct Inventory {
     /// Whether the source has listed all its indexes.
     pub(super) is_listed: bool,
     has_unnamed_indexes: bool,
+    /// Whether the source has refused to show its function libraries.
+    pub(super) lacks_libraries: bool,
+    pub(super) configuration: Configuration,
     /// Descriptions of the other data that is left out.
     others: BTreeSet<String>,
 }
@@ -104,7 +108,7 @@ pub(super) struct Findings {
     /// The indexes that an import would create, but that the cluster lacks or defines differently.
     pub(super) differences: Vec<String>,
     left_out: Vec<String>,
-    /// The indexes that both sides have, and whose definitions are unknown.
+    /// The indexes and users that both sides have, and whose definitions are unknown.
     not_compared: Vec<String>,
 }
 
@@ -161,6 +165,7 @@ impl Inventory {
 
     /// Adds the descriptions of left-out data from another shard's inventory.
     pub(super) fn add_others(&mut self, other: Self) {
+        self.lacks_libraries |= other.lacks_libraries;
         other.others.into_iter().for_each(|description| self.leave_out(description));
     }
 
@@ -218,6 +223,9 @@ impl Inventory {
         if self.has_unnamed_indexes {
             findings.left_out.push(unnamed_indexes(cluster.limits));
         }
+        let (left_out, not_compared) = self.configuration.compare(cluster);
+        findings.left_out.extend(left_out);
+        findings.not_compared.extend(not_compared);
         findings.left_out.extend(self.others.iter().cloned());
         findings
     }

@@ -5,13 +5,13 @@ use std::collections::BTreeSet;
 use std::sync::mpsc;
 
 use anyhow::{Context, bail, ensure};
-use raftkv_storage::keyspace::import::StepKind;
+use raftkv_storage::keyspace::import::{self, StepKind};
 use raftkv_storage::keyspace::rdb_file::Record;
 use raftkv_storage::keyspace::{DbIndex, script};
 
 use super::aof::Operation;
 use super::batches::Batches;
-use super::cluster::{Limits, checked};
+use super::cluster::{Cluster, Limits, checked};
 use super::input::{Input, Item};
 use super::state::{CombinedState, STALE};
 use super::steps::{Refusal, Steps};
@@ -47,14 +47,14 @@ pub(super) fn run(
     {
         bail!("the AOF swaps database {db}, which has keys in the cluster; run BGREWRITEAOF first");
     }
-    if !steps.replaces {
-        let mut conflicts =
-            if is_first_run { library_conflicts(steps, survey)? } else { Vec::new() };
-        if may_conflict {
-            conflicts.extend(existing_keys(steps, input, survey, done)?.0);
-        }
-        refuse(&conflicts)?;
+    let mut conflicts = match is_first_run && !steps.replaces {
+        true => library_conflicts(steps, survey, |_| true)?,
+        false => Vec::new(),
+    };
+    if may_conflict && !steps.replaces_keys {
+        conflicts.extend(existing_keys(steps, input, survey, done)?.0);
     }
+    refuse(&conflicts)?;
     load_libraries(steps, survey)?;
     survey.inventory.create_indexes(&mut steps.cluster)?;
     if resumed.is_some() {
@@ -178,10 +178,38 @@ pub(super) fn existing_keys(
     survey: &Survey,
     done: &[u64],
 ) -> anyhow::Result<(BTreeSet<String>, u64)> {
+    find_keys(steps, (input, survey), done, Cluster::exist)
+}
+
+/// Fails if the input has a key that exists in the cluster, and that the import has not written. A
+/// new copy would be refused for such a key, so the earlier copy must not be deleted.
+pub(super) fn refuse_keys_of_others(
+    steps: &mut Steps,
+    input: &Input,
+    survey: &Survey,
+) -> anyhow::Result<()> {
+    if !steps.cluster.has_import_queries() {
+        return Ok(());
+    }
+    let id = steps.id;
+    let (names, _) = find_keys(steps, (input, survey), &[], |cluster, keys| {
+        let owned = cluster.look_up(keys, |(_, key)| key, |keys| import::owned(id, keys))?;
+        Ok(cluster.exist(keys)?.into_iter().zip(owned).map(|(is, own)| is && !own).collect())
+    })?;
+    refuse(&Vec::from_iter(names))
+}
+
+/// Returns the names of the input's first keys that pass a `test`, and the number of all of them.
+fn find_keys(
+    steps: &mut Steps,
+    (input, survey): (&Input, &Survey),
+    done: &[u64],
+    test: impl Fn(&mut Cluster, &[(DbIndex, Vec<u8>)]) -> anyhow::Result<Vec<bool>>,
+) -> anyhow::Result<(BTreeSet<String>, u64)> {
     let (mut names, mut count, mut keys, mut bytes) = (BTreeSet::new(), 0, Vec::new(), 0);
     let settings = (steps.cluster.limits, steps.replays);
     let mut look_up = |keys: Vec<(DbIndex, Vec<u8>)>| {
-        let found = steps.cluster.exist(&keys)?;
+        let found = test(&mut steps.cluster, &keys)?;
         for ((db, key), _) in keys.iter().zip(found).filter(|(_, exists)| *exists) {
             count += 1;
             if names.len() <= CONFLICTS_SHOWN {
@@ -221,13 +249,18 @@ fn keys_of(item: Item) -> Vec<(DbIndex, Vec<u8>)> {
     keys
 }
 
-/// Returns the libraries that exist in the cluster with another source.
-fn library_conflicts(steps: &mut Steps, survey: &Survey) -> anyhow::Result<Vec<String>> {
+/// Returns the libraries that exist in the cluster with another source, if `is_kept` holds for
+/// their names.
+pub(super) fn library_conflicts(
+    steps: &mut Steps,
+    survey: &Survey,
+    is_kept: impl Fn(&Vec<u8>) -> bool,
+) -> anyhow::Result<Vec<String>> {
     let mut conflicts = Vec::new();
     if !survey.libraries.is_empty() {
         for (source, _) in steps.cluster.libraries()? {
             let name = name_of(&source)?;
-            if survey.libraries.get(&name).is_some_and(|ours| *ours != source) {
+            if is_kept(&name) && survey.libraries.get(&name).is_some_and(|ours| *ours != source) {
                 conflicts.push(format!("function library \"{}\"", name.escape_ascii()));
             }
         }
@@ -235,7 +268,7 @@ fn library_conflicts(steps: &mut Steps, survey: &Survey) -> anyhow::Result<Vec<S
     Ok(conflicts)
 }
 
-fn refuse(conflicts: &[String]) -> anyhow::Result<()> {
+pub(super) fn refuse(conflicts: &[String]) -> anyhow::Result<()> {
     let Some(first) = conflicts.first() else { return Ok(()) };
     let shown = conflicts.iter().take(CONFLICTS_SHOWN);
     shown.for_each(|conflict| print_note(format_args!("exists: {conflict}")));

@@ -7,11 +7,13 @@
 //! | `restore` | Write a backup or an archive beside the keys of clients |
 //! | `patterns` | Choose keys with `--match` |
 //! | `inventory` | Create or name search indexes, and name whatever else is left out |
+//! | `configuration` | Name the source's users and settings that the cluster lacks |
 //! | `source` | Find and read the servers of a running source |
 //! | `remarks` | Carry what a scan has found out about single keys |
 //! | `identity`, `copy` | Recognise an earlier import from the same source, and replace its keys |
 //! | `follow` | Apply the source's later writes, and say when it is safe to switch |
 //! | `verify`, `repair` | Compare both sides; copy single keys again |
+//! | `libraries` | Change function libraries after the copy |
 //! | `cache` | Tell which keys the cluster may have evicted |
 //! | `cluster`, `group`, `state` | Call the Raft group of each shard, and combine their answers |
 //! | `batches`, `steps` | Route writes by slot; apply each batch exactly once |
@@ -22,12 +24,14 @@ pub mod aof;
 mod batches;
 mod cache;
 pub(crate) mod cluster;
+mod configuration;
 mod copy;
 mod follow;
 pub(crate) mod group;
 mod identity;
 pub(crate) mod input;
 mod inventory;
+mod libraries;
 mod load;
 pub(crate) mod patterns;
 mod remarks;
@@ -52,6 +56,9 @@ use source::{Snapshot, Source};
 use steps::Steps;
 use survey::Survey;
 use verify::Tolerance;
+
+const FILE_OMISSIONS: &str = "note: a file has no users, no cached scripts and no settings, such \
+    as notify-keyspace-events. Give the cluster those that your application needs";
 
 /// The flags of `raftkv import` that decide what is written.
 pub(crate) struct ImportOptions {
@@ -82,7 +89,11 @@ pub(crate) fn import_file(
         return compared.map_err(advise_on_format)?.report();
     }
     let survey = Survey::take(&input, cluster.limits, options.skip_unsupported);
-    load_file(options, &input, &survey.map_err(advise_on_format)?, cluster)
+    let report = load_file(options, &input, &survey.map_err(advise_on_format)?, cluster)?;
+    if options.patterns.is_empty() {
+        output::print_note(FILE_OMISSIONS);
+    }
+    Ok(report)
 }
 
 /// Adds the way round to the error for a file that may be from a newer server.

@@ -9,7 +9,6 @@ use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::import::StepKind;
 use raftkv_storage::keyspace::rdb_file::Record;
 
-use super::cluster::checked;
 use super::copy::{Extras, LOST_DATA};
 use super::identity;
 use super::input::{Input, Item};
@@ -55,6 +54,8 @@ impl Repairer<'_> {
     /// Scans the source, compares it with the cluster, and copies the keys that differ again.
     pub(super) fn pass(&mut self) -> anyhow::Result<Comparison> {
         let layout = self.source.locate().context(Unreadable)?;
+        let loaded = self.steps.with_libraries(|it, cluster| it.of_clients(cluster))?;
+        self.extras.has_other_libraries |= !loaded.is_empty();
         let tolerance = Tolerance {
             others_than: Some(self.steps.id),
             other_libraries: self.extras.has_other_libraries,
@@ -103,13 +104,11 @@ impl Repairer<'_> {
         input: &Input,
         differences: &[&Difference],
     ) -> anyhow::Result<()> {
-        let cluster = &mut self.steps.cluster;
-        let libraries = Survey::take(input, cluster.limits, self.skips_unsupported)?.libraries;
+        let limits = self.steps.cluster.limits;
+        let libraries = Survey::take(input, limits, self.skips_unsupported)?.libraries;
         for Difference { key: name, .. } in differences {
-            match libraries.get(name) {
-                Some(source) => checked(cluster.function(&[b"load", b"replace", source])?)?,
-                None => cluster.function(&[b"delete", name])?,
-            };
+            let code = libraries.get(name).map(Vec::as_slice);
+            self.steps.with_libraries(|it, cluster| it.set(cluster, name, code))?;
         }
         Ok(())
     }
@@ -168,6 +167,6 @@ impl Repairer<'_> {
 
     /// Applies the collected writes. A later run cannot resume from here, and copies again.
     pub(super) fn commit(&mut self) -> anyhow::Result<()> {
-        self.steps.send(StepKind::Continue, &self.extras.after("scan"))
+        self.steps.send(StepKind::Repair, &self.extras.after("scan"))
     }
 }

@@ -89,7 +89,9 @@ fn write(steps: &mut Steps, input: &Input, survey: &Survey) -> anyhow::Result<Co
     let StepWriter { steps, counts, .. } = writer;
     let record = steps.state()?.record.context(Refusal::Superseded)?;
     let (written, kept) = (counts.written.saturating_sub(record.kept), counts.kept + record.kept);
-    Ok(Counts { written, kept, ..counts })
+    // With `--replace`, the cluster keeps only keys that clients have written during the import.
+    let spared = if steps.replaces { record.kept } else { 0 };
+    Ok(Counts { written, kept, spared, replaced: counts.replaced.min(written) })
 }
 
 /// Collects parts into steps.
@@ -154,11 +156,13 @@ struct Counts {
     /// How many of the written keys existed at the look-up.
     replaced: u64,
     kept: u64,
+    /// How many of the kept keys stay in spite of `--replace`.
+    spared: u64,
 }
 
 impl Counts {
     fn report(self, input: &Input, survey: &Survey) -> Report {
-        let Self { written, replaced, kept } = self;
+        let Self { written, replaced, kept, spared } = self;
         let (libraries, unsupported) = (survey.libraries.len(), survey.unsupported_keys());
         let expired = survey.keys().saturating_sub(written + kept);
         let mut text = format!("imported {written} keys");
@@ -167,7 +171,13 @@ impl Counts {
         text.extend((replaced > 0).then(|| format!("; replaced {replaced} existing keys")));
         text.extend((expired > 0).then(|| format!("; {expired} keys had expired")));
         text.extend((unsupported > 0).then(|| format!("; skipped {unsupported} unsupported keys")));
-        text.extend((kept > 0).then(|| {
+        text.extend((spared > 0).then(|| {
+            format!(
+                "\nkept {spared} keys that clients have written during the import; stop those \
+                 clients, and run it again to overwrite them"
+            )
+        }));
+        text.extend((kept > spared).then(|| {
             format!(
                 "\nkept {kept} keys that already exist in the cluster; --verify lists those that \
                  differ, and --replace overwrites them"

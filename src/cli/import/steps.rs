@@ -15,12 +15,13 @@ use raftkv_api_client::printable;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::cache::IMPORT_EVICTED;
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::import::{Step, StepKind};
+use raftkv_storage::keyspace::import::{Record, Step, StepKind};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 
 use super::batches::Batches;
 use super::cluster::{Cluster, checked, state_in};
 use super::group::Group;
+use super::libraries::Libraries;
 use super::state::CombinedState;
 use crate::output::print_note;
 
@@ -37,11 +38,25 @@ pub(super) enum Refusal {
          import tolerates eviction"
     )]
     Evicted,
+    #[error(
+        "the import has stopped, so that it does not overwrite what clients have written to the \
+         cluster ({0}). If your application has switched to the cluster, do not run the import \
+         again. Otherwise stop those clients, and run it with --replace, which overwrites their \
+         writes"
+    )]
+    ClientWrites(String),
 }
+
+const WRITTEN: &str = "they have changed imported keys, or added more than 64 keys";
 
 pub(super) struct Steps {
     pub(super) cluster: Cluster,
     pub(super) replaces: bool,
+    /// Whether `replaces` applies to keys. It ends when this process copies the source a second
+    /// time, because the keys that clients have written since the first copy then count as old.
+    pub(super) replaces_keys: bool,
+    /// The function libraries as this process has left them, once it has a complete copy.
+    pub(super) libraries: Option<Libraries>,
     /// Whether the next copy deletes every earlier import, whatever its source.
     pub(super) replaces_all: bool,
     /// Whether commands are replayed, so that nothing may expire.
@@ -65,6 +80,8 @@ impl Steps {
         Self {
             cluster,
             replaces,
+            replaces_keys: replaces,
+            libraries: None,
             replaces_all: false,
             replays,
             batches: Batches::new(limits),
@@ -93,16 +110,39 @@ impl Steps {
         self.cluster.import_state(self.id)
     }
 
-    /// Warns once if clients have changed imported keys.
-    pub(super) fn warn_of_client_writes(&mut self) -> anyhow::Result<()> {
+    /// Fails if clients have made writes that the cluster does not track by key.
+    pub(super) fn refuse_client_writes(&mut self) -> anyhow::Result<()> {
+        let is_written = self.state()?.record.is_some_and(|it| it.has_client_writes);
+        ensure!(!is_written, Refusal::ClientWrites(WRITTEN.to_owned()));
+        Ok(())
+    }
+
+    /// Warns once if clients have changed imported keys. Below feature level 11 it fails instead,
+    /// because the cluster would not refuse a step that overwrites their writes.
+    pub(super) fn check_client_writes(&mut self) -> anyhow::Result<()> {
+        if !self.cluster.limits.level.guards_client_writes() {
+            return self.refuse_client_writes();
+        }
         if !self.has_warned && self.state()?.record.is_some_and(|it| it.has_client_writes) {
             self.has_warned = true;
-            print_note(
-                "warning: clients are writing to the cluster, and the source's writes and expiries \
-                 overwrite theirs. Stop this import before you switch",
-            );
+            print_note(format_args!(
+                "warning: clients are writing to the cluster: {WRITTEN}. The import will stop at \
+                 the source's next write or expiry in the same database"
+            ));
         }
         Ok(())
+    }
+
+    /// Runs `change` with the libraries that this process remembers.
+    pub(super) fn with_libraries<T>(
+        &mut self,
+        change: impl FnOnce(&mut Libraries, &mut Cluster) -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
+        let libraries = match self.libraries.take() {
+            Some(libraries) => libraries,
+            None => Libraries::of(&mut self.cluster)?,
+        };
+        change(self.libraries.insert(libraries), &mut self.cluster)
     }
 
     /// Reads the state, and makes the next step follow the last recorded one.
@@ -123,7 +163,7 @@ impl Steps {
         position: impl Fn(usize) -> String,
     ) -> anyhow::Result<()> {
         let (id, token) = (self.id, RandomState::new().hash_one(&self.tokens) | 1);
-        let (holds_expiry, replaces) = (self.replays, self.replaces);
+        let (holds_expiry, replaces) = (self.replays, self.replaces_keys);
         let (batches, is_recorded) = (self.batches.take(), Cell::new(false));
         let (tokens, history) = (&self.tokens, &self.history);
         let applied = self.cluster.each(async |at, group| {
@@ -194,7 +234,12 @@ async fn apply(
                 if kind != StepKind::Undo || replies.len() > 1 {
                     is_recorded.set(is_recorded.get() || found == token);
                     ensure!(failure != IMPORT_EVICTED, Refusal::Evicted);
-                    bail!(Refusal::Failed(printable(&failure)));
+                    let failure = printable(&failure);
+                    ensure!(
+                        !failure.ends_with(Record::CLIENT_CONFLICT),
+                        Refusal::ClientWrites(failure)
+                    );
+                    bail!(Refusal::Failed(failure));
                 }
             }
             _ => bail!(Refusal::Superseded),

@@ -235,7 +235,7 @@ pub(super) fn compare(
                         comparison.add_surplus(std::mem::take(&mut surplus), cluster, tolerance)?;
                     }
                 }
-                ([None, _], None) if tolerance.other_libraries => {}
+                ([None, _], None) if tolerance.other_libraries || inventory.lacks_libraries => {}
                 _ => comparison.add(db, key, difference(sides, has_relative_ttls)),
             }
         }

@@ -193,6 +193,23 @@ fn damaged_or_unsupported_input_writes_nothing() {
     assert_says(&report, &["imported 2 keys", "skipped 2"]);
 }
 
+#[test]
+fn padding_after_an_rdb_file_is_skipped_unless_it_may_hide_data() {
+    let (cluster, _) = start_cluster(1, &[]);
+    let (node, file) = (&cluster.nodes[0], cluster.dir().join("input"));
+    let import_with = |aux: &[u8], rest: &[u8]| {
+        fs::write(&file, [&b"REDIS0009"[..], aux, b"\x00\x01a\x01b\xff", &[0; 8], rest].concat())
+            .unwrap();
+        import(node, &file, &["--replace"])
+    };
+    for padding in [&[0; 1][..], &[0; 489], &vec![0; 1 << 20], &[b'f'; 40]] {
+        assert_says(&import_with(b"", padding).unwrap(), &["imported 1 keys"]);
+    }
+    let command = [&[0; 64][..], b"*2\r\n$4\r\nINCR\r\n$1\r\nk\r\n"].concat();
+    assert_says(&import_with(b"", &command).unwrap_err(), &["offset 23", "padding"]);
+    import_with(b"\xfa\x0caof-preamble\xc0\x01", &[0; 64]).unwrap_err();
+}
+
 #[needs("redis-7.0")]
 #[test]
 fn collections_larger_than_a_request_arrive_whole() {

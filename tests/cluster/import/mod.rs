@@ -2,6 +2,7 @@
 
 mod backups;
 mod cache;
+mod client_writes;
 pub(crate) mod content;
 mod documents;
 mod failover;
@@ -9,6 +10,7 @@ mod files;
 mod follow;
 pub(crate) mod harness;
 mod indexes;
+mod left_out;
 mod replace;
 mod scan;
 pub(crate) mod shards;

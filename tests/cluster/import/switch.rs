@@ -76,8 +76,8 @@ fn comparison_allows_keys_and_libraries_that_are_not_from_the_source() {
     importer.await_output("also has 601 keys of its own");
     importer.await_safe();
 
-    // A change to an imported key is still a difference.
+    // A change to an imported key stops the import at the source's next write.
     assert_eq!(call(&mut resp, "APPEND k w"), Value::Integer(2));
     server.run(&["INCR mark"]);
-    assert_says(&importer.end().unwrap_err(), &["\"k\" in database 0 has another value"]);
+    assert_says(&importer.end().unwrap_err(), &["what clients have written"]);
 }

@@ -6,18 +6,18 @@
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use anyhow::{Context, anyhow};
+use anyhow::anyhow;
 use raftkv_storage::keyspace::import::{self, StepKind};
 
 use super::expiry::Writes;
 use super::link::Link;
 use super::position::Position;
 use crate::import::aof::{self, LibraryChange, Operation, Reader, Unit};
-use crate::import::cluster::{Limits, checked};
+use crate::import::cluster::Limits;
 use crate::import::inventory::{NO_SEARCH, describe_index};
 use crate::import::source::{Shard, Spool};
 use crate::import::steps::Steps;
-use crate::import::survey::describe;
+use crate::import::survey::{describe, name_of};
 use crate::output::print_note;
 
 /// How many commands of one shard are read before it is the next one's turn.
@@ -69,6 +69,8 @@ impl<'a> Applier<'a> {
         let mut applier =
             Self { link, position, committed: None, streams, writes, has_warned_of_aliases: false };
         applier.commit(steps)?;
+        // A resumed import takes the libraries that it finds for its own.
+        steps.with_libraries(|_, _| Ok(()))?;
         let (Position { places, slot_map, extras, .. }, mut shared) =
             (&applier.position, link.shared());
         (shared.feeds, shared.slot_map) = (vec![None; places.len()], *slot_map);
@@ -230,20 +232,17 @@ impl<'a> Applier<'a> {
     /// Libraries do not depend on keys, and repeating their changes in order is harmless. So they
     /// need not be part of a step.
     fn change_library(&self, change: &LibraryChange, steps: &mut Steps) -> anyhow::Result<()> {
-        let cluster = &mut steps.cluster;
-        let reply = match change {
-            LibraryChange::Load(source) => cluster.function(&[b"load", b"replace", source])?,
-            // The library is missing after a repetition.
-            LibraryChange::Delete(name) => return cluster.function(&[b"delete", name]).map(drop),
+        let result = steps.with_libraries(|libraries, cluster| match change {
+            LibraryChange::Load(code) => libraries.set(cluster, &name_of(code)?, Some(&code[..])),
+            LibraryChange::Delete(name) => libraries.set(cluster, name, None),
             LibraryChange::Flush if self.position.extras.has_other_libraries => {
                 print_note(
                     "warning: skipping FUNCTION FLUSH: the cluster has libraries of its own",
                 );
-                return Ok(());
+                Ok(())
             }
-            LibraryChange::Flush => cluster.function(&[b"flush"])?,
-        };
-        let result = checked(reply).map(drop).context("FUNCTION failed");
+            LibraryChange::Flush => libraries.flush(cluster),
+        });
         result.map_err(|error| self.abandon(steps, error))
     }
 

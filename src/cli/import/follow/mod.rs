@@ -94,7 +94,7 @@ fn resume(steps: &mut Steps) -> anyhow::Result<Option<Position>> {
     let state = steps.take_over()?;
     let record = state.record.as_ref().filter(|record| !is_finished(record));
     let Some(record) = record.filter(|_| !steps.replaces_all) else { return Ok(None) };
-    if record.has_client_writes && !record.shared_dbs.is_empty() {
+    if record.has_client_writes && (steps.replaces || !record.shared_dbs.is_empty()) {
         ensure!(
             steps.replaces,
             "clients have written to keys of an earlier import from this source, and its data \

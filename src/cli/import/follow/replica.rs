@@ -238,7 +238,7 @@ impl Follower<'_> {
         applier.send(self.steps, StepKind::Continue)?;
         self.steps.cluster.find_members();
         self.link.shared().endpoint = self.steps.cluster.endpoint();
-        self.steps.warn_of_client_writes()?;
+        self.steps.check_client_writes()?;
         self.heartbeat = Instant::now();
         Ok(())
     }

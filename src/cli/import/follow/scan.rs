@@ -124,7 +124,7 @@ impl Scanner<'_> {
             if heartbeat.is_none_or(|at| at.elapsed() >= HEARTBEAT_INTERVAL) {
                 self.repairer.commit()?;
                 self.repairer.steps.cluster.find_members();
-                self.repairer.steps.warn_of_client_writes()?;
+                self.repairer.steps.check_client_writes()?;
                 heartbeat = Some(Instant::now());
             }
             let is_stopping = link.is_stopping.load(SeqCst);

@@ -24,6 +24,17 @@ const NESTING_MAX: usize = 8;
 pub(crate) struct Refused(pub(super) String);
 
 impl Refused {
+    /// Returns whether the server says that it has no such command. It may have been renamed.
+    pub(super) fn is_unknown_command(&self) -> bool {
+        self.0.to_ascii_lowercase().starts_with("err unknown command")
+    }
+
+    /// Returns whether this reply to SELECT says that the server has no such database.
+    pub(super) fn is_unknown_database(&self) -> bool {
+        let reasons = ["out of range", "invalid DB index", "cluster mode"];
+        reasons.iter().any(|reason| self.0.contains(reason))
+    }
+
     /// Returns whether the source will accept the same request later.
     pub(crate) fn is_transient(&self) -> bool {
         let codes = "LOADING NOMASTERLINK MASTERDOWN BUSY MOVED ASK TRYAGAIN CLUSTERDOWN";

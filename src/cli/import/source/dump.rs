@@ -4,11 +4,13 @@
 //! The rest of the importer treats this file like a snapshot. It is not one: each key is from
 //! another moment, and a key can occur twice.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, bail, ensure};
 use raftkv_storage::keyspace::script::parse_libraries;
 
 use super::commands::{self, Features, ValueReader};
-use super::connection::{Connection, Value, encode};
+use super::connection::{Connection, Refused, Value, encode, is_permanent};
 use super::pace::Pace;
 use super::rdb_writer::RdbWriter;
 use super::replication::SILENCE_TIMEOUT;
@@ -16,13 +18,16 @@ use super::server::{Access, Address, Info};
 use super::ttl::{TtlQuery, now_ms};
 use crate::import::input::{Input, RELATIVE_TTLS};
 use crate::import::survey::describe;
-use crate::output::{Progress, print_note};
+use crate::output::Progress;
 
 /// How many keys a pipeline has at first, and at most.
 const DUMP_PACE: Pace = Pace::new(4, 8000);
 const COMMANDS_PACE: Pace = Pace::new(4, 1000);
 /// Each page of SCAN costs a round trip. One of this size occupies the source for about 2 ms.
 const PAGE_KEYS: &[u8] = b"5000";
+/// How many databases are tried if INFO does not list them. Keys beyond the cluster's 16 databases
+/// must be found too, so that they are refused.
+const DATABASES_PROBED: u64 = 1024;
 /// The version and the checksum.
 const FOOTER_BYTES: usize = 10;
 /// A payload that starts with this byte or a higher one starts with an opcode, not with its type.
@@ -68,14 +73,20 @@ impl Dump {
     /// Adds all keys and function libraries.
     pub(super) fn add_all(&mut self) -> anyhow::Result<()> {
         let info = Info::read(&mut self.connection)?;
-        let dbs: Vec<u64> = match info.lists_databases() {
-            true => info.numbered("db").map(|(db, _)| db).collect(),
-            false => (0..16).collect(),
+        let dbs: BTreeSet<u64> = match info.lists_databases() {
+            // A proxy's INFO may list no database although there are keys.
+            true => info.numbered("db").map(|(db, _)| db).chain([0]).collect(),
+            false => (0..DATABASES_PROBED).collect(),
         };
         let (mut progress, mut count) = (Progress::start(), 0);
         for db in dbs {
             match self.select(db) {
                 Err(error) if !info.lists_databases() && error.to_string().starts_with("ERR") => {
+                    if !error.downcast_ref().is_some_and(Refused::is_unknown_database) {
+                        self.file.inventory.leave_out(format!(
+                            "any keys in the databases from {db} on, because SELECT fails: {error}"
+                        ));
+                    }
                     break;
                 }
                 selected => selected?,
@@ -95,36 +106,44 @@ impl Dump {
                 }
             }
         }
-        self.add_libraries()
+        self.add_libraries(&info)
     }
 
-    fn add_libraries(&mut self) -> anyhow::Result<()> {
-        let (command, permission): (&[&[u8]], _) = match self.commands {
-            Some(_) => (&[b"FUNCTION", b"LIST", b"WITHCODE"], "+function|list"),
-            None => (&[b"FUNCTION", b"DUMP"], "+function|dump"),
+    /// Some services have libraries, but only one of the two commands that read them.
+    fn add_libraries(&mut self, info: &Info) -> anyhow::Result<()> {
+        let dump = match self.commands {
+            Some(_) => None,
+            None => self.connection.call_if_allowed(&[b"FUNCTION", b"DUMP"])?,
         };
-        let reply = match self.connection.call(command) {
-            Err(error) if error.to_string().starts_with("ERR") => return Ok(()),
-            Err(error) if error.to_string().starts_with("NOPERM") => {
-                print_note(format_args!(
-                    "warning: function libraries are left out; allow {permission}"
-                ));
-                self.file
-                    .inventory
-                    .leave_out(format!("any function libraries; allow {permission}"));
-                return Ok(());
-            }
-            reply => reply?,
-        };
-        let sources = match self.commands {
-            Some(_) => {
-                listed_libraries(&reply).context("the reply to FUNCTION LIST is malformed")?
-            }
-            None => parse_libraries(reply.bytes()).map_err(|_| {
+        let sources = match dump {
+            Some(reply) => parse_libraries(reply.bytes()).map_err(|_| {
                 UnknownPayload("the reply to FUNCTION DUMP has an unknown format".to_owned())
             })?,
+            None => self.list_libraries(info)?,
         };
         sources.iter().try_for_each(|source| self.file.put_library(source))
+    }
+
+    /// A refusal means that there are no libraries only if INFO confirms that.
+    fn list_libraries(&mut self, info: &Info) -> anyhow::Result<Vec<Vec<u8>>> {
+        let error = match self.connection.call(&[b"FUNCTION", b"LIST", b"WITHCODE"]) {
+            Ok(reply) => {
+                return listed_libraries(&reply).context("the reply to FUNCTION LIST is malformed");
+            }
+            Err(error) if is_permanent(&error) => error,
+            Err(error) => return Err(error),
+        };
+        let is_unknown = error.downcast_ref().is_some_and(Refused::is_unknown_command);
+        let has_none = info.field("number_of_libraries") == Some("0")
+            || is_unknown && info.is_older_than([7, 0]);
+        if !has_none {
+            self.file.inventory.lacks_libraries = true;
+            self.file.inventory.leave_out(format!(
+                "any function libraries, because FUNCTION LIST fails: {error}. Allow \
+                 +function|list, or load them into the cluster with FUNCTION LOAD"
+            ));
+        }
+        Ok(Vec::new())
     }
 
     /// Adds these keys, and returns those that do not exist.

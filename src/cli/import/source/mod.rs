@@ -9,9 +9,10 @@
 //! | `dump`, `notifications` | Read a server that forbids PSYNC |
 //! | `commands` | Read the values of a server whose RDB format is unknown |
 //! | `rdb_writer`, `ttl`, `pace` | The file, the deadlines and the request sizes of a scan |
-//! | `indexes` | List the search indexes |
+//! | `indexes`, `configuration` | List the search indexes; the users and settings |
 
 mod commands;
+mod configuration;
 mod connection;
 mod dump;
 mod indexes;
@@ -244,11 +245,12 @@ impl Source {
         Ok(Input::join(name, inputs, self.inventory(layout)))
     }
 
-    /// Returns the search indexes of all shards.
+    /// Returns the search indexes and the configuration of all shards.
     pub(super) fn inventory(&self, layout: &Layout) -> Inventory {
         let mut inventory = Inventory::default();
         for shard in &layout.shards {
-            indexes::list(&self.access, &shard.address, &mut inventory);
+            indexes::list(&self.access, shard, &mut inventory);
+            configuration::list(&self.access, shard, &mut inventory);
         }
         inventory
     }

@@ -4,10 +4,11 @@
 //! section = (id u64 | record)*                                            ids ascend
 //! record  = token u64 | start u64 | stepped_ms u64 | old_dbs u16 | shared_dbs u16 | flags u8
 //!         | length u32 | position | length u32 | failure | count u8 | foreign*
-//!         | unshared_until u64? | kept u64?                               little-endian
+//!         | unshared_until u64? | kept u64?
+//!         | contested_dbs u64? | part_version u64?                        little-endian
 //! foreign = u64: database << 60 | key hash                                ascending
 //! flags   = 1 replays · 2 holds_expiry · 4 has_client_writes · 8 has unshared_until (level 6)
-//!         · 16 has kept (level 6)
+//!         · 16 has kept (level 6) · 32 has contested_dbs, 64 has part_version (level 11)
 //! ```
 //!
 //! An import that replays commands needs its keys to outlive their deadlines, because a command
@@ -79,8 +80,8 @@ pub struct Record {
     pub old_dbs: DbSet,
     /// The databases in which the import cannot tell its keys from those of others.
     pub shared_dbs: DbSet,
-    /// Whether a client has changed a key, other than a foreign one, since the import began or was
-    /// last paused.
+    /// Whether a client has changed a key, other than a foreign one, since the import began. Below
+    /// feature level 11, a pause resets it.
     pub has_client_writes: bool,
     /// Whether the last step has asked to hold active expiry.
     pub holds_expiry: bool,
@@ -98,9 +99,17 @@ pub struct Record {
     pub stepped_ms: u64,
     /// The number of existing keys that `import.restore` has left unchanged.
     pub kept: u64,
+    /// The databases in which clients have made changes that `foreign_keys` does not list. Unlike
+    /// in `shared_dbs`, an emptied database stays in this set. It is empty below feature level 11.
+    pub(crate) contested_dbs: DbSet,
+    /// The version that the latest incomplete value got from its latest part, or zero.
+    pub(crate) part_version: Index,
 }
 
 impl Record {
+    /// The error of a command that could overwrite or undo a client's write. It ends `failure`.
+    pub const CLIENT_CONFLICT: &str = "BUSYKEY a client may have written it since the import began";
+
     /// Returns whether a key counts as written by the import.
     pub(crate) fn owns(&self, db: DbIndex, item: &Item) -> bool {
         item.version() >= self.start
@@ -128,6 +137,15 @@ impl Record {
         })
     }
 
+    /// Records a client's write that cannot be tracked by key.
+    pub(crate) fn note_client_write(&mut self, dbs: DbSet, guards_client_writes: bool) {
+        self.shared_dbs.0 |= dbs.0;
+        self.has_client_writes = true;
+        if guards_client_writes {
+            self.contested_dbs.0 |= dbs.0;
+        }
+    }
+
     /// Keeps the first failure, and ends the hold.
     pub(crate) fn fail(&mut self, reason: &str) {
         self.holds_expiry = false;
@@ -138,10 +156,11 @@ impl Record {
     pub(crate) fn encode(&self, output: &mut Vec<u8>) {
         output.extend([self.token, self.start, self.stepped_ms].map(u64::to_le_bytes).concat());
         output.extend([self.old_dbs.0, self.shared_dbs.0].map(u16::to_le_bytes).concat());
-        let flags = [self.replays, self.holds_expiry, self.has_client_writes].map(u8::from);
-        let optional = [self.unshared_until, self.kept];
-        let [has_index, has_kept] = optional.map(|number| u8::from(number != 0));
-        output.push(flags[0] | flags[1] << 1 | flags[2] << 2 | has_index << 3 | has_kept << 4);
+        let optional =
+            [self.unshared_until, self.kept, self.contested_dbs.0.into(), self.part_version];
+        let flags = [self.replays, self.holds_expiry, self.has_client_writes];
+        let flags = flags.into_iter().chain(optional.map(|number| number != 0));
+        output.push(flags.rev().fold(0, |byte, flag| byte << 1 | u8::from(flag)));
         for text in [&self.position[..], self.failure.as_deref().unwrap_or("").as_bytes()] {
             output.extend((text.len() as u32).to_le_bytes());
             output.extend_from_slice(text);
@@ -155,7 +174,7 @@ impl Record {
         let (token, start, stepped_ms) = (read_u64(input)?, read_u64(input)?, read_u64(input)?);
         let old_dbs = DbSet(u16::from_le_bytes(read_array(input)?));
         let shared_dbs = DbSet(u16::from_le_bytes(read_array(input)?));
-        let [flags @ 0..32] = read_array(input)? else {
+        let [flags @ 0..128] = read_array(input)? else {
             return Err(corrupt("unknown import flags"));
         };
         let position = read_bytes(input, TEXT_BYTES_MAX)?;
@@ -168,17 +187,19 @@ impl Record {
             }
             foreign_keys.insert(key);
         }
-        let unshared_until = if flags & 8 != 0 { read_u64(input)? } else { 0 };
-        if flags & 8 != 0 && unshared_until == 0 {
-            return Err(corrupt("an import's last unshared index is zero"));
-        }
-        let kept = if flags & 16 != 0 { read_u64(input)? } else { 0 };
-        if flags & 16 != 0 && kept == 0 {
-            return Err(corrupt("an import's count of kept keys is zero"));
-        }
+        let mut optional = |flag: u8| -> io::Result<u64> {
+            match (flags & flag != 0).then(|| read_u64(input)).transpose()? {
+                Some(0) => Err(corrupt("an optional number of an import is zero")),
+                number => Ok(number.unwrap_or(0)),
+            }
+        };
+        let (unshared_until, kept) = (optional(8)?, optional(16)?);
+        let contested_dbs = DbSet(u16::try_from(optional(32)?).map_err(corrupt)?);
         Ok(Self {
             kept,
             unshared_until,
+            contested_dbs,
+            part_version: optional(64)?,
             foreign_keys,
             token,
             position,
@@ -311,6 +332,8 @@ pub(crate) struct Scope {
     pub(crate) replaces: bool,
     /// Whether the step removes the import's keys, also from shared databases.
     pub(crate) undoes: bool,
+    /// Whether the step's values replace ones that the import has copied before.
+    pub(crate) repairs: bool,
     /// The databases that the current command has selected.
     pub(crate) visited: DbSet,
 }

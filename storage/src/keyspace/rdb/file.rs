@@ -27,6 +27,8 @@ use crate::keyspace::primitives::db_index::DbIndex;
 const OPCODE_MIN: u8 = 224;
 /// Redis Enterprise puts this and a number before each key of a database that has values on flash.
 const RAM_LRU: u8 = 107;
+/// Redis Enterprise can put this and the number of a hash slot before a key.
+const SLOT_NUMBER: u8 = 121;
 const HASH_TEMPLATE: u8 = 242;
 /// Valkey's meaning of the opcode that is [`KEY_METADATA`] in Redis.
 const SLOT_IMPORT: u8 = 243;
@@ -245,7 +247,7 @@ impl<R: BufRead> FileReader<R> {
                 let value = foreign::skip_module(source)?.into_bytes();
                 return Ok(Some(Record::Aux { name: b"module-aux".to_vec(), value }));
             }
-            IDLE_TIME | RAM_LRU => skip_numbers(source, 1)?,
+            IDLE_TIME | RAM_LRU | SLOT_NUMBER => skip_numbers(source, 1)?,
             FREQUENCY => source.byte().map(drop)?,
             AUX => {
                 let (name, value) = (read_block(source)?, read_block(source)?);

@@ -6,7 +6,7 @@ use raftkv_storage::keyspace::import::{self, StepKind};
 use raftkv_storage::keyspace::script::Speculation;
 use raftkv_storage::keyspace::{FeatureLevel, http};
 
-use super::{Importer, REFUSED, SHARED, db_index, run, started, started_after};
+use super::{Importer, REFUSED, SHARED, db_index, run, started, started_after, started_at};
 use crate::common::{at_level, batch, parse, restart};
 use crate::keyspace_support::Db;
 use crate::keyspace_support::interpreter::Steps;
@@ -67,7 +67,7 @@ fn import_takes_over_a_key_of_a_client_that_it_replaces_or_that_is_gone() {
         (false, "SET k 7 PX 5", "SET a 1"),
         (false, "SET k 7 PX 5", ""),
     ] {
-        let mut db = Db::upgraded();
+        let mut db = if replaces { at_level(FeatureLevel::V10) } else { Db::upgraded() };
         let mut importer =
             Importer { replaces, holds_expiry: false, ..Importer::NEW }.begin(&mut db);
         importer.step(&mut db, imported);
@@ -137,7 +137,7 @@ fn flush_refuses_a_database_that_clients_have_written_to() {
 
 #[test]
 fn undo_in_a_shared_database_deletes_only_keys_from_before_it_was_shared() {
-    let (mut db, mut importer) = started_after("SET old 1");
+    let (mut db, mut importer) = started_at(FeatureLevel::V10, "SET old 1");
     importer.step(&mut db, "MSET a 1 changed 1");
     db.run("SET tracked 1");
     importer.step(&mut db, "SET b 1");
@@ -154,6 +154,7 @@ fn undo_spares_the_keys_of_a_client_that_has_swapped_databases() {
     let (mut db, mut importer) = started();
     importer.step(&mut db, "SET imported 1");
     db.execute(batch("SET client 1; SWAPDB 0 1"));
+    importer.replaces = true;
     importer.send(&mut db, StepKind::Undo, "SELECT 1; import.flush");
     // The swap hides which keys are the client's, so the imported one stays too.
     assert_eq!(run(&mut db, batch("SELECT 1; EXISTS client imported")), "2");
@@ -165,6 +166,7 @@ fn undo_spares_a_tracked_key_that_a_swap_has_moved() {
     db.run("SET client 1");
     importer.step(&mut db, "SET imported 1");
     db.run("SWAPDB 0 1");
+    importer.replaces = true;
     importer.send(&mut db, StepKind::Undo, "SELECT 1; import.flush");
     assert_eq!(run(&mut db, batch("SELECT 1; EXISTS client")), "1");
 }
@@ -192,8 +194,8 @@ fn blocked_client_is_served_after_the_step_and_as_a_client() {
 }
 
 #[test]
-fn pause_forgets_client_writes_and_an_emptied_database_is_not_shared() {
-    let (mut db, mut importer) = started();
+fn pause_and_an_emptied_database_forget_client_writes_below_feature_level_11() {
+    let (mut db, mut importer) = started_at(FeatureLevel::V10, "");
     importer.step(&mut db, "SET a 1");
     db.run("INCR a");
     importer.send(&mut db, StepKind::Pause, "");

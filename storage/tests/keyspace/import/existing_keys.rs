@@ -1,6 +1,8 @@
 //! Keys that do not belong to an import: older ones, and those of another import.
 
-use super::{Importer, SHARED, run, started, started_after};
+use raftkv_storage::keyspace::FeatureLevel;
+
+use super::{Importer, SHARED, run, started, started_after, started_at};
 use crate::common::batch;
 use crate::keyspace_support::Db;
 
@@ -70,7 +72,8 @@ fn flush_deletes_only_the_keys_of_the_import() {
 
 #[test]
 fn imports_do_not_delete_or_build_on_each_others_keys() {
-    let (mut db, mut first) = started();
+    // From feature level 11 on, a step replaces no key that was written after its import began.
+    let (mut db, mut first) = started_at(FeatureLevel::V10, "");
     let mut second = Importer { id: 2, ..Importer::NEW }.begin(&mut db);
     first.step(&mut db, "SET a 1");
     assert_eq!(second.step(&mut db, "SET b 1; import.flush"), "OK OK OK");

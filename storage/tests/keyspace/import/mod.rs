@@ -1,17 +1,18 @@
 //! The replicated side of `raftkv import`: steps, old keys, other writers and the hold on expiry.
 
 mod client_writes;
+mod conflicts;
 mod existing_keys;
 mod expiry;
 mod requests;
 mod restore;
 mod steps;
 
-use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::import::{self, Record, State, Step, StepKind};
+use raftkv_storage::keyspace::{DbIndex, FeatureLevel};
 
-use crate::common::{batch, shown};
+use crate::common::{at_level, batch, shown};
 use crate::keyspace_support::Db;
 
 const REFUSED: &str = "null";
@@ -79,7 +80,11 @@ fn started() -> (Db, Importer) {
 
 /// Begins an import into a keyspace that these commands have written to.
 fn started_after(commands: &str) -> (Db, Importer) {
-    let mut db = Db::upgraded();
+    started_at(FeatureLevel::LATEST, commands)
+}
+
+fn started_at(level: FeatureLevel, commands: &str) -> (Db, Importer) {
+    let mut db = if level == FeatureLevel::LATEST { Db::upgraded() } else { at_level(level) };
     db.execute(batch(commands));
     let importer = Importer::NEW.begin(&mut db);
     (db, importer)

@@ -39,7 +39,7 @@ fn written(commands: &str) -> Db {
     db
 }
 
-fn parts_after(commands: &str) -> Vec<Part> {
+pub(super) fn parts_after(commands: &str) -> Vec<Part> {
     exported(&written(commands), |_| true)
 }
 
@@ -75,6 +75,16 @@ fn keys_from_before_and_during_the_import_are_kept_and_counted_once() {
     db.script(r#"MGET before during expired missing -> ["new" "new" "old" "old"]"#);
     restart(&mut db);
     assert_eq!(importer.record(&mut db).kept, 2);
+}
+
+#[test]
+fn replace_keeps_a_key_that_a_client_has_written_during_the_import() {
+    let parts = parts_after("MSET before old during old");
+    let (mut db, mut importer) = begin("MSET before new during new", true);
+    db.run("SET during newer");
+    restore(&mut db, &mut importer, &parts);
+    db.script(r#"MGET before during -> ["old" "newer"]"#);
+    assert_eq!(importer.record(&mut db).kept, 1);
 }
 
 #[test]

@@ -78,7 +78,7 @@ pub(super) fn redis_file() -> Vec<u8> {
         &[b"\xfc", &DEADLINE.to_le_bytes()[..], b"\xf8\x05", &sample("list", LIST)].concat(),
         &[b"\xf9\x09", KEY_METADATA, &sample("set", SET_LISTPACK)].concat(),
         &[b"\x6b\x41\x00", &sample("ints", INTSET)[..]].concat(),
-        &sample("zset", ZSET),
+        &[b"\x79\x7c\x87", &sample("zset", ZSET)[..]].concat(),
         &sample("array", ARRAY),
         &sample("small", HASH_LISTPACK),
         &sample("large", HASH_TABLE),

@@ -48,16 +48,22 @@ pub(super) struct Features {
 pub(super) fn start(connection: &mut Connection, file: &mut RdbWriter) -> anyhow::Result<Features> {
     file.raise_version(VERSION)?;
     file.inventory.leave_out(UNSEEN_STATE.to_owned());
-    let has_field_ttls = match connection.call(&[b"HPEXPIRETIME", b"", b"FIELDS", b"1", b""]) {
-        Ok(_) => true,
-        // Any other refusal, such as NOPERM or MOVED, shows that the command exists.
-        Err(error) => !error.downcast::<Refused>()?.0.starts_with("ERR"),
+    let probe = connection.call(&[b"HPEXPIRETIME", b"", b"FIELDS", b"1", b""]);
+    let refusal = probe.err().map(anyhow::Error::downcast::<Refused>).transpose()?;
+    // Any other refusal, such as NOPERM or MOVED, shows that the command exists.
+    let Some(refusal) = refusal.filter(|it| it.0.starts_with("ERR")) else {
+        return Ok(Features { has_field_ttls: true });
     };
+    let info = Info::read(connection)?;
     ensure!(
-        has_field_ttls || !Info::read(connection)?.has_field_ttls(),
+        !info.has_field_ttls(),
         Refused("it has hash fields with a TTL, but refuses HPEXPIRETIME".to_owned())
     );
-    Ok(Features { has_field_ttls })
+    if !(refusal.is_unknown_command() && info.is_older_than([7, 4])) {
+        file.inventory
+            .leave_out(format!("any TTLs of hash fields, because HPEXPIRETIME fails: {refusal}"));
+    }
+    Ok(Features { has_field_ttls: false })
 }
 
 /// Returns whether a command has failed because its key or consumer group was deleted or replaced.

@@ -7,10 +7,10 @@
 //! others have written since. A step never builds on an old key. It deletes the key first, or fails
 //! without `--replace`. Any other write by others makes the database *shared*, and then no step
 //! may flush it. From feature level 6 on, a step that undoes the import still deletes the keys that
-//! it had written by then.
+//! it had written by then. [`import_conflicts`] protects the keys that clients have written.
 
 use super::cache;
-use super::import_queries;
+use super::{import_conflicts, import_queries};
 use crate::keyspace::commands::events;
 use crate::keyspace::db::imports::{
     DbSet, FOREIGN_KEYS_MAX, Record, STAGING_PREFIX, Scope, TEXT_BYTES_MAX,
@@ -28,6 +28,7 @@ use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags as F;
 
+pub(crate) const PART: u16 = 140;
 pub(crate) const STATE: u16 = 141;
 pub(crate) const STEP: u16 = 142;
 pub(crate) const FLUSH: u16 = 143;
@@ -43,8 +44,10 @@ pub(crate) const HOLDS_EXPIRY: u64 = 2;
 pub(crate) const REPLACES: u64 = 4;
 /// The step may follow a failure, in order to remove the import's keys.
 pub(crate) const UNDOES: u64 = 8;
-/// The importer stops, so that client writes from now on are those after a switch.
+/// The importer stops. Below feature level 11, the record then forgets the earlier client writes.
 pub(crate) const PAUSES: u64 = 16;
+/// The step copies keys again that the import has copied before.
+pub(crate) const REPAIRS: u64 = 32;
 
 pub(crate) const SPECS: &[Spec] = &[
     Spec::read(STATE, "import.state", -2, state).with(&[F::INTERNAL]).gated(state_level),
@@ -84,8 +87,9 @@ fn state(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     }
     let mut bytes = occupied(reader.tables).0.to_le_bytes().to_vec();
     if let Some(record) = current(reader, number(args, 0)?) {
-        // Older importers cannot decode `unshared_until`.
-        Record { unshared_until: 0, ..record }.encode(&mut bytes);
+        // Older importers cannot decode these fields, and no importer needs them.
+        let contested_dbs = DbSet::default();
+        Record { unshared_until: 0, contested_dbs, part_version: 0, ..record }.encode(&mut bytes);
     }
     Ok(Reply::Bulk(bytes.into()))
 }
@@ -113,11 +117,12 @@ fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     (record.token, record.position, record.stepped_ms) = (token, position.to_vec(), writer.now);
     record.holds_expiry = flags & HOLDS_EXPIRY != 0;
     record.replays |= record.holds_expiry;
-    record.has_client_writes &= flags & PAUSES == 0;
+    let level = writer.database.cluster().level;
+    record.has_client_writes &= flags & PAUSES == 0 || level.guards_client_writes();
     if record.holds_expiry {
         writer.expiry_time = 0;
     }
-    let tracks_writes = writer.database.cluster().level.tracks_writes_beside_imports();
+    let tracks_writes = level.tracks_writes_beside_imports();
     if tracks_writes && record.shared_dbs.is_empty() && record.failure.is_none() {
         record.unshared_until = writer.index;
     }
@@ -126,7 +131,8 @@ fn step(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
         discard_staged(writer, id);
     }
     let (replaces, undoes) = (flags & REPLACES != 0, tracks_writes && flags & UNDOES != 0);
-    writer.import = Scope { id: Some(id), replaces, undoes, ..Scope::default() };
+    let repairs = flags & REPAIRS != 0;
+    writer.import = Scope { id: Some(id), replaces, undoes, repairs, ..Scope::default() };
     Ok(Reply::Ok)
 }
 
@@ -161,7 +167,7 @@ fn end(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     Ok(Reply::Ok)
 }
 
-fn own_record<'a>(writer: &'a Writer<'_>) -> Option<&'a Record> {
+pub(super) fn own_record<'a>(writer: &'a Writer<'_>) -> Option<&'a Record> {
     writer.database.cluster().imports.get(writer.import.id?)
 }
 
@@ -178,6 +184,10 @@ fn flush(writer: &mut Writer<'_>, _: &Args<'_>) -> Result<Reply, Reply> {
         return Err(Reply::error(format!(
             "ERR the source flushes database {db}, which others have written to during the import"
         )));
+    }
+    // A key whose TTL a client has renewed still has the version that the import gave it.
+    if is_shared && record.contested_dbs.contains(db) && !writer.import.replaces {
+        return Err(import_conflicts::refuse(writer));
     }
     if is_shared || record.old_dbs.contains(db) {
         let (store, last) = (writer.store().clone(), record.unshared_until);
@@ -215,11 +225,14 @@ pub(crate) fn check_whole_databases(
     if !writer.database.cluster().imports.is_empty()
         && let Some(database) = writer.database.change()
     {
-        let tracks_writes = database.cluster().level.tracks_writes_beside_imports();
+        let level = database.cluster().level;
         for record in database.cluster_mut().imports.others_mut(id) {
             if id.is_none() {
                 record.fail("a client has flushed or swapped a database");
-                if tracks_writes {
+                if level.guards_client_writes() {
+                    record.contested_dbs.0 |= dbs.0;
+                }
+                if level.tracks_writes_beside_imports() {
                     // A swap moves the keys of others, and undoing the import must spare them.
                     record.shared_dbs.0 |= dbs.0;
                     if !record.foreign_keys.is_empty() {
@@ -249,15 +262,17 @@ pub(crate) fn observe(
         return handler(writer, args);
     }
     // The record of a finished import stays for days. It must not slow every write.
-    let (db, tracks_writes) =
-        (writer.db, writer.database.cluster().level.tracks_writes_beside_imports());
-    let is_settled = tracks_writes
+    let (db, level) = (writer.db, writer.database.cluster().level);
+    let is_settled = level.tracks_writes_beside_imports()
         && imports
             .others(writer.import.id)
             .all(|record| !record.holds_expiry && record.shared_dbs.contains(db));
     if is_settled
         && writer.import.id.is_none()
-        && imports.others(None).all(|record| record.has_client_writes)
+        && imports.others(None).all(|record| {
+            record.has_client_writes
+                && (record.contested_dbs.contains(db) || !level.guards_client_writes())
+        })
     {
         return run_settled(writer, args, handler);
     }
@@ -282,8 +297,9 @@ fn run_settled(
     if visited != selected
         && let Some(database) = writer.database.change()
     {
+        let guards = database.cluster().level.guards_client_writes();
         let records = database.cluster_mut().imports.others_mut(None);
-        records.for_each(|record| record.shared_dbs.0 |= visited.0);
+        records.for_each(|record| record.note_client_write(visited, guards));
     }
     result
 }
@@ -330,11 +346,14 @@ impl<'a> ForeignWrite<'a> {
         let state = |key: &&[u8]| (KeyId::new(db, key), writer.store().get(key).is_some());
         let keys: Vec<_> = self.keys.iter().map(state).collect();
         let Some(database) = writer.database.change() else { return };
+        let guards = database.cluster().level.guards_client_writes();
         let others = database.cluster_mut().imports.others_mut(self.by);
         for (record, is_owner) in others.zip(self.is_owner) {
             if is_owner || !is_trackable || !record.track(db, &keys) {
-                record.shared_dbs.0 |= visited.0;
-                record.has_client_writes |= self.by.is_none();
+                match self.by {
+                    None => record.note_client_write(visited, guards),
+                    Some(_) => record.shared_dbs.0 |= visited.0,
+                }
             }
         }
     }
@@ -343,7 +362,11 @@ impl<'a> ForeignWrite<'a> {
 /// Deletes the old keys that a command of an import names. `import.restore` decides for itself.
 fn claim_keys(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Result<(), Reply> {
     let db = writer.db;
-    if spec.id == RESTORE || !own_record(writer).is_some_and(|it| it.old_dbs.contains(db)) {
+    if spec.id == RESTORE {
+        return Ok(());
+    }
+    import_conflicts::check(writer, spec, args)?;
+    if !own_record(writer).is_some_and(|it| it.old_dbs.contains(db)) {
         return Ok(());
     }
     for key in spec.keys(args.from(0)).map(|place| args.at(place)) {

@@ -5,6 +5,7 @@ pub(crate) mod cache;
 pub(crate) mod documents;
 pub(crate) mod http;
 pub(crate) mod import;
+mod import_conflicts;
 mod import_queries;
 pub(crate) mod limits;
 pub(crate) mod listing;

@@ -6,8 +6,9 @@
 //! JSON document fails if a client has changed its place. A missing cache key stays missing.
 //!
 //! `import.restore` takes the same arguments, and is for keys that clients are using. It keeps an
-//! existing key unless the step replaces. It collects the parts of a value under the import's
-//! staging key, so that clients neither see nor change an incomplete value.
+//! existing key unless the step replaces, and from feature level 11 on any key that was written
+//! since the import began. It collects the parts of a value under the import's staging key, so that
+//! clients neither see nor change an incomplete value.
 
 use super::import;
 use crate::keyspace::commands::events;
@@ -40,7 +41,7 @@ use crate::keyspace::values::value::Value;
 use crate::keyspace::values::zset::Zset;
 
 pub(crate) const SPECS: &[Spec] = &[
-    takes_part(Spec::write(140, "rdb.part", 4, store)).gated(|_| FeatureLevel::V4),
+    takes_part(Spec::write(import::PART, "rdb.part", 4, store)).gated(|_| FeatureLevel::V4),
     takes_part(Spec::write(import::RESTORE, "import.restore", 4, restore))
         .gated(|_| FeatureLevel::V6),
 ];
@@ -119,7 +120,11 @@ fn restore(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 
 /// Returns whether an existing key stays, and counts it in the import's record.
 fn keeps(writer: &mut Writer<'_>, key: &[u8]) -> bool {
-    let is_kept = !writer.import.replaces && writer.get(key).is_some();
+    let guards = writer.database.cluster().level.guards_client_writes();
+    let record = import::own_record(writer).filter(|_| guards);
+    let is_kept = writer.get(key).is_some_and(|item| {
+        !writer.import.replaces || record.is_some_and(|record| item.version() >= record.start)
+    });
     if is_kept && let Some(record) = import::own_record_mut(writer) {
         record.kept = record.kept.saturating_add(1);
     }

@@ -1,7 +1,8 @@
 //! The requests of `raftkv import`, and the check of a request that arrives over HTTP.
 
 use crate::keyspace::commands::internal::import::{
-    BEGINS, CLAIM, END, FLUSH, HOLDS_EXPIRY, PAUSES, REPLACES, RESTORE, STATE, STEP, UNDOES,
+    BEGINS, CLAIM, END, FLUSH, HOLDS_EXPIRY, PAUSES, REPAIRS, REPLACES, RESTORE, STATE, STEP,
+    UNDOES,
 };
 use crate::keyspace::commands::table::by_id;
 use crate::keyspace::db::imports::{DbSet, Record};
@@ -27,6 +28,8 @@ pub enum StepKind {
     Begin,
     /// Continues it, unless it has failed.
     Continue,
+    /// Continues it with newer values of keys that it may have copied before.
+    Repair,
     /// Continues it also after a failure, so that the step can remove its keys.
     Undo,
     /// Ends the hold on expiry, and keeps the position.
@@ -60,6 +63,7 @@ impl Step<'_> {
         let kind = match self.kind {
             StepKind::Begin => BEGINS,
             StepKind::Continue => 0,
+            StepKind::Repair => REPAIRS,
             StepKind::Undo => UNDOES,
             StepKind::Pause => PAUSES,
         };
