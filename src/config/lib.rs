@@ -10,7 +10,6 @@ mod builder;
 pub mod checks;
 mod error;
 pub mod flags;
-pub mod resolver;
 pub mod sources;
 mod system;
 mod validated;

@@ -29,5 +29,6 @@ mod spanning;
 pub use lifecycle::embedded::{Node, NodeError, StoreHandle};
 pub use lifecycle::startup::force::force_start;
 pub use lifecycle::startup::restoration::Restart;
+pub use lifecycle::startup::voter_list::check_voter_list;
 pub use lifecycle::{Stop, run, run_on};
 pub use process::host::Host;

@@ -295,6 +295,7 @@ impl Connection {
             cluster: self.route.cluster,
             is_remote: !self.peer.ip().to_canonical().is_loopback(),
             shows_cluster: self.shared.options.shows_cluster,
+            ..Greeting::default()
         };
         self.conversation.connect(greeting, now_ms);
     }

@@ -24,7 +24,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
-use raftkv_config::resolver;
+use raftkv_frontends::resolver;
 use raftkv_storage::fs::Place;
 use raftkv_storage::log::info;
 use raftkv_storage::members::{Incarnation, Roster};

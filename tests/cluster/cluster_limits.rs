@@ -4,8 +4,10 @@ use raftkv_test_support::needs;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::{Cluster, FORWARD, Node, assert_says, wait_until};
 
-/// Each limit with its smallest value.
-const TINY: [(&str, &str); 6] = [
+/// Each limit with its smallest value, and two other parameters.
+const TINY: [(&str, &str); 8] = [
+    ("timeout", "3600"),
+    ("slowlog-log-slower-than", "-1"),
     ("script-time-limit", "1"),
     ("script-memory-limit", "1048576"),
     ("lua-time-limit", "1"),
@@ -58,7 +60,7 @@ fn limits_survive_restarts_and_reach_new_members_until_they_are_reset() {
 }
 
 #[test]
-fn limit_that_the_leader_cannot_log_reaches_the_others_later() {
+fn limit_that_the_leader_cannot_log_is_not_acknowledged_and_reaches_the_others_later() {
     let mut cluster = Cluster::ready(3, &["--script-time-limit-ms=3600000"]);
     let (leader, follower) = (cluster.leader(), cluster.follower());
     let mut runaway = cluster.nodes[leader].resp();
@@ -68,12 +70,11 @@ fn limit_that_the_leader_cannot_log_reaches_the_others_later() {
     for line in ["MULTI", "CONFIG SET script-time-limit 777 slowlog-max-len 7"] {
         client.run(line);
     }
-    assert_says(&client.say("EXEC"), "OK");
+    assert_says(&client.say("EXEC"), "TIMEOUT the change is in force on this node");
     assert_eq!(get(&cluster.nodes[follower], "script-time-limit").unwrap(), "777");
     cluster.nodes[leader].kill();
     cluster.nodes[leader].start();
-    wait_for_limits(&cluster, &[("script-time-limit", "777")]);
-    assert_eq!(get(&cluster.nodes[leader], "slowlog-max-len").unwrap(), "128");
+    wait_for_limits(&cluster, &[("script-time-limit", "777"), ("slowlog-max-len", "7")]);
 }
 
 #[test]

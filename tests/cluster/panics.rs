@@ -164,3 +164,15 @@ fn operator_with_a_password_skips_an_entry_that_a_lost_leader_may_have_answered(
     assert_eq!(client.say("AUTH sesame"), "OK");
     wait_for("a read", || (client.say("EXISTS kept panic:changed") == "1").then_some(()));
 }
+
+#[test]
+fn read_that_aborts_its_node_gets_an_error_when_the_proxy_repeats_it() {
+    let mut cluster = planted(3, &[]);
+    let (leader, proxy) = (cluster.leader(), cluster.proxy(&[]));
+    let mut client = proxy.resp();
+    assert_eq!(client.say("SET k v"), "OK");
+    assert_says(&client.say("GET abort:start"), NOT_EXECUTED);
+    assert_eq!(client.say("GET k"), "v");
+    cluster.nodes[leader].kill();
+    cluster.nodes[cluster.leader()].wait_for_alarm("command_panicked", true);
+}

@@ -29,6 +29,7 @@ pub(crate) fn run(args: ServeArgs) -> anyhow::Result<()> {
     settings.file = users.acl_file.clone().map(|path| (path, check_command_name as _));
     Access::new(settings, Arc::default())?;
     checks::check_data_dir(&config)?;
+    raftkv_node::check_voter_list(&config)?;
     // A node would start, because the directory may return, but it would take no backups.
     if let Some(dir) = config.backups().and_then(|backups| backups.location.as_path()) {
         checks::check_writable("--backup-dir", dir)?;

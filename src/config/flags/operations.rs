@@ -46,8 +46,8 @@ pub struct OperationsArgs {
     /// exiting; once its id is added again, delete its old data and join
     #[arg(long, env = "RAFTKV_AUTO_JOIN", value_parser = FalseyValueParser::new())]
     auto_join: bool,
-    /// Let the cluster grow until the nodes in this node's --grpc-peers or --join are a minority of
-    /// the voters. If those nodes then lose their disks, they can found an empty cluster
+    /// Let the nodes in this node's --grpc-peers or --join be a minority of the voters.
+    /// If those nodes then lose their disks, they can found an empty cluster
     #[arg(long, env = "RAFTKV_ALLOW_UNLISTED_VOTERS", value_parser = FalseyValueParser::new())]
     allow_unlisted_voters: bool,
     /// With --join: stay a learner (a read replica without a vote) until `raftkv cluster promote`

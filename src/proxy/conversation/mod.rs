@@ -128,6 +128,8 @@ pub struct Conversation {
     window: usize,
     /// When the first command of the queue was first sent.
     first_sent_ms: Option<u64>,
+    /// Whether a link has ended while that command was in flight as a read. It may be the cause.
+    has_lost_read: bool,
     /// Since when the client has been without service.
     failing_ms: Option<u64>,
     timeout_ms: u64,
@@ -162,6 +164,7 @@ impl Conversation {
             last_id,
             window: COMMANDS_MAX,
             first_sent_ms: None,
+            has_lost_read: false,
             failing_ms: Some(now_ms),
             timeout_ms,
             move_ms: None,
@@ -273,7 +276,7 @@ impl Conversation {
         assert_eq!(self.link, Link::Down, "a conversation has one link");
         (self.link, self.linked_ms, self.move_ms) = (Link::Greeting, now_ms, None);
         self.has_answered = false;
-        greeting.encode(&mut self.to_node);
+        Greeting { resends_read: self.has_lost_read, ..greeting }.encode(&mut self.to_node);
     }
 
     /// Returns whether the current link has restored the session.
@@ -325,6 +328,7 @@ impl Conversation {
                 self.request = Some(Request { phase: Phase::InDoubt, ..request });
             } else {
                 self.remove_answered(request.delivered);
+                self.has_lost_read = request.delivered < request.group.commands;
             }
         }
         if was_up && self.ending.is_none() {
@@ -460,7 +464,7 @@ impl Conversation {
         if count > 0 {
             self.session.note_reads(self.queue.first(count).map(|(_, encoded)| encoded));
             self.queue.remove(count);
-            self.first_sent_ms = None;
+            (self.first_sent_ms, self.has_lost_read) = (None, false);
         }
     }
 }

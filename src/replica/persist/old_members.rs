@@ -164,6 +164,12 @@ impl OldMembers {
     }
 }
 
+/// Returns the number of voters at the end of a node's log, if that can be read.
+#[must_use]
+pub fn count_voters(dir: &Place, node: NodeId) -> Option<usize> {
+    Some(read_log(dir, node).ok()??.0.configuration.voters.len())
+}
+
 /// Finds the last members and users in a stopped node's directory. The rest of the state is that of
 /// its snapshot. It applies no entry, because one of them may abort the process, and reads no key.
 pub(super) fn read_log(

@@ -202,6 +202,11 @@ impl Replica {
         self.writes.awaits_evictions()
     }
 
+    /// Returns whether this leader withholds the jobs of a queue at `maxmemory`.
+    pub fn withholds_jobs(&self) -> bool {
+        self.writes.withholds_jobs()
+    }
+
     /// Returns whether this node is an unfit leader that is about to transfer leadership.
     pub fn should_yield(&self) -> bool {
         self.control.monitor.should_yield(&self.common.raft)

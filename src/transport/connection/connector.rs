@@ -15,7 +15,7 @@ use hyper::Uri;
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::dns::Name;
 use hyper_util::rt::TokioIo;
-use raftkv_config::resolver::resolve;
+use raftkv_frontends::resolver::resolve;
 use raftkv_frontends::task;
 use raftkv_frontends::tls::{Stream, explain_io, log_failure};
 use raftkv_storage::types::NodeId;

@@ -32,13 +32,16 @@ pub struct Greeting {
     pub is_remote: bool,
     /// Whether a node in redirect mode may describe itself as a Redis Cluster to this client.
     pub shows_cluster: bool,
+    /// Whether the client's last link has ended during the read that it is about to send again.
+    pub resends_read: bool,
 }
 
 impl Greeting {
     pub fn encode(self, output: &mut BytesMut) {
         let cluster = self.cluster.map_or_else(|| "-".to_owned(), |id| id.to_string());
-        let [is_remote, shows_cluster] = [self.is_remote, self.shows_cluster].map(u8::from);
-        let _ = write!(output, "{GREETING} {VERSION} {cluster} {is_remote} {shows_cluster}\r\n");
+        let [remote, shows, resends] =
+            [self.is_remote, self.shows_cluster, self.resends_read].map(u8::from);
+        let _ = write!(output, "{GREETING} {VERSION} {cluster} {remote} {shows} {resends}\r\n");
     }
 
     /// Returns `None` for any other line, and for an unknown version.
@@ -50,7 +53,8 @@ impl Greeting {
             "-" => None,
             digits => Some(ClusterId(u128::from_str_radix(digits, 16).ok()?)),
         };
-        Some(Self { cluster, is_remote: words.flag()?, shows_cluster: words.flag()? })
+        let (is_remote, shows_cluster) = (words.flag()?, words.flag()?);
+        Some(Self { cluster, is_remote, shows_cluster, resends_read: words.flag() == Some(true) })
     }
 }
 

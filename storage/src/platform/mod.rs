@@ -4,6 +4,7 @@
 //! directory, and [`Process`] for clocks, memory and limits. Linux overrides most of them, and
 //! macOS a few. Tests run the portable implementation on Linux by setting [`PORTABLE_VARIABLE`].
 
+pub mod abort;
 pub mod allocator;
 mod files;
 #[cfg(target_os = "linux")]

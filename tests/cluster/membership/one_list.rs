@@ -9,7 +9,7 @@ use raftkv_test_support::needs;
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::{
     ALLOW_UNLISTED_VOTERS, Cluster, DEFAULT_TIMEOUT, Host, Node, Port, Process, assert_says, cli,
-    program, wait_for, wait_until,
+    program, run_to_end, wait_for, wait_until,
 };
 use tonic::service::Routes;
 use tonic::transport::Server;
@@ -89,6 +89,14 @@ fn node_without_a_list_takes_voters_only_after_a_restart_with_one() {
     cluster.nodes[2].wait_until_joined();
     cluster.nodes[0].admin("promote", "B");
     assert_members(&cluster, "ABC", "");
+
+    let first = &mut cluster.nodes[0];
+    first.set_flags(&[]);
+    let check = run_to_end(first.command().arg("--check"));
+    assert_says(&String::from_utf8_lossy(&check.stderr), "too few of the cluster's 3 voters");
+    first.kill();
+    assert_eq!(start_and_exit(first, "too few of the cluster's 3 voters"), Some(2));
+    first.set_flags(&["--grpc-peers", &peers]);
 
     cluster.kill_all();
     restart_empty(&mut cluster.nodes[..1]);

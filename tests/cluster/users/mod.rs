@@ -3,6 +3,7 @@
 mod client_control;
 mod coverage;
 mod documents;
+mod key_names;
 mod lifecycle;
 mod paths;
 mod peers;

@@ -2,8 +2,7 @@
 //!
 //! raftkv is configured by flags. CONFIG GET reports the equivalent Redis parameters. CONFIG SET of
 //! a limit takes effect or is refused; only parameters that tune Redis' encodings and snapshots are
-//! recorded without effect. The parameter table says which settings are replicated, and which apply
-//! only to this node.
+//! recorded without effect. All other settings are replicated.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -23,8 +22,7 @@ use super::acl::Acl;
 use super::help::help;
 use crate::resp::errors;
 use crate::resp::shared::parameters::{
-    self, CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD, Parameters, REDACTED, cluster_limit,
-    is_pattern,
+    CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD, Parameters, REDACTED, cluster_limit, is_pattern,
 };
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{ServerState, barrier};
@@ -47,7 +45,7 @@ pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply
             store_replicated(&parameters, health);
             store_user_settings(&parameters, acl);
             if client.info().hides_cluster {
-                parameters.store(vec![("cluster-enabled", "no".to_owned())], |_, _| {});
+                parameters.store(vec![("cluster-enabled", "no".to_owned())]);
             }
             parameters.get(args)
         }
@@ -91,7 +89,7 @@ fn store_replicated(parameters: &Parameters, health: Option<Health>) {
     let mut settings = replicated_settings(health);
     let is_choice = |name| [ClusterSettings::POLICY, ClusterSettings::LANGUAGE].contains(&name);
     settings.retain(|(name, value)| !(value.is_empty() && is_choice(*name)));
-    parameters.store(settings, |_, _| {});
+    parameters.store(settings);
 }
 
 fn replicated_settings(health: Health) -> Vec<(&'static str, String)> {
@@ -111,7 +109,7 @@ fn store_user_settings(parameters: &Parameters, acl: Acl<'_>) {
     let channels =
         if users.has_all_channels_by_default() { "allchannels" } else { "resetchannels" };
     let values = vec![(PASSWORD, password.to_owned()), (CHANNELS_DEFAULT, channels.to_owned())];
-    parameters.store(values, |_, _| {});
+    parameters.store(values);
 }
 
 /// Commits a setting from any node.
@@ -168,7 +166,8 @@ async fn set_maxmemory(acl: Acl<'_>, bytes: Option<u64>) -> Result<(), Reply> {
     }
 }
 
-/// Takes the script and buffer limits out of `changes`, and sets them on all nodes.
+/// Takes the [`ClusterLimits`](raftkv_storage::keyspace::ClusterLimits) out of `changes`, and sets
+/// them on all nodes.
 async fn set_limits(acl: Acl<'_>, changes: &mut Vec<(&'static str, String)>) -> Result<(), Reply> {
     // A command may name both a limit and its alias. The last value counts.
     let mut limits = BTreeMap::new();
@@ -213,7 +212,7 @@ async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
         set_maxmemory(acl, changes.remove(at).1.parse().ok()).await?;
     }
     set_limits(acl, &mut changes).await?;
-    shared.parameters.store(changes, |name, value| apply_locally(shared, name, value));
+    shared.parameters.store(changes);
     Ok(())
 }
 
@@ -228,25 +227,6 @@ fn warn_of_mistakes(changes: &[(&'static str, String)]) {
         if let Some(warning) = setting_warnings::warning(name, value, *MEMORY_BYTES) {
             warn!("CONFIG SET {warning}");
         }
-    }
-}
-
-/// Puts a validated value into effect on this node.
-fn apply_locally(shared: &ServerState, name: &str, value: &str) {
-    let metrics = &shared.metrics;
-    match (name, value.parse::<usize>()) {
-        (parameters::SLOWLOG_THRESHOLD, _) => {
-            metrics.slowlog.set_threshold_us(value.parse().unwrap_or(-1));
-        }
-        (parameters::SLOWLOG_LENGTH, Ok(length)) => metrics.slowlog.set_capacity(length),
-        (parameters::LATENCY_THRESHOLD, Ok(ms)) => metrics.latency.set_threshold_ms(ms as u64),
-        (parameters::LATENCY_TRACKING, _) => metrics.commands.set_tracks_latency(value == "yes"),
-        (parameters::TRACKING, Ok(keys)) => shared.tracking.set_keys_max(keys),
-        (parameters::ACL_LOG_LENGTH, Ok(length)) => shared.access.log.set_capacity(length),
-        (parameters::IDLE_TIMEOUT, Ok(seconds)) => {
-            shared.client_limits.set_timeout_seconds(seconds)
-        }
-        _ => {}
     }
 }
 

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use raftkv_storage::keyspace::command::{Batch, Flags, ReadReport, Spec, is_overdue_refusal};
 use raftkv_storage::keyspace::memory::Reservation;
+use raftkv_storage::keyspace::proxy_protocol::Greeting;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::Term;
@@ -130,8 +131,8 @@ impl<'a> Executor<'a> {
         self.direct = Some(Box::new(request));
     }
 
-    pub(super) fn set_proxied(&mut self, may_write: bool) {
-        (self.is_standalone, self.proxied) = (true, Some(ProxiedRequest::new(may_write).into()));
+    pub(super) fn set_proxied(&mut self, greeting: Greeting) {
+        (self.is_standalone, self.proxied) = (true, Some(ProxiedRequest::new(greeting).into()));
     }
 
     /// Returns the current request, if the connection is a proxy's.

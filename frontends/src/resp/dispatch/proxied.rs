@@ -3,6 +3,7 @@
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::proxy_protocol::Greeting;
 use raftkv_storage::outcome::{Error, Unavailable};
 use ring::digest::{SHA256, digest};
 
@@ -11,6 +12,9 @@ use ring::digest::{SHA256, digest};
 pub(crate) struct ProxiedRequest {
     /// False if the proxy has not named its cluster.
     may_write: bool,
+    /// Whether the next batch was in flight on a link that has ended, perhaps because it aborted
+    /// that node.
+    is_resent: bool,
     id: Option<DedupId>,
     /// The last session and user, and their hash.
     owner: Option<(u64, Box<[u8]>, u64)>,
@@ -29,14 +33,15 @@ pub(crate) struct ProxiedRequest {
 }
 
 impl ProxiedRequest {
-    pub(super) fn new(may_write: bool) -> Self {
-        Self { may_write, ..Self::default() }
+    pub(super) fn new(greeting: Greeting) -> Self {
+        let (may_write, is_resent) = (greeting.cluster.is_some(), greeting.resends_read);
+        Self { may_write, is_resent, ..Self::default() }
     }
 
     pub(super) fn begin(&mut self, id: Option<(DedupId, &[u8])>, waited_ms: u64, was_open: bool) {
         let id = id.filter(|_| self.may_write).map(|(id, user)| self.recorded_id(id, user));
-        let (may_write, owner) = (self.may_write, self.owner.take());
-        *self = Self { may_write, id, owner, waited_ms, was_open, ..Self::default() };
+        let (may_write, is_resent, owner) = (self.may_write, self.is_resent, self.owner.take());
+        *self = Self { may_write, is_resent, id, owner, waited_ms, was_open, ..Self::default() };
     }
 
     /// Returns the ID in the deduplication table, which depends on the user.
@@ -66,6 +71,9 @@ impl ProxiedRequest {
 
     /// Gives a batch its ID. Returns the replies instead, if they are recorded.
     pub(super) fn prepare(&mut self, batch: &mut Batch) -> Result<Option<Vec<Reply>>, Error> {
+        if !self.is_restore && std::mem::take(&mut self.is_resent) {
+            batch.isolate_reads();
+        }
         let Some(id) = self.submit(batch.has_writes())? else { return Ok(None) };
         batch.set_dedup_id(id);
         Ok(self.recorded.take())

@@ -1,8 +1,9 @@
-//! The script and buffer limits, which CONFIG SET changes for the whole cluster.
+//! The limits and other parameters of a node that CONFIG SET changes for the whole cluster.
 //!
 //! A change takes effect on this node at once, and stays *pending* until this node has applied it,
 //! or a later change, from the log. So CONFIG SET also works during a long script, with a full
 //! disk and below feature level 9: a background task proposes the change once that is possible.
+//! A pending change is lost if this node restarts, so CONFIG SET reports its outcome as unknown.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::{ClusterLimits, LimitValue, Reply};
+use raftkv_storage::keyspace::{ClusterLimits, FeatureLevel, LimitValue, Reply};
 use raftkv_storage::log::{info, warn};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
@@ -18,13 +19,18 @@ use tokio::time::{sleep, timeout};
 use super::client_limits::ClientLimits;
 use super::parameters::{self, DEFAULT, Parameters};
 use super::pubsub::Broker;
+use super::tracking::Tracking;
 use crate::backend::Store;
 use crate::login::Login;
+use crate::services::access::Access;
+use crate::services::metrics::Metrics;
 use crate::services::script_monitor::{ScriptMonitor, TimeLimit};
 
 /// How long CONFIG SET waits for its change to commit.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(4);
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+const NOT_COMMITTED: &str = "TIMEOUT the change is in force on this node, but the cluster has not \
+                             stored it yet; repeat the command until it succeeds";
 
 /// The parts of this node that show and enforce the limits.
 #[derive(Debug)]
@@ -33,6 +39,9 @@ pub(super) struct Targets {
     pub(super) scripts: Arc<ScriptMonitor>,
     pub(super) clients: Arc<ClientLimits>,
     pub(super) broker: Arc<Broker>,
+    pub(super) metrics: Arc<Metrics>,
+    pub(super) tracking: Arc<Tracking>,
+    pub(super) access: Arc<Access>,
 }
 
 /// The limits as one node knows them.
@@ -51,6 +60,8 @@ struct State {
     /// The values from the log; `None` while the store cannot replicate limits.
     stored: Option<ClusterLimits>,
     pending: BTreeMap<&'static str, Pending>,
+    /// The values that were set at level 10 and are replicated only from level 11.
+    local: BTreeMap<&'static str, String>,
     /// The values that the targets were last given.
     in_force: BTreeMap<&'static str, String>,
 }
@@ -89,24 +100,43 @@ impl Limits {
         self.update(&mut state);
     }
 
-    /// CONFIG SET of validated values. Fails only if the leader denies the user the command.
+    /// CONFIG SET of validated values. Succeeds once the change is committed, unless the feature
+    /// level is too low to replicate it.
     pub(crate) async fn set(
         &self,
         changes: &[(&'static str, String)],
         login: &Login,
         store: &dyn Store,
     ) -> Result<(), Reply> {
-        let batch = self.add_pending(changes, login);
-        let can_replicate = self.state.lock().stored.is_some();
-        let is_committed = can_replicate
-            && timeout(COMMIT_TIMEOUT, self.propose(&batch, store)).await.unwrap_or(Ok(false))?;
-        if !is_committed {
+        let level = store.feature_level().max(FeatureLevel::V9);
+        let (changes, local): (Vec<_>, Vec<_>) = changes
+            .iter()
+            .cloned()
+            .partition(|(name, _)| ClusterLimits::level_of(name.as_bytes()) <= level);
+        {
+            let mut state = self.state.lock();
+            state.local.extend(local);
+            self.update(&mut state);
+        }
+        if changes.is_empty() {
+            return Ok(());
+        }
+        let batch = self.add_pending(&changes, login);
+        if self.state.lock().stored.is_none() {
             warn!(
                 "CONFIG SET has changed a limit on this node; the other nodes follow once the \
-                 cluster accepts writes at feature level 9, unless this node restarts before that"
+                 cluster is at feature level 9, unless this node restarts before that"
             );
+            return Ok(());
         }
-        Ok(())
+        let committed = async {
+            // An election must not make the command fail.
+            while !self.propose(&batch, store).await? {
+                sleep(RETRY_INTERVAL / 5).await;
+            }
+            Ok(())
+        };
+        timeout(COMMIT_TIMEOUT, committed).await.unwrap_or(Err(Reply::error(NOT_COMMITTED)))
     }
 
     fn add_pending(&self, changes: &[(&'static str, String)], login: &Login) -> Arc<Batch> {
@@ -167,7 +197,8 @@ impl Limits {
     /// Puts the latest values into effect, and wakes the background task.
     fn update(&self, state: &mut State) {
         for &name in ClusterLimits::NAMES {
-            let text = state.latest(name).map_or(DEFAULT, |value| &value.text).to_owned();
+            let unset = state.local.get(name).map_or(DEFAULT, String::as_str);
+            let text = state.latest(name).map_or(unset, |value| &value.text).to_owned();
             if state.in_force.get(name).map_or(DEFAULT, String::as_str) != text {
                 info!("CONFIG SET has changed {name} to {text}");
                 self.enforce(name, &text);
@@ -178,7 +209,7 @@ impl Limits {
     }
 
     fn enforce(&self, name: &'static str, text: &str) {
-        let Targets { scripts, clients, broker, .. } = &self.targets;
+        let Targets { scripts, clients, broker, metrics, tracking, access, .. } = &self.targets;
         let value = self.defaults.valid_or_current(name, text);
         match (name, value.parse::<usize>()) {
             (parameters::SCRIPT_TIME, _) if text == DEFAULT => {
@@ -194,8 +225,19 @@ impl Limits {
                     broker.set_limit(pubsub);
                 }
             }
+            (parameters::SLOWLOG_THRESHOLD, _) => {
+                metrics.slowlog.set_threshold_us(value.parse().unwrap_or(-1));
+            }
+            (parameters::SLOWLOG_LENGTH, Ok(length)) => metrics.slowlog.set_capacity(length),
+            (parameters::LATENCY_THRESHOLD, Ok(ms)) => metrics.latency.set_threshold_ms(ms as u64),
+            (parameters::LATENCY_TRACKING, _) => {
+                metrics.commands.set_tracks_latency(value == "yes")
+            }
+            (parameters::TRACKING, Ok(keys)) => tracking.set_keys_max(keys),
+            (parameters::ACL_LOG_LENGTH, Ok(length)) => access.log.set_capacity(length),
+            (parameters::IDLE_TIMEOUT, Ok(seconds)) => clients.set_timeout_seconds(seconds),
             _ => {}
         }
-        self.targets.parameters.store(vec![(name, value)], |_, _| {});
+        self.targets.parameters.store(vec![(name, value)]);
     }
 }

@@ -123,6 +123,9 @@ impl ServerState {
             scripts: Arc::clone(&scripts),
             clients: Arc::new(ClientLimits::new(&options)),
             broker: Arc::new(Broker::new(Arc::clone(&directory), Arc::clone(&runtimes), &options)),
+            metrics: Arc::clone(&metrics),
+            tracking: Arc::clone(&tracking),
+            access: Arc::clone(&access),
         };
         Self {
             rediscovery: backend.services.has_sentinel.then(|| {

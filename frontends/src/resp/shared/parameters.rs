@@ -228,7 +228,7 @@ const REPLICATED: &[Row] = &[
     (PASSWORD, "", ValueKind::Password),
 ];
 
-/// The [`ClusterLimits`]. [`Parameters::new`] fills in their defaults, and the largest request
+/// The [`ClusterLimits`]. [`Parameters::new`] fills in the empty defaults, and the largest request
 /// sizes. The smallest sizes still admit the CONFIG SET that raises them again.
 const LIMITS: &[Row] = &[
     (BULK_LIMIT, "", ValueKind::RequestSize(0)),
@@ -237,11 +237,6 @@ const LIMITS: &[Row] = &[
     (REQUEST_LIMIT, "", ValueKind::RequestSize(0)),
     (SCRIPT_MEMORY, "", ValueKind::Memory(1 << 20)),
     (SCRIPT_TIME, "", ValueKind::Integer(1, TIME_LIMIT_MS_MAX as i64)),
-];
-
-/// The parameters that CONFIG SET changes on one node. [`Parameters::new`] fills in the defaults
-/// that are empty here.
-const LOCAL: &[Row] = &[
     (ACL_LOG_LENGTH, "128", ValueKind::Integer(0, 100_000)),
     (IDLE_TIMEOUT, "0", COUNT_32),
     (LATENCY_THRESHOLD, "0", COUNT),
@@ -270,10 +265,9 @@ const RECORDED: &[Row] = &[
     ("zset-max-listpack-value", "64", SIZE),
 ];
 
-const SETTABLE: [(ConfigEffect, &[Row]); 4] = [
+const SETTABLE: [(ConfigEffect, &[Row]); 3] = [
     (ConfigEffect::Replicated, REPLICATED),
     (ConfigEffect::Replicated, LIMITS),
-    (ConfigEffect::Local, LOCAL),
     (ConfigEffect::Recorded, RECORDED),
 ];
 
@@ -282,8 +276,6 @@ const SETTABLE: [(ConfigEffect, &[Row]); 4] = [
 pub enum ConfigEffect {
     /// It changes the setting of the whole cluster.
     Replicated,
-    /// It changes the setting on one node, until that node restarts.
-    Local,
     /// It only changes the reply of CONFIG GET.
     Recorded,
 }
@@ -464,13 +456,11 @@ impl Parameters {
         kind.and_then(|kind| kind.check(value.as_bytes(), &current).ok()).unwrap_or(current)
     }
 
-    /// Stores validated values under their names and aliases. `apply` sees each under the lock, so
-    /// that concurrent changes take effect in the order in which they are stored.
-    pub(crate) fn store(&self, changes: Vec<(&'static str, String)>, apply: impl Fn(&str, &str)) {
+    /// Stores validated values under their names and aliases.
+    pub(crate) fn store(&self, changes: Vec<(&'static str, String)>) {
         let mut all = self.0.lock();
         for (name, mut value) in changes {
             let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, of)| of);
-            apply(name, &value);
             // Redis does not show `n`, `o` or `c` beside `A`.
             if name == EVENTS && value.starts_with('A') {
                 value.retain(|class| !"noc".contains(class));

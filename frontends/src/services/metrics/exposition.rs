@@ -264,7 +264,7 @@ impl Scrape {
         )
     }
 
-    fn requests(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
+    fn clients(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
         let metrics = &*self.metrics;
         let clients = [("resp", metrics.resp_clients.get()), ("http", metrics.http_clients.get())];
         out.gauges("connected_clients", "Open client connections.", "protocol", clients)?;
@@ -279,7 +279,11 @@ impl Scrape {
             "defence",
             metrics.defences.totals(),
         )?;
-        out.gauge("watchers", "Open streams of GET /watch.", self.watchers as u64)?;
+        out.gauge("watchers", "Open streams of GET /watch.", self.watchers as u64)
+    }
+
+    fn requests(&self, out: &mut MetricWriter<'_>) -> fmt::Result {
+        let metrics = &*self.metrics;
         let called = metrics.commands.called();
         let by_command = |count: fn(&Calls) -> u64| {
             called.iter().map(move |(name, calls)| (*name, count(calls))).filter(|(_, n)| *n > 0)
@@ -357,6 +361,7 @@ impl Collector for Scrape {
         }
         self.storage(out)?;
         self.archive(out)?;
+        self.clients(out)?;
         self.requests(out)
     }
 }

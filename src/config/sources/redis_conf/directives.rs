@@ -64,7 +64,6 @@ pub(super) fn reason_for(directive: &str) -> Option<&'static str> {
     let listed = REASONS.iter().find(|(names, _)| names.split(' ').any(matches)).map(|it| it.1);
     match ConfigEffect::of(directive.as_bytes()) {
         Some(ConfigEffect::Replicated) => Some("set it once with CONFIG SET; it is replicated"),
-        Some(ConfigEffect::Local) => Some("CONFIG SET changes it on one node, until that restarts"),
         Some(ConfigEffect::Recorded) => listed.or(Some("CONFIG SET accepts it without effect")),
         None => listed,
     }

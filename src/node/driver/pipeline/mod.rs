@@ -113,6 +113,8 @@ pub(super) struct RequestPipeline {
     needs_iteration: bool,
     /// Whether the router's current hold has been counted.
     has_counted_hold: bool,
+    /// Whether the leader was withholding a queue at the last tick.
+    withholds_jobs: bool,
 }
 
 impl RequestPipeline {
@@ -129,6 +131,7 @@ impl RequestPipeline {
             controls: VecDeque::new(),
             needs_iteration: false,
             has_counted_hold: false,
+            withholds_jobs: false,
         }
     }
 
@@ -218,6 +221,14 @@ impl RequestPipeline {
         self.admission.report_disk(context.disk_capacity(), context.replica, context.now);
         let data_bytes = context.replica.keyspace().used_memory();
         self.shared.working_memory.set_limit(self.shared.limits.working_memory_bytes(data_bytes));
+        let withheld_jobs =
+            std::mem::replace(&mut self.withholds_jobs, context.replica.withholds_jobs());
+        if self.withholds_jobs && !withheld_jobs {
+            self.record(
+                Defence::Withhold,
+                "withholding the jobs of a queue, which fail at maxmemory",
+            );
+        }
         self.withdraw(context);
         self.memory.expire(context.now, request_timeout);
         self.pending.expire(context.now, request_timeout);

@@ -10,8 +10,10 @@ use std::time::Duration;
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::task;
 use raftkv_replica::OffloadedReads;
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::Reservation;
-use raftkv_storage::platform::allocator;
+use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_storage::platform::{abort, allocator};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -70,6 +72,11 @@ impl Workers {
     ) {
         let (metrics, pool) = (Arc::clone(&self.metrics), self.reads.clone());
         self.read(reply, Responder::poll_closed, move |reply, slot| {
+            if offloaded.reads.is_isolated() {
+                let outcome = read_isolated(offloaded, &metrics);
+                drop((permit, slot, reservation));
+                return reply.send(outcome);
+            }
             let share = TimeShare::new(pool, slot, reply, reservation);
             let (replies, lookups) =
                 offloaded.view.read_supervised(&offloaded.reads, offloaded.clock_ms, &share);
@@ -90,5 +97,19 @@ impl Workers {
             allocator::release_free_memory();
             self.purge = (left > 1).then(|| (now + PURGE_INTERVAL, left - 1));
         }
+    }
+}
+
+/// Runs reads that may have aborted another node, on a thread whose abort this node survives.
+fn read_isolated(offloaded: OffloadedReads, metrics: &Metrics) -> Result<Vec<Reply>, Error> {
+    let offloaded = Arc::new(offloaded);
+    let own = Arc::clone(&offloaded);
+    match abort::isolate(move || own.view.read_counted(&own.reads, own.clock_ms)) {
+        Ok(Some((replies, lookups))) => {
+            metrics.record_lookups(lookups);
+            Ok(replies)
+        }
+        Ok(None) => Ok(offloaded.view.refuse_aborted(&offloaded.reads)),
+        Err(_) => Err(Error::Unavailable(Unavailable::Busy)),
     }
 }

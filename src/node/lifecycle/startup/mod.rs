@@ -9,6 +9,7 @@ mod old_peers;
 pub(crate) mod promotion;
 pub(crate) mod restoration;
 mod survey;
+pub(crate) mod voter_list;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use raftkv_replica::persist::{self, Writer};
 use raftkv_replica::router::Router;
 use raftkv_replica::timeline::Start;
 use raftkv_replica::timeline::shards::Data;
-use raftkv_replica::timeline::startup::{Decision, Via, lists_too_few};
+use raftkv_replica::timeline::startup::{Decision, Via};
 use raftkv_replica::{Replica, Settings};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::log::{info, warn};
@@ -192,8 +193,7 @@ fn assemble(
     Links { cluster, shared, requests, reports }: Links,
 ) -> anyhow::Result<(Driver, Sources, Routes)> {
     let OldPeers { electorate, fallbacks } = std::mem::take(&mut survey.old_peers);
-    let snapshot_dir = opened.data_dir.snapshot_dir();
-    let options = options(config);
+    let (snapshot_dir, options) = (opened.data_dir.snapshot_dir(), options(config));
     let (inbound_sender, inbound) = mpsc::channel(INBOUND_MAX);
     let (done_sender, done) = mpsc::unbounded_channel();
     let (taken_sender, taken) = mpsc::unbounded_channel();
@@ -211,7 +211,7 @@ fn assemble(
             .with_electorate(electorate)
             .with_incarnation(incarnation)
             .with_founding_guard()
-            .with_listed_nodes(survey.listed_nodes(config, &shared.host))
+            .with_listed_nodes(listed_nodes(config, &shared))
             .with_copied_log(survey.is_copy)
             .with_founder_wait(survey.facts.named_founders())
             .with_settings(settings(config))
@@ -293,24 +293,23 @@ fn bootstrap(config: &Config, is_joining: bool) -> Configuration {
     Configuration::bootstrap(founders.map(|member| member.id).chain([config.node]))
 }
 
+/// `raftkv dev` gives its nodes the current list at each start.
+fn listed_nodes(config: &Config, shared: &NodeShared) -> Option<usize> {
+    voter_list::listed_nodes(config).filter(|_| !shared.host.is_dev)
+}
+
 fn check_members(
     config: &Config,
     replica: &Replica,
     shared: &NodeShared,
     survey: &mut Survey,
 ) -> anyhow::Result<()> {
-    let listed = survey.listed_nodes(config, &shared.host);
     let (known, facts) = (replica.raft().configuration(), &mut survey.facts);
     let is_founder =
         known.is_voter(config.node) && !replica.roster().is_reconfigured && !survey.has_rejoined;
     facts.directory.founders = is_founder.then(|| known.members());
     facts.directory.data = Data::of(replica.keyspace());
-    if listed.is_some_and(|it| lists_too_few(it, known.voters.len())) {
-        warn!(
-            "with these flags, this node can found an empty cluster if it loses its disk while \
-             the voters that they do not name are down; list all voters in --grpc-peers"
-        );
-    }
+    voter_list::check(listed_nodes(config, shared), known.voters.len())?;
     survey.decide(config).map(drop)
 }
 

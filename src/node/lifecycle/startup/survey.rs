@@ -27,7 +27,6 @@ use super::promotion::DataMove;
 use crate::backup::offload::offload;
 use crate::peers::advertise::{self, to_member};
 use crate::peers::reports::ReportEvent;
-use crate::process::host::Host;
 use crate::shared::founding::Gate;
 
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -52,8 +51,6 @@ pub(crate) struct Survey {
     pub(super) archive: watch::Sender<Archive>,
     /// Whether `--backup-dir` holds backups by this node.
     backups: watch::Sender<Archive>,
-    /// Whether the system chooses the gRPC port, so that no list can name this node.
-    has_ephemeral_port: bool,
     /// Whether the node has left a fenced cluster, which its flags still describe, for a new one.
     pub(super) has_rejoined: bool,
     /// Whether the node recovers because its directory is a copy.
@@ -87,7 +84,6 @@ impl Survey {
             facts,
             archive,
             backups: watch::Sender::default(),
-            has_ephemeral_port: config.grpc_port == 0,
             has_rejoined: false,
             is_copy: false,
             given_up: None,
@@ -145,22 +141,6 @@ impl Survey {
             Archive::HasData => Some(HAS_BACKUPS),
             _ => (!*gate.is_forced.borrow()).then_some(BACKUPS_UNREADABLE),
         }
-    }
-
-    /// Returns how many nodes the flags list as those to ask before founding a cluster. Returns
-    /// `None` if the flags never found one, or if the list need not cover the voters.
-    pub(super) fn listed_nodes(&self, config: &Config, host: &Host) -> Option<usize> {
-        let (membership, own) = (config.membership(), advertise::own(config).http);
-        let is_own = |url: &String| {
-            let is_local = |host| url.ends_with(&format!("//{host}:{}", config.http_port));
-            *url == own || ["localhost", "127.0.0.1", "[::1]"].into_iter().any(is_local)
-        };
-        let Flags { ref peers, is_listed, join, .. } = self.facts.flags;
-        let may_found =
-            !membership.stays_learner && (!join || is_listed || membership.join.iter().any(is_own));
-        let is_exempt = membership.allows_unlisted_voters || host.is_dev || self.has_ephemeral_port;
-        let in_peers = peers.len() + usize::from(is_listed || !peers.is_empty());
-        (may_found && !is_exempt).then(|| in_peers.max(membership.join.len()))
     }
 
     /// Listens for polls and asks the `--join` nodes (`seeds`) for as long as the decision says so.

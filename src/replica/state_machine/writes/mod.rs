@@ -94,6 +94,10 @@ impl Writes {
         !self.scripts.is_running()
     }
 
+    pub(super) fn withholds_jobs(&self) -> bool {
+        self.queues.handouts.withholds_any()
+    }
+
     pub(super) fn awaits_evictions(&self) -> bool {
         self.backpressure.holds_writes
     }

@@ -67,17 +67,19 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"]),
     Spec::read(69, "keys", 2, keys)
         .lists_matching_keys()
+        .names_keys()
         .demand(Demand::AtMost(demand::all_keys))
         .with(&[F::CAT_DANGEROUS, F::HEAVY])
         .counted_by(|reader, args| reader.store.len().checked_mul(1 + args.first()?.len() / 64))
         .since("1.0.0")
         .tips(&["request_policy:all_shards", "nondeterministic_output_order"]),
     Spec::read(70, "scan", -2, scan)
+        .names_keys()
         .demand(Demand::Estimated(super::scan::keys_cost))
         .gated(super::scan::keys_level)
         .since("2.8.0")
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"]),
-    Spec::read(71, "randomkey", 1, randomkey).since("1.0.0").tips(&[
+    Spec::read(71, "randomkey", 1, randomkey).names_keys().since("1.0.0").tips(&[
         "request_policy:all_shards",
         "response_policy:special",
         "nondeterministic_output",

@@ -41,6 +41,7 @@ pub(super) fn keys(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
     let matches = |item: &&Item| {
         let mut left = steps_left.get();
         let is_match = is_live(item)
+            && reader.shows(item.key())
             && glob::matches_while(args.at(0), item.key(), &mut left, |it| watchdog.tick(it));
         steps_left.set(left);
         is_match
@@ -90,9 +91,11 @@ pub(super) fn members_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize>
 /// Starts at a random hash position, and returns the next live key.
 pub(super) fn randomkey(reader: &Reader<'_>, _: &Args<'_>) -> Result<Reply, Reply> {
     let start = hash::position(&reader.seed.to_le_bytes());
-    // After a mass expiry it may find no live key in time. It then replies null.
+    // After a mass expiry, or for a user with a tiny share of the keys, it may find no key in time.
+    // It then replies null.
     let round = reader.store.iter_from(start).chain(reader.store.iter());
-    let found = round.take(RANDOM_TRIES_MAX).find(|item| item.is_live(reader.expiry_time));
+    let is_shown = |item: &&Item| item.is_live(reader.expiry_time) && reader.shows(item.key());
+    let found = round.take(RANDOM_TRIES_MAX).find(is_shown);
     Ok(found.map_or(Reply::Null, |item| Reply::Bulk(item.key_bytes())))
 }
 
@@ -211,7 +214,7 @@ pub(super) fn scan(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply>
             break;
         }
         last = Some(cursor);
-        if is_live(item) && options.wants(item, &mut steps) {
+        if is_live(item) && reader.shows(item.key()) && options.wants(item, &mut steps) {
             found.push(Reply::Bulk(item.key_bytes()));
             found.extend(options.with_types.then(|| Reply::Simple(item.value().type_name())));
         }

@@ -38,7 +38,8 @@ impl FeatureLevel {
     /// Adds the log entries with which replicas agree to skip a command that panics, and the
     /// deduplication records of proxies.
     pub const V10: Self = Self(10);
-    /// The level of release 0.2.0.
+    /// Adds safe defaults: authenticated peers, hidden key names, a bounded `maxmemory`, a guard for
+    /// clients' writes during an import, and a WATCH that fails in doubt.
     pub const V11: Self = Self(11);
     /// The highest level that this build can apply.
     pub const LATEST: Self = Self::V11;
@@ -106,10 +107,8 @@ features! {
     V9: has_drain_reserve, trims_streams_by_size, has_cluster_limits,
         raises_versions, has_wrapping_sequences, counts_swap_as_write, keeps_key_priority;
     V10: has_skip_entries, has_proxies;
-    V11: records_flushes, guards_client_writes;
-    V11: authenticates_peers, hides_key_names, has_client_orders;
-    V11: bounds_maxmemory, replicates_all_parameters, fails_watch_in_doubt,
-        replaces_fields_when_full;
+    V11: records_flushes, guards_client_writes, authenticates_peers, hides_key_names,
+        bounds_maxmemory, fails_watch_in_doubt, replaces_fields_when_full;
 }
 
 impl Default for FeatureLevel {

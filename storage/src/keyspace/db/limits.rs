@@ -1,4 +1,5 @@
-//! The script and buffer limits that CONFIG SET gives all nodes, from feature level 9.
+//! The limits that CONFIG SET gives all nodes: those of scripts and buffers from feature level 9,
+//! and the other parameters of a node from level 11.
 //!
 //! The keyspace only stores them: they never affect apply. A node may propose a change late or
 //! twice, so each value has the time of its CONFIG SET, and the latest one wins.
@@ -10,6 +11,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
+use super::level::FeatureLevel;
 use crate::keyspace::primitives::encoding::{corrupt, read_bytes, read_u64, write_bytes};
 
 const TEXT_BYTES_MAX: usize = 512;
@@ -36,7 +38,26 @@ impl ClusterLimits {
         "proto-max-bulk-len",
         "script-memory-limit",
         "script-time-limit",
+        "acllog-max-len",
+        "latency-monitor-threshold",
+        "latency-tracking",
+        "latency-tracking-info-percentiles",
+        "slowlog-log-slower-than",
+        "slowlog-max-len",
+        "timeout",
+        "tracking-table-max-keys",
     ];
+    /// The number of names, from the first, that level 9 has.
+    const LEVEL_9_NAMES: usize = 6;
+
+    /// Returns the feature level from which a limit is replicated.
+    #[must_use]
+    pub fn level_of(name: &[u8]) -> FeatureLevel {
+        match Self::NAMES[Self::LEVEL_9_NAMES..].iter().any(|it| it.as_bytes() == name) {
+            true => FeatureLevel::V11,
+            false => FeatureLevel::V9,
+        }
+    }
 
     /// Returns the value of a limit, if it was ever set.
     pub fn get(&self, name: &str) -> Option<&LimitValue> {

@@ -10,6 +10,7 @@ use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::supervisor::Supervisor;
 use crate::keyspace::search::catalog::{COMPLETE, Listing};
 use crate::keyspace::search::index::Index as SearchIndex;
+use crate::keyspace::users::user::User;
 use crate::keyspace::values::collection::Kind;
 use crate::keyspace::values::hash::{Hash, LiveHash};
 use crate::keyspace::values::value::{Str, Value};
@@ -37,6 +38,8 @@ pub struct Reader<'a> {
     pub(crate) memory_left: usize,
     /// Pauses or stops a long command. `None` while a log entry is applied.
     pub(crate) supervisor: Option<&'a dyn Supervisor>,
+    /// The user for whom the command runs. `None` while a log entry is applied.
+    pub(crate) user: Option<&'a User>,
 }
 
 impl<'a> Reader<'a> {
@@ -60,7 +63,15 @@ impl<'a> Reader<'a> {
             applied,
             memory_left: usize::MAX,
             supervisor: None,
+            user: None,
         }
+    }
+
+    /// Returns whether a reply may name a key. Below level 11, a forwarded request may lack its
+    /// user's permissions.
+    pub(crate) fn shows(&self, key: &[u8]) -> bool {
+        let user = self.user.filter(|_| self.cluster.level.hides_key_names());
+        user.is_none_or(|user| user.sees_all_keys() || user.may_see(key))
     }
 
     /// Returns a reader of another database.

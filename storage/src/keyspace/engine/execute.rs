@@ -33,6 +33,8 @@ use crate::keyspace::primitives::supervisor::{Supervisor, Watchdog};
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::command::{Handler, Spec, checked};
 use crate::keyspace::spec::memory::Growth;
+use crate::keyspace::users::caller::Caller;
+use crate::keyspace::users::user::User;
 
 /// The reply budget for one part of a pipeline, in bytes. The last reply may exceed it.
 pub(super) const PART_BYTES: usize = 16 << 20;
@@ -321,15 +323,17 @@ fn call_contained(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Repl
 
 /// Runs the handler of a data command.
 pub(super) fn call(writer: &mut Writer<'_>, spec: &Spec, args: &Args<'_>) -> Reply {
-    panics::attribute(spec.id, || call_supervised(writer, spec, args, None))
+    panics::attribute(spec.id, || call_supervised(writer, spec, args, None, None))
 }
 
-/// As [`call`], with a supervisor. Only a read that no other replica executes may have one.
+/// As [`call`], with a supervisor and a user. Only a read that no other replica executes may have
+/// them.
 pub(super) fn call_supervised(
     writer: &mut Writer<'_>,
     spec: &Spec,
     args: &Args<'_>,
     supervisor: Option<&dyn Supervisor>,
+    user: Option<&User>,
 ) -> Reply {
     checked(spec, args, |args| match spec.handler {
         Handler::Write(_) if spec.id == serve::CALL => super::blocking::serve::call(writer, args),
@@ -360,7 +364,7 @@ pub(super) fn call_supervised(
         }
         Handler::Read(handler) => {
             let memory_left = writer.usage.read_bytes_left.unwrap_or(usize::MAX);
-            let reader = Reader { memory_left, supervisor, ..writer.reader() };
+            let reader = Reader { memory_left, supervisor, user, ..writer.reader() };
             spec.check_read(&reader, args.from(0))?;
             let reply = handler(&reader, args).unwrap_or_else(|error| error);
             if let Some(mut lookups) = writer.lookups {
@@ -406,7 +410,8 @@ fn run_reads<const CATCHES: bool>(
     clock_ms: u64,
 ) -> (Vec<Reply>, Lookups) {
     let Reader { cluster, now, .. } = reader;
-    let mut reader = Reader { clock: clock_ms.max(now), seed: reads.seed, ..reader };
+    let user = reads.caller.as_deref().map(Caller::user);
+    let mut reader = Reader { clock: clock_ms.max(now), seed: reads.seed, user, ..reader };
     if let Some(entry_ms) = reads.next_entry_ms {
         let entry_ms = entry_ms.get().saturating_add_signed(cluster.clock_offset_ms);
         reader.expiry_time = reader.expiry_time.max(entry_ms);

@@ -126,6 +126,12 @@ impl Handouts {
         !self.queues.is_empty()
     }
 
+    /// Returns whether any queue is withheld.
+    #[must_use]
+    pub fn withholds_any(&self) -> bool {
+        self.queues.values().any(Queue::is_withheld)
+    }
+
     /// Returns the rules for a speculation that starts now.
     #[must_use]
     pub fn rules(&self) -> HandoutRules {

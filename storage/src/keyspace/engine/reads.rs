@@ -13,6 +13,7 @@ pub struct Reads {
     pub(super) is_heavy: bool,
     /// Whether one of them may iterate over a large value.
     pub(super) may_walk: bool,
+    pub(super) is_isolated: bool,
     /// Whether they must run together, and with the writes that follow them.
     pub(super) is_atomic: bool,
     /// The working memory that they may use, if the node has made a reservation for them.
@@ -36,6 +37,12 @@ impl Reads {
     #[must_use]
     pub fn is_heavy(&self) -> bool {
         self.is_heavy
+    }
+
+    /// Returns whether they [may have aborted](super::batch::Batch::isolate_reads) another node.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        self.is_isolated
     }
 
     /// Declares that they run just before the committed entry with this header is applied. They

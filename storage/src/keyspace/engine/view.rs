@@ -2,14 +2,15 @@
 
 use std::io;
 
-use super::execute;
 use super::read_report::ReadReport;
 use super::reads::Reads;
+use super::{blame, execute};
 use crate::keyspace::db::cluster_state::ClusterState;
 use crate::keyspace::db::lookups::Lookups;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::snapshot::{self, Preamble, Snapshot};
 use crate::keyspace::primitives::db_index::DbIndex;
+use crate::keyspace::primitives::panics::{NOT_EXECUTED, Panic};
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::primitives::supervisor::Supervisor;
 use crate::keyspace::rdb::export::{self, ExportOptions};
@@ -47,11 +48,22 @@ impl View {
     }
 
     fn run(&self, reader: Reader<'_>, reads: &Reads, clock_ms: u64) -> (Vec<Reply>, Lookups) {
-        let (mut replies, lookups) = execute::reads(reader, reads, clock_ms);
+        let (replies, lookups) = execute::reads(reader, reads, clock_ms);
+        (self.with_report(replies, reads), lookups)
+    }
+
+    /// Reports that the reads have aborted their thread, and returns an error for each.
+    #[must_use]
+    pub fn refuse_aborted(&self, reads: &Reads) -> Vec<Reply> {
+        blame::report(&Panic::abort(), &mut [reads.commands()].into_iter());
+        self.with_report(reads.commands().specs().map(|_| NOT_EXECUTED).collect(), reads)
+    }
+
+    fn with_report(&self, mut replies: Vec<Reply>, reads: &Reads) -> Vec<Reply> {
         if reads.wants_report {
             ReadReport::after(self.applied()).append_to(&mut replies);
         }
-        (replies, lookups)
+        replies
     }
 
     fn reader(&self) -> Reader<'_> {

@@ -72,7 +72,7 @@ impl Batch {
             return encode_steps(self.steps(), output, callers);
         }
         let [reads, written] = self.commands();
-        let has_permissions = self.is_speculative() || self.properties.uses_indexes;
+        let has_permissions = self.is_speculative() || self.properties.needs_permissions;
         let caller =
             self.caller().map(|it| callers.encode(it, has_permissions)).unwrap_or_default();
         output.reserve_exact(11 + caller.len() + self.size());

@@ -39,6 +39,11 @@ impl Panic {
         Self { place, message, command: None }
     }
 
+    /// Returns the record of an abort, whose place is unknown.
+    pub(crate) fn abort() -> Self {
+        Self::new("an unknown place".to_owned(), Some("abort; restart this node to free memory"))
+    }
+
     /// Returns the ID of the command whose handler was running, if the panic was in a log entry.
     #[must_use]
     pub fn command(&self) -> Option<u16> {

@@ -117,6 +117,7 @@ pub(crate) struct AccessRules {
     exact_keys: Option<ExactKeys>,
     pub(crate) reads_any_key: Option<PatternOption>,
     pub(crate) prefixes: Option<FindPrefixes>,
+    pub(crate) names_keys: bool,
     pub(crate) channels: Channels,
     pub(crate) needs: Needs,
     secrets: Option<Secrets>,

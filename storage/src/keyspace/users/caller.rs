@@ -117,8 +117,8 @@ impl Caller {
         Ok(Self { account: Arc::clone(account), revision, login: self.login })
     }
 
-    /// Encodes the caller for the leader. Only scripts and search commands need the permissions:
-    /// the frontend has checked all other commands.
+    /// Encodes the caller for the leader. Only scripts, search commands and listings of keys need
+    /// the permissions: the frontend has checked all other commands.
     #[must_use]
     pub fn to_wire(&self, with_permissions: bool) -> Vec<u8> {
         let login: &[u8] = match &self.login {

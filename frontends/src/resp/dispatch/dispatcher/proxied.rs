@@ -47,7 +47,7 @@ impl Dispatcher<'_> {
             self.session.refresh_login(shared, client);
             self.session.publish_login(shared, client);
         }
-        self.executor.set_proxied(greeting.cluster.is_some());
+        self.executor.set_proxied(greeting);
         sink.put_notice(&Notice::Ready);
         Flow::Attached
     }

@@ -1,4 +1,4 @@
-//! The internal command that changes the script and buffer limits, from feature level 9.
+//! The internal command that changes the [`ClusterLimits`], from feature level 9.
 //!
 //! ```text
 //! limits.set time (name value)+        time = that of CONFIG SET, in microseconds since 1970
@@ -6,6 +6,7 @@
 
 use crate::keyspace::db::audit::Audited;
 use crate::keyspace::db::level::FeatureLevel;
+use crate::keyspace::db::limits::ClusterLimits;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::number::parse_u64;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
@@ -17,8 +18,13 @@ pub(crate) const SET_LIMITS: u16 = 436;
 
 pub(crate) const SPECS: &[Spec] = &[Spec::write(SET_LIMITS, "limits.set", -4, set)
     .internal(Needs::Subcommand("config", "set"))
-    .gated(|_| FeatureLevel::V9)
+    .gated(required_level)
     .audited_at_apply(|args, _| Some(Audited::new("CONFIG SET", args.get(1..)?)))];
+
+fn required_level(args: &[&[u8]]) -> FeatureLevel {
+    let names = args.iter().skip(1).step_by(2);
+    names.map(|name| ClusterLimits::level_of(name)).fold(FeatureLevel::V9, Ord::max)
+}
 
 fn set(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let set_at_us = parse_u64(args.at(0)).ok_or(SYNTAX)?;

@@ -22,6 +22,7 @@ pub(crate) const SPECS: &[Spec] = &[
         .with(&[F::INTERNAL, F::HEAVY])
         .needs(Needs::Subcommand("cluster", "countkeysinslot")),
     Spec::read(133, "slot.keys", 3, keys_command)
+        .names_keys()
         .demand(Demand::AtMost(keys_cost))
         .with(&[F::INTERNAL, F::HEAVY])
         .needs(Needs::Subcommand("cluster", "getkeysinslot")),
@@ -45,7 +46,9 @@ fn counts_command(reader: &Reader<'_>, _: &Args<'_>) -> Result<Reply, Reply> {
 
 fn keys_command(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     let limit = key_limit(args.from(0)).unwrap_or(0);
-    scan::key_replies(reader, || in_slot(*reader, args.at(0)).take(limit))
+    scan::key_replies(reader, || {
+        in_slot(*reader, args.at(0)).filter(|item| reader.shows(item.key())).take(limit)
+    })
 }
 
 fn key_limit(args: &[&[u8]]) -> Option<usize> {

@@ -210,7 +210,7 @@ impl Batch {
             prelude.encode(&mut markers);
         }
         markers.extend_from_slice(self.transaction_marker());
-        let Properties { is_heavy, may_walk, .. } = self.properties;
+        let Properties { is_heavy, may_walk, is_isolated, .. } = self.properties;
         let is_atomic = self.is_atomic || self.has_writes();
         let (memory_limit, seed, caller) = (self.memory_limit(), header.seed, self.routing.caller);
         let (bytes, payload) = self.encoder.finish(header, &markers);
@@ -218,6 +218,7 @@ impl Batch {
             bytes,
             is_heavy,
             may_walk,
+            is_isolated,
             is_atomic,
             memory_limit,
             seed,

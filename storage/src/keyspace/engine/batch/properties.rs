@@ -16,7 +16,12 @@ pub(crate) struct Properties {
     pub(crate) has_reads: bool,
     pub(super) has_scripts_or_steps: bool,
     /// Whether a command names a search index.
-    pub(crate) uses_indexes: bool,
+    uses_indexes: bool,
+    /// Whether a reply depends on the user's key patterns in a way that no frontend can check: a
+    /// command names a search index, or lists keys.
+    pub(crate) needs_permissions: bool,
+    /// See [`Batch::isolate_reads`].
+    pub(super) is_isolated: bool,
     is_audited: bool,
 }
 
@@ -32,6 +37,7 @@ impl Properties {
         self.has_reads |= !spec.is_write();
         self.has_scripts_or_steps |= spec.is_scripting();
         self.uses_indexes |= spec.access.prefixes.is_some();
+        self.needs_permissions |= spec.access.prefixes.is_some() || spec.access.names_keys;
         self.is_audited |= spec.access.audit_record.is_some();
     }
 }
@@ -41,15 +47,23 @@ impl Batch {
     /// Returns whether the leader must run the batch on a fork and log only its effects, whatever
     /// the keys hold. This is true of a batch with scripts, and of a [joined](Batch::join) batch.
     ///
-    /// A log entry does not name its user. So a write that uses a search index takes the same path,
-    /// if the user's keys must be checked against the index.
+    /// A log entry does not name its user. So a write takes the same path if the user has key
+    /// patterns, and the batch uses a search index or lists keys.
     #[must_use]
     #[inline]
     pub fn is_speculative(&self) -> bool {
         let has_key_patterns = |caller: &Caller| !caller.user().has_all_keys();
-        let Properties { has_scripts_or_steps, uses_indexes, .. } = self.properties;
+        let Properties { has_scripts_or_steps, needs_permissions, .. } = self.properties;
         has_scripts_or_steps
-            || uses_indexes && self.has_writes() && self.caller().is_some_and(has_key_patterns)
+            || needs_permissions && self.has_writes() && self.caller().is_some_and(has_key_patterns)
+    }
+
+    /// Makes a batch without writes run on a thread of its own, whose abort the process survives.
+    /// It is for reads that may have aborted another node.
+    pub fn isolate_reads(&mut self) {
+        if !self.has_writes() && !self.is_speculative() {
+            (self.properties.is_isolated, self.properties.is_heavy) = (true, true);
+        }
     }
 
     /// Returns whether applying the batch may add to
@@ -91,8 +105,12 @@ impl Batch {
     /// Returns whether the batch is no transaction, and has neither scripts nor long commands.
     #[must_use]
     pub fn is_plain(&self) -> bool {
-        let Properties { is_heavy, may_walk, uses_indexes, .. } = self.properties;
-        !(self.is_atomic || is_heavy || may_walk || uses_indexes || self.may_need_reservation())
+        let Properties { is_heavy, may_walk, needs_permissions, .. } = self.properties;
+        !(self.is_atomic
+            || is_heavy
+            || may_walk
+            || needs_permissions
+            || self.may_need_reservation())
     }
 
     /// Returns whether the batch only reads, and has a command that can be stopped while it runs.

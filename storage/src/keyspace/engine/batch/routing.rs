@@ -66,13 +66,13 @@ impl Batch {
     pub fn can_follow(&self, position: Position) -> bool {
         let is_local = !self.is_forwardable() && !self.is_atomic && self.steps().is_empty();
         let is_routed = self.is_forwardable() && self.is_plain();
-        let Properties { has_scripts_or_steps, uses_indexes, .. } = self.properties;
+        let Properties { has_scripts_or_steps, needs_permissions, .. } = self.properties;
         match position {
             // The estimate of working memory would miss the client's unapplied write.
             Position::Write(..) | Position::Read(_, 1..) if self.memory.needs_estimate => false,
             Position::Write(..) => is_local,
             // A script runs at once, so it could see an older state than the read.
-            Position::Read(..) => is_local && !has_scripts_or_steps && !uses_indexes,
+            Position::Read(..) => is_local && !has_scripts_or_steps && !needs_permissions,
             Position::RoutedWrite(_, reads) => {
                 is_routed && (self.has_writes() || reads > 0 && self.len() <= LOGGED_READS_MAX)
             }

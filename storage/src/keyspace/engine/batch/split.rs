@@ -21,7 +21,7 @@ impl Batch {
     #[must_use]
     pub fn is_divisible(&self) -> bool {
         let may_end_early = self.properties.has_scripts_or_steps
-            || self.properties.uses_indexes
+            || self.properties.needs_permissions
             || self.may_walk() && !self.has_writes();
         (may_end_early || self.may_be_shortened()) && !self.is_atomic && self.len() > 1
     }

@@ -424,8 +424,10 @@ impl<'a> Host<'a> {
     fn execute(&mut self, spec: &Spec, args: &Args<'_>, is_recorded: bool) -> Reply {
         self.writer.usage.read_bytes_left = self.read_bytes_max;
         let supervisor = self.supervisor.as_deref().filter(|_| !is_recorded);
-        let run =
-            |writer: &mut Writer<'_>| execute::call_supervised(writer, spec, args, supervisor);
+        let user = self.caller.filter(|_| !is_recorded).map(Caller::user);
+        let run = |writer: &mut Writer<'_>| {
+            execute::call_supervised(writer, spec, args, supervisor, user)
+        };
         match &mut self.trial {
             Some(trial) => trial.observe(spec, args.from(0), &mut self.writer, run),
             None => run(&mut self.writer),
@@ -465,9 +467,12 @@ impl<'a> Host<'a> {
         !spec.is_heavy() && spec.cost.work.map_or(0, cost) <= CHEAP_ELEMENTS
     }
 
-    /// Adds the read that has just run to the effects, if it fits. Returns its seed.
+    /// Adds the read that has just run to the effects, if it fits, and if replicas can compute its
+    /// reply without knowing the user. Returns its seed.
     pub(super) fn record_read(&mut self, spec: &'static Spec, args: &Args<'_>) -> Option<u64> {
-        self.has_capacity(args.from(0)).then(|| {
+        let is_filtered =
+            spec.access.names_keys && self.caller.is_some_and(|it| !it.user().sees_all_keys());
+        (!is_filtered && self.has_capacity(args.from(0))).then(|| {
             self.push(spec.in_effect(args.from(0)), args);
             self.writer.seed = next_seed(self.writer.seed);
             self.read_seed

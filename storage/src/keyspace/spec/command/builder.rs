@@ -95,6 +95,7 @@ impl Spec {
                 exact_keys: None,
                 reads_any_key: None,
                 prefixes: None,
+                names_keys: false,
                 channels: Channels::None,
                 needs: Needs::Admin,
                 secrets: None,
@@ -191,6 +192,13 @@ impl Spec {
     /// Declares options that need permission to read every key.
     pub(crate) const fn reads_any_key(mut self, option: PatternOption) -> Self {
         self.access.reads_any_key = Some(option);
+        self
+    }
+
+    /// Declares that the reply has names of keys that the call does not name. The handler must omit
+    /// those that [the user may not see](crate::keyspace::db::reader::Reader::shows).
+    pub(crate) const fn names_keys(mut self) -> Self {
+        self.access.names_keys = true;
         self
     }
 

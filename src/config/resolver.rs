@@ -1,3 +1,0 @@
-//! Host name resolution.
-
-pub use raftkv_frontends::resolver::{literal, resolve};
