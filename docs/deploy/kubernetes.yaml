@@ -163,6 +163,12 @@ spec:
               value: https://localhost:8001
             - name: RAFTKV_PASSWORD_FILE
               value: /etc/raftkv/password/password
+            - name: RAFTKV_BACKUP_DIR
+              value: "/var/lib/raftkv/backups"
+            - name: RAFTKV_BACKUP_INTERVAL
+              value: "1h"
+            - name: RAFTKV_BACKUP_RETAIN
+              value: "24"
           ports:
             - {name: resp, containerPort: 7001}
             - {name: http, containerPort: 8001}

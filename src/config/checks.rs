@@ -4,6 +4,7 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
+use raftkv_frontends::text::setting_mistakes::check_cache_prefixes;
 use raftkv_replica::limits::LimitFlags;
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::keyspace::cache::CacheScope;
@@ -17,7 +18,8 @@ use crate::warnings;
 pub fn check_values(config: &Config) -> Result<(), ConfigError> {
     warnings::log(config);
     check_memory(config.limits.flags())?;
-    check_prefixes(&config.clients.cache.get(CacheScope::PREFIXES))?;
+    check_cache_prefixes(&config.clients.cache.get(CacheScope::PREFIXES))
+        .map_err(|reason| invalid("--cache-prefixes", reason))?;
     if let Some(member) = config.members.iter().find(|member| member.http_url.contains('@')) {
         let reason = "has credentials, which redirects would show to clients; remove them";
         return Err(invalid("--http-peers", format!("the URL of {} {reason}", member.id)));
@@ -37,31 +39,21 @@ fn check_memory(flags: LimitFlags) -> Result<(), ConfigError> {
     let node = flags.node_memory.unwrap_or(machine);
     for (flag, bytes, available) in [
         ("--node-memory", flags.node_memory, machine),
-        ("--maxmemory", flags.maxmemory, node),
+        // The buffers and the log need the rest.
+        ("--maxmemory", flags.maxmemory, node / 4 * 3),
         ("--watch-history", flags.watch_history, node),
         ("--script-memory-limit", flags.script_memory, node),
     ] {
         if let Some(bytes) = bytes.filter(|bytes| *bytes > available) {
             let (asked_mib, available_mib) = (bytes.div_ceil(1 << 20), available >> 20);
             let reason = format!(
-                "is {asked_mib} MiB, but the node has only {available_mib} MiB of memory; lower \
-                 the value, or remove the setting"
+                "is {asked_mib} MiB, but the node has only {available_mib} MiB of memory for it; \
+                 lower the value, or remove the setting"
             );
             return Err(invalid(flag, reason));
         }
     }
     Ok(())
-}
-
-/// Refuses a prefix that was meant as a list, as a pattern or as no prefix. It would match no key.
-fn check_prefixes(prefixes: &str) -> Result<(), ConfigError> {
-    let is_mistake = |prefix: &&str| *prefix == "none" || prefix.contains([',', ';', '*']);
-    let Some(prefix) = prefixes.split(' ').find(is_mistake) else { return Ok(()) };
-    let reason = format!(
-        "{prefix:?} would be one literal prefix; separate prefixes with spaces, write them without \
-         '*', and omit the setting for no prefix"
-    );
-    Err(invalid("--cache-prefixes", reason))
 }
 
 /// Fails if the data directory cannot be written, or is that of another node.

@@ -192,6 +192,8 @@ impl Config {
                 own.http_url = format!("{start}:{http}");
             }
         }
+        // No list can name a node whose port the system chooses.
+        self.clients.membership.allows_unlisted_voters |= self.grpc_port == 0;
         (self.grpc_port, self.http_port, self.resp_port) = (grpc, http, resp);
     }
 }

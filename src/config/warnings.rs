@@ -1,17 +1,24 @@
 //! Warnings about settings that take effect as they were written, but make clients' requests fail.
 
 use raftkv_frontends::address::is_wildcard;
-use raftkv_frontends::text::setting_warnings::warning;
 use raftkv_storage::log::warn;
 use raftkv_tls::certificate::Certificate;
 use raftkv_tls::pem::PemFile;
 
 use crate::validated::Config;
 
+/// A shorter script time limit was probably written in seconds.
+const SCRIPT_TIME_MS_MIN: u64 = 100;
+
 pub(crate) fn log(config: &Config) {
-    let script_time_ms = config.limits.flags().script_time_ms;
-    let script_time =
-        script_time_ms.and_then(|ms| warning("script-time-limit-ms", &ms.to_string(), u64::MAX));
+    let script_time_ms = config.limits.flags().script_time_ms.filter(|ms| *ms < SCRIPT_TIME_MS_MIN);
+    let script_time = script_time_ms.map(|ms| {
+        format!(
+            "script-time-limit-ms is read as {ms} milliseconds, after which every script is \
+             stopped; for {ms} seconds, write {}",
+            ms * 1_000
+        )
+    });
     for warning in script_time.into_iter().chain(uncertified_address(config)) {
         warn!("--{warning}");
     }

@@ -55,6 +55,37 @@ fn backup_from_before_a_flush_outlives_the_rotation_although_the_keys_are_replac
 }
 
 #[test]
+fn rotation_of_one_keeps_the_backup_that_it_has_just_written() {
+    let dir = tempfile::tempdir().unwrap();
+    let flag = format!("--backup-dir={}", text(dir.path()));
+    let mut cluster = Cluster::ready(1, &[&flag, "--backup-interval=50ms", "--backup-retain=1"]);
+    wait_for_backups(dir.path(), 3);
+    cluster.nodes[0].stop();
+    assert!(matches!(backups(dir.path()).len(), 1 | 2));
+}
+
+#[test]
+fn file_with_writes_that_a_restore_has_rolled_back_is_kept() {
+    let mut cluster = Cluster::ready(1, &[]);
+    let (dir, node) = (cluster.dir().to_owned(), &mut cluster.nodes[0]);
+    fill(node, "order");
+    node.cli(&["backup", text(&dir.join("old"))]).unwrap();
+    node.run("SET later write");
+    let save = |node: &Node| {
+        ["backup", "export"].map(|command| {
+            node.cli(&[command, text(&dir.join(command))]).unwrap();
+            dir.join(format!("{command}.kept")).exists()
+        })
+    };
+    assert_eq!(save(node), [false; 2]);
+    node.stop();
+    replace(node, &dir.join("old"), &[]);
+    node.start();
+    node.wait_for_write();
+    assert_eq!(save(node), [true; 2]);
+}
+
+#[test]
 fn backup_and_export_replace_only_their_own_clusters_file() {
     let (own, other) = (Cluster::ready(1, &[]), Cluster::ready(1, &[]));
     fill(&own.nodes[0], "order");

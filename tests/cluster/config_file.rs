@@ -143,7 +143,7 @@ fn redis_conf_is_translated_without_its_passwords() {
 fn translation_says_how_each_directive_can_be_set() {
     for (line, advice) in [
         ("rename-command FLUSHALL \"\"", "such as -flushall\nnot-translated = true"),
-        ("timeout 300", "CONFIG SET changes it on one node"),
+        ("timeout 300", "it is replicated"),
         ("client-query-buffer-limit 64mb", "it is replicated"),
         ("lua-time-limit 100", "it is replicated"),
         ("notify-keyspace-events Ex", "it is replicated"),

@@ -148,6 +148,9 @@ fn values_that_would_be_misread_end_a_start_and_a_check() {
         ("requirepass = '${hunter2}'", "a variable that was not expanded"),
         ("requirepass = '/etc/hunter2'", "the path of a file"),
         ("requirepass = ' '", "is blank"),
+        ("requirepass = '$K8S_hunter2'", "a variable that was not expanded"),
+        ("requirepass = '/run/secrets/hunter2'", "the path of a file"),
+        ("node-memory = '1gb'\nmaxmemory = '1gb'", "has only 768 MiB"),
         ("requirepass = '--hunter2'", "the name of a flag"),
         ("http-peers = 'A=http://u:hunter2@127.0.0.1:1'", "has credentials"),
         ("archive-endpoint = 'http://127.0.0.1:1'", "write s3://b for a bucket"),
@@ -167,12 +170,20 @@ fn values_that_would_be_misread_end_a_start_and_a_check() {
 }
 
 #[test]
-fn config_set_of_a_likely_mistake_is_accepted_with_a_warning() {
+fn config_set_of_a_likely_mistake_is_refused_and_changes_nothing() {
     let cluster = Cluster::ready(1, &[]);
     let node = &cluster.nodes[0];
-    assert_eq!(node.say("CONFIG SET cache-prefixes a,b maxmemory 512"), "OK");
-    node.wait_for_log("CONFIG SET maxmemory is read as 512 bytes");
-    node.wait_for_log(r#"the literal prefix "a,b""#);
+    for (pairs, expected) in [
+        ("cache-prefixes a,b", "would be one literal prefix"),
+        ("cache-prefixes a: maxmemory 512", "needs a unit"),
+        ("cache-prefixes a: maxmemory 100000gb", "must be at most"),
+        ("cache-prefixes a: script-memory-limit 100000gb", "must be at most"),
+    ] {
+        assert_says(&node.say(&format!("CONFIG SET {pairs}")), expected);
+        assert_eq!(node.say("CONFIG GET cache-prefixes"), "[cache-prefixes ]");
+    }
+    assert_eq!(node.say("CONFIG SET cache-prefixes a: maxmemory 512b"), "OK");
+    assert_says(&node.say("CONFIG SET maxmemory 512"), "needs a unit");
 }
 
 #[test]
@@ -244,6 +255,9 @@ fn variables_that_would_be_ignored_or_misread_end_a_start_and_a_check() {
         }
     }
     assert_says(&error_of(&serve, &[("RAFTKV_ARCHIVE_KEY_FILE", "")]), "would not be encrypted");
+    for name in ["RAFTKV_GRPC_PEERS", "RAFTKV_TLS_CERT_FILE", "RAFTKV_BACKUP_DIR"] {
+        assert_says(&error_of(SERVE, &[(name, "")]), "is empty, so the node would");
+    }
     assert_says(&error_of("cluster upgrade", &[("RAFTKV_ENDPIONT", "x")]), "mean RAFTKV_ENDPOINT?");
     let unencrypted = [("RAFTKV_ARCHIVE_ALLOW_UNENCRYPTED", "never")];
     assert_says(&error_of("archive status a", &unencrypted), "must be true or false");

@@ -77,7 +77,7 @@ fn panic_in_a_lua_library_undoes_the_script_and_is_reported() {
         "struct.size(ARGV[1])",
         "pcall(cjson.decode, ARGV[1])",
         "xpcall(function() string.find(ARGV[1], 'a') end, function() end)",
-        "coroutine.resume(coroutine.create(cmsgpack.unpack), ARGV[1])",
+        "coroutine.resume(coroutine.create(function() cmsgpack.unpack(ARGV[1]) end))",
         "string.gsub('a', 'a', function() pcall(struct.size, ARGV[1]) end)",
         "while not pcall(struct.size, ARGV[1]) do end",
     ];

@@ -65,6 +65,7 @@ fn unsafe_code_is_confined_to_listed_files() {
         "storage/src/disk/fs/map.rs",
         "storage/src/disk/fs/sigbus.rs",
         "storage/src/keyspace/db/record.rs",
+        "storage/src/platform/abort.rs",
         "storage/src/platform/allocator.rs",
         "storage/src/platform/linux/files.rs",
         "storage/src/platform/linux/process.rs",

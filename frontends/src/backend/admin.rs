@@ -123,8 +123,8 @@ pub trait Admin: Send + Sync + 'static {
         Box::pin(async { Ok(vec![Reply::error("this store cannot be resharded")]) })
     }
 
-    /// Runs a subcommand of CLIENT on all other members. With `needs_all`, it is sent only if all of
-    /// them can be reached. The default is for a store without other members.
+    /// Runs a subcommand of CLIENT on all other members. With `needs_all`, it is sent only if all
+    /// of them can be reached. The default is for a store without other members.
     fn control_peer_clients(
         &self,
         _words: Vec<Bytes>,

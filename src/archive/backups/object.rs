@@ -77,6 +77,10 @@ pub struct Unpacked {
 }
 
 impl Unpacked {
+    pub(super) fn is_encrypted(&self) -> bool {
+        self.is_encrypted
+    }
+
     /// Fails if the keys demand an encryption that the file lacks.
     pub fn check_encrypted(&self, keys: &Keys) -> Result<(), Error> {
         if self.is_encrypted { Ok(()) } else { keys.check_unencrypted(&self.object) }

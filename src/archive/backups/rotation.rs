@@ -26,20 +26,23 @@ pub struct Amount {
     pub keys: Option<u64>,
     /// The index of the last flush that has deleted keys, or zero.
     pub flushed_at: Index,
+    /// Whether `bytes` is the size after compression, which comes with encryption.
+    pub is_compressed: bool,
 }
 
 impl Amount {
     /// Returns the amount in a backup whose file has `bytes`.
     #[must_use]
     pub fn of(summary: &Summary, bytes: u64) -> Self {
-        Self { bytes, keys: Some(summary.keys), flushed_at: summary.preamble.cluster.flushed_at }
+        let (keys, flushed_at) = (Some(summary.keys), summary.preamble.cluster.flushed_at);
+        Self { bytes, keys, flushed_at, is_compressed: false }
     }
 
     /// Returns whether `later` has lost at least one in `parts` of the keys or of the bytes.
     #[must_use]
     pub fn has_shrunk(self, later: Self, parts: u64) -> bool {
         let falls = |old: u64, new: u64, min: u64| old.saturating_sub(new) >= min.max(old / parts);
-        falls(self.bytes, later.bytes, LOST_BYTES_MIN)
+        self.is_compressed == later.is_compressed && falls(self.bytes, later.bytes, LOST_BYTES_MIN)
             || self.keys.zip(later.keys).is_some_and(|(old, new)| falls(old, new, LOST_KEYS_MIN))
     }
 
@@ -102,7 +105,8 @@ mod tests {
         let mut backups = Vec::new();
         for (hour, (keys, flushed_at)) in (0..).zip(amounts) {
             let time = SystemTime::UNIX_EPOCH + Duration::from_secs(hour * 3_600);
-            let amount = Amount { bytes: keys * 100, keys: Some(keys), flushed_at };
+            let amount =
+                Amount { bytes: keys * 100, keys: Some(keys), flushed_at, is_compressed: false };
             backups.push(Generation { time, amount, precedes_loss: false, is_held: false });
             backups.iter_mut().for_each(|it| it.is_held = false);
             hold(&mut backups, 2);
@@ -144,6 +148,22 @@ mod tests {
 
     #[test]
     fn largest_backup_is_held_during_a_gradual_loss() {
-        assert_eq!(with_keys([1_000, 780, 600, 460, 350, 270, 210])[..1], [1]);
+        let mut backups = [1_000, 780, 600, 460].map(|keys| {
+            let amount = Amount { keys: Some(keys), ..Amount::default() };
+            Generation {
+                time: SystemTime::UNIX_EPOCH,
+                amount,
+                precedes_loss: false,
+                is_held: false,
+            }
+        });
+        hold(&mut backups, 4);
+        assert_eq!(backups.map(|it| it.is_held), [true, false, false, false]);
+    }
+
+    #[test]
+    fn compression_is_no_loss() {
+        let plain = Amount { bytes: 1 << 20, keys: Some(9), ..Amount::default() };
+        assert!(!plain.precedes_loss(Amount { bytes: 1 << 10, is_compressed: true, ..plain }));
     }
 }

@@ -162,8 +162,16 @@ impl Series {
     }
 
     fn read_header(&self, time: SystemTime, bytes: u64) -> Result<Header, Error> {
-        match self.read(time, |it| Ok(it.summary().clone())) {
-            Ok(found) => Ok(Some((found.origin.meta.last.index, Amount::of(&found, bytes)))),
+        let read = || {
+            let (object, input) = (self.name(time), self.open(time)?);
+            let is_compressed = input.is_encrypted();
+            let backup = Backup::open(object.as_ref(), input);
+            let backup = backup.map_err(|error| Error::from_storage(&object, error))?;
+            let amount = Amount { is_compressed, ..Amount::of(backup.summary(), bytes) };
+            Ok::<_, Error>((backup.summary().origin.meta.last.index, amount))
+        };
+        match read() {
+            Ok(header) => Ok(Some(header)),
             Err(error) if error.is_about_content() => Ok(None),
             Err(error) => Err(error),
         }
@@ -221,7 +229,8 @@ impl Series {
     /// data was lost after them. `latest` always stays.
     pub fn retain(&self, count: usize, latest: SystemTime) -> Result<(), Error> {
         let (mut backups, marked) = (self.generations(count)?, self.marked()?);
-        backups.retain(|it| it.time != latest);
+        // A name has only the milliseconds of its time.
+        backups.retain(|it| self.name(it.time) != self.name(latest));
         let (old, new) = backups.split_at(backups.len().saturating_sub(count.saturating_sub(1)));
         let (held, deleted): (Vec<&Generation>, Vec<_>) = old.iter().partition(|it| it.is_held);
         let losses = new.iter().chain(held).filter(|it| it.precedes_loss);

@@ -129,8 +129,10 @@ fn check(previous: &Previous<'_>, new: &Contents, bytes: u64) -> anyhow::Result<
     if fields.first().is_none_or(|(name, _)| name != b"ctime") {
         return Err(previous.refusal("it is not an export of raftkv"));
     }
-    let amount = |bytes| Amount { bytes, ..Amount::default() };
-    let has_loss = amount(previous.bytes).precedes_loss(amount(bytes));
+    let amount = |bytes, keys| Amount { bytes, keys, ..Amount::default() };
+    let keys = previous.open().ok().and_then(|input| verify(input).ok()).map(|old| old.keys);
+    let has_loss = amount(previous.bytes, keys).precedes_loss(amount(bytes, Some(new.keys)))
+        || new.keys == 0 && keys != Some(0);
     let old = fields.iter().find_map(|(name, value)| ExportOrigin::parse(name, value));
     match old.zip(new.origin) {
         Some((old, new)) if old.deployment != new.deployment => {
@@ -139,9 +141,13 @@ fn check(previous: &Previous<'_>, new: &Contents, bytes: u64) -> anyhow::Result<
         Some((old, new)) if old.index > new.index => {
             Err(previous.refusal("it has later writes than this cluster"))
         }
-        Some((old, new)) if has_loss || new.flushed_at > old.flushed_at => previous.keep(LOSS),
+        Some((old, new))
+            if has_loss || new.flushed_at > old.flushed_at || new.cluster != old.cluster =>
+        {
+            previous.keep(LOSS)
+        }
         Some(_) => Ok(()),
-        None if has_loss || new.keys == 0 && previous.bytes > bytes => {
+        None if has_loss => {
             Err(previous.refusal("it has more data, and may be an export of another cluster"))
         }
         None => previous.keep("an export of raftkv 0.1 does not name its cluster"),

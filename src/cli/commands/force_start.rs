@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use raftkv_config::sources::environment::unless_empty;
 use serde_json::json;
 
+use super::backup::transfer;
 use crate::output::{self, Report};
 
 /// The arguments of `raftkv force-start`.
@@ -19,7 +20,7 @@ pub(crate) struct ForceStartArgs {
 }
 
 pub(crate) fn run(args: &ForceStartArgs) -> anyhow::Result<()> {
-    let report = raftkv_node::force_start(&args.data_dir).map(|node| Report {
+    let report = transfer::block_on(raftkv_node::force_start(&args.data_dir)).map(|node| Report {
         text: format!(
             "node {node} no longer waits for the missing nodes; writes that only they have are \
              lost\nnext: repeat this for the other waiting nodes; the cluster still needs a majority"

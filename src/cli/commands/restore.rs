@@ -119,14 +119,13 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
         intent,
         source: if args.file.is_none() { Source::Found } else { Source::Chosen },
         is_dry_run: args.dry_run,
-        users: keeps_users.then_some(UserSearch { source: None }),
+        users: keeps_users.then_some(UserSearch { sources: Vec::new() }),
     };
     let mut job = Job { args: args.clone(), access: args.store.resolve(&file)?, file, planner };
     let is_stdin = job.file.as_path().is_some_and(|path| path == "-");
     let mut is_archive = !is_stdin && archive::is_archive(&job.file, &job.access)?;
-    if let Some(users) = job.planner.users.as_mut().filter(|_| is_archive && args.target.is_given())
-    {
-        users.source = Some((job.file.clone(), job.access.clone()));
+    if let Some(users) = &mut job.planner.users {
+        users.sources = places_with_later_data(args, &job.file, is_archive);
     }
     if is_archive && let Some(source) = SavedData::sharded(&job.file, &job.access, &args.target)? {
         // The operator has chosen a point in an archive exactly, so no peer's data replaces it.
@@ -150,6 +149,30 @@ async fn restore(args: &RestoreArgs) -> anyhow::Result<Report> {
     let planner = job.planner.clone();
     let restored = if is_archive { from_archive(job).await? } else { from_backup(job).await? };
     Ok(report(args, &planner, restored).await)
+}
+
+/// Returns the places that may have later data than the restored one, which is in `file`.
+fn places_with_later_data(
+    args: &RestoreArgs,
+    file: &Location,
+    is_archive: bool,
+) -> Vec<(Location, Access)> {
+    if args.file.is_none() && !args.target.is_given() {
+        return Vec::new();
+    }
+    let directory = |path: &Path| {
+        let dir = std::path::absolute(path).ok()?.parent()?.to_owned();
+        let is_scheduled = path.file_name()?.as_encoded_bytes().starts_with(b"raftkv-");
+        is_scheduled.then_some(Location::Path(dir))
+    };
+    let own = match is_archive {
+        true => args.target.is_given().then(|| file.clone()),
+        false => file.as_path().and_then(directory),
+    };
+    let mut places = args.source_in.clone();
+    places.extend(own.filter(|it| !args.source_in.contains(it)));
+    let with_access = |place: Location| Some(place.clone()).zip(args.store.resolve(&place).ok());
+    places.into_iter().filter_map(with_access).collect()
 }
 
 async fn report(args: &RestoreArgs, planner: &Planner, restored: Restored) -> Report {

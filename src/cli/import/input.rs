@@ -83,6 +83,12 @@ pub(crate) fn open_single(path: &Path) -> anyhow::Result<(String, File)> {
     }
     let name = path.display().to_string();
     if [".incr.aof", ".base.aof", ".base.rdb"].iter().any(|end| name.ends_with(end)) {
+        let dir = path.parent().filter(|it| !it.as_os_str().is_empty()).unwrap_or(".".as_ref());
+        ensure!(
+            !is_aof(dir),
+            "{name} is only one part of an AOF; give its directory, or pipe the part to standard \
+             input"
+        );
         print_note("warning: this is one part of an AOF; its directory has all parts");
     }
     Ok((name, open(path)?))

@@ -88,14 +88,9 @@ impl ScriptArgs {
 
 const NODE_MEMORY_MIN: u64 = 64 << 20;
 
-/// Refuses a small number without a unit, at which a whole cache would be evicted.
 fn data_size(text: &str) -> Result<u64, String> {
-    match text.trim().parse::<u64>() {
-        Ok(number @ 1..100_000) => {
-            Err(format!("needs a unit: write {number}mb or {number}gb, or {number}b for bytes"))
-        }
-        _ => Ok(size(text)?),
-    }
+    raftkv_frontends::text::setting_mistakes::check_maxmemory(text)?;
+    Ok(size(text)?)
 }
 
 fn node_size(text: &str) -> Result<u64, &'static str> {

@@ -65,7 +65,11 @@ impl UsersArgs {
 /// Returns why a value is not the password that was meant, if it is not. It never quotes the value.
 fn mistake_in_password(value: &[u8]) -> Option<&'static str> {
     const UNEXPANDED: &str = "is a variable that was not expanded";
-    let is_name = |name: &[u8]| name.iter().all(|it| it.is_ascii_uppercase() || *it == b'_');
+    let is_name = |name: &[u8]| {
+        name.iter().all(|it| it.is_ascii_uppercase() || *it == b'_')
+            || name.contains(&b'_')
+                && name.iter().all(|it| it.is_ascii_alphanumeric() || *it == b'_')
+    };
     let path = Path::new(OsStr::from_bytes(value));
     let is_in_directory = || path.parent().is_some_and(|dir| dir != Path::new("/") && dir.is_dir());
     match value.trim_ascii() {
@@ -74,6 +78,9 @@ fn mistake_in_password(value: &[u8]) -> Option<&'static str> {
         [b'$', b'{' | b'(', .., b'}' | b')'] | [b'{', b'{', .., b'}', b'}'] => Some(UNEXPANDED),
         [b'$', name @ ..] if is_name(name) => Some(UNEXPANDED),
         [b'/' | b'.', ..] if path.is_file() || is_in_directory() => Some("is the path of a file"),
+        _ if value.contains(&b'/') && path.is_file() || path.starts_with("/run/secrets") => {
+            Some("is the path of a file")
+        }
         _ => None,
     }
 }

@@ -85,6 +85,19 @@ pub fn check_protection(config: &Config) -> Result<(), ConfigError> {
                       with the keys, or unset the variable";
         return Err(invalid(KEY_FILE, reason));
     }
+    let is_alone = config.peers.is_empty() && !joins && config.shards().is_none();
+    for (name, is_missing, effect) in [
+        ("RAFTKV_GRPC_PEERS", is_alone, "be a cluster of its own"),
+        ("RAFTKV_TLS_CERT_FILE", config.tls().is_none(), "not use TLS"),
+        ("RAFTKV_BACKUP_DIR", config.backups().is_none(), "take no backups"),
+        ("RAFTKV_ARCHIVE", config.archive().is_none(), "keep no archive"),
+    ] {
+        if is_missing && unless_empty(name).is_none() {
+            let reason =
+                format!("is empty, so the node would {effect}; give it a value, or unset it");
+            return Err(invalid(name, reason));
+        }
+    }
     Ok(())
 }
 

@@ -161,9 +161,9 @@ fn encode(
 }
 
 fn export_origin(Origin { meta, .. }: &Origin, view: &View) -> Option<ExportOrigin> {
-    let state = view.cluster();
-    let deployment = root_of(meta.configuration.cluster?, &state.roster);
-    Some(ExportOrigin { deployment, index: meta.last.index, flushed_at: state.flushed_at })
+    let (state, cluster) = (view.cluster(), meta.configuration.cluster?);
+    let deployment = root_of(cluster, &state.roster);
+    Some(ExportOrigin { deployment, index: meta.last.index, flushed_at: state.flushed_at, cluster })
 }
 
 /// Returns the length of an export. A view never changes, so encoding it again gives the same file.

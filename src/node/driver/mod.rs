@@ -174,10 +174,14 @@ impl Driver {
         }
     }
 
-    /// Tells the frontends that recovery has finished and requests are accepted.
-    pub(crate) fn set_loaded(&mut self) {
+    /// Publishes the members and their addresses, before the first iteration.
+    pub(crate) fn publish_peers(&mut self) {
         self.peers.follow_timeline(&self.replica);
         self.peers.sync(&mut self.replica);
+    }
+
+    /// Tells the frontends that recovery has finished and requests are accepted.
+    pub(crate) fn set_loaded(&self) {
         self.peers.cluster.set_loaded();
     }
 

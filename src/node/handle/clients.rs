@@ -41,8 +41,8 @@ pub(super) async fn control(node: &Handle, words: Vec<Bytes>, needs_all: bool) -
 }
 
 impl Handle {
-    /// Takes over the cluster's CLIENT PAUSE, if there is one. Call it before the node serves. Every
-    /// running member has such a pause, so the first answer decides.
+    /// Takes over the cluster's CLIENT PAUSE, if there is one. Call it before the node serves.
+    /// Every running member has such a pause, so the first answer decides.
     pub(crate) async fn take_over_pause(&self) {
         let (node, has_cluster) = (self.clone(), self.cluster.borrow().cluster.is_some());
         let asking = task::spawn(async move {

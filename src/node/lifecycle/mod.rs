@@ -131,6 +131,7 @@ pub(crate) async fn serve(
         _ = &mut stop => return Ok(stop_early(None, &shared).await),
         request = shared.stop_requested() => return Ok(stop_early(Some(request), &shared).await),
     };
+    driver.publish_peers();
     handle.take_over_pause().await;
     driver.set_loaded();
     users::start(&config, &handle);

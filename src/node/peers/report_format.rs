@@ -70,6 +70,7 @@ pub(super) fn encode(answer: NodeReport) -> proto::Report {
         priority: report.settings.priority,
         maxmemory: report.settings.maxmemory,
         node_memory: report.settings.node_memory,
+        voters_max: report.settings.voters_max,
         replace_after_ms: report.settings.replace_after_ms,
         site: report.settings.site.map(|site| site.to_string()).unwrap_or_default(),
         required_maxmemory: report.required_maxmemory,
@@ -211,7 +212,7 @@ pub(super) fn decode(wire: &proto::Report) -> Option<NodeReport> {
     report.settings.supported_level = FeatureLevel(wire.supported_level);
     report.settings.priority = wire.priority;
     report.settings.maxmemory = wire.maxmemory;
-    report.settings.node_memory = wire.node_memory;
+    (report.settings.node_memory, report.settings.voters_max) = (wire.node_memory, wire.voters_max);
     report.settings.replace_after_ms = wire.replace_after_ms;
     report.settings.site = wire.site.parse().ok();
     report.members = wire.members.iter().map(|id| id.parse().ok()).collect::<Option<_>>()?;

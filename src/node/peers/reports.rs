@@ -367,7 +367,8 @@ impl Reports for ReportService {
         let is_fence = request.cluster.is_empty() && (has_timeline || !request.fenced.is_empty());
         let caller =
             decode_caller(&request).filter(|_| is_fence || request.recipient == self.node.as_str());
-        let caller = caller.filter(|_| !(is_stranger && self.network.is_closed()));
+        // A replacement from an old backup may lack the password, and must still stop this cluster.
+        let caller = caller.filter(|_| is_fence || !(is_stranger && self.network.is_closed()));
         let ((reply, report), is_steady) = (oneshot::channel(), request.steady);
         // If the event loop has ended, the sender is dropped, and the next line fails.
         let _ = self.events.send(ReportEvent::Requested { caller, is_steady, reply }).await;

@@ -128,7 +128,7 @@ pub struct Conversation {
     window: usize,
     /// When the first command of the queue was first sent.
     first_sent_ms: Option<u64>,
-    /// Whether a link has ended while that command was in flight as a read. It may be the cause.
+    /// Whether a link has ended while that command was in flight. If it reads, it may be the cause.
     has_lost_read: bool,
     /// Since when the client has been without service.
     failing_ms: Option<u64>,
@@ -323,13 +323,14 @@ impl Conversation {
         if let Some(mut request) = self.request.take() {
             let delivered = self.queue.first(request.delivered).map(|(_, encoded)| encoded);
             self.session.note_reads(delivered);
-            if request.id.is_some() && request.delivered < request.group.commands {
+            let is_unanswered = request.delivered < request.group.commands;
+            if request.id.is_some() && is_unanswered {
                 request.held = request.held.map(|_| Held::default());
                 self.request = Some(Request { phase: Phase::InDoubt, ..request });
             } else {
                 self.remove_answered(request.delivered);
-                self.has_lost_read = request.delivered < request.group.commands;
             }
+            self.has_lost_read = is_unanswered;
         }
         if was_up && self.ending.is_none() {
             self.session.invalidate(&mut self.to_client);

@@ -1,4 +1,5 @@
-//! The users that a replaced cluster had after the data that is restored, in the file `LATER_USERS`.
+//! The users that a replaced cluster had after the data that is restored, in the file
+//! `LATER_USERS`.
 //!
 //! A restore must not revive a deleted user or a revoked password. But all restores of one backup
 //! must have equal snapshots, and each server knows other later users. So the command stores them

@@ -73,14 +73,6 @@ impl Replica {
         self
     }
 
-    /// Sets how many nodes the flags list as those to ask before founding a cluster. As the leader,
-    /// this node adds no voter that would make those nodes a minority. `None` sets no limit.
-    #[must_use]
-    pub fn with_listed_nodes(mut self, count: Option<usize>) -> Self {
-        self.control.limit_voters(count);
-        self
-    }
-
     /// Says whether this node recovers because its directory is a copy. Such a node also votes
     /// again without a leader, once all other voters have reported their logs.
     #[must_use]

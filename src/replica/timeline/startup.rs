@@ -301,8 +301,8 @@ pub fn explain_wait(reason: &str, missing: impl IntoIterator<Item = NodeId>) -> 
     format!("{reason} (missing: {names}); start those nodes, or {FORCE_ADVICE}")
 }
 
-/// Returns whether flags that list this many nodes are unsafe among this many voters, because a
+/// Returns the most voters among which flags that list this many nodes are safe. Among more, a
 /// minority that has lost its disks would found a cluster. A node without a list asks nobody.
-pub fn lists_too_few(listed: usize, voters: usize) -> bool {
-    voters > 1 && listed * 2 < voters
+pub fn voters_covered_by(listed: usize) -> usize {
+    (2 * listed).max(1)
 }

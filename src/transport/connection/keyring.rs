@@ -124,7 +124,7 @@ impl Keyring {
     }
 
     /// Returns whether the cluster's users require a password. A stranger's reports then have no
-    /// effect on this node.
+    /// effect on this node, unless they say that its cluster was replaced.
     pub fn is_closed(&self) -> bool {
         self.stored.borrow().is_closed
     }

@@ -169,7 +169,8 @@ pub struct TimelineStatus {
     pub holds_request: bool,
 }
 
-/// The point of a deployment's history that an export holds. It tells whether a later export may replace the file.
+/// The point of a deployment's history that an export holds. It tells whether a later export may
+/// replace the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExportOrigin {
     /// The first cluster of the deployment.
@@ -178,6 +179,8 @@ pub struct ExportOrigin {
     pub index: Index,
     /// The index of the last flush that has deleted keys, or zero.
     pub flushed_at: Index,
+    /// The cluster, which a restore changes.
+    pub cluster: ClusterId,
 }
 
 impl ExportOrigin {
@@ -191,6 +194,7 @@ impl ExportOrigin {
         let mut words = text.split(' ');
         let deployment = ClusterId(u128::from_str_radix(words.next()?, 16).ok()?);
         let (index, flushed_at) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-        Some(Self { deployment, index, flushed_at })
+        let cluster = ClusterId(u128::from_str_radix(words.next()?, 16).ok()?);
+        Some(Self { deployment, index, flushed_at, cluster })
     }
 }

@@ -107,10 +107,10 @@ fn node_without_a_list_takes_voters_only_after_a_restart_with_one() {
 
 #[test]
 fn join_list_founds_a_cluster_without_a_silent_node_only_when_forced() {
-    let mut cluster = nodes(2);
+    let mut cluster = nodes(3);
     let urls = join_list(&cluster.nodes);
     set_flags(&mut cluster, &["--join", &urls]);
-    cluster.nodes[0].start();
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
     cluster.nodes[0].wait_for_log("raftkv force-start");
     cluster.nodes[0].force_start();
     cluster.put("key", "kept");
@@ -320,4 +320,17 @@ fn replicas_go_up_down_and_up_with_retained_and_deleted_volumes() {
     let twice = format!("A={0},Z={0}", cluster.nodes[0].address(Port::Grpc));
     cluster.nodes[0].cli(&["cluster", "set-members", &twice]).unwrap_err();
     assert_members(&cluster, "ABCDE", "");
+}
+
+#[test]
+fn leader_without_a_list_of_its_own_respects_that_of_another_voter() {
+    let mut cluster = nodes(3);
+    let (own, url) = (peer_list(&cluster.nodes[..1]), cluster.nodes[0].endpoint());
+    cluster.nodes[0].host.variables.push((ALLOW_UNLISTED_VOTERS.to_owned(), "false".to_owned()));
+    set_flags(&mut cluster, &["--join", &url]);
+    cluster.nodes[0].set_flags(&["--grpc-peers", &own]);
+    cluster.nodes[..2].iter_mut().for_each(Node::start);
+    cluster.nodes[1].wait_until_joined();
+    cluster.nodes[0].admin("transfer-leader", "B");
+    assert_eq!(start_and_exit(&mut cluster.nodes[2], "too few of the voters A, B, C"), Some(1));
 }

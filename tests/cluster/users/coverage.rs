@@ -88,7 +88,8 @@ fn assert_routes_are_closed(node: &Node) {
         for method in ["GET", "PUT", "POST", "DELETE"] {
             let transaction = r#"{"compare":[{"key":"k","exists":true}]}"#;
             let body = if path == "/txn" { transaction } else { r#"{"value":"v"}"# };
-            let line = format!("{method} {path} {body}");
+            let takes_body = method == "PUT" || method == "POST" && !path.starts_with("/cluster/");
+            let line = format!("{method} {path} {}", if takes_body { body } else { "" });
             let [anonymous, nobody, app] = ["", &basic("nobody:n"), &basic("app:a")]
                 .map(|authorization| request(node, authorization, &line).0);
             let is_probe = ["/livez", "/readyz"].contains(&&*path);

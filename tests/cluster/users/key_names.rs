@@ -31,11 +31,11 @@ fn listings_omit_the_keys_of_other_users_on_every_path() {
             converse(client, &format!("MULTI => OK\nSET {name} d => QUEUED\n{listing} => QUEUED"));
             assert_eq!(client.say("EXEC"), format!("[OK {expected}]"));
         }
-        converse(client, "HELLO 3 => \nCLIENT TRACKING ON BCAST => OK");
+        client.run("HELLO 3");
+        converse(client, "CLIENT TRACKING ON BCAST => OK");
         converse(&mut leader.resp(), &format!("MSET session:1 e {name} d => OK"));
         let push = client.receive().unwrap().to_string();
         assert!(push.contains(&name) && !push.contains("session"), "{push}");
-        converse(client, "CLIENT TRACKING OFF => OK");
     }
     assert_eq!(leader.say("KEYS session:1"), "[session:1]");
 }

@@ -56,6 +56,9 @@ certificates. Another key would make the archive unreadable, so either of those 
 {{- $keySecret := include "raftkv.keySecret" . }}
 {{- if and $keySecret (not .Values.archive.keySecret) }}
 {{- include "raftkv.checkGenerated" (dict "root" . "name" $keySecret "hasOwnTls" (or .Values.tls.existingSecret .Values.tls.certManager.enabled) "advice" "set archive.keySecret, or archive.encrypt=false") }}
+{{- if and .Values.archive.restore (not (lookup "v1" "Secret" .Release.Namespace $keySecret)) }}
+{{- fail "archive.restore needs the archive's key; set archive.keySecret, or archive.encrypt=false if it has none" }}
+{{- end }}
 {{- $key := lookup "v1" "Secret" .Release.Namespace $keySecret | dig "data" "key" (randBytes 32 | b64enc) }}
 {{- include "raftkv.secret" (dict "root" . "name" $keySecret "data" (dict "key" $key)) }}
 {{- end }}

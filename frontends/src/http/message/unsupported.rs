@@ -1,8 +1,8 @@
 //! Refuses the headers and bodies that change the meaning of a request, where its route would not
 //! honour them. A client that sends a condition must never get an unconditional write.
 //!
-//! A read may have `If-None-Match`, `If-Modified-Since`, `Range` and `If-Range`. Browsers and caches
-//! add them, and the complete, current response is a correct answer to each (RFC 9110).
+//! A read may have `If-None-Match`, `If-Modified-Since`, `Range` and `If-Range`. Browsers and
+//! caches add them, and the complete, current response is a correct answer to each (RFC 9110).
 
 use axum::http::Method;
 use axum::http::header::CONTENT_LENGTH;

@@ -5,7 +5,6 @@
 //! recorded without effect. All other settings are replicated.
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
 
 use raftkv_storage::health::Health;
 use raftkv_storage::keyspace::acl::{DEFAULT_USER, User};
@@ -14,19 +13,18 @@ use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::pubsub::EventSetting;
 use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Reply};
-use raftkv_storage::log::warn;
 use raftkv_storage::outcome::Error;
-use raftkv_storage::platform;
 
 use super::acl::Acl;
 use super::help::help;
 use crate::resp::errors;
 use crate::resp::shared::parameters::{
     CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD, Parameters, REDACTED, cluster_limit, is_pattern,
+    refusal,
 };
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{ServerState, barrier};
-use crate::support::text::setting_warnings;
+use crate::support::text::setting_mistakes::{check_cache_prefixes, check_maxmemory};
 
 pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply {
     let Acl { shared, client, .. } = acl;
@@ -182,12 +180,20 @@ async fn set_limits(acl: Acl<'_>, changes: &mut Vec<(&'static str, String)>) -> 
     acl.shared.limits.set(&Vec::from_iter(limits), acl.login, &*acl.shared.backend.store).await
 }
 
-/// CONFIG SET. Only the replicated settings can fail after validation, so they go first, starting
-/// with those that need the higher feature level.
+/// CONFIG SET. The settings that the leader may still refuse go first: the limits that need memory,
+/// and then those that need the higher feature level. A lower `maxmemory` goes last, because it
+/// evicts from the cache that is in force.
 async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
     let shared = acl.shared;
     let mut changes = shared.parameters.validate(args)?;
-    warn_of_mistakes(&changes);
+    refuse_mistakes(&shared.parameters, args, &changes)?;
+    let at = changes.iter().position(|(name, _)| *name == MAXMEMORY);
+    let mut maxmemory = at.map(|at| changes.remove(at).1.parse::<u64>().ok());
+    let in_force = shared.parameters.value(MAXMEMORY).parse::<u64>().ok().filter(|it| *it > 0);
+    if let Some(bytes) = maxmemory.take_if(|bytes| in_force.is_some() && *bytes > in_force) {
+        set_maxmemory(acl, bytes).await?;
+    }
+    set_limits(acl, &mut changes).await?;
     let mut settings = changes.clone();
     settings.retain(|(name, _)| ClusterSettings::NAMES.contains(name));
     if !settings.is_empty() {
@@ -208,26 +214,34 @@ async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
         set_replicated(acl, vec![(EVENTS, value.clone())], |_| AdminEntry::from(setting).batch())
             .await?;
     }
-    if let Some(at) = changes.iter().position(|(name, _)| *name == MAXMEMORY) {
-        set_maxmemory(acl, changes.remove(at).1.parse().ok()).await?;
+    if let Some(bytes) = maxmemory {
+        set_maxmemory(acl, bytes).await?;
     }
-    set_limits(acl, &mut changes).await?;
     shared.parameters.store(changes);
     Ok(())
 }
 
-/// Logs a warning for values that are almost surely mistakes; the reply cannot carry one.
-fn warn_of_mistakes(changes: &[(&'static str, String)]) {
-    static MEMORY_BYTES: LazyLock<u64> = LazyLock::new(|| {
-        let process = platform::process();
-        let limits = [process.machine_memory(), process.container_memory()];
-        limits.into_iter().flatten().min().unwrap_or(u64::MAX)
-    });
-    for (name, value) in changes {
-        if let Some(warning) = setting_warnings::warning(name, value, *MEMORY_BYTES) {
-            warn!("CONFIG SET {warning}");
-        }
+/// Refuses the values that the flags refuse too. Without a cache, a tiny `maxmemory` loses nothing,
+/// and applications' tests use it to provoke OOM.
+fn refuse_mistakes(
+    parameters: &Parameters,
+    args: &[&[u8]],
+    changes: &[(&'static str, String)],
+) -> Result<(), Reply> {
+    let changed = |name| changes.iter().find(|it| it.0 == name).map(|it| it.1.clone());
+    let value = |name| changed(name).unwrap_or_else(|| parameters.value(name));
+    let has_cache = !value(CacheScope::PREFIXES).is_empty()
+        || !value(CacheScope::DATABASES).is_empty()
+        || value(ClusterSettings::POLICY) != "noeviction";
+    for [name, text] in args.as_chunks().0 {
+        let checked = match &*name.to_ascii_lowercase() {
+            b"maxmemory" if has_cache => check_maxmemory(&String::from_utf8_lossy(text)),
+            b"cache-prefixes" => check_cache_prefixes(&value(CacheScope::PREFIXES)),
+            _ => Ok(()),
+        };
+        checked.map_err(|reason| refusal(name, &reason))?;
     }
+    Ok(())
 }
 
 const HELP: &[&str] = &[

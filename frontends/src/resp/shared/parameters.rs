@@ -419,10 +419,7 @@ impl Parameters {
         if !rest.is_empty() {
             return Err(errors::syntax());
         }
-        let failed = |name: &[u8], why: &str| {
-            let before = "ERR CONFIG SET failed (possibly related to argument '";
-            Err(Reply::error_quoting(before, name, &format!("') - {why}")))
-        };
+        let failed = |name: &[u8], why: &str| Err(refusal(name, why));
         let mut wanted: Vec<(&str, Option<ValueKind>, &[u8])> = Vec::new();
         for [typed, value] in pairs {
             let Some((name, parameter)) = find(&all, typed) else {
@@ -474,6 +471,11 @@ impl Parameters {
         }
     }
 
+    /// Returns the current value of a parameter in the table.
+    pub(crate) fn value(&self, name: &str) -> String {
+        self.0.lock()[name].value.clone()
+    }
+
     /// Returns the percentiles that INFO shows.
     pub(crate) fn percentiles(&self) -> Vec<f64> {
         self.0.lock()[PERCENTILES].value.split(' ').filter_map(|word| word.parse().ok()).collect()
@@ -485,6 +487,12 @@ impl Parameters {
             Parameter { value: bytes.to_string(), kind: Some(ValueKind::MemoryOrDefault) };
         self.0.lock().insert(MAXMEMORY, parameter);
     }
+}
+
+/// Returns the error of a CONFIG SET whose argument `name` is invalid.
+pub(crate) fn refusal(name: &[u8], reason: &str) -> Reply {
+    let before = "ERR CONFIG SET failed (possibly related to argument '";
+    Reply::error_quoting(before, name, &format!("') - {reason}"))
 }
 
 pub(crate) fn is_pattern(name: &[u8]) -> bool {

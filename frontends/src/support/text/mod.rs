@@ -6,7 +6,7 @@ use std::io::{self, Read};
 use std::path::Path;
 
 #[doc(hidden)]
-pub mod setting_warnings;
+pub mod setting_mistakes;
 
 /// Reads the first `bytes_max` bytes of a file, or all of a shorter one.
 #[doc(hidden)]

@@ -37,7 +37,12 @@ pub(super) async fn save(
 }
 
 fn check(previous: &Previous<'_>, new: &Summary, bytes: u64) -> anyhow::Result<()> {
-    if previous.check_backup(&[(new.clone(), bytes)])? { previous.keep(LOSS) } else { Ok(()) }
+    // `bytes` is the size before any compression.
+    if previous.check_backup(previous.plain_bytes(), &[(new.clone(), bytes)])? {
+        previous.keep(LOSS)
+    } else {
+        Ok(())
+    }
 }
 
 async fn request(endpoint: &Endpoint, query: Query) -> Result<Download, Error> {

@@ -20,8 +20,8 @@ use crate::output::print_note;
 /// The places that may have later users than the restored data.
 #[derive(Clone)]
 pub(crate) struct UserSearch {
-    /// The archive or the directory of backups, if the restore stops before its end.
-    pub(crate) source: Option<(Location, Access)>,
+    /// The archives and directories of backups, if the restore stops before their end.
+    pub(crate) sources: Vec<(Location, Access)>,
 }
 
 impl UserSearch {
@@ -52,7 +52,7 @@ impl UserSearch {
                 );
             }
         }
-        if let Some((location, access)) = &self.source {
+        for (location, access) in &self.sources {
             add(location.to_string(), in_source(location, access, deployment));
         }
         let newest = found.into_iter().max_by_key(|(it, _)| it.index);

@@ -42,6 +42,12 @@ impl<'a> Previous<'a> {
         archive::open_object(self.location, self.bytes, self.access)
     }
 
+    /// Returns the size without compression, or the stored size if the file cannot be read.
+    pub(super) fn plain_bytes(&self) -> u64 {
+        let count = |mut input| std::io::copy(&mut input, &mut std::io::sink()).ok();
+        self.open().ok().and_then(count).unwrap_or(self.bytes)
+    }
+
     /// Returns the error for a file that must stay. `reason` is a clause about it.
     pub(crate) fn refusal(&self, reason: &str) -> anyhow::Error {
         let message = format!(
@@ -53,8 +59,12 @@ impl<'a> Previous<'a> {
     }
 
     /// Fails unless one of the `new` backups continues this one. Returns whether data has been lost
-    /// since. Each backup comes with its size.
-    pub(super) fn check_backup(&self, new: &[(Summary, u64)]) -> anyhow::Result<bool> {
+    /// since. Each backup comes with its size, which is measured as `own_bytes` is.
+    pub(super) fn check_backup(
+        &self,
+        own_bytes: u64,
+        new: &[(Summary, u64)],
+    ) -> anyhow::Result<bool> {
         let read = || anyhow::Ok(Backup::open("it".as_ref(), self.open()?)?.summary().clone());
         let old = read()
             .map_err(|error| self.refusal(&format!("it cannot be read as a backup ({error:#})")))?;
@@ -67,7 +77,11 @@ impl<'a> Previous<'a> {
         if old.origin.meta.last.index > new.origin.meta.last.index {
             return Err(self.refusal("it has later writes than this node"));
         }
-        Ok(Amount::of(&old, self.bytes).precedes_loss(Amount::of(new, *bytes)))
+        let cluster = |it: &Summary| it.origin.meta.configuration.cluster;
+        let restored_at = new.preamble.cluster.roster.lineage.map(|it| it.parent_index);
+        let is_rolled_back = cluster(&old) != cluster(new)
+            && restored_at.is_some_and(|index| index < old.origin.meta.last.index);
+        Ok(is_rolled_back || Amount::of(&old, own_bytes).precedes_loss(Amount::of(new, *bytes)))
     }
 
     /// Copies the file to one of its [`kept_names`].
@@ -83,7 +97,7 @@ impl<'a> Previous<'a> {
 }
 
 /// The reason for which a file of the same cluster is kept.
-pub(crate) const LOSS: &str = "keys were flushed, or a quarter of the data has gone";
+pub(crate) const LOSS: &str = "keys were flushed or rolled back, or a quarter of the data has gone";
 
 pub(super) fn note_kept(name: &Location, reason: &str) {
     print_note(format_args!("warning: {reason}; the previous data is kept as {name}"));

@@ -96,7 +96,7 @@ fn check_previous(
     let mut has_loss = false;
     for (SetFile { file, .. }, _) in &old {
         if let Some(previous) = Previous::at(&location.join(file), access)? {
-            has_loss |= previous.check_backup(new)?;
+            has_loss |= previous.check_backup(previous.bytes, new)?;
         }
     }
     if !has_loss {

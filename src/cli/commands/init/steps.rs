@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use raftkv_config::addresses::url_host;
-use raftkv_replica::timeline::startup::lists_too_few;
+use raftkv_replica::timeline::startup::voters_covered_by;
 
 use super::nodes::{Cluster, Node};
 use super::texts::{PACKAGE_DIRS, PACKAGE_PROXY_DIR};
@@ -207,7 +207,7 @@ fn for_changed_cluster(cluster: &Cluster) -> Vec<String> {
     let out = cluster.out.display();
     let before = cluster.kept.len() + cluster.retired.len();
     let needs_list =
-        !cluster.is_move && lists_too_few(before, cluster.kept.len() + cluster.added.len());
+        !cluster.is_move && cluster.kept.len() + cluster.added.len() > voters_covered_by(before);
     let others = if needs_list { "" } else { " The other nodes need no change." };
     let mut steps = vec![format!("Updated {out}.{others}\n{IN_ORDER}")];
     steps.extend(needs_list.then(|| restart_with_list(cluster)));

@@ -27,12 +27,12 @@ const AGE_MAX: Duration = Duration::from_secs(10);
 
 /// Makes the node that runs in `dir` go on without the nodes that it waits for, and returns its id.
 /// Fails, and changes nothing, unless such a node takes the request within 3 s.
-pub fn force_start(dir: &Path) -> anyhow::Result<NodeId> {
+pub async fn force_start(dir: &Path) -> anyhow::Result<NodeId> {
     let (node, path) = (DataDir::owner(&dir.into())?, dir.join(NAME));
     File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
     let deadline = Instant::now() + TIMEOUT;
     while path.exists() && Instant::now() < deadline {
-        std::thread::sleep(CHECK_INTERVAL / 5);
+        tokio::time::sleep(CHECK_INTERVAL / 5).await;
     }
     match fs::remove_file(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(node),

@@ -211,10 +211,9 @@ fn assemble(
             .with_electorate(electorate)
             .with_incarnation(incarnation)
             .with_founding_guard()
-            .with_listed_nodes(listed_nodes(config, &shared))
             .with_copied_log(survey.is_copy)
             .with_founder_wait(survey.facts.named_founders())
-            .with_settings(settings(config))
+            .with_settings(settings(config, &shared))
             .with_flags(config.clients.cache.clone())
             .with_diverged_at(marks.diverged_at);
     replica.note_version_floor(marks.version_floor, None);
@@ -276,12 +275,13 @@ fn configure_transport(transport: &Transport, replica: &Replica, shared: &NodeSh
     }
 }
 
-fn settings(config: &Config) -> Settings {
+fn settings(config: &Config, shared: &NodeShared) -> Settings {
     let mut settings = Settings::default();
     settings.priority = config.priority;
     settings.maxmemory = config.limits.maxmemory();
     settings.node_memory = config.limits.flags().node_memory.unwrap_or(0);
     settings.replace_after_ms = config.membership().replace_after_ms;
+    settings.voters_max = voters_max(config, shared).unwrap_or(0);
     settings.site = config.membership().site;
     settings.keeps_slow_leader = config.membership().keeps_slow_leader;
     settings
@@ -294,8 +294,8 @@ fn bootstrap(config: &Config, is_joining: bool) -> Configuration {
 }
 
 /// `raftkv dev` gives its nodes the current list at each start.
-fn listed_nodes(config: &Config, shared: &NodeShared) -> Option<usize> {
-    voter_list::listed_nodes(config).filter(|_| !shared.host.is_dev)
+fn voters_max(config: &Config, shared: &NodeShared) -> Option<u64> {
+    voter_list::voters_max(config).filter(|_| !shared.host.is_dev)
 }
 
 fn check_members(
@@ -309,7 +309,7 @@ fn check_members(
         known.is_voter(config.node) && !replica.roster().is_reconfigured && !survey.has_rejoined;
     facts.directory.founders = is_founder.then(|| known.members());
     facts.directory.data = Data::of(replica.keyspace());
-    voter_list::check(listed_nodes(config, shared), known.voters.len())?;
+    voter_list::check(voters_max(config, shared), known.voters.len())?;
     survey.decide(config).map(drop)
 }
 

@@ -1,6 +1,7 @@
 //! Gathers the facts for the start-up decision: polls, the `--join` nodes, archive and backups.
 
 use std::collections::BTreeSet;
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -293,7 +294,7 @@ impl Survey {
     }
 
     /// Returns the `--join` nodes if all report in `/livez`, which needs no login, that they are
-    /// empty. With `is_forced`, the silent ones are left out.
+    /// empty. With `is_forced`, a majority of them is enough.
     async fn ask_seeds(
         &mut self,
         config: &Config,
@@ -317,7 +318,7 @@ impl Survey {
             }
         }
         let ids: BTreeSet<_> = offers.iter().map(|(id, _)| *id).collect();
-        if !silent.is_empty() && (!is_forced || ids.is_empty()) {
+        if !silent.is_empty() && (!is_forced || 2 * ids.len() <= endpoints.len()) {
             self.awaited_seeds = if ids.contains(&self.node) { silent } else { Vec::new() };
             return None;
         }
@@ -329,8 +330,14 @@ impl Survey {
 
 /// Returns whether `--backup-dir` has a backup by `node`. A path that is no directory has none.
 fn has_backups(config: &BackupSchedule, node: NodeId) -> anyhow::Result<bool> {
-    if matches!(&config.location, Location::Path(dir) if !dir.is_dir()) {
-        return Ok(false);
+    if let Location::Path(dir) = &config.location {
+        let is_missing = |kind| matches!(kind, ErrorKind::NotFound | ErrorKind::NotADirectory);
+        match dir.metadata() {
+            Ok(found) if found.is_dir() => {}
+            // A link without its target may lead to a volume that is not mounted.
+            Err(error) if !is_missing(error.kind()) || dir.is_symlink() => return Err(error.into()),
+            _ => return Ok(false),
+        }
     }
     Ok(Series::exists(&raftkv_archive::Archive::open(&config.location, &config.access)?, node)?)
 }

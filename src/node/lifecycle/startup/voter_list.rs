@@ -3,32 +3,36 @@
 //! An empty node founds a cluster once all nodes in its flags are empty. If those are a minority of
 //! the voters, the loss of their disks would put an empty cluster beside the real one.
 
+use raftkv_config::addresses::url_host;
 use raftkv_config::{Config, ConfigError, invalid};
+use raftkv_frontends::address::is_wildcard;
 use raftkv_replica::persist::old_members;
-use raftkv_replica::timeline::startup::lists_too_few;
+use raftkv_replica::timeline::startup::voters_covered_by;
 
 use crate::peers::advertise;
 
-/// Returns how many nodes the flags list as those to ask before founding a cluster. Returns `None`
-/// if the flags never found one, or if the list need not cover the voters.
-pub(super) fn listed_nodes(config: &Config) -> Option<usize> {
+/// Returns the most voters for which the flags list enough nodes. Returns `None` if the flags
+/// never found a cluster, or if the list need not cover the voters.
+pub(super) fn voters_max(config: &Config) -> Option<u64> {
+    const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
     let (membership, own) = (config.membership(), advertise::own(config).http);
-    let is_own = |url: &String| {
+    let has_loopback = is_wildcard(&config.host) || LOOPBACK.contains(&&*url_host(&config.host));
+    let is_own = |url: &&String| {
         let is_local = |host| url.ends_with(&format!("//{host}:{}", config.http_port));
-        *url == own || ["localhost", "127.0.0.1", "[::1]"].into_iter().any(is_local)
+        **url == own || has_loopback && LOOPBACK.into_iter().any(is_local)
     };
     let (is_listed, join) = (membership.own_grpc.is_some(), &membership.join);
+    let other_seeds = join.iter().filter(|url| !is_own(url)).count();
     let may_found =
-        !membership.stays_learner && (join.is_empty() || is_listed || join.iter().any(is_own));
-    // No list can name a node whose port the system chooses.
-    let is_exempt = membership.allows_unlisted_voters || config.grpc_port == 0;
-    let in_peers = config.peers.len() + usize::from(is_listed || !config.peers.is_empty());
-    (may_found && !is_exempt).then(|| in_peers.max(join.len()))
+        !membership.stays_learner && (join.is_empty() || is_listed || other_seeds < join.len());
+    let others = config.peers.len().max(other_seeds);
+    let listed = others + usize::from(is_listed || others > 0);
+    (may_found && !membership.allows_unlisted_voters).then(|| voters_covered_by(listed) as u64)
 }
 
-/// Fails if `listed` nodes are too few for a cluster with this many voters.
-pub(super) fn check(listed: Option<usize>, voters: usize) -> Result<(), ConfigError> {
-    if !listed.is_some_and(|listed| lists_too_few(listed, voters)) {
+/// Fails if the cluster has more voters than the flags cover.
+pub(super) fn check(voters_max: Option<u64>, voters: usize) -> Result<(), ConfigError> {
+    if voters_max.is_none_or(|most| voters as u64 <= most) {
         return Ok(());
     }
     let reason = format!(
@@ -42,7 +46,7 @@ pub(super) fn check(listed: Option<usize>, voters: usize) -> Result<(), ConfigEr
 /// Fails if the node would refuse to start because its flags list too few of the voters in its data
 /// directory. It changes no file, and accepts a directory that it cannot read.
 pub fn check_voter_list(config: &Config) -> Result<(), ConfigError> {
-    let Some(listed) = listed_nodes(config) else { return Ok(()) };
+    let Some(most) = voters_max(config) else { return Ok(()) };
     let voters = old_members::count_voters(&(&config.data_dir).into(), config.node);
-    check(Some(listed), voters.unwrap_or(0))
+    check(Some(most), voters.unwrap_or(0))
 }

@@ -168,19 +168,19 @@ pub(super) fn replicate_maxmemory(writes: &Writes, cx: &mut ReplicaContext<'_>) 
     }
 }
 
-/// On the leader, lowers a `CONFIG SET maxmemory` that the voters cannot hold. It may come from a
-/// backup, or from a time when they had more memory.
+/// On the leader, lowers a `CONFIG SET maxmemory` that no majority of the voters can hold. It may
+/// come from a backup, or from a time when they had more memory.
 fn bound_configured_maxmemory(writes: &Writes, cx: &mut ReplicaContext<'_>) {
     let state = cx.applier.keyspace().cluster();
     let is_due = cx.leadership.is_some() && state.level.bounds_maxmemory();
     let Some(configured) = state.configured_maxmemory.filter(|_| is_due) else { return };
-    let most = cx.peers.smallest_bound(cx.raft, Settings::maxmemory_max);
+    let Some(most) = cx.peers.majority_bound(cx.raft, Settings::maxmemory_max) else { return };
     let is_change = |(_, entry)| matches!(entry, AdminEntry::SetMaxmemory(_));
-    if most.is_some_and(|most| !(1..=most).contains(&configured))
+    if !(1..=most).contains(&configured)
         && !cx.applier.is_offloaded()
         && !cx.applier.unapplied(cx.raft).filter_map(decode).any(is_change)
     {
-        capacity::lower_maxmemory(configured, writes, cx);
+        capacity::propose_maxmemory(most, writes, cx);
     }
 }
 

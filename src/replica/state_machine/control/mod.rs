@@ -114,10 +114,6 @@ impl Control {
         self.founding = Some(FoundingGuard::new(raft));
     }
 
-    pub(super) fn limit_voters(&mut self, listed_nodes: Option<usize>) {
-        self.membership.listed_nodes = listed_nodes;
-    }
-
     pub(super) fn may_await_nodes(&self, raft: &Raft) -> bool {
         raft.is_blank() || self.monitor.has_copied_log() || self.timeline.guard.is_taking_over()
     }

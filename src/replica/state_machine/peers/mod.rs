@@ -257,6 +257,23 @@ impl Peers {
         own.into_iter().chain(others).filter_map(bound).min()
     }
 
+    /// Returns the highest value that is within the bounds of a majority of the voters, if they
+    /// have any. An unknown voter has none.
+    pub(crate) fn majority_bound(
+        &self,
+        raft: &Raft,
+        bound: fn(Settings) -> Option<u64>,
+    ) -> Option<u64> {
+        let settings = |id: &NodeId| match *id == raft.id() {
+            true => self.own,
+            false => Some(self.get(*id)?.report()?.settings),
+        };
+        let voters = &raft.configuration().voters;
+        let mut bounds = Vec::from_iter(voters.iter().filter_map(settings).filter_map(bound));
+        bounds.sort_unstable();
+        bounds.get(voters.len().saturating_sub(1) / 2).copied()
+    }
+
     /// Returns the largest entry that every voter accepts at a feature level.
     pub(crate) fn entry_bytes_max(
         &self,

@@ -24,6 +24,8 @@ pub struct Settings {
     pub node_memory: u64,
     /// As a learner, the node replaces a voter that has been dead for this long; zero for never.
     pub replace_after_ms: u64,
+    /// The most voters among which its flags list enough nodes; zero for any number.
+    pub voters_max: u64,
     /// Its `--site`.
     pub site: Option<Site>,
     /// Whether the node leads, and claims its priority, even while it is slower than another voter.
@@ -54,6 +56,7 @@ impl Default for Settings {
             maxmemory: 0,
             node_memory: 0,
             replace_after_ms: 0,
+            voters_max: 0,
             site: None,
             keeps_slow_leader: false,
         }

@@ -6,7 +6,6 @@
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{ClusterLimits, Reply};
-use raftkv_storage::log::warn;
 
 use super::Writes;
 use crate::state_machine::context::ReplicaContext;
@@ -14,8 +13,8 @@ use crate::state_machine::peers::report::Settings;
 
 const SCRIPT_MEMORY: &str = "script-memory-limit";
 
-/// On the leader, checks a write that may be a CONFIG SET. Returns the `maxmemory` that it sets, if
-/// any, or the reply that refuses it.
+/// On the leader, checks a write that may be a CONFIG SET. Returns the reply that refuses it. If it
+/// removes `maxmemory`, returns the highest limit that fits, which must follow it.
 #[inline]
 pub(super) fn check(batch: &Batch, cx: &ReplicaContext<'_>) -> Result<Option<u64>, Reply> {
     if batch.is_audited() && cx.leadership.is_some() { check_limits(batch, cx) } else { Ok(None) }
@@ -29,13 +28,17 @@ fn check_limits(batch: &Batch, cx: &ReplicaContext<'_>) -> Result<Option<u64>, R
     {
         Some(most) if bytes > most => Err(Reply::error(format!(
             "ERR CONFIG SET failed (possibly related to argument '{name}') - argument must be \
-                 at most {most}, because the smallest voter has no memory for more; to raise \
-                 that, restart every voter with more memory (--node-memory)"
+             at most {most}, because the smallest voter has no memory for more; to raise \
+             that, restart every voter with more memory (--node-memory)"
         ))),
         _ => Ok(()),
     };
     if let Some(AdminEntry::SetMaxmemory(Some(bytes))) = AdminEntry::of_batch(batch) {
-        return require("maxmemory", bytes, Settings::maxmemory_max).map(|()| Some(bytes));
+        require("maxmemory", bytes, Settings::maxmemory_max)?;
+        return Ok(cx
+            .peers
+            .smallest_bound(cx.raft, Settings::maxmemory_max)
+            .filter(|_| bytes == 0));
     }
     if let Some(bytes) = ClusterLimits::number_in(batch, SCRIPT_MEMORY) {
         require(SCRIPT_MEMORY, bytes, Settings::script_memory_max)?;
@@ -43,13 +46,11 @@ fn check_limits(batch: &Batch, cx: &ReplicaContext<'_>) -> Result<Option<u64>, R
     Ok(None)
 }
 
-/// On the leader, proposes the highest `maxmemory` that the voters can hold, if `configured` is
-/// higher. Zero is higher than any limit.
-pub(crate) fn lower_maxmemory(configured: u64, writes: &Writes, cx: &mut ReplicaContext<'_>) {
-    let most = cx.peers.smallest_bound(cx.raft, Settings::maxmemory_max);
-    let Some(most) = most.filter(|most| !(1..=*most).contains(&configured)) else { return };
-    let (_, payload) = AdminEntry::SetMaxmemory(Some(most)).batch().into_parts(cx.stamp());
-    if payload.is_some_and(|payload| writes.propose(payload, cx.raft).is_ok()) && configured > 0 {
-        warn!(configured, most, "lowering maxmemory to what the smallest voter can hold");
+/// On the leader, proposes a lower `maxmemory` in place of one that the voters cannot hold.
+pub(crate) fn propose_maxmemory(bytes: u64, writes: &Writes, cx: &mut ReplicaContext<'_>) {
+    if let (_, Some(payload)) = AdminEntry::SetMaxmemory(Some(bytes)).batch().into_parts(cx.stamp())
+    {
+        // If this fails, a later tick proposes it again.
+        let _ = writes.propose(payload, cx.raft);
     }
 }

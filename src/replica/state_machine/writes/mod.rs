@@ -141,8 +141,8 @@ impl Writes {
             cx.outbox.redirect(request, cx.raft.leader());
             return false;
         }
-        let configured = match capacity::check(&batch, cx) {
-            Ok(configured) => configured,
+        let maxmemory = match capacity::check(&batch, cx) {
+            Ok(maxmemory) => maxmemory,
             Err(reply) => {
                 cx.outbox.respond(request, Ok(vec![reply]));
                 return false;
@@ -179,8 +179,8 @@ impl Writes {
             (Some(_), None) if is_small => report_write_position(request, cx),
             _ => {}
         }
-        if let Some(bytes) = configured.filter(|_| is_appended) {
-            capacity::lower_maxmemory(bytes, self, cx);
+        if let Some(bytes) = maxmemory.filter(|_| is_appended) {
+            capacity::propose_maxmemory(bytes, self, cx);
         }
         is_appended
     }

@@ -111,8 +111,8 @@ pub struct ClusterState {
     /// The script and buffer limits, once CONFIG SET has changed one.
     #[doc(hidden)]
     pub limits: Option<Arc<ClusterLimits>>,
-    /// The index of the last FLUSHALL or FLUSHDB that has deleted keys, so that the backup before it
-    /// can be kept. Zero below feature level 11.
+    /// The index of the last FLUSHALL or FLUSHDB that has deleted keys, so that the backup before
+    /// it can be kept. Zero below feature level 11.
     pub flushed_at: Index,
     /// The bytes of data at the last `CONFIG SET maxmemory`, if they exceeded the new limit. The
     /// reserve for queue workers begins there. Zero below feature level 9.

@@ -38,8 +38,8 @@ impl FeatureLevel {
     /// Adds the log entries with which replicas agree to skip a command that panics, and the
     /// deduplication records of proxies.
     pub const V10: Self = Self(10);
-    /// Adds safe defaults: authenticated peers, hidden key names, a bounded `maxmemory`, a guard for
-    /// clients' writes during an import, and a WATCH that fails in doubt.
+    /// Adds safe defaults: authenticated peers, hidden key names, a bounded `maxmemory`, a guard
+    /// for clients' writes during an import, and a WATCH that fails in doubt.
     pub const V11: Self = Self(11);
     /// The highest level that this build can apply.
     pub const LATEST: Self = Self::V11;

@@ -30,6 +30,8 @@ const REMEMBERED_MS: u64 = 60_000;
 const REQUESTS_PER_JOB: u8 = 8;
 /// A job is identified by this many of its last bytes. Jobs often begin alike.
 const JOB_TAIL_BYTES: usize = 32;
+/// A shorter element would be found in unrelated requests.
+const JOB_BYTES_MIN: usize = 4;
 /// A record may wrap the job, so this many of the last bytes of each argument are searched.
 const ARGUMENT_TAIL_BYTES: usize = 1 << 10;
 /// The most bytes of one request that are searched.
@@ -86,7 +88,7 @@ impl TakenJobs {
         };
         for job in jobs.iter().take(JOBS_MAX) {
             if let Reply::Bulk(job) = job
-                && !job.is_empty()
+                && job.len() >= JOB_BYTES_MIN
             {
                 if self.0.len() == JOBS_MAX {
                     self.0.pop_front();

@@ -191,8 +191,8 @@ impl<'a> File<'a> {
         let output = RdbOutput { checksum: crc64::digest(), sink };
         let mut file = Self { buffer: header.to_vec(), output, options, now, omitted: 0 };
         file.aux("ctime", &(now / 1000).to_string());
-        if let Some(ExportOrigin { deployment, index, flushed_at }) = options.origin {
-            file.aux(ExportOrigin::FIELD, &format!("{deployment} {index} {flushed_at}"));
+        if let Some(ExportOrigin { deployment, index, flushed_at, cluster }) = options.origin {
+            file.aux(ExportOrigin::FIELD, &format!("{deployment} {index} {flushed_at} {cluster}"));
         }
         file
     }

@@ -116,7 +116,8 @@ impl User {
         std::iter::once(&self.root).chain(&self.selectors)
     }
 
-    /// Returns whether the user may learn the name of a key: whether a pattern lets it read the key.
+    /// Returns whether the user may learn the name of a key: whether a pattern lets it read the
+    /// key.
     #[must_use]
     pub fn may_see(&self, key: &[u8]) -> bool {
         self.readable_patterns().any(|pattern| matches(pattern, key))

@@ -63,7 +63,8 @@ fn steps_overwrite_clients_below_feature_level_11() {
     let mut importer = replacing(&mut db);
     importer.step(&mut db, "SET k 1");
     db.execute(batch("SET new 2; SET k 2"));
-    assert_eq!(importer.step(&mut db, "DEL k new"), "OK 2");
+    importer.step(&mut db, "DEL k new");
+    assert_eq!(run(&mut db, batch("EXISTS k new")), "0");
 }
 
 #[test]

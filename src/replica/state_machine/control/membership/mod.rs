@@ -78,8 +78,6 @@ pub(super) struct Membership {
     allows_returns: bool,
     /// The other nodes in `--grpc-peers`.
     pub(super) named: BTreeSet<NodeId>,
-    /// See [`Replica::with_listed_nodes`](crate::Replica::with_listed_nodes).
-    pub(super) listed_nodes: Option<usize>,
     /// Whether this node, as leader, may log the confirmation of its site's promotion.
     pub(super) confirms_promotion: bool,
 }
@@ -100,7 +98,6 @@ impl Membership {
             is_due: true,
             allows_returns: false,
             named: BTreeSet::new(),
-            listed_nodes: None,
             confirms_promotion: false,
         }
     }
@@ -278,7 +275,6 @@ impl Membership {
             catch_up,
             since_ms,
             named: &self.named,
-            listed_nodes: self.listed_nodes,
             allows_returns: self.allows_returns && cx.applier.proposal_level().has_incarnations(),
             data_bytes: cx.applier.keyspace().used_memory(),
         }

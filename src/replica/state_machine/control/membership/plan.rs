@@ -11,7 +11,6 @@ use raftkv_storage::types::NodeId;
 use super::catch_up::CatchUp;
 use crate::state_machine::peers::{Peer, Peers, holds};
 use crate::state_machine::writes::explain_shortage;
-use crate::timeline::startup::lists_too_few;
 
 /// The action for an accepted request.
 #[allow(clippy::large_enum_variant, reason = "a step is returned, and never stored")]
@@ -48,8 +47,6 @@ pub(super) struct Planner<'a> {
     pub(super) data_bytes: u64,
     /// The other nodes in the leader's `--grpc-peers`.
     pub(super) named: &'a BTreeSet<NodeId>,
-    /// How many nodes the leader's flags list, if it would found a cluster with them.
-    pub(super) listed_nodes: Option<usize>,
 }
 
 impl Planner<'_> {
@@ -97,18 +94,19 @@ impl Planner<'_> {
         Ok(MemberStep::Append(is_new.then_some(Change::AddLearner(id)), Some(roster)))
     }
 
-    /// Refuses a further voter if a minority could then found an empty cluster with these flags.
+    /// Refuses a further voter if a minority could then found an empty cluster with its flags.
     fn check_listed(&self, id: NodeId) -> Result<(), Obstacle> {
-        let Some(listed) = self.listed_nodes else { return Ok(()) };
+        let most =
+            self.peers.smallest_bound(self.raft, |it| Some(it.voters_max).filter(|n| *n > 0));
         let waiting = self.roster.members.iter().filter(|(_, member)| member.awaits_promotion);
         let mut voters = self.raft.configuration().voters.clone();
         voters.extend(waiting.map(|(id, _)| *id));
-        if !voters.insert(id) || !lists_too_few(listed, voters.len()) {
+        if !voters.insert(id) || most.is_none_or(|most| voters.len() as u64 <= most) {
             return Ok(());
         }
-        let (leader, voters) = (self.raft.id(), names(&voters));
+        let voters = names(&voters);
         Err(Permanent(format!(
-            "cannot make node {id} a voter: the flags of node {leader} name too few of the \
+            "cannot make node {id} a voter: the flags of a present voter name too few of the \
              voters {voters}, so after a disk loss it could found an empty cluster beside the \
              others; first restart each present voter with --auto-join and a --grpc-peers that \
              lists all voters, or accept that risk with --allow-unlisted-voters"
