@@ -1,6 +1,6 @@
 //! The connector: opens and replaces every gRPC connection to a peer.
 //!
-//! A connection is TCP, then either TLS and the check of the peer's node id, or the [handshake].
+//! A connection is TCP, then either TLS and the check of the peer's node id, or the handshake.
 //! Each one resolves the host name again. A gRPC channel reconnects only when its socket fails, and
 //! a server that is not the peer keeps the socket open. So a caller must give up its connection
 //! when a call fails.

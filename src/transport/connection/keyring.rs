@@ -1,5 +1,5 @@
 //! The keyring: the secrets by which nodes without TLS recognise each other, and the rule for
-//! admitting a peer. The [handshake](super::handshake) finds out whether two nodes share a secret.
+//! admitting a peer. The handshake finds out whether two nodes share a secret.
 //!
 //! A secret is the hash of an administrator's password, or a *member key*. Member keys are random.
 //! Nodes that admit each other exchange theirs, and keep them in their data directories. A member

@@ -2,7 +2,7 @@
 //!
 //! With TLS, a connection reaches the services only after it has shown a peer's certificate. Each
 //! request carries that [`Identity`], against which a service checks the sender of a message.
-//! Without TLS, the [handshake] decides the peer's [`Trust`], which each request carries as well.
+//! Without TLS, the handshake decides the peer's [`Trust`], which each request carries as well.
 //!
 //! A connection must send the HTTP/2 preface soon, and is closed when it goes silent (`Socket`).
 //! A busy connection yields to other tasks, and control frames are rate-limited (`Frames`).
