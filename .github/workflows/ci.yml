@@ -20,7 +20,7 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create network namespaces and loop devices, and need an init that reaps processes.
       options: --privileged --init --shm-size 6g
       volumes: ["/dev:/dev"]
@@ -40,7 +40,7 @@ jobs:
     needs: gate
     runs-on: ubuntu-latest
     timeout-minutes: 90
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     permissions:
       contents: write
     steps:

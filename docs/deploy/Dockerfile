@@ -2,7 +2,7 @@
 #   docker build -f docs/deploy/Dockerfile -t raftkv:0.2.0 .
 # With --build-arg SOURCE_COMMIT=$(git rev-parse HEAD), the program shows its commit.
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100-bookworm AS build
 WORKDIR /source
 # Cargo reads the manifest of every workspace member, and so needs tests and benches too.
 COPY Cargo.toml Cargo.lock ./

@@ -101,7 +101,6 @@ enum AnyCommand {
 }
 
 /// Runs the program with the process' arguments, environment and configuration file.
-#[must_use]
 pub fn main() -> std::process::ExitCode {
     invocation::main(|Program { command }| match command {
         AnyCommand::Public(command) => Cli { command: *command }.run(),

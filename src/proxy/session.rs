@@ -115,7 +115,7 @@ impl Session {
         while let [option, rest @ ..] = options {
             let count = if is(option, "auth") { 2 } else { 1 };
             let Some((values, rest)) = rest.split_at_checked(count) else { break };
-            (credentials, options) = (Some(values).filter(|_| count == 2).or(credentials), rest);
+            (credentials, options) = ((count == 2).then_some(values).or(credentials), rest);
         }
         if let Some(credentials) = credentials {
             let mut login = BytesMut::new();

@@ -28,7 +28,7 @@ const HEAD_BYTES_MAX: usize = 16 << 10;
 const ELECTION_WAIT: Duration = Duration::from_millis(1_500);
 
 pub(crate) async fn serve(listener: Option<TcpListener>, shared: &Arc<Shared>) -> Infallible {
-    let Some(listener) = listener else { return pending().await };
+    let Some(listener) = listener else { match pending::<Infallible>().await {} };
     let mut connections = JoinSet::new();
     loop {
         while connections.len() >= CONNECTIONS_MAX {

@@ -146,7 +146,8 @@ fn run_mixes(cluster: &Cluster, proxy: &Proxy, seed: u64) -> Option<u64> {
             sleep(Duration::from_millis(5));
             has_stalled.fetch_or(before.elapsed() > STALL, Relaxed);
         }
-        Some(phases.join().unwrap()).filter(|_| !has_stalled.load(Relaxed))
+        let result = phases.join().unwrap();
+        (!has_stalled.load(Relaxed)).then_some(result)
     })
 }
 

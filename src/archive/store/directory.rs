@@ -196,7 +196,7 @@ pub fn create_dirs(dir: &Path) -> io::Result<()> {
 }
 
 fn parent(path: &Path) -> &Path {
-    path.parent().filter(|parent| *parent != "").unwrap_or(".".as_ref())
+    path.parent().filter(|parent| !parent.is_empty()).unwrap_or(".".as_ref())
 }
 
 fn sync_dir(dir: &Path) -> io::Result<()> {

@@ -87,7 +87,7 @@ impl ScriptThread {
     /// Returns an alarm that names the running script, once writes have waited for some seconds.
     pub(super) fn alarm(&self) -> Option<Alarm> {
         let waited = self.busy_since?.elapsed();
-        let monitor = Some(&self.shared.script_monitor).filter(|_| waited >= ALARM_DELAY)?;
+        let monitor = (waited >= ALARM_DELAY).then_some(&self.shared.script_monitor)?;
         let (kind, ScriptIdentity { name, client, .. }) =
             (monitor.running()?.kind, monitor.identity());
         let message = format!(

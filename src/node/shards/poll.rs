@@ -299,7 +299,7 @@ impl Poller {
                     let Cluster { node, leader, members, .. } = &report.cluster;
                     let exchange = self.exchange(&report, &map);
                     if let Some(group) = report.clone().into_group() {
-                        let claim = Some(group.record).filter(|_| !exchange.is_from_copy(&state));
+                        let claim = (!exchange.is_from_copy(&state)).then_some(group.record);
                         state.hide_displaced(index, id, claim);
                     }
                     // A node that has lost its leader must not hide the one that a far node sees.

@@ -98,7 +98,7 @@ fn check_distances(pair: &mut Pair) {
     };
     let distances = |reply: &str| -> BTreeMap<_, f64> {
         let words = words(reply);
-        let pairs = words.chunks_exact(2);
+        let pairs = words.as_chunks::<2>().0.iter();
         pairs.map(|pair| (pair[0].clone(), pair[1].parse().expect("a distance"))).collect()
     };
     let (ours, theirs) = (distances(&ours), distances(&theirs));

@@ -55,7 +55,7 @@ impl Saboteur {
                 (false, 3) => format!("APPEND {key} x"),
                 (false, _) => format!("INCR {key}"),
             };
-            self.asked.push(Some(counter).filter(|_| !line.starts_with("GET")));
+            self.asked.push((!line.starts_with("GET")).then_some(counter));
             commands.push(words(&line));
         }
         match self.is_transaction {

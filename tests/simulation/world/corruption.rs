@@ -126,8 +126,8 @@ pub(crate) fn damages(plan: &Plan) -> Vec<Damage> {
     let mut world = World::new(plan.clone(), false);
     world.come_to_rest();
     let mut damages = Vec::new();
-    for node in 0..plan.nodes {
-        for (path, length) in world.servers[node].disk.files() {
+    for (node, server) in world.servers.iter().enumerate().take(plan.nodes) {
+        for (path, length) in server.disk.files() {
             let sectors = usize::try_from(length).expect("a short file").div_ceil(SECTOR);
             let damage = |harm| Damage { node, path: path.clone(), harm };
             for sector in 0..sectors {

@@ -149,8 +149,8 @@ impl Scanner {
     pub(crate) fn set_anonymous(&mut self, is_anonymous: bool) {
         if is_anonymous != self.suspended.is_some() {
             let limits = self.suspended.take().unwrap_or(ANONYMOUS);
-            self.suspended =
-                Some(std::mem::replace(&mut self.limits, limits)).filter(|_| is_anonymous);
+            let previous = std::mem::replace(&mut self.limits, limits);
+            self.suspended = is_anonymous.then_some(previous);
         }
     }
 

@@ -249,7 +249,7 @@ async fn wait(
     let (mut may_block, mut guard) = (true, None::<BlockedGuard<'_>>);
     let (cancel, cancelled) = oneshot::channel::<()>();
     // A shutdown that has already been signalled is not signalled again.
-    let mut cancel = Some(cancel).filter(|_| !client.is_stopping());
+    let mut cancel = (!client.is_stopping()).then_some(cancel);
     let keys = BlockedKeys::of(&call, session.db, deadline.is_some());
     let result = async {
         let caller = session.login.caller().cloned();

@@ -24,7 +24,7 @@ pub(super) fn between(name: &str, old: &Topology, new: &Topology) -> Vec<Sentine
     if is_switch {
         emit("+switch-master", &format!("{name} {} {at}", endpoint(previous)));
     }
-    if let Some(channel) = liveness_event(Some(previous).filter(|_| !is_switch), master) {
+    if let Some(channel) = liveness_event((!is_switch).then_some(previous), master) {
         emit(channel, &format!("master {name} {at}"));
     }
     let mut compare = |added, known: &[Instance], instance: &Instance, title: String| {

@@ -82,6 +82,6 @@ impl IdleTime {
     /// Counts a second, and returns the total if the connection is waiting.
     fn tick(&self) -> Option<usize> {
         let next = |ticks: u32| (ticks > 0).then(|| ticks.saturating_add(1));
-        Some(self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next).ok()? as usize)
+        Some(self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, next).ok()? as usize)
     }
 }

@@ -34,7 +34,7 @@ impl Allowance {
         }
         let Some(pool) = pool else { return false };
         let add = |used| Some(used + bytes).filter(|used| *used <= POOL_BYTES_MAX);
-        let fits = pool.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
+        let fits = pool.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok();
         if fits {
             self.borrowed.get_or_insert_with(|| (Arc::clone(pool), 0)).1 += bytes;
         }

@@ -25,7 +25,8 @@ pub fn parse(text: &[u8]) -> Result<Vec<Vec<u8>>, String> {
         }
         let words = split(line).ok_or_else(|| error("a quote is not closed"))?;
         let field = |name: &str| {
-            let mut pairs = words.chunks_exact(2).filter(|pair| pair[0] == name.as_bytes());
+            let mut pairs =
+                words.as_chunks::<2>().0.iter().filter(|pair| pair[0] == name.as_bytes());
             match (pairs.next(), pairs.next()) {
                 (Some(pair), None) => Ok(pair[1].clone()),
                 (None, _) => Err(error(&format!("'{name}' is missing"))),

@@ -75,7 +75,7 @@ impl<'a> Applier<'a> {
             (&applier.position, link.shared());
         (shared.feeds, shared.slot_map) = (vec![None; places.len()], *slot_map);
         shared.has_stale_keys = extras.has_stale_keys;
-        shared.tolerance.others_than = Some(steps.id).filter(|_| !extras.has_stale_keys);
+        shared.tolerance.others_than = (!extras.has_stale_keys).then_some(steps.id);
         shared.tolerance.other_libraries = extras.has_other_libraries;
         shared.detects_expiry = steps.cluster.has_import_queries();
         link.is_copied.store(true, SeqCst);

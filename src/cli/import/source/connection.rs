@@ -81,8 +81,8 @@ impl Value {
 
     /// Returns the value after a name in a flat map.
     pub(super) fn get(&self, name: &str) -> Option<&Self> {
-        let mut pairs = self.items().chunks_exact(2);
-        pairs.find(|pair| pair[0].text() == name).map(|pair| &pair[1])
+        let mut pairs = self.items().as_chunks().0.iter();
+        pairs.find(|[key, _]| key.text() == name).map(|[_, value]| value)
     }
 
     /// Returns the text after a name in a flat map.

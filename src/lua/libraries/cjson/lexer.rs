@@ -132,7 +132,7 @@ fn escape(text: &[u8]) -> Result<(char, usize), &'static str> {
         Some(b'r') => '\r',
         Some(b't') => '\t',
         Some(b'u') => {
-            let units = text.chunks_exact(UNIT_BYTES).map_while(utf16_unit);
+            let units = text.as_chunks::<UNIT_BYTES>().0.iter().map_while(|unit| utf16_unit(unit));
             return match char::decode_utf16(units).next() {
                 Some(Ok(character)) => Ok((character, character.len_utf16() * UNIT_BYTES)),
                 _ => Err("invalid unicode escape code"),

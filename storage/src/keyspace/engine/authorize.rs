@@ -86,7 +86,9 @@ impl User {
             Needs::Call(name) => self.authorize(public(name), args),
             Needs::Subcommand(name, sub) => self.authorize(public(name), &[sub.as_bytes()]),
             Needs::Steps(name_of) => args
-                .chunks_exact(3)
+                .as_chunks::<3>()
+                .0
+                .iter()
                 .try_for_each(|step| self.authorize(public(name_of(step[0])), &step[1..2])),
             Needs::Listing(first) => {
                 self.authorize(public("scan"), &[])?;

@@ -230,7 +230,7 @@ impl Inode {
 
 fn garbage(random: &mut Random) -> [u8; SECTOR] {
     let mut noise = [0; SECTOR];
-    for bytes in noise.chunks_exact_mut(8) {
+    for bytes in noise.as_chunks_mut::<8>().0 {
         bytes.copy_from_slice(&random.next().to_le_bytes());
     }
     noise

@@ -191,7 +191,7 @@ impl PipelineBatch {
                 self.record(context, input);
                 self.is_after_write = false;
             } else {
-                let gate = Some(&mut *gate).filter(|_| may_block);
+                let gate = may_block.then_some(&mut *gate);
                 Box::pin(self.complete_next((context, input), session, gate, executor, sink))
                     .await?;
             }

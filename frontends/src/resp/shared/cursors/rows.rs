@@ -48,7 +48,7 @@ impl Charge {
     fn add(&mut self, bytes: usize) -> Result<(), Reply> {
         let Budget { limit, used } = &*self.budget;
         let grown = |used: usize| used.checked_add(bytes).filter(|used| used <= limit);
-        used.fetch_update(Relaxed, Relaxed, grown).map_err(|_| {
+        used.try_update(Relaxed, Relaxed, grown).map_err(|_| {
             Reply::error(format!(
                 "OOM the cursors of this node would exceed their limit of {limit} bytes (grows \
                  with --node-memory); select fewer rows or fields, or close other cursors"

@@ -119,7 +119,7 @@ impl Tracker {
 
     /// Nothing limits the messages for a BCAST client, so it must not use up the pool.
     fn pool<'a>(&self, receivers: &'a Receivers) -> Option<&'a Pool> {
-        Some(&receivers.pool).filter(|_| !self.mode.is_broadcast)
+        (!self.mode.is_broadcast).then_some(&receivers.pool)
     }
 
     fn send(&mut self, receivers: &Receivers, message: &[u8]) {

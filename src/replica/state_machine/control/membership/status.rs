@@ -23,8 +23,7 @@ pub(crate) fn cluster_status(
     status.leader = raft.leader().map(|id| id.to_string());
     (status.term, status.commit_index) = (raft.term(), raft.committed());
     status.feature_level = level.0;
-    status.required_maxmemory =
-        Some(own.required_maxmemory).filter(|_| raft.role() == Role::Leader);
+    status.required_maxmemory = (raft.role() == Role::Leader).then_some(own.required_maxmemory);
     // A removal ends with its tombstone.
     let members = raft.configuration().members();
     let lacks_tombstone = roster.members.keys().any(|id| !members.contains(id));

@@ -89,6 +89,7 @@ impl<'r, 'a> Results<'r, 'a> {
         has_content: bool,
     ) -> Result<(), Reply> {
         self.charge(self.parts(RESULT_BYTES) + key.map_or(0, <[u8]>::len))?;
+        #[expect(clippy::drain_collect, reason = "the next result reuses the buffer")]
         let content = has_content.then(|| Reply::Map(self.values.drain(..).collect()));
         let parts = [
             ("id", key.map(Reply::bulk)),
@@ -134,7 +135,7 @@ impl<'r, 'a> Results<'r, 'a> {
             let field = &self.finder.index.definition.fields[*at];
             self.add_stored(&field.name, source, &field.location)?;
             self.values.pop_if(|(_, value)| *value == Reply::Null && field.has(Options::SORTABLE));
-            sorted_by = Some(&field.name[..]).filter(|_| !self.values.is_empty());
+            sorted_by = (!self.values.is_empty()).then_some(&field.name[..]);
         }
         self.add_whole(source, |name| {
             sorted_by == Some(name) || query.distances.iter().any(|(other, _)| other == name)

@@ -150,7 +150,7 @@ fn claimed<'a, 's, 'k>(
     let count = rest.iter().take_while(|text| id::parse(text, 0).is_ok()).count();
     let (ids, options) = rest.split_at(count);
     let is_just_id = ClaimOptions::parse(options, reader.now).ok()?.is_just_id;
-    Some((reader.kind::<Stream>(at(args, 0)).ok()??, ids)).filter(|_| !is_just_id)
+    (!is_just_id).then_some((reader.kind::<Stream>(at(args, 0)).ok()??, ids))
 }
 
 /// Estimates the working memory of XCLAIM from a sample of its stream.

@@ -57,7 +57,7 @@ impl<'a> View<'a> {
     /// Returns the cached estimate, unless it is stale.
     pub(crate) fn cached_count(&self) -> Option<u64> {
         let count: [u8; 8] = self.bytes[COUNT_AT..HEADER_BYTES].try_into().ok()?;
-        Some(u64::from_le_bytes(count)).filter(|_| count[7] & OUT_OF_DATE == 0)
+        (count[7] & OUT_OF_DATE == 0).then_some(u64::from_le_bytes(count))
     }
 
     /// Estimates the cardinality from the registers. A sparse value is not expanded.
