@@ -155,7 +155,7 @@ async fn a_body_that_is_not_the_expected_json_is_refused() {
         (
             "{\"value_base64\":\"YR==\"}",
             "invalid_body",
-            "value_base64: Invalid last symbol 82, offset 1.",
+            "value_base64: Invalid last symbol 0x52 ('R') at offset 1, decoded as 0b00010001.",
         ),
     ];
     for (body, code, message) in cases {

@@ -38,8 +38,7 @@ impl Lab {
     fn command(&self, arguments: &[&str]) -> Command {
         // The shell that runs `.cargo/rustc-wrapper` drops Cargo's variable for this path, because
         // its name has a hyphen.
-        let tests = std::env::current_exe().unwrap();
-        let mut command = Command::new(tests.with_file_name("../raftkv-lab"));
+        let mut command = Command::new(raftkv_test_support::process::built_program("raftkv-lab"));
         command.arg(arguments[0]).arg("--dir").arg(&self.dir).args(&arguments[1..]);
         command
     }

@@ -68,11 +68,17 @@ pub fn assert_says(text: &str, expected: &str) {
 /// Returns the path of the binary under test: `RAFTKV_PROGRAM`, or else the one cargo has built.
 pub fn program() -> String {
     let named = std::env::var("RAFTKV_PROGRAM").or_else(|_| std::env::var("CARGO_BIN_EXE_raftkv"));
-    named.unwrap_or_else(|_| {
-        // Started without cargo, from `target/PROFILE/deps/`.
-        let test = std::env::current_exe().unwrap();
-        test.parent().unwrap().with_file_name("raftkv").to_str().unwrap().to_owned()
-    })
+    named.unwrap_or_else(|_| built_program("raftkv"))
+}
+
+/// Returns the path of a program of this workspace, also if the test was started without cargo.
+pub fn built_program(name: &str) -> String {
+    // A test is in `target/PROFILE/build/PACKAGE/HASH/out`.
+    let test = std::env::current_exe().unwrap();
+    let build = test.ancestors().find(|dir| dir.ends_with("build")).unwrap();
+    let path = build.with_file_name(name);
+    assert!(path.exists(), "{} is missing; build the tests with --workspace", path.display());
+    path.to_str().unwrap().to_owned()
 }
 
 /// The environment variable that enables the faults of [`planted_program`].
@@ -80,10 +86,7 @@ pub const PLANT_FAULTS: &str = "PLANT_FAULTS";
 
 /// Returns the path of a variant of [`program`] in which tests can make commands panic or abort.
 pub fn planted_program() -> String {
-    let test = std::env::current_exe().unwrap();
-    let path = test.parent().unwrap().with_file_name("planted");
-    assert!(path.exists(), "{} is missing; build the tests with --workspace", path.display());
-    path.to_str().unwrap().to_owned()
+    built_program("planted")
 }
 
 /// A child process that is killed on drop.
