@@ -37,6 +37,7 @@ pub fn run(args: ServeArgs) -> anyhow::Result<()> {
 fn serve(args: ServeArgs) -> anyhow::Result<()> {
     platform::process().restore_name();
     raftkv_storage::platform::allocator::limit_libc_arenas();
+    raftkv_storage::platform::allocator::purge_promptly();
     raftkv_storage::fs::explain_sigbus().context("cannot install the SIGBUS handler")?;
     // One live key keeps a whole huge page resident: a million small keys used 10 to 20% more
     // memory and were no faster.

@@ -12,15 +12,10 @@
 use std::alloc::{GlobalAlloc, Layout, System};
 
 use libmimalloc_sys::{
-    mi_free, mi_malloc, mi_malloc_aligned, mi_realloc, mi_realloc_aligned, mi_zalloc,
+    mi_collect, mi_free, mi_malloc, mi_malloc_aligned, mi_option_arena_purge_min_size,
+    mi_option_arena_purge_mult, mi_option_set_default, mi_realloc, mi_realloc_aligned, mi_zalloc,
     mi_zalloc_aligned,
 };
-
-#[allow(unsafe_code)]
-unsafe extern "C" {
-    /// Releases memory that this thread has not used recently, or with `force` all free memory.
-    fn mi_collect(force: bool);
-}
 
 /// The alignment of every mimalloc block, in bytes.
 const ALIGNED: usize = 8;
@@ -111,6 +106,18 @@ pub fn release_free_memory() {
 pub fn purge() {
     // SAFETY: It may be called at any time, also where this is not the allocator.
     unsafe { mi_collect(true) };
+}
+
+/// Makes mimalloc return free memory after one second, and in pieces of 64 KiB. By default it waits
+/// four seconds, and returns only whole huge pages, which leaves a fragmented heap three times as
+/// large. Call it before starting threads.
+#[allow(unsafe_code)]
+pub fn purge_promptly() {
+    // SAFETY: Both options take any positive number.
+    unsafe {
+        mi_option_set_default(mi_option_arena_purge_mult, 1);
+        mi_option_set_default(mi_option_arena_purge_min_size, 64);
+    }
 }
 
 /// Keeps glibc to one malloc arena. It would reserve 64 MiB of address space for each thread, which
