@@ -108,14 +108,14 @@ pub(super) fn encode(answer: NodeReport) -> proto::Report {
 }
 
 fn encode_apply(apply: ApplyReport) -> proto::Apply {
-    let ApplyReport { led_terms, reach, is_halted, would_retry, culprits, .. } = apply;
-    proto::Apply { led_terms, reach, is_halted, would_retry, culprits }
+    let ApplyReport { led_terms, reach, is_halted, would_retry, could_skip, culprits, .. } = apply;
+    proto::Apply { led_terms, reach, is_halted, would_retry, could_skip, culprits }
 }
 
 fn decode_apply(wire: &proto::Apply) -> ApplyReport {
     let mut apply = ApplyReport::default();
-    (apply.reach, apply.is_halted, apply.would_retry) =
-        (wire.reach, wire.is_halted, wire.would_retry);
+    (apply.reach, apply.is_halted, apply.would_retry, apply.could_skip) =
+        (wire.reach, wire.is_halted, wire.would_retry, wire.could_skip);
     apply.led_terms = wire.led_terms.iter().take(ApplyReport::TERMS_MAX).copied().collect();
     apply.culprits = wire.culprits.iter().take(ApplyReport::CULPRITS_MAX).copied().collect();
     apply

@@ -109,8 +109,8 @@ pub fn purge() {
 }
 
 /// Makes mimalloc return free memory after one second, and in pieces of 64 KiB. By default it waits
-/// four seconds, and returns only whole huge pages, which leaves a fragmented heap three times as
-/// large. Call it before starting threads.
+/// four seconds, and returns only whole huge pages, which keeps much more of a fragmented heap
+/// resident. Call it before starting threads.
 #[allow(unsafe_code)]
 pub fn purge_promptly() {
     // SAFETY: Both options take any positive number.

@@ -20,6 +20,7 @@
 //! | It has all witnesses | Proposes a skip entry |
 //! | It lacks one | Hands over to each voter in turn, which may be able to apply the entry |
 //! | No voter is left | Waits for a witness, or for `raftkv cluster skip-entry` |
+//! | It has lost its data in the reload | Hands over to any voter that can still propose a skip |
 //! | It has applied the entry, and a follower cannot | Sends that follower a snapshot |
 //! | That has happened to a majority | Skips that command from then on, without running it |
 
@@ -76,6 +77,7 @@ impl Halts {
             reach: halt.map_or(raft.committed(), |halt| halt.index - 1),
             is_halted: halt.is_some(),
             would_retry: halt.and_then(Halt::failure).is_some_and(|it| it.leader_term.is_none()),
+            could_skip: halt.and_then(Halt::failure).is_some(),
             culprits: applier.containment.culprits(now_ms),
         }
     }
@@ -146,8 +148,13 @@ impl Halts {
             let report = |id| cx.peers.current_report(id);
             let is_fit = |id| report(id).is_some_and(|it| it.can_lead);
             let would_retry = |id| report(id).is_some_and(|it| it.apply.would_retry);
-            if cx.raft.transfer_leadership_among(is_fit).is_none() {
-                cx.raft.transfer_leadership_among(would_retry);
+            let could_skip = |id| report(id).is_some_and(|it| it.apply.could_skip);
+            let has_data = containment.halt.as_ref().and_then(Halt::failure).is_some();
+            if cx.raft.transfer_leadership_among(is_fit).is_none()
+                && cx.raft.transfer_leadership_among(would_retry).is_none()
+                && !has_data
+            {
+                cx.raft.transfer_leadership_among(could_skip);
             }
         }
     }

@@ -148,6 +148,8 @@ pub struct ApplyReport {
     pub is_halted: bool,
     /// Whether it has tried that entry only as a follower.
     pub would_retry: bool,
+    /// Whether it is halted, and still has the data from before that entry.
+    pub could_skip: bool,
     /// The fingerprints of the commands that it could not apply although a leader could.
     pub culprits: Vec<u64>,
 }

@@ -337,6 +337,36 @@ fn operator_can_skip_only_the_entry_that_no_reachable_node_has_applied() {
 }
 
 #[test]
+fn leader_that_cannot_reload_hands_over_to_a_voter_that_can_skip() {
+    let (mut cluster, old) = buggy();
+    let [intact, lost] = cluster.others(old)[..] else { panic!("there are three nodes") };
+    cluster.buggy.remove(&old);
+    cluster.cut_off.insert(lost);
+    assert_eq!(cluster.run(old, "INCR panic:changed"), Ok(vec![Integer(1)]));
+    let index = cluster.replica(old).applied();
+    cluster.cut_off = [old].into();
+    // The first of the two fails as the leader, and hands over to the second.
+    let mut failures = 0;
+    for _ in 0..1_000 {
+        cluster.held_reloads = Some(Vec::new());
+        cluster.tick(1);
+        let has_failed = cluster.replica(intact).report().apply.is_halted;
+        for job in cluster.held_reloads.take().unwrap() {
+            if has_failed {
+                let failed = job.finish(Err(ReloadError::Unreachable));
+                cluster.replica(lost).handle(Input::Reloaded(Box::new(failed)));
+                failures += 1;
+            } else {
+                cluster.reload(intact, job);
+            }
+        }
+    }
+    assert_eq!(failures, 1);
+    let leader = cluster.elect();
+    assert_eq!(cluster.administer(leader, AdminAction::SkipEntry(index)), Ok(index as i64));
+}
+
+#[test]
 fn watch_ends_on_a_node_that_gives_up_a_write() {
     let (mut cluster, old, index) = answered_by_absent_leader();
     let (mut feed, key) = (Feed::new(1 << 20), Default::default());
