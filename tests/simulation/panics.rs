@@ -156,7 +156,9 @@ impl World {
         else {
             return;
         };
-        let patience = (4 + 2 * self.servers.len() as u64) * SECOND;
+        // The leader first hands over to each running server in turn.
+        let running = self.servers.iter().filter(|it| it.process.is_some()).count() as u64;
+        let patience = (4 + 2 * running) * SECOND;
         let (_, since) = *self
             .halt_seen
             .insert(self.halt_seen.filter(|it| it.0 == index).unwrap_or((index, self.now)));
