@@ -78,8 +78,12 @@ impl World {
         });
         self.must_commit_after(term, failure, leader);
         // With a small replication window or no backlog allowed, the leader refuses most writes
-        // during a slow sync.
-        if self.has_small_window() || self.plan.mechanisms.backlog_bytes == Some(0) {
+        // during a slow sync. Each planted panic costs several syncs, so the clients that send
+        // them complete too few other writes.
+        let needs_fast_syncs = self.has_small_window()
+            || self.plan.mechanisms.backlog_bytes == Some(0)
+            || self.plan.panics.is_some();
+        if needs_fast_syncs {
             for server in &mut self.servers {
                 server.sync_delay = server.sync_delay.min(100 * MS);
             }
@@ -220,7 +224,9 @@ impl World {
             self.run_until(self.now + 50 * MS);
         }
         // The leader rightly stays while no follower can lead. It must yield once the load ends.
-        if is_waiting(self) && self.servers[faulty].leads() && self.plan.entries_on_loop <= 4 {
+        // Followers that halt at one planted panic after another cannot lead either.
+        let load_stops_followers = self.plan.entries_on_loop <= 4 || self.plan.panics.is_some();
+        if is_waiting(self) && self.servers[faulty].leads() && load_stops_followers {
             limit += detection + outage;
             self.clients_pause_until = limit;
         }
