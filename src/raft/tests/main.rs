@@ -16,3 +16,4 @@ mod server;
 mod slow_transfer;
 mod status;
 mod stored_log;
+mod withheld;
