@@ -99,6 +99,8 @@ fn every_named_metric_exists(prometheus: &Prometheus) {
         let mut named = files::metric_names(text);
         // This metric needs a standby site, so the cluster tests cover it instead.
         named.remove("raftkv_standby_lag_seconds");
+        // This metric has a series only for a command that has panicked.
+        named.remove("raftkv_command_panics_total");
         let missing: Vec<_> = named.difference(&scraped).collect();
         assert!(missing.is_empty(), "no node exports {missing:?}");
     }
