@@ -33,6 +33,14 @@ async fn write_with_a_header_that_its_route_cannot_honour_changes_nothing() {
 }
 
 #[tokio::test]
+async fn index_of_an_entry_may_be_in_any_json_notation() {
+    let server = upgraded(Default::default()).await;
+    let skip = async |body| server.ask(request("POST", "/cluster/skip-entry", &[], body)).await;
+    assert_eq!(skip(r#"{"index":12.0}"#).await, skip(r#"{"index":12}"#).await);
+    assert_response(&skip(r#"{"index":12.5}"#).await, "400", "whole number");
+}
+
+#[tokio::test]
 async fn reads_accept_the_headers_of_browsers_and_caches() {
     let server = upgraded(Default::default()).await;
     server.put("/kv/a", &[], PUT).await;

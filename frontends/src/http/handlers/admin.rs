@@ -13,6 +13,7 @@ use utoipa::ToSchema;
 
 use crate::http::access::auth::Requester;
 use crate::http::app::App;
+use crate::http::message::body::WholeNumber;
 use crate::http::message::error::Failure;
 use crate::http::message::unsupported;
 use crate::http::message::{body, params, response};
@@ -73,7 +74,8 @@ pub(crate) async fn reset_clock(
 #[serde(deny_unknown_fields)]
 struct SkipEntry {
     /// The log index that the leader's alarm `apply_halted` names.
-    index: u64,
+    #[schema(value_type = u64)]
+    index: WholeNumber,
 }
 
 #[derive(Serialize, ToSchema)]
@@ -98,7 +100,7 @@ pub(crate) async fn skip_entry(
     request: Request,
 ) -> Result<Response, Failure> {
     let (uri, headers) = (request.uri().clone(), request.headers().clone());
-    let SkipEntry { index } = read(&app, request, r#"{"index":1234}"#).await?;
+    let SkipEntry { index: WholeNumber(index) } = read(&app, request, r#"{"index":1234}"#).await?;
     let action = AdminAction::SkipEntry(index);
     ok(&EntrySkipped { skipped_index: run(&app, &requester, &uri, &headers, action).await? })
 }
