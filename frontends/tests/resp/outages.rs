@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::BytesMut;
 use raftkv_frontends::backend::Backend;
 use raftkv_frontends::resp::{Options, Server};
 use raftkv_frontends::{Error, Routing, Unavailable};
+use raftkv_storage::keyspace::proxy_protocol::Greeting;
 use tokio::time::sleep;
 
 use crate::conversation::{Client, assert_contains, server};
@@ -113,6 +115,17 @@ async fn forwarding_node_closes_the_connection_in_place_of_a_cluster_error() {
             assert_eq!((got.as_str(), kv.index()), (replies, index), "{requests}: {error}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn proxy_is_never_redirected_after_its_request_has_found_no_leader() {
+    let kv = Memory::upgraded(Routing::Redirect);
+    let mut link = Client::connect(&server(&kv));
+    let mut greeting = BytesMut::new();
+    Greeting::default().encode(&mut greeting);
+    assert_eq!(link.ask(str::from_utf8(&greeting).unwrap().trim_end()).await, "@ready");
+    kv.fail([Error::NoLeader]);
+    assert_eq!(link.ask("RUN 1 0|*2|$3|GET|$1|k").await, "EOF");
 }
 
 #[tokio::test(start_paused = true)]

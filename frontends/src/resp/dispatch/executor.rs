@@ -550,7 +550,8 @@ impl<'a> Executor<'a> {
     }
 
     /// Refreshes the cluster state after a call to the store, and turns [`Error::NoLeader`] into a
-    /// redirect if a leader is elected in time.
+    /// redirect if a leader is elected in time. A client of a standalone node, or of a proxy, does
+    /// not follow redirects.
     pub(super) async fn redirect_after_election<T>(
         &mut self,
         sink: &mut impl Sink,
@@ -558,7 +559,7 @@ impl<'a> Executor<'a> {
     ) -> Result<T, Error> {
         self.refresh_cluster();
         match result {
-            Err(Error::NoLeader) => {
+            Err(Error::NoLeader) if !self.is_standalone => {
                 // If this node wins, a redirect to itself makes the client retry.
                 let leader = self.cluster.node;
                 Err(self.leadership_error(sink).await.unwrap_or(Error::NotLeader { leader }))
