@@ -208,6 +208,18 @@ impl Request {
         }
     }
 
+    /// As [`Request::lose_attempt`], because the leader that had the attempt is gone. A read may
+    /// have aborted that node, so it is isolated on the next one.
+    pub(super) fn lose_leader(&mut self) {
+        if self.is_plain_read()
+            && !self.is_barrier()
+            && let Command::Batch(batch) = &mut self.command
+        {
+            Arc::make_mut(batch).isolate_reads();
+        }
+        self.lose_attempt();
+    }
+
     /// Ends the attempt in flight. Returns the outcome for the client if it is final.
     pub(super) fn end_attempt(&mut self, outcome: Outcome, term: Term) -> Option<Outcome> {
         (self.in_flight, self.answer) = (None, None);

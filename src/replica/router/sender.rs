@@ -232,7 +232,7 @@ impl Sender {
             let now_ms = self.now_ms;
             let request = self.request(id);
             if request.is_idempotent() {
-                request.lose_attempt();
+                request.lose_leader();
                 self.retry(id, 0);
             } else {
                 // Only the former leader can tell the outcome.
@@ -247,7 +247,7 @@ impl Sender {
         for id in self.select(|request| request.in_flight == Some(Destination::Peer(peer))) {
             // The successors of an abandoned request have ended with it.
             if let Some(request) = self.requests.get_mut(&id) {
-                request.lose_attempt();
+                request.lose_leader();
                 self.retry(id, 0);
             }
         }

@@ -76,11 +76,14 @@ impl Message for ToLeader {
                 (NO_TAG, Wire::Ping(proto::Ping { is_eager, wants_progress }))
             }
             Self::Execute { tag, dedup_id, batch } => {
-                let client = batch.client().map(|it| String::from(&**it)).unwrap_or_default();
-                let wants_read_report = batch.wants_read_report();
-                let (batch, dedup_id) =
-                    (batch.to_wire_with(callers).into(), dedup_id.map(encode_id));
-                (tag, Wire::Execute(proto::Execute { dedup_id, batch, client, wants_read_report }))
+                let execute = proto::Execute {
+                    dedup_id: dedup_id.map(encode_id),
+                    batch: batch.to_wire_with(callers).into(),
+                    client: batch.client().map(|it| String::from(&**it)).unwrap_or_default(),
+                    wants_read_report: batch.wants_read_report(),
+                    is_isolated: batch.is_isolated(),
+                };
+                (tag, Wire::Execute(execute))
             }
             Self::Block { tag, call: BlockedCall { call, db, dedup_id, caller } } => {
                 let caller = caller.map(|it| it.to_wire(false)).unwrap_or_default().into();
@@ -110,13 +113,18 @@ fn decode_request(tag: Tag, wire: Wire, callers: &mut CallerDecoder) -> Option<T
         Wire::Ping(proto::Ping { is_eager, wants_progress }) => {
             ToLeader::Ping { is_eager, wants_progress }
         }
-        Wire::Execute(proto::Execute { dedup_id, batch, client, wants_read_report }) => {
+        Wire::Execute(execute) => {
+            let proto::Execute { dedup_id, batch, client, wants_read_report, is_isolated } =
+                execute;
             let mut batch = Batch::from_wire_with(&batch, callers)?;
             if !client.is_empty() {
                 batch.set_client(client.into());
             }
             if wants_read_report {
                 batch.ask_for_read_report();
+            }
+            if is_isolated {
+                batch.isolate_reads();
             }
             let batch = Arc::new(batch);
             ToLeader::Execute { tag, dedup_id: optional(dedup_id, decode_id)?, batch }

@@ -54,6 +54,22 @@ async fn small_requests_share_a_packet() -> Result<(), Status> {
     Ok(())
 }
 
+#[tokio::test]
+async fn isolated_read_is_isolated_on_the_leader_too() -> Result<(), Status> {
+    for is_isolated in [false, true] {
+        let mut batch = Batch::new();
+        batch.push(lookup(b"get").expect("a command"), &[b"k"]);
+        if is_isolated {
+            batch.isolate_reads();
+        }
+        let sent = ToLeader::Execute { tag: TAG, dedup_id: None, batch: Arc::new(batch) };
+        let (messages, _) = transfer(vec![sent], 0).await?;
+        let [ToLeader::Execute { batch, .. }] = &messages[..] else { panic!("{messages:?}") };
+        assert_eq!(batch.is_isolated(), is_isolated);
+    }
+    Ok(())
+}
+
 #[test]
 fn request_whose_decoding_panics_is_cancelled_and_reported() {
     let decoded = codec::request_or_cancel(TAG, || panic!("on purpose"));

@@ -53,6 +53,8 @@ pub(super) struct Routed {
     pub(super) blocked: Vec<RequestId>,
     pub(super) progress: Option<Progress>,
     pub(super) frames: usize,
+    /// For each job that a replica has been given, whether its reads were isolated.
+    pub(super) isolations: Vec<bool>,
 }
 
 impl Routed {
@@ -213,7 +215,11 @@ impl Routed {
         for request in effects.blocked {
             router.blocked(jobs[&request], replica.blocked_call(request).unwrap());
         }
-        for (request, outcome) in effects.outcomes {
+        let offloaded = effects
+            .offloaded_reads
+            .into_iter()
+            .map(|job| (job.request, Ok(job.view.read_counted(&job.reads, job.clock_ms).0)));
+        for (request, outcome) in effects.outcomes.into_iter().chain(offloaded) {
             router.complete(jobs.remove(&request).unwrap(), outcome, replica);
         }
         router.advance(replica);
@@ -241,6 +247,9 @@ impl Routed {
             return self.delayed_frames.push((id, output));
         }
         let (request, refusal) = (self.next_id(), self.refusal);
+        if let (Output::Execute { batch, .. }, None) = (&output, refusal) {
+            self.isolations.push(batch.is_isolated());
+        }
         let Node { replica, router, jobs, .. } = self.node(id);
         match output {
             Output::Execute { job, batch, .. } => match refusal {

@@ -367,3 +367,21 @@ fn forwarded_replies_are_bounded() {
     assert!(matches!(&replies[600], Reply::Error(text) if text.starts_with(b"TIMEOUT")));
     assert_eq!(replies[601], Reply::Integer(2));
 }
+
+#[test]
+fn read_that_was_in_flight_on_a_lost_leader_is_isolated_on_the_next() {
+    let (mut cluster, [_, follower, _]) = Routed::new();
+    assert_eq!(cluster.run(follower, "INCR n"), integer(1));
+    cluster.isolations.clear();
+    // The follower cannot read by itself, so it forwards the read.
+    cluster.refusal = Some(Unavailable::Loading);
+    cluster.delayed.insert(follower);
+    let request = cluster.submit(follower, "GET n");
+    cluster.tick(3);
+    (cluster.refusal, cluster.drops_responses) = (None, true);
+    cluster.deliver_delayed();
+    assert_eq!(cluster.isolations, [false]);
+    cluster.fail_over();
+    assert_eq!(cluster.replies[&request], Ok(vec![bulk("1")]));
+    assert_eq!(cluster.isolations, [false, true]);
+}

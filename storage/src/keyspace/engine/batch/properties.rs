@@ -66,6 +66,12 @@ impl Batch {
         }
     }
 
+    /// Returns whether [`Batch::isolate_reads`] has taken effect.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        self.properties.is_isolated
+    }
+
     /// Returns whether applying the batch may add to
     /// [`Keyspace::take_audited`](crate::keyspace::Keyspace::take_audited).
     #[must_use]
