@@ -36,9 +36,12 @@
 //! |---|---|
 //! | `cli` | The subcommands and the importer |
 //! | `node` | The process: the event loop that feeds the replica, its threads and its servers |
+//! | `proxy_server` | The sockets and timers of `raftkv proxy` |
 //! | `transport`, `api_client` | Connections to other nodes, by gRPC and by the HTTP API |
 //! | `lua` | The script engine |
 //! | `config`, `archive`, `tls` | Flags and files; backups and the log archive; certificates |
+//! | `support` | Tasks, listeners, addresses and text files |
+//! | `proxy` | The proxy's protocol and its decisions. Deterministic, and simulated |
 //! | `replica` | Raft, the keyspace and the pending requests. Deterministic, and simulated |
 //! | `raft` | The consensus algorithm. It has no clock, disk, network or keys |
 //!
@@ -56,32 +59,15 @@ pub use node::{Node, NodeError, StoreHandle};
 /// The global allocator of the `raftkv` program, and the release of its free memory.
 pub mod allocator {
     pub use raftkv_storage::platform::allocator::*;
-
-    /// Calls [`release_free_memory`].
-    #[deprecated = "use `release_free_memory`"]
-    pub fn give_back() {
-        release_free_memory();
-    }
 }
 
 /// The command line. [`cli::main`] runs it.
 pub mod cli {
-    #[doc(hidden)]
-    pub use raftkv_cli::commands::{
-        backup, certs, cluster, completions, dev, export, import, inspect, man, recover, restore,
-        serve,
-    };
     pub use raftkv_cli::{Cli, Command, main};
 }
 
 /// Node configuration. [`Config::builder`] and [`config::ServeArgs`] both produce a [`Config`].
 pub mod config {
-    #[doc(hidden)]
-    pub use raftkv_config::{
-        ArchiveConfig, ShardConfig, StoreArgs, addresses, checks,
-        flags::{credentials, store},
-        sources::environment,
-    };
     pub use raftkv_config::{
         BackupSchedule, ClientConfig, CommonArgs, Config, ConfigBuilder, ConfigError, LogFormat,
         MembershipConfig, OperationsArgs, ReadMode, Secret, ServeArgs, UsersConfig,
@@ -91,22 +77,4 @@ pub mod config {
 /// The node. [`Node`] embeds one in a program, and [`node::run`] gives it the whole process.
 pub mod node {
     pub use raftkv_node::{Node, NodeError, Stop, StoreHandle, run};
-}
-
-// The paths below were released for the simulator, the tests and the benchmarks. The released items
-// stay compatible, but are not designed for other programs.
-
-#[doc(hidden)]
-pub use {
-    raftkv_archive as archive,
-    raftkv_cli::aof,
-    raftkv_lua as lua, raftkv_replica as replica,
-    raftkv_replica::{persist, router},
-    raftkv_transport as transport,
-};
-
-#[doc(hidden)]
-pub mod limits {
-    pub use raftkv_config::flags::memory::MemoryArgs;
-    pub use raftkv_replica::limits::Limits;
 }

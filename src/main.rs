@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use raftkv::allocator::Allocator;
-use raftkv_frontends::commit;
+use raftkv_support::commit;
 
 #[global_allocator]
 static ALLOCATOR: Allocator = Allocator;

@@ -16,47 +16,30 @@
 //!
 //! # Supported API
 //!
-//! | Purpose | Items |
-//! |---|---|
-//! | The store behind the servers | [`backend`], [`access`], [`metrics`], [`script_monitor`] |
-//! | Serve it | [`resp::serve`], [`resp::Server`], [`resp::sentinel`], [`http::serve`] |
-//! | Limits and TLS | [`resp::Options`], [`http::Options`], [`tls::Acceptor`] |
-//! | A node's state | [`Cluster`], [`Member`], [`Role`], [`Routing`], [`Health`] |
-//! | Errors | [`Error`], [`Unavailable`], [`local::CommandError`] |
-//! | The RESP codec | [`resp::encode`], [`resp::scanner`] |
-//!
-//! Hidden items are public for the node and the tests. The released ones stay compatible, but are
-//! not designed for other programs.
+//! Other programs may use [`Role`]. The `raftkv` crate exports the other types that an embedded node
+//! needs. All other items are internal to raftkv, and change without notice.
+
+#![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 
 pub mod backend;
 mod cluster;
-mod deprecated;
 pub mod http;
+mod large;
 pub mod local;
 mod login;
 pub mod resp;
 mod services;
-mod support;
-pub mod tls;
 
 pub use raftkv_storage::health::{AdminAction, Alarm, Health, PeerHealth};
 pub use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest, MemberStatus};
 pub use raftkv_storage::outcome::{Error, Unavailable};
 
 pub use backend::command_request::CommandRequest;
-pub use backend::{Observer, Pending, Routing, SessionCalls};
+pub use backend::{Observer, Pending, Routing, SessionCalls, barrier};
 pub use cluster::status::{Follower, Followers, Lease, PeerStatus, Status};
-pub use cluster::{Cluster, Member, Role};
-#[allow(deprecated, reason = "re-export")]
-pub use deprecated::{Kv, pace};
-pub use services::{access, metrics, script_monitor};
-#[doc(hidden)]
-pub use {
-    backend::barrier,
-    cluster::{availability, shards, sites, successor},
-    login::log_in_node,
-    raftkv_storage::verdict,
-    resp::script_syntax,
-    services::{console, disruptions, subscriptions, watchers},
-    support::{address, commit, contain, idle, rate_limit, resolver, task, text, vital},
+pub use cluster::{Cluster, Member, Role, availability, shards, sites, successor, verdict};
+pub use login::log_in_node;
+pub use resp::script_syntax;
+pub use services::{
+    access, console, disruptions, metrics, script_monitor, subscriptions, watchers,
 };

@@ -7,13 +7,13 @@ use raftkv_storage::keyspace::acl::Caller;
 use raftkv_storage::keyspace::command::lookup;
 use raftkv_storage::keyspace::{DbIndex, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_support::contain::contained;
 use tokio::sync::mpsc;
 
 use crate::backend::SessionCalls;
 use crate::backend::command_request::{CommandOutcome, CommandRequest, Commands, Halt, Purpose};
 use crate::login::wait_until_unlocked;
 use crate::services::access::Access;
-use crate::support::contain::contained;
 
 /// Why a command has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

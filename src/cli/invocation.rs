@@ -14,7 +14,7 @@ use raftkv_config::sources::redis_conf::RedisConf;
 use raftkv_config::sources::secret::hide_credentials;
 use raftkv_config::sources::{environment, paths};
 use raftkv_frontends::access::FileError;
-use raftkv_frontends::text::read_at_most;
+use raftkv_support::text::read_at_most;
 
 use crate::output::{CodedError, error_json, print_line, with_causes};
 use crate::{arguments, help, log, tool_config, usage};

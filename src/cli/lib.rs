@@ -31,7 +31,7 @@ pub use import::aof;
 
 /// The `--version` text. The commit is on a second line, because scripts parse the first.
 static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
-    let commit = raftkv_frontends::commit::get().map(|commit| format!("\ncommit {commit}"));
+    let commit = raftkv_support::commit::get().map(|commit| format!("\ncommit {commit}"));
     format!("{}{}", env!("CARGO_PKG_VERSION"), commit.unwrap_or_default())
 });
 

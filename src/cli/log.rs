@@ -16,8 +16,8 @@ use std::sync::{Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
 use raftkv_config::{ConfigError, LogFormat, invalid};
-use raftkv_frontends::vital;
 use raftkv_node::console::recent_log;
+use raftkv_support::vital;
 use tracing::{Level, Metadata};
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
@@ -48,6 +48,11 @@ pub(crate) fn parse_filter(filter: &str) -> Result<EnvFilter, ConfigError> {
     if let Some(word) = word {
         let rule = "is neither a level (error, warn, info, debug, off) nor TARGET=LEVEL";
         return Err(invalid("--log", format!("{word:?} {rule}")));
+    }
+    // Such a target would match no line.
+    if filter.contains("raftkv::") {
+        let rule = "no target begins with raftkv::; write raftkv_node in place of raftkv::node";
+        return Err(invalid("--log", format!("{filter:?}: {rule}")));
     }
     EnvFilter::try_new(filter).map_err(|error| invalid("--log", format!("{filter:?}: {error}")))
 }
@@ -199,7 +204,7 @@ mod tests {
     use std::process::Command;
     use std::time::Instant;
 
-    use raftkv_storage::log::warn;
+    use tracing::warn;
 
     use super::*;
 
@@ -231,7 +236,7 @@ mod tests {
         const CHILD: &str = "RAFTKV_TEST_LOGS";
         if std::env::var_os(CHILD).is_some() {
             let flush = init("info", LogFormat::Text).unwrap();
-            raftkv_storage::log::info!("one");
+            tracing::info!("one");
             warn!("two\n<0>three");
             drop(flush);
             return print_fatal("four");
@@ -259,7 +264,7 @@ mod tests {
         if std::env::var_os(CHILD).is_some() {
             let _flush = init("info", LogFormat::Text).unwrap();
             let _vital = vital::Vital("example");
-            raftkv_storage::log::info!("earlier line");
+            tracing::info!("earlier line");
             panic!("on purpose");
         }
         let name = "log::tests::last_lines_surround_a_fatal_panic_in_order";

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-use raftkv_frontends::address::parse_strict_url;
-pub use raftkv_frontends::address::{is_wildcard, parse_host_port, parse_url};
 use raftkv_storage::types::NodeId;
+use raftkv_support::address::parse_strict_url;
+pub use raftkv_support::address::{is_wildcard, parse_host_port, parse_url};
 
 use crate::error::{ConfigError, invalid};
 

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::{Args, FromArgMatches};
-use raftkv_frontends::Routing;
+use raftkv_support::routing::Routing;
 
 use crate::error::{ConfigError, invalid};
 use crate::flags::args::ServeArgs;

@@ -4,11 +4,11 @@
 use std::io::ErrorKind;
 use std::path::Path;
 
-use raftkv_frontends::text::setting_mistakes::check_cache_prefixes;
 use raftkv_replica::limits::LimitFlags;
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::platform;
+use raftkv_support::text::setting_mistakes::check_cache_prefixes;
 
 use crate::error::{ConfigError, invalid};
 use crate::validated::Config;

@@ -6,11 +6,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use raftkv_archive::{Access, Location};
-use raftkv_frontends::{Member, Routing};
 use raftkv_replica::limits::Limits;
 use raftkv_storage::keyspace::ClusterSettings;
 use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
+use raftkv_support::routing::{Member, Routing};
 use raftkv_tls::TlsConfig;
 
 use crate::flags::archive::ArchiveConfig;
@@ -42,21 +42,14 @@ impl fmt::Display for ReadMode {
 #[derive(Clone, Debug)]
 pub struct ClientConfig {
     /// Whether the next free port is used if [`Config::resp_port`] is taken.
-    #[doc(hidden)]
     pub resp_port_is_automatic: bool,
-    #[doc(hidden)]
     pub routing: Routing,
     /// The threads for client connections. With none, the Raft thread serves them.
-    #[doc(hidden)]
     pub io_threads: usize,
-    #[doc(hidden)]
     pub sentinel_port: Option<u16>,
-    #[doc(hidden)]
     pub sentinel_master_name: String,
     /// The cache flags, and those of the other replicated settings.
-    #[doc(hidden)]
     pub cache: ClusterSettings,
-    #[doc(hidden)]
     pub has_strict_slots: bool,
     pub(crate) membership: MembershipConfig,
     pub(crate) backups: Option<BackupSchedule>,
@@ -99,9 +92,7 @@ pub struct BackupSchedule {
     pub interval: Duration,
     /// The number of backups to keep; at least one.
     pub retain: usize,
-    #[doc(hidden)]
     pub location: Location,
-    #[doc(hidden)]
     pub access: Access,
 }
 
@@ -161,28 +152,23 @@ impl Config {
         &self.clients.security.users
     }
 
-    #[doc(hidden)]
     pub fn archive(&self) -> Option<&ArchiveConfig> {
         self.clients.archive.as_ref()
     }
 
-    #[doc(hidden)]
     pub fn shards(&self) -> Option<&ShardConfig> {
         self.clients.membership.shards.as_ref()
     }
 
-    #[doc(hidden)]
     pub fn tls(&self) -> Option<&TlsConfig> {
         self.clients.security.tls.as_ref()
     }
 
-    #[doc(hidden)]
     pub fn join_credentials(&self) -> Option<&Credentials> {
         self.clients.security.join_credentials.as_ref()
     }
 
     /// Records the ports that the listeners have got, and advertises those that were not fixed.
-    #[doc(hidden)]
     pub fn set_bound_ports(&mut self, grpc: u16, http: u16, resp: u16) {
         if let Some(own) = self.members.iter_mut().find(|member| member.id == self.node) {
             if self.clients.resp_port_is_automatic || self.resp_port == 0 {

@@ -1,9 +1,9 @@
 //! Warnings about settings that take effect as they were written, but make clients' requests fail.
 
-use raftkv_frontends::address::is_wildcard;
-use raftkv_storage::log::warn;
+use raftkv_support::address::is_wildcard;
 use raftkv_tls::certificate::Certificate;
 use raftkv_tls::pem::PemFile;
+use tracing::warn;
 
 use crate::validated::Config;
 

@@ -31,23 +31,11 @@ pub struct Engine {
 impl Engine {
     /// Creates the engine of a node. Lua starts with the first script.
     #[must_use]
-    pub fn for_node(node: &backend::Services, session_call: SessionCall) -> Self {
+    pub fn new(node: &backend::Services, session_call: SessionCall) -> Self {
         let (acl_log, metrics) = (node.acl_log().clone(), node.metrics.clone());
         let mut services = Services::new(node.scripts.clone(), acl_log, metrics, session_call);
         services.has_strict_slots = node.has_strict_slots;
         services.shard = node.shards.as_ref().map(|shards| shards.own);
-        Self::with(services)
-    }
-
-    /// Creates an engine outside a node, which takes its limits from `monitor`.
-    #[must_use]
-    #[expect(deprecated, reason = "existing callers find the ACL log and metrics in the monitor")]
-    pub fn new(monitor: Arc<ScriptMonitor>, session_call: SessionCall) -> Self {
-        let (acl_log, metrics) = (monitor.acl_log().clone(), monitor.metrics().clone());
-        Self::with(Services::new(monitor, acl_log, metrics, session_call))
-    }
-
-    fn with(services: Services) -> Self {
         Self {
             scripts: Scripts::new(Arc::clone(&services.monitor)),
             functions: Functions::new(Arc::clone(&services.monitor)),

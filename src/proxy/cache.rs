@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use bytes::BytesMut;
 use raftkv_storage::keyspace::command::{Access, lookup};
-use raftkv_storage::keyspace::proxy_protocol::put_command;
 
+use crate::protocol::put_command;
 use crate::values::strings;
 
 /// Beyond this size the keys are dropped, and a move invalidates the whole cache.

@@ -1,7 +1,7 @@
 //! The decisions of `raftkv proxy`, which hides the failure of a client's own node.
 //!
 //! Like the replica, this crate is deterministic: it has no socket and no clock, so the simulator
-//! can run it. The command line performs its I/O. docs/internals/proxy.md describes the protocol.
+//! can run it. `src/proxy_server` performs its I/O. docs/internals/proxy.md describes the design.
 //!
 //! | Module | Job |
 //! |---|---|
@@ -11,12 +11,14 @@
 //! | `values` | Finds the ends of RESP values |
 //! | `nodes` | Judges the nodes by their probes, and ranks them |
 //! | `slots` | The deduplication IDs of the connections |
+//! | [`protocol`] | The messages between a proxy and a node |
 
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 
 mod cache;
 mod conversation;
 mod nodes;
+pub mod protocol;
 mod queue;
 mod session;
 mod slots;

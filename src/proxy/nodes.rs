@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use raftkv_storage::keyspace::FeatureLevel;
-use raftkv_storage::keyspace::proxy_protocol::NodeReport;
 use raftkv_storage::types::{ClusterId, Index};
+
+use crate::protocol::NodeReport;
 
 /// A node hangs if a probe takes this long, and this many times its usual latency.
 const HANG_MS: u64 = 500;

@@ -7,7 +7,8 @@ use std::collections::VecDeque;
 
 use bytes::{Buf, BytesMut};
 use raftkv_storage::keyspace::command::{Spec, lookup};
-use raftkv_storage::keyspace::proxy_protocol::SessionState;
+
+use crate::protocol::SessionState;
 
 /// A request ends before it exceeds this size, which is that of a node's batch.
 const REQUEST_BYTES_MAX: usize = 1 << 20;

@@ -5,9 +5,9 @@
 //! must equal the last description. So a mistake here disconnects a client, and never misleads it.
 
 use bytes::BytesMut;
-use raftkv_storage::keyspace::proxy_protocol::{Header, SessionState, put_command};
 
 use crate::cache::CachedKeys;
+use crate::protocol::{Header, SessionState, put_command};
 use crate::queue::{Command, Kind};
 use crate::subscriptions::Subscriptions;
 use crate::values::strings;

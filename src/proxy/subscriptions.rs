@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use bytes::BytesMut;
-use raftkv_storage::keyspace::proxy_protocol::{MessagePosition, put_command};
 
+use crate::protocol::{MessagePosition, put_command};
 use crate::values::strings;
 
 /// For each kind of subscription, the commands that start and end one.

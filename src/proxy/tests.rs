@@ -1,8 +1,7 @@
 //! Scripted exchanges with a node, and scripted probes. The simulator and the cluster tests run the
 //! same code against real replicas.
 
-use raftkv_storage::keyspace::proxy_protocol::{Greeting, NodeReport, put_command};
-
+use crate::protocol::{Greeting, NodeReport, put_command};
 use crate::values::ValueScanner;
 use crate::{Address, Conversation, Ending, LinkAction, Nodes, Slots};
 

@@ -1,6 +1,6 @@
 //! Finds the ends of RESP2 and RESP3 values in a stream, without decoding or recursion.
 
-use raftkv_storage::keyspace::proxy_protocol::Malformed;
+use crate::protocol::Malformed;
 
 /// The position within one top-level value, whose bytes may arrive and leave in pieces.
 #[derive(Debug, Default)]

@@ -1,11 +1,11 @@
 //! Parses a client's input with the scanner of the nodes, and passes on each complete command.
 
 use bytes::{Buf, BytesMut};
-use raftkv_frontends::resp::inline;
 use raftkv_frontends::resp::scanner::{Limits, ProtocolError, Request, Scanner};
 use raftkv_proxy::Conversation;
+use raftkv_proxy::protocol::put_command;
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::proxy_protocol::put_command;
+use raftkv_support::inline;
 
 /// The limits of a node. It applies its own limit on sizes, which an operator can raise.
 const INLINE_BYTES_MAX: usize = 64 << 10;

@@ -16,15 +16,15 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use raftkv_frontends::resp::encode::{Protocol, encode};
-use raftkv_frontends::task::BoxFuture;
-use raftkv_frontends::tls::Stream;
+use raftkv_proxy::protocol::Greeting;
 use raftkv_proxy::{Address, Conversation, Ending, LinkAction, Route};
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::proxy_protocol::Greeting;
-use raftkv_storage::log::{debug, warn};
+use raftkv_support::task::BoxFuture;
+use raftkv_support::tls::Stream;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep_until, timeout};
+use tracing::{debug, warn};
 
 use crate::client_input::ClientInput;
 use crate::shared::Shared;

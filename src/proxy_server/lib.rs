@@ -22,13 +22,13 @@ use std::io::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_frontends::tls::Acceptor;
-use raftkv_storage::log::{error, info, warn};
+use raftkv_support::tls::Acceptor;
 use rustls::ClientConfig;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tracing::{error, info, warn};
 
 use connection::Connection;
 pub use probes::ask;

@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 use bytes::{Buf, BytesMut};
-use raftkv_frontends::tls::Stream;
+use raftkv_proxy::protocol::{Greeting, Header, NodeReport, Notice};
 use raftkv_proxy::{Address, Move};
-use raftkv_storage::keyspace::proxy_protocol::{Greeting, Header, NodeReport, Notice};
-use raftkv_storage::log::{info, warn};
 use raftkv_storage::random::SplitMix64;
+use raftkv_support::tls::Stream;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
 
 use crate::Options;
 use crate::shared::Shared;

@@ -7,10 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::anyhow;
-use raftkv_frontends::resolver;
-use raftkv_frontends::tls::{Port, Stream};
 use raftkv_proxy::{Address, Nodes, Route, Slots};
 use raftkv_storage::platform;
+use raftkv_support::resolver;
+use raftkv_support::tls::{Port, Stream};
 use ring::rand::{SystemRandom, generate};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::net::TcpStream;

@@ -87,7 +87,6 @@
 //! not tolerate Byzantine faults: the checks here keep a broken peer from crashing this server, not
 //! from misleading it. `docs/internals/disk-loss.md` lists the disk losses that cannot be detected.
 
-mod deprecated;
 mod election;
 mod leader;
 mod log;
@@ -122,7 +121,6 @@ pub use message::{Envelope, Message, Round, notation};
 pub use options::Options;
 pub use ready::{ReadId, Ready, Write};
 pub use recovery::Recovered;
-#[doc(hidden)]
 pub use recovery::bootstrap::Founding;
 pub use replication::progress::ProgressState;
 pub use replication::stored::{LogRead, Replayed};
@@ -491,7 +489,6 @@ impl Raft {
     }
 
     /// Returns the term of the entry at `index`, unless it is compacted or does not exist yet.
-    #[doc(hidden)]
     pub fn term_at(&self, index: Index) -> Option<Term> {
         self.log.term_at(index)
     }

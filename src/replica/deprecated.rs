@@ -15,9 +15,6 @@ use crate::state_machine::{
     Replica, RequestId, ScriptWork, ScriptsDone, Work,
 };
 
-#[deprecated = "use `OffloadedReads`"]
-pub type HeavyReads = OffloadedReads;
-
 #[deprecated = "use `Effects`"]
 #[derive(Debug, Default)]
 pub struct Turn {

@@ -15,15 +15,13 @@
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 
 mod deprecated;
-#[doc(hidden)]
 pub mod event_loop;
 pub mod limits;
 pub mod persist;
 pub mod router;
 mod state_machine;
-#[doc(hidden)]
 pub mod timeline;
 
-#[allow(deprecated, reason = "re-export")]
-pub use deprecated::{HeavyReads, Turn};
+#[allow(deprecated)]
+pub use deprecated::Turn;
 pub use state_machine::*;

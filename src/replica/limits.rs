@@ -135,7 +135,6 @@ impl Limits {
     }
 
     /// Caps the entries of each table that a node keeps for forwarded requests.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_forwarding_entries(self, forwarding_entries: u32) -> Self {
         Self { forwarding_entries, ..self }
@@ -157,11 +156,6 @@ impl Limits {
     #[must_use]
     pub fn apply_bytes_per_iteration(self) -> usize {
         self.entries_on_loop.saturating_mul(64)
-    }
-
-    #[deprecated = "use `apply_bytes_per_iteration`"]
-    pub fn turn_bytes(self) -> usize {
-        self.apply_bytes_per_iteration()
     }
 
     /// Returns the bytes of the longest value.

@@ -4,8 +4,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use raftkv_frontends::task::BoxFuture;
-use raftkv_frontends::tls::Stream;
+use raftkv_support::task::BoxFuture;
+use raftkv_support::tls::Stream;
 use rustls::pki_types::ServerName;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, RootCertStore};

@@ -1,7 +1,7 @@
 //! Certificates and keys: reading, checking, issuing and reloading them, and the identity of peers.
 //!
 //! rustls with ring does all cryptography. The listeners' side of a handshake is in
-//! `raftkv_frontends::tls`.
+//! `raftkv_support::tls`.
 
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 

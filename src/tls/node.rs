@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::SystemTime;
 
-use raftkv_frontends::tls::{Acceptor, explain};
 use raftkv_storage::health::Alarm;
 use raftkv_storage::types::NodeId;
+use raftkv_support::tls::{Acceptor, explain};
 use rustls::client::Resumption;
 use rustls::pki_types::UnixTime;
 use rustls::server::danger::ClientCertVerifier;

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use raftkv_frontends::text::{decode_lines, read_at_most, shown_path};
-use raftkv_frontends::tls::explain;
+use raftkv_support::text::{decode_lines, read_at_most, shown_path};
+use raftkv_support::tls::explain;
 use rustls::RootCertStore;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};

@@ -8,11 +8,11 @@ use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::Context;
-use raftkv_frontends::vital::in_scope;
-use raftkv_storage::log::{error, info, warn};
 use raftkv_storage::types::NodeId;
+use raftkv_support::vital::in_scope;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
+use tracing::{error, info, warn};
 
 use crate::TlsConfig;
 use crate::expiry::{EXPIRY_NOTICE, Expiry};

@@ -24,14 +24,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
-use raftkv_frontends::resolver;
 use raftkv_storage::fs::Place;
-use raftkv_storage::log::info;
 use raftkv_storage::members::{Incarnation, Roster};
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
+use raftkv_support::resolver;
 use raftkv_tls::node::NodeTls;
 use tokio::sync::{Notify, mpsc, watch};
 use tonic::transport::Endpoint;
+use tracing::info;
 
 use connection::empty_reports::EmptyReports;
 use connection::network::Network;
@@ -190,7 +190,6 @@ impl Transport {
     }
 
     /// Sets how many bytes of log are retained for a follower that receives a snapshot.
-    #[doc(hidden)]
     pub fn set_log_retention(&self, bytes: usize) {
         self.shared.log_retention_bytes.store(bytes, Ordering::Relaxed);
     }
@@ -202,7 +201,6 @@ impl Transport {
     }
 
     /// Sets whether memory is short. If so, diskless snapshots are aborted, and files are sent.
-    #[doc(hidden)]
     pub fn set_memory_short(&self, is_short: bool) {
         self.shared.is_memory_short.send_if_modified(|it| std::mem::replace(it, is_short) != *it);
     }
@@ -223,7 +221,6 @@ impl Transport {
     }
 
     /// Performs an `InstallSnapshot` message, with `diskless` if possible, or else the newest file.
-    #[doc(hidden)]
     pub fn send_snapshot(&self, envelope: Envelope, diskless: Option<DisklessSnapshot>) {
         self.shared.empty_reports.cancel_outdated(&envelope);
         match self.peers.get(&envelope.to).filter(|_| !self.shared.network().is_cut(envelope.to)) {
@@ -275,13 +272,5 @@ impl Transport {
             }
             Outgoing::InstallSnapshot => {}
         }
-    }
-}
-
-impl Transport {
-    /// Calls [`Transport::set_has_replicating_quorum`].
-    #[deprecated = "use `set_has_replicating_quorum`"]
-    pub fn set_majority_at_hand(&self, has_quorum: bool) {
-        self.set_has_replicating_quorum(has_quorum);
     }
 }

@@ -5,17 +5,17 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use proto::raft_server::{Raft, RaftServer};
-use raftkv_frontends::task;
 use raftkv_raft::Message;
 use raftkv_replica::persist::{ReceivedSnapshot, restore};
 use raftkv_storage::background::{Schedule, Throttle};
-use raftkv_storage::log::{debug, error, info};
 use raftkv_storage::members::Incarnation;
 use raftkv_storage::snapshot::SnapshotReceiver;
 use raftkv_storage::types::{NodeId, SnapshotMeta, Term};
+use raftkv_support::task;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+use tracing::{debug, error, info};
 
 use crate::connection::identity::Identity;
 use crate::connection::incoming::{Event, Incoming};

@@ -8,7 +8,6 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard};
 use raftkv_raft::Envelope;
 use raftkv_replica::admits;
 use raftkv_storage::fs::Place;
-use raftkv_storage::log::warn;
 use raftkv_storage::members::Incarnation;
 use raftkv_storage::types::{ClusterId, NodeId, SnapshotMeta};
 use raftkv_tls::node::NodeTls;
@@ -16,6 +15,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, watch};
 use tonic::transport::Endpoint;
 use tonic::{Code, Status};
+use tracing::warn;
 
 use crate::connection::connector::{Connector, Traffic};
 use crate::connection::empty_reports::EmptyReports;

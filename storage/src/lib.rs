@@ -22,37 +22,19 @@
 //!
 //! # Supported API
 //!
-//! | Purpose | Items |
-//! |---|---|
-//! | Write-ahead log | [`wal::Wal`], [`wal::WalOptions`], [`wal::Record`], [`wal::Recovered`] |
-//! | Raft's ids, entries and configurations | [`types`] |
-//! | Snapshot files | [`snapshot`] |
-//! | The lock, identity and vote of a node | [`data_dir::DataDir`] |
-//! | Redis' state machine | [`keyspace::Keyspace`], [`keyspace::View`], [`keyspace::command`] |
-//! | Replies and errors | [`keyspace::Reply`], [`outcome::Error`] (requests), [`Error`] (disk) |
-//! | A node's reports | [`health`], [`members`], [`timeline`] |
-//!
-//! [`fs`] abstracts the file system beneath them. Hidden items are public for the crates above this
-//! one, and for the tests. The released ones stay compatible, but are not designed for other
-//! programs.
+//! Other programs may use [`wal`] and [`types`], to store the state of a `raftkv::raft::Raft`. All
+//! other items are internal to raftkv, and change without notice.
+
+#![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 
 mod cluster;
-mod deprecated;
 mod disk;
 mod encoding;
 pub mod keyspace;
-#[doc(hidden)]
-pub mod log;
-#[doc(hidden)]
 pub mod platform;
 pub mod types;
 
-pub use cluster::{health, members, outcome, timeline};
-#[doc(hidden)]
-pub use cluster::{reshard, verdict};
-#[doc(hidden)]
-pub use disk::background;
+pub use cluster::{health, members, outcome, reshard, timeline};
 pub use disk::error::Error;
-pub use disk::{data_dir, error, fs, snapshot, wal};
-#[doc(hidden)]
+pub use disk::{background, data_dir, error, fs, snapshot, wal};
 pub use raftkv_types::random;

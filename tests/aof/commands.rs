@@ -1,6 +1,6 @@
 //! The translation of logged commands into operations, and their grouping into units.
 
-use raftkv::aof::{Limits, Reader};
+use raftkv_cli::aof::{Limits, Reader};
 use raftkv_storage::keyspace::{FeatureLevel, Reply, script};
 use raftkv_test_support::keyspace::{Db, split};
 

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufReader, Read};
 
-use raftkv::aof::{Error, Limits};
+use raftkv_cli::aof::{Error, Limits};
 
 use crate::log::{LIMITS, log, read, show, shown};
 

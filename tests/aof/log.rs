@@ -2,7 +2,7 @@
 
 use std::io::BufRead;
 
-use raftkv::aof::{Error, LibraryChange, Limits, Operation, Reader, Unit};
+use raftkv_cli::aof::{Error, LibraryChange, Limits, Operation, Reader, Unit};
 use raftkv_test_support::keyspace::split;
 
 /// The limits of a cluster with default settings.

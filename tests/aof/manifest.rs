@@ -1,6 +1,6 @@
 //! The manifest of an AOF directory.
 
-use raftkv::aof::manifest;
+use raftkv_cli::aof::manifest;
 
 fn parse(text: &str) -> Result<String, String> {
     let names = manifest::parse(text.as_bytes())?;

@@ -2,7 +2,7 @@
 
 use std::io::BufReader;
 
-use raftkv::aof::{Error, Limits, Operation, Unit};
+use raftkv_cli::aof::{Error, Limits, Operation, Unit};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_test_support::keyspace::{Db, split};

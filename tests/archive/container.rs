@@ -2,7 +2,7 @@
 
 use std::io::{Cursor, Read, Write};
 
-use raftkv::archive::{Keys, MAGIC, Packer, unpack};
+use raftkv_archive::{Keys, MAGIC, Packer, unpack};
 use raftkv_test_support::process::assert_says;
 
 use crate::history::{keys, noise};

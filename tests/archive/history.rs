@@ -3,8 +3,8 @@
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use raftkv::archive::{Archive, Base, Error, Folder, Keys, LogWriter, Replayed, Target};
-use raftkv::persist::backup::Origin;
+use raftkv_archive::{Archive, Base, Error, Folder, Keys, LogWriter, Replayed, Target};
+use raftkv_replica::persist::backup::Origin;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, View};

@@ -4,8 +4,9 @@ use std::fs;
 use std::io::Write;
 use std::time::{Duration, UNIX_EPOCH};
 
-use raftkv::archive::{Access, Archive, BackupId, Manifest, SetFile, backup_name};
-use raftkv::persist::backup::{self, Origin};
+use raftkv_archive::{Access, Archive, BackupId, Manifest, SetFile, backup_name};
+use raftkv_replica::persist::backup;
+use raftkv_replica::persist::backup::Origin;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace};
 use raftkv_storage::members::Roster;
 use raftkv_storage::timeline::{Lineage, Purpose};

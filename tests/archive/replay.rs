@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use raftkv::archive::Target::{End, Index, Time};
-use raftkv::archive::{Archive, Error, Keys};
+use raftkv_archive::Target::{End, Index, Time};
+use raftkv_archive::{Archive, Error, Keys};
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::types::{ClusterId, Payload};
 use raftkv_test_support::process::assert_says;

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use raftkv::archive::Target::{End, Index, Time};
-use raftkv::archive::{Archive, Folder, Keys};
+use raftkv_archive::Target::{End, Index, Time};
+use raftkv_archive::{Archive, Folder, Keys};
 use raftkv_test_support::process::assert_says;
 
 use crate::faulty_store::FaultyStore;
@@ -167,7 +167,7 @@ fn objects_from_before_the_key_expire() {
 #[test]
 fn directory_loses_its_empty_groups_and_keeps_foreign_files() {
     let dir = tempfile::tempdir().unwrap();
-    let access = raftkv::archive::Access { keys: keys(1), ..Default::default() };
+    let access = raftkv_archive::Access { keys: keys(1), ..Default::default() };
     let archive = Archive::open(&dir.path().to_owned().into(), &access).unwrap();
     let mut history = History::new(&archive, 7);
     history.grow_to(30);

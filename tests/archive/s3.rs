@@ -7,8 +7,8 @@ use std::io::{ErrorKind, Write};
 use std::net::TcpListener;
 
 use clap::Parser;
-use raftkv::archive::{Archive, Location, create_object};
-use raftkv::config::StoreArgs;
+use raftkv_archive::{Archive, Location, create_object};
+use raftkv_config::StoreArgs;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::seaweed::{ACCESS_KEY_ID, SECRET_ACCESS_KEY, Seaweed};
 use raftkv_test_support::process::{assert_says, free_port};

@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::{Duration, UNIX_EPOCH};
 
-use raftkv::archive::{Access, Archive, Series};
+use raftkv_archive::{Access, Archive, Series};
 use raftkv_storage::types::ClusterId;
 
 #[test]

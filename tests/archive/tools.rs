@@ -6,8 +6,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use raftkv::archive::{Access, Archive};
-use raftkv::persist::backup;
+use raftkv_archive::{Access, Archive};
+use raftkv_replica::persist::backup;
 use raftkv_storage::keyspace::command::{Batch, internal};
 use raftkv_storage::keyspace::{http, txn};
 use raftkv_test_support::keyspace::push;

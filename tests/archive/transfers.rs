@@ -1,7 +1,7 @@
 //! Uploads and downloads that fail, and the number of requests that they need.
 
-use raftkv::archive::Error;
-use raftkv::archive::Target::End;
+use raftkv_archive::Error;
+use raftkv_archive::Target::End;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_test_support::keyspace::push;
 

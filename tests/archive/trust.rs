@@ -2,9 +2,8 @@
 
 use std::sync::Arc;
 
-use raftkv::archive::Target::End;
-use raftkv::archive::{Archive, LocalLog, ScrubProgress, Verdict};
-use raftkv_archive::Relatives;
+use raftkv_archive::Target::End;
+use raftkv_archive::{Archive, LocalLog, Relatives, ScrubProgress, Verdict};
 use raftkv_replica::timeline::{Purpose, begin};
 use raftkv_storage::types::{EntryId, Index};
 use raftkv_test_support::process::assert_says;

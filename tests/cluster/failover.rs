@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
 
-use raftkv::transport::wire::proto;
 use raftkv_test_support::process::client::{Value, http, http_get};
 use raftkv_test_support::process::load::{Load, Mix};
 use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, Node, TIMEOUT, wait_for, wait_until};
+use raftkv_transport::wire::proto;
 
 #[test]
 fn a_killed_leader_loses_no_acknowledged_write() {

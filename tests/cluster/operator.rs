@@ -4,7 +4,7 @@
 use std::process::{Command, Stdio};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use raftkv::persist;
+use raftkv_replica::persist;
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::Payload;
 use raftkv_storage::wal::{Record, WalOptions};

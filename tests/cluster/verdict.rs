@@ -3,8 +3,9 @@
 use std::net::SocketAddr;
 
 use raftkv_frontends::ClusterStatus;
+use raftkv_frontends::verdict::{Cause, Verdict};
 use raftkv_storage::health::Problem;
-use raftkv_storage::verdict::{Cause, Verdict};
+use raftkv_storage::members::Seconds;
 use raftkv_test_support::process::client::http_get;
 use raftkv_test_support::process::{
     Cluster, DEFAULT_TIMEOUT, End, Node, Port, assert_says, wait_for,
@@ -85,6 +86,19 @@ fn detail_decides_and_text_counts_only_without_one() {
         let advice = Verdict::of(vec![view]).unwrap().advice;
         assert_eq!(advice.contains("there is a second cluster"), is_leftover, "{detail:?}");
     }
+}
+
+#[test]
+fn advice_names_the_lag_of_a_standby_site_or_its_promotion() {
+    let advice = |node, leader, states| {
+        let mut view = view(node, leader, states);
+        let standby = &mut view.members[2];
+        (standby.voter, standby.standby, standby.site) = (false, true, Some("west".into()));
+        standby.lag_seconds = Some(Seconds { ms: 40 });
+        Verdict::of(vec![view]).unwrap().advice
+    };
+    assert_says(&advice("A", Some("A"), ["ok"; 3]), "west lags by less than 1 s.");
+    assert_says(&advice("C", None, ["down", "down", "no_leader"]), "promote-site");
 }
 
 #[test]

@@ -3,8 +3,8 @@
 use std::num::NonZeroUsize;
 use std::ops::RangeInclusive;
 
-use raftkv::persist::{Job, Progress, Queue, Writer};
 use raftkv::raft::Write;
+use raftkv_replica::persist::{Job, Progress, Queue, Writer};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::{Entry, EntryId, Index, Payload};
 use raftkv_storage::wal::{SEGMENT_BYTES_MIN, Wal};

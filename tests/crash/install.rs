@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 
-use raftkv::persist::{Queue, Writer};
 use raftkv::raft::Write;
+use raftkv_replica::persist::{Queue, Writer};
 use raftkv_storage::Error;
 use raftkv_storage::snapshot::SnapshotReceiver;
 use raftkv_storage::types::{Entry, EntryId, HardState, Payload, SnapshotMeta};

@@ -3,7 +3,8 @@
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use raftkv::persist::{self, Opened, Writer};
+use raftkv_replica::persist;
+use raftkv_replica::persist::{Opened, Writer};
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::keyspace::command::{EntryHeader, time_entry};

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use std::io::Cursor;
 use std::path::Path;
 
-use raftkv::persist::backup::{self, Backup, Origin};
-use raftkv::persist::forced_recovery::ForcedRecovery;
-use raftkv::persist::new_cluster::NewCluster;
-use raftkv::persist::write_snapshot;
+use raftkv_replica::persist::backup::{Backup, Origin};
+use raftkv_replica::persist::forced_recovery::ForcedRecovery;
+use raftkv_replica::persist::new_cluster::NewCluster;
+use raftkv_replica::persist::{backup, write_snapshot};
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::{DataDir, Survivor};
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, lookup};

@@ -3,7 +3,8 @@
 
 use std::io::{Read, Write as _};
 
-use raftkv::persist::{self, Opened};
+use raftkv_replica::persist;
+use raftkv_replica::persist::Opened;
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::fs::FileReader;

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use raftkv::lua::Engine;
+use raftkv_frontends::backend::Services;
 use raftkv_frontends::resp::encode::{Protocol, encode};
 use raftkv_frontends::script_monitor::ScriptMonitor;
+use raftkv_lua::Engine;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, lookup};
 use raftkv_storage::keyspace::script::Speculation;
@@ -36,7 +37,8 @@ impl Leader {
     pub(crate) fn of(keyspace: Keyspace) -> Self {
         let monitor = Arc::new(ScriptMonitor::default());
         monitor.set_time_limit_ms(120_000);
-        let engine = Engine::new(monitor.clone(), Box::new(|spec, _| Reply::bulk(spec.name)));
+        let services = Services::new(Arc::default(), Arc::default(), monitor.clone());
+        let engine = Engine::new(&services, Box::new(|spec, _| Reply::bulk(spec.name)));
         Self { keyspace, monitor, stamp: STAMP, engine }
     }
 

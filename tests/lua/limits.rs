@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raftkv::lua::Control;
-use raftkv::replica::ScriptControl;
+use raftkv_lua::Control;
+use raftkv_replica::ScriptControl;
 use raftkv_storage::keyspace::command::lookup;
 use raftkv_storage::keyspace::{Reply, reply_codec};
 

@@ -269,7 +269,7 @@ pub(crate) struct Plan {
     /// The cost limit for entries that a server applies on its event loop
     /// ([`Limits::entries_on_loop`]). Costlier entries are offloaded to a worker thread.
     ///
-    /// [`Limits::entries_on_loop`]: raftkv::limits::Limits::entries_on_loop
+    /// [`Limits::entries_on_loop`]: raftkv_replica::limits::Limits::entries_on_loop
     pub(crate) entries_on_loop: usize,
     /// How long an offloaded entry or a script job takes.
     pub(crate) work: Range<u64>,

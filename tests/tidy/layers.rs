@@ -15,11 +15,8 @@ const LAYERS: &[(&str, &str)] = &[
         "commands invocation tool_config help usage log import output restart runtime arguments",
     ),
     ("src/replica", "event_loop persist router state_machine timeline limits"),
-    ("frontends/src", "local http resp login backend services tls cluster support"),
-    (
-        "storage/src/keyspace",
-        "proxy_protocol engine commands spec rdb db search users values primitives",
-    ),
+    ("frontends/src", "local http resp login backend services cluster large"),
+    ("storage/src/keyspace", "engine commands spec rdb db search users values primitives"),
     (
         "storage/src/keyspace/rdb",
         "join restore file export functions payload legacy decode part value stream ziplist intset \
@@ -52,6 +49,7 @@ const ACYCLIC: &[&str] = &[
     "src/node/shared",
     "src/replica/router",
     "src/replica/state_machine",
+    "src/support",
     "src/transport",
     "src/transport/connection",
     "storage/src",
@@ -63,7 +61,6 @@ const ACYCLIC: &[&str] = &[
     "storage/src/keyspace/search",
     "frontends/src/cluster",
     "frontends/src/services",
-    "frontends/src/support",
     "frontends/src/http",
     "frontends/src/http/access",
     "frontends/src/http/message",
@@ -137,7 +134,7 @@ fn uses(files: &[(String, String)], banned: &str) -> BTreeSet<String> {
 fn deterministic_layers_use_no_io_clock_or_randomness() {
     assert_none(uses(
         &production(DETERMINISTIC),
-        "std::fs std::net std::thread std::time std::env tokio tonic tracing raftkv_storage::log rustix \
+        "std::fs std::net std::thread std::time std::env tokio tonic tracing rustix \
          Instant SystemTime rand HashMap HashSet RandomState rustc_hash \
          raftkv_storage::fs raftkv_storage::wal raftkv_storage::snapshot raftkv_storage::data_dir",
     ));
@@ -156,14 +153,4 @@ fn keyspace_and_disk_code_do_not_use_each_other() {
         _ => to == "keyspace",
     });
     assert_none(forbidden.map(|(_, import)| import));
-}
-
-#[test]
-fn log_lines_use_the_macros_with_stable_targets() {
-    let mut files = production(&["src", "storage/src", "frontends/src"]);
-    files.retain(|(file, _)| file != "storage/src/log.rs");
-    let macros = "error warn info debug trace event enabled span info_span debug_span instrument";
-    let banned = Vec::from_iter(macros.split(' ').map(|name| format!("tracing::{name}")));
-    let findings = uses(&files, &banned.join(" ")).into_iter();
-    assert_none(findings.map(|import| format!("{import}; use raftkv_storage::log")));
 }

@@ -49,7 +49,6 @@ pub trait Admin: Send + Sync + 'static {
     }
 
     /// Returns a member's own view of its state, or `None` if that member does not answer.
-    #[doc(hidden)]
     fn inspect(&self, _member: NodeId) -> Pending<'_, Option<NodeState>> {
         Box::pin(async { Ok(None) })
     }
@@ -93,32 +92,27 @@ pub trait Admin: Send + Sync + 'static {
     }
 
     /// Returns this node's state, from which a caller decides whether to promote its site.
-    #[doc(hidden)]
     fn site_state(&self) -> Pending<'_, SiteState> {
         Box::pin(async { Ok(SiteState::default()) })
     }
 
     /// Agrees that the candidate's site replaces the given cluster. On the candidate itself, the
     /// reply is 1, and the node restarts to create the new cluster.
-    #[doc(hidden)]
     fn promote_site(&self, _cluster: String, _candidate: NodeId) -> Pending<'_, Reply> {
         Box::pin(async { Ok(Reply::error("ERR this store has no sites")) })
     }
 
     /// Restarts the node as a standby of the parent of this promoted cluster, and replies with 1.
-    #[doc(hidden)]
     fn give_up_promotion(&self, _cluster: String) -> Pending<'_, Reply> {
         Box::pin(async { Ok(Reply::error("ERR this store has no sites")) })
     }
 
     /// Changes the users on all shards. The reply is an error unless every shard has the change.
-    #[doc(hidden)]
     fn change_sharded_users(&self, _change: Change, _caller: Caller) -> Pending<'_, Reply> {
         Box::pin(async { Ok(Reply::error("ERR this store has no shards")) })
     }
 
     /// Runs a request of `raftkv cluster reshard`. A single error reply is a refusal.
-    #[doc(hidden)]
     fn reshard<'a>(&'a self, _request: Request, _chunk: &'a [u8]) -> Pending<'a, Vec<Reply>> {
         Box::pin(async { Ok(vec![Reply::error("this store cannot be resharded")]) })
     }

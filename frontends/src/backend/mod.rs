@@ -10,7 +10,6 @@
 //! are compiled once rather than per store.
 
 mod admin;
-#[doc(hidden)]
 pub mod barrier;
 pub(crate) mod command_request;
 pub(crate) mod placement;
@@ -25,7 +24,6 @@ use std::sync::Arc;
 
 pub use admin::{Admin, Download, PeerOutcome};
 pub use services::{DispatcherSlot, Services, SessionCalls};
-#[doc(hidden)]
 pub use site_state::{LogEnd, SiteState};
 pub use slot::{Slot, SlotSender};
 pub use store::{Observer, Pending, Routing, Store};

@@ -1,9 +1,9 @@
 //! Connection placement: starts a connection's task on the runtime that the store has chosen.
 
-use raftkv_storage::log::warn;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
+use tracing::warn;
 
 /// Serves an accepted stream on `runtime`, or on the current one. A stream that cannot be moved is
 /// closed.

@@ -33,10 +33,8 @@ pub struct Services {
     /// The state and settings of the script thread.
     pub scripts: Arc<ScriptMonitor>,
     /// The directory of pub/sub subscribers.
-    #[doc(hidden)]
     pub subscriptions: Arc<Directory>,
     /// The change feed, if the store has one. It is current after an empty batch.
-    #[doc(hidden)]
     pub watchers: Option<Arc<Watchers>>,
     /// The budget that large replies count against until they are sent, if there is one.
     pub working_memory: Option<Arc<WorkingMemory>>,
@@ -51,17 +49,11 @@ pub struct Services {
     /// Whether client IDs start at a random number instead of 1, so that they differ between nodes.
     pub has_random_client_ids: bool,
     /// The address of a proxy whose Redis clients are served as in forward mode.
-    #[doc(hidden)]
     pub forwarded_source: Option<std::net::IpAddr>,
-    #[doc(hidden)]
     pub shards: Option<Arc<Shards>>,
-    #[doc(hidden)]
     pub successor: Arc<Successor>,
-    #[doc(hidden)]
     pub sites: watch::Sender<Sites>,
-    #[doc(hidden)]
     pub availability: watch::Sender<Availability>,
-    #[doc(hidden)]
     pub disruptions: Arc<Disruptions>,
 }
 
@@ -131,7 +123,6 @@ pub trait SessionCalls: Send + Sync {
     }
 
     /// Serves a connection of the web console in a new task. The default closes it.
-    #[doc(hidden)]
     fn connect(&self, _tunnel: Tunnel) {}
 
     /// Runs the commands of a request. Dropping the future cancels a blocked command. The default

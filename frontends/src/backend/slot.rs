@@ -105,7 +105,6 @@ impl SlotSender {
     }
 
     /// Returns whether the batch must not start, because its client has left.
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn is_withdrawn(&self) -> bool {

@@ -12,6 +12,7 @@ use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{ClusterLimits, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::Index;
+pub use raftkv_support::routing::Routing;
 use tokio::sync::{oneshot, watch};
 
 use super::slot::Slot;
@@ -20,18 +21,6 @@ use crate::cluster::status::Followers;
 
 /// The future of a call to the store.
 pub type Pending<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
-
-/// How a node that is not the leader handles requests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Routing {
-    /// It refers the client to the leader, with MOVED or HTTP status 409. The store forwards only
-    /// batches marked with [`Batch::set_forwardable`], and calls of [`Store::block_forwardable`].
-    #[default]
-    Redirect,
-    /// It serves every request like a standalone primary. The store forwards writes to the leader
-    /// and retries them through an election.
-    Forward,
-}
 
 /// Executes commands, and tells a frontend where they can run.
 pub trait Store: Send + Sync + 'static {
@@ -45,7 +34,6 @@ pub trait Store: Send + Sync + 'static {
 
     /// As [`Store::execute`], but the caller can withdraw the batch through `slot`. The default
     /// ignores a withdrawal.
-    #[doc(hidden)]
     fn execute_in<'a>(&'a self, batch: Batch, _slot: &'a Slot) -> Pending<'a, Vec<Reply>> {
         self.execute(batch)
     }
@@ -106,7 +94,6 @@ pub trait Store: Send + Sync + 'static {
     }
 
     /// Returns whether the store has extended its request timeouts, because of a long script.
-    #[doc(hidden)]
     fn is_delayed_by_script(&self) -> bool {
         false
     }
@@ -128,7 +115,6 @@ pub trait Observer: fmt::Debug + Send + Sync {
     fn changed(&self, changes: &[Change]);
 
     /// As [`Observer::changed`], with the log entries of the changes. The spans cover all changes.
-    #[doc(hidden)]
     fn applied(&self, changes: &[Change], _spans: &[Span]) {
         self.changed(changes);
     }
@@ -145,7 +131,6 @@ pub trait Observer: fmt::Debug + Send + Sync {
 
     /// As [`Observer::published`], with the index of each publishing entry and the end of its
     /// messages. A node that keeps a history also reports each `applied` index without messages.
-    #[doc(hidden)]
     fn published_by(&self, messages: Messages, _entries: &[(Index, usize)], _applied: Index) {
         self.published(messages);
     }
@@ -156,7 +141,6 @@ pub trait Observer: fmt::Debug + Send + Sync {
 
     /// Receives the script and buffer limits once the store can replicate them, and after each
     /// change. Runs on the store's thread and must not block.
-    #[doc(hidden)]
     fn limits_changed(&self, _limits: ClusterLimits) {}
 
     /// Reports that another group has taken over this node's shard.

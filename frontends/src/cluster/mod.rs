@@ -1,18 +1,14 @@
 //! Cluster topology as one node sees it: members, their client addresses and the leader.
 
-#[doc(hidden)]
 pub mod availability;
-#[doc(hidden)]
 pub mod shards;
-#[doc(hidden)]
 pub mod sites;
 pub(crate) mod status;
-#[doc(hidden)]
 pub mod successor;
-
-use std::net::IpAddr;
+pub mod verdict;
 
 use raftkv_storage::types::{ClusterId, NodeId, Term};
+pub use raftkv_support::routing::Member;
 
 /// One node's view of the cluster. It changes rarely.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,41 +41,6 @@ impl Cluster {
     /// Returns the leader, if Redis clients can be sent to it.
     pub(crate) fn addressed_leader(&self) -> Option<&Member> {
         self.member(self.leader?).filter(|leader| leader.resp_port != 0)
-    }
-}
-
-/// A member of the cluster, with its client addresses.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    /// Its name.
-    pub id: NodeId,
-    /// Host of its RESP listener, without brackets for IPv6.
-    pub resp_host: String,
-    /// Port of its RESP listener; zero while the address is unknown.
-    pub resp_port: u16,
-    /// The base URL of its HTTP listener, without a trailing slash; empty while it is unknown.
-    pub http_url: String,
-    /// Whether it has responded to the leader recently, as last reported by the leader.
-    pub live: bool,
-}
-
-impl Member {
-    /// Replaces a wildcard address such as `0.0.0.0`, which clients cannot connect to, by `host`.
-    pub fn replace_wildcard(&mut self, host: &str) {
-        let is_wildcard = |host: &str| {
-            host.trim_matches(['[', ']']).parse().is_ok_and(|ip: IpAddr| ip.is_unspecified())
-        };
-        let host = host.trim_matches(['[', ']']);
-        let host = if is_wildcard(host) { "localhost" } else { host };
-        if is_wildcard(&self.resp_host) {
-            host.clone_into(&mut self.resp_host);
-        }
-        if let Ok(url) = self.http_url.parse::<axum::http::Uri>()
-            && let Some(wildcard) = url.host().filter(|host| is_wildcard(host))
-        {
-            let host = if host.contains(':') { &format!("[{host}]") } else { host };
-            self.http_url = self.http_url.replacen(wildcard, host, 1);
-        }
     }
 }
 

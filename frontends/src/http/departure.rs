@@ -10,10 +10,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use raftkv_support::task::BoxFuture;
+
 use crate::backend::Services;
 use crate::services::disruptions::Disruptions;
 use crate::services::metrics::Metrics;
-use crate::support::task::BoxFuture;
 
 tokio::task_local! {
     /// Whether the connection's current request continues after the end of the input.

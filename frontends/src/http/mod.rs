@@ -48,7 +48,6 @@ mod upstash;
 mod watch;
 
 pub use console::playground::{Playground, PlaygroundResponse};
-#[doc(hidden)]
 pub use handlers::shard_map::{ShardGroup, ShardMap, ShardMember, hash_tag};
 pub use options::Options;
 pub use router::paths;

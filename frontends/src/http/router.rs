@@ -15,6 +15,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodRouter, get, post};
 use bytes::Bytes;
 use hyper::body::{Frame, SizeHint};
+use raftkv_support::contain::catching;
 use tokio::sync::{SemaphorePermit, watch};
 use tower::ServiceExt;
 
@@ -32,7 +33,6 @@ use super::{openapi, upstash};
 use crate::backend::Backend;
 use crate::backend::topology::is_out_of_service;
 use crate::services::metrics::Occupant;
-use crate::support::contain::catching;
 
 const PANICKED: &str = "the request has failed because of a bug in raftkv, and a write may have \
                         taken effect; see the server's log";

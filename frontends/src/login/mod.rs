@@ -14,11 +14,11 @@ use raftkv_storage::keyspace::acl::{
     Caller, DEFAULT_USER, Hash, NO_AUTH, Revoked, TRANSACTION_DENIED, Users,
 };
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::log::{info, warn};
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::Term;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::field::display;
+use tracing::{info, warn};
 
 use freshness::{Freshness, catch_up};
 

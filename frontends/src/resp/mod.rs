@@ -26,17 +26,15 @@ mod connection;
 mod dispatch;
 pub mod errors;
 mod options;
-#[doc(hidden)]
 pub mod script_syntax;
 pub mod sentinel;
 mod server;
 mod session;
 mod shared;
 
-pub use codec::{encode, inline, scanner};
+pub use codec::{encode, scanner};
 pub use commands::acl::check_command_name;
 pub use commands::command::differences;
 pub use options::Options;
 pub use server::{Server, serve, serve_with_tls};
-#[doc(hidden)]
 pub use shared::parameters::ConfigEffect;

@@ -1,8 +1,9 @@
 //! Parsing of shebang lines, script flags, and the arguments that scripts and functions share.
 
 use raftkv_storage::keyspace::Reply;
+use raftkv_support::inline;
 
-use super::codec::{inline, scanner};
+use super::codec::scanner;
 
 /// In the order of FUNCTION LIST. `allow-stale` has no effect, because scripts run on the leader.
 /// The last two matter only with strict slots.

@@ -9,12 +9,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
-use raftkv_storage::log::{debug, error, warn};
 use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_support::accept::{Connections, canonical};
+use raftkv_support::contain::{catching, restarting};
+use raftkv_support::task;
+use raftkv_support::task::{BoxFuture, boxed};
+use raftkv_support::tls::{Acceptor, Port};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tracing::{debug, error, warn};
 
 use super::commands;
 use super::connection::Connection;
@@ -30,10 +35,6 @@ use crate::backend::command_request::{CommandOutcome, CommandRequest, Halt};
 use crate::backend::{Backend, SessionCalls, placement};
 use crate::login::Login;
 use crate::services::console::Tunnel;
-use crate::support::accept::{Connections, canonical};
-use crate::support::contain::{catching, restarting};
-use crate::support::task::{self, BoxFuture, boxed};
-use crate::tls::{Acceptor, Port};
 
 pub(super) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\r\n";
 /// TLS clients over the connection limit that get a handshake and an error, at one time, and how

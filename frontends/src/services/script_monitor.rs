@@ -3,28 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use raftkv_storage::keyspace::Reply;
 pub use raftkv_storage::keyspace::script::{DEFAULT_MEMORY_LIMIT_BYTES, DEFAULT_TIME_LIMIT_MS};
 
-use super::access::AclLog;
 use super::metrics::Metrics;
-#[allow(deprecated, reason = "re-export")]
-pub use crate::deprecated::ScriptFigures;
 
 /// The run time of all scripts of one request together. Requests time out after ten seconds.
 pub const REQUEST_TIME_LIMIT_MS: u64 = 8_000;
 /// The default of `busy-reply-threshold`, as in Redis.
 const DEFAULT_BUSY_THRESHOLD_MS: u64 = 5_000;
 
-/// The highest value of `script-time-limit`.
-#[doc(hidden)]
-pub const TIME_LIMIT_MS_MAX: u64 = 3_600_000;
-
 /// The limits on the run time of a script. It is aborted when it reaches either.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimeLimit {
     /// The time without progress, that is, without a new change to the data.
@@ -90,7 +82,6 @@ pub struct RunningScript {
 }
 
 /// The name and the client of a script, for operators.
-#[doc(hidden)]
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct ScriptIdentity {
@@ -140,8 +131,6 @@ pub struct ScriptMonitor {
     identity: Mutex<ScriptIdentity>,
     stats: Mutex<ScriptStats>,
     calls: Mutex<BTreeMap<&'static str, CallCounts>>,
-    /// Empty in a node. Only the deprecated accessors fill it.
-    pub(crate) standalone: OnceLock<(Arc<AclLog>, Arc<Metrics>)>,
 }
 
 impl Default for ScriptMonitor {
@@ -157,7 +146,6 @@ impl Default for ScriptMonitor {
             identity: Mutex::default(),
             stats: Mutex::default(),
             calls: Mutex::default(),
-            standalone: OnceLock::new(),
         }
     }
 }
@@ -184,24 +172,20 @@ impl ScriptMonitor {
         self.set_time_limit(TimeLimit::fixed(ms));
     }
 
-    #[doc(hidden)]
     pub fn time_limit(&self) -> TimeLimit {
         *lock(&self.time_limit)
     }
 
-    #[doc(hidden)]
     pub fn set_time_limit(&self, limit: TimeLimit) {
         *lock(&self.time_limit) = limit;
     }
 
     /// Records that the running script has made progress.
-    #[doc(hidden)]
     pub fn note_progress(&self) {
         *lock(&self.last_progress) = Some(Instant::now());
     }
 
     /// Returns when this script or an earlier one last made progress.
-    #[doc(hidden)]
     pub fn last_progress(&self) -> Option<Instant> {
         *lock(&self.last_progress)
     }
@@ -231,7 +215,6 @@ impl ScriptMonitor {
     }
 
     /// Records the name and the client of the script that is about to start.
-    #[doc(hidden)]
     pub fn set_identity(&self, name: &[u8], client: Option<&Arc<str>>) {
         const NAME_BYTES_MAX: usize = 128;
         let mut identity = lock(&self.identity);
@@ -240,7 +223,6 @@ impl ScriptMonitor {
     }
 
     /// Returns the name and the client of the running script, or else of the last one.
-    #[doc(hidden)]
     pub fn identity(&self) -> ScriptIdentity {
         lock(&self.identity).clone()
     }

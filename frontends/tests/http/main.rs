@@ -9,7 +9,6 @@ mod databases;
 mod documents;
 mod errors;
 mod idempotency;
-mod legacy;
 mod login;
 mod members;
 mod openapi;

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use raftkv_frontends::backend::Backend;
 use raftkv_frontends::resp::{Options, Server};
 use raftkv_frontends::{Error, Routing, Unavailable};
-use raftkv_storage::keyspace::proxy_protocol::Greeting;
+use raftkv_proxy::protocol::Greeting;
 use tokio::time::sleep;
 
 use crate::conversation::{Client, assert_contains, server};

@@ -2,8 +2,8 @@
 
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
-use raftkv_frontends::resp::inline;
 use raftkv_frontends::resp::scanner::{Limits, ProtocolError, Request, Scanner};
+use raftkv_support::inline;
 use raftkv_test_support::process::codec;
 use redis_protocol::resp2::decode::decode_range;
 use redis_protocol::resp2::types::RangeFrame;
@@ -34,7 +34,7 @@ fn scan_all(scanner: &mut Scanner, bytes: &[u8]) -> Scanned {
             Ok(Some(Request::Inline(length))) => {
                 match inline::split(&frame[..length]) {
                     Ok(words) => requests.push(words),
-                    Err(error) => break Some(error),
+                    Err(error) => break Some(error.into()),
                 }
                 start += length;
             }

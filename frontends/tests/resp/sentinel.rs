@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_frontends::resp::sentinel::{Options, PeerTable, serve_backend};
+use raftkv_frontends::resp::sentinel::{Options, PeerTable, serve};
 use raftkv_frontends::{Role, Routing, resp};
 use raftkv_test_mock::http::{Client, Memory, node, patiently};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -30,7 +30,7 @@ impl Sentinel {
         peers.set_port(node("B"), Some(26_002));
         configure(&mut options);
         let (backend, stop) = (kv.clone().into(), std::future::pending());
-        tokio::spawn(serve_backend(listener, None, backend, peers.clone(), options, stop));
+        tokio::spawn(serve(listener, None, backend, peers.clone(), options, stop));
         Self { kv, peers, address }
     }
 
@@ -223,7 +223,7 @@ async fn first_reply_after_a_start_lists_the_other_sentinels() {
     let mut options = Options::new("main");
     (options.refuses_without_master, options.leader_timeout) = (true, Duration::MAX);
     let (backend, stop) = (kv.clone().into(), std::future::pending());
-    tokio::spawn(serve_backend(listener, None, backend, peers.clone(), options, stop));
+    tokio::spawn(serve(listener, None, backend, peers.clone(), options, stop));
     let sentinel = Sentinel { kv, peers, address };
     let mut client = sentinel.send("SENTINEL SENTINELS main;QUIT").await;
     assert!(timeout(Duration::from_millis(50), client.0.read_u8()).await.is_err());

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use raftkv_frontends::Routing;
 use raftkv_frontends::resp::{Options, serve_with_tls};
-use raftkv_frontends::tls::{Acceptor, Stream};
 use raftkv_storage::keyspace::pubsub::{ChannelKind, Message, Messages};
+use raftkv_support::tls::{Acceptor, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use raftkv_replica::persist::backup::Backup;
-use raftkv_storage::log::warn;
 use raftkv_storage::types::{ClusterId, Index, NodeId};
+use tracing::warn;
 
 use super::object::{Unpacked, unpack};
 use super::rotation::{self, Amount, Generation};

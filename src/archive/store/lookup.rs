@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use raftkv_frontends::resolver::resolve;
+use raftkv_support::resolver::resolve;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
 /// Holds the host name of a lookup that has begun, and whose result nobody has received.

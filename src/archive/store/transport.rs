@@ -18,11 +18,11 @@ use hyper::{Method, Request, Response, StatusCode};
 use md5::{Digest, Md5};
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::{HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService};
-use raftkv_frontends::task::BoxFuture;
-use raftkv_storage::log::warn;
+use raftkv_support::task::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, sleep, timeout};
+use tracing::warn;
 
 use super::lookup::Lookups;
 use super::policy::{BRIEF_OUTAGE, Outage, is_transient, stall_timeout};

@@ -11,17 +11,17 @@ use futures_util::future::join_all;
 use raftkv_config::addresses::parse_host_port;
 use raftkv_config::flags::units::{size_in, time_in};
 use raftkv_config::{ConfigError, LogFormat, invalid};
-use raftkv_frontends::address::bind;
-use raftkv_frontends::resolver;
 use raftkv_proxy_server::{Address, Options, PLAINTEXT_REFUSAL};
-use raftkv_storage::log::{info, warn};
 use raftkv_storage::platform;
+use raftkv_support::address::bind;
+use raftkv_support::resolver;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustls::ClientConfig;
 use tokio::net::{TcpListener, lookup_host};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tokio::time::timeout;
+use tracing::{info, warn};
 
 use crate::{log, runtime};
 

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
 use raftkv_config::sources::environment::unless_empty;
-use raftkv_frontends::task;
 use raftkv_replica::persist::forced_recovery::ForcedRecovery;
 use raftkv_replica::persist::new_cluster::{NewCluster, before_gap};
 use raftkv_replica::persist::old_members::OldMembers;
@@ -14,6 +13,7 @@ use raftkv_replica::timeline::Source;
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::{Marker, Survivor};
 use raftkv_storage::types::{Index, SnapshotMeta};
+use raftkv_support::task;
 use serde_json::json;
 
 use super::aborting_entry::{self, AbortingEntry};

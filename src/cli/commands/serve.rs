@@ -7,13 +7,13 @@ use anyhow::Context;
 use futures_util::future::OptionFuture;
 use raftkv_config::ServeArgs;
 use raftkv_config::sources::environment;
-use raftkv_frontends::{task, vital};
 use raftkv_node as node;
 use raftkv_node::{Host, Restart, Stop};
-use raftkv_storage::log::{info, warn};
 use raftkv_storage::platform;
+use raftkv_support::{task, vital};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
+use tracing::{info, warn};
 
 use super::stdin;
 use crate::log;

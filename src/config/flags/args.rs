@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::builder::{FalseyValueParser, TypedValueParser};
-use raftkv_frontends::Member;
 use raftkv_replica::limits::Limits;
 use raftkv_storage::types::NodeId;
+use raftkv_support::routing::Member;
 
 use super::common::CommonArgs;
 use super::operations::OperationsArgs;

@@ -1,10 +1,10 @@
 //! The flags that `raftkv serve` and `raftkv dev` have in common: routing, Sentinel, limits, users.
 
 use clap::builder::FalseyValueParser;
-use raftkv_frontends::Routing;
 use raftkv_replica::limits::Limits;
 use raftkv_storage::keyspace::ClusterSettings;
 use raftkv_storage::keyspace::cache::CacheScope;
+use raftkv_support::routing::Routing;
 
 use super::archive::ArchiveConfig;
 use super::memory::{MemoryArgs, ScriptArgs};
@@ -47,7 +47,6 @@ pub struct CommonArgs {
     routing: RoutingFlag,
     /// Refuse the requests that shards would refuse, such as those with keys in several hash slots
     #[arg(long, env = "RAFTKV_STRICT_SLOTS", value_parser = FalseyValueParser::new())]
-    #[doc(hidden)]
     pub strict_slots: bool,
     /// Threads that serve client connections beside the Raft thread, 2 to 128. With 0 or 1, the
     /// Raft thread serves them [default: half the cores, up to 8, and one per 128 MiB of
@@ -64,7 +63,6 @@ pub struct CommonArgs {
     #[arg(default_value = "mymaster", value_parser = master_name)]
     sentinel_master_name: String,
     #[command(flatten)]
-    #[doc(hidden)]
     pub users: UsersArgs,
 }
 
@@ -78,13 +76,11 @@ enum RoutingFlag {
 }
 
 impl CommonArgs {
-    #[doc(hidden)]
     pub fn sentinel_port(&self) -> Option<u16> {
         self.sentinel_port
     }
 
     /// Refuses forwarding and Sentinel with `--shards`: both assume that one group has all keys.
-    #[doc(hidden)]
     pub fn check_sharded(&self) -> Result<(), ConfigError> {
         let reason = "is not available with --shards; use a Redis Cluster client";
         match self.routing {
@@ -131,7 +127,6 @@ impl CommonArgs {
     }
 
     /// Returns the flags for node number `at` of a local cluster.
-    #[doc(hidden)]
     pub fn flags_for(&self, at: u16, nodes: u8) -> Vec<(&'static str, String)> {
         let routing = match self.routing {
             RoutingFlag::Redirect => "redirect",

@@ -1,7 +1,7 @@
 //! The memory and script flags of `raftkv serve` and `raftkv dev`.
 
-use raftkv_frontends::script_monitor::TIME_LIMIT_MS_MAX;
 use raftkv_replica::limits::LimitFlags;
+use raftkv_storage::keyspace::script::TIME_LIMIT_MS_MAX;
 
 use super::units::{size, time_in};
 use crate::system;
@@ -89,7 +89,7 @@ impl ScriptArgs {
 const NODE_MEMORY_MIN: u64 = 64 << 20;
 
 fn data_size(text: &str) -> Result<u64, String> {
-    raftkv_frontends::text::setting_mistakes::check_maxmemory(text)?;
+    raftkv_support::text::setting_mistakes::check_maxmemory(text)?;
     Ok(size(text)?)
 }
 

@@ -94,7 +94,6 @@ pub struct OperationsArgs {
 }
 
 impl OperationsArgs {
-    #[doc(hidden)]
     pub fn only_checks(&self) -> bool {
         self.check
     }

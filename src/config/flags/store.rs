@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use clap::builder::{FalseyValueParser, OsStringValueParser, TypedValueParser};
 use raftkv_archive::{Access, Credentials, Keys, Location, S3Settings};
-use raftkv_frontends::text::{decode_lines, read_at_most, shown_path};
+use raftkv_support::text::{decode_lines, read_at_most, shown_path};
 use reqwest::Url;
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;

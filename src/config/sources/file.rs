@@ -13,7 +13,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use clap::builder::PossibleValue;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Command};
-use raftkv_frontends::text::{decode_lines, read_at_most};
+use raftkv_support::text::{decode_lines, read_at_most};
 use toml::de::{DeTable, DeValue};
 
 use super::environment::unless_empty;

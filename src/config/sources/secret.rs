@@ -8,7 +8,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::Path;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use raftkv_frontends::text::{decode, read_at_most, shown_path};
+use raftkv_support::text::{decode, read_at_most, shown_path};
 
 use crate::error::{ConfigError, invalid};
 

@@ -2,9 +2,9 @@
 
 use std::cell::{Cell, RefCell};
 
-use raftkv_frontends::rate_limit::RateLimiter;
-use raftkv_storage::log::{debug, enabled, info, warn};
+use raftkv_support::rate_limit::RateLimiter;
 use tokio::time::Instant;
+use tracing::{debug, enabled, info, warn};
 
 use super::errors::raise;
 use crate::vm::stack::{Exit, NativeResult, Stack};

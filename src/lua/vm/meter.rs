@@ -9,9 +9,9 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor, TIME_LIMIT_MS_MAX, TimeLimit};
+use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor, TimeLimit};
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::script::Aborted;
+use raftkv_storage::keyspace::script::{Aborted, TIME_LIMIT_MS_MAX};
 
 use crate::budget::Budget;
 

@@ -15,14 +15,15 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, ensure};
 use raftkv_archive::{Archive, Series, create_object};
 use raftkv_config::{BackupSchedule, Config};
+use raftkv_frontends::Alarm;
 use raftkv_frontends::backend::Backend;
-use raftkv_frontends::{Alarm, task};
 use raftkv_replica::persist::backup::Backup;
-use raftkv_storage::log::{error, info};
 use raftkv_storage::reshard::Record;
+use raftkv_support::task;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{error, info};
 
 use super::offload::offload;
 use super::space::{self, DataDisk, NoRoom, Space};

@@ -16,8 +16,8 @@ use anyhow::bail;
 use raftkv_archive::{Error, Generation, Series};
 use raftkv_config::{BackupSchedule, Config};
 use raftkv_frontends::Alarm;
-use raftkv_storage::log::{info, warn};
 use tokio::sync::watch;
+use tracing::{info, warn};
 
 use super::schedule::ALARM;
 use crate::peers::contacts::Contacts;

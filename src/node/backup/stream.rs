@@ -9,17 +9,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raftkv_frontends::backend::{Admin, Download, Store};
-use raftkv_frontends::vital::in_scope;
-use raftkv_frontends::{Error, barrier, task};
+use raftkv_frontends::{Error, barrier};
 use raftkv_replica::Replica;
 use raftkv_replica::persist::backup::{self, Origin};
 use raftkv_replica::timeline::root_of;
 use raftkv_storage::keyspace::View;
 use raftkv_storage::keyspace::rdb_file::ExportOptions;
-use raftkv_storage::log::{info, warn};
 use raftkv_storage::timeline::ExportOrigin;
+use raftkv_support::task;
+use raftkv_support::vital::in_scope;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::{Instant, sleep};
+use tracing::{info, warn};
 
 use crate::process::clock;
 

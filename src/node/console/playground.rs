@@ -4,7 +4,7 @@
 use std::io::Write;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
-use raftkv_storage::log::{info, warn};
+use tracing::{info, warn};
 
 use super::dev_control::{CONSOLE, CUT, ISOLATE, RECONNECT, RECORD};
 use crate::process::host::Host;

@@ -22,7 +22,7 @@ static EVENTS: Mutex<VecDeque<Event>> = Mutex::new(VecDeque::new());
 /// Returns the logging layer that records the events. It leaves out the lines of the frontends and
 /// of scripts, which name users and may contain their data.
 pub fn layer<S: Subscriber + for<'a> LookupSpan<'a>>() -> impl Layer<S> {
-    let targets = [("raftkv::node", Level::INFO), ("raftkv::transport", Level::INFO)];
+    let targets = [("raftkv_node", Level::INFO), ("raftkv_transport", Level::INFO)];
     RecentLogLayer.with_filter(Targets::new().with_targets(targets))
 }
 

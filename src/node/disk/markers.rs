@@ -6,16 +6,16 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raftkv_frontends::task;
 use raftkv_replica::timeline::{
     Origin, Source, StoppedBy, Stored, StoredExtra, VersionFloor, parse_cluster_id,
 };
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::Marker;
-use raftkv_storage::log::{error, warn};
 use raftkv_storage::members::Incarnation;
 use raftkv_storage::types::{ClusterId, EntryId, Index};
+use raftkv_support::task;
 use tokio::sync::watch;
+use tracing::{error, warn};
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 

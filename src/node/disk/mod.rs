@@ -14,16 +14,16 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use raftkv_frontends::metrics::Metrics;
-use raftkv_frontends::vital::in_scope;
 use raftkv_raft::{Envelope, Write};
 use raftkv_replica::persist::{Job, Progress, Queue, Writer, Written};
 use raftkv_storage::Error;
 use raftkv_storage::fs::{Check, observe_syncs};
-use raftkv_storage::log::{error, info};
 use raftkv_storage::snapshot::Received;
 use raftkv_storage::types::{ClusterId, Index};
+use raftkv_support::vital::in_scope;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Instant;
+use tracing::{error, info};
 
 /// The retry interval while the disk is full.
 const NO_SPACE_RETRY: Duration = Duration::from_millis(200);

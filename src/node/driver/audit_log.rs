@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use raftkv_replica::AuditEvent;
-use raftkv_storage::log::info;
 use tokio::time::Instant;
+use tracing::info;
 
 const PERIOD: Duration = Duration::from_secs(1);
 /// The most lines in a period before calls are merged.

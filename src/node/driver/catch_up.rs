@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use raftkv_raft::{LogRead, Raft};
 use raftkv_replica::Input;
-use raftkv_storage::log::warn;
 use raftkv_storage::types::{Entry, Index, NodeId};
 use raftkv_storage::wal::Reader;
 use tokio::time::Instant;
+use tracing::warn;
 
 /// The lowest rate at which a follower's lag shrinks, if the follower is fast enough.
 const BYTES_PER_SECOND_MIN: f64 = (32 << 20) as f64;

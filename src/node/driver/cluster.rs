@@ -11,11 +11,11 @@ use std::sync::Arc;
 use raftkv_frontends::{Cluster, Member, Role};
 use raftkv_raft as raft;
 use raftkv_raft::Raft;
-use raftkv_storage::log::{error, info};
 use raftkv_storage::types::{ClusterId, NodeId, Term};
 use raftkv_transport::Transport;
 use raftkv_types::small_map::SmallMap;
 use tokio::sync::watch;
+use tracing::{error, info};
 
 use super::fatal::Fatal;
 use crate::disk::Disk;

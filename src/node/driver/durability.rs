@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use raftkv_raft::Envelope;
 use raftkv_replica::{Input, Replica, Sample};
-use raftkv_storage::log::info;
 use raftkv_transport::Transport;
 use tokio::time::Instant;
+use tracing::info;
 
 use super::fatal::Fatal;
 use crate::backup::archive::Archiver;

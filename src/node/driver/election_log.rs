@@ -8,9 +8,9 @@ use std::mem::{Discriminant, discriminant};
 use std::time::Duration;
 
 use raftkv_raft::{ElectionEvent, Refusal};
-use raftkv_storage::log::{info, warn};
 use raftkv_storage::types::{NodeId, Term};
 use tokio::time::Instant;
+use tracing::{info, warn};
 
 const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 /// The most different lines per term. Any server can ask for a vote, so they need a limit.

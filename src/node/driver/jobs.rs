@@ -7,10 +7,10 @@ use std::task::{Context, Poll};
 use raftkv_raft::Raft;
 use raftkv_replica::{Checkpoint, Effects, Input, Replica, persist};
 use raftkv_storage::fs::Place;
-use raftkv_storage::log::warn;
 use raftkv_storage::wal::Reader;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tracing::warn;
 
 use super::catch_up::CatchUp;
 use super::fatal::Fatal;

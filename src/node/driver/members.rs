@@ -8,10 +8,10 @@ use raftkv_frontends::Member;
 use raftkv_frontends::sites::Sites;
 use raftkv_replica::timeline::{Standing, switch};
 use raftkv_replica::{Input, Polled, Replica};
-use raftkv_storage::log::{error, info, warn};
 use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, Roster};
 use raftkv_storage::types::{ClusterId, Configuration, EntryId, NodeId};
 use raftkv_transport::Transport;
+use tracing::{error, info, warn};
 
 use super::availability::withhold_new_members;
 use super::cluster::ClusterView;

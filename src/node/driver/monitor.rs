@@ -8,9 +8,9 @@ use raftkv_frontends::{Alarm, Member};
 use raftkv_raft::{ProgressState, Raft, Write};
 use raftkv_replica::{Effects, Replica};
 use raftkv_storage::health::{NotReady, Problem};
-use raftkv_storage::log::{error, info, warn};
 use raftkv_storage::types::{EntryId, Index, NodeId};
 use tokio::time::Instant;
+use tracing::{error, info, warn};
 
 /// How often alarms are compared with those already logged.
 const ALARM_INTERVAL: Duration = Duration::from_millis(100);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use raftkv_frontends::Alarm;
 use raftkv_storage::keyspace::panics::{self, Site};
-use raftkv_storage::log::error;
 use tokio::time::Instant;
+use tracing::error;
 
 /// The alarm ends when no panic has been caught for this long.
 const ALARM_DURATION: Duration = Duration::from_secs(3_600);

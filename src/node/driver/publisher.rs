@@ -5,7 +5,6 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use raftkv_frontends::task;
 use raftkv_replica::persist::new_cluster::mark_users;
 use raftkv_replica::timeline::shards::Data;
 use raftkv_replica::{Effects, Replica};
@@ -15,6 +14,7 @@ use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::slots::ShardRecord;
 use raftkv_storage::reshard::Phase;
 use raftkv_storage::types::Index;
+use raftkv_support::task;
 
 use super::fatal::Fatal;
 use crate::shared::NodeShared;

@@ -7,17 +7,18 @@ use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use raftkv_frontends::Alarm;
 use raftkv_frontends::script_monitor::{ScriptIdentity, ScriptKind};
-use raftkv_frontends::vital::{Vital, in_scope};
-use raftkv_frontends::{Alarm, task};
 use raftkv_lua as lua;
 use raftkv_replica::{Replica, ScriptWork, ScriptsDone};
 use raftkv_storage::keyspace::command::{Spec, Supervisor};
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
 use raftkv_storage::keyspace::{Reply, panics};
-use raftkv_storage::log::{error, warn};
+use raftkv_support::task;
+use raftkv_support::vital::{Vital, in_scope};
 use tokio::runtime;
 use tokio::sync::{mpsc, oneshot};
+use tracing::{error, warn};
 
 use crate::shared::NodeShared;
 
@@ -173,7 +174,7 @@ impl GuardedEngine {
                     .unwrap_or_else(|| Reply::error(lua::SESSION_CALL_TIMED_OUT))
             })
         };
-        let engine = lua::Engine::for_node(&shared.services(), session_call);
+        let engine = lua::Engine::new(&shared.services(), session_call);
         Self { engine, stopwatch: Stopwatch(Instant::now()).into(), shared, runtime }
     }
 }

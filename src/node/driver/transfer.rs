@@ -11,9 +11,9 @@ use std::time::Duration;
 use raftkv_frontends::Error;
 use raftkv_raft::{Raft, Role};
 use raftkv_replica::{Outcome, Replica, RequestId};
-use raftkv_storage::log::info;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
+use tracing::info;
 
 /// How long requests stay queued after this node has stepped down, if it hears of no new leader.
 const ELECTION_WAIT: Duration = Duration::from_secs(1);

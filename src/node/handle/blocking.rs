@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use raftkv_frontends::task;
 use raftkv_replica::Outcome;
+use raftkv_support::task;
 use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::oneshot::error::RecvError;
 use tokio::sync::{mpsc, oneshot};

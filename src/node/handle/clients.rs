@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{join_all, select_ok};
+use raftkv_frontends::Error;
 use raftkv_frontends::backend::PeerOutcome;
-use raftkv_frontends::{Error, task};
-use raftkv_storage::log::info;
 use raftkv_storage::types::NodeId;
+use raftkv_support::task;
 use tokio::time::timeout;
+use tracing::info;
 
 use super::Handle;
 

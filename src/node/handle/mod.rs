@@ -20,7 +20,7 @@ use raftkv_frontends::backend::{
 };
 use raftkv_frontends::console::NodeState;
 use raftkv_frontends::{
-    AdminAction, Cluster, Error, Followers, Observer, Pending, Role, Routing, Unavailable, task,
+    AdminAction, Cluster, Error, Followers, Observer, Pending, Role, Routing, Unavailable,
 };
 use raftkv_storage::health::{NotReady, SaveStatus};
 use raftkv_storage::keyspace::acl::{Caller, Change, Users};
@@ -31,6 +31,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::members::{ClusterStatus, MemberRequest};
 use raftkv_storage::reshard::Request as ReshardRequest;
 use raftkv_storage::types::NodeId;
+use raftkv_support::task;
 use tokio::sync::{Mutex, Semaphore, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout};
 

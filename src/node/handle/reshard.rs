@@ -5,11 +5,12 @@ use std::sync::mpsc;
 use std::time::Duration;
 
 use raftkv_frontends::backend::Store;
-use raftkv_frontends::vital::in_scope;
-use raftkv_frontends::{Error, Routing, Unavailable, barrier, task};
+use raftkv_frontends::{Error, Routing, Unavailable, barrier};
 use raftkv_storage::keyspace::reshard::{self, Chunks, Sent};
 use raftkv_storage::keyspace::{Reply, View};
 use raftkv_storage::reshard::{Request, Step};
+use raftkv_support::task;
+use raftkv_support::vital::in_scope;
 use tokio::sync::oneshot;
 
 use super::Handle;

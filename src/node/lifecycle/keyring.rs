@@ -7,13 +7,13 @@ use anyhow::Context;
 use raftkv_config::Config;
 use raftkv_frontends::access::{Access, Protection};
 use raftkv_frontends::resp::check_command_name;
-use raftkv_frontends::task;
 use raftkv_storage::data_dir::Marker;
 use raftkv_storage::keyspace::acl::Hash;
-use raftkv_storage::log::warn;
+use raftkv_support::task;
 use raftkv_transport::connection::keyring::{Keyring, Stored};
 use raftkv_transport::connection::network::Network;
 use tokio::sync::watch;
+use tracing::warn;
 
 use crate::handle::Handle;
 

@@ -17,18 +17,19 @@ use anyhow::{Context, anyhow, bail};
 use raftkv_archive::Replayed;
 use raftkv_config::{Config, checks};
 use raftkv_frontends::backend::Store;
-use raftkv_frontends::task::{self, BoxFuture};
-use raftkv_frontends::vital::vital;
 use raftkv_frontends::{Cluster, Role};
 use raftkv_replica::timeline::Move;
 use raftkv_replica::timeline::startup::REMOVED_ADVICE;
-use raftkv_storage::log::{info, warn};
+use raftkv_support::task;
+use raftkv_support::task::BoxFuture;
+use raftkv_support::vital::vital;
 use raftkv_tls::node::NodeTls;
 use raftkv_tls::reload;
 use raftkv_transport::Timeouts;
 use raftkv_transport::connection::connector::{Connector, Traffic};
 use tokio::sync::{mpsc, oneshot, watch};
 use tonic::service::Routes;
+use tracing::{info, warn};
 
 use startup::{Joiner, Links, Loaded, Survey, directory, empty, promotion, restoration};
 
@@ -186,7 +187,7 @@ fn announce(config: &Config, handle: &Handle, host: &Host) {
     info!(
         node = %config.node, grpc = config.grpc_port, http = config.http_port,
         resp = config.resp_port, sentinel = config.clients.sentinel_port,
-        version = env!("CARGO_PKG_VERSION"), commit = raftkv_frontends::commit::get(), "serving"
+        version = env!("CARGO_PKG_VERSION"), commit = raftkv_support::commit::get(), "serving"
     );
     host.supervisor.serving(handle.cluster());
 }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_frontends::task;
+use raftkv_support::task;
 use tokio::task::JoinSet;
 
 use crate::shared::NodeShared;

@@ -10,11 +10,11 @@ use std::time::Duration;
 
 use raftkv_config::Config;
 use raftkv_frontends::backend::Store;
-use raftkv_frontends::task;
 use raftkv_storage::data_dir::Marker;
-use raftkv_storage::log::{error, info, warn};
+use raftkv_support::task;
 use raftkv_tls::node::NodeTls;
 use tokio::time::timeout;
+use tracing::{error, info, warn};
 
 use crate::handle::Handle;
 

@@ -8,12 +8,13 @@ use std::time::Duration;
 use raftkv_config::Config;
 use raftkv_frontends::access::Authority;
 use raftkv_frontends::backend::{Admin, Store};
-use raftkv_frontends::{barrier, task};
+use raftkv_frontends::barrier;
 use raftkv_replica::persist::later_users::{self, LaterUsers};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::log::{error, info, warn};
+use raftkv_support::task;
 use tokio::time::{Instant, sleep, timeout};
+use tracing::{error, info, warn};
 
 use crate::backup::archive::Source;
 use crate::handle::Handle;

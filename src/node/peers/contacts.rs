@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use raftkv_frontends::task;
-use raftkv_frontends::vital::vital;
 use raftkv_replica::timeline::{Peer, Standing, VersionFloor};
 use raftkv_storage::members::{Addresses, Incarnation};
 use raftkv_storage::types::{ClusterId, NodeId};
+use raftkv_support::task;
+use raftkv_support::vital::vital;
 use raftkv_types::small_map::SmallMap;
 use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};

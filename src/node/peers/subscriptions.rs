@@ -13,21 +13,22 @@ use bytes::Bytes;
 use proto::Acknowledgement;
 use proto::subscriptions_client::SubscriptionsClient;
 use proto::subscriptions_server::{Subscriptions, SubscriptionsServer};
+use raftkv_frontends::Cluster;
 use raftkv_frontends::backend::{Backend, Routing};
 use raftkv_frontends::resp::sentinel::PeerTable;
 use raftkv_frontends::subscriptions::{
     Count, Directory, MirrorError, SHARED_NAME_BYTES_MAX, Topic, Update,
 };
-use raftkv_frontends::{Cluster, task};
 use raftkv_proto::subscriptions::v1 as proto;
-use raftkv_storage::log::{trace, warn};
 use raftkv_storage::types::NodeId;
+use raftkv_support::task;
 use raftkv_transport::connection::connector::Connector;
 use raftkv_transport::connection::identity::Identity;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status, Streaming};
+use tracing::{trace, warn};
 
 use super::contacts::{Contacts, endpoint, spawn_per_peer};
 

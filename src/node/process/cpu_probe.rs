@@ -15,9 +15,9 @@ use std::num::NonZeroUsize;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, SyncSender, channel, sync_channel};
 use std::time::{Duration, Instant};
 
-use raftkv_frontends::vital::in_scope;
 use raftkv_replica::Sample;
 use raftkv_storage::platform;
+use raftkv_support::vital::in_scope;
 
 /// The time that a sample covers, at least.
 const SAMPLE_TIME: Duration = Duration::from_secs(1);

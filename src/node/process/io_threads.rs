@@ -10,7 +10,8 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::Waker;
 
-use raftkv_frontends::vital::{self, Vital};
+use raftkv_support::vital;
+use raftkv_support::vital::Vital;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 
@@ -83,7 +84,7 @@ fn start_thread(index: ThreadIndex, workers: usize) -> io::Result<Thread> {
         move || {
             let _vital = Vital("io-thread");
             CURRENT.set(Some(index));
-            raftkv_frontends::task::block_on(&runtime, async {
+            raftkv_support::task::block_on(&runtime, async {
                 while let Some(Some(replies)) = received.recv().await {
                     replies.into_iter().for_each(Waker::wake);
                 }

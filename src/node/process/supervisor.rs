@@ -9,12 +9,13 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_frontends::{Cluster, task};
-use raftkv_storage::log::warn;
+use raftkv_frontends::Cluster;
+use raftkv_support::task;
 use socket2::{Domain, SockAddr, Socket, Type};
 use tokio::net::UnixDatagram;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
+use tracing::warn;
 
 /// How long a shutdown waits for a service manager that does not read its socket.
 const STOPPING_TIMEOUT: Duration = Duration::from_secs(1);

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use anyhow::anyhow;
 use futures_util::StreamExt;
 use raftkv_config::Config;
-use raftkv_storage::log::info;
 use raftkv_tls::node::NodeTls;
 use raftkv_transport::Timeouts;
 use raftkv_transport::connection::keyring::Trust;
@@ -20,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::service::Routes;
 use tower::{ServiceExt, service_fn};
+use tracing::info;
 
 use super::{listen, login};
 use crate::handle::Handle;

@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use raftkv_config::Config;
-use raftkv_frontends::address::bind;
-use raftkv_storage::log::warn;
+use raftkv_support::address::bind;
 use tokio::net::{TcpListener, TcpStream};
+use tracing::warn;
 
 /// Connections that wait to be accepted: a burst of clients, such as all of them after a failover.
 const BACKLOG: u32 = 4096;

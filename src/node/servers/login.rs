@@ -5,10 +5,10 @@ use raftkv_config::flags::credentials::Credentials;
 use raftkv_frontends::availability::Hold;
 use raftkv_frontends::backend::Backend;
 use raftkv_frontends::log_in_node;
-use raftkv_storage::log::warn;
 use raftkv_tls::AuthClients;
 use raftkv_tls::node::NodeTls;
 use raftkv_transport::connection::login::Login;
+use tracing::warn;
 
 use crate::shared::NodeShared;
 

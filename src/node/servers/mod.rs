@@ -9,11 +9,12 @@ use std::time::Duration;
 
 use raftkv_config::Config;
 use raftkv_frontends::resp::sentinel;
-use raftkv_frontends::vital::vital;
-use raftkv_frontends::{http, resp, task};
-use raftkv_storage::log::warn;
+use raftkv_frontends::{http, resp};
+use raftkv_support::task;
+use raftkv_support::vital::vital;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
+use tracing::warn;
 
 use crate::handle::Handle;
 use crate::shared::NodeShared;
@@ -57,8 +58,7 @@ impl Servers {
         if let Some(listener) = listeners.sentinel {
             let options = sentinel_options(config, &connections);
             let (backend, sentinels) = (handle.clone().into(), shared.sentinels.clone());
-            let server =
-                sentinel::serve_backend(listener, tls(), backend, sentinels, options, stopped());
+            let server = sentinel::serve(listener, tls(), backend, sentinels, options, stopped());
             tasks.spawn(task::boxed(vital("sentinel-server", async {
                 server.await;
                 Ok(())

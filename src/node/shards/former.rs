@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use raftkv_replica::timeline::owners::{Owner, contender_serves};
-use raftkv_storage::log::warn;
 use raftkv_storage::types::{ClusterId, NodeId};
 use raftkv_transport::connection::connector::{Connector, Traffic};
 use tokio::time::{sleep, timeout};
 use tonic::transport::Channel;
+use tracing::warn;
 
 use super::INTERVAL;
 use super::poll::TIMEOUT;

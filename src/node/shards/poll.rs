@@ -4,20 +4,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use raftkv_frontends::Cluster;
 use raftkv_frontends::shards::Group;
-use raftkv_frontends::vital::vital;
-use raftkv_frontends::{Cluster, task};
 use raftkv_replica::timeline::map::{Exchange, ReportSource};
 use raftkv_replica::timeline::shards::GroupInfo;
-use raftkv_storage::log::debug;
 use raftkv_storage::members::Site;
 use raftkv_storage::types::NodeId;
+use raftkv_support::task;
+use raftkv_support::vital::vital;
 use raftkv_transport::connection::identity::Identity;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::{Code, Request, Response, Status};
+use tracing::debug;
 
 use super::report::proto::shard_map_client::ShardMapClient;
 use super::report::proto::shard_map_server::ShardMap;

@@ -6,15 +6,16 @@
 
 use std::time::Duration;
 
-use raftkv_frontends::{Role, task};
+use raftkv_frontends::Role;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::Users;
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::log::{info, warn};
+use raftkv_support::task;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
+use tracing::{info, warn};
 
 use super::links::proto::GetUsersRequest;
 use super::links::{Client, Links, RETRY_INTERVAL, Recipient, Sender, call, refused};

@@ -18,8 +18,8 @@ use links::proto::{
     RefreshUsersRequest, RelayRequest,
 };
 use links::{Sender, refused};
-use raftkv_frontends::task;
-use raftkv_frontends::vital::vital;
+use raftkv_support::task;
+use raftkv_support::vital::vital;
 use raftkv_transport::connection::connector::Traffic;
 use raftkv_transport::connection::identity::Identity;
 use relay::Inbox;

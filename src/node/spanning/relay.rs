@@ -10,16 +10,16 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use raftkv_frontends::task;
-use raftkv_frontends::vital::vital;
 use raftkv_storage::keyspace::pubsub::{ChannelKind, Message, Messages};
-use raftkv_storage::log::warn;
 use raftkv_storage::types::{ClusterId, Term};
+use raftkv_support::task;
+use raftkv_support::vital::vital;
 use raftkv_transport::connection::connector::{Connector, Traffic};
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
+use tracing::warn;
 
 use super::links::proto::{self, RelayRequest};
 use super::links::{Client, Links, RETRY_INTERVAL, Recipient, Sender, call};

@@ -13,11 +13,11 @@ use raftkv_proto::admin::v1::ReshardingRequest;
 use raftkv_proto::admin::v1::admin_client::AdminClient;
 use raftkv_replica::timeline::switch;
 use raftkv_storage::keyspace::reshard;
-use raftkv_storage::log::info;
 use raftkv_storage::members::{Addresses, ClusterStatus};
 use raftkv_storage::reshard::{Group, Phase, Record};
 use raftkv_transport::connection::connector::{Connector, Traffic};
 use tokio::time::{Instant, sleep, timeout};
+use tracing::info;
 
 use crate::peers::advertise::to_member;
 use crate::peers::contacts::endpoint;

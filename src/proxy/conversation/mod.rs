@@ -18,9 +18,9 @@ mod replies;
 use bytes::BytesMut;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::dedup::DedupId;
-use raftkv_storage::keyspace::proxy_protocol::{COMMANDS_MAX, Greeting, Header, SessionState};
 use raftkv_storage::types::Index;
 
+use crate::protocol::{COMMANDS_MAX, Greeting, Header, SessionState};
 use crate::queue::{Group, Kind, Queue, shrink};
 use crate::session::Session;
 use replies::{Held, Reader};

@@ -1,12 +1,12 @@
 //! The output of a node: passes replies and messages to the client, and follows the notices.
 
 use bytes::{Buf, BytesMut};
-use raftkv_storage::keyspace::proxy_protocol::{
-    COMMANDS_MAX, Malformed, MessagePosition, NOTICE_MARKER, Notice, SessionState,
-};
 
 use super::{Conversation, Ending, GIVEN_UP_MS, Input, Link, OUTPUT_BYTES_MAX, Phase, Request};
 use crate::cache::INVALIDATION;
+use crate::protocol::{
+    COMMANDS_MAX, Malformed, MessagePosition, NOTICE_MARKER, Notice, SessionState,
+};
 use crate::queue::Kind;
 use crate::values::ValueScanner;
 

@@ -64,7 +64,6 @@ impl Raft {
     }
 
     /// Returns whether the next tick ends the election timeout, and so expires all votes so far.
-    #[doc(hidden)]
     pub fn is_about_to_time_out(&self) -> bool {
         !self.is_syncing_vote() && self.election_elapsed.saturating_add(1) >= self.election_timeout
     }

@@ -77,7 +77,6 @@ impl Raft {
 
     /// Ranks the voters as targets of every later transfer, including that of a membership change.
     /// The highest rank wins, and among equal ranks the most up-to-date voter. The default is zero.
-    #[doc(hidden)]
     pub fn rank_successors(&mut self, ranks: Vec<(NodeId, usize)>) {
         self.successor_ranks = ranks;
     }

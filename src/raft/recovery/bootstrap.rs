@@ -59,19 +59,17 @@ pub struct Founding {
 }
 
 impl Raft {
-    #[doc(hidden)]
+    /// Sets the conditions under which this server, while it is empty, founds a cluster.
     pub fn set_founding(&mut self, founding: Founding) {
         self.founding = founding;
     }
 
     /// Returns whether this server has neither helped to bootstrap a cluster nor discovered one.
-    #[doc(hidden)]
     pub fn is_blank(&self) -> bool {
         self.term() == 0 && !self.is_recovering()
     }
 
     /// Records that the cluster exists, as learnt outside Raft. A blank server begins recovery.
-    #[doc(hidden)]
     pub fn note_established(&mut self) {
         if self.is_blank() {
             self.become_follower(0);
@@ -80,7 +78,6 @@ impl Raft {
     }
 
     /// Returns the voters that must still report an empty log under [`Founding::needs_all`].
-    #[doc(hidden)]
     pub fn awaited_founders(&self) -> Vec<NodeId> {
         let Some(bootstrap) = self.bootstrap.as_ref().filter(|_| self.founding.needs_all) else {
             return Vec::new();

@@ -72,7 +72,6 @@ impl Raft {
     }
 
     /// Gives up voting until the log has caught up, and raises the fence.
-    #[doc(hidden)]
     pub fn begin_recovery(&mut self) {
         let nonce = self.random.next();
         self.bootstrap = None;

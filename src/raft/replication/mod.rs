@@ -310,7 +310,6 @@ impl Raft {
 
     /// Returns whether this leader has uncommitted entries, none of which its own sync would
     /// commit.
-    #[doc(hidden)]
     pub fn awaits_followers(&self) -> bool {
         let RoleState::Leader(leader) = &self.role else { return false };
         let stored = |id| leader.peers.get(&id).map_or(self.log.last().index, |it| it.match_index);

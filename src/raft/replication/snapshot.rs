@@ -32,7 +32,6 @@ impl Raft {
     /// Sets, for each learner, the index below which it cannot follow the log entry by entry. It
     /// then waits for a snapshot that reaches this index. `Index::MAX` pauses its replication.
     /// Learners count for no quorum, so this affects no safety property.
-    #[doc(hidden)]
     pub fn set_learner_floors(&mut self, floor: impl Fn(NodeId) -> Index) {
         let RoleState::Leader(leader) = &mut self.role else { return };
         let configuration = self.configurations.in_force();
@@ -156,7 +155,6 @@ impl Raft {
 
     /// Sends the newest snapshot to a follower that has the log, but cannot apply it. Replication
     /// to that follower goes on, and it keeps its log.
-    #[doc(hidden)]
     pub fn offer_snapshot(&mut self, to: NodeId) {
         if matches!(self.role, RoleState::Leader(_)) && self.snapshot.index > 0 {
             let meta = self.meta_of(self.snapshot);

@@ -100,19 +100,16 @@ impl Evicted {
 pub struct Replayed {
     snapshot: Option<SnapshotMeta>,
     evicted: Evicted,
-    /// The largest payload among them, and the largest size of the state that they led to.
-    #[doc(hidden)]
+    /// The largest payload among the entries, in bytes.
     pub entry_bytes_max: usize,
-    #[doc(hidden)]
+    /// The largest size that the state has had during the replay, in bytes.
     pub state_bytes_max: u64,
     /// Copies of the entries that the caller still needs after the replay. Raft does not use them.
-    #[doc(hidden)]
     pub kept: Vec<Entry>,
 }
 
 impl Replayed {
     /// Starts with no entries after this snapshot.
-    #[doc(hidden)]
     pub fn after(snapshot: Option<SnapshotMeta>) -> Self {
         let last = snapshot.as_ref().map_or(EntryId::default(), |meta| meta.last);
         let evicted = Evicted::new(last, 0, last.index);
@@ -120,7 +117,6 @@ impl Replayed {
     }
 
     /// Records the next entries, and the size of the state after them.
-    #[doc(hidden)]
     pub fn extend(&mut self, entries: &[Entry], state_bytes: u64) {
         self.evicted.extend(entries);
         let sizes = entries.iter().map(|entry| entry.payload.size());
@@ -177,7 +173,6 @@ impl Raft {
     }
 
     /// Returns the bytes of the entries above [`Raft::log_floor`], rounded up.
-    #[doc(hidden)]
     pub fn stored_log_bytes(&self) -> usize {
         self.bytes_after(self.log_floor())
     }

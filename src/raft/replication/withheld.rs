@@ -10,7 +10,6 @@ impl Raft {
     /// Limits the commit index that later messages tell to followers. At first there is no limit.
     /// Returns whether the new limit releases a commit for which a follower is waiting, so that
     /// [`Raft::ready`] should be called soon.
-    #[doc(hidden)]
     #[inline]
     pub fn announce_commits_through(&mut self, index: Index) -> bool {
         let has_risen = std::mem::replace(&mut self.announced_max, index) < index;
@@ -36,7 +35,6 @@ impl Raft {
 
     /// Lowers the index up to which a message lets its receiver commit. `lower` gets that index,
     /// and must not return a higher one. A read index cannot be lowered, and becomes a refusal.
-    #[doc(hidden)]
     pub fn lower_commit(&self, message: &mut Message, lower: impl Fn(Index) -> Index) {
         match message {
             Message::AppendEntries { prev, entries, commit } => {

@@ -210,13 +210,11 @@ impl Raft {
     }
 
     /// Records that a request for a vote was refused or ignored.
-    #[doc(hidden)]
     pub fn note_refusal(&mut self, candidate: NodeId, is_pre_vote: bool, reason: Refusal) {
         self.events.push(ElectionEvent::Refused { candidate, is_pre_vote, reason });
     }
 
     /// Records that this leader gives up leadership because of a fault.
-    #[doc(hidden)]
     pub fn note_unfit(&mut self, reason: Unfitness, successor: Option<NodeId>) {
         self.events.push(ElectionEvent::Unfit { reason, successor });
     }

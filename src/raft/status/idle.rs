@@ -5,7 +5,6 @@ use crate::{Raft, RoleState};
 
 impl Raft {
     /// Returns whether this server follows a leader, or leads only voters that all keep up.
-    #[doc(hidden)]
     pub fn is_settled(&self) -> bool {
         let RoleState::Leader(leader) = &self.role else {
             return self.leader().is_some() && !self.is_recovering() && self.fence.is_none();
@@ -19,7 +18,6 @@ impl Raft {
     }
 
     /// Slows a leader's heartbeats to four per election timeout, for a healthy and idle cluster.
-    #[doc(hidden)]
     pub fn set_quiet(&mut self, is_quiet: bool) {
         if let RoleState::Leader(leader) = &mut self.role {
             leader.is_quiet = is_quiet;
@@ -28,7 +26,6 @@ impl Raft {
 
     /// Returns how many ticks a settled server's caller may sleep, and then deliver at once. If a
     /// message arrives sooner, the caller must deliver the elapsed ticks first.
-    #[doc(hidden)]
     pub fn idle_ticks(&self) -> u32 {
         let RoleState::Leader(leader) = &self.role else {
             // Sleep half the time left, so that a paused process still hears its leader in time.

@@ -71,7 +71,6 @@ pub struct PeerStatus {
 
 impl Raft {
     /// Returns a value that changes whenever [`Raft::configuration`] does.
-    #[doc(hidden)]
     pub fn configuration_stamp(&self) -> EntryId {
         EntryId { index: self.configurations.last_index(), ..self.log.last() }
     }
@@ -140,7 +139,6 @@ impl Raft {
     }
 
     /// Returns the last index known to be durable here.
-    #[doc(hidden)]
     pub fn persisted_index(&self) -> Index {
         self.persisted_index
     }
@@ -165,7 +163,6 @@ impl Raft {
     }
 
     /// Returns whether the voters that `is_included` accepts form a quorum.
-    #[doc(hidden)]
     pub fn is_quorum(&self, is_included: impl Fn(NodeId) -> bool) -> bool {
         quorum_reached(self.configurations.in_force(), is_included)
     }
@@ -178,7 +175,6 @@ impl Raft {
     }
 
     /// Returns the bytes of the entries that are in memory.
-    #[doc(hidden)]
     pub fn log_bytes_in_memory(&self) -> usize {
         self.log.bytes()
     }

@@ -2,7 +2,7 @@
 
 use raftkv_raft::ElectionEvent::{Campaign, PreVote, QuorumLost, Refused, Unfit};
 use raftkv_raft::{
-    Cause, Change, Envelope, Message, Options, ProgressState, Raft, Recovered, Refusal, Unfitness,
+    Cause, Change, Envelope, Message, Options, ProgressState, Recovered, Refusal, Unfitness,
 };
 use raftkv_test_raft::id;
 
@@ -24,16 +24,14 @@ fn accessors_tell_applied_entries_from_pending_ones() {
 }
 
 #[test]
-#[allow(deprecated, reason = "the alias must agree with its replacement")]
 fn replicating_quorum_needs_a_majority_past_the_probe() {
-    let ask = |raft: &Raft| [raft.has_replicating_quorum(), raft.has_majority_at_hand()];
-    assert_eq!(ask(&start(disk())), [false; 2]);
+    assert!(!start(disk()).has_replicating_quorum());
     let mut raft = elect(start(disk()));
-    assert_eq!(ask(&raft), [false; 2]);
+    assert!(!raft.has_replicating_quorum());
     acknowledge(&mut raft, "n2", 10);
-    assert_eq!(ask(&raft), [true; 2]);
+    assert!(raft.has_replicating_quorum());
     run(&mut raft, 40, &["n3"]);
-    assert_eq!(ask(&raft), [false; 2], "n2 is silent, and n3 is still probed");
+    assert!(!raft.has_replicating_quorum(), "n2 is silent, and n3 is still probed");
     assert!(raft.is_quorum(|voter| voter != id("n1")));
     assert!(!raft.is_quorum(|voter| voter == id("n1")));
 }

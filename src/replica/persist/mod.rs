@@ -15,7 +15,6 @@ mod diskless;
 pub mod forced_recovery;
 pub mod later_users;
 pub mod new_cluster;
-#[doc(hidden)]
 pub mod old_members;
 mod received;
 mod recovery;
@@ -30,7 +29,6 @@ use raftkv_storage::snapshot::Received;
 use raftkv_storage::types::{ClusterId, Entry, EntryId, Index, Payload, SnapshotMeta};
 
 pub use self::committed::read_committed;
-#[doc(hidden)]
 pub use self::diskless::DisklessSnapshot;
 pub use self::received::ReceivedSnapshot;
 pub use self::recovery::{

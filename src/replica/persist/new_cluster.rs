@@ -15,12 +15,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use raftkv_storage::data_dir::Marker;
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::{ClusterState, FeatureLevel, Keyspace, View};
-use raftkv_storage::log::warn;
 use raftkv_storage::timeline::clock_index;
 use raftkv_storage::types::{
     ClusterId, Configuration, EntryId, INDEX_LIMIT, Index, NodeId, RESTORE_TERM_GAP, SnapshotMeta,
 };
 use raftkv_storage::{Error, data_dir};
+use tracing::warn;
 
 use crate::timeline::{self, Purpose};
 
@@ -129,7 +129,6 @@ impl NewCluster {
 
 /// Returns the state of a timeline that begins at `old`: without the old members, and at the latest
 /// feature level so that nodes can join.
-#[doc(hidden)]
 pub fn inherit(mut state: ClusterState, old: &SnapshotMeta, purpose: Purpose) -> ClusterState {
     timeline::switch::inherit(&mut state.reshard, purpose);
     let mut roster = timeline::begin(&state.roster, old, purpose);
@@ -146,7 +145,6 @@ pub(super) fn take_version_offset(state: &mut ClusterState, old: EntryId) -> Ent
 
 /// Returns the highest revision that the old cluster can have had, if the new log follows `first`.
 /// Unlike the old log's last index, this includes a version offset.
-#[doc(hidden)]
 pub fn before_gap(first: EntryId) -> EntryId {
     EntryId { index: first.index.saturating_sub(GAP_MIN), ..first }
 }

@@ -10,10 +10,10 @@ use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::keyspace::containment::Skips;
-use raftkv_storage::log::{info, warn};
 use raftkv_storage::snapshot::{self, Latest, SnapshotReader};
 use raftkv_storage::types::{ClusterId, Configuration, Entry, EntryId, HardState, Payload};
 use raftkv_storage::wal::{self, Reader, Record, Wal, WalOptions};
+use tracing::{info, warn};
 
 use super::new_cluster;
 use super::replay::{Interrupted, find_skips, read_pieces, replay};

@@ -3,9 +3,9 @@
 use raftkv_storage::Error;
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::Keyspace;
-use raftkv_storage::log::{error, info};
 use raftkv_storage::snapshot;
 use raftkv_storage::wal::Reader;
+use tracing::{error, info};
 
 use super::recovery::load_snapshot;
 use super::replay::{Interrupted, read_pieces, replay};

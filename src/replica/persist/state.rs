@@ -32,7 +32,6 @@ impl State {
     }
 
     /// As [`State::apply`], for a log that may have skip entries after this one.
-    #[doc(hidden)]
     pub fn apply_with(
         &mut self,
         entry: &Entry,

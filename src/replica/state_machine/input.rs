@@ -37,7 +37,6 @@ pub enum Input {
     LocalFacts(LocalFacts),
     /// A measurement of the disk, the CPU or the network. A leader that stays much slower than
     /// another voter transfers leadership to it.
-    #[doc(hidden)]
     Measured(Sample),
 
     /// A message from a peer. It is dropped if it has an entry that this version cannot apply.

@@ -73,9 +73,7 @@ pub use effects::Effects;
 pub use input::Input;
 pub use outbox::{OffloadedReads, Outcome, RequestId};
 pub use peers::holds;
-#[doc(hidden)]
 pub use peers::latencies::{Latencies, Sample};
-#[doc(hidden)]
 pub use peers::report::ApplyReport;
 pub use peers::report::{Checkpoint, DiskState, HealthReport, Polled, Report, Settings};
 pub use reads::LeaseReads;
@@ -309,7 +307,6 @@ impl Replica {
 
     /// Returns the original batches of a merged one, if they must be submitted separately. A read
     /// of an overdue key must not delay the other clients. See also [`Keyspace::unmerge`].
-    #[doc(hidden)]
     pub fn unmerge(&self, merged: &Batch) -> Option<Vec<Batch>> {
         let (keyspace, clock) = (self.keyspace(), &self.common.clock);
         let overdue_ms = reads::overdue_ms(clock, clock.monotonic_ms());
@@ -317,7 +314,6 @@ impl Replica {
     }
 
     /// Removes the commands of clients that have left from a merged batch, unless it has started.
-    #[doc(hidden)]
     pub fn remove_merged(&mut self, request: RequestId, positions: &[usize]) {
         if let Some(batch) = self.pause.held(request).or(self.writes.held_write(request)) {
             batch.remove_merged(positions);
@@ -675,7 +671,6 @@ impl Replica {
 
     /// Passes a poll, or the result of one, to the timeline's guard. The answers of the other
     /// shards yield a decision.
-    #[doc(hidden)]
     pub fn step_timeline(
         &mut self,
         event: crate::timeline::Event,
@@ -686,14 +681,12 @@ impl Replica {
     }
 
     /// See [`Guard::note_found_index`](crate::timeline::Guard::note_found_index).
-    #[doc(hidden)]
     pub fn note_found_index(&mut self, peer: NodeId, index: Option<Index>) {
         self.control.timeline.guard.note_found_index(peer, index);
     }
 
     /// Takes a version floor from this node's disk or archive, or else `from` a peer whose poll or
     /// answer [`Replica::step_timeline`] has just handled.
-    #[doc(hidden)]
     pub fn note_version_floor(&mut self, floor: VersionFloor, from: Option<&Peer>) {
         self.control.note_version_floor(floor, from, &self.common.raft, self.applier.keyspace());
         self.control.raise_versions(&self.writes, &mut self.common, &mut self.applier);

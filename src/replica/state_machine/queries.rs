@@ -100,7 +100,6 @@ impl Replica {
 
     /// Returns how much longer than usual requests should wait, because of a long script on this
     /// node or on its leader.
-    #[doc(hidden)]
     pub fn script_delay_ms(&self) -> u64 {
         let now_ms = self.common.clock.monotonic_ms();
         let reported_ms = ScriptDelay::reported_ms(self.control.monitor.peers(), now_ms);
@@ -197,7 +196,6 @@ impl Replica {
     }
 
     /// Returns whether this leader holds writes until evictions have freed memory.
-    #[doc(hidden)]
     pub fn awaits_evictions(&self) -> bool {
         self.writes.awaits_evictions()
     }
@@ -228,12 +226,10 @@ impl Replica {
         self.control.outlook(&self.common.raft)
     }
 
-    #[doc(hidden)]
     pub fn timeline(&self) -> &TimelineControl {
         &self.control.timeline
     }
 
-    #[doc(hidden)]
     pub fn timeline_view(&self) -> timeline::View<'_> {
         self.control.view(self.raft(), self.keyspace())
     }

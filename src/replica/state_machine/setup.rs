@@ -85,7 +85,6 @@ impl Replica {
 
     /// Makes the leader of a new cluster hold requests until these nodes can vote, for at most
     /// 3 s. It needs [`Replica::with_settings`], and has no effect on a node that has data.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_founder_wait(mut self, founders: BTreeSet<NodeId>) -> Self {
         self.control.await_founders(founders, &self.common.raft);
@@ -93,20 +92,17 @@ impl Replica {
     }
 
     /// Turns on the timeline's guard. The caller must then also poll the peers that it awaits.
-    #[doc(hidden)]
     pub fn with_timeline(self, start: Start, stored: Stored) -> Self {
         self.with_stored_timeline(start, (stored, StoredExtra::default()))
     }
 
     /// As [`Replica::with_timeline`], with all of the guard's stored state.
-    #[doc(hidden)]
     pub fn with_stored_timeline(mut self, start: Start, stored: (Stored, StoredExtra)) -> Self {
         self.control.guard_timeline(start, stored, &self.common.raft, self.applier.keyspace());
         self
     }
 
     /// Sets the nodes that a restored node waits for. Call it after the timeline is set.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_electorate(mut self, electorate: crate::timeline::Electorate) -> Self {
         self.control.timeline.guard.set_electorate(electorate);

@@ -111,7 +111,6 @@ impl Guard {
     }
 
     /// Returns the address of an [awaited](Guard::awaited) node that the flags lack.
-    #[doc(hidden)]
     pub fn caller_address(&self, id: NodeId) -> Option<&String> {
         self.electorate.callers.get(&id)
     }

@@ -42,7 +42,6 @@ mod takeover;
 mod versions;
 
 pub use advice::Advice;
-#[doc(hidden)]
 pub use candidate::Electorate;
 pub(crate) use candidate::correct_join;
 pub use empty::Heard;

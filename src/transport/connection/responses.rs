@@ -6,11 +6,11 @@
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use raftkv_storage::log::debug;
 use raftkv_storage::types::NodeId;
 use raftkv_types::small_map::SmallMap;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Status;
+use tracing::debug;
 
 use crate::wire::proto;
 

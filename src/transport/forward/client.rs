@@ -3,15 +3,15 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use raftkv_frontends::contain::contained;
-use raftkv_frontends::task;
 use raftkv_replica::limits::Limits;
 use raftkv_replica::router::{Frame, ToLeader, reply_bytes_max};
-use raftkv_storage::log::debug;
 use raftkv_storage::types::NodeId;
+use raftkv_support::contain::contained;
+use raftkv_support::task;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
+use tracing::debug;
 
 use super::codec::proto::forwarding_client::ForwardingClient;
 use super::codec::proto::{FetchRequest, Packet};

@@ -9,7 +9,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::frame::Message as Wire;
 use proto::{Failure, response};
-use raftkv_frontends::contain;
 use raftkv_replica::router::{FollowerProgress, Frame, Progress, Tag, ToFollower, ToLeader};
 use raftkv_replica::{Outcome, RequestId};
 use raftkv_storage::keyspace::acl::{Caller, CallerDecoder, CallerEncoder};
@@ -18,6 +17,7 @@ use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, reply_codec};
 use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_support::contain;
 
 use super::events::{Downstream, Offer};
 pub(super) use raftkv_proto::forward::v1 as proto;

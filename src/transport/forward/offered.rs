@@ -6,11 +6,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use raftkv_frontends::task;
 use raftkv_replica::router::{Frame, ToFollower};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
 use raftkv_storage::types::NodeId;
+use raftkv_support::task;
 
 use super::events::{Downstream, Offer};
 use crate::connection::responses::lock;

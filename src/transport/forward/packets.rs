@@ -5,9 +5,9 @@
 
 use bytes::Bytes;
 use prost::Message as _;
-use raftkv_frontends::contain;
 use raftkv_replica::router::Frame;
 use raftkv_storage::keyspace::acl::{CallerDecoder, CallerEncoder};
+use raftkv_support::contain;
 use tokio::sync::mpsc;
 use tonic::Status;
 

@@ -3,15 +3,15 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use raftkv_frontends::contain::contained;
-use raftkv_frontends::task;
-use raftkv_storage::log::warn;
 use raftkv_storage::types::NodeId;
+use raftkv_support::contain::contained;
+use raftkv_support::task;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::codegen::BoxStream;
 use tonic::{Code, Request, Response, Status, Streaming};
+use tracing::warn;
 
 use super::codec::proto::forwarding_server::{Forwarding, ForwardingServer};
 use super::codec::proto::{FetchRequest, Packet, Piece};

@@ -15,12 +15,11 @@ use std::time::Duration;
 
 use hyper::http::uri::PathAndQuery;
 use proto::raft_client::RaftClient;
-use raftkv_frontends::task;
-use raftkv_frontends::vital::vital;
 use raftkv_raft::{Envelope, Message};
 use raftkv_replica::persist::DisklessSnapshot;
-use raftkv_storage::log::{debug, info, warn};
 use raftkv_storage::types::{ClusterId, NodeId};
+use raftkv_support::task;
+use raftkv_support::vital::vital;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -28,6 +27,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::client::Grpc;
 use tonic::transport::Endpoint;
+use tracing::{debug, info, warn};
 
 use codec::{AppendCodec, Request};
 use sent::Sent;

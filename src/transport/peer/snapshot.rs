@@ -9,12 +9,12 @@ use std::time::Duration;
 use raftkv_raft::Envelope;
 use raftkv_replica::persist::DisklessSnapshot;
 use raftkv_storage::fs::{DirectReader, Place};
-use raftkv_storage::log::info;
 use raftkv_storage::types::SnapshotMeta;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::Channel;
+use tracing::info;
 
 use crate::shared::TransportState;
 use crate::wire::proto::raft_client::RaftClient;

@@ -119,7 +119,6 @@ pub struct NotReady {
     pub is_settling: bool,
     /// One of the constants of [`Problem`], or empty.
     #[serde(skip)]
-    #[doc(hidden)]
     pub detail: &'static str,
 }
 
@@ -133,7 +132,6 @@ impl NotReady {
 
 /// An [`Alarm`] or a [`NotReady`] of any member. A newer release may report unknown codes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-#[non_exhaustive]
 pub struct Problem {
     /// The kind, for programs.
     pub code: String,
@@ -146,7 +144,6 @@ pub struct Problem {
     pub detail: Option<String>,
 }
 
-#[doc(hidden)]
 impl Problem {
     /// A detail of `split_cluster`: this cluster has no quorum, and another timeline serves.
     pub const OTHER_SERVES: &'static str = "other_serves";
@@ -199,7 +196,6 @@ pub struct Alarm {
     pub message: String,
     /// One of the constants of [`Problem`], or empty.
     #[serde(skip)]
-    #[doc(hidden)]
     pub detail: &'static str,
 }
 

@@ -44,7 +44,6 @@ pub type Site = NodeId;
 /// # Errors
 ///
 /// The rule that the name breaks.
-#[doc(hidden)]
 pub fn parse_site(name: &str) -> Result<Site, &'static str> {
     name.parse().map_err(|_| "a site's name has 1 to 32 characters out of A-Z a-z 0-9 _ . -")
 }
@@ -124,7 +123,6 @@ pub struct Predecessor {
 }
 
 impl Predecessor {
-    #[doc(hidden)]
     #[must_use]
     pub fn new(last: EntryId, time_ms: u64, members: BTreeMap<NodeId, MemberRecord>) -> Self {
         Self { last, time_ms, members, is_tentative: true }
@@ -444,7 +442,6 @@ pub struct MemberStatus {
 
 impl MemberStatus {
     /// The [`health`](Self::health) of a member that does not answer.
-    #[doc(hidden)]
     pub const UNREACHABLE: &'static str = "unreachable";
 }
 

@@ -3,8 +3,5 @@
 pub mod health;
 pub mod members;
 pub mod outcome;
-#[doc(hidden)]
 pub mod reshard;
 pub mod timeline;
-#[doc(hidden)]
-pub mod verdict;

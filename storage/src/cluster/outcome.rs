@@ -53,7 +53,6 @@ pub enum Unavailable {
 
 /// Why a node does not serve its shard's slots.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum ShardRefusal {
     /// The node or its group is starting.
     Waiting(String),

@@ -7,18 +7,14 @@ use crate::encoding::{Fields, put_cluster};
 use crate::types::{ClusterId, INDEX_LIMIT, Index};
 
 /// 2025-01-01, in Unix milliseconds.
-#[doc(hidden)]
 pub const EPOCH_MS: u64 = 1_735_689_600_000;
 /// Nodes round a served revision down to a multiple of this before they store and report it.
-#[doc(hidden)]
 pub const VERSION_FLOOR_STEP: Index = 500_000;
 /// No cluster gets this far. The limit keeps a damaged number from using up all versions.
-#[doc(hidden)]
 pub const REVISION_MAX: Index = INDEX_LIMIT / 16 * 15;
 
 /// Returns the *clock index* of a Unix time: the microseconds since 2025. No log grows by a million
 /// entries a second, so it exceeds the revisions that any cluster has served until then.
-#[doc(hidden)]
 #[must_use]
 pub fn clock_index(time_ms: u64) -> Index {
     time_ms.saturating_sub(EPOCH_MS).saturating_mul(1_000)

@@ -8,9 +8,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-#[allow(deprecated)]
-pub use crate::deprecated::{Due, Pace};
-
 /// The default ratio of sleep time to work time.
 const SLEEP_RATIO: u32 = 15;
 /// The longest sleep. Measured work time may include waiting for other threads.

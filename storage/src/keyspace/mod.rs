@@ -11,7 +11,6 @@
 //!
 //! | Layer | Contents |
 //! |---|---|
-//! | `proxy_protocol` | The messages with which a proxy names and settles its requests |
 //! | `engine` | [`Keyspace`], [`View`], batches, execution, dry runs, blocked clients |
 //! | `commands` | The command table, and specs and handlers by family |
 //! | `spec` | The types that describe a command |
@@ -33,22 +32,17 @@ mod commands;
 mod db;
 mod engine;
 mod primitives;
-#[doc(hidden)]
-pub mod proxy_protocol;
 mod rdb;
 mod search;
 mod spec;
 mod users;
 mod values;
 
-#[allow(deprecated)]
-pub use crate::deprecated::Foretold;
 pub use db::audit::Audited;
 pub use db::changes;
 pub use db::cluster_state::ClusterState;
 pub use db::database::Garbage;
 pub use db::level::FeatureLevel;
-#[doc(hidden)]
 pub use db::limits::{ClusterLimits, LimitValue};
 pub use db::lookups::Lookups;
 pub use db::reader::Reader;
@@ -63,7 +57,6 @@ pub use primitives::db_index::DbIndex;
 pub use primitives::reply;
 pub use primitives::reply::Reply;
 pub use primitives::scalar::Scalar;
-#[doc(hidden)]
 pub use primitives::{glob, panics, reply_codec};
 
 /// Users, ACL rules and the permission check.
@@ -71,7 +64,6 @@ pub mod acl {
     pub use super::engine::authorize::{NO_AUTH, TRANSACTION_DENIED, users_after};
     pub use super::spec::permission::{Denial, IndexPrefixes};
     pub use super::users::caller::{Caller, Revoked};
-    #[doc(hidden)]
     pub use super::users::caller::{CallerDecoder, CallerEncoder};
     pub use super::users::change::{Change, Definitions, Operation};
     pub use super::users::password::Hash;
@@ -92,7 +84,6 @@ pub mod admin {
 pub mod command {
     pub use super::commands::table::{all, by_id, internal, lookup};
     pub use super::engine::batch::Batch;
-    #[doc(hidden)]
     pub use super::engine::batch::key_hashes::Key;
     pub use super::engine::batch::merge::Merger;
     pub use super::engine::batch::pieces::Pieces;
@@ -100,10 +91,8 @@ pub mod command {
     pub use super::engine::batch::steps::{Step, StepKind, WATCHED_KEY_CHANGED};
     pub use super::engine::entry::{Commands, DecodeError, EntryHeader, decode, time_entry};
     pub use super::engine::keyspace::is_valid;
-    #[doc(hidden)]
     pub use super::engine::overdue::is_overdue_refusal;
     pub use super::engine::own_limits::is_discarded;
-    #[doc(hidden)]
     pub use super::engine::read_report::{Access, AccessKind, ReadReport};
     pub use super::engine::reads::Reads;
     pub use super::primitives::supervisor::Supervisor;
@@ -111,19 +100,15 @@ pub mod command {
     pub use super::spec::command::{Handler, Spec};
     pub use super::spec::flags::Flags;
     pub use super::spec::keys::{Begin, Find, KeySpec};
-    #[allow(deprecated)]
-    pub use crate::deprecated::Stamp;
 }
 
 /// The diagnosis of an entry that panics, and the log entries that skip its commands.
-#[doc(hidden)]
 pub mod containment {
     pub use super::engine::containment::diagnosis::{Diagnosis, Fingerprint};
     pub use super::engine::containment::skip::{Resolved, Skip, Skips};
 }
 
 /// Exactly-once execution of retried requests.
-#[doc(hidden)]
 pub mod dedup {
     pub use super::db::dedup::{DedupId, NOT_RUN, REPLIES_UNAVAILABLE};
     pub use super::db::idempotency::{
@@ -145,7 +130,6 @@ pub mod feed {
 }
 
 /// Requests of the HTTP API, and decoders for their replies.
-#[doc(hidden)]
 pub mod http {
     pub use super::commands::internal::http::Condition;
     pub use super::commands::internal::listing::{PAGE_BYTES, PAGE_ITEMS_MAX};
@@ -158,7 +142,6 @@ pub mod http {
 }
 
 /// The steps and the replicated progress of `raftkv import`.
-#[doc(hidden)]
 pub mod import {
     pub use super::db::imports::{DbSet, HOLD_MS, Record};
     pub use super::engine::requests::import::{
@@ -168,7 +151,6 @@ pub mod import {
 }
 
 /// The declared cache, and eviction.
-#[doc(hidden)]
 pub mod cache {
     pub use super::db::cache::scope::CacheScope;
     pub use super::db::imports::IMPORT_EVICTED;
@@ -179,11 +161,8 @@ pub mod cache {
 /// Errors and size units of the memory limit.
 pub mod memory {
     pub use super::db::scratch::NO_WORKING_MEMORY;
-    #[doc(hidden)]
     pub use super::engine::handout_rules::Handout;
-    #[doc(hidden)]
     pub use super::engine::handouts::{HandoutRoute, Handouts};
-    #[doc(hidden)]
     pub use super::engine::memory::is_out_of_memory;
     pub use super::engine::memory::{OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY, parse_size};
     pub use super::engine::taken_jobs::TakenJobs;
@@ -206,7 +185,6 @@ pub mod rdb_file {
 }
 
 /// Resharding, offline and online.
-#[doc(hidden)]
 pub mod reshard {
     pub use super::engine::reshard::offline::{Resharding, ShardBuilder};
     pub use super::engine::reshard::online::{
@@ -217,10 +195,8 @@ pub mod reshard {
 /// Script execution with effects replication, and the store of script sources.
 pub mod script {
     pub use super::db::scripts::{Libraries, ScriptChange, ScriptStore, Sha};
-    #[doc(hidden)]
     pub use super::engine::script::cursor::is_killed;
     pub use super::engine::script::host::{Aborted, Host};
-    #[doc(hidden)]
     pub use super::engine::script::sharing::SharedEntry;
     pub use super::engine::script::speculation::{Evaluated, Interpreter, Speculation};
     pub use super::engine::script::waiters::Waiters;
@@ -229,12 +205,13 @@ pub mod script {
 
     /// The default run time after which a script is aborted.
     pub const DEFAULT_TIME_LIMIT_MS: u64 = 5_000;
+    /// The highest value of `script-time-limit`.
+    pub const TIME_LIMIT_MS_MAX: u64 = 3_600_000;
     /// The default size limit of a Lua heap.
     pub const DEFAULT_MEMORY_LIMIT_BYTES: usize = 256 << 20;
 }
 
 /// The key counts of all databases.
-#[doc(hidden)]
 pub mod sizes {
     pub use super::engine::requests::sizes::{count, counted};
 }
@@ -247,7 +224,6 @@ pub mod slots {
 }
 
 /// Transactions of the HTTP API, and the decoder for their replies.
-#[doc(hidden)]
 pub mod txn {
     pub use super::commands::internal::txn::{
         Action, Branch, Operator, READ_BYTES_MAX, READS_TOO_LARGE, Step,
@@ -261,9 +237,6 @@ pub mod waits {
 }
 
 /// Optimistic locking for WATCH and EXEC.
-#[doc(hidden)]
 pub mod watch {
     pub use super::engine::requests::watch::{guard, start, versions};
-    #[allow(deprecated)]
-    pub use crate::deprecated::see;
 }

@@ -5,7 +5,7 @@
 
 use std::io::{BufRead, BufReader};
 
-use raftkv::aof::{Error, Limits, Operation, Reader, Unit, manifest};
+use raftkv_cli::aof::{Error, Limits, Operation, Reader, Unit, manifest};
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader};
 use raftkv_storage::keyspace::import::{self, Step, StepKind};

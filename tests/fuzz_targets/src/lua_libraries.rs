@@ -4,8 +4,8 @@
 use std::cell::Cell;
 
 use mlua::{BString, Function, Lua};
-use raftkv::lua::budget::Budget;
-use raftkv::lua::libraries::install;
+use raftkv_lua::budget::Budget;
+use raftkv_lua::libraries::install;
 
 use super::input::Input;
 

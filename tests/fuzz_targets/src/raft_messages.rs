@@ -9,12 +9,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use prost::Message as _;
-use raftkv::raft::{Envelope, Message, Options, Raft, ReadId, Role, Status};
-use raftkv::transport::wire::{self, Header, Outgoing, proto};
+use raftkv_raft::{Envelope, Message, Options, Raft, ReadId, Role, Status};
 use raftkv_storage::types::{
     ClusterId, Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta, Term,
 };
 use raftkv_test_raft::disk::{Image, Pending};
+use raftkv_transport::wire;
+use raftkv_transport::wire::{Header, Outgoing, proto};
 
 use super::input::Input;
 

@@ -5,8 +5,8 @@
 
 use std::ops::Range;
 
-use raftkv_frontends::resp::inline;
 use raftkv_frontends::resp::scanner::{Limits, ProtocolError, Request, Scanner};
+use raftkv_support::inline;
 use raftkv_test_support::process::codec;
 use redis_protocol::resp2::decode::decode_range;
 use redis_protocol::resp2::types::RangeFrame;

@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 
-use raftkv::persist;
+use raftkv_replica::persist;
 use raftkv_storage::Error;
 use raftkv_storage::fs::{FileReader, FileSystem, Place};
 use raftkv_storage::keyspace::Keyspace;

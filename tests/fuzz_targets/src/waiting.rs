@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use raftkv::raft::Role;
-use raftkv::replica::{Replica, RequestId};
 use raftkv_frontends::Error;
+use raftkv_raft::Role;
+use raftkv_replica::{Replica, RequestId};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, lookup};
 use raftkv_storage::keyspace::waits::Call;

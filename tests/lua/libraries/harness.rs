@@ -3,8 +3,8 @@
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 
 use mlua::{Lua, LuaString};
-use raftkv::lua::budget::Budget;
-use raftkv::lua::libraries::install;
+use raftkv_lua::budget::Budget;
+use raftkv_lua::libraries::install;
 use raftkv_test_support::random::{Random, seed};
 
 /// Defines `show(...)`, which renders values exactly, and tables in the order of `pairs`.

@@ -2,7 +2,7 @@
 
 use std::cell::Cell;
 
-use raftkv::lua::budget::Budget;
+use raftkv_lua::budget::Budget;
 
 use super::harness::{outcome, unlimited, with_budget};
 

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 use bytes::BytesMut;
 use raftkv_proxy::Conversation;
-use raftkv_storage::keyspace::proxy_protocol::put_command;
+use raftkv_proxy::protocol::put_command;
 use raftkv_storage::keyspace::{Reply, View};
 use raftkv_test_support::random::Random;
 

@@ -2,11 +2,11 @@
 //! serves the data commands of the proxy's protocol.
 
 use bytes::{Buf, BytesMut};
+use raftkv_proxy::protocol::{Greeting, Header, Notice};
 use raftkv_replica::Outcome;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::dedup::{DedupId, NOT_RUN};
-use raftkv_storage::keyspace::proxy_protocol::{Greeting, Header, Notice};
 use raftkv_storage::outcome::Error;
 use raftkv_test_support::random::Random;
 

@@ -11,10 +11,10 @@ mod resp;
 
 use std::collections::BTreeMap;
 
+use raftkv_proxy::protocol::{Greeting, NodeReport};
 use raftkv_proxy::{Address, Conversation, Ending, LinkAction, Nodes, Route, Slots};
 use raftkv_replica::Outcome;
 use raftkv_storage::keyspace::View;
-use raftkv_storage::keyspace::proxy_protocol::{Greeting, NodeReport};
 use raftkv_test_support::random::Random;
 
 use crate::check::violation;

@@ -9,13 +9,14 @@ use axum::response::Response;
 use bytes::{Bytes, BytesMut};
 use raftkv_storage::members::{ClusterStatus, MEMBERS_MAX};
 use raftkv_storage::types::NodeId;
-use raftkv_storage::verdict::Verdict;
+use raftkv_support::task;
 use serde::Deserialize;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::mpsc;
 
 use super::shard_map::{hash_tag, shard_map};
+use crate::cluster::verdict::Verdict;
 use crate::http::access::auth::{Needs, Requester};
 use crate::http::app::App;
 use crate::http::message::body::Received;
@@ -23,7 +24,6 @@ use crate::http::message::error::Failure;
 use crate::http::message::{body, params, response};
 use crate::resp::scanner::{Limits, Request as Scanned, Scanner};
 use crate::services::console::Tunnel;
-use crate::support::task;
 
 /// A form cannot send this type, and a script of another origin needs a preflight for it.
 pub(super) const RESP: &str = "application/x-resp";

@@ -9,6 +9,7 @@ use axum::response::Response;
 use raftkv_storage::members::{Addresses, ClusterStatus, MemberRequest, parse_site};
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::NodeId;
+use raftkv_support::address::{is_wildcard, parse_host_port, parse_strict_url};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -19,7 +20,6 @@ use crate::http::access::auth::Requester;
 use crate::http::app::App;
 use crate::http::message::error::Failure;
 use crate::http::schema;
-use crate::support::address::{is_wildcard, parse_host_port, parse_strict_url};
 
 /// How long a node waits to hear from the new leader after a transfer.
 const NEW_LEADER_TIMEOUT: Duration = Duration::from_secs(1);

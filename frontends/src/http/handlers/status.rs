@@ -156,7 +156,7 @@ pub(crate) async fn status(
         id: cluster.node.as_str(),
         cluster_id: cluster.cluster.map(|id| id.to_string()),
         version: env!("CARGO_PKG_VERSION"),
-        git_commit: crate::support::commit::get(),
+        git_commit: raftkv_support::commit::get(),
         role: cluster.role.as_str(),
         term: cluster.term,
         leader: cluster.leader.and_then(|id| cluster.member(id)).map(Leader::new),

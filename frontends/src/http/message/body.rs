@@ -17,6 +17,7 @@ use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use raftkv_storage::types::Index;
+use raftkv_support::contain;
 use serde::de::{self, DeserializeOwned, Deserializer, Unexpected, Visitor};
 use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
@@ -26,7 +27,7 @@ use tokio::time::{Duration, timeout};
 
 use super::error::Failure;
 use super::response::{BASE64, bytes_entry, with_type};
-use crate::support::{contain, large};
+use crate::large;
 
 /// The largest TTL: the largest integer that all JSON parsers keep exactly (285,000 years).
 pub(crate) const MAX_TTL_MS: u64 = (1 << 53) - 1;

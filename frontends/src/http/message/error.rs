@@ -12,11 +12,11 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::is_overdue_refusal;
-use raftkv_storage::log::error;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Index, NodeId};
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
+use tracing::error;
 
 use super::response;
 use crate::cluster::Cluster;

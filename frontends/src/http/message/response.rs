@@ -11,10 +11,9 @@ use base64::display::Base64Display;
 use base64::engine::{DecodePaddingMode, GeneralPurpose, GeneralPurposeConfig};
 use bytes::Bytes;
 use hyper::body::Frame;
+use raftkv_support::contain;
 use serde::ser::SerializeMap;
 use serde_json::json;
-
-use crate::support::contain;
 
 /// Standard base64; the padding at the end may be missing when read.
 pub(crate) const BASE64: GeneralPurpose = GeneralPurpose::new(

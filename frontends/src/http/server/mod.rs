@@ -18,12 +18,16 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use raftkv_storage::log::{debug, error, warn};
+use raftkv_support::accept;
+use raftkv_support::accept::{Connections, LINGER_TIME};
+use raftkv_support::contain::contained;
+use raftkv_support::tls::{Acceptor, Port};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tracing::{debug, error, warn};
 
 use guard::{End, Guard, Phases, ResponseBody, Stream};
 
@@ -35,9 +39,6 @@ use super::router::Service;
 use super::watch::WatcherSlot;
 use crate::backend::{Backend, placement};
 use crate::login::LOGIN_TIMEOUT;
-use crate::support::accept::{self, Connections, LINGER_TIME};
-use crate::support::contain::contained;
-use crate::tls::{Acceptor, Port};
 
 /// The most connections over [`Options::max_connections`] that are being sent a 503 at one time.
 /// Further ones are closed without a response.

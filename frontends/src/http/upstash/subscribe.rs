@@ -13,6 +13,8 @@ use axum::response::Response;
 use bytes::Bytes;
 use raftkv_storage::keyspace::{DbIndex, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_support::contain::contained;
+use raftkv_support::task;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -25,8 +27,6 @@ use crate::http::app::App;
 use crate::http::handlers::command::results::explain;
 use crate::http::message::error::Failure;
 use crate::http::watch::{WatcherSlot, event_stream};
-use crate::support::contain::contained;
-use crate::support::task;
 
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The last event. Clients do not notice the end of a stream, but pass this to their listeners.

@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::RESTORE_TERM_GAP;
+use raftkv_support::contain::restarting;
+use raftkv_support::task;
 use tokio::time::sleep;
 
 use crate::backend::{Services, barrier};
 use crate::http::app::App;
 use crate::services::watchers::Watchers;
-use crate::support::contain::restarting;
-use crate::support::task;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Long enough for an election, so that a watcher on a surviving node stays connected.

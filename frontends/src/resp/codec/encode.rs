@@ -22,7 +22,7 @@ use redis_protocol::resp3::encode::complete::extend_encode_borrowed;
 use redis_protocol::resp3::types::{BorrowedFrame, VerbatimStringFormat};
 use redis_protocol::{resp2, resp3};
 
-use crate::support::large;
+use crate::large;
 
 /// The protocol version, which a client selects with HELLO.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -320,7 +320,7 @@ mod tests {
     use std::thread::{self, ThreadId};
 
     use super::*;
-    use crate::support::large::{FREED_AT_ONCE, Replies};
+    use crate::large::{FREED_AT_ONCE, Replies};
 
     /// Reports the thread that drops it.
     struct DropProbe(Sender<ThreadId>);

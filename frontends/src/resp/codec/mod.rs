@@ -2,5 +2,4 @@
 
 pub(crate) mod cross_protocol;
 pub mod encode;
-pub mod inline;
 pub mod scanner;

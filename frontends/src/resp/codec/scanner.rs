@@ -59,6 +59,12 @@ pub enum ProtocolError {
     RequestTooBig,
 }
 
+impl From<raftkv_support::inline::UnbalancedQuotes> for ProtocolError {
+    fn from(_: raftkv_support::inline::UnbalancedQuotes) -> Self {
+        Self::UnbalancedQuotes
+    }
+}
+
 impl ProtocolError {
     /// Returns the error reply. As in Redis it quotes an unexpected byte unescaped; only the log
     /// escapes it.

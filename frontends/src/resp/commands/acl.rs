@@ -12,6 +12,7 @@ use raftkv_storage::keyspace::acl::{
 use raftkv_storage::keyspace::command::{self as table, Batch};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_support::contain;
 use ring::rand::{SecureRandom, SystemRandom};
 
 use super::classify;
@@ -23,7 +24,6 @@ use crate::resp::errors;
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{ServerState, barrier};
 use crate::services::access::{self, Access, FileError};
-use crate::support::contain;
 
 /// The most bytes of arguments of one ACL SETUSER.
 const RULES_BYTES_MAX: usize = 1 << 20;

@@ -14,6 +14,7 @@ use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::pubsub::EventSetting;
 use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
+use raftkv_support::text::setting_mistakes::{check_cache_prefixes, check_maxmemory};
 
 use super::acl::Acl;
 use super::help::help;
@@ -24,7 +25,6 @@ use crate::resp::shared::parameters::{
 };
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{ServerState, barrier};
-use crate::support::text::setting_mistakes::{check_cache_prefixes, check_maxmemory};
 
 pub(super) async fn run(acl: Acl<'_>, subcommand: &str, args: &[&[u8]]) -> Reply {
     let Acl { shared, client, .. } = acl;

@@ -3,8 +3,8 @@
 //! Acknowledged writes are already durable in the log, so a snapshot only shortens the next start.
 
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::log::info;
 use raftkv_storage::outcome::Error;
+use tracing::info;
 
 use super::outcome::{Outcome, integer};
 use crate::resp::errors;

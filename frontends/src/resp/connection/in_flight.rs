@@ -14,13 +14,13 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Position;
 use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::outcome::Error;
+use raftkv_support::task::out_of_line;
 use tokio::time::{sleep, sleep_until};
 
 use super::{Connection, InputBatch, Stop};
 use crate::resp::dispatch::departure::{self, LONG_WAIT};
 use crate::resp::dispatch::pipeline::Started;
 use crate::resp::dispatch::sink::Sink;
-use crate::support::task::out_of_line;
 
 /// The most batches in flight. `max_batch_commands` limits their commands in total.
 const BATCHES_MAX: usize = 32;

@@ -11,10 +11,10 @@ use bytes::BufMut;
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 use tokio::time::{Duration, timeout};
 
+use crate::large;
 use crate::resp::codec::scanner::Scanner;
 use crate::resp::options::Options;
 use crate::resp::shared::linger::Allowance;
-use crate::support::large;
 
 /// The size of one read starts here, and adapts up to [`READ_BYTES_MAX`].
 const READ_BYTES_MIN: usize = 4 * 1024;

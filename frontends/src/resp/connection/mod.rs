@@ -23,6 +23,8 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 
 use raftkv_storage::keyspace::panics::Panic;
+use raftkv_support::contain::{catching, contained};
+use raftkv_support::task::out_of_line;
 use tokio::time::{Duration, Instant, Sleep, timeout_at};
 
 use input::Reader;
@@ -42,8 +44,6 @@ use super::shared::ServerState;
 use super::shared::registry::Client;
 use crate::backend::Slot;
 use crate::login;
-use crate::support::contain::{catching, contained};
-use crate::support::task::out_of_line;
 
 /// The name under which a panic is reported if no command is known.
 const NAME: &str = "RESP connection";

@@ -7,8 +7,8 @@ use std::pin::Pin;
 use std::task::{self, Poll};
 
 use bytes::{Buf, Bytes, BytesMut};
+use raftkv_proxy::protocol::Notice;
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::proxy_protocol::Notice;
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
 use crate::resp::codec::encode::{self, Encoder, Protocol, Step};

@@ -9,8 +9,8 @@ use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
 
+use raftkv_proxy::protocol::{Header, MessagePosition, Notice};
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::proxy_protocol::{Header, MessagePosition, Notice};
 use tokio::time::Instant;
 
 use super::requests::word;

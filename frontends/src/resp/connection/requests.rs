@@ -3,19 +3,19 @@
 use std::io;
 use std::ops::Range;
 
-use raftkv_storage::keyspace::proxy_protocol::Greeting;
-use raftkv_storage::log::warn;
+use raftkv_proxy::protocol::Greeting;
+use raftkv_support::inline;
+use tracing::warn;
 
 use super::{Connection, InputBatch, Stop};
+use crate::large;
 use crate::resp::codec::cross_protocol::is_foreign_line;
-use crate::resp::codec::inline;
 use crate::resp::codec::scanner::{LIST_CAPACITY_MAX, ProtocolError, Request};
 use crate::resp::commands::classify::Command;
 use crate::resp::dispatch::dispatcher::Flow;
 use crate::resp::dispatch::pipeline::PipelineBatch;
 use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::sink::{REQUEST_COST_BYTES, Sink, YIELD_BYTES};
-use crate::support::large;
 
 /// Requests with up to this many arguments are batched without an allocation.
 const STACK_ARGS_MAX: usize = 12;
@@ -136,7 +136,7 @@ impl Connection<'_> {
         } else {
             words = match inline::split(frame) {
                 Ok(words) => words,
-                Err(error) => return Ok(self.reject(error, pipeline)),
+                Err(error) => return Ok(self.reject(error.into(), pipeline)),
             };
             args = words.iter().map(Vec::as_slice).collect();
             if is_foreign_line(&args) {

@@ -18,12 +18,13 @@ use std::pin::pin;
 use std::task::{self, Poll};
 
 use bytes::Bytes;
+use raftkv_proxy::protocol::Notice;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::{Pressure, Reservation};
-use raftkv_storage::keyspace::proxy_protocol::Notice;
-use raftkv_storage::log::warn;
+use raftkv_support::task::{BoxFuture, boxed, out_of_line};
 use tokio::sync::mpsc;
 use tokio::time::{Duration, Instant, sleep, sleep_until, timeout};
+use tracing::warn;
 
 use super::input::{Input, READ_BYTES_MAX, Reader};
 use super::output::{Output, Writer};
@@ -36,7 +37,6 @@ use crate::resp::shared::buffer_usage::BufferShare;
 use crate::resp::shared::linger::Allowance;
 use crate::resp::shared::mailbox::Frame;
 use crate::resp::shared::rediscovery;
-use crate::support::task::{BoxFuture, boxed, out_of_line};
 
 /// How long a connection may make no progress at the client buffer limit before it is closed.
 const STALL_TIME: Duration = Duration::from_secs(2);

@@ -8,11 +8,11 @@ use std::io;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use raftkv_proxy::protocol::{Notice, put_command};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::NO_AUTH;
 use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::keyspace::dedup::DedupId;
-use raftkv_storage::keyspace::proxy_protocol::{Notice, put_command};
 use raftkv_storage::keyspace::waits::{BlockedCall, Call, is_nothing};
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::oneshot;

@@ -10,6 +10,7 @@ use std::time::Instant;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::waits::{self, is_nothing};
 use raftkv_storage::keyspace::{DbIndex, Reply, sizes};
+use raftkv_support::task::out_of_line;
 
 use super::blocking::{self, BlockingCall};
 use super::context::ClientContext;
@@ -26,7 +27,6 @@ use crate::resp::session::call_kind::CallKind;
 use crate::resp::session::command_queue::CommandQueue;
 use crate::services::metrics::commands::CallStatus;
 use crate::services::metrics::slowlog::Words;
-use crate::support::task::out_of_line;
 
 /// The error that ends a pipeline and its connection, after the replies so far: the client has left
 /// during a blocking command, or the node [hangs up](Sink::hang_up).

@@ -14,9 +14,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use raftkv_proxy::protocol::Greeting;
 use raftkv_storage::keyspace::command::{Batch, Flags, ReadReport, Spec, is_overdue_refusal};
 use raftkv_storage::keyspace::memory::Reservation;
-use raftkv_storage::keyspace::proxy_protocol::Greeting;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::Term;

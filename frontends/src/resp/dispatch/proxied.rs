@@ -1,9 +1,9 @@
 //! The state of a proxy's request, which gives its one write the ID that the proxy has chosen.
 
+use raftkv_proxy::protocol::Greeting;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::dedup::DedupId;
-use raftkv_storage::keyspace::proxy_protocol::Greeting;
 use raftkv_storage::outcome::{Error, Unavailable};
 use ring::digest::{SHA256, digest};
 

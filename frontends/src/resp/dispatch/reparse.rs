@@ -1,7 +1,9 @@
 //! Parses a request again, for the slow log or a redirect. That is cheaper than keeping the
 //! arguments of all requests.
 
-use crate::resp::codec::{inline, scanner};
+use raftkv_support::inline;
+
+use crate::resp::codec::scanner;
 
 /// Passes on up to `words_max` words of the first request in `input`, and its total word count.
 #[cold]

@@ -5,13 +5,13 @@ use std::future::{pending, ready};
 use std::io;
 
 use bytes::Bytes;
+use raftkv_proxy::protocol::Notice;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::Reservation;
-use raftkv_storage::keyspace::proxy_protocol::Notice;
 use tokio::sync::mpsc;
 
+use crate::large;
 use crate::resp::codec::encode::Protocol;
-use crate::support::large;
 
 /// The fixed work of one request, expressed in bytes for [`Sink::maybe_yield`].
 pub(crate) const REQUEST_COST_BYTES: usize = 256;

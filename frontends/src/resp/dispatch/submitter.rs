@@ -14,8 +14,8 @@ use raftkv_storage::outcome::Error;
 use super::executor::Executor;
 use super::recorder::Submitted;
 use super::sink::Sink;
+use crate::large::Replies;
 use crate::resp::session::Session;
-use crate::support::large::Replies;
 
 /// After a partial answer, the next request joins this many steps per answered one. Sending all of
 /// the rest each time could take quadratic work.

@@ -7,6 +7,7 @@ use raftkv_storage::keyspace::acl::TRANSACTION_DENIED;
 use raftkv_storage::keyspace::command::{Batch, Pieces, WATCHED_KEY_CHANGED, is_discarded};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 use raftkv_storage::keyspace::{DbIndex, Reply, watch};
+use raftkv_support::task::out_of_line;
 
 use super::context::ClientContext;
 use super::executor::Executor;
@@ -15,6 +16,8 @@ use super::recorder::{Recorder, Submitted};
 use super::request::first_slot;
 use super::sink::{REQUEST_COST_BYTES, Sink};
 use super::subscription::{Tentative, Verb};
+use crate::large;
+use crate::large::Replies;
 use crate::resp::commands::classify::Command;
 use crate::resp::commands::outcome::Outcome;
 use crate::resp::commands::{self, classify};
@@ -26,8 +29,6 @@ use crate::resp::session::transaction::Watched;
 use crate::resp::shared::tracking::TrackedRequest;
 use crate::services::metrics::commands::{CallStatus, Timing};
 use crate::services::metrics::slowlog::{Selection, Words};
-use crate::support::large::{self, Replies};
-use crate::support::task::out_of_line;
 
 /// The queued commands of a transaction with the replies of the data commands among them. If it has
 /// aborted or failed, EXEC's whole reply.

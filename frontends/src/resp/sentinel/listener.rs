@@ -11,12 +11,12 @@
 
 use std::time::Duration;
 
-use raftkv_storage::log::{info, warn};
+use raftkv_support::address::bind;
 use tokio::net::TcpListener;
 use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
 
 use super::monitor::Monitor;
-use crate::support::address::bind;
 
 const BACKLOG: u32 = 4096;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

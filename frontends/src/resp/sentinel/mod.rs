@@ -28,7 +28,4 @@ mod subscriber;
 mod topology;
 
 pub use monitor::{HOLD_AFTER_LEADING_MS, Options, PeerTable};
-pub use server::serve_backend;
-
-#[allow(deprecated, reason = "re-export")]
-pub use crate::deprecated::{serve, serve_with_tls};
+pub use server::serve;

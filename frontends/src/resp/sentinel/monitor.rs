@@ -24,7 +24,6 @@ use crate::resp::shared::ServerState;
 const ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(100);
 /// For this long, the predecessor starts no other writes. That outlasts libraries that poll for the
 /// master every second, such as Redisson, and ends before the 2 s after which Jedis times out.
-#[doc(hidden)]
 pub const HOLD_AFTER_LEADING_MS: u64 = 1_700;
 
 /// Settings of the Sentinel server.

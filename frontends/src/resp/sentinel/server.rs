@@ -10,24 +10,24 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::log::warn;
+use raftkv_support::accept::{Connections, canonical, linger};
+use raftkv_support::contain::contained;
+use raftkv_support::inline;
+use raftkv_support::tls::{Acceptor, Port};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
+use tracing::warn;
 
 use super::listener::wait_for_master;
 use super::monitor::{Monitor, Options, PeerTable};
 use super::session::Session;
 use crate::backend::Backend;
 use crate::resp::codec::cross_protocol::{is_foreign_line, is_http_word};
-use crate::resp::codec::inline;
 use crate::resp::codec::scanner::{Limits, ProtocolError, Request, Scanner};
 use crate::resp::errors::AFTER_PANIC;
 use crate::resp::server::{TOO_MANY_CLIENTS, encode_error, new_connections, set_socket_options};
-use crate::support::accept::{Connections, canonical, linger};
-use crate::support::contain::contained;
-use crate::tls::{Acceptor, Port};
 
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 const LIMITS: Limits = Limits {
@@ -47,7 +47,7 @@ const STOP_DELAY: Duration = Duration::from_millis(250);
 
 /// Serves Sentinel clients until `stop` is ready or the store stops. Then it closes all
 /// connections. With `tls`, a handshake counts as a connection.
-pub async fn serve_backend(
+pub async fn serve(
     listener: TcpListener,
     tls: Option<Acceptor>,
     backend: Backend,

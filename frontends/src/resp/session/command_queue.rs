@@ -3,7 +3,7 @@
 
 use raftkv_storage::keyspace::command::{Pieces, Spec};
 
-use crate::support::large;
+use crate::large;
 
 /// The initial capacity for arguments, so that a short transaction allocates it only once.
 const DATA_BYTES_MIN: usize = 128;

@@ -4,8 +4,8 @@
 //! a move.
 
 use bytes::BytesMut;
+use raftkv_proxy::protocol::{SET_VERSIONS, SessionState, put_command};
 use raftkv_storage::keyspace::DbIndex;
-use raftkv_storage::keyspace::proxy_protocol::{SET_VERSIONS, SessionState, put_command};
 
 use super::{ReplyMode, Session};
 use crate::resp::codec::encode::Protocol;

@@ -12,9 +12,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use parking_lot::Mutex;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{ClusterLimits, FeatureLevel, LimitValue, Reply};
-use raftkv_storage::log::{info, warn};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
+use tracing::{info, warn};
 
 use super::client_limits::ClientLimits;
 use super::parameters::{self, DEFAULT, Parameters};

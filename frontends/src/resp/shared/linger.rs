@@ -5,9 +5,8 @@
 //! limit.
 
 use parking_lot::Mutex;
+use raftkv_support::rate_limit::RateLimiter;
 use tokio::time::{Duration, Instant};
-
-use crate::support::rate_limit::RateLimiter;
 
 /// How much input is discarded, over all clients.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::{Buf, Bytes, BytesMut};
-use raftkv_storage::keyspace::proxy_protocol::{MessagePosition, NOTICE_MARKER, Notice};
+use raftkv_proxy::protocol::{MessagePosition, NOTICE_MARKER, Notice};
 use tokio::time::{Duration, Instant};
 
 use crate::resp::codec::encode::{self, Protocol};

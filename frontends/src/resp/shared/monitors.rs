@@ -9,8 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use raftkv_storage::keyspace::acl::User;
 use raftkv_storage::keyspace::command::lookup;
-use raftkv_storage::log::warn;
 use tokio::sync::Notify;
+use tracing::warn;
 
 use super::mailbox::{Frame, OutputLimit};
 use super::registry::Client;

@@ -12,6 +12,7 @@ use raftkv_storage::keyspace::acl::{Revoked, User};
 use raftkv_storage::keyspace::changes::{Change, Span};
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::types::Index;
+use raftkv_support::contain;
 use tokio::sync::watch;
 use tokio::time::{Duration, timeout};
 
@@ -25,7 +26,6 @@ use crate::backend::Observer;
 use crate::cluster::Cluster;
 use crate::services::access::{Access, InForce};
 use crate::services::subscriptions::Topic;
-use crate::support::contain;
 
 /// A node that has no leader for this long counts as cut off, and ends its clients' caching.
 const ELECTION_WAIT: Duration = Duration::from_secs(1);

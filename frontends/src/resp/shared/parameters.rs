@@ -7,6 +7,7 @@ use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::memory::parse_size;
 use raftkv_storage::keyspace::pubsub::EventSetting;
 use raftkv_storage::keyspace::reply::TOO_MANY_STEPS;
+use raftkv_storage::keyspace::script::TIME_LIMIT_MS_MAX;
 use raftkv_storage::keyspace::{ClusterLimits, ClusterSettings, Reply, glob};
 
 use super::mailbox::OutputLimit;
@@ -15,7 +16,6 @@ use crate::backend::{Routing, Services};
 use crate::resp::codec::scanner;
 use crate::resp::errors;
 use crate::resp::options::Options;
-use crate::services::script_monitor::TIME_LIMIT_MS_MAX;
 
 /// The most bytes of the `save` parameter, which is stored only for CONFIG GET.
 const SAVE_BYTES_MAX: usize = 1024;

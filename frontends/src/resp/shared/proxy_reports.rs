@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use raftkv_storage::keyspace::proxy_protocol::NodeReport;
+use raftkv_proxy::protocol::NodeReport;
 use raftkv_storage::types::Index;
 use tokio::sync::Mutex;
 use tokio::time::Instant;

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Flags, Spec};
-use raftkv_storage::log::info;
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
+use tracing::info;
 
 use super::registry::{Client, Registry};
 use crate::backend::topology::{Topology, is_out_of_service};

@@ -11,10 +11,10 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::{
     DEFAULT_USER, Definitions, Operation, RuleError, Rules, UNKNOWN_NAME, User, Users, check_name,
 };
-use raftkv_storage::log::warn;
+use raftkv_support::text::{decode_lines, read_at_most, shown_path};
+use tracing::warn;
 
 use super::dialects::parse_rules;
-use crate::support::text::{decode_lines, read_at_most, shown_path};
 
 const FILE_BYTES_MAX: u64 = 32 << 20;
 const SHOWN_BYTES_MAX: usize = 100;

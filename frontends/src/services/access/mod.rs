@@ -20,9 +20,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use raftkv_storage::keyspace::acl::{Change, Definitions, IndexPrefixes, Users};
-use raftkv_storage::log::warn;
 use raftkv_storage::types::Term;
 use tokio::sync::watch;
+use tracing::warn;
 
 use crate::cluster::{Cluster, Role};
 
@@ -38,7 +38,6 @@ use token::Token;
 pub use token::{TOKEN_FILE, TOKEN_HEADER, token_port};
 
 /// Where a Raft group gets its users.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Authority {
     /// The group manages its own users.
@@ -66,7 +65,6 @@ pub struct Settings {
     pub data_dir: Option<PathBuf>,
     /// The HTTP port, which is part of the node token.
     pub http_port: u16,
-    #[doc(hidden)]
     pub authority: Authority,
 }
 
@@ -256,21 +254,18 @@ impl Access {
         self.state.borrow().is_locked()
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn authority(&self) -> Authority {
         self.state.borrow().authority
     }
 
     /// Returns the applied users, without the seeds.
-    #[doc(hidden)]
     #[must_use]
     pub fn applied(&self) -> Arc<Users> {
         Arc::clone(&self.state.borrow().applied)
     }
 
     /// Returns whether the node is unlocked, and requires a password only because of its seeds.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_protected_by_flags(&self) -> bool {
         let state = self.state.borrow();
@@ -278,7 +273,6 @@ impl Access {
     }
 
     /// Returns whether the flags define a password or a user, until [`Access::settle_seeds`].
-    #[doc(hidden)]
     #[must_use]
     pub fn has_given_seeds(&self) -> bool {
         self.state.borrow().seeds.iter().any(|seed| seed.is_given)
@@ -301,7 +295,6 @@ impl Access {
     }
 
     /// Completes at the first change of the users, the seeds or the lock after this call.
-    #[doc(hidden)]
     pub fn next_change(&self) -> impl Future<Output = ()> + use<> {
         let mut state = self.state.subscribe();
         async move {

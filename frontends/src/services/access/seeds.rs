@@ -15,7 +15,7 @@ use raftkv_storage::data_dir::Marker;
 use raftkv_storage::keyspace::acl::{
     Change, DEFAULT_USER, Definitions, Hash, Operation, Rules, Users,
 };
-use raftkv_storage::log::warn;
+use tracing::warn;
 
 const WITHOUT_FILE: &str = "without-aclfile";
 /// How many values are recorded while none of them reaches the cluster.

@@ -12,9 +12,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use raftkv_storage::keyspace::acl::Hash;
+use raftkv_support::rate_limit::RateLimiter;
 use tokio::time::Instant;
-
-use crate::support::rate_limit::RateLimiter;
 
 const FAILURES_PER_SECOND: u32 = 10;
 const FAILURES_AT_ONCE: u32 = 10;

@@ -21,7 +21,6 @@ impl Counter {
     }
 
     /// Returns the sum since the node started.
-    #[doc(hidden)]
     pub fn total(&self) -> u64 {
         self.total.load(Relaxed)
     }

@@ -5,8 +5,8 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftkv_storage::log::warn;
 use tokio::time::Instant;
+use tracing::warn;
 
 use super::counter::Counter;
 

@@ -64,7 +64,6 @@ pub struct Metrics {
     /// Failed requests to the log archive.
     pub archive_failures: Counter,
     /// The bytes that this node has sent to its RESP clients.
-    #[doc(hidden)]
     pub reply_bytes: Counter,
     /// The age of the oldest committed entry that is not in the log archive, in milliseconds.
     pub archive_lag_ms: Gauge,

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context, ensure};
 use raftkv_api_client::Endpoint;
 use raftkv_frontends::access::{TOKEN_FILE, token_port};
-use raftkv_frontends::text::{decode, read_at_most, shown_path};
+use raftkv_support::text::{decode, read_at_most, shown_path};
 
 const BYTES_MAX: u64 = 256;
 

@@ -11,11 +11,11 @@ use raftkv_api_client::shards::Deployment;
 use raftkv_api_client::{Endpoint, Error, printable};
 use raftkv_archive::timestamp;
 use raftkv_frontends::http::ShardMember;
+use raftkv_frontends::verdict::Verdict;
 use raftkv_storage::health::Problem;
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
 use raftkv_storage::timeline::{Purpose, TimelineStatus};
-use raftkv_storage::verdict::Verdict;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 

@@ -10,7 +10,7 @@ use anyhow::{Context, bail};
 use raftkv_api_client::printable;
 use raftkv_config::addresses::url_host;
 use raftkv_config::sources::source::Login;
-use raftkv_frontends::tls::explain_io;
+use raftkv_support::tls::explain_io;
 use rustls::{ClientConfig, ClientConnection, StreamOwned};
 
 use super::connection::{Connection, Refused, Stream, is_permanent};
@@ -124,7 +124,7 @@ impl Access {
         timeout: Duration,
     ) -> anyhow::Result<Connection> {
         let mut socket = Err(io::Error::from(ErrorKind::NotFound));
-        for address in raftkv_frontends::resolver::resolve_blocking(host, *port)? {
+        for address in raftkv_support::resolver::resolve_blocking(host, *port)? {
             let connect = |_| TcpStream::connect_timeout(&address, timeout.min(CONNECT_TIMEOUT));
             socket = socket.or_else(connect);
         }

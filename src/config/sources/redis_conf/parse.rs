@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use raftkv_frontends::resp::inline;
+use raftkv_support::inline;
 
 use super::directives::{key_for, reason_for};
 

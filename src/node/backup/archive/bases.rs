@@ -13,8 +13,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use raftkv_archive::{Base, Error};
-use raftkv_storage::log::info;
 use tokio::time::{Instant, sleep};
+use tracing::info;
 
 use super::link::{Activity, ArchiveContext, Backoff, POLL_INTERVAL, Source, offload};
 use crate::process::clock;

@@ -9,10 +9,10 @@ use raftkv_config::ArchiveConfig;
 use raftkv_frontends::backend::Store;
 use raftkv_frontends::metrics::Metrics;
 use raftkv_frontends::{Alarm, Error};
-use raftkv_storage::log::debug;
 use raftkv_storage::types::{ClusterId, Index};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
+use tracing::debug;
 
 use crate::backup::Frozen;
 pub(crate) use crate::backup::offload::offload;

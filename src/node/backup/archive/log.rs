@@ -13,11 +13,11 @@ use raftkv_archive::{LocalLog, LogWriter, Survey, Verdict};
 use raftkv_frontends::barrier;
 use raftkv_replica::persist::read_committed;
 use raftkv_replica::{ArchiveDuty, ArchiveEnd};
-use raftkv_storage::log::warn;
 use raftkv_storage::types::{EntryId, Index};
 use raftkv_storage::wal::Reader;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
+use tracing::warn;
 
 use super::bases;
 use super::link::{Activity, ArchiveContext, Backoff, Source, offload};

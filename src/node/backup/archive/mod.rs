@@ -25,17 +25,18 @@ use std::time::Duration;
 pub(crate) use link::Source;
 use link::{ArchiveContext, Input, Link};
 use raftkv_config::ArchiveConfig;
+use raftkv_frontends::Alarm;
 use raftkv_frontends::metrics::Metrics;
-use raftkv_frontends::vital::vital;
-use raftkv_frontends::{Alarm, task};
 use raftkv_replica::Replica;
 use raftkv_replica::timeline::{Advice, VersionFloor};
-use raftkv_storage::log::warn;
 use raftkv_storage::types::Index;
 use raftkv_storage::wal::Reader;
+use raftkv_support::task;
+use raftkv_support::vital::vital;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+use tracing::warn;
 
 /// The default of `--archive-log-bytes` is twice the data, and at least this.
 const LOG_BYTES_MIN: u64 = 4 << 30;

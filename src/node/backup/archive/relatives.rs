@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use raftkv_archive::Relatives;
-use raftkv_storage::log::debug;
 use tokio::time::sleep;
+use tracing::debug;
 
 use super::link::{ArchiveContext, Source, offload};
 use super::ownership::SILENCE;

@@ -6,9 +6,9 @@
 use std::time::Duration;
 
 use raftkv_archive::{ScrubCost, ScrubProgress};
-use raftkv_storage::log::warn;
 use raftkv_storage::types::Index;
 use tokio::time::{Instant, sleep};
+use tracing::warn;
 
 use super::link::{Activity, ArchiveContext, Backoff, POLL_INTERVAL, Source, offload};
 

@@ -19,20 +19,20 @@ mod shrinkage;
 use std::time::Duration;
 
 pub(crate) use on_demand::Saves;
-use raftkv_frontends::task;
-use raftkv_frontends::vital::Vital;
 use raftkv_replica::limits::Limits;
 use raftkv_replica::persist;
 use raftkv_storage::Error;
 use raftkv_storage::background::{Schedule, Throttle};
 use raftkv_storage::fs::Place;
 use raftkv_storage::keyspace::{FeatureLevel, View};
-use raftkv_storage::log::{error, info};
 use raftkv_storage::snapshot::SnapshotWriter;
 use raftkv_storage::types::SnapshotMeta;
+use raftkv_support::task;
+use raftkv_support::vital::Vital;
 use shrinkage::Shrinkage;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
+use tracing::{error, info};
 
 /// The wait after a snapshot that could not be written (a full disk, mostly).
 const RETRY_AFTER: Duration = Duration::from_secs(5);

@@ -11,8 +11,8 @@ use raftkv_frontends::backend::Store;
 use raftkv_frontends::{Error, Unavailable, barrier};
 use raftkv_storage::health::SaveStatus;
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::log::warn;
 use tokio::sync::watch;
+use tracing::warn;
 
 /// How long a request waits for a read barrier. A node without a quorum saves what it has.
 const BARRIER_TIMEOUT: Duration = Duration::from_secs(1);

@@ -6,14 +6,14 @@ mod schedule;
 use std::sync::Arc;
 use std::time::Duration;
 
-use raftkv_frontends::task;
 use raftkv_replica::Replica;
 use raftkv_storage::health::Alarm;
 use raftkv_storage::keyspace::defragment::{Cursor, Progress};
-use raftkv_storage::log::debug;
 use raftkv_storage::platform;
 use raftkv_storage::platform::allocator;
+use raftkv_support::task;
 use tokio::time::Instant;
+use tracing::debug;
 
 use crate::shared::NodeShared;
 use schedule::{Action, Sample, Schedule};

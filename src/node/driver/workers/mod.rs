@@ -8,12 +8,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use raftkv_frontends::metrics::Metrics;
-use raftkv_frontends::task;
 use raftkv_replica::OffloadedReads;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::platform::{abort, allocator};
+use raftkv_support::task;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 

@@ -132,7 +132,7 @@ mod tests {
     use raftkv_frontends::backend::Store;
 
     use super::*;
-    use raftkv_frontends::vital::{Vital, vital};
+    use raftkv_support::vital::{Vital, vital};
 
     #[tokio::test]
     async fn panic_on_any_thread_stops_only_its_own_node() {

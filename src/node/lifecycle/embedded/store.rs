@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use raftkv_frontends::backend::{Admin, Store};
 use raftkv_frontends::local::{CommandError, Pipeline};
-use raftkv_frontends::{Cluster, Error, Health, Unavailable, task};
+use raftkv_frontends::{Cluster, Error, Health, Unavailable};
 use raftkv_replica::limits::Limits;
 use raftkv_storage::keyspace::acl::DEFAULT_USER;
 use raftkv_storage::keyspace::{DbIndex, Reply};
+use raftkv_support::task;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::handle::Handle;

@@ -11,10 +11,10 @@ use std::time::Duration;
 use anyhow::Context;
 use raftkv_config::Config;
 use raftkv_frontends::backend::Admin;
-use raftkv_frontends::task;
-use raftkv_frontends::vital::{self, Scope};
-use raftkv_storage::log::info_span;
+use raftkv_support::vital::Scope;
+use raftkv_support::{task, vital};
 use tokio::sync::{oneshot, watch};
+use tracing::info_span;
 
 use super::error::NodeError;
 use super::store::StoreHandle;

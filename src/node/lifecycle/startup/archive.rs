@@ -8,9 +8,9 @@ use raftkv_archive::{Catalog, Replayed, Target};
 use raftkv_config::ArchiveConfig;
 use raftkv_replica::timeline::automatic::{Finding, Inquiry};
 use raftkv_replica::timeline::begin;
-use raftkv_storage::log::warn;
 use raftkv_storage::types::ClusterId;
 use tokio::time::{Instant, sleep};
+use tracing::warn;
 
 use super::empty::RESTORE_RETRY_INTERVAL;
 use crate::backup::offload::offload;

@@ -4,18 +4,18 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use raftkv_config::{Config, checks};
-use raftkv_frontends::task;
 use raftkv_raft::Replayed;
 use raftkv_replica::persist;
 use raftkv_replica::timeline::shards::Data;
 use raftkv_replica::timeline::startup::{Decision, Directory, Wait};
 use raftkv_storage::data_dir::{self, DataDir, Marker};
-use raftkv_storage::log::warn;
 use raftkv_storage::types::ClusterId;
 use raftkv_storage::wal::WalOptions;
+use raftkv_support::task;
 use raftkv_tls::node::NodeTls;
 use raftkv_transport::connection::network::Network;
 use tokio::sync::mpsc;
+use tracing::warn;
 
 use super::promotion;
 use super::survey::{Polls, Survey};

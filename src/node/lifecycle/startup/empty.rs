@@ -7,8 +7,8 @@ use raftkv_config::Config;
 use raftkv_config::addresses::{parse_host_port, url_host, with_https};
 use raftkv_frontends::backend::Store;
 use raftkv_replica::timeline::startup::{Archive, Decision, Outlook};
-use raftkv_storage::log::error;
 use tokio::time::{sleep, timeout};
+use tracing::error;
 
 use super::join::Joiner;
 use super::survey::Survey;

@@ -11,10 +11,10 @@ use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
-use raftkv_frontends::task;
 use raftkv_storage::data_dir::DataDir;
-use raftkv_storage::log::warn;
 use raftkv_storage::types::NodeId;
+use raftkv_support::task;
+use tracing::warn;
 
 use crate::shared::NodeShared;
 

@@ -19,13 +19,13 @@ use raftkv_frontends::backend::{Admin, Store};
 use raftkv_replica::timeline::startup::REMOVED_ADVICE;
 use raftkv_replica::{explain_shortage, holds};
 use raftkv_storage::keyspace::slots::Shard;
-use raftkv_storage::log::{error, info, warn};
 use raftkv_storage::members::{Addresses, ClusterStatus, Incarnation, MemberStatus};
 use raftkv_storage::types::{ClusterId, NodeId};
 use raftkv_tls::node::NodeTls;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
+use tracing::{error, info, warn};
 
 use super::restoration::Restart;
 use crate::disk::markers;

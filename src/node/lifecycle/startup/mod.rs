@@ -17,7 +17,7 @@ use std::time::{Instant, SystemTime};
 
 use anyhow::{Context, bail};
 use raftkv_config::{Config, ReadMode};
-use raftkv_frontends::{Cluster, task};
+use raftkv_frontends::Cluster;
 use raftkv_raft::{Options, Replayed};
 use raftkv_replica::event_loop::TICK;
 use raftkv_replica::persist::{self, Writer};
@@ -27,12 +27,13 @@ use raftkv_replica::timeline::shards::Data;
 use raftkv_replica::timeline::startup::{Decision, Via};
 use raftkv_replica::{Replica, Settings};
 use raftkv_storage::data_dir::DataDir;
-use raftkv_storage::log::{info, warn};
 use raftkv_storage::members::{Addresses, Incarnation};
 use raftkv_storage::types::Configuration;
+use raftkv_support::task;
 use raftkv_transport::{Timeouts, Transport};
 use tokio::sync::{mpsc, watch};
 use tonic::service::Routes;
+use tracing::{info, warn};
 
 use crate::backup::archive::Archiver;
 use crate::disk::Disk;

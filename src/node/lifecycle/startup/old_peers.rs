@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use raftkv_config::Config;
 use raftkv_replica::persist::old_members::{OldMembers, PeerFlags};
 use raftkv_replica::timeline::Electorate;
-use raftkv_storage::log::info;
 use raftkv_storage::members::Addresses;
 use raftkv_storage::types::NodeId;
+use tracing::info;
 
 use crate::peers::advertise;
 

@@ -13,8 +13,8 @@ use raftkv_replica::persist::forced_recovery::ForcedRecovery;
 use raftkv_replica::persist::new_cluster::{NewCluster, before_gap};
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::{DataDir, Marker, Survivor};
-use raftkv_storage::log::{error, warn};
 use raftkv_storage::types::{ClusterId, NodeId};
+use tracing::{error, warn};
 
 use super::restoration::Restart;
 use super::survey::Survey;

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use anyhow::Context;
 use raftkv_archive::Replayed;
 use raftkv_config::Config;
-use raftkv_frontends::task;
 use raftkv_replica::persist::new_cluster::{NewCluster, before_gap};
 use raftkv_replica::persist::{Opened, adoption};
 use raftkv_replica::timeline::Origin;
 use raftkv_storage::data_dir::{self, DataDir, Marker};
-use raftkv_storage::log::{error, info, warn};
 use raftkv_storage::types::Index;
+use raftkv_support::task;
+use tracing::{error, info, warn};
 
 use crate::disk::markers::MarkerState;
 use crate::disk::stamp;

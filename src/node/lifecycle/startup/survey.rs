@@ -9,19 +9,19 @@ use anyhow::bail;
 use raftkv_api_client::{Endpoint, responses};
 use raftkv_archive::{Location, Series};
 use raftkv_config::{ArchiveConfig, BackupSchedule, Config};
-use raftkv_frontends::vital::vital;
 use raftkv_replica::timeline::Start;
 use raftkv_replica::timeline::startup::{
     Archive, Decision, Directory, FORCE_ADVICE, Facts, Flags, LISTENING_MS, Seeds, Via, Wait,
     decide,
 };
 use raftkv_storage::health::NotReady;
-use raftkv_storage::log::{error, warn};
 use raftkv_storage::types::{ClusterId, NodeId};
+use raftkv_support::vital::vital;
 use raftkv_tls::node::NodeTls;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tracing::{error, warn};
 
 use super::old_peers::OldPeers;
 use super::promotion::DataMove;

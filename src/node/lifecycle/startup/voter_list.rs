@@ -5,9 +5,9 @@
 
 use raftkv_config::addresses::url_host;
 use raftkv_config::{Config, ConfigError, invalid};
-use raftkv_frontends::address::is_wildcard;
 use raftkv_replica::persist::old_members;
 use raftkv_replica::timeline::startup::voters_covered_by;
+use raftkv_support::address::is_wildcard;
 
 use crate::peers::advertise;
 

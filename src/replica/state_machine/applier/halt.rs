@@ -44,7 +44,6 @@ pub struct Reload {
     /// The last entry to apply. It is committed, and durable on this node.
     pub through: EntryId,
     /// The committed skip entries that the log on disk may lack.
-    #[doc(hidden)]
     pub skips: Skips,
 }
 

@@ -30,7 +30,6 @@ pub(super) fn view<'a>(
     }
 }
 
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct TimelineControl {
     pub guard: Guard,

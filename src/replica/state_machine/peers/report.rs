@@ -129,10 +129,8 @@ pub struct Report {
     /// How much longer than usual requests may take, because it runs or has just run a long script.
     pub script_delay_ms: u64,
     /// The speed of its disk, CPU and network; `None` if its release does not report that.
-    #[doc(hidden)]
     pub latencies: Option<Box<Latencies>>,
     /// The entries that it has not applied, and cannot apply.
-    #[doc(hidden)]
     pub apply: ApplyReport,
 }
 

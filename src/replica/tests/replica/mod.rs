@@ -7,7 +7,6 @@ mod clock_steps;
 mod clocks;
 mod databases;
 mod dedup;
-mod deprecated;
 mod elections;
 mod entry_costs;
 mod fitness;

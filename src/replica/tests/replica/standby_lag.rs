@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use raftkv_storage::verdict::Verdict;
 use raftkv_test_replicas::{Cluster, node};
 
 use super::membership::start_empty;
@@ -26,10 +25,6 @@ fn alarmed(cluster: &Cluster) -> String {
     ids.filter(|id| cluster.alarms(*id).contains(&"standby_lag")).map(|id| id.to_string()).collect()
 }
 
-fn advice(cluster: &Cluster, at: &str) -> String {
-    Verdict::of(vec![cluster.replicas[&node(at)].cluster_status()]).unwrap().advice
-}
-
 #[test]
 fn silence_counts_as_lag_on_both_sides_of_an_idle_cluster() {
     let mut cluster = two_sites(3, "D E");
@@ -44,8 +39,7 @@ fn silence_counts_as_lag_on_both_sides_of_an_idle_cluster() {
     let status = cluster.replica(node("A")).cluster_status();
     assert!(status.members[..3].iter().all(|member| member.ready == Some(true)));
     assert_eq!(status.failures_tolerated, Some(1));
-    assert!(advice(&cluster, "A").ends_with("west lags by less than 1 s."));
-    assert!(advice(&cluster, "D").contains("promote-site"));
+    assert_lag(&cluster, "A", "E", 0..50);
     cluster.cut_off.clear();
     cluster.tick(20);
     assert_eq!(alarmed(&cluster), "");

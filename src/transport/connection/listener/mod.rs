@@ -16,10 +16,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use anyhow::anyhow;
-use raftkv_frontends::rate_limit::RateLimiter;
-use raftkv_frontends::task;
-use raftkv_frontends::tls::{Port, Stream, log_failure};
-use raftkv_storage::log::warn;
+use raftkv_support::rate_limit::RateLimiter;
+use raftkv_support::task;
+use raftkv_support::tls::{Port, Stream, log_failure};
 use raftkv_tls::client::READ_AHEAD_BYTES;
 use raftkv_tls::node::NodeTls;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
@@ -31,6 +30,7 @@ use tonic::Request;
 use tonic::service::{InterceptorLayer, Routes};
 use tonic::transport::Server;
 use tonic::transport::server::Connected;
+use tracing::warn;
 
 use super::handshake;
 use super::identity::Identity;

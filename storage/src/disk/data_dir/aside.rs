@@ -27,7 +27,6 @@ impl DataDir {
     /// Moves the data into a subdirectory, and returns its path. The node becomes a recovering
     /// member of `successor` with an empty log. IDENTITY changes last, so if it is unchanged after
     /// a crash, repeat the call.
-    #[doc(hidden)]
     pub fn move_aside(&mut self, successor: ClusterId) -> Result<Place, Error> {
         // Data that was kept from an earlier time in `successor` is final. When the node leaves
         // that cluster again, it must not take such a directory for an interrupted move.
@@ -68,7 +67,6 @@ impl DataDir {
     /// Leaves `promoted`, whose data is moved aside, and takes back the data of its `parent`. If
     /// that data is gone, the node becomes a recovering member. After a crash, repeat the call
     /// before the log is opened.
-    #[doc(hidden)]
     pub fn move_back(&mut self, promoted: ClusterId, parent: ClusterId) -> Result<(), Error> {
         if self.cluster() == Some(promoted) {
             self.leave_for(parent)?;

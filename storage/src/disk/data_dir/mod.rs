@@ -19,11 +19,10 @@ mod marker;
 mod replace;
 mod reseed;
 
-use crate::log::warn;
+use tracing::warn;
 
 use self::identity::{FORMAT, FORMAT_MAX, Identity};
 pub use self::marker::Marker;
-#[doc(hidden)]
 pub use self::replace::{
     await_restore, check_replaceable, discard_restore, keep_old_data, set_old_members, set_takeover,
 };
@@ -265,7 +264,6 @@ impl DataDir {
     }
 
     /// Returns the node that owns a directory, which may be in use.
-    #[doc(hidden)]
     pub fn owner(place: &Place) -> Result<NodeId, Error> {
         if !place.join("IDENTITY").is_present()? {
             return Err(Error::refused(

@@ -86,7 +86,6 @@ pub fn set_takeover(dir: &Place, text: Option<&str>) -> Result<(), Error> {
 }
 
 /// Sets or deletes the marker `PEERS`, also before the new cluster is created.
-#[doc(hidden)]
 pub fn set_old_members(dir: &Place, text: Option<&str>) -> Result<(), Error> {
     set_marker(dir, Marker::Peers, text)
 }

@@ -11,7 +11,7 @@
 
 use std::io::Write;
 
-use crate::log::warn;
+use tracing::warn;
 
 use super::identity::{FORMAT_MAX, Identity};
 use super::marker::Marker;
@@ -219,7 +219,6 @@ impl Survivor {
     }
 
     /// Moves the data aside, as [`DataDir::move_aside`](super::DataDir::move_aside) does.
-    #[doc(hidden)]
     pub fn move_aside(self, successor: ClusterId) -> Result<Self, Error> {
         let Self { node, dir, may_write, _lock: lock, .. } = self;
         drop(lock);

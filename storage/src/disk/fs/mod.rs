@@ -26,7 +26,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::log::info;
+use tracing::info;
 
 pub use self::os::Os;
 pub use self::sigbus::explain_sigbus;
@@ -130,7 +130,6 @@ pub trait File: fmt::Debug + Send + Sync {
     fn write_all_at(&self, bytes: &[u8], offset: u64) -> io::Result<()>;
 
     /// Returns whether each write is slow on a full disk, so that writes should be few and large.
-    #[doc(hidden)]
     fn prefers_large_writes(&self) -> bool {
         false
     }

@@ -21,7 +21,6 @@ impl<S: FnMut(Vec<u8>) -> io::Result<()>> Encoder<S> {
     }
 
     /// Begins a snapshot.
-    #[doc(hidden)]
     pub fn snapshot(meta: &SnapshotMeta, sink: S) -> io::Result<Self> {
         Self::new(SNAPSHOT, meta, sink)
     }

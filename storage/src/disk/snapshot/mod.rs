@@ -18,7 +18,7 @@ mod writer;
 use std::io;
 use std::path::Path;
 
-use crate::log::warn;
+use tracing::warn;
 
 pub use self::encoder::Encoder;
 use self::format::Blocks;
@@ -60,7 +60,6 @@ pub fn latest(dir: impl Into<Place>) -> Result<Option<Latest>, Error> {
 
 /// As [`latest`], but the node does not stop if the file disappears. This is for a running node,
 /// whose next snapshot may replace the file at any time.
-#[doc(hidden)]
 pub fn find_latest(dir: impl Into<Place>) -> Result<Option<Latest>, Error> {
     let dir = dir.into();
     if !dir.is_present()? {
@@ -84,7 +83,6 @@ pub fn find_latest(dir: impl Into<Place>) -> Result<Option<Latest>, Error> {
 
 /// Decodes the newest snapshot in one pass, while another thread reads and verifies it. `decode`
 /// must read to the end. After `None`, [`latest`] finds an older snapshot or the error.
-#[doc(hidden)]
 pub fn load_newest<T>(
     dir: &Place,
     decode: impl FnOnce(&mut SnapshotReader) -> io::Result<T>,

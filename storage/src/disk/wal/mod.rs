@@ -49,7 +49,7 @@ mod tests;
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, Hasher};
 
-use crate::log::warn;
+use tracing::warn;
 
 use self::header::{HEADER, Header};
 pub use self::inspect::inspect;

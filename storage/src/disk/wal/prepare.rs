@@ -26,7 +26,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread::Thread;
 use std::time::{Duration, Instant};
 
-use crate::log::warn;
+use tracing::warn;
 
 use crate::disk::background::{Schedule, Throttle};
 use crate::disk::error::Error;

@@ -117,7 +117,6 @@ impl Reader {
     /// Returns the results of [`Reader::read`] for all entries from `from` through `through`. With
     /// `is_ahead`, another thread reads them a few steps before they are needed. The caller must
     /// stop at an error.
-    #[doc(hidden)]
     pub fn read_all(
         &self,
         mut from: Index,

@@ -14,7 +14,7 @@
 use std::io::Read;
 use std::path::Path;
 
-use crate::log::warn;
+use tracing::warn;
 
 use super::batch::{self, WalBatch};
 use super::header::{self, HEADER, Header, SegmentName};

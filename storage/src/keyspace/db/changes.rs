@@ -88,7 +88,6 @@ impl Changes {
     }
 
     /// Sets the client of each request in the next entry, in order.
-    #[doc(hidden)]
     pub fn attribute_parts(&mut self, origins: impl Iterator<Item = u64>) {
         self.later_origins.clear();
         self.later_origins.extend(origins);

@@ -102,14 +102,11 @@ pub struct ClusterState {
     pub clock_offset_ms: i64,
     /// The shard whose slots this keyspace holds. `None` if the deployment is not sharded.
     pub shard: Option<ShardRecord>,
-    #[doc(hidden)]
     pub reshard: Option<Arc<Record>>,
     /// Key versions and revisions are log indexes plus this. It is zero unless this cluster
     /// continues the versions of another one, such as the source of an online resharding.
-    #[doc(hidden)]
     pub version_offset: Index,
     /// The script and buffer limits, once CONFIG SET has changed one.
-    #[doc(hidden)]
     pub limits: Option<Arc<ClusterLimits>>,
     /// The index of the last FLUSHALL or FLUSHDB that has deleted keys, so that the backup before
     /// it can be kept. Zero below feature level 11.
@@ -138,7 +135,6 @@ impl ClusterState {
     }
 
     /// Returns whether a resharding keeps this group from serving clients.
-    #[doc(hidden)]
     #[inline]
     pub fn is_closed(&self) -> bool {
         self.reshard.as_ref().is_some_and(|record| !record.phase.serves())

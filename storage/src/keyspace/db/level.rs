@@ -79,7 +79,6 @@ impl FeatureLevel {
 /// asks for a feature by name, and only this table knows the level that introduced it.
 macro_rules! features {
     ($($level:ident: $($name:ident),+;)+) => {
-        #[doc(hidden)]
         impl FeatureLevel {$($(
             #[inline]
             pub fn $name(self) -> bool {

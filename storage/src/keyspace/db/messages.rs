@@ -76,7 +76,6 @@ pub trait Audience: fmt::Debug + Send + Sync {
     fn is_listening(&self) -> bool;
 
     /// Returns whether messages are wanted even without subscribers.
-    #[doc(hidden)]
     fn keeps_history(&self) -> bool {
         false
     }
@@ -119,7 +118,6 @@ impl MessageLog {
     }
 
     /// Returns the number of recorded messages.
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn count(&self) -> usize {
@@ -127,13 +125,11 @@ impl MessageLog {
     }
 
     /// Starts recording the messages of PUBLISH separately, with or without subscribers.
-    #[doc(hidden)]
     pub fn record_relayed(&mut self) {
         self.relayed.get_or_insert_default();
     }
 
     /// Takes the messages recorded for other shards, if there are any. Call it after each entry.
-    #[doc(hidden)]
     #[inline]
     pub fn take_relayed(&mut self) -> Option<Vec<Message>> {
         self.relayed.as_mut().filter(|list| !list.is_empty()).map(std::mem::take)

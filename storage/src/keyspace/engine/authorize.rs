@@ -101,7 +101,6 @@ impl User {
     }
 }
 
-#[doc(hidden)]
 impl Batch {
     /// Returns the batch that changes the users.
     #[must_use]

@@ -224,13 +224,11 @@ impl<'a> Commands<'a> {
     }
 
     /// Returns whether an entry, from which no command has been taken, holds the effects of a fork.
-    #[doc(hidden)]
     pub fn are_effects(mut self) -> bool {
         self.prelude().is_ok_and(|prelude| prelude.effects.is_some())
     }
 
     /// Returns the ID of each request in an entry, from which no command may have been taken.
-    #[doc(hidden)]
     pub fn dedup_ids(self) -> impl Iterator<Item = Option<DedupId>> {
         let mut rest = Some(self);
         std::iter::from_fn(move || {
@@ -242,7 +240,6 @@ impl<'a> Commands<'a> {
     }
 
     /// Returns the specs of the remaining commands, up to the first malformed one.
-    #[doc(hidden)]
     pub fn specs(mut self) -> impl Iterator<Item = &'static Spec> {
         std::iter::from_fn(move || Some(self.skip().ok()??.0))
     }

@@ -160,7 +160,6 @@ impl Evictor {
     }
 }
 
-#[doc(hidden)]
 impl Keyspace {
     /// Returns the part of [`Keyspace::used_memory`] that the cache keys take.
     #[inline]

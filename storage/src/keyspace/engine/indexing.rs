@@ -20,7 +20,6 @@ impl Keyspace {
     }
 }
 
-#[doc(hidden)]
 impl Batch {
     /// Returns the batch that continues the build of a search index by about `elements` of work.
     #[must_use]

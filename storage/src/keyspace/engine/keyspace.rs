@@ -223,7 +223,6 @@ impl Keyspace {
     ///
     /// A read that causes a `keymiss` notification takes its whole batch into the log. A follower
     /// would then redirect all of its clients, and a leader would treat all their reads as writes.
-    #[doc(hidden)]
     #[must_use]
     pub fn unmerge(&self, merged: &Batch) -> Option<Vec<Batch>> {
         self.has_key_misses(merged, false).then(|| merged.split_reads())
@@ -265,7 +264,6 @@ impl Keyspace {
 
     /// Returns whether a consuming call would block if the `reserved` elements of each of its
     /// queues were gone.
-    #[doc(hidden)]
     pub fn would_block(
         &self,
         blocked: &BlockedCall,
@@ -344,7 +342,6 @@ impl Keyspace {
     }
 
     /// Ends all watches, because events that they may have been sent are undone.
-    #[doc(hidden)]
     pub fn revoke_feed(&mut self) {
         let next = self.revision() + 1;
         self.feed().revoke_before(next);

@@ -37,7 +37,6 @@ pub fn is_overdue_refusal(reply: &Reply) -> bool {
     matches!(reply, Reply::Error(text) if **text == *REFUSAL)
 }
 
-#[doc(hidden)]
 impl Keyspace {
     /// Returns whether any key or field may be overdue at `time_ms`, in O(1).
     #[inline]

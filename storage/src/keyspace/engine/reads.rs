@@ -47,13 +47,11 @@ impl Reads {
 
     /// Declares that they run just before the committed entry with this header is applied. They
     /// then do not see the keys that this entry expires.
-    #[doc(hidden)]
     pub fn precede(&mut self, entry: EntryHeader) {
         self.next_entry_ms = NonZeroU64::new(entry.time_ms);
     }
 
     /// Makes a [`View`](super::view::View) append a read report to the replies.
-    #[doc(hidden)]
     pub fn ask_for_report(&mut self) {
         self.wants_report = true;
     }

@@ -47,7 +47,6 @@ const FOLLOWS: u8 = 4;
 /// A kind is encoded as its position here.
 const STEP_KINDS: [StepKind; 3] = [StepKind::Commands, StepKind::Watch, StepKind::Attempt];
 
-#[doc(hidden)]
 impl Batch {
     /// Encodes the commands, their databases, their caller, their idempotency key, and whether they
     /// are a transaction.

@@ -88,7 +88,6 @@ impl Caller {
     }
 
     /// Returns the caller for another shard, where its permissions are those of `revision`.
-    #[doc(hidden)]
     #[must_use]
     pub fn at_revision(&self, revision: u64) -> Self {
         Self { revision, ..self.clone() }
@@ -149,7 +148,6 @@ impl Caller {
 
 /// Encodes the callers of consecutive batches, and reuses the last encoding. Most batches have the
 /// same user, and encoding its permissions costs more than encoding a script call.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct CallerEncoder {
     /// The caller that `wire` encodes, and whether `wire` has its permissions.
@@ -169,7 +167,6 @@ impl CallerEncoder {
 }
 
 /// Decodes the callers of consecutive batches. Batches with equal encodings share one caller.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct CallerDecoder {
     last: Option<(Vec<u8>, Arc<Caller>)>,

@@ -38,7 +38,6 @@ pub enum Operation {
     /// Changes no user.
     Nothing,
     /// Replaces the table by another shard's. `Users::replacement` creates it.
-    #[doc(hidden)]
     Copy { base: Vec<u8>, table: Vec<u8> },
 }
 
@@ -102,14 +101,12 @@ impl Change {
     }
 
     /// Encodes the change for another shard.
-    #[doc(hidden)]
     #[must_use]
     pub fn to_wire(&self) -> Vec<u8> {
         pack(&self.to_args())
     }
 
     /// Decodes the output of [`Change::to_wire`]. Returns `None` for malformed input.
-    #[doc(hidden)]
     #[must_use]
     pub fn from_wire(input: &[u8]) -> Option<Self> {
         Self::from_args(&unpack(input)?)

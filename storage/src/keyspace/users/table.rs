@@ -58,7 +58,6 @@ impl Account {
 }
 
 /// Identifies a table of shard 0, from which the other shards copy their users.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Version {
     /// The Raft group that owned shard 0. Revisions of different groups are unrelated.
@@ -274,7 +273,6 @@ impl Users {
     }
 
     /// Encodes the table. `source` is the version of shard 0's table that it is a copy of, if any.
-    #[doc(hidden)]
     #[must_use]
     pub fn to_wire(&self, source: Option<Version>) -> Vec<u8> {
         let mut output = pack(&[
@@ -297,7 +295,6 @@ impl Users {
     }
 
     /// Decodes the output of [`Users::to_wire`]. Returns `None` for malformed input.
-    #[doc(hidden)]
     #[must_use]
     pub fn decode(input: &[u8]) -> Option<Self> {
         let fields = unpack(input)?;
@@ -330,7 +327,6 @@ impl Users {
 }
 
 /// Copies between shards.
-#[doc(hidden)]
 impl Users {
     /// Returns the version of the last table that was copied into this one.
     #[must_use]

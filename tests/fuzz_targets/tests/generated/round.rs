@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
-use raftkv::lua::Engine;
-use raftkv::replica::limits::Limits;
+use raftkv_frontends::backend::Services;
 use raftkv_frontends::script_monitor::ScriptMonitor;
+use raftkv_lua::Engine;
+use raftkv_replica::limits::Limits;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::command::{Batch, Step, StepKind, lookup};
@@ -65,7 +66,8 @@ impl Settings {
 pub(crate) fn start(group: &str, settings: Settings) -> Driver {
     let monitor = Arc::new(ScriptMonitor::default());
     monitor.set_time_limit_ms(120_000);
-    let engine = Engine::new(monitor, Box::new(|spec, _| Reply::bulk(spec.name)));
+    let services = Services::new(Arc::default(), Arc::default(), monitor);
+    let engine = Engine::new(&services, Box::new(|spec, _| Reply::bulk(spec.name)));
     let limits = Limits::of_values(Limits::VALUE_BYTES_MIN);
     let limits = limits.with_entries_on_loop(settings.entries_on_loop);
     let mut driver = Driver::with(settings.level, limits, Box::new(engine));

@@ -35,7 +35,7 @@ import { ApiError } from "./errors.js";
  */
 
 /**
- * This mirrors `Verdict` in storage/src/cluster/verdict/mod.rs.
+ * This mirrors `Verdict` in frontends/src/cluster/verdict/mod.rs.
  * @typedef {{cluster: State["cluster"], tone: "good" | "warn" | "error", title: string,
  *   advice: string, troubles: string[]}} Judgement
  */

@@ -63,7 +63,6 @@ pub(crate) fn is_absent(name: &str) -> bool {
 }
 
 /// Returns whether a command or subcommand is one that Redis allows in scripts, but raftkv lacks.
-#[doc(hidden)]
 #[must_use]
 pub fn is_absent_from_scripts(name: &[u8], first_argument: Option<&[u8]>) -> bool {
     /// Longer than any command's name.

@@ -160,7 +160,7 @@ fn server(sources: &Sources<'_>, text: &mut String) -> fmt::Result {
          config_file:\r\n\
          io_threads_active:{}\r\n",
         version::text(sources.level),
-        crate::support::commit::get().unwrap_or("00000000"),
+        raftkv_support::commit::get().unwrap_or("00000000"),
         mode_name(sources.is_standalone),
         std::env::consts::OS,
         std::env::consts::ARCH,

@@ -11,6 +11,7 @@ use raftkv_storage::outcome::Error;
 use super::admission::SlowCheck;
 use super::{CallFlags, Dispatcher, Flow};
 use crate::backend::Slot;
+use crate::large;
 use crate::resp::dispatch::blocking::{self, BlockingCall};
 use crate::resp::dispatch::deferred::DeferredKind;
 use crate::resp::dispatch::joiner;
@@ -18,7 +19,6 @@ use crate::resp::dispatch::pipeline::{Batched, PipelineBatch, Started};
 use crate::resp::dispatch::request::Call;
 use crate::resp::dispatch::sink::Sink;
 use crate::resp::shared::cursors::Paging;
-use crate::support::large;
 
 /// Where an admitted data command runs.
 enum Placement {

@@ -15,9 +15,9 @@ use std::io;
 use std::ops::ControlFlow;
 use std::time::Duration;
 
+use raftkv_proxy::protocol::SET_VERSIONS;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
-use raftkv_storage::keyspace::proxy_protocol::SET_VERSIONS;
 use raftkv_storage::outcome::Error;
 use tokio::time::Instant;
 

@@ -3,10 +3,10 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use raftkv_proxy::protocol::{Greeting, Notice};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::dedup::{DedupId, NOT_RUN};
-use raftkv_storage::keyspace::proxy_protocol::{Greeting, Notice};
 use raftkv_storage::outcome::Error;
 
 use super::{Dispatcher, Flow};

@@ -11,6 +11,7 @@ use raftkv_storage::outcome::Error;
 
 use super::{Batched, PipelineBatch, ReplySource};
 use crate::backend::Slot;
+use crate::large;
 use crate::resp::commands::classify::Command;
 use crate::resp::dispatch::context::ClientContext;
 use crate::resp::dispatch::deferred::Replier;
@@ -27,7 +28,6 @@ use crate::resp::session::Session;
 use crate::resp::shared::in_flight::Due;
 use crate::resp::shared::tracking::TrackedRequest;
 use crate::services::metrics::commands::CallStatus;
-use crate::support::large;
 
 /// An idle connection keeps buffer capacity for at most this many commands.
 const KEPT_COMMANDS_MAX: usize = 16;

@@ -20,9 +20,9 @@ use tokio::time::{Instant, sleep};
 
 use rows::{Budget, Rows};
 
+use crate::large;
 use crate::resp::codec::encode::Protocol;
 use crate::resp::options::Options;
-use crate::support::large;
 
 const CURSORS_MAX: usize = 10_000;
 const PAGE_ROWS_DEFAULT: usize = 1_000;

@@ -10,8 +10,8 @@ use std::vec;
 
 use raftkv_storage::keyspace::{Reply, reply_codec};
 
+use crate::large;
 use crate::resp::codec::encode::Protocol;
-use crate::support::large;
 
 /// A page ends with the row that reaches this size.
 const PAGE_BYTES: usize = 4 << 20;

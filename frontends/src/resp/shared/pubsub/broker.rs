@@ -9,11 +9,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use raftkv_storage::keyspace::proxy_protocol::MessagePosition;
+use raftkv_proxy::protocol::MessagePosition;
 use raftkv_storage::keyspace::pubsub::{Audience, Messages};
-use raftkv_storage::log::warn;
 use raftkv_storage::types::Index;
+use raftkv_support::contain;
 use tokio::sync::Notify;
+use tracing::warn;
 
 use super::fanout::{Fanout, RECEIVERS_MIN, SLICE_BYTES};
 use super::history::History;
@@ -23,7 +24,6 @@ use crate::resp::shared::mailbox::OutputLimit;
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::runtimes::Runtimes;
 use crate::services::subscriptions::Directory;
-use crate::support::contain;
 
 /// Writers on this node are throttled while the backlog is larger than this.
 const CONGESTED_BYTES: usize = 4 << 20;

@@ -10,10 +10,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use raftkv_proxy::protocol::MessagePosition;
 use raftkv_storage::keyspace::glob;
-use raftkv_storage::keyspace::proxy_protocol::MessagePosition;
 use raftkv_storage::keyspace::pubsub::{ChannelKind, Message};
-use raftkv_storage::log::warn;
+use tracing::warn;
 
 use super::table::{Receivers, Table};
 use crate::resp::shared::mailbox::{Frame, OutputLimit};

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use raftkv_storage::keyspace::proxy_protocol::MessagePosition;
+use raftkv_proxy::protocol::MessagePosition;
 use raftkv_storage::keyspace::pubsub::Message;
 
 use super::fanout::memory_bytes;

@@ -38,7 +38,7 @@ use raftkv_storage::types::Index;
 use super::in_flight::{Due, InFlight};
 use super::push;
 use super::registry::{Client, Registry};
-use crate::support::large;
+use crate::large;
 use recent::RecentChanges;
 use request::{KeyUse, Reader};
 use table::TrackingTable;

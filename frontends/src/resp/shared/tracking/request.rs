@@ -17,7 +17,7 @@ use bytes::Bytes;
 use raftkv_storage::keyspace::command::{Access, AccessKind, Args, Batch, Flags, ReadReport, Spec};
 
 use super::recent::Stamp;
-use crate::support::large;
+use crate::large;
 
 /// The commands of a request, in order.
 #[derive(Debug, Default)]

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::support::large;
+use crate::large;
 
 /// The default of `tracking-table-max-keys`, as in Redis.
 pub(crate) const KEYS_MAX: usize = 1_000_000;

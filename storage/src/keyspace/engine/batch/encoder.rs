@@ -241,7 +241,6 @@ impl Batch {
     }
 
     /// Appends the effects of a later request, which has run with `seed`, to these effects.
-    #[doc(hidden)]
     pub fn append_part(&mut self, part: &Self, seed: u64) {
         let Encoder { entry, len, encoded_db, .. } = &mut self.encoder;
         entry.extend_from_slice(&NEXT_PART.to_le_bytes());

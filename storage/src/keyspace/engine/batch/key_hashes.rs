@@ -13,7 +13,6 @@ use crate::keyspace::spec::command::Spec;
 const ARGS_MAX: usize = 4096;
 
 /// A key that a batch names.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct Key<'a> {
     name: &'a [u8],
@@ -42,7 +41,6 @@ impl Key<'_> {
     }
 }
 
-#[doc(hidden)]
 impl Batch {
     /// Visits each key that the leading reads name.
     #[inline]

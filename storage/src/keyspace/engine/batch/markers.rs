@@ -30,7 +30,6 @@ impl Markers {
     }
 }
 
-#[doc(hidden)]
 impl Batch {
     /// Makes a complete batch safe to retry, from feature level 3 on: a duplicate gets the replies
     /// of the first execution. A batch without writes is left as it is.

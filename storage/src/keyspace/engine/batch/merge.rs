@@ -59,7 +59,6 @@ impl Merger {
 impl Batch {
     /// Removes the commands at these positions from a merged batch of writes. At least one command
     /// must remain.
-    #[doc(hidden)]
     pub fn remove_merged(&mut self, positions: &[usize]) {
         assert!(self.has_writes() && positions.len() < self.len(), "a write must remain");
         self.encoder.remove_writes(positions);

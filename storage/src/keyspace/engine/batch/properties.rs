@@ -42,7 +42,6 @@ impl Properties {
     }
 }
 
-#[doc(hidden)]
 impl Batch {
     /// Returns whether the leader must run the batch on a fork and log only its effects, whatever
     /// the keys hold. This is true of a batch with scripts, and of a [joined](Batch::join) batch.

@@ -59,7 +59,6 @@ impl Routing {
     }
 }
 
-#[doc(hidden)]
 impl Batch {
     /// Returns whether the batch may be submitted before the one at `position` is answered.
     #[must_use]

@@ -109,7 +109,6 @@ impl Keyspace {
     ///
     /// A transaction that adds no data has no marker in the log. Only its proposer knows
     /// `is_transaction`; without that, such an entry is skipped whole.
-    #[doc(hidden)]
     pub fn diagnose(
         &mut self,
         (index, payload): (Index, &Bytes),

@@ -16,7 +16,6 @@ use crate::keyspace::db::database::Garbage;
 use crate::keyspace::primitives::panics::{self, Panic};
 use crate::types::Payload;
 
-#[doc(hidden)]
 impl Keyspace {
     /// Runs `apply`, which applies an entry with this payload. If that panics, reports the panic,
     /// withdraws the entry's events and messages, [drops the keys](Keyspace::drop_keys), and

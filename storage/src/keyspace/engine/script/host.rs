@@ -138,7 +138,6 @@ impl<'a> Host<'a> {
     }
 
     /// See [`Batch::set_client`].
-    #[doc(hidden)]
     pub fn client(&self) -> Option<&'a Arc<str>> {
         self.client
     }
@@ -163,13 +162,11 @@ impl<'a> Host<'a> {
     }
 
     /// Returns a counter that rises with each change of a key.
-    #[doc(hidden)]
     pub fn key_changes(&self) -> u64 {
         self.writer.database.changed()
     }
 
     /// Returns the size of the data, with the script's writes so far.
-    #[doc(hidden)]
     pub fn data_bytes(&self) -> u64 {
         self.writer.used_memory()
     }
@@ -177,7 +174,6 @@ impl<'a> Host<'a> {
     /// Asks to go on although the memory limit would refuse the script. If this returns true and
     /// the script's effects are not those of a queue's worker, they are rolled back. The script
     /// then runs again, and this returns false.
-    #[doc(hidden)]
     pub fn request_reserve(&mut self) -> bool {
         let Some(trial) = &mut self.trial else { return false };
         trial.needs_reserve = true;
@@ -192,7 +188,6 @@ impl<'a> Host<'a> {
     }
 
     /// Declares that the script is to run at `maxmemory`, even if it takes from a withheld queue.
-    #[doc(hidden)]
     pub fn allow_oom(&mut self) {
         self.trial.iter_mut().for_each(|trial| trial.allows_oom = true);
     }

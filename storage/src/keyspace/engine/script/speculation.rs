@@ -166,19 +166,16 @@ impl Speculation {
 
     /// Sets whether the next batches have waited so long that their clients may have left. Their
     /// blocking commands then take no element. A client that is still there asks again.
-    #[doc(hidden)]
     pub fn set_late(&mut self, is_late: bool) {
         self.is_late = is_late;
     }
 
     /// Makes the next batches follow the leader's circuit breaker for queues.
-    #[doc(hidden)]
     pub fn follow_handouts(&mut self, handouts: &Handouts) {
         self.handouts = handouts.rules();
     }
 
     /// Takes the handouts since [`Speculation::follow_handouts`], and ends its effect.
-    #[doc(hidden)]
     pub fn take_handouts(&mut self) -> Vec<Handout> {
         std::mem::take(&mut self.handouts).made
     }
@@ -189,7 +186,6 @@ impl Speculation {
     }
 
     /// Takes the accesses of the last batch, if it wants a read report and they are complete.
-    #[doc(hidden)]
     #[inline]
     pub fn take_accesses(&mut self) -> Option<Vec<Access>> {
         self.accesses.take()?.finish()
@@ -211,7 +207,6 @@ impl Speculation {
     }
 
     /// Loads keys of the next requests into the CPU cache. Returns how many requests that covers.
-    #[doc(hidden)]
     pub fn prefetch<'a>(&self, requests: impl Iterator<Item = &'a Batch>) -> usize {
         prefetch_requests(requests, self.tip.database.tables())
     }
@@ -235,7 +230,6 @@ impl Speculation {
     }
 
     /// Returns whether a panic has made this fork unusable. The earlier results still hold.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_broken(&self) -> bool {
         self.is_broken
@@ -243,7 +237,6 @@ impl Speculation {
 
     /// As [`Speculation::evaluate`], but adds the effects to the entry before `index` if that is
     /// possible. The result is then true, and the caller must [append](Batch::append_part) them.
-    #[doc(hidden)]
     pub fn evaluate_shared(
         &mut self,
         batch: &Batch,

@@ -16,7 +16,6 @@ impl Spec {
     }
 
     /// Returns the only key of a call that needs no [`Spec::check_in_cluster`].
-    #[doc(hidden)]
     #[inline(always)]
     #[must_use]
     pub fn routing_key<'a>(&self, args: &[&'a [u8]]) -> Option<&'a [u8]> {

@@ -1,15 +1,13 @@
-//! Inline command parser: splits a line, as typed in telnet, into arguments.
+//! Splits a line into arguments: an inline command, as typed in telnet, or a line of redis.conf.
 
-use super::scanner::ProtocolError;
+/// A quote is not closed, or other text follows it directly.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnbalancedQuotes;
 
 /// Splits a line into words as Redis does: at whitespace, with the quotes `"…"` (escapes `\n \r \t
 /// \b \a \xHH \\ \"`) and `'…'` (escape `\'`). A closing quote must be followed by whitespace or
 /// the end. Vertical tabs and form feeds are whitespace too, but do not end a word.
-///
-/// # Errors
-///
-/// [`ProtocolError::UnbalancedQuotes`] if a quote is not closed, or other text follows it directly.
-pub fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
+pub fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, UnbalancedQuotes> {
     let mut words = Vec::new();
     let mut rest = skip_blanks(line);
     while !rest.is_empty() {
@@ -22,14 +20,14 @@ pub fn split(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
 }
 
 /// Returns the first word of `rest`, and the remaining input.
-fn take_word(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), ProtocolError> {
+fn take_word(mut rest: &[u8]) -> Result<(Vec<u8>, &[u8]), UnbalancedQuotes> {
     let mut word = Vec::new();
     loop {
         match rest {
             [quote @ (b'"' | b'\''), after @ ..] => {
                 let after = take_quoted(after, *quote, &mut word)?;
                 return match after.first() {
-                    Some(byte) if !is_blank(*byte) => Err(ProtocolError::UnbalancedQuotes),
+                    Some(byte) if !is_blank(*byte) => Err(UnbalancedQuotes),
                     _ => Ok((word, after)),
                 };
             }
@@ -47,10 +45,10 @@ fn take_quoted<'a>(
     mut rest: &'a [u8],
     quote: u8,
     word: &mut Vec<u8>,
-) -> Result<&'a [u8], ProtocolError> {
+) -> Result<&'a [u8], UnbalancedQuotes> {
     loop {
         let (byte, after) = match rest {
-            [] => return Err(ProtocolError::UnbalancedQuotes),
+            [] => return Err(UnbalancedQuotes),
             [byte, after @ ..] if *byte == quote => return Ok(after),
             [b'\\', b'\'', after @ ..] if quote == b'\'' => (b'\'', after),
             [b'\\', b'x', high, low, after @ ..]

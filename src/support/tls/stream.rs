@@ -96,7 +96,7 @@ impl Stream {
     }
 
     /// Separates the directions. Only TLS needs a lock for that, which one task never contends.
-    pub(crate) fn split(self) -> Halves {
+    pub fn split(self) -> Halves {
         if let Inner::Plain(socket, unchecked) = self.0 {
             let (half, writer) = socket.into_split();
             return (

@@ -12,18 +12,18 @@ use tokio::time::{sleep, timeout};
 /// The delay after an accept error that will recur, such as running out of file descriptors.
 const BACK_OFF: Duration = Duration::from_millis(100);
 /// How long a lingering close waits for the client to read the last reply.
-pub(crate) const LINGER_TIME: Duration = Duration::from_secs(1);
+pub const LINGER_TIME: Duration = Duration::from_secs(1);
 
 /// A server's connection tasks. The server supplies the log functions, to keep its own log target.
-pub(crate) struct Connections<T> {
-    pub(crate) tasks: JoinSet<T>,
-    pub(crate) log_accept_error: fn(&io::Error),
-    pub(crate) log_end: fn(Result<T, JoinError>),
+pub struct Connections<T> {
+    pub tasks: JoinSet<T>,
+    pub log_accept_error: fn(&io::Error),
+    pub log_end: fn(Result<T, JoinError>),
 }
 
 impl<T: 'static> Connections<T> {
     /// Passes each new connection to `start`, which spawns or refuses it, until `stop` is ready.
-    pub(crate) async fn accept_until(
+    pub async fn accept_until(
         &mut self,
         listener: &TcpListener,
         stop: impl Future<Output = ()>,
@@ -54,7 +54,7 @@ impl<T: 'static> Connections<T> {
     }
 
     /// Waits for all connections to end. Returns false if some are still open after `limit`.
-    pub(crate) async fn drain(&mut self, limit: Duration) -> bool {
+    pub async fn drain(&mut self, limit: Duration) -> bool {
         let all = async { while self.tasks.join_next().await.map(self.log_end).is_some() {} };
         timeout(limit, all).await.is_ok()
     }
@@ -62,14 +62,14 @@ impl<T: 'static> Connections<T> {
 
 /// Returns the plain IPv4 form of an address that a listener on `::` reports as `::ffff:10.0.0.1`.
 /// Clients see such addresses in `CLIENT LIST`, and name them in `CLIENT KILL`.
-pub(crate) fn canonical(mut address: SocketAddr) -> SocketAddr {
+pub fn canonical(mut address: SocketAddr) -> SocketAddr {
     address.set_ip(address.ip().to_canonical());
     address
 }
 
 /// Sends `last`, shuts down the write side, and discards up to `limit` bytes of input. Closing with
 /// unread input sends a TCP reset, which can destroy a reply that the client has not read yet.
-pub(crate) async fn linger(mut io: impl AsyncRead + AsyncWrite + Unpin, last: &[u8], limit: u64) {
+pub async fn linger(mut io: impl AsyncRead + AsyncWrite + Unpin, last: &[u8], limit: u64) {
     let close = async {
         io.write_all(last).await?;
         io.shutdown().await?;

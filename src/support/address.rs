@@ -4,7 +4,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use axum::http::Uri;
+use http::Uri;
 use tokio::net::TcpSocket;
 
 /// Parses `HOST:PORT`. An IPv6 host is written in brackets, and returned without them.
@@ -59,7 +59,6 @@ pub fn parse_strict_url(text: &str) -> Result<String, String> {
 
 /// Binds a socket for a listener. The address `::` accepts IPv6 and IPv4 on every system, so that
 /// images and manifests can use it for any network. Without IPv6, it stands for `0.0.0.0`.
-#[doc(hidden)]
 pub fn bind(address: SocketAddr) -> io::Result<TcpSocket> {
     let is_any = address.ip() == Ipv6Addr::UNSPECIFIED;
     let socket = match if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() } {

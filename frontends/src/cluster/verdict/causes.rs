@@ -5,10 +5,11 @@
 
 use std::cmp::Reverse;
 
+use raftkv_storage::health::Problem;
+use raftkv_storage::members::{ClusterStatus, MemberStatus};
+
 use super::merge::{answers, is_unreachable};
 use super::{kinds, list};
-use crate::cluster::health::Problem;
-use crate::cluster::members::{ClusterStatus, MemberStatus};
 
 /// The code of the cause for a member that does not answer. No node reports it.
 const UNREACHABLE: &str = "unreachable";

@@ -2,7 +2,7 @@
 //!
 //! No command here changes or deletes data, because a code alone does not say which node is right.
 
-use crate::cluster::health::Problem;
+use raftkv_storage::health::Problem;
 
 /// The problems that share a risk and a next command.
 #[derive(Debug)]
@@ -168,7 +168,7 @@ fn find_code(code: &str) -> Option<(usize, &'static Kind)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::health::Alarm;
+    use raftkv_storage::health::Alarm;
 
     #[test]
     fn every_alarm_has_a_risk_and_a_next_command() {

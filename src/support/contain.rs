@@ -19,7 +19,7 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// Awaits a future, and catches its panic. The future must not be polled after a panic. It is
 /// passed by reference, because it would otherwise be stored twice.
 #[inline]
-pub(crate) fn catching<F: Future>(
+pub fn catching<F: Future>(
     mut future: Pin<&mut F>,
 ) -> impl Future<Output = Result<F::Output, Panic>> {
     poll_fn(move |context| match panics::catch(|| future.as_mut().poll(context)) {
@@ -48,7 +48,7 @@ pub async fn on_worker<T: Send + 'static>(
 }
 
 /// Runs a background task that all clients depend on, and starts it again after each panic.
-pub(crate) async fn restarting<F: Future<Output = ()>>(name: &'static str, start: impl Fn() -> F) {
+pub async fn restarting<F: Future<Output = ()>>(name: &'static str, start: impl Fn() -> F) {
     while contained(name, pin!(start())).await.is_none() {
         tokio::time::sleep(RESTART_DELAY).await;
     }

@@ -7,8 +7,8 @@
 use std::cell::RefCell;
 use std::sync::OnceLock;
 
-use raftkv_storage::log::error;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
+use tracing::error;
 
 use super::idle;
 

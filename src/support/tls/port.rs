@@ -9,7 +9,7 @@ use tokio::time::{Instant, timeout_at};
 use super::acceptor::Acceptor;
 use super::errors::explain_io;
 use super::stream::{HANDSHAKE_RECORD, Protocol, Stream};
-use crate::support::accept::linger;
+use crate::accept::linger;
 
 /// From the accept to the end of the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);

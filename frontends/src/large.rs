@@ -7,9 +7,8 @@ use std::vec;
 
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Pieces;
+use raftkv_support::contain;
 use tokio::runtime::Handle;
-
-use super::contain;
 
 /// A declared length is reserved once the missing bytes are at most this multiple of those
 /// received.

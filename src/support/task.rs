@@ -26,7 +26,7 @@ pub fn boxed<'a, T>(future: impl Future<Output = T> + Send + 'a) -> BoxFuture<'a
 /// out of that function's code and stack frame.
 #[cold]
 #[inline(never)]
-pub(crate) fn out_of_line<'a, F: Future + Send + 'a>(
+pub fn out_of_line<'a, F: Future + Send + 'a>(
     create: impl FnOnce() -> F,
 ) -> BoxFuture<'a, F::Output> {
     Box::pin(create())

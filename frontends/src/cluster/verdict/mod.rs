@@ -10,8 +10,8 @@ mod merge;
 
 use std::collections::BTreeSet;
 
-use crate::cluster::health::Problem;
-use crate::cluster::members::{ClusterStatus, MemberStatus};
+use raftkv_storage::health::Problem;
+use raftkv_storage::members::{ClusterStatus, MemberStatus};
 use serde::Serialize;
 
 pub use causes::Cause;

@@ -5,11 +5,9 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-#[doc(hidden)]
 pub mod setting_mistakes;
 
 /// Reads the first `bytes_max` bytes of a file, or all of a shorter one.
-#[doc(hidden)]
 pub fn read_at_most(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(bytes_max).read_to_end(&mut bytes)?;
@@ -18,7 +16,6 @@ pub fn read_at_most(path: &Path, bytes_max: u64) -> io::Result<Vec<u8>> {
 
 /// Returns the path of a file with secrets, for an error. An operator may have given the content in
 /// its place, so a name that does not exist is shown only if it looks like a path.
-#[doc(hidden)]
 #[must_use]
 pub fn shown_path(path: &Path) -> String {
     let text = path.to_string_lossy();

@@ -6,8 +6,8 @@ use std::io;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use raftkv_storage::log::warn;
 use tokio_rustls::rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
+use tracing::warn;
 
 /// Each cause is logged once in this time, and so many causes at most.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);

@@ -1,7 +1,7 @@
 //! Merges the members' views into one. The best-informed view gives the members and their links,
 //! and each member gives its own readiness and alarms.
 
-use crate::cluster::members::{ClusterStatus, MemberStatus};
+use raftkv_storage::members::{ClusterStatus, MemberStatus};
 
 const CUT_OFF: &str = "it is cut off from the other voters, which have a quorum; check its network";
 /// Messages of older releases are truncated here: this advice assumes unreachable nodes are down.

@@ -8,10 +8,9 @@ use std::fmt::Write as _;
 use std::str::FromStr;
 
 use bytes::BytesMut;
+use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::types::{ClusterId, Index, Term};
 use serde::{Deserialize, Serialize};
-
-use super::db::dedup::DedupId;
-use crate::types::{ClusterId, Index, Term};
 
 /// The first word of a connection. It is not in the command table, and needs no login.
 pub const GREETING: &str = "RAFTKV.PROXY";
