@@ -63,15 +63,13 @@ pub mod allocator {
 
 /// The command line. [`cli::main`] runs it.
 pub mod cli {
-    pub use raftkv_cli::{Cli, Command, main};
+    pub use raftkv_cli::main;
 }
 
 /// Node configuration. [`Config::builder`] and [`config::ServeArgs`] both produce a [`Config`].
 pub mod config {
-    pub use raftkv_config::{
-        BackupSchedule, ClientConfig, CommonArgs, Config, ConfigBuilder, ConfigError, LogFormat,
-        MembershipConfig, OperationsArgs, ReadMode, Secret, ServeArgs, UsersConfig,
-    };
+    pub use raftkv_config::{Config, ConfigBuilder, ConfigError, ServeArgs};
+    pub use raftkv_support::routing::Routing;
 }
 
 /// The node. [`Node`] embeds one in a program, and [`node::run`] gives it the whole process.

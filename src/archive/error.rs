@@ -7,7 +7,6 @@ use raftkv_storage::types::Index;
 
 /// An error of an archive, or of a backup in its format.
 #[derive(Clone, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// A request to the store failed. Repeating it may succeed.
     #[error("cannot {operation} {object}: {reason}")]

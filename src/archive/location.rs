@@ -10,7 +10,6 @@ use percent_encoding::percent_decode_str;
 
 /// Where an archive or a backup is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Location {
     /// A local directory or file.
     Path(PathBuf),

@@ -24,7 +24,6 @@ pub(crate) const ATTEMPTS_MAX: usize = 3;
 
 /// The state of a cluster at a target.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Replayed {
     /// The data.
     pub keyspace: Keyspace,

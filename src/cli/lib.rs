@@ -37,16 +37,14 @@ static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
 
 /// A Raft-replicated key-value store that serves the Redis protocol and HTTP.
 #[derive(Debug, Parser)]
-#[command(name = "raftkv", version, max_term_width = 100)]
-pub struct Cli {
-    /// The subcommand to run.
+#[command(name = "raftkv", version, long_version = LONG_VERSION.as_str(), max_term_width = 100)]
+struct Program {
     #[command(subcommand)]
-    pub command: Command,
+    command: Command,
 }
 
-/// The subcommands.
 #[derive(Debug, Subcommand)]
-pub enum Command {
+enum Command {
     /// Run one node of a cluster, or with --check only check its configuration
     Serve(Box<raftkv_config::ServeArgs>),
     /// Run a local cluster for development, one process per node
@@ -71,21 +69,6 @@ pub enum Command {
     Completions(completions::CompletionsArgs),
     /// Write the manual pages
     Man(man::ManArgs),
-}
-
-/// A Raft-replicated key-value store that serves the Redis protocol and HTTP.
-#[derive(Debug, Parser)]
-#[command(name = "raftkv", version, long_version = LONG_VERSION.as_str(), max_term_width = 100)]
-struct Program {
-    #[command(subcommand)]
-    command: AnyCommand,
-}
-
-// `Command` is public and exhaustive, so further subcommands go here.
-#[derive(Debug, Subcommand)]
-enum AnyCommand {
-    #[command(flatten)]
-    Public(Box<Command>),
     /// Show, verify or search a log archive, or add a full copy of the data to it
     #[command(display_order = 6)]
     Archive(Box<archive::ArchiveArgs>),
@@ -103,32 +86,21 @@ enum AnyCommand {
 /// Runs the program with the process' arguments, environment and configuration file.
 pub fn main() -> std::process::ExitCode {
     invocation::main(|Program { command }| match command {
-        AnyCommand::Public(command) => Cli { command: *command }.run(),
-        AnyCommand::Archive(args) => archive::run(&args),
-        AnyCommand::Init(args) => commands::init::run(&args),
-        AnyCommand::Proxy(args) => commands::proxy::run(&args),
-        AnyCommand::ForceStart(args) => commands::force_start::run(&args),
+        Command::Serve(args) => serve::run(*args),
+        Command::Dev(args) => dev::run(args),
+        Command::Certs(args) => certs::run(&args),
+        Command::Inspect(args) => inspect::run(&args),
+        Command::Cluster(args) => cluster::run(&args),
+        Command::Backup(args) => backup::run(&args),
+        Command::Restore(args) => restore::run(&args),
+        Command::Export(args) => export::run(&args),
+        Command::Recover(args) => recover::run(&args),
+        Command::Import(args) => commands::import::run(&args),
+        Command::Completions(args) => completions::run(&args, invocation::definition::<Program>()),
+        Command::Man(args) => man::run(&args, invocation::definition::<Program>()),
+        Command::Archive(args) => archive::run(&args),
+        Command::Init(args) => commands::init::run(&args),
+        Command::Proxy(args) => commands::proxy::run(&args),
+        Command::ForceStart(args) => commands::force_start::run(&args),
     })
-}
-
-impl Cli {
-    /// Runs the subcommand.
-    pub fn run(self) -> anyhow::Result<()> {
-        match self.command {
-            Command::Serve(args) => serve::run(*args),
-            Command::Dev(args) => dev::run(args),
-            Command::Certs(args) => certs::run(&args),
-            Command::Inspect(args) => inspect::run(&args),
-            Command::Cluster(args) => cluster::run(&args),
-            Command::Backup(args) => backup::run(&args),
-            Command::Restore(args) => restore::run(&args),
-            Command::Export(args) => export::run(&args),
-            Command::Recover(args) => recover::run(&args),
-            Command::Import(args) => commands::import::run(&args),
-            Command::Completions(args) => {
-                completions::run(&args, invocation::definition::<Program>())
-            }
-            Command::Man(args) => man::run(&args, invocation::definition::<Program>()),
-        }
-    }
 }

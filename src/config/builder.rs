@@ -11,7 +11,7 @@ use clap::{Args, FromArgMatches};
 use raftkv_support::routing::Routing;
 
 use crate::error::{ConfigError, invalid};
-use crate::flags::args::ServeArgs;
+use crate::serve_args::ServeArgs;
 use crate::sources::secret::hide_credentials;
 use crate::validated::Config;
 

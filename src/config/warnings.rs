@@ -29,7 +29,7 @@ fn uncertified_address(config: &Config) -> Option<String> {
     let own = config.members.iter().find(|member| member.id == config.node)?;
     let host = Some(own.resp_host.trim_matches(['[', ']'])).filter(|host| !is_wildcard(host))?;
     // An unreadable certificate is reported when it is loaded.
-    let file = PemFile::read("--tls-cert-file", &config.tls()?.cert_file).ok()?;
+    let file = PemFile::read("--tls-cert-file", &config.security.tls.as_ref()?.cert_file).ok()?;
     let certificate = Certificate::parse(file.certificates().ok()?.first()?).ok()?;
     (!certificate.is_valid_for(host)).then(|| {
         format!(

@@ -14,7 +14,6 @@
 
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 
-mod deprecated;
 pub mod event_loop;
 pub mod limits;
 pub mod persist;
@@ -22,6 +21,4 @@ pub mod router;
 mod state_machine;
 pub mod timeline;
 
-#[allow(deprecated)]
-pub use deprecated::Turn;
 pub use state_machine::*;

@@ -6,6 +6,7 @@
 //! | [`accept`], [`tls`], [`rate_limit`] | Listeners, and streams with or without TLS |
 //! | [`address`], [`resolver`], [`routing`] | Addresses and host names |
 //! | [`text`], [`inline`] | Files and lines that operators write |
+//! | [`parameters`] | The names and types of the parameters of CONFIG SET |
 //! | [`commit`] | The git commit of the running program |
 
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
@@ -16,6 +17,7 @@ pub mod commit;
 pub mod contain;
 pub mod idle;
 pub mod inline;
+pub mod parameters;
 pub mod rate_limit;
 pub mod resolver;
 pub mod routing;

@@ -64,28 +64,6 @@ impl Transport {
         snapshot_dir: Place,
         message_bytes_max: usize,
         inbound: mpsc::Sender<Inbound>,
-    ) -> Self {
-        let timeouts = Timeouts::default();
-        Self::with_timeouts(
-            node,
-            cluster,
-            peers,
-            snapshot_dir,
-            message_bytes_max,
-            inbound,
-            timeouts,
-        )
-    }
-
-    /// Like [`Transport::new`], for a node with a non-default election timeout.
-    #[must_use]
-    pub fn with_timeouts(
-        node: NodeId,
-        cluster: Option<ClusterId>,
-        peers: BTreeMap<NodeId, Endpoint>,
-        snapshot_dir: Place,
-        message_bytes_max: usize,
-        inbound: mpsc::Sender<Inbound>,
         timeouts: Timeouts,
     ) -> Self {
         let shared = Arc::new(TransportState {

@@ -47,7 +47,6 @@ pub(crate) fn show(unit: &Unit) -> String {
         Operation::Library(LibraryChange::Flush) => "flush".to_owned(),
         Operation::Unsupported { db, key, reason } => format!("{db} '{}' {reason}", text(key)),
         Operation::SearchIndex => "index".to_owned(),
-        other => panic!("{other:?}"),
     };
     unit.operations.iter().map(show).collect::<Vec<_>>().join("; ")
 }

@@ -9,11 +9,11 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
-use clap::Parser;
 use raftkv::config::ConfigBuilder;
 use raftkv::{CommandError, Config, Node, NodeError, Reply};
 use raftkv_frontends::{Error, Routing, Unavailable};
 use raftkv_storage::keyspace::DbIndex;
+use raftkv_test_support::process::program;
 use tempfile::tempdir;
 
 fn config(id: &str, dir: &Path) -> ConfigBuilder {
@@ -186,7 +186,8 @@ async fn follower_redirects_or_forwards_and_its_removal_is_reported() {
 }
 
 fn run_tool(args: &[&str]) {
-    raftkv::cli::Cli::try_parse_from([&["raftkv"], args].concat()).unwrap().run().unwrap();
+    let output = std::process::Command::new(program()).args(args).output().unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
 #[test]

@@ -199,7 +199,9 @@ fn wildcard_address_is_never_advertised() {
 fn tamper(node: &Node) {
     let id = node.id.parse().unwrap();
     let data_dir = DataDir::open(&node.data_dir, id).unwrap();
-    let mut opened = persist::recover(data_dir, WalOptions::new(id)).unwrap();
+    let mut opened = persist::recover(data_dir, WalOptions::new(id), usize::MAX)
+        .map(|(opened, _)| opened)
+        .unwrap();
     for entry in &mut opened.recovered.entries {
         if let Payload::Command(payload) = &mut entry.payload
             && let Some(head) = payload.strip_suffix(b"right")

@@ -21,7 +21,7 @@ fn options() -> WalOptions {
 }
 
 fn recover(dir: &Path) -> Result<Opened, raftkv_storage::Error> {
-    persist::recover(DataDir::open(dir, node())?, options())
+    persist::recover(DataDir::open(dir, node())?, options(), usize::MAX).map(|(opened, _)| opened)
 }
 
 /// A directory with a log up to an index and snapshots of an empty keyspace at others.

@@ -47,7 +47,8 @@ fn survivor(seed: u64) -> SimDisk {
     let disk = SimDisk::new(seed);
     let mut opened = recover(&disk).unwrap();
     let meta = SnapshotMeta { last: SNAPSHOT, configuration: configuration() };
-    write_snapshot(opened.data_dir.snapshot_dir(), &meta, keyspace(SNAPSHOT).view()).unwrap();
+    write_snapshot(opened.data_dir.snapshot_dir(), &meta, keyspace(SNAPSHOT).view(), |_| ())
+        .unwrap();
     let mut batch = Batch::new();
     batch.push(lookup(b"SET").unwrap(), &[b"logged", b"value"]);
     let ids = |names: &str| names.split(' ').map(|name| name.parse().unwrap()).collect();

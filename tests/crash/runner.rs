@@ -19,12 +19,14 @@ pub(crate) const DATA: &str = "/data/A";
 
 /// Opens and recovers the directory, as a starting process does.
 pub(crate) fn recover(disk: &SimDisk) -> Result<Opened, Error> {
-    persist::recover(DataDir::open(disk.place(DATA), node())?, options())
+    persist::recover(DataDir::open(disk.place(DATA), node())?, options(), usize::MAX)
+        .map(|(opened, _)| opened)
 }
 
 /// As [`recover`], with repair of a damaged directory.
 pub(crate) fn repair(disk: &SimDisk) -> Result<Opened, Error> {
-    persist::repair(DataDir::open_for_repair(disk.place(DATA), node())?, options())
+    persist::repair(DataDir::open_for_repair(disk.place(DATA), node())?, options(), usize::MAX)
+        .map(|(opened, _)| opened)
 }
 
 pub(crate) fn options() -> WalOptions {
@@ -250,7 +252,7 @@ impl<'a> Runner<'a> {
             Step::Compact(through) => opened.wal.compact(*through),
             Step::Snapshot(meta) => {
                 let dir = opened.data_dir.snapshot_dir();
-                persist::write_snapshot(dir, meta, keyspace(meta.last).view()).map(|_| ())
+                persist::write_snapshot(dir, meta, keyspace(meta.last).view(), |_| ()).map(|_| ())
             }
             Step::Install(meta) => {
                 let dir = opened.data_dir.snapshot_dir();
@@ -285,7 +287,7 @@ fn record(item: &Item) -> Record<'_> {
 pub(crate) fn file_of(meta: &SnapshotMeta) -> Vec<u8> {
     let leader = SimDisk::new(0);
     let view = keyspace(meta.last).view();
-    let file = persist::write_snapshot(leader.place("/snapshots"), meta, view).unwrap();
+    let file = persist::write_snapshot(leader.place("/snapshots"), meta, view, |_| ()).unwrap();
     assert_eq!(SnapshotReader::open(&file).unwrap().meta(), meta);
     let mut bytes = Vec::new();
     FileReader::new(file.open().unwrap()).read_to_end(&mut bytes).unwrap();

@@ -146,5 +146,5 @@ fn effects_that_edit_a_long_string_are_light() {
     leader.run(&["EVAL", CALL_EACH, "0", "APPEND k x"]);
     let effects = leader.speculate(&["EVAL", CALL_EACH, "0", "SETBIT k 9 1"]).1.unwrap();
     let payload = effects.into_parts(EntryHeader::new(1, 1)).1.unwrap();
-    assert!(leader.keyspace.estimate_entry_cost(&payload, 100).elements().is_some());
+    assert!(leader.keyspace.estimate_entry_cost(None, &payload, 100).elements().is_some());
 }

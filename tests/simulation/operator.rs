@@ -6,6 +6,7 @@ use raftkv_storage::health::AdminAction;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::{FeatureLevel, command};
 use raftkv_storage::types::{Entry, NodeId, Payload};
+use raftkv_test_replicas::Shorthands;
 use raftkv_test_support::disk::Survival;
 use raftkv_test_support::random::Random;
 

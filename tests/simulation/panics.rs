@@ -14,6 +14,7 @@ use raftkv_storage::health::AdminAction;
 use raftkv_storage::keyspace::containment::Skips;
 use raftkv_storage::keyspace::panics::{self, Point};
 use raftkv_storage::types::{Entry, Index};
+use raftkv_test_replicas::Shorthands;
 use raftkv_test_support::disk::Survival;
 use raftkv_test_support::random::Random;
 

@@ -169,9 +169,9 @@ impl Server {
     ) -> Result<(Opened, Replayed), raftkv_storage::Error> {
         let (place, memory_bytes) = (self.disk.place("/data"), behaviour.memory_bytes);
         let (mut opened, replayed) = if self.needs_repair {
-            persist::repair_within(DataDir::open_for_repair(place, name)?, options, memory_bytes)?
+            persist::repair(DataDir::open_for_repair(place, name)?, options, memory_bytes)?
         } else {
-            persist::recover_within(DataDir::open(place, name)?, options, memory_bytes)?
+            persist::recover(DataDir::open(place, name)?, options, memory_bytes)?
         };
         let Opened { data_dir, recovered, .. } = &mut opened;
         if self.node.starts_recovering

@@ -98,8 +98,12 @@ impl World {
 
     /// Writes a snapshot. Returns whether the process is still running.
     pub(crate) fn take_snapshot(&mut self, at: usize, meta: &SnapshotMeta, view: View) -> bool {
-        let written =
-            persist::write_snapshot(self.servers[at].disk.place("/data/snapshots"), meta, view);
+        let written = persist::write_snapshot(
+            self.servers[at].disk.place("/data/snapshots"),
+            meta,
+            view,
+            |_| (),
+        );
         if self.servers[at].disk.is_off() {
             self.disk_failed(at, "the power failed");
             return false;

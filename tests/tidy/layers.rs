@@ -14,6 +14,11 @@ const LAYERS: &[(&str, &str)] = &[
         "src/cli",
         "commands invocation tool_config help usage log import output restart runtime arguments",
     ),
+    (
+        "src/config",
+        "builder checks protection warnings serve_args validated flags sources addresses system \
+         error",
+    ),
     ("src/replica", "event_loop persist router state_machine timeline limits"),
     ("frontends/src", "local http resp login backend services cluster large"),
     ("storage/src/keyspace", "engine commands spec rdb db search users values primitives"),
@@ -38,6 +43,8 @@ const ACYCLIC: &[&str] = &[
     "benches/common",
     "src/cli/commands",
     "src/cli/import",
+    "src/config/flags",
+    "src/config/sources",
     "src/lua",
     "src/node",
     "src/node/disk",

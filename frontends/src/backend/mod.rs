@@ -33,7 +33,6 @@ pub use crate::cluster::status::NodeStatus;
 
 /// A node, as the frontends see it.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct Backend {
     /// The data path.
     pub store: Arc<dyn Store>,

@@ -24,7 +24,6 @@ use crate::services::watchers::Watchers;
 
 /// The shared state of one node. Give each frontend a clone.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct Services {
     /// The users, and the ACL log.
     pub access: Arc<Access>,

@@ -47,7 +47,8 @@ pub trait Store: Send + Sync + 'static {
 
     /// Executes a blocking command. `begun` is signalled if the command has to block. Dropping the
     /// sender of `stop` ends the wait, with any result obtained so far or else the empty reply.
-    /// Dropping the future also cancels it. `origin` is as in [`Batch::set_origin`].
+    /// Dropping the future also cancels it. `origin` is as in [`Batch::set_origin`]. With
+    /// `is_forwardable`, the command is routed as in forward mode, whatever the node's mode.
     ///
     /// An error that guarantees no effect, such as [`Error::NotLeader`], can also end the wait.
     /// Then nothing was popped.
@@ -55,21 +56,10 @@ pub trait Store: Send + Sync + 'static {
         &self,
         call: BlockedCall,
         origin: u64,
+        is_forwardable: bool,
         begun: oneshot::Sender<()>,
         stop: oneshot::Receiver<()>,
     ) -> Pending<'_, Reply>;
-
-    /// As [`Store::block`], but routed as in forward mode, whatever the node's mode. The default
-    /// does not forward.
-    fn block_forwardable(
-        &self,
-        call: BlockedCall,
-        origin: u64,
-        begun: oneshot::Sender<()>,
-        stop: oneshot::Receiver<()>,
-    ) -> Pending<'_, Reply> {
-        self.block(call, origin, begun, stop)
-    }
 
     /// Registers the observer of key changes and messages. Call it at most once per store.
     fn observe(&self, observer: Arc<dyn Observer>);
@@ -110,42 +100,35 @@ pub trait Observer: fmt::Debug + Send + Sync {
     /// batches, so an observer that is watching before a read sees every change after it.
     fn is_watching(&self) -> bool;
 
-    /// Receives changes before their writers get a reply. Runs on the store's thread and must not
-    /// block.
-    fn changed(&self, changes: &[Change]);
-
-    /// As [`Observer::changed`], with the log entries of the changes. The spans cover all changes.
-    fn applied(&self, changes: &[Change], _spans: &[Span]) {
-        self.changed(changes);
-    }
+    /// Receives changes before their writers get a reply, with their log entries. The spans cover
+    /// all changes. Runs on the store's thread and must not block.
+    fn applied(&self, changes: &[Change], spans: &[Span]);
 
     /// Tells that a client is about to get a reply that may show changes which this node has not
     /// applied yet. `client` is as in [`Batch::set_origin`]. Runs on the store's thread and must
     /// not block.
-    fn reply_overtakes_changes(&self, _client: u64) {}
+    fn reply_overtakes_changes(&self, client: u64);
 
     /// Receives the messages of applied entries in log order, whatever [`Observer::is_watching`]
     /// returns, and before the reply to any read that sees those entries. Runs on the store's
     /// thread and must not block.
-    fn published(&self, _messages: Messages) {}
+    fn published(&self, messages: Messages);
 
     /// As [`Observer::published`], with the index of each publishing entry and the end of its
     /// messages. A node that keeps a history also reports each `applied` index without messages.
-    fn published_by(&self, messages: Messages, _entries: &[(Index, usize)], _applied: Index) {
-        self.published(messages);
-    }
+    fn published_by(&self, messages: Messages, entries: &[(Index, usize)], applied: Index);
 
     /// Tells that the node has new users, before any later message is published. Runs on the
     /// store's thread and must not block.
-    fn users_changed(&self) {}
+    fn users_changed(&self);
 
     /// Receives the script and buffer limits once the store can replicate them, and after each
     /// change. Runs on the store's thread and must not block.
-    fn limits_changed(&self, _limits: ClusterLimits) {}
+    fn limits_changed(&self, limits: ClusterLimits);
 
     /// Reports that another group has taken over this node's shard.
-    fn slots_lost(&self) {}
+    fn slots_lost(&self);
 
     /// Reports that a resharding has paused this node, or has moved its keys away.
-    fn slots_closed(&self, _have_moved: bool) {}
+    fn slots_closed(&self, have_moved: bool);
 }

@@ -21,7 +21,6 @@ pub enum Hold {
 
 /// The ability of a node and its peers to serve clients. The default has no restriction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Availability {
     pub hold: Option<Hold>,
     /// The members, possibly this node, that run but cannot serve reads.

@@ -10,7 +10,6 @@ use crate::cluster::Cluster;
 
 /// A node's own view of its state. The event loop collects it in one step, so its parts agree.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct NodeStatus {
     /// The role, the leader and the members.
     pub cluster: Arc<Cluster>,

@@ -51,4 +51,4 @@ pub use console::playground::{Playground, PlaygroundResponse};
 pub use handlers::shard_map::{ShardGroup, ShardMap, ShardMember, hash_tag};
 pub use options::Options;
 pub use router::paths;
-pub use server::{REFUSALS, serve, serve_connection, serve_playground, serve_with_tls};
+pub use server::{REFUSALS, serve, serve_connection, serve_playground};

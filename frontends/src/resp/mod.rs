@@ -36,5 +36,4 @@ pub use codec::{encode, scanner};
 pub use commands::acl::check_command_name;
 pub use commands::command::differences;
 pub use options::Options;
-pub use server::{Server, serve, serve_with_tls};
-pub use shared::parameters::ConfigEffect;
+pub use server::{Server, serve};

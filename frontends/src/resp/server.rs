@@ -245,24 +245,12 @@ impl Drop for Registration<'_> {
 /// Serves RESP until `stop` is ready. Then it finishes the requests that it has read, and closes
 /// all connections.
 ///
+/// It uses TLS if `tls` is set. A handshake counts as a connection.
+///
 /// # Errors
 ///
 /// Fails only if the listener has no address. Errors of clients and of `accept` do not end it.
 pub async fn serve(
-    listener: TcpListener,
-    backend: impl Into<Backend>,
-    options: Options,
-    stop: impl Future<Output = ()>,
-) -> io::Result<()> {
-    serve_with_tls(listener, None, backend, options, stop).await
-}
-
-/// As [`serve`], with TLS if `tls` is set. A handshake counts as a connection.
-///
-/// # Errors
-///
-/// As [`serve`].
-pub async fn serve_with_tls(
     listener: TcpListener,
     tls: Option<Acceptor>,
     backend: impl Into<Backend>,

@@ -29,7 +29,6 @@ pub struct Tunnel {
 /// One node's own view of its Raft state. Nodes exchange it as JSON, so fields may only be added.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct NodeState {
     /// The members, term, leader and commit index.
     pub cluster: ClusterStatus,
@@ -126,7 +125,6 @@ impl From<Buckets> for Histogram {
 /// A summary of a log entry. It never contains values.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct LogEntry {
     /// The position in the log.
     pub index: Index,
@@ -146,7 +144,6 @@ pub struct LogEntry {
 /// A line of a node's log.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Event {
     /// Microseconds since 1970, by the node's clock.
     pub time_us: u64,

@@ -83,7 +83,6 @@ pub struct RunningScript {
 
 /// The name and the client of a script, for operators.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ScriptIdentity {
     /// The SHA-1 digest, or the start of the function's name.
     pub name: Vec<u8>,

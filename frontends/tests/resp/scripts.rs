@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use raftkv_frontends::script_monitor::{RunningScript, ScriptKind};
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::lookup;
-use raftkv_storage::keyspace::{Reply, Scalar};
 
 use crate::conversation::{Client, assert_contains, server};
 use crate::support::{Memory, ask, talk};
@@ -12,12 +12,12 @@ use crate::support::{Memory, ask, talk};
 #[tokio::test]
 async fn script_replies_cannot_break_framing() {
     for (reply, resp2, resp3) in [
-        (Scalar::Status("a\r\n+b".into()).into(), "+a  +b", "+a  +b"),
+        (Reply::status("a\r\n+b"), "+a  +b", "+a  +b"),
         (Reply::error("a\r\n+b"), "-a  +b", "-a  +b"),
-        (Scalar::Boolean(true).into(), ":1", "#t"),
-        (Scalar::Boolean(false).into(), ":0", "#f"),
-        (Scalar::BigNumber("1\r\n2".into()).into(), "$4\r\n1  2", "(1  2"),
-        (Scalar::Verbatim(*b"mkd", "a".into()).into(), "$1\r\na", "=5\r\nmkd:a"),
+        (Reply::Boolean(true), ":1", "#t"),
+        (Reply::Boolean(false), ":0", "#f"),
+        (Reply::BigNumber("1\r\n2".into()), "$4\r\n1  2", "(1  2"),
+        (Reply::Formatted(*b"mkd", "a".into()), "$1\r\na", "=5\r\nmkd:a"),
     ] {
         let kv = Memory::scripted([reply.clone(), Reply::Array(vec![reply])]);
         assert_eq!(ask(&kv, "EVAL s 0").await, format!("{resp2}\r\n"));

@@ -22,7 +22,7 @@ async fn start(kv: Memory, options: Options) -> Running {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let (stop, stopped) = oneshot::channel::<()>();
-    let task = tokio::spawn(serve(listener, kv, options, async {
+    let task = tokio::spawn(serve(listener, None, kv, options, async {
         let _ = stopped.await;
     }));
     Running { address, stop, task }

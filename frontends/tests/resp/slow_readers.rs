@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use raftkv_frontends::Routing;
-use raftkv_frontends::resp::{Options, serve_with_tls};
+use raftkv_frontends::resp::{Options, serve};
 use raftkv_storage::keyspace::pubsub::{ChannelKind, Message, Messages};
 use raftkv_support::tls::{Acceptor, Stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
@@ -46,7 +46,7 @@ async fn subscriber_with_backlog(uses_tls: bool) -> Stream {
     // A fixed size turns off the kernel's tuning, which could make room for all messages.
     socket2::SockRef::from(&socket).set_recv_buffer_size(64 << 10).unwrap();
     let stop = std::future::pending();
-    tokio::spawn(serve_with_tls(listener, Some(acceptor), kv.clone(), Options::default(), stop));
+    tokio::spawn(serve(listener, Some(acceptor), kv.clone(), Options::default(), stop));
     let mut stream = if uses_tls {
         let connected = connector.connect("localhost".try_into().unwrap(), BufReader::new(socket));
         Stream::tls(connected.await.unwrap().into())

@@ -142,7 +142,7 @@ fn tracking_matches_the_golden_transcripts() {
             let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
             address.send(listener.local_addr().unwrap()).unwrap();
             let forever = std::future::pending();
-            serve(listener, Memory::new(), Options::default(), forever).await.unwrap();
+            serve(listener, None, Memory::new(), Options::default(), forever).await.unwrap();
         });
     });
     assert_same(&text, &converse(&text, listening.recv().unwrap()));

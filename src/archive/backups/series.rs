@@ -36,7 +36,6 @@ fn time_in_name(name: &str) -> Option<SystemTime> {
 
 /// A backup with a generated name.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ListedBackup {
     pub name: String,
     /// The time in its name, in Unix milliseconds.

@@ -40,7 +40,7 @@ impl Lookahead {
                 entry.id
             )));
         }
-        state.apply_with(entry, &self.skips, place).map_err(|it| Error::Refused(it.to_string()))
+        state.apply(entry, &self.skips, place).map_err(|it| Error::Refused(it.to_string()))
     }
 
     /// Returns whether a pass must be repeated. It has applied the log up to `reached`, on its way

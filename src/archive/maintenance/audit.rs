@@ -17,7 +17,6 @@ use crate::replay::{ATTEMPTS_MAX, Progress};
 
 /// The result of [`Catalog::verify`].
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Verified {
     /// The number of intact bases.
     pub bases: usize,

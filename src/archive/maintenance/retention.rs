@@ -14,7 +14,6 @@ use crate::objects::names::{BASES, Base, Chunk, Point, RENEW, group_path};
 
 /// The objects that retention has removed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Pruned {
     /// The number of bases.
     pub bases: usize,

@@ -58,7 +58,6 @@ pub fn timestamp(time_ms: u64) -> String {
 
 /// A backup in an archive, from which the log can be replayed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct Base {
     /// The last entry that it contains.
     pub index: Index,

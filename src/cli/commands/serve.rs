@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::Context;
 use futures_util::future::OptionFuture;
 use raftkv_config::ServeArgs;
-use raftkv_config::sources::environment;
+use raftkv_config::protection;
 use raftkv_node as node;
 use raftkv_node::{Host, Restart, Stop};
 use raftkv_storage::platform;
@@ -51,13 +51,13 @@ fn serve(args: ServeArgs) -> anyhow::Result<()> {
     let watch_stdin = || without_signals(|| stdin::watch(Arc::clone(&host)));
     let stdin_end = args.stop_on_stdin_end.then(watch_stdin).transpose()?;
     let config = args.check()?;
-    environment::check_protection(&config)?;
+    protection::check_protection(&config)?;
     // The Raft thread's runtime. The node starts its I/O threads itself.
     let runtime =
         vital::runtime(config.limits.worker_threads()).context("cannot start the async runtime")?;
     let result = task::block_on(&runtime, async {
         let (signalled, signalled_meanwhile) = (stop_signal()?, stop_signal()?);
-        survive_hangups(config.tls().is_some())?;
+        survive_hangups(config.security.tls.is_some())?;
         let signals = SignalThread::start().context("cannot start the signal thread")?;
         let stop = async move {
             tokio::select! {

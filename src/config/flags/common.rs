@@ -6,13 +6,10 @@ use raftkv_storage::keyspace::ClusterSettings;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_support::routing::Routing;
 
-use super::archive::ArchiveConfig;
 use super::memory::{MemoryArgs, ScriptArgs};
-use super::security::Security;
 use super::users::UsersArgs;
 use crate::error::{ConfigError, invalid};
 use crate::sources::environment::{port_variable, unless_empty};
-use crate::validated::{BackupSchedule, ClientConfig, MembershipConfig};
 
 // Not a doc comment: clap would show it as the description of the subcommand.
 #[allow(missing_docs)]
@@ -75,6 +72,21 @@ enum RoutingFlag {
     Forward,
 }
 
+/// The settings for client routing and discovery.
+#[derive(Clone, Debug)]
+pub struct ClientConfig {
+    /// Whether the next free port is used if the RESP port is taken.
+    pub resp_port_is_automatic: bool,
+    pub routing: Routing,
+    /// The threads for client connections. With none, the Raft thread serves them.
+    pub io_threads: usize,
+    pub sentinel_port: Option<u16>,
+    pub sentinel_master_name: String,
+    /// The cache flags, and those of the other replicated settings.
+    pub cache: ClusterSettings,
+    pub has_strict_slots: bool,
+}
+
 impl CommonArgs {
     pub fn sentinel_port(&self) -> Option<u16> {
         self.sentinel_port
@@ -97,10 +109,7 @@ impl CommonArgs {
     pub(crate) fn into_client_config(
         self,
         resp_port_is_automatic: bool,
-        membership: MembershipConfig,
-        backups: Option<BackupSchedule>,
-        archive: Option<ArchiveConfig>,
-        security: Security,
+        is_sharded: bool,
         limits: Limits,
     ) -> ClientConfig {
         let io_threads = self.io_threads(1, limits.flags().node_memory);
@@ -110,7 +119,7 @@ impl CommonArgs {
             });
         ClientConfig {
             cache: settings.expect("the parser has checked the values"),
-            has_strict_slots: self.strict_slots || membership.shards.is_some(),
+            has_strict_slots: self.strict_slots || is_sharded,
             io_threads: if io_threads < 2 { 0 } else { io_threads },
             resp_port_is_automatic,
             routing: match self.routing {
@@ -119,10 +128,6 @@ impl CommonArgs {
             },
             sentinel_port: self.sentinel_port,
             sentinel_master_name: self.sentinel_master_name,
-            membership,
-            backups,
-            archive,
-            security,
         }
     }
 

@@ -1,7 +1,6 @@
 //! The flags of `raftkv serve` and `raftkv dev`, by subject. Each module validates its own.
 
 pub(crate) mod archive;
-pub(crate) mod args;
 pub(crate) mod common;
 pub mod credentials;
 pub mod memory;

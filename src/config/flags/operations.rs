@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::builder::{FalseyValueParser, RangedU64ValueParser};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Command};
-use raftkv_archive::{Group, Location};
+use raftkv_archive::{Access, Group, Location};
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::members::{Site, parse_site};
 
@@ -20,7 +20,6 @@ use super::users::UsersConfig;
 use crate::addresses::{parse_advertised_host, parse_endpoint, with_https};
 use crate::error::{ConfigError, invalid};
 use crate::sources::environment::unless_empty;
-use crate::validated::{BackupSchedule, MembershipConfig};
 
 const HOUR_MS: u64 = 3_600_000;
 const YEAR_MS: u64 = 8_766 * HOUR_MS;
@@ -93,6 +92,42 @@ pub struct OperationsArgs {
     pub(crate) shards: ShardArgs,
 }
 
+/// How a node becomes a member, and the address that it advertises to its peers.
+#[derive(Clone, Debug, Default)]
+pub struct MembershipConfig {
+    /// HTTP URLs of the cluster to join; empty for a founder.
+    pub join: Vec<String>,
+    /// Whether the node stays a learner until an operator promotes it.
+    pub stays_learner: bool,
+    /// `--replace-dead-after`; zero if this learner is no spare.
+    pub replace_after_ms: u64,
+    /// The name of this node's region or data centre, from `--site`.
+    pub site: Option<Site>,
+    /// Whether the peer list may name future members, and a removed node waits to be added again.
+    pub auto_join: bool,
+    /// `--allow-unlisted-voters`.
+    pub allows_unlisted_voters: bool,
+    /// `--keep-slow-leader`: whether this node leads even while another voter would be much faster.
+    pub keeps_slow_leader: bool,
+    /// `--advertise-host`, without brackets for IPv6.
+    pub advertise_host: Option<String>,
+    /// This node's own entry in `--grpc-peers`, as `HOST:PORT`.
+    pub own_grpc: Option<String>,
+}
+
+/// Where and how often a node takes backups.
+#[derive(Clone, Debug)]
+pub struct BackupSchedule {
+    /// The directory of the backup files, or their URL.
+    pub dir: PathBuf,
+    /// The time between backups.
+    pub interval: Duration,
+    /// The number of backups to keep; at least one.
+    pub retain: usize,
+    pub location: Location,
+    pub access: Access,
+}
+
 impl OperationsArgs {
     pub fn only_checks(&self) -> bool {
         self.check
@@ -139,7 +174,6 @@ impl OperationsArgs {
             keeps_slow_leader: self.keep_slow_leader,
             advertise_host: self.advertise_host.clone(),
             own_grpc,
-            shards: self.shards.check()?,
         })
     }
 

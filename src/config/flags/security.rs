@@ -15,11 +15,11 @@ const NO_PASSWORD: &str =
     "clients are not authenticated (set --requirepass, --aclfile or --tls-auth-clients yes)";
 
 #[derive(Clone, Debug)]
-pub(crate) struct Security {
-    pub(crate) users: UsersConfig,
-    pub(crate) tls: Option<TlsConfig>,
+pub struct Security {
+    pub users: UsersConfig,
+    pub tls: Option<TlsConfig>,
     /// Set only with `--join` or `--auto-join`.
-    pub(crate) join_credentials: Option<Credentials>,
+    pub join_credentials: Option<Credentials>,
 }
 
 impl Security {

@@ -10,7 +10,6 @@ use crate::sources::secret::{PasswordFlags, Secret};
 
 /// The users that a node is started with.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct UsersConfig {
     /// The password of the user `default`.
     pub requirepass: Option<Secret>,

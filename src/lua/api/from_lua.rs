@@ -4,13 +4,13 @@
 //! The reply's size therefore has the same limit as the heap, and its depth is bounded.
 
 use raftkv_frontends::resp::encode::Protocol;
-use raftkv_storage::keyspace::{Reply, Scalar, reply_codec};
+use raftkv_storage::keyspace::{Reply, reply_codec};
 
 use super::errors::{error_reply, one_line};
 use crate::libraries::truncate;
 use crate::vm::stack::{Slot, Stack, Value};
 
-/// Leaves one level for the array of EXEC, and one for the encoding of a [`Scalar`].
+/// Leaves one level for the array of EXEC, and one for a tagged pair of [`reply_codec`].
 const DEPTH_MAX: usize = reply_codec::DEPTH_MAX - 2;
 
 /// The run was aborted. The meter has the reason.
@@ -33,9 +33,7 @@ impl Converter {
         let reply = match stack.get(slot) {
             Value::String(text) => Reply::bulk(text),
             Value::Number(number) => Reply::Integer(truncate(number)),
-            Value::Boolean(value) if self.protocol == Protocol::Resp3 => {
-                Scalar::Boolean(value).into()
-            }
+            Value::Boolean(value) if self.protocol == Protocol::Resp3 => Reply::Boolean(value),
             Value::Boolean(true) => Reply::Integer(1),
             Value::Boolean(false) | Value::Nil | Value::Function | Value::Other => Reply::Null,
             Value::Table if self.depth == DEPTH_MAX => {
@@ -101,13 +99,13 @@ fn scalar(stack: &mut Stack<'_>, table: Slot) -> Option<Reply> {
         return Some(error_reply(text));
     }
     if let Value::String(text) = stack.push_field(table, "ok") {
-        return Some(Scalar::Status(one_line(text).into()).into());
+        return Some(Reply::status(one_line(text)));
     }
     if let Value::Number(number) = stack.push_field(table, "double") {
         return Some(Reply::Double(number));
     }
     if let Value::String(digits) = stack.push_field(table, "big_number") {
-        return Some(Scalar::BigNumber(one_line(digits).into()).into());
+        return Some(Reply::BigNumber(one_line(digits).into()));
     }
     if stack.push_field(table, "verbatim_string") != Value::Table {
         return None;
@@ -115,5 +113,5 @@ fn scalar(stack: &mut Stack<'_>, table: Slot) -> Option<Reply> {
     let Value::String(format) = stack.push_field(-1, "format") else { return None };
     let format = std::array::from_fn(|index| format.get(index).copied().unwrap_or(b' '));
     let Value::String(text) = stack.push_field(-2, "string") else { return None };
-    Some(Scalar::Verbatim(format, text.to_vec().into()).into())
+    Some(Reply::Formatted(format, text.to_vec().into()))
 }

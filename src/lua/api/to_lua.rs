@@ -11,7 +11,8 @@ use crate::vm::stack::Stack;
 pub(super) fn push_reply(stack: &mut Stack<'_>, reply: &Reply, protocol: Protocol) {
     use Protocol::{Resp2, Resp3};
     let push = |stack: &mut Stack<'_>, item: &Reply| push_reply(stack, item, protocol);
-    match (reply.in_protocol(protocol == Resp3), protocol) {
+    match (reply, protocol) {
+        (Reply::ByProtocol(_), _) => push(stack, reply.in_protocol(protocol == Resp3)),
         (Reply::Ok, _) => push_status(stack, b"OK"),
         (Reply::Simple(text), _) => push_status(stack, text.as_bytes()),
         (Reply::Error(text), _) => push_error(stack, text),
@@ -50,6 +51,12 @@ pub(super) fn push_reply(stack: &mut Stack<'_>, reply: &Reply, protocol: Protoco
             push(stack, member);
             stack.push_boolean(true);
         }),
+        (Reply::Status(text), _) => push_status(stack, text),
+        // No command that a script can call returns these.
+        (Reply::Boolean(value), _) => stack.push_boolean(*value),
+        (Reply::BigNumber(text) | Reply::Formatted(_, text) | Reply::ReadReport(text), _) => {
+            stack.push_string(text)
+        }
     }
 }
 

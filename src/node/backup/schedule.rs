@@ -67,7 +67,7 @@ impl Schedule {
         contacts: watch::Receiver<Contacts>,
     ) -> anyhow::Result<JoinSet<()>> {
         let mut task = JoinSet::new();
-        if let Some(backups @ BackupSchedule { location, access, .. }) = config.backups() {
+        if let Some(backups @ BackupSchedule { location, access, .. }) = config.backups.as_ref() {
             let place = Archive::open(location, access)
                 .with_context(|| format!("--backup-dir: cannot write to {location}"))?;
             let disk = DataDisk::new(config, Arc::clone(&self.data_bytes));

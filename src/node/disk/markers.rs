@@ -6,9 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use raftkv_replica::timeline::{
-    Origin, Source, StoppedBy, Stored, StoredExtra, VersionFloor, parse_cluster_id,
-};
+use raftkv_replica::timeline::{Origin, Source, StoppedBy, Stored, VersionFloor, parse_cluster_id};
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::Marker;
 use raftkv_storage::members::Incarnation;
@@ -58,7 +56,6 @@ pub(crate) struct MarkerState {
     pub(crate) cluster: Option<ClusterId>,
     pub(crate) diverged_at: Option<Index>,
     pub(crate) guard: Stored,
-    pub(crate) extra: StoredExtra,
     pub(crate) version_floor: VersionFloor,
 }
 
@@ -71,33 +68,34 @@ impl MarkerState {
             parsed => (cluster.is_some() && parsed == Some(None), None),
         };
         let superseded = Marker::Superseded.read(dir)?.filter(|_| cluster.is_some());
-        let (is_replaced, mut extra) = (superseded.is_some(), StoredExtra::default());
-        extra.stopped_by = superseded.as_deref().and_then(parse_stop);
-        extra.takeover = Marker::Replace.read(dir)?.map(|text| Source::from_marker(&text));
+        let is_replaced = superseded.is_some();
+        let stopped_by = superseded.as_deref().and_then(parse_stop);
+        let takeover = Marker::Replace.read(dir)?.map(|text| Source::from_marker(&text));
         let can_return = is_candidate(dir, cluster)?;
         let served = Marker::Served.read(dir)?.unwrap_or_default();
         let revisions = served.split_whitespace().map_while(|it| it.parse().ok());
         let version_floor = VersionFloor::from_revisions(&Vec::from_iter(revisions));
-        let guard = Stored { is_unconfirmed, origin, can_return, is_replaced };
-        Ok(Self { cluster, diverged_at, guard, extra, version_floor })
+        let guard =
+            Stored { is_unconfirmed, origin, can_return, is_replaced, takeover, stopped_by };
+        Ok(Self { cluster, diverged_at, guard, version_floor })
     }
 
     pub(crate) fn store(self, dir: &Path) -> Result<(), Error> {
-        let Self { cluster, diverged_at, guard, extra, version_floor } = self;
+        let Self { cluster, diverged_at, guard, version_floor } = self;
         let index = diverged_at.map(|index| format!("{index}\n"));
         let write = |text| Marker::Diverged.write(dir, text);
         // A full disk may still take an empty file.
         write(index.as_deref()).or_else(|_| write(diverged_at.map(|_| "")))?;
-        let stop = extra.stopped_by.map(|it| format!("{} {} {}\n", it.node, it.cluster, it.at_ms));
+        let stop = guard.stopped_by.map(|it| format!("{} {} {}\n", it.node, it.cluster, it.at_ms));
         let write = |text| Marker::Superseded.write(dir, guard.is_replaced.then_some(text));
         write(stop.as_deref().unwrap_or_default()).or_else(|_| write(""))?;
-        if extra.takeover.is_none() {
+        if guard.takeover.is_none() {
             Marker::Replace.write(dir, None)?;
         }
         if cluster.is_none() {
             return Ok(());
         }
-        if !guard.is_unconfirmed && !guard.is_replaced && extra.takeover.is_none() {
+        if !guard.is_unconfirmed && !guard.is_replaced && guard.takeover.is_none() {
             Marker::Peers.write(dir, None)?;
         }
         // A full disk must not keep the other markers from being deleted.

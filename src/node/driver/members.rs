@@ -221,7 +221,7 @@ impl Members {
                 if self.is_ours(cluster) && !self.is_removed(id, incarnation.unwrap_or(0)) {
                     self.book.add_hint(id, addresses.clone());
                 }
-                replica.report_for_incarnation(id, incarnation)
+                replica.report_for(id, incarnation)
             }
             None => replica.report(),
         };

@@ -511,12 +511,14 @@ impl Driver {
             alarms.into_iter().chain([self.jobs.scripts.alarm(), self.panics.alarm(self.now)]);
         let archive = self.durability.archiver.iter().flat_map(Archiver::alarms);
         let shards = self.shared.shard_alarms.borrow().clone();
-        let mut facts = LocalFacts::default();
-        facts.is_stopping = self.transfer.is_stopping();
-        facts.is_locked = self.shared.access.is_locked();
-        facts.lacks_leader_address =
-            self.shared.routing == Routing::Redirect && raft.leader().is_some_and(lacks_address);
-        facts.forwarding_silence_ms = self.pipeline.leader_silence_ms();
+        let mut facts = LocalFacts {
+            is_stopping: self.transfer.is_stopping(),
+            is_locked: self.shared.access.is_locked(),
+            lacks_leader_address: self.shared.routing == Routing::Redirect
+                && raft.leader().is_some_and(lacks_address),
+            forwarding_silence_ms: self.pipeline.leader_silence_ms(),
+            ..LocalFacts::default()
+        };
         let script = self.shared.script_monitor.running();
         facts.has_bulk_work = self.durability.is_taking_snapshot()
             || self.shared.backup_streams.is_active()
@@ -577,7 +579,7 @@ impl Driver {
             ready.promises = disk.write(write, received, std::mem::take(&mut ready.promises));
         }
         let mut effects = self.effects.take().unwrap_or_default();
-        self.replica.end_iteration_into(&mut ready, clock::now_us, &mut effects);
+        self.replica.end_iteration(&mut ready, clock::now_us, &mut effects);
         self.telemetry.record(&mut effects, self.replica.raft(), self.now);
         self.monitor.handle(&effects);
         self.publisher.follow_shard(&self.replica, &self.shared)?;

@@ -65,7 +65,6 @@ impl NamedPeers {
             cluster,
             diverged_at: replica.diverged_at(),
             guard: guard.stored(),
-            extra: guard.extra(),
             version_floor: replica.timeline().version_floor,
         };
         self.marks.send_if_modified(|stored| std::mem::replace(stored, marks) != marks);

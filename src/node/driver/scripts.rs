@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use raftkv_frontends::Alarm;
 use raftkv_frontends::script_monitor::{ScriptIdentity, ScriptKind};
 use raftkv_lua as lua;
-use raftkv_replica::{Replica, ScriptWork, ScriptsDone};
+use raftkv_replica::{Input, Replica, ScriptWork, ScriptsDone};
 use raftkv_storage::keyspace::command::{Spec, Supervisor};
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
 use raftkv_storage::keyspace::{Reply, panics};
@@ -118,7 +118,7 @@ impl ScriptThread {
             self.stopping_since = None;
         } else if self.stopping_since.get_or_insert_with(Instant::now).elapsed() > STOP_TIMEOUT {
             warn!("a script is stuck in a slow command; discarding its writes");
-            replica.abandon_scripts();
+            replica.handle(Input::ScriptsAbandoned);
         }
     }
 }

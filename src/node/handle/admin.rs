@@ -63,7 +63,6 @@ impl Leader {
             AdminAction::Upgrade => (Action::Upgrade, 0),
             AdminAction::ResetClock => (Action::ResetClock, 0),
             AdminAction::SkipEntry(index) => (Action::SkipEntry, index),
-            _ => (Action::Unspecified, 0),
         };
         let request = AdminRequest { cluster: self.cluster, action: action.into(), index };
         let result = decode_result(self.client.administer(request).await);
@@ -71,7 +70,7 @@ impl Leader {
     }
 
     pub(super) async fn change_members(mut self, request: MemberRequest) -> Result<Reply, Error> {
-        let request = ChangeRequest { cluster: self.cluster, change: encode_change(request) };
+        let request = ChangeRequest { cluster: self.cluster, change: Some(encode_change(request)) };
         let result = decode_result(self.client.change_members(request).await);
         result.unwrap_or(Ok(Reply::error(OLD_LEADER)))
     }
@@ -215,8 +214,8 @@ fn decode_result(result: CallResult) -> Option<Result<Reply, Error>> {
     }
 }
 
-fn encode_change(request: MemberRequest) -> Option<Change> {
-    Some(match request {
+fn encode_change(request: MemberRequest) -> Change {
+    match request {
         MemberRequest::Join { id, addresses, stays_learner } => Change::Join(proto::Join {
             node: id.to_string(),
             grpc_address: addresses.grpc,
@@ -231,8 +230,7 @@ fn encode_change(request: MemberRequest) -> Option<Change> {
         }
         MemberRequest::SwitchSite(site) => Change::SwitchSite(site.to_string()),
         MemberRequest::CheckSite(site) => Change::CheckSite(site.to_string()),
-        _ => return None,
-    })
+    }
 }
 
 fn decode_change(change: Change) -> Option<MemberRequest> {

@@ -317,21 +317,12 @@ impl Store for Handle {
         &self,
         call: BlockedCall,
         origin: u64,
+        is_forwardable: bool,
         blocked: oneshot::Sender<()>,
         stop: oneshot::Receiver<()>,
     ) -> Pending<'_, Reply> {
-        let is_routed = self.routing() == Routing::Forward;
+        let is_routed = is_forwardable || self.routing() == Routing::Forward;
         Box::pin(self.submit_blocking(call, origin, is_routed, blocked, stop))
-    }
-
-    fn block_forwardable(
-        &self,
-        call: BlockedCall,
-        origin: u64,
-        blocked: oneshot::Sender<()>,
-        stop: oneshot::Receiver<()>,
-    ) -> Pending<'_, Reply> {
-        Box::pin(self.submit_blocking(call, origin, true, blocked, stop))
     }
 
     fn observe(&self, observer: Arc<dyn Observer>) {

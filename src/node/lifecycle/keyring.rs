@@ -22,10 +22,10 @@ pub(crate) fn open(
     config: &Config,
     network: &Network,
 ) -> anyhow::Result<(Arc<Keyring>, watch::Receiver<Stored>)> {
-    let users = config.users();
+    let users = &config.security.users;
     let file = users.acl_file.as_deref().map(|path| (path, check_command_name as _));
     let mut flags = Protection::of_flags(users.requirepass.as_ref().map(|it| it.expose()), file);
-    let login = config.join_credentials().map(|it| Hash::of(it.password.expose()));
+    let login = config.security.join_credentials.as_ref().map(|it| Hash::of(it.password.expose()));
     flags.secrets.extend(login);
     // An unusable data directory is reported when it is opened.
     let read = |marker: Marker| marker.read(&config.data_dir).ok().flatten();

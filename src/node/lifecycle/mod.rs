@@ -174,7 +174,7 @@ fn start_tls(
     config: &mut Config,
     host: &Host,
 ) -> anyhow::Result<Option<(Arc<NodeTls>, impl Sized + use<>)>> {
-    let Some(files) = config.tls() else { return Ok(None) };
+    let Some(files) = config.security.tls.as_ref() else { return Ok(None) };
     let (tls, reloading) = reload::start(config.node, files, host.owns_process)?;
     tls_transition::begin(config, &tls);
     advertise::use_certified_host(config, &tls.current().certificate);
@@ -198,7 +198,7 @@ async fn finish(
     config: Config,
     replayed: Option<Box<Replayed>>,
 ) -> anyhow::Result<Option<StopRequest>> {
-    let (waits_if_removed, dir) = (config.membership().auto_join, config.data_dir.clone());
+    let (waits_if_removed, dir) = (config.membership.auto_join, config.data_dir.clone());
     match request {
         Some(StopRequest::Move(Move::Adopt(origin))) => {
             bail!(restoration::adopt(dir, origin).await?)
@@ -367,7 +367,7 @@ async fn wait_and_drain(
         return Ok((request, None));
     }
     let is_removed = matches!(request, Some(StopRequest::Removed { .. }));
-    if is_removed && config.membership().auto_join {
+    if is_removed && config.membership.auto_join {
         info!("restarting, to wait until this node is added again");
     } else {
         info!("stopping");

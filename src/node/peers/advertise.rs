@@ -30,7 +30,7 @@ pub(crate) fn from_flags(config: &Config) -> BTreeMap<NodeId, Addresses> {
 
 /// Returns this node's addresses. The gRPC address is empty if the flags name only a wildcard.
 pub(crate) fn own(config: &Config) -> Addresses {
-    let membership = config.membership();
+    let membership = &config.membership;
     // This node's entry in the peer list may name a port that NAT maps to the listener.
     let entry = membership.own_grpc.as_deref().and_then(|entry| parse_host_port(entry).ok());
     let (listed, port) = entry.unzip();
@@ -44,7 +44,7 @@ pub(crate) fn own(config: &Config) -> Addresses {
 /// Makes a joining node on a wildcard address refer clients to the host in its certificate. Its
 /// peers would otherwise advertise its IP address, which clients could not verify.
 pub(crate) fn use_certified_host(config: &mut Config, certificate: &Certificate) {
-    let (node, is_joiner) = (config.node, !config.membership().join.is_empty());
+    let (node, is_joiner) = (config.node, !config.membership.join.is_empty());
     let Some(host) = certificate.public_host().filter(|_| is_joiner) else { return };
     let Some(own) = config.members.iter_mut().find(|member| member.id == node) else { return };
     if is_wildcard(&config.host) {

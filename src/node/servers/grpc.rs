@@ -46,7 +46,7 @@ impl GrpcServer {
     ) -> anyhow::Result<Self> {
         let listener = listen::for_peers(config).await?;
         let address = listener.local_addr()?;
-        if let Some(listed) = &config.membership().own_grpc
+        if let Some(listed) = &config.membership.own_grpc
             && !listed.ends_with(&format!(":{}", address.port()))
         {
             info!(
@@ -74,7 +74,7 @@ impl GrpcServer {
         let early = Routes::new(reports::service(config.node, network, polls)).into_axum_router();
         let routes = early.fallback_service(when_loaded).into();
         let mut task = JoinSet::new();
-        let shards = config.shards().map_or(0, |shards| shards.peers.len());
+        let shards = config.shards.as_ref().map_or(0, |shards| shards.peers.len());
         let (received, logins) = mpsc::channel(LOGINS_MAX);
         task.spawn(listener::serve_grpc(
             listener, tls, keyring, routes, received, timeouts, shards,

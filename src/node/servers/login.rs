@@ -15,13 +15,13 @@ use crate::shared::NodeShared;
 /// Sets the credentials to try. A cluster that was founded by mistake has only the users from
 /// its flags, so it may not know this node's `--user`.
 pub(crate) fn configure(config: &Config, tls: &NodeTls) {
-    let default_user = config.users().requirepass.clone().map(Credentials::of_default_user);
-    let known = config.join_credentials().into_iter().chain(&default_user);
+    let default_user = config.security.users.requirepass.clone().map(Credentials::of_default_user);
+    let known = config.security.join_credentials.as_ref().into_iter().chain(&default_user);
     let mut all =
         Vec::from_iter(known.map(|it| [it.user.as_bytes(), b":", it.password.expose()].concat()));
     all.dedup();
     if all.is_empty()
-        && config.users().acl_file.is_some()
+        && config.security.users.acl_file.is_some()
         && !tls.current().certificate.declares_node
     {
         warn!(

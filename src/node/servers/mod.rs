@@ -39,7 +39,7 @@ impl Servers {
     ) -> anyhow::Result<Self> {
         let (watchers, io_threads) = (config.limits.watchers(), shared.io_threads.len());
         let (has_sentinel, may_raise) = (listeners.sentinel.is_some(), shared.host.owns_process);
-        let shards = config.shards().map_or(0, |shards| shards.peers.len());
+        let shards = config.shards.as_ref().map_or(0, |shards| shards.peers.len());
         let connections =
             connections::limits(has_sentinel, watchers, io_threads, shards, may_raise)?;
         shared.watchers.add_connections(connections.watchers);
@@ -48,11 +48,11 @@ impl Servers {
         let tls = || shared.tls.as_ref().map(|tls| tls.clients.clone());
 
         let options = resp_options(config, &connections);
-        let resp = resp::serve_with_tls(listeners.resp, tls(), handle.clone(), options, stopped());
+        let resp = resp::serve(listeners.resp, tls(), handle.clone(), options, stopped());
         tasks.spawn(task::boxed(vital("resp-server", resp)));
 
         let options = http_options(config, &connections);
-        let http = http::serve_with_tls(listeners.http, tls(), handle.clone(), options, stopped());
+        let http = http::serve(listeners.http, tls(), handle.clone(), options, stopped());
         tasks.spawn(task::boxed(vital("http-server", http)));
 
         if let Some(listener) = listeners.sentinel {

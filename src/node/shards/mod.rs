@@ -52,7 +52,7 @@ pub(crate) fn start(
     shared: &Arc<NodeShared>,
     events: mpsc::Sender<ReportEvent>,
 ) -> Result<ShardMapServer<poll::ShardService>, Error> {
-    let Some((flags, shards)) = config.shards().zip(shared.shards.clone()) else {
+    let Some((flags, shards)) = config.shards.as_ref().zip(shared.shards.clone()) else {
         return Ok(ShardMapServer::new(poll::ShardService(None)));
     };
     let listed = flags.peers.iter().flat_map(BTreeMap::keys).copied();
@@ -61,7 +61,7 @@ pub(crate) fn start(
     let stored = report::own_report(&map).and_then(|own| own.record);
     let state = Arc::new(ShardState {
         config: flags.clone(),
-        site: config.membership().site,
+        site: config.membership.site,
         shards,
         shared: Arc::clone(shared),
         stored: stored.filter(|record| record.owner == cluster.borrow().cluster),
@@ -71,7 +71,8 @@ pub(crate) fn start(
         serving_contenders: watch::Sender::default(),
     });
     state.load(&map);
-    let (mut tasks, restores) = (JoinSet::new(), config.archive().is_some_and(|it| it.restores));
+    let (mut tasks, restores) =
+        (JoinSet::new(), config.archive.as_ref().is_some_and(|it| it.restores));
     let supervisor = supervise(Arc::clone(&state), handle.clone(), events, restores);
     task::spawn_in(&mut tasks, vital("shard-supervisor", supervisor));
     task::spawn_in(&mut tasks, vital("shard-file", store(Arc::clone(&state))));

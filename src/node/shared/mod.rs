@@ -139,7 +139,7 @@ impl NodeShared {
             routing: config.clients.routing,
             has_sentinel: config.clients.sentinel_port.is_some(),
             has_strict_slots: config.clients.has_strict_slots,
-            shards: config.shards().map(|it| Shards::new(it.shard).into()),
+            shards: config.shards.as_ref().map(|it| Shards::new(it.shard).into()),
             shard_record: watch::Sender::default(),
             shard_alarms: watch::Sender::default(),
             reshard: watch::Sender::default(),
@@ -155,7 +155,7 @@ impl NodeShared {
             is_steady: watch::Sender::default(),
             cache_reads: watch::Sender::default(),
             relayed: watch::Sender::new(RelayQueue::new(limits.waiting_bytes())),
-            founding: founding::Gate::new(!config.membership().join.is_empty()),
+            founding: founding::Gate::new(!config.membership.join.is_empty()),
             sentinels: PeerTable::default(),
             sites: watch::Sender::default(),
             availability: watch::Sender::new(availability),
@@ -173,24 +173,28 @@ impl NodeShared {
 
     /// Returns the state that the frontends and the script engine share.
     pub(crate) fn services(&self) -> Services {
-        let mut services =
-            Services::new(self.access.clone(), self.metrics.clone(), self.script_monitor.clone());
-        services.subscriptions = Arc::clone(&self.subscriptions);
-        services.watchers = Some(Arc::clone(&self.watchers));
-        services.working_memory = Some(Arc::clone(&self.working_memory));
-        services.dispatcher = Arc::clone(&self.session_calls) as _;
-        services.has_sentinel = self.has_sentinel;
-        services.has_strict_slots = self.has_strict_slots;
-        services.has_random_client_ids = true;
-        services.forwarded_source =
-            self.host.is_dev.then_some(crate::console::dev_control::APP_PORT_SOURCE.into());
-        services.shards.clone_from(&self.shards);
-        services.successor = Arc::clone(&self.successor);
-        services.sites = self.sites.clone();
-        services.availability = self.availability.clone();
-        services.disruptions = Arc::clone(&self.disruptions);
-        services.io_threads = self.io_threads.len();
-        services
+        Services {
+            access: self.access.clone(),
+            metrics: self.metrics.clone(),
+            scripts: self.script_monitor.clone(),
+            subscriptions: Arc::clone(&self.subscriptions),
+            watchers: Some(Arc::clone(&self.watchers)),
+            working_memory: Some(Arc::clone(&self.working_memory)),
+            dispatcher: Arc::clone(&self.session_calls) as _,
+            has_sentinel: self.has_sentinel,
+            io_threads: self.io_threads.len(),
+            has_strict_slots: self.has_strict_slots,
+            has_random_client_ids: true,
+            forwarded_source: self
+                .host
+                .is_dev
+                .then_some(crate::console::dev_control::APP_PORT_SOURCE.into()),
+            shards: self.shards.clone(),
+            successor: Arc::clone(&self.successor),
+            sites: self.sites.clone(),
+            availability: self.availability.clone(),
+            disruptions: Arc::clone(&self.disruptions),
+        }
     }
 
     pub(crate) fn connector(&self, peer: NodeId, at: Endpoint, timeout: Duration) -> Connector {
@@ -240,14 +244,14 @@ impl NodeShared {
 }
 
 fn access_settings(config: &Config) -> access::Settings {
-    let (users, mut settings) = (config.users(), access::Settings::default());
+    let (users, mut settings) = (&config.security.users, access::Settings::default());
     settings.password = users.requirepass.as_ref().map(|password| password.expose().to_vec());
     settings.file = users.acl_file.clone().map(|path| (path, check_command_name as _));
     settings.is_protected = users.is_protected;
     (settings.data_dir, settings.http_port) = (Some(config.data_dir.clone()), config.http_port);
     settings.has_users = !matches!(Marker::Users.read(&config.data_dir), Ok(None))
-        || config.join_credentials().is_some();
-    settings.authority = match config.shards() {
+        || config.security.join_credentials.is_some();
+    settings.authority = match config.shards.as_ref() {
         Some(shards) if shards.shard.index() > 0 => Authority::Copied,
         Some(shards) if shards.replaces || shards.replaced_group.is_some() => Authority::Inherited,
         _ => Authority::Own,

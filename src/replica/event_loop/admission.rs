@@ -14,7 +14,7 @@ use raftkv_raft::Role;
 use raftkv_storage::outcome::Unavailable;
 
 use super::time::Time;
-use crate::state_machine::{DiskState, Replica};
+use crate::state_machine::{DiskState, Input, Replica};
 
 /// Writes are rejected once there has been no capacity for this long.
 const OVERLOAD_TIMEOUT: Duration = Duration::from_secs(5);
@@ -84,12 +84,12 @@ impl<W: QueuedWrite, T: Time> Admission<W, T> {
     pub fn report_disk(&mut self, capacity: Capacity, replica: &mut Replica, now: T) {
         self.is_overloaded = !matches!(capacity, Capacity::Available)
             && (self.is_overloaded || now - self.available_at >= OVERLOAD_TIMEOUT);
-        replica.set_disk(match capacity {
+        replica.handle(Input::Disk(match capacity {
             Capacity::Exhausted(Unavailable::NoSpace) => DiskState::Full,
             Capacity::Exhausted(_) => DiskState::Overloaded,
             _ if self.is_overloaded => DiskState::Overloaded,
             _ => DiskState::Healthy,
-        });
+        }));
     }
 
     /// Returns the write if it may be submitted now. Otherwise postpones or rejects it.

@@ -54,7 +54,6 @@ pub fn write(
 
 /// The part of a backup that precedes its keys.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Summary {
     /// When and how the backup was taken.
     pub origin: Origin,

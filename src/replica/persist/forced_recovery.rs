@@ -21,7 +21,6 @@ const LOG_MEMORY_BYTES: usize = 16 << 20;
 
 /// A survivor's state, with its whole log applied in memory.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct ForcedRecovery {
     /// Its directory.
     pub survivor: Survivor,
@@ -84,7 +83,7 @@ impl ForcedRecovery {
         let is_due = |entry: &&Entry| entry.id.index > applied && entry.id.index <= through;
         for entry in log.entries.iter().filter(is_due).take_while(|_| is_current) {
             announce(entry);
-            state.apply_with(entry, &skips, &wal_dir)?;
+            state.apply(entry, &skips, &wal_dir)?;
         }
         let State { keyspace, last: applied, configuration } = state;
         let end = log.entries.last().map_or(log.base, |entry| entry.id);

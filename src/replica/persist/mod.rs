@@ -31,11 +31,9 @@ use raftkv_storage::types::{ClusterId, Entry, EntryId, Index, Payload, SnapshotM
 pub use self::committed::read_committed;
 pub use self::diskless::DisklessSnapshot;
 pub use self::received::ReceivedSnapshot;
-pub use self::recovery::{
-    Opened, last_configuration, recover, recover_within, repair, repair_within, restore,
-};
+pub use self::recovery::{Opened, last_configuration, recover, repair, restore};
 pub use self::reload::reload;
-pub use self::writer::{Progress, Writer, write_snapshot, write_snapshot_with};
+pub use self::writer::{Progress, Writer, write_snapshot};
 use raftkv_raft::{Envelope, Write};
 
 /// A request to the log writer. Jobs run in order.
@@ -124,7 +122,7 @@ impl Queue {
         (Some(Job::Write(Box::new(job))), Vec::new())
     }
 
-    /// Sets a committed index as of the next write. The log records it for [`recover_within`].
+    /// Sets a committed index as of the next write. The log records it for [`recover`].
     pub fn set_committed(&mut self, committed: Index) {
         self.committed = committed;
     }

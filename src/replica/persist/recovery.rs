@@ -34,14 +34,11 @@ pub struct Opened {
 }
 
 /// Restores the durable state, or reports the corruption that prevents it.
-pub fn recover(data_dir: DataDir, options: WalOptions) -> Result<Opened, Error> {
-    recover_within(data_dir, options, usize::MAX).map(|(opened, _)| opened)
-}
-
-/// As [`recover`], but applies the committed entries before the newest `memory_bytes` of the log
-/// instead of returning them. The keyspace and [`Recovered::snapshot`] then describe the state
-/// after those entries, so Raft needs a [stored log](raftkv_raft::Raft::with_stored_log).
-pub fn recover_within(
+///
+/// Applies the committed entries before the newest `memory_bytes` of the log instead of returning
+/// them. The keyspace and [`Recovered::snapshot`] then describe the state after those entries, so
+/// Raft needs a [stored log](raftkv_raft::Raft::with_stored_log).
+pub fn recover(
     data_dir: DataDir,
     options: WalOptions,
     memory_bytes: usize,
@@ -56,12 +53,9 @@ pub fn recover_within(
 /// Everything except the vote can be fetched from the leader. The vote is in both VOTE and the log;
 /// if neither is usable, repair fails. If there are no entries at all, the operator must ensure
 /// that all other nodes are running and connected.
-pub fn repair(data_dir: DataDir, options: WalOptions) -> Result<Opened, Error> {
-    repair_within(data_dir, options, usize::MAX).map(|(opened, _)| opened)
-}
-
-/// As [`repair`], with the limit of [`recover_within`].
-pub fn repair_within(
+///
+/// `memory_bytes` is as in [`recover`].
+pub fn repair(
     mut data_dir: DataDir,
     options: WalOptions,
     memory_bytes: usize,

@@ -27,22 +27,13 @@ impl State {
 
     /// Applies the next entry, and discards its statistics and audit events. If the entry panics,
     /// the state is unusable.
-    pub fn apply(&mut self, entry: &Entry, wal_dir: &Place) -> Result<(), Error> {
-        self.apply_with(entry, &Skips::default(), wal_dir)
-    }
-
-    /// As [`State::apply`], for a log that may have skip entries after this one.
-    pub fn apply_with(
-        &mut self,
-        entry: &Entry,
-        skips: &Skips,
-        wal_dir: &Place,
-    ) -> Result<(), Error> {
+    /// `skips` has the skip entries that follow this one in the log.
+    pub fn apply(&mut self, entry: &Entry, skips: &Skips, wal_dir: &Place) -> Result<(), Error> {
         self.try_apply(entry, skips, wal_dir)?
             .map_err(|panic| refuse(entry.id.index, &panic, wal_dir))
     }
 
-    /// As [`State::apply_with`], but a panic is a separate result.
+    /// As [`State::apply`], but a panic is a separate result.
     pub(super) fn try_apply(
         &mut self,
         entry: &Entry,

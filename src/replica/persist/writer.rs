@@ -259,16 +259,8 @@ impl Writer {
 }
 
 /// Writes a snapshot of this view, durably, and returns its file.
+/// `throttle` is as in [`SnapshotWriter::with_throttle`].
 pub fn write_snapshot(
-    dir: impl Into<Place>,
-    meta: &SnapshotMeta,
-    view: View,
-) -> Result<Place, Error> {
-    write_snapshot_with(dir, meta, view, |_| ())
-}
-
-/// Like [`write_snapshot`], with the throttle of [`SnapshotWriter::with_throttle`].
-pub fn write_snapshot_with(
     dir: impl Into<Place>,
     meta: &SnapshotMeta,
     view: View,

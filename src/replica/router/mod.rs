@@ -64,7 +64,7 @@ use raftkv_storage::types::{Index, NodeId};
 use raftkv_types::small_map::SmallMap;
 
 use crate::limits::Limits;
-use crate::state_machine::{Outcome, Replica, RequestId};
+use crate::state_machine::{Input, Outcome, Replica, RequestId};
 use receiver::{JOB_OVERHEAD_BYTES, Receiver};
 use request::{Command, Destination, Request};
 use sender::Sender;
@@ -309,7 +309,7 @@ impl Router {
     pub fn watch_progress(&mut self, replica: &mut Replica) {
         self.watch.start(self.now_ms());
         self.sender.upstream.ping_now();
-        replica.replicate_to_all();
+        replica.handle(Input::ReplicateToAll);
     }
 
     /// Ends [`Router::watch_progress`].
@@ -333,7 +333,7 @@ impl Router {
         if let Some(receiver) = job.peer().and_then(|peer| self.receivers.get_mut(&peer)) {
             receiver.waiters.note_submitted(job, request);
         }
-        replica.block_for(job.peer(), request, call, origin);
+        replica.block(request, call, origin, job.peer());
     }
 
     /// Returns whether the batch of an [`Output::Execute`] must no longer be submitted. The caller

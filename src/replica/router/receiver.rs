@@ -21,7 +21,7 @@ use super::output::{JobId, Output};
 use super::upstream::leader_level;
 use super::waiters::Waiters;
 use crate::limits::Limits;
-use crate::state_machine::{Outcome, Replica, RequestId};
+use crate::state_machine::{Input, Outcome, Replica, RequestId};
 
 /// Added to the size of each job, so that the limit on bytes also bounds their number.
 pub(super) const JOB_OVERHEAD_BYTES: usize = 512;
@@ -155,9 +155,9 @@ impl Receiver {
                 // Never tell a standby of each commit at once: every write would cost messages.
                 let configuration = replica.raft().configuration();
                 let is_eager = is_eager && !replica.roster().is_standby(self.peer, configuration);
-                replica.set_eager(self.peer, is_eager);
+                replica.handle(Input::Eager(self.peer, is_eager));
                 if wants_progress {
-                    replica.replicate_to_all();
+                    replica.handle(Input::ReplicateToAll);
                 }
             }
             ToLeader::Execute { tag, dedup_id, batch } => {
@@ -313,7 +313,7 @@ impl Receiver {
     fn release(&mut self, replica: &mut Replica, output: &mut VecDeque<Output>) {
         output.extend(self.waiters.cancel_all().map(Output::Unblock));
         self.progress = None;
-        replica.set_eager(self.peer, false);
+        replica.handle(Input::Eager(self.peer, false));
     }
 }
 

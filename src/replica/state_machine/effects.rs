@@ -17,7 +17,6 @@ use super::writes::ScriptWork;
 /// Handle the first three fields in the order of [`Ready`](raftkv_raft::Ready). Publish
 /// `changes`, `published` and the [change feed](super::Replica::feed) before `outcomes`.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Effects {
     /// Messages to send at once.
     pub messages: Vec<Envelope>,

@@ -17,16 +17,14 @@ use super::writes::ScriptsDone;
 /// An event for [`Replica::handle`](super::Replica::handle). The next iteration returns its
 /// [`Effects`](super::Effects).
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Input {
-    /// The wall clock, in milliseconds since 1970, and the clock of [`Input::Now`]. It precedes the
-    /// other inputs of an iteration.
+    /// The wall clock, in milliseconds since 1970, and the monotonic clock in microseconds, which
+    /// leases use. It precedes the other inputs of an iteration.
     Clocks(u64, u64),
-    /// The wall clock alone. Every forward jump then counts as elapsed time, even one that corrects
-    /// a backward jump, so prefer [`Input::Clocks`].
-    WallClock(u64),
-    /// The monotonic clock in microseconds, without the wall clock. Leases use it.
-    Now(u64),
+    /// As [`Input::Clocks`], but only leases use the monotonic clock. Every forward jump of the
+    /// wall clock then counts as elapsed time, even one that corrects a backward jump. It lets a
+    /// test pass time for keys without passing it for Raft.
+    WallClock(u64, u64),
     /// A tick of Raft's timers, with the periodic checks of the cluster. `true` means that the disk
     /// is hung: it overrides [`Input::Disk`] with [`DiskState::Hung`] until the next `Tick`. A tick
     /// may begin a leadership transfer, during which writes are refused.
@@ -51,7 +49,7 @@ pub enum Input {
     ReplicateToAll,
     /// Whether a follower is to learn of commits without delay.
     Eager(NodeId, bool),
-    /// A peer, the [`Input::Now`] at which a poll of it began, and the result.
+    /// A peer, the monotonic time at which a poll of it began, and the result.
     Polled(NodeId, u64, Box<Polled>),
     /// This node's incarnation in the roster of a peer that polls it. If that changes the replica's
     /// own, the caller must store it durably before it sends anything.

@@ -49,7 +49,7 @@ use raftkv_storage::keyspace::containment::Skips;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::feed::Recorder;
 use raftkv_storage::keyspace::pubsub::Messages;
-use raftkv_storage::keyspace::waits::{BlockedCall, Call};
+use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::keyspace::{Keyspace, Reply, View, defragment, reshard};
 use raftkv_storage::types::{Configuration, Entry, EntryId, Index, NodeId, Payload, SnapshotMeta};
 
@@ -92,7 +92,7 @@ pub struct Replica {
     pause: Pause,
     pub(crate) control: Control,
     is_script_thread_idle: bool,
-    pub(crate) rejected_entry: Option<EntryId>,
+    rejected_entry: Option<EntryId>,
 }
 
 impl Replica {
@@ -148,8 +148,10 @@ impl Replica {
                 clock.advance(wall_ms, now_us / 1_000);
                 raft.set_now(now_us);
             }
-            Input::WallClock(wall_ms) => clock.advance_wall(wall_ms),
-            Input::Now(now_us) => raft.set_now(now_us),
+            Input::WallClock(wall_ms, now_us) => {
+                clock.advance_wall(wall_ms);
+                raft.set_now(now_us);
+            }
             Input::Tick(disk_hangs) => {
                 control.tick(disk_hangs, common, applier);
                 control.raise_versions(writes, common, applier);
@@ -336,24 +338,14 @@ impl Replica {
     }
 
     /// Submits a blocking command. If it finds nothing, the client stays blocked until data
-    /// arrives or until [`Input::Unblock`].
-    pub fn wait(&mut self, request: RequestId, call: Call, origin: u64) {
-        self.block(request, call.into(), origin);
-    }
-
-    /// As [`Replica::wait`], with a database and a deduplication ID.
-    pub fn block(&mut self, request: RequestId, call: BlockedCall, origin: u64) {
-        self.block_for(None, request, call, origin);
-    }
-
-    /// As [`Replica::block`]. If the client is connected to another `node`, the caller must deliver
-    /// its [wake-ups](Replica::wakeups).
-    pub(crate) fn block_for(
+    /// arrives or until [`Input::Unblock`]. If the client is connected to another `node`, the
+    /// caller must deliver its wake-ups.
+    pub fn block(
         &mut self,
-        node: Option<NodeId>,
         request: RequestId,
         call: BlockedCall,
         origin: u64,
+        node: Option<NodeId>,
     ) {
         let mut batch = Batch::attempt(&call);
         batch.set_origin(origin);
@@ -399,10 +391,16 @@ impl Replica {
     }
 
     /// Runs an iteration, and returns the effects of all events since the last one. `now_us` reads
-    /// the clock of [`Input::Now`].
+    /// the monotonic clock of [`Input::Clocks`].
     pub fn iterate(&mut self, now_us: impl FnOnce() -> u64) -> Effects {
-        let ready = self.begin_iteration();
-        self.end_iteration(ready, now_us)
+        let (mut ready, mut effects) = (self.begin_iteration(), Effects::default());
+        self.end_iteration(&mut ready, now_us, &mut effects);
+        Effects {
+            messages: ready.messages,
+            write: ready.write,
+            messages_after_sync: ready.promises,
+            ..effects
+        }
     }
 
     /// Runs the first half of an iteration: proposes the entries that are due. The caller may take
@@ -439,51 +437,9 @@ impl Replica {
     }
 
     /// Runs the second half of an iteration: applies committed entries, serves reads and starts
-    /// background jobs.
-    pub fn end_iteration(&mut self, mut ready: Ready, now_us: impl FnOnce() -> u64) -> Effects {
-        let mut effects = Effects::default();
-        self.end_iteration_into(&mut ready, now_us, &mut effects);
-        Effects {
-            messages: ready.messages,
-            write: ready.write,
-            messages_after_sync: ready.promises,
-            ..effects
-        }
-    }
-
-    /// As [`Replica::end_iteration`], but overwrites the last iteration's effects, which are large
-    /// to move. Raft's messages and write stay in `ready`.
-    pub fn end_iteration_into(
-        &mut self,
-        ready: &mut Ready,
-        now_us: impl FnOnce() -> u64,
-        effects: &mut Effects,
-    ) {
-        self.apply_and_serve(ready, now_us, effects);
-        effects.digest_job = self.control.take_digest_job();
-        effects.rejected_entry = self.rejected_entry.take();
-        let may_start_scripts = self.is_script_thread_idle;
-        let (cx, writes, _) = &mut self.parts();
-        if may_start_scripts {
-            effects.script_job = writes.start_scripts(cx).map(Box::new);
-        }
-        let Messages { list, has_gap } = cx.applier.take_messages();
-        overwrite(&mut effects.published.list, list);
-        effects.published.has_gap = has_gap;
-        overwrite(&mut effects.publishers, std::mem::take(&mut cx.applier.publishers));
-        effects.cache_reads = cx.applier.take_cache_reads();
-        effects.key_counts = cx.applier.take_key_counts();
-        overwrite(&mut effects.audit_events, cx.applier.take_audit_events());
-        overwrite(&mut effects.log_reads, cx.raft.take_log_reads());
-        overwrite(&mut effects.election_events, cx.raft.take_election_events());
-        effects.lost_peers.clear();
-        effects.lost_peers.extend(std::iter::from_fn(|| cx.raft.take_lost_peer()));
-    }
-
-    /// Applies committed entries and serves reads. Sets only the effects that concern Raft and
-    /// the requests.
-    #[inline]
-    pub(crate) fn apply_and_serve(
+    /// background jobs. Overwrites the last iteration's effects, which are large to move. Raft's
+    /// messages and write stay in `ready`.
+    pub fn end_iteration(
         &mut self,
         ready: &mut Ready,
         now_us: impl FnOnce() -> u64,
@@ -514,6 +470,25 @@ impl Replica {
         overwrite(&mut effects.offloaded_reads, cx.outbox.take_offloaded_reads());
         overwrite(&mut effects.garbage, cx.outbox.take_garbage());
         cx.outbox.swap_results(&mut effects.positions, &mut effects.outcomes);
+
+        effects.digest_job = self.control.take_digest_job();
+        effects.rejected_entry = self.rejected_entry.take();
+        let may_start_scripts = self.is_script_thread_idle;
+        let (cx, writes, _) = &mut self.parts();
+        if may_start_scripts {
+            effects.script_job = writes.start_scripts(cx).map(Box::new);
+        }
+        let Messages { list, has_gap } = cx.applier.take_messages();
+        overwrite(&mut effects.published.list, list);
+        effects.published.has_gap = has_gap;
+        overwrite(&mut effects.publishers, std::mem::take(&mut cx.applier.publishers));
+        effects.cache_reads = cx.applier.take_cache_reads();
+        effects.key_counts = cx.applier.take_key_counts();
+        overwrite(&mut effects.audit_events, cx.applier.take_audit_events());
+        overwrite(&mut effects.log_reads, cx.raft.take_log_reads());
+        overwrite(&mut effects.election_events, cx.raft.take_election_events());
+        effects.lost_peers.clear();
+        effects.lost_peers.extend(std::iter::from_fn(|| cx.raft.take_lost_peer()));
     }
 
     /// Updates the parts after a change of leader, and ends requests that relied on the old one.

@@ -165,15 +165,10 @@ impl Replica {
         self.control.report(&self.writes, &self.common, &self.applier)
     }
 
-    /// Returns this node's report for a peer, which learns from it whether it was removed.
+    /// Returns this node's report for a peer with this [`Replica::claimed_incarnation`]. The peer
+    /// learns from it whether it was removed.
     #[must_use]
-    pub fn report_for(&self, peer: NodeId) -> Report {
-        Report { is_recipient_removed: self.roster().is_removed(peer), ..self.report() }
-    }
-
-    /// Like [`Replica::report_for`], for a peer with this [`Replica::claimed_incarnation`].
-    #[must_use]
-    pub fn report_for_incarnation(&self, peer: NodeId, claimed: Option<Incarnation>) -> Report {
+    pub fn report_for(&self, peer: NodeId, claimed: Option<Incarnation>) -> Report {
         let is_removed = claimed.is_some_and(|claimed| claimed < self.roster().incarnation(peer));
         Report { is_recipient_removed: is_removed, ..self.report() }
     }

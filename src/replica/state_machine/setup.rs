@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use raftkv_raft::Replayed;
 use raftkv_storage::keyspace::ClusterSettings;
-use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::pubsub::{Audience, Message};
 use raftkv_storage::members::Incarnation;
 use raftkv_storage::types::{Index, NodeId, Term};
@@ -14,7 +13,7 @@ use super::Replica;
 use super::peers::report::Settings;
 use super::writes::ScriptControl;
 use crate::limits::Limits;
-use crate::timeline::{Start, Stored, StoredExtra};
+use crate::timeline::{Start, Stored};
 
 impl Replica {
     /// Replaces the default limits.
@@ -25,8 +24,8 @@ impl Replica {
     }
 
     /// Turns on node reports. The caller must then poll every peer for its [`Replica::report`],
-    /// several times a second, and pass each result to [`Replica::handle_polled`]. Also turns on
-    /// [disk loss detection](raftkv_raft::Raft::with_disk_loss_detection).
+    /// several times a second, and pass each result to [`Input::Polled`](super::Input::Polled).
+    /// Also turns on [disk loss detection](raftkv_raft::Raft::with_disk_loss_detection).
     #[must_use]
     pub fn with_settings(mut self, settings: Settings) -> Self {
         self.control.monitor.enable_reports(settings);
@@ -34,13 +33,8 @@ impl Replica {
         self
     }
 
-    /// Sets the keys that this node's flags declare as a cache; replicated once the voters agree.
-    #[must_use]
-    pub fn with_cache_flags(self, flags: CacheScope) -> Self {
-        self.with_flags(flags.into())
-    }
-
-    /// As [`Replica::with_cache_flags`], for the flags of all replicated settings.
+    /// Sets this node's flags for the replicated settings, such as the keys that are a cache. They
+    /// are replicated once the voters agree.
     #[must_use]
     pub fn with_flags(mut self, flags: ClusterSettings) -> Self {
         self.control.monitor.set_cache_flags(flags);
@@ -92,12 +86,7 @@ impl Replica {
     }
 
     /// Turns on the timeline's guard. The caller must then also poll the peers that it awaits.
-    pub fn with_timeline(self, start: Start, stored: Stored) -> Self {
-        self.with_stored_timeline(start, (stored, StoredExtra::default()))
-    }
-
-    /// As [`Replica::with_timeline`], with all of the guard's stored state.
-    pub fn with_stored_timeline(mut self, start: Start, stored: (Stored, StoredExtra)) -> Self {
+    pub fn with_timeline(mut self, start: Start, stored: Stored) -> Self {
         self.control.guard_timeline(start, stored, &self.common.raft, self.applier.keyspace());
         self
     }

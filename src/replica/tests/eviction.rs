@@ -1,7 +1,7 @@
 //! Eviction of log entries from memory, once every member has them on disk.
 
 use raftkv_raft::{Options, Raft, Recovered};
-use raftkv_replica::persist::recover_within;
+use raftkv_replica::persist::recover;
 use raftkv_storage::data_dir::DataDir;
 use raftkv_storage::types::Configuration;
 use raftkv_storage::wal::{SEGMENT_BYTES_MIN, WalOptions};
@@ -63,7 +63,7 @@ fn new_leader_retains_its_stored_log_for_the_old_leader_up_to_the_limit() {
     let mut cluster = Cluster::new(members.clone(), options.clone(), 1);
     let data_dir = DataDir::open(SimDisk::new(0).place("/data"), new).unwrap();
     let wal = WalOptions { segment_bytes: SEGMENT_BYTES_MIN, uses_threads: false, node: new };
-    let (_, replayed) = recover_within(data_dir, wal, 0).unwrap();
+    let (_, replayed) = recover(data_dir, wal, 0).unwrap();
     cluster.with(new, |raft| {
         *raft = Raft::new(new, options, members, Recovered::default(), 2).with_stored_log(replayed);
         raft.set_log_retention(1 << 20, ENTRIES * COMMAND_BYTES / 2);

@@ -327,7 +327,7 @@ impl Guard {
 
     /// Adds to the advice of a replaced node who has stopped it, and when.
     fn explain_stop(&self, advice: String) -> String {
-        let stop = self.extra.stopped_by.map(|StoppedBy { node, cluster, at_ms }| {
+        let stop = self.stored.stopped_by.map(|StoppedBy { node, cluster, at_ms }| {
             let time = DateTime::from_timestamp_millis(at_ms.cast_signed()).unwrap_or_default();
             (node, cluster, time.to_rfc3339_opts(SecondsFormat::Secs, true))
         });

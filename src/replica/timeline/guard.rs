@@ -42,7 +42,7 @@ use super::empty::Heard;
 use super::peer::{Origin, Peer, Replacements, Seat, Standing, State, seats};
 use super::record::{Timeline, View};
 use super::shards::{self, Ownership};
-use super::takeover::{Lookout, StoppedBy, StoredExtra};
+use super::takeover::{Lookout, Source, StoppedBy};
 
 /// How long the request for a promotion lasts while no majority of the site takes part.
 const REQUEST_MS: u64 = 25_000;
@@ -82,6 +82,10 @@ pub struct Stored {
     /// Whether the node has put its old data aside for a promotion that has not served yet.
     pub can_return: bool,
     pub is_replaced: bool,
+    /// Present from a command with `--replace` until the timeline first serves.
+    pub takeover: Option<Source>,
+    /// Present while the node is replaced, if it has heard the other cluster itself.
+    pub stopped_by: Option<StoppedBy>,
 }
 
 impl Start {
@@ -139,7 +143,6 @@ pub(super) type Answers = SmallMap<NodeId, Option<Peer>>;
 pub struct Guard {
     pub(super) start: Start,
     pub(super) stored: Stored,
-    pub(super) extra: StoredExtra,
     pub(super) state: State,
     /// The time until the current state expires: the request for a promotion, the period as a
     /// witness, or the wait for a contact with this node's cluster.
@@ -162,10 +165,6 @@ pub struct Guard {
 
 impl Guard {
     pub fn new(start: Start, stored: Stored, view: &View<'_>) -> Self {
-        Self::with_extra(start, stored, StoredExtra::default(), view)
-    }
-
-    pub fn with_extra(start: Start, stored: Stored, extra: StoredExtra, view: &View<'_>) -> Self {
         let (state, timer_ms) = match start.holds_request {
             _ if stored.is_replaced => (State::Replaced { is_witness: false }, 0),
             true => (State::Candidate { holds_request: true }, start.request_ms(stored)),
@@ -176,16 +175,8 @@ impl Guard {
         };
         let unpolled_standby = view.configuration.members();
         let pause = Pause::at_start(view.roster);
-        let mut guard = Self {
-            start,
-            stored,
-            extra,
-            state,
-            timer_ms,
-            unpolled_standby,
-            pause,
-            ..Self::default()
-        };
+        let mut guard =
+            Self { start, stored, state, timer_ms, unpolled_standby, pause, ..Self::default() };
         guard.step(view, 0, Event::Tick);
         guard
     }
@@ -271,9 +262,9 @@ impl Guard {
     fn update_stored(&mut self, peer: Option<&Peer>) {
         self.stored.is_replaced = self.state.is_replaced();
         self.stored.can_return &= !self.is_serving;
-        self.extra.stopped_by.take_if(|_| !self.stored.is_replaced);
+        self.stored.stopped_by.take_if(|_| !self.stored.is_replaced);
         let member_serves = peer.is_some_and(|it| self.is_ours(it) && it.standing.is_serving);
-        self.extra.takeover.take_if(|_| self.state == State::Serving || member_serves);
+        self.stored.takeover.take_if(|_| self.state == State::Serving || member_serves);
         assert!(!self.is_serving || self.state == State::Serving, "only that state serves");
         assert!(!self.is_serving || !self.starts_empty(), "served data must not be deleted");
     }
@@ -343,7 +334,7 @@ impl Guard {
     /// Keeps the first node that has stopped this one, and so the time of that stop.
     fn note_stop(&mut self, by: Option<(NodeId, ClusterId)>) {
         let stop = by.map(|(node, cluster)| StoppedBy::new(node, cluster, 0));
-        self.extra.stopped_by = self.extra.stopped_by.or(stop);
+        self.stored.stopped_by = self.stored.stopped_by.or(stop);
     }
 
     pub(super) fn holds_request(&self) -> bool {
@@ -549,10 +540,6 @@ impl Guard {
 
     pub fn stored(&self) -> Stored {
         self.stored
-    }
-
-    pub fn extra(&self) -> StoredExtra {
-        self.extra
     }
 
     pub fn is_serving(&self) -> bool {

@@ -49,7 +49,7 @@ pub use guard::{Effects, Event, Guard, Move, Start, Stored};
 pub use peer::{Origin, Peer, REPLACEMENTS_MAX, Seat, Standing, State};
 pub use raftkv_storage::timeline::Purpose;
 pub use record::{Timeline, View, begin, keep_site, parse_cluster_id, root_of, set_request_time};
-pub use takeover::{PARENT_USES_TLS, Source, StoppedBy, StoredExtra};
+pub use takeover::{PARENT_USES_TLS, Source, StoppedBy};
 pub use versions::VersionFloor;
 
 #[cfg(test)]

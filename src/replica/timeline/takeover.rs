@@ -17,7 +17,6 @@ pub const PARENT_USES_TLS: &str = "tls";
 
 /// How the command has got the data of a new timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Source {
     /// The operator has named it, or it is a survivor's log. The node never gives it up.
     Chosen,
@@ -47,7 +46,6 @@ impl Source {
 
 /// The node whose serving cluster has made this node stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StoppedBy {
     pub node: NodeId,
     pub cluster: ClusterId,
@@ -64,16 +62,6 @@ impl StoppedBy {
 /// It appears only in messages, so it does not distinguish the states of a search.
 impl std::hash::Hash for StoppedBy {
     fn hash<H: std::hash::Hasher>(&self, _: &mut H) {}
-}
-
-/// State that must survive a restart, beside [`Stored`](super::Stored), which cannot grow.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub struct StoredExtra {
-    /// Present from a command with `--replace` until the timeline first serves.
-    pub takeover: Option<Source>,
-    /// Present while the node is replaced, if it has heard the other cluster itself.
-    pub stopped_by: Option<StoppedBy>,
 }
 
 /// The part of a takeover that begins anew with each start of the node.
@@ -102,7 +90,7 @@ impl Guard {
     }
 
     fn has_found_data(&self) -> bool {
-        matches!(self.extra.takeover, Some(Source::Found | Source::FoundWithOverride))
+        matches!(self.stored.takeover, Some(Source::Found | Source::FoundWithOverride))
     }
 
     /// Returns the end of the data that this node gives up, if the peer's data may be older.
@@ -112,7 +100,7 @@ impl Guard {
 
     /// Returns whether this node polls its parent although it is a candidate.
     pub fn is_taking_over(&self) -> bool {
-        self.extra.takeover.is_some()
+        self.stored.takeover.is_some()
     }
 
     /// Returns whether the node must restart without its restored data, to copy a peer's.
@@ -136,7 +124,7 @@ impl Guard {
 
     /// Gives the current time to a stop that has just happened.
     pub fn date_stop(&mut self, wall_ms: u64) {
-        if let Some(stop) = self.extra.stopped_by.as_mut().filter(|it| it.at_ms == 0) {
+        if let Some(stop) = self.stored.stopped_by.as_mut().filter(|it| it.at_ms == 0) {
             stop.at_ms = wall_ms;
         }
     }
@@ -215,7 +203,7 @@ impl Guard {
         let shows_service = standing.is_serving && !standing.is_assumed
             || standing.state == State::Replaced { is_witness: true };
         let is_partner = self.is_rival(peer) && standing.awaited.contains(&view.id);
-        let follows_rule = matches!(self.extra.takeover, Some(Source::Chosen | Source::Found));
+        let follows_rule = matches!(self.stored.takeover, Some(Source::Chosen | Source::Found));
         follows_rule && !self.starts_empty() && is_related && shows_service && !is_partner
     }
 }

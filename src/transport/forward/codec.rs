@@ -216,7 +216,13 @@ impl Message for Downstream {
 pub(super) fn decode_replies(input: &Bytes) -> Option<Vec<Reply>> {
     fn detach(reply: &mut Reply) {
         match reply {
-            Reply::Bulk(bytes) | Reply::Verbatim(bytes) => *bytes = Bytes::copy_from_slice(bytes),
+            Reply::Bulk(bytes)
+            | Reply::Verbatim(bytes)
+            | Reply::Status(bytes)
+            | Reply::BigNumber(bytes)
+            | Reply::Formatted(_, bytes)
+            | Reply::ReadReport(bytes) => *bytes = Bytes::copy_from_slice(bytes),
+            Reply::ByProtocol(shapes) => shapes.iter_mut().for_each(detach),
             Reply::Array(items) | Reply::Set(items) => items.iter_mut().for_each(detach),
             Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
                 pairs.iter_mut().flat_map(|(key, value)| [key, value]).for_each(detach);

@@ -32,7 +32,8 @@ impl Splitter {
         Self { open: vec![root.peekable()], text: Bytes::new() }
     }
 
-    fn begin(&mut self, mut reply: Reply) -> Content {
+    fn begin(&mut self, reply: Reply) -> Content {
+        let mut reply = reply_codec::to_tagged(reply);
         let (length, elements): (usize, Elements) = match &mut reply {
             Reply::Bulk(text) | Reply::Verbatim(text) => {
                 self.text = std::mem::take(text);
@@ -155,7 +156,7 @@ impl Joiner {
             if *missing > 0 {
                 return Some(());
             }
-            reply = self.open.pop()?.0;
+            reply = reply_codec::from_tagged(self.open.pop()?.0);
         }
         self.complete.replace(reply).is_none().then_some(())
     }

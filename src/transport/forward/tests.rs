@@ -151,6 +151,7 @@ fn reply_of_any_shape_travels_in_small_pieces() {
         Reply::Map(pairs()),
         Reply::error("ERR no"),
         Reply::ByKey(vec![(long(), Reply::Pairs(pairs()))]),
+        Reply::by_protocol(long(), Reply::Pairs(pairs())),
     ]);
     let mut joiner = Joiner::new(reply.bytes() - size_of::<Reply>());
     for piece in Splitter::new(reply.clone()) {

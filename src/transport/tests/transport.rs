@@ -40,8 +40,7 @@ impl Node {
         let (id, cluster) = (id.parse().unwrap(), cluster.map(ClusterId));
         let (dir, (sender, inbound)) = (tempfile::tempdir().unwrap(), mpsc::channel(8));
         let (place, bytes_max) = (dir.path().into(), MESSAGE_BYTES_MAX);
-        let transport =
-            Transport::with_timeouts(id, cluster, peers, place, bytes_max, sender, timeouts);
+        let transport = Transport::new(id, cluster, peers, place, bytes_max, sender, timeouts);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
         let server = Server::builder().add_service(transport.service());
@@ -159,7 +158,7 @@ impl Transfers {
         let value = "v".repeat(1 << 20);
         replicas.run(id, &format!("SET old {value}")).unwrap();
         let (file, view) = replicas.replica(id).snapshot();
-        let path = write_snapshot(leader.dir.path(), &file, view).unwrap();
+        let path = write_snapshot(leader.dir.path(), &file, view, |_| ()).unwrap();
         leader.transport.set_snapshot(path, file.clone());
         replicas.replica(id).handle(Input::SnapshotTaken(file.last));
         for key in 0..keys {

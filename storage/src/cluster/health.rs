@@ -8,7 +8,6 @@ use crate::types::{DatabaseSize, NodeId};
 
 /// A node's health. The fields appear under these names in `/status` and INFO.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, utoipa::ToSchema)]
-#[non_exhaustive]
 pub struct Health {
     /// The cluster feature level, as applied here.
     pub feature_level: u32,
@@ -86,7 +85,6 @@ pub struct Health {
 
 /// Whether a node can serve, and how close its cluster is to an outage.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, utoipa::ToSchema)]
-#[non_exhaustive]
 pub struct Readiness {
     /// Whether a new client can log in, read and write now, or is redirected to a leader.
     pub ready: bool,
@@ -108,7 +106,6 @@ impl Readiness {
 
 /// The reason why a node is not ready.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, utoipa::ToSchema)]
-#[non_exhaustive]
 pub struct NotReady {
     /// The kind, for programs.
     pub code: &'static str,
@@ -171,7 +168,6 @@ impl From<NotReady> for Problem {
 
 /// One peer, as this node sees it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, utoipa::ToSchema)]
-#[non_exhaustive]
 pub struct PeerHealth {
     /// The highest feature level that it supports.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -186,7 +182,6 @@ pub struct PeerHealth {
 
 /// A condition that needs an operator. It clears when its cause is gone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, utoipa::ToSchema)]
-#[non_exhaustive]
 pub struct Alarm {
     /// The kind, for programs.
     pub code: &'static str,
@@ -256,7 +251,6 @@ impl Alarm {
 
 /// The state of a node's snapshots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SaveStatus {
     /// The Unix time of the last snapshot in seconds, or else that of the node's start.
     pub last_save_s: u64,
@@ -274,7 +268,6 @@ pub struct SaveStatus {
 
 /// An operator's request to the leader. Repeating one is harmless.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AdminAction {
     /// Raise the feature level to the leader's highest. The reply is the level.
     Upgrade,

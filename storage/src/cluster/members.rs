@@ -93,7 +93,6 @@ impl Addresses {
 
 /// One member in the roster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct MemberRecord {
     /// The addresses that it advertised last.
     pub addresses: Addresses,
@@ -110,7 +109,6 @@ pub struct MemberRecord {
 
 /// The cluster that a promoted standby site has replaced.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct Predecessor {
     /// The last entry of the replaced cluster that the standby site had.
     pub last: EntryId,
@@ -131,7 +129,6 @@ impl Predecessor {
 
 /// The addresses of the members, and the ids of removed nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct Roster {
     /// Whether the members may differ from the founders. It is logged before the first change.
     pub is_reconfigured: bool,
@@ -332,7 +329,6 @@ fn decode_members(fields: &mut Fields<'_>) -> Option<BTreeMap<NodeId, MemberReco
 /// The reply is 1 once the change is committed, 0 if there was nothing to do, or an error that
 /// gives the reason for a refusal and the next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum MemberRequest {
     /// Add a node that has no data yet, as a learner.
     Join {
@@ -357,7 +353,6 @@ pub enum MemberRequest {
 
 /// The members of a cluster, as one node sees them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-#[non_exhaustive]
 pub struct ClusterStatus {
     /// The cluster id in hexadecimal, once it is known.
     pub cluster: Option<String>,
@@ -401,7 +396,6 @@ pub struct ClusterStatus {
 
 /// One row of a [`ClusterStatus`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-#[non_exhaustive]
 pub struct MemberStatus {
     /// The node id.
     pub id: String,

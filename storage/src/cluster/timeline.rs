@@ -23,7 +23,6 @@ pub fn clock_index(time_ms: u64) -> Index {
 /// The reason for which a timeline began.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Purpose {
     /// Empty nodes have founded it.
     #[default]
@@ -53,7 +52,6 @@ impl Purpose {
 
 /// The beginning of a timeline that has a parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct Lineage {
     /// The first cluster of its deployment. For a copy, which begins a deployment of its own, it is
     /// the first cluster of the source.
@@ -130,7 +128,6 @@ impl Lineage {
 /// A node's state in its timeline.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Phase {
     /// It has no log yet.
     #[default]
@@ -145,7 +142,6 @@ pub enum Phase {
 
 /// A cluster's place in the history of its deployment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct TimelineStatus {
     /// The ID that stays the same when a cluster is replaced.
     pub deployment: String,

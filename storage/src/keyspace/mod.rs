@@ -56,7 +56,6 @@ pub use engine::view::View;
 pub use primitives::db_index::DbIndex;
 pub use primitives::reply;
 pub use primitives::reply::Reply;
-pub use primitives::scalar::Scalar;
 pub use primitives::{glob, panics, reply_codec};
 
 /// Users, ACL rules and the permission check.

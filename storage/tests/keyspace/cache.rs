@@ -156,7 +156,7 @@ fn short_entry_that_would_evict_many_keys_leaves_the_event_loop() {
         set_limit(&mut db, limit);
         for line in ["COPY large copy", "SETRANGE new 1000000 x"] {
             let payload = batch(line).into_parts(EntryHeader::new(0, 0)).1.unwrap();
-            let cost = db.keyspace.estimate_entry_cost(&payload, 16 << 10);
+            let cost = db.keyspace.estimate_entry_cost(None, &payload, 16 << 10);
             assert_eq!(cost.elements().is_some(), is_light, "{line}");
         }
     }

@@ -20,7 +20,7 @@ fn check(db: &mut Db, commands: &[Vec<Vec<u8>>]) -> bool {
     let batch = batch_of(commands);
     let before = db.keyspace.view();
     let header = EntryHeader::new(db.now, db.index.wrapping_add(db.now));
-    let dry_run = db.keyspace.dry_run_replies(&batch, header, MANY);
+    let dry_run = db.keyspace.dry_run_replies(&batch, header, MANY).map(|it| it.0);
     assert_eq!(db.keyspace.dry_run(&batch, header, MANY).is_some(), dry_run.is_some());
     let replies = db.execute(batch);
     let Some(dry_run) = dry_run else { return false };
@@ -127,8 +127,10 @@ fn common_no_op_writes_are_detected() {
     for (setup, case) in cases(NO_OPS) {
         let (commands, expected) = case.split_once(" -> ").unwrap();
         let db = db_with(setup);
-        let replies =
-            db.keyspace.dry_run_replies(&batch(commands), EntryHeader::new(db.now, 1), MANY);
+        let replies = db
+            .keyspace
+            .dry_run_replies(&batch(commands), EntryHeader::new(db.now, 1), MANY)
+            .map(|it| it.0);
         let replies = replies.unwrap_or_else(|| panic!("{commands} is not detected as a no-op"));
         assert_eq!(shown(&replies), expected, "{commands}");
     }
@@ -184,7 +186,7 @@ fn an_aborted_transaction_is_a_no_op() {
         batch.set_atomic();
         watch::guard(&mut batch, &[b"k", seen]);
         push(&mut batch, &[b"SET", b"k", b"w"]);
-        db.keyspace.dry_run_replies(&batch, EntryHeader::new(db.now, 1), MANY)
+        db.keyspace.dry_run_replies(&batch, EntryHeader::new(db.now, 1), MANY).map(|it| it.0)
     };
     assert_eq!(look(&db), None);
     db.run("SET k x");

@@ -18,7 +18,7 @@ fn apply(keyspace: &mut Keyspace, lines: &str) -> Vec<Reply> {
 
 fn is_heavy_at(keyspace: &Keyspace, lines: &str, time_ms: u64) -> bool {
     let (reads, payload) = batch(lines).into_parts(EntryHeader::new(time_ms, 7));
-    let cost = keyspace.estimate_entry_cost_after(Some(&reads), &payload.unwrap(), ELEMENTS_MAX);
+    let cost = keyspace.estimate_entry_cost(Some(&reads), &payload.unwrap(), ELEMENTS_MAX);
     cost.elements().is_none()
 }
 

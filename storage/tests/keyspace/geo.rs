@@ -1,7 +1,7 @@
 //! Geospatial commands: exact replies, and comparison with redis-server.
 
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::reply::decimal_text;
+use raftkv_test_support::keyspace::comparison::decimal_text;
 use raftkv_test_support::random::sample;
 use raftkv_test_support::test_each;
 use std::collections::BTreeMap;

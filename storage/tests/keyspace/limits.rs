@@ -50,7 +50,7 @@ fn editing_a_long_string_is_heavy() {
     let (short, long) = (8 << 10, 17 << 10);
     let takes_long = |keyspace: &Keyspace, command: &str| {
         let payload = batch(command).into_parts(EntryHeader::new(1_000_000, 7)).1.unwrap();
-        keyspace.estimate_entry_cost(&payload, 16).elements().is_none()
+        keyspace.estimate_entry_cost(None, &payload, 16).elements().is_none()
     };
     for (to_short, to_long) in growing(short).iter().zip(growing(long + 1)) {
         let mut keyspace = Keyspace::default();

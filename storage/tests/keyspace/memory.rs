@@ -77,7 +77,7 @@ fn leader_follower_and_dry_run_agree_under_a_changing_limit() {
                 }
                 let header = EntryHeader::new(db.now, db.index + db.now);
                 let Some(payload) = batch.clone().into_parts(header).1 else { continue };
-                let dry_run = db.keyspace.dry_run_replies(&batch, header, 1 << 20);
+                let dry_run = db.keyspace.dry_run_replies(&batch, header, 1 << 20).map(|it| it.0);
                 let replies = db.execute(batch);
                 follower.apply_without_replies(db.index, &payload);
                 refused += usize::from(replies.contains(&OUT_OF_MEMORY));
@@ -108,7 +108,10 @@ fn reads_deletes_pops_and_expiry_work_when_full() {
     db.execute(batch("SET k v; RPUSH l a b; XADD x 1-1 f v; XGROUP CREATE x g 0"));
     set_limit(&mut db, Some(1));
     for line in ["SET k w", "COPY k j", "LMOVE l m LEFT LEFT", "XGROUP CREATE x h 0"] {
-        let dry_run = db.keyspace.dry_run_replies(&batch(line), EntryHeader::new(db.now, 0), 100);
+        let dry_run = db
+            .keyspace
+            .dry_run_replies(&batch(line), EntryHeader::new(db.now, 0), 100)
+            .map(|it| it.0);
         assert_eq!(dry_run, Some(vec![OUT_OF_MEMORY]), "{line} needs no log entry");
     }
     db.script(
@@ -176,7 +179,7 @@ fn blocked_move_is_served_by_the_push_that_fills_memory() {
     let mut db = limited(10);
     let call = parse("BRPOPLPUSH from to 0");
     let mut batch = batch("RPUSH from a; RPUSH from b");
-    batch.serve(&[call.clone(), call]);
+    batch.serve(&[call.clone(), call].map(Into::into));
     let expected = [Reply::Integer(1), OUT_OF_MEMORY, Reply::bulk("a"), Reply::NullArray];
     assert_eq!(db.execute(batch), expected);
     assert_eq!(db.run("LRANGE to 0 -1"), r#"["a"]"#);
@@ -225,7 +228,7 @@ fn working_memory_limits_large_pops_and_sorts_but_not_small_ones() {
     let replies = db.execute(transaction("LPOP l 600000; LPOP l 600000"));
     assert!(replies == vec![TRANSACTION_OUT_OF_MEMORY; 2]);
     let mut wake = batch("DEL none");
-    wake.serve(&[parse("BLMPOP 0 1 l LEFT COUNT 1000000")]);
+    wake.serve(&[parse("BLMPOP 0 1 l LEFT COUNT 1000000")].map(Into::into));
     assert!(lacks_working_memory(&db.execute(wake)[1]));
     db.script(
         r#"LLEN l -> 1200000

@@ -66,7 +66,7 @@ fn search_that_may_visit_the_whole_list_is_heavy_and_changes_nothing() {
         assert!(snapshot(&keyspace) == before, "{lines}");
         let payload = batch(lines).into_parts(HEADER).1.unwrap();
         if !lines.contains("RENAME") {
-            assert_eq!(keyspace.estimate_entry_cost(&payload, ELEMENTS_MAX).elements(), None);
+            assert_eq!(keyspace.estimate_entry_cost(None, &payload, ELEMENTS_MAX).elements(), None);
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::keyspace_support::{Db, Random, push, seed};
 /// Returns a batch of `commands` that serves the blocked `calls`.
 fn serving(calls: &str, commands: &str, is_atomic: bool) -> Batch {
     let mut batch = if is_atomic { transaction(commands) } else { batch(commands) };
-    batch.serve(&calls.split("; ").map(parse).collect::<Vec<_>>());
+    batch.serve(&calls.split("; ").map(|call| parse(call).into()).collect::<Vec<_>>());
     batch
 }
 
@@ -80,7 +80,7 @@ fn a_transaction_serves_at_its_end() {
     batch.set_atomic();
     watch::guard(&mut batch, &[b"a", b"another"]);
     push(&mut batch, &[b"RPUSH", b"a", b"z"]);
-    batch.serve(&[parse("BLPOP a 0")]);
+    batch.serve(&[parse("BLPOP a 0")].map(Into::into));
     assert_eq!(shown(&db.execute(batch)), "null null array");
     assert_eq!(db.run("LLEN a"), "1");
 }

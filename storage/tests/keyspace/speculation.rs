@@ -103,7 +103,7 @@ impl Comparison {
     fn apply(&mut self, mut batch: Batch) -> Replies {
         let count = batch.len();
         if !self.blocked.is_empty() {
-            batch.serve_blocked(&self.blocked);
+            batch.serve(&self.blocked);
         }
         let payload = batch.into_parts(self.header).1.unwrap();
         let mut replies = self.applying.apply(self.index, &payload);

@@ -281,7 +281,7 @@ fn cost_of_an_approximate_trim_with_references_does_not_overflow() {
         let mut batch = Batch::new();
         batch.push(lookup(words[0]).unwrap(), &words[1..]);
         let payload = batch.into_parts(EntryHeader::new(1, 0)).1.unwrap();
-        assert!(Keyspace::default().estimate_entry_cost(&payload, 1000).elements().is_some());
+        assert!(Keyspace::default().estimate_entry_cost(None, &payload, 1000).elements().is_some());
     }
 }
 

@@ -30,8 +30,9 @@ fn a_transaction_that_changes_nothing_needs_no_log_entry() {
         let compare = step(CompareVersion(Operator::Equal, version), "a");
         txn::batch(&[compare, step(Put(Success, None), "a"), step(Get(Failure), "a")])
     };
-    let dry_run =
-        |batch: &Batch| db.keyspace.dry_run_replies(batch, EntryHeader::new(db.now, 0), 1000);
+    let dry_run = |batch: &Batch| {
+        db.keyspace.dry_run_replies(batch, EntryHeader::new(db.now, 0), 1000).map(|it| it.0)
+    };
     assert_eq!(dry_run(&swap(db.index)), None);
     let failed = txn::outcome(&dry_run(&swap(1)).unwrap()[0]).unwrap();
     assert_eq!((failed.branch, failed.revision), (Failure, db.index));

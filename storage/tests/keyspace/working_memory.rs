@@ -133,6 +133,7 @@ fn part_bytes(reply: &Reply) -> usize {
         Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
             pairs.iter().map(|(key, value)| part(key) + part(value)).sum()
         }
+        Reply::ByProtocol(shapes) => shapes.iter().map(part).sum(),
         Reply::Bulk(bytes) if bytes.is_unique() => bytes.len(),
         _ => 0,
     }

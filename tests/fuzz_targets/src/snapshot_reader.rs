@@ -46,7 +46,8 @@ fn written(disk: &SimDisk, input: &mut Input<'_>, index: u64) -> (Place, Vec<u8>
     if let Some(payload) = payload {
         keyspace.apply(index, &payload);
     }
-    let place = persist::write_snapshot(disk.place(DIR), &meta(index), keyspace.view()).unwrap();
+    let place =
+        persist::write_snapshot(disk.place(DIR), &meta(index), keyspace.view(), |_| ()).unwrap();
     let mut bytes = Vec::new();
     FileReader::new(place.open().unwrap()).read_to_end(&mut bytes).unwrap();
     (place, bytes)

@@ -15,7 +15,7 @@ use raftkv_storage::keyspace::command::{Batch, EntryHeader, lookup};
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::watch;
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, batch};
+use raftkv_test_replicas::{Cluster, Shorthands, batch};
 
 use super::input::Input;
 

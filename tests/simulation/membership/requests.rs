@@ -7,6 +7,7 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::members::MemberRequest;
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::{Configuration, NodeId, Payload};
+use raftkv_test_replicas::Shorthands;
 
 use crate::check::members::{is_member, is_quorum};
 use crate::check::violation;

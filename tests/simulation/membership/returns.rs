@@ -10,6 +10,7 @@ use raftkv_raft::{Envelope, Role};
 use raftkv_replica::Replica;
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::Incarnation;
+use raftkv_test_replicas::Shorthands;
 use raftkv_test_support::disk::Survival;
 
 use super::Step;

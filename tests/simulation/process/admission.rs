@@ -13,6 +13,7 @@ use raftkv_replica::RequestId;
 use raftkv_replica::event_loop::{Admission, Capacity, QueuedWrite};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::outcome::{Error, Unavailable};
+use raftkv_test_replicas::Shorthands;
 
 use super::Process;
 use crate::check::violation;

@@ -46,8 +46,10 @@ impl World {
     pub(super) fn tick_probe(&mut self, at: usize) {
         let server = &mut self.servers[at];
         let (Some(process), probe) = (&mut server.process, &mut server.probe) else { return };
-        let mut facts = LocalFacts::default();
-        facts.has_bulk_work = probe.has_bulk_work || process.is_taking_snapshot;
+        let facts = LocalFacts {
+            has_bulk_work: probe.has_bulk_work || process.is_taking_snapshot,
+            ..LocalFacts::default()
+        };
         process.replica.handle(Input::LocalFacts(facts));
         let elapsed = self.now - probe.sample_since;
         if elapsed >= SECOND {

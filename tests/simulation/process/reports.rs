@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use raftkv_replica::{Checkpoint, Input, Polled, Report, Sample};
 use raftkv_storage::keyspace::View;
 use raftkv_storage::members::Incarnation;
+use raftkv_test_replicas::Shorthands;
 
 use crate::check::members::is_member;
 use crate::check::violation;
@@ -99,8 +100,8 @@ impl World {
         let report = self.servers[at].replica().map(|replica| {
             let mut report = match self.servers[to].node.misses_removal {
                 true => replica.report(),
-                false if self.plan.reuses_ids => replica.report_for_incarnation(caller, claimed),
-                false => replica.report_for(caller),
+                false if self.plan.reuses_ids => replica.report_for(caller, claimed),
+                false => replica.report_by_id(caller),
             };
             report.latencies.take_if(|_| self.servers[at].probe.is_older_release);
             Box::new((report, replica.incarnation()))

@@ -8,6 +8,7 @@ use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::Index;
+use raftkv_test_replicas::Shorthands;
 
 use super::Process;
 use crate::check::blocked::Liveness;
@@ -162,7 +163,7 @@ impl World {
                 (Caller::Job(job), Some(it)) => {
                     it.router.start_blocking(job, key, call, 0, &mut process.replica)
                 }
-                _ => process.replica.block(key, call, 0),
+                _ => process.replica.block(key, call, 0, None),
             }
         } else {
             process.waiting.insert(key, waiting);

@@ -18,7 +18,6 @@ const SHARED_CODES: [&str; 3] = ["no_quorum", "no_leader", "shard_unreachable"];
 
 /// One fault, and the nodes that have it.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Cause {
     /// The code and the message of the first node that reports it.
     pub problem: Problem,

@@ -21,7 +21,6 @@ const NOT_SERVING: &str = "Not serving.";
 
 /// The state of a cluster, in sentences.
 #[derive(Clone, Debug, Serialize)]
-#[non_exhaustive]
 pub struct Verdict {
     /// The members' views, merged. A figure that none of them knows is `None`.
     pub cluster: ClusterStatus,

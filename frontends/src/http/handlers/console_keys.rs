@@ -83,11 +83,12 @@ pub(crate) async fn list(
     if listing.separators.len() > SEPARATORS_MAX {
         return Err(invalid(format!("send at most {SEPARATORS_MAX} separators")));
     }
-    let mut options = TreeOptions::default();
-    options.separators = listing.separators.as_bytes();
-    options.type_name = listing.type_name.as_bytes();
-    options.pattern = &listing.pattern.0;
-    options.permitted = permitted;
+    let options = TreeOptions {
+        separators: listing.separators.as_bytes(),
+        type_name: listing.type_name.as_bytes(),
+        pattern: &listing.pattern.0,
+        permitted,
+    };
     let batch = http::list_tree(&listing.prefix.0, &listing.start.0, &options);
     body::respond(RESP, call.execute(&app, &requester, batch).await?, &app.budget)
 }

@@ -21,7 +21,6 @@ use crate::http::message::params;
 
 /// The shards of a deployment. An unsharded cluster has one.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ShardMap {
     /// The number of shards.
     pub count: u16,
@@ -38,7 +37,6 @@ pub struct ShardMap {
 
 /// A shard and its Raft group.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ShardGroup {
     /// The shard's number.
     pub shard: u16,
@@ -54,7 +52,6 @@ pub struct ShardGroup {
 
 /// A member of a shard's group.
 #[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
-#[non_exhaustive]
 pub struct ShardMember {
     /// The node's ID.
     pub id: String,

@@ -53,24 +53,12 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// Serves HTTP until `stop` is ready. Then it finishes the completely received requests, within
 /// [`Options::stop_timeout`], and closes all connections.
 ///
+/// It uses TLS if `tls` is set. A handshake counts as a connection.
+///
 /// # Errors
 ///
 /// None at present: the server continues after any error of a connection.
 pub async fn serve(
-    listener: TcpListener,
-    backend: impl Into<Backend>,
-    options: Options,
-    stop: impl Future<Output = ()>,
-) -> io::Result<()> {
-    serve_with_tls(listener, None, backend, options, stop).await
-}
-
-/// As [`serve`], with TLS if `tls` is set. A handshake counts as a connection.
-///
-/// # Errors
-///
-/// As [`serve`].
-pub async fn serve_with_tls(
     listener: TcpListener,
     tls: Option<Acceptor>,
     backend: impl Into<Backend>,

@@ -4,8 +4,8 @@ use std::fmt::{self, Write};
 
 use axum::http::HeaderMap;
 use base64::display::Base64Display;
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::shortest_text;
-use raftkv_storage::keyspace::{Reply, Scalar};
 use serde::{Serialize, Serializer};
 
 use crate::http::message::error::Failure;
@@ -40,20 +40,15 @@ pub(super) struct Json<'a>(pub(super) &'a Reply, pub(super) Encoding);
 
 impl Serialize for Json<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let (reply, encoding) = (self.0.in_protocol(false), self.1);
+        let (reply, encoding) = (self.0, self.1);
         let string = |bytes: &[u8], serializer: S| match encoding {
             Encoding::Text => serializer.collect_str(&Lossy(bytes)),
             Encoding::Base64 => serializer.collect_str(&Base64Display::new(bytes, &BASE64)),
         };
-        match Scalar::of(reply) {
-            Some(Scalar::Boolean(value)) => return serializer.serialize_u8(value.into()),
-            Some(Scalar::Status(text) | Scalar::BigNumber(text) | Scalar::Verbatim(_, text)) => {
-                return string(&text, serializer);
-            }
-            None => {}
-        }
         let json = |reply| Json(reply, encoding);
         match reply {
+            Reply::ByProtocol(_) => json(reply.in_protocol(false)).serialize(serializer),
+            Reply::Boolean(value) => serializer.serialize_u8((*value).into()),
             Reply::Ok => string(b"OK", serializer),
             Reply::Simple(text) => string(text.as_bytes(), serializer),
             Reply::Null | Reply::NullArray => serializer.serialize_unit(),
@@ -61,7 +56,12 @@ impl Serialize for Json<'_> {
             Reply::Double(value) | Reply::Decimal(value) => {
                 string(shortest_text(*value).as_bytes(), serializer)
             }
-            Reply::Bulk(bytes) | Reply::Verbatim(bytes) => string(bytes, serializer),
+            Reply::Bulk(bytes)
+            | Reply::Verbatim(bytes)
+            | Reply::Status(bytes)
+            | Reply::BigNumber(bytes)
+            | Reply::Formatted(_, bytes)
+            | Reply::ReadReport(bytes) => string(bytes, serializer),
             // Clients cannot decode an object within a result.
             Reply::Error(text) => string(text, serializer),
             Reply::Array(items) | Reply::Set(items) => {

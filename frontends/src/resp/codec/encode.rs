@@ -16,8 +16,8 @@
 use std::vec;
 
 use bytes::{Bytes, BytesMut};
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::reply::shortest_text;
-use raftkv_storage::keyspace::{Reply, Scalar};
 use redis_protocol::resp3::encode::complete::extend_encode_borrowed;
 use redis_protocol::resp3::types::{BorrowedFrame, VerbatimStringFormat};
 use redis_protocol::{resp2, resp3};
@@ -156,15 +156,6 @@ impl Encoder {
     /// Encodes a scalar, or the header of an aggregate. Returns a value that is too large to copy.
     fn encode(&mut self, reply: Reply, protocol: Protocol, out: &mut BytesMut) -> Option<Bytes> {
         let resp3 = protocol == Protocol::Resp3;
-        if matches!(reply, Reply::ByKey(_)) {
-            if let Some(scalar) = Scalar::of(&reply) {
-                return self.scalar(scalar, resp3, out);
-            }
-            if reply.shapes().is_some() {
-                self.pending.push(Unencoded::One(reply.into_protocol(resp3)));
-                return None;
-            }
-        }
         match reply {
             Reply::Ok => out.extend_from_slice(b"+OK\r\n"),
             Reply::Simple(text) => status(text.as_bytes(), out),
@@ -200,26 +191,21 @@ impl Encoder {
                 length(b'*', pairs.len() * 2, out);
                 self.pending.push(Unencoded::Pairs(pairs.into_iter()));
             }
-        }
-        None
-    }
-
-    fn scalar(&mut self, scalar: Scalar, resp3: bool, out: &mut BytesMut) -> Option<Bytes> {
-        match scalar {
-            Scalar::Status(text) => status(&without_line_breaks(&text), out),
-            Scalar::Boolean(data) if resp3 => {
+            Reply::Status(text) => status(&without_line_breaks(&text), out),
+            Reply::Boolean(data) if resp3 => {
                 frame(&BorrowedFrame::Boolean { data, attributes: None }, out)
             }
-            Scalar::Boolean(value) => number(b':', value.into(), out),
-            Scalar::BigNumber(digits) if resp3 => {
+            Reply::Boolean(value) => number(b':', value.into(), out),
+            Reply::BigNumber(digits) if resp3 => {
                 let data = &without_line_breaks(&digits);
                 frame(&BorrowedFrame::BigNumber { data, attributes: None }, out);
             }
-            Scalar::BigNumber(digits) => {
+            Reply::BigNumber(digits) => {
                 return self.bulk(without_line_breaks(&digits).into(), out);
             }
-            Scalar::Verbatim(format, text) if resp3 => verbatim(format, &text, out),
-            Scalar::Verbatim(_, text) => return self.bulk(text, out),
+            Reply::Formatted(format, text) if resp3 => verbatim(format, &text, out),
+            Reply::Formatted(_, text) | Reply::ReadReport(text) => return self.bulk(text, out),
+            Reply::ByProtocol(_) => self.pending.push(Unencoded::One(reply.into_protocol(resp3))),
         }
         None
     }

@@ -14,15 +14,13 @@ use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::pubsub::EventSetting;
 use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
+use raftkv_support::parameters::{CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD};
 use raftkv_support::text::setting_mistakes::{check_cache_prefixes, check_maxmemory};
 
 use super::acl::Acl;
 use super::help::help;
 use crate::resp::errors;
-use crate::resp::shared::parameters::{
-    CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD, Parameters, REDACTED, cluster_limit, is_pattern,
-    refusal,
-};
+use crate::resp::shared::parameters::{Parameters, REDACTED, cluster_limit, is_pattern, refusal};
 use crate::resp::shared::registry::Client;
 use crate::resp::shared::{ServerState, barrier};
 

@@ -256,10 +256,7 @@ async fn wait(
         let call = BlockedCall { call, db: session.db, dedup_id, caller };
         let started = Instant::now();
         let store = &shared.backend.store;
-        let result = match is_routed {
-            true => store.block_forwardable(call, client.id, on_blocked, cancelled),
-            false => store.block(call, client.id, on_blocked, cancelled),
-        };
+        let result = store.block(call, client.id, is_routed, on_blocked, cancelled);
         (started, result.await)
     };
     tokio::pin!(result);

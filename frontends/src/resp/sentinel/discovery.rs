@@ -3,7 +3,7 @@
 //! Instances have all of Redis Sentinel's usual fields, because some clients parse every one. The
 //! fields that have no counterpart in Raft are constants.
 
-use raftkv_storage::keyspace::{Reply, Scalar};
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::members::MemberRequest;
 use raftkv_storage::outcome::Error;
 
@@ -175,7 +175,7 @@ fn check_quorum(topology: &Topology) -> Reply {
     let usable = 1 + topology.voting_followers;
     let text =
         format!("OK {usable} usable Sentinels. Quorum and failover authorization can be reached");
-    Scalar::Status(text.into()).into()
+    Reply::status(text)
 }
 
 fn no_quorum() -> Reply {

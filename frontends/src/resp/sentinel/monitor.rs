@@ -28,7 +28,6 @@ pub const HOLD_AFTER_LEADING_MS: u64 = 1_700;
 
 /// Settings of the Sentinel server.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The name under which clients look up the cluster. It must not contain whitespace.
     pub master_name: String,

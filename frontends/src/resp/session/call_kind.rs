@@ -1,8 +1,9 @@
 //! The kinds of calls that the dispatcher and a transaction tell apart.
 
 use raftkv_storage::keyspace::command::Spec;
+use raftkv_support::parameters::ConfigEffect;
 
-use crate::resp::shared::parameters::{ConfigEffect, cluster_limit};
+use crate::resp::shared::parameters::cluster_limit;
 use crate::services::subscriptions::Topic;
 
 /// The most arguments of a blocking or connection command, including its name. Unlike those of data

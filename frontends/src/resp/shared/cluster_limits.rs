@@ -12,6 +12,11 @@ use std::time::{Duration, UNIX_EPOCH};
 use parking_lot::Mutex;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{ClusterLimits, FeatureLevel, LimitValue, Reply};
+use raftkv_support::parameters::{
+    ACL_LOG_LENGTH, BULK_LIMIT, BUSY_THRESHOLD, IDLE_TIMEOUT, LATENCY_THRESHOLD, LATENCY_TRACKING,
+    OUTPUT_LIMIT, REQUEST_LIMIT, SCRIPT_MEMORY, SCRIPT_TIME, SLOWLOG_LENGTH, SLOWLOG_THRESHOLD,
+    TRACKING,
+};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
@@ -212,30 +217,28 @@ impl Limits {
         let Targets { scripts, clients, broker, metrics, tracking, access, .. } = &self.targets;
         let value = self.defaults.valid_or_current(name, text);
         match (name, value.parse::<usize>()) {
-            (parameters::SCRIPT_TIME, _) if text == DEFAULT => {
+            (SCRIPT_TIME, _) if text == DEFAULT => {
                 scripts.set_time_limit(self.default_script_time);
             }
-            (parameters::SCRIPT_TIME, Ok(ms)) => scripts.set_time_limit_ms(ms as u64),
-            (parameters::SCRIPT_MEMORY, Ok(bytes)) => scripts.set_memory_limit_bytes(bytes),
-            (parameters::BUSY_THRESHOLD, Ok(ms)) => scripts.set_busy_threshold_ms(ms as u64),
-            (parameters::BULK_LIMIT, Ok(bytes)) => clients.set_bulk_bytes(bytes),
-            (parameters::REQUEST_LIMIT, Ok(bytes)) => clients.set_request_bytes(bytes),
-            (parameters::OUTPUT_LIMIT, _) => {
+            (SCRIPT_TIME, Ok(ms)) => scripts.set_time_limit_ms(ms as u64),
+            (SCRIPT_MEMORY, Ok(bytes)) => scripts.set_memory_limit_bytes(bytes),
+            (BUSY_THRESHOLD, Ok(ms)) => scripts.set_busy_threshold_ms(ms as u64),
+            (BULK_LIMIT, Ok(bytes)) => clients.set_bulk_bytes(bytes),
+            (REQUEST_LIMIT, Ok(bytes)) => clients.set_request_bytes(bytes),
+            (OUTPUT_LIMIT, _) => {
                 if let Ok([.., pubsub]) = parameters::output_limits(&value) {
                     broker.set_limit(pubsub);
                 }
             }
-            (parameters::SLOWLOG_THRESHOLD, _) => {
+            (SLOWLOG_THRESHOLD, _) => {
                 metrics.slowlog.set_threshold_us(value.parse().unwrap_or(-1));
             }
-            (parameters::SLOWLOG_LENGTH, Ok(length)) => metrics.slowlog.set_capacity(length),
-            (parameters::LATENCY_THRESHOLD, Ok(ms)) => metrics.latency.set_threshold_ms(ms as u64),
-            (parameters::LATENCY_TRACKING, _) => {
-                metrics.commands.set_tracks_latency(value == "yes")
-            }
-            (parameters::TRACKING, Ok(keys)) => tracking.set_keys_max(keys),
-            (parameters::ACL_LOG_LENGTH, Ok(length)) => access.log.set_capacity(length),
-            (parameters::IDLE_TIMEOUT, Ok(seconds)) => clients.set_timeout_seconds(seconds),
+            (SLOWLOG_LENGTH, Ok(length)) => metrics.slowlog.set_capacity(length),
+            (LATENCY_THRESHOLD, Ok(ms)) => metrics.latency.set_threshold_ms(ms as u64),
+            (LATENCY_TRACKING, _) => metrics.commands.set_tracks_latency(value == "yes"),
+            (TRACKING, Ok(keys)) => tracking.set_keys_max(keys),
+            (ACL_LOG_LENGTH, Ok(length)) => access.log.set_capacity(length),
+            (IDLE_TIMEOUT, Ok(seconds)) => clients.set_timeout_seconds(seconds),
             _ => {}
         }
         self.targets.parameters.store(vec![(name, value)]);

@@ -115,10 +115,6 @@ impl Observer for Notifier {
         self.tracking.is_watching()
     }
 
-    fn changed(&self, changes: &[Change]) {
-        self.applied(changes, &[Span::unknown(changes)]);
-    }
-
     fn applied(&self, changes: &[Change], spans: &[Span]) {
         self.invalidate(|tracking| tracking.applied(changes, spans));
     }

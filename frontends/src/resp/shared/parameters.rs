@@ -1,14 +1,17 @@
-//! CONFIG parameter table: names, aliases, current values, and validation as in Redis.
+//! CONFIG parameters: their current values, and validation as in Redis.
 
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::memory::parse_size;
 use raftkv_storage::keyspace::pubsub::EventSetting;
 use raftkv_storage::keyspace::reply::TOO_MANY_STEPS;
-use raftkv_storage::keyspace::script::TIME_LIMIT_MS_MAX;
 use raftkv_storage::keyspace::{ClusterLimits, ClusterSettings, Reply, glob};
+use raftkv_support::parameters::{
+    ALIASES, BULK_LIMIT, BUSY_THRESHOLD, EVENTS, MAXMEMORY, OUTPUT_LIMIT, PERCENTILES,
+    REQUEST_LIMIT, Row, SCRIPT_MEMORY, SCRIPT_TIME, SETTABLE, SIZE, TRACKING, ValueKind,
+    resolve_alias,
+};
 
 use super::mailbox::OutputLimit;
 use super::tracking::KEYS_MAX;
@@ -22,57 +25,10 @@ const SAVE_BYTES_MAX: usize = 1024;
 /// INFO computes each percentile for each command.
 const PERCENTILES_MAX: usize = 32;
 
-/// The type and range of a parameter's value.
-#[derive(Clone, Copy, Debug)]
-enum ValueKind {
-    /// An integer in this range.
-    Integer(i64, i64),
-    /// A size with an optional unit, and its minimum in bytes.
-    Memory(i64),
-    /// A size from 1 MiB up to the limit that the node was started with.
-    RequestSize(usize),
-    /// A size, or `default`.
-    MemoryOrDefault,
-    /// `yes` or `no`.
-    YesNo,
-    /// One of these.
-    OneOf(&'static [&'static str]),
-    /// Classes of events, a letter each.
-    Events,
-    /// Pairs of seconds and changes.
-    SavePoints,
-    /// Groups of a client class, a hard limit, a soft limit and its seconds.
-    OutputLimits,
-    /// Numbers from 0 to 100.
-    Percentiles,
-    /// Any bytes, which are not stored here.
-    Password,
-    /// A setting of [`ClusterSettings`], by name.
-    Cluster(&'static str),
-}
-
 /// The value that returns a limit to what the flags say.
 pub(crate) const DEFAULT: &str = "default";
-pub(crate) const MAXMEMORY: &str = "maxmemory";
-pub(crate) const PASSWORD: &str = "requirepass";
 /// The value of [`PASSWORD`] if there is one. Only its hash is known.
 pub(crate) const REDACTED: &str = "(redacted)";
-pub(crate) const CHANNELS_DEFAULT: &str = "acl-pubsub-default";
-pub(crate) const ACL_LOG_LENGTH: &str = "acllog-max-len";
-pub(crate) const TRACKING: &str = "tracking-table-max-keys";
-pub(crate) const EVENTS: &str = "notify-keyspace-events";
-pub(crate) const OUTPUT_LIMIT: &str = "client-output-buffer-limit";
-pub(crate) const BULK_LIMIT: &str = "proto-max-bulk-len";
-pub(crate) const REQUEST_LIMIT: &str = "client-query-buffer-limit";
-pub(crate) const IDLE_TIMEOUT: &str = "timeout";
-pub(crate) const BUSY_THRESHOLD: &str = "busy-reply-threshold";
-pub(crate) const LATENCY_THRESHOLD: &str = "latency-monitor-threshold";
-pub(crate) const LATENCY_TRACKING: &str = "latency-tracking";
-pub(crate) const PERCENTILES: &str = "latency-tracking-info-percentiles";
-pub(crate) const SLOWLOG_THRESHOLD: &str = "slowlog-log-slower-than";
-pub(crate) const SLOWLOG_LENGTH: &str = "slowlog-max-len";
-pub(crate) const SCRIPT_TIME: &str = "script-time-limit";
-pub(crate) const SCRIPT_MEMORY: &str = "script-memory-limit";
 
 /// The classes of [`OUTPUT_LIMIT`] with Redis' defaults. No client is in the `slave` class.
 const CLIENT_CLASSES: [(&str, OutputLimit); 3] = [
@@ -81,58 +37,53 @@ const CLIENT_CLASSES: [(&str, OutputLimit); 3] = [
     ("pubsub", OutputLimit::PUBSUB),
 ];
 
-const COUNT: ValueKind = ValueKind::Integer(0, i64::MAX);
-const COUNT_32: ValueKind = ValueKind::Integer(0, i32::MAX as i64);
-const SIZE: ValueKind = ValueKind::Memory(0);
-
-impl ValueKind {
-    /// Returns the new value in canonical form, or Redis' text for the error.
-    fn check(self, value: &[u8], current: &str) -> Result<String, String> {
-        match self {
-            Self::Password => Ok(REDACTED.to_owned()),
-            Self::Cluster(name) => Ok(ClusterSettings::default().with(name, value)?.get(name)),
-            Self::YesNo => one_of(&["yes", "no"], value)
-                .ok_or_else(|| "argument must be 'yes' or 'no'".to_owned()),
-            Self::OneOf(names) => one_of(names, value).ok_or_else(|| {
-                format!("argument(s) must be one of the following: {}", names.join(", "))
-            }),
-            Self::Integer(least, most) => match scanner::integer(value) {
-                None => Err("argument couldn't be parsed into an integer".to_owned()),
-                Some(number) => between(Some(number), least, most),
-            },
-            Self::Memory(least) => match parse_size(value) {
-                None => Err("argument must be a memory value".to_owned()),
-                Some(bytes) => between(i64::try_from(bytes).ok(), least, i64::MAX),
-            },
-            Self::RequestSize(most) => match parse_size(value) {
-                Some(bytes) if bytes > most as u64 => Err(format!(
-                    "argument must be at most {most}; to raise that, restart every node with a \
-                     higher --max-value-bytes"
-                )),
-                _ => Self::Memory(1 << 20).check(value, current),
-            },
-            Self::MemoryOrDefault => {
-                one_of(&[DEFAULT], value).map_or_else(|| SIZE.check(value, current), Ok)
+/// Returns the new value in canonical form, or Redis' text for the error.
+fn check_value(kind: ValueKind, value: &[u8], current: &str) -> Result<String, String> {
+    match kind {
+        ValueKind::Password => Ok(REDACTED.to_owned()),
+        ValueKind::Cluster(name) => Ok(ClusterSettings::default().with(name, value)?.get(name)),
+        ValueKind::YesNo => {
+            one_of(&["yes", "no"], value).ok_or_else(|| "argument must be 'yes' or 'no'".to_owned())
+        }
+        ValueKind::OneOf(names) => one_of(names, value).ok_or_else(|| {
+            format!("argument(s) must be one of the following: {}", names.join(", "))
+        }),
+        ValueKind::Integer(least, most) => match scanner::integer(value) {
+            None => Err("argument couldn't be parsed into an integer".to_owned()),
+            Some(number) => between(Some(number), least, most),
+        },
+        ValueKind::Memory(least) => match parse_size(value) {
+            None => Err("argument must be a memory value".to_owned()),
+            Some(bytes) => between(i64::try_from(bytes).ok(), least, i64::MAX),
+        },
+        ValueKind::RequestSize(most) => match parse_size(value) {
+            Some(bytes) if bytes > most as u64 => Err(format!(
+                "argument must be at most {most}; to raise that, restart every node with a \
+                 higher --max-value-bytes"
+            )),
+            _ => check_value(ValueKind::Memory(1 << 20), value, current),
+        },
+        ValueKind::MemoryOrDefault => {
+            one_of(&[DEFAULT], value).map_or_else(|| check_value(SIZE, value, current), Ok)
+        }
+        ValueKind::OutputLimits => {
+            let merged = format!("{current} {}", String::from_utf8_lossy(value));
+            let limits @ [normal, ..] = output_limits(&merged)?;
+            if normal.hard_bytes > 0 || normal.soft_bytes > 0 {
+                return Err("the normal class takes no limit: its replies count towards the \
+                            client buffer limit, which follows --node-memory"
+                    .to_owned());
             }
-            Self::OutputLimits => {
-                let merged = format!("{current} {}", String::from_utf8_lossy(value));
-                let limits @ [normal, ..] = output_limits(&merged)?;
-                if normal.hard_bytes > 0 || normal.soft_bytes > 0 {
-                    return Err("the normal class takes no limit: its replies count towards the \
-                                client buffer limit, which follows --node-memory"
-                        .to_owned());
-                }
-                Ok(show_output_limits(limits))
-            }
-            Self::Events => {
-                EventSetting::parse(value).map(|setting| setting.to_string()).ok_or_else(|| {
-                    "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.".to_owned()
-                })
-            }
-            Self::Percentiles => percentiles(value).map_err(str::to_owned),
-            Self::SavePoints => {
-                save_points(value).ok_or_else(|| "Invalid save parameters".to_owned())
-            }
+            Ok(show_output_limits(limits))
+        }
+        ValueKind::Events => {
+            EventSetting::parse(value).map(|setting| setting.to_string()).ok_or_else(|| {
+                "Invalid event class character. Use 'Ag$lshzxeKEtmdnocaSTIV'.".to_owned()
+            })
+        }
+        ValueKind::Percentiles => percentiles(value).map_err(str::to_owned),
+        ValueKind::SavePoints => {
+            save_points(value).ok_or_else(|| "Invalid save parameters".to_owned())
         }
     }
 }
@@ -209,92 +160,6 @@ fn percentiles(value: &[u8]) -> Result<String, &'static str> {
     Ok(shown.join(" "))
 }
 
-/// The name, the default and the valid values of a settable parameter.
-type Row = (&'static str, &'static str, ValueKind);
-
-const fn cluster_setting(name: &'static str, default: &'static str) -> Row {
-    (name, default, ValueKind::Cluster(name))
-}
-
-/// The parameters that CONFIG SET changes for the whole cluster.
-const REPLICATED: &[Row] = &[
-    cluster_setting(CacheScope::DATABASES, ""),
-    cluster_setting(CacheScope::PREFIXES, ""),
-    cluster_setting(ClusterSettings::LANGUAGE, "english"),
-    cluster_setting(ClusterSettings::POLICY, "noeviction"),
-    (CHANNELS_DEFAULT, "resetchannels", ValueKind::OneOf(&["allchannels", "resetchannels"])),
-    (EVENTS, "", ValueKind::Events),
-    (MAXMEMORY, "0", ValueKind::MemoryOrDefault),
-    (PASSWORD, "", ValueKind::Password),
-];
-
-/// The [`ClusterLimits`]. [`Parameters::new`] fills in the empty defaults, and the largest request
-/// sizes. The smallest sizes still admit the CONFIG SET that raises them again.
-const LIMITS: &[Row] = &[
-    (BULK_LIMIT, "", ValueKind::RequestSize(0)),
-    (BUSY_THRESHOLD, "", COUNT),
-    (OUTPUT_LIMIT, "", ValueKind::OutputLimits),
-    (REQUEST_LIMIT, "", ValueKind::RequestSize(0)),
-    (SCRIPT_MEMORY, "", ValueKind::Memory(1 << 20)),
-    (SCRIPT_TIME, "", ValueKind::Integer(1, TIME_LIMIT_MS_MAX as i64)),
-    (ACL_LOG_LENGTH, "128", ValueKind::Integer(0, 100_000)),
-    (IDLE_TIMEOUT, "0", COUNT_32),
-    (LATENCY_THRESHOLD, "0", COUNT),
-    (LATENCY_TRACKING, "yes", ValueKind::YesNo),
-    (PERCENTILES, "50 99 99.9", ValueKind::Percentiles),
-    (SLOWLOG_LENGTH, "128", COUNT),
-    (SLOWLOG_THRESHOLD, "10000", ValueKind::Integer(-1, i64::MAX)),
-    (TRACKING, "", COUNT),
-];
-
-/// The parameters that CONFIG SET only records for CONFIG GET.
-const RECORDED: &[Row] = &[
-    ("hash-max-listpack-entries", "512", COUNT),
-    ("hash-max-listpack-value", "64", SIZE),
-    ("hll-sparse-max-bytes", "3000", SIZE),
-    ("list-compress-depth", "0", COUNT_32),
-    ("list-max-listpack-size", "-2", ValueKind::Integer(i32::MIN as i64, i32::MAX as i64)),
-    ("sanitize-dump-payload", "no", ValueKind::OneOf(&["no", "yes", "clients"])),
-    ("save", "", ValueKind::SavePoints),
-    ("set-max-intset-entries", "512", COUNT),
-    ("set-max-listpack-entries", "128", COUNT),
-    ("set-max-listpack-value", "64", SIZE),
-    ("stream-node-max-bytes", "4096", SIZE),
-    ("stream-node-max-entries", "100", COUNT),
-    ("zset-max-listpack-entries", "128", COUNT),
-    ("zset-max-listpack-value", "64", SIZE),
-];
-
-const SETTABLE: [(ConfigEffect, &[Row]); 3] = [
-    (ConfigEffect::Replicated, REPLICATED),
-    (ConfigEffect::Replicated, LIMITS),
-    (ConfigEffect::Recorded, RECORDED),
-];
-
-/// The effect of CONFIG SET on a parameter.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConfigEffect {
-    /// It changes the setting of the whole cluster.
-    Replicated,
-    /// It only changes the reply of CONFIG GET.
-    Recorded,
-}
-
-impl ConfigEffect {
-    /// Returns the effect for a name or an alias, or `None` if CONFIG SET cannot change it.
-    #[must_use]
-    pub fn of(name: &[u8]) -> Option<Self> {
-        let name = resolve_alias(name);
-        let is_meant = |row: &Row| name.eq_ignore_ascii_case(row.0.as_bytes());
-        SETTABLE.iter().find(|(_, rows)| rows.iter().any(is_meant)).map(|(effect, _)| *effect)
-    }
-}
-
-fn resolve_alias(name: &[u8]) -> &[u8] {
-    let alias = ALIASES.iter().find(|(alias, _)| name.eq_ignore_ascii_case(alias.as_bytes()));
-    alias.map_or(name, |(_, of)| of.as_bytes())
-}
-
 /// Returns the name in [`ClusterLimits`] for a name or an alias, if it is such a limit.
 pub(crate) fn cluster_limit(name: &[u8]) -> Option<&'static str> {
     let name = resolve_alias(name);
@@ -317,17 +182,6 @@ const FIXED: &[(&str, &str)] = &[
     ("stream-idmp-duration", "100"),
     ("stream-idmp-maxsize", "100"),
     ("tcp-keepalive", "300"),
-];
-
-/// Aliases of the parameters above.
-const ALIASES: &[(&str, &str)] = &[
-    ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
-    ("hash-max-ziplist-value", "hash-max-listpack-value"),
-    ("list-max-ziplist-size", "list-max-listpack-size"),
-    ("lua-time-limit", BUSY_THRESHOLD),
-    ("slave-read-only", "replica-read-only"),
-    ("zset-max-ziplist-entries", "zset-max-listpack-entries"),
-    ("zset-max-ziplist-value", "zset-max-listpack-value"),
 ];
 
 /// The parameters and their values, by name and by alias.
@@ -437,7 +291,9 @@ impl Parameters {
         let mut changes = Vec::with_capacity(wanted.len());
         for (name, kind, value) in wanted {
             let default = cluster_limit(name.as_bytes()).and_then(|_| one_of(&[DEFAULT], value));
-            match kind.map(|kind| default.map_or_else(|| kind.check(value, &all[name].value), Ok)) {
+            match kind
+                .map(|kind| default.map_or_else(|| check_value(kind, value, &all[name].value), Ok))
+            {
                 Some(Ok(value)) => changes.push((name, value)),
                 Some(Err(why)) => return failed(name.as_bytes(), &why),
                 None => {}
@@ -450,7 +306,7 @@ impl Parameters {
     /// is the case for [`DEFAULT`], and for a request size that only a larger node accepts.
     pub(super) fn valid_or_current(&self, name: &str, value: &str) -> String {
         let Parameter { value: current, kind } = self.0.lock()[name].clone();
-        kind.and_then(|kind| kind.check(value.as_bytes(), &current).ok()).unwrap_or(current)
+        kind.and_then(|kind| check_value(kind, value.as_bytes(), &current).ok()).unwrap_or(current)
     }
 
     /// Stores validated values under their names and aliases.

@@ -51,7 +51,6 @@ pub enum Authority {
 
 /// A node's own settings for users.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct Settings {
     /// `--requirepass`.
     pub password: Option<Vec<u8>>,

@@ -44,7 +44,6 @@ pub(super) struct Histogram {
 
 /// A copy of a histogram.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Buckets {
     /// The inclusive upper bounds in nanoseconds, ascending.
     pub bounds_ns: &'static [u64],

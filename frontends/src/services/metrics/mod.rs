@@ -109,7 +109,6 @@ pub struct Metrics {
 /// Cumulative totals since the node started, for live charts. Subtract two of them to get rates
 /// and percentiles; CONFIG RESETSTAT does not affect them.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Totals {
     /// The commands that this node has run for its RESP clients, and its HTTP key requests. Refused
     /// commands and the calls of scripts are not included.

@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use clap::builder::FalseyValueParser;
-use raftkv_config::sources::environment::{self, port_variable, unless_empty};
-use raftkv_config::{CommonArgs, ReadMode, value_bytes};
+use raftkv_config::sources::environment::{port_variable, unless_empty};
+use raftkv_config::{CommonArgs, ReadMode, protection, value_bytes};
 use raftkv_frontends::http;
 use raftkv_replica::limits::Limits;
 use tokio::net::TcpListener;
@@ -117,8 +117,8 @@ async fn run_cluster(args: &DevArgs) -> anyhow::Result<()> {
     let ids = Vec::from_iter((0..layout.total()).map(node_id));
     let tls_dir = args.tls.then(|| args.data_dir.join("tls"));
     let security = Security::prepare(&args.common.users, tls_dir, &ids)?;
-    let has_users = environment::has_stored_users(&args.data_dir.join(ids[0].as_str()));
-    environment::check_password(security.users(), has_users)?;
+    let has_users = protection::has_stored_users(&args.data_dir.join(ids[0].as_str()));
+    protection::check_password(security.users(), has_users)?;
     let data = Vec::from_iter(ids.iter().map(|id| Data::of(&args.data_dir.join(id.as_str()))));
     preflight::check(&args.data_dir, &data, &ports)?;
     layout.check(&args.data_dir)?;

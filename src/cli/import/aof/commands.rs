@@ -25,7 +25,6 @@ pub struct Limits {
 
 /// Why a command log cannot be read. Offsets count from the start of the input.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The bytes at this offset are not a command.
     #[error("damaged at offset {0}: {1}")]

@@ -13,7 +13,6 @@ const KEY_BYTES_MAX: usize = 64 << 10;
 
 /// One effect of a logged command.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Operation {
     /// A command for the cluster.
     Write {

@@ -12,7 +12,6 @@ use super::shards::split;
 
 /// The operations of a command or a transaction. One of more than 2 MiB comes as several units.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Unit {
     /// In order. There are none for a command that changes no data.
     pub operations: Vec<Operation>,

@@ -1,6 +1,6 @@
 //! The raftkv equivalents of the directives in a redis.conf or valkey.conf.
 
-use raftkv_frontends::resp::ConfigEffect;
+use raftkv_support::parameters::ConfigEffect;
 
 /// Directives whose value is that of a raftkv setting, and its key.
 const KEYS: [(&str, &str); 16] = [

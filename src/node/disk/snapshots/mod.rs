@@ -267,7 +267,7 @@ impl Snapshots {
             let _vital = Vital("snapshot-writer");
             let (started, keys) = (std::time::Instant::now(), view.len());
             let on_progress = move |bytes| throttle.pause_after(bytes);
-            let result = persist::write_snapshot_with(&dir, &meta, view, on_progress).map(|path| {
+            let result = persist::write_snapshot(&dir, &meta, view, on_progress).map(|path| {
                 on_demand::touch(&path);
                 let bytes = file_bytes(&path);
                 let elapsed = started.elapsed();

@@ -388,16 +388,16 @@ impl RequestPipeline {
                 self.pending.unblock(replica, ticket);
             }
             Request::Administer { action, reply } => {
-                replica.administer(self.pending.register_admin(reply), action);
+                replica.handle(Input::Administer(self.pending.register_admin(reply), action));
             }
             Request::ChangeMembers { request, reply } => {
-                replica.change_members(self.pending.register_admin(reply), *request);
+                replica.handle(Input::ChangeMembers(self.pending.register_admin(reply), *request));
             }
             Request::WatchFollowers { reply } if routes_all => {
                 self.forwarding.watch_followers(reply, replica);
             }
             Request::WatchFollowers { reply } => {
-                replica.replicate_to_all();
+                replica.handle(Input::ReplicateToAll);
                 let _ = reply.send(self.followers.subscribe(replica.raft()));
             }
             Request::Control(control) => self.controls.push_back(control),
@@ -431,7 +431,7 @@ impl RequestPipeline {
             Ticket::Job(job) => {
                 self.forwarding.router.start_blocking(job, id, call, origin, replica)
             }
-            Ticket::Client(_) => replica.block(id, call, origin),
+            Ticket::Client(_) => replica.block(id, call, origin, None),
         }
     }
 }

@@ -6,7 +6,7 @@ use raftkv_frontends::{Error, Unavailable};
 use raftkv_raft::Role;
 use raftkv_replica::event_loop::QueuedWrite;
 use raftkv_replica::router::{JobId, Router, Withdrawal};
-use raftkv_replica::{OffloadedReads, Outcome, Replica, RequestId};
+use raftkv_replica::{Input, OffloadedReads, Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::memory::Reservation;
 use rustc_hash::FxHashMap;
@@ -108,7 +108,7 @@ impl PendingRequests {
         let Some(id) = self.blocked.request(ticket).or_else(|| self.batch_of(ticket)) else {
             return;
         };
-        replica.stop_waiting(id);
+        replica.handle(Input::Unblock(id));
     }
 
     fn batch_of(&self, ticket: Ticket) -> Option<RequestId> {
@@ -129,7 +129,7 @@ impl PendingRequests {
             self.batches.iter_mut().filter(|it| !it.1.reply.is_job())
         {
             match reply.take_withdrawal(router) {
-                Some(Withdrawal::Whole) => replica.stop_waiting(*id),
+                Some(Withdrawal::Whole) => replica.handle(Input::Unblock(*id)),
                 Some(Withdrawal::Commands(positions)) => replica.remove_merged(*id, &positions),
                 None => {}
             }

@@ -78,7 +78,8 @@ pub(super) fn describe(config: &Config, dir: &DataDir, survey: &mut Survey) -> a
     }
     let takeover = Marker::Replace.read(path)?.unwrap_or_default();
     anyhow::ensure!(
-        config.tls().is_some() || !takeover.contains(raftkv_replica::timeline::PARENT_USES_TLS),
+        config.security.tls.is_some()
+            || !takeover.contains(raftkv_replica::timeline::PARENT_USES_TLS),
         "this node was restored or recovered with --replace, and the old cluster uses TLS, so it \
          cannot see whether that serves; start it with the TLS files of a node of that cluster, or \
          repeat the command with --copy or --fence-old-cluster"
@@ -119,7 +120,7 @@ pub(super) async fn recover(
 ) -> anyhow::Result<(persist::Opened, Replayed)> {
     let wal_options =
         WalOptions { segment_bytes: config.wal_segment_bytes, ..WalOptions::new(config.node) };
-    let recover = if config.repair { persist::repair_within } else { persist::recover_within };
+    let recover = if config.repair { persist::repair } else { persist::recover };
     let memory_bytes = config.limits.cached_log_bytes();
     let entry_bytes_max = config.limits.accepted_entry_bytes();
     let open = move || {
@@ -172,7 +173,7 @@ fn advise(error: raftkv_storage::Error, config: &Config) -> anyhow::Error {
     let advice = if config.repair {
         "no intact copy of the term and vote remains, so this node must not rejoin under the same \
          id; nothing was changed"
-    } else if config.peers.is_empty() && config.membership().join.is_empty() {
+    } else if config.peers.is_empty() && config.membership.join.is_empty() {
         "if there is no other node to recover from, restore the data directory from a backup; if \
          other nodes have joined, start this node once with --repair"
     } else {

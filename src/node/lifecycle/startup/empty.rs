@@ -34,7 +34,7 @@ pub(crate) async fn run(
         survey.facts.founders = Some(outlook.clone());
         let decision = survey.decide(config)?;
         gate.hold.send_replace(survey.hold(gate).map(str::to_owned));
-        if let (Decision::Restore, Some(archive)) = (decision, config.archive()) {
+        if let (Decision::Restore, Some(archive)) = (decision, config.archive.as_ref()) {
             // Restore only on the second pass, when the decision was confirmed after the replay.
             if replayed.is_some() {
                 return Ok(replayed);
@@ -73,7 +73,7 @@ fn join_urls(
 ) -> Vec<String> {
     let known = |id| Some(local.member(id)?.http_url.clone()).filter(|url| !url.is_empty());
     let mut urls: Vec<_> = outlook.hosts.iter().filter_map(|id| known(*id)).collect();
-    let requires_tls = config.tls().is_some_and(|tls| !tls.allows_plaintext);
+    let requires_tls = config.security.tls.as_ref().is_some_and(|tls| !tls.allows_plaintext);
     // Peers refuse polls from a non-member whose certificate does not declare a node, so their HTTP
     // addresses must be guessed. The server's certificate is verified before the password is sent.
     if requires_tls

@@ -84,22 +84,23 @@ impl Joiner {
     /// Returns `None` without `--join`.
     pub(super) fn new(config: &Config, tls: Option<Arc<NodeTls>>) -> anyhow::Result<Option<Self>> {
         let mut joiner = Self::without_endpoints(config, tls);
-        joiner.set_endpoints(&config.membership().join)?;
+        joiner.set_endpoints(&config.membership.join)?;
         Ok(Some(joiner).filter(|joiner| !joiner.endpoints.is_empty()))
     }
 
     pub(super) fn without_endpoints(config: &Config, tls: Option<Arc<NodeTls>>) -> Self {
-        let default_user = || config.users().requirepass.clone().map(Credentials::of_default_user);
-        let credentials = config.join_credentials().cloned().or_else(default_user);
+        let default_user =
+            || config.security.users.requirepass.clone().map(Credentials::of_default_user);
+        let credentials = config.security.join_credentials.clone().or_else(default_user);
         Self {
             node: config.node,
             data_dir: config.data_dir.clone(),
             endpoints: Vec::new(),
             access: Access { credentials, trust: tls.clone().map(Trust::Node) },
             tls,
-            stays_learner: config.membership().stays_learner,
+            stays_learner: config.membership.stays_learner,
             maxmemory: config.limits.maxmemory(),
-            shard: config.shards().map(|shards| shards.shard),
+            shard: config.shards.as_ref().map(|shards| shards.shard),
             grpc_port: config.grpc_port,
             addresses: advertise::own(config),
             may_name_old_site: false,
@@ -283,7 +284,7 @@ impl Joiner {
         };
         if ours.iter().any(|(_, view)| shows_removal(view)) {
             markers::set_removed(&self.data_dir, Some(cluster));
-            ensure!(!config.membership().auto_join, Restart);
+            ensure!(!config.membership.auto_join, Restart);
             bail!("node {} was removed from its cluster; {REMOVED_ADVICE}", self.node);
         }
         if let Some((endpoint, view)) = ours.iter().find(|(_, view)| is_leaders(view)) {

@@ -83,12 +83,15 @@ pub(crate) async fn load(
     let (gate, polls, supervisor) = (&shared.founding, &mut links.reports, &shared.host.supervisor);
     let (data_dir, request) = change_directory(config, data_dir, survey, &shared, polls).await?;
     task::spawn(force::watch(config.data_dir.clone(), Arc::downgrade(&shared)));
-    if let Some(archive) = config.archive().filter(|_| data_dir.cluster().is_none()) {
+    if let Some(archive) = config.archive.as_ref().filter(|_| data_dir.cluster().is_none()) {
         survey.check_archive(archive);
     }
     // The flags that replace a lost shard ask for an empty start.
-    let replaces = config.shards().is_some_and(|it| it.replaces || it.replaced_group.is_some());
-    if let Some(backups) = config.backups().filter(|_| data_dir.cluster().is_none() && !replaces) {
+    let replaces =
+        config.shards.as_ref().is_some_and(|it| it.replaces || it.replaced_group.is_some());
+    if let Some(backups) =
+        config.backups.as_ref().filter(|_| data_dir.cluster().is_none() && !replaces)
+    {
         survey.check_backups(backups).await;
     }
     let (mut opened, replayed) =
@@ -208,7 +211,7 @@ fn assemble(
         Replica::new(config.node, options, bootstrap, opened.recovered, opened.keyspace, seed())
             .with_stored_log(replayed)
             .with_limits(limits)
-            .with_stored_timeline(start, (marks.guard, marks.extra))
+            .with_timeline(start, marks.guard)
             .with_electorate(electorate)
             .with_incarnation(incarnation)
             .with_founding_guard()
@@ -220,14 +223,14 @@ fn assemble(
     replica.note_version_floor(marks.version_floor, None);
     check_members(config, &replica, &shared, survey)?;
     shared.founding.publish(&replica);
-    let archiver = config.archive().cloned().map(|archive| {
+    let archiver = config.archive.clone().map(|archive| {
         replica.enable_archive();
         Archiver::new(archive, opened.wal.reader(), Arc::clone(&shared.metrics))
     });
     // The id in the log may be uncommitted. That of the directory is final.
     let identity = opened.data_dir.cluster();
     cluster.send_modify(|cluster| Arc::make_mut(cluster).cluster = identity);
-    let transport = Transport::with_timeouts(
+    let transport = Transport::new(
         config.node,
         identity,
         BTreeMap::new(),
@@ -277,15 +280,16 @@ fn configure_transport(transport: &Transport, replica: &Replica, shared: &NodeSh
 }
 
 fn settings(config: &Config, shared: &NodeShared) -> Settings {
-    let mut settings = Settings::default();
-    settings.priority = config.priority;
-    settings.maxmemory = config.limits.maxmemory();
-    settings.node_memory = config.limits.flags().node_memory.unwrap_or(0);
-    settings.replace_after_ms = config.membership().replace_after_ms;
-    settings.voters_max = voters_max(config, shared).unwrap_or(0);
-    settings.site = config.membership().site;
-    settings.keeps_slow_leader = config.membership().keeps_slow_leader;
-    settings
+    Settings {
+        priority: config.priority,
+        maxmemory: config.limits.maxmemory(),
+        node_memory: config.limits.flags().node_memory.unwrap_or(0),
+        replace_after_ms: config.membership.replace_after_ms,
+        voters_max: voters_max(config, shared).unwrap_or(0),
+        site: config.membership.site,
+        keeps_slow_leader: config.membership.keeps_slow_leader,
+        ..Settings::default()
+    }
 }
 
 /// Returns the members to assume while the log is empty.

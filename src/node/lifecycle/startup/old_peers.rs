@@ -26,14 +26,14 @@ impl OldPeers {
         let Ok(Some(old)) = OldMembers::load(&(&config.data_dir).into()) else {
             return Self::default();
         };
-        let (node, membership) = (config.node, config.membership());
+        let (node, membership) = (config.node, &config.membership);
         let own_entry = membership.own_grpc.as_ref().map(|_| node);
         let electorate = old.electorate(&PeerFlags {
             node,
             address: advertise::own(config).grpc,
             listed: config.peers.keys().copied().chain(own_entry).collect(),
             joins: !membership.join.is_empty(),
-            is_shard: config.shards().is_some(),
+            is_shard: config.shards.is_some(),
         });
         let mut fallbacks = BTreeMap::new();
         if electorate.overrides_flags() {

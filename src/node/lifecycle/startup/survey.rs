@@ -71,13 +71,13 @@ impl Survey {
     pub(crate) fn new(config: &Config, tls: Option<Arc<NodeTls>>) -> Self {
         let flags = Flags {
             peers: config.peers.keys().copied().collect(),
-            is_listed: config.membership().own_grpc.is_some(),
-            join: !config.membership().join.is_empty(),
-            auto_join: config.membership().auto_join,
-            site: config.membership().site,
+            is_listed: config.membership.own_grpc.is_some(),
+            join: !config.membership.join.is_empty(),
+            auto_join: config.membership.auto_join,
+            site: config.membership.site,
             repair: config.repair,
-            archive_restore: config.archive().is_some_and(|archive| archive.restores),
-            shard: config.shards().map(|shards| shards.shard),
+            archive_restore: config.archive.as_ref().is_some_and(|archive| archive.restores),
+            shard: config.shards.as_ref().map(|shards| shards.shard),
         };
         let (facts, archive) = (Facts { flags, ..Facts::default() }, watch::Sender::default());
         Self {
@@ -160,7 +160,7 @@ impl Survey {
                     {
                         warn!("{wait}");
                     }
-                    let has_site = config.membership().site.is_some() && wait == Wait::Listening;
+                    let has_site = config.membership.site.is_some() && wait == Wait::Listening;
                     self.listen(polls, config.peers.is_empty() || has_site).await;
                 }
                 Decision::Join(Via::Seeds) => {
@@ -170,7 +170,7 @@ impl Survey {
                     let answers = self.ask_seeds(config, seeds, is_forced).await;
                     self.listen(polls, false).await;
                     self.offer_to_found(config, gate);
-                    self.facts.seeds = answers.filter(|_| !config.membership().stays_learner);
+                    self.facts.seeds = answers.filter(|_| !config.membership.stays_learner);
                 }
                 decision => return Ok(decision),
             }
@@ -186,14 +186,14 @@ impl Survey {
     ) {
         while self.facts.defers_seeds() {
             self.explain_join(gate);
-            self.listen(polls, config.membership().site.is_some()).await;
+            self.listen(polls, config.membership.site.is_some()).await;
             self.offer_to_found(config, gate);
         }
     }
 
     /// Tells the nodes that ask whether this node would found a cluster with them.
     fn offer_to_found(&self, config: &Config, gate: &Gate) {
-        if !config.membership().stays_learner {
+        if !config.membership.stays_learner {
             let may_found = self.facts.may_found() && self.backups_hold(gate).is_none();
             gate.offer.send_replace(Some(may_found));
         }

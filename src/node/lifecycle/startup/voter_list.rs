@@ -15,7 +15,7 @@ use crate::peers::advertise;
 /// never found a cluster, or if the list need not cover the voters.
 pub(super) fn voters_max(config: &Config) -> Option<u64> {
     const LOOPBACK: [&str; 3] = ["localhost", "127.0.0.1", "[::1]"];
-    let (membership, own) = (config.membership(), advertise::own(config).http);
+    let (membership, own) = (&config.membership, advertise::own(config).http);
     let has_loopback = is_wildcard(&config.host) || LOOPBACK.contains(&&*url_host(&config.host));
     let is_own = |url: &&String| {
         let is_local = |host| url.ends_with(&format!("//{host}:{}", config.http_port));

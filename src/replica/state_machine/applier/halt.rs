@@ -39,7 +39,6 @@ const CULPRIT_MS: u64 = 600_000;
 
 /// A job for a worker thread: to load the state after an entry from this node's disk.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Reload {
     /// The last entry to apply. It is committed, and durable on this node.
     pub through: EntryId,
@@ -49,7 +48,6 @@ pub struct Reload {
 
 /// The reason why a [`Reload`] has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReloadError {
     /// A file could not be read. The replica tries again a few times.
     Disk,

@@ -10,7 +10,6 @@ use super::entry::Applied;
 
 /// The key statistics of one or more iterations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeyCounts {
     /// The hits and misses of the requests that this node has executed.
     pub lookups: Lookups,

@@ -113,7 +113,6 @@ fn decide(pending: &PendingAction, cx: &ReplicaContext<'_>) -> Option<Result<Bat
         AdminAction::SkipEntry(index) => return Some(halts::plan_requested_skip(index, cx)),
         AdminAction::Upgrade => plan_upgrade(cx.applier.keyspace(), cx.peers, &silent),
         AdminAction::ResetClock => plan_clock_reset(cx.applier.proposal_level(), cx.clock),
-        _ => Err(Reply::error("ERR unsupported administrative action")),
     };
     Some(entry.map(AdminEntry::batch))
 }

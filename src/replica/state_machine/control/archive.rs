@@ -17,7 +17,6 @@ const LAG_ALARM_MS: u64 = 30_000;
 
 /// The role of a node in uploading the archive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ArchiveDuty {
     /// Nothing: another node uploads.
     #[default]
@@ -30,7 +29,6 @@ pub enum ArchiveDuty {
 
 /// The input of a node's uploader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ArchiveTask {
     /// The role of this node.
     pub duty: ArchiveDuty,

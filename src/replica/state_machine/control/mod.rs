@@ -46,8 +46,8 @@ use super::peers::report::{HealthReport, Polled, Report};
 use super::writes::Writes;
 use crate::timeline::startup::Outlook;
 use crate::timeline::{
-    Event, Guard, Peer, Start, State, Stored, StoredExtra, VersionFloor, View as TimelineView,
-    correct_join, shards, switch,
+    Event, Guard, Peer, Start, State, Stored, VersionFloor, View as TimelineView, correct_join,
+    shards, switch,
 };
 
 use admin::Admin;
@@ -161,13 +161,13 @@ impl Control {
     pub(super) fn guard_timeline(
         &mut self,
         start: Start,
-        (stored, extra): (Stored, StoredExtra),
+        stored: Stored,
         raft: &Raft,
         keyspace: &Keyspace,
     ) {
         self.membership.named.clone_from(&start.named);
         let view = self.view(raft, keyspace);
-        self.timeline = TimelineControl::new(Guard::with_extra(start, stored, extra, &view), &view);
+        self.timeline = TimelineControl::new(Guard::new(start, stored, &view), &view);
     }
 
     pub(super) fn view<'a>(&'a self, raft: &'a Raft, keyspace: &'a Keyspace) -> TimelineView<'a> {

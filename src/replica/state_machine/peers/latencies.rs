@@ -23,7 +23,6 @@ const FRESH_MS: u64 = 2_500;
 
 /// One measurement by the process around a replica. All times are in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Sample {
     /// The time for writing and syncing one batch of the log, and its size.
     Sync { us: u64, bytes: u64 },
@@ -50,7 +49,6 @@ pub enum Sample {
 
 /// A node's recent latencies, in microseconds. `None` means that it has not measured one yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Latencies {
     pub sync_us: Option<u64>,
     /// The delay that waiting for a CPU adds to a write.

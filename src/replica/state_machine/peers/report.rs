@@ -12,7 +12,6 @@ use super::latencies::Latencies;
 
 /// The local settings that other members need to know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Settings {
     /// The highest feature level that the node can apply.
     pub supported_level: FeatureLevel,
@@ -65,7 +64,6 @@ impl Default for Settings {
 
 /// Whether a node's disk takes log writes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DiskState {
     /// It does, however slowly.
     #[default]
@@ -80,7 +78,6 @@ pub enum DiskState {
 
 /// A node's description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Report {
     /// Its settings. The priority is zero while the node is too slow to lead.
     pub settings: Settings,
@@ -136,7 +133,6 @@ pub struct Report {
 
 /// The facts with which a leader decides about an entry that panics.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ApplyReport {
     /// The last terms that this process has led, and no longer leads.
     pub led_terms: Vec<Term>,

@@ -382,7 +382,7 @@ fn execute(
             Some(replies) => Some((replies, dry_run.lookups())),
             None => {
                 let (header, cost_max) = (cx.stamp(), cx.limits.entries_on_loop());
-                cx.applier.keyspace().dry_run_replies_counted(batch, header, cost_max)
+                cx.applier.keyspace().dry_run_replies(batch, header, cost_max)
             }
         },
         PendingRead::Evaluated(_) => None,

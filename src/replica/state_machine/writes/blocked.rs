@@ -270,7 +270,7 @@ impl BlockedClients {
         }
         let pops = pops.into_iter().map(|(calls, requests)| {
             let mut batch = Batch::new();
-            batch.serve_blocked(&calls);
+            batch.serve(&calls);
             (batch, requests)
         });
         pops.chain(claims).collect()
@@ -490,7 +490,7 @@ impl BlockedClients {
             calls.push(call);
         }
         if !calls.is_empty() {
-            batch.serve_blocked(&calls);
+            batch.serve(&calls);
         }
         served
     }

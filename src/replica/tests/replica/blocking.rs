@@ -4,7 +4,7 @@
 use raftkv_replica::{Outcome, RequestId};
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::outcome::Error;
-use raftkv_test_replicas::{alone, batch, bulk, led, pair};
+use raftkv_test_replicas::{Shorthands, alone, batch, bulk, led, pair};
 
 fn integers(numbers: &[i64]) -> Outcome {
     Ok(numbers.iter().map(|number| Reply::Integer(*number)).collect())

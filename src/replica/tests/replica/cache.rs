@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, batch, upgraded};
+use raftkv_test_replicas::{Cluster, Shorthands, batch, upgraded};
 use raftkv_test_support::keyspace::interpreter::Steps;
 
 const LIMIT: u64 = 400_000;
@@ -208,7 +208,7 @@ fn flags_apply_once_the_voters_agree_and_do_not_undo_config_set() {
     let set_flags = |cluster: &mut Cluster, nodes: Vec<NodeId>, value: &str| {
         let flags = CacheScope::default().with(CacheScope::PREFIXES, value.as_bytes()).unwrap();
         for id in nodes {
-            cluster.configure(id, |replica| replica.with_cache_flags(flags.clone()));
+            cluster.configure(id, |replica| replica.with_flags(flags.clone().into()));
         }
         cluster.tick(20);
         cluster.replica(leader).health().cache_prefixes

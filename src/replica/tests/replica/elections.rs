@@ -2,7 +2,7 @@
 
 use raftkv_raft::{Cause, ElectionEvent, Envelope, Message, Refusal};
 use raftkv_storage::types::{EntryId, NodeId};
-use raftkv_test_replicas::{Cluster, led};
+use raftkv_test_replicas::{Cluster, Shorthands, led};
 
 fn events(cluster: &mut Cluster, id: NodeId) -> Vec<ElectionEvent> {
     std::mem::take(&mut cluster.output(id).election_events)

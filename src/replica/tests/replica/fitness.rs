@@ -3,7 +3,7 @@
 use raftkv_raft::{ElectionEvent, Role, Unfitness};
 use raftkv_replica::DiskState;
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, node};
+use raftkv_test_replicas::{Cluster, Shorthands, node};
 
 /// Far longer than any decision takes.
 const SETTLE_TICKS: usize = 1_000;

@@ -2,14 +2,13 @@
 
 use raftkv_replica::LocalFacts;
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, node};
+use raftkv_test_replicas::{Cluster, Shorthands, node};
 
 fn guarded(size: usize, needs_all: bool) -> Cluster {
     let mut cluster = Cluster::reporting(&vec![0; size]);
     for id in cluster.ids() {
         cluster.configure(id, |replica| replica.with_founding_guard());
-        let mut facts = LocalFacts::default();
-        facts.is_forced = !needs_all;
+        let facts = LocalFacts { is_forced: !needs_all, ..LocalFacts::default() };
         cluster.replica(id).set_local_facts(facts);
     }
     cluster
@@ -21,8 +20,7 @@ fn is_founded(cluster: &mut Cluster) -> bool {
 }
 
 fn hold(cluster: &mut Cluster, name: &str, reason: Option<&str>) {
-    let mut facts = LocalFacts::default();
-    facts.founding_hold = reason.map(str::to_owned);
+    let facts = LocalFacts { founding_hold: reason.map(str::to_owned), ..LocalFacts::default() };
     cluster.replica(node(name)).set_local_facts(facts);
 }
 

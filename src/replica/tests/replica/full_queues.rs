@@ -4,7 +4,7 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::memory::is_out_of_memory;
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, batch, upgraded};
+use raftkv_test_replicas::{Cluster, Shorthands, batch, upgraded};
 use raftkv_test_support::keyspace::interpreter::Steps;
 
 const JOBS: usize = 60;

@@ -3,7 +3,7 @@
 use raftkv_raft::{Envelope, Message};
 use raftkv_storage::members::MemberRequest::Remove;
 use raftkv_storage::types::EntryId;
-use raftkv_test_replicas::{Cluster, node};
+use raftkv_test_replicas::{Cluster, Shorthands, node};
 
 use super::membership::{ask, founded, join, start_empty};
 
@@ -37,9 +37,8 @@ fn only_the_rosters_incarnation_votes_and_only_a_later_one_may_also_campaign() {
             let admitted = [0, 1, 2].map(|sender| cluster.replica(to).admits(&envelope, sender));
             assert_eq!(admitted, expected, "{envelope:?}");
         }
-        let told = [None, Some(0), Some(1)].map(|claimed| {
-            cluster.replica(to).report_for_incarnation(node("C"), claimed).is_recipient_removed
-        });
+        let told = [None, Some(0), Some(1)]
+            .map(|claimed| cluster.replica(to).report_for(node("C"), claimed).is_recipient_removed);
         assert_eq!(told, [false, true, false]);
     }
 }

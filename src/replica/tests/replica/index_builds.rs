@@ -7,7 +7,7 @@ use raftkv_replica::limits::Limits;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, decode};
 use raftkv_storage::types::{Entry, NodeId, Payload};
-use raftkv_test_replicas::{Cluster, upgraded};
+use raftkv_test_replicas::{Cluster, Shorthands, upgraded};
 
 const ENTRIES_ON_LOOP: usize = 600;
 /// Indexing this many documents takes about a thousand steps.
@@ -95,7 +95,7 @@ impl Build {
             self.cluster.replica(id).tick(false);
         }
         if now_ms.is_multiple_of(100) && id != leader {
-            let report = self.cluster.replica(id).report_for(leader);
+            let report = self.cluster.replica(id).report_by_id(leader);
             self.cluster.replica(leader).handle_polled(id, now_us, Polled::Report(report));
             let lag = self.steps(self.applied(id), self.applied(leader));
             self.longest_lag = self.longest_lag.max(lag);

@@ -3,7 +3,7 @@
 use raftkv_replica::RequestId;
 use raftkv_storage::keyspace::http;
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, upgraded};
+use raftkv_test_replicas::{Cluster, Shorthands, upgraded};
 
 fn with_keys() -> (Cluster, NodeId) {
     let (mut cluster, leader) = upgraded();

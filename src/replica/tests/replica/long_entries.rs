@@ -9,7 +9,7 @@ use raftkv_storage::keyspace::command::EntryHeader;
 use raftkv_storage::keyspace::{Keyspace, Reply, View};
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, alone, batch, bulk, node, pair};
+use raftkv_test_replicas::{Cluster, Shorthands, alone, batch, bulk, node, pair};
 
 /// An entry with so many arguments is a long one here.
 const LONG: &str = "SADD s a b c d e f g h i";

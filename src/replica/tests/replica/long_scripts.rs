@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raftkv_replica::ScriptControl;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
-use raftkv_test_replicas::Cluster;
+use raftkv_test_replicas::{Cluster, Shorthands};
 use raftkv_test_support::keyspace::interpreter::Steps;
 
 use super::scripts::evaluate;

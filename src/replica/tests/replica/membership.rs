@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::members::MemberRequest::{self, Promote, Remove, TransferLeader};
 use raftkv_storage::members::{Addresses, MEMBERS_MAX};
 use raftkv_storage::types::{Configuration, HardState, NodeId};
-use raftkv_test_replicas::{Cluster, bulk, led, node};
+use raftkv_test_replicas::{Cluster, Shorthands, bulk, led, node};
 
 fn at(host: &str) -> Addresses {
     Addresses { grpc: format!("{host}:9001"), ..Addresses::default() }
@@ -293,8 +293,7 @@ fn add_with(cluster: &mut Cluster, stays_learner: bool, change: impl Fn(Replica)
 }
 
 fn with_maxmemory(bytes: u64) -> impl Fn(Replica) -> Replica {
-    let mut settings = Settings::default();
-    settings.maxmemory = bytes;
+    let settings = Settings { maxmemory: bytes, ..Settings::default() };
     move |replica| replica.with_settings(settings)
 }
 
@@ -335,8 +334,7 @@ fn learner_does_not_limit_the_size_of_an_entry_and_needs_a_snapshot_for_a_larger
 #[test]
 fn learner_below_the_feature_level_gets_no_entries() {
     let mut cluster = founded(1);
-    let mut settings = Settings::default();
-    settings.supported_level = FeatureLevel::V3;
+    let settings = Settings { supported_level: FeatureLevel::V3, ..Settings::default() };
     add_with(&mut cluster, true, |replica| replica.with_settings(settings));
     assert_eq!(cluster.replica(node("D")).raft().last().index, 0);
     assert_eq!(cluster.alarms(node("A")), ["version_too_old"]);
@@ -347,8 +345,7 @@ fn spare_replaces_a_voter_that_stays_dead_and_a_read_replica_does_not() {
     let mut cluster = founded(3);
     add(&mut cluster, "D", true);
     start_empty(&mut cluster, "E");
-    let mut settings = Settings::default();
-    settings.replace_after_ms = 3_000;
+    let settings = Settings { replace_after_ms: 3_000, ..Settings::default() };
     cluster.configure(node("E"), |replica| replica.with_settings(settings));
     assert_eq!(ask(&mut cluster, join("E", "E", true)), Ok(1));
     // Two short outages do not add up.

@@ -6,7 +6,7 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::memory::{Reservation, WorkingMemory};
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, batch, upgraded};
+use raftkv_test_replicas::{Cluster, Shorthands, batch, upgraded};
 use raftkv_test_support::keyspace::interpreter::Steps;
 use raftkv_test_support::keyspace::show;
 

@@ -11,7 +11,7 @@ use raftkv_storage::keyspace::feed::{Feed, Filter, Position};
 use raftkv_storage::keyspace::panics::NOT_EXECUTED;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel};
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, batch, bulk, pair, upgraded};
+use raftkv_test_replicas::{Cluster, Shorthands, batch, bulk, pair, upgraded};
 
 use super::dedup::{id, tagged};
 use super::scripts::evaluate;
@@ -467,8 +467,7 @@ fn follower_is_not_told_of_a_commit_before_the_leader_has_applied_it() {
 fn cluster_below_level_10_asks_for_the_upgrade() {
     let mut cluster = Cluster::reporting(&[0; 3]);
     let configure = |cluster: &mut Cluster, level| {
-        let mut settings = Settings::default();
-        settings.supported_level = level;
+        let settings = Settings { supported_level: level, ..Settings::default() };
         cluster
             .ids()
             .into_iter()

@@ -3,7 +3,7 @@
 use raftkv_replica::{DiskState, LocalFacts, Polled, RequestId};
 use raftkv_storage::health::Readiness;
 use raftkv_storage::members::MemberRequest::Promote;
-use raftkv_test_replicas::{Cluster, batch, node};
+use raftkv_test_replicas::{Cluster, Shorthands, batch, node};
 
 use super::membership::{add, ask, founded, join, start_empty};
 

@@ -10,7 +10,7 @@ use raftkv_storage::keyspace::command::{EntryHeader, is_valid};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{ClusterId, Configuration, Entry, EntryId, NodeId, Payload, Term};
-use raftkv_test_replicas::{Cluster, batch, node};
+use raftkv_test_replicas::{Cluster, Shorthands, batch, node};
 
 const LATEST: u32 = FeatureLevel::LATEST.0;
 
@@ -55,7 +55,7 @@ fn node_that_the_list_does_not_name_raises_no_alarm_before_or_after_the_founding
     let (mut cluster, d) = (Cluster::reporting(&[0, 0, 0]), node("D"));
     let mut newcomer = Cluster::reporting(&[0, 0, 0, 0]);
     for _ in 0..2 {
-        let report = cluster.replica(node("A")).report_for(d);
+        let report = cluster.replica(node("A")).report_by_id(d);
         newcomer.replica(d).handle_polled(node("A"), 0, Polled::Report(report));
         assert!(!newcomer.alarms(d).contains(&"members_mismatch"));
         cluster.elect();
@@ -166,7 +166,7 @@ fn vote_that_waits_for_a_report_expires_with_the_election_timeout() {
         let mut cluster = Cluster::reporting(&[0, 0, 0]);
         let [a, b, c] = ["A", "B", "C"].map(node);
         let poll = |cluster: &mut Cluster, peer| {
-            let (report, now_us) = (cluster.replicas[&peer].report_for(a), cluster.now_us);
+            let (report, now_us) = (cluster.replicas[&peer].report_by_id(a), cluster.now_us);
             cluster.replica(a).handle_polled(peer, now_us, Polled::Report(report));
         };
         let grant = |cluster: &mut Cluster, from, term, pre| {
@@ -273,8 +273,7 @@ fn most_recent_log_wins_after_a_restart_whatever_the_priority() {
         cluster.tick(100);
         cluster.logs.get_mut(&b).unwrap().pop();
         for (priority, id) in (0..).zip([a, b].into_iter().chain(c_restarts.then_some(c))) {
-            let mut settings = Settings::default();
-            settings.priority = priority;
+            let settings = Settings { priority, ..Settings::default() };
             let members = Configuration::bootstrap([a, b, c]);
             let disk = Recovered { entries: cluster.logs[&id].clone(), ..Recovered::default() };
             let seed = seed * 3 + u64::from(priority);

@@ -9,7 +9,7 @@ use raftkv_storage::keyspace::changes::{Change, NOBODY};
 use raftkv_storage::keyspace::{Keyspace, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Configuration, Entry, EntryId, Payload, SnapshotMeta};
-use raftkv_test_replicas::{Cluster, alone, batch, bulk, led, node};
+use raftkv_test_replicas::{Cluster, Shorthands, alone, batch, bulk, led, node};
 
 #[test]
 fn a_batch_is_answered_in_order_whatever_is_in_it() {
@@ -119,7 +119,8 @@ fn an_entry_that_cannot_be_applied_is_not_taken() {
     let message = Message::AppendEntries { prev, entries, commit: prev.index };
     let to = cluster.others(leader)[0];
     let follower = cluster.replicas.get_mut(&to).unwrap();
-    assert_eq!(follower.step(Envelope { from: leader, to, term: prev.term, message }), Some(id));
+    follower.step(Envelope { from: leader, to, term: prev.term, message });
+    assert_eq!(follower.iterate(|| 0).rejected_entry, Some(id));
     assert_eq!(follower.status().last, prev);
 }
 
@@ -357,7 +358,7 @@ fn what_is_written_and_sent_leaves_before_anything_is_applied() {
     replica.submit(RequestId(101), batch("SET k new"));
     let ready = replica.begin_iteration();
     let written = ready.write.entries.last().unwrap().id;
-    let _ = replica.end_iteration(ready, || 0);
+    replica.finish_iteration(ready, || 0);
     replica.persisted(written);
     // Now it is committed, and there is another one to be written.
     replica.submit(RequestId(102), batch("SET k newest"));
@@ -366,7 +367,7 @@ fn what_is_written_and_sent_leaves_before_anything_is_applied() {
     assert_eq!(ready.committed.len(), 1);
     assert_eq!(ready.write.entries.len(), 1);
     assert_eq!(replica.view().digest(), digest, "nothing is applied yet");
-    let effects = replica.end_iteration(ready, || 0);
+    let effects = replica.finish_iteration(ready, || 0);
     assert_eq!(effects.outcomes, [(RequestId(101), Ok(vec![Reply::Ok]))]);
     assert_ne!(replica.view().digest(), digest);
 }

@@ -18,7 +18,7 @@ use raftkv_storage::keyspace::{FeatureLevel, http};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::reshard::{Group, Phase, Record, Step};
 use raftkv_storage::types::{ClusterId, Index, NodeId, Payload};
-use raftkv_test_replicas::{Cluster, batch, bulk, pair, upgraded};
+use raftkv_test_replicas::{Cluster, Shorthands, batch, bulk, pair, upgraded};
 use raftkv_test_support::disk::SimDisk;
 use raftkv_test_support::keyspace::Db;
 use raftkv_test_support::keyspace::interpreter::Steps;

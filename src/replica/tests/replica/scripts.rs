@@ -8,7 +8,7 @@ use raftkv_storage::keyspace::script::Speculation;
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, bulk, led, pair, upgraded};
+use raftkv_test_replicas::{Cluster, Shorthands, bulk, led, pair, upgraded};
 use raftkv_test_support::generators::{self, Generator};
 use raftkv_test_support::keyspace::interpreter::Steps;
 use raftkv_test_support::keyspace::{Db, Random, push, seed};

@@ -10,8 +10,7 @@ use raftkv_storage::types::NodeId;
 use raftkv_test_replicas::Cluster;
 
 fn support(cluster: &mut Cluster, level: FeatureLevel) {
-    let mut settings = Settings::default();
-    settings.supported_level = level;
+    let settings = Settings { supported_level: level, ..Settings::default() };
     for id in cluster.ids() {
         cluster.configure(id, |replica| replica.with_settings(settings));
     }

@@ -6,7 +6,7 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, batch, bulk, led, pair, upgraded};
+use raftkv_test_replicas::{Cluster, Shorthands, batch, bulk, led, pair, upgraded};
 use raftkv_test_support::generators;
 use raftkv_test_support::keyspace::interpreter::Steps;
 use raftkv_test_support::keyspace::{Random, seed};

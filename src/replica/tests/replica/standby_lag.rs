@@ -75,8 +75,7 @@ fn node_without_evidence_never_shows_a_small_lag() {
 #[test]
 fn standby_that_answers_but_stores_nothing_lags_from_the_first_missing_write() {
     let mut cluster = two_sites(3, "D");
-    let mut settings = raftkv_replica::Settings::default();
-    settings.maxmemory = 1;
+    let settings = raftkv_replica::Settings { maxmemory: 1, ..raftkv_replica::Settings::default() };
     cluster.configure(node("D"), |replica| replica.with_settings(settings));
     for _ in 0..4 {
         cluster.run(node("A"), "INCR k").unwrap();
@@ -106,8 +105,7 @@ fn standby_that_has_lost_its_disk_shows_no_small_lag() {
     cluster.run(node("A"), "SET k v").unwrap();
     start_empty(&mut cluster, "D");
     // D's memory limit is too small for the data, so D stays empty.
-    let mut settings = raftkv_replica::Settings::default();
-    settings.maxmemory = 1;
+    let settings = raftkv_replica::Settings { maxmemory: 1, ..raftkv_replica::Settings::default() };
     cluster.configure(node("D"), |replica| replica.with_settings(settings));
     cluster.tick(100);
     assert_eq!(["A", "B"].map(|at| lag_ms(&cluster, at, "D")), [None; 2]);

@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 use raftkv_storage::keyspace::watch;
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::{NodeId, Payload};
-use raftkv_test_replicas::{Cluster, batch, bulk, pair, upgraded};
+use raftkv_test_replicas::{Cluster, Shorthands, batch, bulk, pair, upgraded};
 use raftkv_test_support::keyspace::interpreter::Steps;
 
 use super::dedup::id;

@@ -9,7 +9,7 @@ use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, batch, bulk, pair, upgraded};
+use raftkv_test_replicas::{Cluster, Shorthands, batch, bulk, pair, upgraded};
 use raftkv_test_support::keyspace::interpreter::Steps;
 
 use super::steps::joined;
@@ -121,7 +121,7 @@ fn a_blocked_client_gets_no_element_after_its_revocation() {
     let block = |cluster: &mut Cluster, id, key: &str| {
         let call = Call::new(lookup(b"blpop").unwrap(), &[key.as_bytes(), b"0"]);
         let call = BlockedCall { caller: Some(Arc::new(caller.clone())), ..call.into() };
-        cluster.replica(leader).block(RequestId(id), call, 0);
+        cluster.replica(leader).block(RequestId(id), call, 0, None);
         cluster.settle();
         RequestId(id)
     };
@@ -143,7 +143,7 @@ fn a_client_that_is_revoked_during_a_job_gets_no_later_push() {
     let call = Call::new(lookup(b"blpop").unwrap(), &[b"q", b"0"]);
     let call = BlockedCall { caller: Some(Arc::new(caller)), ..call.into() };
     let blocked = RequestId(100);
-    cluster.replica(leader).block(blocked, call, 0);
+    cluster.replica(leader).block(blocked, call, 0, None);
     cluster.settle();
     let revocation = cluster.submit_batch(leader, change("resetkeys"));
     cluster.submit_batch(leader, joined(&["DEL q", "MULTI INCR n"]));

@@ -11,7 +11,7 @@ use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Index, NodeId};
-use raftkv_test_replicas::{Cluster, batch};
+use raftkv_test_replicas::{Cluster, Shorthands, batch};
 
 pub(super) fn integer(value: i64) -> Outcome {
     Ok(vec![Reply::Integer(value)])
@@ -66,8 +66,7 @@ impl Routed {
     pub(super) fn at_level(level: FeatureLevel) -> (Self, [NodeId; 3]) {
         let options = Options { asks_quorum_first: true, ..Options::default() };
         let mut cluster = Cluster::with(&["A", "B", "C"], &options);
-        let mut settings = Settings::default();
-        settings.supported_level = level;
+        let settings = Settings { supported_level: level, ..Settings::default() };
         for id in cluster.ids() {
             cluster.configure(id, |replica| replica.with_settings(settings));
         }

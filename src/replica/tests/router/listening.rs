@@ -1,6 +1,7 @@
 //! Followers with subscribers, tracking clients or clients in WAIT.
 
 use raftkv_replica::router::{FollowerProgress, Progress};
+use raftkv_test_replicas::Shorthands;
 
 use super::harness::{Node, Routed, integer};
 

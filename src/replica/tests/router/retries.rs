@@ -9,7 +9,7 @@ use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{batch, bulk};
+use raftkv_test_replicas::{Shorthands, batch, bulk};
 
 use super::harness::{Routed, integer};
 

@@ -5,7 +5,7 @@ use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{bulk, pair};
+use raftkv_test_replicas::{Shorthands, bulk, pair};
 use raftkv_test_support::keyspace::interpreter::Steps;
 
 use super::harness::{Routed, integer};

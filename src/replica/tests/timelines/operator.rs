@@ -4,7 +4,7 @@ use std::collections::HashSet;
 use std::rc::Rc;
 
 use raftkv_replica::timeline::choice::{Asked, choose_node};
-use raftkv_replica::timeline::{self, Advice, Event, Purpose, Source, State, Stored, StoredExtra};
+use raftkv_replica::timeline::{self, Advice, Event, Purpose, Source, State, Stored};
 use raftkv_storage::types::{EntryId, RESTORE_TERM_GAP, SnapshotMeta};
 use raftkv_test_raft::explore::{Model, fingerprint};
 
@@ -124,9 +124,11 @@ impl World {
             }
             Step::Replace(at) => {
                 self.apply(Step::Restore(at, Purpose::Replacement))?;
-                let mut extra = StoredExtra::default();
-                extra.takeover = Some(Source::Chosen);
-                self.start_with(at, (Stored::default(), extra), false);
+                self.start(
+                    at,
+                    Stored { takeover: Some(Source::Chosen), ..Stored::default() },
+                    false,
+                );
                 if self.nodes[at].guard.state() == State::Serving {
                     self.check_takeover(at)?;
                 }

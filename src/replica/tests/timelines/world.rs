@@ -9,7 +9,7 @@ use std::rc::Rc;
 use raftkv_replica::timeline::choice::{Lifetime, supersedes};
 use raftkv_replica::timeline::startup::{Decision, Facts, Flags, Via, decide};
 use raftkv_replica::timeline::{
-    Event, Guard, Move, Peer, Start, State, Stored, StoredExtra, VersionFloor, View,
+    Event, Guard, Move, Peer, Start, State, Stored, VersionFloor, View,
 };
 use raftkv_storage::members::{Roster, Site};
 use raftkv_storage::timeline::VERSION_FLOOR_STEP;
@@ -208,29 +208,19 @@ impl World {
         self.leader(at).is_some_and(|it| !self.nodes[it].guard.is_suspended(&self.view(it)))
     }
 
-    /// Starts a node's process, or restarts it.
-    pub(crate) fn start(&mut self, at: usize, stored: Stored, holds_request: bool) {
-        self.start_with(at, (stored, StoredExtra::default()), holds_request);
-    }
-
     /// Restarts a node's process with all that it has stored.
     pub(crate) fn restart(&mut self, at: usize) {
         let guard = &self.nodes[at].guard;
-        self.start_with(at, (guard.stored(), guard.extra()), false);
+        self.start(at, guard.stored(), false);
     }
 
-    pub(crate) fn start_with(
-        &mut self,
-        at: usize,
-        (stored, extra): (Stored, StoredExtra),
-        holds_request: bool,
-    ) {
+    pub(crate) fn start(&mut self, at: usize, stored: Stored, holds_request: bool) {
         self.requests.retain(|(node, _)| *node != at);
         let node = &mut self.nodes[at];
         let (cluster, site) = (node.cluster, Some(node.site));
         let start = Start { cluster, site, holds_request, ..Start::default() };
         (node.guard, node.is_up) =
-            (Guard::with_extra(start, stored, extra, &view(node.id, &node.log, None)), true);
+            (Guard::new(start, stored, &view(node.id, &node.log, None)), true);
     }
 
     /// Restarts a node with an empty data directory.

@@ -18,8 +18,14 @@ use crate::timeline::{
 pub(super) const OURS: ClusterId = ClusterId(1);
 const THEIRS: ClusterId = ClusterId(2);
 pub(super) const LAST: EntryId = EntryId { term: RESTORE_TERM_GAP + 1, index: 1 << 40 };
-const UNCONFIRMED: Stored =
-    Stored { is_unconfirmed: true, origin: None, can_return: false, is_replaced: false };
+const UNCONFIRMED: Stored = Stored {
+    is_unconfirmed: true,
+    origin: None,
+    can_return: false,
+    is_replaced: false,
+    takeover: None,
+    stopped_by: None,
+};
 
 pub(super) fn id(name: &str) -> NodeId {
     name.parse().unwrap()

@@ -7,8 +7,7 @@ use raftkv_storage::types::{ClusterId, Configuration, EntryId, Index, SnapshotMe
 use super::guard::{LAST, Log, id};
 use super::ids;
 use crate::timeline::{
-    Electorate, Event, Guard, Origin, Peer, Purpose, Source, Start, State, Stored, StoredExtra,
-    View, begin,
+    Electorate, Event, Guard, Origin, Peer, Purpose, Source, Start, State, Stored, View, begin,
 };
 
 const PARENT: ClusterId = ClusterId(7);
@@ -32,8 +31,8 @@ impl Restored {
         let origin = Origin { cluster, voter: id(name), last: LAST, payload_hash: index.into() };
         let stored = Stored { is_unconfirmed: true, origin: Some(origin), ..Stored::default() };
         let start = Start { named: &ids("ABC") - &ids(name), ..Start::default() };
-        let extra = StoredExtra { takeover: Some(source), stopped_by: None };
-        let guard = Guard::with_extra(start, stored, extra, &view(name, &log));
+        let stored = Stored { takeover: Some(source), ..stored };
+        let guard = Guard::new(start, stored, &view(name, &log));
         Self { name, log, guard }
     }
 
@@ -125,9 +124,8 @@ fn node_that_meets_its_serving_parent_says_so_after_a_restart() {
     node.step(0, Event::Contact { peer, lists_us: false });
     node.guard.date_stop(86_400_000);
 
-    let (stored, extra, view) = (node.guard.stored(), node.guard.extra(), view("A", &node.log));
-    let (guard, mut health) =
-        (Guard::with_extra(Start::default(), stored, extra, &view), Health::default());
+    let (stored, view) = (node.guard.stored(), view("A", &node.log));
+    let (guard, mut health) = (Guard::new(Start::default(), stored, &view), Health::default());
     assert_eq!(guard.state(), State::Replaced { is_witness: false });
     guard.check(&view, &mut health);
     let message = &health.alarms[0].message;

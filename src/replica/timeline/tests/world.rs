@@ -269,7 +269,10 @@ impl World {
             let own = Peer::new(caller.id, cluster, standing);
             other.step_timeline(Event::Contact { peer: own, lists_us: lister.is_some() });
             lister.inspect(|_| other.note_established());
-            let report = other.report_for(caller.id);
+            let report = crate::Report {
+                is_recipient_removed: other.roster().is_removed(caller.id),
+                ..other.report()
+            };
             let standing = other.timeline().guard.standing(&other.timeline_view());
             answer = Some(Peer {
                 members: report.members.clone(),

@@ -9,7 +9,6 @@ const BYTES_MAX: u64 = 1 << 20;
 
 /// A marker file of a data directory. `docs/internals/storage-formats.md` lists their contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Marker {
     /// The replica differs from the majority.
     Diverged,

@@ -11,7 +11,6 @@ const ARGUMENT_BYTES_MAX: usize = 64;
 
 /// A command that was executed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Audited {
     /// The command as a client sends it, such as `FUNCTION FLUSH`.
     pub command: &'static str,

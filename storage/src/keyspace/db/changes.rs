@@ -31,7 +31,6 @@ pub struct Change {
 
 /// The changes in a list that belong to one log entry. They follow those of the previous span.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Span {
     /// The position after its last change.
     pub end: usize,
@@ -40,14 +39,6 @@ pub struct Span {
     /// Whether a command has flushed or swapped a database. Otherwise a change of all keys only
     /// means that the changed keys are unknown, as after the installation of a snapshot.
     pub has_flush: bool,
-}
-
-impl Span {
-    /// Returns the span of changes about which nothing else is known.
-    #[must_use]
-    pub fn unknown(changes: &[Change]) -> Self {
-        Self { end: changes.len(), index: Index::MAX, has_flush: true }
-    }
 }
 
 /// A changed key and its database. The database is `None` if WATCH ignores the change.

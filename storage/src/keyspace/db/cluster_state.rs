@@ -81,7 +81,6 @@ const FLUSHED_AT: u8 = 30;
 
 /// Cluster-wide state that only log entries change. FLUSHALL drops only its search indexes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClusterState {
     /// The cluster feature level. At level 1 every other field has its default.
     pub level: FeatureLevel,

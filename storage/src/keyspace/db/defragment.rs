@@ -22,7 +22,6 @@ pub struct Cursor {
 
 /// The result of one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Progress {
     /// The pass needs more steps.
     Unfinished,

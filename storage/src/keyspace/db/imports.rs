@@ -68,7 +68,6 @@ impl DbSet {
 
 /// The state of one import.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Record {
     /// Identifies the last step. The next step must name it.
     pub token: u64,

@@ -72,6 +72,13 @@ pub(crate) fn weight(reply: &Reply) -> usize {
         Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
             pairs.iter().map(|(key, value)| 2 * PART + weight(key) + weight(value)).sum()
         }
+        // These weigh as much as the tagged pair that `reply_codec` encodes.
+        Reply::Status(text) | Reply::BigNumber(text) | Reply::ReadReport(text) => {
+            2 * PART + text.len()
+        }
+        Reply::Formatted(format, text) => 2 * PART + format.len() + text.len(),
+        Reply::Boolean(_) => 2 * PART,
+        Reply::ByProtocol(shapes) => 4 * PART + shapes.iter().map(weight).sum::<usize>(),
         _ => 0,
     }
 }
@@ -79,17 +86,18 @@ pub(crate) fn weight(reply: &Reply) -> usize {
 /// Estimates the memory that a reply holds, in the same way on every replica. Short strings count
 /// as copies.
 pub(crate) fn held(reply: &Reply) -> usize {
-    held_with(reply, &|bytes| if bytes.len() <= COPIED_BYTES { bytes.len() } else { 0 })
+    held_with(reply, &|_, length| if length <= COPIED_BYTES { length } else { 0 })
 }
 
 /// Estimates the memory that dropping some replies would free.
 pub(crate) fn owned(replies: &[Reply]) -> usize {
-    let string = |bytes: &Bytes| if bytes.is_unique() { bytes.len() } else { 0 };
+    let string = |bytes: &Bytes, length| if bytes.is_unique() { length } else { 0 };
     replies.iter().map(|reply| held_with(reply, &string)).sum()
 }
 
-/// Samples long arrays, so that the time does not grow with their length.
-fn held_with(reply: &Reply, string: &impl Fn(&Bytes) -> usize) -> usize {
+/// Samples long arrays, so that the time does not grow with their length. `string` gives the cost
+/// of a string from its buffer and its encoded length.
+fn held_with(reply: &Reply, string: &impl Fn(&Bytes, usize) -> usize) -> usize {
     fn sampled<T>(items: &[T], cost: impl Fn(&T) -> usize) -> usize {
         const SAMPLES: usize = 32;
         let sample = items.iter().step_by(items.len() / SAMPLES + 1);
@@ -98,11 +106,18 @@ fn held_with(reply: &Reply, string: &impl Fn(&Bytes) -> usize) -> usize {
     }
     let part = |reply: &Reply| PART + held_with(reply, string);
     match reply {
-        Reply::Bulk(bytes) => string(bytes),
+        Reply::Bulk(bytes) => string(bytes, bytes.len()),
         Reply::Array(items) | Reply::Set(items) => sampled(items, part),
         Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
             sampled(pairs, |(key, value)| part(key) + part(value))
         }
+        // These count as the tagged pair that `reply_codec` encodes.
+        Reply::Status(text) | Reply::BigNumber(text) | Reply::ReadReport(text) => {
+            2 * PART + string(text, text.len())
+        }
+        Reply::Formatted(format, text) => 2 * PART + string(text, format.len() + text.len()),
+        Reply::Boolean(_) => 2 * PART,
+        Reply::ByProtocol(shapes) => 2 * PART + sampled(&shapes[..], part),
         _ => 0,
     }
 }

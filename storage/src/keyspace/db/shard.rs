@@ -76,7 +76,6 @@ impl fmt::Display for Shard {
 
 /// The replicated record that a keyspace is one shard of a deployment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct ShardRecord {
     /// The shard.
     pub shard: Shard,

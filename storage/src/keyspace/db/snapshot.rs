@@ -54,7 +54,6 @@ pub(crate) struct Snapshot {
 
 /// The part of an encoded keyspace that precedes the keys.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Preamble {
     /// Log time, in Unix milliseconds.
     pub time_ms: u64,

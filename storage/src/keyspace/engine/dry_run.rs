@@ -61,19 +61,9 @@ impl Keyspace {
     }
 
     /// As [`Keyspace::dry_run`], but returns all replies of the no-op batch, reads included.
+    /// Also returns the hits and misses.
     #[must_use]
     pub fn dry_run_replies(
-        &self,
-        batch: &Batch,
-        header: EntryHeader,
-        elements_max: usize,
-    ) -> Option<Vec<Reply>> {
-        self.dry_run_replies_counted(batch, header, elements_max).map(|(replies, _)| replies)
-    }
-
-    /// As [`Keyspace::dry_run_replies`], and also returns the hits and misses.
-    #[must_use]
-    pub fn dry_run_replies_counted(
         &self,
         batch: &Batch,
         header: EntryHeader,

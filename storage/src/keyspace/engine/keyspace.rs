@@ -457,15 +457,11 @@ impl Keyspace {
 
     /// Estimates the work of applying a log entry. A heavy one should be offloaded to a worker
     /// thread with [`Keyspace::offload`].
+    ///
+    /// `leading_reads` run right before the entry. Their replies can make an edit copy its string.
+    /// Their own work is not included.
     #[must_use]
-    pub fn estimate_entry_cost(&self, payload: &[u8], elements_max: usize) -> Cost {
-        self.estimate_entry_cost_after(None, payload, elements_max)
-    }
-
-    /// As [`Keyspace::estimate_entry_cost`], for an entry that is applied right after some reads.
-    /// Their replies can make an edit copy its string. Their own work is not included.
-    #[must_use]
-    pub fn estimate_entry_cost_after(
+    pub fn estimate_entry_cost(
         &self,
         leading_reads: Option<&Reads>,
         payload: &[u8],

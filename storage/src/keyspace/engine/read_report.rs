@@ -9,7 +9,6 @@
 use bytes::Bytes;
 
 use crate::keyspace::primitives::reply::Reply;
-use crate::keyspace::primitives::scalar::READ_REPORT;
 use crate::keyspace::primitives::varint;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags;
@@ -21,7 +20,6 @@ const ACCESS_COST_BYTES: usize = 48;
 
 /// How a command uses a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AccessKind {
     /// A read-only command reads it.
     Read,
@@ -36,7 +34,6 @@ const KINDS: [AccessKind; 3] = [AccessKind::Read, AccessKind::Write, AccessKind:
 
 /// One use of a key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Access {
     /// The position of the command in its request. The calls of a script have that of the script.
     pub command: usize,
@@ -108,7 +105,6 @@ impl AccessLog {
 
 /// The place of a request in the log, and the keys that it has used.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReadReport {
     /// The request saw every entry up to this one. It may have seen later ones.
     pub index: Index,
@@ -130,7 +126,7 @@ impl ReadReport {
         (self.index, self.has_entry) = (index - 1, true);
     }
 
-    /// Appends the report to a request's replies, in a form that no command returns.
+    /// Appends the report to a request's replies.
     pub fn append_to(&self, replies: &mut Vec<Reply>) {
         let mut bytes = self.index.to_le_bytes().to_vec();
         bytes.extend([self.has_entry, self.accesses.is_some()].map(u8::from));
@@ -139,25 +135,21 @@ impl ReadReport {
             varint::put(&mut bytes, *command);
             varint::put_bytes(&mut bytes, key);
         }
-        replies.push(Reply::ByKey(vec![(Reply::Integer(READ_REPORT), Reply::Bulk(bytes.into()))]));
+        replies.push(Reply::ReadReport(bytes.into()));
     }
 
     /// Returns whether a reply is a report.
     #[must_use]
     pub fn is_report(reply: &Reply) -> bool {
-        Self::encoded(reply).is_some()
+        matches!(reply, Reply::ReadReport(_))
     }
 
     /// Removes the report from the end of a request's replies, if there is one.
     pub fn take_from(replies: &mut Vec<Reply>) -> Option<Self> {
-        let reply = replies.pop_if(|reply| Self::is_report(reply))?;
-        Self::decode(Self::encoded(&reply)?)
-    }
-
-    fn encoded(reply: &Reply) -> Option<&Bytes> {
-        let Reply::ByKey(pairs) = reply else { return None };
-        let [(Reply::Integer(READ_REPORT), Reply::Bulk(bytes))] = &pairs[..] else { return None };
-        Some(bytes)
+        let Reply::ReadReport(bytes) = replies.pop_if(|reply| Self::is_report(reply))? else {
+            return None;
+        };
+        Self::decode(&bytes)
     }
 
     fn decode(bytes: &Bytes) -> Option<Self> {

@@ -3,6 +3,7 @@
 use std::num::NonZeroU32;
 
 use crate::keyspace::primitives::reply::Reply;
+use crate::keyspace::primitives::reply_codec;
 
 /// The sizes above which the replies of a batch cannot reach its client.
 #[derive(Clone, Copy, Debug, Default)]
@@ -56,6 +57,13 @@ fn text_bytes(reply: &Reply) -> usize {
         Reply::Map(pairs) | Reply::Pairs(pairs) | Reply::ByKey(pairs) => {
             pairs.iter().map(|(key, value)| 2 + text_bytes(key) + text_bytes(value)).sum()
         }
+        // These count as the tagged pair that `reply_codec` encodes. The 3 is added above.
+        tagged @ (Reply::Status(_)
+        | Reply::Boolean(_)
+        | Reply::BigNumber(_)
+        | Reply::Formatted(..)
+        | Reply::ByProtocol(_)
+        | Reply::ReadReport(_)) => text_bytes(&reply_codec::to_tagged(tagged.clone())) - 3,
         Reply::Error(text) => 40 + text.len(),
         _ => 20,
     }

@@ -185,7 +185,10 @@ fn has_entries(reply: &Reply) -> bool {
 
 /// Returns whether the reply of a command on a queue may contain an element, and not only a count.
 fn may_have_elements(reply: &Reply) -> bool {
-    matches!(reply, Reply::Bulk(_) | Reply::Array(_) | Reply::Pairs(_) | Reply::ByKey(_))
+    matches!(
+        reply,
+        Reply::Bulk(_) | Reply::Array(_) | Reply::Pairs(_) | Reply::ByKey(_) | Reply::ByProtocol(_)
+    )
 }
 
 /// The effects so far of a transaction or script that began while memory was full.

@@ -46,7 +46,6 @@ struct Loans {
 
 /// How urgently a node needs the memory that a connection holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Pressure {
     /// Nothing needs it.
     None,

@@ -15,7 +15,6 @@ pub mod panics;
 pub(super) mod random;
 pub mod reply;
 pub mod reply_codec;
-pub(super) mod scalar;
 pub(super) mod supervisor;
 pub(super) mod timeout;
 pub(super) mod varint;

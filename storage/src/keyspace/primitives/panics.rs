@@ -101,7 +101,6 @@ pub const TRANSACTION_NOT_EXECUTED: Reply = error(
 
 /// The panics of one command at one place.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Site {
     /// The argument of [`Panic::report`].
     pub command: String,
@@ -184,7 +183,6 @@ fn install_hook() {
 
 /// A point in the execution of a command at which a test can make it panic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Point {
     /// The cost estimate of a command whose cost varies.
     Estimate,

@@ -45,9 +45,56 @@ pub enum Reply {
     /// An error without the leading `-`: its code, a space and a message. It may quote the client's
     /// bytes, so it need not be UTF-8.
     Error(Cow<'static, [u8]>),
+    /// A simple string with any text, as from a script. Encoders replace its line breaks.
+    Status(Bytes),
+    /// RESP3 `#`, RESP2 the integer 1 or 0. Only scripts return it.
+    Boolean(bool),
+    /// RESP3 `(`, RESP2 a bulk string. Only scripts return it. Encoders replace its line breaks.
+    BigNumber(Bytes),
+    /// A three-letter format and the text: RESP3 `=`, RESP2 a bulk string. Only scripts return it.
+    Formatted([u8; 3], Bytes),
+    /// The unrelated shapes of one reply in RESP2 and in RESP3. Neither may be an error.
+    ByProtocol(Box<[Reply; 2]>),
+    /// Not a reply, but the encoded report that may follow the replies to a tracking client. The
+    /// frontend removes it, so no client receives it.
+    ReadReport(Bytes),
 }
 
+// The limit on forwarded replies is in units of `Reply::bytes`, which all releases must agree on.
+#[cfg(target_pointer_width = "64")]
+const _: () = assert!(size_of::<Reply>() == 40);
+
 impl Reply {
+    /// Returns a simple string with any text.
+    #[must_use]
+    pub fn status(text: impl Into<Bytes>) -> Self {
+        let text = text.into();
+        if text == "OK" { Self::Ok } else { Self::Status(text) }
+    }
+
+    /// Returns a [`Reply::ByProtocol`].
+    #[must_use]
+    pub fn by_protocol(resp2: Self, resp3: Self) -> Self {
+        Self::ByProtocol(Box::new([resp2, resp3]))
+    }
+
+    /// Returns its shape in a protocol. Nested replies are not converted.
+    #[must_use]
+    pub fn in_protocol(&self, is_resp3: bool) -> &Self {
+        match self {
+            Self::ByProtocol(shapes) => &shapes[usize::from(is_resp3)],
+            reply => reply,
+        }
+    }
+
+    /// As [`Reply::in_protocol`], by value.
+    #[must_use]
+    pub fn into_protocol(self, is_resp3: bool) -> Self {
+        let Self::ByProtocol(shapes) = self else { return self };
+        let [resp2, resp3] = *shapes;
+        if is_resp3 { resp3 } else { resp2 }
+    }
+
     /// Returns whether the replies have more than `parts` parts, and so are slow to encode or free.
     /// Nested replies count, as does each KiB of a long string.
     pub fn exceed_parts<'a>(replies: impl IntoIterator<Item = &'a Self>, parts: usize) -> bool {
@@ -59,6 +106,12 @@ impl Reply {
     fn take_from(&self, left: &mut usize) -> bool {
         let own = match self {
             Self::Bulk(bytes) | Self::Verbatim(bytes) => 1 + bytes.len() / 1024,
+            // These count as the tagged pair that `reply_codec` encodes.
+            Self::Status(text) | Self::BigNumber(text) | Self::ReadReport(text) => {
+                3 + text.len() / 1024
+            }
+            Self::Formatted(format, text) => 3 + (format.len() + text.len()) / 1024,
+            Self::Boolean(_) | Self::ByProtocol(_) => 3,
             _ => 1,
         };
         *left = left.saturating_sub(own);
@@ -71,6 +124,7 @@ impl Reply {
                     let mut pairs = pairs.iter();
                     pairs.any(|(one, other)| one.take_from(left) || other.take_from(left))
                 }
+                Self::ByProtocol(shapes) => shapes.iter().any(|shape| shape.take_from(left)),
                 _ => false,
             }
     }
@@ -78,6 +132,8 @@ impl Reply {
     /// Returns its approximate memory use in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
+        // The variants that `reply_codec` encodes as a tagged pair count as that pair.
+        const TAGGED: usize = 2 * size_of::<Reply>();
         let pair = |(first, second): &(Self, Self)| first.bytes() + second.bytes();
         let inner: usize = match self {
             Self::Bulk(bytes) | Self::Verbatim(bytes) => bytes.len(),
@@ -88,6 +144,12 @@ impl Reply {
             Self::Error(text) => text.len(),
             Self::Ok | Self::Simple(_) | Self::Null | Self::NullArray => 0,
             Self::Integer(_) | Self::Double(_) | Self::Decimal(_) => 0,
+            Self::Status(text) | Self::BigNumber(text) | Self::ReadReport(text) => {
+                TAGGED + text.len()
+            }
+            Self::Formatted(format, text) => TAGGED + format.len() + text.len(),
+            Self::Boolean(_) => TAGGED,
+            Self::ByProtocol(shapes) => TAGGED + shapes.iter().map(Self::bytes).sum::<usize>(),
         };
         size_of::<Self>() + inner
     }
@@ -204,16 +266,6 @@ pub(crate) fn significant_text(value: f64, precision: i32) -> String {
     }
     let sign = if exponent < 0 { '-' } else { '+' };
     format!("{}e{sign}{:02}", without_zeros(digits), exponent.unsigned_abs())
-}
-
-/// Formats a number as C's `%.17f`, without trailing zeros.
-#[must_use]
-pub fn decimal_text(value: f64) -> String {
-    let fraction = DIGITS as usize;
-    match without_zeros(&format!("{value:.fraction$}")) {
-        "-0" => "0".to_owned(),
-        text => text.to_owned(),
-    }
 }
 
 /// Strips the trailing zeros of a fraction.

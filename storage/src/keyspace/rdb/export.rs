@@ -38,7 +38,6 @@ pub(super) const END: u8 = 255;
 
 /// The server that is to load a file. Without field TTLs, both get the same file, of version 10.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Format {
     /// Field TTLs are written in version 12, for Redis 7.4 and later.
     #[default]
@@ -49,7 +48,6 @@ pub enum Format {
 
 /// The format and contents of an export. The default is everything, for Redis.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ExportOptions {
     /// The server that is to load the file.
     pub format: Format,

@@ -70,7 +70,6 @@ impl IndexPrefixes {
 
 /// Why a call is not permitted. With several selectors, the greatest denial is reported.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Denial {
     /// The command or subcommand with this name.
     Command(&'static str),

@@ -23,7 +23,6 @@ pub type Definitions = Vec<(Vec<u8>, Rules)>;
 
 /// The operation of a [`Change`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Operation {
     /// ACL SETUSER.
     Set(Vec<u8>, Rules),

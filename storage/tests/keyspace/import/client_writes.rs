@@ -22,7 +22,7 @@ fn run_as_script(db: &mut Db, command: &str) {
 
 fn serve(db: &mut Db, call: &str) {
     let mut batch = Batch::new();
-    batch.serve(&[parse(call)]);
+    batch.serve(&[parse(call)].map(Into::into));
     db.execute(batch);
 }
 
@@ -186,7 +186,7 @@ fn blocked_client_is_served_after_the_step_and_as_a_client() {
     let (mut db, mut importer) = started();
     let commands = "RPUSH l a; RPUSH l b; RPUSH expired x; PEXPIREAT expired 5";
     let mut step = importer.next(StepKind::Continue, commands);
-    step.serve(&[parse("BLPOP l 0"), parse("BLPOP expired 0")]);
+    step.serve(&[parse("BLPOP l 0"), parse("BLPOP expired 0")].map(Into::into));
     assert_eq!(run(&mut db, step), r#"OK 1 2 1 1 ["l" "a"] null array"#);
     importer.token += 1;
     assert!(importer.record(&mut db).has_client_writes);

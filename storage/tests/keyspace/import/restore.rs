@@ -14,9 +14,7 @@ const STAGING: &str = "raftkv-import:0000000000000001";
 const LIST: &str = "RPUSH l a b c; PEXPIREAT l 4000000000000";
 
 fn options() -> ExportOptions {
-    let mut options = ExportOptions::default();
-    options.keeps_stream_state = true;
-    options
+    ExportOptions { keeps_stream_state: true, ..ExportOptions::default() }
 }
 
 /// Returns the parts of a file, one for each element.

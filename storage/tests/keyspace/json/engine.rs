@@ -140,7 +140,7 @@ fn filter_needs_read_access_in_every_command() {
 fn is_heavy(keyspace: &Keyspace, line: &str) -> bool {
     let (reads, payload) = batch(line).into_parts(EntryHeader::new(keyspace.time_ms(), 0));
     let cost = match payload {
-        Some(payload) => keyspace.estimate_entry_cost(&payload, 1000),
+        Some(payload) => keyspace.estimate_entry_cost(None, &payload, 1000),
         None => keyspace.estimate_cost(&reads, 1000),
     };
     cost.elements().is_none()

@@ -24,11 +24,11 @@ fn batch(lines: &str) -> Batch {
 
 /// Shows strings in single quotes, and the shapes of RESP2 and RESP3 with `/` between them.
 fn show(reply: &Reply) -> String {
-    match (reply.shapes(), reply) {
-        (Some([resp2, resp3]), _) => format!("{} / {}", show(resp2), show(resp3)),
-        (_, Reply::Bulk(text)) => format!("'{}'", String::from_utf8_lossy(text)),
-        (_, Reply::Double(number)) => format!("{number:?}"),
-        (_, Reply::Array(items)) => {
+    match reply {
+        Reply::ByProtocol(shapes) => format!("{} / {}", show(&shapes[0]), show(&shapes[1])),
+        Reply::Bulk(text) => format!("'{}'", String::from_utf8_lossy(text)),
+        Reply::Double(number) => format!("{number:?}"),
+        Reply::Array(items) => {
             format!("[{}]", Vec::from_iter(items.iter().map(show)).join(" "))
         }
         _ => keyspace_support::show(reply),

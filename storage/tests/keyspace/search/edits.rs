@@ -42,7 +42,7 @@ fn edit_of_a_long_array_costs_its_change() {
             assert!(bytes < 80_000, "{line} under {path}: {bytes}");
         }
         let entry = batch("JSON.ARRPOP k $.m").into_parts(EntryHeader::new(db.now, 0)).1.unwrap();
-        let bytes = allocated_by(|| _ = db.keyspace.estimate_entry_cost(&entry, 1_000));
+        let bytes = allocated_by(|| _ = db.keyspace.estimate_entry_cost(None, &entry, 1_000));
         assert!(bytes < 80_000, "the estimate under {path}: {bytes}");
     }
 }

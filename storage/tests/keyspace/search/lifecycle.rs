@@ -107,7 +107,7 @@ fn only_selective_searches_and_small_writes_run_on_the_event_loop() {
     let is_light = |db: &Db, line: &str| {
         let (reads, entry) = batch(line).into_parts(EntryHeader::new(db.now, 0));
         let cost = match entry {
-            Some(entry) => db.keyspace.estimate_entry_cost(&entry, 1_000),
+            Some(entry) => db.keyspace.estimate_entry_cost(None, &entry, 1_000),
             None => db.keyspace.estimate_cost(&reads, 1_000),
         };
         cost != Cost::Heavy

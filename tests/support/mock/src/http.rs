@@ -230,6 +230,7 @@ impl Store for Memory {
         &self,
         BlockedCall { call, .. }: BlockedCall,
         origin: u64,
+        _is_forwardable: bool,
         begun: oneshot::Sender<()>,
         stop: oneshot::Receiver<()>,
     ) -> Pending<'_, Reply> {
@@ -317,7 +318,7 @@ impl Server {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         let (stop, stopped) = oneshot::channel();
-        let task = tokio::spawn(serve(listener, kv.clone(), options, async {
+        let task = tokio::spawn(serve(listener, None, kv.clone(), options, async {
             let _ = stopped.await;
         }));
         Self { kv, address, stop, task }

@@ -364,6 +364,7 @@ impl Store for Memory {
         &self,
         mut call: BlockedCall,
         origin: u64,
+        _is_forwardable: bool,
         begun: oneshot::Sender<()>,
         mut stop: oneshot::Receiver<()>,
     ) -> Pending<'_, Reply> {

@@ -18,7 +18,7 @@ use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply, panics};
 use raftkv_storage::types::NodeId;
 
-use crate::Cluster;
+use crate::{Cluster, Shorthands};
 
 const WORKING_MEMORY_BYTES: usize = 4 << 20;
 const FEED_BYTES: usize = 64 << 10;
@@ -118,7 +118,7 @@ impl Driver {
         self.estimate_memory(&Batch::attempt(&call));
         self.cluster.next += 1;
         let request = RequestId(self.cluster.next);
-        self.cluster.replica(self.leader).block(request, call, 0);
+        self.cluster.replica(self.leader).block(request, call, 0, None);
         self.settle(request)
     }
 

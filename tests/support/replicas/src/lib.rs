@@ -5,6 +5,7 @@
 
 pub mod driver;
 mod panics;
+mod shorthands;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -21,6 +22,8 @@ use raftkv_storage::keyspace::pubsub::Message;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
 use raftkv_storage::keyspace::{DbIndex, Keyspace, Reply};
 use raftkv_storage::types::{Configuration, Entry, NodeId, SnapshotMeta};
+
+pub use shorthands::Shorthands;
 
 /// The correct time at the start of a cluster that exchanges reports.
 const EPOCH_MS: u64 = 1_800_000_000_000;
@@ -144,8 +147,7 @@ impl Cluster {
     pub fn reporting(priorities: &[u32]) -> Self {
         let mut cluster = Self::new(&["A", "B", "C", "D", "E"][..priorities.len()]);
         for (id, priority) in cluster.ids().into_iter().zip(priorities) {
-            let mut settings = Settings::default();
-            settings.priority = *priority;
+            let settings = Settings { priority: *priority, ..Settings::default() };
             cluster.configure(id, |replica| replica.with_settings(settings));
             cluster.wall_ms.insert(id, EPOCH_MS);
         }
@@ -196,7 +198,7 @@ impl Cluster {
                 replica.finish_digest(checkpoint);
             }
             replica.transfer_to_preferred();
-            reports.extend(ids.iter().map(|to| ((*id, *to), replica.report_for(*to))));
+            reports.extend(ids.iter().map(|to| ((*id, *to), replica.report_by_id(*to))));
         }
         for (to, replica) in &mut self.replicas {
             let members = replica.raft().configuration().members();
@@ -273,8 +275,7 @@ impl Cluster {
         self.take_wanted_snapshot(id);
         let replica = self.replicas.get_mut(&id).unwrap();
         if !self.exchanges_reports {
-            replica.set_time(self.wall_ms[&id]);
-            replica.set_now(self.now_us);
+            replica.handle(Input::WallClock(self.wall_ms[&id], self.now_us));
         }
         let effects = replica.iterate(|| self.now_us);
         let Effects { messages, write, messages_after_sync, outcomes, offloaded_reads, .. } =
@@ -410,7 +411,7 @@ impl Cluster {
         let words: Vec<&[u8]> = command.split_whitespace().map(str::as_bytes).collect();
         let call = Call::new(command::lookup(words[0]).unwrap(), &words[1..]);
         let db = DbIndex::new(db).unwrap();
-        self.replica(at).block(request, BlockedCall { call, db, dedup_id, caller: None }, 0);
+        self.replica(at).block(request, BlockedCall { call, db, dedup_id, caller: None }, 0, None);
         request
     }
 
@@ -448,6 +449,6 @@ impl Cluster {
 
     pub fn set_wall(&mut self, id: NodeId, wall_ms: u64) {
         self.wall_ms.insert(id, wall_ms);
-        self.replicas.get_mut(&id).unwrap().set_time(wall_ms);
+        self.replicas.get_mut(&id).unwrap().handle(Input::WallClock(wall_ms, self.now_us));
     }
 }

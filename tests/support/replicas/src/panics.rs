@@ -10,7 +10,7 @@ use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::keyspace::panics::{self, Point};
 use raftkv_storage::types::{Entry, NodeId};
 
-use crate::Cluster;
+use crate::{Cluster, Shorthands};
 
 thread_local! {
     static HAS_BUG: Cell<bool> = const { Cell::new(false) };
@@ -61,7 +61,7 @@ impl Cluster {
         };
         let (range, place) = (state.last.index + 1..=job.through.index, Path::new("log").into());
         let mut entries = log.iter().filter(|entry| range.contains(&entry.id.index));
-        let applied = entries.try_for_each(|entry| state.apply_with(entry, &job.skips, &place));
+        let applied = entries.try_for_each(|entry| state.apply(entry, &job.skips, &place));
         let result = applied.map(|()| state.keyspace).map_err(|_| ReloadError::Unreachable);
         self.replica(id).handle(Input::Reloaded(Box::new(job.finish(result))));
     }
@@ -86,7 +86,7 @@ impl Cluster {
                 self.replica(to).handle(input);
                 self.replica(from).handle(Input::SnapshotSent(to, true));
             }
-            _ => drop(self.replica(to).step(envelope)),
+            _ => self.replica(to).step(envelope),
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::reply::{decimal_text, double_text, shortest_text};
+use raftkv_storage::keyspace::reply::{double_text, shortest_text};
 
 use super::show;
 
@@ -162,6 +162,14 @@ pub fn flat_as(reply: Reply, is_current: bool) -> Reply {
         Reply::Decimal(value) => Reply::bulk(decimal_text(value)),
         Reply::Verbatim(bytes) => Reply::Bulk(bytes),
         other => other,
+    }
+}
+
+/// Formats a coordinate as Redis 7.0 does: as C's `%.17f`, without trailing zeros.
+pub fn decimal_text(value: f64) -> String {
+    match format!("{value:.17}").trim_end_matches('0').trim_end_matches('.') {
+        "-0" => "0".to_owned(),
+        text => text.to_owned(),
     }
 }
 

@@ -149,5 +149,13 @@ pub fn show(reply: &Reply) -> String {
             format!("{{{}}}", pairs.collect::<Vec<_>>().join(", "))
         }
         Reply::Error(text) => String::from_utf8_lossy(text).into_owned(),
+        Reply::Status(_)
+        | Reply::Boolean(_)
+        | Reply::BigNumber(_)
+        | Reply::Formatted(..)
+        | Reply::ByProtocol(_)
+        | Reply::ReadReport(_) => {
+            show(&raftkv_storage::keyspace::reply_codec::to_tagged(reply.clone()))
+        }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use raftkv_storage::keyspace::{Reply, Scalar};
+use raftkv_storage::keyspace::Reply;
 
 use super::show;
 
@@ -59,10 +59,8 @@ pub fn entry<'a>(reply: &'a Reply, name: &str) -> Option<&'a Reply> {
 
 /// Shows a reply, but a string without quotes.
 pub fn text(reply: &Reply) -> String {
-    match (reply, &Scalar::of(reply)) {
-        (Reply::Bulk(bytes), _) | (_, Some(Scalar::Status(bytes))) => {
-            String::from_utf8_lossy(bytes).into_owned()
-        }
+    match reply {
+        Reply::Bulk(bytes) | Reply::Status(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         _ => show(reply),
     }
 }

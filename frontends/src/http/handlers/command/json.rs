@@ -1,6 +1,6 @@
 //! The JSON form of a command's reply. It follows the shapes of RESP3.
 
-use raftkv_storage::keyspace::{Reply, Scalar};
+use raftkv_storage::keyspace::Reply;
 use serde::ser::SerializeMap;
 use serde::{Serialize, Serializer};
 
@@ -15,20 +15,20 @@ pub(super) struct Json<'a>(pub(super) &'a Reply);
 
 impl Serialize for Json<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match Scalar::of(self.0) {
-            Some(Scalar::Boolean(value)) => return serializer.serialize_bool(value),
-            Some(Scalar::Status(text) | Scalar::BigNumber(text) | Scalar::Verbatim(_, text)) => {
-                return string(&text, serializer);
-            }
-            None => {}
-        }
-        match self.0.in_protocol(true) {
+        match self.0 {
+            Reply::ByProtocol(_) => Json(self.0.in_protocol(true)).serialize(serializer),
+            Reply::Boolean(value) => serializer.serialize_bool(*value),
             Reply::Ok => serializer.serialize_str("OK"),
             Reply::Simple(text) => serializer.serialize_str(text),
             Reply::Null | Reply::NullArray => serializer.serialize_unit(),
             Reply::Integer(value) => serializer.serialize_i64(*value),
             Reply::Double(value) | Reply::Decimal(value) => double(*value, serializer),
-            Reply::Bulk(bytes) | Reply::Verbatim(bytes) => string(bytes, serializer),
+            Reply::Bulk(bytes)
+            | Reply::Verbatim(bytes)
+            | Reply::Status(bytes)
+            | Reply::BigNumber(bytes)
+            | Reply::Formatted(_, bytes)
+            | Reply::ReadReport(bytes) => string(bytes, serializer),
             Reply::Array(items) | Reply::Set(items) => {
                 serializer.collect_seq(items.iter().map(Json))
             }

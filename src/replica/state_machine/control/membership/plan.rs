@@ -63,7 +63,6 @@ impl Planner<'_> {
             }
             MemberRequest::TransferLeader(to) => self.transfer(to),
             MemberRequest::SwitchSite(site) | MemberRequest::CheckSite(site) => self.switch(site),
-            _ => Err(Permanent("unsupported membership request".to_owned())),
         }
     }
 

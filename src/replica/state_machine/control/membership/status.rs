@@ -17,10 +17,12 @@ pub(crate) fn cluster_status(
     own: &Report,
     level: FeatureLevel,
 ) -> ClusterStatus {
-    let mut status = ClusterStatus::default();
-    status.cluster = raft.configuration().cluster.map(|id| id.to_string());
-    status.reported_by = raft.id().to_string();
-    status.leader = raft.leader().map(|id| id.to_string());
+    let mut status = ClusterStatus {
+        cluster: raft.configuration().cluster.map(|id| id.to_string()),
+        reported_by: raft.id().to_string(),
+        leader: raft.leader().map(|id| id.to_string()),
+        ..ClusterStatus::default()
+    };
     (status.term, status.commit_index) = (raft.term(), raft.committed());
     status.feature_level = level.0;
     status.required_maxmemory = (raft.role() == Role::Leader).then_some(own.required_maxmemory);
@@ -62,9 +64,11 @@ fn member_status(
     let record = roster.members.get(&id).cloned().unwrap_or_default();
     let matched = raft.peer(id).map(|peer| peer.match_index);
     let matched = matched.or(report.map(|report| report.last.index));
-    let mut member = MemberStatus::default();
-    member.id = id.to_string();
-    member.voter = raft.configuration().is_voter(id);
+    let mut member = MemberStatus {
+        id: id.to_string(),
+        voter: raft.configuration().is_voter(id),
+        ..MemberStatus::default()
+    };
     let role = if member.voter { "follower" } else { "learner" };
     member.role = if raft.leader() == Some(id) { "leader" } else { role }.to_owned();
     member.awaits_promotion = record.awaits_promotion && !member.voter;

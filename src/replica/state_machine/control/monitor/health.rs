@@ -27,12 +27,14 @@ impl HealthCheck<'_> {
     /// Returns this node's health, except for its memory use.
     pub(super) fn run(&self) -> Health {
         let own = self.peers.own().unwrap_or_default();
-        let mut health = Health::default();
-        health.feature_level = self.level.0;
-        health.supported_feature_level = own.supported_level.0;
-        health.priority = own.priority;
-        health.recovering = self.raft.is_recovering();
-        health.diverged = self.digests.diverged_at().is_some();
+        let mut health = Health {
+            feature_level: self.level.0,
+            supported_feature_level: own.supported_level.0,
+            priority: own.priority,
+            recovering: self.raft.is_recovering(),
+            diverged: self.digests.diverged_at().is_some(),
+            ..Health::default()
+        };
         if let Some(index) = self.digests.diverged_at() {
             let message = format!(
                 "replica diverged: its keyspace digest at index {index} differs from the \
@@ -42,10 +44,11 @@ impl HealthCheck<'_> {
             health.alarms.push(Alarm::new("diverged", None, message));
         }
         for (id, peer) in self.peers.iter() {
-            let mut shown = PeerHealth::default();
-            shown.supported_feature_level = Some(peer.supported_level().0);
-            shown.is_reachable = peer.is_reachable();
-            shown.clock_skew_ms = self.clock.skew_ms(id);
+            let shown = PeerHealth {
+                supported_feature_level: Some(peer.supported_level().0),
+                is_reachable: peer.is_reachable(),
+                clock_skew_ms: self.clock.skew_ms(id),
+            };
             health.peers.insert(id, shown);
             self.check_peer(id, peer, &mut health.alarms);
         }

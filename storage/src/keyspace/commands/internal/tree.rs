@@ -28,7 +28,6 @@ const MARKER: &[u8] = b"tree";
 
 /// The grouping and the filters of a tree listing.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct TreeOptions<'a> {
     /// Each of these bytes ends a folder's name. Without any, the listing is flat.
     pub separators: &'a [u8],

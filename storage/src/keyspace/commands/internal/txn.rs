@@ -54,7 +54,6 @@ pub const READS_TOO_LARGE: Reply =
 
 /// How the stored version or value must relate to the given one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Operator {
     /// `=`
     Equal = 0,
@@ -100,7 +99,6 @@ pub enum Branch {
 
 /// The meaning of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Action {
     /// Compares the key's version, which is zero if the key is missing.
     CompareVersion(Operator, Index),

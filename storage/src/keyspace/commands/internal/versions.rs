@@ -12,7 +12,6 @@ use crate::types::Index;
 /// The versions that a key may have for a write to proceed. Zero stands for a missing key. A set
 /// that no [`Condition`](crate::keyspace::http::Condition) expresses needs feature level 5.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Versions {
     /// Only these.
     OneOf(Vec<Index>),

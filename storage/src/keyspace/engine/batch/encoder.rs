@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::Batch;
 use crate::keyspace::commands::table::internal;
 use crate::keyspace::db::level::FeatureLevel;
-use crate::keyspace::engine::blocking::waits::{BlockedCall, Call};
+use crate::keyspace::engine::blocking::waits::BlockedCall;
 use crate::keyspace::engine::entry::{
     Commands, EntryHeader, HEADER_BYTES, NEXT_PART, Prelude, select_marker, with_header,
 };
@@ -211,12 +211,7 @@ impl Batch {
     /// Adds the calls of blocked clients, oldest first, for the entry to serve. Their replies
     /// follow those of the commands, with null for a call that stays blocked. The batch may be
     /// otherwise empty.
-    pub fn serve(&mut self, calls: &[Call]) {
-        self.serve_blocked(&calls.iter().cloned().map(BlockedCall::from).collect::<Vec<_>>());
-    }
-
-    /// As [`Batch::serve`], for calls in any database.
-    pub fn serve_blocked(&mut self, calls: &[BlockedCall]) {
+    pub fn serve(&mut self, calls: &[BlockedCall]) {
         let mut commands = std::mem::take(&mut self.encoder.entry);
         let selection = (std::mem::take(&mut self.encoder.db), self.encoder.encoded_db);
         let serve = internal("serve").expect("internal commands are in the table");

@@ -15,7 +15,6 @@ const LOGGED_READS_MAX: usize = 64;
 /// The place of an unanswered batch in the order of execution. Its client's next batch may
 /// be submitted to run after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Position {
     /// The batch is this entry of the local log.
     Write(Term, Index),

@@ -24,7 +24,6 @@ pub const WATCHED_KEY_CHANGED: Reply =
 
 /// One batch of a joined batch.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Step {
     /// The commands: at least one. An atomic batch is a transaction.
     pub batch: Arc<Batch>,
@@ -37,7 +36,6 @@ pub struct Step {
 
 /// How the replies of a step affect the later steps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StepKind {
     /// Not at all.
     Commands,

@@ -27,7 +27,6 @@ const SEARCHES_MAX: usize = 8;
 
 /// A command of an entry, without its arguments.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Fingerprint {
     /// Its spec.
     pub spec: &'static Spec,
@@ -61,7 +60,6 @@ fn keys_of<'a>(spec: &Spec, args: &[&'a [u8]]) -> Vec<&'a [u8]> {
 
 /// The cause of an entry's panic.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Diagnosis {
     /// The commands that panic.
     pub culprits: Vec<Fingerprint>,

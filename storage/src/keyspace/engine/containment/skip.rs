@@ -106,7 +106,6 @@ fn argument(entry: &Entry) -> Option<&[u8]> {
 
 /// An entry as the skips have changed it.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Resolved {
     /// The entry to apply.
     pub entry: Entry,

@@ -16,7 +16,6 @@ use crate::keyspace::spec::args::Args;
 
 /// A log entry that administers the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AdminEntry {
     /// Raises the feature level. The reply is the level from then on.
     Upgrade(FeatureLevel),

@@ -8,7 +8,6 @@ use crate::keyspace::commands::internal::tree::TreeOptions;
 use crate::keyspace::commands::internal::versions::Versions;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::primitives::reply::Reply;
-use crate::keyspace::primitives::scalar::Scalar;
 use crate::keyspace::values::json::document::Document;
 use crate::types::Index;
 
@@ -219,11 +218,12 @@ fn field<'a>(reply: &'a Reply, name: &str) -> Option<&'a Reply> {
     pairs.iter().find(|(key, _)| is_status(key, name)).map(|(_, value)| value)
 }
 
-/// A forwarded or deduplicated reply has been decoded, which turns a status into a scalar.
+/// A forwarded or deduplicated reply has been decoded, which turns `Simple` into `Status`.
 fn is_status(reply: &Reply, text: &str) -> bool {
     match reply {
         Reply::Simple(status) => *status == text,
-        reply => matches!(Scalar::of(reply), Some(Scalar::Status(status)) if status == text),
+        Reply::Status(status) => status == text,
+        _ => false,
     }
 }
 

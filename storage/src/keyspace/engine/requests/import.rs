@@ -21,7 +21,6 @@ pub const ONE_DATABASE: &str = "a sharded deployment has only database 0";
 
 /// What a step does to its import.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StepKind {
     /// Starts the import, or starts it again. The keys that exist count as old, so this step
     /// should have no commands. It discards a partly restored value.
@@ -82,7 +81,6 @@ impl Step<'_> {
 
 /// The reply to [`state`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct State {
     /// The databases that have keys.
     pub occupied: DbSet,

@@ -11,7 +11,6 @@ use crate::types::Index;
 
 /// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Outcome {
     /// The list that has run.
     pub branch: Branch,

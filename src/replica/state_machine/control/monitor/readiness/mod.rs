@@ -38,7 +38,6 @@ const FORWARDING_TIMEOUT: Period = Period { ms_min: 3_000, election_timeouts: 3 
 
 /// What only the process around a replica knows about its ability to serve.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct LocalFacts {
     /// The node is shutting down.
     pub is_stopping: bool,

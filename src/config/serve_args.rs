@@ -8,14 +8,14 @@ use raftkv_replica::limits::Limits;
 use raftkv_storage::types::NodeId;
 use raftkv_support::routing::Member;
 
-use super::common::CommonArgs;
-use super::operations::OperationsArgs;
-use super::units::{size_in, size_or_auto, time_in};
 use crate::addresses::{
     HostPorts, check_distinct, check_list, is_wildcard, parse_host_port, parse_peers, parse_url,
     url_host, with_https,
 };
 use crate::error::{ConfigError, invalid};
+use crate::flags::common::CommonArgs;
+use crate::flags::operations::OperationsArgs;
+use crate::flags::units::{size_in, size_or_auto, time_in};
 use crate::sources::environment::port_variable;
 use crate::validated::{Config, ReadMode};
 
@@ -154,7 +154,8 @@ impl ServeArgs {
         }
         let own_entry = grpc.get(&self.node_id).map(host_port);
         let membership = self.operations.membership(own_entry, &security)?;
-        let shard = membership.shards.as_ref().map(|config| config.shard);
+        let shards = self.operations.shards.check()?;
+        let shard = shards.as_ref().map(|config| config.shard);
         let backups = self.operations.backups(shard)?;
         let own_grpc = (self.host.clone(), self.grpc_port);
         check_distinct("--grpc-peers", peers.iter().chain([(&self.node_id, &own_grpc)]))?;
@@ -180,12 +181,14 @@ impl ServeArgs {
             members,
             clients: self.common.into_client_config(
                 resp_port_is_automatic,
-                membership,
-                backups,
-                self.operations.archive.check(shard)?,
-                security,
+                shards.is_some(),
                 limits,
             ),
+            membership,
+            shards,
+            backups,
+            archive: self.operations.archive.check(shard)?,
+            security,
             priority: self.priority,
             peers: peers.iter().map(|(id, address)| (*id, host_port(address))).collect(),
             limits,
@@ -397,7 +400,7 @@ mod tests {
     #[test]
     fn join_takes_a_list_with_optional_schemes() {
         let config = check("--join a:1,HTTP://[::1]:2/ --join c --repair").unwrap();
-        assert_eq!(config.membership().join, ["http://a:1", "http://[::1]:2", "http://c"]);
+        assert_eq!(config.membership.join, ["http://a:1", "http://[::1]:2", "http://c"]);
     }
 
     const TLS: &str = "--tls-cert-file c --tls-key-file k --tls-ca-cert-file ca";
@@ -415,7 +418,9 @@ mod tests {
             ("", "--requirepass p", Err("peers are not authenticated")),
         ] {
             match (check(&format!("--host 0.0.0.0 {tls} {flags}")), expected) {
-                (Ok(config), Ok(expected)) => assert_eq!(config.users().is_protected, expected),
+                (Ok(config), Ok(expected)) => {
+                    assert_eq!(config.security.users.is_protected, expected)
+                }
                 (Err(error), Err(expected)) => assert!(error.contains(expected), "{error}"),
                 (other, _) => panic!("{flags}: {other:?}"),
             }
@@ -425,12 +430,12 @@ mod tests {
     #[test]
     fn join_falls_back_on_requirepass_and_debug_hides_it() {
         let config = check("--join a:1 --requirepass -hunter2").unwrap();
-        let credentials = config.join_credentials().unwrap();
+        let credentials = config.security.join_credentials.as_ref().unwrap();
         assert_eq!(
             (&*credentials.user, credentials.password.expose()),
             ("default", &b"-hunter2"[..])
         );
-        assert!(!config.users().is_protected && !format!("{config:?}").contains("hunter2"));
+        assert!(!config.security.users.is_protected && !format!("{config:?}").contains("hunter2"));
     }
 
     #[test]
@@ -438,7 +443,7 @@ mod tests {
         for (mode, scheme) in [("required", "https://"), ("mixed", "http://")] {
             let config = check(&format!("{THREE} {TLS} --tls-mode {mode} --join a:1")).unwrap();
             assert!(config.members.iter().all(|member| member.http_url.starts_with(scheme)));
-            assert_eq!(config.membership().join, [format!("{scheme}a:1")]);
+            assert_eq!(config.membership.join, [format!("{scheme}a:1")]);
         }
     }
 
