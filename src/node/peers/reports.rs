@@ -20,12 +20,10 @@ use raftkv_transport::connection::connector::{Connector, Traffic};
 use raftkv_transport::connection::identity::Identity;
 use raftkv_transport::connection::keyring::Trust;
 use raftkv_transport::connection::network::Network;
-use raftkv_transport::wire::proto::RequestVoteRequest;
-use raftkv_transport::wire::proto::raft_client::RaftClient;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::{Code, Request, Response, Status};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::contacts::{Caller, Contacts, endpoint, spawn_per_peer};
 pub(crate) use super::report_format::{NodeReport, checked_addresses};
@@ -139,6 +137,8 @@ struct Poller {
     connector: Option<Connector>,
     /// The login that the last refused poll has started.
     login: Option<JoinHandle<()>>,
+    /// Whether the log says that the peer's address has no report service.
+    has_logged_no_service: bool,
 }
 
 impl Drop for Poller {
@@ -154,7 +154,15 @@ impl Poller {
         network: Arc<Network>,
         timeout: Duration,
     ) -> Self {
-        Self { peer, tls, network, timeout, connector: None, login: None }
+        Self {
+            peer,
+            tls,
+            network,
+            timeout,
+            connector: None,
+            login: None,
+            has_logged_no_service: false,
+        }
     }
 
     async fn run(
@@ -299,8 +307,14 @@ impl Poller {
         let result = match tokio::time::timeout(self.timeout, client.get_report(request)).await {
             Ok(Ok(report)) => decode(report.get_ref()).map(Box::new).ok_or_else(unreachable),
             Ok(Err(status)) if status.code() == Code::Unimplemented => {
-                let is_old = tokio::time::timeout(self.timeout, serves_raft(&connector)).await;
-                Err(if is_old == Ok(true) { Polled::Unsupported.into() } else { unreachable() })
+                if !std::mem::replace(&mut self.has_logged_no_service, true) {
+                    warn!(
+                        peer = %self.peer, address,
+                        "the peer sends no reports: it runs the first release of raftkv (0.1.0), \
+                         which this release cannot run beside, or another program has its address"
+                    );
+                }
+                Err(unreachable())
             }
             Ok(Err(_)) => {
                 self.login = connector.log_in();
@@ -321,14 +335,6 @@ impl Poller {
         self.connector = is_peer.then_some(connector);
         result
     }
-}
-
-/// Distinguishes raftkv's first release, which has no report service, from other gRPC servers. Only
-/// raftkv rejects an empty vote request as malformed.
-async fn serves_raft(connector: &Connector) -> bool {
-    let mut client = RaftClient::new(connector.channel());
-    let answer = client.request_vote(RequestVoteRequest::default()).await;
-    answer.is_err_and(|status| status.code() == Code::InvalidArgument)
 }
 
 pub(crate) fn service(
