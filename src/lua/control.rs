@@ -41,7 +41,7 @@ impl ScriptControl for Control {
             // Otherwise the engine answers, with counts that are certain to be current.
             "function|stats" if self.has_script_to_report() => {
                 let counts = self.monitor.stats();
-                Some(stats(self.monitor.running(), Some([counts.libraries, counts.functions])))
+                Some(stats(self.monitor.running(), [counts.libraries, counts.functions]))
             }
             _ => None,
         }

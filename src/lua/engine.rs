@@ -110,7 +110,7 @@ impl Interpreter for Engine {
         self.services.monitor.set_stats(ScriptStats {
             eval_heap_bytes,
             function_heap_bytes,
-            scripts: self.scripts.count(host),
+            scripts: host.scripts().script_count(),
             libraries: host.scripts().libraries().len(),
             functions: self.functions.count(),
         });

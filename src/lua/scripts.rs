@@ -1,7 +1,4 @@
 //! EVAL, EVALSHA and SCRIPT, with the cache of compiled scripts.
-//!
-//! Below feature level 3 the log cannot carry source text, so it is kept on this node, as Redis
-//! does. After the upgrade such a script is replicated when it is next run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,9 +6,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor};
 use raftkv_frontends::script_syntax::{self, Inputs, ScriptFlags};
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
-use raftkv_storage::keyspace::script::{Host, ScriptChange, ScriptStore, Sha};
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::keyspace::script::{Host, ScriptChange, Sha};
 
 use crate::api::errors::compile_error;
 use crate::api::sha1;
@@ -29,18 +26,17 @@ struct Compiled {
 
 pub(crate) struct Scripts {
     runtime: Runtime,
-    /// An entry does not mean that the script exists: only the stores decide that.
+    /// An entry does not mean that the script exists: only the keyspace decides that.
     compiled: BTreeMap<Sha, Compiled>,
     /// The digests of compiled scripts by the CRC of their text, which is much faster to compute.
     digests: BTreeMap<u32, Sha>,
-    unreplicated: ScriptStore,
 }
 
 impl Scripts {
     pub(crate) fn new(monitor: Arc<ScriptMonitor>) -> Self {
         let runtime = Runtime::new(monitor, ScriptKind::Eval);
-        let (compiled, digests, unreplicated) = Default::default();
-        Self { runtime, compiled, digests, unreplicated }
+        let (compiled, digests) = Default::default();
+        Self { runtime, compiled, digests }
     }
 
     pub(crate) fn set_redis_version(&mut self, version: [u8; 3]) {
@@ -55,10 +51,6 @@ impl Scripts {
             (self.compiled, self.digests) = Default::default();
         }
         self.runtime.heap_bytes()
-    }
-
-    pub(crate) fn count(&self, host: &Host<'_>) -> usize {
-        if replicates(host) { host.scripts() } else { &self.unreplicated }.script_count()
     }
 
     /// EVAL also stores the script: clients send the text once and then rely on EVALSHA.
@@ -83,8 +75,8 @@ impl Scripts {
     ) -> Result<Reply, Failure> {
         let sha = parse_sha(args[0]).ok_or(Reply::error(NO_SCRIPT))?;
         let inputs = script_syntax::split_inputs(args[1], &args[2..], NOT_AN_INTEGER)?;
-        let source = self.source(context.host, &sha).ok_or(Reply::error(NO_SCRIPT))?;
-        self.run(context, spec, &sha, &source, inputs)
+        let text = source(context.host, &sha).ok_or(Reply::error(NO_SCRIPT))?;
+        self.run(context, spec, &sha, &text, inputs)
     }
 
     fn run(
@@ -97,13 +89,9 @@ impl Scripts {
     ) -> Result<Reply, Failure> {
         self.compile(context, sha, source)?;
         if context.host.scripts().script(sha).is_none() {
-            if self.unreplicated.is_loaded(sha) {
-                self.store_loaded(context.host, sha, source)?;
-            } else {
-                self.change(context.host, ScriptChange::Cache(sha, source))?;
-            }
+            context.host.change_scripts(ScriptChange::Cache(sha, source))?;
         } else if needs_renewal(context.host, sha) {
-            self.change(context.host, ScriptChange::Load(sha, source))?;
+            context.host.change_scripts(ScriptChange::Load(sha, source))?;
         }
         let Compiled { code, flags } = &self.compiled[sha];
         let calls = Calls::admit(context.host, context.services, spec, *flags, inputs[0])?;
@@ -119,31 +107,19 @@ impl Scripts {
         let sha = sha1(source);
         self.compile(context, &sha, source)?;
         if !context.host.scripts().is_loaded(&sha) || needs_renewal(context.host, &sha) {
-            self.store_loaded(context.host, &sha, source)?;
+            context.host.change_scripts(ScriptChange::Load(&sha, source))?;
         }
         Ok(Reply::bulk(sha))
     }
 
-    /// Feature levels 3 to 5 evict no loaded script, so further ones join the scripts of EVAL.
-    fn store_loaded(
-        &mut self,
-        host: &mut Host<'_>,
-        sha: &Sha,
-        source: &[u8],
-    ) -> Result<(), Failure> {
-        let is_full = !host.level().evicts_scripts() && !host.scripts().can_load(source);
-        let change = if is_full { ScriptChange::Cache } else { ScriptChange::Load };
-        self.change(host, change(sha, source))
-    }
-
     pub(crate) fn exists(&self, host: &Host<'_>, digests: &[&[u8]]) -> Reply {
-        let exists = |digest| parse_sha(digest).and_then(|sha| self.source(host, &sha)).is_some();
+        let exists = |digest| parse_sha(digest).and_then(|sha| source(host, &sha)).is_some();
         Reply::Array(digests.iter().map(|digest| Reply::Integer(exists(digest).into())).collect())
     }
 
     pub(crate) fn show(&self, host: &Host<'_>, digest: &[u8]) -> Reply {
-        let source = parse_sha(digest).and_then(|sha| self.source(host, &sha));
-        source.map_or(Reply::error(NO_SCRIPT), Reply::Bulk)
+        let text = parse_sha(digest).and_then(|sha| source(host, &sha));
+        text.map_or(Reply::error(NO_SCRIPT), Reply::Bulk)
     }
 
     pub(crate) fn flush(
@@ -154,22 +130,10 @@ impl Scripts {
         if !script_syntax::is_flush_mode(options) {
             return Ok(Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
         }
-        self.change(host, ScriptChange::FlushScripts)?;
+        host.change_scripts(ScriptChange::FlushScripts)?;
         self.runtime.reset();
-        (self.compiled, self.digests, self.unreplicated) = Default::default();
+        (self.compiled, self.digests) = Default::default();
         Ok(Reply::Ok)
-    }
-
-    fn source(&self, host: &Host<'_>, sha: &Sha) -> Option<Bytes> {
-        host.scripts().script(sha).or_else(|| self.unreplicated.script(sha)).cloned()
-    }
-
-    fn change(&mut self, host: &mut Host<'_>, change: ScriptChange<'_>) -> Result<(), Failure> {
-        if replicates(host) {
-            Ok(host.change_scripts(change)?)
-        } else {
-            Ok(self.unreplicated.apply_at(FeatureLevel::LATEST, change)?)
-        }
     }
 
     fn compile(
@@ -203,13 +167,13 @@ pub(crate) fn debug(mode: &[u8]) -> Reply {
     }
 }
 
-pub(crate) fn replicates(host: &Host<'_>) -> bool {
-    host.level().has_stored_scripts()
+fn source(host: &Host<'_>, sha: &Sha) -> Option<Bytes> {
+    host.scripts().script(sha).cloned()
 }
 
 /// Returns whether a loaded script that is in use should be loaded again, to escape eviction.
 fn needs_renewal(host: &Host<'_>, sha: &Sha) -> bool {
-    host.level().evicts_scripts() && host.scripts().is_near_eviction(sha)
+    host.scripts().is_near_eviction(sha)
 }
 
 fn parse_sha(digest: &[u8]) -> Option<Sha> {

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::types::{ClusterId, Index};
 
 use crate::protocol::NodeReport;
@@ -16,7 +15,7 @@ const HANG_MS: u64 = 500;
 const HANG_LATENCIES: u64 = 4;
 /// A node is slow from this latency above three times the lowest, and recovers below half of that.
 const SLOW_MARGIN_MS: u64 = 50;
-/// A new cluster raises its feature level within this time.
+/// A refusal counts only once it has lasted this long, because a node may just be starting.
 const REFUSAL_DELAY_MS: u64 = 1_000;
 /// A former member's cluster is not a restored one, if both clusters have served for this long.
 const FOREIGN_AFTER_MS: u64 = 2_000;
@@ -174,7 +173,7 @@ impl Nodes {
         let since_ms = node.refusal.as_ref().map_or(now_ms, |(_, since_ms)| *since_ms);
         let reason = format!(
             "the server at {address} is too old for the proxy, or is not a raftkv node: update \
-             every node to 0.1.4 or later, then run 'raftkv cluster upgrade'"
+             every node to 0.1.4 or later"
         );
         node.refusal = is_too_old.then_some((reason, since_ms));
         (node.report, node.failure, node.asked_ms) = (None, Some(error), None);
@@ -364,19 +363,10 @@ fn cluster_of(report: &NodeReport) -> Option<ClusterId> {
 }
 
 fn refusal(address: &Address, report: &NodeReport) -> Option<String> {
-    let level = FeatureLevel(report.feature_level);
-    if report.is_sharded {
-        Some(format!(
+    report.is_sharded.then(|| {
+        format!(
             "the node at {address} belongs to a sharded deployment, which the proxy does not \
              support: use a Redis Cluster client"
-        ))
-    } else if report.is_ready && !level.has_proxies() {
-        Some(format!(
-            "the cluster of {address} is too old for the proxy: it is at feature level {level}, and \
-             needs {}; update every node, then run 'raftkv cluster upgrade'",
-            FeatureLevel::V10
-        ))
-    } else {
-        None
-    }
+        )
+    })
 }

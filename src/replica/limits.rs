@@ -3,8 +3,7 @@
 //! (docs/reference/limits.md).
 //!
 //! Without `--max-value-bytes` the value limit is *automatic*: it follows the node's memory, up to
-//! 64 MiB. Segments and queues keep their sizes for the *base* limit of 8 MiB, and so do entries
-//! below feature level 6, which an older release may have to store.
+//! 64 MiB. Segments and queues keep their sizes for the *base* limit of 8 MiB.
 
 use std::time::Duration;
 

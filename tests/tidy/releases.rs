@@ -35,3 +35,9 @@ fn current_version_is_unreleased_and_named_in_the_manual() {
         assert!(page.contains(current), "{:?} does not name {current}", page.lines().next());
     }
 }
+
+#[test]
+fn previous_level_is_that_of_the_latest_release() {
+    let Release { version, level, .. } = Release::latest();
+    assert_eq!((FeatureLevel::PREVIOUS_RELEASE, FeatureLevel::PREVIOUS), (version, level));
+}

@@ -74,8 +74,8 @@ pub trait Store: Send + Sync + 'static {
     /// Returns the routing mode, which never changes.
     fn routing(&self) -> Routing;
 
-    /// Returns the feature level that this node has applied, without waiting. It is current after
-    /// an empty batch, which is a local read barrier.
+    /// Returns the feature level at which this node serves, without waiting. It is current after an
+    /// empty batch, which is a local read barrier.
     fn feature_level(&self) -> FeatureLevel;
 
     /// Returns whether [`Store::execute`] takes a [joined](Batch::join) batch.

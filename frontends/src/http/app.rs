@@ -9,7 +9,7 @@ use axum::http::{StatusCode, Uri};
 use raftkv_storage::keyspace::acl::{NO_AUTH, User};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::panics::{NOT_EXECUTED, TRANSACTION_NOT_EXECUTED};
-use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
+use raftkv_storage::keyspace::{DbIndex, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use tokio::sync::{Semaphore, SemaphorePermit, watch};
 
@@ -104,9 +104,7 @@ impl App {
         }
         requester.login.attach_caller(&mut batch);
         let failure = |error| self.failure(error, uri);
-        if db != DbIndex::ZERO {
-            Box::pin(self.check_database(db, uri)).await?;
-        }
+        self.check_database(db)?;
         let replies = self.submit(requester, db, batch, uri).await.map_err(failure)?;
         match &replies[..] {
             [reply] if *reply == NO_AUTH => Err(Failure::Unauthorized),
@@ -170,56 +168,22 @@ impl App {
     }
 
     /// Fails unless the user may select the database, and the cluster has it.
-    pub(super) async fn open_database(
-        &self,
-        requester: &Requester,
-        db: DbIndex,
-        uri: &Uri,
-    ) -> Result<(), Failure> {
+    pub(super) fn open_database(&self, requester: &Requester, db: DbIndex) -> Result<(), Failure> {
         if db != DbIndex::ZERO {
             let select =
                 |user: &User| authorize_command(user, "select", &[db.to_string().as_bytes()]);
             requester.authorize(&self.access, select)?;
         }
-        self.check_database(db, uri).await
+        self.check_database(db)
     }
 
-    /// Fails if the cluster lacks the database, because of strict slots or its feature level.
-    pub(super) async fn check_database(&self, db: DbIndex, uri: &Uri) -> Result<(), Failure> {
+    /// Fails if strict slots rule out the database.
+    pub(super) fn check_database(&self, db: DbIndex) -> Result<(), Failure> {
         if db != DbIndex::ZERO && self.backend.services.has_strict_slots {
             let message = "db must be 0 with --shards or --strict-slots";
             return Err(Failure::Invalid("invalid_query", message.to_owned()));
         }
-        if db == DbIndex::ZERO || self.has_level(FeatureLevel::V3, uri).await? {
-            return Ok(());
-        }
-        Err(Failure::UpgradeRequired)
-    }
-
-    /// Fails if the cluster is below the level that `feature` needs.
-    pub(super) async fn require_level(
-        &self,
-        level: FeatureLevel,
-        feature: &str,
-        uri: &Uri,
-    ) -> Result<(), Failure> {
-        if self.has_level(level, uri).await? {
-            return Ok(());
-        }
-        let message = format!(
-            "{feature} needs cluster feature level {level}: update every node, then run \
-             'raftkv cluster upgrade --endpoint URL'"
-        );
-        Err(Failure::Invalid("upgrade_required", message))
-    }
-
-    async fn has_level(&self, level: FeatureLevel, uri: &Uri) -> Result<bool, Failure> {
-        if self.backend.store.feature_level() < level {
-            // This node may be behind. An empty batch is a read barrier on the local replica.
-            let barrier = self.backend.store.execute(Batch::new()).await;
-            barrier.map_err(|error| self.failure(error, uri))?;
-        }
-        Ok(self.backend.store.feature_level() >= level)
+        Ok(())
     }
 
     /// Converts a store error. A redirect repeats `uri` at the leader.

@@ -6,15 +6,14 @@
 use axum::http::header::{IF_MATCH, IF_NONE_MATCH};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::dedup::{
     IdempotencyKey, KEY_OUT_OF_MEMORY, KEY_REUSED, REPLIES_DROPPED, TOO_MANY_KEYS,
 };
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use ring::digest::{Context, SHA256};
 
 use super::access::auth::Requester;
-use super::app::App;
 use super::message::error::Failure;
 use super::message::params::Form;
 use crate::backend::command_request::RetryKey;
@@ -32,13 +31,11 @@ impl Idempotency {
     /// Parses the header, checks the feature level, and hashes the request. Returns `None` if there
     /// is no such header.
     pub(super) async fn of(
-        app: &App,
         requester: &Requester,
         head: &Parts,
         body: &[u8],
     ) -> Result<Option<Self>, Failure> {
         let Some(key) = parse(&head.headers)? else { return Ok(None) };
-        Box::pin(app.require_level(FeatureLevel::V5, "Idempotency-Key", &head.uri)).await?;
         let id = finish(hash(&[requester.caller()?.name(), &key]));
         let mut request = Box::new(hash_head(head));
         for (position, piece) in body.chunks(HASHED_BYTES_MAX).enumerate() {

@@ -10,7 +10,7 @@ use super::codec::scanner;
 const FLAG_NAMES: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 /// Upstash's hint that a script needs only its declared keys locked. It is ignored. Functions
-/// cannot have it, because Redis and older nodes must be able to load every stored library.
+/// cannot have it, because Redis must be able to load every stored library.
 const KEY_LOCKING_FLAG: &[u8] = b"allow-key-locking";
 const SHEBANG_BYTES_MAX: usize = 64 << 10;
 

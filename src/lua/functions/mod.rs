@@ -13,12 +13,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftkv_frontends::script_monitor::{ScriptKind, ScriptMonitor, TimeLimit};
 use raftkv_frontends::script_syntax;
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
 use raftkv_storage::keyspace::script::{
     Aborted, Host, Libraries, ScriptChange, dump_libraries, parse_libraries, payload_level,
 };
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use crate::calls::Calls;
 use crate::runtime::{Failure, Invocation, Runtime, ScriptContext};
@@ -140,7 +140,6 @@ impl Functions {
         sources: Vec<Vec<u8>>,
         policy: Policy,
     ) -> Result<(), Failure> {
-        context.host.level().require(FeatureLevel::V3)?;
         // Workers load their library whenever they start, and must be able to drain a full queue.
         let stored = context.host.scripts().libraries();
         let is_stored = |source: &Vec<u8>| stored.values().any(|text| text == source);
@@ -195,9 +194,7 @@ impl Functions {
             return Ok(Reply::error("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
         }
         // Also without libraries, so that the audit log shows every call.
-        if crate::scripts::replicates(host) {
-            host.change_scripts(ScriptChange::FlushLibraries)?;
-        }
+        host.change_scripts(ScriptChange::FlushLibraries)?;
         *self.catalog_mut() = Catalog::default();
         self.runtime.reset();
         Ok(Reply::Ok)
@@ -215,7 +212,7 @@ impl Functions {
     pub(crate) fn stats(&mut self, context: &ScriptContext<'_, '_>) -> Result<Reply, Failure> {
         self.sync(context)?;
         let counts = [context.host.scripts().libraries().len(), self.count()];
-        Ok(stats(None, (context.host.level().has_stored_scripts()).then_some(counts)))
+        Ok(stats(None, counts))
     }
 
     fn catalog_mut(&mut self) -> &mut Catalog {
@@ -242,9 +239,6 @@ impl Functions {
 }
 
 pub(crate) fn dump(host: &Host<'_>) -> Reply {
-    if !host.level().has_stored_scripts() {
-        return Reply::error("ERR functions are not supported");
-    }
     Reply::Bulk(dump_libraries(host.scripts().libraries().values()).into())
 }
 

@@ -54,8 +54,8 @@ fn describe_function(function: &Function) -> Reply {
     ])
 }
 
-/// FUNCTION STATS. `counts` are those of libraries and functions, if the feature level has any.
-pub(crate) fn stats(running: Option<RunningScript>, counts: Option<[usize; 2]>) -> Reply {
+/// FUNCTION STATS. `counts` are those of libraries and functions.
+pub(crate) fn stats(running: Option<RunningScript>, counts: [usize; 2]) -> Reply {
     let running = running.and_then(|script| {
         Some(map([
             ("name", script.command.get(1)?.clone()),
@@ -63,10 +63,8 @@ pub(crate) fn stats(running: Option<RunningScript>, counts: Option<[usize; 2]>) 
             ("duration_ms", Reply::Integer(script.started.elapsed().as_millis() as i64)),
         ]))
     });
-    let engine = counts.map(|counts| {
-        let [libraries, functions] = counts.map(|count| Reply::Integer(count as i64));
-        (ENGINE, map([("libraries_count", libraries), ("functions_count", functions)]))
-    });
+    let [libraries, functions] = counts.map(|count| Reply::Integer(count as i64));
+    let engine = [(ENGINE, map([("libraries_count", libraries), ("functions_count", functions)]))];
     map([("running_script", running.unwrap_or(Reply::Null)), ("engines", map(engine))])
 }
 

@@ -81,7 +81,6 @@ impl Durability {
         let (raft, data_bytes) = (replica.raft(), replica.keyspace().used_memory());
         self.snapshots.observe_data(data_bytes);
         self.shared.backup_schedule.note_data_bytes(data_bytes);
-        self.snapshots.set_feature_level(replica.keyspace().cluster().level);
         self.snapshots.observe_space(Space {
             free_bytes: self.disk.free_bytes(),
             data_bytes,

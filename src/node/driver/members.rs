@@ -280,7 +280,6 @@ impl Members {
         let answer = match &polled {
             Polled::Report(report) if is_verified => Answer::Verified(&report.addresses),
             Polled::Report(report) => Answer::Plausible(&report.addresses),
-            Polled::Unsupported => Answer::Plausible(&Addresses::default()),
             Polled::Unreachable => Answer::Failed,
         };
         if self.book.record_poll(peer, address, answer) { polled } else { Polled::Unreachable }

@@ -113,8 +113,8 @@ impl Monitor {
             if lost && self.lost.insert(member.id) {
                 error!(
                     peer = %member.id,
-                    "the peer has lost entries that it acknowledged; if it runs an older release \
-                     it cannot catch up by itself: update its binary"
+                    "the peer has lost entries that it acknowledged; it counts for no quorum until \
+                     it has caught up"
                 );
             } else if !lost {
                 self.lost.remove(&member.id);

@@ -145,7 +145,6 @@ impl Publisher {
         let is_same =
             self.limits.as_ref().map(Arc::as_ptr) == state.limits.as_ref().map(Arc::as_ptr);
         if !(is_same && self.has_published_limits)
-            && state.level.has_cluster_limits()
             && let Some(observer) = shared.observer.get()
         {
             (self.limits, self.has_published_limits) = (state.limits.clone(), true);

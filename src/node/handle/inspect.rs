@@ -20,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) struct Inspector(Mutex<SmallMap<NodeId, Channel>>);
 
 impl Inspector {
-    /// Returns `None` if the member is unknown, unreachable, or runs an older release.
+    /// Returns `None` if the member is unknown or unreachable.
     pub(super) async fn call(
         &self,
         store: &dyn Store,

@@ -307,8 +307,7 @@ impl Store for Handle {
         let Ok(permit) = permit.transpose() else { return false };
         // Do not merge reads that may be forwarded: they would share one limit on reply size.
         let is_routed_read = self.shared.routing == Routing::Forward && !batch.has_writes();
-        let may_merge =
-            permit.is_none() && !is_routed_read && self.feature_level().has_ordered_batches();
+        let may_merge = permit.is_none() && !is_routed_read;
         self.shared.group_commit.push_batch(batch, slot, permit, may_merge, now.into());
         true
     }
@@ -343,11 +342,11 @@ impl Store for Handle {
     }
 
     fn feature_level(&self) -> FeatureLevel {
-        self.shared.feature_level()
+        self.shared.feature_level().max(FeatureLevel::PREVIOUS)
     }
 
     fn takes_joined_batches(&self) -> bool {
-        self.feature_level().has_joined_batches()
+        true
     }
 
     fn is_delayed_by_script(&self) -> bool {

@@ -143,22 +143,20 @@ async fn replicate_seeds(handle: &Handle) {
         );
     }
     while let Some(seed) = access.pending_seeds().first() {
-        if handle.feature_level().has_users() {
-            let mut batch = Batch::changing_users(seed);
-            batch.set_forwardable();
-            match handle.execute(batch).await.as_deref() {
-                Ok([Reply::Error(text)]) => {
-                    let error = String::from_utf8_lossy(text);
-                    return error!(%error, "cannot apply --requirepass or --aclfile");
-                }
-                Ok(_) => {
-                    info!("replicated the users from --requirepass or --aclfile");
-                    if barrier::attempt(handle).await.is_ok() && access.pending_seeds().is_empty() {
-                        break;
-                    }
-                }
-                Err(_) => {}
+        let mut batch = Batch::changing_users(seed);
+        batch.set_forwardable();
+        match handle.execute(batch).await.as_deref() {
+            Ok([Reply::Error(text)]) => {
+                let error = String::from_utf8_lossy(text);
+                return error!(%error, "cannot apply --requirepass or --aclfile");
             }
+            Ok(_) => {
+                info!("replicated the users from --requirepass or --aclfile");
+                if barrier::attempt(handle).await.is_ok() && access.pending_seeds().is_empty() {
+                    break;
+                }
+            }
+            Err(_) => {}
         }
         sleep(SEED_RETRY_INTERVAL).await;
     }

@@ -16,7 +16,6 @@
 mod replies;
 
 use bytes::BytesMut;
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::types::Index;
 
@@ -438,7 +437,7 @@ impl Conversation {
             return;
         }
         let id = group.whole.may_write.then(|| {
-            self.last_id = self.last_id.next_at(commit_index, FeatureLevel::V10);
+            self.last_id = self.last_id.next_at(commit_index);
             self.last_id
         });
         let waited_ms = now_ms - *self.first_sent_ms.get_or_insert(now_ms);

@@ -6,7 +6,7 @@
 //! before it.
 
 use raftkv_storage::data_dir::Survivor;
-use raftkv_storage::keyspace::View;
+use raftkv_storage::keyspace::{FeatureLevel, View};
 use raftkv_storage::types::{Configuration, Entry, EntryId, Index, SnapshotMeta, Term};
 use raftkv_storage::{Error, wal};
 
@@ -121,9 +121,9 @@ impl ForcedRecovery {
         let parent = SnapshotMeta { last: self.applied, configuration: self.configuration };
         let purpose = Purpose::of_request(self.fences);
         if self.promotes_site {
-            // The feature level stays, because other nodes of the site may run an older release.
+            // The other nodes of the site may run the previous release.
+            state.upgrade(FeatureLevel::PREVIOUS);
             let mut roster = timeline::begin(&state.roster, &parent, purpose);
-            roster.lineage.take_if(|_| !state.level.has_lineage());
             meta.configuration.learners = timeline::keep_site(
                 &mut roster,
                 &state.roster,

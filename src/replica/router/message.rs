@@ -46,7 +46,7 @@ pub enum ToLeader {
     Execute {
         /// Returned in the response.
         tag: Tag,
-        /// Absent for reads, and below feature level 3.
+        /// Absent for reads.
         dedup_id: Option<DedupId>,
         /// The commands, shared with the sender's copy for retries.
         batch: Arc<Batch>,
@@ -59,7 +59,7 @@ pub enum ToLeader {
         call: BlockedCall,
     },
     /// Cancels a blocking command, or a script that has not started. Its response is the
-    /// acknowledgement. Versions up to 0.1.3 ignore it for a script.
+    /// acknowledgement.
     Cancel(Tag),
 }
 

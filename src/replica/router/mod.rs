@@ -22,11 +22,10 @@
 //! - A write is *in doubt* once an attempt has ended without a definite answer. It then ends with
 //!   its replies or as unknown, never as not done.
 //! - A retry is not executed if the record of an earlier attempt may have been dropped. It ends as
-//!   unknown. Both routers check that, and from feature level 8 every replica checks it at apply.
+//!   unknown. Both routers check that, and every replica checks it at apply.
 //! - A first attempt is not logged after its own retry, however long it was delayed or queued.
 //! - No attempt is made for a client that has left, and the leader drops an attempt that it has
 //!   not started.
-//! - Below feature level 3 there are no IDs, and a write in doubt is not retried.
 //!
 //! | Module | Subject |
 //! |---|---|
@@ -57,6 +56,7 @@ mod withdrawal;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::waits::BlockedCall;
@@ -179,15 +179,7 @@ impl Router {
         self.ticks += 1;
         let now_ms = self.now_ms();
         self.sender.tick(now_ms, self.timeout_ms);
-        // Every release with this level has forwarding, so the earlier answer no longer holds.
-        if let Route::Unsupported(leader) = self.sender.upstream.route()
-            && replica.keyspace().cluster().level.has_forwarding()
-        {
-            self.sender.upstream.set_route(leader, Route::Pending);
-        }
-        if let Route::Ready(Destination::Local, _) | Route::Unsupported(_) =
-            self.sender.upstream.route()
-        {
+        if self.sender.upstream.route() == Route::Ready(Destination::Local) {
             self.leader_answered_ms = Some(now_ms);
         }
         self.output.extend(self.watch.expire(now_ms));
@@ -376,6 +368,9 @@ impl Router {
         frame: Frame<ToLeader>,
         replica: &mut Replica,
     ) {
+        if replica.refuses(from) {
+            return;
+        }
         // Limit the bytes of forwarded jobs. One follower's share covers all the reads and writes
         // that it may have in flight, and one retry of each. All followers together get two shares.
         let share = self.job_bytes_share;
@@ -426,8 +421,10 @@ impl Router {
             return sender.handle_broken_link(from);
         }
         match frame.message {
-            ToFollower::Status { level, progress } => {
-                if sender.upstream.set_route(from, Route::Ready(peer, level)) {
+            // A leader of the previous release also serves at an older level.
+            ToFollower::Status { level, .. } if level < FeatureLevel::PREVIOUS => {}
+            ToFollower::Status { progress, .. } => {
+                if sender.upstream.set_route(from, Route::Ready(peer)) {
                     self.leader_answered_ms = Some(self.now_ms());
                     self.output.extend(progress.and_then(|progress| self.watch.update(progress)));
                 }
@@ -443,13 +440,6 @@ impl Router {
     /// Reports that this node's stream to a peer broke, or could not be opened.
     pub fn report_unreachable(&mut self, peer: NodeId) {
         self.sender.handle_broken_link(peer);
-    }
-
-    /// Reports that a peer's version has no forwarding. While it leads, clients are redirected,
-    /// until this node applies a feature level that implies forwarding.
-    pub fn report_unsupported(&mut self, peer: NodeId) {
-        self.sender.handle_broken_link(peer);
-        self.sender.upstream.set_route(peer, Route::Unsupported(peer));
     }
 
     /// Reports that a peer's stream to this node has ended.

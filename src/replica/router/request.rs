@@ -248,7 +248,7 @@ impl Request {
 
     /// Between attempts, returns the outcome if there must be no further one.
     pub(super) fn outcome_without_retry(&self) -> Option<Outcome> {
-        if self.is_abandoned || (self.is_in_doubt && !self.is_idempotent()) {
+        if self.is_abandoned {
             return Some(Err(self.error_or_unknown(Error::NoLeader)));
         }
         // A cancelled pop that is in doubt is retried, to fetch the element that it may have taken.

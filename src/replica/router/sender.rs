@@ -98,7 +98,7 @@ impl Sender {
         match (&request.command, self.upstream.route()) {
             (Command::Batch(batch), _) if !batch.is_plain() => None,
             _ if request.is_plain_read() => Some(Position::RoutedRead(id.0)),
-            (Command::Batch(_), Route::Ready(_, level)) if level.has_ordered_batches() => {
+            (Command::Batch(_), Route::Ready(_)) => {
                 Some(Position::RoutedWrite(id.0, request.logged_reads))
             }
             _ => None,
@@ -229,15 +229,8 @@ impl Sender {
                 continue;
             }
             self.unblock(id);
-            let now_ms = self.now_ms;
-            let request = self.request(id);
-            if request.is_idempotent() {
-                request.lose_leader();
-                self.retry(id, 0);
-            } else {
-                // Only the former leader can tell the outcome.
-                request.start_deadline(now_ms);
-            }
+            self.request(id).lose_leader();
+            self.retry(id, 0);
         }
     }
 
@@ -345,40 +338,29 @@ impl Sender {
 
     /// Sends the queued requests, if the leader is ready.
     fn dispatch(&mut self, replica: &mut Replica) {
-        match self.upstream.route() {
-            Route::Pending => {}
-            Route::Ready(target, level) => {
-                let level = level.max(replica.keyspace().cluster().level);
-                while let Some(id) = self.queued.pop_first() {
-                    let Request { predecessor, dedup_id, is_in_doubt, is_abandoned, .. } =
-                        self.requests[&id];
-                    if predecessor.is_some_and(|it| !self.requests[&it].may_be_followed(target)) {
-                        continue;
-                    }
-                    if is_abandoned {
-                        self.fail(id, WITHDRAWN);
-                        continue;
-                    }
-                    if self.await_disconnect(id) {
-                        continue;
-                    }
-                    // If the dedup record is gone, an older release would run the write twice.
-                    if is_in_doubt
-                        && dedup_id
-                            .is_some_and(|it| replica.keyspace().cluster().may_have_forgotten(it))
-                    {
-                        self.fail(id, Error::Unknown);
-                    } else if !level.has_deduplication() || self.assign_dedup_id(id, replica) {
-                        self.send(id, target);
-                    } else {
-                        self.fail(id, Error::Unavailable(Unavailable::Overloaded));
-                    }
-                }
+        let Route::Ready(target) = self.upstream.route() else { return };
+        while let Some(id) = self.queued.pop_first() {
+            let Request { predecessor, dedup_id, is_in_doubt, is_abandoned, .. } =
+                self.requests[&id];
+            if predecessor.is_some_and(|it| !self.requests[&it].may_be_followed(target)) {
+                continue;
             }
-            Route::Unsupported(leader) => {
-                while let Some(id) = self.queued.pop_first() {
-                    self.fail(id, Error::NotLeader { leader });
-                }
+            if is_abandoned {
+                self.fail(id, WITHDRAWN);
+                continue;
+            }
+            if self.await_disconnect(id) {
+                continue;
+            }
+            // If the dedup record is gone, no replica can tell whether the write has run.
+            if is_in_doubt
+                && dedup_id.is_some_and(|it| replica.keyspace().cluster().may_have_forgotten(it))
+            {
+                self.fail(id, Error::Unknown);
+            } else if self.assign_dedup_id(id, replica) {
+                self.send(id, target);
+            } else {
+                self.fail(id, Error::Unavailable(Unavailable::Overloaded));
             }
         }
     }
@@ -387,9 +369,8 @@ impl Sender {
     fn assign_dedup_id(&mut self, id: RequestId, replica: &mut Replica) -> bool {
         let request = self.requests.get_mut(&id).expect("a queued request exists");
         if !request.is_idempotent() {
-            let (committed, level) =
-                (replica.raft().committed(), replica.keyspace().cluster().level);
-            request.dedup_id = self.slots.acquire(request.is_blocking(), committed, level);
+            let committed = replica.raft().committed();
+            request.dedup_id = self.slots.acquire(request.is_blocking(), committed);
             if let Some(dedup_id) = request.dedup_id {
                 replica.set_forwarded_origin(dedup_id, request.origin);
             }
@@ -400,7 +381,7 @@ impl Sender {
     fn send(&mut self, id: RequestId, target: Destination) {
         assert!(
             target == Destination::Local
-                || matches!(self.upstream.route(), Route::Ready(leader, _) if leader == target),
+                || matches!(self.upstream.route(), Route::Ready(leader) if leader == target),
             "a request was forwarded before the leader had answered a ping"
         );
         let request = self.requests.get_mut(&id).expect("a queued request exists");

@@ -5,7 +5,6 @@
 
 use std::ops::{Range, RangeInclusive};
 
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::types::Index;
 
@@ -40,15 +39,10 @@ impl Slots {
     }
 
     /// Returns the ID of a new request, or `None` if its pool is exhausted.
-    pub(super) fn acquire(
-        &mut self,
-        is_blocking: bool,
-        committed: Index,
-        level: FeatureLevel,
-    ) -> Option<DedupId> {
+    pub(super) fn acquire(&mut self, is_blocking: bool, committed: Index) -> Option<DedupId> {
         let pool = self.pool(is_blocking);
         let slot = pool.freed.pop().or_else(|| pool.unused.next())?;
-        let id = DedupId { slot, ..self.latest().next_at(committed, level) };
+        let id = DedupId { slot, ..self.latest().next_at(committed) };
         (self.session, self.sequence) = (id.session, id.sequence);
         Some(id)
     }
@@ -84,12 +78,12 @@ mod tests {
     #[test]
     fn waiting_attempt_of_an_earlier_session_is_refused_in_a_new_term() {
         let (mut slots, mut fence) = (Slots::new(1, 3), AttemptFence::default());
-        let waiting = slots.acquire(false, 5, FeatureLevel::LATEST);
+        let waiting = slots.acquire(false, 5);
         slots.sequence = DedupId::sequences_at(5).end;
-        slots.acquire(false, 5, FeatureLevel::LATEST);
+        slots.acquire(false, 5);
         fence.rebuild(2, slots.retired(), [slots.latest()].into_iter());
         assert!(!fence.admit(waiting, 2));
-        assert!(fence.admit(slots.acquire(false, 5, FeatureLevel::LATEST), 2));
+        assert!(fence.admit(slots.acquire(false, 5), 2));
     }
 
     #[test]
@@ -97,7 +91,7 @@ mod tests {
         let (mut slots, mut last) = (Slots::new(1, 1), (0, 0));
         for index in [5, (8 << 43) - 1] {
             for _ in 0..=DedupId::sequences_at(0).end {
-                let id = slots.acquire(false, index, FeatureLevel::LATEST).unwrap();
+                let id = slots.acquire(false, index).unwrap();
                 assert!(id.preceding_index() == index && (id.session, id.sequence) > last);
                 last = (id.session, id.sequence);
                 slots.release(id);
@@ -106,12 +100,12 @@ mod tests {
     }
 
     #[test]
-    fn index_of_a_restored_log_is_clamped_at_level_8_and_exact_after_the_upgrade() {
+    fn high_index_of_a_restored_log_is_exact() {
         let mut slots = Slots::new(1_000, 10);
-        let mut last = slots.acquire(false, 1 << 43, FeatureLevel::V8).unwrap();
+        let mut last = slots.acquire(false, (1 << 43) - 1).unwrap();
         assert_eq!((last.session, last.sequence), (1_000, ((1 << 43) - 1) << 20));
         for index in [1 << 43, (7 << 43) - 1, 7 << 43, (7 << 43) + 1, INDEX_LIMIT - 1] {
-            let id = slots.acquire(false, index, FeatureLevel::V9).unwrap();
+            let id = slots.acquire(false, index).unwrap();
             assert_eq!(id.preceding_index(), index);
             let has_wrapped = index >> 43 != last.preceding_index() >> 43;
             assert_eq!(slots.retired().contains(&last.session), has_wrapped);

@@ -1,7 +1,7 @@
 //! The route to the leader: its id, whether it accepts requests, and the links to it.
 //!
 //! Requests are sent only after the leader has answered a ping. So none is put in doubt by a leader
-//! that is known to be unreachable, and a lagging follower learns the feature level first.
+//! that is known to be unreachable, or that has yet to raise an old feature level.
 
 use std::collections::VecDeque;
 
@@ -19,16 +19,15 @@ use crate::state_machine::Replica;
 /// Returns the committed feature level, if this node leads and has no upgrade left to apply.
 pub(super) fn leader_level(replica: &Replica) -> Option<FeatureLevel> {
     let level = replica.keyspace().cluster().level;
-    (replica.raft().role() == Role::Leader && replica.proposal_level() == level).then_some(level)
+    let is_final = replica.proposal_level() == level && level >= FeatureLevel::PREVIOUS;
+    (replica.raft().role() == Role::Leader && is_final).then_some(level)
 }
 
 /// Whether the leader accepts requests from this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Route {
     Pending,
-    Ready(Destination, FeatureLevel),
-    /// The leader runs a version without forwarding.
-    Unsupported(NodeId),
+    Ready(Destination),
 }
 
 #[derive(Debug)]
@@ -88,8 +87,8 @@ impl Upstream {
             self.is_broken = false;
             self.ping_now();
         }
-        if let Some(level) = leader_level(replica) {
-            self.route = Route::Ready(Destination::Local, level);
+        if leader_level(replica).is_some() {
+            self.route = Route::Ready(Destination::Local);
         }
         has_changed
     }
@@ -136,7 +135,7 @@ impl Upstream {
         output: &mut VecDeque<Output>,
     ) {
         let Some(Destination::Peer(leader)) = self.leader else { return };
-        if self.ticks_since_ping < interval_ticks || self.route == Route::Unsupported(leader) {
+        if self.ticks_since_ping < interval_ticks {
             return;
         }
         self.ticks_since_ping = 0;

@@ -44,13 +44,19 @@ pub(super) fn classify(
         Some(Position::Write(term, _) | Position::Read(term, _)) => term != cx.raft.term(),
         _ => false,
     };
-    if service == ServingState::Unfit || is_outdated {
+    // A leader holds its requests until it has raised an old level, so this concerns followers.
+    let has_old_level = cx.applier.has_old_level() && !batch.is_empty();
+    if service == ServingState::Unfit || is_outdated || has_old_level {
         Class::Refused(not_done(cx.raft.leader()))
     } else if service == ServingState::Suspended && !batch.is_empty() {
         // Read barriers pass, so that operators and joining nodes can log in.
         Class::Refused(Error::NoLeader)
     } else if let Err(reply) = cx.applier.proposal_level().require(batch.required_level()) {
-        Class::AboveLevel(reply)
+        // A follower may not have applied the upgrade yet.
+        match cx.leadership {
+            Some(_) => Class::AboveLevel(reply),
+            None => Class::Refused(not_done(cx.raft.leader())),
+        }
     } else if !batch.has_writes() {
         Class::Read
     } else if batch.size() > cx.entry_bytes_max() {

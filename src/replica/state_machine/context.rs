@@ -60,8 +60,10 @@ impl ReplicaContext<'_> {
         self.applier.applied(self.raft)
     }
 
+    /// Returns whether this node leads, and must hold its clients' requests.
     pub(super) fn is_paused(&self) -> bool {
-        self.leadership.as_ref().is_some_and(|it| it.is_paused(self.raft, self.applier))
+        let is_paused = |it: &Leadership| it.is_paused(self.raft, self.applier);
+        self.leadership.as_ref().is_some_and(|it| is_paused(it) || self.applier.has_old_level())
     }
 
     /// Returns the header for the next batch. Each call draws a random seed.
@@ -71,7 +73,7 @@ impl ReplicaContext<'_> {
 
     /// Returns the size of the largest entry that every voter accepts.
     pub(super) fn entry_bytes_max(&self) -> usize {
-        self.peers.entry_bytes_max(self.raft, self.applier.proposal_level(), *self.limits)
+        self.peers.entry_bytes_max(self.raft, *self.limits)
     }
 
     /// Queues confirmed reads for a worker thread, with a view of the keyspace.

@@ -101,7 +101,7 @@ pub(super) fn last_step(raft: &Raft, applier: &Applier) -> Index {
     applier.unapplied(raft).filter(is_step).last().map_or(0, |it| it.id.index)
 }
 
-/// The estimated memory growth of unapplied entries. Used at feature level 1, and with a cache.
+/// The estimated memory growth of unapplied entries. Used with a cache.
 #[derive(Debug, Default)]
 pub(super) struct Reservations {
     entries: VecDeque<(Index, u64)>,

@@ -281,7 +281,7 @@ impl Replica {
         }
         match class {
             Class::Refused(error) => cx.outbox.respond(request, Err(error)),
-            Class::AboveLevel(reply) => writes.refuse_above_level(request, &batch, reply, cx),
+            Class::AboveLevel(reply) => cx.outbox.respond(request, Ok(vec![reply; batch.len()])),
             Class::Read => reads.submit_batch(request, batch, header, cx),
             Class::NoopWrite(dry_run) => {
                 let read = PendingRead::NoopWrite(Box::new(batch), dry_run);

@@ -5,7 +5,8 @@
 //! cannot know that, and checks the record when it runs a read.
 //!
 //! The leader of a new cluster holds requests here too, while it waits for the other founders. So
-//! does a leader whose next entry has panicked, until it has applied the skip entry.
+//! does a leader whose next entry has panicked, until it has applied the skip entry, and a leader
+//! that has yet to apply the entry with which it raises an old feature level.
 
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::outcome::{Error, Unavailable};

@@ -75,6 +75,11 @@ impl Replica {
         self.reads.lease_reads()
     }
 
+    /// Returns whether a peer runs a release that is too old to run beside this one.
+    pub(crate) fn refuses(&self, peer: NodeId) -> bool {
+        self.control.monitor.peers().refusal(peer).is_some()
+    }
+
     /// Returns the feature level at which an entry that is proposed now will be applied.
     pub(crate) fn proposal_level(&self) -> FeatureLevel {
         self.applier.proposal_level()
@@ -205,7 +210,7 @@ impl Replica {
         self.control.monitor.should_yield(&self.common.raft)
     }
 
-    /// Returns the last roster in the log, committed or not. It is empty below feature level 3.
+    /// Returns the last roster in the log, committed or not.
     #[must_use]
     pub fn roster(&self) -> &Arc<Roster> {
         self.control.roster()

@@ -48,7 +48,7 @@ impl ScriptDelay {
     /// counts too, so that the requests which waited for it can still be retried.
     pub(super) fn reported_ms(peers: &Peers, now_ms: u64) -> u64 {
         let is_recent = |id| peers.has_answered_since(id, now_ms.saturating_sub(GRACE_MS));
-        let reports = peers.iter().filter_map(|(id, peer)| peer.report().filter(|_| is_recent(id)));
+        let reports = peers.iter().filter(|(id, _)| is_recent(*id)).map(|(_, peer)| peer.report());
         reports.map(|report| report.script_delay_ms).max().unwrap_or(0).min(Self::MS_MAX)
     }
 }

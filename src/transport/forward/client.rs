@@ -10,7 +10,7 @@ use raftkv_support::contain::contained;
 use raftkv_support::task;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status};
+use tonic::Status;
 use tracing::debug;
 
 use super::codec::proto::forwarding_client::ForwardingClient;
@@ -23,12 +23,12 @@ use crate::connection::connector::Connector;
 use crate::shared::{TransportState, stopping};
 use crate::wire::Header;
 
-/// The size limit of a response. A leader of an older release sends large replies without an offer.
+/// The size limit of a response.
 const RESPONSE_BYTES_MAX: usize = u32::MAX as usize;
 
 type Queued = (Vec<Frame<ToLeader>>, OwnedSemaphorePermit);
 
-/// A stream to a leader. Its task ends with [`Event::Unreachable`] or [`Event::Unsupported`].
+/// A stream to a leader. Its task ends with [`Event::Unreachable`].
 #[derive(Debug)]
 pub(super) struct Client {
     queue: mpsc::UnboundedSender<Queued>,
@@ -55,7 +55,6 @@ impl Client {
             let stream = pin!(run(peer, connector, first, queued, decided, &events));
             let event = match contained("forwarding stream", stream).await.unwrap_or(Ok(())) {
                 Ok(()) => Event::Unreachable,
-                Err(status) if status.code() == Code::Unimplemented => Event::Unsupported,
                 Err(status) => {
                     debug!(%peer, reason = status.message(), "forwarding stream ended");
                     Event::Unreachable

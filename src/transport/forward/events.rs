@@ -39,8 +39,6 @@ pub enum Event {
     Fetched(Box<(Offer, Outcome, Reservation)>),
     /// The stream to the peer broke or could not be opened.
     Unreachable,
-    /// The peer runs a version without forwarding.
-    Unsupported,
 }
 
 pub(super) type Events = mpsc::Sender<(NodeId, Event)>;

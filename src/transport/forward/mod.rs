@@ -81,7 +81,7 @@ impl Streams {
                 Some(_) => self.offered.clear(id),
                 None => return false,
             },
-            Event::Unreachable | Event::Unsupported => peer.client = None,
+            Event::Unreachable => peer.client = None,
             Event::Requests(_) | Event::Responses(_) | Event::Fetched(_) => {}
         }
         true

@@ -197,19 +197,6 @@ fn configured_limit_overrides_the_default_and_survives_a_snapshot() {
     assert!(show(&at_level_1[0]).contains("raftkv cluster upgrade"));
 }
 
-#[test]
-fn leader_side_check_estimates_values_that_small_commands_create() {
-    let mut db = Db::new();
-    db.execute(batch(&bitmaps(1)));
-    let fits =
-        |lines: &str, limit| db.keyspace.check_growth(&batch(lines), 0, limit, 8 << 20).is_ok();
-    assert!(fits(&["SETBIT one 60000000 1"; 100].join("; "), 10 * MIB));
-    assert!(!fits(&bitmaps(100), 10 * MIB));
-    assert!(fits("COPY bits0 a", 10 * MIB));
-    assert!(!fits("COPY bits0 a; COPY a b; COPY b c", 10 * MIB));
-    assert!(!fits("SET k v", MIB) && fits("DEL bits0", MIB));
-}
-
 /// Runs a command with `count` more arguments, each `1`.
 fn call_with_ones(db: &mut Db, line: &str, count: usize) {
     let words = line.split(' ').map(str::as_bytes);
@@ -222,7 +209,6 @@ fn working_memory_limits_large_pops_and_sorts_but_not_small_ones() {
     call_with_ones(&mut db, "RPUSH l", 1_200_000);
     for line in ["LPOP l 1000000", "LMPOP 2 none l RIGHT COUNT 1000000", "SORT l STORE d"] {
         assert!(lacks_working_memory(&db.execute(batch(line))[0]), "{line}");
-        assert!(db.keyspace.check_growth(&batch(line), 0, 32 * MIB, 8 << 20).is_err());
     }
     assert!(lacks_working_memory(&db.execute(batch("SORT_RO l"))[0]));
     let replies = db.execute(transaction("LPOP l 600000; LPOP l 600000"));
@@ -256,14 +242,12 @@ fn working_memory_splits_stream_delivery_without_losing_entries() {
     db.run("XGROUP CREATE s g 0 MKSTREAM");
     (0..100).for_each(|_| call_with_ones(&mut db, "XADD s *", 20_000));
     let read = batch("XREADGROUP GROUP g c STREAMS s >");
-    assert!(db.keyspace.check_growth(&read, 0, 32 * MIB, 8 << 20).is_err());
     let mut counts = Vec::new();
     while let [Reply::ByKey(streams)] = &db.execute(read.clone())[..] {
         let Reply::Array(entries) = &streams[0].1 else { panic!("no entries") };
         counts.push(entries.len());
     }
     assert_eq!(counts, [42, 42, 16]);
-    assert!(db.keyspace.check_growth(&read, 0, 32 * MIB, 8 << 20).is_ok());
     for line in ["XREADGROUP GROUP g c STREAMS s 0", "XAUTOCLAIM s g d 0 0"] {
         assert!((20 << 20..40 << 20).contains(&db.execute(batch(line))[0].bytes()), "{line}");
     }
@@ -276,11 +260,10 @@ fn working_memory_bounds_the_versions_that_replies_keep_alive() {
         let mut follower = reloaded(&db.keyspace);
         let batch = transaction(&vec![format!("SETBIT k 60000000 1; {read}"); 20].join("; "));
         let payload = batch.clone().into_parts(EntryHeader::new(db.now, 0)).1.unwrap();
-        let replies = db.execute(batch.clone());
+        let replies = db.execute(batch);
         assert!(replies.iter().map(Reply::bytes).sum::<usize>() < 64 << 20, "{read}");
         assert_eq!(replies[0] == TRANSACTION_OUT_OF_MEMORY, read != "GET k");
         follower.apply_without_replies(db.index, &payload);
         assert_eq!(follower.view().digest(), db.keyspace.view().digest());
-        assert!(db.keyspace.check_growth(&batch, 0, 32 * MIB, 8 << 20).is_err());
     }
 }

@@ -318,7 +318,7 @@ fn abort_empties_the_target_and_allows_another_attempt() {
         }
         assert!(sent[0].round(1, &sources[0].keyspace.view(), &mut |_| Ok(())).is_err());
         let emptied = &targets[0].keyspace;
-        assert!(reshard::describe(&emptied.view(), 0).is_empty && !emptied.depends_on_time());
+        assert!(reshard::describe(&emptied.view(), 0).is_empty);
         assert_eq!(emptied.used_memory(), 0);
         sources[0].script("DEL large -> 1");
         let mut attempt = Attempt::between(2, sources, targets);

@@ -9,7 +9,7 @@ mod released_timelines;
 mod service_manager;
 mod slow_link;
 mod stalls;
-pub(crate) mod upgrade;
+mod upgrade;
 
 use raftkv_test_support::process::client::Value;
 pub(crate) use raftkv_test_support::process::relay;

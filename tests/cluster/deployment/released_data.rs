@@ -364,7 +364,9 @@ fn data_and_backups_of_every_released_format_open_whole() {
         cluster.start_all();
         assert_whole(&cluster, format);
 
+        // The node has raised an old level by itself, and can still be rolled back.
         let node = &mut cluster.nodes[0];
+        assert_eq!(node.number("feature_level"), u64::from(FeatureLevel::PREVIOUS.0));
         wait_for("the upgrade", || node.cli(&["cluster", "upgrade"]).ok());
         assert_eq!(node.number("feature_level"), u64::from(FeatureLevel::LATEST.0));
         node.restart();

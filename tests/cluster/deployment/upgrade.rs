@@ -1,4 +1,4 @@
-//! Rolling upgrade from the released versions, and rollback to them.
+//! Upgrades: one node at a time from the latest release, and with a full stop from older ones.
 //!
 //! ```text
 //! RAFTKV_RELEASED=$(.ci/build-released) cargo test --test cluster -- --ignored upgrade
@@ -11,24 +11,15 @@ use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::process::client::Value;
 use raftkv_test_support::process::load::{Load, Mix};
 use raftkv_test_support::process::{
-    Cluster, FORWARD, Node, program, run_to_end, wait_for, wait_until,
+    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, program, run_to_end, wait_for, wait_until,
 };
 use raftkv_test_support::releases::Release;
 
-use super::released_data::{assert_data, write_data};
+use super::released_data::{assert_data, format_of, unpack, write_data};
 use super::{compact, wait_until_silent};
 
 const MIX: Mix =
     Mix { resp: 2, http: 1, pipeline: 4, ballast: 0, pause: Duration::from_millis(10) };
-
-/// Returns the program that supports only feature level 1.
-pub(crate) fn first_release() -> String {
-    Release::first_with(FeatureLevel::V1).program()
-}
-
-fn level_5_release() -> String {
-    Release::first_with(FeatureLevel::V5).program()
-}
 
 fn start(programs: &[String]) -> Cluster {
     let mut cluster = Cluster::stopped(programs.len(), &["--snapshot-log-bytes=262144"]);
@@ -127,16 +118,7 @@ fn assert_documents(cluster: &Cluster, formats: RangeInclusive<u8>, prefixes: &[
 #[test]
 #[ignore = "needs RAFTKV_RELEASED"]
 fn latest_release_is_upgraded_and_rolled_back_under_load() {
-    upgrade_and_roll_back_with_documents(Release::latest());
-}
-
-#[test]
-#[ignore = "needs RAFTKV_RELEASED"]
-fn older_releases_with_documents_are_upgraded_and_rolled_back_under_load() {
-    Release::older_with(FeatureLevel::V6).for_each(upgrade_and_roll_back_with_documents);
-}
-
-fn upgrade_and_roll_back_with_documents(release: Release) {
+    let release = Release::latest();
     // The sample data from directory format 8 on has JSON, search indexes and the cache.
     let (documents, level) = (8..=release.format(), release.level);
     let (old, has_new_level) = (|| release.program(), level < FeatureLevel::LATEST);
@@ -186,127 +168,95 @@ fn upgrade_and_roll_back_with_documents(release: Release) {
     assert_documents(&cluster, documents.clone(), &prefixes);
 }
 
+/// Returns three voters of the latest release, at the feature level of the release before it.
+fn cluster_that_nobody_has_raised(flags: &[&str]) -> (Cluster, u8) {
+    let (mut cluster, older) = (Cluster::stopped(1, flags), Release::older().last().unwrap());
+    unpack(cluster.dir(), &format!("format-{}", older.format()), "./data");
+    std::fs::rename(cluster.dir().join("data"), &cluster.nodes[0].data_dir).unwrap();
+    cluster.nodes[0].program = Release::latest().program();
+    cluster.start_all();
+    for _ in 0..2 {
+        let joiner = cluster.add_joiner(0, flags);
+        cluster.nodes[joiner].program = Release::latest().program();
+        cluster.nodes[joiner].start();
+        cluster.nodes[joiner].wait_for_readiness(true);
+    }
+    cluster.nodes.iter().for_each(|node| node.wait_for_status("feature_level", older.level.0));
+    (cluster, older.format())
+}
+
 #[test]
 #[ignore = "needs RAFTKV_RELEASED"]
-fn level_5_release_is_upgraded_and_rolled_back_under_load() {
-    let mut cluster = start(&[level_5_release(), level_5_release(), level_5_release()]);
-    cluster.nodes.iter().for_each(|node| node.wait_for_status("feature_level", 5));
-    use_locks(&cluster.nodes[cluster.leader()], "old:");
+fn latest_release_at_an_old_level_is_upgraded_one_node_at_a_time() {
+    let (mut cluster, format) = cluster_that_nobody_has_raised(&[FORWARD, DEFAULT_TIMEOUT]);
     let load = Load::start(&cluster, MIX);
-    // The release leads, and sends a snapshot to the new version.
-    restart_from_snapshot(&mut cluster, 0, program());
-    restart(&mut cluster, 1, program());
-    load.wait_for_progress();
-    restart(&mut cluster, 2, program());
-    use_locks(&cluster.nodes[cluster.leader()], "new:");
-    // B replays its own log after the rollback, and A gets a snapshot.
-    restart(&mut cluster, 1, level_5_release());
-    load.wait_for_progress();
-    restart(&mut cluster, 1, program());
-    restart_from_snapshot(&mut cluster, 0, level_5_release());
-    load.wait_for_progress();
-    assert_upgrade_is_refused(&cluster, 1, "A", 5);
-    restart(&mut cluster, 0, program());
-
-    upgrade(&cluster);
-    load.wait_for_progress();
-    let ledger = load.stop();
-    cluster.nodes.iter_mut().for_each(|node| assert_refuses_data(node, level_5_release()));
-    cluster.start_all();
-    ledger.check(&cluster);
-    for prefix in ["old:", "new:"] {
-        assert_locks_were_used(&cluster.nodes[cluster.leader()], prefix);
+    // The first updated node takes over, and raises the level only as far as a rollback allows.
+    for (at, program) in [(2, program()), (1, program()), (1, Release::latest().program())] {
+        restart(&mut cluster, at, program);
+        cluster.nodes[at].wait_for_readiness(true);
+        cluster.nodes[at].wait_for_status("feature_level", FeatureLevel::PREVIOUS.0);
+        load.wait_for_progress();
     }
+    load.stop().check(&cluster);
+    assert_documents(&cluster, 0..=format, &["snapshot:", "log:"]);
     cluster.assert_converged();
 }
 
 #[test]
 #[ignore = "needs RAFTKV_RELEASED"]
-fn first_release_is_upgraded_and_rolled_back_under_load() {
-    let mut cluster = start(&[first_release(), first_release(), first_release()]);
-    let load = Load::start(&cluster, MIX);
-    // The released version leads, and sends a snapshot to the new one.
-    restart_from_snapshot(&mut cluster, 0, program());
-    restart(&mut cluster, 1, program());
-    load.wait_for_progress();
-    assert_upgrade_is_refused(&cluster, 0, "C", 1);
-    restart(&mut cluster, 2, program());
-    // A is rolled back. The new version leads, and sends a snapshot to the released one.
-    restart_from_snapshot(&mut cluster, 0, first_release());
-    load.wait_for_progress();
-    assert_upgrade_is_refused(&cluster, 1, "A", 1);
-    restart(&mut cluster, 0, program());
-    cluster.nodes[1].kill();
-    assert_upgrade_is_refused(&cluster, 0, "B", 1);
-    restart(&mut cluster, 1, program());
-
+fn latest_release_at_an_old_level_is_raised_after_a_full_stop_with_a_node_down() {
+    let (mut cluster, format) = cluster_that_nobody_has_raised(&[]);
+    write_data(&cluster.nodes[cluster.leader()], "tail:", 0..=format);
+    cluster.kill_all();
+    cluster.nodes.iter_mut().for_each(|node| node.program = program());
+    cluster.nodes[1..].iter_mut().for_each(Node::start);
     let leader = &cluster.nodes[cluster.leader()];
-    let refusal = leader.cli(&["cluster", "reset-clock"]).unwrap_err();
-    assert!(refusal.contains("raftkv cluster upgrade"), "{refusal}");
-    let refusal = leader.resp().call(&["CONFIG", "SET", "maxmemory", "100mb"]).unwrap();
-    assert!(refusal.text().unwrap().contains("raftkv cluster upgrade"), "{refusal:?}");
-    upgrade(&cluster);
-    call(&cluster.nodes[cluster.leader()], "", "CONFIG SET maxmemory 100mb");
+    leader.wait_for_write();
+    assert_eq!(leader.number("feature_level"), u64::from(FeatureLevel::PREVIOUS.0));
+    cluster.nodes[0].start();
+    assert_documents(&cluster, 0..=format, &["snapshot:", "log:", "tail:"]);
+    cluster.assert_converged();
+}
+
+#[test]
+#[ignore = "needs RAFTKV_RELEASED"]
+fn older_releases_are_refused_as_peers_and_upgraded_with_a_full_stop() {
+    Release::older().for_each(refuse_and_upgrade);
+}
+
+fn refuse_and_upgrade(release: Release) {
+    let (old, formats) = (|| release.program(), 0..=release.format());
+    let mut cluster = start(&[old(), old(), old()]);
+    let load = Load::start(&cluster, MIX);
     load.wait_for_progress();
+    // The first release sends no reports, so it can only be named as a possibility.
+    let named = match release.level {
+        FeatureLevel::V1 => "first release of raftkv".to_owned(),
+        _ => format!("node A runs release {}", release.version),
+    };
+    // A rolling upgrade stops at its first node, and the others go on serving.
+    assert!(cluster.nodes[2].stop().success());
+    cluster.nodes[2].program = program();
+    cluster.nodes[2].start();
+    cluster.nodes[2].wait_for_log(&named);
+    load.wait_for_progress();
+    cluster.nodes[2].wait_for_readiness(false);
+    assert_eq!(format_of(&cluster.nodes[2]), release.format());
     let ledger = load.stop();
-
-    // An empty node learns of the level from a snapshot alone.
-    cluster.nodes[2].kill();
-    compact(&cluster.nodes[cluster.leader()]);
-    std::fs::remove_dir_all(&cluster.nodes[2].data_dir).unwrap();
-    restart(&mut cluster, 2, program());
-    cluster.nodes[2].wait_for_status("recovering", false);
-    // A repair rewrites IDENTITY, and must not lower the format.
-    cluster.nodes[1].kill();
-    std::fs::write(cluster.nodes[1].data_dir.join("IDENTITY"), "damaged").unwrap();
-    cluster.nodes[1].add_flag("--repair");
-    restart(&mut cluster, 1, program());
-    cluster.nodes[1].remove_flag("--repair");
-    cluster.nodes.iter_mut().for_each(|node| assert_refuses_data(node, first_release()));
-    cluster.start_all();
-    ledger.check(&cluster);
-    cluster.assert_converged();
-}
-
-#[test]
-#[ignore = "needs RAFTKV_RELEASED"]
-fn cluster_founded_by_mixed_versions_starts_at_level_1() {
-    for second in [program(), first_release()] {
-        let mut cluster = start(&[program(), second, first_release()]);
-        assert!(cluster.nodes[0].cli(&["cluster", "upgrade"]).unwrap_err().contains("too old"));
-        assert_eq!(cluster.nodes[0].number("feature_level"), 1);
-        restart(&mut cluster, 0, first_release());
-        cluster.assert_converged();
-    }
-}
-
-#[test]
-#[ignore = "needs RAFTKV_RELEASED"]
-fn scripts_and_forwarding_work_beside_released_nodes() {
-    let mut cluster = start(&[first_release(), first_release(), first_release()]);
     use_locks(&cluster.nodes[cluster.leader()], "old:");
-    cluster.nodes[0].add_flag(FORWARD);
-    restart(&mut cluster, 0, program());
-    // A released leader accepts no forwarded writes.
-    let reply = cluster.nodes[0].resp().call(&["SET", "k", "v"]).unwrap();
-    assert!(reply.text().unwrap().starts_with("CLUSTERDOWN"), "{reply:?}");
+    write_data(&cluster.nodes[cluster.leader()], "old:", formats.clone());
 
-    cluster.nodes[1].add_flag("--priority=1");
-    restart(&mut cluster, 1, program());
-    // The released version ignores priorities.
-    restart(&mut cluster, 2, first_release());
-    wait_until("B to lead", || cluster.nodes[1].leads());
-    for node in &cluster.nodes[..2] {
-        assert_eq!(node.number("feature_level"), 1);
-        assert_locks_were_used(node, "old:");
-        use_locks(node, &node.id);
-        let sha = call(node, "", "SCRIPT LOAD return(redis.call('RPUSH',KEYS[1],math.random(),2))");
-        let evalsha = format!("EVALSHA {} 1 @list", sha.text().unwrap());
-        assert_eq!(call(node, &node.id, &evalsha), Value::Integer(2));
-    }
-    cluster.assert_converged();
-    // A rollback can replay the effects of the scripts.
-    cluster.nodes[0].remove_flag(FORWARD);
-    restart(&mut cluster, 0, first_release());
+    cluster.kill_all();
+    cluster.nodes[1].program = program();
+    cluster.nodes[1..].iter_mut().for_each(Node::start);
+    let leader = &cluster.nodes[cluster.leader()];
+    leader.wait_for_write();
+    assert_eq!(leader.number("feature_level"), u64::from(FeatureLevel::PREVIOUS.0));
+    cluster.nodes[0].program = program();
+    cluster.nodes[0].start();
+    ledger.check(&cluster);
+    assert_locks_were_used(&cluster.nodes[cluster.leader()], "old:");
+    assert_documents(&cluster, formats, &["old:"]);
+    upgrade(&cluster);
     cluster.assert_converged();
 }

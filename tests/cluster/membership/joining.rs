@@ -127,33 +127,3 @@ fn ids_of_members_are_refused() {
         assert_refused(&cluster.nodes[at], action, "Z", "not a member");
     }
 }
-
-#[test]
-#[ignore = "needs RAFTKV_RELEASED"]
-fn join_is_refused_until_the_cluster_is_upgraded() {
-    let released = crate::deployment::upgrade::first_release();
-    let mut cluster = Cluster::stopped(3, &[DEFAULT_TIMEOUT]);
-    cluster.nodes.iter_mut().for_each(|node| node.program.clone_from(&released));
-    cluster.start_all();
-    cluster.put("key", "value");
-    cluster.assert_converged();
-    let joiner = cluster.add_joiner(0, &[]);
-    for at in 0..3 {
-        assert_eq!(start_and_exit(&mut cluster.nodes[joiner], "upgrade"), Some(1));
-        cluster.nodes[at].program = program();
-        cluster.nodes[at].restart();
-        assert_eq!(cluster.nodes[at].read("key"), "value");
-    }
-    assert_eq!(start_and_exit(&mut cluster.nodes[joiner], "raftkv cluster upgrade"), Some(1));
-    assert_refused(&cluster.nodes[0], "remove", "C", "raftkv cluster upgrade");
-    assert_eq!(cluster.nodes[0].number("feature_level"), 1);
-
-    wait_for("the upgrade", || cluster.nodes[0].cli(&["cluster", "upgrade"]).ok());
-    cluster.nodes[joiner].start();
-    assert_members(&cluster, "ABCD", "");
-    remove(&mut cluster, joiner, 0);
-    cluster.nodes[1..].iter_mut().for_each(Node::restart);
-    assert_eq!(cluster.nodes[joiner].read("key"), "value");
-    assert_members(&cluster, "BCD", "");
-    cluster.assert_converged();
-}

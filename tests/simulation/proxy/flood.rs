@@ -3,7 +3,6 @@
 //! A flood comes just before a node's own retry if possible, which must not end as unknown. The
 //! delayed requests of closed links arrive just after it, when nothing fences them any more.
 
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::types::Index;
 
@@ -31,7 +30,7 @@ impl World {
         proxies.links.values_mut().for_each(|link| link.held_until = 0);
         let process = server.process.as_mut().unwrap();
         let first = DedupId { session: 0, slot: 0, sequence: 0, attempt: 0 }
-            .next_at(process.replica.raft().committed(), FeatureLevel::V10);
+            .next_at(process.replica.raft().committed());
         for _ in 0..=SESSIONS_MAX {
             process.submit_with_id(first.for_proxy(proxies.random.next()));
         }

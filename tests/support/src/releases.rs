@@ -25,14 +25,9 @@ impl Release {
         Self::all().last().unwrap()
     }
 
-    /// Returns the releases that support a feature level, except for the latest release.
-    pub fn older_with(level: FeatureLevel) -> impl Iterator<Item = Self> {
-        Self::all().filter(move |release| release.level >= level && *release != Self::latest())
-    }
-
-    /// Returns the first release that supports a feature level.
-    pub fn first_with(level: FeatureLevel) -> Self {
-        Self::all().find(|release| release.level >= level).unwrap()
+    /// Returns the releases before the latest one, oldest first.
+    pub fn older() -> impl Iterator<Item = Self> {
+        Self::all().filter(|release| *release != Self::latest())
     }
 
     /// Returns the data directory format of the release's highest feature level.

@@ -128,7 +128,7 @@ pub(crate) async fn commands(
     let (head, content) = request.into_parts();
     let [db] = params::query(&head.uri, ["db"])?;
     let db = params::database(db.as_deref())?;
-    app.open_database(&requester, db, &head.uri).await?;
+    app.open_database(&requester, db)?;
     if head.headers.get(header::CONTENT_TYPE).is_none_or(|sent| sent != RESP) {
         return Err(Failure::Invalid("invalid_body", format!("send Content-Type: {RESP}")));
     }

@@ -3,7 +3,7 @@
 
 use axum::http::{StatusCode, Uri};
 use bytes::Bytes;
-use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, http};
+use raftkv_storage::keyspace::{DbIndex, Reply, http};
 use raftkv_storage::types::Index;
 
 use super::commands::{self, Outcome};
@@ -12,24 +12,13 @@ use crate::http::app::App;
 use crate::http::message::body::{self, Item, Put};
 use crate::http::message::error::Failure;
 
-/// Fails if the cluster's feature level has no documents.
-async fn require_level(app: &App, uri: &Uri) -> Result<(), Failure> {
-    Box::pin(app.require_level(FeatureLevel::V6, "a JSON document", uri)).await
-}
-
-/// Checks the combination of a PUT's body and path, and the feature level.
-pub(super) async fn check_put(
-    app: &App,
-    put: &Put,
-    path: Option<&[u8]>,
-    uri: &Uri,
-) -> Result<(), Failure> {
+/// Checks the combination of a PUT's body and path.
+pub(super) fn check_put(put: &Put, path: Option<&[u8]>) -> Result<(), Failure> {
     if path.is_some() && (!put.is_document || put.ttl_ms.is_some()) {
         let message = r#"with a path, the body must be {"document":VALUE}; the key keeps its TTL"#;
         return Err(Failure::Invalid("invalid_query", message.to_owned()));
     }
-    check_path(path)?;
-    if put.is_document { require_level(app, uri).await } else { Ok(()) }
+    check_path(path)
 }
 
 /// Refuses an empty path, as from an unset shell variable, which would mean the whole document.
@@ -49,7 +38,6 @@ pub(super) async fn read(
     uri: &Uri,
 ) -> Result<Vec<Reply>, Failure> {
     check_path(path)?;
-    require_level(app, uri).await?;
     let replies = app.execute(requester, db, http::get_document(key, path), uri).await?;
     if let Reply::Error(text) = commands::one(&replies)? {
         return Err(Failure::from_reply(text));

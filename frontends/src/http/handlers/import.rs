@@ -8,7 +8,7 @@ use axum::extract::{Extension, Request, State};
 use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::{FeatureLevel, Reply, import, reply_codec};
+use raftkv_storage::keyspace::{Reply, import, reply_codec};
 use serde_json::json;
 
 use super::admin::refuse_browsers;
@@ -44,10 +44,6 @@ pub(crate) async fn limits(
     // An empty batch is a read barrier, after which the feature level is current.
     let barrier = app.backend.store.execute(Batch::new()).await;
     barrier.map_err(|error| app.failure(error, &uri))?;
-    if let Err(Reply::Error(text)) = app.backend.store.feature_level().require(FeatureLevel::V4) {
-        let message = String::from_utf8_lossy(&text).trim_start_matches("ERR ").to_owned();
-        return Err(Failure::Invalid("upgrade_required", message));
-    }
     let mut limits = json!({
         "max_value_bytes": app.options.max_value_bytes,
         "max_body_bytes": body_bytes_max(&app),

@@ -96,8 +96,8 @@ pub(crate) async fn put(
         put.check(max_value_bytes)
     })
     .await?;
-    documents::check_put(app, &put, path.as_deref(), &head.uri).await?;
-    let idempotency = Idempotency::of(app, requester, &head, &received.bytes).await?;
+    documents::check_put(&put, path.as_deref())?;
+    let idempotency = Idempotency::of(requester, &head, &received.bytes).await?;
     let attempt = |versions| {
         let (key, path, uri) = (key.clone(), path.clone(), &head.uri);
         let Put { value, ttl_ms, is_document } = put.clone();
@@ -270,7 +270,7 @@ pub(crate) async fn delete(
         let received = Box::pin(app.receive(content, app.options.max_body_bytes())).await?;
         unsupported::check_empty(&received.bytes, "send a condition in the header If-Match")?;
     }
-    let idempotency = Idempotency::of(app, requester, &head, &[]).await?;
+    let idempotency = Idempotency::of(requester, &head, &[]).await?;
     let attempt = |versions| {
         let batch = keyed(http::delete_if(&key, &versions), idempotency);
         async move { commands::read_delete(&app.execute(requester, db, batch, uri).await?) }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use axum::extract::{Extension, Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
-use raftkv_storage::keyspace::{FeatureLevel, Reply, reply_codec};
+use raftkv_storage::keyspace::{Reply, reply_codec};
 use raftkv_storage::reshard;
 
 use super::admin::refuse_browsers;
@@ -28,7 +28,6 @@ pub(crate) async fn execute(
         return Err(Failure::Forbidden(message.to_owned()));
     }
     let received = app.receive(content, import::body_bytes_max(&app)).await?;
-    app.require_level(FeatureLevel::V8, "resharding", &head.uri).await?;
     let mut parts = received.bytes.splitn(2, |byte| *byte == b'\n');
     let request = serde_json::from_slice(parts.next().unwrap_or_default())
         .map_err(|error| Failure::Invalid("invalid_body", error.to_string()))?;

@@ -42,8 +42,6 @@ const KEY_REUSED: &str = "this Idempotency-Key was used for a request with a dif
 const REPLY_GONE: &str = "the first request with this Idempotency-Key was applied, but its reply \
                           was too large to keep; it was not applied again";
 const UNMET: &str = "the key's version does not satisfy If-Match or If-None-Match";
-const UPGRADE: &str = "databases other than 0 need cluster feature level 3: update every node, \
-                       then run 'raftkv cluster upgrade --endpoint URL'";
 
 /// The reason why a request failed, or why its outcome is unknown.
 #[derive(Clone, Debug)]
@@ -66,8 +64,6 @@ pub(crate) enum Failure {
     WrongType,
     /// The data exceeds `maxmemory`.
     OutOfMemory,
-    /// The cluster's feature level has only database 0.
-    UpgradeRequired,
     /// The idempotency key belongs to a different request.
     KeyReused,
     /// The request was applied before, and its reply is no longer stored.
@@ -194,7 +190,6 @@ impl Failure {
             }
             Self::WrongType => (S::CONFLICT, "wrong_type", WRONG_TYPE.into()),
             Self::OutOfMemory => (S::INSUFFICIENT_STORAGE, "out_of_memory", OUT_OF_MEMORY.into()),
-            Self::UpgradeRequired => (S::BAD_REQUEST, "upgrade_required", UPGRADE.into()),
             Self::KeyReused => {
                 (S::UNPROCESSABLE_ENTITY, "idempotency_key_reused", KEY_REUSED.into())
             }

@@ -129,7 +129,7 @@ async fn start(
     let slot = WatcherSlot::take(&app)?;
     monitor::catch_up(&app).await.map_err(Failure::Store)?;
     let permission = Permission::check(requester, &filter, &app.access)?;
-    app.check_database(filter.db, uri).await?;
+    app.check_database(filter.db)?;
     let revision = watchers.lock().feed.revision();
     let after = after.unwrap_or(Position::end_of(revision));
     if after.revision > revision {

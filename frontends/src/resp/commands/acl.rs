@@ -10,7 +10,7 @@ use raftkv_storage::keyspace::acl::{
     Selector, UNKNOWN_NAME, User, Users, check_name,
 };
 use raftkv_storage::keyspace::command::{self as table, Batch};
-use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
+use raftkv_storage::keyspace::{DbIndex, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_support::contain;
 use ring::rand::{SecureRandom, SystemRandom};
@@ -190,7 +190,6 @@ impl Acl<'_> {
         let ServerState { backend, access, .. } = self.shared;
         let passed = barrier::pass(backend, self.client, barrier::DEADLINE).await;
         passed.map_err(|error| self.shared.keyless_error(&error))?;
-        backend.store.feature_level().require(FeatureLevel::V3)?;
         // With shards, the node commits the users from flags itself, because a new shard 0 may
         // first have to inherit the old users.
         for seed in if self.is_sharded() { Vec::new() } else { access.pending_seeds() } {

@@ -114,7 +114,7 @@ async fn pause_here(shared: &ServerState, args: &[&[u8]]) -> Result<(), Reply> {
     shared.pause.begin(milliseconds, only_writes);
     shared.pause.set_cluster_wide();
     let store = &shared.backend.store;
-    if shared.access.is_replicated() && store.feature_level().has_forwarding() {
+    if shared.access.is_replicated() {
         shared.runtimes.poll_others().await;
         let earlier = "ERR the clients are paused, but their earlier writes may still take effect";
         let failed = |error| Reply::error(format!("{earlier} ({error}); repeat the command"));

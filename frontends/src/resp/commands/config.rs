@@ -12,7 +12,7 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::pubsub::EventSetting;
-use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Reply};
+use raftkv_storage::keyspace::{ClusterSettings, Reply};
 use raftkv_storage::outcome::Error;
 use raftkv_support::parameters::{CHANNELS_DEFAULT, EVENTS, MAXMEMORY, PASSWORD};
 use raftkv_support::text::setting_mistakes::{check_cache_prefixes, check_maxmemory};
@@ -117,10 +117,10 @@ async fn replicate(acl: Acl<'_>, mut batch: Batch) -> Result<Reply, Error> {
 }
 
 /// Replicates changed settings, in the batch that `build` creates. Setting a parameter to its
-/// current value succeeds at any feature level.
+/// current value succeeds on any node.
 async fn set_replicated(
     acl: Acl<'_>,
-    mut changes: Vec<(&'static str, String)>,
+    changes: Vec<(&'static str, String)>,
     build: impl Fn(&[(&'static str, String)]) -> Batch,
 ) -> Result<(), Reply> {
     let Acl { shared, client, .. } = acl;
@@ -131,13 +131,7 @@ async fn set_replicated(
     if changes.iter().all(|change| now.contains(change)) {
         return Ok(());
     }
-    let level = shared.backend.store.feature_level();
-    changes.retain(|change| {
-        !now.contains(change) || build(std::slice::from_ref(change)).required_level() <= level
-    });
-    let batch = build(&changes);
-    level.require(batch.required_level())?;
-    match replicate(acl, batch).await.map_err(failed)? {
+    match replicate(acl, build(&changes)).await.map_err(failed)? {
         error @ Reply::Error(_) => Err(error),
         _ => Ok(()),
     }
@@ -155,7 +149,6 @@ async fn set_maxmemory(acl: Acl<'_>, bytes: Option<u64>) -> Result<(), Reply> {
     let health = shared.backend.admin.health().await.unwrap_or_default();
     let in_force = health.filter(|health| Some(health.maxmemory) == bytes);
     match (outcome, in_force) {
-        (Ok(_), Some(health)) if !FeatureLevel(health.feature_level).has_cluster_state() => Ok(()),
         (Ok(error @ Reply::Error(_)), _) => Err(error),
         (Ok(_), _) | (Err(Error::NotLeader { .. } | Error::NoLeader), Some(_)) => Ok(()),
         (Err(error), _) => Err(shared.keyless_error(&error)),

@@ -146,7 +146,7 @@ impl Handshake<'_> {
 }
 
 async fn greeting(shared: &ServerState, client: &Client, protocol: Protocol) -> Reply {
-    let redis_version = super::version::current(&shared.backend).await;
+    let redis_version = super::version::current(&shared.backend);
     let is_standalone = shared.looks_standalone(client);
     let role = if info::is_primary(shared, &shared.backend.cluster(), is_standalone) {
         "master"

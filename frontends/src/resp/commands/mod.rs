@@ -82,7 +82,7 @@ pub(super) async fn run(
         "multi" => session.transaction.begin(),
         "discard" => session.transaction.discard(),
         "unwatch" => session.transaction.unwatch(),
-        "lolwut" => basic::lolwut(&version::current(backend).await, shared.options.version, args),
+        "lolwut" => basic::lolwut(&version::current(backend), shared.options.version, args),
         "client" => {
             session.publish(client);
             if client_control::SUBCOMMANDS.contains(&subcommand) {
@@ -99,7 +99,7 @@ pub(super) async fn run(
         "info" => info::run(shared, client, args).await,
         "monitor" => return monitor::start(session, shared, client),
         "memory" if subcommand == "stats" => Box::pin(info::memory::stats(shared, client)).await,
-        "module" if subcommand == "list" => Box::pin(version::module_list(backend)).await,
+        "module" if subcommand == "list" => version::module_list(backend),
         "role" => info::role(shared, client).await,
         "cluster" => cluster::run(shared, client, &session.login, subcommand, &args[1..]).await,
         "failover" => failover::to_replica(shared, &cluster::seen_by(shared, client), args).await,

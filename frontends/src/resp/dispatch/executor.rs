@@ -54,8 +54,8 @@ impl DirectRequest {
     }
 
     /// Gives a batch the request's limit on replies and its idempotency key.
-    fn prepare(&self, batch: &mut Batch, level: FeatureLevel) {
-        if let Some(capacity) = self.capacity.as_ref().filter(|_| level.omits_long_replies()) {
+    fn prepare(&self, batch: &mut Batch) {
+        if let Some(capacity) = &self.capacity {
             batch.limit_reply_text(capacity.load(Ordering::Relaxed));
         }
         if let Some(key) = &self.key {
@@ -447,7 +447,7 @@ impl<'a> Executor<'a> {
         shared.stats.batches.add(1);
         let (started, has_writes) = (Instant::now(), batch.has_writes());
         if let Some(request) = &self.direct {
-            request.prepare(&mut batch, shared.backend.store.feature_level());
+            request.prepare(&mut batch);
         }
         let long_read = reservation.as_ref().filter(|_| batch.is_interruptible());
         let has_scripts = batch.is_speculative();

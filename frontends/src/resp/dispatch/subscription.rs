@@ -5,9 +5,9 @@
 //! include it. The commands of one read share both waits.
 
 use bytes::{Bytes, BytesMut};
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::acl::Denial;
 use raftkv_storage::keyspace::command::Spec;
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use super::context::ClientContext;
 use super::executor::Executor;
@@ -37,7 +37,6 @@ impl Verb {
     /// Checks a call, and passes the read barrier if it subscribes. No batch may be pending.
     pub(super) async fn prepare(
         self,
-        context: ClientContext<'_>,
         executor: &mut Executor<'_>,
         args: &[&[u8]],
     ) -> Result<(), Reply> {
@@ -46,8 +45,7 @@ impl Verb {
         }
         check_names(args)?;
         let passed = executor.barrier().await;
-        passed.map_err(|error| executor.error_reply(&error, errors::NO_KEY_SLOT))?;
-        context.shared.backend.store.feature_level().require(FeatureLevel::V3)
+        passed.map_err(|error| executor.error_reply(&error, errors::NO_KEY_SLOT))
     }
 
     /// Checks a call inside a transaction, where Redis does not allow SSUBSCRIBE.
@@ -146,7 +144,7 @@ impl Tentative {
             sink.maybe_yield(REQUEST_COST_BYTES).await;
             let is_valid = |verb: &Verb| verb.check_queued(&queued.args).is_ok();
             let Some(verb) = subscribing(queued.spec).filter(is_valid) else { continue };
-            verb.prepare(context, executor, &queued.args).await?;
+            verb.prepare(executor, &queued.args).await?;
             for name in &queued.args {
                 if shared.broker.with_table(|table| table.add(client, verb.topic, name))? {
                     self.0.push((verb.topic, Bytes::copy_from_slice(name)));

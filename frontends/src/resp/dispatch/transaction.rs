@@ -63,9 +63,7 @@ pub(super) fn watch_batch(
         return Err(Reply::error("ERR WATCH inside MULTI is not allowed"));
     }
     transaction.check_watch(keys, context.shared.options.max_request_bytes)?;
-    let has_touches = context.shared.backend.store.feature_level().has_touch_log();
-    let read = if has_touches { watch::start } else { watch::versions };
-    let mut batch = read(keys).in_database(*db);
+    let mut batch = watch::start(keys).in_database(*db);
     login.attach_caller(&mut batch);
     Ok((batch, keys.first().map_or(errors::NO_KEY_SLOT, |key| errors::slot(key))))
 }

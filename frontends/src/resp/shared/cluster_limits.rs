@@ -1,8 +1,8 @@
 //! The limits and other parameters of a node that CONFIG SET changes for the whole cluster.
 //!
 //! A change takes effect on this node at once, and stays *pending* until this node has applied it,
-//! or a later change, from the log. So CONFIG SET also works during a long script, with a full
-//! disk and below feature level 9: a background task proposes the change once that is possible.
+//! or a later change, from the log. So CONFIG SET also works during a long script and with a full
+//! disk: a background task proposes the change once that is possible.
 //! A pending change is lost if this node restarts, so CONFIG SET reports its outcome as unknown.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use parking_lot::Mutex;
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::{ClusterLimits, FeatureLevel, LimitValue, Reply};
+use raftkv_storage::keyspace::{ClusterLimits, LimitValue, Reply};
 use raftkv_support::parameters::{
     ACL_LOG_LENGTH, BULK_LIMIT, BUSY_THRESHOLD, IDLE_TIMEOUT, LATENCY_THRESHOLD, LATENCY_TRACKING,
     OUTPUT_LIMIT, REQUEST_LIMIT, SCRIPT_MEMORY, SCRIPT_TIME, SLOWLOG_LENGTH, SLOWLOG_THRESHOLD,
@@ -62,7 +62,7 @@ pub(crate) struct Limits {
 
 #[derive(Debug, Default)]
 struct State {
-    /// The values from the log; `None` while the store cannot replicate limits.
+    /// The values from the log; `None` until the node has loaded it.
     stored: Option<ClusterLimits>,
     pending: BTreeMap<&'static str, Pending>,
     /// The values that were set at level 10 and are replicated only from level 11.
@@ -113,7 +113,7 @@ impl Limits {
         login: &Login,
         store: &dyn Store,
     ) -> Result<(), Reply> {
-        let level = store.feature_level().max(FeatureLevel::V9);
+        let level = store.feature_level();
         let (changes, local): (Vec<_>, Vec<_>) = changes
             .iter()
             .cloned()
@@ -127,13 +127,6 @@ impl Limits {
             return Ok(());
         }
         let batch = self.add_pending(&changes, login);
-        if self.state.lock().stored.is_none() {
-            warn!(
-                "CONFIG SET has changed a limit on this node; the other nodes follow once the \
-                 cluster is at feature level 9, unless this node restarts before that"
-            );
-            return Ok(());
-        }
         let committed = async {
             // An election must not make the command fail.
             while !self.propose(&batch, store).await? {

@@ -24,7 +24,7 @@ use raftkv_replica::persist;
 use raftkv_storage::Error;
 use raftkv_storage::background::{Schedule, Throttle};
 use raftkv_storage::fs::Place;
-use raftkv_storage::keyspace::{FeatureLevel, View};
+use raftkv_storage::keyspace::View;
 use raftkv_storage::snapshot::SnapshotWriter;
 use raftkv_storage::types::SnapshotMeta;
 use raftkv_support::task;
@@ -68,8 +68,6 @@ pub(crate) struct Snapshots {
     log_bytes_base: usize,
     /// The disk space up to which the log is retained for followers.
     log_space_bytes: usize,
-    /// Whether the node may be rolled back to a release that loads the whole log into memory.
-    may_roll_back: bool,
     /// The size of the newest snapshot.
     last_bytes: u64,
     /// What is in it, and in the one under way.
@@ -122,7 +120,6 @@ impl Snapshots {
             log_bytes_max: log_bytes_base.max(to_usize(last_bytes)),
             log_bytes_base,
             log_space_bytes: usize::MAX,
-            may_roll_back: false,
             last_bytes,
             last,
             next,
@@ -147,11 +144,6 @@ impl Snapshots {
         self.shrinkage.observe(bytes, Instant::now());
     }
 
-    /// Records the cluster's feature level. Below level 6, the cap on the log does not grow.
-    pub(crate) fn set_feature_level(&mut self, level: FeatureLevel) {
-        self.may_roll_back = !level.has_automatic_limits();
-    }
-
     /// Fits the log's limits to the disk. They stay fixed until a due snapshot has been written.
     pub(crate) fn observe_space(&mut self, space: Space) {
         if self.in_progress || self.has_failed {
@@ -166,8 +158,7 @@ impl Snapshots {
         let affordable = log_bytes.midpoint(free.saturating_sub(reserve));
         // A cap that has fallen below the log must not stop writes before a snapshot can begin.
         let least = base.max(log_bytes.midpoint(base));
-        let fitted = to_usize(self.last_bytes).min(affordable).max(least);
-        self.log_bytes_max = if self.may_roll_back { base } else { fitted };
+        self.log_bytes_max = to_usize(self.last_bytes).min(affordable).max(least);
     }
 
     /// Returns how far a follower may be behind for the leader to retain its entries. One that
@@ -177,10 +168,6 @@ impl Snapshots {
         if self.has_failed {
             // The next attempt may need the space.
             return (0, 0);
-        }
-        if self.may_roll_back {
-            // The whole log stays within the hard limit.
-            return (self.max_bytes().min(self.log_space_bytes), 0);
         }
         let active = (self.max_bytes() / 4).saturating_mul(5).min(self.log_space_bytes);
         (active, active.min(to_usize(self.last_bytes)))
@@ -474,25 +461,6 @@ mod tests {
         assert_eq!(snapshots.retention_bytes(), (0, 0));
         snapshots.note_installed(&Place::from(path));
         assert_eq!(snapshots.retention_bytes().0, LIMIT / 2 * 5);
-    }
-
-    #[test]
-    fn log_keeps_its_fixed_cap_below_level_6() {
-        let mut snapshots = snapshots();
-        snapshots.last_bytes = 16 * LIMIT as u64;
-        let mut limits_at = |level| {
-            let (free_bytes, log_bytes, stored_log_bytes) = (1 << 40, LIMIT * 3 / 2, 2 * LIMIT);
-            snapshots.set_feature_level(level);
-            snapshots.observe_space(Space {
-                free_bytes,
-                data_bytes: 0,
-                log_bytes,
-                stored_log_bytes,
-            });
-            (snapshots.max_bytes(), snapshots.retention_bytes())
-        };
-        assert_eq!(limits_at(FeatureLevel(5)), (2 * LIMIT, (2 * LIMIT, 0)));
-        assert_eq!(limits_at(FeatureLevel::V6), (32 * LIMIT, (40 * LIMIT, 16 * LIMIT)));
     }
 
     #[test]

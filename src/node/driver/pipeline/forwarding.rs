@@ -7,7 +7,6 @@ use raftkv_frontends::resp::sentinel::HOLD_AFTER_LEADING_MS;
 use raftkv_frontends::{Followers, Routing};
 use raftkv_replica::router::{Frame, JobId, Output, Router, Withdrawal};
 use raftkv_replica::{Outcome, Replica, RequestId};
-use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::memory::Reservation;
 use raftkv_storage::types::NodeId;
@@ -89,19 +88,12 @@ impl Forwarding {
     }
 
     /// Returns whether a client's batch goes through the router.
-    pub(super) fn routes(&self, batch: &Batch, replica: &Replica) -> bool {
+    pub(super) fn routes(&self, batch: &Batch) -> bool {
         if !self.routes_all() && !batch.is_forwardable() {
             return false;
         }
-        // Any replica answers these two by itself. At level 1, `maxmemory 0` is a local setting.
-        // Below level 6 the leader may run a release that ends the link on a larger request.
-        let level = replica.keyspace().cluster().level;
-        let limits = self.shared.limits;
-        let limits = if !level.has_automatic_limits() { limits.base() } else { limits };
-        let is_too_large = batch.has_writes() && batch.size() > limits.entry_bytes();
-        let is_local_setting = !level.has_cluster_state()
-            && AdminEntry::of_batch(batch) == Some(AdminEntry::SetMaxmemory(Some(0)));
-        !is_too_large && !is_local_setting
+        // Any replica refuses a larger write by itself.
+        !batch.has_writes() || batch.size() <= self.shared.limits.entry_bytes()
     }
 
     pub(super) fn submit(
@@ -206,11 +198,6 @@ impl Forwarding {
             }
             Event::Ended => self.router.report_stream_ended(peer, replica),
             Event::Unreachable => self.router.report_unreachable(peer),
-            // Every release with this level has forwarding, so another server has answered.
-            Event::Unsupported if replica.keyspace().cluster().level.has_forwarding() => {
-                self.router.report_unreachable(peer);
-            }
-            Event::Unsupported => self.router.report_unsupported(peer),
         }
     }
 

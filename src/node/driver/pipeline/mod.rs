@@ -366,7 +366,7 @@ impl RequestPipeline {
         let (replica, routes_all) = (&mut *context.replica, self.forwarding.routes_all());
         match request {
             Request::Execute { batch, reply, permit } => {
-                let is_routed = !reply.is_job() && self.forwarding.routes(&batch, replica);
+                let is_routed = !reply.is_job() && self.forwarding.routes(&batch);
                 let submission = Submission { batch, reply, permit, batch_id };
                 if is_routed {
                     self.forwarding.submit(submission, replica, context.now);

@@ -169,6 +169,12 @@ impl Applier {
         self.keyspace.cluster().level.max(self.logged_level)
     }
 
+    /// Returns whether the applied feature level is too low to serve clients.
+    #[inline]
+    pub(super) fn has_old_level(&self) -> bool {
+        self.keyspace.cluster().level < FeatureLevel::PREVIOUS
+    }
+
     /// Records an unapplied upgrade. A follower does so too, while the entry is offloaded.
     pub(super) fn note_upgrade(&mut self, level: FeatureLevel) {
         self.logged_level = self.logged_level.max(level);

@@ -65,8 +65,8 @@ impl Estimate {
 /// The result of comparing the wall clocks.
 #[derive(Clone, Copy, Debug)]
 enum Quorum {
-    /// Too few members report a clock. A leader has heard from its voters, so on a leader this
-    /// means that they run the first release, and its own clock is the only one.
+    /// Too few members have reported a clock, so this node's own clock is the only one. A node is
+    /// elected only after its voters have reported theirs, unless it exchanges no reports.
     Unchecked,
     /// A majority agrees on this time.
     Agreed(u64),
@@ -226,7 +226,7 @@ impl Clock {
         }
     }
 
-    /// Forgets a peer whose version reports no clock.
+    /// Forgets the clock of a peer that is refused.
     pub(super) fn forget(&mut self, peer: NodeId) {
         self.samples.remove(&peer);
         self.confirmed = None;
@@ -284,11 +284,6 @@ impl Clock {
     /// Returns the offset that moves log time back to `time_ms`, if it is later.
     pub(super) fn offset_back_to(&self, time_ms: u64) -> i64 {
         difference_ms(time_ms, self.timestamp_ms()).min(self.last_offset_ms())
-    }
-
-    /// Jumps to the time that the wall clocks have reached, which shortens every TTL.
-    pub(super) fn jump_forward(&mut self) {
-        self.steady.raise(self.without_offset(self.reached_ms()));
     }
 
     fn update(&mut self, elapsed_ms: u64) {

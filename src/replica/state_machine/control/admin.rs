@@ -4,7 +4,7 @@
 //! have been rolled back, or its clock set, a moment ago.
 
 use raftkv_raft::Raft;
-use raftkv_storage::health::{AdminAction, Alarm};
+use raftkv_storage::health::AdminAction;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
@@ -13,7 +13,7 @@ use raftkv_storage::types::{Entry, Index, NodeId, Payload};
 
 use super::halts;
 use crate::state_machine::clock::Clock;
-use crate::state_machine::context::{Common, ReplicaContext};
+use crate::state_machine::context::ReplicaContext;
 use crate::state_machine::leadership::Leadership;
 use crate::state_machine::outbox::{Outbox, RequestId};
 use crate::state_machine::peers::Peers;
@@ -51,7 +51,7 @@ impl Admin {
     pub(super) fn is_founding(&self, raft: &Raft) -> bool {
         let is_command = |entry: &Entry| matches!(entry.payload, Payload::Command(_));
         // A stored log with the first leader's no-op may be an unused cluster of the first release,
-        // which only an operator upgrades.
+        // which only an operator raises to the latest level.
         let is_unfinished =
             |term| term == raft.term() || self.began_empty || raft.term_at(2) != Some(term);
         raft.unapplied().next().is_some_and(|it| it.id.index == 1 && is_unfinished(it.id.term))
@@ -112,21 +112,24 @@ fn decide(pending: &PendingAction, cx: &ReplicaContext<'_>) -> Option<Result<Bat
     let entry = match pending.action {
         AdminAction::SkipEntry(index) => return Some(halts::plan_requested_skip(index, cx)),
         AdminAction::Upgrade => plan_upgrade(cx.applier.keyspace(), cx.peers, &silent),
-        AdminAction::ResetClock => plan_clock_reset(cx.applier.proposal_level(), cx.clock),
+        AdminAction::ResetClock => plan_clock_reset(cx.clock),
     };
     Some(entry.map(AdminEntry::batch))
 }
 
-/// Accounts for the entries that a new leader has yet to apply. A founder also sets
-/// the feature level.
+/// Accounts for the entries that a new leader has yet to apply. Its first entry then raises a
+/// feature level that is too low to serve, and a founder's sets the highest possible one.
+///
+/// That raise waits for no member. The voters that have elected this node support the level, and
+/// any other member is refused until it does.
 pub(super) fn become_leader(is_founder: bool, writes: &Writes, cx: &mut ReplicaContext<'_>) {
     let inherited: Vec<_> = cx.applier.unapplied(cx.raft).filter_map(decode).collect();
     for (index, entry) in inherited {
         note_entry(index, entry, cx);
     }
-    // This entry shares a write and a message with the one that names the cluster.
-    let level = cx.peers.common_level();
-    if is_founder && level > FeatureLevel::default() {
+    // A founder's entry shares a write and a message with the one that names the cluster.
+    let level = if is_founder { cx.peers.common_level() } else { FeatureLevel::PREVIOUS };
+    if level > cx.applier.proposal_level() {
         propose(AdminEntry::Upgrade(level), writes, cx);
     }
     replicate_maxmemory(writes, cx);
@@ -134,14 +137,12 @@ pub(super) fn become_leader(is_founder: bool, writes: &Writes, cx: &mut ReplicaC
 }
 
 /// On the leader, proposes the flags of the replicated settings if they have changed and the voters
-/// agree on them. They share one entry, which waits until the feature level supports every flag. So
-/// eviction never starts before its policy is set.
+/// agree on them. They share one entry, so eviction never starts before its policy is set.
 pub(super) fn replicate_cache_flags(writes: &Writes, cx: &mut ReplicaContext<'_>) {
     let Some(leadership) = cx.leadership.as_mut() else { return };
     let flags = &cx.peers.cache_flags;
     if flags.fingerprint() != cx.applier.keyspace().cluster().cache_flags()
         && !leadership.has_logged_cache_flags
-        && cx.applier.proposal_level() >= flags.required_level()
         && cx.peers.agree_on_cache_flags(cx.raft)
         && let (_, Some(payload)) = flags.flags_batch().into_parts(cx.clock.stamp(*cx.limits))
     {
@@ -152,8 +153,7 @@ pub(super) fn replicate_cache_flags(writes: &Writes, cx: &mut ReplicaContext<'_>
 /// On the leader, keeps the cluster's default equal to the voters' smallest `--maxmemory`.
 pub(super) fn replicate_maxmemory(writes: &Writes, cx: &mut ReplicaContext<'_>) {
     bound_configured_maxmemory(writes, cx);
-    let is_replicated = cx.applier.proposal_level().has_cluster_state();
-    let Some(leadership) = cx.leadership.as_ref().filter(|_| is_replicated) else { return };
+    let Some(leadership) = cx.leadership.as_ref() else { return };
     let applied = cx.applier.keyspace().cluster().default_maxmemory;
     let current = leadership.logged_maxmemory.unwrap_or(applied);
     let wanted = cx.peers.smallest_maxmemory(cx.raft).unwrap_or(0);
@@ -188,37 +188,18 @@ pub(super) fn follow_wall_clocks(writes: &Writes, cx: &mut ReplicaContext<'_>) {
     let Some(leadership) = cx.leadership.as_ref() else { return };
     cx.clock.start_if_agreed();
     // Inherited entries may still move the clock.
-    let applied = cx.applied();
-    let due = cx.clock.due_offset().filter(|_| applied >= leadership.inherited_index);
-    let Some(offset_ms) = due else { return };
-    if cx.applier.proposal_level().has_clock_offset() {
+    let due = cx.clock.due_offset().filter(|_| cx.applied() >= leadership.inherited_index);
+    if let Some(offset_ms) = due {
         propose(AdminEntry::SetClockOffset(offset_ms), writes, cx);
-    } else if applied == cx.raft.last().index && !cx.applier.keyspace().depends_on_time() {
-        cx.clock.jump_forward();
     }
 }
 
 /// On the leader, raises the key versions above a floor, unless the log does that already.
 pub(super) fn raise_versions(floor: Index, writes: &Writes, cx: &mut ReplicaContext<'_>) {
     let is_due = |it: &Leadership| it.term == cx.raft.term() && it.logged_version_floor < floor;
-    if cx.leadership.as_ref().is_some_and(is_due)
-        && cx.applier.proposal_level().raises_versions()
-        && writes.can_propose()
-    {
+    if cx.leadership.as_ref().is_some_and(is_due) && writes.can_propose() {
         propose(AdminEntry::RaiseVersions(floor), writes, cx);
     }
-}
-
-/// Returns the alarm of a leader whose feature level is too low for [`raise_versions`].
-pub(super) fn check_versions(floor: Index, common: &Common, keyspace: &Keyspace) -> Option<Alarm> {
-    let (applied, cluster) = (common.raft.applied(), keyspace.cluster());
-    let is_behind = applied >= common.leadership.as_ref()?.inherited_index
-        && floor > applied + cluster.version_offset;
-    (is_behind && !cluster.level.raises_versions()).then(|| {
-        let message = "another cluster of this deployment has served higher key versions, so new \
-                       fencing tokens are too low; run 'raftkv cluster upgrade' to raise them";
-        Alarm::new("versions_behind", None, message.to_owned())
-    })
 }
 
 /// Proposes an entry for which no client waits.
@@ -273,7 +254,10 @@ fn plan_upgrade(
         let level = peer.supported_level();
         format!("node {id} is too old (it supports level {level}): update its binary")
     });
-    let silent = silent.iter().map(|id| format!("node {id} is unreachable: start it"));
+    let silent = silent.iter().map(|id| match peers.refusal(*id) {
+        Some(reason) => reason.to_owned(),
+        None => format!("node {id} is unreachable: start it"),
+    });
     let obstacles = old.chain(silent).collect::<Vec<_>>().join("; ");
     if obstacles.is_empty() {
         return Ok(AdminEntry::Upgrade(target));
@@ -281,12 +265,8 @@ fn plan_upgrade(
     Err(Reply::error(format!("ERR cannot upgrade to feature level {target}: {obstacles}")))
 }
 
-fn plan_clock_reset(level: FeatureLevel, clock: &Clock) -> Result<AdminEntry, Reply> {
-    level.require(FeatureLevel::V2)?;
+fn plan_clock_reset(clock: &Clock) -> Result<AdminEntry, Reply> {
     let reason = "ERR no majority of the nodes' clocks agrees: correct the clocks first";
     let agreed_ms = clock.agreed_ms().ok_or(Reply::error(reason))?;
-    if level.has_clock_offset() {
-        return Ok(AdminEntry::SetClockOffset(clock.offset_back_to(agreed_ms)));
-    }
-    Ok(AdminEntry::ResetClock(agreed_ms))
+    Ok(AdminEntry::SetClockOffset(clock.offset_back_to(agreed_ms)))
 }

@@ -50,7 +50,7 @@ impl FounderWait {
         let has_caught_up = |report: &Report| report.last.index > 0 && !report.is_recovering;
         let is_awaited = |id: &NodeId| match peers.get(*id).filter(|peer| peer.is_reachable()) {
             _ if !committed.voters.contains(id) || !committed.outgoing.is_empty() => true,
-            Some(peer) => !peer.report().is_none_or(has_caught_up),
+            Some(peer) => !has_caught_up(peer.report()),
             None => waited_ms < SILENT_WAIT_MS,
         };
         waited_ms >= WAIT_MS || !self.others.iter().any(is_awaited)

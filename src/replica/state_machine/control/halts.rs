@@ -27,9 +27,9 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use raftkv_raft::{Raft, Role};
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::containment::Skip;
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::types::{Index, NodeId, Term};
 use raftkv_types::small_map::SmallMap;
 
@@ -87,7 +87,6 @@ impl Halts {
     pub(super) fn propose_skip(&self, writes: &mut Writes, cx: &mut ReplicaContext<'_>) {
         if let Some(term) = cx.leadership.as_ref().map(|it| it.term)
             && let Some(index) = cx.applier.containment.needs_hold(term)
-            && cx.applier.proposal_level().has_skip_entries()
             && self.has_witnesses(index, cx)
             && let (_, Some(payload)) = Skip::hold(index).into_parts(cx.stamp())
             && writes.propose(payload, cx.raft).is_ok()
@@ -131,9 +130,7 @@ impl Halts {
         }
         self.hand_over(cx);
         self.send_snapshots(cx);
-        if cx.applier.proposal_level().has_skip_entries() {
-            cx.applier.containment.refused = culprits_of_majority(cx.raft, cx.peers);
-        }
+        cx.applier.containment.refused = culprits_of_majority(cx.raft, cx.peers);
     }
 
     fn hand_over(&mut self, cx: &mut ReplicaContext<'_>) {
@@ -181,7 +178,7 @@ impl Halts {
 
 /// Returns the commands that so many voters could not apply that the others are no quorum.
 fn culprits_of_majority(raft: &Raft, peers: &Peers) -> BTreeSet<u64> {
-    let culprits = |id| peers.get(id).and_then(|it| it.report()).map(|it| &it.apply.culprits);
+    let culprits = |id| peers.get(id).map(|it| &it.report().apply.culprits);
     let all = peers.reports().flat_map(|report| &report.apply.culprits).copied();
     all.filter(|it| !raft.is_quorum(|id| culprits(id).is_none_or(|own| !own.contains(it))))
         .collect()
@@ -197,7 +194,6 @@ fn plan_skip(cx: &ReplicaContext<'_>) -> Result<(Index, Batch), Reply> {
     else {
         return Err(Reply::error("ERR the leader is not waiting for an entry to be skipped"));
     };
-    cx.applier.proposal_level().require(FeatureLevel::V10)?;
     let skip = failure.diagnosis.skip.as_ref().ok_or_else(|| {
         Reply::error(format!("ERR entry {index} panics even without its commands"))
     })?;
@@ -245,8 +241,6 @@ pub(super) fn explain(raft: &Raft, applier: &Applier, now_ms: u64) -> Option<Str
         "it waits for the leader to skip the command or to send a snapshot".to_owned()
     } else if diagnosis.skip.is_none() {
         "skipping commands does not help, so install a release that has a fix".to_owned()
-    } else if !applier.proposal_level().has_skip_entries() {
-        "to let the cluster skip the command, run 'raftkv cluster upgrade'".to_owned()
     } else {
         format!(
             "a former leader may have answered it; start any stopped voter, and if this lasts, run \

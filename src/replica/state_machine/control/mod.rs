@@ -32,7 +32,7 @@ use std::sync::Arc;
 use raftkv_raft::{Envelope, Message, Raft, Refusal, Role, Write};
 use raftkv_storage::health::{AdminAction, Health};
 use raftkv_storage::keyspace::cache::CacheScope;
-use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Keyspace, View};
+use raftkv_storage::keyspace::{ClusterSettings, Keyspace, View};
 use raftkv_storage::members::{ClusterStatus, Incarnation, MemberRequest, Roster, Seconds};
 use raftkv_storage::reshard::Phase;
 use raftkv_storage::timeline::Phase as TimelinePhase;
@@ -83,8 +83,8 @@ pub(crate) struct Control {
     standby: StandbyLag,
     /// The view that the last tick found due for hashing.
     digest_job: Option<View>,
-    /// The level for which the voters' limits were last compared; `None` if they may have changed.
-    limits_level: Option<FeatureLevel>,
+    /// Whether the voters' limits may have changed since they were last compared.
+    must_compare_limits: bool,
 }
 
 impl Control {
@@ -106,7 +106,7 @@ impl Control {
             membership,
             standby: StandbyLag::default(),
             digest_job: None,
-            limits_level: None,
+            must_compare_limits: true,
         }
     }
 
@@ -244,7 +244,7 @@ impl Control {
         if let Some(archiving) = &mut self.archiving {
             archiving.tick(raft, self.monitor.peers(), clock.monotonic_ms());
         }
-        self.limits_level = None;
+        self.must_compare_limits = true;
     }
 
     pub(super) fn is_calm(&self, Common { raft, clock, .. }: &Common) -> bool {
@@ -269,7 +269,7 @@ impl Control {
             self.standby.handle_report(&report.lags_ms, sent_us / 1_000);
         }
         self.monitor.handle_polled(from, sent_us / 1_000, polled, raft, clock);
-        self.limits_level = None;
+        self.must_compare_limits = true;
     }
 
     pub(super) fn start_digest(&mut self) {
@@ -320,7 +320,7 @@ impl Control {
         common: &mut Common,
         keyspace: &Keyspace,
     ) {
-        self.limits_level = None;
+        self.must_compare_limits = true;
         let change = correct_join(change, &self.view(&common.raft, keyspace));
         match self.timeline.guard.refusal(&change) {
             Some(refusal) => common.outbox.respond(id, Ok(vec![refusal])),
@@ -335,6 +335,7 @@ impl Control {
         common: &mut Common,
         applier: &mut Applier,
     ) {
+        self.must_compare_limits = true;
         let cx = &mut common.context(applier, self.monitor.peers());
         self.halts.become_leader(cx.raft.term(), cx.clock.monotonic_ms());
         let is_founder = self.admin.is_founding(cx.raft);
@@ -381,8 +382,7 @@ impl Control {
                 self.halts.propose_skip(writes, cx);
             }
             self.membership.advance(writes, cx);
-            let level = cx.applier.proposal_level();
-            if self.limits_level.replace(level) != Some(level) {
+            if std::mem::take(&mut self.must_compare_limits) {
                 admin::replicate_maxmemory(writes, cx);
                 admin::replicate_cache_flags(writes, cx);
                 if cx.limits.is_automatic() {
@@ -397,7 +397,7 @@ impl Control {
     /// Follows an iteration's changes to the log. Its snapshot, if any, must be in `keyspace`.
     pub(super) fn observe(&mut self, write: &Write, raft: &Raft, keyspace: &Keyspace) {
         let changes_members = |entry: &Entry| matches!(entry.payload, Payload::Configuration(_));
-        self.limits_level.take_if(|_| write.entries.iter().any(changes_members));
+        self.must_compare_limits |= write.entries.iter().any(changes_members);
         self.membership.observe(write, raft, keyspace);
     }
 
@@ -442,8 +442,6 @@ impl Control {
         writes.check(raft, keyspace, self.monitor.peers(), &mut health);
         self.standby.check(raft, self.roster(), clock.monotonic_ms(), &mut health);
         health.alarms.extend(keyspace.cluster().reshard.as_deref().and_then(switch::alarm));
-        let floor = self.timeline.unmet_floor;
-        health.alarms.extend(floor.and_then(|it| admin::check_versions(it, common, keyspace)));
         self.timeline.check(&self.view(raft, keyspace), &mut health);
         if let Some(archiving) = &self.archiving {
             archiving.check(clock.monotonic_ms(), &mut health);

@@ -92,7 +92,7 @@ impl StandbyLag {
         for id in roster.members.keys().copied().filter(is_tracked) {
             let new = || Tracked { since_ms: now_ms, ..Tracked::default() };
             let member = self.members.entry(id).or_insert_with(new);
-            member.set_recovering(match peers.get(id).and_then(Peer::report) {
+            member.set_recovering(match peers.get(id).map(Peer::report) {
                 Some(report) => report.is_recovering,
                 None => id == raft.id() && raft.is_recovering(),
             });

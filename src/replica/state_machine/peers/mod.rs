@@ -13,9 +13,6 @@ use crate::limits::Limits;
 
 use report::{HealthReport, Report, Settings};
 
-/// At feature level 1 an entry is at most this much larger than the longest value.
-const V1_ENTRY_OVERHEAD_BYTES: usize = 12 << 20;
-
 /// Returns whether a node's `--maxmemory`, which is zero for no limit, reaches `required`.
 pub fn holds(maxmemory: u64, required: u64) -> bool {
     maxmemory == 0 || maxmemory >= required
@@ -24,7 +21,7 @@ pub fn holds(maxmemory: u64, required: u64) -> bool {
 /// The last answer of a peer.
 #[derive(Debug)]
 pub(crate) struct Peer {
-    report: Option<Report>,
+    report: Report,
     /// Our monotonic time when the answer was requested.
     polled_ms: u64,
     is_reachable: bool,
@@ -35,9 +32,8 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Returns its report; `None` if it runs the first release.
-    pub(crate) fn report(&self) -> Option<&Report> {
-        self.report.as_ref()
+    pub(crate) fn report(&self) -> &Report {
+        &self.report
     }
 
     /// Returns whether no poll has failed since the answer.
@@ -46,7 +42,7 @@ impl Peer {
     }
 
     pub(crate) fn supported_level(&self) -> FeatureLevel {
-        self.report.as_ref().map_or(FeatureLevel::V1, |report| report.settings.supported_level)
+        self.report.settings.supported_level
     }
 }
 
@@ -58,6 +54,9 @@ pub(crate) struct Peers {
     /// This node's flags for the replicated settings, such as `--cache-prefixes`.
     pub(super) cache_flags: ClusterSettings,
     known: SmallMap<NodeId, Peer>,
+    /// The peers whose last answer came from a release before the previous one, with the reason for
+    /// their refusal. They are not in `known`, and their messages are dropped.
+    refused: SmallMap<NodeId, String>,
     /// The last [`Report::required_maxmemory`] of a leader, which an empty log does not list.
     required_by_leader: u64,
 }
@@ -86,7 +85,7 @@ impl Peers {
         if id == raft.id() {
             return self.own_addresses.as_ref();
         }
-        Some(&self.get(id).filter(|peer| peer.is_reachable)?.report()?.addresses)
+        Some(&self.current_report(id)?.addresses)
     }
 
     /// Returns the site that this node or a reachable peer reports.
@@ -96,6 +95,7 @@ impl Peers {
 
     pub(super) fn retain(&mut self, is_member: impl Fn(&NodeId) -> bool) {
         self.known.retain(|id, _| is_member(id));
+        self.refused.retain(|id, _| is_member(id));
     }
 
     pub(super) fn voters(&self, raft: &Raft) -> impl Iterator<Item = (NodeId, &Peer)> + Clone {
@@ -109,7 +109,7 @@ impl Peers {
             !report.is_reconfigured && !report.is_recovering && report.last.index > 0
         };
         let mut others = raft.configuration().voters.iter().filter(|id| **id != raft.id());
-        others.all(|id| self.get(*id).is_some_and(|peer| peer.report().is_none_or(confirms)))
+        others.all(|id| self.get(*id).is_some_and(|peer| confirms(&peer.report)))
     }
 
     pub(super) fn are_healthy(&self, raft: &Raft) -> bool {
@@ -123,19 +123,37 @@ impl Peers {
             })
     }
 
-    pub(super) fn record(
-        &mut self,
-        id: NodeId,
-        report: Option<Report>,
-        polled_ms: u64,
-        committed: Index,
-    ) {
+    pub(super) fn record(&mut self, id: NodeId, report: Report, polled_ms: u64, committed: Index) {
+        self.refused.remove(&id);
         let committed_before = self.get(id).map_or(committed, |peer| peer.committed);
         let peer = Peer { report, polled_ms, committed, committed_before, is_reachable: true };
         self.known.insert(id, peer);
     }
 
+    /// Records the report of a peer that does not support [`FeatureLevel::PREVIOUS`].
+    pub(super) fn refuse(&mut self, id: NodeId, report: &Report) {
+        let version = if report.version.is_empty() { "0.1.0" } else { &report.version };
+        let reason = format!(
+            "node {id} runs release {version}, and this release runs only beside {} or later: \
+             stop all nodes, update their binaries, and start them again",
+            FeatureLevel::PREVIOUS_RELEASE
+        );
+        self.known.remove(&id);
+        self.refused.insert(id, reason);
+    }
+
+    /// Returns why a peer is refused, if it is.
+    #[inline]
+    pub(crate) fn refusal(&self, id: NodeId) -> Option<&str> {
+        self.refused.get(&id).map(String::as_str)
+    }
+
+    pub(crate) fn refusals(&self) -> impl Iterator<Item = (NodeId, &str)> {
+        self.refused.iter().map(|(id, reason)| (*id, reason.as_str()))
+    }
+
     pub(super) fn mark_unreachable(&mut self, id: NodeId) {
+        self.refused.remove(&id);
         if let Some(peer) = self.known.get_mut(&id) {
             peer.is_reachable = false;
         }
@@ -161,7 +179,7 @@ impl Peers {
 
     /// Returns a peer's report, unless the peer is unreachable now.
     pub(super) fn current_report(&self, id: NodeId) -> Option<&Report> {
-        self.get(id).filter(|peer| peer.is_reachable)?.report()
+        self.get(id).filter(|peer| peer.is_reachable).map(Peer::report)
     }
 
     pub(super) fn health_of(&self, id: NodeId) -> Option<&HealthReport> {
@@ -179,7 +197,7 @@ impl Peers {
 
     /// Returns the last report of each peer, also of those that are down now.
     pub(crate) fn reports(&self) -> impl Iterator<Item = &Report> + Clone {
-        self.known.values().filter_map(|peer| peer.report.as_ref())
+        self.known.values().map(Peer::report)
     }
 
     pub(super) fn longest_apply_lag_ms(&self) -> u64 {
@@ -189,14 +207,14 @@ impl Peers {
 
     /// Returns the highest feature level that this node and all known peers support.
     pub(crate) fn common_level(&self) -> FeatureLevel {
-        let own = self.own.map_or(FeatureLevel::V1, |own| own.supported_level);
+        let own = self.own.map_or(FeatureLevel::PREVIOUS, |own| own.supported_level);
         self.known.values().map(Peer::supported_level).fold(own, FeatureLevel::min)
     }
 
     /// Returns the smallest of `own` and the other voters' limits. Learners do not count.
     fn smallest<T: Ord + Copy>(&self, raft: &Raft, own: T, limit: impl Fn(&Report) -> T) -> T {
-        self.iter().fold(own, |smallest, (id, peer)| match peer.report().map(&limit) {
-            Some(limit) if limit < smallest && raft.configuration().is_voter(id) => limit,
+        self.iter().fold(own, |smallest, (id, peer)| match limit(&peer.report) {
+            limit if limit < smallest && raft.configuration().is_voter(id) => limit,
             _ => smallest,
         })
     }
@@ -215,7 +233,7 @@ impl Peers {
     /// Returns whether every other voter has sent a report.
     pub(crate) fn knows_all_voters(&self, raft: &Raft) -> bool {
         let mut others = raft.configuration().voters.iter().filter(|id| **id != raft.id());
-        others.all(|id| self.get(*id).is_some_and(|peer| peer.report.is_some()))
+        others.all(|id| self.get(*id).is_some())
     }
 
     /// Returns the least `--maxmemory` with which a node can hold `data_bytes`. The data may exceed
@@ -253,7 +271,7 @@ impl Peers {
         bound: fn(Settings) -> Option<u64>,
     ) -> Option<u64> {
         let own = self.own.filter(|_| raft.configuration().is_voter(raft.id()));
-        let others = self.voters(raft).filter_map(|(_, peer)| Some(peer.report()?.settings));
+        let others = self.voters(raft).map(|(_, peer)| peer.report.settings);
         own.into_iter().chain(others).filter_map(bound).min()
     }
 
@@ -266,7 +284,7 @@ impl Peers {
     ) -> Option<u64> {
         let settings = |id: &NodeId| match *id == raft.id() {
             true => self.own,
-            false => Some(self.get(*id)?.report()?.settings),
+            false => Some(self.get(*id)?.report.settings),
         };
         let voters = &raft.configuration().voters;
         let mut bounds = Vec::from_iter(voters.iter().filter_map(settings).filter_map(bound));
@@ -274,21 +292,8 @@ impl Peers {
         bounds.get(voters.len().saturating_sub(1) / 2).copied()
     }
 
-    /// Returns the largest entry that every voter accepts at a feature level.
-    pub(crate) fn entry_bytes_max(
-        &self,
-        raft: &Raft,
-        level: FeatureLevel,
-        limits: Limits,
-    ) -> usize {
-        let is_v1 = !level.has_cluster_state();
-        let limit = |entry_bytes: usize, value_bytes: u32| match is_v1 {
-            true => entry_bytes.min(value_bytes as usize + V1_ENTRY_OVERHEAD_BYTES),
-            false => entry_bytes,
-        };
-        // Below level 6, a voter that has not reported may run a release with the base limits.
-        let limits = if !level.has_automatic_limits() { limits.base() } else { limits };
-        let own = limit(limits.entry_bytes(), limits.value_bytes());
-        self.smallest(raft, own, |peer| limit(peer.entry_bytes_max, peer.value_bytes_max))
+    /// Returns the largest entry that every voter accepts.
+    pub(crate) fn entry_bytes_max(&self, raft: &Raft, limits: Limits) -> usize {
+        self.smallest(raft, limits.entry_bytes(), |peer| peer.entry_bytes_max)
     }
 }

@@ -197,8 +197,6 @@ impl HealthReport {
 pub enum Polled {
     /// It answered.
     Report(Report),
-    /// It runs the first release, which has no reports and supports feature level 1.
-    Unsupported,
     /// It did not answer.
     Unreachable,
 }

@@ -96,14 +96,14 @@ impl Learners {
             let Some(peer) = peers.get(id) else {
                 return if peers.own().is_some() { Index::MAX } else { 0 };
             };
-            let maxmemory = peer.report().map_or(0, |report| report.settings.maxmemory);
+            let maxmemory = peer.report().settings.maxmemory;
             if peer.supported_level() < keyspace.cluster().level || !holds(maxmemory, required) {
                 return Index::MAX;
             }
             // The margin spares a snapshot while the data hovers around the learner's limit.
             let data = self.data_bytes.last_above(maxmemory.saturating_add(maxmemory / 8));
             let data = data.filter(|_| !holds(maxmemory, smallest.unwrap_or(u64::MAX)));
-            let limit = peer.report().map_or(u64::MAX, |report| report.entry_bytes_max as u64);
+            let limit = peer.report().entry_bytes_max as u64;
             let floor = data.map(|index| index + 1).max(self.entry_bytes.last_above(limit));
             floor.unwrap_or(0).min(last)
         });
@@ -125,7 +125,7 @@ pub(super) fn alarms(raft: &Raft, keyspace: &Keyspace, peers: &Peers) -> Vec<Ala
     }
     let required = peers.required_maxmemory(raft, keyspace.used_memory());
     let too_small = raft.configuration().learners.iter().filter_map(|id| {
-        let maxmemory = peers.get(*id)?.report()?.settings.maxmemory;
+        let maxmemory = peers.get(*id)?.report().settings.maxmemory;
         (!holds(maxmemory, required)).then(|| alarm(*id, maxmemory, required))
     });
     too_small.collect()

@@ -7,10 +7,10 @@
 
 use std::collections::BTreeMap;
 
+use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::{Args, Batch};
 use raftkv_storage::keyspace::script::{Speculation, Waiters};
 use raftkv_storage::keyspace::waits::WaitQueue;
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use super::blocked::{BlockedClients, Borrower};
 use crate::state_machine::outbox::RequestId;
@@ -28,9 +28,9 @@ impl Awaited {
     /// the end of its entry is the right place to serve clients.
     ///
     /// A batch is searched only once, because a long queue may enter many jobs that end early.
-    pub(super) fn find(&mut self, batch: &Batch, blocked: &BlockedClients, level: FeatureLevel) {
+    pub(super) fn find(&mut self, batch: &Batch, blocked: &BlockedClients) {
         let is_pipeline = batch.len() > 1 && !batch.is_atomic();
-        if !(is_pipeline && blocked.has_queued() && level.has_joined_batches()) {
+        if !(is_pipeline && blocked.has_queued()) {
             return;
         }
         if std::mem::replace(&mut self.is_searched, true) {

@@ -32,13 +32,13 @@ use super::applier::{Applied, Applier, Part, PendingWrite, audited_user};
 use super::build_window::step_elements;
 use super::context::{Common, ReplicaContext};
 use super::leadership::last_step;
-use super::outbox::{Outbox, RequestId, not_done};
+use super::outbox::{Outbox, RequestId};
 use super::peers::Peers;
 
 use blocked::{BlockedClients, Selection};
 use handouts::QueueWatch;
 use learners::Learners;
-use memory::{Backpressure, MemoryLimit};
+use memory::Backpressure;
 use pending::PendingWrites;
 use scripts::{Queued, ScriptResult, Scripts};
 
@@ -64,7 +64,6 @@ pub(crate) struct Writes {
     pub(super) blocked: BlockedClients,
     pub(super) attempts: AttemptFence,
     scripts: Scripts,
-    memory: MemoryLimit,
     pub(super) queues: QueueWatch,
     backpressure: Backpressure,
     learners: Learners,
@@ -78,7 +77,6 @@ impl Writes {
             blocked: BlockedClients::default(),
             attempts: AttemptFence::default(),
             scripts: Scripts::default(),
-            memory: MemoryLimit::default(),
             queues: QueueWatch::default(),
             backpressure: Backpressure::default(),
             learners: Learners::new(raft),
@@ -108,7 +106,7 @@ impl Writes {
         raft.propose(payload)
     }
 
-    /// Checks a write against the memory limit, adds the blocked clients that it may unblock, and
+    /// Adds the blocked clients that a write may unblock, and
     /// appends it. While scripts run or evictions are behind, holds it instead. A transaction that
     /// may reach a limit runs like a script. Returns false if it was refused.
     pub(super) fn submit(
@@ -119,7 +117,6 @@ impl Writes {
     ) -> bool {
         if self.scripts.has_thread()
             && cx.leadership.is_some()
-            && cx.applier.proposal_level().has_script_effects()
             && cx.applier.keyspace().needs_speculation(&batch, cx.limits.logged_value_bytes())
         {
             self.submit_script(request, batch, cx);
@@ -158,10 +155,6 @@ impl Writes {
                 return false;
             }
             _ => {}
-        }
-        if let Err(replies) = self.memory.reserve(&batch, cx) {
-            cx.outbox.respond(request, Ok(replies));
-            return false;
         }
         if cx.applier.keyspace().cache_bytes() > 0 && batch.size() >= LARGE_WRITE_BYTES {
             self.evict(Some(&batch), cx);
@@ -238,25 +231,6 @@ impl Writes {
                 false
             }
         }
-    }
-
-    /// Answers a batch that needs a higher feature level.
-    pub(super) fn refuse_above_level(
-        &mut self,
-        request: RequestId,
-        batch: &Batch,
-        reply: Reply,
-        cx: &mut ReplicaContext<'_>,
-    ) {
-        let outcome = if self.memory.try_lift(batch, cx.applier.proposal_level()) {
-            Ok(vec![Reply::Ok])
-        } else if cx.leadership.is_some() {
-            Ok(vec![reply; batch.len()])
-        } else {
-            // A follower may not have applied the upgrade yet.
-            Err(not_done(cx.raft.leader()))
-        };
-        cx.outbox.respond(request, outcome);
     }
 
     /// Proposes the entries that are due without a request, and decides what learners are sent.
@@ -356,7 +330,7 @@ impl Writes {
         peers: &Peers,
         health: &mut Health,
     ) {
-        self.memory.check(raft, keyspace, peers, health);
+        memory::check(keyspace, health);
         health.alarms.extend(learners::alarms(raft, keyspace, peers));
     }
 }
@@ -622,9 +596,6 @@ impl Writes {
         let Some(mut effects) = evaluated.effects else {
             return self.scripts.await_commit(after.index, request, replies);
         };
-        if self.memory.reserve(&effects, cx).is_err() {
-            return cx.outbox.respond(request, Ok(queued.out_of_memory()));
-        }
         let (mut served, served_replies): (Vec<_>, Vec<_>) = served.into_iter().unzip();
         served.iter().for_each(|request| self.blocked.begin_attempt(*request, false));
         // Later scripts of the job have not seen any further pops, so only the last entry may add

@@ -24,9 +24,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raftkv_raft::Raft;
 use raftkv_storage::keyspace::command::{Access, Args, Batch, EntryHeader, Spec};
-use raftkv_storage::keyspace::memory::{
-    Handout, Handouts, OUT_OF_MEMORY, TRANSACTION_OUT_OF_MEMORY,
-};
+use raftkv_storage::keyspace::memory::{Handout, Handouts};
 use raftkv_storage::keyspace::reshard::is_control;
 use raftkv_storage::keyspace::script::{
     Evaluated, Interpreter, SharedEntry, Speculation, is_killed,
@@ -76,13 +74,7 @@ pub(super) struct Queued {
     since_ms: u64,
 }
 
-impl Queued {
-    /// Returns the replies that refuse the whole request for lack of memory.
-    pub(super) fn out_of_memory(&self) -> Vec<Reply> {
-        let reply = if self.batch.is_atomic() { TRANSACTION_OUT_OF_MEMORY } else { OUT_OF_MEMORY };
-        vec![reply; self.batch.len()]
-    }
-}
+impl Queued {}
 
 /// A job for the script thread.
 #[derive(Debug)]
@@ -408,7 +400,7 @@ impl Scripts {
         let requests = self.queue.drain(..self.queue.len().min(JOB_REQUESTS_MAX));
         let mut requests: Vec<_> = requests.map(|queued| (queued, cx.stamp())).collect();
         for (queued, _) in &mut requests {
-            queued.awaited.find(&queued.batch, blocked, cx.applier.proposal_level());
+            queued.awaited.find(&queued.batch, blocked);
         }
         self.last_job += 1;
         (self.held_ticks, self.yields_until_ms) = (0, None);

@@ -337,27 +337,6 @@ fn leadership_transfer_is_invisible_at_every_level() {
 }
 
 #[test]
-fn clients_are_redirected_while_the_leader_has_no_forwarding() {
-    let (mut cluster, [leader, follower, _]) = Routed::at_level(FeatureLevel::V2);
-    cluster.drops_requests = true;
-    let request = cluster.submit(follower, "INCR n");
-    cluster.node(follower).router.report_unsupported(leader);
-    assert_eq!(cluster.run(follower, "EXISTS n"), integer(0));
-    assert_eq!(cluster.replies[&request], Err(Error::NotLeader { leader }));
-    cluster.fail_over();
-    assert_eq!(cluster.run(follower, "INCR n"), integer(1));
-}
-
-/// A stale DNS record can lead to another gRPC server before the node knows the feature level.
-#[test]
-fn forwarding_resumes_at_a_feature_level_that_implies_it() {
-    let (mut cluster, [leader, follower, _]) = Routed::new();
-    cluster.node(follower).router.report_unsupported(leader);
-    cluster.tick(5);
-    assert_eq!(cluster.run(follower, "INCR n"), integer(1));
-}
-
-#[test]
 fn forwarded_replies_are_bounded() {
     let (mut cluster, [_, follower, _]) = Routed::new();
     cluster.run(follower, "SETRANGE large 500000 x").unwrap();

@@ -105,10 +105,10 @@ impl DedupId {
     }
 
     /// Returns the ID of a node's next request, with the same slot. The node knows `index` to be
-    /// committed, and has applied the feature level `level`.
+    /// committed.
     #[must_use]
-    pub fn next_at(self, index: Index, level: FeatureLevel) -> Self {
-        let wraps = if level.has_wrapping_sequences() { index / INDEXES_PER_WRAP } else { 0 };
+    pub fn next_at(self, index: Index) -> Self {
+        let wraps = index / INDEXES_PER_WRAP;
         let (flag, session_step) = if wraps > 0 { (HAS_WRAPPED, WRAPS) } else { (0, 1) };
         let start = flag | Self::sequences_at(index - wraps * INDEXES_PER_WRAP).start;
         // Sessions only grow, so that the earlier sessions of a process form a range.

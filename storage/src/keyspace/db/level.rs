@@ -3,6 +3,9 @@
 //! Every replica executes every command, so a node that does not know an option would diverge. The
 //! level is replicated state, and only a log entry raises it. A leader proposes nothing above the
 //! level, and handlers choose their behaviour by it, so old entries replay as they first ran.
+//!
+//! A cluster serves only at [`FeatureLevel::PREVIOUS`] or above. So only apply, and the code that
+//! reads stored data, needs to know the lower levels.
 
 use std::fmt;
 
@@ -43,6 +46,11 @@ impl FeatureLevel {
     pub const V11: Self = Self(11);
     /// The highest level that this build can apply.
     pub const LATEST: Self = Self::V11;
+    /// The level of the previous release, and the lowest at which a cluster serves. A leader raises
+    /// a lower level to this one, and a node refuses a peer that does not support it.
+    pub const PREVIOUS: Self = Self::V10;
+    /// The version of the release that has introduced [`FeatureLevel::PREVIOUS`].
+    pub const PREVIOUS_RELEASE: &str = "0.1.4";
 
     /// Returns the Redis version whose commands a cluster at this level has.
     #[must_use]

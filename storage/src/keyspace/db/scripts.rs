@@ -150,7 +150,7 @@ impl ScriptStore {
 
     /// Returns whether a source can be loaded without evicting another.
     #[must_use]
-    pub fn can_load(&self, source: &[u8]) -> bool {
+    fn can_load(&self, source: &[u8]) -> bool {
         self.loaded.has_capacity(source)
     }
 

@@ -392,13 +392,6 @@ impl Keyspace {
         Some(if is_held { self.now.saturating_add(100) } else { deadline })
     }
 
-    /// Returns whether a key, a hash field, an idempotency key or an import expires by log time.
-    #[must_use]
-    pub fn depends_on_time(&self) -> bool {
-        let ClusterState { idempotency, imports, .. } = self.cluster();
-        self.database.next_deadline().is_some() || !idempotency.is_empty() || !imports.is_empty()
-    }
-
     /// Takes a deleted value that is slow to free, such as all keys after FLUSHALL, so that another
     /// thread can drop it. Call it until it returns `None`.
     pub fn take_garbage(&mut self) -> Option<Garbage> {
@@ -430,23 +423,6 @@ impl Keyspace {
     /// Returns whether the data exceeds the replicated limit.
     pub(super) fn is_full(&self) -> bool {
         (1..self.used_memory()).contains(&self.cluster().maxmemory())
-    }
-
-    /// Checks a batch against a limit that is not replicated, before it is proposed. `pending` is
-    /// the expected growth of unapplied entries. Returns the expected growth of this one.
-    ///
-    /// # Errors
-    ///
-    /// The replies, if the whole batch is refused.
-    pub fn check_growth(
-        &self,
-        batch: &Batch,
-        pending: u64,
-        limit: u64,
-        value_bytes_max: usize,
-    ) -> Result<u64, Vec<Reply>> {
-        let check = || memory::check_growth(self.reader(), batch, pending, limit, value_bytes_max);
-        estimate_or(Ok(0), || batch.commands(), check)
     }
 
     /// Estimates the work of reads. Heavy ones should run on a [`View`], off the event loop.

@@ -13,22 +13,18 @@
 //! script. Apply does not know which keys were read, so this is the last resort.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 
-use super::batch::Batch;
 use super::entry::{Commands, EntryHeader};
 use super::lru;
 use super::reserve::{self, Trial};
 use crate::keyspace::db::item::Item;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
-use crate::keyspace::db::scratch::{self, NO_WORKING_MEMORY};
 use crate::keyspace::db::tables::Tables;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::reply::Reply;
 use crate::keyspace::spec::args::Args;
 use crate::keyspace::spec::memory::Growth;
-use crate::keyspace::spec::work::BYTES_PER_ELEMENT;
 use crate::keyspace::values::footprint;
 
 /// The reply to a write that the memory limit refuses.
@@ -314,90 +310,4 @@ pub(super) fn eviction_work(reader: &Reader<'_>, commands: Commands<'_>) -> usiz
     }
     let keys: usize = tables.caches().map(|(_, cache)| cache.keys).sum();
     (excess / (cache / keys as u64)) as usize * ELEMENTS_PER_KEY
-}
-
-/// Implements [`Keyspace::check_growth`](super::keyspace::Keyspace::check_growth).
-pub(super) fn check_growth(
-    reader: Reader<'_>,
-    batch: &Batch,
-    pending: u64,
-    limit: u64,
-    value_bytes_max: usize,
-) -> Result<u64, Vec<Reply>> {
-    let refuse = |reply| {
-        Err(vec![if batch.is_atomic() { TRANSACTION_OUT_OF_MEMORY } else { reply }; batch.len()])
-    };
-    if batch.memory.may_be_costly()
-        && estimate_working_memory(reader, batch.written(), value_bytes_max)
-            > scratch::budget(limit)
-    {
-        return refuse(NO_WORKING_MEMORY);
-    }
-    let growth = match batch.memory.growth {
-        Growth::None | Growth::Bookkeeping => return Ok(0),
-        Growth::Arguments => batch.size(),
-        _ => batch.size() + estimate_built_values(reader, batch.written(), value_bytes_max),
-    } as u64;
-    let used = reader.store.used_memory();
-    if used <= limit && used + pending + growth <= ceiling(limit, value_bytes_max) {
-        return Ok(growth);
-    }
-    refuse(OUT_OF_MEMORY)
-}
-
-/// Estimates the peak working memory of commands, from the keys as they are now.
-fn estimate_working_memory(
-    reader: Reader<'_>,
-    mut commands: Commands<'_>,
-    value_bytes_max: usize,
-) -> usize {
-    let mut call = Args::default();
-    let (mut replies, mut temporary, mut edited) = (0usize, 0, BTreeMap::new());
-    while let Ok(Some(spec)) = commands.next(&mut call) {
-        let (key, args) = (call.at(0), call.from(0));
-        if spec.memory.grows == Growth::Derived {
-            temporary = spec.working_memory(&reader, args).max(temporary);
-        } else if let Some(work) = spec.cost.work.filter(|_| spec.copies()) {
-            let reach = work(args, 0).saturating_mul(BYTES_PER_ELEMENT).min(value_bytes_max);
-            let size = edited.entry(key).or_insert(reader.get(key).map_or(0, Item::footprint));
-            *size = reach.max(*size);
-        } else if spec.returns_string(args) {
-            replies = replies.saturating_add(edited.remove(key).unwrap_or(0));
-        } else if spec.is_write() {
-            let cost = spec.memory.delivery_scratch.and_then(|estimate| estimate(&reader, args));
-            replies =
-                replies.saturating_add(cost.unwrap_or_else(|| spec.working_memory(&reader, args)));
-        }
-    }
-    replies.saturating_add(temporary)
-}
-
-/// Estimates the bytes that commands add beyond their arguments.
-fn estimate_built_values(
-    reader: Reader<'_>,
-    mut commands: Commands<'_>,
-    value_bytes_max: usize,
-) -> usize {
-    let stored = |key: &[u8]| reader.store.get(key).map_or(0, Item::footprint);
-    let mut built: BTreeMap<&[u8], usize> = BTreeMap::new();
-    let mut call = Args::default();
-    while let Ok(Some(spec)) = commands.next(&mut call) {
-        let args = call.from(0);
-        let size_of = |key| built.get(key).copied().unwrap_or_else(|| stored(key));
-        let (key, size) = match (spec.memory.grows, spec.cost.work) {
-            (Growth::Offset, Some(work)) => {
-                let reach = work(args, 0).saturating_mul(BYTES_PER_ELEMENT).min(value_bytes_max);
-                (call.at(0), footprint::string(reach).max(size_of(call.at(0))))
-            }
-            (Growth::Derived, _) => {
-                let keys = || spec.flagged_keys(args).map(|(at, flags)| (call.at(at), flags));
-                let target = keys().find(|(_, flags)| flags.starts_with("OW"));
-                let Some((target, _)) = target else { continue };
-                (target, keys().map(|(key, _)| size_of(key)).max().unwrap_or(0))
-            }
-            _ => continue,
-        };
-        built.insert(key, size);
-    }
-    built.into_iter().map(|(key, size)| size.saturating_sub(stored(key))).sum()
 }

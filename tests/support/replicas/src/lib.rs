@@ -20,7 +20,7 @@ use raftkv_storage::keyspace::command::{self, Batch};
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::keyspace::pubsub::Message;
 use raftkv_storage::keyspace::waits::{BlockedCall, Call};
-use raftkv_storage::keyspace::{DbIndex, Keyspace, Reply};
+use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Keyspace, Reply};
 use raftkv_storage::types::{Configuration, Entry, NodeId, SnapshotMeta};
 
 pub use shorthands::Shorthands;
@@ -94,7 +94,7 @@ pub struct Cluster {
     pub held_reloads: Option<Vec<Reload>>,
     /// Whether ticks advance the wall clocks, and the replicas exchange reports and digests.
     pub exchanges_reports: bool,
-    /// The nodes that answer polls as the first release does.
+    /// The nodes that answer polls as a release that is too old does.
     pub old: BTreeSet<NodeId>,
     /// The pairs in which the first node's polls of the second fail.
     pub failed_polls: BTreeSet<(NodeId, NodeId)>,
@@ -207,7 +207,10 @@ impl Cluster {
                 let polled = if is_cut_off || self.failed_polls.contains(&(*to, *from)) {
                     Polled::Unreachable
                 } else if self.old.contains(from) {
-                    Polled::Unsupported
+                    let mut report = reports[&(*from, *to)].clone();
+                    (report.settings.supported_level, report.version) =
+                        (FeatureLevel::V9, "0.1.3".into());
+                    Polled::Report(report)
                 } else {
                     Polled::Report(reports[&(*from, *to)].clone())
                 };

@@ -19,7 +19,6 @@ const SENTENCES = {
   out_of_memory: "The data has reached its memory limit. Delete keys, or raise maxmemory.",
   unknown_outcome: `No reply arrived, so the outcome is unknown. ${CHECK}`,
   wrong_type: "The key has another type now. Reload it.",
-  old_leader: "The leader runs an older release. Try again, or finish the upgrade.",
 };
 
 /** @type {Array<[RegExp, string]>} The error replies that describe the cluster, not the command. */
@@ -31,7 +30,6 @@ const CLUSTER_REPLIES = [
   [/^MISCONF No space/, "no_space"],
   [/^(EXECABORT .*)?OOM command not allowed.*'maxmemory'/, "out_of_memory"],
   [/^TIMEOUT /, "unknown_outcome"],
-  [/^ERR malformed limit$/, "old_leader"],
 ];
 
 /** @type {Array<[RegExp, string]>} */

@@ -93,8 +93,8 @@ pub(in crate::http) async fn run<D: Dialect>(
     if may_wait {
         departure::cancel_at_end_of_input().await;
     }
-    app.open_database(&requester, db, &head.uri).await?;
-    let key = Idempotency::of(app, &requester, &head, &received.bytes).await?;
+    app.open_database(&requester, db)?;
+    let key = Idempotency::of(&requester, &head, &received.bytes).await?;
     let key = key.filter(|_| has_effect.contains(&true));
     if let Some(reason) = unrepeatable.filter(|_| key.is_some()) {
         return Err(Failure::Invalid("unsupported_command", reason));

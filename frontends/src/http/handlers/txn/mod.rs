@@ -10,7 +10,6 @@ use axum::extract::{Extension, Request, State};
 use axum::http::StatusCode;
 use axum::response::Response;
 use bytes::Bytes;
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::slots::KeySlots;
 use raftkv_storage::keyspace::txn::{self, READ_BYTES_MAX, READS_TOO_LARGE, Step};
 
@@ -63,9 +62,8 @@ pub(crate) async fn transaction(
     })
     .await?;
     shards::check_slots(&app.backend.services, slots, &head.uri)?;
-    app.require_level(FeatureLevel::V5, "POST /txn", &head.uri).await?;
     let idempotency = match batch.has_writes() {
-        true => Idempotency::of(&app, &requester, &head, &received.bytes).await?,
+        true => Idempotency::of(&requester, &head, &received.bytes).await?,
         false => None,
     };
     let replies = app.execute(&requester, db, keyed(batch, idempotency), &head.uri).await?;

@@ -107,7 +107,7 @@ async fn describe(
 ) -> Reply {
     shared.scripts.collect_calls(&shared.metrics);
     let node = shared.backend.status().await;
-    let level = version::level(&shared.backend).await;
+    let level = shared.backend.store.feature_level();
     let sources = Sources { shared, node, level, is_standalone, counts };
     let mut text = String::new();
     for (name, write) in SECTIONS {

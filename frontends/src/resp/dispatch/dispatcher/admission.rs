@@ -8,12 +8,11 @@ use std::io;
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::{Duration, Instant};
 
-use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
+use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_storage::outcome::Error;
 
 use super::{Dispatcher, Flow, slots};
 use crate::resp::commands::classify::Command;
-use crate::resp::commands::scripting;
 use crate::resp::dispatch::follower;
 use crate::resp::dispatch::pipeline::PipelineBatch;
 use crate::resp::dispatch::request::{self, Call};
@@ -92,12 +91,10 @@ impl Dispatcher<'_> {
             spec.validate(args).map_err(NotAdmitted::Answered)?;
         }
         if done < SlowCheck::Level && (is_batched || is_queued || spec.is_session()) {
-            let mut level = spec.required_level(args);
-            if spec.is_scripting() || !is_batched && kind == CallKind::Select {
-                level = level.max(FeatureLevel::V3);
-            }
-            let store = &shared.backend.store;
-            unless(level == FeatureLevel::V1 || level <= store.feature_level(), SlowCheck::Level)?;
+            let level = spec.required_level(args);
+            let is_served =
+                level == FeatureLevel::V1 || level <= shared.backend.store.feature_level();
+            unless(is_served, SlowCheck::Level)?;
         }
         Ok(())
     }
@@ -189,17 +186,8 @@ impl Dispatcher<'_> {
 
     /// Stops a call that needs a higher feature level. The store would refuse its whole batch.
     async fn check_level(&mut self, call: &Call<'_>, is_batched: bool) -> Option<NotAdmitted> {
-        let (Command { spec, resolved, kind, .. }, args) = (call.command, &call.args[1..]);
-        let answer = scripting::without_libraries(resolved, args).filter(|_| is_batched);
-        let needs_v3 = answer.is_some()
-            || kind == CallKind::Select
-                && DbIndex::parse(args[0]).is_ok_and(|db| db != DbIndex::ZERO);
-        let required = if needs_v3 { FeatureLevel::V3 } else { spec.required_level(args) };
+        let required = call.command.spec.required_level(&call.args[1..]);
         let error = self.executor.level_error(required).await?;
-        Some(if is_batched {
-            NotAdmitted::Answered(answer.unwrap_or(error))
-        } else {
-            NotAdmitted::Rejected(error)
-        })
+        Some(if is_batched { NotAdmitted::Answered(error) } else { NotAdmitted::Rejected(error) })
     }
 }

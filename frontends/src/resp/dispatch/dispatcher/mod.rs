@@ -435,7 +435,7 @@ impl<'a> Dispatcher<'a> {
     ) -> io::Result<Option<Reply>> {
         let (ClientContext { shared, client }, args) = (self.context, &call.args[1..]);
         pipeline.begin_subscription_change(self.context);
-        if let Err(error) = verb.prepare(self.context, &mut self.executor, args).await {
+        if let Err(error) = verb.prepare(&mut self.executor, args).await {
             return Ok(Some(error));
         }
         for name in verb.names(self.context, args) {

@@ -32,9 +32,7 @@ impl Dispatcher<'_> {
     /// Makes this connection a proxy's, which is served as in forward mode.
     pub(crate) fn attach(&mut self, greeting: Greeting, sink: &mut impl Sink) -> Flow {
         let (shared, client) = (self.context.shared, self.context.client);
-        let store = &shared.backend.store;
-        let can_serve = store.feature_level().has_proxies()
-            && shared.backend.services.shards.is_none()
+        let can_serve = shared.backend.services.shards.is_none()
             && greeting.cluster == shared.backend.cluster().cluster;
         // A connection without a cluster only probes. It cannot write, because it gets no ID.
         if greeting.cluster.is_some() && !can_serve {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use raftkv_raft::{Change, Raft, Role, Write};
 use raftkv_storage::keyspace::admin::roster_entry;
-use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
+use raftkv_storage::keyspace::{Keyspace, Reply};
 use raftkv_storage::members::{Addresses, MemberRecord, MemberRequest, Roster, Site};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Configuration, NodeId, Term};
@@ -246,8 +246,7 @@ impl Membership {
 
     fn append_roster(&mut self, mut roster: Roster, writes: &Writes, cx: &mut ReplicaContext<'_>) {
         set_request_time(&mut roster, cx.raft.snapshot().index);
-        if cx.applier.proposal_level().has_roster()
-            && roster != **self.roster()
+        if roster != **self.roster()
             && let Ok(entry) = writes.propose(roster_entry(&roster, cx.stamp()), cx.raft)
         {
             self.rosters.append(entry.index, roster);
@@ -275,7 +274,7 @@ impl Membership {
             catch_up,
             since_ms,
             named: &self.named,
-            allows_returns: self.allows_returns && cx.applier.proposal_level().has_incarnations(),
+            allows_returns: self.allows_returns,
             data_bytes: cx.applier.keyspace().used_memory(),
         }
     }
@@ -325,14 +324,6 @@ impl Membership {
         writes: &Writes,
         cx: &mut ReplicaContext<'_>,
     ) -> Option<Reply> {
-        let level = match pending.request {
-            MemberRequest::TransferLeader(_) => FeatureLevel::V1,
-            MemberRequest::SwitchSite(_) | MemberRequest::CheckSite(_) => FeatureLevel::V7,
-            _ => FeatureLevel::V3,
-        };
-        if let Err(refusal) = cx.applier.proposal_level().require(level) {
-            return Some(refusal);
-        }
         if !self.is_idle(cx.raft) {
             let reason = "TRYAGAIN another membership change or an election is in progress; see \
                           'raftkv cluster status', then retry";
@@ -377,8 +368,7 @@ fn current_site(
     record: &MemberRecord,
     cx: &ReplicaContext<'_>,
 ) -> (Option<Site>, bool) {
-    let is_logged = cx.applier.proposal_level().has_sites();
-    let site = cx.peers.site_of(id, cx.raft).filter(|_| is_logged).or(record.site);
+    let site = cx.peers.site_of(id, cx.raft).or(record.site);
     let votes = site.is_some() && cx.raft.configuration().is_voter(id);
     (site, votes || record.has_voted && site == record.site)
 }

@@ -219,7 +219,7 @@ impl Planner<'_> {
 
     /// Refuses a voter that would lower the memory limit below the size of the data.
     pub(super) fn check_memory(&self, id: NodeId) -> Result<(), Obstacle> {
-        let report = self.peers.get(id).and_then(Peer::report);
+        let report = self.peers.get(id).map(Peer::report);
         let maxmemory = report.map_or(0, |report| report.settings.maxmemory);
         let required = self.peers.required_maxmemory(self.raft, self.data_bytes);
         if holds(maxmemory, required) {
@@ -273,7 +273,7 @@ impl Planner<'_> {
     /// Returns whether a member is running, receives the log entry by entry, and is able to vote.
     fn is_live(&self, id: NodeId) -> bool {
         let Some(progress) = self.raft.peer(id) else { return id == self.raft.id() };
-        let report = self.peers.get(id).and_then(Peer::report);
+        let report = self.peers.get(id).map(Peer::report);
         self.has_answered(id)
             && progress.active
             && progress.state == ProgressState::Replicate

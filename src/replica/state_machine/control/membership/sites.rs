@@ -106,7 +106,7 @@ impl Planner<'_> {
         }
         let former = members.iter().filter(|id| self.has_voted(**id)).count();
         let is_spare = |id| {
-            let report = self.peers.get(id).and_then(Peer::report);
+            let report = self.peers.get(id).map(Peer::report);
             report.is_some_and(|report| report.settings.replace_after_ms > 0)
         };
         let mut ranked = Vec::from_iter(members);

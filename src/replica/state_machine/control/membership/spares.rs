@@ -29,7 +29,7 @@ impl DeadVoters {
     pub(super) fn replacement(&self, planner: &Planner<'_>) -> Option<[Change; 2]> {
         let (&dead, dead_us) = self.0.iter().max_by_key(|(_, dead_us)| **dead_us)?;
         let is_due = |id: &NodeId| {
-            let report = planner.peers.get(*id).and_then(Peer::report);
+            let report = planner.peers.get(*id).map(Peer::report);
             report.is_some_and(|it| (1..=dead_us / 1_000).contains(&it.settings.replace_after_ms))
         };
         let is_ready = |id: &NodeId| matches!(planner.promote(*id), Ok(MemberStep::Append(..)));

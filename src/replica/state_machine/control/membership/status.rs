@@ -36,7 +36,7 @@ pub(crate) fn cluster_status(
     for id in members {
         let (report, is_reachable) = match peers.get(id) {
             _ if id == raft.id() => (Some(own), true),
-            peer => (peer.and_then(Peer::report), peer.is_some_and(Peer::is_reachable)),
+            peer => (peer.map(Peer::report), peer.is_some_and(Peer::is_reachable)),
         };
         let mut member = member_status(id, raft, roster, report);
         // Only the leader has a more recent figure than the last poll.

@@ -25,7 +25,7 @@ pub(super) enum CopiedLog {
 /// Returns the other voters that have not reported a log. An empty voter may be running in the
 /// wrong directory, so its report proves nothing.
 pub(super) fn awaited_voters(raft: &Raft, peers: &Peers) -> Vec<NodeId> {
-    let has_log = |id| peers.get(id).and_then(Peer::report).is_some_and(|it| it.last.index > 0);
+    let has_log = |id| peers.get(id).map(Peer::report).is_some_and(|it| it.last.index > 0);
     let voters = &raft.configuration().voters | &raft.configuration().outgoing;
     voters.into_iter().filter(|id| *id != raft.id() && !has_log(*id)).collect()
 }
@@ -35,7 +35,7 @@ impl CopiedLog {
     pub(super) fn tick(&mut self, raft: &mut Raft, peers: &Peers, is_forced: bool) {
         let best = |raft: &Raft| {
             let voters = peers.voters(raft).filter(|(_, peer)| peer.is_reachable() || !is_forced);
-            voters.filter_map(|(_, peer)| Some(peer.report()?.last)).fold(raft.last(), Ord::max)
+            voters.map(|(_, peer)| peer.report().last).fold(raft.last(), Ord::max)
         };
         *self = match *self {
             Self::Current => Self::Current,

@@ -52,18 +52,8 @@ impl HealthCheck<'_> {
             health.peers.insert(id, shown);
             self.check_peer(id, peer, &mut health.alarms);
         }
-        // Level 1 raises no alarm, because a node that has no cluster yet is at that level too.
-        let required = self.peers.cache_flags.required_level();
-        let is_too_old = (FeatureLevel::V2..required).contains(&self.level);
-        if is_too_old && self.peers.cache_flags.fingerprint() != 0 {
-            let flags = match required {
-                FeatureLevel::V7 => "--cache-prefixes and --cache-databases",
-                _ => "--maxmemory-policy and --search-default-language",
-            };
-            let message = format!(
-                "{flags} need feature level {required}: run 'raftkv cluster upgrade --endpoint URL'"
-            );
-            health.alarms.push(Alarm::new("cache_flags_mismatch", None, message));
+        for (id, reason) in self.peers.refusals() {
+            health.alarms.push(Alarm::new("version_too_old", Some(id), reason.to_owned()));
         }
         self.check_clock(&mut health);
         health
@@ -83,14 +73,6 @@ impl HealthCheck<'_> {
                  right, run 'raftkv cluster reset-clock --endpoint URL'"
             );
             health.alarms.push(Alarm::new("log_time_ahead", None, message));
-        }
-        let behind_ms = agreed_ms.saturating_sub(self.clock.now_ms());
-        if behind_ms > ABSORBED_MS && !self.level.has_clock_offset() {
-            let message = format!(
-                "clock skew: log time is {behind_ms} ms behind the wall clocks, and following them \
-                 needs feature level 6: run 'raftkv cluster upgrade --endpoint URL'"
-            );
-            health.alarms.push(Alarm::new("log_time_behind", None, message));
         }
     }
 
@@ -112,7 +94,7 @@ impl HealthCheck<'_> {
             );
             raise("clock_skew", message);
         }
-        let Some(report) = peer.report() else { return };
+        let report = peer.report();
         if let Some(index) = self.digests.mismatch_with(report) {
             let message = format!(
                 "replicas diverged: the keyspace digests of this node and node {id} differ at \

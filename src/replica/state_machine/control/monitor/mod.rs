@@ -19,7 +19,7 @@ mod topology;
 
 use raftkv_raft::{Envelope, Message, Raft, Refusal, Role};
 use raftkv_storage::health::Health;
-use raftkv_storage::keyspace::{ClusterSettings, Keyspace, View};
+use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Keyspace, View};
 use raftkv_storage::members::{Addresses, Roster};
 use raftkv_storage::types::{Index, NodeId};
 use raftkv_types::small_map::SmallMap;
@@ -190,6 +190,14 @@ impl Monitor {
         if self.slowness.waives_priority() && !settings.keeps_slow_leader {
             settings.priority = 0;
         }
+        // The previous release does not raise an old level by itself, but it follows priorities.
+        let leader = raft.leader().and_then(|id| self.peers.get(id));
+        if applier.has_old_level()
+            && applier.applied(raft) > 0
+            && leader.is_some_and(|it| it.supported_level() < settings.supported_level)
+        {
+            settings.priority = u32::MAX;
+        }
         Report {
             settings,
             latencies: Some(Box::new(self.slowness.report(clock.monotonic_ms()))),
@@ -308,21 +316,21 @@ impl Monitor {
             return;
         }
         let report = match polled {
-            Polled::Report(report) => {
-                clock.record_sample(from, report.wall_ms, polled_ms);
-                clock.inherit(from, report.verified_ms, raft.leader());
-                Some(report)
-            }
-            Polled::Unsupported => {
+            Polled::Report(report) if report.settings.supported_level < FeatureLevel::PREVIOUS => {
                 clock.forget(from);
-                None
+                self.held_votes.remove(&from);
+                self.peers.refuse(from, &report);
+                return self.rank_successors(raft);
             }
+            Polled::Report(report) => report,
             Polled::Unreachable => {
                 clock.expire_sample(from);
                 self.peers.mark_unreachable(from);
                 return self.rank_successors(raft);
             }
         };
+        clock.record_sample(from, report.wall_ms, polled_ms);
+        clock.inherit(from, report.verified_ms, raft.leader());
         self.peers.record(from, report, polled_ms, raft.committed());
         self.follow_members(raft, clock);
         self.compare_digests(raft);
@@ -340,9 +348,13 @@ impl Monitor {
         raft.rank_successors(ranks.unwrap_or_default());
     }
 
-    /// Passes a message to Raft, unless it is a vote that has to wait for its sender's report.
+    /// Passes a message to Raft, unless its sender is refused, or it is a vote that has to wait for
+    /// its sender's report. So a node is never elected by a release that is too old.
     pub(super) fn step_or_hold(&mut self, envelope: Envelope, raft: &mut Raft, clock: &Clock) {
         let Envelope { from, to, ref message, .. } = envelope;
+        if self.peers.refusal(from).is_some() {
+            return;
+        }
         let is_vote = matches!(message, Message::RequestVoteResponse { granted: true, .. });
         if is_vote && from != to && !self.counts_vote_of(from, raft, clock) {
             self.held_votes.insert(from, envelope);
@@ -358,11 +370,11 @@ impl Monitor {
 
     fn counts_vote_of(&self, voter: NodeId, raft: &Raft, clock: &Clock) -> bool {
         let Some(peer) = self.peers.get(voter) else { return self.peers.own().is_none() };
-        let Some(report) = peer.report() else { return true };
         let knows_time = clock.was_compared() || clock.skew_ms(voter).is_some();
         // Founders that were given different members could form disjoint majorities.
         let configuration = raft.configuration();
-        knows_time && (configuration.cluster.is_some() || report.members == configuration.members())
+        knows_time
+            && (configuration.cluster.is_some() || peer.report().members == configuration.members())
     }
 
     /// Starts a digest if one is due after the entry that was just applied.
@@ -382,7 +394,7 @@ impl Monitor {
     }
 
     fn compare_digests(&mut self, raft: &mut Raft) {
-        let reports = self.peers.voters(raft).filter_map(|(_, peer)| peer.report());
+        let reports = self.peers.voters(raft).map(|(_, peer)| peer.report());
         self.digests.compare(reports, majority(raft));
         self.update_candidacy(raft);
     }
@@ -393,7 +405,7 @@ impl Monitor {
 
     /// Returns whether this replica has diverged from the majority, or differs from any voter.
     pub(crate) fn may_have_diverged(&self, raft: &Raft) -> bool {
-        let mut reports = self.peers.voters(raft).filter_map(|(_, peer)| peer.report());
+        let mut reports = self.peers.voters(raft).map(|(_, peer)| peer.report());
         self.diverged_at().is_some() || reports.any(|it| self.digests.mismatch_with(it).is_some())
     }
 
@@ -425,8 +437,7 @@ impl Monitor {
 
     /// Transfers leadership, if possible to a peer that reports itself fit to lead.
     pub(crate) fn transfer_leadership(&self, raft: &mut Raft) -> Option<NodeId> {
-        let report = |id| self.peers.get(id)?.report();
-        let is_fit = |id| report(id).is_none_or(|report| report.can_lead);
+        let is_fit = |id| self.peers.get(id).is_none_or(|peer| peer.report().can_lead);
         // A node that has just been elected has no ranking yet.
         self.rank_successors(raft);
         // A report may be out of date, and any successor is better than an election timeout.

@@ -47,9 +47,8 @@ struct Candidate {
 
 /// Returns the reachable voters that are fit to lead.
 fn fit<'a>(raft: &Raft, peers: &'a Peers) -> impl Iterator<Item = (NodeId, &'a Report)> {
-    peers.voters(raft).filter_map(|(id, peer)| {
-        Some((id, peer.report().filter(|report| peer.is_reachable() && report.can_lead)?))
-    })
+    let reachable = peers.voters(raft).filter(|(_, peer)| peer.is_reachable());
+    reachable.map(|(id, peer)| (id, peer.report())).filter(|(_, report)| report.can_lead)
 }
 
 /// Returns the fit peers that have a higher priority than this node.

@@ -8,7 +8,7 @@
 //!   a snapshot. Time without a deficit counts backwards.
 //! - If the successor of a slow leader turns out slow at once, the load is the probable cause. Each
 //!   such leader in a row waits twice as long as the one before.
-//! - A slow node reports priority zero, which older releases respect too. It claims its priority
+//! - A slow node reports priority zero. It claims its priority
 //!   again only after it has been fast for a while, and that wait doubles with each hand-over.
 //!
 //! All times are monotonic milliseconds.

@@ -17,7 +17,7 @@ pub(super) struct Topology<'a> {
 
 impl Topology<'_> {
     pub(super) fn report(&self, id: NodeId) -> Option<&Report> {
-        self.peers.get(id)?.report()
+        Some(self.peers.get(id)?.report())
     }
 
     pub(super) fn can_sync(&self, id: NodeId) -> bool {

@@ -421,7 +421,7 @@ impl Spec {
     }
 
     /// Estimates the working memory of a command that delivers fewer stream entries when memory is
-    /// short. At feature level 1 it cannot do that, so the leader uses this to refuse the call.
+    /// short.
     pub(crate) const fn delivery_scratch(mut self, estimate: Estimate) -> Self {
         self.memory.delivery_scratch = Some(estimate);
         self

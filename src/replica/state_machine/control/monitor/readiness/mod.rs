@@ -20,6 +20,7 @@ pub(crate) mod reason;
 
 use raftkv_raft::{Raft, Role};
 use raftkv_storage::health::{self, Alarm, Health, NotReady};
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::Roster;
 use raftkv_storage::types::Index;
 
@@ -97,7 +98,7 @@ impl Inputs<'_> {
 
     /// Returns the last report of the leader, if it was made in the current term.
     fn leader_report(&self) -> Option<&Report> {
-        let report = self.peers.get(self.raft.leader()?)?.report()?;
+        let report = self.peers.get(self.raft.leader()?)?.report();
         (report.last.term == self.raft.term()).then_some(report)
     }
 
@@ -147,9 +148,11 @@ impl Readiness {
         }
     }
 
+    /// Adds the readiness and its alarms to `health`, which already has the feature level.
     pub(super) fn check(&self, inputs: Inputs<'_>, roster: &Roster, health: &mut Health) {
-        let quorum = self.quorum(inputs);
-        let reason = self.own_fault(inputs).or_else(|| self.obstacle(inputs, roster, &quorum));
+        let (quorum, level) = (self.quorum(inputs), FeatureLevel(health.feature_level));
+        let obstacle = || self.obstacle(inputs, roster, &quorum, level);
+        let reason = self.own_fault(inputs).or_else(obstacle);
         let not_ready = reason.map(|reason| {
             let mut not_ready = NotReady::new(reason.code(), reason.to_string());
             if let Reason::Shard(hold) = &reason {
@@ -207,7 +210,13 @@ impl Readiness {
     }
 
     /// Returns a reason that depends on the other nodes. A cause comes before its effects.
-    fn obstacle(&self, inputs: Inputs<'_>, roster: &Roster, quorum: &Quorum) -> Option<Reason> {
+    fn obstacle(
+        &self,
+        inputs: Inputs<'_>,
+        roster: &Roster,
+        quorum: &Quorum,
+        level: FeatureLevel,
+    ) -> Option<Reason> {
         let raft = inputs.raft;
         if inputs.is_suspended {
             let has_site = roster.site(raft.id()).is_some();
@@ -233,6 +242,7 @@ impl Readiness {
         first([
             (self.progress.is_commit_stalled(inputs), Reason::CommitStalled),
             (self.progress.is_behind(), Reason::CatchingUp),
+            (level < FeatureLevel::PREVIOUS, Reason::OldLevel(level)),
             (self.cannot_forward(inputs), Reason::LeaderUnreachable(leader)),
             (self.facts.lacks_leader_address, Reason::LeaderAddressUnknown(leader)),
             (!is_member(raft), Reason::Removed),

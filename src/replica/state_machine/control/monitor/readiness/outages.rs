@@ -130,7 +130,9 @@ pub(super) fn explain_copy(inputs: Inputs<'_>) -> Option<String> {
 
 pub(super) fn explain_no_leader(inputs: Inputs<'_>, quorum: &Quorum) -> String {
     let awaited = inputs.raft.awaited_founders();
-    if !awaited.is_empty() && inputs.serving_peer().is_none() {
+    if let Some((_, refusal)) = inputs.peers.refusals().next() {
+        format!("no leader is known; {refusal}")
+    } else if !awaited.is_empty() && inputs.serving_peer().is_none() {
         let reason = "this node is empty, and founds a cluster only when all nodes in \
                       --grpc-peers have answered that they are empty too; if it should have data, \
                       check its --data-dir";

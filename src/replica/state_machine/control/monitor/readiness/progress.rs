@@ -114,8 +114,7 @@ impl Progress {
         let Inputs { raft, peers, now_ms, .. } = inputs;
         let Some(leader) = raft.leader().filter(|id| *id != raft.id()) else { return false };
         let since_ms = self.was_current_ms.max(self.had_no_leader_ms.unwrap_or(now_ms));
-        let is_first_release = peers.get(leader).is_some_and(|peer| peer.report().is_none());
-        let has_report = inputs.leader_report().is_some() || is_first_release;
+        let has_report = inputs.leader_report().is_some();
         peers.own().is_some()
             && !(has_report && peers.has_answered_since(leader, since_ms))
             && now_ms.saturating_sub(since_ms) < REPORT_TIMEOUT.ms(raft)

@@ -76,12 +76,7 @@ fn peer_ability(id: NodeId, inputs: Inputs<'_>) -> Ability<'_> {
     let Inputs { raft, peers, .. } = inputs;
     let is_reachable = peers.get(id).is_some_and(Peer::is_reachable) || peers.own().is_none();
     let report = peers.current_report(id);
-    let code = report.and_then(|report| match &report.health {
-        Some(health) => health.code(),
-        // An older release reports only these two.
-        None if report.is_recovering => Some("recovering"),
-        None => (!report.can_lead).then_some("degraded"),
-    });
+    let code = peers.health_of(id).and_then(|health| health.code());
     let reported = ability(report.map_or(DiskState::Healthy, |it| it.disk), code, inputs);
     match raft.peer(id).map(|progress| (progress.active, progress.state)) {
         _ if matches!(reported, Ability::Missing(_)) => reported,

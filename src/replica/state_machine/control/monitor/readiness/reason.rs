@@ -4,6 +4,7 @@
 //! can read the messages from `/readyz`, so they name no address or path.
 
 use raftkv_storage::health::NotReady;
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::types::NodeId;
 
 use crate::state_machine::peers::report::DiskState;
@@ -73,6 +74,12 @@ pub(super) enum Reason {
     )]
     CatchingUp,
     #[error(
+        "this node has applied feature level {0}, and serves from level {previous}; wait until a \
+         voter of this release leads, which raises the level by itself",
+        previous = FeatureLevel::PREVIOUS
+    )]
+    OldLevel(FeatureLevel),
+    #[error(
         "this node cannot forward requests to the leader, node {0}; check that it can connect to \
          that node's gRPC port"
     )]
@@ -118,7 +125,7 @@ impl Reason {
             Self::NoQuorum(_) => "no_quorum",
             Self::LeaderNotReady(..) => "leader_not_ready",
             Self::CommitStalled => "commit_stalled",
-            Self::CatchingUp => "catching_up",
+            Self::CatchingUp | Self::OldLevel(_) => "catching_up",
             Self::LeaderUnreachable(_) => "leader_unreachable",
             Self::AwaitingPromotion => "awaiting_promotion",
             Self::Locked => "loading",
@@ -130,7 +137,11 @@ impl Reason {
     pub(super) fn ends_by_itself(&self) -> bool {
         matches!(
             self,
-            Self::LeaderNotReady(..) | Self::CatchingUp | Self::LeaderUnreachable(_) | Self::Locked
+            Self::LeaderNotReady(..)
+                | Self::CatchingUp
+                | Self::OldLevel(_)
+                | Self::LeaderUnreachable(_)
+                | Self::Locked
         )
     }
 }
