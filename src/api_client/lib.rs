@@ -12,22 +12,19 @@ pub mod retry;
 pub mod shards;
 
 use std::fmt;
-use std::io::{self, ErrorKind};
 use std::str::FromStr;
 use std::time::Duration;
 
 use anyhow::anyhow;
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
+use http_body_util::{BodyExt, Limited};
 use hyper::header::HeaderValue;
 use hyper::{Method, Request, Response, StatusCode, Uri, header};
-use hyper_util::rt::TokioIo;
 use raftkv_frontends::access::TOKEN_HEADER;
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_support::resolver;
 use raftkv_support::task::BoxFuture;
-use raftkv_support::tls::{Stream, explain_io};
+use reqwest::Body;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -37,8 +34,8 @@ pub use connection::Connection;
 pub use error::{Error, ErrorCode, printable};
 
 use raftkv_config::addresses::{parse_endpoint, with_https};
-use raftkv_tls::client;
 
+/// Includes the TLS handshake, but not the lookup of the host name.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// For routes that do not wait for a leader.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -105,6 +102,14 @@ impl Endpoint {
         self.uri.scheme_str() == Some("https")
     }
 
+    fn host(&self) -> &str {
+        self.uri.host().unwrap_or_default()
+    }
+
+    fn port(&self) -> u16 {
+        self.uri.port_u16().unwrap_or(if self.uses_tls() { 443 } else { 80 })
+    }
+
     /// Reads a status route.
     pub fn get<'a>(&'a self, path: &'a str) -> BoxFuture<'a, Result<Value, Error>> {
         Box::pin(async move {
@@ -140,80 +145,38 @@ impl Endpoint {
         call: impl Future<Output = T>,
     ) -> Result<T, tokio::time::error::Elapsed> {
         // The call reports a failed lookup.
-        drop(resolver::resolve(self.uri.host().unwrap_or_default(), 0).await);
+        drop(resolver::resolve(self.host(), 0).await);
         timeout(limit, call).await
     }
 
     /// Opens a TCP connection to the node.
     pub fn connect(&self) -> BoxFuture<'_, Result<TcpStream, Error>> {
         Box::pin(async move {
-            let host = self.uri.host().unwrap_or_default();
-            let port = self.uri.port_u16().unwrap_or(if self.uses_tls() { 443 } else { 80 });
-            resolver::connect(host, port, CONNECT_TIMEOUT).await.map_err(|cause| {
-                let cause = anyhow::Error::from(cause);
-                let cause = match self.uri.port_u16() {
-                    Some(_) => cause,
-                    None => cause.context(format!("tried port {port}; a node's default is 8001")),
-                };
-                Error::Connect { node: self.to_string(), cause }
-            })
+            let socket = resolver::connect(self.host(), self.port(), CONNECT_TIMEOUT).await;
+            socket.map_err(|cause| self.cannot_connect(cause.into()))
         })
     }
 
-    /// Opens a connection, with TLS for an `https` URL.
-    async fn open(&self) -> Result<Stream, Error> {
-        if !self.uses_tls() {
-            return self.connect().await.map(Stream::plain);
-        }
-        let node = self.to_string();
-        let Some(config) = self.access.tls() else {
-            let cause = "give the CA's certificate with --cacert (--tls-ca-cert-file)".to_owned();
-            return Err(Error::Tls { node, cause });
+    fn cannot_connect(&self, cause: anyhow::Error) -> Error {
+        let cause = match self.uri.port_u16() {
+            Some(_) => cause,
+            None => cause.context(format!("tried port {}; a node's default is 8001", self.port())),
         };
-        let socket = self.connect().await?;
-        let handshake = client::connect(config, self.uri.host().unwrap_or_default(), socket);
-        within(CONNECT_TIMEOUT, async { Ok(handshake.await?) }).await.map_err(|cause| {
-            match cause.downcast_ref().and_then(explain_io) {
-                Some(cause) => Error::Tls { node, cause },
-                None => Error::Connect { node, cause: cause.context("no TLS handshake") },
-            }
-        })
-    }
-
-    /// In TLS 1.3, a client learns that its certificate was refused only when it reads the answer.
-    fn failed_exchange(&self, cause: anyhow::Error) -> Error {
-        match cause.chain().find_map(|error| error.downcast_ref::<io::Error>()) {
-            Some(error) if error.kind() == ErrorKind::PermissionDenied => {
-                Error::Tls { node: self.to_string(), cause: error.to_string() }
-            }
-            _ => self.no_answer(cause),
-        }
+        Error::Connect { node: self.to_string(), cause }
     }
 
     /// Sends another client's request, without this endpoint's credentials. Any status is a result.
-    pub async fn relay(&self, request: Request<Bytes>) -> Result<Response<Incoming>, Error> {
+    pub async fn relay(&self, request: Request<Bytes>) -> Result<Response<Body>, Error> {
         self.exchange(request, REQUEST_TIMEOUT).await
     }
 
+    /// Sends a request on a connection of its own.
     async fn exchange(
         &self,
-        mut request: Request<Bytes>,
+        request: Request<Bytes>,
         time_limit: Duration,
-    ) -> Result<Response<Incoming>, Error> {
-        let stream = TokioIo::new(self.open().await?);
-        let exchange = async {
-            self.set_host(&mut request)?;
-            let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-            tokio::spawn(connection);
-            Ok(sender.send_request(request.map(Full::new)).await?)
-        };
-        within(time_limit, exchange).await.map_err(|it| self.failed_exchange(it))
-    }
-
-    fn set_host(&self, request: &mut Request<Bytes>) -> anyhow::Result<()> {
-        let host = self.uri.authority().map_or("", |host| host.as_str());
-        request.headers_mut().insert(header::HOST, host.parse()?);
-        Ok(())
+    ) -> Result<Response<Body>, Error> {
+        Box::pin(Connection::new(self.clone()).exchange(request, time_limit)).await
     }
 
     /// Returns the response if its status is 200.
@@ -223,7 +186,7 @@ impl Endpoint {
         path: &str,
         body: Bytes,
         time_limit: Duration,
-    ) -> Result<Response<Incoming>, Error> {
+    ) -> Result<Response<Body>, Error> {
         let request = self.request(method, path, "application/json", body)?;
         match self.check_status(self.exchange(request, time_limit).await?).await {
             Err(Error::TooOld { node }) if self.lacks_api().await => Err(self.not_the_api(&node)),
@@ -275,10 +238,7 @@ impl Endpoint {
         Ok(request)
     }
 
-    async fn check_status(
-        &self,
-        response: Response<Incoming>,
-    ) -> Result<Response<Incoming>, Error> {
+    async fn check_status(&self, response: Response<Body>) -> Result<Response<Body>, Error> {
         match response.status() {
             StatusCode::OK => Ok(response),
             status => {
@@ -294,15 +254,13 @@ impl Endpoint {
         }
     }
 
-    async fn read_json(&self, response: Response<Incoming>) -> Result<Value, Error> {
+    async fn read_json(&self, response: Response<Body>) -> Result<Value, Error> {
         let (head, body) = response.into_parts();
-        let read = async {
-            let body = Limited::new(body, JSON_BYTES_MAX).collect().await;
-            let body = body.map_err(anyhow::Error::from_boxed)?.to_bytes();
-            let object = serde_json::from_slice(&body).ok().filter(Value::is_object);
-            object.ok_or_else(|| anyhow!("status {} without a JSON object", head.status))
-        };
-        within(STATUS_TIMEOUT, read).await.map_err(|cause| self.no_answer(cause))
+        let body = read_body(body, JSON_BYTES_MAX, STATUS_TIMEOUT).await;
+        let body = body.map_err(|cause| self.no_answer(cause))?;
+        let object = serde_json::from_slice(&body).ok().filter(Value::is_object);
+        object
+            .ok_or_else(|| self.no_answer(anyhow!("status {} without a JSON object", head.status)))
     }
 
     /// Returns the error for a missing or malformed answer.
@@ -313,20 +271,29 @@ impl Endpoint {
 
 /// A response body that is still arriving.
 #[derive(Debug)]
-pub struct Download(Incoming);
+pub struct Download(Body);
 
 impl Download {
     /// Returns the next bytes, or `None` at the end. Fails if the stream breaks or stalls.
     pub async fn chunk(&mut self) -> anyhow::Result<Option<Bytes>> {
+        let frame = timeout(REQUEST_TIMEOUT, self.0.frame()).await;
         let frame =
-            within(REQUEST_TIMEOUT, async { Ok(self.0.frame().await.transpose()?) }).await?;
+            frame.map_err(|_| timed_out(REQUEST_TIMEOUT))?.transpose().map_err(root_cause)?;
         Ok(frame.and_then(|frame| frame.into_data().ok()))
     }
 }
 
-async fn within<T>(
-    limit: Duration,
-    work: impl Future<Output = anyhow::Result<T>>,
-) -> anyhow::Result<T> {
-    timeout(limit, work).await.unwrap_or_else(|_| Err(anyhow!("timed out after {limit:?}")))
+async fn read_body(body: Body, bytes_max: usize, limit: Duration) -> anyhow::Result<Bytes> {
+    let body = timeout(limit, Limited::new(body, bytes_max).collect()).await;
+    let body = body.map_err(|_| timed_out(limit))?;
+    Ok(body.map_err(|error| root_cause(anyhow::Error::from_boxed(error)))?.to_bytes())
+}
+
+fn timed_out(limit: Duration) -> anyhow::Error {
+    anyhow!("timed out after {limit:?}")
+}
+
+/// Drops the outer layers of reqwest's error, which only repeat the URL and name its components.
+fn root_cause(error: impl Into<anyhow::Error>) -> anyhow::Error {
+    anyhow!("{}", error.into().root_cause())
 }

@@ -1,18 +1,25 @@
 //! The proxy's HTTP routes: `/livez`, `/readyz` and `/metrics`. They need no login.
 
 use std::convert::Infallible;
+use std::fmt;
 use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::Full;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use axum::Router;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::http::header::CONTENT_TYPE;
+use axum::response::IntoResponse;
+use axum::routing::any;
 use hyper::server::conn::http1;
-use hyper::service::service_fn;
-use hyper::{Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use hyper_util::service::TowerToHyperService;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, text};
+use prometheus_client::metrics::MetricType::{Counter, Gauge};
+use prometheus_client::registry::Registry;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -29,6 +36,13 @@ const ELECTION_WAIT: Duration = Duration::from_millis(1_500);
 
 pub(crate) async fn serve(listener: Option<TcpListener>, shared: &Arc<Shared>) -> Infallible {
     let Some(listener) = listener else { match pending::<Infallible>().await {} };
+    let router = Router::new()
+        .route("/livez", any("live\n"))
+        .route("/readyz", any(readiness))
+        .route("/metrics", any(metrics))
+        .fallback((StatusCode::NOT_FOUND, "the routes are /livez, /readyz and /metrics\n"))
+        .with_state(Arc::clone(shared));
+    // `axum::serve` cannot limit the number of connections, their duration or a request's head.
     let mut connections = JoinSet::new();
     loop {
         while connections.len() >= CONNECTIONS_MAX {
@@ -39,10 +53,7 @@ pub(crate) async fn serve(listener: Option<TcpListener>, shared: &Arc<Shared>) -
             continue;
         };
         while connections.try_join_next().is_some() {}
-        let shared = Arc::clone(shared);
-        let service = service_fn(move |request| {
-            respond(request.uri().path().to_owned(), Arc::clone(&shared))
-        });
+        let service = TowerToHyperService::new(router.clone());
         let mut builder = http1::Builder::new();
         builder.keep_alive(false).max_buf_size(HEAD_BYTES_MAX);
         connections.spawn(timeout(
@@ -52,21 +63,7 @@ pub(crate) async fn serve(listener: Option<TcpListener>, shared: &Arc<Shared>) -
     }
 }
 
-async fn respond(path: String, shared: Arc<Shared>) -> Result<Response<Full<Bytes>>, Infallible> {
-    let (status, text) = match path.as_str() {
-        "/livez" => (StatusCode::OK, "live\n".to_owned()),
-        "/readyz" => readiness(&shared).await,
-        "/metrics" => (StatusCode::OK, metrics(&shared)),
-        _ => (StatusCode::NOT_FOUND, "the routes are /livez, /readyz and /metrics\n".to_owned()),
-    };
-    let mut response = Response::new(Full::from(text));
-    *response.status_mut() = status;
-    let plain = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-    response.headers_mut().insert(CONTENT_TYPE, plain);
-    Ok(response)
-}
-
-async fn readiness(shared: &Shared) -> (StatusCode, String) {
+async fn readiness(State(shared): State<Arc<Shared>>) -> (StatusCode, String) {
     let mut route = shared.route.subscribe();
     let serves = timeout(ELECTION_WAIT, route.wait_for(|route| route.serving > 0)).await.is_ok();
     let reason = match serves {
@@ -77,31 +74,36 @@ async fn readiness(shared: &Shared) -> (StatusCode, String) {
     (StatusCode::SERVICE_UNAVAILABLE, format!("not ready: {reason}\n"))
 }
 
-fn metrics(shared: &Shared) -> String {
-    let (metrics, serving) = (&shared.metrics, shared.route.borrow().serving);
-    let all = [
-        ("clients", "Open client connections", metrics.clients.load(Relaxed) as u64),
-        ("serving_nodes", "Nodes that answer and have a leader", serving as u64),
-        (
-            "memory_bytes",
-            "Memory that counts against --max-memory",
-            metrics.memory_bytes.load(Relaxed) as u64,
-        ),
-        ("commands_total", "Commands that clients have sent", metrics.commands.load(Relaxed)),
-        ("moves_total", "Changes of the preferred node", metrics.moves.load(Relaxed)),
-        (
-            "resumed_total",
-            "Connections that have continued on a new link",
-            metrics.resumed.load(Relaxed),
-        ),
-        ("disconnected_total", "Connections that could not continue", metrics.broken.load(Relaxed)),
-    ];
-    let family = |(name, help, value): (&str, &str, u64)| {
-        let (kind, name) = (
-            if name.ends_with("_total") { "counter" } else { "gauge" },
-            format!("raftkv_proxy_{name}"),
-        );
-        format!("# HELP {name} {help}.\n# TYPE {name} {kind}\n{name} {value}\n")
-    };
-    all.map(family).concat()
+async fn metrics(State(shared): State<Arc<Shared>>) -> impl IntoResponse {
+    let (mut registry, mut encoded) = (Registry::with_prefix("raftkv_proxy"), String::new());
+    registry.register_collector(Box::new(Scrape(shared)));
+    text::encode_registry(&mut encoded, &registry).expect("writing to a String cannot fail");
+    ([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], encoded)
+}
+
+#[derive(Debug)]
+struct Scrape(Arc<Shared>);
+
+impl Collector for Scrape {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        let (metrics, serving) = (&self.0.metrics, self.0.route.borrow().serving as u64);
+        let [clients, memory] =
+            [&metrics.clients, &metrics.memory_bytes].map(|it| it.load(Relaxed) as u64);
+        let [commands, moves, resumed, broken] =
+            [&metrics.commands, &metrics.moves, &metrics.resumed, &metrics.broken]
+                .map(|it| it.load(Relaxed));
+        for (name, kind, help, value) in [
+            ("clients", Gauge, "Open client connections.", clients),
+            ("serving_nodes", Gauge, "Nodes that answer and have a leader.", serving),
+            ("memory_bytes", Gauge, "Memory that counts against --max-memory.", memory),
+            ("commands_total", Counter, "Commands that clients have sent.", commands),
+            ("moves_total", Counter, "Changes of the preferred node.", moves),
+            ("resumed_total", Counter, "Connections that have continued on a new link.", resumed),
+            ("disconnected_total", Counter, "Connections that could not continue.", broken),
+        ] {
+            // `encode_counter` would add `_total` to the sample alone, as OpenMetrics requires.
+            encoder.encode_descriptor(name, help, None, kind)?.encode_gauge(&value)?;
+        }
+        Ok(())
+    }
 }

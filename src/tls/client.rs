@@ -31,7 +31,7 @@ pub fn load(ca_file: &Path, identity: Option<(&Path, &Path)>) -> anyhow::Result<
 }
 
 /// Returns settings that check the server's host name, as any HTTPS client does.
-pub(crate) fn for_http(
+pub fn for_http(
     roots: RootCertStore,
     identity: Option<Arc<CertifiedKey>>,
 ) -> anyhow::Result<Arc<ClientConfig>> {

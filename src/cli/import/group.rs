@@ -111,7 +111,7 @@ impl Group {
         let unconnected = Connection::new(self.endpoint().clone());
         let mut open = Some(std::mem::replace(&mut self.connection, unconnected));
         let call = |node| {
-            let mut connection = open.take().unwrap_or_else(|| Connection::new(node));
+            let connection = open.take().unwrap_or_else(|| Connection::new(node));
             let request = request.clone();
             Box::pin(async move {
                 Ok((connection.call(Method::POST, path, media_type, request).await?, connection))

@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, ensure};
+use backon::{ConstantBuilder, Retryable};
 use raftkv_archive::{Archive, Series, create_object};
 use raftkv_config::{BackupSchedule, Config};
 use raftkv_frontends::Alarm;
@@ -271,12 +272,10 @@ async fn take(
     while !backend.services.access.pending_seeds().is_empty() && Instant::now() < deadline {
         sleep(START_POLL_INTERVAL).await;
     }
-    let mut chunks = loop {
-        match admin.backup(false).await.unwrap_or_else(|error| Err(error.to_string())) {
-            Err(_) if Instant::now() < deadline => sleep(START_POLL_INTERVAL).await,
-            started => break started.map_err(anyhow::Error::msg)?,
-        }
-    };
+    let start = || async { admin.backup(false).await.unwrap_or_else(|it| Err(it.to_string())) };
+    let backoff = ConstantBuilder::new().with_delay(START_POLL_INTERVAL).without_max_times();
+    let started = start.retry(backoff).when(|_| Instant::now() < deadline).await;
+    let mut chunks = started.map_err(anyhow::Error::msg)?;
     let data_bytes = admin.health().await?.unwrap_or_default().used_memory_dataset;
     let store = move || {
         let time = SystemTime::now();

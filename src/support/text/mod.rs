@@ -5,6 +5,8 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+use encoding_rs::UTF_8;
+
 pub mod setting_mistakes;
 
 /// Reads the first `bytes_max` bytes of a file, or all of a shorter one.
@@ -34,15 +36,11 @@ pub fn shown_path(path: &Path) -> String {
 /// UTF-8. Other bytes, and invalid UTF-16, are returned unchanged.
 #[must_use]
 pub fn decode(bytes: &[u8]) -> Vec<u8> {
-    let utf16 = |units: &[[u8; 2]], unit: fn([u8; 2]) -> u16| {
-        char::decode_utf16(units.iter().copied().map(unit)).collect::<Result<String, _>>().ok()
-    };
-    let converted = match bytes.as_chunks() {
-        ([[0xff, 0xfe], units @ ..], []) => utf16(units, u16::from_le_bytes),
-        ([[0xfe, 0xff], units @ ..], []) => utf16(units, u16::from_be_bytes),
-        _ => None,
-    };
-    converted.map_or_else(|| without_mark(bytes).to_vec(), String::into_bytes)
+    match UTF_8.decode(bytes) {
+        (text, _, false) => text.into_owned().into_bytes(),
+        // The decoder has replaced some bytes, which would change a password in Latin-1.
+        (_, _, true) => without_mark(bytes).to_vec(),
+    }
 }
 
 /// As [`decode`], and ends every line with LF instead of CR LF or CR. A file that was concatenated
@@ -79,5 +77,12 @@ mod tests {
             assert_eq!(decode_lines(&file), "é\nb".as_bytes());
         }
         assert_eq!(decode(b"\xff\xfe\x00\xd8"), b"\xff\xfe\x00\xd8");
+    }
+
+    #[test]
+    fn invalid_bytes_are_not_replaced() {
+        assert_eq!(decode(b"caf\xe9"), b"caf\xe9");
+        assert_eq!(decode(b"\xef\xbb\xbfcaf\xe9"), b"caf\xe9");
+        assert_eq!(decode(b"\xff\xfea\0b"), b"\xff\xfea\0b");
     }
 }

@@ -31,14 +31,19 @@ pub fn explain_io(error: &io::Error) -> Option<String> {
     error.get_ref()?.downcast_ref().map(explain)
 }
 
+/// Returns the explanation of an I/O error with which the other side has refused our certificate.
+#[must_use]
+pub fn explain_refusal(error: &io::Error) -> Option<&'static str> {
+    match error.get_ref()?.downcast_ref()? {
+        Error::AlertReceived(alert) => explain_alert(*alert),
+        _ => None,
+    }
+}
+
 /// Rewords a TLS error. One about our certificate gets [`io::ErrorKind::PermissionDenied`].
 pub(super) fn explained(error: io::Error) -> io::Error {
-    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        Some(tls @ Error::AlertReceived(alert)) if explain_alert(*alert).is_some() => {
-            io::Error::new(io::ErrorKind::PermissionDenied, explain(tls))
-        }
-        _ => error,
-    }
+    explain_refusal(&error)
+        .map_or(error, |cause| io::Error::new(io::ErrorKind::PermissionDenied, cause))
 }
 
 /// Returns the cause of a TLS error, and the next step if there is a usual one.

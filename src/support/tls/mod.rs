@@ -9,6 +9,6 @@ mod stream;
 mod write_retry;
 
 pub use acceptor::Acceptor;
-pub use errors::{explain, explain_io, log_failure};
+pub use errors::{explain, explain_io, explain_refusal, log_failure};
 pub use port::Port;
 pub use stream::Stream;

@@ -14,6 +14,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use base64::engine::Engine;
 use bytes::{Bytes, BytesMut};
+use encoding_rs::{Encoding, UTF_8};
 use http_body_util::BodyExt;
 use hyper::body::{Body as HttpBody, Frame, SizeHint};
 use raftkv_storage::types::Index;
@@ -168,11 +169,14 @@ impl Visitor<'_> for WholeNumberVisitor {
 /// Removes the byte order mark that Windows tools write, which a parser may ignore (RFC 8259,
 /// section 8.1). Fails for UTF-16.
 pub(crate) fn without_byte_order_mark(json: &[u8]) -> Result<&[u8], Failure> {
-    if json.starts_with(b"\xff\xfe") || json.starts_with(b"\xfe\xff") {
-        let message = "the body is UTF-16; send JSON as UTF-8".to_owned();
-        return Err(Failure::Invalid("invalid_json", message));
+    match Encoding::for_bom(json) {
+        None => Ok(json),
+        Some((encoding, mark_bytes)) if encoding == UTF_8 => Ok(&json[mark_bytes..]),
+        Some(_) => {
+            let message = "the body is UTF-16; send JSON as UTF-8".to_owned();
+            Err(Failure::Invalid("invalid_json", message))
+        }
     }
-    Ok(json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json))
 }
 
 /// Parses a JSON object. An error names the field; that for any other JSON ends with `example`.

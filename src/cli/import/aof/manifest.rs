@@ -6,6 +6,8 @@
 
 use std::collections::BTreeSet;
 
+use raftkv_support::text::decode_lines;
+
 /// Returns the names of the base file and the incremental files, in the order of loading.
 ///
 /// # Errors
@@ -14,11 +16,7 @@ use std::collections::BTreeSet;
 pub fn parse(text: &[u8]) -> Result<Vec<Vec<u8>>, String> {
     let (mut base, mut increments) = (None, Vec::<(u64, Vec<u8>)>::new());
     let mut listed = BTreeSet::new();
-    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
-    let lines = text
-        .split(|byte| *byte == b'\n')
-        .flat_map(|line| line.strip_suffix(b"\r").unwrap_or(line).split(|byte| *byte == b'\r'));
-    for (line, number) in lines.zip(1..) {
+    for (line, number) in decode_lines(text).split(|byte| *byte == b'\n').zip(1..) {
         let error = |problem: &str| format!("line {number}: {problem}");
         if matches!(line.trim_ascii().first(), None | Some(b'#')) {
             continue;

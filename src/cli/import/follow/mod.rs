@@ -20,6 +20,7 @@ mod scan;
 use std::sync::Arc;
 
 use anyhow::ensure;
+use backon::{BlockingRetryable, ConstantBuilder};
 use serde_json::json;
 
 use super::identity;
@@ -78,15 +79,13 @@ fn follow(
 /// Waits for a source that is loading. One that is unreachable at the start is a mistake.
 fn first_layout(source: &Source) -> anyhow::Result<Layout> {
     let mut progress = Progress::start();
-    loop {
-        match source.locate() {
-            Err(error) if error.downcast_ref().is_some_and(Refused::is_transient) => {
-                progress.update(format_args!("waiting for the source ({})", with_causes(&error)));
-                std::thread::sleep(RECONNECT_INTERVAL);
-            }
-            layout => return layout,
-        }
-    }
+    (|| source.locate())
+        .retry(ConstantBuilder::new().with_delay(RECONNECT_INTERVAL).without_max_times())
+        .when(|error| error.downcast_ref().is_some_and(Refused::is_transient))
+        .notify(|error, _| {
+            progress.update(format_args!("waiting for the source ({})", with_causes(error)));
+        })
+        .call()
 }
 
 /// Takes over an earlier run, and returns its position if the data in the cluster still matches it.

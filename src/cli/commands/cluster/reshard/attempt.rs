@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
+use backon::{ConstantBuilder, Retryable};
 use futures_util::future::{join_all, try_join_all};
 use hyper::{Method, StatusCode};
 use raftkv_api_client::{Connection, Error, printable};
@@ -207,17 +208,16 @@ impl Attempt {
         let body = serde_json::to_vec(&Request::Pull { id: self.id, number: pipe.pulls })?;
         let began = Instant::now();
         pipe.pulls += 1;
-        loop {
-            match pipe.source.call(Method::POST, PATH, MEDIA_TYPE, body.clone().into()).await {
-                Ok(answer) => {
-                    return reply_codec::decode(&answer).context("the reply is malformed");
-                }
-                Err(Error::Response { status: StatusCode::SERVICE_UNAVAILABLE, .. })
-                    if began.elapsed() < RETRY_TIMEOUT => {}
-                Err(error) if error.is_refusal() => return Err(error.into()),
-                Err(error) => return Err(error).context(SourceLost),
-            }
-            sleep(RETRY_INTERVAL).await;
+        let call = || pipe.source.call(Method::POST, PATH, MEDIA_TYPE, body.clone().into());
+        let backoff = ConstantBuilder::new().with_delay(RETRY_INTERVAL).without_max_times();
+        let may_retry = |error: &Error| {
+            matches!(error, Error::Response { status: StatusCode::SERVICE_UNAVAILABLE, .. })
+                && began.elapsed() < RETRY_TIMEOUT
+        };
+        match call.retry(backoff).when(may_retry).await {
+            Ok(answer) => reply_codec::decode(&answer).context("the reply is malformed"),
+            Err(error) if error.is_refusal() => Err(error.into()),
+            Err(error) => Err(error).context(SourceLost),
         }
     }
 }
