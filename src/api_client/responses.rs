@@ -1,4 +1,4 @@
-//! Typed responses of the HTTP API. A field that some release omits is optional, and unknown fields
+//! Typed responses of the HTTP API. A field that a node may omit is optional, and unknown fields
 //! are ignored.
 //!
 //! serde's generic code is compiled in the calling crate. These functions keep it in this crate,
@@ -15,7 +15,6 @@ use serde_json::Value;
 #[derive(Debug, Default, Deserialize)]
 pub struct NodeStatus {
     pub id: Option<String>,
-    pub keys: Option<u64>,
     pub used_memory_dataset: Option<u64>,
 }
 

@@ -42,14 +42,9 @@ pub struct Deployment {
 }
 
 impl Deployment {
-    /// Fetches a node's shard map. Returns `None` if it is unsharded, or predates sharding.
+    /// Fetches a node's shard map. Returns `None` if it is unsharded.
     pub async fn of(node: &Endpoint) -> Result<Option<Self>, Error> {
-        let ask = |node: Endpoint| async move {
-            match node.get("/shards").await {
-                Err(Error::TooOld { .. }) => Ok(None),
-                answer => Self::parse(&node, answer?),
-            }
-        };
+        let ask = |node: Endpoint| async move { Self::parse(&node, node.get("/shards").await?) };
         Box::pin(retry(node, ask)).await
     }
 

@@ -31,7 +31,6 @@ use tokio::time::{sleep, timeout};
 use tracing::{error, info, warn};
 
 use connection::Connection;
-pub use probes::ask;
 pub use raftkv_proxy::Address;
 use shared::Shared;
 

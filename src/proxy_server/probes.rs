@@ -17,7 +17,6 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::Options;
 use crate::shared::Shared;
 
 /// The time between probes varies, so that it cannot match the rhythm of a throttled node.
@@ -154,17 +153,6 @@ async fn converse(
         }
         shared.nodes().note_probe(address, shared.now_ms());
     }
-}
-
-/// Probes one node once, without starting a proxy.
-pub async fn ask(options: &Options, address: &Address) -> anyhow::Result<NodeReport> {
-    let mut stream = Shared::new(options.clone())?.dial(address).await?;
-    let mut output = BytesMut::new();
-    Greeting::default().encode(&mut output);
-    Header::Probe.encode(&mut output);
-    stream.write_all_buf(&mut output).await?;
-    stream.flush().await?;
-    Ok(timeout(RECONNECT_AFTER, read_report(&mut stream, &mut BytesMut::new())).await??)
 }
 
 async fn read_report(stream: &mut Stream, input: &mut BytesMut) -> io::Result<NodeReport> {

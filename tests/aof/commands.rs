@@ -1,7 +1,7 @@
 //! The translation of logged commands into operations, and their grouping into units.
 
 use raftkv_cli::aof::{Limits, Reader};
-use raftkv_storage::keyspace::{FeatureLevel, Reply, script};
+use raftkv_storage::keyspace::{Reply, script};
 use raftkv_test_support::keyspace::{Db, split};
 
 use crate::log::{LIMITS, encode, log, read, show, shown};
@@ -146,29 +146,19 @@ fn size_of_a_unit_covers_what_it_holds() {
 }
 
 #[test]
-fn idempotent_producers_are_kept_from_feature_level_6_on() {
-    let input = log("XADD s MAXLEN = 5 IDMP p m 1-1 f v; XCFGSET s IDMP-MAXSIZE 2");
-    assert_eq!(shown(&input, LIMITS), ["0 xadd s MAXLEN = 5 1-1 f v", ""]);
-    let mut reader = Reader::new(&input[..], 0, 0, LIMITS).for_level(FeatureLevel::V6);
-    let units = std::iter::from_fn(|| reader.next_unit().unwrap());
+fn idempotent_producers_are_kept() {
     assert_eq!(
-        units.map(|unit| show(&unit)).collect::<Vec<_>>(),
+        units("XADD s MAXLEN = 5 IDMP p m 1-1 f v; XCFGSET s IDMP-MAXSIZE 2"),
         ["0 xadd s MAXLEN = 5 IDMP p m 1-1 f v", "0 xcfgset s IDMP-MAXSIZE 2"]
     );
 }
 
 #[test]
-fn json_commands_need_feature_level_6() {
-    let commands = "JSON.SET k $ [0.5] FPHA BF16; JSON.MSET a $ 1 b . 2; JSON.NUMINCRBY a $ 1";
-    let input = log(commands);
-    let mut reader = Reader::new(&input[..], 0, 0, LIMITS).for_level(FeatureLevel::V6);
-    let current = std::iter::from_fn(|| reader.next_unit().unwrap()).map(|unit| show(&unit));
+fn json_commands_are_kept() {
     assert_eq!(
-        current.collect::<Vec<_>>(),
+        units("JSON.SET k $ [0.5] FPHA BF16; JSON.MSET a $ 1 b . 2; JSON.NUMINCRBY a $ 1"),
         ["0 json.set k $ [0.5] FPHA BF16", "0 json.mset a $ 1 b . 2", "0 json.numincrby a $ 1"]
     );
-    let refusal = "0 'k' JSON.SET: it needs feature level 6; run 'raftkv cluster upgrade'";
-    assert_eq!(units(commands)[0], refusal);
 }
 
 #[test]

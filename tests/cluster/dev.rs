@@ -222,16 +222,14 @@ fn application_port_serves_old_data_before_and_after_its_upgrade() {
         client.run("AUTH secret");
         client
     };
-    let mut relayed = connect();
-    assert_eq!(relayed.run("INCR visits"), Value::Integer(1));
-    assert!(relayed.info("feature_level") < 10);
+    let mut client = connect();
+    assert_eq!(client.run("INCR visits"), Value::Integer(1));
+    assert!(client.info("feature_level") >= 10);
 
     let endpoint = format!("--endpoint=127.0.0.1:{http}");
     cli(&["cluster", "upgrade", &endpoint, "--password=secret"]).unwrap();
-    // The relay connects from another loopback address than the proxy.
-    wait_until("the proxy", || connect().say("CLIENT INFO").contains(" addr=127.0.0.1:"));
     assert_eq!(connect().run("INCR visits"), Value::Integer(2));
-    assert_eq!(relayed.run("INCR visits"), Value::Integer(3));
+    assert_eq!(client.run("INCR visits"), Value::Integer(3));
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use anyhow::{bail, ensure};
+use anyhow::bail;
 use raftkv_config::StoreArgs;
 use raftkv_config::sources::source::SourceArgs;
 
@@ -93,10 +93,6 @@ fn import(args: &ImportArgs) -> anyhow::Result<Report> {
         stored::refuse_target(&args.point)?;
     }
     let cluster = Cluster::connect(&args.target.endpoint()?)?;
-    ensure!(
-        cluster.has_import_queries() || !args.replace_all_imports,
-        "--replace-all-imports needs feature level 6; below it, run FLUSHALL before the import"
-    );
     let options = &ImportOptions {
         patterns: Patterns::new(&args.patterns),
         replace: args.replace,
@@ -123,11 +119,6 @@ fn import_stored(
         }
         Stored::Raftkv(saved) => saved,
     };
-    ensure!(
-        cluster.imports_backups() || args.verify,
-        "importing a backup or an archive needs feature level 6: update every node, then run \
-         'raftkv cluster upgrade --endpoint URL'"
-    );
     let (input, index) = saved.convert(&args.point, &options.patterns)?;
     // A replay can take long, and the cluster's time decides which keys have expired.
     import_saved(options, input, index, Cluster::connect(&args.target.endpoint()?)?)

@@ -9,7 +9,7 @@ use anyhow::{Context, bail, ensure};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
-use raftkv_api_client::{Endpoint, printable, responses, shards};
+use raftkv_api_client::{Endpoint, printable, shards};
 use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::keyspace::slots::{Shard, slot_of};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply, import, rdb_file, script};
@@ -42,19 +42,20 @@ pub(super) struct Limits {
 impl Limits {
     /// Reads each group's answer to `GET /import`.
     fn of(answers: &[Description], endpoint: &Endpoint) -> anyhow::Result<Self> {
-        let lowest = |name, field: fn(&Description) -> Option<u64>| {
-            let lowest = answers.iter().map(field).min().flatten();
-            lowest.with_context(|| format!("{endpoint} reports no {name}"))
-        };
-        let level = answers.iter().map(|it| it.feature_level).min().flatten();
-        let level = level.map(FeatureLevel).unwrap_or_default();
+        let lowest = |field: fn(&Description) -> u64| answers.iter().map(field).min().unwrap_or(0);
+        let level = FeatureLevel(answers.iter().map(|it| it.feature_level).min().unwrap_or(0));
+        // A node of release 0.1.4 does not raise the level by itself.
+        ensure!(
+            level >= FeatureLevel::V10,
+            "an import needs feature level 10, and the cluster is at level {level}: run 'raftkv \
+             cluster upgrade --endpoint URL'"
+        );
         Ok(Self {
-            value_bytes_max: lowest("max_value_bytes", |it| it.max_value_bytes)? as usize,
-            request_bytes_max: (lowest("max_body_bytes", |it| it.max_body_bytes)? as usize)
+            value_bytes_max: lowest(|it| it.max_value_bytes) as usize,
+            request_bytes_max: (lowest(|it| it.max_body_bytes) as usize)
                 .saturating_sub(OVERHEAD_BYTES),
-            // Imports begin at level 4, and a cluster below it refuses the first step.
-            level: level.max(FeatureLevel::V4),
-            time_ms: lowest("time_ms", |it| it.time_ms)?,
+            level,
+            time_ms: lowest(|it| it.time_ms),
             shards: endpoint.shard(),
         })
     }
@@ -106,20 +107,10 @@ impl Cluster {
         let mut groups: Vec<_> = endpoints.into_iter().map(Group::new).collect();
         let answers = runtime.block_on(each(&mut groups, async |_, it| it.describe().await))?;
         let limits = Limits::of(&answers, groups[0].endpoint())?;
-        let time_ms = answers.iter().filter_map(|it| it.time_ms).fold(0, u64::max);
+        let time_ms = answers.iter().map(|it| it.time_ms).fold(0, u64::max);
         let mut cluster = Self { limits, groups, clock: (time_ms, Instant::now()), runtime };
         cluster.find_members();
         Ok(cluster)
-    }
-
-    /// Returns whether the cluster answers [`Self::query`], and so can list its imports.
-    pub(crate) fn has_import_queries(&self) -> bool {
-        self.limits.level.has_import_queries()
-    }
-
-    /// Returns whether the cluster accepts the keys of a raftkv backup or archive.
-    pub(crate) fn imports_backups(&self) -> bool {
-        self.limits.level.imports_backups()
     }
 
     /// Runs `work(index, group)` for all groups concurrently. An error cancels no other call.
@@ -189,9 +180,6 @@ impl Cluster {
 
     /// Returns the names of a database's search indexes, or `None` if FT._LIST fails.
     pub(super) fn index_names(&mut self, db: u64) -> Option<Vec<Vec<u8>>> {
-        if !self.limits.level.has_search() {
-            return Some(Vec::new());
-        }
         let bytes = |name: &Value| match name.as_str() {
             Some(text) => Some(text.into()),
             None => STANDARD.decode(name["base64"].as_str()?).ok(),
@@ -250,19 +238,14 @@ impl Cluster {
         self.each(end).map(drop)
     }
 
-    /// Runs one of the queries of feature level 6, and joins the answers of all groups.
+    /// Runs a query about imports, and joins the answers of all groups.
     pub(super) fn query(&mut self, query: &Batch) -> anyhow::Result<Vec<i64>> {
         Ok(self.each(async |_, group| numbers(group.call(query.to_wire()).await?))?.concat())
     }
 
     /// Returns the number of keys in all databases.
     pub(super) fn keys(&mut self) -> anyhow::Result<u64> {
-        if self.has_import_queries() {
-            return Ok(self.query(&import::keys())?.iter().sum::<i64>().cast_unsigned());
-        }
-        // A cluster below feature level 6 has no shards, so the first group has all keys.
-        let status = self.runtime.block_on(self.groups[0].get("/status"))?;
-        responses::decode_status(status).keys.context("the cluster reports no number of keys")
+        Ok(self.query(&import::keys())?.iter().sum::<i64>().cast_unsigned())
     }
 
     /// Runs a FUNCTION subcommand in every group. Returns the first error reply, or else OK.

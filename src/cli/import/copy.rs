@@ -112,10 +112,7 @@ pub(super) fn import_file(steps: &mut Steps, input: &Input, survey: &Survey) -> 
 
 /// Ends an import that does not follow its source.
 pub(super) fn finish(steps: &mut Steps, extras: Extras) -> anyhow::Result<()> {
-    match steps.cluster.has_import_queries() {
-        true => steps.send(StepKind::Pause, &extras.after(FINISHED)),
-        false => steps.end(),
-    }
+    steps.send(StepKind::Pause, &extras.after(FINISHED))
 }
 
 pub(super) fn load_snapshot(
@@ -198,7 +195,7 @@ fn prepare(
         keys > common && (may_remain || hides_overlap || resembles_copy)
     };
     let mut state = steps.take_over()?;
-    if steps.cluster.has_import_queries() && state.record.is_some() {
+    if state.record.is_some() {
         change_id(steps, origin.layout, &others, earlier.is_kept && !state.occupied.is_empty())?;
     }
     state.record.take_if(|_| earlier.is_kept);
@@ -300,7 +297,7 @@ fn remove_other(
 /// `is_stale` its record then says that stale keys may remain, even if all its own are gone.
 fn remove(steps: &mut Steps, record: &Record, is_stale: bool) -> anyhow::Result<Earlier> {
     let is_alone = record.shared_dbs.is_empty();
-    if !(is_alone || steps.replaces && steps.cluster.limits.level.tracks_writes_beside_imports()) {
+    if !(is_alone || steps.replaces) {
         print_note(
             "warning: the keys of an earlier import from this source stay, because others have \
              written to its databases",

@@ -24,10 +24,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The answer to `GET /import`.
 #[derive(Deserialize)]
 pub(super) struct Description {
-    pub(super) max_value_bytes: Option<u64>,
-    pub(super) max_body_bytes: Option<u64>,
-    pub(super) feature_level: Option<u32>,
-    pub(super) time_ms: Option<u64>,
+    pub(super) max_value_bytes: u64,
+    pub(super) max_body_bytes: u64,
+    pub(super) feature_level: u32,
+    pub(super) time_ms: u64,
     cache: Option<Cache>,
 }
 
@@ -70,7 +70,7 @@ impl Group {
         if self.endpoint().shard().is_some() { error.context(self.name()) } else { error }
     }
 
-    pub(super) async fn get(&self, path: &str) -> anyhow::Result<Value> {
+    async fn get(&self, path: &str) -> anyhow::Result<Value> {
         Ok(retry(self.endpoint(), |node| async move { node.get(path).await }).await?)
     }
 

@@ -42,11 +42,9 @@ pub(super) fn continues(history: &str, ids: &[String]) -> bool {
     matches(history, ids).all(|is_known| is_known)
 }
 
-/// Returns the imports that the cluster remembers, the latest first. Below feature level 6 it lists
-/// none.
+/// Returns the imports that the cluster remembers, the latest first.
 pub(super) fn all_imports(cluster: &mut Cluster) -> anyhow::Result<Vec<(u64, Record)>> {
-    let ids =
-        if cluster.has_import_queries() { cluster.query(&import::ids())? } else { Vec::new() };
+    let ids = cluster.query(&import::ids())?;
     let mut imports = Vec::new();
     for id in ids.into_iter().map(i64::cast_unsigned).collect::<BTreeSet<_>>() {
         imports.extend(cluster.import_state(id)?.record.map(|record| (id, record)));

@@ -291,7 +291,6 @@ fn read_file(
         }
     }
     let reader = aof::Reader::new(content, offset, 0, limits.aof())
-        .for_level(limits.level)
         .for_shards(limits.shards)
         .for_version(version.as_deref());
     read_commands(&name, reader, visit)

@@ -66,10 +66,7 @@ fn create_index(
 ) -> anyhow::Result<Result<Value, String>> {
     if args.get(1).is_some_and(|word| *word != b"LANGUAGE") {
         let plain = [&[args[0], b"LANGUAGE", b"none"], &args[1..]].concat();
-        // A cluster below feature level 7 refuses the option, and does not need it.
-        if let reply @ Ok(_) = cluster.command(db, "FT.CREATE", &plain)? {
-            return Ok(reply);
-        }
+        return cluster.command(db, "FT.CREATE", &plain);
     }
     cluster.command(db, "FT.CREATE", args)
 }
@@ -187,8 +184,8 @@ impl Inventory {
         Ok(())
     }
 
-    /// Compares with the cluster. `exported` is the inventory of its export, which has no indexes
-    /// if the node is of an earlier release.
+    /// Compares with the cluster. `exported` is the inventory of its export, or is empty if there
+    /// is no export.
     pub(super) fn compare(&self, cluster: &mut Cluster, exported: &Self) -> Findings {
         let (mut findings, mut names) = (Findings::default(), BTreeMap::new());
         for (id @ (db, name), definition) in &self.indexes {

@@ -60,7 +60,7 @@ pub(super) fn run(
     if resumed.is_some() {
         print_note("resuming an interrupted import");
     }
-    let label = format!("{}{}", if has_stale_keys { STALE } else { "" }, label(steps, survey));
+    let label = format!("{}{}", if has_stale_keys { STALE } else { "" }, label(survey));
     write(steps, input, survey, done, &label).map_err(|error| {
         if error.is::<Refusal>() || !error.is::<raftkv_api_client::Error>() {
             return error;
@@ -69,11 +69,11 @@ pub(super) fn run(
     })
 }
 
-/// Returns the start of a position, which ends with a number of items. From feature level 6 on the
-/// same files have other items, because streams keep their idempotent producers.
-fn label(steps: &Steps, survey: &Survey) -> String {
-    let suffix = if steps.cluster.limits.level.follows_redis_8_8() { "6" } else { "" };
-    format!("file{suffix} {:x}", survey.checksum)
+/// Returns the start of a position, which ends with a number of items. Positions are stored in the
+/// cluster. One without the 6 is from below feature level 6, where the same files had other items,
+/// because streams lost their idempotent producers.
+fn label(survey: &Survey) -> String {
+    format!("file6 {:x}", survey.checksum)
 }
 
 /// Returns, for each group, how many items an earlier import of the same files has written.
@@ -81,7 +81,7 @@ pub(super) fn resumable(steps: &Steps, state: &CombinedState, survey: &Survey) -
     state.record.as_ref().filter(|record| !(steps.replaces && record.has_client_writes))?;
     state.positions(|_, position| {
         let (start, items) = position.trim_start_matches(STALE).rsplit_once(' ')?;
-        items.parse().ok().filter(|_| start == label(steps, survey))
+        items.parse().ok().filter(|_| start == label(survey))
     })
 }
 
@@ -188,9 +188,6 @@ pub(super) fn refuse_keys_of_others(
     input: &Input,
     survey: &Survey,
 ) -> anyhow::Result<()> {
-    if !steps.cluster.has_import_queries() {
-        return Ok(());
-    }
     let id = steps.id;
     let (names, _) = find_keys(steps, (input, survey), &[], |cluster, keys| {
         let owned = cluster.look_up(keys, |(_, key)| key, |keys| import::owned(id, keys))?;

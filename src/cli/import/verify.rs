@@ -252,11 +252,6 @@ fn are_imported(
     import: Option<u64>,
 ) -> anyhow::Result<Vec<bool>> {
     let Some(id) = import.filter(|_| !keys.is_empty()) else { return Ok(vec![true; keys.len()]) };
-    if !cluster.has_import_queries() {
-        let old_dbs = cluster.import_state(id)?.record.map(|record| record.old_dbs);
-        let is_new = keys.iter().map(|(db, _)| !old_dbs.is_some_and(|it| it.contains(*db)));
-        return Ok(is_new.collect());
-    }
     cluster.look_up(keys, |(_, key)| key, |keys| import::owned(id, keys))
 }
 

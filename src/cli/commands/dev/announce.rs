@@ -1,6 +1,7 @@
 //! The last start-up steps of `raftkv dev`: wait for readiness, upgrade, print the `ready` line.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -10,7 +11,6 @@ use raftkv_storage::types::NodeId;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-use super::app_port::AppPort;
 use super::playground::View;
 use super::security::Security;
 use crate::commands::cluster::Change;
@@ -50,7 +50,7 @@ pub(super) async fn wait_until_ready(groups: &[Elected]) {
 }
 
 /// Upgrades the groups that an older version has created, then prints that they are ready.
-pub(super) async fn announce(groups: &[Elected], security: &Security, mut app: Option<AppPort>) {
+pub(super) async fn announce(groups: &[Elected], security: &Security, app: Option<SocketAddr>) {
     let [resp, http, _] = &groups[0].addresses;
     let nodes = Vec::from_iter(groups.iter().map(|group| security.endpoint(&group.addresses[1])));
     let upgrade = || try_join_all(nodes.iter().map(|node| Change::Upgrade.send(node)));
@@ -58,9 +58,6 @@ pub(super) async fn announce(groups: &[Elected], security: &Security, mut app: O
         error.downcast_ref().is_some_and(api_client::Error::is_about_access)
     };
     let mut upgraded = upgrade().await;
-    if let Some(app) = app.as_mut().filter(|_| upgraded.is_ok()) {
-        app.wait_for_proxy().await;
-    }
     if let Some(usage) = security.usage(resp, http) {
         print_line(format_args!("\n{usage}"));
     }
@@ -72,7 +69,7 @@ pub(super) async fn announce(groups: &[Elected], security: &Security, mut app: O
         print_line(format_args!("\n{refusal}"));
     }
     print_line("");
-    if let Some(AppPort { address, .. }) = app {
+    if let Some(address) = app {
         let scheme = if security.scheme() == "https" { "rediss" } else { "redis" };
         print_line(format_args!("for applications, always the leader: {scheme}://{address}"));
     }

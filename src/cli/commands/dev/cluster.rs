@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::net::SocketAddr;
 use std::process::ExitStatus;
 
 use raftkv_api_client::Endpoint;
@@ -16,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::announce::Elected;
-use super::app_port::AppPort;
+use super::app_port;
 use super::layout::{Layout, node_id};
 use super::playground::{Playground, View};
 use super::preflight::Data;
@@ -191,11 +192,9 @@ impl Cluster {
         }
     }
 
-    pub(super) fn serve_app_port(&self, listener: TcpListener) -> anyhow::Result<AppPort> {
+    pub(super) fn serve_app_port(&self, listener: TcpListener) -> anyhow::Result<SocketAddr> {
         let address = |node: &Node| node.addresses[0].parse().expect("it is an IPv4 address");
-        let nodes = self.nodes.iter().map(|(id, node)| (*id, address(node))).collect();
-        let has_data = self.nodes.values().any(|node| node.data != Data::Absent);
-        AppPort::spawn(listener, nodes, self.view.subscribe(), &self.launcher.security, has_data)
+        app_port::spawn(listener, self.nodes.values().map(address), &self.launcher.security)
     }
 
     pub(super) fn playground(&self) -> Playground {

@@ -1,5 +1,6 @@
 //! The main loop of `raftkv dev`: passes each event to its node's group, and stops all nodes.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -8,7 +9,6 @@ use rustix::process::Signal;
 use tokio::sync::mpsc;
 
 use super::announce::{announce, wait_until_ready};
-use super::app_port::AppPort;
 use super::cluster::Cluster;
 use super::layout::Layout;
 use super::process::{DevEvent, Node};
@@ -27,7 +27,7 @@ pub(super) struct Supervisor<'a> {
     /// One for each shard.
     pub(super) groups: Vec<Cluster>,
     /// There is none with shards.
-    pub(super) app_port: Option<AppPort>,
+    pub(super) app_port: Option<SocketAddr>,
 }
 
 impl Supervisor<'_> {
@@ -99,7 +99,7 @@ impl Supervisor<'_> {
         let groups: Option<Vec<_>> = self.groups.iter().map(|it| it.elected.clone()).collect();
         let Some(groups) = groups else { return false };
         let (layout, security) = (self.layout, self.security.clone());
-        let (dir, app_port) = (self.args.data_dir.clone(), self.app_port.clone());
+        let (dir, app_port) = (self.args.data_dir.clone(), self.app_port);
         tokio::spawn(async move {
             if layout.shards > 1 {
                 wait_until_ready(&groups).await;

@@ -63,15 +63,10 @@ pub enum LibraryChange {
 }
 
 /// Adds the operations of a command that runs in database `db`.
-pub(super) fn translate(
-    command: Command,
-    db: u64,
-    cluster: (Limits, FeatureLevel),
-    output: &mut Vec<Operation>,
-) {
+pub(super) fn translate(command: Command, db: u64, limits: Limits, output: &mut Vec<Operation>) {
     let name = command.name.clone();
     let first = command.args.first().map(|arg| arg[..arg.len().min(KEY_BYTES_MAX)].to_vec());
-    if let Err(problem) = try_translate(command, db, cluster, output) {
+    if let Err(problem) = try_translate(command, db, limits, output) {
         let reason = format!("{}: {problem}", name.to_ascii_uppercase().escape_ascii());
         output.push(Operation::Unsupported { db, key: first.unwrap_or_default(), reason });
     }
@@ -80,7 +75,7 @@ pub(super) fn translate(
 fn try_translate(
     Command { name, args, is_oversized, .. }: Command,
     db: u64,
-    (limits, level): (Limits, FeatureLevel),
+    limits: Limits,
     output: &mut Vec<Operation>,
 ) -> Result<(), String> {
     let flush = |db| Operation::Write { db, spec: import::flush(), args: Vec::new() };
@@ -116,38 +111,11 @@ fn try_translate(
     let spec = spec.ok_or("the command is not supported")?;
     let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
     check(spec, &words, limits)?;
-    let needed = spec.required_level(&words);
-    if needed > level {
-        return Err(format!("it needs feature level {needed}; run 'raftkv cluster upgrade'"));
-    }
     if let Some((db, key)) = other_database(name, &words)? {
         output.push(Operation::Write { db, spec: import::claim(), args: vec![key.to_vec()] });
     }
     output.push(Operation::Write { db, spec, args });
     Ok(())
-}
-
-/// Removes the options of XADD that name an idempotent producer. Only accepted entries are logged.
-pub(super) fn remove_producer(args: &mut Vec<Vec<u8>>) {
-    let mut at = 1;
-    while let Some(word) = args.get(at).filter(|word| word.len() <= "nomkstream".len()) {
-        let count = match &word.to_ascii_lowercase()[..] {
-            b"idmp" => 3,
-            b"idmpauto" => 2,
-            b"maxlen" | b"minid" | b"limit" => {
-                let has_operator =
-                    args.get(at + 1).is_some_and(|it| matches!(it[..], [b'=' | b'~']));
-                at += 2 + usize::from(has_operator);
-                continue;
-            }
-            b"nomkstream" | b"keepref" | b"delref" | b"acked" => {
-                at += 1;
-                continue;
-            }
-            _ => return,
-        };
-        args.drain(at..args.len().min(at + count));
-    }
 }
 
 fn too_large(what: &str, bytes_max: usize) -> String {

@@ -2,11 +2,10 @@
 
 use std::io::BufRead;
 
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::slots::Shard;
 
 use super::commands::{Command, Commands, Error, Limits, PIECE_BYTES};
-use super::operation::{Operation, remove_producer, translate};
+use super::operation::{Operation, translate};
 use super::search::IndexChange;
 use super::shards::split;
 
@@ -27,7 +26,6 @@ pub struct Unit {
 pub struct Reader<R> {
     commands: Commands<R>,
     limits: Limits,
-    level: FeatureLevel,
     shards: Option<Shard>,
     /// Whether the source's JSON.DEL keeps a key whose root it empties.
     keeps_empty_documents: bool,
@@ -42,25 +40,15 @@ impl<R: BufRead> Reader<R> {
     /// Starts between two commands, at `offset` and with database `db` selected.
     pub fn new(input: R, offset: u64, db: u64, limits: Limits) -> Self {
         let commands = Commands::new(input, offset, limits);
-        let (level, keeps_empty_documents) = (FeatureLevel::V4, false);
         Self {
             commands,
             limits,
-            level,
             shards: None,
-            keeps_empty_documents,
+            keeps_empty_documents: false,
             db,
             transaction: None,
             postponed: None,
         }
-    }
-
-    /// Sets the feature level of the cluster that will run the operations; the default is 4. Below
-    /// level 6, the commands and options for idempotent producers are dropped, and its other
-    /// commands are unsupported.
-    #[must_use]
-    pub fn for_level(self, level: FeatureLevel) -> Self {
-        Self { level, ..self }
     }
 
     /// Splits or refuses cross-shard writes. `shards` is any shard of the destination cluster.
@@ -146,18 +134,13 @@ impl<R: BufRead> Reader<R> {
                     None => return damaged("SELECT without a database number"),
                 }
             }
-            (b"xcfgset" | b"xidmprecord", _) if !self.level.follows_redis_8_8() => {}
-            (b"xadd", _) if !self.level.follows_redis_8_8() => {
-                remove_producer(&mut command.args);
-                translate(command, self.db, (self.limits, self.level), all);
-            }
             (b"json.del" | b"json.forget", _)
                 if self.keeps_empty_documents && command.args.len() == 2 =>
             {
                 command.args.push(b"KEEPEMPTY".to_vec());
-                translate(command, self.db, (self.limits, self.level), all);
+                translate(command, self.db, self.limits, all);
             }
-            _ => translate(command, self.db, (self.limits, self.level), all),
+            _ => translate(command, self.db, self.limits, all),
         }
         Ok(())
     }

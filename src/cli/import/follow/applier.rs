@@ -77,7 +77,6 @@ impl<'a> Applier<'a> {
         shared.has_stale_keys = extras.has_stale_keys;
         shared.tolerance.others_than = (!extras.has_stale_keys).then_some(steps.id);
         shared.tolerance.other_libraries = extras.has_other_libraries;
-        shared.detects_expiry = steps.cluster.has_import_queries();
         link.is_copied.store(true, SeqCst);
         Ok(applier)
     }
@@ -92,7 +91,6 @@ impl<'a> Applier<'a> {
         self.link.shared().feeds[at] = Some(spool.feed.clone());
         let place = &self.position.places[at];
         let reader = Reader::new(spool, place.offset, place.db, limits.aof())
-            .for_level(limits.level)
             .for_shards(limits.shards)
             .for_version(shard.info.field("redis_version").map(str::as_bytes));
         self.streams[at] = Some(Stream { reader, shard, repeated: place.units });

@@ -49,9 +49,6 @@ impl Writes {
         if self.has_other_writes || self.deleted.is_empty() {
             return Ok(false);
         }
-        if !cluster.has_import_queries() {
-            return Ok(true);
-        }
         let request = |keys: &[_]| import::lasting(CLOCK_MARGIN_MS, keys);
         Ok(cluster.look_up(&self.deleted, |(_, key, _)| key, request)?.contains(&true))
     }

@@ -23,7 +23,6 @@ pub(super) struct Sample {
     pub(super) committed: u64,
     /// A number that changes with each write of a client.
     pub(super) writes: u64,
-    pub(super) counts_in_stream: bool,
     /// Whether the master itself has told the offset.
     pub(super) is_direct: bool,
     /// False for a replica that has lost its master.
@@ -68,9 +67,7 @@ impl History {
             Some(_) if !sample.is_linked => {
                 Some("the source is a replica, and has lost its master")
             }
-            Some(quiet)
-                if committed < quiet || sample.counts_in_stream && time > STREAM_LAG_MAX =>
-            {
+            Some(quiet) if committed < quiet || time > STREAM_LAG_MAX => {
                 Some("the cluster is behind the source")
             }
             Some(quiet) if !sample.is_direct && committed == quiet => {
@@ -86,14 +83,8 @@ impl History {
 mod tests {
     use super::*;
 
-    const MASTER: Sample = Sample {
-        offset: 0,
-        committed: 0,
-        writes: 0,
-        counts_in_stream: false,
-        is_direct: true,
-        is_linked: true,
-    };
+    const MASTER: Sample =
+        Sample { offset: 0, committed: 0, writes: 0, is_direct: true, is_linked: true };
 
     /// Feeds samples of (writes, source's offset, committed offset), three seconds apart.
     fn safety(kind: Sample, samples: &[(u64, u64, u64)]) -> Vec<bool> {
@@ -108,10 +99,8 @@ mod tests {
     #[test]
     fn switching_is_safe_once_the_last_client_write_is_committed() {
         let expiry_then_write = [(1, 50, 0), (1, 50, 49), (1, 70, 50), (1, 80, 50), (2, 90, 90)];
-        assert_eq!(safety(MASTER, &expiry_then_write), [false, false, true, true, false]);
         // The stream that is not applied yet may have writes.
-        let stream = Sample { counts_in_stream: true, ..MASTER };
-        assert_eq!(safety(stream, &expiry_then_write), [false, false, true, false, false]);
+        assert_eq!(safety(MASTER, &expiry_then_write), [false, false, true, false, false]);
     }
 
     #[test]

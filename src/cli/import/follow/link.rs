@@ -41,8 +41,6 @@ pub(super) struct FollowStatus {
     pub(super) slot_map: Option<u32>,
     pub(super) has_stale_keys: bool,
     pub(super) tolerance: Tolerance,
-    /// Whether the cluster can tell the deletion of an expired key from a client's.
-    pub(super) detects_expiry: bool,
     /// The error of a comparison, which has also stopped the import.
     pub(super) failure: Option<anyhow::Error>,
 }
@@ -78,7 +76,6 @@ impl Link {
                 slot_map: None,
                 has_stale_keys: false,
                 tolerance: Tolerance::default(),
-                detects_expiry: false,
                 failure: None,
             }),
         });

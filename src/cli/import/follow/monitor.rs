@@ -33,10 +33,7 @@ pub(super) fn start(link: Arc<Link>, verifies: bool) -> std::io::Result<()> {
 struct WatchedShard {
     feed: Arc<Feed>,
     history: History,
-    /// The changes and the offset in the master's last INFO, and how often both have changed.
-    last: (String, u64),
-    changes: u64,
-    /// The count in the last sample.
+    /// The count of clients' writes in the last sample.
     writes: u64,
 }
 
@@ -60,25 +57,17 @@ struct FollowMonitor {
 
 impl WatchedShard {
     fn new(feed: Arc<Feed>) -> Self {
-        Self { feed, history: History::default(), last: Default::default(), changes: 0, writes: 0 }
+        Self { feed, history: History::default(), writes: 0 }
     }
 
-    fn sample(&mut self, shard: &Shard, link: &Link, detects_expiry: bool) -> Lag {
+    fn sample(&mut self, shard: &Shard, link: &Link) -> Lag {
         // In this order, because the follower counts a write before it commits it.
         let committed = self.feed.committed.load(SeqCst);
-        let client_writes = link.client_writes.load(SeqCst);
+        self.writes = link.client_writes.load(SeqCst);
         let direct = shard.master().and_then(|info| info.offset());
         let offset = direct.or(shard.info.offset()).unwrap_or(self.feed.received.load(SeqCst));
-        let changes = shard.master().and_then(|info| info.changes()).filter(|_| !detects_expiry);
-        let counts_in_stream = changes.is_none();
-        if let Some(changes) = changes {
-            // A save changes INFO too, but not the offset.
-            self.changes += u64::from(self.last.0 != changes && self.last.1 != offset);
-            self.last = (changes, offset);
-        }
-        self.writes = if counts_in_stream { client_writes } else { self.changes };
         let (writes, is_direct, is_linked) = (self.writes, direct.is_some(), shard.is_linked());
-        let sample = Sample { offset, committed, writes, counts_in_stream, is_direct, is_linked };
+        let sample = Sample { offset, committed, writes, is_direct, is_linked };
         self.history.add(sample, Instant::now())
     }
 }
@@ -151,9 +140,9 @@ impl FollowMonitor {
 
     /// Returns the lag of all shards together, or why it is unknown.
     fn sample(&mut self) -> Result<Lag, String> {
-        let (feeds, slot_map, detects_expiry) = {
+        let (feeds, slot_map) = {
             let shared = self.link.shared();
-            (shared.feeds.clone(), shared.slot_map, shared.detects_expiry)
+            (shared.feeds.clone(), shared.slot_map)
         };
         if feeds.iter().all(Option::is_none) {
             return Err(NO_STREAM.to_owned());
@@ -170,7 +159,7 @@ impl FollowMonitor {
         }
         let mut total = Lag { obstacle: layout.doubt.clone(), ..Lag::default() };
         for (watched, shard) in self.shards.iter_mut().zip(&layout.shards) {
-            let Lag { bytes, time, obstacle } = watched.sample(shard, &self.link, detects_expiry);
+            let Lag { bytes, time, obstacle } = watched.sample(shard, &self.link);
             (total.bytes, total.time) = (total.bytes.saturating_add(bytes), total.time.max(time));
             total.obstacle = total.obstacle.or(obstacle);
         }
@@ -201,10 +190,6 @@ impl FollowMonitor {
         match self.compare() {
             Ok(report) => {
                 print_note(report.text);
-                if !self.link.shared().detects_expiry {
-                    // A snapshot that the source saves to disk can look like a write in INFO.
-                    let _ = self.sample();
-                }
                 self.verified = Some(self.version()).filter(|it| it.streams == version.streams);
             }
             Err(error) => {
