@@ -12,13 +12,10 @@ use raftkv_test_support::process::{
 };
 use serde_json::json;
 
-/// The message of release c0d76caf.
-const BLAME: &str = "no quorum; start or repair those nodes, or see 'raftkv recover --help'";
-
 /// Returns a view of A, B and C. Each is `ok`, `down`, or has this reason against readiness.
 fn view(node: &str, leader: Option<&str>, states: [&str; 3]) -> ClusterStatus {
     let members = ["A", "B", "C"].iter().zip(states).map(|(id, state)| {
-        let reason = json!({"code": state, "message": BLAME});
+        let reason = json!({"code": state, "message": "no quorum"});
         json!({
             "id": id, "role": "follower", "voter": true, "awaits_promotion": false, "lag": 9,
             "health": if state == "down" { "unreachable" } else { "healthy" },
@@ -62,19 +59,19 @@ fn only_a_proven_loss_of_data_leads_to_recover() {
         assert_eq!(verdict.title, title);
         assert_says(&verdict.advice, advice);
         assert_eq!(all.contains("raftkv recover"), advice == "raftkv recover", "{all}");
-        assert!(!all.contains("repair") && !all.contains("start it"), "{all}");
+        assert!(!all.contains("start it"), "{all}");
         assert_eq!(verdict.cluster.members[2].lag, None);
         assert!(!title.contains("on node") || verdict.cluster.failures_tolerated.is_none());
     }
 }
 
 #[test]
-fn detail_decides_and_text_counts_only_without_one() {
+fn detail_decides_and_the_message_does_not() {
     let problem = |code: &str, detail: Option<&str>, message: &str| -> Problem {
         serde_json::from_value(json!({"code": code, "detail": detail, "message": message})).unwrap()
     };
     let cases =
-        |detail, text| [(Some(detail), "", true), (Some(""), text, false), (None, text, true)];
+        |detail, text| [(Some(detail), "", true), (Some(""), text, false), (None, text, false)];
     for (detail, text, serves) in cases(Problem::OWNER_UNKNOWN, "this node knows no owner of") {
         let mut view = view("A", Some("A"), ["ok"; 3]);
         view.members[0].not_ready = Some(problem("awaiting_shards", detail, text));
@@ -134,6 +131,21 @@ fn each_cause_is_listed_once_and_the_worst_first() {
     // The advice for a silent node, to start it, would be wrong for a node of another cluster.
     let split = [(0, "split_cluster", Some("C"), "C waits")];
     assert_eq!(headings(["ok", "ok", "down"], &split), ["node A has an alarm (split_cluster)"]);
+}
+
+#[test]
+fn peer_of_too_old_a_release_is_not_reported_as_down() {
+    for (leader, states) in
+        [(Some("A"), ["ok", "ok", "down"]), (None, ["no_leader", "down", "down"])]
+    {
+        let mut view = view("A", leader, states);
+        let alarm = json!({"code": "version_too_old", "peer": "C", "message": "C runs 0.1.3"});
+        view.members[0].alarms.push(serde_json::from_value(alarm).unwrap());
+        let verdict = Verdict::of(vec![view]).unwrap();
+        assert_eq!(verdict.causes[0].heading(), "node A has an alarm (version_too_old)");
+        assert!(verdict.causes.iter().all(|it| it.problem.code != "unreachable"));
+        assert_says(&verdict.advice, "C runs 0.1.3");
+    }
 }
 
 #[test]

@@ -52,7 +52,7 @@ impl SiteState {
         let parse = |hex: &Option<String>| u128::from_str_radix(hex.as_ref()?, 16).ok();
         let parent = self.promoted_from.and(timeline.as_ref()).and_then(|it| parse(&it.parent));
         let Some((parent, promoted)) = parent.zip(parse(cluster)) else {
-            return Err(format!("node {node} was not promoted, or runs an older release"));
+            return Err(format!("node {node} was not promoted"));
         };
         if !self.fenced && members.iter().any(|member| member.site != members[0].site) {
             return Err("another site has joined it; use 'raftkv cluster switch-site'".to_owned());

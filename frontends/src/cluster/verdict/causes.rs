@@ -98,7 +98,7 @@ impl Cause {
     fn explains(&self, effect: &Self, leader: Option<&String>) -> bool {
         match (&*self.problem.code, &*effect.problem.code) {
             ("no_quorum", "no_leader" | "leader_not_ready") => true,
-            ("split_cluster" | "peer_unreachable", UNREACHABLE) => {
+            ("split_cluster" | "version_too_old" | "peer_unreachable", UNREACHABLE) => {
                 self.problem.peer.as_ref() == effect.nodes.first()
             }
             (code, "leader_not_ready") => {

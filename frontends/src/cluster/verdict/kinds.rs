@@ -52,6 +52,11 @@ const KINDS: &[Kind] = &[
         "look for disk errors on node NODE: dmesg",
     ),
     kind(
+        "version_too_old",
+        "the cluster has fewer copies of new writes, and may lack a quorum",
+        "check the release on the node that the alarm names: raftkv --version",
+    ),
+    kind(
         "founding_held",
         "the data in the backups, if the nodes start a new cluster without it",
         "on node NODE: raftkv restore --config /etc/raftkv/raftkv.toml --replace --dry-run",
@@ -133,7 +138,7 @@ const KINDS: &[Kind] = &[
         "when all nodes run the new version: raftkv cluster upgrade",
     ),
     kind(
-        "version_too_old max_value_bytes_mismatch cache_flags_mismatch",
+        "max_value_bytes_mismatch cache_flags_mismatch",
         "a feature or a setting is not in force on all nodes",
         "after you have corrected a node: systemctl restart raftkv",
     ),

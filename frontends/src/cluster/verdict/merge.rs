@@ -4,8 +4,6 @@
 use raftkv_storage::members::{ClusterStatus, MemberStatus};
 
 const CUT_OFF: &str = "it is cut off from the other voters, which have a quorum; check its network";
-/// Messages of older releases are truncated here: this advice assumes unreachable nodes are down.
-const OLD_ADVICE: &str = "; start or repair those nodes";
 
 pub(super) fn is_unreachable(member: &MemberStatus) -> bool {
     member.health == MemberStatus::UNREACHABLE
@@ -61,10 +59,6 @@ fn correct_advice(member: &mut MemberStatus, has_quorum: bool) {
     for problem in member.not_ready.iter_mut().chain(&mut member.alarms) {
         if is_cut_off && matches!(&*problem.code, "no_quorum" | "no_leader") {
             CUT_OFF.clone_into(&mut problem.message);
-        } else if problem.detail.is_none()
-            && let Some(end) = problem.message.find(OLD_ADVICE)
-        {
-            problem.message.truncate(end);
         }
     }
 }

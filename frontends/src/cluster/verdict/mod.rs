@@ -105,10 +105,8 @@ fn has(member: &MemberStatus, code: &str) -> bool {
     problems(member).any(|problem| problem.code == code)
 }
 
-/// Returns whether a problem has a detail. Versions up to 0.1.2 report none, but have `old_text` in
-/// their message.
-fn has_detail(problem: &Problem, detail: &str, old_text: &str) -> bool {
-    problem.detail.as_ref().map_or_else(|| problem.message.contains(old_text), |it| it == detail)
+fn has_detail(problem: &Problem, detail: &str) -> bool {
+    problem.detail.as_deref() == Some(detail)
 }
 
 fn voters(cluster: &ClusterStatus, holds: impl Fn(&MemberStatus) -> bool) -> Vec<&str> {
@@ -145,12 +143,17 @@ fn without_quorum(cluster: &ClusterStatus, views: &[ClusterStatus]) -> Finding {
     };
     let mut title = NOT_SERVING.to_owned();
     let mut alarms = cluster.members.iter().flat_map(|member| &member.alarms);
-    let is_leftover = |it: &&Problem| {
-        it.code == "split_cluster" && has_detail(it, Problem::OTHER_SERVES, "has no quorum")
-    };
-    // With a quorum, this cluster could fence the one that serves.
+    // A voter that is refused for its release looks unreachable, but it runs.
+    let too_old = alarms.clone().find(|it| {
+        it.code == "version_too_old" && it.peer.as_deref().is_some_and(|id| down.contains(&id))
+    });
+    let is_leftover =
+        |it: &&Problem| it.code == "split_cluster" && has_detail(it, Problem::OTHER_SERVES);
+    // With a quorum, this cluster could supersede the one that serves.
     let advice = if let Some(split) = alarms.find(is_leftover) {
         format!("There is no quorum, and there is a second cluster: {}.", split.message)
+    } else if let Some(too_old) = too_old {
+        format!("There is no quorum: {}.", too_old.message)
     } else if silent.len() >= majority {
         title = format!("Not serving on node {node}.");
         format!(
@@ -198,10 +201,8 @@ fn without_leader(cluster: &ClusterStatus) -> Option<Finding> {
         return Some((tone, NOT_SERVING.to_owned(), advice));
     }
     // A group that has only missed another shard's owner serves its own slots.
-    let serves_own_slots = |it: &Problem| {
-        it.code == "awaiting_shards"
-            && has_detail(it, Problem::OWNER_UNKNOWN, "this node knows no owner")
-    };
+    let serves_own_slots =
+        |it: &Problem| it.code == "awaiting_shards" && has_detail(it, Problem::OWNER_UNKNOWN);
     let reason = match reason.filter(|it| !serves_own_slots(it)) {
         Some(reason) => &reason.message,
         None if member.is_none_or(is_unreachable) => "it is unreachable; wait for an election",

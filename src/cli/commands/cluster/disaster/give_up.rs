@@ -79,8 +79,8 @@ async fn plan(group: &Endpoint, site: Site) -> anyhow::Result<(GroupOutcome, Vec
     }
     if !nodes.is_empty() {
         let warning = "the old cluster's key versions, and so its fencing tokens, are lower than \
-                       this site's until it has feature level 9 and reaches one of these nodes; \
-                       keep them running with their data directories";
+                       this site's until it reaches one of these nodes; keep them running with \
+                       their data directories";
         warnings.push(warning.to_owned());
     }
     let json = json!({ "nodes": Vec::from_iter(nodes.iter().map(|node| &node.id)) });

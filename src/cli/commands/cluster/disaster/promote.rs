@@ -136,11 +136,7 @@ pub(super) async fn loaded_state(endpoint: &Endpoint) -> anyhow::Result<SiteStat
 /// Returns whether a starting node has no data to load, and waits until a cluster accepts it.
 async fn awaits_join(endpoint: &Endpoint) -> bool {
     let probe = endpoint.get("/livez").await.unwrap_or_default();
-    match probe["awaits_join"].as_bool() {
-        Some(awaits_join) => awaits_join,
-        // Versions up to 0.1.2 say so only in a message.
-        None => endpoint.get("/readyz").await.is_err_and(|it| it.to_string().contains("is empty")),
-    }
+    probe["awaits_join"] == true
 }
 
 /// Returns whether a node follows a leader whose voters are all in the site.
