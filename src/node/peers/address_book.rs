@@ -35,7 +35,7 @@ pub(crate) struct Route {
 pub(crate) enum Answer<'a> {
     /// The peer has shown its node id and this cluster's id, and advertises these addresses.
     Verified(&'a Addresses),
-    /// It may be the peer, but one side has no cluster id yet, or it runs the first release.
+    /// It may be the peer, but one side has no cluster id yet.
     Plausible(&'a Addresses),
     Failed,
 }

@@ -37,8 +37,7 @@ impl Caller {
     }
 
     pub(crate) fn peer(&self) -> Peer {
-        let timeline = self.standing.timeline.as_ref().filter(|_| !self.standing.is_assumed);
-        let cluster = self.cluster.or(timeline.map(|it| it.cluster));
+        let cluster = self.cluster.or(self.standing.timeline.as_ref().map(|it| it.cluster));
         Peer {
             addresses: self.addresses.clone(),
             ..Peer::new(self.id, cluster, self.standing.clone())
@@ -53,7 +52,7 @@ pub(crate) struct Contacts {
     pub(crate) routes: SmallMap<NodeId, Route>,
     /// The roster's incarnations, unless zero.
     pub(crate) incarnations: BTreeMap<NodeId, Incarnation>,
-    /// The members of fenced clusters, and of a resharding's other side, with their addresses.
+    /// The members of superseded clusters, and of a resharding's other side, with their addresses.
     pub(crate) fenced: Vec<(ClusterId, NodeId, String)>,
 }
 

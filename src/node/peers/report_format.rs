@@ -28,6 +28,7 @@ pub(crate) struct NodeReport {
     pub(crate) report: Report,
     /// Other members' addresses that the log lacks.
     pub(crate) hints: Vec<(NodeId, Addresses)>,
+    /// `None` if the node's release is too old to report a state.
     pub(crate) standing: Option<Standing>,
     pub(crate) version_floor: VersionFloor,
     /// See `found_index` in `proto/report.proto`.
@@ -36,12 +37,11 @@ pub(crate) struct NodeReport {
 
 impl NodeReport {
     pub(crate) fn peer(&self) -> Peer {
-        let standing = self.standing.clone().unwrap_or_default();
+        let standing = self.standing.clone().unwrap_or_else(Standing::unknown);
         Peer {
             members: self.report.members.clone(),
             addresses: self.report.addresses.clone(),
             can_vote: !self.report.is_recovering && !standing.state.is_replaced(),
-            lacks_standing: self.standing.is_none(),
             ..Peer::new(self.node, self.cluster, standing)
         }
     }
@@ -247,8 +247,7 @@ pub(super) fn decode(wire: &proto::Report) -> Option<NodeReport> {
         Some((wire.node.parse().ok()?, addresses))
     };
     let hints = wire.hints.iter().take(REPORTED_HINTS_MAX).filter_map(hint).collect();
-    let standing =
-        wire.standing.as_ref().map(|it| standing::decode(it, None, cluster, wire.last_index));
+    let standing = standing::decode(wire.standing.as_ref(), None, cluster);
     let (incarnation, version_floor) =
         (wire.incarnation, standing::version_floor(wire.standing.as_ref()));
     let found_index = wire.found_index;
@@ -283,7 +282,6 @@ pub(super) fn encode_caller(caller: Caller, recipient: NodeId) -> proto::ReportR
             last_index: last.index,
         }),
         standing: Some(standing::encode(&caller.standing, caller.version_floor)),
-        fenced: caller.standing.fenced().iter().map(ToString::to_string).collect(),
     }
 }
 

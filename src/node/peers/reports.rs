@@ -37,7 +37,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The poll interval while all nodes are steady. It is below half the lifetime of a clock sample,
 /// and below the idle time after which the peer pings the connection.
 const STEADY_POLL_INTERVAL: Duration = Duration::from_millis(900);
-/// The interval and the timeout for polling a member of a fenced cluster.
+/// The interval and the timeout for polling a member of a superseded cluster.
 const FENCE_INTERVAL: Duration = Duration::from_secs(1);
 const FENCE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval while that member does not answer. A node that starts empty listens for longer.
@@ -254,9 +254,11 @@ impl Poller {
                 None => "does not answer, and may be serving",
                 Some(it) if it.cluster != Some(cluster) => "has left it",
                 Some(it) if it.standing.state.is_replaced() => "has stopped serving",
-                Some(_) => "has not stopped; if it runs an older release, stop it",
+                Some(it) if it.is_unknown() => "runs too old a release, and may serve; stop it",
+                Some(_) => "has not stopped",
             };
-            if fences && is_serving && logged.replace(state) != Some(state) {
+            let is_unknown = answer.as_ref().is_some_and(Peer::is_unknown);
+            if fences && (is_serving || is_unknown) && logged.replace(state) != Some(state) {
                 info!(%cluster, peer = %self.peer, address, "a node of the old cluster {state}");
             }
             let is_settled =
@@ -368,9 +370,9 @@ impl Reports for ReportService {
                 return Err(Status::unavailable("the playground has cut this link"));
             }
         }
-        // A fencing poll applies to every node of the fenced cluster, whichever recipient it names.
+        // A replacement's poll applies to every node of the old cluster, whichever one it names.
         let has_timeline = request.standing.as_ref().is_some_and(|it| it.timeline.is_some());
-        let is_fence = request.cluster.is_empty() && (has_timeline || !request.fenced.is_empty());
+        let is_fence = request.cluster.is_empty() && has_timeline;
         let caller =
             decode_caller(&request).filter(|_| is_fence || request.recipient == self.node.as_str());
         // A replacement from an old backup may lack the password, and must still stop this cluster.

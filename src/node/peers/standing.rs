@@ -1,11 +1,11 @@
-//! The wire form of a node's [`Standing`]. Polls and answers also fill the fields of version 0.1.1.
+//! The wire form of a node's [`Standing`].
 
 use raftkv_proto::report::v1 as proto;
 use raftkv_replica::timeline::{
     Origin, Purpose, Seat, Standing, State, Timeline, VersionFloor, parse_cluster_id,
 };
 use raftkv_storage::keyspace::slots::Shard;
-use raftkv_storage::types::{ClusterId, EntryId, INDEX_LIMIT, Index};
+use raftkv_storage::types::{ClusterId, EntryId, INDEX_LIMIT};
 
 const STATES: [(State, proto::State); 6] = [
     (State::Empty, proto::State::Empty),
@@ -36,7 +36,6 @@ pub(super) fn encode(standing: &Standing, floor: VersionFloor) -> proto::Standin
             last_index: origin.last.index,
             payload_hash: origin.payload_hash.to_be_bytes().into_iter().collect(),
         }),
-        fenced: standing.fenced().iter().map(ToString::to_string).collect(),
         chosen: standing.chosen.map(|id| id.to_string()).unwrap_or_default(),
         state: STATES.iter().find(|it| it.0 == standing.state).map_or(0, |it| it.1.into()),
         timeline: standing.timeline.as_ref().map(|timeline| proto::Timeline {
@@ -56,13 +55,15 @@ pub(super) fn encode(standing: &Standing, floor: VersionFloor) -> proto::Standin
     }
 }
 
-/// Decodes the standing of a node whose log ends at `last`. Malformed parts count as absent.
+/// Decodes a node's standing. Returns `None` if the node's release is too old to report a state.
+/// Malformed parts count as absent.
 pub(super) fn decode(
-    wire: &proto::Standing,
+    wire: Option<&proto::Standing>,
     invitation: Option<(ClusterId, EntryId)>,
     cluster: Option<ClusterId>,
-    last: Index,
-) -> Standing {
+) -> Option<Standing> {
+    let wire = wire?;
+    let &(state, _) = STATES.iter().find(|it| it.1 == wire.state())?;
     let origin = |wire: &proto::Origin| {
         let last = EntryId { term: wire.last_term, index: wire.last_index };
         Some(Origin {
@@ -87,7 +88,8 @@ pub(super) fn decode(
     let seat = |proto::Seat { node, grpc_address, site }: &proto::Seat| {
         Some(Seat { id: node.parse().ok()?, grpc: grpc_address.clone(), site: site.parse().ok() })
     };
-    let mut standing = Standing {
+    Some(Standing {
+        state,
         is_serving: wire.serving,
         timeline: wire.timeline.as_ref().and_then(timeline),
         invitation,
@@ -95,13 +97,7 @@ pub(super) fn decode(
         awaited: wire.awaited.iter().filter_map(|id| id.parse().ok()).collect(),
         origin: wire.origin.as_ref().and_then(origin),
         chosen: parse_cluster_id(&wire.chosen),
-        ..Standing::default()
-    };
-    match STATES.iter().find(|it| it.1 == wire.state()) {
-        Some((state, _)) => standing.state = *state,
-        None => standing.derive(cluster, parse_all(&wire.fenced), last),
-    }
-    standing
+    })
 }
 
 pub(super) fn version_floor(wire: Option<&proto::Standing>) -> VersionFloor {
@@ -112,8 +108,5 @@ pub(super) fn of_poll(wire: &proto::ReportRequest, cluster: Option<ClusterId>) -
     let invitation = wire.invitation.as_ref().and_then(|it| {
         Some((parse_cluster_id(&it.cluster)?, EntryId { term: it.last_term, index: it.last_index }))
     });
-    let assumed =
-        proto::Standing { serving: true, fenced: wire.fenced.clone(), ..Default::default() };
-    let standing = decode(wire.standing.as_ref().unwrap_or(&assumed), invitation, cluster, 0);
-    Standing { is_assumed: wire.standing.is_none(), ..standing }
+    decode(wire.standing.as_ref(), invitation, cluster).unwrap_or_else(Standing::unknown)
 }

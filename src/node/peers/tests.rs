@@ -1,12 +1,14 @@
-//! Unit tests of the address rules.
+//! Unit tests of the address rules, and of the reports of unsupported releases.
 
 use std::collections::BTreeSet;
 
+use raftkv_proto::report::v1 as proto;
 use raftkv_storage::members::{Addresses, Roster};
 use raftkv_storage::types::NodeId;
 
 use super::address_book::{AddressBook, Answer, HINTS_MAX, Route};
 use super::advertise::{local_ip, to_member};
+use super::report_format::{decode, decode_caller};
 
 fn peer() -> NodeId {
     "B".parse().unwrap()
@@ -115,4 +117,20 @@ fn wildcard_client_address_takes_the_grpc_host() {
 async fn local_ip_is_of_a_family_that_the_listener_accepts() {
     assert_eq!(local_ip("0.0.0.0", "127.0.0.1:1").await, Some([127, 0, 0, 1].into()));
     assert_eq!(local_ip("0.0.0.0", "[::1]:1").await, None);
+}
+
+#[test]
+fn report_without_a_state_gives_the_release_and_an_unknown_standing() {
+    for standing in [None, Some(proto::Standing { serving: true, ..Default::default() })] {
+        let (node, version) = (peer().to_string(), "0.1.1".to_owned());
+        let poll = proto::ReportRequest { node, standing, ..Default::default() };
+        assert!(decode_caller(&poll).unwrap().peer().is_unknown());
+        let proto::ReportRequest { node, standing, .. } = poll;
+        let wire =
+            proto::Report { node, standing, version, supported_level: 7, ..Default::default() };
+        let answer = decode(&wire).unwrap();
+        assert_eq!(answer.report.settings.supported_level.0, 7);
+        assert_eq!(answer.report.version, "0.1.1");
+        assert!(answer.peer().is_unknown() && !answer.peer().standing.is_serving);
+    }
 }

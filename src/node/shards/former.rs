@@ -42,7 +42,7 @@ async fn tell_former_owners(state: &ShardState) {
     }
 }
 
-/// Sends the claim to a former owner's node, unless the timeline's own polls fence it.
+/// Sends the claim to a former owner's node, unless the timeline's own polls supersede it.
 async fn tell(state: &ShardState, node: &Target, is_fenced: bool) -> Option<()> {
     let (mut client, map) = ask(state, node).await?;
     // An empty group accepts clients only once it has the users.

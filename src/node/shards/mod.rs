@@ -18,7 +18,6 @@ use raftkv_frontends::{Alarm, Role};
 use raftkv_replica::timeline::map::ReportSource;
 use raftkv_replica::timeline::shards::Facts;
 use raftkv_storage::Error;
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::slots::{self, Shard, ShardRecord};
 use raftkv_support::task;
 use raftkv_support::vital::vital;
@@ -118,9 +117,8 @@ async fn supervise(
         };
         let (reply, decision) = oneshot::channel();
         let _ = events.send(ReportEvent::Shards { facts: facts.clone().into(), reply }).await;
-        let (decision, level) = (decision.await.ok(), handle.feature_level());
-        let (claim, refusal) = match decision {
-            Some(Ok(claim)) => (claim, claim.map(|it| claim_pending(&it, level))),
+        let (claim, refusal) = match decision.await.ok() {
+            Some(Ok(claim)) => (claim, claim.as_ref().map(claim_pending)),
             Some(Err(refusal)) => (None, Some(refusal)),
             // The node is stopping.
             None => (None, state.shards.refusal()),
@@ -142,12 +140,7 @@ async fn supervise(
         let mut alarms = alarms(&state, &mut leaderless);
         alarms.extend(facts.alarms().into_iter().filter(|_| state.shards.is_serving()));
         state.shared.shard_alarms.send_replace(alarms);
-        if let Some(mut claim) =
-            claim.filter(|_| report.cluster.role == Role::Leader && level.has_shards())
-        {
-            if !level.has_lineage() {
-                claim.founded_ms = 0;
-            }
+        if let Some(claim) = claim.filter(|_| report.cluster.role == Role::Leader) {
             // Ignore the result: a successful claim appears in the applied shard record.
             let _ = handle.execute(slots::claim(&claim)).await;
         }
@@ -162,9 +155,8 @@ async fn supervise(
     }
 }
 
-fn claim_pending(claim: &ShardRecord, level: FeatureLevel) -> Refusal {
-    let advice = if !level.has_shards() { "; run 'raftkv cluster upgrade'" } else { "" };
-    Refusal::Waiting(format!("the leader has yet to claim {}{advice}", claim.shard))
+fn claim_pending(claim: &ShardRecord) -> Refusal {
+    Refusal::Waiting(format!("the leader has yet to claim {}", claim.shard))
 }
 
 /// Returns the alarms, and updates the times since which shards have lacked a leader.

@@ -269,6 +269,7 @@ impl Poller {
         let mut following = None;
         while self.covers(id) && !state.shared.host.network.is_cut(id) {
             let (caller, wanted) = (Some(state.report().encode()), state.wanted());
+            // Release 0.1.4 sends the history only on request.
             let poll = Poll { caller, seen, wanted, wants_history: true };
             let result = tokio::select! {
                 result = timeout(TIMEOUT, client.poll_map(poll)) => result,
@@ -427,7 +428,7 @@ fn answer(state: &ShardState, caller: &Report, poll: &Poll) -> Map {
     });
     let wanted = poll.wanted.iter().filter_map(|index| u16::try_from(*index).ok());
     let owners = wanted.clone().filter_map(|index| state.shards.group(index)).chain(rivals);
-    let shards = wanted.chain([index, own.shard.index()]).filter(|_| poll.wants_history);
+    let shards = wanted.chain([index, own.shard.index()]);
     let history = encode_history(&state.history.borrow(), shards);
     let listed = state.config.peers.get(usize::from(index)).into_iter().flatten();
     let mut map = Map {
@@ -437,9 +438,7 @@ fn answer(state: &ShardState, caller: &Report, poll: &Poll) -> Map {
         history,
         disputing: Vec::new(),
     };
-    if !poll.wants_history {
-        map.own.iter_mut().chain(&mut map.owners).for_each(|it| it.founded_ms = 0);
-    } else if caller.cluster.cluster == own.cluster.cluster {
+    if caller.cluster.cluster == own.cluster.cluster {
         map.disputing = encode_disputing(&state.history.borrow());
     }
     map

@@ -125,7 +125,8 @@ pub(super) fn history(map: &proto::Map) -> Vec<Owner> {
     map.history.iter().filter_map(owner).collect()
 }
 
-/// Returns the history and the present owners. A map of version 0.1.1 has only the latter.
+/// Returns the history and the present owners. The history may lack an owner that has only called
+/// the sender, and a `SHARDS` file of version 0.1.1 has no history.
 pub(super) fn all_owners(map: &proto::Map) -> Vec<Owner> {
     history(map).into_iter().chain(groups(map).map(|it| as_owner(&it))).collect()
 }

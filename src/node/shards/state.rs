@@ -119,7 +119,7 @@ impl ShardState {
                 return false;
             }
             if let Some(known) = known.filter(|known| known.record.rank() == record.rank()) {
-                // Version 0.1.1 relays a claim without this field.
+                // A claim from a `SHARDS` file of version 0.1.1 lacks this field.
                 group.record.founded_ms = record.founded_ms.max(known.record.founded_ms);
                 keep_known_sites(&mut group, known);
                 keep_known_fields(&mut group.cluster, &known.cluster);

@@ -66,7 +66,7 @@ pub enum Advice {
     RejoinRival(NodeId),
     #[error(
         "node {0} belongs to an earlier replacement of the same cluster, and has not stopped; it \
-         may have acknowledged writes that this one lacks; stop or upgrade its nodes"
+         may have acknowledged writes that this one lacks; stop its nodes"
     )]
     StopRival(NodeId),
     #[error(
@@ -172,10 +172,9 @@ impl Notice {
             (Some(ours), Some(theirs)) if ours.outranks(theirs) && view.leader.is_none() => {
                 let advice =
                     if view.roster.predecessor.is_some() { Advice::GiveUp } else { Advice::Leave };
-                (peer.standing.is_serving && !peer.standing.is_assumed).then(|| advice(id))
+                peer.standing.is_serving.then(|| advice(id))
             }
             (Some(ours), Some(theirs)) if ours.is_rival_of(theirs) && peer.cluster.is_some() => {
-                // Version 0.1.1 does not stop for a rival.
                 let advice = if is_stopped { Advice::RejoinRival } else { Advice::StopRival };
                 (!peer.standing.state.is_candidate()).then(|| advice(id))
             }
@@ -251,12 +250,19 @@ impl Guard {
         matches!(self.answers.get(&id), Some(Some(peer)) if peer.standing.is_serving)
     }
 
+    fn is_unknown_peer(&self, id: NodeId) -> bool {
+        matches!(self.answers.get(&id), Some(Some(peer)) if peer.is_unknown())
+    }
+
     /// Returns the message for an advice. The advice to start nodes empty gives way to one that
     /// keeps the data of a cluster that serves, whether that is this one or a named peer's.
     fn message(&self, advice: &Advice) -> String {
         let serving = self.foreign_peers().filter(|id| self.is_serving_peer(*id));
         let serving = Vec::from_iter(serving.map(|id| id.to_string())).join(", ");
         match *advice {
+            Advice::ChooseCluster(id) if self.is_unknown_peer(id) => {
+                Advice::StopOne(id).to_string()
+            }
             Advice::ChooseCluster(id) if self.is_serving() && self.is_serving_peer(id) => {
                 Advice::StopOne(id).to_string()
             }
@@ -389,6 +395,7 @@ impl Guard {
             State::Serving if self.ownership.is_lost => Phase::Replaced,
             State::Serving => Phase::Serving,
             State::Replaced { .. } => Phase::Replaced,
+            State::Unknown => unreachable!("only a peer's state is unknown"),
         };
         Some(status)
     }

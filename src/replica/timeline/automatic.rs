@@ -23,7 +23,7 @@ const TWO_MARKERS_MS: u64 = 20_000;
 const CLOCK_ERROR_MS: u64 = 60_000;
 /// How long a starting node waits for the first answers of its parent.
 const FIRST_POLL_MS: u64 = 2_000;
-/// After this time the parent counts as the operator's choice, and the restored cluster is fenced.
+/// After this time the parent counts as the operator's choice, and supersedes the restore.
 /// Otherwise a forgotten restore would take over with old data at the parent's next outage.
 const PAUSE_MS_MAX: u64 = 3_600_000;
 
@@ -35,9 +35,10 @@ pub enum Finding {
     /// The deployment is down, or cut off.
     Silent,
     ParentServes,
-    /// The parent can elect a leader, or another timeline of the deployment serves.
+    /// The parent can elect a leader, another timeline of the deployment serves, or a node answers
+    /// without saying whether it serves.
     Running,
-    /// A member of the parent hears the replacement that has fenced it.
+    /// A member of the parent hears the replacement that has superseded it.
     Replaced,
 }
 
@@ -70,6 +71,7 @@ impl Finding {
             Self::Replaced
         } else if is_quorum(parent, |id| members.clone().any(|it| it.id == id && it.can_vote))
             || serving.any(|it| is_relative(it) && overlap(it.shard, shard))
+            || answers.iter().flatten().any(Peer::is_unknown)
         {
             Self::Running
         } else if is_quorum(parent, |id| !is_wiped(id)) {
@@ -199,8 +201,7 @@ impl Pause {
     }
 
     pub(super) fn hear(&mut self, ours: &Timeline, peer: &Peer, view: &View<'_>) {
-        // A poll of version 0.1.1 does not prove a quorum, but its answer does.
-        if let Some(theirs) = peer.serving().filter(|_| !peer.standing.is_assumed)
+        if let Some(theirs) = peer.serving()
             && has_precedence(theirs, ours, view)
         {
             (self.cause, self.left_ms) = (Some((peer.id, theirs.cluster)), CONTACT_MS);
@@ -222,17 +223,12 @@ fn has_precedence(theirs: &Timeline, ours: &Timeline, view: &View<'_>) -> bool {
     if is_watched(&theirs.cluster) {
         return displaced(view.roster, view.claim) != Some(theirs.cluster);
     }
-    match theirs.rank_ms {
-        // A replacement that runs version 0.1.1 sends no ancestry, and cannot fence this cluster.
-        None => theirs.ancestors.is_empty() && theirs.replaces.iter().any(is_watched),
-        rank => {
-            (theirs.purpose, rank) == (Purpose::AutomaticRestore, ours.rank_ms)
-                && theirs.cluster != ours.cluster
-                && theirs.sources.iter().any(is_watched)
-                && !theirs.sources.contains(&ours.cluster)
-                && (theirs.requested_ms, theirs.cluster) < (ours.requested_ms, ours.cluster)
-        }
-    }
+    theirs.rank_ms.is_some()
+        && (theirs.purpose, theirs.rank_ms) == (Purpose::AutomaticRestore, ours.rank_ms)
+        && theirs.cluster != ours.cluster
+        && theirs.sources.iter().any(is_watched)
+        && !theirs.sources.contains(&ours.cluster)
+        && (theirs.requested_ms, theirs.cluster) < (ours.requested_ms, ours.cluster)
 }
 
 /// Returns the parent of an automatic restore to which the other shards have given the parent's

@@ -229,7 +229,7 @@ impl Gathering {
         self.awaited.retain(|id| !view.roster.is_removed(*id));
         let awaited = named.clone().filter(|peer| self.awaited.contains(&peer.id));
         let foreign = awaited.clone().filter(|peer| peer.cluster.is_some() && peer.cluster != ours);
-        let has_rival = foreign.clone().any(|peer| names(peer, view) && serves(peer, &members));
+        let has_rival = foreign.clone().any(|peer| names(peer, view) && peer.standing.is_serving);
         self.is_paused =
             has_rival || !has_majority && self.awaited.iter().any(|id| !answers.contains_key(id));
         if has_majority {
@@ -273,13 +273,7 @@ fn awaits(peer: &Peer, view: &View<'_>) -> bool {
 
 /// Returns whether the peer takes this node for a present or future member.
 fn names(peer: &Peer, view: &View<'_>) -> bool {
-    peer.lacks_standing || awaits(peer, view) || peer.members.contains(&view.id)
-}
-
-/// A cluster that sends no standing is assumed to serve if it has a majority without `ours`.
-fn serves(peer: &Peer, ours: &BTreeSet<NodeId>) -> bool {
-    peer.standing.is_serving
-        || peer.lacks_standing && peer.members.difference(ours).count() * 2 > peer.members.len()
+    awaits(peer, view) || peer.members.contains(&view.id)
 }
 
 /// Returns the peer's origin if it has the data of `own`, and awaits this node.

@@ -5,7 +5,7 @@ use raftkv_storage::members::Incarnation;
 use raftkv_storage::types::{ClusterId, NodeId};
 
 use super::guard::Start;
-use super::peer::Standing;
+use super::peer::{Standing, State};
 
 /// How long the `--join` nodes have to accept a node that a serving cluster lists.
 pub(super) const SEEDS_TIMEOUT_MS: u64 = 6_000;
@@ -15,8 +15,10 @@ const CALLERS_MAX: usize = 64;
 pub struct Heard {
     /// The clusters whose polls list this node, with its incarnation there.
     pub(super) callers: Vec<(ClusterId, Incarnation)>,
-    /// Whether a fenced cluster lists this node. It is never joined.
+    /// Whether a superseded cluster lists this node. It is never joined.
     pub(super) has_fenced_caller: bool,
+    /// Whether a node that reports no state lists this node. Its cluster may have been superseded.
+    pub(super) has_unknown_caller: bool,
     /// The newest caller that serves, with the time of its request if it is a replacement.
     pub(super) serving: Option<(Option<u64>, ClusterId)>,
     /// Whether a cluster has called this node as a member of the timeline that it has replaced.
@@ -41,6 +43,10 @@ impl Heard {
             self.has_seat |= has_seat;
             return has_seat;
         };
+        if caller.state == State::Unknown {
+            self.has_unknown_caller = true;
+            return false;
+        }
         // An empty node cannot tell whether a promotion was given up.
         if caller.state.is_replaced() || caller.invitation.is_some() {
             self.has_fenced_caller = true;
@@ -48,8 +54,7 @@ impl Heard {
         }
         if let Some(theirs) = caller.timeline.as_ref().filter(|_| caller.is_serving) {
             let requested_ms = theirs.replaces.first().map(|_| theirs.requested_ms);
-            let is_known = requested_ms.is_some() || !caller.is_assumed;
-            self.serving = self.serving.max(is_known.then_some((requested_ms, listing.0)));
+            self.serving = self.serving.max(Some((requested_ms, listing.0)));
         }
         if !self.callers.contains(&listing) && self.callers.len() < CALLERS_MAX {
             self.callers.push(listing);
@@ -80,6 +85,12 @@ impl Heard {
                 "this node belonged to a cluster that a running one has replaced; start it with \
                  --join, or after a promotion run 'raftkv cluster rejoin-site'; for a new \
                  deployment, choose another --node-id",
+            );
+        }
+        if self.has_unknown_caller {
+            return Some(
+                "a cluster whose release is too old to run beside this one lists this node; stop \
+                 all nodes of that cluster, and upgrade them",
             );
         }
         self.has_fenced_caller.then_some(

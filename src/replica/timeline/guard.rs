@@ -207,6 +207,7 @@ impl Guard {
         self.unpolled_standby.retain(|id| may_have_taken_over(*id, view));
         if let Some((ours, peer)) = self.timeline.as_ref().zip(peer.as_ref()) {
             self.pause.hear(ours, peer, view);
+            self.note_unknown_parent(peer);
             self.compare_data(peer, lists_us, is_named_answer, view);
         }
         let mut effects = Effects { slots, ..self.gather(view, elapsed_ms) };
@@ -345,7 +346,6 @@ impl Guard {
     /// therefore leave at any time: for a cluster that was confirmed without it, that is a lost
     /// disk.
     fn must_give_up(&self, peer: Option<&Peer>) -> bool {
-        let peer = peer.filter(|peer| !peer.standing.is_assumed);
         self.timer_ms == 0 || self.holds_request() && self.prevents_promotion(peer)
     }
 
@@ -371,7 +371,7 @@ impl Guard {
     fn renew_timer(&mut self, peer: Option<&Peer>, view: &View<'_>) {
         let is_active = |Peer { standing, .. }: &Peer| {
             let holds_request = standing.state == State::Candidate { holds_request: true };
-            standing.is_serving || holds_request && !standing.is_assumed
+            standing.is_serving || holds_request
         };
         if self.holds_request() {
             let takes_part = |id| id == view.id || self.member(id, |_| true);
@@ -392,7 +392,11 @@ impl Guard {
         let Some(promotion) = self.promotion.as_ref().filter(|_| self.state.is_candidate()) else {
             return false;
         };
-        let is_clear = |answer: &Option<Peer>| !self.prevents_promotion(answer.as_ref());
+        // A node that answers without a state may be serving, and would not stop.
+        let is_clear = |answer: &Option<Peer>| {
+            !self.prevents_promotion(answer.as_ref())
+                && !answer.as_ref().is_some_and(Peer::is_unknown)
+        };
         (self.holds_request() || self.has_member_in(State::Candidate { holds_request: true }, view))
             && promotion.is_majority(|id| view.committed.voters.contains(&id))
             && promotion.others.iter().all(|id| self.answers.get(id).is_some_and(is_clear))
@@ -400,13 +404,7 @@ impl Guard {
 
     fn yields_to(&self, peer: &Peer, view: &View<'_>) -> bool {
         let (Some(ours), Some(theirs)) = (&self.timeline, peer.serving()) else { return false };
-        // A poll of version 0.1.1 does not prove a quorum. If the caller is a standby or was
-        // removed, wait for its answer to our own poll.
-        let is_doubtful = peer.standing.is_assumed
-            && !self.state.is_replaced()
-            && (view.roster.is_removed(peer.id)
-                || view.roster.is_standby(peer.id, view.configuration));
-        theirs.outranks(ours) && !is_doubtful || self.is_founded_by_mistake(peer, view)
+        theirs.outranks(ours) || self.is_founded_by_mistake(peer, view)
     }
 
     /// Returns whether this cluster began without an operator's request, on machines that all
@@ -458,9 +456,7 @@ impl Guard {
         let is_polled = |id: &NodeId| *id == view.id || self.answers.contains_key(id);
         match (self.state, peer.standing.invitation) {
             (State::Empty | State::Serving, Some((parent, last))) => {
-                // In version 0.1.1, every node of a promotion invites the others without end.
                 peer.standing.state == State::Candidate { holds_request: true }
-                    && !(peer.standing.is_assumed && peer.cluster == self.start.given_up)
                     && parent == ours.cluster
                     && (view.last <= last || view.is_diverged)
                     && view.configuration.voters.iter().all(is_polled)
@@ -469,21 +465,18 @@ impl Guard {
             // The replacement may be gone, and another timeline of the deployment may serve.
             (State::Replaced { is_witness }, None) => {
                 let is_related = peer.serving().is_some_and(|theirs| self.is_related(theirs));
-                let is_proven = !peer.standing.is_assumed || self.promotion.is_some();
-                self.yields_to(peer, view) || !is_witness && is_related && is_proven
+                self.yields_to(peer, view) || !is_witness && is_related
             }
             // The cluster that this node has joined cannot send it a log.
             (State::Empty, None) => {
-                self.timer_ms == 0
-                    && peer.serving().is_some_and(|it| it.shard == ours.shard)
-                    && !peer.standing.is_assumed
+                self.timer_ms == 0 && peer.serving().is_some_and(|it| it.shard == ours.shard)
             }
             _ => false,
         }
     }
 
-    /// Returns whether this cluster serves now. A replacement fences others, so it also needs a
-    /// quorum that answers polls, and the claim to its shard (rule 4).
+    /// Returns whether this cluster serves now. A replacement supersedes others, so it also needs
+    /// a quorum that answers polls, and the claim to its shard (rule 4).
     fn can_serve(&self, view: &View<'_>) -> bool {
         let Some(ours) = self.timeline.as_ref().filter(|_| self.state == State::Serving) else {
             return false;

@@ -108,7 +108,7 @@ impl Owners {
     }
 
     /// Records the owner that an answer names for this group's shard, if this group is about to
-    /// replace it at the request of its flags. A shard that runs version 0.1.1 sends no history.
+    /// replace it at the request of its flags. The answer's history may lack that owner.
     pub fn note_rival(&mut self, own: &GroupInfo, rival: Owner, takeover: Takeover) -> bool {
         takeover.covers(Some(&rival.record)) && own.claim().is_none() && self.add(rival, false)
     }

@@ -1,14 +1,13 @@
-//! The facts about timelines that nodes exchange in their polls and answers, and their mapping to
-//! the fields that version 0.1.1 understands.
+//! The facts about timelines that nodes exchange in their polls and answers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use raftkv_storage::keyspace::slots::Shard;
 use raftkv_storage::members::{Addresses, Roster, Site};
 use raftkv_storage::timeline::Purpose;
-use raftkv_storage::types::{ClusterId, EntryId, Index, NodeId};
+use raftkv_storage::types::{ClusterId, EntryId, NodeId};
 
-use super::record::{Timeline, View, overlap, time_of};
+use super::record::{Timeline, View, overlap};
 
 /// The most rivals that a replaced node names in one answer.
 pub const REPLACEMENTS_MAX: usize = 4;
@@ -21,7 +20,7 @@ pub enum State {
     /// It has no log.
     #[default]
     Empty,
-    /// Its timeline is new, and lacks a majority of its nodes. It neither serves, fences nor
+    /// Its timeline is new, and lacks a majority of its nodes. It neither serves, supersedes nor
     /// archives. The process that has received `promote-site` *holds the request*.
     Candidate { holds_request: bool },
     /// It serves whenever its cluster has a quorum.
@@ -29,6 +28,9 @@ pub enum State {
     /// It keeps its data, and takes no part in Raft. A *witness* has heard from the serving
     /// replacement within the last seconds.
     Replaced { is_witness: bool },
+    /// Only for a peer: its release is too old to report a state. It may have data, and may be
+    /// serving. It supersedes no cluster, and no node joins it.
+    Unknown,
 }
 
 impl State {
@@ -86,8 +88,6 @@ pub struct Standing {
     pub state: State,
     /// Whether its cluster has a quorum, and accepts clients, at this moment.
     pub is_serving: bool,
-    /// Set for a poll of version 0.1.1, which does not say whether the caller has a quorum.
-    pub is_assumed: bool,
     pub timeline: Option<Timeline>,
     /// For a promotion's candidate: the parent, and the end of the log that it has taken over.
     pub invitation: Option<(ClusterId, EntryId)>,
@@ -102,36 +102,9 @@ pub struct Standing {
 }
 
 impl Standing {
-    /// Returns the clusters to list as fenced. Version 0.1.1 stops if it finds its own there.
-    pub fn fenced(&self) -> &[ClusterId] {
-        match &self.timeline {
-            Some(own) if self.state.is_replaced() => std::slice::from_ref(&own.cluster),
-            Some(own) if self.is_serving => &own.replaces,
-            _ => &[],
-        }
-    }
-
-    /// Derives the state and the timeline of a node of version 0.1.1, whose log ends at `last`.
-    pub fn derive(&mut self, cluster: Option<ClusterId>, mut fenced: Vec<ClusterId>, last: Index) {
-        self.state = match cluster {
-            Some(own) if fenced.contains(&own) => State::Replaced { is_witness: false },
-            _ if self.invitation.is_some() => State::Candidate { holds_request: true },
-            None if fenced.is_empty() => return self.is_serving = false,
-            _ => State::Serving,
-        };
-        self.is_serving &= self.state == State::Serving;
-        fenced.retain(|id| Some(*id) != cluster);
-        self.timeline = Some(Timeline {
-            // Its polls of old members name no cluster.
-            cluster: cluster.unwrap_or(ClusterId(0)),
-            shard: None,
-            purpose: if fenced.is_empty() { Purpose::Original } else { Purpose::Replacement },
-            replaces: fenced,
-            sources: Vec::new(),
-            ancestors: Vec::new(),
-            rank_ms: None,
-            requested_ms: time_of(last),
-        });
+    /// Returns the standing of a peer that reports none.
+    pub fn unknown() -> Self {
+        Self { state: State::Unknown, ..Self::default() }
     }
 
     /// Returns the seats that a node with these flags could have.
@@ -156,14 +129,17 @@ pub struct Peer {
     /// Only answers have the remaining fields.
     pub members: BTreeSet<NodeId>,
     pub can_vote: bool,
-    /// Whether it runs a release so old that it sends no standing.
-    pub lacks_standing: bool,
 }
 
 impl Peer {
     pub fn new(id: NodeId, cluster: Option<ClusterId>, standing: Standing) -> Self {
         let (members, addresses) = Default::default();
-        Self { id, cluster, standing, members, addresses, can_vote: false, lacks_standing: false }
+        Self { id, cluster, standing, members, addresses, can_vote: false }
+    }
+
+    /// Returns whether its release is too old to say whether it serves.
+    pub fn is_unknown(&self) -> bool {
+        self.standing.state == State::Unknown
     }
 
     /// Returns its timeline, if that serves now.

@@ -65,7 +65,7 @@ pub struct Timeline {
     /// Its known ancestors, also through reshardings.
     pub ancestors: Vec<ClusterId>,
     /// The time of the last request of an operator that has led to this timeline. `None` while a
-    /// resharding keeps it from serving, and for version 0.1.1.
+    /// resharding keeps it from serving.
     pub rank_ms: Option<u64>,
 }
 

@@ -12,8 +12,8 @@ use raftkv_storage::keyspace::slots::ShardRecord;
 const OR_EARLIER: u64 = 1 << 63;
 
 /// Returns the time of the succession's first claim, which identifies the succession. Only an upper
-/// bound is known after a replacement below feature level 8, and if a node of version 0.1.1 has
-/// relayed the claim.
+/// bound is known after a replacement below feature level 8, and if the claim comes from a `SHARDS`
+/// file of version 0.1.1.
 fn founded_ms(claim: &ShardRecord) -> u64 {
     match claim.founded_ms {
         0 if claim.epoch == 0 => claim.claimed_ms,

@@ -85,6 +85,18 @@ impl Guard {
         self.lookout.polled_ms = CONTACT_MS.min(self.lookout.polled_ms + elapsed_ms);
     }
 
+    /// Prolongs the wait while a node of a replaced cluster answers without a state. Its cluster
+    /// may be serving, and would not stop for this one.
+    pub(super) fn note_unknown_parent(&mut self, peer: &Peer) {
+        let both = self.timeline.as_ref().zip(peer.cluster);
+        if peer.is_unknown()
+            && matches!(self.stored.takeover, Some(Source::Chosen | Source::Found))
+            && both.is_some_and(|(ours, theirs)| ours.replaces.contains(&theirs))
+        {
+            self.lookout.polled_ms = 0;
+        }
+    }
+
     pub(crate) fn set_forced(&mut self, is_forced: bool) {
         self.lookout.is_forced = is_forced;
     }
@@ -200,8 +212,8 @@ impl Guard {
         let Peer { standing, .. } = peer;
         let is_related = standing.timeline.as_ref().is_some_and(|it| self.is_related(it));
         // A witness hears a serving replacement, whose address this node may not know.
-        let shows_service = standing.is_serving && !standing.is_assumed
-            || standing.state == State::Replaced { is_witness: true };
+        let shows_service =
+            standing.is_serving || standing.state == State::Replaced { is_witness: true };
         let is_partner = self.is_rival(peer) && standing.awaited.contains(&view.id);
         let follows_rule = matches!(self.stored.takeover, Some(Source::Chosen | Source::Found));
         follows_rule && !self.starts_empty() && is_related && shows_service && !is_partner

@@ -3,7 +3,6 @@
 use std::path::Path;
 use std::process::Command;
 
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::sharded::Sharded;
 use raftkv_test_support::process::{
@@ -125,14 +124,6 @@ fn new_owner_stops_the_old_group_while_the_other_shards_are_down() {
 #[ignore = "needs RAFTKV_RELEASED"]
 fn upgraded_owner_stops_an_old_group_of_the_latest_release() {
     new_owner_stops_the_old_group(&Release::latest().program());
-}
-
-#[test]
-#[ignore = "needs RAFTKV_RELEASED"]
-fn upgraded_owner_stops_an_old_group_of_each_older_release() {
-    for release in Release::older_with(FeatureLevel::V7) {
-        new_owner_stops_the_old_group(&release.program());
-    }
 }
 
 fn new_owner_stops_the_old_group(first_program: &str) {

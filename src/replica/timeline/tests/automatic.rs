@@ -5,7 +5,7 @@ use raftkv_storage::types::{ClusterId, SnapshotMeta};
 
 use super::guard::{LAST, Log, OURS, id};
 use crate::timeline::automatic::{Finding, Inquiry, note_claim};
-use crate::timeline::{Event, Guard, Peer, Purpose, Standing, State, Stored, View, begin};
+use crate::timeline::{Event, Guard, Peer, Purpose, State, Stored, View, begin};
 
 fn child(parent: &Log, purpose: Purpose) -> Log {
     let meta = SnapshotMeta { last: LAST, configuration: parent.0.clone() };
@@ -100,20 +100,6 @@ fn slow_or_failed_listing_does_not_shorten_the_wait() {
         assert_eq!(inquiry.step(end_ms - 1..end_ms, finding, Some(false)), None);
         assert_eq!(inquiry.step(end_ms..end_ms, finding, None), None);
         assert!(inquiry.step(end_ms..end_ms, finding, Some(false)).is_some());
-    }
-}
-
-#[test]
-fn answer_of_a_released_parent_or_its_replacement_pauses_but_a_poll_does_not() {
-    let log = child(&Log::new("A"), Purpose::AutomaticRestore);
-    for (cluster, fenced) in [(OURS, vec![]), (ClusterId(5), vec![OURS])] {
-        for is_assumed in [false, true] {
-            let mut standing = Standing { is_serving: true, is_assumed, ..Standing::default() };
-            standing.derive(Some(cluster), fenced.clone(), 1);
-            let mut guard = log.start("", Stored::default());
-            hear(&mut guard, &log.view(), &Peer::new(id("B"), Some(cluster), standing), 1);
-            assert_eq!(guard.is_suspended(&log.view()), !is_assumed);
-        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! The guard's rules that the search leaves out: peer flags, older releases and suspended
+//! The guard's rules that the search leaves out: peer flags, peers without a state, and suspended
 //! processes.
 
 use raftkv_storage::health::Health;
@@ -9,9 +9,10 @@ use raftkv_storage::types::{
 };
 
 use super::ids;
+use crate::timeline::automatic::Finding;
 use crate::timeline::candidate::SETTLE_MS;
 use crate::timeline::{
-    Advice, Event, Guard, Move, Origin, Peer, Purpose, Seat, Standing, Start, State, Stored,
+    Advice, Event, Guard, Heard, Move, Origin, Peer, Purpose, Seat, Standing, Start, State, Stored,
     Timeline, View, begin, keep_site,
 };
 
@@ -79,16 +80,23 @@ impl Log {
 
 /// Returns the answer of node C, in another cluster.
 fn foreign(members: &str, standing: Option<Standing>) -> Option<Peer> {
-    let (members, lacks_standing) = (ids(members), standing.is_none());
-    let peer = Peer::new(id("C"), Some(THEIRS), standing.unwrap_or_default());
-    Some(Peer { members, lacks_standing, ..peer })
+    let peer = Peer::new(id("C"), Some(THEIRS), standing.unwrap_or_else(Standing::unknown));
+    Some(Peer { members: ids(members), ..peer })
 }
 
-/// Returns the standing of a node of version 0.1.1 that lists our cluster as fenced.
-fn released(is_serving: bool, is_assumed: bool) -> Standing {
-    let mut standing = Standing { is_serving, is_assumed, ..Standing::default() };
-    standing.derive(Some(THEIRS), vec![OURS], 0);
-    standing
+/// Returns the standing of a node whose cluster replaces ours.
+fn replacement(is_serving: bool) -> Standing {
+    let timeline = Timeline {
+        cluster: THEIRS,
+        shard: None,
+        purpose: Purpose::Replacement,
+        replaces: vec![OURS],
+        sources: Vec::new(),
+        requested_ms: u64::MAX,
+        ancestors: vec![OURS],
+        rank_ms: Some(u64::MAX),
+    };
+    Standing { state: State::Serving, is_serving, timeline: Some(timeline), ..Standing::default() }
 }
 
 #[test]
@@ -129,7 +137,7 @@ fn majority_pauses_while_a_named_peer_serves_another_cluster() {
         // An unrelated cluster has reused the id and the address.
         (foreign("CDE", standing(true)), false),
         (foreign("ABC", None), false),
-        (foreign("C", None), true),
+        (foreign("C", None), false),
         (None, false),
     ] {
         assert_eq!(log.is_suspended_after(&mut guard, "C", answer.clone()), expected, "{answer:?}");
@@ -140,8 +148,9 @@ fn majority_pauses_while_a_named_peer_serves_another_cluster() {
 fn minority_that_has_served_asks_its_peers_first_and_becomes_a_candidate() {
     let log = Log::new("A");
     let mut guard = log.start("BC", Stored::default());
+    let rival = foreign("AC", Some(Standing { is_serving: true, ..Standing::default() }));
     for (peer, answer, expected) in
-        [("B", None, true), ("C", None, false), ("C", foreign("C", None), true), ("C", None, true)]
+        [("B", None, true), ("C", None, false), ("C", rival, true), ("C", None, true)]
     {
         assert_eq!(log.is_suspended_after(&mut guard, peer, answer), expected);
     }
@@ -165,44 +174,60 @@ fn node_with_a_fast_clock_adopts_the_other_restore() {
 }
 
 #[test]
-fn starting_voter_polls_the_standby_and_stops_if_a_released_promotion_serves() {
+fn starting_voter_polls_the_standby_and_stops_if_a_promotion_serves() {
     let log = Log::with_standby();
     for serves in [None, Some(false), Some(true)] {
         let mut guard = log.start("", Stored::default());
         assert!(guard.is_suspended(&log.view()));
-        let answer = serves.and_then(|serves| foreign("C", Some(released(serves, false))));
+        let answer = serves.and_then(|serves| foreign("C", Some(replacement(serves))));
         assert_eq!(log.is_suspended_after(&mut guard, "C", answer), serves == Some(true));
     }
 }
 
 #[test]
-fn poll_of_a_released_node_fences_unless_it_may_be_left_over_from_a_promotion() {
-    let mut log = Log::with_standby();
-    log.1.remove(id("D"));
-    for (caller, is_replaced) in [("C", false), ("D", false), ("X", true)] {
-        let (mut guard, peer) =
-            (log.start("", Stored::default()), Peer::new(id(caller), None, released(true, true)));
-        guard.step(&log.view(), 0, Event::Contact { peer, lists_us: false });
-        assert_eq!(guard.stored().is_replaced, is_replaced, "{caller}");
+fn peer_without_a_state_stops_no_cluster() {
+    let log = Log::with_standby();
+    let mut guard = log.start("", Stored::default());
+    assert!(!log.is_suspended_after(&mut guard, "C", foreign("C", None)));
+    let peer = foreign("AC", None).unwrap();
+    guard.step(&log.view(), 0, Event::Contact { peer, lists_us: true });
+    assert!(guard.is_serving());
+}
+
+#[test]
+fn empty_node_that_a_peer_without_a_state_lists_neither_joins_nor_founds() {
+    let mut heard = Heard::default();
+    assert!(!heard.hear(id("A"), &Start::default(), &Standing::unknown(), Some((THEIRS, 0))));
+    assert!(heard.hold().is_some() && !heard.has_caller(THEIRS));
+}
+
+#[test]
+fn automatic_restore_waits_for_a_peer_without_a_state() {
+    let log = Log::new("A");
+    let parent = SnapshotMeta { last: LAST, configuration: log.0.clone() };
+    let roster = begin(&log.1, &parent, Purpose::AutomaticRestore);
+    for cluster in [None, Some(OURS), Some(THEIRS)] {
+        let answers = [Some(Peer::new(id("A"), cluster, Standing::unknown()))];
+        assert_eq!(Finding::of(&log.0, &roster, None, &answers), Finding::Running);
     }
 }
 
 #[test]
-fn replacement_that_was_suspended_fences_only_after_new_polls() {
+fn replacement_that_was_suspended_serves_only_after_new_polls() {
     let mut log = Log::new("AB");
     log.1.fenced.push((THEIRS, id("X"), String::new()));
     let (mut guard, view) = (log.start("", Stored::default()), log.view());
     let voter = Peer { can_vote: true, ..Peer::new(id("B"), Some(OURS), Standing::default()) };
     for _ in 0..2 {
-        assert_eq!(guard.standing(&view).fenced(), []);
+        assert!(!guard.standing(&view).is_serving);
         guard.step(&view, 0, Event::Polled(voter.id, Some(voter.clone())));
-        assert_eq!(guard.standing(&view).fenced(), [THEIRS]);
+        assert!(guard.standing(&view).is_serving);
         guard.step(&view, 60_000, Event::Tick);
     }
 }
 
 #[test]
-fn promotion_gives_way_to_the_answer_of_a_released_node_but_not_to_its_poll() {
+fn promotion_is_not_confirmed_while_a_peer_without_a_state_answers() {
     let Log(members, old) = Log::with_standby();
     let parent = SnapshotMeta {
         last: LAST,
@@ -215,12 +240,9 @@ fn promotion_gives_way_to_the_answer_of_a_released_node_but_not_to_its_poll() {
         Stored { can_return: true, ..Stored::default() },
     );
     let mut guard = Guard::new(start, stored, &log.view());
-    for (is_assumed, expected) in [(true, None), (false, Some(Move::Return))] {
-        let mut standing = Standing { is_serving: true, is_assumed, ..Standing::default() };
-        standing.derive(Some(THEIRS), Vec::new(), 0);
-        let contact =
-            Event::Contact { peer: Peer::new(id("C"), Some(THEIRS), standing), lists_us: true };
-        assert_eq!(guard.step(&log.view(), 0, contact).moves, expected);
+    for (answer, confirms) in [(foreign("AC", None), false), (None, true)] {
+        let effects = guard.step(&log.view(), 0, Event::Polled(id("C"), answer));
+        assert_eq!((effects.moves, effects.confirms), (None, confirms));
     }
 }
 
@@ -292,9 +314,10 @@ fn replaced_node_names_the_later_rival_to_the_earlier_one() {
     let log = Log::new("A");
     let mut guard = log.start("", Stored::default());
     let [earlier, later] = [("X", 5), ("Y", 6)].map(|(name, requested_ms)| {
-        let mut peer = Peer::new(id(name), Some(THEIRS), released(true, false));
+        let mut peer = Peer::new(id(name), Some(THEIRS), replacement(true));
         let timeline = peer.standing.timeline.as_mut().unwrap();
         (timeline.cluster, timeline.requested_ms) = (ClusterId(requested_ms.into()), requested_ms);
+        timeline.rank_ms = Some(requested_ms);
         peer.addresses.grpc = format!("{name}:9001");
         guard.step(&log.view(), 0, Event::Contact { peer: peer.clone(), lists_us: false });
         peer

@@ -7,7 +7,8 @@ use raftkv_storage::types::{ClusterId, Configuration, EntryId, Index, SnapshotMe
 use super::guard::{LAST, Log, id};
 use super::ids;
 use crate::timeline::{
-    Electorate, Event, Guard, Origin, Peer, Purpose, Source, Start, State, Stored, View, begin,
+    Electorate, Event, Guard, Origin, Peer, Purpose, Source, Standing, Start, State, Stored, View,
+    begin,
 };
 
 const PARENT: ClusterId = ClusterId(7);
@@ -172,5 +173,21 @@ fn only_a_member_that_has_restored_the_data_confirms_the_majority() {
         member.standing.origin.take_if(|_| !has_restored);
         node.step(0, Event::Polled(id("D"), Some(member)));
         assert_eq!(node.guard.stored().is_unconfirmed, expected);
+    }
+}
+
+#[test]
+fn takeover_waits_while_its_parent_answers_without_a_state() {
+    for (source, waits) in [(Source::Chosen, true), (Source::FoundWithOverride, false)] {
+        let mut node = Restored::new("A", 5, source);
+        for name in ["B", "C"] {
+            let empty = Peer::new(id(name), None, Standing::default());
+            node.step(0, Event::Polled(id(name), Some(empty)));
+        }
+        for _ in 0..10 {
+            let peer = Peer::new(id("B"), Some(PARENT), Standing::unknown());
+            node.step(1_000, Event::Contact { peer, lists_us: false });
+        }
+        assert_eq!(node.guard.is_looking(), waits, "{source:?}");
     }
 }
