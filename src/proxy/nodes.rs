@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::types::{ClusterId, Index};
 
 use crate::protocol::NodeReport;
@@ -15,7 +16,7 @@ const HANG_MS: u64 = 500;
 const HANG_LATENCIES: u64 = 4;
 /// A node is slow from this latency above three times the lowest, and recovers below half of that.
 const SLOW_MARGIN_MS: u64 = 50;
-/// A refusal counts only once it has lasted this long, because a node may just be starting.
+/// A new cluster raises its feature level within this time.
 const REFUSAL_DELAY_MS: u64 = 1_000;
 /// A former member's cluster is not a restored one, if both clusters have served for this long.
 const FOREIGN_AFTER_MS: u64 = 2_000;
@@ -173,7 +174,7 @@ impl Nodes {
         let since_ms = node.refusal.as_ref().map_or(now_ms, |(_, since_ms)| *since_ms);
         let reason = format!(
             "the server at {address} is too old for the proxy, or is not a raftkv node: update \
-             every node to 0.1.4 or later"
+             every node to 0.1.4 or later, then run 'raftkv cluster upgrade'"
         );
         node.refusal = is_too_old.then_some((reason, since_ms));
         (node.report, node.failure, node.asked_ms) = (None, Some(error), None);
@@ -363,10 +364,20 @@ fn cluster_of(report: &NodeReport) -> Option<ClusterId> {
 }
 
 fn refusal(address: &Address, report: &NodeReport) -> Option<String> {
-    report.is_sharded.then(|| {
-        format!(
+    let level = FeatureLevel(report.feature_level);
+    if report.is_sharded {
+        Some(format!(
             "the node at {address} belongs to a sharded deployment, which the proxy does not \
              support: use a Redis Cluster client"
-        )
-    })
+        ))
+    } else if report.is_ready && level < FeatureLevel::PREVIOUS {
+        // The previous release serves at an old level, and does not raise it by itself.
+        Some(format!(
+            "the cluster of {address} is too old for the proxy: it is at feature level {level}, and \
+             needs {}; run 'raftkv cluster upgrade'",
+            FeatureLevel::PREVIOUS
+        ))
+    } else {
+        None
+    }
 }

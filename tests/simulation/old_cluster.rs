@@ -32,8 +32,16 @@ impl Plan {
     /// Returns the feature level that the servers support when the run begins.
     pub(crate) fn first_level(&self) -> FeatureLevel {
         match self.faults.contains(&Fault::RollingUpgrade) {
-            true if self.is_old_cluster() => FeatureLevel::V8,
-            true => FeatureLevel::V1,
+            true => FeatureLevel::PREVIOUS,
+            false => FeatureLevel::LATEST,
+        }
+    }
+
+    /// Returns the feature level of an old cluster's data. Before a rolling upgrade, the first
+    /// leader has to raise it. Deduplication records need level 3.
+    fn stored_level(&self) -> FeatureLevel {
+        match self.faults.contains(&Fault::RollingUpgrade) {
+            true => FeatureLevel(Random::for_part(self.seed, "old level").pick(&[3, 5, 6, 8, 9])),
             false => FeatureLevel::LATEST,
         }
     }
@@ -58,7 +66,7 @@ impl Plan {
             keyspace.apply(index, &payload.unwrap());
         };
         if self.is_old_cluster() {
-            apply(1, AdminEntry::Upgrade(self.first_level()).batch());
+            apply(1, AdminEntry::Upgrade(self.stored_level()).batch());
             for session in 1..=SESSIONS {
                 let mut write = batch("SET old v; DEL old");
                 write.set_dedup_id(DedupId { session, slot: 0, sequence: 1, attempt: 0 });

@@ -86,17 +86,6 @@ impl World {
         }
     }
 
-    /// Lifts the memory limit at feature level 1, which allows no other change of that limit.
-    pub(crate) fn lift_maxmemory_at_level_1(&mut self) {
-        if limits_memory(&self.plan) {
-            self.ask_leader(|replica, request| {
-                if replica.keyspace().cluster().level == FeatureLevel::V1 {
-                    replica.submit(request, AdminEntry::SetMaxmemory(Some(0)).batch());
-                }
-            });
-        }
-    }
-
     /// Hands a leader a request whose outcome nobody waits for.
     pub(crate) fn ask_leader(&mut self, ask: impl FnOnce(&mut Replica, RequestId)) -> bool {
         let mut awake = self.servers.iter_mut().filter(|server| server.paused_until <= self.now);

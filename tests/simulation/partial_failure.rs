@@ -69,7 +69,6 @@ impl World {
         // clients' writes are all refused, so the operator makes a write, or lifts the limit.
         if self.servers[leader].stall.is_some() {
             self.change_maxmemory();
-            self.lift_maxmemory_at_level_1();
         }
         let limit = self.now + 60 * self.plan.election() + 30 * SECOND;
         self.run_while(limit, "nothing is written", |world| {

@@ -47,8 +47,6 @@ pub struct Services {
     pub has_strict_slots: bool,
     /// Whether client IDs start at a random number instead of 1, so that they differ between nodes.
     pub has_random_client_ids: bool,
-    /// The address of a proxy whose Redis clients are served as in forward mode.
-    pub forwarded_source: Option<std::net::IpAddr>,
     pub shards: Option<Arc<Shards>>,
     pub successor: Arc<Successor>,
     pub sites: watch::Sender<Sites>,
@@ -72,7 +70,6 @@ impl Services {
             io_threads: 0,
             has_strict_slots: false,
             has_random_client_ids: false,
-            forwarded_source: None,
             shards: None,
             successor: Arc::default(),
             sites: watch::Sender::default(),

@@ -93,10 +93,8 @@ impl Server {
             self.shared.stats.connections_received.add(1);
             let new = || {
                 let peer: Option<std::net::SocketAddr> = client.peer.parse().ok();
-                let proxy = self.shared.backend.services.forwarded_source;
-                let is_standalone = peer.is_some_and(|peer| Some(peer.ip()) == proxy);
-                client.info().expects_standalone = is_standalone || self.shared.is_standalone();
-                Session { login: Login::new(peer), is_standalone, ..Session::default() }
+                client.info().expects_standalone = self.shared.is_standalone();
+                Session { login: Login::new(peer), ..Session::default() }
             };
             let session = session.map_or_else(new, |session| *session);
             let connection = Connection::new(&self.shared, &client, session, reader, writer);

@@ -72,7 +72,7 @@ pub struct NodeState {
     pub write_latency: Histogram,
     /// The duration of reads.
     pub read_latency: Histogram,
-    /// The node's memory, disk, backups and certificates; `None` from an older release.
+    /// The node's memory, disk, backups and certificates.
     pub resources: Option<Resources>,
 }
 

@@ -86,7 +86,7 @@ impl Deadline {
 fn aborted_at_limit(reason: &str, parameter: &str, higher: u64) -> Aborted {
     Aborted(Reply::error(format!(
         "ERR {reason}; none of its writes were applied; to raise the limit, run \
-         'CONFIG SET {parameter} {higher}' (below feature level 9, on every node)"
+         'CONFIG SET {parameter} {higher}'"
     )))
 }
 

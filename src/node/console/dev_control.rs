@@ -11,6 +11,3 @@ pub const CUT: &str = "cut:";
 pub const RECORD: &str = "record";
 /// Prefix of a line that gives the URL of the console of `raftkv dev`.
 pub const CONSOLE: &str = "console ";
-
-/// The loopback address from which `raftkv dev` relays its application port below feature level 10.
-pub const APP_PORT_SOURCE: std::net::Ipv4Addr = std::net::Ipv4Addr::new(127, 70, 0, 1);

@@ -185,10 +185,6 @@ impl NodeShared {
             io_threads: self.io_threads.len(),
             has_strict_slots: self.has_strict_slots,
             has_random_client_ids: true,
-            forwarded_source: self
-                .host
-                .is_dev
-                .then_some(crate::console::dev_control::APP_PORT_SOURCE.into()),
             shards: self.shards.clone(),
             successor: Arc::clone(&self.successor),
             sites: self.sites.clone(),

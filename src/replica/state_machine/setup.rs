@@ -98,7 +98,7 @@ impl Replica {
         self
     }
 
-    /// Sets the stored incarnation of this node, and lets removed ids join from feature level 6.
+    /// Sets the stored incarnation of this node, and lets removed ids join again.
     ///
     /// The caller must then send [`Replica::incarnation`] with every message and report, step only
     /// what [`Replica::admits`], and ignore the reports of lower incarnations than the roster's.

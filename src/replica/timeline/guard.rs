@@ -68,8 +68,6 @@ pub struct Start {
     pub holds_request: bool,
     /// If so, the duration of a disk sync.
     pub sync_ms: u64,
-    /// The last promotion that this node has left before it served.
-    pub given_up: Option<ClusterId>,
 }
 
 /// The part of the state that must survive a restart.

@@ -86,7 +86,7 @@ pub(crate) fn incarnation(header: Option<&proto::Header>) -> Incarnation {
     header.and_then(|header| split_sender(&header.from).ok()).map_or(0, |(_, number)| number)
 }
 
-/// Adds the sender's incarnation to a header. It is zero below feature level 6.
+/// Adds the sender's incarnation to a header. It is zero unless the id was removed before.
 pub(crate) fn stamp(header: &mut Option<proto::Header>, incarnation: Incarnation) {
     if let Some(header) = header.as_mut().filter(|_| incarnation > 0) {
         header.from = format!("{}#{incarnation}", header.from);

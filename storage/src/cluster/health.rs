@@ -136,7 +136,7 @@ pub struct Problem {
     pub peer: Option<String>,
     /// The cause and the next step, for people.
     pub message: String,
-    /// The case within `code`, for programs, or empty. Versions up to 0.1.2 do not report it.
+    /// The case within `code`, for programs, or empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub detail: Option<String>,
 }

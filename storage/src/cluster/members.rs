@@ -373,9 +373,9 @@ pub struct ClusterStatus {
     /// The number of changes to the users so far. Only the leader reports it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub users_revision: Option<u64>,
-    /// Whether a majority of the voters works. An older release does not report it.
+    /// Whether a majority of the voters works.
     pub quorum: Option<bool>,
-    /// How many more voters may fail without an outage. An older release does not report it.
+    /// How many more voters may fail without an outage.
     pub failures_tolerated: Option<u32>,
     /// The least `--maxmemory`, in bytes, with which a new node can hold the data. Only the leader
     /// reports it.
@@ -386,7 +386,7 @@ pub struct ClusterStatus {
     /// How often each id has been removed.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub removals: BTreeMap<String, u32>,
-    /// The cluster's timeline. An older release does not report it.
+    /// The cluster's timeline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeline: Option<TimelineStatus>,
     /// The highest index that the log archive can restore, if any member has an archive.
@@ -413,7 +413,7 @@ pub struct MemberStatus {
     pub standby: bool,
     /// `healthy`, `catching_up`, `degraded` (not ready, or unfit to lead) or `unreachable`.
     pub health: String,
-    /// Whether it is ready. Unknown if it is unreachable, or runs an older release.
+    /// Whether it is ready. Unknown if it is unreachable.
     pub ready: Option<bool>,
     /// The reason why it is not ready.
     pub not_ready: Option<Problem>,

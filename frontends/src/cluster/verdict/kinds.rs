@@ -133,11 +133,6 @@ const KINDS: &[Kind] = &[
         "check the clock of each node: timedatectl",
     ),
     kind(
-        "log_time_behind versions_behind",
-        "expiry times or key versions may be wrong",
-        "when all nodes run the new version: raftkv cluster upgrade",
-    ),
-    kind(
         "max_value_bytes_mismatch cache_flags_mismatch",
         "a feature or a setting is not in force on all nodes",
         "after you have corrected a node: systemctl restart raftkv",

@@ -20,7 +20,7 @@ use crate::http::message::response;
 use crate::http::options::Options;
 
 /// A response of a [`Playground`].
-pub type PlaygroundResponse = Response<BoxBody<Bytes, hyper::Error>>;
+pub type PlaygroundResponse = Response<BoxBody<Bytes, axum::BoxError>>;
 
 /// The controls for a local cluster, and a proxy to its nodes.
 pub trait Playground: Send + Sync + 'static {

@@ -8,15 +8,6 @@ use raftkv_storage::types::Index;
 use crate::http::idempotency;
 use crate::http::message::error::Failure;
 
-/// The result of a conditional write.
-#[derive(Debug)]
-pub(super) enum Outcome<T> {
-    /// It was done.
-    Done(T),
-    /// The precondition failed. It has the current version, if the key exists.
-    Refused(Option<Index>),
-}
-
 /// Keys in order.
 #[derive(Debug)]
 pub(super) struct Listed {
@@ -29,9 +20,9 @@ pub(super) struct Listed {
 }
 
 /// Returns the version that was written.
-pub(super) fn read_put(replies: &[Reply]) -> Result<Outcome<Index>, Failure> {
+pub(super) fn read_put(replies: &[Reply]) -> Result<Index, Failure> {
     match http::written(one(replies)?) {
-        Some(http::Outcome::Done(Some(version))) => Ok(Outcome::Done(version)),
+        Some(http::Outcome::Done(Some(version))) => Ok(version),
         other => refused(other),
     }
 }
@@ -42,9 +33,9 @@ pub(super) fn read_get(replies: &[Reply]) -> Result<Option<http::Found>, Failure
 }
 
 /// Returns whether there was anything to delete.
-pub(super) fn read_delete(replies: &[Reply]) -> Result<Outcome<bool>, Failure> {
+pub(super) fn read_delete(replies: &[Reply]) -> Result<bool, Failure> {
     match http::deleted(one(replies)?) {
-        Some(http::Outcome::Done(version)) => Ok(Outcome::Done(version.is_some())),
+        Some(http::Outcome::Done(version)) => Ok(version.is_some()),
         other => refused(other),
     }
 }
@@ -70,9 +61,9 @@ pub(super) fn one(replies: &[Reply]) -> Result<&Reply, Failure> {
 }
 
 /// Returns why a write was not done.
-fn refused<T>(outcome: Option<http::Outcome>) -> Result<Outcome<T>, Failure> {
+fn refused<T>(outcome: Option<http::Outcome>) -> Result<T, Failure> {
     match outcome {
-        Some(http::Outcome::Precondition(version)) => Ok(Outcome::Refused(version)),
+        Some(http::Outcome::Precondition(version)) => Err(Failure::Precondition(version)),
         Some(http::Outcome::WrongType) => Err(Failure::WrongType),
         Some(http::Outcome::InvalidTtl) => {
             Err(Failure::Invalid("invalid_body", "ttl_ms overflows the expiry timestamp".into()))

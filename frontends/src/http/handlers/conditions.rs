@@ -1,21 +1,15 @@
 //! Conditional requests: `If-Match` and `If-None-Match` (RFC 9110, section 13).
 //!
-//! Below feature level 5 the log has conditions on one version only. A write with any other
-//! condition is a compare-and-set loop: each attempt carries a log condition that implies the
-//! request's, and a refusal reports the current version. So both 200 and 412 are decided in one
-//! atomic step. A write with an idempotency key must be one entry, and carries its whole condition.
+//! A write carries its whole condition in its log entry, so both 200 and 412 are decided in one
+//! atomic step.
 
 use axum::http::HeaderMap;
 use axum::http::header::{HeaderName, IF_MATCH, IF_NONE_MATCH};
-use raftkv_storage::keyspace::http::{Condition, Versions};
+use raftkv_storage::keyspace::http::Versions;
 use raftkv_storage::types::Index;
 
-use super::commands::Outcome;
 use crate::http::message::error::Failure;
 use crate::http::message::params::number;
-
-/// The most attempts at one write. More than two are needed only if the key changes in between.
-const ATTEMPTS_MAX: usize = 64;
 
 /// An entity tag. `None` is one that this server never issues, and matches no version.
 type Tag = (Strength, Option<Index>);
@@ -60,48 +54,8 @@ impl Preconditions {
         Ok(conditions)
     }
 
-    /// Performs a write if the conditions hold. `attempt` submits it under one log condition, and
-    /// is called only once if the write `is_keyed`.
-    pub(super) async fn write<T, F>(
-        &self,
-        is_keyed: bool,
-        attempt: impl Fn(Versions) -> F,
-    ) -> Result<T, Failure>
-    where
-        F: Future<Output = Result<Outcome<T>, Failure>>,
-    {
-        let mut versions = if is_keyed { self.versions() } else { self.first_condition().into() };
-        for _ in 0..ATTEMPTS_MAX {
-            match attempt(versions).await? {
-                Outcome::Done(done) => return Ok(done),
-                Outcome::Refused(current) if self.versions().contains(current.unwrap_or(0)) => {
-                    versions = Versions::OneOf(vec![current.unwrap_or(0)]);
-                }
-                Outcome::Refused(current) => return Err(Failure::Precondition(current)),
-            }
-        }
-        Err(Failure::Busy("the key changes too often to check the condition; nothing was written"))
-    }
-
-    /// Returns a log condition that implies these, and is equivalent if there is such a one.
-    fn first_condition(&self) -> Condition {
-        // No key has version zero: that attempt only fetches the current version.
-        let never = Condition::Version(0);
-        match (&self.if_match, &self.if_none_match) {
-            (None, None) => Condition::None,
-            (None, Some(_)) => Condition::Absent,
-            (Some(Tags::Any), None) => Condition::Present,
-            (Some(Tags::Any), Some(_)) => never,
-            (Some(Tags::List(tags)), _) => {
-                let strong = tags.iter().filter(|(strength, _)| *strength == Strength::Strong);
-                let newest = strong.filter_map(|(_, version)| *version).max();
-                newest.filter(|version| !self.has(*version)).map_or(never, Condition::Version)
-            }
-        }
-    }
-
     /// Returns the versions that may be written. Zero stands for a missing key.
-    fn versions(&self) -> Versions {
+    pub(super) fn versions(&self) -> Versions {
         let listed = |tags: &Option<Tags>| match tags {
             Some(Tags::List(tags)) => tags.iter().filter_map(|(_, version)| *version).collect(),
             _ => Vec::new(),

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raftkv_storage::keyspace::{DbIndex, Reply, http};
 use raftkv_storage::types::Index;
 
-use super::commands::{self, Outcome};
+use super::commands;
 use crate::http::access::auth::Requester;
 use crate::http::app::App;
 use crate::http::message::body::{self, Item, Put};
@@ -46,7 +46,7 @@ pub(super) async fn read(
 }
 
 /// Returns the version that was written.
-pub(super) fn read_put(replies: &[Reply]) -> Result<Outcome<Index>, Failure> {
+pub(super) fn read_put(replies: &[Reply]) -> Result<Index, Failure> {
     match commands::one(replies)? {
         Reply::Null => {
             let message = "the path matches nothing in the document; nothing was written";

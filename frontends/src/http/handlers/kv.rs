@@ -98,21 +98,17 @@ pub(crate) async fn put(
     .await?;
     documents::check_put(&put, path.as_deref())?;
     let idempotency = Idempotency::of(requester, &head, &received.bytes).await?;
-    let attempt = |versions| {
-        let (key, path, uri) = (key.clone(), path.clone(), &head.uri);
-        let Put { value, ttl_ms, is_document } = put.clone();
-        async move {
-            let bytes = value.len();
-            let encode = move || match is_document {
-                true => Ok(http::put_document(&key, path.as_deref(), &value, ttl_ms, &versions)),
-                false => Ok(http::put_if(&key, &value, ttl_ms, &versions)),
-            };
-            let batch = body::offload_if_large(bytes, &app.budget, encode).await?;
-            let replies = app.execute(requester, db, keyed(batch, idempotency), uri).await?;
-            if is_document { documents::read_put(&replies) } else { commands::read_put(&replies) }
-        }
+    let (own_key, versions) = (key.clone(), conditions.versions());
+    let Put { value, ttl_ms, is_document } = put.clone();
+    let bytes = value.len();
+    let encode = move || match is_document {
+        true => Ok(http::put_document(&own_key, path.as_deref(), &value, ttl_ms, &versions)),
+        false => Ok(http::put_if(&own_key, &value, ttl_ms, &versions)),
     };
-    let version = conditions.write(idempotency.is_some(), attempt).await?;
+    let batch = body::offload_if_large(bytes, &app.budget, encode).await?;
+    let replies = app.execute(requester, db, keyed(batch, idempotency), &head.uri).await?;
+    let read = if is_document { documents::read_put } else { commands::read_put };
+    let version = read(&replies)?;
     Ok(tagged(written(key, put, version, &app.budget).await?, version))
 }
 
@@ -271,11 +267,8 @@ pub(crate) async fn delete(
         unsupported::check_empty(&received.bytes, "send a condition in the header If-Match")?;
     }
     let idempotency = Idempotency::of(requester, &head, &[]).await?;
-    let attempt = |versions| {
-        let batch = keyed(http::delete_if(&key, &versions), idempotency);
-        async move { commands::read_delete(&app.execute(requester, db, batch, uri).await?) }
-    };
-    let deleted = conditions.write(idempotency.is_some(), attempt).await?;
+    let batch = keyed(http::delete_if(&key, &conditions.versions()), idempotency);
+    let deleted = commands::read_delete(&app.execute(requester, db, batch, uri).await?)?;
     Ok(response::json(StatusCode::OK, body::text(&Deleted { key: &key, deleted })?))
 }
 

@@ -5,14 +5,12 @@
 //! user whom a node calls an administrator.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::future::ready;
 use std::pin::Pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::StreamExt;
-use http_body_util::{BodyExt, BodyStream, Full, StreamBody};
+use http_body_util::{BodyExt, Full};
 use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, HeaderMap, HeaderValue};
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use raftkv_api_client::{Endpoint, Error};
@@ -284,11 +282,7 @@ async fn relay(endpoint: &Endpoint, mut request: Request<Bytes>) -> Option<Playg
     match endpoint.relay(request).await {
         Ok(mut response) => {
             response.headers_mut().remove(CONNECTION);
-            // A `PlaygroundResponse` cannot carry reqwest's error, so a broken body just ends.
-            Some(response.map(|body| {
-                let frames = BodyStream::new(body).scan((), |(), it| ready(it.ok().map(Ok)));
-                BodyExt::boxed(StreamBody::new(frames))
-            }))
+            Some(response.map(|body| BodyExt::boxed(body.map_err(Into::into))))
         }
         Err(Error::Connect { .. } | Error::Tls { .. }) => None,
         Err(_) => {

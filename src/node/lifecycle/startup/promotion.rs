@@ -115,7 +115,6 @@ pub(super) fn read_markers(path: &Path, dir: &DataDir, survey: &mut Survey) -> R
         survey.data_move = Some(DataMove::Back { parent, promoted });
         return Ok(());
     }
-    survey.given_up = Marker::Candidate.read(path)?.and_then(|it| parse_cluster_id(it.trim()));
     let text = Marker::Successor.read(path)?.unwrap_or_default();
     let Some((old, successor)) = parse_ids(&text) else { return Ok(()) };
     survey.has_rejoined = dir.cluster() == Some(successor);

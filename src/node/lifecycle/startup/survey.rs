@@ -56,7 +56,6 @@ pub(crate) struct Survey {
     pub(super) has_rejoined: bool,
     /// Whether the node recovers because its directory is a copy.
     pub(super) is_copy: bool,
-    pub(super) given_up: Option<ClusterId>,
     pub(super) data_move: Option<DataMove>,
     pub(crate) old_peers: OldPeers,
     pub(super) tls: Option<Arc<NodeTls>>,
@@ -87,7 +86,6 @@ impl Survey {
             backups: watch::Sender::default(),
             has_rejoined: false,
             is_copy: false,
-            given_up: None,
             data_move: None,
             old_peers: OldPeers::default(),
             tls,
@@ -114,7 +112,6 @@ impl Survey {
             shard,
             holds_request: request_sync_ms.is_some(),
             sync_ms: request_sync_ms.unwrap_or(0),
-            given_up: self.given_up,
         }
     }
 

@@ -98,22 +98,17 @@ macro_rules! features {
 
 features! {
     V2: has_cluster_state;
-    V3: has_stored_scripts, has_script_effects, has_forwarding, has_deduplication, has_users,
-        has_roster;
+    V3: has_script_effects;
     V4: follows_redis_8_4;
     V5: has_idempotency_keys;
-    V6: follows_redis_8_8, has_json, has_typed_scan, has_clock_offset, has_automatic_limits,
-        has_joined_batches, has_incarnations, evicts_scripts, limits_working_memory,
-        tracks_writes_beside_imports, keeps_redundant_acl_rules, has_search, has_import_queries,
-        imports_backups;
-    V7: has_touch_log, omits_long_replies, has_ordered_batches, has_shards, has_sites,
-        has_ranked_search, keeps_indexes_in_imports;
+    V6: follows_redis_8_8, has_json, has_typed_scan, has_clock_offset, evicts_scripts,
+        limits_working_memory, tracks_writes_beside_imports, keeps_redundant_acl_rules;
+    V7: has_touch_log, omits_long_replies, has_ranked_search, keeps_indexes_in_imports;
     V8: has_default_language, prefers_exact_words, has_normalized_scores, aggregates_like_redis,
-        checks_retries_at_apply, defers_eviction, clamps_dumped_counters, has_lineage,
-        has_shared_entries;
-    V9: has_drain_reserve, trims_streams_by_size, has_cluster_limits,
-        raises_versions, has_wrapping_sequences, counts_swap_as_write, keeps_key_priority;
-    V10: has_skip_entries, has_proxies;
+        checks_retries_at_apply, defers_eviction, clamps_dumped_counters, has_shared_entries;
+    V9: has_drain_reserve, trims_streams_by_size, raises_versions, counts_swap_as_write,
+        keeps_key_priority;
+    V10: has_proxies;
     V11: records_flushes, guards_client_writes, authenticates_peers, hides_key_names,
         bounds_maxmemory, fails_watch_in_doubt, replaces_fields_when_full;
 }

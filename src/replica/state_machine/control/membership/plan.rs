@@ -116,8 +116,8 @@ impl Planner<'_> {
         let members = &self.roster.members;
         if self.roster.is_removed(id) && !self.allows_returns {
             return Err(format!(
-                "node {id} was removed from this cluster, and its id cannot be used again below \
-                 feature level 6: run 'raftkv cluster upgrade', or join with a new --node-id"
+                "node {id} was removed from this cluster, and the leader does not track \
+                 incarnations: join with a new --node-id"
             ));
         }
         if let Some((other, _)) =

@@ -16,7 +16,7 @@ use crate::state_machine::peers::Peer;
 const SITE_SIZE_SUFFICIENT: usize = 3;
 
 impl Planner<'_> {
-    /// Returns a member's site: from its report if possible, as rosters have none below level 7.
+    /// Returns a member's site: from its report if possible, as an old roster has none.
     fn site(&self, id: NodeId) -> Option<Site> {
         self.peers.site_of(id, self.raft).or(self.roster.site(id))
     }

@@ -45,7 +45,7 @@ export function keyPanel(target, message) {
 
   /**
    * Call it before reading the value, so that the version is never newer than the value shown.
-   * Without the permission for KEYVERSION, or below feature level 8, no version is shown.
+   * Without the permission for KEYVERSION, no version is shown.
    * @returns {Promise<void>}
    */
   async function showVersion() {

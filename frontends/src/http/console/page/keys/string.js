@@ -30,7 +30,7 @@ export async function stringValue(context) {
   const save = async (/** @type {Uint8Array} */ bytes) => {
     // The condition keeps it from overwriting another client's write, or reviving an expired key.
     let condition = isLarge ? ["IFDEQ", digest.bytes] : ["IFEQ", old];
-    // DIGEST needs feature level 4, and its own permission.
+    // DIGEST needs its own permission.
     if (isLarge && digest.type === "-") {
       if (!confirm("Replace the value, even if another client has changed it?")) return "";
       condition = ["XX"];

@@ -70,7 +70,7 @@ const range = (command, width, options) => async (run, at, count) => {
 };
 
 /**
- * HSET would drop a field's TTL, but HSETEX needs feature level 4 and another permission.
+ * HSET would drop a field's TTL, but HSETEX needs another permission.
  * @type {NonNullable<Collection["edit"]>}
  */
 async function editField([field, old], value, run) {
