@@ -237,11 +237,6 @@ fn key_of(epoch: u64, key: u64) -> u32 {
     u32::try_from(epoch * EPOCH_KEYS + key).expect("few keys")
 }
 
-/// Returns the time before which no client uses a key.
-pub(crate) fn key_created_at(key: u32) -> u64 {
-    u64::from(key % COUNTERS) / EPOCH_KEYS * EPOCH
-}
-
 impl World {
     /// A client sends its next request.
     pub(crate) fn client_thinks(&mut self, at: usize) {
@@ -369,12 +364,6 @@ impl World {
     fn worker_hears(&mut self, at: usize, heard: &Heard<'_>) {
         if let Some(worker) = &mut self.clients[at].worker {
             worker.hears(&mut self.checks, heard);
-            if self.chaos
-                && matches!(worker, Worker::Importer(_) | Worker::Retrier(_))
-                && heard.needs_upgrade()
-            {
-                self.continue_upgrade();
-            }
         }
     }
 

@@ -9,7 +9,7 @@ use std::ops::RangeInclusive;
 
 use raftkv_replica::Outcome;
 use raftkv_storage::keyspace::command::{Batch, Position};
-use raftkv_storage::keyspace::{FeatureLevel, Reply, View};
+use raftkv_storage::keyspace::{Reply, View};
 use raftkv_storage::outcome::Error;
 use raftkv_test_support::random::Random;
 
@@ -209,9 +209,9 @@ impl World {
         let connection = &mut all[index];
         connection.take_outcomes();
         let (at, life) = (connection.server, connection.life);
-        let level = self.servers[at].replica().map(|it| it.keyspace().cluster().level);
+        let is_running = self.servers[at].process.is_some();
         let is_open = self.chaos
-            && level >= Some(FeatureLevel::V3)
+            && is_running
             && !connection.has_failed
             && connection.sent_batches < BATCHES_MAX;
         if !is_open && connection.in_flight.is_empty() {

@@ -68,7 +68,12 @@ impl World {
             self.crash_and_restart(at, Survival::KeepAll);
             self.servers[at].settings.supported_level = FeatureLevel::LATEST;
         }
-        self.ask_leader(|replica, request| replica.administer(request, AdminAction::Upgrade));
+        self.ask_leader(|replica, request| {
+            // The leader must raise an old level without an operator's help.
+            if replica.keyspace().cluster().level >= FeatureLevel::PREVIOUS {
+                replica.administer(request, AdminAction::Upgrade);
+            }
+        });
     }
 
     /// Asks for a clock reset. Returns whether there was a leader to ask.

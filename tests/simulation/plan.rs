@@ -160,7 +160,7 @@ faults! {
     // Operators.
     /// Nodes have priorities. Counted for each transfer to a preferred node.
     Priorities,
-    /// The cluster starts at feature level 1 and is upgraded. Counted for each upgrade entry.
+    /// The servers start on the previous release and are upgraded. Counted for each upgrade entry.
     RollingUpgrade,
     /// Log time is reset to the wall clocks.
     ResetClock,

@@ -19,7 +19,6 @@ use raftkv_raft::{Envelope, Message, Role, Write};
 use raftkv_replica::persist::{Job, Queue, Writer};
 use raftkv_replica::{DiskState, Effects, Input, Replica, RequestId, ScriptWork};
 use raftkv_storage::fs::Place;
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::defragment::{self, Cursor};
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::members::Incarnation;
@@ -501,10 +500,6 @@ impl World {
         let Some(Process { replica, subscriber, .. }) = &mut self.servers[at].process else {
             return;
         };
-        self.checks.has_level_7 |= replica.keyspace().cluster().level >= FeatureLevel::V7;
-        if replica.keyspace().cluster().level >= FeatureLevel::V3 {
-            self.encoder.upgraded_at.get_or_insert(self.now);
-        }
         if let Some(subscriber) = subscriber {
             self.coverage.messages += messages.list.len() as u64;
             subscriber.receive(messages, replica);

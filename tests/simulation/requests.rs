@@ -118,11 +118,9 @@ impl Operations {
         if replies.len() != self.ops.len() {
             return None;
         }
-        // At feature level 1 the leader refuses a whole batch.
         let grows = |op: &Op| matches!(op, Op::Set { .. } | Op::Append(_) | Op::Increment(_));
-        let may_grow = self.ops.iter().any(|(_, op)| grows(op));
         let parse = |(reply, (_, op)): (&keyspace::Reply, &(u32, Op))| match reply {
-            keyspace::Reply::Error(text) if may_grow && text.starts_with(b"OOM") => Some(None),
+            keyspace::Reply::Error(text) if grows(op) && text.starts_with(b"OOM") => Some(None),
             _ if self.http => parse_http(op, reply).map(Some),
             _ => parse_resp(op, reply).map(Some),
         };

@@ -11,8 +11,6 @@ use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::command::{Batch, Spec, lookup};
 use raftkv_test_support::random::Random;
 
-use crate::clients::key_created_at;
-
 /// The remainders modulo 20 of the seeds of application runs. A change invalidates the recorded
 /// seeds of planted bugs.
 const SEEDS: [u64; 4] = [10, 12, 16, 17];
@@ -42,8 +40,8 @@ impl Applications {
 pub(crate) struct Encoder {
     random: Random,
     scripts_per_mille: u64,
-    /// When feature level 3 was first applied. Keys that are older stay in database 0.
-    pub(crate) upgraded_at: Option<u64>,
+    /// Whether the keys are spread over several databases.
+    spreads_keys: bool,
 }
 
 impl Encoder {
@@ -51,19 +49,18 @@ impl Encoder {
         Self {
             random: Random::for_part(seed, "encoder"),
             scripts_per_mille: applications.map_or(0, |drawn| drawn.scripts_per_mille),
-            upgraded_at: None,
+            spreads_keys: true,
         }
     }
 
     /// Returns an encoder that changes nothing.
     pub(crate) fn plain() -> Self {
-        Self::new(0, None)
+        Self { spreads_keys: false, ..Self::new(0, None) }
     }
 
     /// Returns the database and name of a key of the history.
     pub(crate) fn locate(&self, key: u32) -> (DbIndex, Vec<u8>) {
-        let is_spread = self.upgraded_at.is_some_and(|time| time < key_created_at(key));
-        let db = if is_spread { key % DATABASES } else { 0 };
+        let db = if self.spreads_keys { key % DATABASES } else { 0 };
         (DbIndex::new(db).unwrap(), format!("key{}", key - db).into_bytes())
     }
 

@@ -57,8 +57,6 @@ pub(crate) struct Checks {
     /// The last entry that any replica has ever applied.
     pub(crate) highest_applied: Index,
     pub(crate) dropped_effects: crate::panics::DroppedEffects,
-    /// Whether any replica has applied the upgrade to feature level 7.
-    pub(crate) has_level_7: bool,
     /// The keyspace digests that scripts saw after their entries, until they are compared.
     pub(crate) tips: BTreeMap<EntryId, u128>,
     /// The same for the last entry of a job, to which the leader may still attach blocked clients.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use raftkv_replica::Replica;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{self, EntryHeader};
-use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
+use raftkv_storage::keyspace::{Keyspace, Reply};
 use raftkv_storage::types::{Entry, EntryId, NodeId, Payload};
 use raftkv_test_replicas::batch;
 
@@ -114,7 +114,7 @@ impl Locks {
             self.turns = [self.turns[1], self.turns[2], *time];
         }
         let is_continued = std::mem::replace(&mut self.lineage, *lineage) == *lineage;
-        let is_checked = lineage.is_some() && self.keyspace.cluster().level >= FeatureLevel::V6;
+        let is_checked = lineage.is_some();
         if !is_continued || !is_checked {
             self.taken = Default::default();
         }

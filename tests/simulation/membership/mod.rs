@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use raftkv_raft::Envelope;
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::{Incarnation, MemberRequest};
 use raftkv_storage::types::Configuration;
 use raftkv_test_support::random::Random;
@@ -109,13 +108,8 @@ impl World {
             self.decommission(at);
         }
         let leader = self.choose_leader();
-        let level =
-            self.servers[leader].replica().map(|replica| replica.keyspace().cluster().level);
-        if level.is_some_and(|level| level < FeatureLevel::V3) {
-            self.continue_upgrade();
-        }
         if self.plan.reuses_ids {
-            self.operate_returns(level);
+            self.operate_returns();
         }
         let (_, actions) = self.plan.split_faults();
         if actions.is_empty() {

@@ -230,8 +230,7 @@ impl World {
         if !configuration.outgoing.is_empty() || members.in_use(logs).count() > 1 {
             return Some("a membership change does not end".into());
         }
-        // There is no roster below feature level 3.
-        if !roster.members.is_empty() && roster.members.keys().ne(&configuration.members()) {
+        if roster.members.keys().ne(&configuration.members()) {
             return Some("the roster does not follow the configuration".into());
         }
         let is_running = |id| self.servers[self.position(id)].process.is_some();

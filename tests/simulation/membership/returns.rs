@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 
 use raftkv_raft::{Envelope, Role};
 use raftkv_replica::Replica;
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::members::Incarnation;
 use raftkv_test_replicas::Shorthands;
 use raftkv_test_support::disk::Survival;
@@ -24,13 +23,11 @@ const SERVERS_MIN: usize = 5;
 
 impl World {
     /// Takes the operator's actions that only these runs have.
-    pub(super) fn operate_returns(&mut self, level: Option<FeatureLevel>) {
+    pub(super) fn operate_returns(&mut self) {
         if self.servers.len() < SERVERS_MIN && self.plan.faults.contains(&Fault::Join) {
             self.add_node(false);
         }
-        if level.is_some_and(|level| level < FeatureLevel::V6) {
-            self.continue_upgrade();
-        } else if let Some(at) = self.choose(Self::is_removed) {
+        if let Some(at) = self.choose(Self::is_removed) {
             self.return_node(at);
         } else if self.member_random.one_in(3) {
             self.wipe_founders();

@@ -9,8 +9,8 @@ use raftkv_replica::router::{Output, Router, ToFollower, ToLeader, Withdrawal};
 use raftkv_replica::{Outcome, Replica, RequestId};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::dedup::DedupId;
+use raftkv_storage::keyspace::reply_codec;
 use raftkv_storage::keyspace::waits::BlockedCall;
-use raftkv_storage::keyspace::{FeatureLevel, reply_codec};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Index, NodeId};
 
@@ -129,10 +129,10 @@ impl World {
         let process = self.servers[at].process.as_mut().unwrap();
         let Forwarding { router, requests, ticks, .. } = process.forwarding.as_mut().unwrap();
         let replica = &mut process.replica;
-        // Below feature level 9, the full deduplication table of an old cluster cannot prove that a
-        // retried write has not been applied.
-        let level = if self.plan.is_old_cluster() { FeatureLevel::V9 } else { FeatureLevel::V3 };
-        let can_retry = !batch.has_writes() || replica.keyspace().cluster().level >= level;
+        // A wiped node draws its IDs at index 0 until it has a snapshot again. The full
+        // deduplication table of an old cluster cannot prove that such a write has not run.
+        let can_retry =
+            !batch.has_writes() || replica.raft().committed() >= self.plan.log_start().index;
         // A batch that follows another on its connection may fail at that predecessor's deadline.
         // A proxy's request has an ID already, and is unknown as soon as the proxy has fenced it.
         let has_id = call.as_ref().map_or(batch.dedup_id(), |call| call.dedup_id).is_some();

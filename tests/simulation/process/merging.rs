@@ -48,8 +48,7 @@ impl World {
         let Merging { merger, queues, .. } = &mut process.merging;
         let (is_first, is_read) = (queues.iter().all(Vec::is_empty), !batch.has_writes());
         let queue = &mut queues[usize::from(is_read)];
-        if process.replica.keyspace().cluster().level.has_ordered_batches()
-            && !(is_read && process.forwarding.is_some())
+        if !(is_read && process.forwarding.is_some())
             && let Some((group, recipients)) = queue.last_mut()
             && merger.merge(group, &mut batch)
         {

@@ -63,10 +63,8 @@ impl World {
         } else if !raft.is_transferring() {
             // A long job is discarded from the first pipeline that has served a client who left
             // meanwhile. The writes that were held then take the indexes of its entries.
-            if process.replica.keyspace().cluster().level.has_script_effects() {
-                tips.retain(|(id, _)| holds_effects(raft, *id));
-                last_tip.take_if(|(id, _)| !holds_effects(raft, *id));
-            }
+            tips.retain(|(id, _)| holds_effects(raft, *id));
+            last_tip.take_if(|(id, _)| !holds_effects(raft, *id));
             self.checks.tips.extend(tips);
             self.checks.last_tip = last_tip;
         }

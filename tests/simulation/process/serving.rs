@@ -4,6 +4,7 @@ use raftkv_raft::Role;
 use raftkv_replica::event_loop::MergedOutcome;
 use raftkv_replica::router::JobId;
 use raftkv_replica::{Outcome, RequestId};
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::command::{Batch, Position};
 use raftkv_storage::keyspace::waits::BlockedCall;
 use raftkv_storage::outcome::{Error, Unavailable};
@@ -13,6 +14,7 @@ use raftkv_test_replicas::Shorthands;
 use super::Process;
 use crate::check::blocked::Liveness;
 use crate::check::logs::reads::check_read_index;
+use crate::check::violation;
 use crate::plan::{MS, SECOND};
 use crate::requests::Request;
 use crate::workers::queues;
@@ -38,9 +40,6 @@ pub(super) struct Waiting {
     since: u64,
     /// The index that a read must reflect.
     committed: Index,
-    /// Whether the request may be refused because the feature level is too low. A refused request
-    /// reads and writes nothing.
-    is_gated: bool,
 }
 
 /// A pending blocking command.
@@ -144,8 +143,7 @@ impl World {
         // A follower is not told of a commit until a leader has applied it.
         let committed =
             if leads { self.checks.logs.committed() } else { self.checks.highest_applied };
-        let is_gated = batch.required_level() > process.replica.keyspace().cluster().level;
-        let waiting = Waiting { caller, late, since: self.now, committed, is_gated };
+        let waiting = Waiting { caller, late, since: self.now, committed };
         process.note_work();
         if batch.has_writes() && call.is_none() && process.throttle.is_some() {
             process.waiting.insert(key, waiting);
@@ -219,8 +217,15 @@ impl World {
     }
 
     fn answered(&mut self, at: usize, request: RequestId, waiting: &Waiting, outcome: Outcome) {
-        if outcome.is_ok() && !waiting.is_gated {
+        if let Ok(replies) = &outcome {
             let process = self.servers[at].process.as_ref();
+            // A read barrier has no replies, and passes at any level.
+            if let Some(level) = process.map(|it| it.replica.keyspace().cluster().level)
+                && level < FeatureLevel::PREVIOUS
+                && !replies.is_empty()
+            {
+                violation!("feature level", "{} serves a client at level {level}", self.names[at]);
+            }
             let applied = process.map_or(0, |process| process.replica.applied());
             if waiting.late == Error::Unknown {
                 self.checks.logs.acknowledges(self.names[at], applied);

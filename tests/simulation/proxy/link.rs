@@ -106,10 +106,10 @@ impl Link {
         let line = resp::take_line(&mut rest)?.as_bytes();
         if !self.is_greeted {
             assert!(Greeting::parse(line).is_some() && rest.is_empty(), "proxy: a bad greeting");
-            let level = world.servers[self.server].replica()?.keyspace().cluster().level;
-            (self.is_greeted, self.is_closed_by_node) = (true, !level.has_proxies());
+            self.is_greeted = true;
             self.input.clear();
-            return level.has_proxies().then(|| Notice::Ready.encode(&mut self.to_proxy));
+            Notice::Ready.encode(&mut self.to_proxy);
+            return Some(());
         }
         let header = Header::parse(line);
         let Some(Header::Run { commands, .. } | Header::Settle { commands, .. }) = header else {

@@ -72,9 +72,8 @@ pub(crate) struct Importer {
 
 impl Importer {
     pub(crate) fn new(random: Random, id: u64, plan: &Plan) -> Self {
-        // An old release, a full memory or a clock that jumps may rightly refuse a part.
-        let may_refuse = [Fault::RollingUpgrade, Fault::FullMemory];
-        let may_refuse = may_refuse.iter().any(|fault| plan.faults.contains(fault));
+        // A full memory or a clock that jumps may rightly refuse a part.
+        let may_refuse = plan.faults.contains(&Fault::FullMemory);
         Self {
             random,
             id,
@@ -169,10 +168,6 @@ impl Importer {
 
     pub(crate) fn hears(&mut self, heard: &Heard<'_>) {
         let Heard::Done(replies) = heard else { return };
-        if heard.needs_upgrade() {
-            self.has_stopped |= self.is_stopping && !self.has_read_state;
-            return;
-        }
         match (self.asked, *replies) {
             (Asked::State, [state]) => self.take_over(state),
             (Asked::Step, [Reply::Ok, replies @ ..]) => self.acknowledge(replies),

@@ -182,14 +182,6 @@ pub(crate) enum Heard<'a> {
     Unknown,
 }
 
-impl Heard<'_> {
-    /// Returns whether the feature level was too low for the request.
-    pub(crate) fn needs_upgrade(&self) -> bool {
-        let prefix = b"ERR this request needs cluster feature level";
-        matches!(self, Self::Done([Reply::Error(text), ..]) if text.starts_with(prefix))
-    }
-}
-
 /// The state of one worker.
 #[derive(Debug)]
 pub(crate) enum Worker {
@@ -242,7 +234,7 @@ impl Worker {
             Self::Revoker(revoker) => revoker.next(),
             Self::Importer(importer) => importer.next(),
             Self::Retrier(retrier) => retrier.next(),
-            Self::Pipeliner(pipeliner) => pipeliner.next(checks.has_level_7),
+            Self::Pipeliner(pipeliner) => pipeliner.next(),
             Self::Searcher(searcher) => searcher.next(),
             Self::Cacher(cacher) => cacher.next(),
             Self::Backlog(backlog) => backlog.next(),
@@ -255,14 +247,6 @@ impl Worker {
     pub(crate) fn hears(&mut self, checks: &mut Checks, heard: &Heard<'_>) {
         match self {
             Self::Types(types) => types.hears(heard),
-            Self::Publisher(_)
-            | Self::Databases(_)
-            | Self::Revoker(_)
-            | Self::Retrier(_)
-            | Self::Pipeliner(_)
-            | Self::Searcher(_)
-            | Self::Cacher(_)
-                if heard.needs_upgrade() => {}
             Self::Publisher(publisher) => publisher.hears(heard),
             Self::Databases(databases) => databases.hears(heard),
             Self::Revoker(revoker) => revoker.hears(heard),

@@ -45,8 +45,6 @@ pub(crate) struct Pipeliner {
     pending: VecDeque<(Action, bool)>,
     model: Model,
     renames: bool,
-    /// Whether the last request was sent before the cluster had reached feature level 7.
-    may_be_old: bool,
 }
 
 /// The state after the answered steps.
@@ -67,14 +65,12 @@ impl Pipeliner {
             pending: VecDeque::new(),
             model: Model::default(),
             renames: plan.focus == Some(Focus::HiddenCosts),
-            may_be_old: true,
         }
     }
 
-    pub(crate) fn next(&mut self, has_level_7: bool) -> Commands {
+    pub(crate) fn next(&mut self) -> Commands {
         use Action::*;
 
-        self.may_be_old = !has_level_7;
         if self.renames {
             self.pending = [(RenamedScan, false)].into();
             return self.step(RenamedScan, false).0;
@@ -157,13 +153,7 @@ impl Pipeliner {
             if action == Action::BlockingPop && replies == [Reply::NullArray] {
                 return self.pending.push_front((action, is_bound));
             }
-            let expected = match (action, &replies[0]) {
-                // Below level 7, the commands before the limit keep their effects.
-                (Action::Oversized, Reply::Integer(_)) if self.may_be_old => {
-                    vec![self.model.increment(), Reply::error(format!("ERR {TOO_LONG}"))]
-                }
-                _ => self.model.run(action),
-            };
+            let expected = self.model.run(action);
             let actual = replies.split_off(..expected.len()).unwrap_or_default();
             if action != Action::Watch && actual != expected {
                 violation!("pipeline order", "{actual:?} to {action:?}, instead of {expected:?}");

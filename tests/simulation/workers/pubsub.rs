@@ -41,8 +41,7 @@ impl Publisher {
     pub(crate) fn next(&mut self) -> Commands {
         self.sent += 1;
         let message = format!("{}.{}", self.at, self.sent);
-        // SELECT of another database needs the same feature level as PUBLISH, so the message is
-        // either both published and appended to the list, or neither.
+        // The message is either both published and appended to the list, or neither.
         let mut commands = vec![words("SELECT 12"), words(&format!("PUBLISH news {message}"))];
         if self.random.one_in(4) {
             let write = self.random.pick(&["PUBLISH news aborted", "FLUSHALL"]);

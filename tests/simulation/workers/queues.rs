@@ -190,9 +190,6 @@ impl Queues {
             // This is the reply to XGROUP CREATE. It may be an error, if another client was first.
             return;
         }
-        if task.claims && replies.iter().all(is_gated) {
-            return;
-        }
         if replies.iter().any(|reply| matches!(reply, Reply::Error(_))) {
             panic!("replies: {replies:?} to {task:?}");
         }
@@ -217,11 +214,6 @@ impl Queues {
 /// Returns the unique name of a client's element.
 pub(super) fn element_name(client: usize, number: u64) -> String {
     format!("{ELEMENT}{client}.{number}")
-}
-
-/// Returns whether a command was refused because the cluster is not upgraded yet.
-fn is_gated(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if String::from_utf8_lossy(text).contains("feature level"))
 }
 
 /// Returns whether an array is a stream entry that CLAIM has delivered again.

@@ -1,7 +1,5 @@
 //! Search workload: changes indexed hashes, and compares each search, its scores and an
 //! aggregation with a scan of all of them in the same transaction.
-//!
-//! A rolling upgrade goes from level 1 to the latest, so the index always stems and ranks.
 
 use std::collections::BTreeMap;
 
@@ -15,8 +13,8 @@ use super::{Heard, read};
 use crate::check::violation;
 use crate::commands::{Command, Commands, words};
 
-/// The index definition. It names its language, because a cluster that upgrades from level 1 does
-/// not stem by default. No other workload uses databases 8 and 9.
+/// The index definition. It names its language, because a cluster that was raised from an old level
+/// may not stem by default. No other workload uses databases 8 and 9.
 const CREATE: &str =
     "FT.CREATE found PREFIX 1 doc LANGUAGE english SCHEMA t TAG n NUMERIC s TEXT WEIGHT 0.3";
 const WEIGHT: f64 = 0.3;

@@ -207,9 +207,9 @@ impl Types {
     fn import(&mut self) -> Commands {
         let entry = rdb::entry(&self.key(), &self.dump.clone().unwrap_or_default());
         let limits = rdb::limits(self.draws.below(200));
-        // A cluster that has dumped a document is at level 6.
-        let level = if entry[0] == rdb::MODULE_TYPE { FeatureLevel::V6 } else { FeatureLevel::V4 };
-        let records = rdb::records_at(level, &rdb::file("REDIS0012", &entry), limits).unwrap();
+        let records =
+            rdb::records_at(FeatureLevel::PREVIOUS, &rdb::file("REDIS0012", &entry), limits)
+                .unwrap();
         self.parts = rdb::parts(&records).cloned().collect();
         self.next_parts()
     }

@@ -80,7 +80,10 @@ fn a_stream_that_is_gone_ends_what_waits_for_its_groups() {
         let in_group = cluster.wait(leader, "XREADGROUP GROUP g one BLOCK 0 STREAMS s >");
         let reading = cluster.wait(leader, "XREAD BLOCK 0 STREAMS s $");
         cluster.run(leader, end).unwrap();
-        let error = Reply::error("UNBLOCKED the stream key no longer exists");
+        let error = Reply::error(match end {
+            "SET s v" => "WRONGTYPE Operation against a key holding the wrong kind of value",
+            _ => "NOGROUP No such key 's' or consumer group 'g' in XREADGROUP with GROUP option",
+        });
         assert_eq!(cluster.outcome(in_group), Some(&Ok(vec![error])), "{end}");
         assert_eq!(cluster.outcome(reading), None, "{end}");
         cluster.run(leader, "DEL s").unwrap();

@@ -232,7 +232,7 @@ fn wrong_step_forward_is_undone_and_revives_no_key() {
 
 #[test]
 fn step_back_keeps_ttls_through_a_failover_and_a_reset() {
-    for level in [FeatureLevel::V5, FeatureLevel::LATEST] {
+    for level in [FeatureLevel::PREVIOUS, FeatureLevel::LATEST] {
         let (mut cluster, old) = founded(&[DAY_MS; 3], level);
         let lock = Lock::take(&mut cluster, old);
         skew_all(&mut cluster, 0);
@@ -247,29 +247,5 @@ fn step_back_keeps_ttls_through_a_failover_and_a_reset() {
         let leader = cluster.elect();
         assert_eq!(log_skew_ms(&mut cluster, leader), 0);
         lock.assert_lasts(&mut cluster);
-    }
-}
-
-#[test]
-fn below_level_6_a_step_waits_for_the_last_ttl_or_the_upgrade() {
-    for upgrades in [false, true] {
-        let (mut cluster, mut leader) = founded(&[-DAY_MS; 3], FeatureLevel::V5);
-        let lock = Lock::take(&mut cluster, leader);
-        skew_all(&mut cluster, 0);
-        cluster.tick(10);
-        assert_eq!(cluster.alarms(leader), ["log_time_behind"]);
-        if upgrades {
-            for id in cluster.ids() {
-                restart(&mut cluster, id);
-                leader = cluster.elect();
-                cluster.tick(30);
-            }
-            let latest = FeatureLevel::LATEST.0.into();
-            assert_eq!(cluster.administer(leader, AdminAction::Upgrade), Ok(latest));
-            cluster.tick(10);
-            assert_eq!(log_skew_ms(&mut cluster, leader), 0);
-        }
-        lock.assert_lasts(&mut cluster);
-        assert_eq!((log_skew_ms(&mut cluster, leader), cluster.alarms(leader)), (0, vec![]));
     }
 }

@@ -145,7 +145,8 @@ fn node_that_boots_a_day_behind_continues_from_a_peers_verified_time() {
     cluster.run(leader, "SET lock mine PX 60000").unwrap();
     cluster.tick(1_000);
     // C hears the leader's report only, so it sees no two clocks agree.
-    cluster.old.extend(["A", "B"].map(node).into_iter().filter(|id| *id != leader));
+    let others = ["A", "B"].map(node).into_iter().filter(|id| *id != leader);
+    cluster.failed_polls.extend(others.map(|id| (c, id)));
     cluster.cut_off.clear();
     cluster.tick(100);
     let mut read = batch("PTTL lock");

@@ -1,9 +1,9 @@
-//! Numbered databases: isolation, expiry, blocked clients and the feature level.
+//! Numbered databases: isolation, expiry and blocked clients.
 
 use raftkv_storage::keyspace::Reply::{self, Integer, Null};
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::{DbIndex, watch};
-use raftkv_test_replicas::{batch, bulk, led, pair, upgraded};
+use raftkv_test_replicas::{batch, bulk, pair, upgraded};
 
 #[test]
 fn databases_are_isolated() {
@@ -63,16 +63,4 @@ fn blocked_clients_are_served_from_their_own_database() {
     assert_eq!(cluster.outcome(clients[1]), Some(&pair("q", "a")));
     assert_eq!(cluster.outcome(clients[2]), Some(&pair("q", "c")));
     assert!(!cluster.replica(leader).has_blocked_clients());
-}
-
-#[test]
-fn level_3_requests_stay_out_of_an_older_log() {
-    let (mut cluster, leader) = led();
-    let last = cluster.replica(leader).raft().last();
-    for commands in ["SELECT 1; SET k v", "SELECT 1; GET k", "PUBLISH c m"] {
-        let replies = cluster.run(leader, commands).unwrap();
-        let [Reply::Error(text)] = &replies[..] else { panic!("{commands}: {replies:?}") };
-        assert!(String::from_utf8_lossy(text).contains("cluster upgrade"));
-    }
-    assert_eq!(cluster.replica(leader).raft().last(), last);
 }

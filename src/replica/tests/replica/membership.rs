@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::members::MemberRequest::{self, Promote, Remove, TransferLeader};
 use raftkv_storage::members::{Addresses, MEMBERS_MAX};
 use raftkv_storage::types::{Configuration, HardState, NodeId};
-use raftkv_test_replicas::{Cluster, Shorthands, bulk, led, node};
+use raftkv_test_replicas::{Cluster, Shorthands, bulk, node};
 
 fn at(host: &str) -> Addresses {
     Addresses { grpc: format!("{host}:9001"), ..Addresses::default() }
@@ -181,11 +181,6 @@ fn number_of_members_is_limited() {
 }
 
 #[test]
-fn changes_need_feature_level_3() {
-    assert_refused(&mut led().0, join("D", "D", false), "raftkv cluster upgrade");
-}
-
-#[test]
 fn change_that_loses_its_leader_is_unknown_and_its_roster_is_undone() {
     let mut cluster = founded(3);
     cluster.cut_off.extend([node("A"), node("D")]);
@@ -334,7 +329,7 @@ fn learner_does_not_limit_the_size_of_an_entry_and_needs_a_snapshot_for_a_larger
 #[test]
 fn learner_below_the_feature_level_gets_no_entries() {
     let mut cluster = founded(1);
-    let settings = Settings { supported_level: FeatureLevel::V3, ..Settings::default() };
+    let settings = Settings { supported_level: FeatureLevel::PREVIOUS, ..Settings::default() };
     add_with(&mut cluster, true, |replica| replica.with_settings(settings));
     assert_eq!(cluster.replica(node("D")).raft().last().index, 0);
     assert_eq!(cluster.alarms(node("A")), ["version_too_old"]);

@@ -1,32 +1,10 @@
-//! The leader's checks of memory limits: of writes at feature level 1, and of CONFIG SET.
+//! The leader's checks of the memory limits that CONFIG SET asks for.
 
-use raftkv_replica::{RequestId, Settings};
+use raftkv_replica::Settings;
 use raftkv_storage::keyspace::admin::AdminEntry;
-use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
-use raftkv_storage::keyspace::{ClusterLimits, FeatureLevel, Reply};
+use raftkv_storage::keyspace::{ClusterLimits, Reply};
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, node, upgraded};
-
-#[test]
-fn leader_at_level_1_refuses_growth_before_proposing() {
-    let mut cluster = Cluster::new(&["A"]);
-    let mut settings = Settings::default();
-    (settings.supported_level, settings.maxmemory) = (FeatureLevel::V1, 2 << 20);
-    cluster.configure(node("A"), |replica| replica.with_settings(settings));
-    let id = cluster.elect();
-    let before = cluster.replicas[&id].status().last.index;
-    // None of them is applied before the last is submitted.
-    let requests = [0, 1, 2].map(|key| cluster.submit(id, &format!("SETBIT {key} 60000000 1")));
-    cluster.settle();
-    assert_eq!(cluster.outcome(requests[2]), Some(&Ok(vec![OUT_OF_MEMORY])));
-    assert_eq!(cluster.run(id, "SET k v"), Ok(vec![OUT_OF_MEMORY]));
-    assert_eq!(cluster.replicas[&id].status().last.index, before + 2);
-    assert_eq!(cluster.run(id, "DEL 0"), Ok(vec![Reply::Integer(1)]));
-
-    let lift = AdminEntry::SetMaxmemory(Some(0)).batch();
-    assert!(!cluster.replica(id).submit(RequestId(1000), lift));
-    assert_eq!(cluster.run(id, "SET k v"), Ok(vec![Reply::Ok]));
-}
+use raftkv_test_replicas::{Cluster, upgraded};
 
 fn give_memory(cluster: &mut Cluster, id: NodeId, mib: u64) {
     let mut settings = Settings::default();

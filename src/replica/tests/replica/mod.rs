@@ -22,6 +22,7 @@ mod membership;
 mod memory;
 mod messages;
 mod noop_writes;
+mod old_levels;
 mod order;
 mod overdue;
 mod own_limits;

@@ -2,14 +2,14 @@
 
 use std::ops::ControlFlow;
 
-use raftkv_replica::{Input, Reload, ReloadError, Settings};
+use raftkv_replica::{Input, Reload, ReloadError};
 use raftkv_storage::health::AdminAction;
+use raftkv_storage::keyspace::DbIndex;
 use raftkv_storage::keyspace::Reply::{self, Integer, Null};
 use raftkv_storage::keyspace::command::{EntryHeader, is_discarded};
 use raftkv_storage::keyspace::containment::Diagnosis;
 use raftkv_storage::keyspace::feed::{Feed, Filter, Position};
 use raftkv_storage::keyspace::panics::NOT_EXECUTED;
-use raftkv_storage::keyspace::{DbIndex, FeatureLevel};
 use raftkv_storage::types::NodeId;
 use raftkv_test_replicas::{Cluster, Shorthands, batch, bulk, pair, upgraded};
 
@@ -461,31 +461,6 @@ fn follower_is_not_told_of_a_commit_before_the_leader_has_applied_it() {
     }
     cluster.holds_work = false;
     cluster.assert_converges();
-}
-
-#[test]
-fn cluster_below_level_10_asks_for_the_upgrade() {
-    let mut cluster = Cluster::reporting(&[0; 3]);
-    let configure = |cluster: &mut Cluster, level| {
-        let settings = Settings { supported_level: level, ..Settings::default() };
-        cluster
-            .ids()
-            .into_iter()
-            .for_each(|id| cluster.configure(id, |it| it.with_settings(settings)));
-    };
-    configure(&mut cluster, FeatureLevel::V9);
-    let leader = cluster.elect();
-    cluster.administer(leader, AdminAction::Upgrade).unwrap();
-    configure(&mut cluster, FeatureLevel::V10);
-    cluster.buggy = cluster.ids().into_iter().collect();
-    let request = cluster.submit(leader, "INCR n; INCR panic:changed");
-    cluster.tick(1_000);
-    let leader = cluster.elect();
-    let alarms = cluster.replica(leader).health().alarms;
-    assert!(alarms.iter().any(|it| it.message.contains("'raftkv cluster upgrade'")), "{alarms:?}");
-    assert_eq!(cluster.administer(leader, AdminAction::Upgrade), Ok(10));
-    assert_everywhere(&mut cluster, "n", &bulk("1"));
-    assert_eq!(cluster.outcome(request), Some(&Ok(vec![Integer(1), NOT_EXECUTED])));
 }
 
 #[test]

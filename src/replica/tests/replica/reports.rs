@@ -6,17 +6,31 @@ use raftkv_replica::persist::DisklessSnapshot;
 use raftkv_replica::{Polled, Replica, Settings};
 use raftkv_storage::health::AdminAction;
 use raftkv_storage::keyspace::admin::AdminEntry;
-use raftkv_storage::keyspace::command::{EntryHeader, is_valid};
-use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
+use raftkv_storage::keyspace::command::{Batch, EntryHeader, is_valid};
+use raftkv_storage::keyspace::{ClusterLimits, FeatureLevel, Keyspace, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{ClusterId, Configuration, Entry, EntryId, NodeId, Payload, Term};
 use raftkv_test_replicas::{Cluster, Shorthands, batch, node};
 
 const LATEST: u32 = FeatureLevel::LATEST.0;
+const PREVIOUS: u32 = FeatureLevel::PREVIOUS.0;
 
 fn levels(cluster: &mut Cluster) -> Vec<u32> {
     cluster.tick(20);
     cluster.replicas.values().map(|replica| replica.health().feature_level).collect()
+}
+
+/// Lets node C run the release that supports this level.
+fn set_level_of_c(cluster: &mut Cluster, supported_level: FeatureLevel) {
+    let settings = Settings { supported_level, ..Settings::default() };
+    cluster.configure(node("C"), |replica| replica.with_settings(settings));
+}
+
+/// Returns a request that the previous release's level does not allow.
+fn gated_request() -> Batch {
+    let batch = ClusterLimits::config_batch(1, &[("timeout", "5".to_owned())]);
+    assert!(batch.required_level() > FeatureLevel::PREVIOUS);
+    batch
 }
 
 #[test]
@@ -65,18 +79,18 @@ fn node_that_the_list_does_not_name_raises_no_alarm_before_or_after_the_founding
 #[test]
 fn upgrade_is_explicit_and_needs_every_member() {
     let mut cluster = Cluster::reporting(&[1, 0, 0]);
-    cluster.old.insert(node("C"));
+    set_level_of_c(&mut cluster, FeatureLevel::PREVIOUS);
     let leader = cluster.elect();
     let refusal = cluster.administer(leader, AdminAction::Upgrade).unwrap_err();
     assert!(refusal.contains("node C is too old"), "{refusal}");
-    cluster.old.clear();
+    set_level_of_c(&mut cluster, FeatureLevel::LATEST);
     cluster.tick(10);
     cluster.cut_off.insert(leader);
     let next = cluster.elect();
     let refusal = cluster.administer(next, AdminAction::Upgrade).unwrap_err();
     assert!(refusal.contains("node A is unreachable"), "{refusal}");
     cluster.cut_off.clear();
-    assert_eq!(levels(&mut cluster), [1, 1, 1]);
+    assert_eq!(levels(&mut cluster), [PREVIOUS; 3]);
     assert_eq!(cluster.administer(next, AdminAction::Upgrade), Ok(LATEST.into()));
     assert_eq!(levels(&mut cluster), [LATEST; 3]);
 }
@@ -84,9 +98,9 @@ fn upgrade_is_explicit_and_needs_every_member() {
 #[test]
 fn new_leader_knows_of_an_upgrade_that_its_worker_thread_is_applying() {
     let mut cluster = Cluster::reporting(&[1, 0, 0]);
-    cluster.old.insert(node("C"));
+    set_level_of_c(&mut cluster, FeatureLevel::PREVIOUS);
     let leader = cluster.elect();
-    cluster.old.clear();
+    set_level_of_c(&mut cluster, FeatureLevel::LATEST);
     cluster.tick(10);
     let limits = raftkv_replica::limits::Limits::default().with_entries_on_loop(0);
     for id in cluster.others(leader) {
@@ -97,8 +111,8 @@ fn new_leader_knows_of_an_upgrade_that_its_worker_thread_is_applying() {
     cluster.tick(10);
     cluster.cut_off.insert(leader);
     let next = cluster.elect();
-    assert_eq!(cluster.replica(next).keyspace().cluster().level, FeatureLevel::V1);
-    let request = cluster.submit(next, "JSON.SET k $ 1");
+    assert_eq!(cluster.replica(next).keyspace().cluster().level, FeatureLevel::PREVIOUS);
+    let request = cluster.submit_batch(next, gated_request());
     cluster.holds_work = false;
     cluster.finish(next);
     cluster.tick(10);
@@ -108,10 +122,10 @@ fn new_leader_knows_of_an_upgrade_that_its_worker_thread_is_applying() {
 #[test]
 fn gated_command_never_reaches_the_log() {
     let mut cluster = Cluster::reporting(&[1, 0, 0]);
-    cluster.old.insert(node("C"));
+    set_level_of_c(&mut cluster, FeatureLevel::PREVIOUS);
     let leader = cluster.elect();
     let last = cluster.replica(leader).raft().last();
-    let replies = cluster.run_batch(leader, AdminEntry::ResetClock(1).batch()).unwrap();
+    let replies = cluster.run_batch(leader, gated_request()).unwrap();
     let [Reply::Error(text)] = &replies[..] else { panic!("{replies:?}") };
     assert!(String::from_utf8_lossy(text).contains("raftkv cluster upgrade"));
     assert_eq!(cluster.replicas[&leader].raft().last(), last);

@@ -6,7 +6,7 @@ use raftkv_raft::{Envelope, Message, Options, Recovered, Role};
 use raftkv_replica::limits::Limits;
 use raftkv_replica::{LeaseReads, Replica, RequestId};
 use raftkv_storage::keyspace::changes::{Change, NOBODY};
-use raftkv_storage::keyspace::{Keyspace, Reply};
+use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::{Configuration, Entry, EntryId, Payload, SnapshotMeta};
 use raftkv_test_replicas::{Cluster, Shorthands, alone, batch, bulk, led, node};
@@ -319,7 +319,9 @@ fn leadership_that_is_won_and_lost_in_one_turn_ends_what_was_asked() {
     let [a, b, c] = ["A", "B", "C"].map(node);
     let bootstrap = Configuration::bootstrap([a, b, c]);
     let (options, recovered) = (Options::default(), Recovered::default());
-    let mut replica = Replica::new(a, options, bootstrap, recovered, Keyspace::default(), 1);
+    // At an old feature level, the leader would hold the requests instead of starting them.
+    let keyspace = super::old_levels::keyspace_at(FeatureLevel::LATEST);
+    let mut replica = Replica::new(a, options, bootstrap, recovered, keyspace, 1);
     let term = loop {
         replica.tick(false);
         if let Some(vote) = replica.iterate(|| 0).messages.first() {

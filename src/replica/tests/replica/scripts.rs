@@ -228,14 +228,19 @@ pub(super) fn random_batch(
 #[test]
 fn applying_effects_reproduces_the_speculative_state() {
     let mut random = Random::for_part(seed(), "effects");
-    for (level, databases, maxmemory) in
-        [(1, 1, 0), (2, 1, 600), (3, 2, 0), (4, 2, 0), (4, 2, 600), (6, 2, 0), (7, 2, 600)]
-    {
+    for (level, databases, maxmemory, has_cache) in [
+        (FeatureLevel::PREVIOUS, 1, 0, false),
+        (FeatureLevel::PREVIOUS, 2, 600, false),
+        (FeatureLevel::PREVIOUS, 2, 600, true),
+        (FeatureLevel::LATEST, 2, 0, false),
+        (FeatureLevel::LATEST, 2, 600, false),
+        (FeatureLevel::LATEST, 2, 600, true),
+    ] {
         for mut generator in generators::all() {
             let mut db = Db::new();
-            db.execute(AdminEntry::Upgrade(FeatureLevel(level)).batch());
+            db.execute(AdminEntry::Upgrade(level).batch());
             db.execute(AdminEntry::SetMaxmemory(Some(maxmemory)).batch());
-            if level == 7 {
+            if has_cache {
                 db.execute(CacheScope::config_batch(&[(CacheScope::DATABASES, "1".into())]));
             }
             let mut speculation = Speculation::new(&db.keyspace);

@@ -1,12 +1,10 @@
 //! Log entries that hold the effects of several requests.
 
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::Reply::{self, Integer};
-use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::NodeId;
-use raftkv_test_replicas::{Cluster, Shorthands, batch, bulk, led, pair, upgraded};
+use raftkv_test_replicas::{Cluster, Shorthands, batch, bulk, pair, upgraded};
 use raftkv_test_support::generators;
 use raftkv_test_support::keyspace::interpreter::Steps;
 use raftkv_test_support::keyspace::{Random, seed};
@@ -49,13 +47,6 @@ fn scripts_share_an_entry_in_a_database_whose_keys_are_prefetched() {
     assert_eq!(run_job(&mut cluster, leader, &scripts), ((1..=100).map(Integer).collect(), 1));
     let values = cluster.run(leader, "GET k0; GET k99; GET k100");
     assert_eq!(values, Ok(["1", "100", "100"].map(bulk).into()));
-}
-
-#[test]
-fn no_entry_is_shared_below_level_8() {
-    let (mut cluster, leader) = led();
-    cluster.run_batch(leader, AdminEntry::Upgrade(FeatureLevel::V7).batch()).unwrap();
-    assert_eq!(run_job(&mut cluster, leader, &["0 INCR a", "0 INCR b"]).1, 2);
 }
 
 #[test]

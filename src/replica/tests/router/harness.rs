@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use raftkv_raft::{Options, Role};
 use raftkv_replica::limits::Limits;
 use raftkv_replica::router::{Frame, JobId, Output, Progress, Router, Tag, ToFollower};
-use raftkv_replica::{Input, Outcome, Polled, Replica, RequestId, ScriptWork, Settings};
+use raftkv_replica::{Input, Outcome, Polled, Replica, Report, RequestId, ScriptWork, Settings};
 use raftkv_storage::keyspace::command::{Batch, Position, lookup};
 use raftkv_storage::keyspace::waits::Call;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
@@ -60,7 +60,7 @@ pub(super) struct Routed {
 impl Routed {
     /// Returns a cluster and its nodes, the leader first.
     pub(super) fn new() -> (Self, [NodeId; 3]) {
-        Self::at_level(FeatureLevel::V3)
+        Self::at_level(FeatureLevel::PREVIOUS)
     }
 
     pub(super) fn at_level(level: FeatureLevel) -> (Self, [NodeId; 3]) {
@@ -160,6 +160,14 @@ impl Routed {
         self.tick(ticks);
         self.isolated.remove(&id);
         self.nodes.insert(id, frozen);
+    }
+
+    /// Gives a node this report as a peer's answer to a poll.
+    pub(super) fn poll(&mut self, at: NodeId, peer: NodeId, report: Report) {
+        // A replica ignores an answer that is no newer than the last one.
+        self.now_us += 1_000;
+        let now_us = self.now_us;
+        self.node(at).replica.handle_polled(peer, now_us, Polled::Report(report));
     }
 
     pub(super) fn release_jobs(&mut self) {

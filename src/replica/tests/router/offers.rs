@@ -1,7 +1,6 @@
 //! Responses whose replies the follower fetches later.
 
 use raftkv_replica::RequestId;
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::outcome::Error;
 use raftkv_storage::types::NodeId;
 
@@ -10,7 +9,7 @@ use super::harness::{Routed, integer};
 /// Sends two increments of one client, and offers the first response. Also returns the leader and
 /// the follower.
 fn offered() -> (Routed, [RequestId; 2], NodeId, NodeId) {
-    let (mut cluster, [leader, follower, _]) = Routed::at_level(FeatureLevel::V7);
+    let (mut cluster, [leader, follower, _]) = Routed::new();
     assert_eq!(cluster.run(follower, "INCR other"), integer(1));
     cluster.offers_left = 1;
     let (first, position) = cluster.follow(follower, None, "INCR n");

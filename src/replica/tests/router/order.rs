@@ -1,7 +1,6 @@
 //! The order of a client's routed batches, through retries and failures.
 
 use raftkv_replica::router::{JobId, Output};
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::NodeId;
 use raftkv_test_replicas::bulk;
@@ -10,7 +9,7 @@ use super::harness::{Node, Routed, integer};
 
 /// Returns a cluster in which `n` is 1, its leader, and a follower with an open link.
 fn linked() -> (Routed, NodeId, NodeId) {
-    let (mut cluster, [leader, follower, _]) = Routed::at_level(FeatureLevel::V7);
+    let (mut cluster, [leader, follower, _]) = Routed::new();
     assert_eq!(cluster.run(follower, "INCR n"), integer(1));
     (cluster, leader, follower)
 }

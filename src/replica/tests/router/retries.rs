@@ -54,13 +54,8 @@ fn send_frame(
 
 #[test]
 fn retry_is_unknown_once_its_session_is_dropped() {
-    for (level, sessions, expected) in [
-        (FeatureLevel::V7, 31, integer(2)),
-        (FeatureLevel::V7, 32, Err(Error::Unknown)),
-        (FeatureLevel::V8, 127, integer(2)),
-        (FeatureLevel::V8, 128, Err(Error::Unknown)),
-    ] {
-        let (mut cluster, [_, follower, other]) = Routed::at_level(level);
+    for (sessions, expected) in [(127, integer(2)), (128, Err(Error::Unknown))] {
+        let (mut cluster, [_, follower, other]) = Routed::new();
         let request = lose_response(&mut cluster, follower);
         write_in_new_sessions(&mut cluster, other, 1..1 + sessions);
         cluster.tick(20);
@@ -71,8 +66,8 @@ fn retry_is_unknown_once_its_session_is_dropped() {
 
 #[test]
 fn first_request_of_a_session_is_retried_although_the_table_is_full() {
-    let (mut cluster, [_, follower, other]) = Routed::at_level(FeatureLevel::V7);
-    write_in_new_sessions(&mut cluster, other, 1..40);
+    let (mut cluster, [_, follower, other]) = Routed::new();
+    write_in_new_sessions(&mut cluster, other, 1..136);
     cluster.tick(20);
     // A no-op write opens the link, and leaves no record.
     assert_eq!(cluster.run(follower, "SET other 1 NX"), Ok(vec![Reply::Null]));
@@ -84,7 +79,7 @@ fn first_request_of_a_session_is_retried_although_the_table_is_full() {
 
 #[test]
 fn leader_executes_no_retry_or_delayed_attempt_that_it_cannot_recognise() {
-    let (mut cluster, [old, followers @ ..]) = Routed::at_level(FeatureLevel::V7);
+    let (mut cluster, [old, followers @ ..]) = Routed::new();
     let send = |cluster: &mut Routed, link, sequence, message: ToLeader| {
         for to in followers {
             let (node, frame) =
@@ -95,7 +90,7 @@ fn leader_executes_no_retry_or_delayed_attempt_that_it_cannot_recognise() {
     };
     let increment = |attempt| write_of(77, attempt, "INCR n");
     send(&mut cluster, 500, 0, ToLeader::Ping { is_eager: false, wants_progress: false });
-    write_in_new_sessions(&mut cluster, old, 1..40);
+    write_in_new_sessions(&mut cluster, old, 1..136);
     cluster.fail_over();
     send(&mut cluster, 500, 1, increment(0));
     send(&mut cluster, 501, 0, increment(1));
@@ -104,7 +99,7 @@ fn leader_executes_no_retry_or_delayed_attempt_that_it_cannot_recognise() {
 
 #[test]
 fn successor_does_not_run_if_the_retry_of_its_predecessor_is_refused_at_apply() {
-    let (mut cluster, [leader, follower, other]) = Routed::at_level(FeatureLevel::V8);
+    let (mut cluster, [leader, follower, other]) = Routed::new();
     assert_eq!(cluster.run(follower, "INCR n"), integer(1));
     cluster.tick(20);
     cluster.drops_requests = true;
@@ -125,7 +120,7 @@ fn successor_does_not_run_if_the_retry_of_its_predecessor_is_refused_at_apply() 
 
 #[test]
 fn delayed_attempt_does_not_run_if_an_unapplied_entry_drops_the_record_of_its_retry() {
-    let (mut cluster, [old, followers @ ..]) = Routed::at_level(FeatureLevel::V8);
+    let (mut cluster, [old, followers @ ..]) = Routed::new();
     for to in followers {
         send_frame(
             &mut cluster,
@@ -166,7 +161,7 @@ fn assert_held_attempt_does_not_run(cluster: &mut Routed, nodes: [NodeId; 3]) {
 
 #[test]
 fn queued_attempt_does_not_run_after_its_node_is_elected() {
-    let (mut cluster, nodes @ [old, followers @ ..]) = Routed::at_level(FeatureLevel::V8);
+    let (mut cluster, nodes @ [old, followers @ ..]) = Routed::new();
     cluster.holds_jobs = true;
     for to in followers {
         send_frame(&mut cluster, (old, to), 0, write_of(77, 0, "INCR n"));
@@ -179,7 +174,7 @@ fn queued_attempt_does_not_run_after_its_node_is_elected() {
 
 #[test]
 fn queued_attempt_of_a_local_client_does_not_run_after_a_reelection() {
-    let (mut cluster, nodes @ [old, ..]) = Routed::at_level(FeatureLevel::V8);
+    let (mut cluster, nodes @ [old, ..]) = Routed::new();
     cluster.holds_jobs = true;
     cluster.submit(old, "INCR n");
     cluster.holds_jobs = false;
@@ -192,7 +187,7 @@ fn queued_attempt_of_a_local_client_does_not_run_after_a_reelection() {
 
 #[test]
 fn queued_attempt_does_not_run_after_its_retry_in_the_same_term() {
-    let (mut cluster, nodes @ [leader, follower, _]) = Routed::at_level(FeatureLevel::V8);
+    let (mut cluster, nodes @ [leader, follower, _]) = Routed::new();
     for attempt in [0, 1] {
         cluster.holds_jobs = attempt == 0;
         send_frame(&mut cluster, (follower, leader), 0, write_of(77, attempt, "INCR n"));
@@ -313,17 +308,8 @@ fn read_on_a_lagging_follower_is_forwarded() {
 }
 
 #[test]
-fn write_in_doubt_is_not_retried_below_level_3() {
-    let (mut cluster, [_, follower, _]) = Routed::at_level(FeatureLevel::V2);
-    let request = lose_response(&mut cluster, follower);
-    cluster.tick(10);
-    assert_eq!(cluster.replies[&request], Err(Error::Unknown));
-    assert_eq!(cluster.run(follower, "INCR n"), integer(3));
-}
-
-#[test]
 fn leadership_transfer_is_invisible_at_every_level() {
-    for level in [FeatureLevel::V2, FeatureLevel::V3] {
+    for level in [FeatureLevel::PREVIOUS, FeatureLevel::LATEST] {
         let (mut cluster, nodes @ [leader, ..]) = Routed::at_level(level);
         let pops = nodes.map(|node| cluster.block(node, "BLPOP list 0"));
         cluster.node(leader).replica.transfer_leadership().unwrap();
@@ -333,6 +319,22 @@ fn leadership_transfer_is_invisible_at_every_level() {
         assert_eq!(cluster.replies[&push], integer(3));
         assert!(pops.iter().all(|pop| cluster.replies[pop].is_ok()));
         assert_eq!(cluster.run(leader, "LLEN list"), integer(0));
+    }
+}
+
+#[test]
+fn forwarded_request_of_a_refused_peer_does_not_run() {
+    for (supported_level, runs) in [(FeatureLevel::V9, 0), (FeatureLevel::PREVIOUS, 1)] {
+        let (mut cluster, [leader, follower, _]) = Routed::new();
+        let mut report = cluster.node(follower).replica.report();
+        report.settings.supported_level = supported_level;
+        cluster.poll(leader, follower, report);
+        send_frame(&mut cluster, (follower, leader), 0, write_of(77, 0, "INCR n"));
+        cluster.tick(20);
+        // The read may ask the refused peer first, and then needs a heartbeat.
+        let read = cluster.submit(leader, "EXISTS n");
+        cluster.tick(20);
+        assert_eq!(cluster.replies[&read], integer(runs));
     }
 }
 
