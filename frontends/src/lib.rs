@@ -16,8 +16,8 @@
 //!
 //! # Supported API
 //!
-//! Other programs may use [`Role`]. The `raftkv` crate exports the other types that an embedded node
-//! needs. All other items are internal to raftkv, and change without notice.
+//! Other programs may use [`Role`]. The `raftkv` crate exports the other types that an embedded
+//! node needs. All other items are internal to raftkv, and change without notice.
 
 #![allow(missing_docs, reason = "most items are public only for the crates above this one")]
 

@@ -118,7 +118,7 @@ mod tests {
             return;
         }
         let own = std::env::current_exe().expect("the test binary has a path");
-        let name = "support::vital::tests::a_panic_ends_the_process";
+        let name = "vital::tests::a_panic_ends_the_process";
         let ended = Command::new(own).args(["--exact", name]).env(ENDS, "1").output();
         assert_eq!(ended.expect("the test binary starts").status.code(), Some(PANICKED));
         vital("test", async {}).await;

@@ -80,17 +80,3 @@ fn library_that_retains_too_much_memory_is_reloaded() {
     let counts = ["1", "1e6", "1"].map(|bytes| leader.call(&["FCALL", "keep", "0", bytes]));
     assert_eq!(counts, [":1", ":2", ":1"]);
 }
-
-#[test]
-fn there_are_no_functions_before_the_upgrade() {
-    let mut leader = Leader::at(FeatureLevel::V2);
-    assert!(leader.call(&load("lib", "f", "")).contains("feature level"));
-    for (subcommand, reply) in [
-        ("LIST", "*0"),
-        ("FLUSH", "+OK"),
-        ("STATS", "%2 running_script _ engines %0"),
-        ("DUMP", "-ERR functions are not supported"),
-    ] {
-        assert_eq!(leader.call(&["FUNCTION", subcommand]), reply);
-    }
-}

@@ -32,17 +32,6 @@ fn uncommitted_changes_leave_no_trace() {
 }
 
 #[test]
-fn scripts_are_local_before_the_upgrade_and_replicated_on_use_after_it() {
-    let mut leader = Leader::at(FeatureLevel::V2);
-    assert_eq!(leader.call(&["SCRIPT", "LOAD", SCRIPT]), SHA);
-    assert_eq!(leader.call(&["EVALSHA", SHA, "0"]), ":1");
-    assert_eq!(leader.eval("return redis.call('incr', 'n')"), ":1");
-    leader.commit(AdminEntry::Upgrade(FeatureLevel::V3).batch());
-    assert_eq!(leader.call(&["EVALSHA", SHA, "0"]), ":1");
-    assert_eq!(Leader::of(leader.keyspace).call(&["EVALSHA", SHA, "0"]), ":1");
-}
-
-#[test]
 fn key_locking_flag_is_ignored_and_stays_in_the_hashed_text() {
     const LOCKING: &str = "#!lua flags=allow-key-locking\nreturn redis.call('incr', 'n')";
     const LOCKING_SHA: &str = "d0a64477ee2f43516c647a76571b35363f64adf1";
@@ -73,8 +62,7 @@ fn malformed_scripts_and_arguments_store_nothing() {
 
 #[test]
 fn full_script_store_takes_new_scripts_and_keeps_one_that_is_in_use() {
-    for level in [FeatureLevel::V5, FeatureLevel::V6] {
-        let mut leader = Leader::at(level);
+        let mut leader = Leader::at(FeatureLevel::PREVIOUS);
         leader.call(&["SCRIPT", "LOAD", SCRIPT]);
         let padding = " ".repeat(1_900_000);
         let mut loaded = Vec::new();
@@ -85,7 +73,5 @@ fn full_script_store_takes_new_scripts_and_keeps_one_that_is_in_use() {
             assert_eq!(leader.run(&["EVALSHA", SHA, "0"]), Reply::Integer(1));
         }
         assert_eq!(leader.call(&["EVALSHA", &loaded[18], "0"]), ":18");
-        let oldest = if level == FeatureLevel::V5 { "*1 :1" } else { "*1 :0" };
-        assert_eq!(leader.call(&["SCRIPT", "EXISTS", &loaded[0]]), oldest);
-    }
+        assert_eq!(leader.call(&["SCRIPT", "EXISTS", &loaded[0]]), "*1 :0");
 }

@@ -57,7 +57,7 @@ enum ErrorScope {
 
 /// The shared errors. A handler's own description of a status takes precedence.
 const ERRORS: &[(&str, ErrorScope, &str)] = &[
-    ("400", ErrorScope::All, "Invalid input, or a feature that needs a cluster upgrade"),
+    ("400", ErrorScope::All, "Invalid input"),
     ("401", ErrorScope::Authenticated, "`unauthorized`: credentials are missing or wrong"),
     ("403", ErrorScope::Authenticated, "`forbidden`: the user lacks a permission"),
     ("408", ErrorScope::All, "`timeout`: the request arrived too slowly"),

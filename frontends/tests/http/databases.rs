@@ -55,10 +55,3 @@ async fn invalid_database_is_rejected() {
         assert_every_route(&server, query, "400", "invalid_query").await;
     }
 }
-
-#[tokio::test]
-async fn only_database_zero_exists_before_the_upgrade() {
-    let server = Server::start().await;
-    assert_every_route(&server, "db=0", "200", r#""key":"a""#).await;
-    assert_every_route(&server, "db=1", "400", "upgrade_required").await;
-}

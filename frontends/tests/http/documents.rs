@@ -82,11 +82,3 @@ async fn repeat_with_an_idempotency_key_is_applied_once() {
         assert_response(&put, "200", r#""version":2}"#);
     }
 }
-
-#[tokio::test]
-async fn documents_need_feature_level_6() {
-    let server = Server::start().await;
-    let put = server.put("/kv/d", &[], r#"{"document":1}"#).await;
-    assert_response(&put, "400", "upgrade_required");
-    assert_response(&server.get("/kv/d?path=$", &[]).await, "400", "upgrade_required");
-}

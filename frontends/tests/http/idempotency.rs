@@ -79,9 +79,8 @@ async fn a_keyed_write_decides_any_condition_as_an_unkeyed_one_does() {
 }
 
 #[tokio::test]
-async fn a_malformed_key_or_a_low_feature_level_is_refused() {
+async fn a_malformed_key_is_refused() {
     let server = Server::start().await;
-    assert!(server.put("/kv/a", &[KEY], BODY).await.contains("upgrade_required"));
     server.kv.upgrade().await;
     let [longest, too_long] = [255, 256].map(|n| format!("idempotency-key: {}", "k".repeat(n)));
     for headers in

@@ -113,10 +113,9 @@ async fn an_invalid_transaction_names_its_field_and_writes_nothing() {
 }
 
 #[tokio::test]
-async fn a_transaction_needs_level_5_takes_a_database_and_refuses_a_form_of_another_site() {
+async fn a_transaction_takes_a_database_and_refuses_a_form_of_another_site() {
     let server = Server::start().await;
     let put = r#"{"success":[{"op":"put","key":"a","value":"1"}]}"#;
-    assert_eq!(post(&server, "/txn", &[], put).await.1["error"], "upgrade_required");
     server.kv.upgrade().await;
     let form = ["origin: http://other.example", "content-type: text/plain"];
     let from_browser = String::from_utf8(request("POST", "/txn", &form, put)).unwrap();

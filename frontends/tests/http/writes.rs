@@ -9,6 +9,7 @@ const BODY: &str = r#"{"value":"new"}"#;
 async fn server_with_key() -> Server {
     let server = Server::start().await;
     server.put("/kv/a", &[], r#"{"value":"old"}"#).await;
+    server.kv.upgrade().await;
     server
 }
 

@@ -291,7 +291,7 @@ const CONVERSATIONS: &[&str] = &[
     "CLIENT ID|CLIENT INFO|CLIENT LIST|CLIENT LIST ID 999|CLIENT GETREDIR|CLIENT TRACKINGINFO|\
      INFO server|LOLWUT VERSION 7|TIME|DBSIZE|RANDOMKEY|PING|PING x|CLIENT UNBLOCK 999",
     "HELLO 3|CONFIG GET maxmemory|CONFIG GET nosuch|CONFIG SET maxmemory 0|\
-     CONFIG RESETSTAT|CONFIG SET nosuch 1|CONFIG nosuch|FUNCTION LIST|FUNCTION FLUSH|\
+     CONFIG RESETSTAT|CONFIG SET nosuch 1|CONFIG nosuch|\
      COMMAND COUNT|COMMAND INFO nosuch|COMMAND DOCS nosuch|COMMAND GETKEYSANDFLAGS get a",
     "HELLO 3|SET s v|OBJECT ENCODING s|OBJECT ENCODING none|OBJECT FREQ none|OBJECT REFCOUNT none|\
      MEMORY USAGE none|MEMORY USAGE s|DUMP none|TYPE none|TTL none|EXPIRETIME s|SCAN 0|\
@@ -328,9 +328,7 @@ fn scripted_sessions_match_redis(server: &str) {
         both.pair = both.connect();
         both.check_line("FLUSHALL");
         both.kv.set_time(clock_ms());
-        let mut calls: Vec<&str> = conversation.split('|').collect();
-        // At the latest level these need the script interpreter, which the mock store lacks.
-        calls.retain(|call| !(both.is_current && call.starts_with("FUNCTION")));
+        let calls: Vec<&str> = conversation.split('|').collect();
         for call in &calls {
             both.pair.theirs.send(&split(call)).unwrap();
             both.pair.ours.send(&split(call)).unwrap();

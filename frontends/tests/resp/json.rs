@@ -39,6 +39,4 @@ async fn clients_can_discover_the_type() {
     ] {
         assert_contains(&ask(&kv, command).await, &[part]);
     }
-    assert_eq!(ask(&Memory::new(), "MODULE LIST").await, "*0\r\n");
-    assert_contains(&ask(&Memory::new(), "JSON.GET k").await, &["needs cluster feature level 6"]);
 }

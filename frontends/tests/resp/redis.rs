@@ -198,10 +198,6 @@ async fn simple_session_commands_match_redis(server: &str) {
             b"CLIENT Pause 0 foo x",
             b"-ERR unknown subcommand or wrong number of arguments for 'Pause'. Try CLIENT HELP.",
         ),
-        (
-            b"FUNCTION flush sync x",
-            b"-ERR unknown subcommand or wrong number of arguments for 'flush'. Try FUNCTION HELP.",
-        ),
         (b"OBJECT HELP x", b"-ERR wrong number of arguments for 'object|help' command"),
         (b"LOLWUT VERSION", b"$18\r\nRedis ver. 7.0.15\n\r\n"),
         (b"LOLWUT VERSION 7", b"$18\r\nRedis ver. 7.0.15\n\r\n"),

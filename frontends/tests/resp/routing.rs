@@ -60,12 +60,3 @@ async fn redirecting_follower_forwards_publishes_and_script_management_apart() {
     client.ask("READONLY|EVAL_RO s 1 k|EVAL s 0").await;
     assert_eq!(kv.forwardable_batches(), [2, 1, 1, 1, 2]);
 }
-
-#[tokio::test(start_paused = true)]
-async fn follower_answers_function_commands_itself_below_level_3() {
-    let kv = Memory::new();
-    kv.follow(Some("B"));
-    let replies =
-        Client::connect(&server(&kv)).ask("FUNCTION LIST|FUNCTION FLUSH|FUNCTION STATS").await;
-    assert!(replies.starts_with("*0 +OK *4 $14 running_script $-1"), "{replies}");
-}

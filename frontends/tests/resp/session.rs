@@ -172,10 +172,6 @@ async fn small_session_commands() {
             "-ERR AUTH <password> called without any password configured for the default user. Are \
              you sure your configuration is correct?",
         ),
-        ("FUNCTION FLUSH", "+OK"),
-        ("FUNCTION FLUSH sync", "+OK"),
-        ("FUNCTION FLUSH x", "-ERR FUNCTION FLUSH only supports SYNC|ASYNC option"),
-        ("FUNCTION LIST", "*0"),
         ("FUNCTION foo", "-ERR unknown subcommand 'foo'. Try FUNCTION HELP."),
         ("LOLWUT VERSION x", "-ERR value is not an integer or out of range"),
         ("WAIT a 0", "-ERR value is not an integer or out of range"),

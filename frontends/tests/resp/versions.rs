@@ -6,14 +6,8 @@ use crate::conversation::{Client, assert_contains, server};
 use crate::support::Memory;
 
 #[tokio::test(start_paused = true)]
-async fn the_version_is_7_0_only_while_the_cluster_is_known_to_be_below_level_4() {
-    let (old, new) = (Memory::new(), Memory::upgraded(Routing::Redirect));
-    old.change_status(|status| status.applied_index = 1);
-    let mut client = Client::connect(&server(&old));
-    assert_contains(&client.ask("INFO server").await, &["redis_version:8.8.0 "]);
-    old.change_status(|status| status.applied_index = 2);
-    assert_contains(&client.ask("INFO server|HELLO").await, &["version:7.0.15 ", "$6 7.0.15 "]);
-    let mut client = Client::connect(&server(&new));
+async fn the_version_is_that_of_the_feature_level() {
+    let mut client = Client::connect(&server(&Memory::upgraded(Routing::Redirect)));
     assert_contains(&client.ask("INFO server|HELLO").await, &["version:8.8.0 ", "$5 8.8.0 "]);
 }
 

@@ -22,7 +22,7 @@ use raftkv_frontends::{
 use raftkv_storage::health::SaveStatus;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::changes::Changes;
-use raftkv_storage::keyspace::command::{Batch, EntryHeader, ReadReport, time_entry};
+use raftkv_storage::keyspace::command::{Args, Batch, EntryHeader, ReadReport, time_entry};
 use raftkv_storage::keyspace::pubsub::Messages;
 use raftkv_storage::keyspace::waits::{self, BlockedCall};
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply};
@@ -289,6 +289,7 @@ impl Memory {
                 Ok(replies.drain(..batch.len()).collect())
             }
             Mode::Real => {
+                let batch = self.with_old_watch(batch);
                 let (origin, stamp) = (batch.origin(), self.stamp());
                 let mut report = batch.wants_read_report().then(|| ReadReport::after(self.index()));
                 let (reads, entry) = batch.into_parts(stamp);
@@ -304,6 +305,18 @@ impl Memory {
                 Ok(replies)
             }
         }
+    }
+
+    /// Reads the versions of a WATCH as the releases below feature level 7 did. Their transactions
+    /// are in old logs, and the comparison with Redis 7.0 checks how those are applied.
+    fn with_old_watch(&self, batch: Batch) -> Batch {
+        let level = self.0.keyspace.lock().unwrap().cluster().level;
+        if level.has_touch_log() || batch.first_spec().is_none_or(|it| it.name != "watch.start") {
+            return batch;
+        }
+        let ([mut reads, _], mut keys) = (batch.commands(), Args::default());
+        reads.next(&mut keys).unwrap();
+        raftkv_storage::keyspace::watch::versions(keys.from(0)).in_database(reads.db())
     }
 
     async fn attempt(&self, call: &BlockedCall, origin: u64) -> Result<Reply, Error> {
