@@ -174,7 +174,7 @@ impl Nodes {
         let since_ms = node.refusal.as_ref().map_or(now_ms, |(_, since_ms)| *since_ms);
         let reason = format!(
             "the server at {address} is too old for the proxy, or is not a raftkv node: update \
-             every node to 0.1.4 or later, then run 'raftkv cluster upgrade'"
+             every node to 0.1.4 or later"
         );
         node.refusal = is_too_old.then_some((reason, since_ms));
         (node.report, node.failure, node.asked_ms) = (None, Some(error), None);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use raftkv_storage::fs::PAGE;
 use raftkv_storage::keyspace::command::EntryHeader;
-use raftkv_storage::keyspace::script::{DEFAULT_MEMORY_LIMIT_BYTES, DEFAULT_TIME_LIMIT_MS};
+use raftkv_storage::keyspace::script::DEFAULT_MEMORY_LIMIT_BYTES;
 
 /// How much larger than a request a segment must be: the slack of an entry, and the log's own.
 const SEGMENT_SLACK_BYTES: usize = 4 << 20;
@@ -292,11 +292,6 @@ impl Limits {
         let usable = self.node_memory_bytes().saturating_sub(192 << 20);
         let bytes = (usable / 5 * 2).min(usable.saturating_sub(data_bytes)).max(48 << 20);
         usize::try_from(bytes).unwrap_or(usize::MAX)
-    }
-
-    /// Returns how long a script may run, in milliseconds.
-    pub fn script_time_ms(self) -> u64 {
-        self.flags.script_time_ms.unwrap_or(DEFAULT_TIME_LIMIT_MS)
     }
 
     /// Returns the bytes that a script may allocate.

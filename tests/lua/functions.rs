@@ -1,6 +1,6 @@
 //! FUNCTION and FCALL against the script store.
 
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::keyspace::Reply;
 
 use crate::leader::Leader;
 

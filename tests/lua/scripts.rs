@@ -1,6 +1,5 @@
 //! EVAL, EVALSHA and SCRIPT against the script store.
 
-use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use crate::leader::Leader;
@@ -62,16 +61,16 @@ fn malformed_scripts_and_arguments_store_nothing() {
 
 #[test]
 fn full_script_store_takes_new_scripts_and_keeps_one_that_is_in_use() {
-        let mut leader = Leader::at(FeatureLevel::PREVIOUS);
-        leader.call(&["SCRIPT", "LOAD", SCRIPT]);
-        let padding = " ".repeat(1_900_000);
-        let mut loaded = Vec::new();
-        for number in 0..19 {
-            let reply = leader.run(&["SCRIPT", "LOAD", &format!("return {number} --{padding}")]);
-            let Reply::Bulk(sha) = reply else { panic!("{reply:?}") };
-            loaded.push(String::from_utf8(sha.to_vec()).unwrap());
-            assert_eq!(leader.run(&["EVALSHA", SHA, "0"]), Reply::Integer(1));
-        }
-        assert_eq!(leader.call(&["EVALSHA", &loaded[18], "0"]), ":18");
-        assert_eq!(leader.call(&["SCRIPT", "EXISTS", &loaded[0]]), "*1 :0");
+    let mut leader = Leader::at(FeatureLevel::PREVIOUS);
+    leader.call(&["SCRIPT", "LOAD", SCRIPT]);
+    let padding = " ".repeat(1_900_000);
+    let mut loaded = Vec::new();
+    for number in 0..19 {
+        let reply = leader.run(&["SCRIPT", "LOAD", &format!("return {number} --{padding}")]);
+        let Reply::Bulk(sha) = reply else { panic!("{reply:?}") };
+        loaded.push(String::from_utf8(sha.to_vec()).unwrap());
+        assert_eq!(leader.run(&["EVALSHA", SHA, "0"]), Reply::Integer(1));
+    }
+    assert_eq!(leader.call(&["EVALSHA", &loaded[18], "0"]), ":18");
+    assert_eq!(leader.call(&["SCRIPT", "EXISTS", &loaded[0]]), "*1 :0");
 }

@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use raftkv_storage::keyspace;
 use raftkv_storage::keyspace::command::{Batch, lookup};
 use raftkv_storage::keyspace::waits::BlockedCall;
-use raftkv_storage::keyspace::{self, http};
+use raftkv_test_support::http;
 use raftkv_test_support::linearizability::{Condition, Op, Reply, Seen};
 
 use crate::applications::Encoder;

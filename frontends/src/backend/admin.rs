@@ -32,7 +32,7 @@ pub struct PeerOutcome {
     pub is_cancelled: bool,
 }
 
-/// Reports on a node and administers it. By default every request but the status is refused.
+/// Reports on a node and administers it.
 pub trait Admin: Send + Sync + 'static {
     /// Returns the node's status. With `digest` it includes the keyspace digest, which costs a full
     /// scan. It must not wait for a running script, which may have asked for it.
@@ -44,113 +44,69 @@ pub trait Admin: Send + Sync + 'static {
     }
 
     /// Returns [`NodeStatus::saves`], without waiting and even while the node loads.
-    fn save_status(&self) -> SaveStatus {
-        SaveStatus::default()
-    }
+    fn save_status(&self) -> SaveStatus;
 
     /// Returns a member's own view of its state, or `None` if that member does not answer.
-    fn inspect(&self, _member: NodeId) -> Pending<'_, Option<NodeState>> {
-        Box::pin(async { Ok(None) })
-    }
+    fn inspect(&self, member: NodeId) -> Pending<'_, Option<NodeState>>;
 
     /// Returns the leader's view of the members, or this node's if no leader answers.
-    fn cluster_status(&self) -> Pending<'_, ClusterStatus> {
-        Box::pin(async { Ok(ClusterStatus::default()) })
-    }
+    fn cluster_status(&self) -> Pending<'_, ClusterStatus>;
 
     /// Returns the revision of the leader's users, if the leader can show that it is the latest.
-    fn leader_users_revision(&self) -> Pending<'_, Option<u64>> {
-        Box::pin(async { Ok(self.cluster_status().await?.users_revision) })
-    }
+    fn leader_users_revision(&self) -> Pending<'_, Option<u64>>;
 
     /// Returns the URL of the console of `raftkv dev`, if that has started this node.
-    fn playground_url(&self) -> Option<String> {
-        None
-    }
+    fn playground_url(&self) -> Option<String>;
 
     /// Returns `None` unless this node has `--join` and knows of no cluster that it belongs to.
     /// The value is whether it agrees to found one.
-    fn may_found(&self) -> Option<bool> {
-        None
-    }
+    fn may_found(&self) -> Option<bool>;
 
     /// Returns the reason why start-up is waiting, unless the node is just reading its own disk.
-    fn start_up_wait(&self) -> Option<NotReady> {
-        None
-    }
+    fn start_up_wait(&self) -> Option<NotReady>;
 
     /// Carries out an operator's request. The reply is an integer, or an error with the reason for
     /// a refusal.
-    fn administer(&self, _action: AdminAction) -> Pending<'_, Reply> {
-        Box::pin(async { Ok(Reply::error("ERR this store cannot be administered")) })
-    }
+    fn administer(&self, action: AdminAction) -> Pending<'_, Reply>;
 
     /// Carries out a membership request, from any node and in either routing mode. A `TRYAGAIN`
     /// reply means that nothing was done because another change is in progress.
-    fn change_members(&self, _request: MemberRequest) -> Pending<'_, Reply> {
-        Box::pin(async { Ok(Reply::error("ERR this store has fixed members")) })
-    }
+    fn change_members(&self, request: MemberRequest) -> Pending<'_, Reply>;
 
     /// Returns this node's state, from which a caller decides whether to promote its site.
-    fn site_state(&self) -> Pending<'_, SiteState> {
-        Box::pin(async { Ok(SiteState::default()) })
-    }
+    fn site_state(&self) -> Pending<'_, SiteState>;
 
     /// Agrees that the candidate's site replaces the given cluster. On the candidate itself, the
     /// reply is 1, and the node restarts to create the new cluster.
-    fn promote_site(&self, _cluster: String, _candidate: NodeId) -> Pending<'_, Reply> {
-        Box::pin(async { Ok(Reply::error("ERR this store has no sites")) })
-    }
+    fn promote_site(&self, cluster: String, candidate: NodeId) -> Pending<'_, Reply>;
 
     /// Restarts the node as a standby of the parent of this promoted cluster, and replies with 1.
-    fn give_up_promotion(&self, _cluster: String) -> Pending<'_, Reply> {
-        Box::pin(async { Ok(Reply::error("ERR this store has no sites")) })
-    }
+    fn give_up_promotion(&self, cluster: String) -> Pending<'_, Reply>;
 
     /// Changes the users on all shards. The reply is an error unless every shard has the change.
-    fn change_sharded_users(&self, _change: Change, _caller: Caller) -> Pending<'_, Reply> {
-        Box::pin(async { Ok(Reply::error("ERR this store has no shards")) })
-    }
+    fn change_sharded_users(&self, change: Change, caller: Caller) -> Pending<'_, Reply>;
 
     /// Runs a request of `raftkv cluster reshard`. A single error reply is a refusal.
-    fn reshard<'a>(&'a self, _request: Request, _chunk: &'a [u8]) -> Pending<'a, Vec<Reply>> {
-        Box::pin(async { Ok(vec![Reply::error("this store cannot be resharded")]) })
-    }
+    fn reshard<'a>(&'a self, request: Request, chunk: &'a [u8]) -> Pending<'a, Vec<Reply>>;
 
     /// Runs a subcommand of CLIENT on all other members. With `needs_all`, it is sent only if all
-    /// of them can be reached. The default is for a store without other members.
-    fn control_peer_clients(
-        &self,
-        _words: Vec<Bytes>,
-        _needs_all: bool,
-    ) -> Pending<'_, PeerOutcome> {
-        Box::pin(async { Ok(PeerOutcome::default()) })
-    }
+    /// of them can be reached.
+    fn control_peer_clients(&self, words: Vec<Bytes>, needs_all: bool) -> Pending<'_, PeerOutcome>;
 
     /// Starts a backup. Unless `allows_stale`, it has every write acknowledged before the call.
-    fn backup(&self, _allows_stale: bool) -> Pending<'_, Download> {
-        Box::pin(async { Ok(Err("this store cannot be backed up".to_owned())) })
-    }
+    fn backup(&self, allows_stale: bool) -> Pending<'_, Download>;
 
     /// Starts an RDB file that has every write acknowledged before the call. With `with_length`,
     /// an additional first chunk is its size in decimal, which takes a pass over all data.
-    fn export(&self, _options: ExportOptions, _with_length: bool) -> Pending<'_, Download> {
-        Box::pin(async { Ok(Err("this store cannot be exported".to_owned())) })
-    }
+    fn export(&self, options: ExportOptions, with_length: bool) -> Pending<'_, Download>;
 
     /// Takes a snapshot on this node, and returns the reply to SAVE once it is durable.
-    fn save(&self) -> Pending<'_, Reply> {
-        Box::pin(async { Ok(Reply::error("ERR this store takes no snapshots")) })
-    }
+    fn save(&self) -> Pending<'_, Reply>;
 
     /// Starts a snapshot on this node, or queues it behind the one in progress. Returns the reply
     /// to BGSAVE.
-    fn save_in_background(&self) -> Pending<'_, Reply> {
-        self.save()
-    }
+    fn save_in_background(&self) -> Pending<'_, Reply>;
 
     /// Begins a clean stop of this node, as SIGTERM does. Returns false if the store cannot.
-    fn shut_down(&self) -> bool {
-        false
-    }
+    fn shut_down(&self) -> bool;
 }

@@ -32,18 +32,13 @@ pub trait Store: Send + Sync + 'static {
     /// the whole batch.
     fn execute(&self, batch: Batch) -> Pending<'_, Vec<Reply>>;
 
-    /// As [`Store::execute`], but the caller can withdraw the batch through `slot`. The default
-    /// ignores a withdrawal.
-    fn execute_in<'a>(&'a self, batch: Batch, _slot: &'a Slot) -> Pending<'a, Vec<Reply>> {
-        self.execute(batch)
-    }
+    /// As [`Store::execute`], but the caller can withdraw the batch through `slot`.
+    fn execute_in<'a>(&'a self, batch: Batch, slot: &'a Slot) -> Pending<'a, Vec<Reply>>;
 
     /// Starts a batch if that needs no wait: empties `batch`, returns true, and later sends the
     /// outcome of [`Store::execute`] to the slot. The batch's [origin](Batch::set_origin) may be
     /// dropped.
-    fn try_start(&self, _batch: &mut Batch, _slot: &Slot, _now: Instant) -> bool {
-        false
-    }
+    fn try_start(&self, batch: &mut Batch, slot: &Slot, now: Instant) -> bool;
 
     /// Executes a blocking command. `begun` is signalled if the command has to block. Dropping the
     /// sender of `stop` ends the wait, with any result obtained so far or else the empty reply.
@@ -79,19 +74,13 @@ pub trait Store: Send + Sync + 'static {
     fn feature_level(&self) -> FeatureLevel;
 
     /// Returns whether [`Store::execute`] takes a [joined](Batch::join) batch.
-    fn takes_joined_batches(&self) -> bool {
-        false
-    }
+    fn takes_joined_batches(&self) -> bool;
 
     /// Returns whether the store has extended its request timeouts, because of a long script.
-    fn is_delayed_by_script(&self) -> bool {
-        false
-    }
+    fn is_delayed_by_script(&self) -> bool;
 
     /// Returns the runtime that is to serve the next connection, or `None` for that of its server.
-    fn connection_runtime(&self) -> Option<tokio::runtime::Handle> {
-        None
-    }
+    fn connection_runtime(&self) -> Option<tokio::runtime::Handle>;
 }
 
 /// A receiver of key changes, for client-side caches, and of pub/sub messages.

@@ -80,7 +80,7 @@ fn unavailable(reason: Unavailable) -> Reply {
         ),
         Unavailable::TooLarge => Reply::error(
             "ERR the request is too large for one log entry, nothing was done; \
-             run 'raftkv cluster upgrade', or raise --max-value-bytes on every node",
+             raise --max-value-bytes on every node",
         ),
     }
 }

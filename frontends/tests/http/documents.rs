@@ -3,7 +3,7 @@
 use raftkv_frontends::http::Options;
 
 use crate::common::{assert_response, upgraded};
-use crate::http_support::{Server, request};
+use crate::http_support::request;
 
 const RAW: &[&str] = &["Accept: application/octet-stream"];
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use raftkv_frontends::backend::Store;
-use raftkv_storage::keyspace::http::{self, Condition};
+use raftkv_test_support::http::{self, Condition};
 use serde_json::Value;
 
 use crate::common::{error, sent};

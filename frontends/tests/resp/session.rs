@@ -378,7 +378,7 @@ async fn store_errors_map_to_redis_error_prefixes() {
         ),
         (
             unavailable(Unavailable::TooLarge),
-            "ERR the request is too large for one log entry, nothing was done; run 'raftkv cluster upgrade', or raise --max-value-bytes on every node",
+            "ERR the request is too large for one log entry, nothing was done; raise --max-value-bytes on every node",
         ),
         (
             Error::Unknown,

@@ -280,9 +280,10 @@ impl Members {
         let answer = match &polled {
             Polled::Report(report) if is_verified => Answer::Verified(&report.addresses),
             Polled::Report(report) => Answer::Plausible(&report.addresses),
-            Polled::Unreachable => Answer::Failed,
+            Polled::NoReport | Polled::Unreachable => Answer::Failed,
         };
-        if self.book.record_poll(peer, address, answer) { polled } else { Polled::Unreachable }
+        let is_answer = self.book.record_poll(peer, address, answer);
+        if is_answer || matches!(polled, Polled::NoReport) { polled } else { Polled::Unreachable }
     }
 
     /// Returns the replica's view of the members, with the addresses to which clients are sent.

@@ -174,7 +174,14 @@ impl Replica {
             Input::ReplicateToAll => raft.replicate_to_all(),
             Input::Eager(follower, is_eager) => raft.set_eager(follower, is_eager),
             Input::Polled(from, sent_us, polled) => {
-                control.handle_polled(from, sent_us, *polled, common)
+                // Only a cluster at an old level can have a member of the first release. In any
+                // other, a stale DNS record has led to another gRPC server.
+                let may_be_old = applier.has_old_level() && applier.applied(raft) > 0;
+                let polled = match *polled {
+                    Polled::NoReport if !may_be_old => Polled::Unreachable,
+                    polled => polled,
+                };
+                control.handle_polled(from, sent_us, polled, common)
             }
             Input::Incarnation(from, given) => control.learn_incarnation(from, given, raft),
             Input::Advertise(addresses) => control.monitor.advertise(addresses),

@@ -218,7 +218,6 @@ impl Alarm {
         "leader_unreachable",
         "learner_too_small",
         "log_time_ahead",
-        "log_time_behind",
         "long_script",
         "max_value_bytes_mismatch",
         "members_mismatch",
@@ -239,7 +238,6 @@ impl Alarm {
         "standby_lag",
         "superseded",
         "version_too_old",
-        "versions_behind",
     ];
 
     /// Creates an alarm.

@@ -46,7 +46,7 @@ pub enum Unavailable {
     /// The batch exceeds the size limit of a log entry.
     #[error(
         "the request is too large for one log entry; \
-             run 'raftkv cluster upgrade', or raise --max-value-bytes on every node"
+             raise --max-value-bytes on every node"
     )]
     TooLarge,
 }

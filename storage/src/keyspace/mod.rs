@@ -130,13 +130,12 @@ pub mod feed {
 
 /// Requests of the HTTP API, and decoders for their replies.
 pub mod http {
-    pub use super::commands::internal::http::Condition;
     pub use super::commands::internal::listing::{PAGE_BYTES, PAGE_ITEMS_MAX};
     pub use super::commands::internal::tree::TreeOptions;
     pub use super::commands::internal::versions::Versions;
     pub use super::engine::requests::http::{
-        Found, Outcome, delete, delete_if, deleted, found, get, get_document, is_document, list,
-        list_matching, list_tree, listed, put, put_document, put_if, revision, written,
+        Found, Outcome, delete_if, deleted, found, get, get_document, is_document, list,
+        list_matching, list_tree, listed, put_document, put_if, revision, written,
     };
 }
 

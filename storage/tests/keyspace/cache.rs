@@ -4,7 +4,7 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::cache::{CacheScope, Evictor};
 use raftkv_storage::keyspace::command::{Batch, EntryHeader};
 use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
-use raftkv_storage::keyspace::{FeatureLevel, Reply, watch};
+use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Reply, watch};
 
 use crate::common::{at_level, batch, batch_of, bytes_of, items, reloaded, transaction};
 use crate::keyspace_support::{Db, Random, push, seed};
@@ -14,7 +14,7 @@ const MIB: u64 = 1 << 20;
 fn declare(db: &mut Db, prefixes: &str, databases: &str) {
     let values =
         [(CacheScope::PREFIXES, prefixes.into()), (CacheScope::DATABASES, databases.into())];
-    assert_eq!(db.execute(CacheScope::config_batch(&values)), [Reply::Ok]);
+    assert_eq!(db.execute(ClusterSettings::config_batch(&values)), [Reply::Ok]);
 }
 
 fn set_limit(db: &mut Db, bytes: u64) {
@@ -164,12 +164,12 @@ fn short_entry_that_would_evict_many_keys_leaves_the_event_loop() {
 
 #[test]
 fn reordered_flags_are_no_change() {
-    let flags = |value| CacheScope::default().with(CacheScope::PREFIXES, value).unwrap();
+    let flags = |value| ClusterSettings::default().with(CacheScope::PREFIXES, value).unwrap();
     let mut db = with_cache();
     db.execute(flags(b"c: d:").flags_batch());
     declare(&mut db, "c:", "");
     db.execute(flags(b"d: c:").flags_batch());
-    assert_eq!(db.keyspace.cluster().cache_scope(), flags(b"c:"));
+    assert_eq!(db.keyspace.cluster().settings().get(CacheScope::PREFIXES), "c:");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::command::Batch;
 use raftkv_storage::keyspace::feed::{Event, Feed, Filter, Position};
-use raftkv_storage::keyspace::{DbIndex, Reply, http};
+use raftkv_storage::keyspace::{ClusterSettings, DbIndex, Reply, http};
 use raftkv_test_support::needs;
 
 use crate::common::{batch, bytes_of, call, items, reloaded, transaction};
@@ -27,7 +27,7 @@ const QUERIES: [&str; 4] =
 fn random_keyspace(mut random: Random) -> Db {
     let mut db = notifying("KEA");
     if random.coin() {
-        db.execute(CacheScope::config_batch(&[(CacheScope::PREFIXES, "doc:2 data:".into())]));
+        db.execute(ClusterSettings::config_batch(&[(CacheScope::PREFIXES, "doc:2 data:".into())]));
     }
     let (documents, others) = (random.pick(&[30, 150, 600]), random.pick(&[0, 0, 100, 3_000]));
     let mut lines = Vec::new();

@@ -1,7 +1,7 @@
 //! Internal HTTP commands, tested through their request builders and reply decoders.
 
 use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::http::{self, Condition, Found, Outcome};
+use raftkv_test_support::http::{self, Condition, Found, Outcome};
 
 use crate::keyspace_support::Db;
 

@@ -1,8 +1,8 @@
 //! Merged batches give each client the reply and the state that its own batch would.
 
 use raftkv_storage::keyspace::command::{Batch, Merger};
-use raftkv_storage::keyspace::http::{self, Condition};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel};
+use raftkv_test_support::http::{self, Condition};
 
 use crate::common::{at_level, batch, transaction};
 

@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::EntryHeader;
-use raftkv_storage::keyspace::http::{self, Condition};
 use raftkv_storage::keyspace::pubsub::{Audience, ChannelKind, EventClasses, Messages};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
+use raftkv_test_support::http::{self, Condition};
 use raftkv_test_support::process::client::Resp;
 use raftkv_test_support::random::sample;
 use raftkv_test_support::test_each;

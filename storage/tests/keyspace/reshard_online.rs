@@ -9,7 +9,6 @@ use raftkv_storage::keyspace::command::{Batch, EntryHeader, lookup};
 use raftkv_storage::keyspace::dedup::{DedupId, IdempotencyKey};
 use raftkv_storage::keyspace::defragment::Cursor;
 use raftkv_storage::keyspace::feed::{Feed, Filter, Position};
-use raftkv_storage::keyspace::http::{self, Condition, Outcome};
 use raftkv_storage::keyspace::reshard::{self, Chunks, Resharding, Sent};
 use raftkv_storage::keyspace::script::Speculation;
 use raftkv_storage::keyspace::slots::{Shard, ShardRecord, claim};
@@ -18,6 +17,7 @@ use raftkv_storage::keyspace::{
 };
 use raftkv_storage::reshard::{ENDED, Group, Phase, Record, Step};
 use raftkv_storage::types::{ClusterId, Index};
+use raftkv_test_support::http::{self, Condition, Outcome};
 use raftkv_test_support::needs;
 
 use crate::cache::plan_all;

@@ -229,11 +229,7 @@ fn refuse_and_upgrade(release: Release) {
     let mut cluster = start(&[old(), old(), old()]);
     let load = Load::start(&cluster, MIX);
     load.wait_for_progress();
-    // The first release sends no reports, so it can only be named as a possibility.
-    let named = match release.level {
-        FeatureLevel::V1 => "first release of raftkv".to_owned(),
-        _ => format!("node A runs release {}", release.version),
-    };
+    let named = format!("node A runs release {}", release.version);
     // A rolling upgrade stops at its first node, and the others go on serving.
     assert!(cluster.nodes[2].stop().success());
     cluster.nodes[2].program = program();

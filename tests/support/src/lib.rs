@@ -9,6 +9,7 @@
 pub mod command_line;
 pub mod disk;
 pub mod generators;
+pub mod http;
 pub mod keyspace;
 pub mod linearizability;
 pub mod manual;

@@ -130,9 +130,11 @@ impl Peers {
         self.known.insert(id, peer);
     }
 
-    /// Records the report of a peer that does not support [`FeatureLevel::PREVIOUS`].
-    pub(super) fn refuse(&mut self, id: NodeId, report: &Report) {
-        let version = if report.version.is_empty() { "0.1.0" } else { &report.version };
+    /// Refuses a peer that does not support [`FeatureLevel::PREVIOUS`], or sends no report.
+    pub(super) fn refuse(&mut self, id: NodeId, report: Option<&Report>) {
+        let version = report.map_or("0.1.0 (or another program has its address)", |report| {
+            if report.version.is_empty() { "0.1.0" } else { &report.version }
+        });
         let reason = format!(
             "node {id} runs release {version}, and this release runs only beside {} or later: \
              stop all nodes, update their binaries, and start them again",

@@ -197,6 +197,8 @@ impl HealthReport {
 pub enum Polled {
     /// It answered.
     Report(Report),
+    /// Its address has no report service. It runs the first release, or another program is there.
+    NoReport,
     /// It did not answer.
     Unreachable,
 }

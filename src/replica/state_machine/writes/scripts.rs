@@ -74,8 +74,6 @@ pub(super) struct Queued {
     since_ms: u64,
 }
 
-impl Queued {}
-
 /// A job for the script thread.
 #[derive(Debug)]
 pub struct ScriptWork {

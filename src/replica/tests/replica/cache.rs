@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use raftkv_replica::limits::Limits;
+use raftkv_storage::keyspace::ClusterSettings;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::cache::CacheScope;
@@ -14,7 +15,7 @@ const LIMIT: u64 = 400_000;
 const LARGE_LIMIT: u64 = 32 << 20;
 
 fn set_prefixes(cluster: &mut Cluster, leader: NodeId, value: &str) {
-    let batch = CacheScope::config_batch(&[(CacheScope::PREFIXES, value.to_owned())]);
+    let batch = ClusterSettings::config_batch(&[(CacheScope::PREFIXES, value.to_owned())]);
     assert_eq!(cluster.run_batch(leader, batch), Ok(vec![Reply::Ok]));
 }
 

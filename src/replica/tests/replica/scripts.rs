@@ -5,7 +5,7 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader};
 use raftkv_storage::keyspace::script::Speculation;
-use raftkv_storage::keyspace::{DbIndex, FeatureLevel};
+use raftkv_storage::keyspace::{ClusterSettings, DbIndex, FeatureLevel};
 use raftkv_storage::outcome::{Error, Unavailable};
 use raftkv_storage::types::NodeId;
 use raftkv_test_replicas::{Cluster, Shorthands, bulk, led, pair, upgraded};
@@ -241,7 +241,7 @@ fn applying_effects_reproduces_the_speculative_state() {
             db.execute(AdminEntry::Upgrade(level).batch());
             db.execute(AdminEntry::SetMaxmemory(Some(maxmemory)).batch());
             if has_cache {
-                db.execute(CacheScope::config_batch(&[(CacheScope::DATABASES, "1".into())]));
+                db.execute(ClusterSettings::config_batch(&[(CacheScope::DATABASES, "1".into())]));
             }
             let mut speculation = Speculation::new(&db.keyspace);
             for step in 0..30 {

@@ -31,7 +31,6 @@
 use std::io::{self, Read, Write};
 use std::sync::Arc;
 
-use super::cache::scope::CacheScope;
 use super::dedup::DedupTable;
 use super::idempotency::{Bounds, IdempotencyTable};
 use super::imports::Imports;
@@ -161,12 +160,6 @@ impl ClusterState {
             values.default_to_no_language();
         }
         values
-    }
-
-    /// Returns the keys that are declared as a cache.
-    #[must_use]
-    pub fn cache_scope(&self) -> CacheScope {
-        self.settings().cache
     }
 
     /// Returns the [fingerprint](ClusterSettings::fingerprint) of the last flags in the log.

@@ -100,12 +100,6 @@ impl ClusterSettings {
         self.choices().map(hash).fold(self.cache.fingerprint(), u64::wrapping_add)
     }
 
-    /// Returns the feature level that the given settings need.
-    #[must_use]
-    pub fn required_level(&self) -> FeatureLevel {
-        Self::level_for(self.choices().map(|(name, _)| name.as_bytes()))
-    }
-
     /// Returns the feature level that a change of the settings with these names needs.
     pub(crate) fn level_for<'a>(mut names: impl Iterator<Item = &'a [u8]>) -> FeatureLevel {
         if names.any(|name| choice(name).is_some()) { FeatureLevel::V8 } else { FeatureLevel::V7 }

@@ -1,10 +1,11 @@
 //! Writes of clients during an import, and what a flush or an undo may then delete.
 
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader};
 use raftkv_storage::keyspace::import::{self, StepKind};
 use raftkv_storage::keyspace::script::Speculation;
-use raftkv_storage::keyspace::{FeatureLevel, http};
+use raftkv_test_support::http;
 
 use super::{Importer, REFUSED, SHARED, db_index, run, started, started_after, started_at};
 use crate::common::{at_level, batch, parse, restart};

@@ -10,7 +10,7 @@ use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::command::{Batch, Step, StepKind, lookup};
 use raftkv_storage::keyspace::pubsub::EventClasses;
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Reply};
 use raftkv_test_replicas::driver::Driver;
 use raftkv_test_support::generators::grammar::{Command, Grammar, Words, dataset};
 use raftkv_test_support::keyspace::push;
@@ -50,9 +50,8 @@ impl Settings {
     pub(crate) const SMALL: Self = Self { elements: 8, ..Self::USUAL };
 
     pub(crate) fn draw(random: &mut Random, huge_one_in: u64) -> Self {
-        let any_level = FeatureLevel(1 + random.below_u64(FeatureLevel::LATEST.0.into()) as u32);
         Self {
-            level: if random.one_in(8) { any_level } else { FeatureLevel::LATEST },
+            level: if random.one_in(8) { FeatureLevel::PREVIOUS } else { FeatureLevel::LATEST },
             elements: if random.one_in(huge_one_in) { 20_000 } else { Self::USUAL.elements },
             entries_on_loop: random.pick(&[16, 200, Limits::default().entries_on_loop()]),
             maxmemory_percent: random.one_in(3).then(|| random.pick(&[50, 99, 100, 101])),
@@ -83,7 +82,7 @@ pub(crate) fn start(group: &str, settings: Settings) -> Driver {
         configure(AdminEntry::SetNotifiedEvents(EventClasses::parse(b"KEAmn").unwrap()).batch());
     }
     if settings.has_cache {
-        configure(CacheScope::config_batch(&[(CacheScope::PREFIXES, format!("{group}:"))]));
+        configure(ClusterSettings::config_batch(&[(CacheScope::PREFIXES, format!("{group}:"))]));
     }
     if let Some(percent) = settings.maxmemory_percent {
         let bytes = driver.keyspace().used_memory() * percent / 100;

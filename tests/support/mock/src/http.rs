@@ -3,10 +3,10 @@
 use std::future::ready;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use raftkv_frontends::access::Access;
-use raftkv_frontends::backend::{Admin, Backend, NodeStatus, Services, Store};
+use raftkv_frontends::backend::{Admin, Backend, NodeStatus, Services, Slot, Store};
 use raftkv_frontends::http::{Options, serve};
 use raftkv_frontends::{
     Cluster, Error, Followers, Health, Member, MemberRequest, Observer, PeerStatus, Pending, Role,
@@ -25,6 +25,7 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use super::LatestDispatcher;
+use super::defaults::{self, admin_defaults, store_defaults};
 
 /// The store's fixed time.
 pub const CLOCK_MS: u64 = 1_700_000_000_000;
@@ -269,6 +270,12 @@ impl Store for Memory {
     }
 
     fn observe(&self, _observer: Arc<dyn Observer>) {}
+
+    fn try_start(&self, _batch: &mut Batch, _slot: &Slot, _now: Instant) -> bool {
+        false
+    }
+
+    store_defaults!();
 }
 
 impl Admin for Memory {
@@ -291,6 +298,8 @@ impl Admin for Memory {
             Ok(replies.map_or(Reply::Integer(1), |mut replies| replies.remove(0)))
         })
     }
+
+    admin_defaults!();
 }
 
 /// Awaits a future with a timeout, so that a test fails instead of hanging.

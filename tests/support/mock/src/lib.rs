@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "tests panic on unexpected errors")]
 #![allow(missing_docs, reason = "items are public only so that the tests can import them")]
 
+mod defaults;
 pub mod http;
 pub mod resp;
 

@@ -16,8 +16,8 @@ use raftkv_frontends::resp::{Options, Server};
 use raftkv_frontends::script_monitor::ScriptMonitor;
 use raftkv_frontends::subscriptions::Directory;
 use raftkv_frontends::{
-    Cluster, Error, Follower, Followers, Member, Observer, PeerStatus, Pending, Role, Routing,
-    SessionCalls, Status,
+    Cluster, Error, Follower, Followers, Member, MemberRequest, Observer, PeerStatus, Pending,
+    Role, Routing, SessionCalls, Status,
 };
 use raftkv_storage::health::SaveStatus;
 use raftkv_storage::keyspace::admin::AdminEntry;
@@ -31,6 +31,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{oneshot, watch};
 
 use super::LatestDispatcher;
+use super::defaults::{self, admin_defaults, store_defaults};
 
 /// A store whose cluster view and failures a test controls.
 #[derive(Clone)]
@@ -421,6 +422,12 @@ impl Store for Memory {
     fn observe(&self, observer: Arc<dyn Observer>) {
         *self.0.observer.lock().unwrap() = Some(observer);
     }
+
+    fn takes_joined_batches(&self) -> bool {
+        false
+    }
+
+    store_defaults!();
 }
 
 impl Admin for Memory {
@@ -430,6 +437,12 @@ impl Admin for Memory {
         let status = self.0.status.lock().unwrap().clone();
         Box::pin(ready(Ok(NodeStatus::new(cluster, status, None, SaveStatus::default()))))
     }
+
+    fn change_members(&self, _request: MemberRequest) -> Pending<'_, Reply> {
+        Box::pin(async { Ok(Reply::error("ERR this store has fixed members")) })
+    }
+
+    admin_defaults!();
 }
 
 pub fn id(name: &str) -> NodeId {

@@ -108,7 +108,7 @@ impl<'a> Comparison<'a> {
             if id == leader {
                 return Some(0);
             }
-            // A follower that has not reported its speed is assumed to have a disk like its leader's.
+            // A follower without a measurement is assumed to have a disk like its leader's.
             let follower = self.latencies(id);
             let local_us = follower.and_then(|it| it.sync_us).unwrap_or(sync_us).min(caps.sync_us)
                 + follower.and_then(|it| it.stall_us).unwrap_or(0).min(caps.stall_us);

@@ -317,11 +317,9 @@ impl Monitor {
         }
         let report = match polled {
             Polled::Report(report) if report.settings.supported_level < FeatureLevel::PREVIOUS => {
-                clock.forget(from);
-                self.held_votes.remove(&from);
-                self.peers.refuse(from, &report);
-                return self.rank_successors(raft);
+                return self.refuse(from, Some(&report), raft, clock);
             }
+            Polled::NoReport => return self.refuse(from, None, raft, clock),
             Polled::Report(report) => report,
             Polled::Unreachable => {
                 clock.expire_sample(from);
@@ -338,6 +336,13 @@ impl Monitor {
         if let Some(vote) = self.held_votes.remove(&from) {
             self.step_or_hold(vote, raft, clock);
         }
+    }
+
+    fn refuse(&mut self, id: NodeId, report: Option<&Report>, raft: &mut Raft, clock: &mut Clock) {
+        clock.forget(id);
+        self.held_votes.remove(&id);
+        self.peers.refuse(id, report);
+        self.rank_successors(raft);
     }
 
     /// Gives Raft the current ranking, because a membership change begins a transfer by itself.

@@ -16,7 +16,6 @@ use crate::keyspace::spec::command::{ANY, Spec};
 use crate::keyspace::spec::memory::Growth;
 use crate::keyspace::spec::permission::Needs;
 use crate::keyspace::values::value::Value;
-use crate::types::Index;
 
 /// The commands that only the HTTP frontend calls.
 pub(crate) const SPECS: &[Spec] = &[
@@ -33,30 +32,6 @@ pub(crate) const SPECS: &[Spec] = &[
         .gated(|args| Versions::required_level(at(args, 1)))
         .dry_run_if(ANY),
 ];
-
-/// The precondition of a write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Condition {
-    /// The write is unconditional.
-    None,
-    /// The key must not exist: `If-None-Match: *`.
-    Absent,
-    /// The key must exist: `If-Match: *`.
-    Present,
-    /// The key must have this version: `If-Match: "7"`.
-    Version(Index),
-}
-
-impl From<Condition> for Versions {
-    fn from(condition: Condition) -> Self {
-        match condition {
-            Condition::None => Self::NoneOf(Vec::new()),
-            Condition::Absent => Self::OneOf(vec![0]),
-            Condition::Present => Self::NoneOf(vec![0]),
-            Condition::Version(version) => Self::exactly(version),
-        }
-    }
-}
 
 pub(super) fn map<const N: usize>(fields: [(&'static str, Reply); N]) -> Reply {
     Reply::Map(fields.map(|(name, value)| (Reply::Simple(name), value)).into())

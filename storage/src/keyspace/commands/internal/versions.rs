@@ -10,7 +10,7 @@ use crate::keyspace::primitives::number::parse_u64;
 use crate::types::Index;
 
 /// The versions that a key may have for a write to proceed. Zero stands for a missing key. A set
-/// that no [`Condition`](crate::keyspace::http::Condition) expresses needs feature level 5.
+/// other than "any", "missing", "existing" or a single version needs feature level 5.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Versions {
     /// Only these.
@@ -60,7 +60,8 @@ impl Versions {
     }
 
     /// Returns the condition that the key exists and has this version.
-    pub(super) fn exactly(version: Index) -> Self {
+    #[must_use]
+    pub fn exactly(version: Index) -> Self {
         Self::OneOf(if version == 0 { Vec::new() } else { vec![version] })
     }
 

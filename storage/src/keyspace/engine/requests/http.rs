@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use crate::keyspace::commands::internal::documents::KEEPS_TTL;
-use crate::keyspace::commands::internal::http::Condition;
 use crate::keyspace::commands::internal::tree::TreeOptions;
 use crate::keyspace::commands::internal::versions::Versions;
 use crate::keyspace::engine::batch::Batch;
@@ -38,13 +37,8 @@ pub struct Found {
     pub ttl_ms: Option<u64>,
 }
 
-/// Builds the batch that writes a value; without `ttl_ms` the key loses its deadline.
-#[must_use]
-pub fn put(key: &[u8], value: &[u8], ttl_ms: Option<u64>, condition: Condition) -> Batch {
-    put_if(key, value, ttl_ms, &condition.into())
-}
-
-/// As [`put`], if the key has one of a set of versions.
+/// Builds the batch that writes a value, if the key has one of a set of versions. Without `ttl_ms`
+/// the key loses its deadline.
 #[must_use]
 pub fn put_if(key: &[u8], value: &[u8], ttl_ms: Option<u64>, versions: &Versions) -> Batch {
     let ttl_ms = ttl_ms.map(|ttl_ms| ttl_ms.to_string()).unwrap_or_default();
@@ -91,13 +85,7 @@ pub fn is_document(reply: &Reply) -> bool {
     field(reply, "type").is_some_and(|name| is_status(name, Document::TYPE_NAME))
 }
 
-/// Builds the batch that deletes a key.
-#[must_use]
-pub fn delete(key: &[u8], condition: Condition) -> Batch {
-    delete_if(key, &condition.into())
-}
-
-/// As [`delete`], if the key has one of a set of versions.
+/// Builds the batch that deletes a key, if the key has one of a set of versions.
 #[must_use]
 pub fn delete_if(key: &[u8], versions: &Versions) -> Batch {
     Batch::of_name("http.delete", &[key, &versions.to_arg()])
@@ -137,7 +125,7 @@ pub fn list_tree(prefix: &[u8], start: &[u8], options: &TreeOptions<'_>) -> Batc
     Batch::of_name("http.list", &[prefix, start, &options.to_arg()])
 }
 
-/// Decodes the reply to [`put`]. Returns `None` for any other reply.
+/// Decodes the reply to [`put_if`]. Returns `None` for any other reply.
 #[must_use]
 pub fn written(reply: &Reply) -> Option<Outcome> {
     match reply {
@@ -146,7 +134,7 @@ pub fn written(reply: &Reply) -> Option<Outcome> {
     }
 }
 
-/// Decodes the reply to [`delete`]. Returns `None` for any other reply.
+/// Decodes the reply to [`delete_if`]. Returns `None` for any other reply.
 #[must_use]
 pub fn deleted(reply: &Reply) -> Option<Outcome> {
     match reply {

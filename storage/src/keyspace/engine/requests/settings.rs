@@ -25,20 +25,6 @@ impl ClusterSettings {
     }
 }
 
-impl CacheScope {
-    /// Returns the batch for CONFIG SET, given the names and values of one or both settings.
-    #[must_use]
-    pub fn config_batch(settings: &[(&str, String)]) -> Batch {
-        batch(CONFIGURE, settings)
-    }
-
-    /// Returns the batch that records this scope as the flags of the voters.
-    #[must_use]
-    pub fn flags_batch(&self) -> Batch {
-        batch(FLAGS, &Self::NAMES.map(|name| (name, self.get(name))))
-    }
-}
-
 impl ClusterLimits {
     /// Returns the batch for CONFIG SET, given its time and the names and values of some limits.
     pub fn config_batch(set_at_us: u64, limits: &[(&str, String)]) -> Batch {
