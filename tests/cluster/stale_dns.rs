@@ -127,8 +127,6 @@ fn peers_are_found_among_several_addresses() {
             node.add_flag("--tls-mode=mixed");
         }
         cluster.start_all();
-        // The other gRPC server answers like the first release, which can lower the first level.
-        wait_until("the upgrade", || cluster.nodes[0].cli(&["cluster", "upgrade"]).is_ok());
         assert_serves(&cluster);
     }
 }

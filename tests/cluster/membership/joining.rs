@@ -2,9 +2,7 @@
 
 use raftkv_test_support::needs;
 use raftkv_test_support::process::client::{Value, http, http_get};
-use raftkv_test_support::process::{
-    Cluster, DEFAULT_TIMEOUT, FORWARD, Node, wait_until,
-};
+use raftkv_test_support::process::{Cluster, DEFAULT_TIMEOUT, FORWARD, Node, wait_until};
 
 use super::{assert_members, assert_refused, join_all, remove, start_and_exit};
 

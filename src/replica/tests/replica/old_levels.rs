@@ -133,6 +133,24 @@ fn refused_peers_elect_no_node_until_they_are_updated() {
     assert!(refusals(&cluster, a).is_empty());
 }
 
+#[test]
+fn address_without_reports_is_refused_only_in_a_cluster_that_may_have_the_first_release() {
+    let [a, b] = ["A", "B"].map(node);
+    for (level, refused) in [(FeatureLevel::V9, 1), (FeatureLevel::PREVIOUS, 0)] {
+        let mut cluster = stored_at(level, &[]);
+        // As a leader of the previous release, C commits the stored log without raising the level.
+        let prev = cluster.replica(a).raft().last();
+        let message = Message::AppendEntries { prev, entries: Vec::new(), commit: prev.index };
+        cluster.replica(a).step(Envelope { from: node("C"), to: a, term: 1, message });
+        cluster.settle();
+        assert_eq!(level_of(&cluster, a), level);
+        cluster.replica(a).handle_polled(b, 1_000, Polled::NoReport);
+        let refusals = refusals(&cluster, a);
+        assert_eq!(refusals.len(), refused, "{level}");
+        assert!(refusals.iter().all(|it| it.starts_with("node B runs release 0.1.0")));
+    }
+}
+
 /// The test acts as leader A, because a leader of this release would raise the level at once.
 #[test]
 fn follower_claims_priority_while_the_previous_release_leads_at_an_old_level() {
