@@ -25,8 +25,7 @@ use raftkv_replica::timeline::choice::supersedes;
 use raftkv_storage::types::ClusterId;
 
 pub use backups::object::{
-    Unpacked, copy_object, create_object, create_sized, is_archive, object_size, open_backup,
-    open_object, unpack,
+    Unpacked, copy_object, create_object, is_archive, object_size, open_backup, open_object, unpack,
 };
 pub use backups::rotation::{Amount, Generation};
 pub use backups::series::{ListedBackup, Series, backup_name};

@@ -45,17 +45,9 @@ pub fn for_http(
 }
 
 /// Loads the settings for the Redis server that an import reads. Without `ca_file` it trusts the
-/// operating system's certificate authorities.
+/// operating system's certificate authorities. Any server may also have a certificate for one of
+/// `hosts`.
 pub fn for_source(
-    ca_file: Option<&Path>,
-    identity: Option<(&Path, &Path)>,
-    checks_host_name: bool,
-) -> anyhow::Result<Arc<ClientConfig>> {
-    for_source_at(&[], ca_file, identity, checks_host_name)
-}
-
-/// As [`for_source`], but any server may also have a certificate for one of `hosts`.
-pub fn for_source_at(
     hosts: &[&str],
     ca_file: Option<&Path>,
     identity: Option<(&Path, &Path)>,

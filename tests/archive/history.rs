@@ -173,6 +173,6 @@ impl History {
     }
 
     pub(crate) fn problems(&self) -> Vec<String> {
-        self.folder.catalog().unwrap().verify(&mut |_| true).unwrap().problems
+        self.folder.catalog().unwrap().verify(0, &mut |_| true).unwrap().problems
     }
 }

@@ -27,7 +27,7 @@ fn every_index_has_the_live_digest_across_an_upgrade() {
         assert_eq!(replayed.base.index, if index < 35 { 1 } else { 35 });
     }
     history.assert_restores(End, 61);
-    let verified = history.folder.catalog().unwrap().verify(&mut |_| true).unwrap();
+    let verified = history.folder.catalog().unwrap().verify(0, &mut |_| true).unwrap();
     assert_eq!((verified.problems, verified.compared, verified.entries), (vec![], 1, 60));
     assert_eq!(verified.end, Some((61, history.digest(61))));
 }

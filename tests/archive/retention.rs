@@ -19,7 +19,8 @@ fn archived() -> (FaultyStore, History) {
 #[test]
 fn whole_window_stays_recoverable() {
     let (_, history) = archived();
-    let prune = |index| history.folder.prune(time_of(index)).map(|it| (it.bases, it.chunks));
+    let prune =
+        |index| history.folder.prune(time_of(index), &mut None).map(|it| (it.bases, it.chunks));
     assert_eq!(prune(14).unwrap(), (0, 0));
     assert_eq!(prune(54).unwrap(), (2, 3));
     history.assert_restores(Time(time_of(54)), 54);
@@ -34,7 +35,10 @@ fn whole_window_stays_recoverable() {
 fn damaged_base_does_not_replace_an_intact_one() {
     let (store, history) = archived();
     store.flip_a_bit(&store.paths("/base/")[2]);
-    assert_says(&history.folder.prune(time_of(54)).unwrap_err().to_string(), "is damaged");
+    assert_says(
+        &history.folder.prune(time_of(54), &mut None).unwrap_err().to_string(),
+        "is damaged",
+    );
     assert_eq!(history.assert_restores(Index(54), 54).base.index, 15);
 }
 
@@ -44,10 +48,10 @@ fn interruption_leaves_no_base_without_its_log() {
         let (store, history) = archived();
         let mut seen = 0..;
         store.fail_if(move |it| it.starts_with("delete") && seen.next() >= Some(deleted));
-        history.folder.prune(time_of(54)).unwrap_err();
+        history.folder.prune(time_of(54), &mut None).unwrap_err();
         assert_eq!(history.problems(), [""; 0]);
         store.fail_if(|_| false);
-        history.folder.prune(time_of(54)).unwrap();
+        history.folder.prune(time_of(54), &mut None).unwrap();
         assert_eq!(store.paths("").len(), 2 + 3);
     }
 }
@@ -57,7 +61,7 @@ fn refused_delete_does_not_download_the_base_again() {
     let ((store, history), mut intact) = (archived(), None);
     store.fail_if(|request| request.starts_with("delete"));
     for downloads in [1, 0] {
-        history.folder.resume_pruning(time_of(54), &mut intact).unwrap_err();
+        history.folder.prune(time_of(54), &mut intact).unwrap_err();
         assert_eq!(store.take_count("get"), downloads);
     }
 }
@@ -67,10 +71,10 @@ fn verify_and_find_skip_the_objects_that_retention_removes_meanwhile() {
     for cutoff in [54, 61] {
         let (_, history) = archived();
         let catalog = history.folder.catalog().unwrap();
-        let verified = catalog.verify(&mut |index| {
+        let verified = catalog.verify(0, &mut |index| {
             if index == 5 {
                 history.put_bases(&[61]);
-                history.folder.prune(time_of(cutoff)).unwrap();
+                history.folder.prune(time_of(cutoff), &mut None).unwrap();
             }
             true
         });
@@ -84,7 +88,7 @@ fn verify_and_find_skip_the_objects_that_retention_removes_meanwhile() {
 fn lingering_chunks_before_the_first_base_are_ignored() {
     let (store, history) = archived();
     let oldest = &store.paths("/log/")[0];
-    history.folder.prune(time_of(54)).unwrap();
+    history.folder.prune(time_of(54), &mut None).unwrap();
     store.write(oldest, b"garbage".to_vec());
     history.assert_restores(End, 61);
     assert_eq!(history.problems(), [""; 0]);
@@ -98,7 +102,7 @@ fn restore_starts_again_when_retention_removes_its_log() {
     let replayed = history.folder.catalog().unwrap().replay(End, &mut |index| {
         if index == 5 {
             history.put_bases(&[110]);
-            history.folder.prune(time_of(115)).unwrap();
+            history.folder.prune(time_of(115), &mut None).unwrap();
         }
         true
     });
@@ -115,7 +119,7 @@ fn idle_cluster_loses_only_old_markers() {
     (1..=5).for_each(|step| history.writer.put_marker(61, time_of(100 * step)).unwrap());
     let (origin, view) = history.origin(61);
     history.folder.put_base(&origin, view, time_of(350)).unwrap();
-    history.folder.prune(time_of(360)).unwrap();
+    history.folder.prune(time_of(360), &mut None).unwrap();
     assert_eq!(store.paths("/log/").len(), 2);
     history.assert_restores(Time(time_of(500)), 61);
     history.change_leader();
@@ -130,12 +134,12 @@ fn markers_of_a_cluster_that_stays_idle_expire_without_a_new_base() {
         history.change_leader();
         history.writer.put_marker(10, time_of(100 * day)).unwrap();
     }
-    history.folder.prune(time_of(1_050)).unwrap();
+    history.folder.prune(time_of(1_050), &mut None).unwrap();
     assert_eq!(store.paths("/log/").len(), 10);
     store.take_count("");
-    history.folder.prune(time_of(1_050)).unwrap();
+    history.folder.prune(time_of(1_050), &mut None).unwrap();
     assert_eq!(store.take_count("list"), 2, "newer groups are not listed");
-    history.folder.prune(time_of(5_000)).unwrap();
+    history.folder.prune(time_of(5_000), &mut None).unwrap();
     assert_eq!(store.paths("/log/").len(), 1);
     history.assert_restores(Time(time_of(2_000)), 10);
 }
@@ -152,7 +156,7 @@ fn objects_from_before_the_key_expire() {
     keyed.grow_to(30);
     let new = keyed.try_base(30).unwrap();
     keyed.assert_restores(End, 30);
-    assert_eq!(keyed.folder.prune(time_of(20)).unwrap().bases, 1);
+    assert_eq!(keyed.folder.prune(time_of(20), &mut None).unwrap().bases, 1);
 
     let old = keyed.folder.bases().unwrap()[0];
     let rotated = Keys::parse(format!("{}\n{}", "02".repeat(32), "01".repeat(32)).as_bytes());
@@ -177,7 +181,7 @@ fn directory_loses_its_empty_groups_and_keeps_foreign_files() {
     history.put_bases(&[1, 22]);
     let folder = dir.path().join(history.folder.id().to_string());
     std::fs::write(folder.join("base/notes.txt"), "mine").unwrap();
-    history.folder.prune(time_of(25)).unwrap();
+    history.folder.prune(time_of(25), &mut None).unwrap();
     let count = |name| std::fs::read_dir(folder.join(name)).unwrap().count();
     assert_eq!((count("log"), count("base")), (1, 2));
     history.assert_restores(End, 30);

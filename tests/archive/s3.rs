@@ -45,7 +45,7 @@ fn archive_and_backup_work_in_a_real_bucket() {
     history.put_log(21..=30, 5);
     history.put_bases(&[1, 27]);
     let backup = format!("{URL}/daily.backup");
-    let mut upload = create_object(&backup.parse().unwrap(), &access).unwrap();
+    let mut upload = create_object(&backup.parse().unwrap(), &access, 0).unwrap();
     upload.write_all(&pack(&backup_of(&history), &keys(1))).unwrap();
     upload.finish().unwrap();
 
@@ -53,11 +53,11 @@ fn archive_and_backup_work_in_a_real_bucket() {
     let source = shell.restore(&format!("{URL} --to-index 23"));
     assert_eq!(source["digest"], format!("{:032x}", history.digest(23)));
     assert_eq!(shell.restore(&backup)["index"], 30);
-    let pruned = history.folder.prune(time_of(28)).unwrap();
+    let pruned = history.folder.prune(time_of(28), &mut None).unwrap();
     assert_eq!((pruned.bases, pruned.chunks), (1, 5));
     assert_says(&shell.run(&format!("archive verify {URL}/")), "replayed 3 entries");
     check_errors(&shell, &backup);
-    let mut upload = create_object(&backup.parse().unwrap(), &access).unwrap();
+    let mut upload = create_object(&backup.parse().unwrap(), &access, 0).unwrap();
     upload.write_all(&backup_of(&history)).unwrap();
     upload.finish().unwrap();
     shell.assert_fails(&format!("{RESTORE} {backup}"), "is not encrypted");

@@ -11,6 +11,7 @@ use raftkv_replica::persist::new_cluster::NewCluster;
 use raftkv_replica::persist::{backup, write_snapshot};
 use raftkv_storage::Error;
 use raftkv_storage::data_dir::{DataDir, Survivor};
+use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, lookup};
 use raftkv_storage::types::{
     ClusterId, Configuration, Entry, EntryId, HardState, Payload, SnapshotMeta,
@@ -39,7 +40,7 @@ fn backup_file() -> Vec<u8> {
 
 fn restore(disk: &SimDisk, file: &[u8]) -> Result<EntryId, Error> {
     let backup = Backup::open(Path::new("backup"), Cursor::new(file.to_vec()))?;
-    backup.restore(&disk.place(DATA), node(), NEW)
+    backup.create(&disk.place(DATA), node(), NEW, false)
 }
 
 /// Returns a stopped node. Its log ends with a write and an uncommitted joint configuration.
@@ -68,7 +69,8 @@ fn survivor(seed: u64) -> SimDisk {
 }
 
 fn force_recovery(disk: &SimDisk) -> Result<EntryId, Error> {
-    ForcedRecovery::prepare(Survivor::open(disk.place(DATA), true)?)?.commit(NEW)
+    ForcedRecovery::prepare(Survivor::open(disk.place(DATA), true)?, u64::MAX, &mut |_| {})?
+        .commit(NEW)
 }
 
 /// The state in which a node starts.
@@ -211,9 +213,22 @@ fn interrupted_move_aside_can_be_repeated_and_keeps_the_old_log() {
         assert_eq!(new.data_dir.cluster(), Some(NEW.id));
         assert!(new.recovered.is_recovering && new.recovered.snapshot.is_none());
         let aside = disk.place(DATA).join(format!("superseded-{CLUSTER}"));
-        let old = ForcedRecovery::prepare(Survivor::open(aside, false).unwrap()).unwrap();
+        let old =
+            ForcedRecovery::prepare(Survivor::open(aside, false).unwrap(), u64::MAX, &mut |_| {})
+                .unwrap();
         assert_eq!((old.last.index, old.view.len()), (42, 2));
     }
+}
+
+#[test]
+fn promotion_raises_an_old_level_only_as_far_as_the_previous_release_supports() {
+    let disk = survivor(0);
+    let survivor = Survivor::open(disk.place(DATA), true).unwrap();
+    let mut recovery = ForcedRecovery::prepare(survivor, u64::MAX, &mut |_| {}).unwrap();
+    assert!(recovery.view.cluster().level < FeatureLevel::PREVIOUS);
+    (recovery.fences, recovery.promotes_site) = (true, true);
+    recovery.commit(NEW).unwrap();
+    assert_eq!(recover(&disk).unwrap().keyspace.cluster().level, FeatureLevel::PREVIOUS);
 }
 
 #[test]
@@ -221,7 +236,7 @@ fn interrupted_return_can_be_repeated_and_keeps_both_logs() {
     let promoted = |seed| {
         let disk = survivor(seed);
         let survivor = Survivor::open(disk.place(DATA), true).unwrap();
-        let mut recovery = ForcedRecovery::prepare(survivor).unwrap();
+        let mut recovery = ForcedRecovery::prepare(survivor, u64::MAX, &mut |_| {}).unwrap();
         recovery.keeps_old_data = true;
         recovery.commit(NEW).unwrap();
         disk
@@ -245,7 +260,9 @@ fn interrupted_return_can_be_repeated_and_keeps_both_logs() {
         );
         assert!(!recover(disk).unwrap().recovered.is_recovering);
         let aside = disk.place(DATA).join(format!("superseded-{}", NEW.id));
-        let left = ForcedRecovery::prepare(Survivor::open(aside, false).unwrap()).unwrap();
+        let left =
+            ForcedRecovery::prepare(Survivor::open(aside, false).unwrap(), u64::MAX, &mut |_| {})
+                .unwrap();
         assert_eq!((left.configuration.cluster, left.view.len()), (Some(NEW.id), 2));
     }
 }

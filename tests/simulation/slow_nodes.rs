@@ -98,7 +98,7 @@ impl World {
         self.run_slowed(&[], 5 * SECOND);
         self.must_stay_without_cause(random);
         self.must_stay_under_own_load();
-        self.must_stay_among_older_releases(random);
+        self.must_stay_among_unmeasured_nodes(random);
         self.must_commit_without_own_disk(random);
         self.must_hand_over(random);
         self.must_settle_if_slowness_follows_the_leader(random);
@@ -142,19 +142,19 @@ impl World {
         });
     }
 
-    /// The leader cannot know whether a node of an older release would be faster.
-    fn must_stay_among_older_releases(&mut self, random: &mut Random) {
+    /// The leader cannot know whether a node without measurements would be faster.
+    fn must_stay_among_unmeasured_nodes(&mut self, random: &mut Random) {
         let (leader, _) = self.leader_and_term();
         let fault = [(leader, Slow::severe(random))];
-        self.set_older_releases(|at| at != leader);
+        self.set_unmeasured_nodes(|at| at != leader);
         self.must_stay("no other node reports its speed", |world| world.run_slowed(&fault, WATCH));
-        self.set_older_releases(|_| false);
+        self.set_unmeasured_nodes(|_| false);
     }
 
     /// While the leader stays, a commit must take a round trip and a follower's sync, and no tick.
     fn must_commit_without_own_disk(&mut self, random: &mut Random) {
         let (leader, _) = self.leader_and_term();
-        self.set_older_releases(|at| at != leader);
+        self.set_unmeasured_nodes(|at| at != leader);
         self.run_slowed(&[], SECOND);
         self.set_slow_parts(&[(leader, Slow::Disk(random.pick(&[8, 15, 200]) * MS))]);
         self.run_until(self.now + SECOND);
@@ -175,15 +175,15 @@ impl World {
             }
         }
         self.run_slowed(&[], 5 * SECOND);
-        self.set_older_releases(|_| false);
+        self.set_unmeasured_nodes(|_| false);
     }
 
-    /// In half of the runs, only one other node is of the current release.
+    /// In half of the runs, only one other node has measurements.
     fn must_hand_over(&mut self, random: &mut Random) {
         let ((leader, term), nodes) = (self.leader_and_term(), self.servers.len());
-        let (slow, has_older_releases) = (Slow::severe(random), random.coin());
-        self.set_older_releases(|at| {
-            has_older_releases && at != leader && at != (leader + 1) % nodes
+        let (slow, has_unmeasured_nodes) = (Slow::severe(random), random.coin());
+        self.set_unmeasured_nodes(|at| {
+            has_unmeasured_nodes && at != leader && at != (leader + 1) % nodes
         });
         let fault = [(leader, slow)];
         self.run_slowed(&fault, HAND_OVER_MAX);
@@ -203,7 +203,7 @@ impl World {
         if self.plan.priority_among_slow_nodes(leader) > 0 && self.leader_and_term().0 != leader {
             violation!("slow node", "the preferred leader does not return: {}", self.describe());
         }
-        self.set_older_releases(|_| false);
+        self.set_unmeasured_nodes(|_| false);
     }
 
     /// A load that slows down every leader in a way that looks like a fault.
@@ -242,10 +242,10 @@ impl World {
         }
     }
 
-    /// Chooses the servers whose reports lack latencies, as those of version 0.1.2 do.
-    fn set_older_releases(&mut self, is_older: impl Fn(usize) -> bool) {
+    /// Chooses the servers whose reports lack latencies.
+    fn set_unmeasured_nodes(&mut self, is_unmeasured: impl Fn(usize) -> bool) {
         for (at, server) in self.servers.iter_mut().enumerate() {
-            server.probe.is_older_release = is_older(at);
+            server.probe.is_unmeasured = is_unmeasured(at);
         }
     }
 

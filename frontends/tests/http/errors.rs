@@ -44,8 +44,8 @@ async fn each_store_error_maps_to_a_status() {
     let unavailable = Error::Unavailable;
     let unknown = "the outcome of the write is unknown";
     let no_space = "no space left on the disk for the log; the node is read-only";
-    let too_large = "the request is too large for one log entry; run 'raftkv cluster upgrade', or \
-                     raise --max-value-bytes on every node";
+    let too_large = "the request is too large for one log entry; raise --max-value-bytes on \
+                     every node";
     let cases = [
         (Error::NoLeader, retry("no_leader", "no leader is known")),
         (Error::Unknown, error("504 Gateway Timeout", &[], "unknown_outcome", unknown)),

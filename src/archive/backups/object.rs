@@ -64,7 +64,7 @@ pub fn copy_object(
     access: &Access,
 ) -> Result<(), Error> {
     let mut input = Store::open(from, access)?.read(size)?;
-    let mut output = create_sized(to, access, size)?;
+    let mut output = create_object(to, access, size)?;
     io::copy(&mut input, &mut output).map_err(|error| Error::from_io(&from.to_string(), error))?;
     output.finish().map(drop)
 }
@@ -125,12 +125,8 @@ pub fn unpack(
 }
 
 /// Begins to write one object, which appears or replaces another only when it is complete.
-pub fn create_object(location: &Location, access: &Access) -> Result<Upload, Error> {
-    create_sized(location, access, 0)
-}
-
-/// As [`create_object`], with S3 upload parts sized for an object of about `data_bytes`.
-pub fn create_sized(
+/// The parts of an S3 upload are sized for about `data_bytes`, which is zero if unknown.
+pub fn create_object(
     location: &Location,
     access: &Access,
     data_bytes: u64,

@@ -55,17 +55,8 @@ impl Verified {
 
 impl Catalog {
     /// Reads every object that a restore can use, replays the log from each base to the next, and
-    /// compares the digests.
-    pub fn verify(&self, progress: &mut Progress<'_>) -> Result<Verified, Error> {
-        self.verify_since(0, progress)
-    }
-
-    /// As [`Catalog::verify`], from the last base at or before a time.
-    pub fn verify_since(
-        &self,
-        since_ms: u64,
-        progress: &mut Progress<'_>,
-    ) -> Result<Verified, Error> {
+    /// compares the digests. It begins with the last base at or before `since_ms`.
+    pub fn verify(&self, since_ms: u64, progress: &mut Progress<'_>) -> Result<Verified, Error> {
         let mut verified = Verified::default();
         if self.bases().is_empty() {
             verified.add(format!("{} has no base, so no point can be restored", self.folder()));

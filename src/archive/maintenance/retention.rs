@@ -38,17 +38,9 @@ fn held_base(bases: &[Base], cutoff_ms: u64) -> Option<usize> {
 
 impl Folder {
     /// Applies retention. If the base that should stay is damaged, an older one stays instead, and
-    /// the damage is the result.
-    pub fn prune(&self, cutoff_ms: u64) -> Result<Pruned, Error> {
-        self.resume_pruning(cutoff_ms, &mut None)
-    }
-
-    /// As [`Folder::prune`]. `intact` remembers the last verified base, to avoid reading it again.
-    pub fn resume_pruning(
-        &self,
-        cutoff_ms: u64,
-        intact: &mut Option<Base>,
-    ) -> Result<Pruned, Error> {
+    /// the damage is the result. `intact` remembers the last verified base, to avoid reading it
+    /// again.
+    pub fn prune(&self, cutoff_ms: u64, intact: &mut Option<Base>) -> Result<Pruned, Error> {
         let Bases { own: bases, to_renew, .. } = self.list_bases()?;
         let before = bases.iter().rposition(|it| it.time_ms <= cutoff_ms).map_or(0, |at| at + 1);
         let before = held_base(&bases, cutoff_ms).map_or(before, |at| before.min(at + 1));

@@ -92,11 +92,7 @@ pub(super) fn trace(dir: PathBuf) -> anyhow::Result<()> {
     let mut announce =
         |entry: &Entry| print_line(format_args!("{}{}", entry.id.index, names(entry)));
     let recovery = with_node_stack(|| {
-        ForcedRecovery::prepare_through(
-            Survivor::open(dir.into(), false)?,
-            Index::MAX,
-            &mut announce,
-        )
+        ForcedRecovery::prepare(Survivor::open(dir.into(), false)?, Index::MAX, &mut announce)
     })?;
     if recovery.is_err() && !panics::sites().is_empty() {
         std::process::exit(PANICKED);

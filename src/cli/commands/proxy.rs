@@ -169,7 +169,7 @@ impl ProxyArgs {
         let identity = self.tls_cert_file.as_deref().zip(self.tls_key_file.as_deref());
         match &self.tls_ca_cert_file {
             Some(authority) => raftkv_tls::client::load(authority, identity),
-            None => raftkv_tls::client::for_source(None, identity, true),
+            None => raftkv_tls::client::for_source(&[], None, identity, true),
         }
     }
 

@@ -142,7 +142,7 @@ fn prepare(args: &RecoverArgs) -> anyhow::Result<(ForcedRecovery, Option<Abortin
     let through = dropped.as_ref().map_or(Index::MAX, |entry| entry.index - 1);
     let recovery = aborting_entry::with_node_stack(|| {
         let survivor = Survivor::open(dir.clone().into(), args.yes)?;
-        ForcedRecovery::prepare_through(survivor, through, &mut |_| {})
+        ForcedRecovery::prepare(survivor, through, &mut |_| {})
     })?;
     Ok((recovery.map_err(|error| advise(error, dir))?, dropped))
 }

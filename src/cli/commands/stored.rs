@@ -185,7 +185,7 @@ fn to_rdb(name: String, content: Content, patterns: &Patterns) -> anyhow::Result
     };
     let converted = match content {
         Content::Stream(backup) => backup.export(options, is_wanted, sink).map_err(summary::advise),
-        Content::Loaded(view) => view.export_matching(options, is_wanted, sink).map_err(Into::into),
+        Content::Loaded(view) => view.export(options, is_wanted, sink).map_err(Into::into),
     };
     failure.map_or(Ok(()), Err).context(NoTemporarySpace)?;
     converted.and_then(|()| Input::of_file(name, file))

@@ -284,7 +284,7 @@ impl<'a, 'h> Calls<'a, 'h> {
     fn call_session(&mut self, spec: &'static Spec, args: &[&[u8]]) -> Reply {
         match (spec.name, args) {
             ("select", [db]) => {
-                DbIndex::parse(db).and_then(|db| self.host.select(db)).err().unwrap_or(Reply::Ok)
+                DbIndex::parse(db).map(|db| self.host.select(db)).err().unwrap_or(Reply::Ok)
             }
             ("time", _) => self.services.clock.time(),
             ("ping", []) => Reply::Simple("PONG"),

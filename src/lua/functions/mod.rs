@@ -17,7 +17,7 @@ use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::keyspace::memory::OUT_OF_MEMORY;
 use raftkv_storage::keyspace::script::{
-    Aborted, Host, Libraries, ScriptChange, dump_libraries, parse_libraries, payload_level,
+    Aborted, Host, Libraries, ScriptChange, dump_libraries, parse_libraries,
 };
 
 use crate::calls::Calls;
@@ -128,7 +128,6 @@ impl Functions {
             }
         };
         let sources = parse_libraries(payload)?;
-        context.host.level().require(payload_level(payload))?;
         self.add(context, sources, policy)?;
         Ok(Reply::Ok)
     }

@@ -193,7 +193,7 @@ impl Schedule {
     async fn probe(&self, config: &BackupSchedule) -> anyhow::Result<()> {
         let Some(dir) = config.location.as_path() else { return Ok(()) };
         let (file, access) = (dir.join("probe").into(), config.access.clone());
-        let probing = offload(move || create_object(&file, &access).map(drop));
+        let probing = offload(move || create_object(&file, &access, 0).map(drop));
         Ok(self.alarm_after(ANSWER_TIMEOUT, &config.dir, probing).await??)
     }
 

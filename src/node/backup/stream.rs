@@ -144,12 +144,12 @@ fn encode(
             Content::Backup { .. } => ("backup", backup::write(&origin, view, send)),
             Content::Export(mut options) => {
                 options.origin = export_origin(&origin, &view);
-                ("export", view.export(options, send))
+                ("export", view.export(options, |_| true, send))
             }
             Content::ExportWithLength(options) => {
                 let sent = export_bytes(view.clone(), options)
                     .and_then(|bytes| send(bytes.to_string().into_bytes()));
-                ("export", sent.and_then(|()| view.export(options, send)))
+                ("export", sent.and_then(|()| view.export(options, |_| true, send)))
             }
         };
         drop(slot);
@@ -170,10 +170,14 @@ fn export_origin(Origin { meta, .. }: &Origin, view: &View) -> Option<ExportOrig
 /// Returns the length of an export. A view never changes, so encoding it again gives the same file.
 fn export_bytes(view: View, options: ExportOptions) -> io::Result<usize> {
     let mut bytes = 0;
-    view.export(options, |chunk| {
-        bytes += chunk.len();
-        Ok(())
-    })?;
+    view.export(
+        options,
+        |_| true,
+        |chunk| {
+            bytes += chunk.len();
+            Ok(())
+        },
+    )?;
     Ok(bytes)
 }
 

@@ -145,7 +145,7 @@ fn spawn(shared: Arc<NodeShared>) -> io::Result<Channels> {
                 if let Some(at) = yielded_at {
                     slice = ((start - at) * PAUSES_PER_SLICE).clamp(TIME_SLICE_MIN, TIME_SLICE_MAX);
                 }
-                let done = job.run(&mut engine, || start.elapsed() >= slice);
+                let done = job.run(&mut engine, |_, _| start.elapsed() >= slice);
                 yielded_at = done.has_yielded().then(Instant::now);
                 if finished.send(done).is_err() {
                     return;

@@ -31,8 +31,6 @@ use crate::spanning::switch;
 /// The deadline for connecting, and for the reply to a ping during a call.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 const PING_INTERVAL: Duration = Duration::from_millis(500);
-const OLD_LEADER: &str = "ERR the leader runs an older raftkv without this command: update every \
-                          node, then run 'raftkv cluster upgrade'";
 
 fn cluster_id(store: &dyn Store) -> String {
     store.cluster().borrow().cluster.map(|id| id.to_string()).unwrap_or_default()
@@ -41,7 +39,6 @@ fn cluster_id(store: &dyn Store) -> String {
 /// A connection to the leader, or to any member for a call about its clients. The caller
 /// limits the duration of a call.
 pub(super) struct Leader {
-    id: NodeId,
     cluster: String,
     client: AdminClient<Channel>,
 }
@@ -55,7 +52,7 @@ impl Leader {
     ) -> Result<Self, Error> {
         let connector = shared.connector(id, at, SILENCE_TIMEOUT);
         let channel = connector.connect(PING_INTERVAL).await.map_err(|_| Error::NoLeader)?;
-        Ok(Self { id, cluster: cluster_id(store), client: AdminClient::new(channel) })
+        Ok(Self { cluster: cluster_id(store), client: AdminClient::new(channel) })
     }
 
     pub(super) async fn administer(mut self, action: AdminAction) -> Result<Reply, Error> {
@@ -65,20 +62,18 @@ impl Leader {
             AdminAction::SkipEntry(index) => (Action::SkipEntry, index),
         };
         let request = AdminRequest { cluster: self.cluster, action: action.into(), index };
-        let result = decode_result(self.client.administer(request).await);
-        result.unwrap_or(Err(Error::NotLeader { leader: self.id }))
+        decode_result(self.client.administer(request).await)
     }
 
     pub(super) async fn change_members(mut self, request: MemberRequest) -> Result<Reply, Error> {
         let request = ChangeRequest { cluster: self.cluster, change: Some(encode_change(request)) };
-        let result = decode_result(self.client.change_members(request).await);
-        result.unwrap_or(Ok(Reply::error(OLD_LEADER)))
+        decode_result(self.client.change_members(request).await)
     }
 
     /// Returns the number of affected clients, or `None` unless the member confirms the command.
     pub(super) async fn control_clients(mut self, words: Vec<Bytes>) -> Option<i64> {
         let request = ClientsRequest { cluster: self.cluster, words };
-        match decode_result(self.client.control_clients(request).await)? {
+        match decode_result(self.client.control_clients(request).await) {
             Ok(Reply::Integer(count)) => Some(count),
             _ => None,
         }
@@ -201,17 +196,14 @@ fn encode_result(result: Result<Reply, Error>) -> CallResult {
     Ok(Response::new(AdminResponse { reply: reply_codec::encode(&[reply]).into() }))
 }
 
-/// Returns `None` if the leader does not support the request.
-fn decode_result(result: CallResult) -> Option<Result<Reply, Error>> {
-    match result.map_err(|status| status.code()) {
-        Ok(response) => {
-            let replies = reply_codec::decode(&response.into_inner().reply);
-            Some(replies.and_then(|mut replies| replies.pop()).ok_or(Error::Unknown))
-        }
-        Err(Code::Unimplemented) => None,
-        Err(Code::FailedPrecondition) => Some(Err(Error::NoLeader)),
-        Err(_) => Some(Err(Error::Unknown)),
-    }
+fn decode_result(result: CallResult) -> Result<Reply, Error> {
+    let response = result.map_err(|status| match status.code() {
+        // The call has not run. A stale address can lead to another gRPC server.
+        Code::FailedPrecondition | Code::Unimplemented => Error::NoLeader,
+        _ => Error::Unknown,
+    })?;
+    let replies = reply_codec::decode(&response.into_inner().reply);
+    replies.and_then(|mut replies| replies.pop()).ok_or(Error::Unknown)
 }
 
 fn encode_change(request: MemberRequest) -> Change {

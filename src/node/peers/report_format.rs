@@ -93,8 +93,9 @@ pub(super) fn encode(answer: NodeReport) -> proto::Report {
         hints: hints.into_iter().take(REPORTED_HINTS_MAX).map(hint).collect(),
         health: report.health.map(|health| encode_health(*health)),
         disk: encode_disk(report.disk).into(),
-        reachable: (report.reachable)
-            .map(|ids| proto::Nodes { ids: ids.iter().map(ToString::to_string).collect() }),
+        reachable: Some(proto::Nodes {
+            ids: report.reachable.iter().map(ToString::to_string).collect(),
+        }),
         standing: standing.as_ref().map(|it| standing::encode(it, version_floor)),
         found_index: answer.found_index,
         archived_index: report.archived,
@@ -102,7 +103,7 @@ pub(super) fn encode(answer: NodeReport) -> proto::Report {
         cache_flags: report.cache_flags,
         apply_lag_ms: report.apply_lag_ms,
         script_delay_ms: report.script_delay_ms,
-        latencies: report.latencies.as_deref().map(encode_latencies),
+        latencies: Some(encode_latencies(&report.latencies)),
         apply: Some(encode_apply(report.apply)),
     }
 }
@@ -230,8 +231,8 @@ pub(super) fn decode(wire: &proto::Report) -> Option<NodeReport> {
     report.is_reconfigured = wire.reconfigured;
     report.is_recipient_removed = wire.recipient_removed;
     report.disk = decode_disk(wire.disk);
-    report.reachable = (wire.reachable.as_ref())
-        .map(|nodes| nodes.ids.iter().filter_map(|id| id.parse().ok()).collect());
+    let reachable = wire.reachable.iter().flat_map(|nodes| &nodes.ids);
+    report.reachable = reachable.filter_map(|id| id.parse().ok()).collect();
     report.health = wire.health.as_ref().map(|health| Box::new(decode_health(health)));
     report.archived = wire.archived_index;
     report.lags_ms =
@@ -239,7 +240,7 @@ pub(super) fn decode(wire: &proto::Report) -> Option<NodeReport> {
     report.cache_flags = wire.cache_flags;
     report.apply_lag_ms = wire.apply_lag_ms;
     report.script_delay_ms = wire.script_delay_ms;
-    report.latencies = wire.latencies.as_ref().map(decode_latencies);
+    report.latencies = wire.latencies.as_ref().map(decode_latencies).unwrap_or_default();
     report.apply = wire.apply.as_ref().map(decode_apply).unwrap_or_default();
     let (node, cluster) = decode_identity(&wire.node, &wire.cluster)?;
     let hint = |wire: &proto::Hint| {

@@ -195,7 +195,7 @@ impl SubscriptionService {
         let mut sender = update.sender.take().unwrap_or_default();
         let peer = check_sender(&sender, &self.cluster.borrow())?;
         identity.check_sender(peer)?;
-        self.peer_table.set_forwards(peer, sender.forwards);
+        self.peer_table.set_forwards(peer, sender.forwards());
         self.peer_table.set_port(peer, sender.sentinel_port.and_then(|port| port.try_into().ok()));
         let mirror = self.directory.mirror(peer);
         let mut has_warned = false;

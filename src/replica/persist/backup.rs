@@ -143,11 +143,7 @@ impl Backup {
     }
 
     /// Creates the data directory of a one-node cluster. Returns the entry that its log follows.
-    pub fn restore(self, dir: &Place, node: NodeId, new: NewCluster) -> Result<EntryId, Error> {
-        self.create(dir, node, new, false)
-    }
-
-    /// As [`Backup::restore`]. With `fences`, the new cluster stops the old cluster's nodes.
+    /// With `fences`, the new cluster stops the old cluster's nodes.
     pub fn create(
         self,
         dir: &Place,

@@ -45,14 +45,9 @@ pub struct ForcedRecovery {
 }
 
 impl ForcedRecovery {
-    /// Reads the snapshot and applies the log. Changes no file.
-    pub fn prepare(survivor: Survivor) -> Result<Self, Error> {
-        Self::prepare_through(survivor, Index::MAX, &mut |_| {})
-    }
-
-    /// As [`ForcedRecovery::prepare`], but drops the entries after `through`. `announce` is given
-    /// each entry before it is applied.
-    pub fn prepare_through(
+    /// Reads the snapshot and applies the log, but drops the entries after `through`. `announce` is
+    /// given each entry before it is applied. Changes no file.
+    pub fn prepare(
         survivor: Survivor,
         through: Index,
         announce: &mut dyn FnMut(&Entry),

@@ -3,11 +3,8 @@
 use std::fmt::Debug;
 
 use raftkv_raft::Envelope;
-use raftkv_storage::Error;
 use raftkv_storage::keyspace::Keyspace;
-use raftkv_storage::snapshot::{Received, SnapshotReceiver};
-
-use super::recovery::restore;
+use raftkv_storage::snapshot::Received;
 
 /// A snapshot from the leader: verified and decoded, but not yet installed.
 #[derive(Debug)]
@@ -22,17 +19,8 @@ pub struct ReceivedSnapshot {
 }
 
 impl ReceivedSnapshot {
-    /// Verifies the complete file and decodes it. `permit` is dropped with the result, which lets
-    /// the caller limit how many snapshots are in memory.
-    pub fn finish(
-        receiver: SnapshotReceiver,
-        envelope: Envelope,
-        permit: impl Debug + Send + Sync + 'static,
-    ) -> Result<Self, Error> {
-        Ok(Self::new(receiver.finish(restore)?, envelope, permit))
-    }
-
-    /// As [`ReceivedSnapshot::finish`], for a file that [`restore`] has already decoded.
+    /// Takes a file that [`restore`](super::recovery::restore) has decoded. `permit` is dropped
+    /// with the result, which lets the caller limit how many snapshots are in memory.
     pub fn new(
         (mut file, keyspace): (Received, Keyspace),
         envelope: Envelope,

@@ -380,10 +380,10 @@ impl Router {
         receiver.handle_frame(frame, replica, &mut self.output);
     }
 
-    /// Sets a follower's size limit for replies; `None` if it has not announced one.
-    pub fn limit_replies(&mut self, to: NodeId, bytes: Option<usize>) {
+    /// Sets a follower's size limit for replies.
+    pub fn limit_replies(&mut self, to: NodeId, bytes: usize) {
         let receiver = self.receivers.get_or_insert_with(to, || Receiver::new(to, self.limits));
-        receiver.reply_bytes_max = reply_bytes_max(self.limits).min(bytes.unwrap_or(usize::MAX));
+        receiver.reply_bytes_max = reply_bytes_max(self.limits).min(bytes);
     }
 
     /// Handles an offer in place of a [`ToFollower::Response`]. The request has no deadline until

@@ -28,9 +28,9 @@ pub(super) type ResponseQueue = mpsc::UnboundedSender<Vec<Frame<Downstream>>>;
 /// An event on the stream to or from a peer.
 #[derive(Debug)]
 pub enum Event {
-    /// The peer has opened a stream, which replaces any earlier one. A peer that takes offers has
-    /// named its size limit for replies.
-    Opened(ResponseQueue, Option<usize>),
+    /// The peer has opened a stream, which replaces any earlier one. The number is its size limit
+    /// for replies.
+    Opened(ResponseQueue, usize),
     Requests(Vec<Frame<ToLeader>>),
     /// A stream from the peer has ended.
     Ended,

@@ -53,7 +53,6 @@ struct PeerStreams {
     requests: Vec<Frame<ToLeader>>,
     response_queue: Option<ResponseQueue>,
     responses: Vec<Frame<Downstream>>,
-    takes_offers: bool,
 }
 
 impl Streams {
@@ -72,9 +71,8 @@ impl Streams {
     pub fn observe(&mut self, id: NodeId, event: &Event) -> bool {
         let peer = self.peers.get_or_insert_with(id, PeerStreams::default);
         match event {
-            Event::Opened(queue, reply_bytes_max) => {
+            Event::Opened(queue, _) => {
                 peer.response_queue = Some(queue.clone());
-                peer.takes_offers = reply_bytes_max.is_some();
                 self.offered.clear(id);
             }
             Event::Ended => match peer.response_queue.take_if(|queue| queue.is_closed()) {
@@ -117,7 +115,7 @@ impl Streams {
             if let Some(queue) = peer.response_queue.as_ref().filter(|_| !responses.is_empty()) {
                 // Leave room for one reply of the maximum size, plus some smaller ones.
                 let bytes_max = reply_bytes_max(limits) + limits.waiting_bytes();
-                for frame in responses.iter_mut().filter(|_| peer.takes_offers) {
+                for frame in &mut responses {
                     self.offered.replace_if_large(*id, frame, bytes_max, working_memory);
                 }
                 // If the stream has ended, the follower retries.

@@ -51,7 +51,7 @@ impl Forwarding for Service {
         let first = self.first_message(&mut incoming).await?;
         let peer = self.identify(first.header)?;
         identity.check_sender(peer)?;
-        let reply_bytes_max = usize::try_from(first.reply_bytes_max).ok().filter(|it| *it > 0);
+        let reply_bytes_max = usize::try_from(first.reply_bytes_max).unwrap_or(usize::MAX);
         let (outgoing, body) = mpsc::channel(PACKETS_QUEUED);
         let service = self.clone();
         task::spawn(async move {
@@ -108,7 +108,7 @@ impl Service {
     async fn serve(
         &self,
         peer: NodeId,
-        reply_bytes_max: Option<usize>,
+        reply_bytes_max: usize,
         mut incoming: Streaming<Packet>,
         outgoing: mpsc::Sender<Packet>,
     ) -> Result<(), Status> {

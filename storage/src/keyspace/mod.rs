@@ -134,8 +134,8 @@ pub mod http {
     pub use super::commands::internal::tree::TreeOptions;
     pub use super::commands::internal::versions::Versions;
     pub use super::engine::requests::http::{
-        Found, Outcome, delete_if, deleted, found, get, get_document, is_document, list,
-        list_matching, list_tree, listed, put_document, put_if, revision, written,
+        Found, Outcome, delete_if, deleted, found, get, get_document, is_document, list, list_tree,
+        listed, put_document, put_if, revision, written,
     };
 }
 
@@ -199,7 +199,6 @@ pub mod script {
     pub use super::engine::script::speculation::{Evaluated, Interpreter, Speculation};
     pub use super::engine::script::waiters::Waiters;
     pub use super::rdb::functions::{dump_libraries, parse_libraries};
-    pub use super::rdb::payload::payload_level;
 
     /// The default run time after which a script is aborted.
     pub const DEFAULT_TIME_LIMIT_MS: u64 = 5_000;

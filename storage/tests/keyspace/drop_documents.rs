@@ -104,7 +104,7 @@ fn effects(db: &mut Db, commands: &str) -> Vec<String> {
             effects.push(db.run(&format!("FT.INFO {name}")));
         }
         while !db.keyspace.build_ordered_index(DbIndex::ZERO, 10_000) {}
-        effects.push(format!("{:?}", db.execute(http::list_matching(b"do", None, 1_000, &[]))));
+        effects.push(format!("{:?}", db.execute(http::list(b"do", None, 1_000, &[]))));
         db.run("HSET doc:2 n 1 t x1 s dogs,runs");
         db.pass(1_010);
     }

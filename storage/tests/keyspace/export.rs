@@ -17,7 +17,7 @@ fn chunks(db: &Db, format: Format) -> Vec<Vec<u8>> {
         chunks.push(chunk);
         Ok(())
     };
-    db.keyspace.view().export(options, sink).unwrap();
+    db.keyspace.view().export(options, |_| true, sink).unwrap();
     chunks
 }
 

@@ -2,7 +2,7 @@
 
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
-use crate::common::{at_level, required_level, script};
+use crate::common::{at_level, script};
 use crate::keyspace_support::Db;
 
 #[test]
@@ -320,8 +320,7 @@ fn long_errors() {
 }
 
 #[test]
-fn key_version_rises_with_each_write_and_needs_level_eight() {
-    assert_eq!(required_level("KEYVERSION k"), FeatureLevel::V8);
+fn key_version_rises_with_each_write() {
     let mut db = at_level(FeatureLevel::V8);
     let [created, written, read, expiring] = ["RPUSH k a", "RPUSH k b", "LLEN k", "EXPIRE k 9"]
         .map(|line| {

@@ -7,7 +7,7 @@ use raftkv_storage::keyspace::import::{self, Step, StepKind};
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
 use raftkv_storage::keyspace::{FeatureLevel, Keyspace, Reply, watch};
 
-use crate::common::{batch, dump, required_level, snapshot, transaction};
+use crate::common::{batch, dump, snapshot, transaction};
 use crate::keyspace_support::Db;
 use crate::notifications::{notifying, take_events};
 
@@ -118,10 +118,10 @@ fn new_commands_and_options_need_feature_level_4() {
     let mut db = Db::new();
     db.run("HSET h a 1");
     assert_eq!(db.execute(batch("HEXPIRE h 1 FIELDS 1 a")), [refusal]);
-    for line in ["HTTL h FIELDS 1 a", "HSCAN h 0 COUNT 1 NOVALUES", "ZSCAN z 0 NOSCORES"] {
-        assert_eq!(required_level(line), FeatureLevel::V4, "{line}");
+    for line in ["HSCAN h 0 COUNT 1 NOVALUES", "ZSCAN z 0 NOSCORES"] {
+        db.run("ZADD z 1 a");
+        assert_eq!(db.run(line), "ERR syntax error", "{line}");
     }
-    assert_eq!(required_level("HSCAN novalues 0 MATCH novalues"), FeatureLevel::V1);
 }
 
 #[test]

@@ -25,7 +25,7 @@ fn get(db: &mut Db, key: &str) -> Option<Found> {
 /// Returns the keys of a page, and the key after it.
 fn list(db: &mut Db, prefix: &str, after: &str, limit: usize) -> (Vec<String>, Option<String>) {
     let after = (!after.is_empty()).then_some(after.as_bytes());
-    let batch = http::list(prefix.as_bytes(), after, limit);
+    let batch = http::list(prefix.as_bytes(), after, limit, &[b"*"]);
     let (found, next) = http::listed(&reply(db, batch)).expect("a reply to a list");
     let name = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
     (found.iter().map(|found| name(&found.key)).collect(), next.map(|key| name(&key)))

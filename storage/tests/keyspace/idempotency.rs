@@ -9,7 +9,7 @@ use raftkv_storage::keyspace::dedup::{
     DedupId, IdempotencyKey, KEY_OUT_OF_MEMORY, KEY_REUSED, REPLIES_DROPPED, TOO_MANY_KEYS,
 };
 use raftkv_storage::keyspace::script::Speculation;
-use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
+use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use crate::common::{batch, restart};
 use crate::keyspace_support::interpreter::Steps;
@@ -45,7 +45,6 @@ fn on_small_nodes() -> Db {
 fn a_repeat_gets_the_first_replies_and_another_request_is_refused() {
     let mut db = Db::upgraded();
     let request = "GET n; INCR n; SET n 9 NX";
-    assert_eq!(keyed(1, request).required_level(), FeatureLevel::V5);
     assert_eq!(run(&mut db, 1, request), "null; 1; null");
     db.run("FLUSHALL");
     restart(&mut db);

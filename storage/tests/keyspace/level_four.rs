@@ -1,12 +1,11 @@
 //! String, bitmap, list, set, sorted set and geospatial behaviour that feature level 4 adds, and
 //! the old behaviour below it. The differential tests cover the same commands in more depth.
 
-use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::reply::shortest_text;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::redis::CURRENT;
 
-use crate::common::{required_level, restart};
+use crate::common::restart;
 use crate::keyspace_support::redis::Pair;
 use crate::keyspace_support::{Db, Random, seed};
 
@@ -72,10 +71,8 @@ fn new_options_need_level_4_and_keep_their_old_errors_at_apply() {
         ("BITOP ONE k a", "ERR syntax error"),
         ("GEOSEARCHSTORE k g BYPOLYGON 3 0 0 0 1 1 0", "ERR syntax error"),
     ] {
-        assert_eq!(required_level(command), FeatureLevel::V4, "{command}");
         assert_eq!(Db::new().run(command), error);
     }
-    assert_eq!(required_level("SET k v IFEQ IFNE"), FeatureLevel::V1);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use raftkv_storage::keyspace::{FeatureLevel, Reply};
 use raftkv_test_support::needs;
 use raftkv_test_support::process::redis::{CURRENT, Redis};
 
-use crate::common::{at_level, dump, required_level, restart};
+use crate::common::{at_level, dump, restart};
 use crate::generators::streams;
 use crate::keyspace_support::comparison::clock_ms;
 use crate::keyspace_support::rdb::{entry, file, limits, parts, records};
@@ -38,12 +38,10 @@ fn additions_need_level_6_and_keep_their_old_errors_at_apply() {
         ("ZUNION 1 z AGGREGATE COUNT", "ERR syntax error"),
         ("ZINTER 1 z AGGREGATE COUNT", "ERR syntax error"),
     ] {
-        assert_eq!(required_level(command), FeatureLevel::V6, "{command}");
         let reply = at_level(FeatureLevel::V5).run(command);
         assert!(reply.starts_with(error), "{command}: {reply}");
     }
-    assert_eq!(required_level("ZUNION 2 aggregate count"), FeatureLevel::V1);
-    let subkeys = AdminEntry::from(EventSetting::parse(b"hS").unwrap());
+    let subkeys = AdminEntry::SetNotifiedEvents(EventSetting::parse(b"hS").unwrap());
     assert_eq!(subkeys.batch().required_level(), FeatureLevel::V6);
     assert_eq!(AdminEntry::of_batch(&subkeys.batch()), Some(subkeys));
 
@@ -215,7 +213,7 @@ fn export_gives_released_entries_to_the_unnamed_consumer() {
             source.run(r#"XCLAIM s g "" 0 4"#);
         }
         let sink = &mut |chunk: Vec<u8>| std::io::Write::write_all(&mut file, &chunk);
-        source.keyspace.view().export(Default::default(), sink).unwrap();
+        source.keyspace.view().export(Default::default(), |_| true, sink).unwrap();
         assert!(file.starts_with(b"REDIS0010"));
         let (mut db, records) = (Db::upgraded(), records(&file, limits(1000)).unwrap());
         parts(&records).for_each(|part| assert_eq!(db.store_part(part), Reply::Ok));
@@ -313,7 +311,7 @@ fn random_releases_and_producer_options_match_redis() {
 
 fn notifying_fields(setting: &str) -> Db {
     let (mut db, parsed) = (Db::upgraded(), EventSetting::parse(setting.as_bytes()).unwrap());
-    assert_eq!(db.execute(AdminEntry::from(parsed).batch()), [Reply::Ok]);
+    assert_eq!(db.execute(AdminEntry::SetNotifiedEvents(parsed).batch()), [Reply::Ok]);
     restart(&mut db);
     assert_eq!(db.keyspace.cluster().event_setting().to_string(), setting);
     db.keyspace.messages().set_audience(Arc::new(Listener));

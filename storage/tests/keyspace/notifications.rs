@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::EntryHeader;
-use raftkv_storage::keyspace::pubsub::{Audience, ChannelKind, EventClasses, Messages};
+use raftkv_storage::keyspace::pubsub::{Audience, ChannelKind, EventSetting, Messages};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Reply};
 use raftkv_test_support::http::{self, Condition};
 use raftkv_test_support::process::client::Resp;
@@ -67,7 +67,7 @@ pub(crate) fn notifying(classes: &str) -> Db {
 fn notifying_at(level: FeatureLevel, classes: &str) -> Db {
     let mut db = at_level(level);
     db.keyspace.messages().set_audience(Arc::new(Listener));
-    let classes = EventClasses::parse(classes.as_bytes()).unwrap();
+    let classes = EventSetting::parse(classes.as_bytes()).unwrap();
     assert_eq!(db.execute(AdminEntry::SetNotifiedEvents(classes).batch()), [Reply::Ok]);
     db
 }

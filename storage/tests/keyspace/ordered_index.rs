@@ -45,7 +45,7 @@ fn indexed_listing_equals_a_scan_through_random_writes() {
             .collect();
         let patterns: Vec<_> = patterns.iter().map(String::as_bytes).collect();
         let after = after.as_ref().map(String::as_bytes);
-        let batch = http::list_matching(prefix.as_bytes(), after, 1 + random.below(20), &patterns);
+        let batch = http::list(prefix.as_bytes(), after, 1 + random.below(20), &patterns);
         let page = plain.execute(batch.clone());
         assert_eq!(indexed.execute(batch), page, "{prefix} {after:?} {patterns:?}");
         items += http::listed(&page[0]).unwrap().0.len();

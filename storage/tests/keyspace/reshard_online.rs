@@ -455,7 +455,7 @@ fn versions_and_listings_continue_above_the_source() {
     assert!(new > old && old > LONG_LOG);
     assert_eq!([first, second], [Outcome::Done(Some(new)), Outcome::Precondition(Some(new))]);
     assert_eq!(listing(&db.keyspace.view()).1, new + 1);
-    assert_eq!(http::revision(&db.execute(http::list(b"", None, 1))[0]), Some(new + 1));
+    assert_eq!(http::revision(&db.execute(http::list(b"", None, 1, &[b"*"]))[0]), Some(new + 1));
 }
 
 #[test]

@@ -1,10 +1,10 @@
 //! Consumer groups from feature level 4 on: deletion policies, CLAIM, consumer times and lag.
 
-use raftkv_storage::keyspace::{FeatureLevel, Reply};
+use raftkv_storage::keyspace::Reply;
 use raftkv_test_support::needs;
 use raftkv_test_support::process::redis::CURRENT;
 
-use crate::common::{call, required_level};
+use crate::common::call;
 use crate::generators::streams::{KEYS, fill};
 use crate::keyspace_support::Db;
 use crate::keyspace_support::redis::Pair;
@@ -130,7 +130,6 @@ fn new_options_need_level_4() {
         "XREADGROUP GROUP g c CLAIM 0 STREAMS s >",
         "XREAD STREAMS s +",
     ] {
-        assert_eq!(required_level(line), FeatureLevel::V4, "{line}");
         assert!(matches!(call(&mut db, line), Reply::Error(_)), "{line}");
     }
     // An older leader may have logged these, and replicas must agree on the replies.

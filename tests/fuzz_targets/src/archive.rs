@@ -49,7 +49,7 @@ pub fn run(data: &[u8]) {
         other => other.is_ok(),
     };
     assert!(is_reached || !faults.is_empty() || target != Target::End);
-    let problems = catalog.verify(&mut |_| true).unwrap().problems;
+    let problems = catalog.verify(0, &mut |_| true).unwrap().problems;
     assert!(problems.is_empty() || !faults.is_empty(), "{problems:?}");
     let mut last = 0;
     let in_order = &mut |entry: &Entry, _| {

@@ -3,7 +3,7 @@
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader, Spec, all, by_id, lookup};
 use raftkv_storage::keyspace::dedup::{DedupId, IdempotencyKey};
-use raftkv_storage::keyspace::pubsub::EventClasses;
+use raftkv_storage::keyspace::pubsub::EventSetting;
 use raftkv_storage::keyspace::script::{Aborted, Host, Interpreter, ScriptChange, Speculation};
 use raftkv_storage::keyspace::txn::{self, Action, Branch, Operator, Step};
 use raftkv_storage::keyspace::{DbIndex, FeatureLevel, Keyspace, Reply};
@@ -60,7 +60,7 @@ pub(crate) fn level_3(input: &mut Input<'_>, keyspace: &Keyspace, stamp: EntryHe
     }
     let mut batch = match input.below(4) {
         0 => {
-            let classes = EventClasses::parse(input.pick(&["", "KEA", "Exmn"]).as_bytes());
+            let classes = EventSetting::parse(input.pick(&["", "KEA", "Exmn"]).as_bytes());
             return AdminEntry::SetNotifiedEvents(classes.unwrap()).batch();
         }
         1 => {
@@ -156,7 +156,7 @@ impl Interpreter for Input<'_> {
         })?;
         let mut replies = Vec::new();
         for _ in 0..self.below(4) {
-            host.select(database(self)).map_err(Aborted)?;
+            host.select(database(self));
             let spec = public_command(self);
             replies.push(host.call(spec, &args(self, spec))?);
         }

@@ -11,8 +11,8 @@ const ALLOWED_MILLICORES: u64 = 1_000;
 /// The state of one machine's measurements. Times are in microseconds.
 #[derive(Debug, Default)]
 pub(crate) struct Probe {
-    /// Whether the process measures nothing, and reports no latencies, like version 0.1.2.
-    pub(crate) is_older_release: bool,
+    /// Whether the process measures nothing, and reports no latencies, as just after its start.
+    pub(crate) is_unmeasured: bool,
     /// Whether the process claims to take a snapshot, in addition to its real ones.
     pub(crate) has_bulk_work: bool,
     /// Whether the process claims to use its whole CPU quota.
@@ -35,7 +35,7 @@ impl World {
     pub(super) fn measure(&mut self, at: usize, sample: Sample) {
         let server = &mut self.servers[at];
         if self.plan.mechanisms.measures_speed
-            && !server.probe.is_older_release
+            && !server.probe.is_unmeasured
             && let Some(process) = &mut server.process
         {
             process.replica.handle(Input::Measured(sample));

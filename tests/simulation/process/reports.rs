@@ -103,7 +103,9 @@ impl World {
                 false if self.plan.reuses_ids => replica.report_for(caller, claimed),
                 false => replica.report_by_id(caller),
             };
-            report.latencies.take_if(|_| self.servers[at].probe.is_older_release);
+            if self.servers[at].probe.is_unmeasured {
+                *report.latencies = Default::default();
+            }
             Box::new((report, replica.incarnation()))
         });
         self.transmit(at, to, ServerEvent::Report { from: at, sent_us, report });

@@ -26,7 +26,7 @@ impl World {
         let Some(process) = &mut self.servers[at].process else { return };
         let (last, mut tips) = (process.replica.raft().last(), Vec::new());
         let random = &mut self.work_random;
-        let done = work.run_inspecting(&mut TestInterpreter, |entry, tip| {
+        let done = work.run(&mut TestInterpreter, |entry, tip| {
             // Several requests may share an entry.
             if entry != last {
                 tips.pop_if(|(previous, _)| *previous == entry);

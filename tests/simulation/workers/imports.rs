@@ -250,7 +250,7 @@ fn parts_of(key: &str) -> Vec<Part> {
     source.execute(Commands::Pipeline(commands.into()).batch(&mut Encoder::plain()));
     let mut file = Vec::new();
     let sink = |chunk: Vec<u8>| std::io::Write::write_all(&mut file, &chunk);
-    source.keyspace.view().export_matching(Default::default(), |_| true, sink).unwrap();
+    source.keyspace.view().export(Default::default(), |_| true, sink).unwrap();
     rdb::parts(&rdb::records(&file, rdb::limits(1)).unwrap()).cloned().collect()
 }
 

@@ -313,7 +313,7 @@ pub(crate) async fn list(
     if readable.is_empty() {
         requester.authorize(&app.access, |_| Err(Denial::Command("get")))?;
     }
-    let batch = http::list_matching(&prefix, after.as_deref(), limit as usize, &readable);
+    let batch = http::list(&prefix, after.as_deref(), limit as usize, &readable);
     let reply = app.execute(&requester, db, batch, &uri).await?;
     let listed = commands::read_list(&reply)?;
     let of_item = |found: &http::Found| {

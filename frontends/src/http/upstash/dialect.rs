@@ -71,7 +71,7 @@ impl Dialect for Upstash {
 pub(in crate::http) fn refuse(app: &App, failure: Failure) -> Response {
     use StatusCode as S;
     let failure = match failure {
-        // The leader has changed during the request, or is too old to take forwarded ones.
+        // The leader has changed during the request.
         Failure::NotLeader { .. } => Failure::Store(Error::NoLeader),
         Failure::Command(S::CONFLICT | S::FORBIDDEN | S::INSUFFICIENT_STORAGE, code, text) => {
             Failure::Command(S::BAD_REQUEST, code, text)

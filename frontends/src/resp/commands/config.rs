@@ -202,8 +202,10 @@ async fn set(acl: Acl<'_>, args: &[&[u8]]) -> Result<(), Reply> {
     }
     if let Some((_, value)) = changes.iter().find(|(name, _)| *name == EVENTS) {
         let setting = EventSetting::parse(value.as_bytes()).ok_or_else(errors::syntax)?;
-        set_replicated(acl, vec![(EVENTS, value.clone())], |_| AdminEntry::from(setting).batch())
-            .await?;
+        set_replicated(acl, vec![(EVENTS, value.clone())], |_| {
+            AdminEntry::SetNotifiedEvents(setting).batch()
+        })
+        .await?;
     }
     if let Some(bytes) = maxmemory {
         set_maxmemory(acl, bytes).await?;

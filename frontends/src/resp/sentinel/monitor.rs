@@ -64,8 +64,8 @@ impl PeerTable {
         self.0.send_if_modified(|Details { ports, .. }| ports.insert(peer, port) != Some(port));
     }
 
-    /// Records whether a peer is in forward mode; `None` if its version does not report that.
-    pub fn set_forwards(&self, peer: NodeId, forwards: Option<bool>) {
+    /// Records whether a peer is in forward mode.
+    pub fn set_forwards(&self, peer: NodeId, forwards: bool) {
         self.0.send_if_modified(|it| it.forwards.insert(peer, forwards) != Some(forwards));
     }
 

@@ -14,7 +14,7 @@ pub(super) struct Details {
     /// The Sentinel ports of the peers that have introduced themselves.
     pub(super) ports: BTreeMap<NodeId, Option<u16>>,
     /// Whether each peer is in forward mode, if it has said so.
-    pub(super) forwards: BTreeMap<NodeId, Option<bool>>,
+    pub(super) forwards: BTreeMap<NodeId, bool>,
     pub(super) learners: BTreeSet<NodeId>,
 }
 
@@ -23,7 +23,7 @@ impl Details {
     /// itself as a master, nor without a Sentinel port, where it redirects reads. A follower whose
     /// mode is unknown is assumed to have this node's.
     fn is_replica(&self, node: NodeId, own_routing: Routing) -> bool {
-        let forwards = self.forwards.get(&node).copied().flatten();
+        let forwards = self.forwards.get(&node).copied();
         !forwards.unwrap_or(own_routing == Routing::Forward) && self.ports.get(&node) != Some(&None)
     }
 }

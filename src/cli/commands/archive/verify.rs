@@ -17,7 +17,7 @@ pub(super) fn run(catalogs: &[Catalog], since_ms: u64) -> anyhow::Result<Finding
         "the archive ends before the time of --since"
     );
     for catalog in catalogs.iter().filter(is_wanted) {
-        let verified = catalog.verify_since(since_ms, &mut |index| {
+        let verified = catalog.verify(since_ms, &mut |index| {
             show(index);
             true
         })?;

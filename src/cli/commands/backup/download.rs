@@ -99,7 +99,7 @@ pub(crate) async fn save<T: Send + 'static>(
 }
 
 fn open(location: &Location, access: &Access, data_bytes: u64) -> anyhow::Result<Upload> {
-    let create = |location: &Location| Ok(archive::create_sized(location, access, data_bytes)?);
+    let create = |location: &Location| Ok(archive::create_object(location, access, data_bytes)?);
     let Some(path) = location.as_path() else { return create(location) };
     ensure!(!names_directory(path), "it is a directory; give a file name");
     let file = match as_stdout(path) {

@@ -62,7 +62,7 @@ impl UserSearch {
             return Ok(());
         };
         let write = || {
-            let mut file = archive::create_object(&dir.join(FILE).into(), &Access::default())?;
+            let mut file = archive::create_object(&dir.join(FILE).into(), &Access::default(), 0)?;
             file.write_all(&later.encode())?;
             file.finish()?;
             anyhow::Ok(Marker::Users.write(dir, Some(""))?)

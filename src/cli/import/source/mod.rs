@@ -101,7 +101,7 @@ impl Source {
         let checks_name = !args.source_skip_hostname_check;
         let hosts = Vec::from_iter(given.servers.iter().map(|(host, _)| host.as_str()));
         let load =
-            || client::for_source_at(&hosts, args.source_cacert.as_deref(), identity, checks_name);
+            || client::for_source(&hosts, args.source_cacert.as_deref(), identity, checks_name);
         let tls = given.uses_tls.then(load).transpose()?;
         let access = Access { tls, login: given.login, sentinel_login: given.sentinel_login };
         let seeds: Vec<_> =

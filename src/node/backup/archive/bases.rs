@@ -105,7 +105,7 @@ impl Maintenance {
         // Use the earlier of two clocks, so that one fast clock cannot prune the whole archive.
         let cutoff_ms = clock::wall_ms().min(cx.input().task.now_ms).saturating_sub(retain_ms);
         let (folder, mut intact) = (cx.folder.clone(), self.intact);
-        let prune = move || (folder.resume_pruning(cutoff_ms, &mut intact), intact);
+        let prune = move || (folder.prune(cutoff_ms, &mut intact), intact);
         let (result, intact) = offload(prune).await?;
         self.intact = intact;
         self.damaged_at = result.as_ref().is_err_and(Error::is_about_content).then(Instant::now);

@@ -52,7 +52,8 @@ pub(super) fn take_request(dir: &Path) -> Result<Option<Stage>, Error> {
 pub(super) async fn promote(dir: PathBuf) -> Restart {
     let path = dir.clone();
     let recover = move || {
-        let mut recovery = ForcedRecovery::prepare(Survivor::open((&path).into(), true)?)?;
+        let mut recovery =
+            ForcedRecovery::prepare(Survivor::open((&path).into(), true)?, u64::MAX, &mut |_| {})?;
         (recovery.fences, recovery.promotes_site) = (true, true);
         // A copy from another volume could fill this one, and split the longest log in two.
         let device = |name| path.join(name).metadata().ok().map(|it| it.dev());

@@ -190,7 +190,7 @@ impl Peers {
 
     /// Returns whether a peer can connect to a member, if its current report says so.
     pub(super) fn reaches(&self, from: NodeId, to: NodeId) -> Option<bool> {
-        Some(self.current_report(from)?.reachable.as_ref()?.contains(&to))
+        Some(self.current_report(from)?.reachable.contains(&to))
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = (NodeId, &Peer)> {

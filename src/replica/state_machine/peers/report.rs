@@ -109,8 +109,8 @@ pub struct Report {
     pub is_recipient_removed: bool,
     /// The state of its disk.
     pub disk: DiskState,
-    /// The members that it can connect to; `None` if its release does not report them.
-    pub reachable: Option<BTreeSet<NodeId>>,
+    /// The members that it can connect to.
+    pub reachable: BTreeSet<NodeId>,
     /// The least [`Settings::maxmemory`] with which another node can hold its data.
     pub required_maxmemory: u64,
     /// Its readiness and alarms; `None` if it runs a release that does not report them.
@@ -125,8 +125,8 @@ pub struct Report {
     pub apply_lag_ms: u64,
     /// How much longer than usual requests may take, because it runs or has just run a long script.
     pub script_delay_ms: u64,
-    /// The speed of its disk, CPU and network; `None` if its release does not report that.
-    pub latencies: Option<Box<Latencies>>,
+    /// The speed of its disk, CPU and network.
+    pub latencies: Box<Latencies>,
     /// The entries that it has not applied, and cannot apply.
     pub apply: ApplyReport,
 }

@@ -127,19 +127,10 @@ pub(super) struct ScriptResult {
 impl ScriptWork {
     /// Evaluates requests until `should_yield`, which is asked after each one. The rest return to
     /// the queue, so that a long job delays neither its first replies nor the held writes.
+    /// `should_yield` gets the last speculative entry and the state after it, which applying the
+    /// log must reproduce.
     #[must_use]
     pub fn run(
-        self,
-        interpreter: &mut dyn Interpreter,
-        mut should_yield: impl FnMut() -> bool,
-    ) -> ScriptsDone {
-        self.run_inspecting(interpreter, |_, _| should_yield())
-    }
-
-    /// As [`ScriptWork::run`], but `should_yield` also gets the last speculative entry and the
-    /// state after it, which applying the log must reproduce.
-    #[must_use]
-    pub fn run_inspecting(
         self,
         interpreter: &mut dyn Interpreter,
         mut should_yield: impl FnMut(EntryId, &Keyspace) -> bool,

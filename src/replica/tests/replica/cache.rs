@@ -89,7 +89,7 @@ fn with_hot_keys() -> (Cluster, NodeId) {
 /// Runs one iteration on each node and at most one script, and delivers the messages.
 fn step(cluster: &mut Cluster, leader: NodeId) {
     if let Some(work) = cluster.start_scripts(leader) {
-        cluster.replica(leader).finish_scripts(work.run(&mut Steps, || true));
+        cluster.replica(leader).finish_scripts(work.run(&mut Steps, |_, _| true));
     }
     for id in cluster.others(leader) {
         cluster.turn(id);

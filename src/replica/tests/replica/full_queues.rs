@@ -48,7 +48,7 @@ impl FullQueue {
         }
         let request = cluster.submit_batch(*leader, commands);
         if let Some(work) = cluster.start_scripts(*leader) {
-            cluster.replica(*leader).finish_scripts(work.run(&mut Steps, || false));
+            cluster.replica(*leader).finish_scripts(work.run(&mut Steps, |_, _| false));
         }
         cluster.settle();
         !cluster.outcome(request).unwrap().iter().flatten().any(is_out_of_memory)

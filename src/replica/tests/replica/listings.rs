@@ -14,7 +14,7 @@ fn with_keys() -> (Cluster, NodeId) {
 
 /// Starts a listing, and takes turns until it is answered or the index is being built.
 fn begin_listing(cluster: &mut Cluster, leader: NodeId) -> RequestId {
-    let request = cluster.submit_batch(leader, http::list(b"12", Some(b"1207"), 2));
+    let request = cluster.submit_batch(leader, http::list(b"12", Some(b"1207"), 2, &[b"*"]));
     while cluster.outcome(request).is_none() && cluster.replica(leader).wake_at_ms() != Some(0) {
         for id in cluster.ids() {
             cluster.turn(id);

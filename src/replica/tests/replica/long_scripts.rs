@@ -37,7 +37,7 @@ fn all_nodes_extend_their_timeouts_only_around_a_long_script() {
 
     cluster.tick(1_100);
     assert!(delays(&cluster).iter().all(|ms| *ms > 12_000));
-    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, |_, _| false));
     evaluate(&mut cluster, leader);
     assert_eq!(cluster.outcome(queued), Some(&Ok(vec![Reply::Integer(2)])));
 
@@ -59,7 +59,7 @@ fn nodes_stay_ready_for_a_limited_time_while_they_apply_a_long_script() {
     let work = cluster.start_scripts(leader).unwrap();
     cluster.tick(250);
     cluster.holds_work = true;
-    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, |_, _| false));
     cluster.tick(1_000);
     assert_eq!(ready(&cluster), 3);
     cluster.tick(1_800);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::memory::TRANSACTION_OUT_OF_MEMORY;
-use raftkv_storage::keyspace::pubsub::{Audience, ChannelKind, EventClasses, Message};
+use raftkv_storage::keyspace::pubsub::{Audience, ChannelKind, EventSetting, Message};
 use raftkv_storage::types::NodeId;
 use raftkv_test_replicas::{Cluster, batch, upgraded};
 
@@ -84,7 +84,7 @@ fn rolled_back_transaction_publishes_nothing() {
 #[test]
 fn creation_misses_and_expiry_are_notified_on_every_node() {
     let (mut cluster, leader) = subscribed();
-    let classes = EventClasses::parse(b"Knmx").unwrap();
+    let classes = EventSetting::parse(b"Knmx").unwrap();
     cluster.run_batch(leader, AdminEntry::SetNotifiedEvents(classes).batch()).unwrap();
     assert_eq!(cluster.run(leader, "SELECT 4; GET k"), Ok(vec![Reply::Null]));
     cluster.run(leader, "SELECT 4; SET k v PX 20").unwrap();

@@ -39,7 +39,7 @@ impl Limited {
         batch.set_reservation(Reservation::new(&WorkingMemory::new(100_000).into()));
         let request = cluster.submit_batch(*leader, batch);
         if let Some(work) = cluster.start_scripts(*leader) {
-            cluster.replica(*leader).finish_scripts(work.run(&mut Steps, || false));
+            cluster.replica(*leader).finish_scripts(work.run(&mut Steps, |_, _| false));
         }
         cluster.settle();
         cluster.outcome(request).unwrap().clone().unwrap()

@@ -220,7 +220,7 @@ fn script_that_saw_a_skipped_write_is_not_executed() {
     let scripts = ["COPY panic:changed k", "GET panic:changed"].map(|it| format!("EVAL s 0 {it}"));
     let [writer, reader] = scripts.map(|script| cluster.submit(leader, &script));
     let work = cluster.start_scripts(leader).unwrap();
-    let done = work.run(&mut raftkv_test_support::keyspace::interpreter::Steps, || false);
+    let done = work.run(&mut raftkv_test_support::keyspace::interpreter::Steps, |_, _| false);
     cluster.replica(leader).finish_scripts(done);
     cluster.buggy.insert(leader);
     cluster.settle();

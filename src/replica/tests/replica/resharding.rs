@@ -230,7 +230,7 @@ fn pause_follows_the_effects_of_a_running_script() {
     let job = cluster.start_scripts(leader).unwrap();
     submit_step(&mut cluster, leader, &PAUSE);
     let later = ["INCR n", "EVAL s 0 INCR n"].map(|line| cluster.submit(leader, line));
-    cluster.replica(leader).finish_scripts(job.run(&mut Steps, || false));
+    cluster.replica(leader).finish_scripts(job.run(&mut Steps, |_, _| false));
     assert_held(&mut cluster, leader, &later);
     assert_eq!(cluster.outcome(script), Some(&Ok(vec![Integer(1)])));
     run_step(&mut cluster, leader, &COMMIT);
@@ -245,7 +245,7 @@ fn abort_that_waits_for_a_script_is_not_held_by_the_pause() {
     submit_step(&mut cluster, leader, &PAUSE);
     let write = cluster.submit(leader, "INCR n");
     let abort = submit_step(&mut cluster, leader, &ABORT);
-    cluster.replica(leader).finish_scripts(job.run(&mut Steps, || false));
+    cluster.replica(leader).finish_scripts(job.run(&mut Steps, |_, _| false));
     cluster.tick(10);
     assert_eq!(cluster.outcome(abort), Some(&Ok(vec![Reply::Ok])));
     assert_eq!(cluster.outcome(write), Some(&Ok(vec![Integer(2)])));
@@ -355,7 +355,9 @@ fn restore_and_forced_recovery_of_a_target_keep_versions_rising() {
     let (meta, view) = cluster.replica(leader).snapshot();
     let (disk, mut file) = (SimDisk::new(1), Vec::new());
     let dirs = ["/restored", "/copied", "/recovered"].map(|path| disk.place(path));
-    let open = |at: usize| ForcedRecovery::prepare(Survivor::open(dirs[at].clone(), true)?);
+    let open = |at: usize| {
+        ForcedRecovery::prepare(Survivor::open(dirs[at].clone(), true)?, u64::MAX, &mut |_| {})
+    };
     let origin = Origin { meta: meta.clone(), created_ms: 1, is_stale: false, unapplied: 0 };
     let sink = |chunk| {
         file.extend(chunk);
@@ -370,7 +372,7 @@ fn restore_and_forced_recovery_of_a_target_keep_versions_rising() {
     // With a correct clock, the new log would start high enough in any case.
     let new = NewCluster { id: ClusterId(7), wall_ms: 0 };
     let starts = [
-        backup.restore(&dirs[0], leader, new),
+        backup.create(&dirs[0], leader, new, false),
         new.create(&dirs[1], leader, &meta, view, Purpose::Copy),
         open(2).unwrap().commit(new),
     ];

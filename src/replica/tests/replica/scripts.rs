@@ -18,7 +18,7 @@ use super::dedup::{id, tagged};
 /// Runs the queued scripts as one job.
 pub(super) fn evaluate(cluster: &mut Cluster, leader: NodeId) {
     let work = cluster.start_scripts(leader).unwrap();
-    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, |_, _| false));
     cluster.settle();
 }
 
@@ -32,7 +32,7 @@ fn script_sees_uncommitted_writes_and_holds_later_ones() {
         let term = cluster.replica(leader).raft().term();
         cluster.tick(200);
         assert_eq!(cluster.run(leader, "GET n"), Ok(vec![bulk("1")]));
-        cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+        cluster.replica(leader).finish_scripts(work.run(&mut Steps, |_, _| false));
         cluster.assert_converges();
         for (count, request) in (1..).zip([before, script, after]) {
             assert_eq!(cluster.outcome(request), Some(&Ok(vec![Integer(count)])));
@@ -56,7 +56,7 @@ fn aborted_script_loses_only_its_own_writes() {
 fn changes_on_fork(cluster: &mut Cluster, leader: NodeId, script: &str) -> u64 {
     cluster.submit(leader, &format!("EVAL s 0 {script}"));
     let mut changes = 0;
-    let done = cluster.start_scripts(leader).unwrap().run_inspecting(&mut Steps, |_, tip| {
+    let done = cluster.start_scripts(leader).unwrap().run(&mut Steps, |_, tip| {
         changes = tip.view().changed();
         false
     });
@@ -90,7 +90,7 @@ fn abort_on_a_kept_fork_keeps_the_unapplied_effects_of_earlier_jobs() {
     let [.., last] = ["INCR n", "INCR n", "FLUSHALL | ABORT", "INCR n"].map(|script| {
         let request = cluster.submit(leader, &format!("EVAL s 0 {script}"));
         let work = cluster.start_scripts(leader).unwrap();
-        cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+        cluster.replica(leader).finish_scripts(work.run(&mut Steps, |_, _| false));
         request
     });
     cluster.settle();
@@ -122,7 +122,7 @@ fn job_of_a_deposed_leader_is_not_done() {
     let held = cluster.submit(old, "INCR n");
     cluster.cut_off.insert(old);
     cluster.tick(200);
-    cluster.replica(old).finish_scripts(work.run(&mut Steps, || false));
+    cluster.replica(old).finish_scripts(work.run(&mut Steps, |_, _| false));
     cluster.assert_converges();
     assert_eq!(
         [script, held].map(|write| cluster.outcome(write)),
@@ -140,7 +140,7 @@ fn abandoned_job_releases_writes_and_has_no_effect() {
     cluster.replica(leader).abandon_scripts();
     cluster.settle();
     assert_eq!(cluster.outcome(held), Some(&Ok(vec![Integer(1)])));
-    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, |_, _| false));
     assert_eq!(cluster.run(leader, "GET n"), Ok(vec![bulk("1")]));
     assert_eq!(cluster.outcome(script), Some(&Err(Error::Unavailable(Unavailable::Busy))));
 }

@@ -155,7 +155,7 @@ fn applying_shared_entries_reproduces_the_speculative_state() {
             requests.into_iter().for_each(|it| _ = cluster.submit_batch(leader, it));
             let mut tips = Vec::new();
             let work = cluster.start_scripts(leader).unwrap();
-            let done = work.run_inspecting(&mut Steps, |entry, tip| {
+            let done = work.run(&mut Steps, |entry, tip| {
                 tips.push((entry, tip.view().digest()));
                 false
             });

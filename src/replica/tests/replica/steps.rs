@@ -97,7 +97,7 @@ fn timeout_during_a_job_loses_no_element() {
     cluster.submit_batch(leader, joined(&["RPUSH q a", "MULTI INCR n"]));
     let work = cluster.start_scripts(leader).unwrap();
     blocked.iter().for_each(|request| cluster.replica(leader).stop_waiting(*request));
-    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, |_, _| false));
     cluster.settle();
     assert_eq!(cluster.outcome(blocked[0]), Some(&pair("q", "a")));
     assert_eq!(cluster.outcome(blocked[1]), Some(&Ok(vec![Reply::NullArray])));
@@ -122,7 +122,7 @@ fn client_served_on_the_fork_of_a_deposed_leader_is_not_done() {
     let (mut cluster, old) = upgraded();
     let blocked = cluster.wait(old, "BLPOP q 0");
     cluster.submit_batch(old, joined(&["RPUSH q a", "MULTI INCR n"]));
-    let done = cluster.start_scripts(old).unwrap().run(&mut Steps, || false);
+    let done = cluster.start_scripts(old).unwrap().run(&mut Steps, |_, _| false);
     cluster.cut_off.insert(old);
     cluster.tick(100);
     cluster.replica(old).finish_scripts(done);
@@ -256,7 +256,7 @@ fn client_that_left_during_a_long_job_gets_none_of_its_elements() {
     let work = cluster.start_scripts(leader).unwrap();
     cluster.replica(leader).stop_waiting(gone);
     cluster.tick(20);
-    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, |_, _| false));
     evaluate(&mut cluster, leader);
     assert_eq!(cluster.outcome(gone), Some(&Ok(vec![Reply::NullArray])));
     assert_eq!(cluster.outcome(alive), Some(&pair("q", "a")));
@@ -274,7 +274,7 @@ fn held_write_takes_the_index_of_a_long_job_that_runs_again() {
     cluster.replica(leader).stop_waiting(gone);
     cluster.tick(20);
     let before = cluster.replica(leader).raft().last().index;
-    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, |_, _| false));
     evaluate(&mut cluster, leader);
     let entries = cluster.logs[&leader].iter().filter(|entry| entry.id.index > before);
     let are_effects = entries.map(|entry| match &entry.payload {
@@ -295,7 +295,7 @@ fn pipelined_attempt_that_has_waited_behind_a_script_takes_no_element() {
     let work = cluster.start_scripts(leader).unwrap();
     let request = cluster.submit_batch(leader, joined(&["INCR n", "BLPOP q 0", "INCR n"]));
     cluster.tick(20);
-    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, |_, _| false));
     evaluate(&mut cluster, leader);
     assert_eq!(cluster.outcome(request), Some(&Ok(vec![Integer(1), Reply::NullArray])));
     assert_eq!(cluster.run(leader, "LLEN q"), Ok(vec![Integer(1)]));

@@ -151,7 +151,7 @@ fn a_client_that_is_revoked_during_a_job_gets_no_later_push() {
     cluster.settle();
     assert!(cluster.outcome(revocation).is_some_and(Result::is_ok));
     cluster.submit(leader, "RPUSH q secret");
-    cluster.replica(leader).finish_scripts(work.run(&mut Steps, || false));
+    cluster.replica(leader).finish_scripts(work.run(&mut Steps, |_, _| false));
     cluster.settle();
     assert_eq!(denials(cluster.outcome(blocked).unwrap()), [true]);
 }

@@ -272,7 +272,7 @@ fn script_that_starts_late_on_a_healthy_leader_gets_its_reply() {
     cluster.settle();
     let work = cluster.node(leader).script_job.take().unwrap();
     cluster.tick(500);
-    cluster.node(leader).replica.finish_scripts(work.run(&mut One, || false));
+    cluster.node(leader).replica.finish_scripts(work.run(&mut One, |_, _| false));
     cluster.tick(10);
     assert_eq!(cluster.replies[&script], integer(1));
 }

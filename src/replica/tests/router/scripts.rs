@@ -29,7 +29,7 @@ fn run_for(cluster: &mut Routed, leader: NodeId, ticks: usize, interpreter: &mut
     cluster.tick_with_clocks(ticks);
     let node = cluster.node(leader);
     let work = node.script_job.take().expect("a job has started");
-    node.replica.finish_scripts(work.run(interpreter, || true));
+    node.replica.finish_scripts(work.run(interpreter, |_, _| true));
     cluster.settle();
 }
 

@@ -9,7 +9,7 @@ use crate::keyspace::primitives::event_classes::EventClasses;
 use crate::keyspace::primitives::number::integer;
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
 use crate::keyspace::rdb::payload::{serialize, verify};
-use crate::keyspace::rdb::restore::{deserialize, required_level};
+use crate::keyspace::rdb::restore::deserialize;
 use crate::keyspace::spec::args::{Args, at, from, upper};
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::demand::{self, Demand};
@@ -31,7 +31,6 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
         .key_flags(&["OW update"])
         .work(|args, _| at(args, 2).len() / BYTES_PER_ELEMENT)
         .since("2.6.0")
-        .gated_before_log(|args| required_level(at(args, 2)))
         .validated_by(validate),
 ]);
 /// This many payload bytes count as one element of work.

@@ -52,8 +52,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
         .only_inspects()
         .with(&[F::FAST])
         .key_flags(&["RO"])
-        .since("8.8.0")
-        .gated(|_| FeatureLevel::V8),
+        .since("8.8.0"),
     Spec::read_key(67, "type", 2, type_of)
         .only_inspects()
         .with(&[F::FAST])
@@ -76,7 +75,6 @@ pub(super) const SPECS: &[Spec] = &Family::new("generic", &[F::CAT_KEYSPACE]).of
     Spec::read(70, "scan", -2, scan)
         .names_keys()
         .demand(Demand::Estimated(super::scan::keys_cost))
-        .gated(super::scan::keys_level)
         .since("2.8.0")
         .tips(&["nondeterministic_output", "request_policy:special", "response_policy:special"]),
     Spec::read(71, "randomkey", 1, randomkey).names_keys().since("1.0.0").tips(&[

@@ -70,14 +70,6 @@ pub(super) fn keys_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     Some(options.count * (COPIED_PART + usize::from(options.with_types) * PART))
 }
 
-/// Returns the feature level that a SCAN needs.
-pub(super) fn keys_level(args: &[&[u8]]) -> FeatureLevel {
-    match ScanOptions::parse(from(args, 1), ScanTarget::Keys, FeatureLevel::V6) {
-        Ok(options) if options.with_types => FeatureLevel::V6,
-        _ => FeatureLevel::V1,
-    }
-}
-
 /// Estimates the working memory of HSCAN, SSCAN or ZSCAN. A small value is returned whole.
 pub(super) fn members_cost(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let elements = reader.elements(at(args, 0))?;
@@ -108,15 +100,7 @@ pub(super) enum ScanTarget {
     Zset,
 }
 
-impl ScanTarget {
-    /// Returns the feature level that `key cursor options...` needs.
-    pub(super) fn required_level(self, args: &[&[u8]]) -> FeatureLevel {
-        match ScanOptions::parse(from(args, 2), self, FeatureLevel::V4) {
-            Ok(options) if options.names_only => FeatureLevel::V4,
-            _ => FeatureLevel::V1,
-        }
-    }
-}
+impl ScanTarget {}
 
 /// The options of SCAN, HSCAN, SSCAN and ZSCAN.
 pub(super) struct ScanOptions<'a> {

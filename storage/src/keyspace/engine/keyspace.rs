@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::batch::Batch;
 use super::batch::steps::Step;
 use super::blame::{BLOCKED, estimate_or};
-use super::blocking::waits::{BlockedCall, Call, WaitQueue};
+use super::blocking::waits::{BlockedCall, WaitQueue};
 use super::cost::{self, Cost, Estimate, Meter};
 use super::entry::{DecodeError, EntryHeader, decode};
 use super::reads::Reads;
@@ -315,15 +315,7 @@ impl Keyspace {
         Self { database: self.database.offload(), lookups: Lookups::default(), ..*self }
     }
 
-    /// Returns a blocked call in a form that can be retried: XREAD's `$` becomes the last ID.
-    #[must_use]
-    pub fn pinned(&self, call: &Call) -> Call {
-        let mut blocked = BlockedCall::from(call.clone());
-        self.pin(&mut blocked);
-        blocked.call
-    }
-
-    /// As [`Keyspace::pinned`], in any database.
+    /// Puts a blocked call in a form that can be retried: XREAD's `$` becomes the last ID.
     pub fn pin(&self, BlockedCall { call, db, .. }: &mut BlockedCall) {
         if call.spec.blocks_on == Some(BlocksOn::Streams) {
             call.args = read::pinned(&self.reader().select(*db), &call.args());

@@ -168,25 +168,12 @@ impl View {
     }
 
     /// Encodes the unexpired keys and the function libraries as an RDB file, and passes it to
-    /// `sink` in non-empty chunks.
+    /// `sink` in non-empty chunks. It has only the keys whose name `is_wanted` accepts.
     ///
     /// # Errors
     ///
     /// The first error of `sink`.
     pub fn export(
-        self,
-        options: ExportOptions,
-        sink: impl FnMut(Vec<u8>) -> io::Result<()>,
-    ) -> io::Result<()> {
-        self.export_matching(options, |_| true, sink)
-    }
-
-    /// As [`View::export`], with only the keys whose name `is_wanted` accepts.
-    ///
-    /// # Errors
-    ///
-    /// The first error of `sink`.
-    pub fn export_matching(
         self,
         options: ExportOptions,
         mut is_wanted: impl FnMut(&[u8]) -> bool,

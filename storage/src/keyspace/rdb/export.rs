@@ -92,7 +92,7 @@ pub(crate) fn write(
 }
 
 impl Preamble {
-    /// As [`View::export_matching`](crate::keyspace::View::export_matching), for the encoded keys
+    /// As [`View::export`](crate::keyspace::View::export), for the encoded keys
     /// that follow. It holds one at a time, and returns the number of all of them.
     pub fn export_keys(
         &self,

@@ -61,9 +61,8 @@ fn split(payload: &[u8]) -> Option<(&[u8], u16)> {
     Some((body, u16::from_le_bytes(*version)))
 }
 
-/// Returns the feature level that a payload of DUMP or FUNCTION DUMP needs, by its version.
-#[must_use]
-pub fn payload_level(payload: &[u8]) -> FeatureLevel {
+/// Returns the feature level that a payload needs, by its version.
+fn payload_level(payload: &[u8]) -> FeatureLevel {
     match split(payload) {
         Some((_, TEMPLATES_VERSION)) => FeatureLevel::V9,
         Some((_, version)) if version > VERSION && Dialect::of(version).is_some() => {

@@ -10,7 +10,6 @@ use super::encoding::{Input, bad_data, unpacked_bytes_max};
 use super::part::{merge, validate};
 use super::{legacy, payload};
 use crate::keyspace::db::cluster_state::ClusterState;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::scratch;
 use crate::keyspace::primitives::reply::{Reply, TOO_LONG};
 use crate::keyspace::values::collection::Collection;
@@ -65,15 +64,6 @@ pub(crate) fn deserialize(
         Some(empty) if empty.content().should_delete() => None,
         Some(collection) => Some(Owned::Collection(collection)),
     })
-}
-
-/// Returns the feature level that RESTORE needs for a payload, by its version and its type.
-pub(crate) fn required_level(payload: &[u8]) -> FeatureLevel {
-    let (mut source, dialect) = (Source::new(payload), Dialect::Redis { has_templates: false });
-    let is_document = matches!(read_encoding(&mut source, dialect), Ok(Encoding::Module))
-        && source.number().is_ok_and(document::is_document);
-    let level = payload::payload_level(payload);
-    if is_document { level.max(FeatureLevel::V6) } else { level }
 }
 
 /// Decodes a JSON document, and refuses the values of other modules.

@@ -3,7 +3,7 @@
 use raftkv_storage::keyspace::FeatureLevel;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::command::{Batch, EntryHeader};
-use raftkv_storage::keyspace::import::{self, StepKind};
+use raftkv_storage::keyspace::import::StepKind;
 use raftkv_storage::keyspace::script::Speculation;
 use raftkv_test_support::http;
 
@@ -179,7 +179,6 @@ fn undo_refuses_a_shared_database_below_feature_level_6() {
     importer.step(&mut db, "MSET a 1 b 1");
     db.run("INCR a");
     assert_eq!(importer.send(&mut db, StepKind::Undo, "import.flush"), SHARED);
-    assert_eq!(import::ids().required_level(), FeatureLevel::V6);
 }
 
 #[test]

@@ -29,7 +29,6 @@ fn queries_tell_imports_owners_and_deadlines() {
 fn nothing_works_below_feature_level_4() {
     let mut db = at_level(FeatureLevel::V3);
     let cluster = db.keyspace.cluster().clone();
-    assert_eq!(import::state(1).required_level(), FeatureLevel::V4);
     let step = Importer::NEW.next(StepKind::Begin, "SET k 1");
     for request in [step, import::end(1, 1), batch("import.flush"), batch("import.claim k")] {
         assert_eq!(request.required_level(), FeatureLevel::V4);

@@ -27,7 +27,7 @@ fn split(file: &[u8]) -> Vec<Part> {
 fn exported(db: &Db, is_wanted: fn(&[u8]) -> bool) -> Vec<Part> {
     let mut file = Vec::new();
     let sink = |chunk: Vec<u8>| std::io::Write::write_all(&mut file, &chunk);
-    db.keyspace.view().export_matching(options(), is_wanted, sink).unwrap();
+    db.keyspace.view().export(options(), is_wanted, sink).unwrap();
     split(&file)
 }
 

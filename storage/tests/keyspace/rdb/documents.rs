@@ -1,7 +1,6 @@
 //! JSON documents in payloads and files. The samples are built from the encodings' descriptions.
 
 use raftkv_storage::keyspace::admin::AdminEntry;
-use raftkv_storage::keyspace::command::lookup;
 use raftkv_storage::keyspace::rdb_file::{Limits, Part, Record};
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
@@ -142,8 +141,6 @@ fn entries_below_level_6_keep_their_result() {
     let records = cut("{}", 100);
     let old = "ERR invalid part of an imported value: the header is malformed";
     assert_eq!(show(&db.store_part(parts(&records).next().unwrap())), old);
-    // New requests are refused before the log, with the remedy.
-    assert_eq!(lookup(b"restore").unwrap().required_level(&args[1..]), FeatureLevel::V6);
     let records = read(FeatureLevel::V5, &value, limits(100));
     assert!(refusal(&records).contains("raftkv cluster upgrade"));
 }

@@ -1,7 +1,6 @@
 //! RESTORE and DUMP from feature level 4 on.
 
-use raftkv_storage::keyspace::command::lookup;
-use raftkv_storage::keyspace::script::{parse_libraries, payload_level};
+use raftkv_storage::keyspace::script::parse_libraries;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use super::samples::{self, DEADLINE, bytes};
@@ -14,19 +13,15 @@ const WRONG_VERSION: &str = "ERR DUMP payload version or checksum are wrong";
 #[test]
 fn newer_versions_need_level_4() {
     let (mut old, mut new) = (at_level(FeatureLevel::V3), Db::upgraded());
-    let gate = |payload: &[u8]| lookup(b"restore").unwrap().required_level(&[b"k", b"0", payload]);
     for version in [11, 12, 13, 14, 80] {
         let value = payload(b"\x00\x01v", version);
-        assert_eq!(gate(&value), FeatureLevel::V4);
         assert_eq!(show(&restore(&mut old, "k", &value)), WRONG_VERSION);
         assert_eq!(restore(&mut new, "k", &value), Reply::Ok);
         let libraries = payload(b"\xf5\x01f", version);
         assert_eq!(parse_libraries(&libraries), Ok(vec![b"f".to_vec()]));
-        assert_eq!(payload_level(&libraries), FeatureLevel::V4);
     }
     for version in [16, 79, 81] {
         let value = payload(b"\x00\x01v", version);
-        assert_eq!(gate(&value), FeatureLevel::V1);
         assert_eq!(show(&restore(&mut new, "k", &value)), WRONG_VERSION);
     }
     let set = bytes(samples::SET_LISTPACK);

@@ -1,8 +1,6 @@
 //! RDB version 15 and its hash templates. The test servers are older, so the data is built here.
 
-use raftkv_storage::keyspace::command::lookup;
 use raftkv_storage::keyspace::rdb_file::FileReader;
-use raftkv_storage::keyspace::script::payload_level;
 use raftkv_storage::keyspace::{FeatureLevel, Reply};
 
 use super::import;
@@ -139,14 +137,11 @@ fn small_file_cannot_expand_without_bound() {
 #[test]
 fn restore_of_version_15_needs_level_9() {
     let (mut old, mut new) = (at_level(FeatureLevel::V8), at_level(FeatureLevel::V9));
-    let gate = |payload: &[u8]| lookup(b"restore").unwrap().required_level(&[b"k", b"0", payload]);
     for value in [b"\x00\x01v".to_vec(), document(3, b"[1]")] {
         let value = payload(&value, 15);
-        assert_eq!(gate(&value), FeatureLevel::V9);
         assert_eq!(show(&restore(&mut old, "k", &value)), WRONG_VERSION);
         assert_eq!(restore(&mut new, "k", &value), Reply::Ok);
     }
-    assert_eq!(payload_level(&payload(b"\xf5\x01f", 15)), FeatureLevel::V9);
 }
 
 #[test]

@@ -40,9 +40,7 @@ fn new_commands_and_options_are_refused_below_level_7() {
         "FT.SEARCH i \"(tea)=>{$weight: 2}\" DIALECT 2",
     ] {
         let db = &mut old_index();
-        // The frontend checks the feature level of options; the search itself checks the query.
         if required_level(line) != FeatureLevel::V7 {
-            assert!(line.contains(['~', '$']), "{line}");
             assert_refused(&call(db, line), "is not supported", line);
         }
         upgrade(db);

@@ -9,7 +9,7 @@ use raftkv_replica::limits::Limits;
 use raftkv_storage::keyspace::admin::AdminEntry;
 use raftkv_storage::keyspace::cache::CacheScope;
 use raftkv_storage::keyspace::command::{Batch, Step, StepKind, lookup};
-use raftkv_storage::keyspace::pubsub::EventClasses;
+use raftkv_storage::keyspace::pubsub::EventSetting;
 use raftkv_storage::keyspace::{ClusterSettings, FeatureLevel, Reply};
 use raftkv_test_replicas::driver::Driver;
 use raftkv_test_support::generators::grammar::{Command, Grammar, Words, dataset};
@@ -79,7 +79,7 @@ pub(crate) fn start(group: &str, settings: Settings) -> Driver {
     // A cluster refuses the settings that its feature level lacks.
     let mut configure = |batch| driver.execute(batch).unwrap();
     if settings.has_notifications {
-        configure(AdminEntry::SetNotifiedEvents(EventClasses::parse(b"KEAmn").unwrap()).batch());
+        configure(AdminEntry::SetNotifiedEvents(EventSetting::parse(b"KEAmn").unwrap()).batch());
     }
     if settings.has_cache {
         configure(ClusterSettings::config_batch(&[(CacheScope::PREFIXES, format!("{group}:"))]));

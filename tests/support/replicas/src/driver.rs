@@ -103,7 +103,7 @@ impl Driver {
             }
             match self.cluster.start_scripts(self.leader) {
                 Some(work) => {
-                    let done = work.run(&mut *self.interpreter, || false);
+                    let done = work.run(&mut *self.interpreter, |_, _| false);
                     self.cluster.replica(self.leader).finish_scripts(done);
                 }
                 None => self.pass(10),

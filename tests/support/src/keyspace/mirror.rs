@@ -19,7 +19,7 @@ impl Mirror {
         let mut keys = BTreeMap::<Bytes, _>::new();
         let revision = loop {
             let after = keys.last_key_value().map(|(key, _)| &key[..]);
-            let batch = http::list(b"", after, http::PAGE_ITEMS_MAX).in_database(db);
+            let batch = http::list(b"", after, http::PAGE_ITEMS_MAX, &[b"*"]).in_database(db);
             let reply = view.read(&batch.into_parts(EntryHeader::new(0, 0)).0, 0).remove(0);
             let (items, next) = http::listed(&reply).unwrap();
             keys.extend(items.into_iter().map(|item| (item.key, (item.version, item.value))));

@@ -8,12 +8,24 @@ use super::{Db, show, split};
 use crate::process::redis::{Redis, SYSTEM};
 use crate::random::{Random, sample, seed};
 
-/// Returns whether a command is newer than Redis 7.0.
+/// Returns whether a command, or one of its options, is newer than Redis 7.0.
 fn is_new(command: &[Vec<u8>]) -> bool {
+    let Some(spec) = lookup(&command[0]) else { return false };
     let args: Vec<&[u8]> = command[1..].iter().map(Vec::as_slice).collect();
-    let has_condition = command[0] == b"DELEX" || args.contains(&&b"IFEQ"[..]);
-    has_condition
-        || lookup(&command[0]).is_some_and(|spec| spec.required_level(&args) >= FeatureLevel::V4)
+    let options = match spec.name {
+        "delex" | "keyversion" => return true,
+        "zrank" | "zrevrank" => return args.len() > 2,
+        "set" => "IFEQ IFNE IFDEQ IFDNE",
+        "bitop" => "DIFF DIFF1 ANDOR ONE",
+        "scan" | "hscan" | "zscan" => "WITHTYPE NOVALUES NOSCORES",
+        "zinter" | "zinterstore" | "zunion" | "zunionstore" => "COUNT",
+        "geosearch" | "geosearchstore" => "BYPOLYGON",
+        "xadd" | "xtrim" => "KEEPREF DELREF ACKED IDMP IDMPAUTO",
+        "xread" => "+",
+        "xreadgroup" => "CLAIM",
+        _ => return spec.required_level(&args) >= FeatureLevel::V4,
+    };
+    options.split(' ').any(|it| args.iter().any(|arg| arg.eq_ignore_ascii_case(it.as_bytes())))
 }
 
 /// Returns whether the current Redis, or else Redis 7.0, is a reference for a command.

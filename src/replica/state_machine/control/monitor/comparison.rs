@@ -79,7 +79,7 @@ impl<'a> Comparison<'a> {
         if id == self.topology.raft.id() {
             return Some(&self.own);
         }
-        self.topology.peers.current_report(id)?.latencies.as_deref()
+        Some(&self.topology.peers.current_report(id)?.latencies)
     }
 
     /// Returns the time after which a majority has answered, from each voter's time if it answers.
@@ -89,7 +89,7 @@ impl<'a> Comparison<'a> {
         times.filter(|us| raft.is_quorum(|id| answer_us(id).is_some_and(|it| it <= *us))).min()
     }
 
-    /// Returns `None` if the voter reports no latencies, or reaches no majority that can sync.
+    /// Returns `None` if the voter has no current report, or reaches no majority that can sync.
     pub(super) fn estimate(&self, leader: NodeId) -> Option<Estimate> {
         self.estimate_with(leader, NO_CAPS)
     }

@@ -200,7 +200,7 @@ impl Monitor {
         }
         Report {
             settings,
-            latencies: Some(Box::new(self.slowness.report(clock.monotonic_ms()))),
+            latencies: Box::new(self.slowness.report(clock.monotonic_ms())),
             members: raft.configuration().members(),
             value_bytes_max: limits.base().value_bytes(),
             entry_bytes_max: limits.entry_bytes(),
@@ -218,7 +218,7 @@ impl Monitor {
             is_reconfigured: roster.is_reconfigured,
             is_recipient_removed: false,
             disk: self.disk(),
-            reachable: Some(self.reachable().collect()),
+            reachable: self.reachable().collect(),
             health: None,
             archived: None,
             lags_ms: Vec::new(),

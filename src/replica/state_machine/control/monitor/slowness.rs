@@ -135,7 +135,7 @@ impl Slowness {
         }
         if leads && self.is_slow_now {
             let reports = peers.iter().filter_map(|(id, _)| peers.current_report(id));
-            let series = reports.filter_map(|it| Some(it.latencies.as_ref()?.slow_leaders)).max();
+            let series = reports.map(|it| it.latencies.slow_leaders).max();
             self.slow_predecessors = self.slow_predecessors.max(series.unwrap_or(0));
             self.led_slowly_ms = now_ms;
         } else if now_ms > self.led_slowly_ms + SERIES_END_MS {

@@ -30,10 +30,10 @@ impl Topology<'_> {
         id == self.raft.id() || self.raft.peer(id).is_some_and(|peer| peer.active)
     }
 
-    /// Returns whether `from` can connect to `to`. A release that does not report this is assumed
-    /// to reach the nodes that this leader reaches.
+    /// Returns whether `from` can connect to `to`. A node without a report is assumed to
+    /// reach the nodes that this leader reaches.
     pub(super) fn dials(&self, from: NodeId, to: NodeId) -> bool {
-        let reported = self.report(from).and_then(|report| report.reachable.as_ref());
+        let reported = self.report(from).map(|report| &report.reachable);
         from == to || reported.map_or_else(|| self.is_active(to), |peers| peers.contains(&to))
     }
 

@@ -43,10 +43,6 @@ fn find(args: &[&[u8]]) -> Option<(&'static str, Operator, FeatureLevel)> {
     OPERATORS.into_iter().find(|(name, ..)| at(args, 0).eq_ignore_ascii_case(name.as_bytes()))
 }
 
-pub(super) fn required_level(args: &[&[u8]]) -> FeatureLevel {
-    find(args).map_or(FeatureLevel::V1, |(.., level)| level)
-}
-
 /// Parses the operator, and checks the number of source keys.
 pub(super) fn operator(args: &[&[u8]], level: FeatureLevel) -> Result<Operator, Reply> {
     let (name, operator, _) = find(args).filter(|(.., since)| *since <= level).ok_or(SYNTAX)?;

@@ -46,8 +46,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("bitmap", &[F::CAT_BITMAP]).of([
         .keys_at(2, -1, 1)
         .key_flags(&["OW update", "RO access"])
         .since("2.6.0")
-        .validated_by(|args| operator(args, FeatureLevel::LATEST).map(drop))
-        .gated_before_log(combine::required_level),
+        .validated_by(|args| operator(args, FeatureLevel::LATEST).map(drop)),
     Spec::read_key(356, "bitpos", -3, bitpos).work(WHOLE).since("2.8.7"),
     Spec::read_key(357, "getbit", 3, getbit).with(&[F::FAST]).since("2.2.0"),
     Spec::write_key(358, "setbit", 4, setbit)

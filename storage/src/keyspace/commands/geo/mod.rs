@@ -64,7 +64,6 @@ pub(super) const SPECS: &[Spec] = &Family::new("geo", &[F::CAT_GEO]).of([
     Spec::read_key(384, "geosearch", -7, |reader, args| show(reader, args, Search))
         .demand(Demand::Checked(|reader, args| search::read_cost(reader, args, Search)))
         .since("6.2.0")
-        .gated(|args| search::required_level(from(args, 1)))
         .work(WHOLE),
     Spec::write(385, "geosearchstore", -8, |it, args| query_or_store(it, args, SearchStore))
         .limited_if(|_| true)
@@ -72,7 +71,6 @@ pub(super) const SPECS: &[Spec] = &Family::new("geo", &[F::CAT_GEO]).of([
         .keys_at(1, 2, 1)
         .key_flags(&["OW update", "RO access"])
         .scratch(|reader, args| search::cost(reader, args, SearchStore))
-        .gated_before_log(|args| search::required_level(from(args, 2)))
         .since("6.2.0"),
 ]);
 

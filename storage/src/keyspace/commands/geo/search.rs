@@ -329,13 +329,6 @@ impl<'a> GeoQuery<'a> {
     }
 }
 
-/// Returns the feature level that the options of GEOSEARCH or GEOSEARCHSTORE need.
-pub(super) fn required_level(options: &[&[u8]]) -> FeatureLevel {
-    let has = |name: &[u8]| options.iter().any(|option| option.eq_ignore_ascii_case(name));
-    // A member can have the name of the option.
-    if has(b"bypolygon") && !has(b"frommember") { FeatureLevel::V4 } else { FeatureLevel::V1 }
-}
-
 fn length(text: &[u8], error: &'static str) -> Result<f64, Reply> {
     double::parse(text).ok_or(Reply::error(error))
 }

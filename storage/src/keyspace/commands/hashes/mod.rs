@@ -54,7 +54,6 @@ pub(super) const SPECS: &[Spec] = &Family::new("hash", &[F::CAT_HASH]).of([
     Spec::read_key(171, "hscan", -3, hscan)
         .demand(Demand::Estimated(scan::members_cost))
         .since("2.8.0")
-        .gated(|args| ScanTarget::Hash.required_level(args))
         .tips(&["nondeterministic_output"]),
     Spec::write_key(172, "hset", -4, hset)
         .on_queue(QueueRole::SetsFields)

@@ -50,7 +50,7 @@ pub(crate) const PAUSES: u64 = 16;
 pub(crate) const REPAIRS: u64 = 32;
 
 pub(crate) const SPECS: &[Spec] = &[
-    Spec::read(STATE, "import.state", -2, state).with(&[F::INTERNAL]).gated(state_level),
+    Spec::read(STATE, "import.state", -2, state).with(&[F::INTERNAL]),
     internal(Spec::write(STEP, "import.step", 6, step)).guards_entry(),
     internal(Spec::write(FLUSH, "import.flush", 1, flush)).work(|_, _| usize::MAX),
     internal(Spec::write(CLAIM, "import.claim", 2, |_, _| Ok(Reply::Ok))).keys_at(1, 1, 1),
@@ -59,10 +59,6 @@ pub(crate) const SPECS: &[Spec] = &[
 
 const fn internal(spec: Spec) -> Spec {
     spec.with(&[F::INTERNAL]).gated(|_| FeatureLevel::V4)
-}
-
-fn state_level(args: &[&[u8]]) -> FeatureLevel {
-    if import_queries::is_query(args) { FeatureLevel::V6 } else { FeatureLevel::V4 }
 }
 
 fn number(args: &Args<'_>, at: usize) -> Result<u64, Reply> {

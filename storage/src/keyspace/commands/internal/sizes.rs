@@ -1,6 +1,5 @@
 //! The key counts of all databases, read at their place in a pipeline for `INFO keyspace`.
 
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::number;
 use crate::keyspace::primitives::reply::Reply;
@@ -10,10 +9,8 @@ use crate::keyspace::spec::flags::Flags as F;
 use crate::keyspace::spec::permission::Needs;
 
 /// The command that only the RESP frontend calls.
-pub(crate) const SPECS: &[Spec] = &[Spec::read(150, "db.sizes", 1, sizes)
-    .with(&[F::INTERNAL])
-    .needs(Needs::Command("info"))
-    .gated(|_| FeatureLevel::V6)];
+pub(crate) const SPECS: &[Spec] =
+    &[Spec::read(150, "db.sizes", 1, sizes).with(&[F::INTERNAL]).needs(Needs::Command("info"))];
 
 /// Returns four numbers for each non-empty database: its index, its keys, those with a TTL, and the
 /// hashes with field TTLs.

@@ -4,7 +4,6 @@
 
 use crate::keyspace::commands::scan;
 use crate::keyspace::db::item::Item;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::scratch::COPIED_PART;
 use crate::keyspace::primitives::hash_slot::{SLOTS, slot_of};
@@ -28,8 +27,7 @@ pub(crate) const SPECS: &[Spec] = &[
         .needs(Needs::Subcommand("cluster", "getkeysinslot")),
     Spec::read(139, "slot.counts", 1, counts_command)
         .with(&[F::INTERNAL, F::HEAVY])
-        .needs(Needs::Subcommand("cluster", "slot-stats"))
-        .gated(|_| FeatureLevel::V4),
+        .needs(Needs::Subcommand("cluster", "slot-stats")),
 ];
 
 fn count_command(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {

@@ -11,7 +11,6 @@
 //! token = version | touches so far u64 | 1 u8          its length is odd, unlike a version's
 //! ```
 
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::touches::Touch;
 use crate::keyspace::db::writer::Writer;
@@ -31,9 +30,7 @@ pub(crate) const SPECS: &[Spec] = &[
         .dry_run_if(ANY)
         .extra_work(guard_work)
         .guards_entry(),
-    Spec::read(152, "watch.start", -2, start_command)
-        .internal(Needs::Login)
-        .gated(|_| FeatureLevel::V7),
+    Spec::read(152, "watch.start", -2, start_command).internal(Needs::Login),
 ];
 
 /// Returns a key's WATCH version, with a relative deadline moved by `shift_ms`.

@@ -46,18 +46,6 @@ pub(super) fn validate_create(args: &[&[u8]]) -> Result<(), Reply> {
     Definition::parse(args).map(drop)
 }
 
-pub(super) fn create_level(args: &[&[u8]]) -> FeatureLevel {
-    // An invalid call with GEO also needs level 7: an older node would reply with another error.
-    let has_geo = || args.iter().any(|arg| arg.eq_ignore_ascii_case(b"GEO"));
-    let is_new = Definition::parse(args).map_or_else(|_| has_geo(), |it| it.level_7_part.is_some());
-    if is_new { FeatureLevel::V7 } else { FeatureLevel::V6 }
-}
-
-/// Returns the feature level for FT.ALTER, by parsing its fields as the schema of a hash index.
-pub(super) fn alter_level(args: &[&[u8]]) -> FeatureLevel {
-    create_level(&[&[at(args, 0), b"SCHEMA"], from(args, 3)].concat())
-}
-
 /// Below level 7, refuses newer syntax as older releases do, because one may have logged the call.
 fn check_level(writer: &Writer<'_>, definition: Definition) -> Result<Definition, Reply> {
     match definition.level_7_part {

@@ -34,11 +34,10 @@ pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
     write(Spec::write(480, "ft.create", -2, manage::create))
         .with(&[F::DENYOOM])
         .validated_by(manage::validate_create)
-        .gated_before_log(manage::create_level)
+        .gated_before_log(|_| FeatureLevel::V6)
         .walks(|reader, _| Some(manage::first_step_work(reader)))
         .accesses_prefixes(manage::new_prefixes),
     read(Spec::read(481, "ft.search", -3, search))
-        .gated(request::required_level)
         .counted_by(|reader, args| Some(needs(reader, args, estimate_search).work))
         .demand(Demand::AtMost(|reader, args| Some(needs(reader, args, estimate_search).memory))),
     read(Spec::read(482, "ft.info", 2, info::info)).counted_by(info::work),
@@ -53,7 +52,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("search", &[]).of([
         .since("2.0.0")
         .gated(|_| FeatureLevel::V6),
     write(Spec::write(485, "ft.alter", -5, manage::alter))
-        .gated_before_log(manage::alter_level)
+        .gated_before_log(|_| FeatureLevel::V6)
         .with(&[F::DENYOOM])
         .walks(|reader, _| Some(manage::first_step_work(reader))),
     write(Spec::write(486, "ft.aliasadd", 3, manage::add_alias))

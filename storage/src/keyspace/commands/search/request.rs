@@ -229,25 +229,6 @@ impl<'s, 'a> SearchOptions<'s, 'a> {
     }
 }
 
-/// Returns the feature level that the options of a call need.
-pub(super) fn required_level(args: &[&[u8]]) -> FeatureLevel {
-    let mut words = Words(from(args, 2));
-    while let Some(word) = words.next() {
-        let is_among =
-            |names: &[&str]| names.iter().any(|it| word.eq_ignore_ascii_case(it.as_bytes()));
-        if is_among(&LEVEL_7_OPTIONS) {
-            return FeatureLevel::V7;
-        }
-        // Skip the names of fields, keys and parameters, which may be spelled like options.
-        if is_among(&["RETURN", "PARAMS", "INKEYS", "INFIELDS"]) {
-            _ = words.list("");
-        } else if is_among(&["SORTBY", "FILTER"]) {
-            words.next();
-        }
-    }
-    FeatureLevel::V6
-}
-
 pub(super) fn property(definition: &Definition, query: &Query, name: &[u8]) -> Option<Property> {
     let name = name.strip_prefix(b"@").unwrap_or(name);
     let distance = query.distances.iter().position(|(other, _)| other == name);

@@ -1,6 +1,6 @@
 //! XADD and XTRIM.
 
-use super::common::{edit_metadata, is_replay, is_v4, references, v4_if};
+use super::common::{edit_metadata, is_replay, is_v4, references};
 use super::producers::{self, Sender};
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
@@ -250,22 +250,10 @@ pub(super) fn trim_work(args: &[&[u8]], elements: usize) -> usize {
 /// Returns the most entries that XTRIM removes, unless it also looks at consumer groups.
 pub(super) fn xtrim_work(reader: &Reader<'_>, args: &[&[u8]]) -> Option<usize> {
     let entries = reader.kind::<Stream>(args.first()?).ok()??.len();
-    let trim = trim(args, Syntax::LATEST).ok().filter(|_| trim_level(args) == FeatureLevel::V1)?;
-    Some(trim.count(entries, |_| entries))
-}
-
-/// Returns the feature level that XADD needs. The options up to an invalid one count.
-pub(super) fn required_level(args: &[&[u8]]) -> FeatureLevel {
-    let mut options = AddOptions { syntax: Syntax::LATEST, ..AddOptions::default() };
-    let _ = options.read_xadd(args);
-    options.sender.map_or(v4_if(options.references.is_some()), |_| FeatureLevel::V6)
-}
-
-/// As [`required_level`], for XTRIM.
-pub(super) fn trim_level(args: &[&[u8]]) -> FeatureLevel {
     let mut options = AddOptions { syntax: Syntax::LATEST, ..AddOptions::default() };
     let _ = options.read_xtrim(args);
-    v4_if(options.references.is_some())
+    let trim = trim(args, Syntax::LATEST).ok().filter(|_| options.references.is_none())?;
+    Some(trim.count(entries, |_| entries))
 }
 
 /// Parses the arguments of XTRIM.

@@ -28,11 +28,6 @@ pub(super) fn count_again(count: i64, level: FeatureLevel) -> i64 {
     if level.follows_redis_8_8() { count.saturating_add(1) } else { count.wrapping_add(1) }
 }
 
-/// Returns the level that a call needs, given whether it uses an option that 7.0 lacks.
-pub(super) fn v4_if(is_new: bool) -> FeatureLevel {
-    if is_new { FeatureLevel::V4 } else { FeatureLevel::V1 }
-}
-
 /// Returns whether an import replays the command. Its source has run it already, so the command
 /// must reproduce that server's state.
 pub(super) fn is_replay(writer: &Writer<'_>) -> bool {

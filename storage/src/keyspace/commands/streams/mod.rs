@@ -66,7 +66,6 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .always_adds_if(|args| at(args, 1) == b"*")
         .since("5.0.0")
         .tips(&["nondeterministic_output"])
-        .gated_before_log(add::required_level)
         .validated_by(|args| add::Added::parse(args, Syntax::LATEST).map(drop)),
     Spec::write_key(306, "xautoclaim", -6, xautoclaim)
         .on_queue(QueueRole::Consumes)
@@ -145,8 +144,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .exact_keys(read::key_positions)
         .blocks_on(BlocksOn::Streams)
         .work(read::read_work)
-        .since("5.0.0")
-        .gated(read::required_level),
+        .since("5.0.0"),
     Spec::write(325, "xreadgroup", -7, xreadgroup)
         .on_queue(QueueRole::Consumes)
         .grows(Growth::Bookkeeping)
@@ -159,7 +157,6 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .extra_work(deliver::claim_work)
         .delivery_scratch(deliver::group_cost)
         .since("5.0.0")
-        .gated_before_log(read::required_level)
         .validated_by(|args| read::ReadArgs::parse(args, true, true).map(drop)),
     Spec::read_key(326, "xrevrange", -4, xrevrange)
         .demand(Demand::Checked(|reader, args| range_cost(reader, args, true)))
@@ -175,7 +172,6 @@ pub(super) const SPECS: &[Spec] = &Family::new("stream", &[F::CAT_STREAM]).of([
         .walks(add::xtrim_work)
         .since("5.0.0")
         .tips(&["nondeterministic_output"])
-        .gated_before_log(add::trim_level)
         .validated_by(|args| add::trim(args, Syntax::LATEST).map(drop)),
 ]);
 

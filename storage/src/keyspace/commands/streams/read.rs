@@ -3,8 +3,7 @@
 //! Each handler makes one attempt, and replies with a null array if there are no entries. A blocked
 //! client ([`block_ms`]) retries when a stream changes, with `$` fixed to an ID ([`pinned`]).
 
-use super::common::{check_entries, cost_from, entry_reply, is_v4, v4_if};
-use crate::keyspace::db::level::FeatureLevel;
+use super::common::{check_entries, cost_from, entry_reply, is_v4};
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::primitives::number::{self, integer, parse_i64};
 use crate::keyspace::primitives::reply::{Reply, SYNTAX};
@@ -134,14 +133,6 @@ pub(crate) fn block_ms(args: &[&[u8]]) -> Option<u64> {
 /// Returns the minimum idle time of a call with CLAIM.
 pub(crate) fn min_idle_ms(args: &[&[u8]]) -> Option<u64> {
     read_either(args)?.min_idle_ms
-}
-
-/// Returns the feature level that XREAD or XREADGROUP needs.
-pub(super) fn required_level(args: &[&[u8]]) -> FeatureLevel {
-    v4_if(read_either(args).is_some_and(|call| match call.group {
-        Some(_) => call.min_idle_ms.is_some(),
-        None => call.ids.contains(&&b"+"[..]),
-    }))
 }
 
 /// Returns the consumer group of a call, if it has one.

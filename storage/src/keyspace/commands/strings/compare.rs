@@ -5,11 +5,10 @@
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::keyspace::commands::events;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::db::reader::Reader;
 use crate::keyspace::db::writer::Writer;
 use crate::keyspace::primitives::reply::{Reply, wrong_arity};
-use crate::keyspace::spec::args::{Args, at, upper};
+use crate::keyspace::spec::args::{Args, upper};
 
 const DIGEST_DIGITS: usize = 16;
 
@@ -85,11 +84,6 @@ pub(super) fn delex(writer: &mut Writer<'_>, args: &Args<'_>) -> Result<Reply, R
 
 pub(super) fn validate_delex(args: &[&[u8]]) -> Result<(), Reply> {
     if matches!(args.len(), 1 | 3) { Ok(()) } else { Err(wrong_arity("delex")) }
-}
-
-pub(super) fn delex_level(args: &[&[u8]]) -> FeatureLevel {
-    let by_digest = Comparison::parse(at(args, 1)).is_some_and(|comparison| comparison.by_digest);
-    if by_digest { FeatureLevel::V4 } else { FeatureLevel::V1 }
 }
 
 fn delete_if(writer: &mut Writer<'_>, key: &[u8], condition: bool) -> Reply {

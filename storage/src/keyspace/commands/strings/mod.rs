@@ -37,7 +37,6 @@ pub(super) const SPECS: &[Spec] = &Family::new("string", &[F::CAT_STRING]).of([
         .reports_misses_if(set::has_get_option)
         .since("1.0.0")
         .validated_by(validate_set)
-        .gated_before_log(set::required_level)
         .dry_run_if(set::has_condition),
     Spec::read_key(2, "get", 2, get)
         .null_if_missing()
@@ -151,7 +150,6 @@ pub(super) const SPECS: &[Spec] = &Family::new("string", &[F::CAT_STRING]).of([
         .since("8.4.0")
         .reports_misses_if(|args| args.len() > 1)
         .validated_by(compare::validate_delex)
-        .gated_before_log(compare::delex_level)
         .dry_run_if(ANY),
     Spec::write(25, "msetex", -4, msetex)
         .with(&[F::DENYOOM])

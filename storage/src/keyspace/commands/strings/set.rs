@@ -125,13 +125,6 @@ pub(super) fn has_condition(args: &[&[u8]]) -> bool {
     from(args, 2).iter().any(is_condition)
 }
 
-/// Returns the feature level that the options of SET need.
-pub(super) fn required_level(args: &[&[u8]]) -> FeatureLevel {
-    let parses = |level| SetOptions::parse(from(args, 2), SetCommand::Set(level)).is_ok();
-    let is_new = args.len() > 3 && !parses(FeatureLevel::V1) && parses(FeatureLevel::V4);
-    if is_new { FeatureLevel::V4 } else { FeatureLevel::V1 }
-}
-
 /// Returns whether SET may reply with the old value.
 pub(super) fn has_get_option(args: &[&[u8]]) -> bool {
     from(args, 2).iter().any(|option| option.eq_ignore_ascii_case(b"get"))

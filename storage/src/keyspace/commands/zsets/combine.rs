@@ -76,15 +76,6 @@ pub(super) fn check_sources(args: &[&[u8]], command: &str) -> Result<(), Reply> 
     source_count(from(args, 1), command).map(drop)
 }
 
-/// Returns the feature level that the arguments need, from the number of sources on.
-pub(super) fn required_level(args: &[&[u8]]) -> FeatureLevel {
-    let options = source_count(args, "").map_or(&[][..], |count| from(args, 1 + count));
-    let is_count = |pair: &[&[u8]]| {
-        pair[0].eq_ignore_ascii_case(b"aggregate") && pair[1].eq_ignore_ascii_case(b"count")
-    };
-    if options.windows(2).any(is_count) { FeatureLevel::V6 } else { FeatureLevel::V1 }
-}
-
 impl<'a> CombineArgs<'a> {
     /// Reads arguments from the number of sources on.
     fn parse(

@@ -88,8 +88,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .demand(Demand::Estimated(memory::intersection))
         .more_keys(&[KeySpec::counted(1, "RO access")])
         .work(WHOLE)
-        .since("6.2.0")
-        .gated_before_log(combine::required_level),
+        .since("6.2.0"),
     Spec::read(266, "zintercard", -3, zintercard)
         .more_keys(&[KeySpec::counted(1, "RO access")])
         .work(WHOLE)
@@ -100,7 +99,6 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .more_keys(&[KeySpec::counted(2, "RO access")])
         .scratch(|reader, args| memory::intersection(reader, args.get(1..)?))
         .since("2.0.0")
-        .gated_before_log(|args| combine::required_level(args.get(1..).unwrap_or_default()))
         .validated_by(|args| check_sources(args, "zinterstore")),
     Spec::read_key(268, "zlexcount", 4, zlexcount).with(&[F::FAST]).since("2.8.9"),
     Spec::write(269, "zmpop", -4, zmpop)
@@ -145,7 +143,7 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .scratch(query::store_cost)
         .since("6.2.0")
         .validated_by(check_zrangestore),
-    Spec::read_key(278, "zrank", -3, zrank).with(&[F::FAST]).since("2.0.0").gated(rank_level),
+    Spec::read_key(278, "zrank", -3, zrank).with(&[F::FAST]).since("2.0.0"),
     Spec::write_key(279, "zrem", -3, zrem)
         .on_queue(QueueRole::Removes)
         .removes()
@@ -181,26 +179,23 @@ pub(super) const SPECS: &[Spec] = &Family::new("sorted-set", &[F::CAT_SORTEDSET]
         .demand(Demand::Checked(|reader, args| query::cost(reader, args, REV_BY_SCORE)))
         .walks(|reader, args| query::work(reader, args, REV_BY_SCORE))
         .since("2.2.0"),
-    Spec::read_key(286, "zrevrank", -3, zrevrank).with(&[F::FAST]).since("2.0.0").gated(rank_level),
+    Spec::read_key(286, "zrevrank", -3, zrevrank).with(&[F::FAST]).since("2.0.0"),
     Spec::read_key(287, "zscan", -3, zscan)
         .demand(Demand::Estimated(scan::members_cost))
         .since("2.8.0")
-        .gated(|args| scan::ScanTarget::Zset.required_level(args))
         .tips(&["nondeterministic_output"]),
     Spec::read_key(288, "zscore", 3, zscore).with(&[F::FAST]).since("1.2.0"),
     Spec::read(289, "zunion", -3, zunion)
         .more_keys(&[KeySpec::counted(1, "RO access")])
         .scratch(memory::union)
         .work(WHOLE)
-        .since("6.2.0")
-        .gated_before_log(combine::required_level),
+        .since("6.2.0"),
     Spec::write_key(290, "zunionstore", -4, zunionstore)
         .stores_result()
         .key_flags(&["OW update"])
         .more_keys(&[KeySpec::counted(2, "RO access")])
         .scratch(|reader, args| memory::union(reader, args.get(1..)?))
         .since("2.0.0")
-        .gated_before_log(|args| combine::required_level(args.get(1..).unwrap_or_default()))
         .validated_by(|args| check_sources(args, "zunionstore")),
 ]);
 
@@ -227,10 +222,6 @@ fn zrank(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
 
 fn zrevrank(reader: &Reader<'_>, args: &Args<'_>) -> Result<Reply, Reply> {
     rank(reader, args, "zrevrank", |zset, name| Some(zset.len() - 1 - zset.rank(name)?))
-}
-
-fn rank_level(args: &[&[u8]]) -> FeatureLevel {
-    if args.len() > 2 { FeatureLevel::V4 } else { FeatureLevel::V1 }
 }
 
 fn rank(

@@ -49,7 +49,6 @@ impl Encoder {
         if self.db != self.encoded_db {
             buffer.extend(select_marker(self.db));
             self.encoded_db = self.db;
-            self.required_level = self.required_level.max(FeatureLevel::V3);
         }
         buffer.reserve(bytes);
         buffer.extend_from_slice(&spec.id.to_le_bytes());
@@ -75,7 +74,6 @@ impl Encoder {
 
     /// Moves the leading reads into the entry.
     pub(super) fn log_reads(&mut self) {
-        self.require(FeatureLevel::V3);
         let mut reads = std::mem::take(&mut self.reads);
         if reads.is_empty() {
             return;
@@ -174,7 +172,6 @@ impl Batch {
                 }
             }
             *encoded_db = db;
-            self.encoder.require(FeatureLevel::V3);
         }
         self.select(db);
         self

@@ -6,7 +6,6 @@ use super::Batch;
 use crate::keyspace::commands::internal::serve;
 use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::db::idempotency::IdempotencyKey;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::engine::blocking::waits::BlockedCall;
 use crate::keyspace::engine::entry::Prelude;
 
@@ -64,7 +63,6 @@ impl Batch {
     pub fn set_idempotency_key(&mut self, key: IdempotencyKey) {
         if self.encoder.size() > 0 {
             self.log_reads();
-            self.encoder.require(FeatureLevel::V5);
             self.extras.get_or_insert_default().markers.idempotency_key = Some(key);
         }
     }

@@ -15,7 +15,6 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use super::Batch;
-use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::primitives::reply::Reply;
 
 /// The reply to each command of a transaction whose watched key an earlier step has changed.
@@ -78,8 +77,7 @@ impl Batch {
         let mut joined = Self::new();
         joined.properties.has_scripts_or_steps = true;
         joined.encoder.begin_entry();
-        let levels = steps.iter().map(|step| step.batch.required_level());
-        joined.encoder.require(levels.fold(FeatureLevel::V6, FeatureLevel::max));
+        steps.iter().for_each(|step| joined.encoder.require(step.batch.required_level()));
         joined.set_steps(steps);
         joined
     }

@@ -11,7 +11,7 @@ use crate::keyspace::commands::internal::version_offset::RAISE_VERSIONS;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::engine::batch::Batch;
 use crate::keyspace::engine::entry::{Commands, EntryHeader, decode};
-use crate::keyspace::primitives::event_classes::{EventClasses, EventSetting};
+use crate::keyspace::primitives::event_classes::EventSetting;
 use crate::keyspace::spec::args::Args;
 
 /// A log entry that administers the cluster.
@@ -27,26 +27,14 @@ pub enum AdminEntry {
     /// `CONFIG SET maxmemory`; `None` returns to the default. The reply is OK.
     SetMaxmemory(Option<u64>),
     /// `CONFIG SET notify-keyspace-events`. The reply is OK.
-    SetNotifiedEvents(EventClasses),
+    SetNotifiedEvents(EventSetting),
     /// Sets the milliseconds that are added to the timestamps of later entries. Log time and the
     /// relative deadlines move by the difference; absolute deadlines stay. The reply is how far log
     /// time has moved back, or zero.
     SetClockOffset(i64),
-    /// As [`AdminEntry::SetNotifiedEvents`], for a value that has subkey channels.
-    SetSubkeyEvents(EventSetting),
     /// Makes new key versions exceed this revision, which another cluster of the deployment has
     /// served. The reply is OK.
     RaiseVersions(u64),
-}
-
-impl From<EventSetting> for AdminEntry {
-    fn from(setting: EventSetting) -> Self {
-        if setting.subkeys.is_empty() {
-            Self::SetNotifiedEvents(setting.classes)
-        } else {
-            Self::SetSubkeyEvents(setting)
-        }
-    }
 }
 
 impl AdminEntry {
@@ -60,8 +48,7 @@ impl AdminEntry {
             Self::SetMaxmemory(bytes) => (SET_MAXMEMORY, bytes.map(i128::from)),
             Self::SetClockOffset(offset_ms) => (SET_CLOCK_OFFSET, Some(offset_ms.into())),
             Self::RaiseVersions(floor) => (RAISE_VERSIONS, Some(floor.into())),
-            Self::SetNotifiedEvents(classes) => (SET_NOTIFIED_EVENTS, Some(classes.bits().into())),
-            Self::SetSubkeyEvents(setting) => (SET_NOTIFIED_EVENTS, Some(setting.bits().into())),
+            Self::SetNotifiedEvents(setting) => (SET_NOTIFIED_EVENTS, Some(setting.bits().into())),
         };
         let argument = argument.map(|number| number.to_string()).unwrap_or_default();
         Batch::of_id(id, &[argument.as_bytes()])
@@ -93,7 +80,7 @@ impl AdminEntry {
             DEFAULT_MAXMEMORY => argument(&args).map(Self::DefaultMaxmemory),
             RAISE_VERSIONS => argument(&args).map(Self::RaiseVersions),
             SET_MAXMEMORY => Some(Self::SetMaxmemory(argument(&args))),
-            _ => argument(&args).and_then(EventSetting::from_bits).map(Self::from),
+            _ => argument(&args).and_then(EventSetting::from_bits).map(Self::SetNotifiedEvents),
         }
     }
 }

@@ -93,20 +93,9 @@ pub fn delete_if(key: &[u8], versions: &Versions) -> Batch {
 
 /// Builds the batch that lists the keys with a prefix in byte order, starting after `after`.
 /// `limit` is capped at [`PAGE_ITEMS_MAX`](crate::keyspace::http::PAGE_ITEMS_MAX).
+/// A key must match one of the glob patterns, of which there must be at least one.
 #[must_use]
-pub fn list(prefix: &[u8], after: Option<&[u8]>, limit: usize) -> Batch {
-    list_matching(prefix, after, limit, &[b"*"])
-}
-
-/// As [`list`], for the keys that match one of the glob patterns, of which there must be at least
-/// one.
-#[must_use]
-pub fn list_matching(
-    prefix: &[u8],
-    after: Option<&[u8]>,
-    limit: usize,
-    patterns: &[&[u8]],
-) -> Batch {
+pub fn list(prefix: &[u8], after: Option<&[u8]>, limit: usize, patterns: &[&[u8]]) -> Batch {
     // The prefix byte distinguishes a page after the empty key from the first page.
     let after = after.map(|after| [b">", after].concat()).unwrap_or_default();
     Batch::of_name(

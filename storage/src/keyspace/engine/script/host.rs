@@ -288,16 +288,8 @@ impl<'a> Host<'a> {
     }
 
     /// Selects a database until the script ends.
-    ///
-    /// # Errors
-    ///
-    /// The reply, if the feature level has only database 0.
-    pub fn select(&mut self, db: DbIndex) -> Result<(), Reply> {
-        if db != DbIndex::ZERO {
-            self.level().require(FeatureLevel::V3)?;
-        }
+    pub fn select(&mut self, db: DbIndex) {
         self.writer.db = db;
-        Ok(())
     }
 
     /// Runs a data command, and returns its reply or error reply. A blocking command does not wait.
