@@ -176,7 +176,7 @@ fn cluster_that_nobody_has_raised(flags: &[&str]) -> (Cluster, u8) {
     cluster.nodes[0].program = Release::latest().program();
     cluster.start_all();
     for _ in 0..2 {
-        let joiner = cluster.add_joiner(0, flags);
+        let joiner = cluster.add_joiner(0, &[]);
         cluster.nodes[joiner].program = Release::latest().program();
         cluster.nodes[joiner].start();
         cluster.nodes[joiner].wait_for_readiness(true);
