@@ -18,7 +18,7 @@
 //! | `session` | Per-connection state |
 //! | `shared` | Server-wide state: client registry, statistics, tracking table, pub/sub, pause |
 //! | [`errors`], `options` | Error replies and limits |
-//! | `codec` | Wire format: [`scanner`], [`inline`], [`encode`] |
+//! | `codec` | Wire format: [`scanner`], [`encode`] |
 
 mod codec;
 mod commands;

@@ -181,13 +181,11 @@ fn encode_health(mut health: HealthReport) -> proto::Health {
 }
 
 fn decode_health(wire: &proto::Health) -> HealthReport {
-    let problem = |wire: &proto::Problem| {
-        let mut problem = Problem::default();
-        problem.code = printable(&wire.code, CODE_BYTES_MAX);
-        problem.detail = wire.detail.as_ref().map(|it| printable(it, CODE_BYTES_MAX));
-        problem.peer = wire.peer.parse::<NodeId>().ok().map(|id| id.to_string());
-        problem.message = printable(&wire.message, PROBLEM_BYTES_MAX);
-        problem
+    let problem = |wire: &proto::Problem| Problem {
+        code: printable(&wire.code, CODE_BYTES_MAX),
+        detail: wire.detail.as_ref().map(|it| printable(it, CODE_BYTES_MAX)),
+        peer: wire.peer.parse::<NodeId>().ok().map(|id| id.to_string()),
+        message: printable(&wire.message, PROBLEM_BYTES_MAX),
     };
     HealthReport {
         not_ready: wire.not_ready.as_ref().map(problem),

@@ -173,16 +173,7 @@ impl Replica {
             Input::StreamEnded(from) => raft.report_stream_ended(from),
             Input::ReplicateToAll => raft.replicate_to_all(),
             Input::Eager(follower, is_eager) => raft.set_eager(follower, is_eager),
-            Input::Polled(from, sent_us, polled) => {
-                // Only a cluster at an old level can have a member of the first release. In any
-                // other, a stale DNS record has led to another gRPC server.
-                let may_be_old = applier.has_old_level() && applier.applied(raft) > 0;
-                let polled = match *polled {
-                    Polled::NoReport if !may_be_old => Polled::Unreachable,
-                    polled => polled,
-                };
-                control.handle_polled(from, sent_us, polled, common)
-            }
+            Input::Polled(from, sent_us, polled) => self.finish_poll(from, sent_us, *polled),
             Input::Incarnation(from, given) => control.learn_incarnation(from, given, raft),
             Input::Advertise(addresses) => control.monitor.advertise(addresses),
             Input::CacheReads(ids) => applier.keyspace_mut().add_cache_reads(ids),
@@ -219,6 +210,17 @@ impl Replica {
                 control.change_members(request, change, common, self.applier.keyspace())
             }
         }
+    }
+
+    fn finish_poll(&mut self, from: NodeId, sent_us: u64, polled: Polled) {
+        // Only a cluster at an old level can have a member of the first release. In any other, a
+        // stale DNS record has led to another gRPC server.
+        let may_be_old = self.applier.has_old_level() && self.applied() > 0;
+        let polled = match polled {
+            Polled::NoReport if !may_be_old => Polled::Unreachable,
+            polled => polled,
+        };
+        self.control.handle_polled(from, sent_us, polled, &mut self.common);
     }
 
     fn tick_timers(&mut self) {

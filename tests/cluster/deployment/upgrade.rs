@@ -198,6 +198,10 @@ fn latest_release_at_an_old_level_is_upgraded_one_node_at_a_time() {
         load.wait_for_progress();
     }
     load.stop().check(&cluster);
+    // In forward mode, a node refuses the READONLY with which the test reads its own replica.
+    cluster.kill_all();
+    cluster.nodes.iter_mut().for_each(|node| node.remove_flag(FORWARD));
+    cluster.start_all();
     assert_documents(&cluster, 0..=format, &["snapshot:", "log:"]);
     cluster.assert_converged();
 }

@@ -81,14 +81,14 @@ pub(crate) async fn export(
     let [format, shard] = params::query(&uri, ["format", "shard"])?;
     shards::check_shard(&app.backend.services, shard.as_deref(), &uri)?;
     shards::check_serving(&app.backend.services)?;
-    let mut options = ExportOptions::default();
-    options.format = match format.as_deref() {
+    let format = match format.as_deref() {
         None | Some(b"redis") => Format::Redis,
         Some(b"valkey") => Format::Valkey,
         Some(_) => {
             return Err(Failure::Invalid("invalid_query", "format must be redis or valkey".into()));
         }
     };
+    let options = ExportOptions { format, ..ExportOptions::default() };
     requester.login.audit("export");
     let started = app.backend.admin.export(options, false).await.map_err(Failure::Store)?;
     respond(&app, &requester, started, None)
