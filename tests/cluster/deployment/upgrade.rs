@@ -185,9 +185,16 @@ fn cluster_that_nobody_has_raised(flags: &[&str]) -> (Cluster, u8) {
     (cluster, older.format())
 }
 
+/// The two clusters must not run at the same time. They have the sample's cluster ID, and a joiner
+/// briefly dials the sample's address, at which the other cluster may listen.
 #[test]
 #[ignore = "needs RAFTKV_RELEASED"]
-fn latest_release_at_an_old_level_is_upgraded_one_node_at_a_time() {
+fn latest_release_at_an_old_level_is_raised() {
+    raise_one_node_at_a_time();
+    raise_after_a_full_stop_with_a_node_down();
+}
+
+fn raise_one_node_at_a_time() {
     let (mut cluster, _) = cluster_that_nobody_has_raised(&[FORWARD, DEFAULT_TIMEOUT]);
     let load = Load::start(&cluster, MIX);
     // The first updated node takes over, and raises the level only as far as a rollback allows.
@@ -201,9 +208,7 @@ fn latest_release_at_an_old_level_is_upgraded_one_node_at_a_time() {
     cluster.assert_converged();
 }
 
-#[test]
-#[ignore = "needs RAFTKV_RELEASED"]
-fn latest_release_at_an_old_level_is_raised_after_a_full_stop_with_a_node_down() {
+fn raise_after_a_full_stop_with_a_node_down() {
     let (mut cluster, format) = cluster_that_nobody_has_raised(&[]);
     write_data(&cluster.nodes[cluster.leader()], "tail:", 0..=format);
     cluster.kill_all();
