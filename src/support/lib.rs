@@ -16,7 +16,6 @@ pub mod address;
 pub mod commit;
 pub mod contain;
 pub mod idle;
-pub mod inline;
 pub mod parameters;
 pub mod rate_limit;
 pub mod resolver;
@@ -25,3 +24,5 @@ pub mod task;
 pub mod text;
 pub mod tls;
 pub mod vital;
+
+pub use text::inline;

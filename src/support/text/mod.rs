@@ -7,6 +7,7 @@ use std::path::Path;
 
 use encoding_rs::UTF_8;
 
+pub mod inline;
 pub mod setting_mistakes;
 
 /// Reads the first `bytes_max` bytes of a file, or all of a shorter one.
