@@ -3,7 +3,7 @@
 use std::fmt;
 
 use raftkv_raft::Options;
-use raftkv_replica::LeaseReads;
+use raftkv_replica::{LeaseReads, Replica};
 use raftkv_storage::types::Term;
 use raftkv_test_support::disk::Survival;
 use raftkv_test_support::random::Random;
@@ -66,6 +66,15 @@ impl fmt::Display for Tally {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         let LeaseReads { answered, too_late } = self.0;
         write!(formatter, "{answered} reads on leases and {too_late} too late for theirs")
+    }
+}
+
+/// Checks that a turn has served no read under a lease that had ended at `read_us`, the time after
+/// its reads had arrived. `before` is the number of lease reads before that turn.
+pub(crate) fn check_lease_reads(replica: &Replica, before: u64, read_us: u64) {
+    let has_ended = || replica.raft().lease_ends_us().is_some_and(|end_us| end_us <= read_us);
+    if replica.lease_reads().answered > before && has_ended() {
+        violation!("lease", "{} serves a read after the end of its lease", replica.raft().id());
     }
 }
 

@@ -30,6 +30,7 @@ use raftkv_storage::wal::Reader;
 use crate::archive::Uploader;
 use crate::check::states::States;
 use crate::check::watchers::NodeFeed;
+use crate::leases::check_lease_reads;
 use crate::mechanisms::Case;
 use crate::membership::PendingChange;
 use crate::network::is_dialed;
@@ -404,7 +405,9 @@ impl World {
         let read_us = self.time_after_reads(at);
         let Some(process) = &mut self.servers[at].process else { return };
         let applied = process.replica.applied();
+        let lease_reads = process.replica.lease_reads().answered;
         let effects = process.replica.iterate(|| read_us);
+        check_lease_reads(&process.replica, lease_reads, read_us);
         self.checks.highest_applied = self.checks.highest_applied.max(process.replica.applied());
         let Effects { messages, write, messages_after_sync, published, script_job, .. } = effects;
         if self.plan.panics.is_some() {

@@ -39,6 +39,7 @@ usage: cargo test --test simulation -- [OPTIONS]
 
   --seeds N             run N seeds (default 60, or 300 if CI is set)
   --first N             start at seed N (default 1)
+  --step N              run every Nth seed (default 1); a step of 100 keeps the kind of run
   --minutes N           run seeds for N minutes
   --applications        skip the seeds without forwarding, scripts, databases and pub/sub
   --membership          skip the seeds without membership changes
@@ -63,6 +64,7 @@ usage: cargo test --test simulation -- [OPTIONS]
 #[derive(Clone, Debug, Default)]
 struct Arguments {
     first: u64,
+    step: usize,
     seeds: u64,
     minutes: Option<u64>,
     /// Run only this seed.
@@ -88,7 +90,8 @@ struct Arguments {
 }
 
 fn arguments() -> Result<Option<Arguments>, String> {
-    let mut arguments = Arguments { first: 1, seeds: sample(SEEDS), ..Arguments::default() };
+    let seeds = sample(SEEDS);
+    let mut arguments = Arguments { first: 1, step: 1, seeds, ..Arguments::default() };
     let mut words = std::env::args().skip(1);
     while let Some(word) = words.next() {
         let mut number = || {
@@ -98,6 +101,7 @@ fn arguments() -> Result<Option<Arguments>, String> {
         match word.as_str() {
             "--seeds" => arguments.seeds = number()?,
             "--first" => arguments.first = number()?,
+            "--step" => arguments.step = usize::try_from(number()?.max(1)).unwrap_or(1),
             "--minutes" => {
                 arguments.minutes = Some(number()?);
                 arguments.seeds = u64::MAX;
@@ -332,7 +336,8 @@ fn play_in_parallel(
             && (!arguments.only_old_clusters || plan.is_old_cluster())
             && (!arguments.only_panics || plan.panics.is_some())
     };
-    let plans = (arguments.first..).map(|seed| plan_of(seed, arguments)).filter(is_selected);
+    let seeds = (arguments.first..).step_by(arguments.step);
+    let plans = seeds.map(|seed| plan_of(seed, arguments)).filter(is_selected);
     let mut plans = plans.take(usize::try_from(arguments.seeds).unwrap_or(usize::MAX));
     let started = Instant::now();
     let end = arguments.minutes.map(|minutes| Duration::from_secs(60 * minutes));
@@ -395,6 +400,7 @@ fn conclude(total: &Total, started: Instant, arguments: &Arguments) -> ExitCode 
     println!("exercised {:?}", total.cases);
     // Full coverage is required only of enough runs that are not restricted to a special kind.
     let expects_all = total.runs >= ALL_KINDS_AFTER
+        && arguments.step == 1
         && !arguments.only_focused
         && !arguments.only_old_clusters
         && !arguments.only_panics;

@@ -159,13 +159,18 @@ fn select<'a>(all: &'a [Bug], args: &Args) -> Result<Vec<&'a Bug>> {
 
 /// Finds a seed that fails with the bug and passes without it.
 fn catch(runner: &Runner, bug: &Bug, seeds: u64) -> Result<Violation> {
-    let mut violation = runner.run(Some(&bug.name), bug.seed, 1)?;
+    /// Seeds that are this far apart have the same kind of run, and so expose the same bugs.
+    const KINDS: usize = 100;
+    let mut violation = runner.run(Some(&bug.name), (bug.seed, 1), 1)?;
     if violation.is_none() {
         eprintln!("{}: seed {} no longer fails; searching", bug.name, bug.seed);
-        violation = runner.run(Some(&bug.name), 1, seeds)?;
+        violation = runner.run(Some(&bug.name), (bug.seed % KINDS as u64, KINDS), seeds / 25)?;
+    }
+    if violation.is_none() {
+        violation = runner.run(Some(&bug.name), (1, 1), seeds)?;
     }
     let violation = violation.with_context(|| format!("{seeds} seeds passed"))?;
-    if let Some(Violation { seed, message }) = runner.run(None, violation.seed, 1)? {
+    if let Some(Violation { seed, message }) = runner.run(None, (violation.seed, 1), 1)? {
         bail!("seed {seed} also fails without the bug: {message}");
     }
     Ok(violation)

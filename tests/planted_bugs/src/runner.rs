@@ -114,21 +114,22 @@ impl Runner {
         Ok(Self { suite, program, target, _lock: lock })
     }
 
-    /// Runs `count` seeds from `first` with one bug or none, and returns the first violation.
+    /// Runs `count` seeds from `first`, `step` apart, with one bug or none. Returns the first
+    /// violation.
     pub(crate) fn run(
         &self,
         bug: Option<&str>,
-        first: u64,
+        (first, step): (u64, usize),
         count: u64,
     ) -> Result<Option<Violation>> {
         if self.suite == Suite::Simulator {
-            let arguments = format!("--no-shrink --first {first} --seeds {count}");
+            let arguments = format!("--no-shrink --first {first} --step {step} --seeds {count}");
             return Self::violation(self.command(bug, count).args(arguments.split(' ')));
         }
         // A failed run keeps its nodes' data. The next build removes this directory.
         let data = self.target.join("planted-bugs/tmp");
         fs::create_dir_all(&data)?;
-        let runs = (first..).take(count.try_into()?).map(|seed| {
+        let runs = (first..).step_by(step).take(count.try_into()?).map(|seed| {
             let mut command = self.command(bug, 1);
             command.args(format!("nemesis --network proxy --seconds 24 --seed {seed}").split(' '));
             command.env("RAFTKV_PROGRAM", self.target.join("debug").join(SERVER));
