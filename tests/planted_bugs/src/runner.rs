@@ -148,13 +148,17 @@ impl Runner {
         Ok(())
     }
 
-    /// Runs the search with one bug or none, and returns its counterexample as a scenario.
+    /// Runs the search with one bug or none, and returns its counterexample as a scenario. If an
+    /// assertion of the searched code fails first, returns its place and its message.
     pub(crate) fn search(&self, bug: Option<&str>) -> Result<Option<String>> {
         let mut command = self.command(bug, 1);
         command.args(["--nocapture", "--include-ignored", "small_bounds"]);
-        let output = command.stderr(Stdio::null()).output()?;
-        let text = String::from_utf8_lossy(&output.stdout);
+        let output = command.stderr(Stdio::piped()).output()?;
+        let [text, log] = [&output.stdout, &output.stderr].map(|it| String::from_utf8_lossy(it));
         let Some(start) = text.find("# Counterexample") else {
+            if let Some((_, panic)) = log.split_once(" panicked at ") {
+                return Ok(Some(Vec::from_iter(panic.lines().take(2)).join(" ")));
+            }
             ensure!(text.contains("ok. 1 passed"), "the search ended with {}", output.status);
             return Ok(None);
         };
