@@ -23,7 +23,7 @@ use raftkv_transport::connection::network::Network;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 use tonic::{Code, Request, Response, Status};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::contacts::{Caller, Contacts, endpoint, spawn_per_peer};
 pub(crate) use super::report_format::{NodeReport, checked_addresses};
@@ -137,6 +137,8 @@ struct Poller {
     connector: Option<Connector>,
     /// The login that the last refused poll has started.
     login: Option<JoinHandle<()>>,
+    /// Whether the log says that the peer's address has no report service.
+    has_logged_no_service: bool,
 }
 
 impl Drop for Poller {
@@ -152,7 +154,15 @@ impl Poller {
         network: Arc<Network>,
         timeout: Duration,
     ) -> Self {
-        Self { peer, tls, network, timeout, connector: None, login: None }
+        Self {
+            peer,
+            tls,
+            network,
+            timeout,
+            connector: None,
+            login: None,
+            has_logged_no_service: false,
+        }
     }
 
     async fn run(
@@ -298,7 +308,16 @@ impl Poller {
         let ours = parse_cluster_id(&request.cluster);
         let result = match tokio::time::timeout(self.timeout, client.get_report(request)).await {
             Ok(Ok(report)) => decode(report.get_ref()).map(Box::new).ok_or_else(unreachable),
-            Ok(Err(status)) if status.code() == Code::Unimplemented => Err(Polled::NoReport.into()),
+            Ok(Err(status)) if status.code() == Code::Unimplemented => {
+                if !std::mem::replace(&mut self.has_logged_no_service, true) {
+                    warn!(
+                        peer = %self.peer, address,
+                        "the peer sends no reports: it runs the first release of raftkv (0.1.0), \
+                         which this release cannot run beside, or another program has its address"
+                    );
+                }
+                Err(Polled::NoReport.into())
+            }
             Ok(Err(_)) => {
                 self.login = connector.log_in();
                 Err(unreachable())

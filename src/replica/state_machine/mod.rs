@@ -213,8 +213,9 @@ impl Replica {
     }
 
     fn finish_poll(&mut self, from: NodeId, sent_us: u64, polled: Polled) {
-        // Only a cluster at an old level can have a member of the first release. In any other, a
-        // stale DNS record has led to another gRPC server.
+        // The first release has no report service, but neither has another gRPC server to which a
+        // stale DNS record leads. The second is more likely once the level has been raised, so the
+        // peer is then only unreachable. The poller's warning names both causes.
         let may_be_old = self.applier.has_old_level() && self.applied() > 0;
         let polled = match polled {
             Polled::NoReport if !may_be_old => Polled::Unreachable,

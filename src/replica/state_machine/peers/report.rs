@@ -113,7 +113,7 @@ pub struct Report {
     pub reachable: BTreeSet<NodeId>,
     /// The least [`Settings::maxmemory`] with which another node can hold its data.
     pub required_maxmemory: u64,
-    /// Its readiness and alarms; `None` if it runs a release that does not report them.
+    /// Its readiness and alarms; `None` until it has determined its readiness.
     pub health: Option<Box<HealthReport>>,
     /// The highest index that it knows to be in the log archive; `None` if it has no archive.
     pub archived: Option<Index>,

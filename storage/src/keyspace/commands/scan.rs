@@ -100,8 +100,6 @@ pub(super) enum ScanTarget {
     Zset,
 }
 
-impl ScanTarget {}
-
 /// The options of SCAN, HSCAN, SSCAN and ZSCAN.
 pub(super) struct ScanOptions<'a> {
     pattern: Option<&'a [u8]>,
