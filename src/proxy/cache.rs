@@ -28,7 +28,12 @@ impl CachedKeys {
         let Some((name, args)) = words.split_first().filter(|_| !self.may_have_any_key) else {
             return;
         };
-        let spec = lookup(name).filter(|it| Access::may_read(it) && it.accepts(args.len()));
+        let spec = lookup(name);
+        // A script may read keys that it does not declare, and the node tracks those too.
+        if spec.is_some_and(|it| it.is_scripting() && it.subcommands.is_empty()) {
+            return self.add_all();
+        }
+        let spec = spec.filter(|it| Access::may_read(it) && it.accepts(args.len()));
         for key in spec.into_iter().flat_map(|it| it.keys(args)).filter_map(|at| args.get(at)) {
             if self.keys.insert((*key).into()) {
                 self.bytes += key.len() + KEY_COST_BYTES;

@@ -6,9 +6,10 @@
 //! | Module | Job |
 //! |---|---|
 //! | `conversation` | One client's requests, from one node to the next |
-//! | `queue` | The unanswered commands, and which of them form the next request |
+//! | `queue` | The unanswered commands, and the size of the next request |
 //! | `session`, `subscriptions`, `cache` | The state that a move repeats or invalidates |
 //! | `values` | Finds the ends of RESP values |
+//! | [`link`] | The streams of all clients on one connection to a node |
 //! | `nodes` | Judges the nodes by their probes, and ranks them |
 //! | `slots` | The deduplication IDs of the connections |
 //! | [`protocol`] | The messages between a proxy and a node |
@@ -17,6 +18,7 @@
 
 mod cache;
 mod conversation;
+pub mod link;
 mod nodes;
 pub mod protocol;
 mod queue;
@@ -27,7 +29,7 @@ mod subscriptions;
 mod tests;
 mod values;
 
-pub use conversation::{Conversation, Ending, LinkAction};
-pub use nodes::{Address, Move, Nodes, Route};
+pub use conversation::{Conversation, Ending, StreamAction};
+pub use nodes::{Address, Move, Nodes, Rank, Route};
 pub use slots::Slots;
 pub use values::strings;

@@ -49,10 +49,31 @@ pub struct Route {
     pub nodes: Vec<Address>,
     /// How many of them can serve.
     pub serving: usize,
+    /// How many of those are ready, and answer promptly.
+    pub fit: usize,
+}
+
+/// The place of a node that answers in a [`Route`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rank {
+    Best,
+    /// It works as well as the best one, but does not lead.
+    Fit,
+    Unfit,
 }
 
 impl Route {
-    /// Returns the node for a connection's next link, after so many have failed in a row.
+    /// Returns `None` if the node does not answer.
+    #[must_use]
+    pub fn rank(&self, node: &Address) -> Option<Rank> {
+        Some(match self.nodes.iter().position(|it| it == node)? {
+            0 => Rank::Best,
+            place if place < self.fit => Rank::Fit,
+            _ => Rank::Unfit,
+        })
+    }
+
+    /// Returns the node for a connection's next stream, after so many have failed in a row.
     #[must_use]
     pub fn candidate(&self, failures: usize) -> Option<&Address> {
         let count = if self.serving > 0 { self.serving } else { self.nodes.len() };
@@ -145,6 +166,12 @@ impl Nodes {
         self.commit_index
     }
 
+    /// Returns false if a node runs a release without links.
+    #[must_use]
+    pub fn takes_links(&self, address: &Address) -> bool {
+        self.nodes.get(address).and_then(|it| it.report.as_ref()).is_none_or(|it| it.takes_links)
+    }
+
     /// Reports that a probe, or the connection for it, has begun.
     pub fn note_probe(&mut self, address: &Address, now_ms: u64) {
         if let Some(node) = self.nodes.get_mut(address) {
@@ -223,6 +250,10 @@ impl Nodes {
             (!serves(report), !is_fit, is_slow, !(is_fit && report.is_leader), !is_current)
         });
         let serving = own.iter().filter(|(_, report)| serves(report)).count();
+        let is_fit = |(address, report): &&(&Address, &NodeReport)| {
+            serves(report) && report.is_ready && !self.nodes[*address].is_slow
+        };
+        let fit = own.iter().filter(is_fit).count();
         let commit_index = own.iter().map(|(_, report)| report.commit_index).max();
         let members = ranked.first().filter(|_| serving > 0).map(|(_, it)| it.members.clone());
         let mut nodes = Vec::from_iter(ranked.into_iter().map(|(address, _)| address.clone()));
@@ -238,7 +269,7 @@ impl Nodes {
         if serving > 0 {
             self.served_ms = now_ms;
         }
-        (self.route.nodes, self.route.serving) = (nodes, serving);
+        (self.route.nodes, self.route.serving, self.route.fit) = (nodes, serving, fit);
         let to = self.route.nodes.first().cloned();
         let reason = |from| format!("{from} {}", self.condition(from, now_ms));
         let change = (from != to).then(|| Move {

@@ -1,8 +1,11 @@
 //! The protocol between `raftkv proxy` and a node's RESP port; see docs/internals/proxy.md.
 //!
-//! The proxy sends a [`Header`] line before each group of its client's commands. The node puts
-//! [`Notice`] lines between its replies. A notice begins with `@`, which begins no RESP value, so
-//! neither a script nor a stored value can imitate one.
+//! Each client has a stream of a [`link`](crate::link). Release 0.1.4 has no links, and uses a
+//! connection in place of a stream.
+//!
+//! On a stream, the proxy sends a [`Header`] line before each group of its client's commands. The
+//! node puts [`Notice`] lines between its replies. A notice begins with `@`, which begins no RESP
+//! value, so neither a script nor a stored value can imitate one.
 
 use std::fmt::Write as _;
 use std::str::FromStr;
@@ -12,7 +15,9 @@ use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::types::{ClusterId, Index, Term};
 use serde::{Deserialize, Serialize};
 
-/// The first word of a connection. It is not in the command table, and needs no login.
+/// The first line of a link. The node answers [`Notice::Ready`], and frames follow.
+pub const LINK_GREETING: &[u8] = b"RAFTKV.LINK 1\r\n";
+/// The first word of a stream. It is not in the command table, and needs no login.
 pub const GREETING: &str = "RAFTKV.PROXY";
 /// A command that only [`Header::Restore`] may carry: pairs of a watched key and its version.
 pub const SET_VERSIONS: &str = "RAFTKV.VERSIONS";
@@ -22,7 +27,7 @@ const VERSION: u32 = 1;
 /// The most commands after one header. A [`Header::Restore`] has no limit.
 pub const COMMANDS_MAX: usize = 1024;
 
-/// The first line of a connection. The node answers [`Notice::Ready`], or closes the connection.
+/// The first line of a stream. The node answers [`Notice::Ready`], or closes the stream.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Greeting {
     /// The cluster that the node must belong to. A restore gives a cluster a new ID.
@@ -31,7 +36,7 @@ pub struct Greeting {
     pub is_remote: bool,
     /// Whether a node in redirect mode may describe itself as a Redis Cluster to this client.
     pub shows_cluster: bool,
-    /// Whether the client's last link has ended during the read that it is about to send again.
+    /// Whether the client's last stream has ended during the read that it is about to send again.
     pub resends_read: bool,
 }
 
@@ -88,6 +93,26 @@ pub enum Header {
 }
 
 impl Header {
+    /// Returns the number of commands that follow.
+    #[must_use]
+    pub fn commands(self) -> usize {
+        match self {
+            Self::Probe => 0,
+            Self::Run { commands, .. }
+            | Self::Settle { commands, .. }
+            | Self::Restore { commands, .. } => commands,
+        }
+    }
+
+    #[must_use]
+    pub fn id(self) -> Option<DedupId> {
+        match self {
+            Self::Run { id, .. } => id,
+            Self::Settle { id, .. } => Some(id),
+            Self::Probe | Self::Restore { .. } => None,
+        }
+    }
+
     pub fn encode(self, output: &mut BytesMut) {
         match self {
             Self::Probe => put_line(output, "PROBE", &[]),
@@ -145,6 +170,8 @@ pub struct NodeReport {
     /// Whether `/readyz` passes, and the node is not about to stop.
     pub is_ready: bool,
     pub commit_index: Index,
+    /// False for release 0.1.4.
+    pub takes_links: bool,
     /// The Redis address of each member, as a host and a port.
     pub members: Vec<(String, u16)>,
 }
@@ -201,7 +228,10 @@ pub enum Notice {
     Position(MessagePosition),
     /// This node no longer has the messages that a [`Header::Restore`] has asked for.
     Gap,
-    /// The client's connection must close. Without this notice, the end of a connection means that
+    /// The rest of the stream is for the client as it is, and then its connection closes. It is the
+    /// file that SYNC sends, which is no RESP value.
+    Raw,
+    /// The client's connection must close. Without this notice, the end of a stream means that
     /// the client should continue on another node.
     Close,
 }
@@ -234,6 +264,7 @@ impl Notice {
             Self::End(answered) => put_line(output, "@end", &[*answered as u64]),
             Self::Message(at) => put_line(output, "@message", &[at.index, at.ordinal.into()]),
             Self::Position(at) => put_line(output, "@position", &[at.index, at.ordinal.into()]),
+            Self::Raw => put_line(output, "@raw", &[]),
             Self::Gap => put_line(output, "@gap", &[]),
             Self::Close => put_line(output, "@close", &[]),
         }
@@ -277,6 +308,7 @@ impl Notice {
             "@pinned" => Self::Pinned(payload.to_vec()),
             "@message" => Self::Message(words.position()?),
             "@position" => Self::Position(words.position()?),
+            "@raw" => Self::Raw,
             "@gap" => Self::Gap,
             "@close" => Self::Close,
             _ => return None,

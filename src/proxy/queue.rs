@@ -1,21 +1,19 @@
-//! The commands that a client has sent and that are not answered, and their grouping into requests.
+//! The commands that a client has sent and that are not answered.
 //!
-//! A node answers only a prefix of a request, and decides where that ends. The groups here follow
-//! its rules, so that few commands are sent twice. A wrong group costs time, and nothing else.
+//! A request has all of them, up to a size. The node decides which of them share a sync, and
+//! answers that prefix. Only a command that the proxy itself must follow is sent apart.
 
 use std::collections::VecDeque;
 
 use bytes::{Buf, BytesMut};
 use raftkv_storage::keyspace::command::{Spec, lookup};
 
-use crate::protocol::SessionState;
-
 /// A request ends before it exceeds this size, which is that of a node's batch.
 const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// An empty queue keeps at most this much memory for the bytes, and for the list of its commands.
 pub(crate) const IDLE_BYTES_MAX: usize = 2 << 10;
 
-/// How a command is grouped with others, outside a transaction.
+/// What the proxy must know of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// It runs in the store.
@@ -26,11 +24,7 @@ pub(crate) enum Kind {
     /// AUTH, HELLO or RESET.
     Login,
     Multi,
-    /// EXEC or DISCARD.
-    EndOfTransaction,
-    /// WATCH, or a command that this release does not know.
-    Alone,
-    /// Any other command that the node's frontend answers.
+    /// Any other command that the node's frontend answers, or one that this release does not know.
     Session,
 }
 
@@ -48,12 +42,25 @@ pub(crate) struct Command {
 }
 
 impl Command {
+    /// Returns whether two commands may be in one request. The proxy keeps a login that has
+    /// succeeded, and follows the confirmations of subscriptions. A command that cannot be repeated
+    /// would end the connection in a failover, even if the node had not reached it.
+    fn joins(self, next: Self) -> bool {
+        let is_apart = |it: Self| it.kind == Kind::Login || !it.is_repeatable;
+        let subscribes = |it: Self| it.kind == Kind::Subscription;
+        !is_apart(self) && !is_apart(next) && subscribes(self) == subscribes(next)
+    }
+
+    fn is_data(self) -> bool {
+        matches!(self.kind, Kind::Data | Kind::Waiting)
+    }
+
     fn new(bytes: usize, words: &[&[u8]]) -> Self {
         // A newer node may know the command, and records it like any write. Libraries also send
         // unknown commands to find out what the server supports.
         let unknown = Self {
             bytes,
-            kind: Kind::Alone,
+            kind: Kind::Session,
             may_write: true,
             is_repeatable: true,
             counts_subscribers: false,
@@ -86,8 +93,6 @@ fn session_kind(spec: &Spec) -> Kind {
         "wait" | "waitaof" => Kind::Waiting,
         "auth" | "hello" | "reset" => Kind::Login,
         "multi" => Kind::Multi,
-        "exec" | "discard" => Kind::EndOfTransaction,
-        "watch" => Kind::Alone,
         name if name.ends_with("subscribe") => Kind::Subscription,
         _ => Kind::Session,
     }
@@ -103,8 +108,11 @@ fn is_repeatable(resolved: &Spec) -> bool {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Group {
     pub(crate) commands: usize,
-    /// The total size, and the properties of any or all commands. The kind is that of the first.
+    /// The total size, and the properties of any or all commands. The kind and `has_script` are
+    /// those of the first.
     pub(crate) whole: Command,
+    /// Whether each command has one reply, and none changes the session.
+    pub(crate) has_only_data: bool,
 }
 
 #[derive(Debug, Default)]
@@ -128,33 +136,32 @@ impl Queue {
     }
 
     /// Returns the next request, of at most `window` commands.
-    pub(crate) fn group(&self, state: &SessionState, window: usize) -> Option<Group> {
+    pub(crate) fn group(&self, window: usize) -> Option<Group> {
         let first = *self.commands.front()?;
-        let mut in_multi = state.has(SessionState::IN_MULTI);
-        // CLIENT CACHING and CLIENT REPLY SKIP apply to the first command only.
-        let is_single = state.has(SessionState::IS_OPEN) && !in_multi && first.kind == Kind::Data;
-        let (mut group, mut last) = (Group { commands: 1, whole: first }, first.kind);
+        let mut group = Group { commands: 1, whole: first, has_only_data: first.is_data() };
         for next in self.commands.iter().take(window).skip(1) {
-            in_multi |= last == Kind::Multi;
-            let joins = match (last, next.kind) {
-                (Kind::EndOfTransaction | Kind::Login, _) | (_, Kind::Login) => false,
-                _ if in_multi => true,
-                (Kind::Data, Kind::Data) | (Kind::Subscription, Kind::Subscription) => true,
-                (Kind::Session, Kind::Session | Kind::Multi) => true,
-                _ => false,
-            };
-            if !joins || is_single || group.whole.bytes + next.bytes > REQUEST_BYTES_MAX {
+            if !first.joins(*next) || group.whole.bytes + next.bytes > REQUEST_BYTES_MAX {
                 break;
             }
             let whole = &mut group.whole;
             whole.bytes += next.bytes;
             whole.may_write |= next.may_write;
-            whole.is_repeatable &= next.is_repeatable;
             whole.counts_subscribers |= next.counts_subscribers;
-            whole.has_script |= next.has_script;
-            (group.commands, last) = (group.commands + 1, next.kind);
+            group.has_only_data &= next.is_data();
+            group.commands += 1;
         }
         Some(group)
+    }
+
+    /// Returns how many of the first `window` commands precede one that may wait. Within a
+    /// transaction none does. `is_in_multi` tells whether the first command is in one.
+    pub(crate) fn before_waiting(&self, window: usize, mut is_in_multi: bool) -> usize {
+        let runs_at_once = |it: &&Command| {
+            let is_exec = it.kind == Kind::Session && it.may_write;
+            is_in_multi = it.kind == Kind::Multi || is_in_multi && !is_exec;
+            is_in_multi || it.kind != Kind::Waiting
+        };
+        self.commands.iter().take(window).take_while(runs_at_once).count()
     }
 
     /// Returns the first commands, each with its encoding.
@@ -173,11 +180,12 @@ impl Queue {
         self.bytes.advance(self.commands.drain(..count).map(|command| command.bytes).sum());
     }
 
-    /// Replaces the encoding of the first command by an equivalent one.
-    pub(crate) fn replace_first(&mut self, encoded: &[u8]) {
+    /// Replaces the encoding of the first command of a request by an equivalent one.
+    pub(crate) fn replace_first(&mut self, group: &mut Group, encoded: &[u8]) {
         let Some(first) = self.commands.front_mut() else { return };
-        let rest = &self.bytes[std::mem::replace(&mut first.bytes, encoded.len())..];
-        self.bytes = BytesMut::from_iter(encoded.iter().chain(rest));
+        let replaced = std::mem::replace(&mut first.bytes, encoded.len());
+        group.whole.bytes = group.whole.bytes - replaced + encoded.len();
+        self.bytes = BytesMut::from_iter(encoded.iter().chain(&self.bytes[replaced..]));
     }
 
     pub(crate) fn shrink(&mut self) {

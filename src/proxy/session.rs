@@ -34,7 +34,8 @@ pub(crate) struct Session {
     journal: Journal,
     /// The AUTH command of the current user.
     login: Option<Box<[u8]>>,
-    /// Whether a transaction has changed the subscriptions, whose confirmations are not followed.
+    /// Whether a transaction has changed the subscriptions, whose confirmations are not followed,
+    /// or their names were dropped for lack of memory.
     has_unknown_subscriptions: bool,
     /// Whether another connection has redirected its invalidations to this one.
     pub(crate) is_redirect_target: bool,
@@ -55,6 +56,19 @@ impl Session {
         scripts + self.journal.bytes + self.subscriptions.bytes + self.cache.bytes
     }
 
+    /// Drops each part that only a move needs, if it takes more than `bytes_max`.
+    pub(crate) fn limit_memory(&mut self, bytes_max: usize) {
+        if self.cache.bytes > bytes_max {
+            self.cache.add_all();
+        }
+        if self.journal.bytes > bytes_max {
+            self.journal.give_up();
+        }
+        if self.subscriptions.bytes > bytes_max {
+            (self.subscriptions, self.has_unknown_subscriptions) = (Default::default(), true);
+        }
+    }
+
     /// Returns whether an EXEC would run a command that must not be repeated.
     pub(crate) fn has_unrepeatable_command(&self) -> bool {
         self.journal.is_unrepeatable
@@ -72,14 +86,14 @@ impl Session {
     pub(crate) fn obstacle(&self) -> Option<&'static str> {
         let state = self.state();
         if state.has(SessionState::IS_LOCAL) {
-            Some("it runs MONITOR, or watches too many keys")
+            Some("it runs MONITOR or REPLCONF, or watches too many keys")
         } else if self.has_redirect() {
             Some("it uses CLIENT TRACKING with REDIRECT")
         } else if self.journal.is_incomplete {
             Some("its open transaction cannot be repeated")
         } else if self.has_unknown_subscriptions || state.subscriptions != self.subscriptions.len()
         {
-            Some("it has subscribed inside a transaction")
+            Some("it has subscribed inside a transaction, or while the proxy was short of memory")
         } else {
             None
         }
@@ -142,6 +156,9 @@ impl Session {
         if !state.has(SessionState::IS_OPEN) {
             let journal = std::mem::take(&mut self.journal);
             self.note_reads(journal.commands.iter().map(|command| &**command));
+            if journal.is_incomplete && self.state().has(SessionState::TRACKS_KEYS) {
+                self.cache.add_all();
+            }
             self.has_unknown_subscriptions |= journal.has_subscription;
             self.settled = SessionState::default();
         } else if !self.state().has(SessionState::IS_OPEN) {
@@ -176,12 +193,15 @@ impl Journal {
         self.bytes += encoded.len() + 2 * size_of::<Box<[u8]>>();
         self.is_unrepeatable |= !command.is_repeatable && is_queued;
         // A queued command has not run, so queueing it again is safe.
-        self.is_incomplete |=
-            self.bytes > JOURNAL_BYTES_MAX || !command.is_repeatable && !is_queued;
-        if self.is_incomplete {
-            (self.commands, self.bytes) = Default::default();
+        let has_run = !command.is_repeatable && !is_queued;
+        if self.is_incomplete || self.bytes > JOURNAL_BYTES_MAX || has_run {
+            self.give_up();
         } else {
             self.commands.push(encoded.into());
         }
+    }
+
+    fn give_up(&mut self) {
+        (self.commands, self.bytes, self.is_incomplete) = (Vec::new(), 0, true);
     }
 }

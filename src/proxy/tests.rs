@@ -3,7 +3,7 @@
 
 use crate::protocol::{Greeting, NodeReport, put_command};
 use crate::values::ValueScanner;
-use crate::{Address, Conversation, Ending, LinkAction, Nodes, Slots};
+use crate::{Address, Conversation, Ending, Nodes, Rank, Slots, StreamAction};
 
 const TIMEOUT_MS: u64 = 10_000;
 
@@ -26,7 +26,7 @@ impl Script {
         script
     }
 
-    /// Replaces the link, and returns what the new node gets.
+    /// Replaces the stream, and returns what the new node gets.
     fn relink(&mut self) -> String {
         self.conversation.disconnect(self.now_ms);
         self.conversation.connect(Greeting::default(), self.now_ms);
@@ -43,7 +43,7 @@ impl Script {
         Vec::from_iter(lines).join(" ")
     }
 
-    fn action(&mut self) -> LinkAction {
+    fn action(&mut self) -> StreamAction {
         self.conversation.advance(0, self.now_ms)
     }
 
@@ -105,9 +105,9 @@ fn write_in_doubt_is_settled_and_its_delivered_replies_are_skipped() {
 fn subscribers_are_not_counted_while_they_move() {
     let mut script = Script::new();
     assert_eq!(script.send("PUBSUB NUMPAT"), "RUN 1 0 PUBSUB NUMPAT");
-    script.conversation.plan_move(true, 0);
+    script.conversation.plan_move(Rank::Fit, 0);
     assert_eq!(script.answer(":0|@end 1|"), "");
-    assert_eq!(script.action(), LinkAction::Close);
+    assert_eq!(script.action(), StreamAction::Close);
     assert_eq!(script.relink(), "");
     script.now_ms = script.conversation.wake_at_ms(0).unwrap();
     assert_eq!(script.sent(), "RUN 1 500 PUBSUB NUMPAT");
@@ -135,16 +135,99 @@ fn blocked_command_continues_with_its_elapsed_time_and_its_pinned_id() {
 fn client_that_has_left_gets_its_write_fenced_and_not_repeated() {
     let mut script = Script::new();
     script.send("SET lock a; PING");
-    script.conversation.end_input(0);
-    assert_eq!(script.action(), LinkAction::Keep);
     script.now_ms = 100;
-    assert_eq!(script.action(), LinkAction::HalfClose);
-    assert_eq!(script.relink(), "SETTLE 1 7 0 1 SET lock a");
+    script.conversation.end_input(100);
+    assert_eq!(script.action(), StreamAction::HalfClose);
+    assert_eq!(script.relink(), "SETTLE 2 7 0 1 SET lock a PING");
     script.answer("@end 0|");
     assert_eq!(
         (script.sent(), script.conversation.ending()),
         (String::new(), Some(Ending::Closed))
     );
+}
+
+#[test]
+fn client_that_has_not_waited_gets_its_commands_run_after_a_hang() {
+    let mut script = Script::new();
+    script.send("INCR a; INCR a");
+    script.conversation.end_input(0);
+    script.now_ms = 2_000;
+    assert_eq!(script.action(), StreamAction::Keep);
+    script.relink();
+    script.answer("@end 0|");
+    assert_eq!(script.sent(), "RUN 2 2000 7 0 2 INCR a INCR a");
+}
+
+#[test]
+fn request_has_all_commands_up_to_one_that_the_proxy_follows() {
+    let mut script = Script::new();
+    let sent = script.send("BLPOP q 0; MULTI; INCR a; EXEC; AUTH x; GET a");
+    assert_eq!(sent, "RUN 4 0 7 0 1 BLPOP q 0 MULTI INCR a EXEC");
+    script.answer("@end 0|");
+    assert_eq!(script.sent(), "RUN 1 0 7 0 2 BLPOP q 0");
+    script.answer("*-1|@end 1|");
+    assert_eq!(script.sent(), "RUN 3 0 7 0 3 MULTI INCR a EXEC");
+    script.answer("+OK|+QUEUED|*1|:1|@end 3|");
+    assert_eq!(script.sent(), "RUN 1 0 AUTH x");
+}
+
+#[test]
+fn first_request_of_a_new_client_follows_the_greeting() {
+    let conversation = Conversation::new(Slots::new(7).acquire().unwrap(), TIMEOUT_MS, 0);
+    let mut script = Script { conversation, ..Script::new() };
+    script.conversation.connect(Greeting::default(), 0);
+    assert_eq!(script.send("GET a"), "RAFTKV.PROXY 1 - 0 0 0 RUN 1 0 GET a");
+    assert_eq!(script.answer("@ready|$-1|@end 1|"), "$-1|");
+}
+
+#[test]
+fn client_ends_at_its_timeout_if_its_node_answers_but_has_no_leader() {
+    let mut script = Script::new();
+    script.conversation.note_service(false, 0);
+    script.now_ms = 3 * TIMEOUT_MS;
+    script.send("INCR a");
+    script.now_ms = script.conversation.wake_at_ms(script.now_ms).unwrap();
+    script.action();
+    assert_eq!((script.now_ms, script.is_broken()), (4 * TIMEOUT_MS, true));
+}
+
+#[test]
+fn subscriber_leaves_only_an_unfit_node_and_only_after_it_has_caught_up() {
+    let mut script = Script::new();
+    script.send("SUBSCRIBE c");
+    script.answer("*3|$9|subscribe|$1|c|:1|@state 0 0 1 0 0|@end 1|");
+    script.conversation.plan_move(Rank::Fit, 0);
+    script.now_ms = 5_000;
+    assert_eq!(script.action(), StreamAction::Keep);
+    script.conversation.plan_move(Rank::Unfit, 5_000);
+    script.conversation.to_client.resize(1 << 20, 0);
+    script.now_ms = 9_000;
+    assert_eq!(script.action(), StreamAction::Keep);
+    script.conversation.to_client.clear();
+    assert_eq!(script.action(), StreamAction::Keep);
+    script.now_ms = script.conversation.wake_at_ms(9_000).unwrap();
+    assert_eq!(script.action(), StreamAction::Close);
+}
+
+#[test]
+fn long_transaction_is_dropped_when_memory_is_short_and_then_cannot_move() {
+    let mut script = Script::new();
+    script.send(&format!("MULTI; SET k {}", "v".repeat(1_000)));
+    script.answer("+OK|+QUEUED|@state 0 3 0 0 0|@end 2|");
+    assert!(script.conversation.memory_bytes() > 1_000);
+    script.conversation.limit_session(500);
+    assert_eq!(script.conversation.memory_bytes(), 0);
+    script.conversation.disconnect(0);
+    assert!(script.is_broken());
+}
+
+#[test]
+fn file_of_sync_reaches_the_client_as_it_is() {
+    let mut script = Script::new();
+    script.send("SYNC");
+    assert_eq!(script.answer("@raw|$EOF:mark|@end 1|mark"), "$EOF:mark|@end 1|mark");
+    script.conversation.disconnect(0);
+    assert_eq!(script.conversation.ending(), Some(Ending::Closed));
 }
 
 #[test]
@@ -161,10 +244,45 @@ fn commands_of_an_unreachable_client_run_until_one_would_block() {
 }
 
 #[test]
+fn client_that_has_left_during_an_outage_takes_no_job_outside_a_transaction() {
+    let mut script = Script::new();
+    script.conversation.disconnect(0);
+    script.send("MULTI; BLPOP a 0; EXEC; BLPOP b 0");
+    script.conversation.end_input(0);
+    script.now_ms = 300;
+    assert_eq!(script.relink(), "RUN 3 0 7 0 1 MULTI BLPOP a 0 EXEC");
+    script.answer("+OK|+QUEUED|*1|*-1|@end 3|");
+    assert_eq!(script.sent(), "");
+    assert_eq!(script.conversation.ending(), Some(Ending::Closed));
+}
+
+#[test]
+fn script_that_has_not_run_does_not_excuse_a_long_wait() {
+    let mut script = Script::new();
+    script.send("SET a 1; EVAL x 0");
+    script.conversation.end_input(500);
+    script.now_ms = 2_000;
+    script.answer("+OK|@end 1|");
+    assert_eq!(script.sent(), "");
+}
+
+#[test]
+fn first_write_is_withdrawn_if_its_client_gives_up_before_the_node_is_ready() {
+    let conversation = Conversation::new(Slots::new(7).acquire().unwrap(), TIMEOUT_MS, 0);
+    let mut script = Script { conversation, ..Script::new() };
+    script.conversation.connect(Greeting::default(), 0);
+    script.send("SET lock a");
+    script.now_ms = 1_000;
+    script.conversation.end_input(1_000);
+    assert_eq!(script.action(), StreamAction::Close);
+    assert_eq!(script.relink(), "SETTLE 1 7 0 1 SET lock a");
+}
+
+#[test]
 fn half_closed_client_is_served_after_its_own_slow_script() {
     let mut script = Script::new();
     script.send("EVAL slow 0; PING");
-    script.conversation.end_input(0);
+    script.conversation.end_input(500);
     script.now_ms = 2_000;
     script.answer(":1|@end 1|");
     assert_eq!(script.sent(), "RUN 1 0 PING");
@@ -175,7 +293,7 @@ fn stopping_proxy_delivers_the_element_that_a_blocked_command_has_taken() {
     let mut script = Script::new();
     script.send("BLPOP q 0");
     script.conversation.stop();
-    assert_eq!(script.action(), LinkAction::Close);
+    assert_eq!(script.action(), StreamAction::Close);
     assert_eq!(script.relink(), "SETTLE 1 7 0 1 BLPOP q 0");
     assert_eq!(script.answer("*2|$1|q|$1|j|@end 1|"), "*2|$1|q|$1|j|");
 }
@@ -203,9 +321,9 @@ fn move_ends_a_client_whose_request_cannot_be_repeated() {
         let mut script = Script { held_bytes_max: 8, ..Script::new() };
         script.send(command);
         assert_eq!(script.answer(output), output);
-        script.conversation.plan_move(true, 0);
+        script.conversation.plan_move(Rank::Fit, 0);
         script.now_ms = 1_000;
-        assert_eq!(script.action(), LinkAction::Keep, "{command}");
+        assert_eq!(script.action(), StreamAction::Keep, "{command}");
         script.conversation.disconnect(1_000);
         assert!(script.is_broken(), "{command}");
     }
@@ -277,6 +395,15 @@ fn lost_link_invalidates_the_keys_that_no_node_has_invalidated() {
     script.answer("*2|_|_|+OK|@end 2|>2|$10|invalidate|*1|$1|a|");
     script.conversation.disconnect(0);
     assert_eq!(script.answer(""), ">2|$10|invalidate|*1|$1|b|");
+}
+
+#[test]
+fn lost_stream_invalidates_all_keys_after_a_script() {
+    let mut script = Script::new();
+    script.send("CLIENT TRACKING ON; EVAL_RO undeclared 0");
+    script.answer("+OK|_|@state 0 16 0 0 0|@end 2|");
+    script.conversation.disconnect(0);
+    assert_eq!(script.answer(""), ">2|$10|invalidate|_|");
 }
 
 /// Three nodes, named by their ports. Only the first is a seed.

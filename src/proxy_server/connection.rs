@@ -1,4 +1,4 @@
-//! One client's socket, and its current link to a node. One task polls both.
+//! One client's socket, and its current stream to a node. One task polls both.
 //!
 //! Memory is bounded by backpressure: the proxy stops reading from a node whose client is behind,
 //! and from a client whose node is. A client that sends a whole pipeline before it reads would
@@ -16,8 +16,9 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use raftkv_frontends::resp::encode::{Protocol, encode};
+use raftkv_frontends::resp::link::Halves;
 use raftkv_proxy::protocol::Greeting;
-use raftkv_proxy::{Address, Conversation, Ending, LinkAction, Route};
+use raftkv_proxy::{Address, Conversation, Ending, Rank, Route, StreamAction};
 use raftkv_storage::keyspace::Reply;
 use raftkv_support::task::BoxFuture;
 use raftkv_support::tls::Stream;
@@ -41,18 +42,18 @@ const STALL_MS: u64 = 2_000;
 const WRITE_TIMEOUT_MS: u64 = 60_000;
 const UNREAD_MS: u64 = STALL_MS / 2;
 const MEMORY_POLL_MS: u64 = 20;
-/// The delay before a link grows by this much for each one that has failed, up to the maximum.
+/// The delay before a stream grows by this much for each one that has failed, up to the maximum.
 const BACKOFF_STEP_MS: u64 = 10;
 const BACKOFF_MS_MAX: u64 = 250;
-/// A link that has lasted this long does not count as a failure, even if it has answered nothing.
-const GOOD_LINK_MS: u64 = 1_000;
+/// A stream that has lasted this long does not count as a failure, even if it has answered nothing.
+const GOOD_STREAM_MS: u64 = 1_000;
 /// Closing with unread input would reset the connection, and could destroy the last replies.
 const LINGER_TIME: Duration = Duration::from_secs(1);
 
-enum Link {
+enum NodeStream {
     Down { retry_ms: u64 },
-    Dialing(BoxFuture<'static, io::Result<Stream>>),
-    Open { stream: Stream, since_ms: u64, must_shut_down: bool, was_up: bool },
+    Dialing(BoxFuture<'static, io::Result<Halves>>),
+    Open { halves: Halves, since_ms: u64, must_shut_down: bool, was_up: bool },
 }
 
 pub(crate) struct Connection {
@@ -64,8 +65,8 @@ pub(crate) struct Connection {
     /// The error that follows the replies to all earlier commands.
     last_reply: Option<Reply>,
     conversation: Conversation,
-    link: Link,
-    /// The node of the current link.
+    stream: NodeStream,
+    /// The node of the current stream.
     node: Option<Address>,
     failures: usize,
     has_been_up: bool,
@@ -93,7 +94,7 @@ impl Connection {
             client,
             peer,
             last_reply: None,
-            link: Link::Down { retry_ms: 0 },
+            stream: NodeStream::Down { retry_ms: 0 },
             node: None,
             failures: 0,
             has_been_up: false,
@@ -130,7 +131,7 @@ impl Connection {
             let was_congested = self.conversation.is_congested();
             let commit_index = self.shared.commit_index.load(Ordering::Relaxed);
             let action = self.conversation.advance(commit_index, now_ms);
-            let is_link_new = self.write_node(context, action, now_ms);
+            let is_stream_new = self.write_node(context, action, now_ms);
             let is_client_new = self.write_client(context, now_ms);
             self.count_memory();
             if self.conversation.ending().is_some() && self.conversation.to_client.is_empty() {
@@ -138,7 +139,7 @@ impl Connection {
             }
             let is_relieved = was_congested && !self.conversation.is_congested();
             if !(has_read
-                || is_link_new
+                || is_stream_new
                 || is_client_new
                 || is_relieved
                 || self.poll_timer(context, now_ms))
@@ -168,23 +169,24 @@ impl Connection {
         if self.has_been_up && before.cluster != self.route.cluster {
             self.conversation.end(Ending::Broken("the cluster has been restored or replaced"));
         }
-        let is_best = self.node.as_ref() == self.route.nodes.first();
-        let answers = self.node.as_ref().is_some_and(|node| self.route.nodes.contains(node));
-        if answers && (is_best || matches!(self.link, Link::Open { .. })) {
-            return self.conversation.plan_move(!is_best, now_ms);
+        self.conversation.note_service(self.route.serving > 0, now_ms);
+        if let Some(rank) = self.node.as_ref().and_then(|node| self.route.rank(node))
+            && (rank == Rank::Best || matches!(self.stream, NodeStream::Open { .. }))
+        {
+            return self.conversation.plan_move(rank, now_ms);
         }
-        self.close_link(now_ms);
-        (self.link, self.failures) = (Link::Down { retry_ms: now_ms }, 0);
+        self.close_stream(now_ms);
+        (self.stream, self.failures) = (NodeStream::Down { retry_ms: now_ms }, 0);
     }
 
-    fn close_link(&mut self, now_ms: u64) {
-        let was_good = matches!(self.link, Link::Open { since_ms, was_up: true, .. }
+    fn close_stream(&mut self, now_ms: u64) {
+        let was_good = matches!(self.stream, NodeStream::Open { since_ms, was_up: true, .. }
             if self.conversation.has_answered()
-                || now_ms - since_ms >= GOOD_LINK_MS
+                || now_ms - since_ms >= GOOD_STREAM_MS
                 || self.node.as_ref() != self.route.nodes.first());
         self.failures = if was_good { 0 } else { self.failures + 1 };
         let backoff_ms = BACKOFF_MS_MAX.min(BACKOFF_STEP_MS * self.failures as u64);
-        (self.link, self.node) = (Link::Down { retry_ms: now_ms + backoff_ms }, None);
+        (self.stream, self.node) = (NodeStream::Down { retry_ms: now_ms + backoff_ms }, None);
         self.conversation.disconnect(now_ms);
     }
 
@@ -216,7 +218,7 @@ impl Connection {
                 }
                 Err(error) => {
                     self.last_reply = Some(error);
-                    self.conversation.stop();
+                    self.conversation.finish_input();
                 }
             },
         }
@@ -243,13 +245,13 @@ impl Connection {
     }
 
     fn read_node(&mut self, context: &mut Context<'_>, now_ms: u64) -> bool {
-        let stream = match &mut self.link {
+        let stream = match &mut self.stream {
             _ if self.conversation.ending().is_some() => return false,
-            Link::Open { stream, .. } => stream,
-            Link::Down { retry_ms } => return *retry_ms <= now_ms && self.dial(),
-            Link::Dialing(dialing) => {
+            NodeStream::Open { halves: (reader, _), .. } => reader,
+            NodeStream::Down { retry_ms } => return *retry_ms <= now_ms && self.dial(),
+            NodeStream::Dialing(dialing) => {
                 let Poll::Ready(dialled) = dialing.as_mut().poll(context) else { return false };
-                self.open_link(dialled, now_ms);
+                self.open_stream(dialled, now_ms);
                 return true;
             }
         };
@@ -263,12 +265,12 @@ impl Connection {
             return false;
         };
         if read.is_err() || buffer.filled().is_empty() {
-            self.close_link(now_ms);
+            self.close_stream(now_ms);
             return true;
         }
         let held_max = if has_memory { self.shared.options.max_memory_bytes / 8 } else { 0 };
         self.conversation.receive(buffer.filled(), held_max.max(OWN_BYTES), now_ms);
-        if let Link::Open { was_up: was_up @ false, .. } = &mut self.link
+        if let NodeStream::Open { was_up: was_up @ false, .. } = &mut self.stream
             && self.conversation.is_up()
         {
             let has_moved = std::mem::replace(&mut self.has_been_up, true);
@@ -281,16 +283,18 @@ impl Connection {
     #[cold]
     fn dial(&mut self) -> bool {
         let Some(node) = self.route.candidate(self.failures).cloned() else { return false };
-        let (shared, address) = (Arc::clone(&self.shared), node.clone());
-        self.link = Link::Dialing(Box::pin(async move { shared.dial(&address).await }));
+        let (shared, address, client) = (Arc::clone(&self.shared), node.clone(), self.peer);
+        let opening = async move { shared.links.open_stream(&shared, &address, client).await };
+        self.stream = NodeStream::Dialing(Box::pin(opening));
         self.node = Some(node);
         true
     }
 
     #[cold]
-    fn open_link(&mut self, dialled: io::Result<Stream>, now_ms: u64) {
-        let Ok(stream) = dialled else { return self.close_link(now_ms) };
-        self.link = Link::Open { stream, since_ms: now_ms, must_shut_down: false, was_up: false };
+    fn open_stream(&mut self, dialled: io::Result<Halves>, now_ms: u64) {
+        let Ok(halves) = dialled else { return self.close_stream(now_ms) };
+        self.stream =
+            NodeStream::Open { halves, since_ms: now_ms, must_shut_down: false, was_up: false };
         let greeting = Greeting {
             cluster: self.route.cluster,
             is_remote: !self.peer.ip().to_canonical().is_loopback(),
@@ -300,11 +304,13 @@ impl Connection {
         self.conversation.connect(greeting, now_ms);
     }
 
-    fn write_node(&mut self, context: &mut Context<'_>, action: LinkAction, now_ms: u64) -> bool {
-        let Link::Open { stream, must_shut_down, .. } = &mut self.link else { return false };
-        *must_shut_down |= action == LinkAction::HalfClose;
-        if action == LinkAction::Close {
-            self.close_link(now_ms);
+    fn write_node(&mut self, context: &mut Context<'_>, action: StreamAction, now_ms: u64) -> bool {
+        let NodeStream::Open { halves: (_, stream), must_shut_down, .. } = &mut self.stream else {
+            return false;
+        };
+        *must_shut_down |= action == StreamAction::HalfClose;
+        if action == StreamAction::Close {
+            self.close_stream(now_ms);
             return true;
         }
         // After a write error the node's last notice may still be unread. The read will fail next.
@@ -354,7 +360,7 @@ impl Connection {
 
     fn count_memory(&mut self) {
         if self.memory_bytes > OWN_BYTES && self.shared.is_half_full() {
-            self.conversation.limit_cached_keys(OWN_BYTES / 4);
+            self.conversation.limit_session(OWN_BYTES / 4);
         }
         let input = self.input.as_ref().map_or(0, ClientInput::memory_bytes);
         let bytes = input + self.conversation.memory_bytes();
@@ -372,7 +378,8 @@ impl Connection {
 
     /// Returns whether the earliest deadline has passed.
     fn poll_timer(&mut self, context: &mut Context<'_>, now_ms: u64) -> bool {
-        let retry_ms = if let Link::Down { retry_ms } = self.link { Some(retry_ms) } else { None };
+        let retry_ms =
+            if let NodeStream::Down { retry_ms } = self.stream { Some(retry_ms) } else { None };
         let times = [
             retry_ms.filter(|at_ms| *at_ms > now_ms),
             self.conversation.wake_at_ms(now_ms),

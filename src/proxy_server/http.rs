@@ -98,7 +98,7 @@ impl Collector for Scrape {
             ("memory_bytes", Gauge, "Memory that counts against --max-memory.", memory),
             ("commands_total", Counter, "Commands that clients have sent.", commands),
             ("moves_total", Counter, "Changes of the preferred node.", moves),
-            ("resumed_total", Counter, "Connections that have continued on a new link.", resumed),
+            ("resumed_total", Counter, "Connections that have continued on a new stream.", resumed),
             ("disconnected_total", Counter, "Connections that could not continue.", broken),
         ] {
             // `encode_counter` would add `_total` to the sample alone, as OpenMetrics requires.

@@ -4,7 +4,8 @@
 //!
 //! | Module | Job |
 //! |---|---|
-//! | `connection` | One client's socket, and its current link to a node |
+//! | `connection` | One client's socket, and its current stream to a node |
+//! | `links` | The link to each node, which carries those streams |
 //! | `client_input` | Parses a client's commands |
 //! | `probes` | Probes every node, and publishes the route |
 //! | `http` | `/livez`, `/readyz` and `/metrics` |
@@ -15,6 +16,7 @@
 mod client_input;
 mod connection;
 mod http;
+mod links;
 mod probes;
 mod shared;
 

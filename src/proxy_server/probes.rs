@@ -41,8 +41,9 @@ pub(crate) async fn run(shared: &Arc<Shared>) -> anyhow::Error {
     loop {
         update(shared);
         let addresses = Vec::from_iter(shared.nodes().addresses().cloned());
-        for (_, task) in running.extract_if(.., |address, _| !addresses.contains(address)) {
+        for (address, task) in running.extract_if(.., |address, _| !addresses.contains(address)) {
             tokio::task::AbortHandle::abort(&task);
+            shared.links.close(&address);
         }
         while tasks.try_join_next().is_some() {}
         for address in addresses {
@@ -144,6 +145,11 @@ async fn converse(
         };
         let report =
             timeout(RECONNECT_AFTER, exchange).await.map_err(|_| ErrorKind::WouldBlock)??;
+        // Until its link works, the node counts as one that has not answered.
+        if report.takes_links {
+            let link = shared.links.connect(shared, address).await;
+            link.inspect_err(|_| *has_answered = false)?;
+        }
         shared.nodes().note_report(address, report, shared.now_ms());
         update(shared);
         *has_answered = true;

@@ -18,11 +18,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use crate::Options;
+use crate::links::Links;
 
 /// The longest wait for a connection to a node, with its TLS handshake.
-const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Probes cannot find a single link that the network has dropped, so TCP ends one that has had no
-/// acknowledgement for this long. An idle link sends two keepalives within that time.
+pub(crate) const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// TCP ends a connection to a node that has had no acknowledgement for this long. An idle one sends
+/// two keepalives within that time. A node of release 0.1.4 sends no heartbeats.
 const LINK_TIMEOUT: Duration = Duration::from_secs(4);
 const LINK_KEEPALIVE_TIME: Duration = Duration::from_secs(2);
 const CLIENT_KEEPALIVE_TIME: Duration = Duration::from_secs(60);
@@ -43,6 +44,7 @@ pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) metrics: Metrics,
     pub(crate) started: Instant,
+    pub(crate) links: Links,
     nodes: Mutex<Nodes>,
     slots: Mutex<Slots>,
     pub(crate) commit_index: AtomicU64,
@@ -63,6 +65,7 @@ impl Shared {
             options,
             metrics: Metrics::default(),
             started: Instant::now(),
+            links: Links::default(),
             nodes: Mutex::new(nodes),
             slots: Mutex::new(Slots::new(u64::from_le_bytes(session.expose()))),
             commit_index: AtomicU64::new(0),

@@ -34,7 +34,8 @@ const LAYERS: &[(&str, &str)] = &[
     ("storage/src/keyspace/rdb/part", "merge validate fingerprint fragment element"),
     (
         "frontends/src/resp",
-        "script_syntax sentinel server connection dispatch commands session shared errors options codec",
+        "script_syntax sentinel server connection dispatch commands session shared errors options \
+         codec link",
     ),
 ];
 

@@ -23,7 +23,7 @@ use tracing::{info, warn};
 use freshness::{Freshness, catch_up};
 
 use crate::backend::Backend;
-use crate::services::access::{Access, Event, InForce};
+use crate::services::access::{Access, Event, InForce, Source};
 
 /// How long a connection may stay without a login.
 pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,7 +73,9 @@ impl Credentials<'_> {
 #[derive(Debug, Default)]
 pub(crate) struct Login {
     peer: Option<SocketAddr>,
-    /// Set if `peer` is a proxy whose client is on another host.
+    /// The address of the proxy that has named `peer`. Anybody can claim to be a proxy.
+    proxy: Option<IpAddr>,
+    /// Set if the client or its proxy is on another host, although `peer` may not show that.
     is_remote: bool,
     caller: Option<Arc<Caller>>,
     /// The [`Access::generation`] that `caller` reflects.
@@ -97,6 +99,12 @@ impl Login {
         Self { peer, ..Self::default() }
     }
 
+    /// Names the proxy of a new client, if it has one.
+    pub(crate) fn through(self, proxy: Option<SocketAddr>) -> Self {
+        let proxy = proxy.map(|proxy| proxy.ip().to_canonical());
+        Self { proxy, is_remote: proxy.is_some_and(|proxy| !proxy.is_loopback()), ..self }
+    }
+
     /// Returns the state of a client that has authenticated on another connection.
     pub(crate) fn resume(peer: Option<SocketAddr>, caller: Arc<Caller>) -> Self {
         Self { caller: Some(caller), ..Self::new(peer) }
@@ -114,7 +122,7 @@ impl Login {
 
     /// Returns the state of a new client from the same place.
     pub(crate) fn fresh(&self) -> Self {
-        Self { is_remote: self.is_remote, ..Self::new(self.peer) }
+        Self { proxy: self.proxy, is_remote: self.is_remote, ..Self::new(self.peer) }
     }
 
     /// Logs out, and treats the client as one on another host.
@@ -275,10 +283,10 @@ impl Login {
             (Credentials::Token(_), _) | (_, Err((false, ..))) => None,
             (Credentials::Password { user, .. }, _) => Some(user),
         };
-        let bucket = access.throttle.bucket(self.source(), name);
+        let source = Source { client: self.source(), proxy: self.proxy };
         let wrong = result.as_ref().err().map(|(_, user, hash)| (&user[..], hash));
         let admission =
-            access.throttle.admit(bucket, wrong).map_err(|_| LoginError::TooManyAttempts)?;
+            access.throttle.admit(source, name, wrong).map_err(|_| LoginError::TooManyAttempts)?;
         if !admission.wait.is_zero() {
             sleep(admission.wait).await;
         }
@@ -304,7 +312,7 @@ impl Login {
         freshness: Freshness,
         client: impl Fn() -> String,
     ) -> Result<(), LoginError> {
-        let mut next = Self::new(self.peer);
+        let mut next = self.fresh();
         next.authenticate(access, backend, credentials, &client).await?;
         let is_current =
             catch_up(access, backend, freshness).await.map_err(|_| LoginError::Loading)?;
@@ -323,7 +331,8 @@ impl Login {
         if access.throttle.may_warn() {
             // A name that does not exist may be a password in the wrong place.
             let user = if exists { user.escape_ascii().to_string() } else { "(unknown)".into() };
-            warn!(%user, client = self.peer.map(display), "authentication failed");
+            let (client, proxy) = (self.peer.map(display), self.proxy.map(display));
+            warn!(%user, client, proxy, "authentication failed");
         }
         LoginError::WrongPassword
     }
@@ -331,7 +340,8 @@ impl Login {
     /// Writes an administrative action and its user to the audit log.
     pub(crate) fn audit(&self, action: &str) {
         let user = self.caller.as_ref().map(|caller| display(caller.name().escape_ascii()));
-        info!(user, client = self.peer.map(display), action, "administrative request");
+        let (client, proxy) = (self.peer.map(display), self.proxy.map(display));
+        info!(user, client, proxy, action, "administrative request");
     }
 }
 

@@ -12,6 +12,7 @@
 //! | `script_syntax` | Shebang lines, flags and arguments of scripts |
 //! | [`sentinel`] | The Sentinel port |
 //! | `server` | Accept loop and shutdown |
+//! | [`link`] | The I/O of a link, which carries the connections of a proxy's clients |
 //! | `connection` | The read loop and socket I/O of one client |
 //! | `dispatch` | The command dispatcher, which writes to a reply sink; every frontend uses it |
 //! | `commands` | Session commands |
@@ -25,6 +26,7 @@ mod commands;
 mod connection;
 mod dispatch;
 pub mod errors;
+pub mod link;
 mod options;
 pub mod script_syntax;
 pub mod sentinel;

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
+use raftkv_proxy::link::Side;
 use raftkv_storage::keyspace::Reply;
 use raftkv_storage::keyspace::command::Spec;
 use raftkv_storage::outcome::{Error, Unavailable};
@@ -17,7 +18,7 @@ use raftkv_support::task::{BoxFuture, boxed};
 use raftkv_support::tls::{Acceptor, Port};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tracing::{debug, error, warn};
 
@@ -26,6 +27,7 @@ use super::connection::Connection;
 use super::connection::input::Reader;
 use super::connection::output::Writer;
 use super::dispatch::direct;
+use super::link::{Halves, SharedLink};
 use super::options::Options;
 use super::session::Session;
 use super::shared::ServerState;
@@ -42,9 +44,20 @@ pub(super) const TOO_MANY_CLIENTS: &[u8] = b"-ERR max number of clients reached\
 const TLS_REFUSALS: usize = 8;
 const TLS_REFUSAL_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// How a client has reached this node.
+enum Way {
+    Socket,
+    /// On a stream of the link from this address.
+    Link(SocketAddr),
+    /// Through the web console, where it has logged in.
+    Console(Box<Session>),
+}
+
 /// A RESP server for streams that the caller accepts. [`serve`] adds the TCP accept loop.
 pub struct Server {
     shared: Arc<ServerState>,
+    /// One permit for each client that may still connect, by itself or on the link of a proxy.
+    free_places: Arc<Semaphore>,
     /// Started by the accept loop or the first connection, which are in a runtime. Aborted on drop.
     background: OnceLock<JoinSet<()>>,
 }
@@ -52,8 +65,10 @@ pub struct Server {
 impl Server {
     /// Creates a server without connections. INFO and CONFIG GET report `port`.
     pub fn new(backend: impl Into<Backend>, options: Options, port: u16) -> Arc<Self> {
+        let free_places =
+            Semaphore::new(options.max_connections.min(Semaphore::MAX_PERMITS)).into();
         let shared = Arc::new(ServerState::new(backend.into(), options, port));
-        let server = Arc::new(Self { shared, background: OnceLock::new() });
+        let server = Arc::new(Self { shared, free_places, background: OnceLock::new() });
         let services = &server.shared.backend.services;
         services.dispatcher.register(Arc::new(DirectCalls(Arc::downgrade(&server))));
         services.acl_log().set_clients(Box::new(ScriptClients(Arc::downgrade(&server.shared))));
@@ -73,34 +88,70 @@ impl Server {
         peer: String,
         local: String,
     ) -> impl Future<Output = io::Result<()>> + Send + 'static {
-        self.serve_boxed((Box::new(reader), Box::new(writer)), peer, local, None)
+        let served =
+            self.serve_boxed((Box::new(reader), Box::new(writer)), peer, local, Way::Socket);
+        async { served.await.map(drop) }
     }
 
     /// Returns a boxed future, so that generic callers do not compile the connection code again.
-    /// A network client starts without a `session`.
+    /// Its result is the stream, if the client has begun a link on it.
     fn serve_boxed(
         self: Arc<Self>,
-        (reader, writer): (Reader, Writer),
+        (reader, writer): Halves,
         peer: String,
         local: String,
-        session: Option<Box<Session>>,
-    ) -> Pin<Box<dyn Future<Output = io::Result<()>> + Send>> {
+        way: Way,
+    ) -> BoxFuture<'static, io::Result<Option<Halves>>> {
         Box::pin(async move {
             self.start_background();
             let client = self.shared.clients.register(peer, local);
             let _registration = Registration { shared: &self.shared, client: &client };
             let _counted = self.shared.metrics.resp_clients.enter();
             self.shared.stats.connections_received.add(1);
-            let new = || {
-                let peer: Option<std::net::SocketAddr> = client.peer.parse().ok();
-                client.info().expects_standalone = self.shared.is_standalone();
-                Session { login: Login::new(peer), ..Session::default() }
+            let new = |proxy| {
+                let mut info = client.info();
+                (info.expects_standalone, info.proxy) = (self.shared.is_standalone(), proxy);
+                let login = Login::new(client.peer.parse().ok()).through(proxy);
+                Session { login, ..Session::default() }
             };
-            let session = session.map_or_else(new, |session| *session);
+            let session = match way {
+                Way::Socket => new(None),
+                Way::Link(proxy) => new(Some(proxy)),
+                Way::Console(session) => *session,
+            };
             let connection = Connection::new(&self.shared, &client, session, reader, writer);
+            let mut link = None;
             // Passed by value, the future would be stored twice.
-            client.run_until_killed(pin!(connection.run())).await
+            client.run_until_killed(pin!(connection.run(&mut link))).await?;
+            Ok(link)
         })
+    }
+
+    /// Serves each stream of a proxy's link as a connection, until the link fails, or until its
+    /// streams have ended after `stop`.
+    async fn serve_link(
+        self: Arc<Self>,
+        halves: Halves,
+        (proxy, local): (SocketAddr, String),
+        stop: impl Future<Output = ()>,
+    ) -> io::Result<()> {
+        let (link, mut streams) = (SharedLink::new(Side::Node), JoinSet::new());
+        let carried = link.run(halves, stop, |stream, client| {
+            while streams.try_join_next().is_some() {}
+            let Ok(place) = Arc::clone(&self.free_places).try_acquire_owned() else {
+                return self.shared.stats.connections_rejected.add(1);
+            };
+            let (peer, way) = (address_behind(proxy, client).to_string(), Way::Link(proxy));
+            let served = Arc::clone(&self).serve_boxed(stream, peer, local.clone(), way);
+            task::spawn_in(&mut streams, async move {
+                let _ = served.await;
+                drop(place);
+            });
+        });
+        let result = carried.await;
+        // Each connection now sees the end of its input, and withdraws its request.
+        while streams.join_next().await.is_some() {}
+        result
     }
 
     fn start_background(&self) {
@@ -130,6 +181,17 @@ impl Server {
         // Jedis goes on using its cache until it next reads from the closed connection.
         self.shared.tracking.end_caching(Closing::AfterReplies);
         self.shared.clients.stop();
+    }
+}
+
+/// Returns the address of a proxy's client. A loopback address is on the proxy's host, and would be
+/// the same for the clients of all hosts.
+fn address_behind(proxy: SocketAddr, client: SocketAddr) -> SocketAddr {
+    match [proxy, client].map(canonical) {
+        [proxy, client] if client.ip().is_loopback() && !proxy.ip().is_loopback() => {
+            SocketAddr::new(proxy.ip(), client.port())
+        }
+        [_, client] => client,
     }
 }
 
@@ -196,7 +258,7 @@ impl SessionCalls for DirectCalls {
         let halves = (Box::new(reader) as Reader, Box::new(writer) as Writer);
         let local = format!("localhost:{}", server.shared.port);
         task::spawn(async move {
-            let _ = server.serve_boxed(halves, peer, local, Some(session)).await;
+            let _ = server.serve_boxed(halves, peer, local, Way::Console(session)).await;
             drop(permit);
         });
     }
@@ -264,10 +326,14 @@ pub async fn serve(
     // Dropping the sender cancels the handshakes.
     let (accepting, _) = watch::channel(());
     let start = |tasks: &mut JoinSet<_>, stream, peer| {
-        if tasks.len() < server.shared.options.max_connections {
+        // A link needs a descriptor, but takes no place of a client.
+        if tasks.len() < server.shared.options.max_connections
+            && let Ok(place) = Arc::clone(&server.free_places).try_acquire_owned()
+        {
             let runtime = server.shared.backend.store.connection_runtime();
             placement::spawn(tasks, runtime, stream, |stream| {
-                accept(Arc::clone(&server), port.clone(), stream, peer, accepting.subscribe())
+                let (server, stopped) = (Arc::clone(&server), accepting.subscribe());
+                accept(server, port.clone(), (stream, peer), place, stopped)
             });
         } else {
             server.shared.stats.connections_rejected.add(1);
@@ -287,8 +353,8 @@ pub async fn serve(
 async fn accept(
     server: Arc<Server>,
     port: Port,
-    stream: TcpStream,
-    peer: SocketAddr,
+    (stream, peer): (TcpStream, SocketAddr),
+    place: OwnedSemaphorePermit,
     mut stopped: watch::Receiver<()>,
 ) -> io::Result<()> {
     set_socket_options(&stream)?;
@@ -299,7 +365,16 @@ async fn accept(
         _ = stopped.changed() => None,
     };
     let Some(stream) = opened else { return Ok(()) };
-    server.serve_boxed(stream.split(), peer.to_string(), local, None).await
+    let served = Arc::clone(&server).serve_boxed(
+        stream.split(),
+        peer.to_string(),
+        local.clone(),
+        Way::Socket,
+    );
+    let Some(link) = served.await? else { return Ok(()) };
+    drop(place);
+    Box::pin(server.serve_link(link, (peer, local), async move { _ = stopped.changed().await }))
+        .await
 }
 
 /// Sends an error to a client over the connection limit.
@@ -346,5 +421,20 @@ pub(super) fn new_connections() -> Connections<io::Result<()>> {
             Ok(Err(error)) => debug!(%error, "RESP connection closed after an I/O error"),
             Err(error) => error!(%error, "RESP connection task panicked"),
         },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn loopback_client_of_a_remote_proxy_has_the_address_of_that_host() {
+        for [proxy, client, shown] in [
+            ["10.0.0.9:1", "127.0.0.1:5", "10.0.0.9:5"],
+            ["10.0.0.9:1", "10.0.0.2:5", "10.0.0.2:5"],
+            ["127.0.0.1:1", "127.0.0.2:5", "127.0.0.2:5"],
+        ] {
+            let address = super::address_behind(proxy.parse().unwrap(), client.parse().unwrap());
+            assert_eq!(address.to_string(), shown);
+        }
     }
 }

@@ -49,6 +49,8 @@ pub(super) struct Session {
 /// The options that REPLCONF has set for SYNC.
 #[derive(Debug, Default)]
 pub(super) struct SyncRequest {
+    /// Whether the client has sent any option.
+    pub(super) is_configured: bool,
     /// Whether the client accepts a file that ends with a mark and has no length.
     pub(super) reads_to_mark: bool,
     /// Whether the client expects no stream of writes after the file.

@@ -1,4 +1,4 @@
-//! Anonymous connections to a leader while the cluster's first password is applied.
+//! Logins without a password: while the cluster's first one is applied, and from another host.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use raftkv_frontends::access::{Access, Settings};
 use raftkv_frontends::backend::Store;
 use raftkv_storage::keyspace::acl::{Change, DEFAULT_USER, Operation, Rules, Users};
 use raftkv_test_mock::http::{Memory, patiently};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 
 use crate::conversation::connect;
 
@@ -38,4 +38,20 @@ async fn connection_to_an_established_leader_outlives_the_first_password() {
 async fn new_leader_requires_a_password_from_an_earlier_term() {
     let reply = reply_after_first_password(false).await;
     assert!(reply.starts_with("-NOAUTH"), "{reply}");
+}
+
+#[tokio::test]
+async fn proxys_client_on_another_host_cannot_log_in_as_a_default_user_without_a_password() {
+    for (is_remote, expected) in [(0, "@ready\r\n+OK"), (1, "WRONGPASS")] {
+        let (kv, settings) =
+            (Memory::new(), Settings { is_protected: true, ..Settings::default() });
+        kv.set_access(Access::new(settings, Arc::default()).unwrap());
+        let (mut client, mut output) = (connect(&kv.serve_commands(), 4096).0, String::new());
+        let auth = "RUN 1 0\r\n*3\r\n$4\r\nAUTH\r\n$7\r\ndefault\r\n$3\r\nany\r\n";
+        let quit = "RUN 1 0\r\n*1\r\n$4\r\nQUIT\r\n";
+        let input = format!("RAFTKV.PROXY 1 - {is_remote} 0\r\n{auth}{quit}");
+        client.write_all(input.as_bytes()).await.unwrap();
+        patiently(client.read_to_string(&mut output)).await.unwrap();
+        assert!(output.contains(expected), "{output}");
+    }
 }

@@ -306,8 +306,10 @@ impl Store for Handle {
         let permit = self.byte_limit(batch).map(|(limit, size)| limit.try_acquire_many_owned(size));
         let Ok(permit) = permit.transpose() else { return false };
         // Do not merge reads that may be forwarded: they would share one limit on reply size.
-        let is_routed_read = self.shared.routing == Routing::Forward && !batch.has_writes();
-        let may_merge = permit.is_none() && !is_routed_read;
+        let is_routed_read =
+            self.shared.routing == Routing::Forward && !batch.has_writes() && !batch.is_local();
+        let may_merge =
+            permit.is_none() && !is_routed_read && batch.may_merge_at(self.shared.feature_level());
         self.shared.group_commit.push_batch(batch, slot, permit, may_merge, now.into());
         true
     }

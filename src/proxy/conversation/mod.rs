@@ -1,36 +1,38 @@
-//! One client's commands and replies, through a series of links to nodes.
+//! One client's commands and replies, through a series of streams to nodes.
 //!
 //! ```text
-//! Down ──► Greeting ──► Restoring ──► Up ── link lost, or a planned move ──► Down
+//! Down ──► Greeting ──► Restoring ──► Up ── stream lost, or a planned move ──► Down
 //! ```
 //!
 //! # Invariants
 //!
 //! - One request is in flight, and the next is sent only after all of its replies have arrived.
-//! - A request that may write and has lost its link is *in doubt*. It is not run again until a node
-//!   has settled it: that node repeats the recorded replies, or fences the request.
+//! - A request that may write and has lost its stream is *in doubt*. It is not run again until a
+//!   node has settled it: that node repeats the recorded replies, or fences the request.
 //! - The client gets only whole values, each once. If a part of one has been passed on when the
-//!   link is lost, or if the outcome cannot be found, the conversation ends.
+//!   stream is lost, or if the outcome cannot be found, the conversation ends.
 //! - No command is sent again for a client that has left.
 
+mod moves;
 mod replies;
 
 use bytes::BytesMut;
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::types::Index;
 
+use crate::nodes::Rank;
 use crate::protocol::{COMMANDS_MAX, Greeting, Header, SessionState};
-use crate::queue::{Group, Kind, Queue, shrink};
+use crate::queue::{Command, Group, Kind, Queue, shrink};
 use crate::session::Session;
+use moves::MovePlan;
 use replies::{Held, Reader};
 
-/// A planned move waits this long for the request in flight, and then settles it on the new node.
-const MOVE_GRACE_MS: u64 = 250;
 /// After a move, PUBSUB waits this long for the subscribers of all proxies to move too. Libraries
 /// such as socket.io wait for one answer from each subscriber that it counts.
 const SUBSCRIBERS_MOVE_MS: u64 = 500;
-/// A node is told of the end of the input once a request has taken this long. It then decides, as
-/// for its own clients, whether the client has given up or has only half-closed its connection.
+/// A client that ends its input before it has waited this long for a reply has not given up.
+/// Otherwise its node is told once a request has taken this long, and decides as for its own
+/// clients.
 const LONG_WAIT_MS: u64 = 100;
 /// A client whose input has ended is taken to have left, if a request has taken this long.
 const GIVEN_UP_MS: u64 = 1_000;
@@ -49,9 +51,9 @@ pub enum Ending {
     Broken(&'static str),
 }
 
-/// What the caller must do with the link, after it has sent [`Conversation::to_node`].
+/// What the caller must do with the stream, after it has sent [`Conversation::to_node`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LinkAction {
+pub enum StreamAction {
     Keep,
     /// Shut down its write side.
     HalfClose,
@@ -60,7 +62,7 @@ pub enum LinkAction {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Link {
+enum Stream {
     Down,
     Greeting,
     Restoring,
@@ -73,7 +75,10 @@ enum Link {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Input {
     Open,
-    /// The client has closed its side, and may still wait for its replies.
+    /// The client has sent its last command without waiting. All commands run, up to the first
+    /// that would block.
+    Finished,
+    /// The client has closed its side after a wait. It may have given up, or may still wait.
     Ended,
     /// The proxy stops. The commands that it has read still run, unless they would block.
     Stopping,
@@ -113,27 +118,32 @@ pub struct Conversation {
     request: Option<Request>,
     session: Session,
     reader: Reader,
-    link: Link,
-    linked_ms: u64,
-    /// Whether the current link has answered a command.
+    stream: Stream,
+    opened_ms: u64,
+    /// Whether the current stream has answered a command.
     has_answered: bool,
-    /// The number of links that have restored the session.
-    served_links: u64,
+    /// The number of streams that have restored the session.
+    served_streams: u64,
     input: Input,
     /// Whether the client's connection has failed, so that it gets no further reply.
     is_unreachable: bool,
+    /// Whether the client may have left long ago, so that no blocking command may take a job.
+    may_be_gone: bool,
     last_id: DedupId,
     /// The most commands in the next request. It shrinks if nodes answer only short prefixes.
     window: usize,
     /// When the first command of the queue was first sent.
     first_sent_ms: Option<u64>,
-    /// Whether a link has ended while that command was in flight. If it reads, it may be the cause.
+    /// Whether a stream has ended while that command was in flight. A read may be the cause.
     has_lost_read: bool,
     /// Since when the client has been without service.
     failing_ms: Option<u64>,
     timeout_ms: u64,
-    /// Since when a planned move has been due.
-    move_ms: Option<u64>,
+    /// Since when the client has waited for its next reply.
+    waiting_ms: Option<u64>,
+    /// Since when no node has had a leader.
+    outage_ms: Option<u64>,
+    plan: MovePlan,
     /// The number of nodes in a row that have lacked the client's messages.
     gaps: u32,
     /// Whether the client lacks a reply, or the end of one, that it will never get.
@@ -154,19 +164,22 @@ impl Conversation {
             request: None,
             session: Session::default(),
             reader: Reader::default(),
-            link: Link::Down,
-            linked_ms: now_ms,
+            stream: Stream::Down,
+            opened_ms: now_ms,
             has_answered: false,
-            served_links: 0,
+            served_streams: 0,
             input: Input::Open,
             is_unreachable: false,
+            may_be_gone: false,
             last_id,
             window: COMMANDS_MAX,
             first_sent_ms: None,
             has_lost_read: false,
             failing_ms: Some(now_ms),
             timeout_ms,
-            move_ms: None,
+            waiting_ms: None,
+            outage_ms: None,
+            plan: MovePlan::default(),
             gaps: 0,
             is_cut: false,
             ending: None,
@@ -182,15 +195,25 @@ impl Conversation {
 
     /// Reports that the client has closed its side of the connection.
     pub fn end_input(&mut self, now_ms: u64) {
+        let has_lasted =
+            |since_ms: Option<u64>| since_ms.is_some_and(|it| now_ms - it >= LONG_WAIT_MS);
         // A library that has given up repeats its command on another connection.
-        let has_waited = self.failing_ms.is_some_and(|since_ms| now_ms - since_ms >= LONG_WAIT_MS);
-        self.input = self.input.max(if has_waited { Input::Abandoned } else { Input::Ended });
+        self.input = self.input.max(match has_lasted(self.waiting_ms) {
+            true if has_lasted(self.failing_ms) => Input::Abandoned,
+            true => Input::Ended,
+            false => Input::Finished,
+        });
+    }
+
+    /// Reports that no further command can be read, after a protocol error.
+    pub fn finish_input(&mut self) {
+        self.input = self.input.max(Input::Finished);
     }
 
     /// Reports that the client's connection has failed. That also happens to a client that closes
     /// without reading its replies, so its commands still run, up to the first that would block.
     pub fn note_unreachable(&mut self) {
-        self.is_unreachable = true;
+        (self.is_unreachable, self.may_be_gone) = (true, true);
         self.drop_output();
     }
 
@@ -222,12 +245,10 @@ impl Conversation {
         self.queue.is_empty() && !self.is_cut && self.reader.is_streaming != Some(true)
     }
 
-    /// Forgets the keys that the client may have cached, if they take more than `bytes_max`. A move
-    /// then invalidates all keys.
-    pub fn limit_cached_keys(&mut self, bytes_max: usize) {
-        if self.session.cache.bytes > bytes_max {
-            self.session.cache.add_all();
-        }
+    /// Forgets the cached keys, the open transaction and the subscriptions, if they take more than
+    /// `bytes_max` each. A move then invalidates all keys, or is not possible.
+    pub fn limit_session(&mut self, bytes_max: usize) {
+        self.session.limit_memory(bytes_max);
     }
 
     #[must_use]
@@ -254,7 +275,7 @@ impl Conversation {
 
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        let held = self.request.as_ref().and_then(|it| it.held.as_ref()).map_or(0, |it| it.bytes);
+        let held = self.request.as_ref().and_then(|it| it.held.as_ref()).map_or(0, Held::bytes);
         let buffers = self.to_client.len() + self.to_node.len() + self.reader.input.len();
         buffers + held + self.queue.memory_bytes() + self.session.memory_bytes()
     }
@@ -270,37 +291,45 @@ impl Conversation {
 
 /// The nodes' side.
 impl Conversation {
-    /// Begins a link. The last one must have been [disconnected](Conversation::disconnect).
+    /// Begins a stream. The last one must have been [disconnected](Conversation::disconnect).
     pub fn connect(&mut self, greeting: Greeting, now_ms: u64) {
-        assert_eq!(self.link, Link::Down, "a conversation has one link");
-        (self.link, self.linked_ms, self.move_ms) = (Link::Greeting, now_ms, None);
+        assert_eq!(self.stream, Stream::Down, "a conversation has one stream");
+        (self.stream, self.opened_ms, self.plan) = (Stream::Greeting, now_ms, MovePlan::default());
         self.has_answered = false;
         Greeting { resends_read: self.has_lost_read, ..greeting }.encode(&mut self.to_node);
     }
 
-    /// Returns whether the current link has restored the session.
+    /// Returns whether the current stream has restored the session.
     #[must_use]
     pub fn is_up(&self) -> bool {
-        matches!(self.link, Link::Up | Link::HalfClosed)
+        matches!(self.stream, Stream::Up | Stream::HalfClosed)
     }
 
-    /// Returns whether the current link has answered a command.
+    /// Returns whether the current stream has answered a command.
     #[must_use]
     pub fn has_answered(&self) -> bool {
         self.has_answered
     }
 
-    /// Sets whether another node is better than the current one, which still works.
-    pub fn plan_move(&mut self, is_wanted: bool, now_ms: u64) {
-        self.move_ms = is_wanted.then(|| self.move_ms.unwrap_or(now_ms));
+    /// Sets the rank of the current node, which still answers.
+    pub fn plan_move(&mut self, rank: Rank, now_ms: u64) {
+        self.plan.set_rank(rank, now_ms);
     }
 
-    /// Reports that the link is closed, for any reason.
+    /// Sets whether any node has a leader. A node without one may keep a request for longer than
+    /// the timeout.
+    pub fn note_service(&mut self, has_service: bool, now_ms: u64) {
+        self.outage_ms = (!has_service).then(|| self.outage_ms.unwrap_or(now_ms));
+    }
+
+    /// Reports that the stream is closed, for any reason.
     pub fn disconnect(&mut self, now_ms: u64) {
-        if self.link == Link::Down {
+        if self.stream == Stream::Down {
             return;
         }
-        if let Some(reason) = self.obstacle() {
+        if self.reader.is_raw {
+            self.end(Ending::Closed);
+        } else if let Some(reason) = self.obstacle() {
             let has_left = self.input == Input::Abandoned;
             self.end(if has_left { Ending::Closed } else { Ending::Broken(reason) });
         }
@@ -313,11 +342,15 @@ impl Conversation {
             self.failing_ms = None;
         }
         self.failing_ms.get_or_insert(now_ms);
-        if self.input == Input::Ended && (self.request.is_some() || self.link != Link::HalfClosed) {
+        let has_left = match self.stream {
+            Stream::HalfClosed => self.request.is_some(),
+            _ => self.input == Input::Ended,
+        };
+        if has_left {
             self.input = Input::Abandoned;
         }
         let was_up = self.is_up();
-        (self.link, self.reader) = (Link::Down, Reader::default());
+        (self.stream, self.reader) = (Stream::Down, Reader::default());
         self.to_node.clear();
         if let Some(mut request) = self.request.take() {
             let delivered = self.queue.first(request.delivered).map(|(_, encoded)| encoded);
@@ -336,7 +369,7 @@ impl Conversation {
         }
     }
 
-    /// Returns why the loss of the link would end the conversation, if that is so.
+    /// Returns why the loss of the stream would end the conversation, if that is so.
     fn obstacle(&self) -> Option<&'static str> {
         let request = self.request.as_ref();
         let has_spilled = request.and_then(|it| it.held.as_ref()).is_some_and(|it| it.has_spilled);
@@ -355,24 +388,27 @@ impl Conversation {
 
     /// Sends the next request if one is due. `commit_index` must be committed in the cluster, and
     /// should be recent. Call it after every event, and at [`Conversation::wake_at_ms`].
-    pub fn advance(&mut self, commit_index: Index, now_ms: u64) -> LinkAction {
-        if !self.is_up() && self.failing_ms.is_some_and(|it| now_ms - it >= self.timeout_ms) {
+    pub fn advance(&mut self, commit_index: Index, now_ms: u64) -> StreamAction {
+        self.waiting_ms = (!self.queue.is_empty()).then(|| self.waiting_ms.unwrap_or(now_ms));
+        if self.is_congested() {
+            self.plan.note_congestion(now_ms);
+        }
+        if self.timeout_at_ms().is_some_and(|at_ms| at_ms <= now_ms) {
             self.end(Ending::Broken("no node has served it within the timeout"));
         }
-        let next = self.queue.first(1).next();
-        if self.is_unreachable && next.is_some_and(|(it, _)| it.kind == Kind::Waiting) {
+        if self.may_be_gone && !self.queue.is_empty() && self.before_waiting(1) == 0 {
             self.abandon();
         }
         let is_drained = self.queue.is_empty() && self.input != Input::Open;
         if self.request.is_none() && (is_drained || self.input == Input::Abandoned) {
             self.end(Ending::Closed);
         }
-        let is_spent =
-            self.link == Link::Failed || self.link == Link::HalfClosed && self.request.is_none();
+        let is_spent = self.stream == Stream::Failed
+            || self.stream == Stream::HalfClosed && self.request.is_none();
         if self.ending.is_some() || is_spent || self.is_move_due(now_ms) {
-            return LinkAction::Close;
-        } else if self.link != Link::Up {
-            return LinkAction::Keep;
+            return StreamAction::Close;
+        } else if self.stream != Stream::Up {
+            return self.greet(commit_index, now_ms);
         }
         match &self.request {
             Some(Request { phase: Phase::InDoubt, .. }) => self.settle(now_ms),
@@ -382,28 +418,61 @@ impl Conversation {
         self.follow_input(now_ms)
     }
 
+    /// A new client has no session to restore, so its first request follows the greeting.
+    fn greet(&mut self, commit_index: Index, now_ms: u64) -> StreamAction {
+        let is_new = self.stream == Stream::Greeting && self.served_streams == 0;
+        let is_running = self.request.as_ref().is_some_and(|it| it.phase == Phase::Running);
+        let is_plain = |it: Command| it.is_repeatable && it.kind != Kind::Waiting;
+        if is_new && is_running && self.input == Input::Abandoned {
+            return StreamAction::Close;
+        } else if is_new && self.request.is_none() && self.queue.first(1).all(|it| is_plain(it.0)) {
+            self.run(commit_index, now_ms);
+        }
+        StreamAction::Keep
+    }
+
+    fn before_waiting(&self, window: usize) -> usize {
+        self.queue.before_waiting(window, self.session.state().has(SessionState::IS_OPEN))
+    }
+
     /// Returns when [`Conversation::advance`] has something to do without a further event.
     #[must_use]
     pub fn wake_at_ms(&self, now_ms: u64) -> Option<u64> {
-        let timeout = self.failing_ms.filter(|_| !self.is_up()).map(|it| it + self.timeout_ms);
         let request = self.request.as_ref().filter(|_| self.input == Input::Ended);
         let times = [
-            timeout,
-            self.move_ms.map(|it| it + MOVE_GRACE_MS),
+            self.timeout_at_ms(),
+            self.move_at_ms(),
             request.map(|it| it.sent_ms + LONG_WAIT_MS),
-            (self.served_links > 1 && !self.queue.is_empty())
-                .then(|| self.linked_ms + SUBSCRIBERS_MOVE_MS),
+            (self.served_streams > 1 && !self.queue.is_empty())
+                .then(|| self.opened_ms + SUBSCRIBERS_MOVE_MS),
         ];
         times.into_iter().flatten().filter(|at_ms| *at_ms > now_ms).min()
     }
 
+    /// Returns when the client will have been without service for too long.
+    fn timeout_at_ms(&self) -> Option<u64> {
+        let since_ms = match self.is_up() {
+            true => self.outage_ms.zip(self.waiting_ms).map(|(outage, wait)| outage.max(wait)),
+            false => self.failing_ms,
+        };
+        Some(since_ms? + self.timeout_ms)
+    }
+
     fn is_move_due(&self, now_ms: u64) -> bool {
-        let Some(since_ms) = self.move_ms.filter(|_| self.link != Link::Down) else { return false };
+        self.move_at_ms().is_some_and(|at_ms| at_ms <= now_ms)
+    }
+
+    /// Returns the time of the planned move, if there is one and the client can make it.
+    fn move_at_ms(&self) -> Option<u64> {
+        if !self.plan.is_wanted() || self.stream == Stream::Down || self.input > Input::Finished {
+            return None;
+        }
         // Both connections of a redirect must be on one node, and new ones go to the best node.
-        let can_move = self.obstacle().is_none() || self.session.has_redirect();
-        can_move
-            && self.input == Input::Open
-            && (self.request.is_none() || self.is_counting() || now_ms >= since_ms + MOVE_GRACE_MS)
+        let has_redirect = self.session.has_redirect();
+        let is_subscriber = self.session.state().subscriptions > 0 && !has_redirect;
+        let at_ms =
+            self.plan.due_at_ms(is_subscriber, self.request.is_some() && !self.is_counting());
+        at_ms.filter(|_| self.obstacle().is_none() || has_redirect)
     }
 
     /// Returns whether the request in flight counts subscribers, which may be leaving its node.
@@ -412,27 +481,34 @@ impl Conversation {
     }
 
     /// Ends the request in flight if its client has left, or if it would delay the proxy's exit.
-    fn follow_input(&mut self, now_ms: u64) -> LinkAction {
+    fn follow_input(&mut self, now_ms: u64) -> StreamAction {
         let Some(request) = self.request.as_ref().filter(|it| it.phase == Phase::Running) else {
-            return LinkAction::Keep;
+            return StreamAction::Keep;
         };
         let is_waiting = request.group.whole.kind == Kind::Waiting;
         match self.input {
-            Input::Ended if is_waiting || now_ms >= request.sent_ms + LONG_WAIT_MS => {
-                self.link = Link::HalfClosed;
-                return LinkAction::HalfClose;
+            Input::Finished if !is_waiting => return StreamAction::Keep,
+            Input::Ended if !is_waiting && now_ms < request.sent_ms + LONG_WAIT_MS => {
+                return StreamAction::Keep;
+            }
+            Input::Finished | Input::Ended => {
+                self.stream = Stream::HalfClosed;
+                return StreamAction::HalfClose;
             }
             Input::Stopping if is_waiting => self.input = Input::Abandoned,
             Input::Abandoned => {}
-            _ => return LinkAction::Keep,
+            _ => return StreamAction::Keep,
         }
-        LinkAction::Close
+        StreamAction::Close
     }
 
     fn run(&mut self, commit_index: Index, now_ms: u64) {
         let state = self.session.state();
-        let Some(group) = self.queue.group(state, self.window) else { return };
-        let is_moving = self.served_links > 1 && now_ms < self.linked_ms + SUBSCRIBERS_MOVE_MS;
+        // If the client may have left, a blocking command begins a request, which can be withdrawn.
+        let is_present = self.input == Input::Open && !self.may_be_gone;
+        let window = if is_present { self.window } else { self.before_waiting(self.window) };
+        let Some(group) = self.queue.group(window) else { return };
+        let is_moving = self.served_streams > 1 && now_ms < self.opened_ms + SUBSCRIBERS_MOVE_MS;
         if group.whole.counts_subscribers && is_moving {
             return;
         }
@@ -443,8 +519,8 @@ impl Conversation {
         let waited_ms = now_ms - *self.first_sent_ms.get_or_insert(now_ms);
         Header::Run { commands: group.commands, id, waited_ms }.encode(&mut self.to_node);
         self.to_node.extend_from_slice(self.queue.encoded(group));
-        let is_plain = matches!(group.whole.kind, Kind::Data | Kind::Waiting)
-            && !state.has(SessionState::IS_OPEN | SessionState::IS_SILENT);
+        let is_plain =
+            group.has_only_data && !state.has(SessionState::IS_OPEN | SessionState::IS_SILENT);
         let (phase, held) = (Phase::Running, (!is_plain).then(Held::default));
         let request = Request { group, id, phase, sent_ms: now_ms, held, delivered: 0, repeats: 0 };
         self.request = Some(request);
@@ -464,7 +540,7 @@ impl Conversation {
         if count > 0 {
             self.session.note_reads(self.queue.first(count).map(|(_, encoded)| encoded));
             self.queue.remove(count);
-            (self.first_sent_ms, self.has_lost_read) = (None, false);
+            (self.first_sent_ms, self.waiting_ms, self.has_lost_read) = (None, None, false);
         }
     }
 }

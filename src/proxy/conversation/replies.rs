@@ -2,7 +2,10 @@
 
 use bytes::{Buf, BytesMut};
 
-use super::{Conversation, Ending, GIVEN_UP_MS, Input, Link, OUTPUT_BYTES_MAX, Phase, Request};
+use super::{
+    Conversation, Ending, GIVEN_UP_MS, Input, LONG_WAIT_MS, OUTPUT_BYTES_MAX, Phase, Request,
+    Stream,
+};
 use crate::cache::INVALIDATION;
 use crate::protocol::{
     COMMANDS_MAX, Malformed, MessagePosition, NOTICE_MARKER, Notice, SessionState,
@@ -13,9 +16,9 @@ use crate::values::ValueScanner;
 /// A subscriber is disconnected once this many nodes in a row have lacked its messages.
 const GAPS_MAX: u32 = 8;
 /// After a short prefix, the next request has this many commands for each that was answered.
-const WINDOW_GROWTH: usize = 4;
+const WINDOW_GROWTH: usize = 32;
 
-/// The position in the output of the current link.
+/// The position in the output of the current stream.
 #[derive(Debug, Default)]
 pub(super) struct Reader {
     pub(super) input: BytesMut,
@@ -26,17 +29,26 @@ pub(super) struct Reader {
     pub(super) is_streaming: Option<bool>,
     /// The description of the session that precedes the end of a request.
     state: Option<SessionState>,
+    /// Set after [`Notice::Raw`].
+    pub(super) is_raw: bool,
 }
 
 /// The values of a request that can only be repeated as a whole.
 #[derive(Debug, Default)]
 pub(super) struct Held {
-    /// Each value, with its position if it is a message. An empty one stands for a position alone.
-    values: Vec<(Option<MessagePosition>, Box<[u8]>)>,
-    pub(super) bytes: usize,
+    /// The length of each value, with its position if it is a message. An empty value stands for a
+    /// position alone.
+    values: Vec<(Option<MessagePosition>, usize)>,
+    encoded: Vec<u8>,
     /// Whether the client has got some of them, because they were too large.
     pub(super) has_spilled: bool,
     has_error: bool,
+}
+
+impl Held {
+    pub(super) fn bytes(&self) -> usize {
+        self.encoded.len() + size_of_val(&self.values[..])
+    }
 }
 
 impl Conversation {
@@ -44,16 +56,16 @@ impl Conversation {
     /// `held_bytes_max`. The client then gets it in pieces, and cannot move before its end.
     pub fn receive(&mut self, bytes: &[u8], held_bytes_max: usize, now_ms: u64) {
         if self.is_counting() && self.is_move_due(now_ms) {
-            self.link = Link::Failed;
+            self.stream = Stream::Failed;
         }
         let mut input = std::mem::take(&mut self.reader.input);
         input.extend_from_slice(bytes);
         let mut rest = &input[..];
-        while !rest.is_empty() && self.ending.is_none() && self.link != Link::Failed {
+        while !rest.is_empty() && self.ending.is_none() && self.stream != Stream::Failed {
             match self.read(rest, held_bytes_max, now_ms) {
                 Ok(0) => break,
                 Ok(length) => rest = &rest[length..],
-                Err(Malformed) => self.link = Link::Failed,
+                Err(Malformed) => self.stream = Stream::Failed,
             }
         }
         let used = input.len() - rest.len();
@@ -68,22 +80,25 @@ impl Conversation {
 
     /// Handles the start of the input, and returns how many bytes that has used.
     fn read(&mut self, input: &[u8], held_max: usize, now_ms: u64) -> Result<usize, Malformed> {
-        if !self.reader.scanner.is_within_value() && input[0] == NOTICE_MARKER {
+        if self.reader.is_raw {
+            self.to_client.extend_from_slice(input);
+            return Ok(input.len());
+        } else if !self.reader.scanner.is_within_value() && input[0] == NOTICE_MARKER {
             let Some((notice, length)) = Notice::parse(input)? else { return Ok(0) };
             return self.handle_notice(notice, now_ms).map(|()| length);
-        } else if self.link == Link::Greeting {
+        } else if self.stream == Stream::Greeting {
             return Err(Malformed);
         }
         let is_complete = self.reader.scanner.scan(input)?;
         let value = &input[..self.reader.scanner.scanned];
-        let held = self.request.as_ref().and_then(|it| it.held.as_ref()).map_or(0, |it| it.bytes);
+        let held = self.request.as_ref().and_then(|it| it.held.as_ref()).map_or(0, Held::bytes);
         let is_large = held + value.len() > held_max;
         let is_wanted = match self.reader.is_streaming {
             Some(is_wanted) => is_wanted,
             None if value.is_empty() || !is_complete && !is_large => return Ok(0),
             // The replies to a restored session are not the client's, and the node repeats the
             // messages among them.
-            None if self.link == Link::Restoring => false,
+            None if self.stream == Stream::Restoring => false,
             None => {
                 let position = self.reader.position.take();
                 if is_large {
@@ -110,17 +125,21 @@ impl Conversation {
         if held.has_spilled || is_push && held.values.is_empty() {
             return false;
         }
-        held.bytes += value.len() + size_of::<(Option<MessagePosition>, Box<[u8]>)>();
-        held.values.push((position, value.into()));
+        held.values.push((position, value.len()));
+        held.encoded.extend_from_slice(value);
         true
     }
 
     fn release_held(&mut self) {
         let Some(held) = self.request.as_mut().and_then(|it| it.held.as_mut()) else { return };
-        (held.has_spilled, held.bytes) = (true, 0);
-        for (position, value) in std::mem::take(&mut held.values) {
-            if self.admit(position, &value) {
-                self.to_client.extend_from_slice(&value);
+        held.has_spilled = true;
+        let (values, encoded) =
+            (std::mem::take(&mut held.values), std::mem::take(&mut held.encoded));
+        let mut rest = &encoded[..];
+        for (position, length) in values {
+            let value = rest.split_off(..length).expect("the lengths add up");
+            if self.admit(position, value) {
+                self.to_client.extend_from_slice(value);
             }
         }
     }
@@ -151,12 +170,14 @@ impl Conversation {
     }
 
     fn handle_notice(&mut self, notice: Notice, now_ms: u64) -> Result<(), Malformed> {
-        match (self.link, notice) {
-            (Link::Greeting, Notice::Ready) if self.session.restore(&mut self.to_node) => {
-                self.link = Link::Restoring;
+        match (self.stream, notice) {
+            (Stream::Greeting, Notice::Ready) if self.session.restore(&mut self.to_node) => {
+                self.stream = Stream::Restoring;
             }
-            (Link::Greeting, Notice::Ready) => self.begin_service(now_ms),
-            (Link::Greeting, _) | (_, Notice::Ready | Notice::Report(_)) => return Err(Malformed),
+            (Stream::Greeting, Notice::Ready) => self.begin_service(now_ms),
+            (Stream::Greeting, _) | (_, Notice::Ready | Notice::Report(_)) => {
+                return Err(Malformed);
+            }
             (_, Notice::State(state)) => self.reader.state = Some(state),
             (_, Notice::Message(position)) => self.reader.position = Some(position),
             (_, Notice::Gap) => {
@@ -164,24 +185,27 @@ impl Conversation {
                 if self.gaps >= GAPS_MAX {
                     self.end(Ending::Broken("no node has the messages that it has missed"));
                 }
-                self.link = Link::Failed;
+                self.stream = Stream::Failed;
             }
-            (Link::Restoring, Notice::End(_) | Notice::Close) => {
+            (Stream::Restoring, Notice::End(_) | Notice::Close) => {
                 if self.reader.state.take().as_ref() != Some(self.session.state()) {
                     self.end(Ending::Broken("the new node has refused its login or its state"));
                 }
                 self.begin_service(now_ms);
             }
-            (Link::Restoring, _) => {}
+            (Stream::Restoring, _) => {}
             (_, Notice::Position(position)) => {
                 if !self.hold(Some(position), &[]) {
                     self.admit(Some(position), &[]);
                 }
             }
             (_, Notice::Pinned(command)) => {
-                let request = self.request.as_mut().filter(|it| it.group.commands == 1);
-                request.ok_or(Malformed)?.group.whole.bytes = command.len();
-                self.queue.replace_first(&command);
+                let request = self.request.as_mut().ok_or(Malformed)?;
+                self.queue.replace_first(&mut request.group, &command);
+            }
+            (_, Notice::Raw) => {
+                self.release_held();
+                self.reader.is_raw = true;
             }
             (_, Notice::End(answered)) => return self.end_request(answered, now_ms),
             (_, Notice::Close)
@@ -198,12 +222,14 @@ impl Conversation {
     }
 
     fn begin_service(&mut self, now_ms: u64) {
-        (self.link, self.gaps, self.served_links) = (Link::Up, 0, self.served_links + 1);
-        self.note_wait(self.failing_ms.unwrap_or(now_ms), now_ms);
-        if self.first_sent_ms.is_none() {
+        (self.stream, self.gaps, self.served_streams) = (Stream::Up, 0, self.served_streams + 1);
+        let since_ms = self.failing_ms.unwrap_or(now_ms);
+        self.note_wait(since_ms, now_ms);
+        self.may_be_gone |= self.input == Input::Finished && now_ms - since_ms >= LONG_WAIT_MS;
+        if self.first_sent_ms.is_none() || self.served_streams == 1 {
             self.failing_ms = None;
         }
-        // A broadcast client has missed the invalidations since the last link ended.
+        // A broadcast client has missed the invalidations since the last stream ended.
         if self.ending.is_none() {
             self.session.invalidate(&mut self.to_client);
         }
@@ -223,6 +249,7 @@ impl Conversation {
         if let Some(state) = self.reader.state.take() {
             self.session.update(state, self.queue.first(answered));
         }
+        let has_script = self.queue.first(answered).any(|(it, _)| it.has_script);
         self.remove_answered(answered);
         if phase == Phase::Settling {
             // The new node does not track the keys of recorded replies.
@@ -232,8 +259,11 @@ impl Conversation {
             let window = if answered < group.commands { answered } else { self.window };
             (self.window, self.failing_ms) = (COMMANDS_MAX.min(WINDOW_GROWTH * window), None);
             self.has_answered = true;
+        } else if phase == Phase::Running {
+            // A blocking command has found nothing. It blocks only if it is sent alone.
+            self.window = 1;
         }
-        if !group.whole.has_script || phase == Phase::Settling || answered < group.commands {
+        if !has_script || phase == Phase::Settling {
             self.note_wait(sent_ms, now_ms);
         }
         Ok(())

@@ -4,6 +4,7 @@
 //! After a failover, either the full batch or a shortened one may be the attempt that took effect.
 //! Commands are only ever removed, so the number of replies tells which of them it was.
 
+use raftkv_storage::keyspace::dedup::REPLIES_UNAVAILABLE;
 use raftkv_storage::outcome::Error;
 
 use crate::router::{WITHDRAWN, Withdrawal};
@@ -81,7 +82,11 @@ impl<'a> MergedOutcome<'a> {
         self.next_client += 1;
         match &mut self.outcome {
             Ok(_) if is_absent => Err(WITHDRAWN),
-            Ok(replies) if self.is_merged => Ok(vec![replies.pop().expect("they were counted")]),
+            Ok(replies) if self.is_merged => match replies.pop().expect("they were counted") {
+                // The command had an ID of its own, which was fenced or may have been forgotten.
+                reply if reply == REPLIES_UNAVAILABLE => Err(Error::Unknown),
+                reply => Ok(vec![reply]),
+            },
             Ok(replies) => Ok(std::mem::take(replies)),
             Err(error) => Err(error.clone()),
         }

@@ -12,7 +12,7 @@ use raftkv_test_support::random::{Random, seed};
 use super::{check, receive};
 
 /// Each item is a series of commands. None has a reply that depends on the node or the time.
-const SERIES: [&str; 24] = [
+const SERIES: [&str; 29] = [
     "INCR n",
     "INCR n; GET n; INCR n; GET n",
     "GET n; APPEND s x; STRLEN s",
@@ -31,6 +31,11 @@ const SERIES: [&str; 24] = [
     "MULTI; INCR n; DISCARD",
     "WATCH n; GET n; MULTI; INCR n; EXEC",
     "WATCH n; INCR n; MULTI; INCR n; EXEC",
+    "WATCH n; MULTI; INCR n; EXEC; WATCH n; INCR n; UNWATCH",
+    "INCR n; SELECT 3; BLPOP empty 0.001; SELECT 0; MULTI; INCR n; EXEC",
+    "INCR n; CLIENT REPLY SKIP; BLPOP empty 0.001; INCR n; CLIENT SETNAME other; INCR n",
+    "INCR n; WAIT 0 0; INCR n; XREAD BLOCK 1 STREAMS none $; INCR n",
+    "WATCH n; INCR m; UNWATCH; INCR n; MULTI; INCR m; EXEC",
     "SELECT 0; ECHO a",
     "SELECT 1; PING",
     "CLIENT REPLY SKIP; INCR n; GET n",
@@ -39,7 +44,10 @@ const SERIES: [&str; 24] = [
     "SUBSCRIBE a b; PING; UNSUBSCRIBE a b; RESET",
 ];
 
-/// Relays to `target`, and breaks each link but the probe's after a random number of bytes.
+/// The size of a link's greeting and first heartbeat.
+const HANDSHAKE_BYTES: usize = (16 << 10) + 32;
+
+/// Relays to `target`, and breaks each link after a random number of bytes. Probes are not broken.
 fn breaking_relay(target: SocketAddr, bytes_max: usize) -> SocketAddr {
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
     let (address, mut random) = (listener.local_addr().unwrap(), Random::for_part(seed(), "links"));
@@ -49,7 +57,8 @@ fn breaking_relay(target: SocketAddr, bytes_max: usize) -> SocketAddr {
             let is_probe = near.peek(&mut greeting).is_ok() && greeting.ends_with(b" -");
             for (from, to) in [(&near, &far), (&far, &near)] {
                 let (from, mut to) = (from.try_clone().unwrap(), to.try_clone().unwrap());
-                let bytes = if is_probe { u64::MAX } else { random.below(bytes_max) as u64 };
+                let bytes = (HANDSHAKE_BYTES + random.below(bytes_max)) as u64;
+                let bytes = if is_probe { u64::MAX } else { bytes };
                 spawn(move || {
                     let _ =
                         (to.set_nodelay(true), std::io::copy(&mut (&from).take(bytes), &mut to));
@@ -77,7 +86,7 @@ fn start(bytes_max: usize) -> (Cluster, Proxy) {
 
 #[test]
 fn replies_are_those_of_a_direct_connection() {
-    let (cluster, proxy) = start(6_000);
+    let (cluster, proxy) = start(12_000);
     let (mut random, mut requests) = (Random::for_part(seed(), "commands"), Vec::new());
     let series = (0..400).map(|_| random.pick(&SERIES));
     for line in ["FLUSHALL"].into_iter().chain(series).chain(["QUIT"]).flat_map(|it| it.split("; "))

@@ -3,6 +3,7 @@
 mod broken_links;
 mod failover;
 mod limits;
+mod sharing;
 
 use raftkv_test_support::process::client::Resp;
 

@@ -48,8 +48,11 @@ impl World {
         let Merging { merger, queues, .. } = &mut process.merging;
         let (is_first, is_read) = (queues.iter().all(Vec::is_empty), !batch.has_writes());
         let queue = &mut queues[usize::from(is_read)];
+        let level = process.replica.keyspace().cluster().level;
         if !(is_read && process.forwarding.is_some())
             && let Some((group, recipients)) = queue.last_mut()
+            && group.may_merge_at(level)
+            && batch.may_merge_at(level)
             && merger.merge(group, &mut batch)
         {
             recipients.push(recipient);

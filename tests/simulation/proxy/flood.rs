@@ -6,6 +6,7 @@
 use raftkv_storage::keyspace::dedup::DedupId;
 use raftkv_storage::types::Index;
 
+use super::link::Wire;
 use crate::plan::SECOND;
 use crate::world::World;
 
@@ -27,7 +28,7 @@ impl World {
             return;
         }
         proxies.next_flood_at = Some(self.now + FLOOD_INTERVAL);
-        proxies.links.values_mut().for_each(|link| link.held_until = 0);
+        proxies.links.values_mut().for_each(Wire::release);
         let process = server.process.as_mut().unwrap();
         let first = DedupId { session: 0, slot: 0, sequence: 0, attempt: 0 }
             .next_at(process.replica.raft().committed());

@@ -1,210 +1,157 @@
-//! A link from a proxy to a node: the bytes in transit, and a stand-in for the RESP frontend, which
-//! serves the data commands of the proxy's protocol.
+//! A link from a proxy to a node: the real [`Link`] at both ends, and the network between them.
 
-use bytes::{Buf, BytesMut};
-use raftkv_proxy::protocol::{Greeting, Header, Notice};
-use raftkv_replica::Outcome;
-use raftkv_storage::keyspace::Reply;
-use raftkv_storage::keyspace::command::Batch;
-use raftkv_storage::keyspace::dedup::{DedupId, NOT_RUN};
-use raftkv_storage::outcome::Error;
+use std::collections::BTreeMap;
+use std::task::{Poll, Waker};
+
+use bytes::{Buf, BufMut, BytesMut};
+use raftkv_proxy::link::{Link, Side, StreamId, TICK_MS};
 use raftkv_test_support::random::Random;
 
-use super::resp;
-use crate::applications::Encoder;
-use crate::commands::{Command, Commands};
-use crate::mechanisms::Case;
-use crate::plan::SECOND;
-use crate::requests::Request;
-use crate::world::{Event, ServerEvent, World};
+use super::stream::Stream;
+use crate::check::violation;
+use crate::plan::{MS, SECOND};
+use crate::world::World;
 
-/// As in the frontend, a fence that ends as unknown within this time has lost its record.
-const QUICK_ANSWER: u64 = 2 * SECOND;
+/// The credit of a stream. It is small, so that the short requests of the clients wait for it.
+const WINDOW_BYTES: usize = 192;
 
-#[derive(Default)]
-pub(super) struct Link {
-    /// The client number under which the node knows the link.
-    number: usize,
+pub(super) struct Wire {
     pub(super) server: usize,
     life: u32,
-    /// The bytes in transit.
-    pub(super) to_node: BytesMut,
-    pub(super) to_proxy: BytesMut,
+    pub(super) proxy: Link,
+    node: Link,
+    /// The streams that the node serves.
+    pub(super) streams: BTreeMap<StreamId, Stream>,
+    next_tick_at: u64,
+    /// What the node will still get of a link that the proxy has given up.
+    remains: Remains,
+}
+
+#[derive(Default)]
+struct Remains {
+    bytes: BytesMut,
     /// The time until which the node gets nothing.
-    pub(super) held_until: u64,
-    /// Whether the node will see the end of the input. The network may lose it.
-    pub(super) has_input_ended: bool,
-    pub(super) is_closed_by_proxy: bool,
-    pub(super) is_closed_by_node: bool,
-    /// The bytes that the node has read.
-    input: BytesMut,
-    is_greeted: bool,
-    requests: u64,
-    pending: Option<Pending>,
+    held_until: u64,
+    /// Whether the node will see the end of the connection. The network may lose it.
+    has_end: bool,
 }
 
-/// The request that the store has.
-struct Pending {
-    is_fence: bool,
-    since: u64,
-    outcome: Option<Outcome>,
+/// Takes the next bytes of a connection. They may end anywhere.
+fn take_some(bytes: &mut BytesMut, random: &mut Random) -> BytesMut {
+    let length = if random.one_in(3) { random.below(bytes.len() + 1) } else { bytes.len() };
+    bytes.split_to(length)
 }
 
-/// Takes the next bytes of a stream. They may end anywhere.
-pub(super) fn take_some(stream: &mut BytesMut, random: &mut Random) -> BytesMut {
-    let length = if random.one_in(3) { random.below(stream.len() + 1) } else { stream.len() };
-    stream.split_to(length)
+/// Reads some or all of the input of a stream. Returns `None` at its end.
+pub(super) fn read_some(link: &mut Link, id: StreamId, random: &mut Random) -> Option<Vec<u8>> {
+    let bytes_max = if random.one_in(3) { 1 + random.below(WINDOW_BYTES) } else { usize::MAX };
+    let mut buffer = Vec::new().limit(bytes_max);
+    let is_ready = link.read(id, &mut buffer, Waker::noop()).is_ready();
+    let bytes = buffer.into_inner();
+    if bytes.len() > WINDOW_BYTES {
+        violation!("proxy", "a stream has held {} bytes, which exceeds its window", bytes.len());
+    }
+    Some(bytes).filter(|bytes| !is_ready || !bytes.is_empty())
 }
 
-impl Link {
-    pub(super) fn new(number: usize, server: usize, life: u32) -> Self {
-        Self { number, server, life, ..Self::default() }
+/// Writes as much as the stream has credit for. Discards the bytes if the stream is closed.
+pub(super) fn write_all(link: &mut Link, id: StreamId, bytes: &mut BytesMut) {
+    while !bytes.is_empty()
+        && let Poll::Ready(written) = link.write(id, bytes, Waker::noop())
+    {
+        bytes.advance(written.unwrap_or(bytes.len()));
+    }
+}
+
+fn receive(link: &mut Link, bytes: &[u8]) {
+    if !bytes.is_empty() && link.receive(bytes).is_err() {
+        violation!("proxy", "an end of a link has refused a frame");
+    }
+}
+
+impl Wire {
+    pub(super) fn new(server: usize, world: &World) -> Self {
+        let [proxy, node] = [Side::Proxy, Side::Node].map(|it| Link::with_window(it, WINDOW_BYTES));
+        let (life, next_tick_at) = (world.servers[server].life, world.now + TICK_MS * MS);
+        let (streams, remains) = Default::default();
+        Self { server, life, proxy, node, streams, next_tick_at, remains }
     }
 
     /// Returns whether nothing more can happen on the link.
     pub(super) fn is_finished(&self) -> bool {
-        self.is_closed_by_proxy
-            && (self.is_closed_by_node || self.to_node.is_empty() && self.pending.is_none())
+        let has_ended = |link: &Link| link.has_failed() && !link.has_streams();
+        has_ended(&self.proxy) && self.node.has_failed() && self.streams.is_empty()
     }
 
-    /// Stores the outcome of the request in flight; `None` is a crash.
-    pub(super) fn complete(&mut self, outcome: Option<&Outcome>) {
-        if let Some(pending) = &mut self.pending {
-            pending.outcome = outcome.cloned();
+    pub(super) fn is_in_transit(&self) -> bool {
+        !self.proxy.output.is_empty() || !self.node.output.is_empty()
+    }
+
+    /// Closes the proxy's end, and draws what the node will still get.
+    pub(super) fn cut(&mut self, world: &mut World, random: &mut Random) {
+        if !self.proxy.has_failed() {
+            let bytes = take_some(&mut self.proxy.output, random);
+            let delay_max = random.pick(&[1, 50 * MS, SECOND, 5 * SECOND]);
+            let held_until = world.now + random.below_u64(delay_max);
+            self.remains = Remains { bytes, held_until, has_end: random.coin() };
+            self.proxy.fail();
+            let text = || format!("a link to {} breaks", world.names[self.server]);
+            world.trace.note(world.now, &[0xd5, self.server as u64], text);
         }
     }
 
-    /// Runs the node's task for this link.
-    pub(super) fn serve(&mut self, world: &mut World, random: &mut Random) {
+    /// Lets the delayed bytes of a broken link reach the node.
+    pub(super) fn release(&mut self) {
+        self.remains.held_until = 0;
+    }
+
+    /// Moves bytes in both directions, and runs the node's tasks. `number` numbers a new stream.
+    pub(super) fn poll(&mut self, world: &mut World, random: &mut Random, number: &mut usize) {
         let server = &world.servers[self.server];
-        self.is_closed_by_node |= server.life != self.life || server.process.is_none();
-        if self.is_closed_by_node || world.now < server.paused_until {
+        if server.life != self.life || server.process.is_none() {
+            self.node.fail();
+            self.streams.clear();
+        }
+        let is_held = world.chaos && world.now < self.remains.held_until;
+        let runs = world.now >= server.paused_until && !is_held;
+        let is_reachable = !world.network.client_cut.contains(&self.server);
+        let is_tick_due = world.now >= self.next_tick_at;
+        if is_tick_due {
+            self.next_tick_at = world.now + TICK_MS * MS;
+        }
+        if is_tick_due && !self.proxy.tick() || is_reachable && self.node.has_failed() {
+            self.cut(world, random);
+        } else if is_reachable && !self.proxy.has_failed() {
+            receive(&mut self.proxy, &take_some(&mut self.node.output, random));
+        }
+        if !runs {
             return;
         }
-        if let Some(pending) = self.pending.take_if(|it| it.outcome.is_some()) {
-            self.answer(world, pending);
+        if is_reachable && !self.node.has_failed() {
+            self.pass_to_node(random);
         }
-        let is_held = world.chaos && world.now < self.held_until;
-        if self.is_closed_by_node || is_held || world.network.client_cut.contains(&self.server) {
-            return;
+        if is_tick_due && !self.node.tick() {
+            self.node.fail();
         }
-        if !self.to_node.is_empty() {
-            self.input.extend_from_slice(&take_some(&mut self.to_node, random));
-            self.read(world, random);
-        } else if self.has_input_ended && self.pending.is_none() {
-            self.is_closed_by_node = true;
-        } else if self.has_input_ended {
-            let leave = ServerEvent::Leave { client: self.number, id: self.requests };
-            world.after(0, Event::Server(self.server, self.life, leave));
-            self.is_closed_by_node = true;
+        for (id, _) in self.node.opened.drain(..) {
+            *number += 1;
+            self.streams.insert(id, Stream::new(*number, self.server, self.life));
         }
-    }
-
-    /// Starts the next request, if all of it has arrived.
-    fn read(&mut self, world: &mut World, random: &mut Random) -> Option<()> {
-        let mut rest = &self.input[..];
-        let line = resp::take_line(&mut rest)?.as_bytes();
-        if !self.is_greeted {
-            assert!(Greeting::parse(line).is_some() && rest.is_empty(), "proxy: a bad greeting");
-            self.is_greeted = true;
-            self.input.clear();
-            Notice::Ready.encode(&mut self.to_proxy);
-            return Some(());
-        }
-        let header = Header::parse(line);
-        let Some(Header::Run { commands, .. } | Header::Settle { commands, .. }) = header else {
-            panic!("proxy: the header {header:?} is unexpected");
-        };
-        let commands = (0..commands).map(|_| resp::take(&mut rest).map(command));
-        let commands: Vec<Command> = commands.collect::<Option<_>>()?;
-        self.input.advance(self.input.len() - rest.len());
-        assert!(self.pending.is_none() && self.input.is_empty(), "proxy: two requests in flight");
-        let (is_fence, commands) = match header? {
-            Header::Run { id, waited_ms, .. } => {
-                if self.is_closed_by_proxy && id.is_some() {
-                    world.count(Case::LateProxyRequest);
-                }
-                (false, run(commands, id.map(recorded_id), waited_ms, random))
-            }
-            Header::Settle { id, .. } => (true, forwardable(Batch::fence(recorded_id(id)))),
-            _ => return None,
-        };
-        self.requests += 1;
-        let (client, id, at) = (self.number, self.requests, self.server);
-        world.trace.note(world.now, &[0xd1, client as u64, id], || {
-            format!("{} reads {header:?} from link {client}", world.names[at])
+        let (node, is_late) = (&mut self.node, self.proxy.has_failed());
+        self.streams.retain(|id, stream| {
+            let is_open = stream.serve(world, node, *id, is_late, random);
+            (!is_open).then(|| node.close(*id));
+            is_open
         });
-        self.pending = Some(Pending { is_fence, since: world.now, outcome: None });
-        let request = ServerEvent::Request { client, id, request: Request::Commands(commands) };
-        world.after(0, Event::Server(at, self.life, request));
-        Some(())
     }
 
-    fn answer(&mut self, world: &mut World, Pending { is_fence, since, outcome }: Pending) {
-        let (number, at) = (self.number, self.server);
-        world.trace.note(world.now, &[0xd2, number as u64], || {
-            format!("{} answers {outcome:?} on link {number}", world.names[at])
-        });
-        match outcome.unwrap() {
-            Ok(replies) if is_fence && replies == [NOT_RUN] => {
-                world.count(Case::FencedProxyRequest);
-                Notice::End(0).encode(&mut self.to_proxy);
-            }
-            Ok(replies) => {
-                if is_fence {
-                    world.count(Case::RecordedProxyReplies);
-                }
-                replies.iter().for_each(|reply| resp::put(reply, &mut self.to_proxy));
-                Notice::End(replies.len()).encode(&mut self.to_proxy);
-            }
-            Err(error) => {
-                if is_fence && error == Error::Unknown && world.now - since < QUICK_ANSWER {
-                    Notice::Close.encode(&mut self.to_proxy);
-                }
-                self.is_closed_by_node = true;
-            }
+    fn pass_to_node(&mut self, random: &mut Random) {
+        if !self.proxy.has_failed() {
+            receive(&mut self.node, &take_some(&mut self.proxy.output, random));
+        } else if !self.remains.bytes.is_empty() {
+            receive(&mut self.node, &take_some(&mut self.remains.bytes, random));
+        } else if self.remains.has_end {
+            self.node.fail();
         }
     }
-}
-
-fn command(value: Reply) -> Command {
-    let Reply::Array(words) = value else { panic!("proxy: {value:?} is no command") };
-    let word = |word| match word {
-        Reply::Bulk(word) => word.to_vec(),
-        _ => panic!("proxy: {word:?} is no word of a command"),
-    };
-    words.into_iter().map(word).collect()
-}
-
-/// Returns the ID in the deduplication table. All clients are the same user.
-fn recorded_id(id: DedupId) -> DedupId {
-    id.for_proxy(Random::for_part(id.session, "user").next())
-}
-
-/// Returns the request to the store for a prefix of these commands.
-fn run(
-    mut commands: Vec<Command>,
-    id: Option<DedupId>,
-    waited_ms: u64,
-    random: &mut Random,
-) -> Commands {
-    if random.one_in(4) {
-        commands.truncate(1 + random.below(commands.len()));
-    }
-    let commands = Commands::Pipeline(commands);
-    if let Some((call, timeout_ms)) = commands.call() {
-        let timeout_ms = timeout_ms.saturating_sub(waited_ms).max(1);
-        return Commands::ProxiedCall(call, id.expect("proxy: a pop has no ID"), timeout_ms);
-    }
-    let mut batch = commands.batch(&mut Encoder::plain());
-    if batch.has_writes() {
-        batch.set_dedup_id(id.expect("proxy: a write has no ID"));
-    }
-    forwardable(batch)
-}
-
-fn forwardable(mut batch: Batch) -> Commands {
-    batch.allow_follower_read();
-    batch.set_forwardable();
-    Commands::Built(Box::new(batch))
 }

@@ -1,4 +1,4 @@
-//! Proxies: runs the real `Conversation`, `Slots` and `Nodes`, and performs their I/O.
+//! Proxies: runs the real `Conversation`, `Link`, `Slots` and `Nodes`, and performs their I/O.
 //!
 //! Links suffer the faults of their nodes, and also break at any byte. The node may then read the
 //! last request seconds later, and may never see the end of the link. The check is that every
@@ -8,11 +8,14 @@ mod client;
 mod flood;
 mod link;
 mod resp;
+mod stream;
 
 use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
 
+use raftkv_proxy::link::StreamId;
 use raftkv_proxy::protocol::{Greeting, NodeReport};
-use raftkv_proxy::{Address, Conversation, Ending, LinkAction, Nodes, Route, Slots};
+use raftkv_proxy::{Address, Conversation, Ending, Nodes, Route, Slots, StreamAction};
 use raftkv_replica::Outcome;
 use raftkv_storage::keyspace::View;
 use raftkv_test_support::random::Random;
@@ -23,10 +26,10 @@ use crate::mechanisms::Case;
 use crate::plan::{MS, Plan, SECOND};
 use crate::world::{Event, World};
 use client::Client;
-use link::{Link, take_some};
+use link::{Wire, read_some, write_all};
 
-/// The client number of the first link. All other clients have lower ones.
-const FIRST_LINK: usize = 1_000_000;
+/// The client number of the first stream. All other clients have lower ones.
+const FIRST_STREAM: usize = 1_000_000;
 const PROXIES: usize = 2;
 const CLIENTS_PER_PROXY: usize = 3;
 /// It outlasts the faults of a run, so no conversation may time out.
@@ -38,9 +41,11 @@ const POLLS_PER_DEPARTURE: u64 = 500;
 pub(crate) struct Proxies {
     random: Random,
     all: Vec<Proxy>,
-    /// The links by their client numbers, including those that only a node still has.
-    links: BTreeMap<usize, Link>,
+    /// The links by their numbers, including those that only a node still has.
+    links: BTreeMap<usize, Wire>,
     opened_links: usize,
+    /// The client number of the last stream that a node has accepted.
+    last_stream: usize,
     opened_clients: usize,
     former_clients: Vec<Client>,
     /// A link with bytes in transit breaks at one poll in this many.
@@ -54,13 +59,17 @@ struct Proxy {
     nodes: Nodes,
     slots: Slots,
     next_probe_at: u64,
+    /// The number of the last link to each node.
+    links: BTreeMap<usize, usize>,
     connections: Vec<Connection>,
 }
 
 struct Connection {
     client: Client,
     conversation: Conversation,
-    link: Option<usize>,
+    /// The number of its link, and its stream there.
+    stream: Option<(usize, StreamId)>,
+    must_half_close: bool,
     has_left: bool,
 }
 
@@ -82,12 +91,14 @@ impl Proxies {
             nodes: Nodes::new(vec![address(random.below(plan.nodes))], TIMEOUT / MS),
             slots: Slots::new(random.next()),
             next_probe_at: 0,
+            links: BTreeMap::new(),
             connections: Vec::new(),
         };
         Some(Box::new(Self {
             all: (0..PROXIES).map(proxy).collect(),
             links: BTreeMap::new(),
             opened_links: 0,
+            last_stream: FIRST_STREAM,
             opened_clients: 0,
             former_clients: Vec::new(),
             polls_per_break: random.pick(&[8, 20, 60]),
@@ -99,8 +110,9 @@ impl Proxies {
 
     /// Stores an outcome; `None` is a crash. Returns false if the caller is another kind of client.
     pub(crate) fn complete(&mut self, client: usize, outcome: Option<&Outcome>) -> bool {
-        self.links.get_mut(&client).into_iter().for_each(|link| link.complete(outcome));
-        client >= FIRST_LINK
+        let streams = self.links.values_mut().flat_map(|link| link.streams.values_mut());
+        streams.filter(|it| it.number == client).for_each(|it| it.complete(outcome));
+        client >= FIRST_STREAM
     }
 
     pub(crate) fn check_end(&self, view: &View) {
@@ -108,16 +120,24 @@ impl Proxies {
     }
 
     fn is_busy(&self) -> bool {
-        !self.links.is_empty() || self.all.iter().any(|proxy| !proxy.connections.is_empty())
+        self.links.values().any(|link| !link.streams.is_empty())
+            || self.all.iter().any(|proxy| !proxy.connections.is_empty())
     }
 
     fn poll(&mut self, world: &mut World) {
         world.checks.queues.now = world.now;
-        self.links.values_mut().for_each(|link| link.serve(world, &mut self.random));
+        for link in self.links.values_mut() {
+            link.poll(world, &mut self.random, &mut self.last_stream);
+        }
         self.links.retain(|_, link| !link.is_finished());
         let mut all = std::mem::take(&mut self.all);
         all.iter_mut().for_each(|proxy| self.poll_proxy(world, proxy));
         self.all = all;
+        for link in self.links.values_mut() {
+            if world.chaos && link.is_in_transit() && self.random.one_in(self.polls_per_break) {
+                link.cut(world, &mut self.random);
+            }
+        }
     }
 
     fn poll_proxy(&mut self, world: &mut World, proxy: &mut Proxy) {
@@ -135,12 +155,14 @@ impl Proxies {
             self.opened_clients += 1;
             let (client, id) = (Client::new(self.opened_clients), proxy.slots.acquire().unwrap());
             let conversation = Conversation::new(id, TIMEOUT / MS, now_ms);
-            let connection = Connection { client, conversation, link: None, has_left: false };
+            let (stream, must_half_close, has_left) = (None, false, false);
+            let connection = Connection { client, conversation, stream, must_half_close, has_left };
             proxy.connections.push(connection);
         }
         for connection in &mut proxy.connections {
             self.poll_client(world, connection);
-            self.poll_link(world, connection, &proxy.nodes);
+            self.open_stream(world, connection, proxy.nodes.route(), &mut proxy.links);
+            self.poll_stream(world, connection, &proxy.nodes);
             let Connection { client, conversation, .. } = connection;
             client.receive(&conversation.to_client.split(), &mut world.checks.queues);
         }
@@ -169,63 +191,74 @@ impl Proxies {
         }
     }
 
-    /// Opens a link if there is none, and passes bytes between it and the conversation.
-    fn poll_link(&mut self, world: &mut World, connection: &mut Connection, nodes: &Nodes) {
+    /// Opens a stream if the client has none, and a link if the last one to that node has failed.
+    fn open_stream(
+        &mut self,
+        world: &World,
+        connection: &mut Connection,
+        route: &Route,
+        links: &mut BTreeMap<usize, usize>,
+    ) {
+        // After a failed stream, the real proxy also turns to nodes other than the best.
+        if connection.stream.is_none()
+            && let Some(node) = route.candidate(self.random.pick(&[0, 0, 1, 2]))
+        {
+            let at = usize::from(node.port);
+            let number = links.entry(at).or_insert(0);
+            if self.links.get(number).is_none_or(|link| link.proxy.has_failed()) {
+                self.opened_links += 1;
+                *number = self.opened_links;
+                self.links.insert(*number, Wire::new(at, world));
+            }
+            let link = &mut self.links.get_mut(number).unwrap().proxy;
+            let id = link.open(SocketAddr::from((Ipv4Addr::LOCALHOST, 1))).unwrap();
+            connection.stream = Some((*number, id));
+            let greeting = Greeting { cluster: route.cluster, ..Greeting::default() };
+            connection.conversation.connect(greeting, world.now / MS);
+        }
+    }
+
+    /// Passes bytes between a conversation and its stream.
+    fn poll_stream(&mut self, world: &mut World, connection: &mut Connection, nodes: &Nodes) {
         let (conversation, now_ms) = (&mut connection.conversation, world.now / MS);
-        // After a failed link, the real proxy also turns to nodes other than the best.
-        if connection.link.is_none()
-            && let Some(node) = nodes.route().candidate(self.random.pick(&[0, 0, 1, 2]))
-        {
-            let (number, at) = (FIRST_LINK + self.opened_links, usize::from(node.port));
-            self.opened_links += 1;
-            self.links.insert(number, Link::new(number, at, world.servers[at].life));
-            connection.link = Some(number);
-            let greeting = Greeting { cluster: nodes.route().cluster, ..Greeting::default() };
-            conversation.connect(greeting, now_ms);
-        }
-        let mut link = connection.link.map(|number| self.links.get_mut(&number).unwrap());
-        let mut has_failed = false;
-        if let Some(link) = &mut link
-            && !world.network.client_cut.contains(&link.server)
-        {
-            has_failed = link.is_closed_by_node && link.to_proxy.is_empty();
-            let bytes = take_some(&mut link.to_proxy, &mut self.random);
-            conversation.receive(&bytes, usize::MAX, now_ms);
-        }
+        let Some((number, id)) = connection.stream else {
+            conversation.advance(nodes.commit_index(), now_ms);
+            return;
+        };
+        let link = &mut self.links.get_mut(&number).unwrap().proxy;
+        let bytes = read_some(link, id, &mut self.random);
+        conversation.receive(bytes.as_deref().unwrap_or_default(), usize::MAX, now_ms);
         let action = conversation.advance(nodes.commit_index(), now_ms);
-        let Some(link) = link else { return };
-        link.to_node.extend_from_slice(&conversation.to_node.split());
-        link.has_input_ended |= action == LinkAction::HalfClose;
-        let is_in_transit = !link.to_node.is_empty() || !link.to_proxy.is_empty();
-        let breaks = world.chaos && is_in_transit && self.random.one_in(self.polls_per_break);
-        if has_failed || breaks || action == LinkAction::Close {
-            self.close_link(world, connection);
+        write_all(link, id, &mut conversation.to_node);
+        connection.must_half_close |= action == StreamAction::HalfClose;
+        if bytes.is_none() || action == StreamAction::Close {
+            self.close_stream(world, connection);
+        } else if conversation.to_node.is_empty() && std::mem::take(&mut connection.must_half_close)
+        {
+            link.end(id);
         }
     }
 
     fn follow_route(&mut self, world: &mut World, connection: &mut Connection, route: &Route) {
-        let Some(number) = connection.link else { return };
-        match route.nodes.iter().position(|node| *node == address(self.links[&number].server)) {
-            Some(rank) => connection.conversation.plan_move(rank > 0, world.now / MS),
-            None => self.close_link(world, connection),
+        connection.conversation.note_service(route.serving > 0, world.now / MS);
+        let Some((number, _)) = connection.stream else { return };
+        match route.rank(&address(self.links[&number].server)) {
+            Some(rank) => connection.conversation.plan_move(rank, world.now / MS),
+            None => self.close_stream(world, connection),
         }
     }
 
-    /// Closes the proxy's side of a link, and draws what the node will still get.
-    fn close_link(&mut self, world: &mut World, connection: &mut Connection) {
-        let Some(number) = connection.link.take() else { return };
-        let (link, random) = (self.links.get_mut(&number).unwrap(), &mut self.random);
-        link.to_node = take_some(&mut link.to_node, random);
-        let delay_max = random.pick(&[1, 50 * MS, SECOND, 5 * SECOND]);
-        link.held_until = world.now + random.below_u64(delay_max);
-        (link.is_closed_by_proxy, link.has_input_ended) = (true, random.coin());
+    fn close_stream(&mut self, world: &mut World, connection: &mut Connection) {
+        let Some((number, id)) = connection.stream.take() else { return };
+        self.links.get_mut(&number).unwrap().proxy.close(id);
+        connection.must_half_close = false;
         connection.conversation.disconnect(world.now / MS);
-        let text = || format!("{} loses link {number}", connection.client.name);
+        let text = || format!("{} loses its stream on link {number}", connection.client.name);
         world.trace.note(world.now, &[0xd4, number as u64], text);
     }
 
     fn end_connection(&mut self, world: &mut World, mut connection: Connection) {
-        self.close_link(world, &mut connection);
+        self.close_stream(world, &mut connection);
         let Connection { client, conversation, has_left, .. } = connection;
         let may_forget = || world.may_forget_proxy(conversation.last_id().preceding_index());
         match conversation.ending() {
@@ -262,6 +295,7 @@ fn probe(world: &World, nodes: &mut Nodes) {
             is_leader: world.servers[at].leads(),
             is_ready: status.leader.is_some(),
             commit_index: status.commit,
+            takes_links: true,
             members: (0..world.servers.len()).map(address).map(|it| (it.host, it.port)).collect(),
         };
         nodes.note_report(&node, report, now_ms);

@@ -245,12 +245,13 @@ pub(crate) fn describe(shared: &ServerState, client: &Client) -> String {
     let multi = info.queued.map_or(-1, |queued| i64::try_from(queued).unwrap_or(i64::MAX));
     let (db, [sub, psub, ssub]) = (info.db, info.subscriptions);
     let (messages, bytes) = client.mailbox.size();
+    let proxy = info.proxy.map(|address| format!(" proxy={address}")).unwrap_or_default();
     format!(
         "id={} addr={} laddr={} fd=0 name={} age={age} idle={idle} flags={flags} db={db} \
          sub={sub} psub={psub} ssub={ssub} multi={multi} watch={} qbuf=0 qbuf-free=0 argv-mem=0 \
          multi-mem=0 rbs=0 rbp=0 obl=0 oll={messages} omem={bytes} \
          tot-mem={bytes} events=r cmd={} user={} redir={redirect} resp={resp} \
-         lib-name={} lib-ver={} io-thread=0 tot-net-in={} tot-net-out={} tot-cmds={}",
+         lib-name={} lib-ver={} io-thread=0 tot-net-in={} tot-net-out={} tot-cmds={}{proxy}",
         client.id,
         client.peer,
         client.local,

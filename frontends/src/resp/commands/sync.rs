@@ -36,6 +36,7 @@ pub(super) const NO_REPLICAS: Reply = Reply::Error(Cow::Borrowed(
 pub(super) fn replconf(session: &mut Session, args: &[&[u8]]) -> Outcome {
     let (pairs, []) = args.as_chunks() else { return errors::syntax().into() };
     let request = &mut session.sync;
+    request.is_configured = true;
     for [option, value] in pairs {
         match &option.to_ascii_lowercase()[..] {
             b"capa" if value.eq_ignore_ascii_case(b"eof") => request.reads_to_mark = true,
@@ -73,7 +74,7 @@ pub(super) async fn sync(
     client: &Client,
     spec: &Spec,
 ) -> Result<Outcome, Reply> {
-    let SyncRequest { reads_to_mark, is_rdb_only, is_replica, options } = session.sync;
+    let SyncRequest { reads_to_mark, is_rdb_only, is_replica, options, .. } = session.sync;
     // `redis-cli --replica` asks for an empty file, because it wants only the stream.
     if !is_rdb_only && (is_replica || options.omits_keys) {
         return Err(NO_REPLICAS);

@@ -36,10 +36,10 @@ impl Connection<'_> {
             return false;
         };
         let (InputBatch { pipeline, slot, uncounted, .. }, now) = (&mut **part, Instant::now());
-        self.dispatcher.end_requests(std::mem::take(uncounted), now);
         let Some(started) = self.dispatcher.try_start(pipeline, slot, predecessor, now) else {
             return false;
         };
+        self.dispatcher.end_requests(std::mem::take(uncounted), now);
         self.in_flight.push_back((self.open.take().expect("it has just started"), started));
         true
     }
@@ -149,7 +149,10 @@ impl Connection<'_> {
         if self.in_flight.is_empty() {
             self.in_flight.shrink_to(1);
             self.timer = None;
-            if self.dispatcher.is_refusing() {
+            if self.context.client.is_proxied() {
+                // The replies share a write with the end of the request.
+                return Ok(());
+            } else if self.dispatcher.is_refusing() {
                 // The end of the refused pipeline must be found before its replies are flushed.
                 self.refused.get_or_insert((tokio::time::Instant::now(), input_bytes));
                 self.note_input();

@@ -53,6 +53,10 @@ impl Input {
         }
     }
 
+    pub(super) fn into_reader(self) -> Reader {
+        self.reader
+    }
+
     pub(super) fn scanner(&mut self) -> &mut Scanner {
         &mut self.scanner
     }

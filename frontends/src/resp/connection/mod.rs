@@ -37,6 +37,7 @@ use super::dispatch::context::ClientContext;
 use super::dispatch::deferred::MUST_CLOSE;
 use super::dispatch::dispatcher::{Dispatcher, Flow};
 use super::dispatch::pipeline::{PipelineBatch, Started};
+use super::dispatch::proxied::REQUEST_ENDED;
 use super::dispatch::sink::Sink;
 use super::errors;
 use super::session::Session;
@@ -87,7 +88,7 @@ pub(super) struct Connection<'a> {
     /// The batch being filled; reused when empty.
     open: Option<Box<InputBatch>>,
     stop: Stop,
-    /// The most requests that `open` takes without a wait. Only a proxy's request has a limit.
+    /// The most requests that `open` takes. Only a proxy's request has a limit.
     batched_max: u64,
     /// Whether the last batch has filled the output buffer. The next then runs alone, to bound the
     /// memory of replies.
@@ -127,9 +128,13 @@ impl<'a> Connection<'a> {
     }
 
     /// Serves requests until the client disconnects, breaks the protocol or exceeds a limit, or the
-    /// server stops.
-    pub(super) async fn run(mut self) -> io::Result<()> {
+    /// server stops. If the client begins a link, passes its stream to `link` instead.
+    pub(super) async fn run(mut self, link: &mut Option<(Reader, Writer)>) -> io::Result<()> {
         let served = catching(pin!(self.serve())).await;
+        if let Ok(Ok(Flow::Link)) = served {
+            *link = Some(self.socket.into_halves());
+            return Ok(());
+        }
         let close = move || async move {
             let flow = match served {
                 Ok(Err(error)) if error.kind() == MUST_CLOSE && !self.socket.is_within_reply() => {
@@ -166,18 +171,25 @@ impl<'a> Connection<'a> {
             if !self.try_start() {
                 flow = out_of_line(|| self.drain()).await?;
             }
-            while !self.in_flight.is_empty() {
-                let outcome = match poll_fn(|context| self.poll_in_flight(context)).await {
-                    Some(outcome) => outcome,
-                    None => out_of_line(|| self.watch_departure()).await,
-                };
-                self.reply(outcome).await?;
-            }
+            self.finish_batches().await?;
         }
         if flow == Flow::Attached {
             return out_of_line(|| self.serve_proxy()).await;
         }
         Ok(flow)
+    }
+
+    /// Answers the batches in flight, and those that start meanwhile.
+    #[inline(always)]
+    async fn finish_batches(&mut self) -> io::Result<()> {
+        while !self.in_flight.is_empty() {
+            let outcome = match poll_fn(|context| self.poll_in_flight(context)).await {
+                Some(outcome) => outcome,
+                None => out_of_line(|| self.watch_departure()).await,
+            };
+            self.reply(outcome).await?;
+        }
+        Ok(())
     }
 
     /// Takes note of new input. Returns false if it exceeds the client buffer limit.
@@ -207,7 +219,7 @@ impl<'a> Connection<'a> {
         let linger = match flow {
             Flow::Malformed => Some(&limits.malformed),
             Flow::Oversized => Some(&limits.oversized),
-            Flow::Continue | Flow::Close | Flow::Attached => None,
+            Flow::Continue | Flow::Close | Flow::Attached | Flow::Link => None,
         };
         // Closing can take long, so free an open transaction first.
         drop(self.dispatcher);
@@ -302,7 +314,7 @@ impl<'a> Connection<'a> {
         let input = self.socket.take_input();
         let result = self.dispatcher.execute(&mut self.socket, pipeline, &input).await;
         self.socket.return_input(input);
-        result
+        result.or_else(|error| if error.kind() == REQUEST_ENDED { Ok(()) } else { Err(error) })
     }
 
     /// Returns whether the next input belongs to the refused pipeline. RESP does not mark the end

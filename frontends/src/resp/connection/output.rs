@@ -57,6 +57,10 @@ impl Output {
         }
     }
 
+    pub(super) fn into_writer(self) -> Writer {
+        self.writer
+    }
+
     /// Allows larger writes until [`Output::shrink`], and returns their size.
     pub(super) fn raise_quantum(&mut self, bytes: usize) -> usize {
         self.quantum_bytes = bytes.max(WRITE_BYTES_MAX);

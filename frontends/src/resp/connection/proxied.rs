@@ -1,45 +1,23 @@
 //! Serves the connection of a proxy, after its greeting; see docs/internals/proxy.md.
 //!
-//! A request is a header and some commands, of which the node answers a prefix. That prefix is
-//! either one batch of data commands, or session commands that end with their first use of the
-//! store, such as EXEC. So one record in the deduplication table holds all that a later
-//! [`Header::Settle`] needs to repeat the answer.
+//! A request is a header and some commands. They pass the same dispatch as those of any other
+//! connection, but only up to their first use of the store.
 
 use std::future::poll_fn;
 use std::io;
 use std::task::Poll;
 
 use raftkv_proxy::protocol::{Header, MessagePosition, Notice};
-use raftkv_storage::keyspace::Reply;
 use tokio::time::Instant;
 
 use super::requests::word;
 use super::{Connection, InputBatch, Stop};
 use crate::resp::codec::scanner::Request;
-use crate::resp::commands::classify::Command;
 use crate::resp::dispatch::deferred::MUST_CLOSE;
 use crate::resp::dispatch::dispatcher::{Flow, Settled};
+use crate::resp::dispatch::proxied::REQUEST_ENDED;
 use crate::resp::dispatch::sink::Sink;
-
-/// Which of a request's commands are dispatched.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Prefix {
-    /// The first command decides.
-    Undecided,
-    /// As `Undecided`, but the request has run elsewhere. Only a transaction is dispatched again.
-    Recorded,
-    /// Session commands, and those that a transaction queues.
-    Session,
-    All,
-    /// No further ones.
-    Ended,
-}
-
-/// The result of a request's dispatch.
-struct Dispatched {
-    flow: Flow,
-    is_session: bool,
-}
+use crate::resp::session::call_kind::CONTROL_ARGS_MAX;
 
 impl Connection<'_> {
     pub(super) async fn serve_proxy(&mut self) -> io::Result<Flow> {
@@ -103,54 +81,53 @@ impl Connection<'_> {
     }
 
     async fn serve_request(&mut self, header: Header) -> io::Result<Flow> {
-        let (commands, prefix) = match header {
-            Header::Probe => {
-                let (shared, client) = (self.context.shared, self.context.client);
-                let report = Box::pin(shared.proxy_reports.make(&shared.backend, client)).await;
-                self.socket.put_notice(&Notice::Report(Box::new(report)));
-                return Ok(Flow::Continue);
+        if header == Header::Probe {
+            let (shared, client) = (self.context.shared, self.context.client);
+            let report = Box::pin(shared.proxy_reports.make(&shared.backend, client)).await;
+            self.socket.put_notice(&Notice::Report(Box::new(report)));
+            return Ok(Flow::Continue);
+        }
+        let mut wanted = self.dispatcher.begin_proxied(header);
+        if let Header::Settle { .. } = header {
+            match Box::pin(self.dispatcher.settle()).await {
+                Settled::NotRun => wanted = 0,
+                Settled::Done(replies) => self.dispatcher.proxied().recorded = Some(replies),
+                Settled::Unavailable => return Err(self.hang_up()),
+                Settled::Lost => return Ok(Flow::Close),
             }
-            Header::Run { commands, id, waited_ms } => {
-                self.dispatcher.begin_proxied(id, waited_ms);
-                (commands, Prefix::Undecided)
+        }
+        (self.batched_max, self.stop) = (wanted as u64, Stop::More);
+        self.dispatch_ready();
+        let mut dispatched = self.part().uncounted as usize;
+        if dispatched == header.commands() && self.start(None) {
+            self.batched_max = 0;
+            self.finish_batches().await?;
+        } else {
+            let flow;
+            (flow, dispatched) = Box::pin(self.run_prefix(header.commands(), wanted)).await?;
+            if flow != Flow::Continue {
+                return Ok(flow);
             }
-            Header::Restore { commands, .. } => {
-                self.dispatcher.begin_proxied(None, 0);
-                self.dispatcher.proxied().is_restore = true;
-                (commands, Prefix::All)
-            }
-            Header::Settle { commands, id } => {
-                self.dispatcher.begin_proxied(Some(id), 0);
-                match Box::pin(self.dispatcher.settle()).await {
-                    Settled::NotRun => (commands, Prefix::Ended),
-                    Settled::Done(replies) => {
-                        self.dispatcher.proxied().recorded = Some(replies);
-                        (commands, Prefix::Recorded)
-                    }
-                    Settled::Unavailable => return Err(self.hang_up()),
-                    Settled::Lost => return Ok(Flow::Close),
-                }
-            }
-        };
-        let Dispatched { flow, is_session } = self.dispatch_prefix(commands, prefix).await?;
+        }
+        let answered = self.dispatcher.proxied().answered.unwrap_or(dispatched);
+        let from = if let Header::Restore { from, .. } = header { from } else { None };
+        self.end_request(answered, from).await.map(|()| Flow::Continue)
+    }
+
+    /// Runs a request that does not start at once. Returns how many commands it has dispatched.
+    async fn run_prefix(&mut self, commands: usize, wanted: usize) -> io::Result<(Flow, usize)> {
+        let flow = self.dispatch_prefix(commands, wanted).await?;
         let mut part = self.open.take().unwrap_or_default();
-        let dispatched = std::mem::take(&mut part.uncounted);
-        self.dispatcher.end_requests(dispatched, std::time::Instant::now());
+        let dispatched = std::mem::take(&mut part.uncounted) as usize;
+        // The request has run, but is refused here. The client must not see that refusal.
+        if self.dispatcher.proxied().recorded.is_some() && !part.pipeline.uses_store() {
+            return Err(self.hang_up());
+        }
         let executed = self.execute(&mut part.pipeline).await;
         self.open = Some(part);
-        executed?;
-        let request = self.dispatcher.proxied();
-        let (mut answered, recorded) =
-            (dispatched as usize - request.dropped, request.recorded.take());
-        if let Some(replies) = recorded {
-            answered = replies.len();
-            self.repeat_replies(replies, answered <= commands && !is_session).await?;
-        }
-        if flow == Flow::Continue {
-            let from = if let Header::Restore { from, .. } = header { from } else { None };
-            self.end_request(answered, is_session, from).await?;
-        }
-        Ok(flow)
+        let answered = self.dispatcher.proxied().answered.unwrap_or(dispatched);
+        self.dispatcher.end_requests(answered as u64, std::time::Instant::now());
+        executed.map(|()| (flow, dispatched))
     }
 
     fn hang_up(&mut self) -> io::Error {
@@ -158,19 +135,9 @@ impl Connection<'_> {
         MUST_CLOSE.into()
     }
 
-    /// Sends recorded replies, if they `fit` the request. They do not if a transaction has run, but
-    /// is refused here. The client must not see that refusal.
-    async fn repeat_replies(&mut self, replies: Vec<Reply>, fit: bool) -> io::Result<()> {
-        if !fit {
-            return Err(self.hang_up());
-        }
-        Box::pin(self.dispatcher.send_recorded(&mut self.socket, replies)).await
-    }
-
     async fn end_request(
         &mut self,
         answered: usize,
-        is_session: bool,
         from: Option<MessagePosition>,
     ) -> io::Result<()> {
         let (broker, client) = (&self.context.shared.broker, self.context.client);
@@ -179,28 +146,25 @@ impl Connection<'_> {
                 self.socket.put_notice(&Notice::Gap);
                 return Err(self.hang_up());
             }
-        } else if is_session && client.info().is_subscribed() {
+        } else if self.dispatcher.has_changed_session() && client.info().is_subscribed() {
             // A later move must not deliver what was published before a new subscription.
             broker.send_position(client);
             Box::pin(self.socket.send_pushes(self.dispatcher.protocol())).await?;
         }
-        self.dispatcher.end_proxied(&mut self.socket, answered, is_session);
+        self.dispatcher.end_proxied(&mut self.socket, answered);
         Ok(())
     }
 
-    /// Reads all commands of a request, and dispatches those of its prefix.
-    async fn dispatch_prefix(
-        &mut self,
-        commands: usize,
-        mut prefix: Prefix,
-    ) -> io::Result<Dispatched> {
-        let (mut skipped, mut is_session) = (0, prefix == Prefix::All);
-        self.batched_max = if prefix == Prefix::Undecided { commands as u64 } else { 0 };
-        self.stop = Stop::More;
+    /// Reads all commands of a request, and dispatches those that it takes of the first `wanted`.
+    async fn dispatch_prefix(&mut self, commands: usize, wanted: usize) -> io::Result<Flow> {
+        let mut skipped = 0;
         while self.part().uncounted as usize + skipped < commands {
-            let flow = match self.stop {
+            let stop = self.stop;
+            let flow = match stop {
                 Stop::More => {
                     self.socket.maybe_yield(0).await;
+                    let batches = skipped == 0 && self.dispatcher.batches_proxied();
+                    self.batched_max = if batches { wanted as u64 } else { 0 };
                     self.dispatch_ready();
                     continue;
                 }
@@ -210,48 +174,38 @@ impl Connection<'_> {
                     false => return Err(self.hang_up()),
                 },
                 Stop::Request(Request::Inline(_), _) => Flow::Malformed,
-                Stop::Error(_) => Box::pin(self.dispatch_found()).await?,
-                Stop::Request(Request::Array(length), _) => {
-                    let is_first = self.part().uncounted == 0;
-                    let is_data = self.is_data_command_next();
-                    let has_submitted = self.dispatcher.proxied().has_submitted;
-                    let (is_wanted, next) = match prefix {
-                        Prefix::All => (true, prefix),
-                        Prefix::Undecided if is_data => (is_first, Prefix::Ended),
-                        Prefix::Undecided | Prefix::Recorded if is_first && !is_data => {
-                            (true, Prefix::Session)
-                        }
-                        Prefix::Session if !is_data && !has_submitted => (true, prefix),
-                        _ => (false, Prefix::Ended),
-                    };
-                    (prefix, is_session) = (next, is_session || next == Prefix::Session);
-                    self.batched_max = 0;
-                    if !is_wanted {
-                        (skipped, self.stop) = (skipped + 1, Stop::More);
-                        self.part().bytes += length;
-                        continue;
+                Stop::Request(Request::Array(length), _)
+                    if skipped > 0 || !self.takes_found(wanted) =>
+                {
+                    (skipped, self.stop) = (skipped + 1, Stop::More);
+                    self.part().bytes += length;
+                    continue;
+                }
+                Stop::Request(..) | Stop::Error(_) => {
+                    self.batched_max = wanted as u64;
+                    match self.dispatch_found().await {
+                        Err(error) if error.kind() == REQUEST_ENDED => Flow::Continue,
+                        flow => flow?,
                     }
-                    let flow = Box::pin(self.dispatch_found()).await?;
-                    // Further commands may join a batch that the first one has begun.
-                    if is_data && self.part().pipeline.single_batch_len() == Some(1) {
-                        self.batched_max = if prefix == Prefix::All { 0 } else { commands as u64 };
-                    }
-                    flow
                 }
             };
             if flow != Flow::Continue {
-                return Ok(Dispatched { flow, is_session });
+                return Ok(flow);
             }
         }
-        Ok(Dispatched { flow: Flow::Continue, is_session })
+        Ok(Flow::Continue)
     }
 
-    /// Returns whether the request that the scanner has found would run in the store by itself.
-    fn is_data_command_next(&mut self) -> bool {
-        let start = self.part().bytes;
+    /// Returns whether the request takes the command that the scanner has found.
+    fn takes_found(&mut self, wanted: usize) -> bool {
+        let part = self.open.get_or_insert_default();
+        let earlier = part.uncounted as usize;
         let (input, scanner) = self.socket.input();
-        let ranges = scanner.arguments().iter().take(2);
-        let words = Vec::from_iter(ranges.map(|range| word(&input[start..], range)));
-        self.dispatcher.runs_in_store(Command::find(&words))
+        // A longer command is no blocking one, and its first words decide what it is.
+        let ranges = scanner.arguments().iter().take(CONTROL_ARGS_MAX);
+        let words = Vec::from_iter(ranges.map(|range| word(&input[part.bytes..], range)));
+        earlier < wanted
+            && !self.dispatcher.proxied().has_ended
+            && self.dispatcher.takes_proxied(&part.pipeline, &words, earlier)
     }
 }

@@ -3,7 +3,7 @@
 use std::io;
 use std::ops::Range;
 
-use raftkv_proxy::protocol::Greeting;
+use raftkv_proxy::protocol::{Greeting, LINK_GREETING, Notice};
 use raftkv_support::inline;
 use tracing::warn;
 
@@ -118,6 +118,7 @@ impl Connection<'_> {
         let (Request::Array(length) | Request::Inline(length)) = request;
         let (start, frame) = (*bytes, &input[*bytes..][..length]);
         (*bytes, *uncounted) = (start + length, *uncounted + 1);
+        let is_first = || start == 0 && self.context.client.commands.total() == 0;
         let (words, mut args): (Vec<Vec<u8>>, Vec<&[u8]>);
         if let Request::Array(_) = request {
             let ranges = self.socket.scanner().take_arguments();
@@ -127,12 +128,13 @@ impl Connection<'_> {
                 self.socket.maybe_yield(ranges.len()).await;
             }
             self.socket.scanner().put_arguments(ranges);
-        } else if let Some(greeting) = Greeting::parse(frame)
-            && start == 0
-            && self.context.client.commands.total() == 0
-        {
+        } else if let Some(greeting) = Greeting::parse(frame).filter(|_| is_first()) {
             *uncounted = 0;
             return Ok(self.dispatcher.attach(greeting, &mut self.socket));
+        } else if frame == LINK_GREETING && is_first() {
+            *uncounted = 0;
+            self.socket.put_notice(&Notice::Ready);
+            return Ok(Flow::Link);
         } else {
             words = match inline::split(frame) {
                 Ok(words) => words,
@@ -145,8 +147,12 @@ impl Connection<'_> {
                 return Ok(Flow::Close);
             }
         }
-        let Self { context, socket, dispatcher, .. } = self;
-        let has_successor = start + length < input.len();
+        let Self { context, socket, dispatcher, batched_max, .. } = self;
+        // A node that settles a proxy's request must form the same steps, however it has arrived.
+        let has_successor = match context.client.is_proxied() {
+            true => *uncounted < *batched_max,
+            false => start + length < input.len(),
+        };
         let flow = match command.or_else(|| Command::find(&args)) {
             Some(command) => {
                 let call = Call { command, args: &args, input, start, has_successor };
@@ -154,6 +160,7 @@ impl Connection<'_> {
             }
             None => dispatcher.reject_unknown(pipeline, &args),
         };
+        dispatcher.mark_proxied(pipeline, *uncounted as usize);
         socket.set_transaction_bytes(dispatcher.transaction_bytes());
         *socket.work_bytes() += length + REQUEST_COST_BYTES;
         // Local replies can be much larger than their requests, so they must not pile up.

@@ -71,6 +71,8 @@ pub(super) struct Socket<'a> {
     is_at_eof: bool,
     /// Whether the connection closes in place of a reply; see [`Sink::hang_up`].
     has_hung_up: bool,
+    /// Whether a file has been sent. A proxy would take a later notice for a part of it.
+    has_sent_file: bool,
     work_bytes: usize,
 }
 
@@ -87,8 +89,14 @@ impl<'a> Socket<'a> {
             has_overflowed: false,
             is_at_eof: false,
             has_hung_up: false,
+            has_sent_file: false,
             work_bytes: 0,
         }
+    }
+
+    /// Returns the stream. Its input must have been consumed, and its output flushed.
+    pub(super) fn into_halves(self) -> (Reader, Writer) {
+        (self.input.into_reader(), self.output.into_writer())
     }
 
     /// Sends the remaining replies and ends the stream. With `linger`, it then discards input for a
@@ -400,7 +408,10 @@ impl Sink for Socket<'_> {
             Some(mark) => [b"EOF:", mark].concat().into(),
             None => chunks.recv().await.ok_or(io::ErrorKind::ConnectionAborted)?,
         };
-        self.output.is_within_reply = true;
+        if self.context.client.is_proxied() {
+            self.output.put_notice(&Notice::Raw);
+        }
+        (self.output.is_within_reply, self.has_sent_file) = (true, true);
         self.output.append(&[b"$", &size[..], b"\r\n"].concat());
         while let Some(chunk) = chunks.recv().await {
             if chunk.is_empty() {
@@ -529,7 +540,8 @@ impl Socket<'_> {
 
     /// Tells a proxy to close its client's connection, unless this node has hung up for a fault.
     pub(super) fn say_close(&mut self) {
-        if self.context.client.is_proxied() && !self.has_hung_up && !self.is_within_reply() {
+        let is_silent = self.has_hung_up || self.has_sent_file || self.is_within_reply();
+        if self.context.client.is_proxied() && !is_silent {
             self.output.put_notice(&Notice::Close);
         }
     }

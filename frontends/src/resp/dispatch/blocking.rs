@@ -84,6 +84,11 @@ pub(super) async fn run(
     sink: &mut impl Sink,
     BlockingCall { words, mut call, mut timeout_ms, slot, is_tracked }: BlockingCall<'_>,
 ) -> io::Result<Option<Reply>> {
+    if let Some(request) = executor.proxied()
+        && let Some(recorded) = request.take_recorded_reply()
+    {
+        return Ok(Some(recorded.unwrap_or_else(|error| executor.error_reply(&error, slot))));
+    }
     let prepared = match executor.failure_for(call.spec.is_write()) {
         Some(error) => Err(error),
         None if executor.proxied().is_none() => Ok(None),

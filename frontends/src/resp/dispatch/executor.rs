@@ -140,6 +140,12 @@ impl<'a> Executor<'a> {
         self.proxied.as_deref_mut()
     }
 
+    /// Returns whether a read that fails here is repeated by a proxy, and will hardly fail.
+    #[inline]
+    pub(super) fn leaves_retries_to_proxy(&self) -> bool {
+        self.proxied.is_some() && self.cluster.role == Role::Leader
+    }
+
     /// Makes the next [`Executor::submit`] track the keys that its batch reads.
     pub(super) fn track_next(&mut self, request: TrackedRequest) {
         self.context.shared.tracking.begin(self.context.client.id, &request);
@@ -300,10 +306,10 @@ impl<'a> Executor<'a> {
     }
 
     /// Returns whether this node takes joined batches now. A request with an idempotency key has
-    /// none, because its repeat may reach a node that does not. Nor has that of a proxy.
+    /// none, because its repeat may reach a node that does not.
     pub(super) fn can_join(&self) -> bool {
         !self.has_key()
-            && self.proxied.is_none()
+            && self.proxied.as_ref().is_none_or(|request| request.may_join)
             && self.context.shared.backend.store.takes_joined_batches()
             && refusal(&self.cluster, self.is_standalone).is_none()
     }
@@ -405,8 +411,10 @@ impl<'a> Executor<'a> {
                     || shared.broker.is_congested());
         let has_started = !is_held
             && (self.is_open() || self.is_serving_follower())
+            && self.proxied.as_ref().is_none_or(|request| request.try_prepare(batch))
             && shared.backend.store.try_start(batch, slot, now);
         if has_started {
+            self.proxied.iter_mut().for_each(|request| _ = request.submit(false));
             self.timed_out_term = None;
             self.expire_barrier();
             shared.stats.batches.add(1);
@@ -564,6 +572,7 @@ impl<'a> Executor<'a> {
                 let leader = self.cluster.node;
                 Err(self.leadership_error(sink).await.unwrap_or(Error::NotLeader { leader }))
             }
+            Err(Error::NotLeader { .. }) if self.proxied.is_some() => Err(Error::NoLeader),
             result => result,
         }
     }

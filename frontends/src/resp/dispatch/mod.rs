@@ -12,7 +12,7 @@
 //! | `joiner`, `deferred`, `submitter` | Let all kinds of commands share a pipeline's syncs |
 //! | `subscription`, `relay` | SUBSCRIBE and its relatives; the messages of a direct request |
 //! | `executor` | Submits batches to the store, and waits out elections |
-//! | `proxied` | Gives the write of a proxy's request its ID |
+//! | `proxied` | Gives a proxy's request its ID, and ends it after one use of the store |
 //! | `recorder` | Feeds the statistics, the slow log and MONITOR |
 //! | `sink` | The interface to the receiver of the replies |
 
@@ -28,7 +28,7 @@ mod follower;
 mod gate;
 mod joiner;
 pub(super) mod pipeline;
-mod proxied;
+pub(super) mod proxied;
 mod recorder;
 mod relay;
 mod reparse;

@@ -84,6 +84,25 @@ impl Submitter {
         self.next += 1;
     }
 
+    /// Returns whether the first step is a blocking command that makes its attempt itself. The
+    /// other steps are then dropped.
+    pub(super) fn keep_lone_attempt(&mut self) -> bool {
+        let is_lone = self.steps[0].kind == StepKind::Attempt && self.joinable().is_none();
+        if is_lone {
+            self.steps.truncate(1);
+        }
+        is_lone
+    }
+
+    /// Drops the steps that are not answered, and the last `unused` replies.
+    pub(super) fn end_early(&mut self, unused: usize) {
+        self.next = self.steps.len();
+        if unused > 0 {
+            let kept = self.replies.len() - unused;
+            self.replies = Vec::from_iter(self.replies.by_ref().take(kept)).into();
+        }
+    }
+
     /// Submits the next request.
     pub(super) async fn submit(
         &mut self,

@@ -85,6 +85,11 @@ impl CallKind {
         )
     }
 
+    /// Returns whether the reply of a session command may show the effect of a write.
+    pub(crate) fn shows_data(self) -> bool {
+        matches!(self, Self::Wait | Self::UsesStore { .. } | Self::Other { describes_keys: true })
+    }
+
     /// Returns whether a call must not be checked before an earlier blocking command has ended: a
     /// session command that reveals or changes anything beyond its connection.
     pub(crate) fn follows_waits(self) -> bool {

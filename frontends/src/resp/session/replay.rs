@@ -66,7 +66,9 @@ impl Session {
     pub(in crate::resp) fn describe(&self, shared: &ServerState, client: &Client) -> SessionState {
         let (info, transaction) = (client.info().clone(), &self.transaction);
         let mode = self.caching.is_on().then(|| shared.tracking.mode(client.id)).flatten();
-        let is_local = self.is_monitor || transaction.watched_bytes() > WATCHED_BYTES_MAX;
+        let is_local = self.is_monitor
+            || self.sync.is_configured
+            || transaction.watched_bytes() > WATCHED_BYTES_MAX;
         let pushed = mode.as_ref().filter(|_| self.protocol == Protocol::Resp3);
         let flags = [
             (self.is_open(), SessionState::IS_OPEN),

@@ -181,6 +181,11 @@ impl Transaction {
         Reply::Ok
     }
 
+    /// Forgets a MULTI whose commands will be sent again. The watched keys stay.
+    pub(crate) fn rewind(&mut self, has_failed: bool) {
+        (self.queue, self.queued_slots, self.has_failed) = (None, KeySlots::None, has_failed);
+    }
+
     pub(crate) fn unwatch(&mut self) -> Reply {
         (self.watched, self.watched_keys, self.watched_bytes) = Default::default();
         (self.deferred_watch, self.has_failed) = (None, false);

@@ -47,6 +47,7 @@ impl Reports {
             is_leader: cluster.role == Role::Leader,
             is_ready: is_ready && !client.is_stopping(),
             commit_index,
+            takes_links: true,
             members: group.members().map(|it| (it.resp_host.clone(), it.resp_port)).collect(),
         }
     }

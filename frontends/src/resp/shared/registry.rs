@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
+use std::net::SocketAddr;
 use std::ops::Range;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -151,6 +152,8 @@ pub(crate) struct ClientInfo {
     pub(crate) expects_standalone: bool,
     /// Whether a node in redirect mode must not tell it of the cluster.
     pub(crate) hides_cluster: bool,
+    /// The address of the link on which it has arrived, if any. The proxy has named `peer`.
+    pub(crate) proxy: Option<SocketAddr>,
     pub(crate) db: DbIndex,
     /// The login, if any. It names the current user.
     pub(crate) caller: Option<Arc<Caller>>,
@@ -206,6 +209,7 @@ impl Default for ClientInfo {
             is_direct: false,
             expects_standalone: false,
             hides_cluster: false,
+            proxy: None,
             db: DbIndex::ZERO,
             caller: None,
             refreshed: None,
@@ -251,7 +255,7 @@ impl Client {
 
     /// Returns the IP address to which the client has connected, if it uses a socket.
     pub(crate) fn local_host(&self) -> Option<String> {
-        Some(self.local.parse::<std::net::SocketAddr>().ok()?.ip().to_canonical().to_string())
+        Some(self.local.parse::<SocketAddr>().ok()?.ip().to_canonical().to_string())
     }
 
     pub(crate) fn info(&self) -> MutexGuard<'_, ClientInfo> {

@@ -33,7 +33,7 @@ pub(crate) use log::Clients;
 pub use log::{AclLog, Event};
 pub use protection::Protection;
 use seeds::{Flag, History, Seed};
-pub(crate) use throttle::Throttle;
+pub(crate) use throttle::{Source, Throttle};
 use token::Token;
 pub use token::{TOKEN_FILE, TOKEN_HEADER, token_port};
 

@@ -89,7 +89,7 @@ impl Forwarding {
 
     /// Returns whether a client's batch goes through the router.
     pub(super) fn routes(&self, batch: &Batch) -> bool {
-        if !self.routes_all() && !batch.is_forwardable() {
+        if batch.is_local() || !self.routes_all() && !batch.is_forwardable() {
             return false;
         }
         // Any replica refuses a larger write by itself.

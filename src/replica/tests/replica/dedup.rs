@@ -1,12 +1,14 @@
 //! Request deduplication: retries, fencing of delayed attempts, and the table's bounds.
 
-use raftkv_storage::keyspace::Keyspace;
 use raftkv_storage::keyspace::Reply::{self, Integer, Null};
 use raftkv_storage::keyspace::admin::AdminEntry;
-use raftkv_storage::keyspace::command::{Batch, EntryHeader};
+use raftkv_storage::keyspace::command::{Batch, EntryHeader, Merger};
 use raftkv_storage::keyspace::dedup::{DedupId, NOT_RUN, REPLIES_UNAVAILABLE};
+use raftkv_storage::keyspace::{FeatureLevel, Keyspace};
 use raftkv_storage::outcome::Error;
 use raftkv_test_replicas::{batch, bulk, pair, upgraded};
+
+use super::old_levels::keyspace_at;
 
 pub(super) fn id(sequence: u64, attempt: u32) -> DedupId {
     DedupId { session: 7, slot: 40, sequence, attempt }
@@ -129,6 +131,36 @@ fn fence_returns_the_replies_of_a_proxys_request_or_keeps_it_from_running() {
     cluster.assert_converges();
 }
 
+/// Returns the merged batch of an `INCR` for each of these slots, each on a key of its own.
+fn merged_increments(slots: [u16; 4]) -> Batch {
+    let increment = |slot| tagged(&format!("SELECT 3; INCR n{slot}"), of_proxy(1, slot, 0));
+    let (mut merger, mut group) = (Merger::default(), increment(slots[0]));
+    assert!(!group.may_merge_at(FeatureLevel::V10) && group.may_merge_at(FeatureLevel::V11));
+    assert!(slots[1..].iter().all(|slot| merger.merge(&mut group, &mut increment(*slot))));
+    group
+}
+
+#[test]
+fn merged_writes_of_proxies_are_recorded_and_fenced_one_by_one() {
+    let (mut cluster, leader) = upgraded();
+    let fence = |slot| Batch::fence(of_proxy(1, slot, 0));
+    cluster.run(leader, "SELECT 3; SET n3 6").unwrap();
+    assert_eq!(cluster.run_batch(leader, fence(0)), Ok(vec![NOT_RUN]));
+    // The client of slot 2 leaves, and a follower forwards the rest under its own ID.
+    let mut merged = merged_increments([0, 1, 2, 3]);
+    merged.remove_merged(&[2]);
+    let mut forwarded = Batch::from_wire(&merged.to_wire()).unwrap();
+    forwarded.set_dedup_id(id(1, 0));
+    let replies = vec![REPLIES_UNAVAILABLE, Integer(1), Integer(7)];
+    assert_eq!(cluster.run_batch(leader, forwarded), Ok(replies));
+    cluster.cut_off.insert(leader);
+    let leader = cluster.elect();
+    let settled = [0, 1, 2, 3].map(|slot| cluster.run_batch(leader, fence(slot)).unwrap());
+    assert_eq!(settled.concat(), [NOT_RUN, Integer(1), NOT_RUN, Integer(7)]);
+    let values = cluster.run(leader, "SELECT 3; GET n0; GET n1; GET n2; GET n3");
+    assert_eq!(values, Ok(vec![Null, bulk("1"), Null, bulk("7")]));
+}
+
 #[test]
 fn fence_runs_when_memory_is_full() {
     let (mut cluster, leader) = upgraded();
@@ -144,11 +176,23 @@ fn reloaded(keyspace: &Keyspace) -> Keyspace {
 }
 
 #[test]
+fn interleaved_connections_of_many_users_keep_their_records() {
+    let mut keyspace = keyspace_at(FeatureLevel::LATEST);
+    for slot in 0..9_000 {
+        let write = tagged("INCR n", of_proxy(u64::from(slot % 300), slot, 0));
+        let payload = write.into_parts(EntryHeader::new(0, 0)).1.unwrap();
+        assert_eq!(keyspace.apply(100 + u64::from(slot), &payload), [Integer(i64::from(slot) + 1)]);
+    }
+}
+
+#[test]
 fn flood_of_proxies_drops_only_the_records_of_proxies() {
-    let (mut cluster, leader) = upgraded();
-    // Many sessions, and then many pages in a few sessions.
-    for (proxies, pages) in [(2048, 1), (8, 1024)] {
-        let mut keyspace = reloaded(cluster.replica(leader).keyspace());
+    // Many sessions, many records in a few sessions, and below level 11 many pages.
+    let (old, new) = (FeatureLevel::V10, FeatureLevel::LATEST);
+    for (level, proxies, slots, spacing) in
+        [(new, 2048, 1, 1), (new, 8, 32768, 1), (old, 8, 1024, 32)]
+    {
+        let mut keyspace = keyspace_at(level);
         let mut index = 100;
         let mut run = |keyspace: &mut Keyspace, batch: Batch| {
             index += 1;
@@ -159,8 +203,8 @@ fn flood_of_proxies_drops_only_the_records_of_proxies() {
         run(&mut keyspace, tagged("INCR n", id(1, 0)));
         run(&mut keyspace, tagged("INCR n", first));
         run(&mut keyspace, Batch::fence(late));
-        for (proxy, page) in (1..=proxies).flat_map(|it| (0..pages).map(move |page| (it, page))) {
-            run(&mut keyspace, tagged("INCR other", of_proxy(proxy, 32 * page, 103)));
+        for (proxy, slot) in (1..=proxies).flat_map(|it| (0..slots).map(move |slot| (it, slot))) {
+            run(&mut keyspace, tagged("INCR other", of_proxy(proxy, spacing * slot, 103)));
         }
         let keyspace = &mut reloaded(&keyspace);
         assert_eq!(run(keyspace, tagged("INCR n", id(1, 1))), [Integer(1)]);

@@ -54,9 +54,10 @@ const SESSIONS_MAX: usize = 128;
 const SESSIONS_MAX_BELOW_LEVEL_8: usize = 32;
 /// The lowest session of a proxy.
 const FIRST_PROXY_SESSION: u64 = 0xff << 56;
-/// Beyond this many sessions of proxies, or pages of them, the least recently used one is dropped.
+/// Beyond this many sessions of proxies, or records of them, the least recently used session is
+/// dropped. Below feature level 11, every page counts as a full one.
 const PROXY_SESSIONS_MAX: usize = 2048;
-const PROXY_PAGES_MAX: usize = 8192;
+const PROXY_RECORDS_MAX: usize = 1 << 18;
 /// The low bits of a sequence number, which count the requests that have the same log index.
 const COUNTER_BITS: u32 = 20;
 /// Marks a sequence number whose log index is at least [`INDEXES_PER_WRAP`].
@@ -194,7 +195,13 @@ struct SlotRecord {
     replies: Bytes,
 }
 
-type Page = [Option<SlotRecord>; PAGE_SLOTS as usize];
+/// The records of a range of slots, in order. The connections of one user may have few of them.
+type Page = Vec<SlotRecord>;
+
+/// Returns the position of a slot's record, or else where it belongs.
+fn find(page: &Page, slot: u16) -> Result<usize, usize> {
+    page.binary_search_by_key(&slot, |record| record.id.slot)
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct DedupSession {
@@ -204,7 +211,7 @@ struct DedupSession {
 
 impl DedupSession {
     fn records(&self) -> impl Iterator<Item = &SlotRecord> {
-        self.pages.values().flat_map(|page| page.iter().flatten())
+        self.pages.values().flat_map(|page| page.iter())
     }
 }
 
@@ -214,6 +221,7 @@ struct Sessions {
     by_id: Arc<BTreeMap<u64, Arc<DedupSession>>>,
     reply_bytes: usize,
     pages: usize,
+    records: usize,
 }
 
 /// The table. A clone is O(1).
@@ -258,7 +266,8 @@ impl DedupTable {
     fn last_of_slot(&self, id: DedupId) -> Option<&SlotRecord> {
         let session = self.nodes.by_id.get(&id.session);
         let session = session.or_else(|| self.proxies.by_id.get(&id.session))?;
-        session.pages.get(&(id.slot / PAGE_SLOTS))?[usize::from(id.slot % PAGE_SLOTS)].as_ref()
+        let page = session.pages.get(&(id.slot / PAGE_SLOTS))?;
+        page.get(find(page, id.slot).ok()?)
     }
 
     /// Records an executed request with its encoded replies, or with `None` if it stays blocked.
@@ -273,7 +282,7 @@ impl DedupTable {
         let replies = replies.filter(|bytes| bytes.len() <= REPLY_BYTES_MAX).unwrap_or_default();
         let record = SlotRecord { id, is_done, index, replies };
         if self.is_of_proxy(id, level) {
-            return self.record_for_proxy(record);
+            return self.record_for_proxy(record, level);
         }
         self.nodes.insert(record);
         let sessions_max =
@@ -284,10 +293,14 @@ impl DedupTable {
         self.nodes.limit_replies();
     }
 
-    fn record_for_proxy(&mut self, record: SlotRecord) {
+    fn record_for_proxy(&mut self, record: SlotRecord, level: FeatureLevel) {
         let proxies = &mut self.proxies;
         proxies.insert(record);
-        while proxies.by_id.len() > PROXY_SESSIONS_MAX || proxies.pages > PROXY_PAGES_MAX {
+        let records = |it: &Sessions| match level.counts_proxy_records() {
+            true => it.records,
+            false => it.pages * usize::from(PAGE_SLOTS),
+        };
+        while proxies.by_id.len() > PROXY_SESSIONS_MAX || records(proxies) > PROXY_RECORDS_MAX {
             self.proxies_dropped_at = self.proxies_dropped_at.max(proxies.drop_oldest_session());
         }
         proxies.limit_replies();
@@ -327,8 +340,14 @@ impl Sessions {
             Arc::default()
         }));
         self.reply_bytes += record.replies.len();
-        let old = page[usize::from(slot % PAGE_SLOTS)].replace(record);
-        self.reply_bytes -= old.map_or(0, |old| old.replies.len());
+        match find(page, slot) {
+            Ok(at) => self.reply_bytes -= std::mem::replace(&mut page[at], record).replies.len(),
+            Err(at) => {
+                page.reserve_exact(1);
+                page.insert(at, record);
+                self.records += 1;
+            }
+        }
     }
 
     fn records(&self) -> impl Iterator<Item = &SlotRecord> {
@@ -342,6 +361,7 @@ impl Sessions {
         let old = old.unwrap_or_default();
         self.reply_bytes -= old.records().map(|record| record.replies.len()).sum::<usize>();
         self.pages -= old.pages.len();
+        self.records -= old.records().count();
         old.last_used
     }
 

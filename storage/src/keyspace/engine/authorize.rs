@@ -204,6 +204,7 @@ fn copy_permitted(
             }
             _ => output.push(spec, args),
         }
+        commands.clone().take_command_id().into_iter().for_each(|id| output.identify_last(id));
     });
     if let Some(caller) = refreshed {
         output.set_caller(Arc::new(caller));

@@ -92,6 +92,19 @@ pub(super) fn replay(writer: &Writer<'_>, id: Option<DedupId>) -> Option<Vec<Rep
     writer.database.cluster().dedup.replay(id?)
 }
 
+/// Returns the reply of a merged command that must not be executed.
+pub(super) fn replay_command(writer: &Writer<'_>, id: DedupId) -> Option<Reply> {
+    let replies = replay_attempt(writer.database.cluster(), id)?;
+    Some(replies.into_iter().next().unwrap_or(REPLIES_UNAVAILABLE))
+}
+
+/// Records a merged command. One that a dry run answers has had no effect, and needs no record.
+pub(super) fn record_command(writer: &mut Writer<'_>, id: DedupId, reply: &Reply) {
+    if matches!(writer.database, Access::Apply(_)) {
+        record(writer, Some(id), || Some(encode(std::slice::from_ref(reply))));
+    }
+}
+
 /// Records a request if it has an ID. `replies` returns `None` if the request stays blocked.
 pub(super) fn record(
     writer: &mut Writer<'_>,

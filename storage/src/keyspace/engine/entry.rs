@@ -18,6 +18,7 @@
 //! | 414 | [`IdempotencyKey`] | Identifies the request for its client; from feature level 5 |
 //! | 415 | length varint, list | The replies that marker 412 omits; from feature level 7 |
 //! | 1000 | seed u64 | Begins the effects of another request, in database 0; from feature level 8 |
+//! | 1001 | [`DedupId`] | Makes the command before it a request of its own; from level 11 |
 //!
 //! The decoder accepts any bytes, and allocates nothing for a length that the input does not
 //! contain.
@@ -46,6 +47,13 @@ const COST: u16 = 413;
 const IDEMPOTENCY_KEY: u16 = 414;
 const OMITTED: u16 = 415;
 pub(super) const NEXT_PART: u16 = 1000;
+const COMMAND_ID: u16 = 1001;
+
+/// Appends the marker that identifies the last command.
+pub(super) fn put_command_id(id: DedupId, output: &mut Vec<u8>) {
+    output.extend(COMMAND_ID.to_le_bytes());
+    id.encode(output);
+}
 
 pub(super) fn select_marker(db: DbIndex) -> [u8; 3] {
     let [low, high] = SELECT.to_le_bytes();
@@ -260,14 +268,14 @@ impl<'a> Commands<'a> {
     #[inline(always)]
     pub(super) fn prelude(&mut self) -> Result<Prelude<'a>, DecodeError> {
         match self.peek_id() {
-            Some(SELECT..=OMITTED | NEXT_PART) => self.markers(),
+            Some(SELECT..=OMITTED | NEXT_PART | COMMAND_ID) => self.markers(),
             _ => Ok(Prelude::default()),
         }
     }
 
     fn markers(&mut self) -> Result<Prelude<'a>, DecodeError> {
         let mut prelude = Prelude::default();
-        while let Some(marker @ (SELECT..=OMITTED | NEXT_PART)) = self.peek_id() {
+        while let Some(marker @ (SELECT..=OMITTED | NEXT_PART | COMMAND_ID)) = self.peek_id() {
             self.array::<2>()?;
             match marker {
                 SELECT => {
@@ -282,6 +290,7 @@ impl<'a> Commands<'a> {
                     (prelude.seed, self.db) =
                         (Some(u64::from_le_bytes(self.array()?)), DbIndex::ZERO)
                 }
+                COMMAND_ID => _ = self.array::<{ DedupId::BYTES }>()?,
                 EFFECTS => prelude.effects = Some(self.arg()?),
                 OMITTED => prelude.omitted = self.arg()?,
                 COST => prelude.cost = Some(u32::from_le_bytes(self.array()?)),
@@ -306,6 +315,15 @@ impl<'a> Commands<'a> {
             args.push(self.arg()?);
         }
         Ok(Some(spec))
+    }
+
+    /// Takes the deduplication ID of the command that was taken last, if it has one of its own.
+    #[inline(always)]
+    pub(super) fn take_command_id(&mut self) -> Option<DedupId> {
+        let mut rest = self.rest.strip_prefix(&COMMAND_ID.to_le_bytes())?;
+        let id = DedupId::decode(&mut rest).ok()?;
+        self.rest = rest;
+        Some(id)
     }
 
     /// Returns the ID of the next command without decoding it.

@@ -233,7 +233,11 @@ impl Run<'_> {
             if self.meter.as_mut().is_some_and(|it| !it.admit(&writer.reader(), spec, &args)) {
                 return Ok(RunEnd::Stopped);
             }
-            let reply = if is_pipeline
+            let mut id = commands.take_command_id();
+            let reply = if let Some(reply) = id.and_then(|id| dedup::replay_command(writer, id)) {
+                id = None;
+                reply
+            } else if is_pipeline
                 && !quota.admit(growth, writer)
                 && !reserve::admits_command(spec, args.from(0), writer)
             {
@@ -266,6 +270,7 @@ impl Run<'_> {
                 writer.usage.replies += scratch::weight(&reply);
                 self.replies.may_hold_copies |= !is_pipeline && spec.copies();
             }
+            id.into_iter().for_each(|id| dedup::record_command(writer, id, &reply));
             let is_abort = spec.guards_entry && reply != Reply::Ok
                 || import::fails_on(writer, spec, &args, &reply);
             if self.wants_replies {

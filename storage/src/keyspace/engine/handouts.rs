@@ -191,7 +191,8 @@ impl Handouts {
     #[inline]
     pub fn route(&mut self, batch: &Batch, keyspace: &Keyspace) -> HandoutRoute {
         // Unapplied entries may fill the memory before a transaction runs.
-        if batch.records_job() && (batch.is_atomic() || batch.len() == 1 && keyspace.is_full()) {
+        let is_single = || batch.len() == 1 && !batch.has_command_id();
+        if batch.records_job() && (batch.is_atomic() || is_single() && keyspace.is_full()) {
             return HandoutRoute::Speculate;
         }
         if !keyspace.is_full() {

@@ -137,6 +137,11 @@ impl Batch {
                 }
                 batch.select(commands.db());
                 batch.push(spec, args.from(0));
+                if let Some(id) = commands.take_command_id() {
+                    // Only the single writes of a pipeline are merged.
+                    let is_merged = spec.is_write() && !batch.is_atomic() && !spec.is_scripting();
+                    is_merged.then(|| batch.identify_last(id))?;
+                }
             }
         }
         // The sender has logged these reads; see `Batch::follow`.

@@ -204,6 +204,10 @@ impl Dispatcher<'_> {
         if self.session.caching.is_on() || self.session.is_subscribed {
             return None;
         }
+        // A client with many watched keys cannot move, so this node must retry for it.
+        if self.executor.leaves_retries_to_proxy() && self.session.transaction.watched() == 0 {
+            pipeline.keep_reads_local();
+        }
         pipeline.try_start(&mut self.executor, slot, predecessor, now)
     }
 

@@ -58,6 +58,8 @@ pub(crate) enum Flow {
     Oversized,
     /// The client is a proxy, and the rest of the input is in its protocol.
     Attached,
+    /// The client is a proxy, and the rest of the input is the frames of a link.
+    Link,
 }
 
 /// The effect of CLIENT REPLY and CLIENT TRACKING on one command.

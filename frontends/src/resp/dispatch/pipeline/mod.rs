@@ -11,6 +11,7 @@
 //! A command that cannot join the batch may end it and begin another, without waiting. The ended
 //! batches are the pipeline's *steps*, which the `submitter` joins into one request.
 
+mod prefix;
 mod replies;
 
 use std::collections::VecDeque;
@@ -21,6 +22,7 @@ use raftkv_storage::keyspace::{DbIndex, Reply};
 
 use super::context::ClientContext;
 use super::deferred::{Deferred, DeferredKind};
+use super::proxied::Boundary;
 use super::recorder::{HeldLine, Recorder};
 use super::request::Call;
 use super::submitter::Submitter;
@@ -66,6 +68,8 @@ pub(crate) struct PipelineBatch {
     sent_bytes: usize,
     /// Whether the store's last reply answered a write.
     is_after_write: bool,
+    /// Whether a local reply is an error.
+    has_error: bool,
 }
 
 /// Local replies that are not encoded, and their size in memory.
@@ -91,6 +95,8 @@ enum ReplySource {
     Monitor(Box<HeldLine>),
     /// No reply, but the end of the connection.
     HangUp,
+    /// No reply, but the end of a command in a proxy's request.
+    Boundary(Boundary),
 }
 
 impl ReplySource {
@@ -103,7 +109,8 @@ impl ReplySource {
             | Self::Unencoded
             | Self::Messages(_)
             | Self::Monitor(_)
-            | Self::HangUp => 0,
+            | Self::HangUp
+            | Self::Boundary(_) => 0,
         }
     }
 
@@ -304,7 +311,10 @@ impl PipelineBatch {
     #[cold]
     fn show_or_hold(&mut self, context: ClientContext<'_>, db: DbIndex, call: &Call<'_>) {
         let (spec, words) = (call.command.resolved, call.args);
-        if self.holds_lines {
+        // A proxy sends again what follows the answered prefix, which has at least the first batch.
+        let is_in_first_batch = self.earlier_commands == 0 && !spec.is_session();
+        let may_be_cut = context.client.is_proxied() && self.has_batch() && !is_in_first_batch;
+        if self.holds_lines || may_be_cut {
             self.order.push(ReplySource::Monitor(Box::new(HeldLine::new(db, spec, words))));
         } else {
             Recorder(context).show(db, Words { spec, name: words[0], args: &words[1..] });
@@ -320,6 +330,7 @@ impl PipelineBatch {
         is_silent: bool,
     ) {
         context.shared.stats.note_reply(&reply);
+        self.has_error |= matches!(reply, Reply::Error(_));
         if rediscovery::hangs_up(context.client, &reply, Some(session.last_command)) {
             return self.order.push(ReplySource::HangUp);
         } else if is_silent {

@@ -18,6 +18,7 @@ use crate::resp::dispatch::deferred::Replier;
 use crate::resp::dispatch::executor::Executor;
 use crate::resp::dispatch::follower;
 use crate::resp::dispatch::gate::Gate;
+use crate::resp::dispatch::proxied::REQUEST_ENDED;
 use crate::resp::dispatch::recorder::{Finished, Recorder, Submitted};
 use crate::resp::dispatch::reparse::reparse;
 use crate::resp::dispatch::request::first_slot;
@@ -138,6 +139,7 @@ impl PipelineBatch {
                     sink.put(reply.expect("it was added"), session.protocol);
                 }
                 Some(ReplySource::Monitor(line)) => line.show(Recorder(context)),
+                Some(ReplySource::Boundary(_)) => {}
                 Some(ReplySource::Deferred(_) | ReplySource::Messages(_) | ReplySource::HangUp) => {
                     break;
                 }
@@ -152,7 +154,8 @@ impl PipelineBatch {
     }
 
     /// Executes the batches and writes all replies to the sink. Leaves the pipeline empty.
-    /// For a direct request it also fails if the batch does.
+    /// For a direct request it also fails if the batch does. For a proxy's request it fails with
+    /// [`REQUEST_ENDED`] if it has used the store.
     pub(in crate::resp::dispatch) async fn execute(
         &mut self,
         (context, input): (ClientContext<'_>, &[u8]),
@@ -164,12 +167,18 @@ impl PipelineBatch {
         if let Some(_change) = self.subscription_change.take() {
             Box::pin(context.shared.directory.synced()).await;
         }
+        let ends_request = self.uses_store() && executor.proxied().is_some();
         self.end_batch();
         self.submitter
             .load(std::mem::take(&mut self.steps), session.transaction.deferred_watch.take());
         (self.earlier_commands, self.earlier_bytes, self.holds_lines) = (0, 0, false);
         let may_block = std::mem::take(&mut self.may_block);
         let has_deferred = self.order.iter().any(|it| matches!(it, ReplySource::Deferred(_)));
+        if ends_request {
+            Box::pin(self.answer_prefix((context, input), session, executor, sink)).await?;
+        } else if let Some(request) = executor.proxied() {
+            request.pipeline_start = request.latest;
+        }
         while !self.send_ready(context, session, sink) {
             if sink.is_full() {
                 sink.make_room().await?;
@@ -177,19 +186,7 @@ impl PipelineBatch {
                 // A direct request ends with the request that has failed. Nothing later has run.
                 self.clear();
             } else if self.order[self.sent].awaits(&self.submitter) {
-                // A proxy sends the rest again, once it has the replies so far.
-                if let Some(request) = executor.proxied().filter(|it| it.has_submitted) {
-                    request.dropped +=
-                        self.order.drain(self.sent..).map(|it| it.store_replies()).sum::<usize>();
-                    self.submitter.load(Vec::new(), None);
-                    continue;
-                }
-                if session.caching.is_on() {
-                    executor.track_next(Box::pin(self.tracked_request()).await);
-                }
-                self.submitter.submit(session, executor, sink).await;
-                self.record(context, input);
-                self.is_after_write = false;
+                self.submit_next((context, input), session, executor, sink).await;
             } else {
                 let gate = may_block.then_some(&mut *gate);
                 Box::pin(self.complete_next((context, input), session, gate, executor, sink))
@@ -204,7 +201,24 @@ impl PipelineBatch {
         }
         context.finish_tracking(session);
         sink.send_pushes(session.protocol).await?;
-        executor.halt().map_or(Ok(()), |_| Err(io::ErrorKind::Interrupted.into()))
+        let has_ended = ends_request || executor.halt().is_some();
+        if has_ended { Err(REQUEST_ENDED.into()) } else { Ok(()) }
+    }
+
+    /// Submits the next request, and records its commands.
+    pub(super) async fn submit_next(
+        &mut self,
+        (context, input): (ClientContext<'_>, &[u8]),
+        session: &Session,
+        executor: &mut Executor<'_>,
+        sink: &mut impl Sink,
+    ) {
+        if session.caching.is_on() {
+            executor.track_next(Box::pin(self.tracked_request()).await);
+        }
+        self.submitter.submit(session, executor, sink).await;
+        self.record(context, input);
+        self.is_after_write = false;
     }
 
     /// Writes the reply to a deferred or failed command, or the messages that are due.
@@ -271,7 +285,7 @@ impl PipelineBatch {
         }
         self.unencoded.as_mut().map(std::mem::take);
         self.submitter.shrink();
-        (self.sent, self.sent_bytes, self.is_after_write) = (0, 0, false);
+        (self.sent, self.sent_bytes, self.is_after_write, self.has_error) = (0, 0, false, false);
     }
 
     /// Returns the commands of the next request, for client-side caching.

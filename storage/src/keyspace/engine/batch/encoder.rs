@@ -4,10 +4,12 @@ use bytes::Bytes;
 
 use super::Batch;
 use crate::keyspace::commands::table::internal;
+use crate::keyspace::db::dedup::DedupId;
 use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::engine::blocking::waits::BlockedCall;
 use crate::keyspace::engine::entry::{
-    Commands, EntryHeader, HEADER_BYTES, NEXT_PART, Prelude, select_marker, with_header,
+    Commands, EntryHeader, HEADER_BYTES, NEXT_PART, Prelude, put_command_id, select_marker,
+    with_header,
 };
 use crate::keyspace::primitives::db_index::DbIndex;
 use crate::keyspace::primitives::varint;
@@ -102,13 +104,14 @@ impl Encoder {
     }
 
     /// Undoes [`Encoder::take_command`] for the writes at these positions. Each write has its own
-    /// marker for the database.
+    /// markers for the database and for its ID.
     pub(super) fn remove_writes(&mut self, positions: &[usize]) {
         let mut kept = self.entry[..HEADER_BYTES].to_vec();
         let mut commands = Commands::new(&self.entry[HEADER_BYTES..]);
         for position in 0..self.len {
             let from = commands.rest;
             commands.skip().expect("a batch decodes its own encoding");
+            commands.take_command_id();
             if !positions.contains(&position) {
                 kept.extend_from_slice(&from[..from.len() - commands.rest.len()]);
             }
@@ -159,6 +162,11 @@ impl Batch {
     /// Selects the database of the commands that are pushed next. This adds no reply.
     pub fn select(&mut self, db: DbIndex) {
         self.encoder.db = db;
+    }
+
+    /// Gives the last command, which must write, a deduplication ID of its own.
+    pub(in crate::keyspace::engine) fn identify_last(&mut self, id: DedupId) {
+        put_command_id(id, &mut self.encoder.entry);
     }
 
     /// Moves a batch that uses only database 0 to another database.

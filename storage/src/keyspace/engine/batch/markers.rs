@@ -30,6 +30,14 @@ impl Markers {
 }
 
 impl Batch {
+    /// Returns whether the ID of a proxy's request is the batch's only marker.
+    pub(super) fn has_only_proxy_id(&self) -> bool {
+        self.extras.as_ref().is_some_and(|extras| {
+            let Markers { dedup_id, idempotency_key, is_blocking, .. } = extras.markers;
+            dedup_id.is_some_and(DedupId::is_of_proxy) && idempotency_key.is_none() && !is_blocking
+        })
+    }
+
     /// Makes a complete batch safe to retry, from feature level 3 on: a duplicate gets the replies
     /// of the first execution. A batch without writes is left as it is.
     pub fn set_dedup_id(&mut self, id: DedupId) {

@@ -3,11 +3,15 @@
 //! A command is merged only if it cannot affect the others' limits or replies. The writes of one
 //! batch have different keys, so that each write gives its key a new version. One effect on the
 //! others depends on the keys, and so is found later: see `Keyspace::unmerge`.
+//!
+//! The write of a proxy's client has a deduplication ID. In a merged batch that ID follows the
+//! command, so each write is still recorded and fenced by itself.
 
 use std::num::NonZeroU32;
 
 use super::Batch;
 use crate::keyspace::db::changes::NOBODY;
+use crate::keyspace::db::level::FeatureLevel;
 use crate::keyspace::spec::command::Spec;
 use crate::keyspace::spec::flags::Flags;
 use crate::keyspace::spec::memory::Growth;
@@ -29,7 +33,7 @@ impl Merger {
 
     /// Moves the command of `batch` to the end of `group`, and returns whether that was possible.
     /// `group` must be an unmerged batch, or the `group` of the last successful call. It loses its
-    /// [origin](Batch::set_origin).
+    /// [origin](Batch::set_origin). [`Batch::may_merge_at`] must hold for both batches.
     pub fn merge(&mut self, group: &mut Batch, batch: &mut Batch) -> bool {
         let (Some(first), Some(key)) = (group.mergeable_key(), batch.mergeable_key()) else {
             return false;
@@ -50,13 +54,31 @@ impl Merger {
             self.keys.push(key.get());
         }
         group.set_origin(NOBODY);
+        if let Some(id) = group.dedup_id() {
+            group.extras = None;
+            group.identify_last(id);
+        }
         let encoder = group.encoder.take_command(&mut batch.encoder);
+        batch.dedup_id().into_iter().for_each(|id| group.identify_last(id));
         *batch = Batch { encoder, ..Batch::default() };
         true
     }
 }
 
 impl Batch {
+    /// Returns false if a cluster at this level could not apply a merged batch with this command.
+    #[inline]
+    #[must_use]
+    pub fn may_merge_at(&self, level: FeatureLevel) -> bool {
+        self.extras.is_none() || level.merges_proxy_writes()
+    }
+
+    /// Returns whether the first write has a deduplication ID of its own. A fork would lose it.
+    pub(in crate::keyspace::engine) fn has_command_id(&self) -> bool {
+        let mut commands = self.written();
+        commands.skip().is_ok() && commands.take_command_id().is_some()
+    }
+
     /// Removes the commands at these positions from a merged batch of writes. At least one command
     /// must remain.
     pub fn remove_merged(&mut self, positions: &[usize]) {
@@ -68,7 +90,8 @@ impl Batch {
     fn mergeable_key(&self) -> Option<NonZeroU32> {
         // Reads that fall back on the leader would share a limit on their replies.
         let is_routed_read = self.is_forwardable() && !self.has_writes();
-        let is_special = self.is_atomic || self.extras.is_some() || self.predecessor().is_some();
+        let has_extras = self.extras.is_some() && !self.has_only_proxy_id();
+        let is_special = self.is_atomic || has_extras || self.predecessor().is_some();
         self.merge_key.filter(|_| !is_special && !is_routed_read)
     }
 
@@ -85,7 +108,8 @@ impl Batch {
             return is_simple.then_some(NonZeroU32::MIN);
         }
         let only_adds = self.memory.growth == Growth::Arguments
-            && !(self.may_be_no_op() || spec.copies() || spec.returns_string(args));
+            && !(self.may_be_no_op() || spec.copies() || spec.returns_string(args))
+            && !self.properties.needs_permissions;
         NonZeroU32::new(key_hash(args.first().filter(|_| only_adds)?))
     }
 }

@@ -36,6 +36,7 @@ pub(super) struct Routing {
     pub(super) caller: Option<Arc<Caller>>,
     allows_follower_read: bool,
     is_forwardable: bool,
+    is_local: bool,
     allows_prefix: bool,
     wants_read_report: bool,
     reply_limits: ReplyLimits,
@@ -46,7 +47,7 @@ pub(super) struct Routing {
 impl Routing {
     /// Returns whether two batches have the same user, and may run on the same nodes.
     pub(super) fn is_like(&self, other: &Self) -> bool {
-        let nodes = |it: &Self| (it.is_forwardable, it.allows_follower_read);
+        let nodes = |it: &Self| (it.is_forwardable, it.is_local, it.allows_follower_read);
         nodes(self) == nodes(other) && self.caller == other.caller
     }
 
@@ -195,7 +196,21 @@ impl Batch {
 
     /// Asks a follower to forward the batch to the leader, also in redirect mode. It is not logged.
     pub fn set_forwardable(&mut self) {
-        self.routing.is_forwardable = true;
+        self.routing.is_forwardable = !self.routing.is_local;
+    }
+
+    /// Keeps a batch without writes on this node, also in forward mode, so that it can be merged.
+    /// If this node cannot answer it, it fails, and its sender must repeat it elsewhere.
+    pub fn keep_reads_local(&mut self) {
+        if !self.has_writes() {
+            (self.routing.is_local, self.routing.is_forwardable) = (true, false);
+        }
+    }
+
+    /// Returns whether [`Batch::keep_reads_local`] has taken effect.
+    #[must_use]
+    pub fn is_local(&self) -> bool {
+        self.routing.is_local
     }
 
     /// Returns whether [`Batch::set_forwardable`] was called.
