@@ -25,19 +25,16 @@ const SHARES: [f64; 5] = [0.05, 0.25, 0.5, 0.7, 0.9];
 const PLOT: &str = "performance.svg";
 const HEAD: &str = "| Load | raftkv | Redis | ÷ Redis | Leader's CPU ÷ Redis | etcd | ÷ etcd |\n\
                     |---|---:|---:|---:|---:|---:|---:|\n";
-const RANGES_HEAD: &str = "| Compared with | Worst ratio | Best ratio |\n|---|---|---|\n";
 
 /// The results under delays.
 struct Headline {
     lines: Vec<String>,
-    /// The rows that measure a rate.
-    rates: [Row; 3],
     curves: Vec<Curve>,
     measured_delays: String,
 }
 
 pub(crate) fn compare(options: &Options) -> Fallible<()> {
-    let Headline { mut lines, rates, curves, measured_delays } = with_delays(options)?;
+    let Headline { mut lines, curves, measured_delays } = with_delays(options)?;
     let local = without_delays(options)?;
     lines.push(section(&format!("No added delays; {REPLICATED}")));
     lines.extend(local.iter().map(rate_line));
@@ -64,12 +61,6 @@ pub(crate) fn compare(options: &Options) -> Fallible<()> {
     println!("The plot is {dir}/{PLOT}.");
     if options.publish {
         publish("docs/reference/performance.md", "compare", &text)?;
-        let ranges = [
-            range_line("Redis with two replicas and `WAITAOF 1 1`", &rates, 1),
-            range_line("Three etcd nodes", &rates, 2),
-            range_line(REPLICATED, &local, 1),
-        ];
-        publish("README.md", "compare", &format!("{RANGES_HEAD}{}", ranges.concat()))?;
     }
     Ok(())
 }
@@ -111,7 +102,7 @@ fn with_delays(options: &Options) -> Fallible<Headline> {
     for peer in &peers {
         measured_delays += &format!("- {}: {}\n", peer.name, peer.injector.measure()?);
     }
-    Ok(Headline { lines, rates: [peak, mixed, jobs], curves, measured_delays })
+    Ok(Headline { lines, curves, measured_delays })
 }
 
 /// Measures each system's latency in an open loop, at shares of its peak rate.
@@ -190,15 +181,6 @@ fn measure_with_log_entries(peer: &Peer, load: Load) -> Fallible<Figures> {
     let index = || leader.status().and_then(|it| it["commit_index"].as_f64()).ok_or("no /status");
     let (before, figures) = (index()?, measure(peer, load)?);
     Ok(Figures { log_entries: (index()? - before) / figures.total, ..figures })
-}
-
-/// Formats a row of the README: the loads with the lowest and the highest rate relative to a peer.
-fn range_line(title: &str, rows: &[Row], peer: usize) -> String {
-    let ratio = |row: &Row| row.ratio(peer, |it| it.per_second);
-    let mut rows: Vec<&Row> = rows.iter().filter(|row| peer < row.peers()).collect();
-    rows.sort_by(|a, b| ratio(a).total_cmp(&ratio(b)));
-    let cell = |row: &Row| format!("{:.2} ({})", ratio(row), row.label);
-    format!("| {title} | {} | {} |\n", cell(rows[0]), cell(rows[rows.len() - 1]))
 }
 
 fn section(title: &str) -> String {

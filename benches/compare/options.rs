@@ -27,7 +27,7 @@ pub(crate) struct Options {
     /// Only check that the benchmark runs: one round of 200 ms
     #[arg(long, conflicts_with = "publish")]
     pub(crate) smoke: bool,
-    /// Write the results of `headline` into docs/reference/performance.md and README.md
+    /// Write the results of `headline` and `proxy` into the manual
     #[arg(long)]
     pub(crate) publish: bool,
     /// Nodes in `commands` [default: 1] and `sweep` [default: 3]
@@ -101,7 +101,7 @@ pub(crate) enum Part {
     IoThreads,
     /// A forwarding follower against the leader
     Forward,
-    /// raftkv proxy against HAProxy, no proxy and RAFTKV_OTHER_PROGRAM, if set; needs HAProxy
+    /// raftkv proxy against Redis, HAProxy, no proxy and any RAFTKV_OTHER_PROGRAM; needs HAProxy
     Proxy,
     /// A restricted user against none
     Acl,

@@ -1,5 +1,5 @@
-//! `raftkv proxy` against HAProxy in TCP mode and against a direct connection to the leader: the
-//! rates of SET and GET, and the memory of an idle connection.
+//! `raftkv proxy` against Redis, HAProxy in TCP mode and a direct connection to the leader: rates,
+//! CPU times, and the memory of an idle connection.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,20 +12,25 @@ use raftkv_test_support::process::{Process, free_port, wait_for};
 use tempfile::NamedTempFile;
 
 use super::options::Options;
-use super::workloads::request_loads;
+use super::workloads::{BLPOP, MIXED, TRANSACTION, load_script, request_loads};
 use crate::common::Fallible;
 use crate::common::clients::{key_name, value_of};
 use crate::common::load::{Figures, Load, fill, measure};
-use crate::common::machine::{cpu_of, memory_of};
+use crate::common::machine::{cpu_of, describe, memory_of};
 use crate::common::peers::{Peer, System, THREE_NODES};
-use crate::common::report::{Figure, Row, print_head, rounded};
+use crate::common::report::{Figure, Row, print_head, publish, rounded};
 
 const IDLE_CONNECTIONS: u64 = 4_000;
 /// The positions of the systems, each of which is a cluster of its own.
 const PROXY: usize = 0;
 const HAPROXY: usize = 1;
 const DIRECT: usize = 2;
-const OTHER_BUILD: usize = 3;
+const REDIS: usize = 3;
+const OTHER_BUILD: usize = 4;
+
+const RATE: Figure = |it| it.per_second;
+const LEADER_CPU: Figure = |it| it.leader_cpu_us;
+const PROXY_CPU: Figure = |it| it.proxy_cpu_us;
 
 /// HAProxy with one thread, as `raftkv proxy` has, in front of one server.
 struct Haproxy {
@@ -56,10 +61,11 @@ impl Haproxy {
 pub(crate) fn compare(options: &Options) -> Fallible<()> {
     let start = |name: &str| Fallible::Ok(Peer::start(System::Raftkv, THREE_NODES)?.named(name));
     let mut peers = vec![start("raftkv proxy")?, start("HAProxy")?, start("direct")?];
+    peers.push(Peer::start(System::RedisReplicated, THREE_NODES)?);
     if std::env::var_os("RAFTKV_OTHER_PROGRAM").is_some() {
         peers.push(Peer::start(System::OtherBuild, THREE_NODES)?.named("direct, other build"));
     }
-    peers.iter().try_for_each(|peer| fill(peer, options.load()))?;
+    peers.iter().try_for_each(|it| fill(it, options.load()).and_then(|()| load_script(it)))?;
     let leader = peers[DIRECT].address();
     let proxy = Proxy::ready(&[peers[PROXY].address()], &[]);
     let haproxy = Haproxy::start(peers[HAPROXY].address())?;
@@ -68,9 +74,9 @@ pub(crate) fn compare(options: &Options) -> Fallible<()> {
         peer.addresses[peer.entry] = address;
     }
 
-    print_head("raftkv proxy against HAProxy, and against no proxy");
+    print_head("raftkv proxy against HAProxy, no proxy and Redis");
     let mut rows = Vec::new();
-    for &(label, load) in &request_loads(options.load())[..4] {
+    for (label, load) in loads(options.load()) {
         rows.push(Row::measure(label, &peers, options.rounds, |peer| {
             match proxies.iter().find(|(address, _)| *address == peer.address()) {
                 Some((_, process)) => measure_through(process, peer, load),
@@ -78,9 +84,27 @@ pub(crate) fn compare(options: &Options) -> Fallible<()> {
             }
         })?);
     }
-    print_summary(&rows);
+    report(&rows, options)?;
     println!("\nMoves of raftkv proxy to another node: {}", proxy.metric("moves_total"));
     print_idle_memory(leader, if options.smoke { 200 } else { IDLE_CONNECTIONS })
+}
+
+/// In a shared load, one connection carries the commands of 50 tasks, as with ioredis or Lettuce.
+fn loads(base: Load) -> [(&'static str, Load); 10] {
+    let [set, pipelined_set, get, pipelined_get, _, single_get, script, _] = request_loads(base);
+    let shared = |operations| Load { operations, connections: 1, pipeline: 50, ..base };
+    [
+        set,
+        ("SET, 500 clients", Load { connections: 500, ..base }),
+        pipelined_set,
+        get,
+        pipelined_get,
+        single_get,
+        script,
+        ("Shared: transactions", shared(&[TRANSACTION])),
+        ("Shared: a push and a BLPOP", shared(&[BLPOP])),
+        ("Shared: mixed workload", shared(MIXED)),
+    ]
 }
 
 /// Measures a load, and the CPU time of the proxy that it passes through.
@@ -91,31 +115,54 @@ fn measure_through(proxy: &Process, peer: &Peer, load: Load) -> Fallible<Figures
     Ok(Figures { proxy_cpu_us, ..figures })
 }
 
-/// Prints the table of docs/reference/performance.md.
-fn print_summary(rows: &[Row]) {
-    let (rate, cpu): (Figure, Figure) = (|it| it.per_second, |it| it.proxy_cpu_us);
-    println!(
-        "\n| Load | raftkv proxy | ÷ HAProxy | ÷ no proxy | Proxy's CPU per command | HAProxy's |\n\
-         |---|{}",
-        "--:|".repeat(5)
-    );
-    for row in rows {
-        println!(
-            "| {} | {}/s | {:.2} | {:.2} | {:.1} µs | {:.1} µs |",
+/// Prints the table of docs/reference/performance.md, and publishes it if that is asked for.
+fn report(rows: &[Row], options: &Options) -> Fallible<()> {
+    let line = |row: &Row| {
+        format!(
+            "| {} | {}/s | {:.2} | {:.2} | {:.2} | {:.2} | {:.1} µs | {:.1} µs |\n",
             row.label,
-            rounded(row.median(PROXY, rate)),
-            row.ratio(HAPROXY, rate),
-            row.ratio(DIRECT, rate),
-            row.median(PROXY, cpu),
-            row.median(HAPROXY, cpu),
-        );
-    }
+            rounded(row.median(PROXY, RATE)),
+            row.ratio(REDIS, RATE),
+            row.ratio(REDIS, LEADER_CPU),
+            row.ratio(DIRECT, RATE),
+            row.ratio(HAPROXY, RATE),
+            row.median(PROXY, PROXY_CPU),
+            row.median(HAPROXY, PROXY_CPU),
+        )
+    };
+    let text = format!(
+        "| Load | raftkv proxy | ÷ Redis | Leader's CPU ÷ Redis | ÷ no proxy | ÷ HAProxy \
+         | Proxy's CPU | HAProxy's |\n|---|{}\n{}\n\
+         Measured on {} Each figure is the median of {} rounds of {:?}.\n",
+        "--:|".repeat(7),
+        String::from_iter(rows.iter().map(line)),
+        describe()?,
+        options.rounds,
+        options.load().time,
+    );
+    println!("\n{text}");
     if rows[0].peers() > OTHER_BUILD {
-        println!("\nWithout a proxy, the rate of this build ÷ that of the other build:\n");
+        println!("Without a proxy, the rate of this build ÷ that of the other build:\n");
         for row in rows {
-            println!("- {}: {:.2}", row.label, row.ratio_between(DIRECT, OTHER_BUILD, rate));
+            println!("- {}: {:.2}", row.label, row.ratio_between(DIRECT, OTHER_BUILD, RATE));
         }
     }
+    if options.publish {
+        publish("docs/reference/performance.md", "proxy", &text)?;
+        publish("README.md", "proxy", &summary(rows))?;
+    }
+    Ok(())
+}
+
+/// Formats the table of the README: the loads without a pipeline, and the shared ones.
+fn summary(rows: &[Row]) -> String {
+    let line = |row: &Row| {
+        let [rate, cpu] = [RATE, LEADER_CPU].map(|figure| row.ratio(REDIS, figure));
+        format!("| {} | {rate:.2} | {cpu:.2} |\n", row.label)
+    };
+    let lines = rows.iter().filter(|row| !row.label.contains("pipeline")).map(line);
+    let head = "| Load through the proxy | Rate ÷ Redis | Leader's CPU ÷ Redis |\n|---|--:|--:|\n";
+    head.to_owned() + &String::from_iter(lines)
 }
 
 /// Starts new proxies, because one that has been under load would reuse its freed memory.
